@@ -33,10 +33,10 @@ use crate::leadership::Names;
 use crate::log_id::LogId;
 use crate::state_machine::StateMachine;
 use crate::type_config::{Payload, Replies, Types};
-use pace::{Before, Waiting, When};
+use pace::{Crowd, Pace, Waiting, When};
 
 /// Frames that fill a batch.
-const BATCH_FRAMES: usize = 256;
+const BATCH_FRAMES: usize = 1024;
 /// Bytes that fill a batch; a larger frame is a batch of its own.
 const BATCH_BYTES: usize = 1024 * 1024;
 /// Most bytes of frames in one proposal.
@@ -128,8 +128,7 @@ async fn run<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
     let refused = Refused::default();
     let handed_over = HandedOver::default();
     let mut number = 0;
-    // When the last entry was proposed and how many callers it had, and when none was under way any more.
-    let (mut proposed, mut callers, mut ended) = (Rt::Instant::now(), 0, Rt::Instant::now());
+    let (mut pace, begun) = (Pace::default(), Rt::Instant::now());
     let mut batch = Batch::default();
     // The proposal that did not fit the last batch.
     let mut next: Option<Proposal<S::Reply>> = None;
@@ -152,24 +151,17 @@ async fn run<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
             When::Later
         } else {
             let waiting = Waiting {
-                callers: batch.proposals.len(),
-                frames: batch.frames,
+                crowd: batch.crowd(),
                 bytes: batch.bytes,
                 is_full,
             };
-            let before = Before {
-                in_flight: in_flight.len(),
-                callers,
-                proposed: proposed.elapsed(),
-                ended: ended.elapsed(),
-            };
-            pace::when(waiting, before)
+            pace.when(waiting, in_flight.len(), begun.elapsed())
         };
         let event = match when {
             When::Now => {
                 let closed = std::mem::take(&mut batch);
                 number += 1;
-                (proposed, callers) = (Rt::Instant::now(), closed.proposals.len());
+                pace.proposed(closed.crowd(), in_flight.len(), begun.elapsed());
                 in_flight.push(Box::pin(propose::<Rt, D, S>(
                     raft.clone(),
                     closed,
@@ -199,7 +191,7 @@ async fn run<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
             When::Later => event(&mut in_flight, &mut receiver, is_full).await,
         };
         match event {
-            Event::Ended if in_flight.is_empty() => ended = Rt::Instant::now(),
+            Event::Ended if in_flight.is_empty() => pace.ended(batch.crowd(), begun.elapsed()),
             Event::Ended => {}
             Event::Came(proposal) => next = Some(proposal),
             Event::Closed => {
@@ -257,6 +249,13 @@ impl<R> Batch<R> {
         self.proposals.is_empty()
     }
 
+    fn crowd(&self) -> Crowd {
+        Crowd {
+            callers: self.proposals.len(),
+            frames: self.frames,
+        }
+    }
+
     fn full(&self) -> bool {
         self.frames >= BATCH_FRAMES || self.bytes >= BATCH_BYTES
     }
@@ -274,12 +273,8 @@ impl<R> Batch<R> {
     }
 
     fn payload(&self) -> Payload {
-        let frames: Vec<Bytes> = self
-            .proposals
-            .iter()
-            .flat_map(|proposal| proposal.frames.iter().cloned())
-            .collect();
-        Payload::new(frames::pack(&frames))
+        let frames = self.proposals.iter().flat_map(|proposal| &proposal.frames);
+        Payload::new(frames::pack_all(frames))
     }
 
     fn answer(self, log_id: LogId, replies: Vec<R>) {

@@ -117,12 +117,18 @@ impl Frames {
 /// # Panics
 /// With more than [`FRAMES_MAX`] frames, or 4 GiB of them: the accumulator closes a batch long before.
 pub fn pack(frames: &[Bytes]) -> Bytes {
-    assert!(frames.len() <= FRAMES_MAX, "an entry holds at most {FRAMES_MAX} frames");
-    let bytes: usize = frames.iter().map(Bytes::len).sum();
-    let mut payload = BytesMut::with_capacity(2 + 4 * frames.len() + bytes);
-    payload.put_u16(u16::try_from(frames.len()).expect("at most FRAMES_MAX"));
+    pack_all(frames.iter())
+}
+
+/// [`pack`] for frames from several lists.
+pub(crate) fn pack_all<'a>(frames: impl Iterator<Item = &'a Bytes> + Clone) -> Bytes {
+    let count = frames.clone().count();
+    assert!(count <= FRAMES_MAX, "an entry holds at most {FRAMES_MAX} frames");
+    let bytes: usize = frames.clone().map(Bytes::len).sum();
+    let mut payload = BytesMut::with_capacity(2 + 4 * count + bytes);
+    payload.put_u16(u16::try_from(count).expect("at most FRAMES_MAX"));
     let mut end = 0;
-    for frame in frames {
+    for frame in frames.clone() {
         end += frame.len();
         payload.put_u32(u32::try_from(end).expect("an entry is far below 4 GiB"));
     }
