@@ -5,6 +5,7 @@
 
 use std::future::Future;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -115,6 +116,20 @@ async fn copy<D: Disk>(disk: &D, from: &Path, to: &Path) -> io::Result<()> {
     target.sync().await
 }
 
+/// Writes zeros through the page cache; on stable storage on return.
+pub(crate) async fn write_zeros<F: DiskFile + ?Sized>(file: &F, range: Range<u64>) -> io::Result<()> {
+    static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
+    let lengths = range
+        .clone()
+        .step_by(ZEROS.len())
+        .map(|at| (range.end - at).min(ZEROS.len() as u64));
+    let buffers: Vec<Bytes> = lengths
+        .map(|length| Bytes::from_static(&ZEROS[..length as usize]))
+        .collect();
+    file.write_at(range.start, &buffers).await?;
+    file.sync().await
+}
+
 /// An open file of a [`Disk`]. Dropping it closes it.
 #[expect(clippy::len_without_is_empty, reason = "a file is not a collection")]
 pub trait DiskFile: Send + Sync + 'static {
@@ -128,6 +143,11 @@ pub trait DiskFile: Send + Sync + 'static {
             self.write_at(offset, buffers).await?;
             self.sync().await
         }
+    }
+
+    /// Writes zeros over a range that [`DiskFile::append_at`] will write later; on stable storage on return.
+    fn zero_for_appends(&self, range: Range<u64>) -> impl Future<Output = io::Result<()>> + Send {
+        write_zeros(self, range)
     }
 
     /// The block in which the last append ended has changed, or no append will follow soon.

@@ -4,24 +4,45 @@
 //! the writer: a range is being zeroed, or claimed by the writer, never both, and what the writer ever claimed is
 //! never zeroed. Each step is synced by itself, so a sync of the writer never finds a backlog of zeros.
 //!
+//! The filler rests while appends are large: to write their bytes twice would cost more than the metadata does.
+//!
 //! Without the filler everything works the same, slower: a full disk only stops it.
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::file::LogFile;
 use super::shared::Shared;
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Disk, DiskFile, write_zeros};
 
 /// Zeros written and synced at once.
 const STEP_BYTES: u64 = 1 << 20;
 
-static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
+/// From so many bytes on, the usual append is large.
+const LARGE_APPEND_BYTES: u64 = 128 << 10;
+
+/// The size of the last appends: a moving average over about eight of them.
+#[derive(Debug, Default)]
+pub(super) struct UsualAppend(AtomicU64);
+
+impl UsualAppend {
+    /// Only the writer calls this.
+    pub fn note(&self, bytes: u64) {
+        // One huge append among small ones changes nothing.
+        let bytes = bytes.min(4 * LARGE_APPEND_BYTES);
+        let usual = self.0.load(Ordering::Relaxed);
+        self.0.store((7 * usual + bytes) / 8, Ordering::Relaxed);
+    }
+
+    pub fn is_large(&self) -> bool {
+        self.0.load(Ordering::Relaxed) >= LARGE_APPEND_BYTES
+    }
+}
 
 /// Who may write where in one file.
 pub(super) struct Space {
@@ -157,7 +178,7 @@ pub(super) enum Task<D: Disk> {
 pub(super) async fn run<D: Disk>(shared: Arc<Shared<D>>) {
     loop {
         let outcome = match next_task(&shared) {
-            Task::Fill(file, from, to) => fill_step(&file, from, to).await,
+            Task::Fill(file, from, to) => fill_step(&shared, &file, from, to).await,
             Task::Prepare(folder) => prepare(&shared, folder).await,
             Task::Wait => {
                 shared.fill.notified().await;
@@ -178,7 +199,7 @@ fn next_task<D: Disk>(shared: &Shared<D>) -> Task<D> {
     if state.failure.is_some() || state.writer_ended {
         return Task::Stop;
     }
-    let Some(active) = state.active.clone() else {
+    let Some(active) = state.active.clone().filter(|_| !shared.usual_append.is_large()) else {
         return Task::Wait;
     };
     if let Some((from, to)) = active.space.next_step(ahead, file_bytes) {
@@ -191,9 +212,9 @@ fn next_task<D: Disk>(shared: &Shared<D>) -> Task<D> {
     Task::Wait
 }
 
-async fn fill_step<D: Disk>(file: &LogFile<D>, from: u64, to: u64) -> io::Result<()> {
+async fn fill_step<D: Disk>(shared: &Shared<D>, file: &LogFile<D>, from: u64, to: u64) -> io::Result<()> {
     let outcome = match file.handle() {
-        Some(handle) => zero(handle.as_ref(), from, to).await,
+        Some(handle) => zero(shared, handle.as_ref(), from, to).await,
         None => Err(io::Error::other("the active log file is not open")),
     };
     file.space.end_step(outcome.is_ok());
@@ -211,7 +232,7 @@ async fn prepare<D: Disk>(shared: &Shared<D>, folder: PathBuf) -> io::Result<()>
         let mut zeroed = 0;
         while zeroed < goal {
             let to = (zeroed + STEP_BYTES).min(goal);
-            zero(&file, zeroed, to).await?;
+            zero(shared, &file, zeroed, to).await?;
             zeroed = to;
         }
         Ok(file)
@@ -235,16 +256,12 @@ async fn prepare<D: Disk>(shared: &Shared<D>, folder: PathBuf) -> io::Result<()>
     Ok(())
 }
 
-async fn zero<F: DiskFile>(file: &F, from: u64, to: u64) -> io::Result<()> {
-    let mut buffers = Vec::new();
-    let mut left = to - from;
-    while left > 0 {
-        let length = left.min(ZEROS.len() as u64);
-        buffers.push(Bytes::from_static(&ZEROS[..length as usize]));
-        left -= length;
+async fn zero<D: Disk>(shared: &Shared<D>, file: &D::File, from: u64, to: u64) -> io::Result<()> {
+    match shared.options.sync {
+        true => file.zero_for_appends(from..to).await,
+        // Writes that fill a page in part need it in the cache.
+        false => write_zeros(file, from..to).await,
     }
-    file.write_at(from, &buffers).await?;
-    file.sync().await
 }
 
 fn is_full(error: &io::Error) -> bool {
@@ -276,6 +293,18 @@ mod tests {
         assert_eq!(space.next_step(1000, 4096), Some((3000, 4000)));
         space.end_step(true);
         assert_eq!(space.next_step(1000, 4000), None, "the file is full");
+    }
+
+    #[test]
+    fn appends_are_large_only_while_most_of_them_are() {
+        let usual = UsualAppend::default();
+        usual.note(16 << 20);
+        assert!(!usual.is_large());
+        (0..8).for_each(|_| usual.note(2 * LARGE_APPEND_BYTES));
+        usual.note(100);
+        assert!(usual.is_large());
+        (0..8).for_each(|_| usual.note(100));
+        assert!(!usual.is_large());
     }
 
     #[test]

@@ -13,6 +13,7 @@ use tokio::sync::{Notify, oneshot};
 use super::file::LogFile;
 use super::marker::Marker;
 use super::mend::{Damage, RecordSource};
+use super::prefill::UsualAppend;
 use super::record::Record;
 use super::state::State;
 use super::writer::Writer;
@@ -129,6 +130,7 @@ pub(super) struct Shared<D: Disk> {
     pub wake: Notify,
     /// Wakes the filler.
     pub fill: Notify,
+    pub usual_append: UsualAppend,
     pub damage: Damage,
     /// The source of good copies of damaged records.
     pub source: OnceLock<Arc<dyn RecordSource>>,
@@ -146,6 +148,7 @@ impl<D: Disk> Shared<D> {
             state: Mutex::new(state),
             wake: Notify::new(),
             fill: Notify::new(),
+            usual_append: UsualAppend::default(),
             damage: Damage::default(),
             source: OnceLock::new(),
             temporaries: AtomicU64::new(0),

@@ -206,7 +206,10 @@ impl<D: Disk> Writer<D> {
             self.unsynced_bytes += bytes;
             self.shared.state.lock().unsynced = true;
         }
-        if file.space.ahead() < self.shared.disk.zero_ahead() / 2 {
+        if self.shared.options.sync {
+            self.shared.usual_append.note(bytes);
+        }
+        if file.space.ahead() < self.shared.disk.zero_ahead() / 2 && !self.shared.usual_append.is_large() {
             self.shared.fill.notify_one();
         }
         Ok(())

@@ -6,8 +6,10 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
+use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use rustix::fs::OFlags;
@@ -55,8 +57,6 @@ impl Appends {
         };
         if let Way::Direct(direct) = &way {
             let done = self.append_blocks(file, direct, offset, buffers);
-            // This disk wants larger blocks: the file system did not say so when the file was opened.
-            let is_refused = |error: &io::Error| error.raw_os_error() == Some(Errno::INVAL.raw_os_error());
             if !done.as_ref().is_err_and(is_refused) {
                 self.way = way;
                 return done;
@@ -106,6 +106,30 @@ impl Appends {
     }
 }
 
+/// Writes zeros past the page cache, where appends would only have to throw them out of it. False if that cannot be done here.
+pub(super) fn zero_blocks(file: &File, range: Range<u64>) -> io::Result<bool> {
+    // Never written to, so it takes no memory.
+    static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| vec![0; CALL_BYTES_MAX + BLOCK]);
+    let is_whole = range.start.is_multiple_of(BLOCK_BYTES) && range.end.is_multiple_of(BLOCK_BYTES);
+    let Some(direct) = is_whole.then(|| open_direct(file)).flatten() else {
+        return Ok(false);
+    };
+    let zeros = &ZEROS[ZEROS.as_ptr().align_offset(BLOCK)..];
+    for at in range.clone().step_by(CALL_BYTES_MAX) {
+        let bytes = (range.end - at).min(CALL_BYTES_MAX as u64) as usize;
+        match direct.write_all_at(&zeros[..bytes], at) {
+            Err(error) if is_refused(&error) => return Ok(false),
+            written => written?,
+        }
+    }
+    Ok(true)
+}
+
+/// This disk wants larger blocks: the file system did not say so when the file was opened.
+fn is_refused(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(Errno::INVAL.raw_os_error())
+}
+
 /// `None` where the file system knows no direct writes.
 fn open_direct(file: &File) -> Option<File> {
     let flags = (OFlags::DIRECT | OFlags::DSYNC).bits();
@@ -127,6 +151,26 @@ fn aligned(room: &mut Vec<u8>, bytes: usize) -> &mut [u8] {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn zeros_cover_their_range_and_nothing_else() {
+        use crate::disk::{Disk as _, DiskFile as _, files::FileDisk};
+
+        let folder = tempfile::tempdir().expect("a folder");
+        let far = 2 * CALL_BYTES_MAX + BLOCK;
+        for (number, range) in [BLOCK..far, 100..far, BLOCK..BLOCK + 100].into_iter().enumerate() {
+            let mut expected = vec![7; far + BLOCK];
+            let path = folder.path().join(number.to_string());
+            std::fs::write(&path, &expected).expect("a file");
+            let zeroed = futures_executor::block_on(async {
+                let file = FileDisk::default().open(&path).await?;
+                file.zero_for_appends(range.start as u64..range.end as u64).await
+            });
+            zeroed.expect("zeros");
+            expected[range.clone()].fill(0);
+            assert!(std::fs::read(&path).expect("read") == expected, "{range:?}");
+        }
+    }
 
     /// Appends of all sizes, and cuts, to a file that also has a reader and zeros ahead.
     #[test]

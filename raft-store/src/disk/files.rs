@@ -7,6 +7,7 @@ use std::cell::Cell;
 use std::fs::{File, OpenOptions};
 use std::future::Future;
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,8 +15,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::appends::Appends;
-use super::{Disk, DiskFile, DiskSpace};
+use super::appends::{Appends, zero_blocks};
+use super::{Disk, DiskFile, DiskSpace, write_zeros};
 
 /// Most buffers the kernel takes in one vectored write (`IOV_MAX`).
 const BUFFERS_PER_CALL_MAX: usize = 1024;
@@ -219,6 +220,14 @@ impl DiskFile for OpenFile {
         };
         self.tell_synced(started);
         outcome
+    }
+
+    async fn zero_for_appends(&self, range: Range<u64>) -> io::Result<()> {
+        let (file, blocks) = (self.file.clone(), range.clone());
+        match blocking(move || zero_blocks(&file, blocks)).await? {
+            true => Ok(()),
+            false => write_zeros(self, range).await,
+        }
     }
 
     fn forget_appends(&self) {
