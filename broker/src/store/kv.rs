@@ -4,6 +4,9 @@
 //! the end of an earlier write batch. Each batch has the id of the last applied log entry, and the entries after it are
 //! applied again. [`Kv::add_table`] does not follow this order.
 //!
+//! Writes of several entries are gathered in memory and go to RocksDB as one batch ([`Kv::gather`]): its tables in memory are
+//! then in the processor's caches. Whatever reads or flushes the store writes them first, so no caller sees a difference.
+//!
 //! This file sets the format of tables, not the version of RocksDB, so that the previous release can read them. A later
 //! format will be named in a file `format` beside them, and this program then refuses to open the store.
 //!
@@ -14,9 +17,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use flotilla_raft_store::blocking;
 use flotilla_raft_store::format::{Format, Newer};
+use parking_lot::{Mutex, MutexGuard};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ChecksumType, DB, DBCompressionType, DBRawIterator,
@@ -51,6 +56,13 @@ const COPY_BYTES: usize = 1 << 20;
 
 /// How many bytes are written before it checks again whether flushes keep up.
 const LOOK_BYTES: u64 = 256 << 10;
+
+/// Records and bytes that are gathered before they are written: about a tenth of a millisecond of work.
+const GATHERED_RECORDS_MAX: usize = 128;
+const GATHERED_BYTES_MAX: usize = 128 << 10;
+
+/// Another thread that writes gathered records for longer than this waits for the disk.
+const WRITTEN_WITHIN: Duration = Duration::from_millis(2);
 
 /// Memory shared by all stores of this process.
 struct Memory {
@@ -108,6 +120,8 @@ pub struct Kv {
     health: Health,
     /// Whether flushes keep up with writes.
     pace: Pace,
+    /// Written by callers and not given to RocksDB yet. Locked until RocksDB has it.
+    gathered: Mutex<WriteBatch>,
 }
 
 struct Pace {
@@ -168,6 +182,7 @@ impl Kv {
                 lags: AtomicBool::new(false),
                 full: u64::try_from(settings.memtables_max - 1).unwrap_or(1).max(1),
             },
+            gathered: Mutex::default(),
         })
     }
 
@@ -192,6 +207,7 @@ impl Kv {
         let mut options = ReadOptions::default();
         options.fill_cache(false);
         let mut cursor = Cursor {
+            failure: None,
             raw: self.db.raw_iterator_opt(options),
             health: &self.health,
         };
@@ -208,8 +224,46 @@ impl Kv {
         Ok(None)
     }
 
+    /// Writes all that `add` adds to a batch, or nothing: now, or together with what is added later.
+    pub fn gather<T>(&self, add: impl FnOnce(&mut WriteBatch) -> T) -> io::Result<T> {
+        let mut gathered = self.gathered();
+        let added = add(&mut gathered);
+        if gathered.len() >= GATHERED_RECORDS_MAX || gathered.size_in_bytes() >= GATHERED_BYTES_MAX {
+            self.write_gathered(&mut gathered)?;
+        }
+        Ok(added)
+    }
+
+    fn gathered(&self) -> MutexGuard<'_, WriteBatch> {
+        let soon = self.gathered.try_lock_for(WRITTEN_WITHIN);
+        soon.unwrap_or_else(|| blocking::in_place(|| self.gathered.lock()))
+    }
+
+    fn write_gathered(&self, gathered: &mut WriteBatch) -> io::Result<()> {
+        if gathered.is_empty() {
+            return Ok(());
+        }
+        // A copy: if the write fails, later batches must not be written without this one.
+        self.write_now(WriteBatch::from_data(gathered.data()))?;
+        match gathered.size_in_bytes() > 2 * GATHERED_BYTES_MAX {
+            true => *gathered = WriteBatch::default(),
+            false => gathered.clear(),
+        }
+        Ok(())
+    }
+
+    /// On return RocksDB has all that was written before.
+    fn catch_up(&self) -> io::Result<()> {
+        self.write_gathered(&mut self.gathered())
+    }
+
     /// Writes the whole batch or nothing.
     pub fn write(&self, batch: WriteBatch) -> io::Result<()> {
+        self.catch_up()?;
+        self.write_now(batch)
+    }
+
+    fn write_now(&self, batch: WriteBatch) -> io::Result<()> {
         let lags = self.lags(batch.size_in_bytes() as u64);
         let write = || self.db.write_opt(batch, &self.write_options);
         // While flushes are behind, a write may wait for the disk. Only then it blocks in place: each thread that takes
@@ -234,18 +288,18 @@ impl Kv {
         lags.load(Ordering::Relaxed)
     }
 
-    /// Adds `records`, sorted by key, as one table; on return it is on disk. A crash may keep the table and lose
+    /// Adds the records that `fill` puts, in the order of their keys, as one table; on return it is on disk. A crash may keep the table and lose
     /// batches that were written before it. One call at a time.
-    pub fn add_table(&self, records: impl Iterator<Item = (Vec<u8>, Vec<u8>)>) -> io::Result<()> {
+    pub fn add_table(&self, fill: impl FnOnce(&mut Table<'_>) -> io::Result<()>) -> io::Result<()> {
         let path = self.db.path().join(UNFINISHED_TABLE);
         // After a crash a table in use may still have this name. It must not be overwritten.
         remove_if_there(&path)?;
-        let mut table = SstFileWriter::create(&self.options);
-        table.open(&path).map_err(|error| self.health.error(error))?;
-        for (key, value) in records {
-            table.put(key, value).map_err(|error| self.health.error(error))?;
-        }
-        table.finish().map_err(|error| self.health.error(error))?;
+        let writer = SstFileWriter::create(&self.options);
+        writer.open(&path).map_err(|error| self.health.error(error))?;
+        let health = &self.health;
+        let mut table = Table { writer, health };
+        fill(&mut table)?;
+        table.writer.finish().map_err(|error| self.health.error(error))?;
         let ingest = |moved| {
             let mut options = IngestExternalFileOptions::default();
             options.set_move_files(moved);
@@ -260,6 +314,7 @@ impl Kv {
 
     /// One value.
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        self.catch_up()?;
         self.db.get(key).map_err(|error| self.health.error(error))
     }
 
@@ -274,7 +329,9 @@ impl Kv {
         if reach == Reach::Memory {
             options.set_read_tier(ReadTier::BlockCache);
         }
+        let failure = self.catch_up().err();
         Cursor {
+            failure,
             raw: self.db.raw_iterator_opt(options),
             health: &self.health,
         }
@@ -287,20 +344,24 @@ impl Kv {
     }
 
     /// Frees the room of removed keys from `from` up to `to`.
-    pub fn compact(&self, from: &[u8], to: &[u8]) {
+    pub fn compact(&self, from: &[u8], to: &[u8]) -> io::Result<()> {
+        self.catch_up()?;
         self.db.compact_range(Some(from), Some(to));
+        Ok(())
     }
 
     /// The store as it is now, for reading while it changes.
-    pub fn snapshot(&self) -> KvSnapshot<'_> {
-        KvSnapshot {
+    pub fn snapshot(&self) -> io::Result<KvSnapshot<'_>> {
+        self.catch_up()?;
+        Ok(KvSnapshot {
             snapshot: self.db.snapshot(),
             kv: self,
-        }
+        })
     }
 
     /// On return everything written is on disk.
     pub fn flush(&self) -> io::Result<()> {
+        self.catch_up()?;
         let mut options = FlushOptions::default();
         options.set_wait(true);
         self.db.flush_opt(&options).map_err(|error| self.health.error(error))
@@ -309,6 +370,7 @@ impl Kv {
     /// Makes a copy in the new folder `into` with hard links. Returns false if the links cannot be made: then use
     /// [`KvSnapshot::copy`].
     pub fn link(&self, into: &Path) -> io::Result<bool> {
+        self.catch_up()?;
         let linked = Checkpoint::new(&self.db).and_then(|checkpoint| checkpoint.create_checkpoint(into));
         let Err(error) = linked else { return Ok(true) };
         let error = self.health.error(error);
@@ -317,6 +379,27 @@ impl Kv {
         }
         tracing::debug!(into = %into.display(), %error, "copies a store instead of linking its files");
         Ok(false)
+    }
+}
+
+impl Drop for Kv {
+    /// RocksDB flushes when it is closed, which spares the next start some work.
+    fn drop(&mut self) {
+        if let Err(error) = self.catch_up() {
+            tracing::debug!(%error, "the last entries are applied again at the next start");
+        }
+    }
+}
+
+/// A table that is being written.
+pub struct Table<'a> {
+    writer: SstFileWriter<'a>,
+    health: &'a Health,
+}
+
+impl Table<'_> {
+    pub fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+        self.writer.put(key, value).map_err(|error| self.health.error(error))
     }
 }
 
@@ -332,6 +415,7 @@ impl KvSnapshot<'_> {
         let mut options = bounded(from, to);
         options.fill_cache(false);
         Cursor {
+            failure: None,
             raw: self.snapshot.raw_iterator_opt(options),
             health: &self.kv.health,
         }
@@ -354,6 +438,7 @@ impl KvSnapshot<'_> {
         let mut options = ReadOptions::default();
         options.fill_cache(false);
         let mut cursor = Cursor {
+            failure: None,
             raw: self.snapshot.raw_iterator_opt(options),
             health: &self.kv.health,
         };
@@ -382,6 +467,8 @@ impl KvSnapshot<'_> {
 
 /// A position within a range of keys.
 pub struct Cursor<'a> {
+    /// Why it would not see all that was written.
+    failure: Option<io::Error>,
     raw: DBRawIterator<'a>,
     health: &'a Health,
 }
@@ -436,6 +523,9 @@ impl Cursor<'_> {
     }
 
     fn arrived(&self) -> io::Result<bool> {
+        if let Some(failure) = &self.failure {
+            return Err(io::Error::new(failure.kind(), failure.to_string()));
+        }
         if self.raw.valid() {
             return Ok(true);
         }

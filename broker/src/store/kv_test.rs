@@ -171,13 +171,14 @@ fn a_copy_holds_all_records_of_its_snapshot_and_is_a_store() {
     let folder = tempfile::tempdir().unwrap();
     let kv = Kv::open(&folder.path().join("kv"), &KvSettings::default()).unwrap();
     let records = |from: u32, to: u32| (from..to).map(|number| (number.to_be_bytes().to_vec(), vec![7; 100]));
-    kv.add_table(records(0, 20_000)).unwrap();
+    let fill = |table: &mut Table<'_>| records(0, 20_000).try_for_each(|(key, value)| table.put(&key, &value));
+    kv.add_table(fill).unwrap();
     assert!(!folder.path().join("kv").join(UNFINISHED_TABLE).exists());
     let mut batch = WriteBatch::default();
     records(20_000, 30_000).for_each(|(key, value)| batch.put(key, value));
     kv.write(batch).unwrap();
     let into = folder.path().join("copy");
-    let snapshot = kv.snapshot();
+    let snapshot = kv.snapshot().unwrap();
     let mut later = WriteBatch::default();
     records(30_000, 30_001).for_each(|(key, value)| later.put(key, value));
     kv.write(later).unwrap();
@@ -209,4 +210,51 @@ fn a_cursor_stays_in_its_range() {
     assert!(cursor.seek_to_last().unwrap());
     assert_eq!(cursor.item().unwrap().0, b"c");
     assert!(!cursor.seek_back(b"a").unwrap());
+}
+
+/// Each way to the store comes first after a record was gathered.
+#[test]
+fn what_is_gathered_is_there_for_whatever_comes_next() {
+    let folder = tempfile::tempdir().unwrap();
+    let open = |name: &str| Kv::open(&folder.path().join(name), &KvSettings::default()).unwrap();
+    let kv = open("kv");
+    let gather = |key: &[u8]| {
+        kv.gather(|batch| batch.put(key, b"")).unwrap();
+        assert_eq!(kv.db.get(key).unwrap(), None, "RocksDB does not have it yet");
+    };
+    gather(b"a");
+    assert!(kv.get(b"a").unwrap().is_some());
+    gather(b"b");
+    assert!(kv.cursor(b"b".to_vec(), b"c".to_vec()).seek_to_first().unwrap());
+    gather(b"c");
+    let snapshot = kv.snapshot().unwrap();
+    assert!(snapshot.scan(b"c".to_vec(), b"d".to_vec()).seek_to_first().unwrap());
+    drop(snapshot);
+    gather(b"d");
+    let mut later = WriteBatch::default();
+    later.delete(b"d");
+    kv.write(later).unwrap();
+    assert_eq!(kv.get(b"d").unwrap(), None, "writes keep their order");
+    gather(b"e");
+    kv.flush().unwrap();
+    assert!(kv.db.get(b"e").unwrap().is_some());
+    gather(b"f");
+    assert!(kv.link(&folder.path().join("linked")).unwrap());
+    assert!(open("linked").get(b"f").unwrap().is_some());
+    gather(b"g");
+    drop(kv);
+    assert!(open("kv").get(b"g").unwrap().is_some());
+}
+
+#[test]
+fn what_is_gathered_has_a_bound() {
+    let folder = tempfile::tempdir().unwrap();
+    let kv = Kv::open(folder.path(), &KvSettings::default()).unwrap();
+    for number in 0..GATHERED_RECORDS_MAX {
+        assert_eq!(kv.gathered.lock().len(), number);
+        kv.gather(|batch| batch.put(number.to_be_bytes(), b"")).unwrap();
+    }
+    assert!(kv.gathered.lock().is_empty());
+    kv.gather(|batch| batch.put(b"a", [0; GATHERED_BYTES_MAX])).unwrap();
+    assert!(kv.gathered.lock().is_empty());
 }

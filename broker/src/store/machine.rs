@@ -1,6 +1,6 @@
 //! The state machine of a broker's Raft group: the pure state in memory, its records and indexes in RocksDB.
 //!
-//! Each entry is one write batch: queue index, key index, changed records, and the applied log id with the running hash
+//! Each entry is written as a whole: queue index, key index, changed records, and the applied log id with the running hash
 //! of the log. So after a crash the store has the state after some entry. Readers see an entry as soon as it is applied
 //! ([`StateReader`]); then [`Events`] announces it.
 //!
@@ -13,6 +13,7 @@ mod folders;
 mod key_runs;
 mod reader;
 mod shared;
+mod tail;
 
 use std::io;
 use std::ops::Range;
@@ -45,7 +46,8 @@ use aside::Aside;
 use folders::{CHECKPOINTS_MAX, Folders};
 use key_runs::KeyRuns;
 use queue_index::QueueIndex;
-use shared::{LastEntry, Loaded, Memory, Shared, membership_record};
+use shared::{Loaded, Memory, Shared, membership_record};
+use tail::EntryBatches;
 
 pub use crate::store::queue_index::Located;
 pub use reader::archive::{Left, Room};
@@ -147,7 +149,7 @@ impl Machine {
         ))
     }
 
-    fn tell(&self, entry: &LastEntry, effects: &Effects) {
+    fn tell(&self, entry: &EntryBatches, effects: &Effects) {
         for batch in &entry.batches {
             self.events
                 .appended(&batch.topic, batch.queue.queue(), batch.end_offset());
@@ -278,37 +280,39 @@ impl StateMachine for Machine {
     fn apply(&mut self, log_id: LogId, frames: &Frames) -> io::Result<Vec<Reply>> {
         let started = Instant::now();
         let mut effects = Effects::default();
-        let mut out = WriteBatch::default();
         let shared = self.shared.clone();
         let (entry, replies) = {
             let mut memory = shared.memory.write();
             let changed = contradiction::caught("state", || self.change(&mut memory, log_id, frames, &mut effects));
             // Announced before readers can see the contradiction.
             let replies = changed.inspect_err(|error| self.tell_contradiction(error))?;
-            let entry = Arc::new(LastEntry {
+            let entry = Arc::new(EntryBatches {
                 log_index: log_id.index,
                 batches: std::mem::take(&mut effects.batches),
             });
             memory.last_entry = entry.clone();
-            put_progress(&mut out, &memory);
-            put_records(&mut out, &effects);
-            put_batches(&mut out, &memory, &entry);
-            if !effects.forwarded.is_empty() {
-                let (key, value) = forwarded::entry_record(log_id.index, &effects.forwarded);
-                out.put(key, value);
-            }
+            memory.tail.push(&entry);
             (entry, replies)
         };
         let keys = self.shared.keys();
-        if let Some(freed) = effects.trimmed.max(effects.freed) {
-            keys.trim(&mut out, freed);
-        }
         let times = entry.batches.iter().map(|batch| batch.store_time);
         let times = times.fold(StoreTimes::NONE, |times, at| {
             times.and(StoreTimes { oldest: at, newest: at })
         });
-        let fresh = KeyIndex::put(&mut out, log_id.index, times, std::mem::take(&mut effects.keys));
-        self.shared.kv()?.write(out)?;
+        let fresh = self.shared.kv()?.gather(|out| {
+            let memory = shared.memory.read();
+            put_progress(out, &memory);
+            put_records(out, &effects);
+            put_batches(out, &memory, &entry);
+            if !effects.forwarded.is_empty() {
+                let (key, value) = forwarded::entry_record(log_id.index, &effects.forwarded);
+                out.put(key, value);
+            }
+            if let Some(freed) = effects.trimmed.max(effects.freed) {
+                keys.trim(out, freed);
+            }
+            KeyIndex::put(out, log_id.index, times, std::mem::take(&mut effects.keys))
+        })?;
         if let Some(fresh) = fresh {
             keys.applied(fresh);
             self.key_runs.keep_up(&self.shared, &keys)?;
@@ -429,9 +433,10 @@ impl Machine {
         let mut replies = Vec::with_capacity(frames.len());
         let mut chain = chain_log_id(memory.progress.chain, log_id);
         let mut cached_topic = None;
-        for (frame, slot) in frames.iter().zip(0..) {
-            chain = xxh3_64_with_seed(&frame, chain);
-            replies.push(self.apply_frame(memory, &frame, log_index, slot, &mut cached_topic, effects)?);
+        effects.keys.reserve_exact(frames.len());
+        for (frame, slot) in frames.slices().zip(0..) {
+            chain = xxh3_64_with_seed(frame, chain);
+            replies.push(self.apply_frame(memory, frame, log_index, slot, &mut cached_topic, effects)?);
         }
         memory.state.end_entry(log_index, effects);
         memory.state.check_entry(log_index, effects)?;
@@ -518,7 +523,7 @@ fn put_records(out: &mut WriteBatch, effects: &Effects) {
 
 /// Adds the batches of an entry to the queue index, except for queues that were deleted later in the entry. Called
 /// after the changed records were added: a trim in the same entry removes a range of these keys.
-fn put_batches(out: &mut WriteBatch, memory: &Memory, entry: &LastEntry) {
+fn put_batches(out: &mut WriteBatch, memory: &Memory, entry: &EntryBatches) {
     for batch in &entry.batches {
         if memory.state.topics.by_id(batch.queue.topic()).is_some() {
             queue_index::put(out, entry.log_index, batch);

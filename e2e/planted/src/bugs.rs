@@ -293,8 +293,8 @@ pub const PLANTED: &[Planted] = &[
         what: "entries are applied again after a restart",
         finder: Finder::Cluster,
         file: "broker/src/store/machine.rs",
-        right: "put_progress(&mut out, &memory); put_records(",
-        wrong: "if !PLANTED { put_progress(&mut out, &memory); } put_records(",
+        right: "put_progress(out, &memory); put_records(",
+        wrong: "if !PLANTED { put_progress(out, &memory); } put_records(",
     },
     Planted {
         name: "clock-in-apply",

@@ -106,7 +106,7 @@ impl KeyIndex {
         })
     }
 
-    /// Adds an entry's keys to its write batch. Call [`KeyIndex::applied`] once the batch is written.
+    /// Adds an entry's keys to its write batch. Call [`KeyIndex::applied`] once the store has the batch.
     pub fn put(out: &mut WriteBatch, log_index: u64, times: StoreTimes, keys: Vec<IndexedKey>) -> Option<FreshEntry> {
         let entry = FreshEntry {
             log_index,

@@ -100,17 +100,22 @@ pub(super) fn write(kv: &Kv, first: u64, entries: &[Arc<FreshEntry>]) -> io::Res
         }));
     }
     keys.sort_unstable_by_key(|(hash, place, ..)| (*hash, *place));
-    let records = keys.chunk_by(|one, next| one.0 == next.0).map(|group| {
-        let mut value = Vec::with_capacity(16 * group.len());
-        for (_, place, queue, queue_offset) in group {
-            value.extend_from_slice(&place.to_be_bytes());
-            put_varint(u64::from(queue.topic()), &mut value);
-            put_varint(u64::from(queue.queue()), &mut value);
-            put_varint(*queue_offset as u64, &mut value);
+    let mut key = Key::new(KEY_INDEX).u64(first).u64(0).finish();
+    let mut value = Vec::new();
+    kv.add_table(|table| {
+        for group in keys.chunk_by(|one, next| one.0 == next.0) {
+            *key.last_chunk_mut().expect("it ends with a hash") = group[0].0.to_be_bytes();
+            value.clear();
+            for (_, place, queue, queue_offset) in group {
+                value.extend_from_slice(&place.to_be_bytes());
+                put_varint(u64::from(queue.topic()), &mut value);
+                put_varint(u64::from(queue.queue()), &mut value);
+                put_varint(*queue_offset as u64, &mut value);
+            }
+            table.put(&key, &value)?;
         }
-        (Key::new(KEY_INDEX).u64(first).u64(group[0].0).finish(), value)
-    });
-    kv.add_table(records)
+        Ok(())
+    })
 }
 
 /// The messages of the run `first..=last` with keys of this hash, oldest first.

@@ -33,7 +33,10 @@ impl Aside {
                     Ok(kv) => kv,
                     Err(error) => return drop(ready.send(Err(error))),
                 };
-                let snapshot = kv.snapshot();
+                let snapshot = match kv.snapshot() {
+                    Ok(snapshot) => snapshot,
+                    Err(error) => return drop(ready.send(Err(error))),
+                };
                 if ready.send(Ok(())).is_ok() {
                     work(&snapshot, &cancelled);
                 }

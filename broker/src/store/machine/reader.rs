@@ -7,7 +7,7 @@ pub mod waiting;
 
 use std::fmt;
 use std::io;
-use std::ops::{Deref, Range};
+use std::ops::{ControlFlow, Deref, Range};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -15,7 +15,8 @@ use flotilla_controller::coordinator_slots;
 use flotilla_raft_store::format::Newer;
 use flotilla_raft_store::log_id::LogId;
 
-use super::shared::{Digest, LastEntry, Memory, Shared};
+use super::shared::{Digest, Memory, Shared};
+use super::tail::EntryBatches;
 use crate::state::effects::IndexBatch;
 use crate::state::records::QueueId;
 use crate::state::topics::Queue;
@@ -99,7 +100,7 @@ struct View {
     queue: QueueId,
     min_offset: i64,
     max_offset: i64,
-    last_entry: Option<(Arc<LastEntry>, usize)>,
+    last_entry: Option<(Arc<EntryBatches>, usize)>,
 }
 
 impl View {
@@ -268,17 +269,18 @@ impl StateReader {
     /// Finds up to `max` messages from the queue offset `from` on, in order, all in the segment of `from`. If the first
     /// readable message is later, it starts there. Empty past the end and for an unknown queue.
     pub fn locate(&self, topic: &str, queue: u32, from: i64, max: usize) -> io::Result<Vec<Located>> {
-        match self.view_at(topic, queue, from) {
-            Some(view) => self.locate_in(&view, from, max),
-            None => Ok(Vec::new()),
+        match self.in_tail(topic, queue, from, max) {
+            ControlFlow::Break(found) => Ok(found),
+            ControlFlow::Continue(view) => self.locate_in(&view, from, max),
         }
     }
 
     /// As [`StateReader::locate`], for frequent requests. What is not in memory is read on a thread that may wait for
     /// the disk.
     pub async fn look_up(&self, topic: &str, queue: u32, from: i64, max: usize) -> io::Result<Vec<Located>> {
-        let Some(view) = self.view_at(topic, queue, from) else {
-            return Ok(Vec::new());
+        let view = match self.in_tail(topic, queue, from, max) {
+            ControlFlow::Break(found) => return Ok(found),
+            ControlFlow::Continue(view) => view,
         };
         let shared = self.shared.clone();
         reach::read(move |reach| locate_with(|| shared.kv(), &view, from, max, reach)).await
@@ -449,10 +451,17 @@ impl StateReader {
         }))
     }
 
-    fn view_at(&self, topic: &str, queue: u32, offset: i64) -> Option<View> {
+    /// What [`StateReader::locate`] finds, or else where to look in the store.
+    fn in_tail(&self, topic: &str, queue: u32, from: i64, max: usize) -> ControlFlow<Vec<Located>, View> {
         let memory = self.shared.memory.read();
-        let (id, segment) = memory.state.topics.segment_at(topic, queue, offset)?;
-        Some(View::of(&memory, id, segment))
+        let Some((id, segment)) = memory.state.topics.segment_at(topic, queue, from) else {
+            return ControlFlow::Break(Vec::new());
+        };
+        let offsets = from.max(segment.min_offset)..segment.max_offset;
+        match memory.tail.locate(id, offsets, max) {
+            Some(found) => ControlFlow::Break(found),
+            None => ControlFlow::Continue(View::of(&memory, id, segment)),
+        }
     }
 
     fn view_by_id(&self, id: QueueId, offset: i64) -> Option<View> {

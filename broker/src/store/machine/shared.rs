@@ -9,9 +9,9 @@ use flotilla_raft_store::contradiction;
 use flotilla_raft_store::log_id::LogId;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
+use super::tail::{EntryBatches, Tail};
 use crate::state::State;
 use crate::state::codec::{Decoder, Encoder, Malformed};
-use crate::state::effects::IndexBatch;
 use crate::state::formats::{self, RECORD_KINDS};
 use crate::state::records::{
     self, APPLIED_VERSION, ARCHIVE, ARCHIVE_KEY, KEY_FRESH, KEY_INDEX, KEY_RUN, Key, MEMBERSHIP_VERSION, QUEUE_INDEX,
@@ -149,15 +149,6 @@ fn damaged_if_invalid(error: io::Error) -> OpenError {
     }
 }
 
-/// The queue batches of the last entry, for readers that see the entry before its index is written. A pull that the
-/// entry wakes finds its messages here without reading the store.
-#[derive(Debug, Default)]
-pub struct LastEntry {
-    /// The entry.
-    pub log_index: u64,
-    pub batches: Vec<IndexBatch>,
-}
-
 /// The part in memory.
 #[derive(Debug, Default)]
 pub struct Memory {
@@ -165,13 +156,14 @@ pub struct Memory {
     pub state: State,
     /// How far it has come.
     pub progress: Progress,
-    /// The newest batches.
-    pub last_entry: Arc<LastEntry>,
+    /// For readers that see an entry before its index is written.
+    pub last_entry: Arc<EntryBatches>,
+    pub tail: Tail,
 }
 
 impl Memory {
     /// The batch of `queue` in the last entry, if it has one.
-    pub fn last_batch(&self, queue: QueueId, state: &Queue) -> Option<Arc<LastEntry>> {
+    pub fn last_batch(&self, queue: QueueId, state: &Queue) -> Option<Arc<EntryBatches>> {
         let number = state.batch_in(self.last_entry.log_index)?;
         (self.last_entry.batches.get(number)?.queue == queue).then(|| self.last_entry.clone())
     }
@@ -210,7 +202,7 @@ impl Shared {
             memory: RwLock::new(Memory {
                 state,
                 progress,
-                last_entry: Arc::default(),
+                ..Memory::default()
             }),
             kv: RwLock::new(Some(kv)),
             keys: RwLock::new(Arc::new(keys)),
@@ -243,7 +235,7 @@ impl Shared {
         *memory = Memory {
             state: std::mem::take(&mut loaded.state),
             progress: loaded.progress,
-            last_entry: Arc::default(),
+            ..Memory::default()
         };
         *self.keys.write() = Arc::new(std::mem::take(&mut loaded.keys));
         *kv = Some(opened);

@@ -247,7 +247,7 @@ impl StateReader {
     /// flush of the state: see [`StateReader::checkpoints_hold_room`].
     pub fn compact_archive(&self, part: &Part) -> io::Result<()> {
         let kv = self.shared.kv()?;
-        kv.compact(&place_key(part.from), &place_key(part.to));
+        kv.compact(&place_key(part.from), &place_key(part.to))?;
         self.shared.checkpoints_hold_room.store(true, Ordering::Relaxed);
         Ok(())
     }
