@@ -99,14 +99,23 @@ fn a_rebalance_evens_out_the_measured_rates_and_its_dry_run_says_how() {
         ratio >= UNEVEN_RATIO
     });
 
-    let shown = get(&cluster.http(1), &format!("/v1/topics/{TOPIC}/queues"));
-    for queue in shown["queues"].as_array().expect("queues") {
-        let number = queue["queue"].as_u64().expect("number") as u32;
-        let rate = queue["rate"]["messages"]
-            .as_u64()
-            .unwrap_or_else(|| panic!("rate in {queue}"));
-        assert_eq!(rate >= 30, heavy.contains(&number), "{queue}");
-    }
+    // Rates are averages over some seconds: they still grow when the groups are already uneven.
+    wait::until(
+        "heavy queues, and no others, show 30 messages a second",
+        MEASURED,
+        || {
+            let shown = get(&cluster.http(1), &format!("/v1/topics/{TOPIC}/queues"));
+            let mut busy = BTreeSet::new();
+            for queue in shown["queues"].as_array().expect("queues") {
+                let rate = queue["rate"]["messages"].as_u64();
+                if rate.unwrap_or_else(|| panic!("rate in {queue}")) >= 30 {
+                    busy.insert(queue["queue"].as_u64().expect("number") as u32);
+                }
+            }
+            Ok((busy == heavy).then_some(()))
+        },
+    )
+    .expect("the rates of queues");
     let (status, plan) = cluster
         .http(1)
         .post("/v1/rebalance", &json!({ "dry_run": true }))

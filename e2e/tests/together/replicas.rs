@@ -332,8 +332,12 @@ fn die_at(cluster: &mut Cluster, traffic: &Traffic, point: &str, random: &mut St
     let leaving = &names[*leaders.choose(random).context("a leader")?];
     let begin = Instant::now();
     cluster.arm(point)?;
-    post(cluster, 0, &format!("/v1/nodes/{leaving}/evacuate"), &json!({}))?;
+    let asked = post(cluster, 0, &format!("/v1/nodes/{leaving}/evacuate"), &json!({}));
     let dead = cluster.await_death(point, EMPTIED)?;
+    // The node that was asked may reach the point before it answers.
+    if !dead.contains(&names[0]) {
+        asked?;
+    }
     // A while later it comes back: with two of five gone some groups could not do without it.
     std::thread::sleep(Duration::from_secs(1));
     cluster.launch_all()?;
