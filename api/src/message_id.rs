@@ -4,20 +4,28 @@
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
+/// Characters of an id with an IPv4 address.
+pub const V4_BYTES: usize = 32;
+
 /// The id of the message at `position`, shown under `address`.
 pub fn encode(address: SocketAddr, position: i64) -> String {
-    let mut id = String::with_capacity(56);
+    let mut id = String::with_capacity(V4_BYTES);
+    append(&mut id, address, position);
+    id
+}
+
+/// Adds what [`encode`] returns to `id`.
+pub fn append(id: &mut String, address: SocketAddr, position: i64) {
     match address.ip() {
-        IpAddr::V4(ip) => push_hex(&mut id, u64::from(u32::from(ip)), 8),
+        IpAddr::V4(ip) => push_hex(id, u64::from(u32::from(ip)), 8),
         IpAddr::V6(ip) => {
             let bits = u128::from(ip);
-            push_hex(&mut id, (bits >> 64) as u64, 16);
-            push_hex(&mut id, bits as u64, 16);
+            push_hex(id, (bits >> 64) as u64, 16);
+            push_hex(id, bits as u64, 16);
         }
     }
-    push_hex(&mut id, u64::from(address.port()), 8);
-    push_hex(&mut id, position as u64, 16);
-    id
+    push_hex(id, u64::from(address.port()), 8);
+    push_hex(id, position as u64, 16);
 }
 
 /// Address and position of an id, or `None` for anything else. Unique keys of clients have the same shape and may pass.

@@ -198,7 +198,11 @@ pub fn check_text(what: &str, text: &str) -> Result<(), PropertyError> {
 pub fn iter(properties: &str) -> impl DoubleEndedIterator<Item = (&str, &str)> {
     properties
         .split(PAIR_SEPARATOR)
-        .filter_map(|pair| pair.split_once(NAME_VALUE_SEPARATOR))
+        .filter_map(|pair| {
+            // Names are too short for a faster search to pay.
+            let at = pair.bytes().position(|byte| byte == NAME_VALUE_SEPARATOR as u8)?;
+            Some((&pair[..at], &pair[at + 1..]))
+        })
         .filter(|(name, value)| !name.is_empty() && !value.is_empty())
 }
 

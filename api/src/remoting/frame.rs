@@ -7,7 +7,9 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use super::codes::response;
 use super::ext_fields::ExtFields;
+use super::headers::send::SendMessageResponse;
 use super::{binary_header, json_header, language};
 use crate::limits::{EXT_FIELDS_MAX, FRAME_BYTES_MAX, FRAME_RESERVE_BYTES_MAX};
 
@@ -51,6 +53,49 @@ pub struct RemotingCommand {
     pub body: Bytes,
 }
 
+/// What an answer needs of its request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Envelope {
+    /// Request code.
+    pub code: i32,
+    pub(super) opaque: i32,
+    flag: i32,
+    pub(super) encoding: HeaderEncoding,
+}
+
+impl Envelope {
+    /// That of [`RemotingCommand::request`].
+    pub const fn of(code: i32) -> Envelope {
+        Envelope {
+            code,
+            opaque: 0,
+            flag: 0,
+            encoding: HeaderEncoding::Json,
+        }
+    }
+
+    /// Whether no answer is wanted.
+    pub fn is_one_way(self) -> bool {
+        self.flag & FLAG_ONE_WAY != 0
+    }
+
+    /// A request in this envelope, without fields and body.
+    pub fn request(self) -> RemotingCommand {
+        RemotingCommand {
+            opaque: self.opaque,
+            flag: self.flag,
+            encoding: self.encoding,
+            ..RemotingCommand::request(self.code)
+        }
+    }
+
+    /// The response: same number, same encoding.
+    pub fn response(self, code: i32) -> RemotingCommand {
+        let flag = FLAG_RESPONSE;
+        Envelope { code, flag, ..self }.request()
+    }
+}
+
 /// Why a connection's bytes are not a frame. The connection is of no use afterwards.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
@@ -89,11 +134,16 @@ impl RemotingCommand {
 
     /// The response to a request: same number, same encoding.
     pub fn response(request: &RemotingCommand, code: i32) -> RemotingCommand {
-        RemotingCommand {
-            opaque: request.opaque,
-            encoding: request.encoding,
-            flag: FLAG_RESPONSE,
-            ..RemotingCommand::request(code)
+        request.envelope().response(code)
+    }
+
+    /// What an answer needs of this request.
+    pub fn envelope(&self) -> Envelope {
+        Envelope {
+            code: self.code,
+            opaque: self.opaque,
+            flag: self.flag,
+            encoding: self.encoding,
         }
     }
 
@@ -133,17 +183,10 @@ impl RemotingCommand {
 
     /// Writes length and header of a frame whose body of `body_len` bytes is written by the caller.
     pub fn encode_head(&self, out: &mut BytesMut, body_len: usize) {
-        let start = out.len();
-        out.put_u64(0);
-        match self.encoding {
+        with_lengths(out, self.encoding, body_len, |out| match self.encoding {
             HeaderEncoding::Json => json_header::encode(self, out),
             HeaderEncoding::Binary => binary_header::encode(self, out),
-        }
-        let header_length = out.len() - start - 8;
-        let length = (4 + header_length + body_len) as u32;
-        let kind = u32::from(self.encoding == HeaderEncoding::Binary) << 24;
-        out[start..start + 4].copy_from_slice(&length.to_be_bytes());
-        out[start + 4..start + 8].copy_from_slice(&(kind | header_length as u32).to_be_bytes());
+        });
     }
 
     /// Writes the whole frame.
@@ -151,6 +194,32 @@ impl RemotingCommand {
         self.encode_head(out, self.body.len());
         out.put_slice(&self.body);
     }
+}
+
+impl SendMessageResponse<'_> {
+    /// Writes the frame of a successful response with these fields. With JSON no command is made on the way: this is the most
+    /// frequent thing that a server writes.
+    pub fn encode_frame(&self, envelope: Envelope, out: &mut BytesMut) {
+        if envelope.encoding == HeaderEncoding::Json {
+            let header = |out: &mut BytesMut| json_header::encode_stored(self, envelope.opaque, out);
+            return with_lengths(out, HeaderEncoding::Json, 0, header);
+        }
+        let mut answer = envelope.response(response::SUCCESS);
+        self.encode(&mut answer.fields);
+        answer.encode(out);
+    }
+}
+
+/// Writes the lengths of a frame, and the header that `header` writes.
+fn with_lengths(out: &mut BytesMut, encoding: HeaderEncoding, body_len: usize, header: impl FnOnce(&mut BytesMut)) {
+    let start = out.len();
+    out.extend_from_slice(&[0; 8]);
+    header(out);
+    let header_length = out.len() - start - 8;
+    let length = (4 + header_length + body_len) as u32;
+    let kind = u32::from(encoding == HeaderEncoding::Binary) << 24;
+    out[start..start + 4].copy_from_slice(&length.to_be_bytes());
+    out[start + 4..start + 8].copy_from_slice(&(kind | header_length as u32).to_be_bytes());
 }
 
 /// Takes the next frame off the front of `buffer`; `None` when it is not all there yet.

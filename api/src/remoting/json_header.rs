@@ -9,12 +9,17 @@ use std::borrow::Cow;
 use bytes::BytesMut;
 
 use super::ext_fields::{ExtFields, Span};
-use super::frame::{FrameError, HeaderEncoding, RemotingCommand};
+use super::frame::{FrameError, HeaderEncoding, RemotingCommand, VERSION};
+use super::headers::send::SendMessageResponse;
 use super::language;
 use crate::limits::{EXT_FIELDS_MAX, FRAME_BYTES_MAX, HEADER_DEPTH_MAX};
 
 /// More than everything but texts takes.
 const FIXED_BYTES_MAX: usize = 192;
+/// More than the names and numbers in the fields of a stored message's answer take.
+const STORED_NAMES_BYTES_MAX: usize = 192;
+/// Room for the usual properties of a message, which have escapes.
+const UNESCAPED_BYTES: usize = 256;
 /// Bytes of an escaped character at most.
 const ESCAPED_BYTES_MAX: usize = 6;
 
@@ -27,6 +32,42 @@ pub(super) fn encode(command: &RemotingCommand, out: &mut BytesMut) {
     out.resize(start + FIXED_BYTES_MAX + fields + remark, 0);
     let mut header = Writer { out, at: start };
     write(command, &mut header);
+    let end = header.at;
+    out.truncate(end);
+}
+
+/// What [`encode`] writes for a successful response with these fields.
+pub(super) fn encode_stored(stored: &SendMessageResponse<'_>, opaque: i32, out: &mut BytesMut) {
+    let texts = [
+        Some(stored.message_id),
+        stored.transaction_id,
+        stored.batch_unique_id,
+        stored.recall_handle,
+        stored.region,
+    ];
+    let start = out.len();
+    let texts: usize = texts.iter().flatten().map(|text| text.len()).sum();
+    out.resize(start + FIXED_BYTES_MAX + STORED_NAMES_BYTES_MAX + texts, 0);
+    let mut header = Writer { out, at: start };
+    header.field(b"{\"code\":0,\"extFields\":{\"msgId\":\"", Some(stored.message_id));
+    header.put(b"\",\"queueId\":\"");
+    header.number(stored.queue);
+    header.put(b"\",\"queueOffset\":\"");
+    header.number(stored.queue_offset);
+    header.field(b"\",\"transactionId\":\"", stored.transaction_id);
+    header.field(b"\",\"batchUniqId\":\"", stored.batch_unique_id);
+    header.field(b"\",\"recallHandle\":\"", stored.recall_handle);
+    header.field(b"\",\"MSG_REGION\":\"", stored.region);
+    match stored.trace_on {
+        Some(true) => header.put(b"\",\"TRACE_ON\":\"true"),
+        Some(false) => header.put(b"\",\"TRACE_ON\":\"false"),
+        None => {}
+    }
+    header.put(b"\"},\"flag\":1,\"language\":\"JAVA\",\"opaque\":");
+    header.number(opaque);
+    header.put(b",\"serializeTypeCurrentRPC\":\"JSON\",\"version\":");
+    header.number(VERSION);
+    header.put(b"}");
     let end = header.at;
     out.truncate(end);
 }
@@ -85,7 +126,16 @@ impl Writer<'_> {
         self.at = end;
     }
 
-    fn number(&mut self, value: i32) {
+    /// `before` and the text, if there is one.
+    #[inline(always)]
+    fn field<const N: usize>(&mut self, before: &[u8; N], text: Option<&str>) {
+        if let Some(text) = text {
+            self.put(before);
+            self.text(text);
+        }
+    }
+
+    fn number(&mut self, value: impl itoa::Integer) {
         self.bytes(itoa::Buffer::new().format(value).as_bytes());
     }
 
@@ -216,7 +266,8 @@ fn read_fields(scanner: &mut Scanner<'_>, fields: &mut Fields<'_>) -> Option<()>
 /// The fields found so far: places in the header's text, or behind it for what had to be unescaped.
 struct Fields<'a> {
     header: &'a str,
-    unescaped: String,
+    /// From the first field on: the header, and what had to be unescaped.
+    text: String,
     entries: Vec<(Span, Span)>,
     too_many: bool,
 }
@@ -225,7 +276,7 @@ impl<'a> Fields<'a> {
     fn new(header: &'a str) -> Fields<'a> {
         Fields {
             header,
-            unescaped: String::new(),
+            text: String::new(),
             entries: Vec::new(),
             too_many: false,
         }
@@ -244,6 +295,9 @@ impl<'a> Fields<'a> {
         }
         if self.entries.capacity() == 0 {
             self.entries.reserve(16);
+            self.text
+                .reserve(self.header.len() + UNESCAPED_BYTES.min(self.header.len()));
+            self.text.push_str(self.header);
         }
         let entry = (self.span(key), self.span(value));
         self.entries.push(entry);
@@ -254,19 +308,13 @@ impl<'a> Fields<'a> {
         if !token.escaped {
             return token.span;
         }
-        let start = self.header.len() + self.unescaped.len();
-        unescape_into(token.raw(self.header), &mut self.unescaped);
-        Span::new(start, self.header.len() + self.unescaped.len())
+        let start = self.text.len();
+        unescape_into(token.raw(self.header), &mut self.text);
+        Span::new(start, self.text.len())
     }
 
     fn finish(self) -> ExtFields {
-        if self.entries.is_empty() {
-            return ExtFields::new();
-        }
-        let mut text = String::with_capacity(self.header.len() + self.unescaped.len());
-        text.push_str(self.header);
-        text.push_str(&self.unescaped);
-        ExtFields::from_spans(text, self.entries)
+        ExtFields::from_spans(self.text, self.entries)
     }
 }
 
@@ -305,6 +353,12 @@ fn unescape_into(mut rest: &str, out: &mut String) {
     while let Some(at) = memchr::memchr(b'\\', rest.as_bytes()) {
         out.push_str(&rest[..at]);
         rest = &rest[at + 1..];
+        // The separators of properties, which every send has.
+        if let [b'u', b'0', b'0', b'0', digit @ (b'1' | b'2'), ..] = rest.as_bytes() {
+            out.push(char::from(digit - b'0'));
+            rest = &rest[5..];
+            continue;
+        }
         let Some(kind) = rest.chars().next() else {
             return;
         };
@@ -397,7 +451,7 @@ impl Scanner<'_> {
         self.accept(byte).then_some(())
     }
 
-    #[inline]
+    #[inline(always)]
     fn string(&mut self) -> Option<Token> {
         self.expect(b'"')?;
         let start = self.at;
@@ -418,7 +472,7 @@ impl Scanner<'_> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn value(&mut self, depth: usize) -> Option<Value> {
         match self.peek()? {
             b'"' => self.string().map(Value::Text),

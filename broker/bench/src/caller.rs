@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context, ensure};
-use bytes::{Buf, BufMut, Bytes, BytesMut};
-use flotilla_api::grpc::SERVICE;
+use bytes::{Buf, Bytes, BytesMut};
+use flotilla_api::grpc::{HEAD_BYTES, SERVICE, framed};
 use flotilla_api::remoting::signature::Signer;
 use h2::client::SendRequest;
 use h2::{RecvStream, SendStream};
@@ -18,8 +18,6 @@ use super::stream;
 
 /// Bytes of answers that may be under way on a connection; far more than there are.
 const WINDOW_BYTES: u32 = 1 << 20;
-/// Bytes before each message: whether it is compressed, and its length.
-pub(crate) const PREFIX_BYTES: usize = 5;
 const ANSWER_BYTES_MAX: usize = 8 << 20;
 
 /// A connection, as one client. It lives in a `LocalSet`.
@@ -113,7 +111,7 @@ impl Caller {
         said: &Q,
     ) -> anyhow::Result<(A, (SendStream<Bytes>, RecvStream))> {
         let (answer, mut body) = self.begin(name).await?;
-        body.send_data(framed(said)?, false)?;
+        body.send_data(framed(said), false)?;
         let (mut answers, mut rest) = (answer.await?.into_body(), BytesMut::new());
         let first = received(&mut answers, &mut rest).await?;
         Ok((first.context("a stream without an answer")?, (body, answers)))
@@ -121,7 +119,7 @@ impl Caller {
 
     async fn ask(&self, name: &str, question: &impl prost::Message) -> anyhow::Result<RecvStream> {
         let (answer, mut body) = self.begin(name).await?;
-        body.send_data(framed(question)?, true)?;
+        body.send_data(framed(question), true)?;
         Ok(answer.await?.into_body())
     }
 }
@@ -147,27 +145,18 @@ pub(crate) fn metadata(client_id: &str, signer: Option<&Signer>) -> Vec<(&'stati
     headers
 }
 
-pub(crate) fn framed(message: &impl prost::Message) -> anyhow::Result<Bytes> {
-    let length = message.encoded_len();
-    let mut frame = BytesMut::with_capacity(PREFIX_BYTES + length);
-    frame.put_u8(0);
-    frame.put_u32(u32::try_from(length)?);
-    message.encode(&mut frame)?;
-    Ok(frame.freeze())
-}
-
 /// The next message; none when there are no more. What came behind it stays in `rest`.
 pub(crate) async fn received<A: prost::Message + Default>(
     body: &mut RecvStream,
     rest: &mut BytesMut,
 ) -> anyhow::Result<Option<A>> {
     loop {
-        if let Some((mut prefix, message)) = rest.split_at_checked(PREFIX_BYTES) {
+        if let Some((mut prefix, message)) = rest.split_at_checked(HEAD_BYTES) {
             ensure!(prefix.get_u8() == 0, "a compressed answer");
             let length = prefix.get_u32() as usize;
             ensure!(length <= ANSWER_BYTES_MAX, "an answer of {length} bytes");
             if message.len() >= length {
-                rest.advance(PREFIX_BYTES);
+                rest.advance(HEAD_BYTES);
                 return Ok(Some(A::decode(rest.split_to(length))?));
             }
         }

@@ -161,19 +161,19 @@ impl Pace {
         }
     }
 
-    /// A send was answered after so long.
-    pub fn sent(&self, took: Duration, stored: bool) {
+    /// So many sends were answered after so long.
+    pub fn sent(&self, took: Duration, stored: bool, sends: u64) {
         let ms = millis(took);
         self.longest_send_ms.fetch_max(ms, Ordering::Relaxed);
         if !stored {
-            self.failed.fetch_add(1, Ordering::Relaxed);
+            self.failed.fetch_add(sends, Ordering::Relaxed);
         }
         // As of the stretch that runs, so that what is counted is cleared in its turn.
         let minute = (self.next_at.load(Ordering::Relaxed) - STRETCH_SECONDS) / 60;
         let times = &self.sends[minute as usize % 2];
         let class = CLASSES_BELOW_MS.iter().position(|below| ms < *below);
-        times.classes[class.unwrap_or(CLASSES_BELOW_MS.len())].fetch_add(1, Ordering::Relaxed);
-        times.fine[fine_class(took)].fetch_add(1, Ordering::Relaxed);
+        times.classes[class.unwrap_or(CLASSES_BELOW_MS.len())].fetch_add(sends, Ordering::Relaxed);
+        times.fine[fine_class(took)].fetch_add(sends, Ordering::Relaxed);
     }
 
     /// A pull found nothing.
@@ -316,10 +316,10 @@ mod tests {
         let begun = Instant::now();
         let pace = Pace::new(begun, EVENING_MS);
         for _ in 0..990 {
-            pace.sent(Duration::from_micros(700), true);
+            pace.sent(Duration::from_micros(700), true, 1);
         }
         for _ in 0..10 {
-            pace.sent(Duration::from_millis(40), false);
+            pace.sent(Duration::from_millis(40), false, 1);
         }
         let told = pace.told(Totals::default(), begun);
         assert_eq!(told.send_classes[..4], [990, 0, 10, 0]);

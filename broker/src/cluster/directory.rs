@@ -46,10 +46,7 @@ impl Directory {
 
     /// The Raft group that owns something; `None` if it does not exist as far as this process knows.
     pub fn owner(&self, owned: Owned<'_>) -> Option<u16> {
-        let open = |topic: &Topic, queue: u32| {
-            let open = topic.open_segment(queue)?;
-            Some(self.moved.open(topic, queue).unwrap_or(open.group))
-        };
+        let open = |topic: &Topic, queue: u32| self.owner_of_queue(topic, queue);
         match owned {
             Owned::Queue(topic, queue) => self.metadata.read(|metadata| open(metadata.topic(topic)?, queue)),
             Owned::Segment(topic, queue, offset) => self.metadata.read(|metadata| {
@@ -63,6 +60,12 @@ impl Directory {
             }),
             Owned::Group(number) => Some(number),
         }
+    }
+
+    /// [`Directory::owner`] of a queue whose topic is at hand.
+    pub fn owner_of_queue(&self, topic: &Topic, queue: u32) -> Option<u16> {
+        let open = topic.open_segment(queue)?;
+        Some(self.moved.open(topic, queue).unwrap_or(open.group))
     }
 
     /// The segments of a queue, oldest first, including segments that the metadata does not show yet; empty for a queue

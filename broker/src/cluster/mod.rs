@@ -13,6 +13,7 @@ mod leaderless;
 mod leaderships;
 pub mod metadata_copy;
 mod moved_queues;
+pub mod new_message;
 mod origin;
 pub mod programs;
 pub mod pursuit;

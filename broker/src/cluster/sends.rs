@@ -1,127 +1,164 @@
-//! Sends of one client on their one hop to the leader, many in one call, and what became of each.
+//! A bundle on its one hop to the leader, and what became of each of its sends.
 //!
 //! ```text
-//! | raft group: 2 | ingress process: 8 | client: 6 | store host: 6 | ingress length: 1 | ingress |
-//! | sequence: 8 | length: 4 | request |   for each send, in the order in which they came
+//! | raft group: 2 | ingress process: 8 | number of the first send: 8 | client: 6 | store host: 6 | ingress length: 1 | ingress |
+//! | messages, in the order in which they came: see `new_message.rs` |
 //! ```
 //!
-//! The answer is `6`, and `length: 4 | reply` for each; or one reply for all, if none was tried.
+//! The answer is one reply for all, if none was tried. Else it is `6`, and for each send one of these:
+//!
+//! ```text
+//! | 0 | position: 8 | queue offset: 8 |
+//! | 1 | position: 8 | queue offset: 8 | length: 2 | unique key that the leader made | length: 2 | recall handle |
+//! | 2 | length: 4 | reply that says why it is not stored |
+//! ```
 
-use std::borrow::Cow;
 use std::net::SocketAddrV4;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::hop;
 
-use super::calls::{put_address, put_name, take_address, take_name};
+use super::calls::{put_address, put_name, put_text, take_address, take_name, take_text};
 use super::replies::{decode_reply, encode_reply};
 use crate::error::Failure;
 use crate::state::ForwardMark;
 
 /// First byte of an answer that tells of each send; [`super::replies`] has those below.
 const EACH: u8 = 6;
-/// Beside each request.
-const SEND_HEAD_BYTES: usize = 12;
+const STORED: u8 = 0;
+const STORED_WITH_TEXTS: u8 = 1;
+const FAILED: u8 = 2;
+const STORED_BYTES: usize = 17;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Sends<'a> {
     pub group: u16,
-    /// The process that numbered them.
-    pub ingress_process: u64,
+    /// The number of the first send; the others follow densely.
+    pub first: ForwardMark,
     pub client: SocketAddrV4,
     pub store_host: SocketAddrV4,
     /// The node that the client asked.
     pub ingress: &'a str,
-    /// Each with its number.
-    pub sends: Vec<(u64, Cow<'a, RemotingCommand>)>,
+    /// For [`super::new_message::read_all`].
+    pub messages: &'a [u8],
 }
 
 impl<'a> Sends<'a> {
     pub(super) fn encoded_len(&self) -> usize {
-        let sends = self.sends.iter();
-        let sends = sends.map(|(_, request)| SEND_HEAD_BYTES + hop::encoded_len(request));
-        23 + self.ingress.len() + sends.sum::<usize>()
+        31 + self.ingress.len() + self.messages.len()
     }
 
     pub(super) fn put(&self, out: &mut BytesMut) {
         out.put_u16(self.group);
-        out.put_u64(self.ingress_process);
+        out.put_u64(self.first.ingress);
+        out.put_u64(self.first.sequence);
         put_address(out, self.client);
         put_address(out, self.store_host);
         put_name(out, self.ingress);
-        for (sequence, request) in &self.sends {
-            out.put_u64(*sequence);
-            out.put_u32(hop::encoded_len(request) as u32);
-            hop::encode(request, out);
-        }
+        out.put_slice(self.messages);
     }
 
-    pub(super) fn read(call: &'a Bytes) -> Option<Self> {
+    pub(super) fn read(call: &'a [u8]) -> Option<Self> {
         let mut rest = &call[1..];
-        let group = rest.try_get_u16().ok()?;
-        let ingress_process = rest.try_get_u64().ok()?;
-        let client = take_address(&mut rest)?;
-        let store_host = take_address(&mut rest)?;
-        let ingress = take_name(&mut rest)?;
-        let mut sends = Vec::new();
-        while !rest.is_empty() {
-            let sequence = rest.try_get_u64().ok()?;
-            let length = rest.try_get_u32().ok()? as usize;
-            let (request, after) = rest.split_at_checked(length)?;
-            rest = after;
-            sends.push((sequence, Cow::Owned(hop::decode(call.slice_ref(request))?)));
-        }
         Some(Self {
-            group,
-            ingress_process,
-            client,
-            store_host,
-            ingress,
-            sends,
-        })
-    }
-
-    /// The requests, with the marks by which the Raft group knows them again.
-    pub fn numbered(&self) -> Vec<(&RemotingCommand, Option<ForwardMark>)> {
-        let sends = self.sends.iter().map(|(sequence, request)| {
-            let mark = ForwardMark {
-                ingress: self.ingress_process,
-                sequence: *sequence,
+            group: rest.try_get_u16().ok()?,
+            first: ForwardMark {
+                ingress: rest.try_get_u64().ok()?,
+                sequence: rest.try_get_u64().ok()?,
                 part: 0,
                 repeated: false,
-            };
-            (&**request, Some(mark))
-        });
-        sends.collect()
+            },
+            client: take_address(&mut rest)?,
+            store_host: take_address(&mut rest)?,
+            ingress: take_name(&mut rest)?,
+            messages: rest,
+        })
     }
 }
 
+/// What the answer to a send needs beside the send itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Stored {
+    pub position: i64,
+    pub queue_offset: i64,
+    /// Set if the producer gave no unique key.
+    pub made_key: Option<String>,
+    /// Set if the message waits for its time.
+    pub recall_handle: Option<String>,
+}
+
+pub type Outcome = Result<Stored, Failure>;
+
 /// Writes what became of each send.
-pub fn encode_outcomes(sends: &Sends<'_>, outcomes: &[Result<RemotingCommand, Failure>]) -> Bytes {
-    let mut out = BytesMut::with_capacity(1 + outcomes.len() * 256);
+pub fn encode_outcomes(outcomes: Vec<Outcome>) -> Bytes {
+    let mut out = BytesMut::with_capacity(1 + outcomes.len() * STORED_BYTES);
     out.put_u8(EACH);
-    for ((_, request), outcome) in sends.sends.iter().zip(outcomes) {
-        let reply = encode_reply(outcome, Some(request));
-        out.put_u32(reply.len() as u32);
-        out.put_slice(&reply);
+    for outcome in outcomes {
+        match outcome {
+            Ok(stored) => put_stored(&mut out, &stored),
+            Err(failure) => {
+                // A final answer needs a request to answer. The ingress reads only its code and remark.
+                let reply = encode_reply(&Err(failure), Some(&RemotingCommand::request(0)));
+                out.put_u8(FAILED);
+                out.put_u32(reply.len() as u32);
+                out.put_slice(&reply);
+            }
+        }
     }
     out.freeze()
 }
 
-/// Reads what [`encode_outcomes`] wrote of so many sends, or what the other node says of all.
-pub fn decode_outcomes(mut answer: Bytes, sends: usize) -> Vec<Result<RemotingCommand, Failure>> {
-    let garbled = || Failure::Unknown("garbled answer of the leader".to_owned());
-    if answer.first() != Some(&EACH) {
-        let failure = decode_reply(answer).err().unwrap_or_else(garbled);
-        return vec![Err(failure); sends];
+fn put_stored(out: &mut BytesMut, stored: &Stored) {
+    let texts = [&stored.made_key, &stored.recall_handle];
+    let has_texts = texts.iter().any(|text| text.is_some());
+    let mut fixed = [0; STORED_BYTES];
+    let mut room = &mut fixed[..];
+    room.put_u8(if has_texts { STORED_WITH_TEXTS } else { STORED });
+    room.put_i64(stored.position);
+    room.put_i64(stored.queue_offset);
+    out.extend_from_slice(&fixed);
+    if has_texts {
+        for text in texts {
+            put_text(out, text.as_deref().unwrap_or_default());
+        }
     }
-    answer.advance(1);
-    let mut next = || {
-        let length = answer.try_get_u32().ok()? as usize;
-        (length <= answer.len()).then(|| decode_reply(answer.split_to(length)))
+}
+
+/// Reads what [`encode_outcomes`] wrote of so many sends, or what the other node says of all.
+pub fn decode_outcomes(answer: Bytes, sends: usize) -> Vec<Outcome> {
+    let Some((&EACH, mut rest)) = answer.split_first() else {
+        return vec![Err(decode_reply(answer).err().unwrap_or_else(garbled)); sends];
     };
-    (0..sends).map(|_| next().unwrap_or_else(|| Err(garbled()))).collect()
+    let mut outcomes = Vec::with_capacity(sends);
+    outcomes.extend(std::iter::from_fn(|| take_outcome(&mut rest)).take(sends));
+    outcomes.resize_with(sends, || Err(garbled()));
+    outcomes
+}
+
+fn take_outcome(rest: &mut &[u8]) -> Option<Outcome> {
+    let kind = rest.try_get_u8().ok()?;
+    if kind == FAILED {
+        let length = rest.try_get_u32().ok()? as usize;
+        let reply = decode_reply(Bytes::copy_from_slice(rest.split_off(..length)?));
+        let answered = |answer: RemotingCommand| Failure::answer(answer.code, answer.remark.unwrap_or_default());
+        return Some(Err(reply.map_or_else(|failure| failure, answered)));
+    }
+    let (position, queue_offset) = (rest.try_get_i64().ok()?, rest.try_get_i64().ok()?);
+    let mut text = || match kind {
+        STORED => Some(None),
+        STORED_WITH_TEXTS => take_text(rest).map(|text| Some(text.to_owned()).filter(|text| !text.is_empty())),
+        _ => None,
+    };
+    Some(Ok(Stored {
+        position,
+        queue_offset,
+        made_key: text()?,
+        recall_handle: text()?,
+    }))
+}
+
+fn garbled() -> Failure {
+    Failure::Unknown("garbled answer of the leader".to_owned())
 }
 
 #[cfg(test)]
@@ -131,58 +168,68 @@ mod tests {
     use super::super::calls::Call;
     use super::*;
 
-    fn request(opaque: i32) -> RemotingCommand {
-        let mut request = RemotingCommand::request(310).with_body(Bytes::from_static(b"body"));
-        request.opaque = opaque;
-        request.fields.push("b", "T");
-        request
-    }
-
-    fn sends<'a>(requests: &'a [RemotingCommand]) -> Sends<'a> {
-        Sends {
+    #[test]
+    fn sends_survive_their_hop() {
+        let call = Call::Sends(Sends {
             group: 7,
-            ingress_process: 5,
+            first: ForwardMark {
+                ingress: 5,
+                sequence: 6,
+                part: 0,
+                repeated: false,
+            },
             client: SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, 9), 40_000),
             store_host: SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, 2), 10_911),
             ingress: "n2",
-            sends: (6..).zip(requests.iter().map(Cow::Borrowed)).collect(),
-        }
-    }
-
-    #[test]
-    fn sends_survive_their_hop() {
-        let requests = [request(1), request(2)];
-        let call = Call::Sends(sends(&requests));
+            messages: b"M",
+        });
         let bytes = call.encode();
-        let head = b"\x18\0\x07\0\0\0\0\0\0\0\x05\x0a\0\0\x09\x9c\x40\x0a\0\0\x02\x2a\x9f\x02n2\0\0\0\0\0\0\0\x06";
-        assert_eq!(&bytes[..head.len()], head);
-        assert_eq!(Call::decode(&bytes), Some(call.clone()));
-        let one = Call::Sends(sends(&requests[..1])).encode().len();
-        let none = Call::Sends(sends(&[])).encode().len();
-        for end in (0..bytes.len()).filter(|end| ![none, one].contains(end)) {
+        let golden = b"\x18\0\x07\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x06\x0a\0\0\x09\x9c\x40\x0a\0\0\x02\x2a\x9f\x02n2M";
+        assert_eq!(&bytes[..], golden);
+        assert_eq!(Call::decode(&bytes), Some(call));
+        for end in 0..bytes.len() - 1 {
             assert_eq!(Call::decode(&bytes.slice(..end)), None, "cut at {end}");
         }
     }
 
     #[test]
-    fn what_became_of_each_survives_its_way_back() {
-        let requests = [request(1), request(2), request(3)];
-        let sends = sends(&requests);
+    fn what_became_of_each_survives_its_way_back_and_what_is_cut_off_is_unknown() {
+        let plain = Stored {
+            position: 1,
+            queue_offset: 2,
+            ..Stored::default()
+        };
         let busy = Failure::Busy("full".to_owned());
-        let outcomes = [
-            Ok(RemotingCommand::response(&requests[0], 0)),
+        let outcomes = vec![
+            Ok(plain.clone()),
             Err(busy.clone()),
+            Ok(Stored {
+                made_key: Some("K".to_owned()),
+                ..plain.clone()
+            }),
             Err(Failure::no_topic("T")),
+            Ok(Stored {
+                recall_handle: Some("H".to_owned()),
+                ..plain
+            }),
         ];
-        let bytes = encode_outcomes(&sends, &outcomes);
-        let back = decode_outcomes(bytes.clone(), 3);
-        assert_eq!(back[0].as_ref().map(|answer| answer.opaque), Ok(1));
-        assert_eq!(back[1], Err(busy.clone()));
-        assert_eq!(back[2].as_ref().map(|answer| (answer.code, answer.opaque)), Ok((17, 3)));
-        let cut = decode_outcomes(bytes.slice(..bytes.len() - 1), 3);
-        assert!(cut[0].is_ok() && matches!(cut[2], Err(Failure::Unknown(_))));
-        for outcome in decode_outcomes(encode_reply(&Err(busy.clone()), None), 2) {
-            assert_eq!(outcome, Err(busy.clone()), "one reply for all");
+        let bytes = encode_outcomes(outcomes.clone());
+        assert_eq!(&bytes[..18], b"\x06\0\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02");
+        assert_eq!(decode_outcomes(bytes.clone(), 5), outcomes);
+        for end in 0..bytes.len() {
+            let cut = decode_outcomes(bytes.slice(..end), 5);
+            let whole = cut
+                .iter()
+                .zip(&outcomes)
+                .take_while(|(read, sent)| read == sent)
+                .count();
+            let is_unknown = |outcome: &Outcome| matches!(outcome, Err(Failure::Unknown(_)));
+            assert!(
+                whole < 5 && cut[whole..].iter().all(is_unknown),
+                "cut at {end}: {cut:?}"
+            );
         }
+        let for_all = decode_outcomes(encode_reply(&Err(busy.clone()), None), 2);
+        assert_eq!(for_all, [Err(busy.clone()), Err(busy)]);
     }
 }

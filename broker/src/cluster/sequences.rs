@@ -24,14 +24,19 @@ impl Sequences {
 
     /// The next number of a Raft group.
     pub fn next(&self, group: u16) -> ForwardMark {
+        self.next_of(group, 1)
+    }
+
+    /// The first of the next `count` numbers.
+    pub fn next_of(&self, group: u16, count: u64) -> ForwardMark {
         let known = self
             .next
             .read()
             .get(&group)
-            .map(|next| next.fetch_add(1, Ordering::Relaxed));
+            .map(|next| next.fetch_add(count, Ordering::Relaxed));
         let sequence = known.unwrap_or_else(|| {
             let mut table = self.next.write();
-            table.entry(group).or_default().fetch_add(1, Ordering::Relaxed)
+            table.entry(group).or_default().fetch_add(count, Ordering::Relaxed)
         });
         ForwardMark {
             ingress: self.ingress,
@@ -57,6 +62,10 @@ mod tests {
         let sequences = Sequences::new();
         let drawn: Vec<u64> = [1, 1, 2, 1, 2].map(|group| sequences.next(group).sequence).into();
         assert_eq!(drawn, [0, 1, 0, 2, 1]);
+        assert_eq!(
+            [sequences.next_of(2, 5), sequences.next(2)].map(|mark| mark.sequence),
+            [2, 7]
+        );
         assert_ne!(sequences.next(1).ingress, Sequences::new().next(1).ingress);
     }
 }

@@ -11,7 +11,7 @@
 //! recognises when it comes again. Everything else is an unknown outcome and is told as such. `cluster/pursuit.rs` decides when
 //! it is sent again; the sends of a connection to one queue stay in order meanwhile ([`crate::clients::lanes`]).
 
-pub mod together;
+pub mod bundle;
 mod tries;
 
 use std::borrow::Cow;
@@ -101,19 +101,14 @@ pub fn at_owner_within(
 
 /// The queue that a send names, if it is known here and surely the one the message goes to.
 pub fn named_queue<'a>(directory: &Directory, request: &'a RemotingCommand) -> Option<Owned<'a>> {
-    let (topic, queue, _) = queue_and_group(directory, request)?;
-    Some(Owned::Queue(topic, queue))
-}
-
-/// Topic and number of that queue, and the Raft group that owns it.
-fn queue_and_group<'a>(directory: &Directory, request: &'a RemotingCommand) -> Option<(&'a str, u32, u16)> {
     let fields = SendFields::of(request.code);
     let queue = request.fields.get(fields.queue)?.parse().ok()?;
     let topic = request.fields.get(fields.topic)?;
     if names::group_of_retry_topic(topic).is_some() {
         return None;
     }
-    Some((topic, queue, directory.owner(Owned::Queue(topic, queue))?))
+    let owned = Owned::Queue(topic, queue);
+    directory.owner(owned).map(|_| owned)
 }
 
 /// The place of a send to a queue among those of its connection.
@@ -206,15 +201,16 @@ const HERE: NonZeroU64 = NonZeroU64::MIN;
 
 /// The way that this send may share with others. `None` if the leader is a guess or not connected: the send goes alone.
 fn way<'a>(broker: &Broker, owned: Owned<'_>, group: u16, seen: &'a Leadership) -> Option<Way<'a>> {
-    let leader = seen
-        .leader
-        .as_deref()
-        .filter(|_| !broker.directory.owner_is_hearsay(owned))?;
-    let connection = match leader == broker.node {
-        true => HERE,
-        false => broker.peers.connection(leader)?,
-    };
+    let connection = connection_to(broker, seen).filter(|_| !broker.directory.owner_is_hearsay(owned))?;
     Some((group, seen, connection))
+}
+
+/// The connection to the leader, if that is known and connected.
+fn connection_to(broker: &Broker, seen: &Leadership) -> Option<NonZeroU64> {
+    match seen.leader.as_deref()? {
+        leader if leader == broker.node => Some(HERE),
+        leader => broker.peers.connection(leader),
+    }
 }
 
 /// Waits until a send may go, and says where it goes then.

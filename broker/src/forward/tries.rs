@@ -37,7 +37,10 @@ pub(super) struct Tries {
 
 impl Tries {
     pub(super) fn new(repeat: Repeat, ticket: Option<Ticket>, patience: Duration) -> Self {
-        let begun = Instant::now();
+        Self::begun(Instant::now(), repeat, ticket, patience)
+    }
+
+    pub(super) fn begun(begun: Instant, repeat: Repeat, ticket: Option<Ticket>, patience: Duration) -> Self {
         let deadline = begun + patience;
         let last_try = match repeat {
             Repeat::Harmless => deadline,
@@ -80,8 +83,8 @@ impl Tries {
         (group, seen): (u16, &Leadership),
         outcome: Result<RemotingCommand, Failure>,
     ) -> Option<Result<RemotingCommand, Failure>> {
-        let failure = match (outcome, &self.uncertain) {
-            (Ok(answer), Some((_, failure))) if answer.code != response::SUCCESS => return Some(Err(failure.clone())),
+        match (outcome, &self.uncertain) {
+            (Ok(answer), Some((_, failure))) if answer.code != response::SUCCESS => Some(Err(failure.clone())),
             (Ok(answer), _) => {
                 if self.repeat == Repeat::Recognised && answer.code == response::SUCCESS {
                     if broker.directory.owner_is_hearsay(owned) {
@@ -91,10 +94,20 @@ impl Tries {
                         ticket.stored();
                     }
                 }
-                return Some(Ok(answer));
+                Some(Ok(answer))
             }
-            (Err(failure), _) => failure,
-        };
+            (Err(failure), _) => self.failed(broker, owned, (group, seen), failure).map(Err),
+        }
+    }
+
+    /// [`Tries::learn`] of a try that failed.
+    pub(super) fn failed(
+        &mut self,
+        broker: &Arc<Broker>,
+        owned: Owned<'_>,
+        (group, seen): (u16, &Leadership),
+        failure: Failure,
+    ) -> Option<Failure> {
         let numbered = self.number.is_some();
         match failure {
             // Whatever was sent to the group before, it would know: nothing of it is stored.
@@ -108,7 +121,7 @@ impl Tries {
         let told = self.uncertain.as_ref().map_or(&failure, |(_, failure)| failure).clone();
         match self.pursuit.learn(broker, owned, (group, seen), &failure, harmless) {
             Some(again) => self.refused = Some(Box::new((told, again))),
-            None => return Some(Err(told)),
+            None => return Some(told),
         }
         if let Some(ticket) = &mut self.ticket {
             ticket.again(self.uncertain.is_none());

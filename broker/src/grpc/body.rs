@@ -7,13 +7,13 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
+use flotilla_api::grpc::HEAD_BYTES;
 use flotilla_api::limits::FRAME_BYTES_MAX;
 use futures_util::future::BoxFuture;
 use http_body::{Body, Frame};
 use parking_lot::Mutex;
 use tokio::time::{Sleep, sleep};
 
-use super::codec::HEAD_BYTES;
 use super::exchange::BoxError;
 use crate::clients::incoming::{Budget, FREE_FRAME_BYTES, Share, time_for};
 

@@ -3,13 +3,12 @@
 
 use std::marker::PhantomData;
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
+use flotilla_api::grpc::HEAD_BYTES;
 use prost::Message;
 use tonic::Status;
 use tonic::codec::{self, BufferSettings, DecodeBuf, EncodeBuf};
 
-/// Before each message: a compression flag and its length.
-pub(super) const HEAD_BYTES: usize = 5;
 const BUFFER_BYTES: usize = 512;
 /// Bytes of several messages that are written together.
 const TOGETHER_BYTES: usize = 32 * 1024;
@@ -19,16 +18,6 @@ pub(super) fn only_message<M: Message + Default>(bytes: &Bytes) -> Option<M> {
     let (&[flag, ref length @ ..], message) = bytes.split_first_chunk::<HEAD_BYTES>()?;
     let is_whole = flag == 0 && u32::from_be_bytes(*length) as usize == message.len();
     is_whole.then(|| M::decode(bytes.slice(HEAD_BYTES..)).ok())?
-}
-
-/// A short message with its head.
-pub(super) fn framed(message: &impl Message) -> Bytes {
-    let length = message.encoded_len();
-    let mut bytes = Vec::with_capacity(HEAD_BYTES + length);
-    bytes.put_u8(0);
-    bytes.put_u32(length as u32);
-    message.encode_raw(&mut bytes);
-    bytes.into()
 }
 
 #[derive(Debug)]
@@ -94,7 +83,7 @@ impl<M: Message + Default> codec::Decoder for Coder<M> {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_api::grpc::Resource;
+    use flotilla_api::grpc::{Resource, framed};
 
     use super::*;
 

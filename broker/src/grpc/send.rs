@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::io::Read;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::{Bytes, BytesMut};
@@ -12,8 +13,8 @@ use flotilla_api::grpc::{
 use flotilla_api::limits::BATCH_MESSAGES_MAX;
 use flotilla_api::message::SYS_TRANSACTION_PREPARED;
 use flotilla_api::remoting::codes::request as codes;
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::send::{SendMessageHeader, SendMessageResponse as Stored};
+use flotilla_api::remoting::frame::{Envelope, RemotingCommand};
+use flotilla_api::remoting::headers::send::{SendMessageHeader, SendMessageResponse as Answered};
 use flotilla_api::{batch, message_id};
 use flotilla_controller::metadata::Topic;
 use flotilla_raft_store::blocking;
@@ -24,10 +25,12 @@ use super::message::{kind, stored_properties};
 use super::transaction::HalfMessage;
 use super::{Call, Front, message, names, routes};
 use crate::clients::incoming::{FREE_FRAME_BYTES, Share};
+use crate::cluster::new_message::NewMessage;
+use crate::cluster::sends::Stored;
 use crate::cluster::{Broker, Origin, topic_changes};
 use crate::error::Failure;
 use crate::handlers::send_queue::led_queue;
-use crate::leader::send_check::{body_bytes_max, body_fault, name_as_new};
+use crate::leader::send_check::{body_bytes_max, body_fault};
 use crate::server::router;
 
 const USER_PROPERTIES_MAX: usize = 128;
@@ -54,9 +57,9 @@ pub(super) async fn send(call: Call, mut request: SendMessageRequest) -> Result<
     let origin = call.origin();
     match <[Message; 1]>::try_from(request.messages) {
         Ok([message]) => {
-            let (command, single) = Single::of(&front.broker, &topic, message);
-            let answer = router::handle(&front.broker, command, origin).await;
-            Ok(single.response(caller, answer.as_ref()))
+            let (outgoing, single) = Single::of(&front.broker, topic, message);
+            let answer = router::handle(&front.broker, outgoing.command(), origin).await;
+            Ok(single.response(caller, stored(answer)))
         }
         Err(messages) => Ok(SendMessageResponse {
             status: Some(ok()),
@@ -65,16 +68,16 @@ pub(super) async fn send(call: Call, mut request: SendMessageRequest) -> Result<
     }
 }
 
-/// The command for a request of one message that passes all checks, with nothing to wait for. Else the request, for [`send`].
+/// The message of a request with only one that passes all checks, with nothing to wait for. Else the request, for [`send`].
 pub(super) fn at_once(
     broker: &Broker,
     mut request: SendMessageRequest,
-) -> Result<(RemotingCommand, Single), SendMessageRequest> {
+) -> Result<(Outgoing, Single), SendMessageRequest> {
     let is_plain = matches!(&request.messages[..], [only] if system(only).body_encoding() != Encoding::Gzip);
     let name = is_plain.then(|| checked_topic(broker, &request).ok()).flatten();
     let topic = name.and_then(|name| broker.directory.topic(name));
     match topic.filter(|topic| check_kinds(topic, &mut request).is_ok()) {
-        Some(topic) => Ok(Single::of(broker, &topic, request.messages.swap_remove(0))),
+        Some(topic) => Ok(Single::of(broker, topic, request.messages.swap_remove(0))),
         None => Err(request),
     }
 }
@@ -152,7 +155,7 @@ async fn send_batch(
     let answer = router::handle(broker, command, origin.clone()).await;
     let answer = answer.ok_or_else(|| Failure::Unknown("no answer".to_owned()))?;
     Fault::of(&answer)?;
-    let stored = Stored::decode(&answer.fields).map_err(Failure::from)?;
+    let stored = Answered::decode(&answer.fields).map_err(Failure::from)?;
     let entries = systems
         .iter()
         .zip(stored.queue_offset..)
@@ -172,60 +175,105 @@ pub(super) struct Single {
     is_half: bool,
 }
 
-impl Single {
-    /// With the message as a remoting client would send it.
-    fn of(broker: &Broker, topic: &Topic, mut message: Message) -> (RemotingCommand, Self) {
-        let system = message.system_properties.take().unwrap_or_default();
-        let is_half = system.message_type() == MessageType::Transaction;
-        let name = topic.config.name.as_str();
-        let properties = stored_properties(&message, &system, name, is_half);
-        let mut command = RemotingCommand::request(codes::SEND_MESSAGE_V2).with_body(message.body);
-        let header = SendMessageHeader {
+/// A message as a remoting client would send it.
+pub(super) struct Outgoing {
+    topic: Arc<Topic>,
+    queue: i32,
+    sys_flag: i32,
+    born_timestamp: i64,
+    properties: String,
+    body: Bytes,
+}
+
+impl Outgoing {
+    pub(super) const ENVELOPE: Envelope = Envelope::of(codes::SEND_MESSAGE_V2);
+
+    fn header(&self) -> SendMessageHeader<'_> {
+        let name = self.topic.config.name.as_str();
+        SendMessageHeader {
+            // The name of the topic stands for the producer group.
             producer_group: name,
             topic: name,
-            queue: queue(broker, topic, &system),
+            queue: self.queue,
+            sys_flag: self.sys_flag,
+            born_timestamp: self.born_timestamp,
+            properties: Some(&self.properties),
+            ..SendMessageHeader::default()
+        }
+    }
+
+    /// `None` if its queue follows from the message.
+    pub(super) fn message(&self) -> Option<NewMessage<'_>> {
+        NewMessage::of(&self.header(), &self.body)
+    }
+
+    pub(super) fn command(self) -> RemotingCommand {
+        let mut command = Self::ENVELOPE.request();
+        self.header().encode(&mut command.fields, true);
+        command.with_body(self.body)
+    }
+}
+
+impl Single {
+    fn of(broker: &Broker, topic: Arc<Topic>, mut message: Message) -> (Outgoing, Self) {
+        let system = message.system_properties.take().unwrap_or_default();
+        let is_half = system.message_type() == MessageType::Transaction;
+        let outgoing = Outgoing {
+            queue: queue(broker, &topic, &system),
             sys_flag: if is_half { SYS_TRANSACTION_PREPARED } else { 0 },
             born_timestamp: system
                 .born_timestamp
                 .map_or_else(|| broker.clock.now_ms(), names::time_ms),
-            properties: Some(&properties),
-            ..SendMessageHeader::default()
+            properties: stored_properties(&message, &system, &topic.config.name, is_half),
+            body: message.body,
+            topic,
         };
-        header.encode(&mut command.fields, true);
-        // The name of the topic stands for the producer group.
-        name_as_new(&mut command);
         let message_id = system.message_id;
-        (command, Self { message_id, is_half })
+        (outgoing, Self { message_id, is_half })
     }
 
-    pub(super) fn response(self, caller: &Caller, answer: Option<&RemotingCommand>) -> SendMessageResponse {
-        let entry = self.entry(answer).unwrap_or_else(|fault| SendResultEntry {
-            status: Some(fault.status(caller)),
-            ..SendResultEntry::default()
-        });
+    pub(super) fn response(self, caller: &Caller, outcome: Result<Stored, Fault>) -> SendMessageResponse {
+        let entry = match outcome {
+            Ok(stored) => self.entry(stored),
+            Err(fault) => SendResultEntry {
+                status: Some(fault.status(caller)),
+                ..SendResultEntry::default()
+            },
+        };
         SendMessageResponse {
             status: entry.status.clone(),
             entries: vec![entry],
         }
     }
 
-    fn entry(self, answer: Option<&RemotingCommand>) -> Result<SendResultEntry, Fault> {
-        let answer = answer.ok_or_else(|| Failure::Unknown("no answer".to_owned()))?;
-        Fault::of(answer)?;
-        let stored = Stored::decode(&answer.fields).map_err(Failure::from)?;
-        let place = self.is_half.then(|| message_id::decode(stored.message_id)).flatten();
-        let half = place.map(|(_, position)| HalfMessage {
+    fn entry(self, stored: Stored) -> SendResultEntry {
+        let half = self.is_half.then_some(HalfMessage {
             id: stored.queue_offset,
-            position,
+            position: stored.position,
         });
-        Ok(SendResultEntry {
+        SendResultEntry {
             status: Some(ok()),
             transaction_id: half.map_or_else(|| self.message_id.clone(), |half| half.to_string()),
             message_id: self.message_id,
             offset: stored.queue_offset,
-            recall_handle: stored.recall_handle.unwrap_or_default().to_owned(),
-        })
+            recall_handle: stored.recall_handle.unwrap_or_default(),
+        }
     }
+}
+
+/// What the answer to the command of a single message says.
+pub(super) fn stored(answer: Option<RemotingCommand>) -> Result<Stored, Fault> {
+    let answer = answer.ok_or_else(|| Failure::Unknown("no answer".to_owned()))?;
+    Fault::of(&answer)?;
+    let told = Answered::decode(&answer.fields).map_err(Failure::from)?;
+    let place = message_id::decode(told.message_id);
+    let (_, position) = place.ok_or_else(|| Failure::Unknown("the answer has no message id".to_owned()))?;
+    Ok(Stored {
+        position,
+        queue_offset: told.queue_offset,
+        made_key: None,
+        recall_handle: told.recall_handle.map(str::to_owned),
+    })
 }
 
 fn system(message: &Message) -> Cow<'_, SystemProperties> {

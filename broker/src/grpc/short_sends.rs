@@ -1,13 +1,13 @@
 //! Short sends of a connection that came whole: the connection's task serves them, without a task or a buffer for each.
 //!
-//! Single messages that came in one turn go on together, as those of remoting clients do ([`together`]). They have no lanes:
+//! Single messages that came in one turn go on in bundles, as those of remoting clients do. They have no lanes:
 //! gRPC promises no order between calls that are under way at the same time.
 
 use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use flotilla_api::grpc::{SERVICE, SendMessageRequest, SendMessageResponse};
+use flotilla_api::grpc::{SERVICE, SendMessageRequest, SendMessageResponse, framed};
 use flotilla_api::remoting::frame::RemotingCommand;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -16,13 +16,13 @@ use h2::server::SendResponse;
 
 use super::exchange::{Exchange, reply_at_once, unless_reset};
 use super::fault::{Answer, Fault};
-use super::send::{self, Single};
+use super::send::{self, Outgoing, Single};
 use super::unsent::{Calls, Piece, UnderWay};
 use super::{Call, Front, codec, service};
 use crate::clients::REQUESTS_IN_FLIGHT_MAX;
 use crate::clients::incoming::FREE_FRAME_BYTES;
 use crate::cluster::{Broker, Origin};
-use crate::forward::together::{self, Sent, Together};
+use crate::forward::bundle::{Bundle, Bundler, Done, Sent};
 use crate::server::router;
 
 const NAME: &str = "SendMessage";
@@ -49,10 +49,8 @@ struct Ended {
 /// The sends that came since the connection was last polled. They count as one call of the connection.
 struct Turn {
     under_way: Arc<UnderWay>,
-    calls: u64,
-    /// The number of a command is its place in `waiting`.
-    commands: Vec<RemotingCommand>,
-    waiting: Vec<Option<Waiting>>,
+    calls: usize,
+    bundler: Bundler<Waiting>,
 }
 
 struct Waiting {
@@ -83,8 +81,7 @@ impl ShortSends {
         let turn = self.turn.get_or_insert_with(|| Turn {
             under_way: self.calls.begin(&self.front.unsent),
             calls: 0,
-            commands: Vec::with_capacity(self.usual),
-            waiting: Vec::with_capacity(self.usual),
+            bundler: Bundler::new(&self.front.broker, self.usual),
         });
         turn.calls += 1;
         self.unanswered += 1;
@@ -92,11 +89,18 @@ impl ShortSends {
         let call = Call::new(self.front.clone(), turn.under_way.clone(), self.client, headers);
         let respond = exchange.respond;
         let admitted = service::named(&call.caller).and_then(|()| call.admit(&request));
-        match admitted.map(|_| send::at_once(&self.front.broker, request)) {
-            Ok(Ok((mut command, single))) => {
-                command.opaque = turn.waiting.len() as i32;
-                turn.commands.push(command);
-                turn.waiting.push(Some(Waiting { respond, call, single }));
+        let broker = &self.front.broker;
+        match admitted.map(|_| send::at_once(broker, request)) {
+            Ok(Ok((outgoing, single))) => {
+                let waiting = Waiting { respond, call, single };
+                let added = match outgoing.message() {
+                    Some(message) => turn.bundler.add(broker, None, (Outgoing::ENVELOPE, message), waiting),
+                    None => Err(waiting),
+                };
+                if let Err(waiting) = added {
+                    let way = Way::Unknown(Box::new(outgoing.command()));
+                    self.under_way.push(waiting.go_on(way).boxed());
+                }
             }
             Ok(Err(request)) => self.under_way.push(alone(call, Ok(request), respond).boxed()),
             Err(fault) => self.under_way.push(alone(call, Err(fault), respond).boxed()),
@@ -109,34 +113,16 @@ impl ShortSends {
         let Some(turn) = self.turn.take() else {
             return false;
         };
-        let Turn {
-            calls,
-            commands,
-            mut waiting,
-            ..
-        } = turn;
         let broker = &self.front.broker;
-        broker.metrics.grpc_requests.with_label_values(&[NAME]).inc_by(calls);
-        self.usual = commands.len();
-        let parted = together::part(broker, commands, None);
-        router::came_together(broker, &parted);
-        for mut together in parted.together {
-            let sends = together.sends.iter_mut().zip(0..);
-            let own = sends.map(|(sent, place)| take(&mut waiting, std::mem::replace(&mut sent.request.opaque, place)));
-            let own = own.map(Some).collect();
+        let requests = broker.metrics.grpc_requests.with_label_values(&[NAME]);
+        requests.inc_by(turn.calls as u64);
+        self.usual = turn.calls;
+        let (bundles, alone) = router::came_together(broker, turn.bundler);
+        for bundle in bundles {
             let origin = super::origin(broker, self.client);
-            self.under_way
-                .push(store(broker.clone(), origin, together, own).boxed());
+            self.under_way.push(store(broker.clone(), origin, bundle).boxed());
         }
-        for sent in parted.alone {
-            let waiting = take(&mut waiting, sent.request.opaque);
-            self.under_way.push(waiting.go_on(Way::Begun(Box::new(sent))).boxed());
-        }
-        for command in parted.unknown {
-            let waiting = take(&mut waiting, command.opaque);
-            self.under_way
-                .push(waiting.go_on(Way::Unknown(Box::new(command))).boxed());
-        }
+        self.under_way.extend(alone.into_iter().map(go_on));
         true
     }
 
@@ -156,28 +142,27 @@ fn short_send(exchange: &mut Exchange) -> Option<SendMessageRequest> {
         return None;
     }
     let body = request.body_mut().peek()?;
-    codec::only_message(body).filter(|_| body.len() <= FREE_FRAME_BYTES)
+    (body.len() <= FREE_FRAME_BYTES).then(|| codec::only_message(body))?
 }
 
-fn take(waiting: &mut [Option<Waiting>], number: i32) -> Waiting {
-    let place = waiting.get_mut(number as usize).and_then(Option::take);
-    place.expect("each send ends once, under its number")
-}
-
-/// Has the leader store sends that go the same way. The number of each is its place in `waiting`.
-async fn store(broker: Arc<Broker>, origin: Origin, together: Together, mut waiting: Vec<Option<Waiting>>) -> Ended {
-    let (answers, left) = router::handle_together(&broker, together, origin).await;
-    for stored in answers {
-        let Waiting { respond, call, single } = take(&mut waiting, stored.opaque);
-        reply(&call, respond, &single.response(&call.caller, Some(&stored)));
-    }
-    let calls = waiting.len();
-    let left = left.into_iter().map(|sent| {
-        let waiting = take(&mut waiting, sent.request.opaque);
-        waiting.go_on(Way::Begun(Box::new(sent))).boxed()
-    });
-    let left = left.collect();
+/// Has the leader store a bundle.
+async fn store(broker: Arc<Broker>, origin: Origin, bundle: Bundle<Waiting>) -> Ended {
+    let calls = bundle.envelopes().len();
+    let answer = |done: Done<'_, Waiting>| {
+        let Waiting { respond, call, single } = done.kept;
+        reply(
+            &call,
+            respond,
+            &single.response(&call.caller, done.outcome.map_err(Fault::from)),
+        );
+    };
+    let left = router::handle_bundle(&broker, bundle, &origin, answer).await;
+    let left = left.into_iter().map(go_on).collect();
     Ended { calls, left }
+}
+
+fn go_on((sent, waiting): (Sent, Waiting)) -> BoxFuture<'static, Ended> {
+    waiting.go_on(Way::Begun(Box::new(sent))).boxed()
 }
 
 /// How far a send is that goes on alone.
@@ -195,7 +180,7 @@ impl Waiting {
                 Way::Begun(sent) => router::handle_sent(broker, *sent, origin).await,
                 Way::Unknown(command) => router::handle(broker, *command, origin).await,
             };
-            single.response(&call.caller, stored.as_ref())
+            single.response(&call.caller, send::stored(stored))
         };
         reply_unless_reset(&call, respond, answer).await
     }
@@ -230,5 +215,5 @@ async fn reply_unless_reset(
 
 fn reply(call: &Call, respond: SendResponse<Piece>, answer: &SendMessageResponse) {
     service::count(&call.front.broker.metrics, answer.code());
-    reply_at_once(respond, Piece::new(codec::framed(answer), &call.under_way));
+    reply_at_once(respond, Piece::new(framed(answer), &call.under_way));
 }

@@ -244,7 +244,7 @@ mod tests {
         let text = running(Duration::from_secs(2 * 86_400 + 3 * 3_600 + 4 * 60 + 5));
         assert_eq!(text, "[ 2 days, 3 hours, 4 minutes, 5 seconds ]");
         let pace = Pace::new(Instant::now(), 0);
-        pace.sent(Duration::from_millis(20), true);
+        pace.sent(Duration::from_millis(20), true, 1);
         let mut table = BTreeMap::new();
         of_pace(
             &pace.told(Totals::default(), Instant::now()),

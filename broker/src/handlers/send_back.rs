@@ -24,8 +24,8 @@ use super::retry_policy::retry_delay;
 use super::send_queue;
 use crate::cluster::{Broker, Origin, coordinators, topic_changes};
 use crate::error::{Failure, check_group};
-use crate::leader::send::CLIENT_SYS_FLAGS;
 use crate::leader::send_check::{NO_BATCH_OF_RETRIES, check_readable, illegal};
+use crate::leader::send_frames::CLIENT_SYS_FLAGS;
 
 /// How long a message may take to be sent back: the clients' 5 s less a margin. A client that gets no answer sends a
 /// copy itself, and both may be stored.

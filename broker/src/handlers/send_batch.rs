@@ -17,8 +17,9 @@ use super::send_queue;
 use crate::cluster::{Broker, Origin};
 use crate::error::Failure;
 use crate::forward::{self, Repeat};
-use crate::leader::send::{self, GOES_ON};
+use crate::leader::send::GOES_ON;
 use crate::leader::send_check::{Limits, illegal};
+use crate::leader::send_frames;
 
 /// Parts under way at a time.
 const PARTS_AT_A_TIME: usize = 16;
@@ -35,12 +36,12 @@ pub async fn in_parts(
     origin: &Origin,
 ) -> Result<RemotingCommand, Failure> {
     let header = SendMessageHeader::decode(&request.fields, request.code != codes::SEND_MESSAGE)?;
-    Limits::of(broker, &header).check_batch(header.topic, &request.body)?;
+    Limits::of(broker, header.producer_group).check_batch(header.topic, &request.body)?;
     let parts = batch::parts(&request.body).map_err(|error| illegal(error.to_string()))?;
     if parts.len() > 1 {
         for part in &parts {
             let records = batch::split(part).map_err(|error| illegal(error.to_string()))?;
-            send::check_batch(broker, &header, &records)?;
+            send_frames::check_batch(broker, &header, &records)?;
         }
     }
     let mut parts = parts.into_iter().map(|part| request.clone().with_body(part));

@@ -24,6 +24,7 @@ pub mod relay;
 pub mod reset_offset;
 pub mod send;
 pub mod send_check;
+pub mod send_frames;
 pub mod send_kind;
 pub mod send_properties;
 pub mod topic_stats;

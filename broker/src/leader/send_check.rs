@@ -10,7 +10,7 @@ use flotilla_api::message::SYS_COMPRESSED;
 use flotilla_api::names;
 use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::send::{SendFields, SendMessageHeader};
+use flotilla_api::remoting::headers::send::SendFields;
 use flotilla_controller::topic::PERM_WRITE;
 
 use crate::clients::message_body::may_unfold;
@@ -48,9 +48,9 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Those for what is sent with this header.
-    pub fn of(broker: &Broker, header: &SendMessageHeader<'_>) -> Self {
-        Self::new(body_bytes_max(&broker.settings), header.producer_group)
+    /// Those for what is sent under this producer group.
+    pub fn of(broker: &Broker, producer_group: &str) -> Self {
+        Self::new(body_bytes_max(&broker.settings), producer_group)
     }
 
     fn new(body_bytes_max: usize, producer_group: &str) -> Self {

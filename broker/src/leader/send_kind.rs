@@ -34,10 +34,24 @@ pub enum SendKind {
     },
 }
 
+/// Whether [`kind_of`] reads a property of this name. Without any, and without transaction bits, a message is plain.
+pub fn is_wish(name: &str) -> bool {
+    matches!(
+        name,
+        properties::DELAY
+            | properties::TIMER_DELAY_SEC
+            | properties::TIMER_DELAY_MS
+            | properties::TIMER_DELIVER_MS
+            | properties::TRANSACTION_PREPARED
+            | properties::CHECK_IMMUNITY_SECONDS
+            | properties::INNER_MULTI_DISPATCH
+    )
+}
+
 /// Reads the kind of a message; what it wants cannot be done is said in the error.
 pub fn kind_of(sent: &str, sys_flag: i32, reconsume_times: i32, now_ms: i64) -> Result<SendKind, String> {
     let mut wishes = Wishes::default();
-    for (name, value) in properties::iter(sent) {
+    for (name, value) in properties::iter(sent).filter(|(name, _)| is_wish(name)) {
         match name {
             properties::DELAY => wishes.level = Some(value),
             properties::TIMER_DELAY_SEC => wishes.seconds = Some(value),

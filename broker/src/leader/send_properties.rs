@@ -5,35 +5,75 @@ use std::fmt::Write;
 use flotilla_api::limits::PROPERTIES_BYTES_MAX;
 use flotilla_api::properties;
 
+use super::send_kind::is_wish;
+
 /// The region clients are told. There is one.
 pub const REGION: &str = "DefaultRegion";
 
-/// Properties of a single message: unique key if the client gave none, region, trace switch, cluster. A handle of an
-/// earlier POP is removed.
+/// What the leader looks for in the properties of every message, found in one pass.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Sought<'a> {
+    pub unique_key: Option<&'a str>,
+    pub keys: Option<&'a str>,
+    pub tags: Option<&'a str>,
+    has_pop_handle: bool,
+    /// Whether [`super::send_kind::kind_of`] has anything to read.
+    pub has_wishes: bool,
+}
+
+impl<'a> Sought<'a> {
+    pub fn of(sent: &'a str) -> Self {
+        let mut sought = Self::default();
+        for (name, value) in properties::iter(sent) {
+            match name {
+                properties::UNIQUE_KEY => sought.unique_key = Some(value),
+                properties::KEYS => sought.keys = Some(value),
+                properties::TAGS => sought.tags = Some(value),
+                properties::POP_CHECK_POINT => sought.has_pop_handle = true,
+                _ => sought.has_wishes |= is_wish(name),
+            }
+        }
+        sought
+    }
+}
+
+/// Properties of a single message: those of [`begin`], then those of [`added`].
 pub fn stored(sent: &str, cluster: &str) -> String {
-    let mut stored = with_unique_key(sent);
-    properties::append(&mut stored, properties::MSG_REGION, REGION);
-    properties::append(&mut stored, properties::TRACE_ON, "true");
-    properties::append(&mut stored, properties::CLUSTER, cluster);
-    stored
+    let mut stored = String::new();
+    begin(&mut stored, sent, &Sought::of(sent));
+    stored + &added(cluster)
 }
 
-/// Properties of a message in a batch: as sent, but never without a unique key.
-pub fn stored_in_batch(sent: &str) -> String {
-    with_unique_key(sent)
+/// What the server adds to a single message: region, trace switch, cluster.
+pub fn added(cluster: &str) -> String {
+    let mut added = String::with_capacity(64 + cluster.len());
+    properties::append(&mut added, properties::MSG_REGION, REGION);
+    properties::append(&mut added, properties::TRACE_ON, "true");
+    properties::append(&mut added, properties::CLUSTER, cluster);
+    added
 }
 
-fn with_unique_key(sent: &str) -> String {
-    let mut stored = String::with_capacity(sent.len() + 128);
-    if properties::get(sent, properties::POP_CHECK_POINT).is_some() {
-        stored.push_str(&properties::without(sent, properties::POP_CHECK_POINT));
-    } else {
-        stored.push_str(sent);
+/// As [`as_sent`], and ready for more pairs.
+pub fn begin(stored: &mut String, sent: &str, sought: &Sought<'_>) -> Option<String> {
+    let made_key = as_sent(stored, sent, sought);
+    if !stored.ends_with(properties::PAIR_SEPARATOR) {
+        stored.push(properties::PAIR_SEPARATOR);
     }
-    if properties::get(&stored, properties::UNIQUE_KEY).is_none() {
-        properties::append(&mut stored, properties::UNIQUE_KEY, &unique_key());
+    made_key
+}
+
+/// Sets `stored` to the properties of a message in a batch: as sent, without the handle of an earlier POP, and never without a
+/// unique key. Returns the key if it had to be made.
+pub fn as_sent(stored: &mut String, sent: &str, sought: &Sought<'_>) -> Option<String> {
+    stored.clear();
+    stored.reserve(sent.len() + 128);
+    match sought.has_pop_handle {
+        true => stored.push_str(&properties::without(sent, properties::POP_CHECK_POINT)),
+        false => stored.push_str(sent),
     }
-    stored
+    let made_key = sought.unique_key.is_none().then(unique_key)?;
+    properties::append(stored, properties::UNIQUE_KEY, &made_key);
+    Some(made_key)
 }
 
 /// 32 upper-case hexadecimal digits, the shape of a client's own.
@@ -75,6 +115,20 @@ pub fn mark_half(stored: &mut String, topic: &str, queue: u32) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn stored_in_batch(sent: &str) -> String {
+        let mut stored = "of the last message".to_owned();
+        as_sent(&mut stored, sent, &Sought::of(sent));
+        stored
+    }
+
+    #[test]
+    fn of_equal_names_the_last_one_with_a_value_is_found() {
+        let sought = Sought::of("TAGS\u{1}A\u{2}KEYS\u{1}k\u{2}TAGS\u{1}B\u{2}TAGS\u{1}\u{2}UNIQ_KEY\u{1}U");
+        let found = (sought.tags, sought.keys, sought.unique_key);
+        assert_eq!(found, (Some("B"), Some("k"), Some("U")));
+        assert!(!sought.has_wishes && Sought::of("DELAY\u{1}3").has_wishes);
+    }
 
     #[test]
     fn what_the_broker_adds_follows_what_was_sent() {

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use crate::cluster::calls::{Call, Forwarded};
 use crate::cluster::replies::{encode_members, encode_reply, encode_step, flag, not_understood, perhaps};
 use crate::cluster::sends::{Sends, encode_outcomes};
-use crate::cluster::{Broker, Origin, topic_changes};
+use crate::cluster::{Broker, Origin, new_message, topic_changes};
 use crate::duties::queue_moves;
 use crate::error::Failure;
 use crate::handlers::whole;
 use crate::http;
 use crate::leader;
-use crate::leader::send::send_together;
+use crate::leader::send::send_bundle;
 use crate::members::{client_calls, membership, subscriptions};
 use crate::replica::Replica;
 
@@ -54,7 +54,10 @@ pub async fn serve(broker: &Arc<Broker>, call: Bytes) -> Bytes {
 }
 
 async fn serve_sends(broker: &Arc<Broker>, sends: &Sends<'_>) -> Bytes {
-    broker.metrics.forwarded_in.inc_by(sends.sends.len() as u64);
+    let Some(messages) = new_message::read_all(sends.messages) else {
+        return not_understood();
+    };
+    broker.metrics.forwarded_in.inc_by(messages.len() as u64);
     let origin = Origin {
         client: sends.client,
         store_host: sends.store_host,
@@ -63,10 +66,7 @@ async fn serve_sends(broker: &Arc<Broker>, sends: &Sends<'_>) -> Bytes {
         mark: None,
     };
     match led_here(broker, sends.group) {
-        Ok(replica) => {
-            let outcomes = send_together(broker, &replica, &sends.numbered(), &origin).await;
-            encode_outcomes(sends, &outcomes)
-        }
+        Ok(replica) => encode_outcomes(send_bundle(broker, &replica, &messages, Some(sends.first), &origin).await),
         Err(failure) => encode_reply(&Err(failure), None),
     }
 }

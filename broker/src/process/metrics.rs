@@ -4,6 +4,8 @@
 //! is read from it when `/metrics` is asked, see `http/metrics.rs`. Label values are bounded: request codes, purposes
 //! and outcomes are closed sets, consumer lag has its own limit.
 
+use std::time::Duration;
+
 use prometheus::{
     Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, exponential_buckets,
 };
@@ -224,4 +226,15 @@ fn register<C: prometheus::core::Collector + Clone + 'static>(registry: &Registr
         .register(Box::new(collector.clone()))
         .expect("metric names differ");
     collector
+}
+
+/// Notes that so many things took this long.
+pub fn observe_times(histogram: &Histogram, took: Duration, times: usize) {
+    let seconds = took.as_secs_f64();
+    if times == 1 {
+        return histogram.observe(seconds);
+    }
+    // Added to the shared one when it is dropped.
+    let own = histogram.local();
+    (0..times).for_each(|_| own.observe(seconds));
 }

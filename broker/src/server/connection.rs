@@ -11,6 +11,7 @@
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -32,10 +33,10 @@ use crate::clients::connection_table::Connection;
 use crate::clients::incoming::{Incoming, Next, Share};
 use crate::cluster::Broker;
 use crate::error::Failure;
-use crate::forward::together;
+use crate::forward::bundle;
 use crate::members::membership;
 use crate::process::tasks::stopped;
-use crate::server::in_flight::{InFlight, answer};
+use crate::server::in_flight::{Answer, InFlight, answer};
 use crate::server::wire::Wire;
 use crate::tls::PortTls;
 
@@ -166,6 +167,7 @@ async fn converse(
     let mut stopping: Option<Stopping> = None;
     let mut sent_away = Vec::new();
     let mut received = false;
+    let mut port_closed = pin!(stopped(&mut port_closed));
 
     loop {
         while std::mem::take(&mut received) {
@@ -179,7 +181,7 @@ async fn converse(
                         sent_away.push(refusal(&request, response::GO_AWAY));
                     } else if stopping.is_some_and(|stopping| stopping.refuses(&request)) {
                         unsent.push(refusal(&request, response::SERVICE_NOT_AVAILABLE));
-                    } else if share.is_none() && together::may_join(&request) {
+                    } else if share.is_none() && bundle::may_join(&request) {
                         sends.push(request);
                     } else {
                         in_flight.push_sends(&mut sends, begin);
@@ -222,7 +224,9 @@ async fn converse(
                 unsent.push_all(&mut answers);
                 // Messages of one entry are answered one after another at this moment: whatever is ready a turn later
                 // goes out with the same write.
-                yield_now().await;
+                if !in_flight.is_empty() {
+                    yield_now().await;
+                }
                 while unsent.has_room()
                     && let Some(Some(())) = in_flight.next(&mut answers).now_or_never()
                 {
@@ -267,8 +271,8 @@ async fn converse(
                 connection.push_taken(&push);
                 unsent.push(Some(push));
             }
-            () = stopped(&mut port_closed), if stopping.is_none() => stopping = Some(Stopping::now()),
-            () = sleep(QUIET_WHEN_STOPPING), if stopping.is_some() => {}
+            () = &mut port_closed, if stopping.is_none() => stopping = Some(Stopping::now()),
+            () = async { sleep(QUIET_WHEN_STOPPING).await }, if stopping.is_some() => {}
             _ = check.tick() => {
                 let stalled_max = if broker.clients.answers.is_high() {
                     STALLED_MAX_WHEN_HIGH
@@ -410,8 +414,21 @@ impl Unsent {
         }
     }
 
-    fn push_all(&mut self, answers: &mut Vec<RemotingCommand>) {
-        answers.drain(..).for_each(|answer| self.push(Some(answer)));
+    fn push_all(&mut self, answers: &mut Vec<Answer>) {
+        for answer in answers.drain(..) {
+            match answer {
+                Answer::One(answer) => self.push(Some(answer)),
+                Answer::Encoded(frames) if frames.len() <= COPY_BYTES_MAX => {
+                    self.count(frames.len());
+                    self.gathered.extend_from_slice(&frames);
+                }
+                Answer::Encoded(frames) => {
+                    self.count(frames.len());
+                    self.seal();
+                    self.chunks.push_back(frames.freeze());
+                }
+            }
+        }
     }
 
     /// Adds a frame; `None` is the answer to a one-way request.

@@ -1,7 +1,7 @@
 //! The requests of one connection that are under way, and their answers.
 //!
 //! Each is a future of its own, polled for the first time in the order in which it came. Sends that came together go on
-//! together ([`crate::forward::together`]), but not past one that has not begun yet.
+//! in bundles ([`crate::forward::bundle`]), but not past one that has not begun yet.
 
 use std::future::ready;
 use std::ops::ControlFlow;
@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
 
-use flotilla_api::remoting::codes::request as codes;
+use bytes::BytesMut;
+use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either};
@@ -19,15 +20,26 @@ use super::{admission, audit, router};
 use crate::clients::connection_table::Connection;
 use crate::clients::incoming::Share;
 use crate::cluster::{Broker, Origin};
-use crate::forward::together::{self, Sent};
+use crate::forward::bundle::{self, Bundle, Bundler, Done, Sent};
+use crate::leader::send;
+
+/// Bytes of the usual answer to a send.
+const ANSWER_BYTES: usize = 288;
+
+/// What a client is sent.
+pub enum Answer {
+    One(RemotingCommand),
+    /// Whole frames.
+    Encoded(BytesMut),
+}
 
 /// What became of one request, or of several.
 pub enum Ended {
     One(Option<RemotingCommand>),
     Together {
-        answers: Vec<RemotingCommand>,
+        answers: BytesMut,
         /// These go on alone.
-        left: Vec<Sent>,
+        left: Vec<(Sent, ())>,
         /// How many there were in all.
         requests: usize,
     },
@@ -64,60 +76,55 @@ impl<F: Future<Output = Ended>> InFlight<F> {
         self.futures.push(Either::Left(answer));
     }
 
-    /// Takes in sends that came together, each of which [`together::may_join`] others.
+    /// Takes in sends that came together, each of which [`bundle::may_join`] others.
     pub fn push_sends(
         &mut self,
         sends: &mut Vec<RemotingCommand>,
         begin: impl Fn(RemotingCommand, Option<Share>) -> F,
     ) {
-        if sends.len() < 2 || self.connection.sends_to_begin.load(Ordering::Relaxed) > 0 {
-            sends.drain(..).for_each(|request| self.push(begin(request, None)));
+        if sends.is_empty() {
             return;
         }
-        let mut let_in = std::mem::take(sends);
-        if self.broker.access.is_on() {
-            let mut refused = Vec::new();
-            let checked = let_in.into_iter();
-            let checked = checked.filter_map(|request| {
-                let checked = admission::check(&self.broker, request, self.connection.peer);
-                checked.map_break(|answer| refused.extend(answer)).continue_value()
-            });
-            let_in = checked.collect();
-            if !refused.is_empty() {
-                let requests = refused.len();
-                let ended = Ended::Together {
-                    answers: refused,
-                    requests,
-                    left: Vec::new(),
-                };
-                self.push_boxed(requests, ready(ended).boxed());
-            }
+        let mut sends = sends.drain(..);
+        let mut first_single = None;
+        if self.connection.sends_to_begin.load(Ordering::Relaxed) == 0 {
+            let mut bundler = Bundler::new(&self.broker, sends.len());
+            first_single = sends.by_ref().find_map(|request| self.add(&mut bundler, request));
+            let (bundles, alone) = router::came_together(&self.broker, bundler);
+            bundles.into_iter().for_each(|bundle| self.send(bundle));
+            alone.into_iter().for_each(|(sent, ())| self.go_on(sent));
         }
-        let parted = together::part(&self.broker, let_in, Some(&self.connection.lanes));
-        router::came_together(&self.broker, &parted);
-        for together in parted.together {
-            let (broker, connection) = (self.broker.clone(), self.connection.clone());
-            let requests = together.sends.len();
-            let answered = async move {
-                let origin = Origin::client(&broker, &connection);
-                let (answers, left) = router::handle_together(&broker, together, origin).await;
-                Ended::Together {
-                    answers,
-                    left,
-                    requests,
+        // A send that follows one without a place in its lane must not get its own before that one.
+        let singles = first_single.into_iter().chain(sends);
+        singles.for_each(|request| self.push(begin(request, None)));
+    }
+
+    /// Gives the request back if it needs the way of any request.
+    fn add(&mut self, bundler: &mut Bundler<()>, mut request: RemotingCommand) -> Option<RemotingCommand> {
+        if self.broker.access.is_on() {
+            request = match admission::check(&self.broker, request, self.connection.peer) {
+                ControlFlow::Continue(request) => request,
+                ControlFlow::Break(refusal) => {
+                    self.push_boxed(1, ready(Ended::One(refusal)).boxed());
+                    return None;
                 }
             };
-            let mut answered = answered.boxed();
-            // On its way, or held, before others of its lanes ask to go.
-            let answered = match answered.poll_unpin(&mut Context::from_waker(Waker::noop())) {
-                Poll::Ready(ended) => ready(ended).boxed(),
-                Poll::Pending => answered,
-            };
-            self.push_boxed(requests, answered);
         }
-        parted.alone.into_iter().for_each(|sent| self.go_on(sent));
-        let unknown = parted.unknown.into_iter();
-        unknown.for_each(|request| self.push(begin(request, None)));
+        let lanes = Some(&self.connection.lanes);
+        let send = bundle::message_of(&request).map(|message| (request.envelope(), message));
+        let is_added = send.is_some_and(|send| bundler.add(&self.broker, lanes, send, ()).is_ok());
+        (!is_added).then_some(request)
+    }
+
+    fn send(&mut self, bundle: Bundle<()>) {
+        let requests = bundle.envelopes().len();
+        let mut answered = answer_bundle(self.broker.clone(), bundle, self.connection.clone()).boxed();
+        // On its way, or held, before others of its lanes ask to go.
+        let answered = match answered.poll_unpin(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(ended) => ready(ended).boxed(),
+            Poll::Pending => answered,
+        };
+        self.push_boxed(requests, answered);
     }
 
     fn push_boxed(&mut self, requests: usize, ended: BoxFuture<'static, Ended>) {
@@ -135,11 +142,11 @@ impl<F: Future<Output = Ended>> InFlight<F> {
     }
 
     /// Waits until something ended, and adds the answers. Losing the future loses nothing.
-    pub async fn next(&mut self, answers: &mut Vec<RemotingCommand>) -> Option<()> {
+    pub async fn next(&mut self, answers: &mut Vec<Answer>) -> Option<()> {
         match self.futures.next().await? {
             Ended::One(answer) => {
                 self.requests -= 1;
-                answers.extend(answer);
+                answers.extend(answer.map(Answer::One));
             }
             Ended::Together {
                 answers: more,
@@ -147,11 +154,37 @@ impl<F: Future<Output = Ended>> InFlight<F> {
                 left,
             } => {
                 self.requests -= requests;
-                answers.extend(more);
-                left.into_iter().for_each(|sent| self.go_on(sent));
+                answers.push(Answer::Encoded(more));
+                left.into_iter().for_each(|(sent, ())| self.go_on(sent));
             }
         }
         Some(())
+    }
+}
+
+async fn answer_bundle(broker: Arc<Broker>, bundle: Bundle<()>, connection: Arc<Connection>) -> Ended {
+    let origin = Origin::client(&broker, &connection);
+    let requests = bundle.envelopes().len();
+    let (mut answers, mut id) = (BytesMut::new(), String::new());
+    let answer = |done: Done<'_, ()>| {
+        if answers.is_empty() {
+            answers.reserve((requests + 1) * ANSWER_BYTES);
+        }
+        match done.outcome {
+            Ok(stored) => {
+                let told = send::response(&mut id, origin.store_host, done.message, &stored);
+                told.encode_frame(done.envelope, &mut answers);
+            }
+            Err(failure) => failure
+                .fill(done.envelope.response(response::SUCCESS))
+                .encode(&mut answers),
+        }
+    };
+    let left = router::handle_bundle(&broker, bundle, &origin, answer).await;
+    Ended::Together {
+        answers,
+        left,
+        requests,
     }
 }
 

@@ -6,7 +6,7 @@
 //! RocketMQ's text. One-way requests are never answered. A handler that panics costs its own request, nothing else.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
@@ -16,7 +16,7 @@ use tracing::info;
 use crate::cluster::as_client::AsClient;
 use crate::cluster::{Broker, Origin};
 use crate::error::{Failure, guarded};
-use crate::forward::together::{self, Parted, Sent, Together};
+use crate::forward::bundle::{Bundle, Bundler, Done, Sent};
 use crate::forward::{self, Repeat};
 use crate::handlers::{
     client_config, client_info, cluster_admin, consumer_list, consumer_offset, consumer_stats, end_transaction,
@@ -26,6 +26,7 @@ use crate::handlers::{
 use crate::leader::not_applicable;
 use crate::leader::send::goes_on;
 use crate::leader::send_check::name_as_new;
+use crate::process::metrics::observe_times;
 
 /// How every process answers its own leaders.
 pub const AS_CLIENT: AsClient =
@@ -40,14 +41,21 @@ fn came(broker: &Broker, code: i32, now: Instant, requests: usize) {
     counter.inc_by(requests as u64);
 }
 
-/// Counts the sends that do not pass [`handle`].
-pub fn came_together(broker: &Broker, parted: &Parted) {
-    let ways = parted.together.iter().map(|together| &together.sends);
-    for sends in ways.chain([&parted.alone]) {
-        for same in sends.chunk_by(|one, next| one.request.code == next.request.code) {
-            came(broker, same[0].request.code, same[0].begun.into_std(), same.len());
+/// The bundles, and the sends that go alone. Counts both, because they do not pass [`handle`].
+pub fn came_together<T>(broker: &Broker, bundler: Bundler<T>) -> (Vec<Bundle<T>>, Vec<(Sent, T)>) {
+    let (bundles, alone) = bundler.finish();
+    for bundle in &bundles {
+        for code in [request::SEND_MESSAGE, request::SEND_MESSAGE_V2] {
+            let requests = bundle.envelopes().filter(|envelope| envelope.code == code).count();
+            if requests > 0 {
+                came(broker, code, bundle.begun().into_std(), requests);
+            }
         }
     }
+    for (sent, _) in &alone {
+        came(broker, sent.request.code, sent.begun.into_std(), 1);
+    }
+    (bundles, alone)
 }
 
 /// Answers one request; `None` for a one-way one.
@@ -81,15 +89,10 @@ fn told(
         Ok(answer) => answer,
         Err(failure) => failure.fill(prepared()),
     };
-    // The protocol's own codes: a closed set as well.
-    let mut digits = itoa::Buffer::new();
-    let told = digits.format(answer.code);
-    broker.metrics.responses.with_label_values(&[told]).inc();
+    count_answers(broker, answer.code, 1);
     match code {
         request::SEND_MESSAGE | request::SEND_MESSAGE_V2 | request::SEND_BATCH_MESSAGE => {
-            let took = started.elapsed();
-            broker.metrics.send_seconds.observe(took.as_secs_f64());
-            broker.clients.pace.sent(took, answer.code == response::SUCCESS);
+            count_sends(broker, started.elapsed(), answer.code == response::SUCCESS, 1);
         }
         request::PULL_MESSAGE | request::LITE_PULL_MESSAGE if answer.code == response::SUCCESS => {
             broker.metrics.pull_seconds.observe(started.elapsed().as_secs_f64());
@@ -100,20 +103,45 @@ fn told(
     Some(answer)
 }
 
-/// Answers sends that go the same way. Unfinished sends go on alone: [`handle_sent`]. The leader guards each against panics
-/// of the others.
-pub async fn handle_together(
+fn count_answers(broker: &Broker, code: i32, answers: usize) {
+    // The protocol's own codes: a closed set as well.
+    let mut digits = itoa::Buffer::new();
+    let counter = broker.metrics.responses.with_label_values(&[digits.format(code)]);
+    counter.inc_by(answers as u64);
+}
+
+fn count_sends(broker: &Broker, took: Duration, stored: bool, sends: usize) {
+    observe_times(&broker.metrics.send_seconds, took, sends);
+    broker.clients.pace.sent(took, stored, sends as u64);
+}
+
+/// Has a bundle stored, and calls `answer` for each finished send that waits for an answer. The others go on alone:
+/// [`handle_sent`]. The leader guards each against panics of the others.
+pub async fn handle_bundle<T>(
     broker: &Arc<Broker>,
-    together: Together,
-    origin: Origin,
-) -> (Vec<RemotingCommand>, Vec<Sent>) {
-    let (done, left) = together::send(broker, together, &origin).await;
-    let answers = done.into_iter().filter_map(|(sent, outcome)| {
-        let prepared = || RemotingCommand::response(&sent.request, response::SUCCESS);
-        let asked = (sent.request.code, sent.request.is_one_way());
-        told(broker, asked, sent.begun.into_std(), outcome, prepared)
-    });
-    (answers.collect(), left)
+    bundle: Bundle<T>,
+    origin: &Origin,
+    mut answer: impl FnMut(Done<'_, T>),
+) -> Vec<(Sent, T)> {
+    let (begun, mut stored) = (bundle.begun(), 0);
+    let done = |done: Done<'_, T>| {
+        match (&done.outcome, done.envelope.is_one_way()) {
+            (Ok(_), true) => return,
+            (Err(failure), true) => return info!(code = done.envelope.code, ?failure, "a one-way request failed"),
+            (Ok(_), false) => stored += 1,
+            (Err(failure), false) => {
+                count_answers(broker, failure.code_and_remark().0, 1);
+                count_sends(broker, begun.elapsed(), false, 1);
+            }
+        }
+        answer(done);
+    };
+    let left = bundle.send(broker, origin, done).await;
+    if stored > 0 {
+        count_answers(broker, response::SUCCESS, stored);
+        count_sends(broker, begun.elapsed(), true, stored);
+    }
+    left
 }
 
 /// Answers a send that has its place among others.
@@ -121,7 +149,7 @@ pub async fn handle_sent(broker: &Arc<Broker>, sent: Sent, origin: Origin) -> Op
     let (code, started) = (sent.request.code, sent.begun.into_std());
     let one_way = sent.request.is_one_way();
     let prepared = RemotingCommand::response(&sent.request, response::SUCCESS);
-    let outcome = guarded(code, together::go_on(broker, sent, &origin)).await;
+    let outcome = guarded(code, sent.go_on(broker, &origin)).await;
     told(broker, (code, one_way), started, outcome, || prepared)
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::BufMut;
 use socket2::SockRef;
+use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::ServerConfig;
 
@@ -56,7 +57,7 @@ impl Wire {
     /// Reads what is there; 0 at the end of the stream.
     pub fn read(&mut self, room: &mut impl BufMut) -> io::Result<usize> {
         match &mut self.tls {
-            None => self.socket.try_read_buf(room),
+            None => read_plain(&self.socket, room),
             Some(tls) => tls.read(&self.socket, room),
         }
     }
@@ -94,4 +95,19 @@ impl Wire {
         }
         let _ = SockRef::from(&self.socket).set_linger(None);
     }
+}
+
+/// A read that leaves room has emptied the socket. The runtime is told so, which spares the next read that would find nothing.
+fn read_plain(socket: &TcpStream, room: &mut impl BufMut) -> io::Result<usize> {
+    let offered = room.chunk_mut().len();
+    let mut read = 0;
+    // The runtime forgets only the readiness that it knew before this call, not that of bytes which came meanwhile.
+    let filled = socket.try_io(Interest::READABLE, || {
+        read = socket.try_read_buf(room)?;
+        match read {
+            1.. if read < offered => Err(io::ErrorKind::WouldBlock.into()),
+            _ => Ok(read),
+        }
+    });
+    if read > 0 { Ok(read) } else { filled }
 }

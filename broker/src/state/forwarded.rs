@@ -40,6 +40,14 @@ pub struct ForwardMark {
 }
 
 impl ForwardMark {
+    /// The mark of the send that comes so many places later in a bundle.
+    pub fn after(self, places: u64) -> Self {
+        Self {
+            sequence: self.sequence.wrapping_add(places),
+            ..self
+        }
+    }
+
     /// The mark as the byte in frames: 0 no mark, 1 sent for the first time, 2 sent again.
     pub fn byte(mark: Option<&Self>) -> u8 {
         match mark {

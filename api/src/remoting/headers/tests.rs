@@ -180,3 +180,37 @@ fn a_pop_may_lack_what_has_a_default() {
     assert_eq!((pop.queue, pop.max_messages, pop.order), (-1, 32, Some(true)));
     assert_eq!((pop.born_time, pop.init_mode, pop.expression), (None, None, None));
 }
+
+#[test]
+fn the_frame_of_a_stored_message_is_that_of_any_response_with_its_fields() {
+    use crate::remoting::{HeaderEncoding, RemotingCommand};
+
+    let escaped = "\"\u{1}ä\\".repeat(200);
+    for chosen in 0..1_u32 << 7 {
+        let has = |bit: u32| chosen >> bit & 1 == 1;
+        let text = |bit| has(bit).then_some(if has(5) { escaped.as_str() } else { "x" });
+        let stored = SendMessageResponse {
+            message_id: "ID",
+            queue: i32::MIN,
+            queue_offset: i64::MIN,
+            transaction_id: text(0),
+            batch_unique_id: text(1),
+            recall_handle: text(2),
+            region: text(3),
+            trace_on: has(4).then_some(has(0)),
+        };
+        let mut request = RemotingCommand::request(310);
+        request.opaque = i32::MIN;
+        request.encoding = if has(6) {
+            HeaderEncoding::Binary
+        } else {
+            HeaderEncoding::Json
+        };
+        let mut answer = RemotingCommand::response(&request, 0);
+        stored.encode(&mut answer.fields);
+        let [mut expected, mut written] = [(); 2].map(|()| bytes::BytesMut::from("before"));
+        answer.encode(&mut expected);
+        stored.encode_frame(request.envelope(), &mut written);
+        assert_eq!(written, expected, "{stored:?}");
+    }
+}

@@ -6,13 +6,13 @@ use anyhow::{Context, bail};
 use bytes::BytesMut;
 use flotilla_api::grpc::{
     ClientType, Code, HeartbeatRequest, HeartbeatResponse, Publishing, Resource, Settings, Status, TelemetryCommand,
-    settings, telemetry_command,
+    framed, settings, telemetry_command,
 };
 use futures_util::future::join_all;
 use rustix::process::{Resource as Limit, Rlimit, getrlimit, setrlimit};
 
 use crate::SendArgs;
-use crate::caller::{Caller, framed, received};
+use crate::caller::{Caller, received};
 use crate::cpu::resident_bytes;
 use crate::report::Idle;
 
@@ -76,7 +76,7 @@ async fn arrive(address: SocketAddr, client_id: String, topic: &str) -> anyhow::
         ..TelemetryCommand::default()
     };
     let (answer, mut commands) = caller.begin("Telemetry").await?;
-    commands.send_data(framed(&command)?, false)?;
+    commands.send_data(framed(&command), false)?;
     let mut answers = answer.await?.into_body();
     let mut rest = BytesMut::new();
     let answered: Option<TelemetryCommand> = received(&mut answers, &mut rest).await?;

@@ -2,10 +2,11 @@
 
 use anyhow::ensure;
 use bytes::Bytes;
-use flotilla_api::grpc::{Encoding, Message, MessageType, Resource, SendMessageRequest, SystemProperties, Timestamp};
+use flotilla_api::grpc::{
+    Encoding, Message, MessageType, Resource, SendMessageRequest, SystemProperties, Timestamp, framed,
+};
 
 use crate::SendArgs;
-use crate::caller::framed;
 use crate::template::{KEY_MARK, places, put_hex};
 
 #[derive(Clone)]
@@ -66,7 +67,7 @@ impl Request {
         let messages = self.request.messages.iter_mut();
         let systems = messages.filter_map(|message| message.system_properties.as_mut());
         systems.for_each(|system| system.born_timestamp = Some(born));
-        let bytes = framed(&self.request)?;
+        let bytes = framed(&self.request);
         // Only the time differs, and seldom in its length.
         if bytes.len() != self.bytes.len() {
             self.keys_at = places(&bytes, KEY_MARK.as_bytes());

@@ -7,11 +7,11 @@ use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
 
 use anyhow::{Context, bail};
-use flotilla_api::grpc::{Code, SERVICE};
+use flotilla_api::grpc::{Code, HEAD_BYTES, SERVICE};
 use prost::Message;
 
 use super::request::Request;
-use crate::caller::{PREFIX_BYTES, metadata};
+use crate::caller::metadata;
 use crate::closed::{Answered, Wire};
 use crate::measure::DISCONNECTED;
 use crate::sign_in::signer;
@@ -244,7 +244,7 @@ impl Wire for Http2 {
 
 /// The code of an answer, unless it is success.
 fn failure(answer: &[u8]) -> Option<i32> {
-    let answer = answer.get(PREFIX_BYTES..).and_then(|bytes| Answer::decode(bytes).ok());
+    let answer = answer.get(HEAD_BYTES..).and_then(|bytes| Answer::decode(bytes).ok());
     let code = answer.and_then(|answer| answer.status).map(|status| status.code);
     Some(code.unwrap_or(DISCONNECTED)).filter(|code| *code != i32::from(Code::Ok))
 }
@@ -290,7 +290,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use crate::SendArgs;
-    use crate::caller::{framed, received};
+    use crate::caller::received;
 
     use super::*;
 
@@ -322,7 +322,7 @@ mod tests {
                     entries: Vec::new(),
                 };
                 let mut stream = respond.send_response(http::Response::new(()), false).ok()?;
-                stream.send_data(framed(&answer).unwrap(), true).ok()?;
+                stream.send_data(flotilla_api::grpc::framed(&answer), true).ok()?;
                 Some(request.messages)
             });
         }
