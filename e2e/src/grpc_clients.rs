@@ -165,7 +165,7 @@ impl Program {
                 None
             }
             Language::Rust => {
-                run(Command::new("cargo")
+                run(cargo()
                     .args(["build", "--quiet", "--release", "--locked", "--manifest-path"])
                     .arg(source.join("Cargo.toml"))
                     .arg("--target-dir")
@@ -231,6 +231,19 @@ impl Program {
     fn java(&self) -> Result<&Java> {
         self.java.as_ref().context("no Java client")
     }
+}
+
+/// Cargo without what another one tells the tests that it runs. The build script of `ring` watches these variables, so half
+/// of the client would be compiled again whenever it is installed from within a test and from outside in turn.
+fn cargo() -> Command {
+    let mut command = Command::new("cargo");
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            command.env_remove(&name);
+        }
+    }
+    command
 }
 
 /// Where the program of a language stands.

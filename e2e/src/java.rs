@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use crate::fault;
 use crate::process::build_folder;
 use crate::progress;
+use crate::settings::setting;
 use crate::wait;
 
 /// The client versions that must work.
@@ -25,6 +26,8 @@ pub const MQADMIN_VERSION: &str = "5.3.3";
 /// How long a program's clients may take until they run.
 const STARTED_WITHIN: Duration = Duration::from_secs(60);
 const STARTS_MAX: usize = 3;
+/// Clients and Maven live for seconds: the second compiler costs more than it brings.
+const FIRST_COMPILER_ONLY: &str = "-XX:TieredStopAtLevel=1";
 
 /// A client version, compiled.
 #[derive(Clone, Debug)]
@@ -92,7 +95,9 @@ impl Java {
             return Ok(compiled);
         }
         progress::line(format!("compiling e2e/{folder} with client {version}"));
+        let options = setting("MAVEN_OPTS", String::new());
         let output = Command::new("mvn")
+            .env("MAVEN_OPTS", format!("{FIRST_COMPILER_ONLY} {options}"))
             .args(["-q", "-B", "-ntp", "compile", "dependency:build-classpath"])
             .arg(format!("-Dclient.version={version}"))
             .arg(format!("-Dbuild.dir={}", build.display()))
@@ -127,8 +132,7 @@ impl Java {
         let mut command = Command::new("java");
         // The clients write logs and offsets of broadcasting consumers below the home folder.
         command
-            // Clients live for seconds: the second compiler costs more than it brings.
-            .args(["-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"])
+            .args(["-Xmx512m", "-XX:+UseSerialGC", FIRST_COMPILER_ONLY])
             .arg(format!("-Duser.home={}", home.display()));
         for (name, value) in properties {
             command.arg(format!("-D{name}={value}"));
