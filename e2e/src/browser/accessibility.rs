@@ -10,7 +10,7 @@ use super::Browser;
 use crate::packages;
 use crate::process::build_folder;
 
-/// Runs behind the checker's own text.
+/// Runs on a page that has the checker.
 const RUN: &str = "
     const done = arguments[arguments.length - 1];
     const told = (fault) => fault.impact + ': ' + fault.help + ' (' + fault.id + ')\\n' +
@@ -32,8 +32,9 @@ impl Checker {
         lock.lock().context("lock the build folder")?;
         let wanted = Path::new(env!("CARGO_MANIFEST_DIR")).join("browser/package.json");
         packages::npm(&folder, &wanted)?;
-        let text = fs::read_to_string(folder.join("node_modules/axe-core/axe.min.js"))?;
-        Ok(Self(text + RUN))
+        Ok(Self(fs::read_to_string(
+            folder.join("node_modules/axe-core/axe.min.js"),
+        )?))
     }
 
     /// The faults of the page that is open, each with its weight first.
@@ -47,7 +48,11 @@ impl Checker {
     }
 
     fn run(&self, browser: &Browser, only_colours: bool) -> Result<Vec<String>> {
-        let found = browser.call("/execute/async", &json!({ "script": self.0, "args": [only_colours] }))?;
+        // Once a page: it is half a megabyte of script.
+        if browser.run("return 'axe' in window", &[])? == false {
+            browser.run(&self.0, &[])?;
+        }
+        let found = browser.call("/execute/async", &json!({ "script": RUN, "args": [only_colours] }))?;
         let Value::Array(found) = found else {
             anyhow::bail!("no list of faults: {found}")
         };
