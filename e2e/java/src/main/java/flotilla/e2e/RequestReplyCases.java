@@ -14,6 +14,7 @@ import org.apache.rocketmq.client.producer.RequestCallback;
 import org.apache.rocketmq.client.utils.MessageUtil;
 import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageExt;
+import org.apache.rocketmq.common.message.MessageQueue;
 
 /** Requests that are answered by a consumer, over whichever node either is connected to. */
 final class RequestReplyCases {
@@ -90,6 +91,10 @@ final class RequestReplyCases {
     private static void silence(World world) throws Exception {
         String topic = world.topic(1);
         DefaultMQProducer requester = world.producer();
+        // Routes and connections first: on a busy machine they take the whole second, which is another exception.
+        for (MessageQueue queue : requester.fetchPublishMessageQueues(topic)) {
+            requester.send(World.message(topic, "t", "hello"), queue, TIMEOUT_MS);
+        }
         Expect.fails(RequestTimeoutException.class, "a request without a replier",
             () -> requester.request(World.message(topic, "t", "anyone?"), 1_000));
     }
