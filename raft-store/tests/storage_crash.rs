@@ -444,7 +444,7 @@ fn a_crash_at_every_call_leaves_the_old_or_the_new_state() {
     let steps = story();
     let calls = play(&steps, &[], 0, "no crash").mutations;
     assert!(calls >= 150, "{calls} crash points");
-    let seeds = sized(12, 50);
+    let seeds = sized(4, 50);
     for call in 1..=calls {
         for seed in 0..seeds {
             let what = seeded(&format!("crash at call {call}"), seed);
@@ -474,7 +474,7 @@ fn two_crashes_in_a_row_leave_a_good_log() {
         }
     } else {
         let mut which = Random::new(18);
-        for _ in 0..4000 {
+        for _ in 0..1500 {
             // Half of the second ones come while the first is being recovered from.
             let reach = if which.below(2) == 0 { 12 } else { calls };
             crash_twice(1 + which.below(calls), 1 + which.below(reach));
@@ -615,7 +615,7 @@ fn random_steps(random: &mut Random) -> Vec<Step> {
 
 #[test]
 fn random_operations_with_random_crashes_match_the_model() {
-    let seeds = sized(6_000, 60_000);
+    let seeds = sized(2_000, 60_000);
     figure("D4", "random stories with crashes", seeds);
     for seed in 0..seeds {
         let mut random = Random::new(seed);

@@ -33,8 +33,11 @@ pub fn run(name: &str, seconds: u64, budget: Duration) -> io::Result<bool> {
     for bug in PLANTED.iter().filter(|bug| bug.name.contains(name)) {
         let begun = Instant::now();
         let by = match bug.finder {
-            Finder::Storage => tests(bug, STORAGE_TESTS)?,
-            Finder::State => tests(bug, STATE_TESTS)?,
+            Finder::Storage => match tests(bug, STORAGE_TESTS, "short")? {
+                None => tests(bug, STORAGE_TESTS, "full")?,
+                found => found,
+            },
+            Finder::State => tests(bug, STATE_TESTS, "short")?,
             Finder::Group | Finder::Cluster | Finder::Kinds => seeds(bug, seconds, budget)?,
         };
         match &by {
@@ -49,14 +52,15 @@ pub fn run(name: &str, seconds: u64, budget: Duration) -> io::Result<bool> {
     Ok(missed == 0)
 }
 
-/// The first test that fails.
-fn tests(bug: &Planted, which: &str) -> io::Result<Option<String>> {
+/// The first test that fails in its form of this size.
+fn tests(bug: &Planted, which: &str, size: &str) -> io::Result<Option<String>> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let tests = Command::new(cargo)
         .args(["test", "--release", "--locked", "--no-fail-fast"])
         .current_dir(SOURCE)
         .args(which.split_whitespace())
         .env("FLOTILLA_PLANTED", bug.name)
+        .env("FLOTILLA_TEST_SIZE", size)
         .stderr(Stdio::inherit())
         .output()?;
     let (status, output) = (tests.status, String::from_utf8_lossy(&tests.stdout));
