@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_e2e::settings::sized;
 use flotilla_group_simulator::cluster::{Node, SimGroup};
 use flotilla_group_simulator::faults::Mix;
 use flotilla_group_simulator::network::Network;
@@ -13,9 +14,6 @@ use flotilla_group_simulator::random::Random;
 use flotilla_group_simulator::runtime::SimRuntime;
 use flotilla_group_simulator::trial::{Settings, Summary, run};
 use flotilla_raft_store::runtime::AsyncRuntime;
-
-/// Trials with our settings.
-const SEEDS: u64 = 100;
 
 fn trial(seed: u64) -> Summary {
     run(Settings {
@@ -27,12 +25,13 @@ fn trial(seed: u64) -> Summary {
 
 #[test]
 fn acked_writes_survive_crashes_of_any_subset() {
+    let seeds = sized(20, 100);
     let next = AtomicU64::new(0);
     let some = || {
         let mut total = Summary::default();
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= SEEDS {
+            if seed >= seeds {
                 return total;
             }
             let summary = trial(seed);
@@ -51,15 +50,21 @@ fn acked_writes_survive_crashes_of_any_subset() {
             total.add(&one.join().expect("every trial keeps its promises"));
         }
     });
-    println!("{SEEDS} seeds: {total}");
+    println!("{seeds} seeds: {total}");
+    println!("figure: S8 seeds: {seeds}");
     // A trial that never reaches the rare events proves nothing.
-    assert!(total.acked > 100_000, "only {} writes were acknowledged", total.acked);
+    let often = |count: usize, in_100_seeds: u64| count as u64 * 100 > in_100_seeds * seeds;
     assert!(
-        total.power_losses > 500 && total.power_losses_of_all > 50 && total.cuts > 100,
+        often(total.acked, 100_000),
+        "only {} writes were acknowledged",
+        total.acked
+    );
+    assert!(
+        often(total.power_losses, 500) && often(total.power_losses_of_all, 50) && often(total.cuts, 100),
         "too few faults: {total}"
     );
     assert!(
-        total.failed_syncs > 50 && total.damaged.0 > 30 && total.reads > 100_000,
+        often(total.failed_syncs, 50) && often(total.damaged.0, 30) && often(total.reads, 100_000),
         "too few faults: {total}"
     );
 }

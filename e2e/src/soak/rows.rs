@@ -9,6 +9,8 @@ use super::results::Results;
 const SEEDS_SECONDS: u64 = 600;
 /// More than that takes.
 const SEEDS_MAX: u64 = 100_000;
+/// Asks a test for its long form.
+const FULL: &[(&str, &str)] = &[("FLOTILLA_TEST_SIZE", "full")];
 
 pub(super) struct Row {
     pub(super) name: &'static str,
@@ -62,7 +64,7 @@ const fn storage(name: &'static str, what: &'static str, program: &'static str, 
         name,
         what,
         kind: Kind::Tests(program, test),
-        settings: &[("FLOTILLA_TEST_SIZE", "full")],
+        settings: FULL,
     }
 }
 
@@ -100,7 +102,7 @@ pub(super) const ROWS: &[Row] = &[
         name: "S1",
         what: "protocols in every order of their steps",
         kind: Kind::Tests("protocols", ""),
-        settings: &[("FLOTILLA_TEST_SIZE", "full")],
+        settings: FULL,
     },
     seeds(
         "S2",
@@ -115,7 +117,7 @@ pub(super) const ROWS: &[Row] = &[
         "D5",
         "files of living nodes damaged",
         ("together", "damaged_files::"),
-        &[("FLOTILLA_TEST_SIZE", "full")],
+        FULL,
     ),
     seeds("S7", "simulated clusters that must do the same twice", "--twice"),
     cluster("D7", "a full disk", ("together", "full_disk::"), &[]),
@@ -138,13 +140,8 @@ pub(super) const ROWS: &[Row] = &[
         ("alone", "nemesis::"),
         &[("NEMESIS_FAULTS", "busy"), ("NEMESIS_SECONDS", "300")],
     ),
-    cluster("G4", "little memory", ("alone", "memory_limit::"), &[]),
-    cluster(
-        "H",
-        "clients that mean no good",
-        ("alone", "hostile_clients::"),
-        &[("FLOTILLA_TEST_SIZE", "full")],
-    ),
+    cluster("G4", "little memory", ("alone", "memory_limit::"), FULL),
+    cluster("H", "clients that mean no good", ("alone", "hostile_clients::"), FULL),
     cluster(
         "H2",
         "gRPC consumers that take their time",
@@ -188,6 +185,55 @@ pub(super) const ROWS: &[Row] = &[
         ("alone", "rolling_upgrade::"),
         &[("UPGRADE_TURNS", "12")],
     ),
+    cluster(
+        "R11",
+        "every kind of cut, several times",
+        ("alone", "network_cuts::"),
+        FULL,
+    ),
+    cluster("R12", "pods that come and go", ("together", "pods::"), FULL),
+    cluster(
+        "J1",
+        "official Java clients in both encodings",
+        ("together", "official_client::"),
+        FULL,
+    ),
+    cluster(
+        "J2",
+        "every kind of message with both lines of clients at once",
+        ("together", "every_kind::"),
+        FULL,
+    ),
+    cluster(
+        "J3",
+        "what both lines of clients notice of a killed node",
+        ("alone", "client_view::the_death"),
+        FULL,
+    ),
+    cluster(
+        "J4",
+        "a topic that scales out and in again and again",
+        ("alone", "queue_moves_java::"),
+        &[("MOVES_ROUNDS", "3")],
+    ),
+    cluster(
+        "A1",
+        "requests made up from the document of the admin API",
+        ("together", "schema_tester::"),
+        FULL,
+    ),
+    cluster(
+        "C2",
+        "pictures of every page of the console",
+        ("together", "console_pages::"),
+        FULL,
+    ),
+    Row {
+        name: "S8",
+        what: "the first hundred seeds of one simulated Raft group, and how often they reach rare events",
+        kind: Kind::Tests("simulation", ""),
+        settings: FULL,
+    },
 ];
 
 #[cfg(test)]
@@ -215,7 +261,7 @@ mod tests {
                 if let Kind::Tests(of, tests) = row.kind
                     && of == program
                 {
-                    let module = tests.trim_end_matches("::");
+                    let (module, _) = tests.split_once("::").unwrap();
                     assert!(modules.contains(&&*format!("{module};")), "{}: {module}", row.name);
                 }
             }

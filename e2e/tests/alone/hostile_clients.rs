@@ -12,7 +12,7 @@ use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::progress;
 use flotilla_e2e::raw::Raw;
 use flotilla_e2e::resources::{self, Usage, mib};
-use flotilla_e2e::settings::setting;
+use flotilla_e2e::settings::sized;
 use flotilla_e2e::wait;
 
 use crate::alone;
@@ -22,15 +22,8 @@ const TOPIC: &str = "hostile-clients";
 const SERVED_WITHIN: Duration = Duration::from_secs(1);
 /// How long a node may take to notice that connections came or went.
 const KNOWN_WITHIN: Duration = Duration::from_secs(20);
-
-fn is_full() -> bool {
-    setting("FLOTILLA_TEST_SIZE", String::new()) == "full"
-}
-
-/// A part, or all of it.
-fn sized(part: usize, all: usize) -> usize {
-    if is_full() { all } else { part }
-}
+/// Between two sends of somebody else, who would take a whole processor otherwise.
+const PAUSE: Duration = Duration::from_millis(5);
 
 fn start(queues: u32) -> (Cluster, Usage) {
     let cluster = Cluster::start(1).expect("start");
@@ -50,6 +43,7 @@ fn use_beside(good: &mut Client, done: impl Fn() -> bool) -> (Duration, Duration
         assert_eq!(good.pull(TOPIC, 0, next).expect("pull"), [(next, body)]);
         times.push(begin.elapsed());
         next += 1;
+        std::thread::sleep(PAUSE);
     }
     times.sort_unstable();
     let slowest = times.last().copied().unwrap_or_default();
@@ -66,7 +60,7 @@ fn clients_that_send_byte_by_byte_are_cut_off() {
     /// The frame may take 15 s, and is looked at every 10 s.
     const CUT_OFF_WITHIN: Duration = Duration::from_secs(40);
     let _alone = alone();
-    let clients = sized(500, 5_000);
+    let clients: usize = sized(500, 5_000);
     let (cluster, usage) = start(1);
     if let Err(error) = resources::allow_open_files(clients as u64 + 500, Some(clients as u64 + 500)) {
         progress::line(format!("not tested: {error:#}"));
@@ -117,7 +111,7 @@ fn clients_that_send_byte_by_byte_are_cut_off() {
 fn a_flood_of_connections_keeps_nobody_from_being_served() {
     let _alone = alone();
     let (cluster, usage) = start(1);
-    let length = Duration::from_secs(sized(4, 60) as u64);
+    let length = Duration::from_secs(sized(4, 60));
     let port = cluster.nodes()[0].ports.remoting;
     let (stop, made) = (AtomicBool::new(false), AtomicU64::new(0));
     let mut good = cluster.client(0).expect("connect");
@@ -167,7 +161,7 @@ fn old_messages_for_thousands_cost_a_bounded_amount() {
     /// The 512 MiB of answers that a node makes at most, and what they are copied from.
     const MEMORY_GROWTH_MAX: u64 = 768 << 20;
     let _alone = alone();
-    let clients = sized(1_000, 10_000);
+    let clients: usize = sized(1_000, 10_000);
     let (mut cluster, _) = start(2);
     if let Err(error) = resources::allow_open_files(clients as u64 + 500, Some(clients as u64 + 500)) {
         progress::line(format!("not tested: {error:#}"));
@@ -190,7 +184,7 @@ fn old_messages_for_thousands_cost_a_bounded_amount() {
     let (median, slowest) = std::thread::scope(|scope| {
         scope.spawn(|| {
             let mut readers: Vec<Raw> = (0..clients).map(|_| Raw::connect(port).expect("connect")).collect();
-            for round in 0..sized(2, 20) {
+            for round in 0..sized(2_usize, 20) {
                 for (number, reader) in readers.iter_mut().enumerate() {
                     let offset = (number * 7 + round * 13) % MESSAGES;
                     reader
@@ -228,7 +222,7 @@ fn more_sends_than_a_node_takes_are_held_back_or_refused_in_bounded_memory() {
     const MEMORY_GROWTH_MAX: u64 = 640 << 20;
     let _alone = alone();
     let (cluster, usage) = start(2);
-    let length = Duration::from_secs(sized(6, 120) as u64);
+    let length = Duration::from_secs(sized(6, 120));
     let before = usage.resident_bytes().expect("memory");
     let port = cluster.nodes()[0].ports.remoting;
     let (stored, refused, unknown) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));

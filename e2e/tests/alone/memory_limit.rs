@@ -13,6 +13,7 @@ use flotilla_e2e::memory_group::{MemoryGroup, SMALL_POD};
 use flotilla_e2e::process::{READY, program};
 use flotilla_e2e::progress;
 use flotilla_e2e::resources::mib;
+use flotilla_e2e::settings::sized;
 use flotilla_e2e::wait;
 use serde_json::Value;
 
@@ -78,7 +79,7 @@ fn a_small_container_is_enough_under_load_with_cold_reads() -> Result<()> {
         "--size",
         BODY,
         "--duration",
-        "15",
+        sized("5", "15"),
     ];
     let mut stored = 0;
     while stored < STORED_MIN {

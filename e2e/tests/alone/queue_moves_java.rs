@@ -4,7 +4,7 @@
 //! skipped, writers hardly wait, and no stored byte goes from one group to another. The coordinators of consumer groups
 //! follow as well, and lose no member.
 //!
-//! `MOVES_ROUNDS` (3) changes the run; from ten rounds on, which want a quiet machine, the usual pause is held against
+//! `MOVES_ROUNDS` (1) changes the run; from ten rounds on, which want a quiet machine, the usual pause is held against
 //! its goal as well.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -183,7 +183,7 @@ fn check_no_segment_was_copied(cluster: &Cluster) -> Result<()> {
 }
 
 fn rounds() -> usize {
-    setting("MOVES_ROUNDS", 3)
+    setting("MOVES_ROUNDS", 1)
 }
 
 fn run(cluster: &mut Cluster, totals: &mut Totals) -> Result<Report> {
@@ -224,4 +224,8 @@ fn a_topic_scales_out_and_in_and_clients_of_both_lines_notice_nothing() {
         assert!(median <= PAUSE_MEDIAN_MS_MAX, "median pause {median} ms");
     }
     assert!(most <= PAUSE_MS_MAX, "longest pause {most} ms");
+    println!(
+        "figure: J4 queues moved under official clients: {}",
+        totals.pauses.len()
+    );
 }

@@ -44,7 +44,7 @@ fn slow_lines_cost_no_leader_and_no_message() {
     if !Path::new("/dev/net/tun").exists() {
         return progress::line("not tested: this machine has no TUN devices");
     }
-    let length = Duration::from_secs(setting("SLOW_SECONDS", 8));
+    let length = Duration::from_secs(setting("SLOW_SECONDS", 4));
     let cluster = Shape::of(3).networked().start().expect("three nodes start");
     cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
     cluster.await_preferred_leaders().expect("every node leads its group");

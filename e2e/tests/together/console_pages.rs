@@ -1,5 +1,5 @@
 //! Every page of the console in a browser: wide and narrow, light and dark. Everybody can read it, and what users typed is shown
-//! as typed and runs nothing. Pictures of all of them lie in `target/console`.
+//! as typed and runs nothing. The long form leaves pictures of all of them in `target/console`.
 
 use std::fs;
 
@@ -9,6 +9,7 @@ use flotilla_e2e::browser::accessibility::Checker;
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::consumer::Consumer;
 use flotilla_e2e::process::build_folder;
+use flotilla_e2e::settings::is_full;
 use flotilla_e2e::wait;
 use serde_json::json;
 
@@ -143,8 +144,10 @@ fn everybody_can_read_every_page_and_nothing_that_was_typed_runs() {
         );
         for (look, width, is_dark) in LOOKS {
             browser.look(width, is_dark).expect(name);
-            let picture = browser.picture().expect(name);
-            fs::write(pictures.join(format!("{name}-{look}.png")), picture).expect("write a picture");
+            if is_full() {
+                let picture = browser.picture().expect(name);
+                fs::write(pictures.join(format!("{name}-{look}.png")), picture).expect("write a picture");
+            }
             let shown = browser
                 .run("return document.documentElement.scrollWidth", &[])
                 .expect(name);
@@ -166,4 +169,5 @@ fn everybody_can_read_every_page_and_nothing_that_was_typed_runs() {
         faults.extend(complaints.map(|complaint| format!("{name}: {complaint}")));
     }
     assert!(faults.is_empty(), "{}", faults.join("\n\n"));
+    println!("figure: C2 pages looked at: {}", PAGES.len());
 }

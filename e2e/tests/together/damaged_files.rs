@@ -9,7 +9,7 @@ use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::damage::{Damage, Stored};
 use flotilla_e2e::history::Dump;
 use flotilla_e2e::progress;
-use flotilla_e2e::settings::setting;
+use flotilla_e2e::settings::{is_full, setting};
 use flotilla_e2e::wait;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -133,7 +133,7 @@ fn a_node_with_damaged_files_mends_itself() {
         (Stored::Log, Damage::Gone),
         (Stored::State, Damage::Gone),
     ];
-    let full = setting("FLOTILLA_TEST_SIZE", String::new()) == "full";
+    let full = is_full();
     let plan: Vec<_> = if full { all.collect() } else { few.to_vec() };
     let mut trials = 0;
     for _ in 0..if full { setting("DAMAGE_ROUNDS", 10) } else { 1 } {

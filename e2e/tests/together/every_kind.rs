@@ -4,7 +4,8 @@
 //! order, broadcasting and pulling, single messages, those by key, batches and compressed ones, requests and replies.
 //!
 //! The programs of `e2e/java` know the exact set that must come, how often, and not before when. All run at once in one
-//! cluster. Messages that are popped have tests of their own: `pop.rs`, `pop_java.rs`.
+//! cluster. In the short form each program has one line of clients while leaders die and the other while queues move; in the
+//! long form it has both. Messages that are popped have tests of their own: `pop.rs`, `pop_java.rs`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,10 +14,11 @@ use anyhow::{Context as _, Result, ensure};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::java::{Java, VERSIONS};
 use flotilla_e2e::progress;
+use flotilla_e2e::settings::is_full;
 use flotilla_e2e::waits::{Outcome, Waits, kill_in_turn, move_in_turn};
 use parking_lot::Mutex;
 
-/// One cluster at a time.
+/// One cluster at a time in the long form, whose six programs fill the machine.
 static ALONE: Mutex<()> = Mutex::new(());
 
 /// What a program sends, and its kinds: each line of `ways` with each of `sends`.
@@ -66,12 +68,16 @@ const HOME: usize = 2;
 type Runs = Vec<(&'static Program, Waits)>;
 
 /// Starts the programs one after the other, since a client that starts waits for no busy machine; those of both versions
-/// at once.
-fn start(cluster: &Cluster) -> Result<Runs> {
+/// at once. In the short form the versions take turns, beginning with number `first`.
+fn start(cluster: &Cluster, first: usize) -> Result<Runs> {
     let java = VERSIONS.iter().map(|version| Java::build(version));
     let java = java.collect::<Result<Vec<_>>>()?;
     let mut runs = Vec::new();
-    for program in &PROGRAMS {
+    for (turn, program) in (first..).zip(&PROGRAMS) {
+        let java = match is_full() {
+            true => &java[..],
+            false => std::slice::from_ref(&java[turn % java.len()]),
+        };
         let started = std::thread::scope(|scope| {
             let starting: Vec<_> = java
                 .iter()
@@ -127,14 +133,15 @@ fn judge(runs: &Runs) -> Result<BTreeMap<String, i64>> {
     progress::line(format!("all: {sums:?}"));
     ensure!(sums["checks"] > 0, "no producer was asked about a transaction");
     ensure!(sums["answered"] > 0, "no request was answered");
+    println!("figure: J2 programs that kept every promise: {}", runs.len());
     Ok(sums)
 }
 
 #[test]
 fn every_kind_survives_the_death_of_leaders() {
-    let _alone = ALONE.lock();
+    let _alone = is_full().then(|| ALONE.lock());
     let mut cluster = Cluster::start(3).expect("three nodes start");
-    let runs = start(&cluster).expect("the programs start");
+    let runs = start(&cluster, 0).expect("the programs start");
     let deposed = kill_in_turn(&mut cluster, HOME).expect("killed and started again");
     assert!(deposed >= 2, "{deposed} leaders died");
     judge(&runs).expect("every kind keeps its promise");
@@ -143,9 +150,9 @@ fn every_kind_survives_the_death_of_leaders() {
 
 #[test]
 fn every_kind_survives_that_its_queues_move() {
-    let _alone = ALONE.lock();
+    let _alone = is_full().then(|| ALONE.lock());
     let cluster = Cluster::start(3).expect("three nodes start");
-    let runs = start(&cluster).expect("the programs start");
+    let runs = start(&cluster, 1).expect("the programs start");
     move_in_turn(&cluster, MOVED_WITHIN).expect("moved");
     let sums = judge(&runs).expect("every kind keeps its promise");
     assert_eq!(sums["answered"], sums["asked"], "every request is answered");

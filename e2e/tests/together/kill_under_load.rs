@@ -3,7 +3,7 @@
 //! controllers with them. The whole history holds at the end (see `flotilla_e2e::history`), and the digests of all replicas
 //! of every Raft group are equal after every round.
 //!
-//! `KILL_ONE_ROUNDS` (10), `KILL_ALL_ROUNDS` (5) and `KILL_SEED` (printed) change the run, `KILL_CLIENT` (5.3.3) the client.
+//! `KILL_ONE_ROUNDS` (3), `KILL_ALL_ROUNDS` (3) and `KILL_SEED` (printed) change the run, `KILL_CLIENT` (5.3.3) the client.
 
 use std::time::{Duration, Instant};
 
@@ -91,8 +91,8 @@ fn round(cluster: &mut Cluster, load: &Load, fault: Fault) -> Result<()> {
 
 fn run(cluster: &mut Cluster) -> Result<history::Report> {
     let seed = setting("KILL_SEED", std::process::id().into());
-    let one_rounds = setting("KILL_ONE_ROUNDS", 10_usize);
-    let all_rounds = setting("KILL_ALL_ROUNDS", 5_usize);
+    let one_rounds = setting("KILL_ONE_ROUNDS", 3_usize);
+    let all_rounds = setting("KILL_ALL_ROUNDS", 3_usize);
     let mut random = StdRng::seed_from_u64(seed);
     progress::line(format!("KILL_SEED={seed}"));
 

@@ -1,5 +1,6 @@
 //! Unmodified Java clients of both lines, in both header encodings, get what they get from the original: every case of
-//! `e2e/java` passes, against one process and against three.
+//! `e2e/java` passes, against one process and against three. The short form has the newer line in JSON against one
+//! process, and both lines in the binary encoding against three.
 //!
 //! The cases print a line each when they fail; `e2e/java/src/main/java/flotilla/e2e/Matrix.java` lists them.
 
@@ -10,17 +11,20 @@ use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::cluster::{CLUSTER_NAME, Cluster};
 use flotilla_e2e::java::{Encoding, Java, VERSIONS};
 use flotilla_e2e::progress;
-use parking_lot::Mutex;
-
-/// One cluster at a time: some cases measure time.
-static ALONE: Mutex<()> = Mutex::new(());
+use flotilla_e2e::settings::sized;
 
 /// Fewest cases that a run must have passed: less means that cases were lost, not that all is well.
 const CASES_MIN: usize = 60;
 
 /// The client versions side by side, one encoding after the other.
-fn run_matrix(cluster: &Cluster, encodings: &[Encoding], creates_topics: bool, tls: &[(&str, String)]) -> Result<()> {
-    let builds = VERSIONS
+fn run_matrix(
+    cluster: &Cluster,
+    versions: &[&str],
+    encodings: &[Encoding],
+    creates_topics: bool,
+    tls: &[(&str, String)],
+) -> Result<()> {
+    let builds = versions
         .iter()
         .map(|version| Java::build(version))
         .collect::<Result<Vec<_>>>()?;
@@ -55,6 +59,7 @@ fn run_matrix(cluster: &Cluster, encodings: &[Encoding], creates_topics: bool, t
         for passed in passed {
             let passed = passed?;
             assert!(passed >= CASES_MIN, "only {passed} cases ran");
+            println!("figure: J1 cases that official clients passed: {passed}");
         }
     }
     Ok(())
@@ -62,7 +67,6 @@ fn run_matrix(cluster: &Cluster, encodings: &[Encoding], creates_topics: bool, t
 
 #[test]
 fn one_process_serves_every_official_java_client_over_tls() {
-    let _alone = ALONE.lock();
     let cluster = Cluster::standalone_named("DefaultCluster").expect("standalone starts");
     let question = RemotingCommand::request(request::GET_BROKER_CLUSTER_INFO);
     let answer = cluster.client(0).expect("connect").call(question).expect("an answer");
@@ -81,13 +85,14 @@ fn one_process_serves_every_official_java_client_over_tls() {
         ("tls.client.authServer", "true".to_owned()),
         ("tls.client.trustCertPath", certificate.display().to_string()),
     ];
-    run_matrix(&cluster, &[Encoding::Json], true, &tls).expect("every case passes");
+    let versions = sized(&VERSIONS[1..], &VERSIONS);
+    run_matrix(&cluster, versions, &[Encoding::Json], true, &tls).expect("every case passes");
     assert_eq!(plain(), before, "a client spoke without TLS");
 }
 
 #[test]
 fn three_processes_serve_every_official_java_client() {
-    let _alone = ALONE.lock();
     let cluster = Cluster::start(3).expect("three nodes start");
-    run_matrix(&cluster, &Encoding::ALL, false, &[]).expect("every case passes");
+    let encodings: &[Encoding] = sized(&[Encoding::Binary], &Encoding::ALL);
+    run_matrix(&cluster, &VERSIONS, encodings, false, &[]).expect("every case passes");
 }

@@ -8,11 +8,10 @@ use anyhow::{Context as _, Result, ensure};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::process::build_folder;
 use flotilla_e2e::progress;
+use flotilla_e2e::settings::sized;
 
 /// The tester's version.
 const VERSION: &str = "4.32.5";
-/// Requests made up for each operation, beside those at the borders of its schema.
-const EXAMPLES: &str = "50";
 /// What is looked for.
 const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance";
 
@@ -26,7 +25,7 @@ fn tester() -> Result<PathBuf> {
         progress::line(format!("installing schemathesis {VERSION}"));
         run(Command::new("python3").args(["-m", "venv"]).arg(&folder))?;
         run(Command::new(folder.join("bin/pip"))
-            .args(["install", "--quiet", "--disable-pip-version-check"])
+            .args(["install", "--quiet", "--disable-pip-version-check", "--no-compile"])
             .arg(format!("schemathesis=={VERSION}")))?;
     }
     Ok(program)
@@ -41,10 +40,14 @@ fn run(command: &mut Command) -> Result<()> {
 
 fn try_api(tester: &Path, cluster: &Cluster) -> Result<()> {
     let document = format!("http://127.0.0.1:{}/openapi.json", cluster.nodes()[0].ports.http);
+    // Requests made up for each operation, beside those at the borders of its schema.
+    let examples = sized("10", "50");
     run(Command::new(tester)
         .current_dir(cluster.folder())
         .args(["run", &document, "--no-color", "--seed", "1"])
-        .args(["--checks", CHECKS, "--max-examples", EXAMPLES]))
+        .args(["--checks", CHECKS, "--max-examples", examples]))?;
+    println!("figure: A1 requests made up for each operation: {examples}");
+    Ok(())
 }
 
 #[test]

@@ -5,13 +5,14 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use flotilla_e2e::network::Direction;
 use flotilla_e2e::progress;
+use flotilla_e2e::settings::sized;
 use flotilla_e2e::wait;
 use serde_json::json;
 
 use super::figures::Figures;
 use super::scene::{HEALED, NODES, QUEUES, Scene};
 
-/// Of each kind of cut.
+/// Of each kind of cut, in the long form.
 const TRIALS: usize = 2;
 /// A topic can be made again: another controller leads and the nodes have found it.
 const MADE: Duration = Duration::from_secs(10);
@@ -77,7 +78,7 @@ fn leader_trial(scene: &Scene, topic: &str, direction: Direction, figures: &mut 
 fn a_leading_controller_that_is_cut_off_is_replaced() {
     let scene = Scene::set();
     let mut figures = Figures::default();
-    for number in 0..TRIALS {
+    for number in 0..sized(1, TRIALS) {
         for direction in Direction::ALL {
             let topic = format!("{direction:?}-{number}");
             leader_trial(&scene, &topic, direction, &mut figures);

@@ -6,12 +6,13 @@ use std::time::Instant;
 use flotilla_e2e::client::Client;
 use flotilla_e2e::network::Direction;
 use flotilla_e2e::progress;
+use flotilla_e2e::settings::sized;
 use flotilla_e2e::traffic::{Attempt, PATIENCE};
 
 use super::figures::Figures;
 use super::scene::{ANSWERED, Led, NODES, QUEUES, Scene, TOPIC, refusals};
 
-/// Of each kind of cut.
+/// Of each kind of cut, in the long form.
 const TRIALS: usize = 5;
 
 fn trial(scene: &Scene, victim: usize, direction: Direction, figures: &mut Figures) {
@@ -83,7 +84,7 @@ fn what_it_told(scene: &Scene, victim: usize, begin: Instant, end: Instant) -> V
 fn a_node_that_is_cut_off_acknowledges_nothing_and_the_others_go_on() {
     let scene = Scene::set();
     let mut figures = Figures::default();
-    for number in 0..TRIALS {
+    for number in 0..sized(1, TRIALS) {
         for (place, direction) in Direction::ALL.into_iter().enumerate() {
             trial(&scene, (number + place) % NODES, direction, &mut figures);
         }

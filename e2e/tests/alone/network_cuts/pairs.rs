@@ -6,12 +6,13 @@ use anyhow::Result;
 use flotilla_e2e::history::Outcome;
 use flotilla_e2e::network::Direction;
 use flotilla_e2e::progress;
+use flotilla_e2e::settings::sized;
 use flotilla_e2e::traffic::Attempt;
 
 use super::figures::Figures;
 use super::scene::{ANSWERED, HEALED, Led, NODES, Scene, refusals};
 
-/// Short ones of each kind of cut; a long one comes before them.
+/// Short ones of each kind of cut, in the long form of the test; a long one comes before them.
 const TRIALS: usize = 2;
 /// Tries at a long one in which no leader moves.
 const LONG_TRIES: usize = 4;
@@ -113,7 +114,7 @@ fn two_nodes_that_do_not_reach_each_other_do_not_stop_the_queues_they_lead() {
     for direction in [Direction::Both, Direction::Outgoing] {
         let seen = (0..LONG_TRIES).any(|_| trial(&scene, [0, 1], direction, true, &mut figures));
         assert!(seen, "{direction:?}: leaders moved in {LONG_TRIES} long trials");
-        for number in 1..=TRIALS {
+        for number in 1..=sized(1, TRIALS) {
             let pair = [number, (number + 1) % NODES];
             trial(&scene, pair, direction, false, &mut figures);
         }

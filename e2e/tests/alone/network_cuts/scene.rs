@@ -211,6 +211,7 @@ impl Scene {
         progress::line(report.to_string());
         assert!(report.violations.is_empty(), "{report}");
         assert!(report.acked > 1_000 && report.stored >= report.acked, "{report}");
+        println!("figure: R11 acknowledged messages checked: {}", report.acked);
     }
 }
 

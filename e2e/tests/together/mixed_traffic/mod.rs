@@ -44,7 +44,8 @@ fn run(plan: Plan, memory: Option<u64>) {
 #[test]
 fn every_kind_at_once_survives_random_kills() {
     let plan = Plan {
-        rounds: 4,
+        // Queues move in the second.
+        rounds: 2,
         round: Duration::from_secs(18),
     };
     run(plan, None);

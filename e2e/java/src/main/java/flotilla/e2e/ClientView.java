@@ -39,7 +39,8 @@ import org.apache.rocketmq.common.message.MessageQueue;
  * </pre>
  */
 public final class ClientView {
-    private static final long PERIOD_MILLIS = 10;
+    /** Between two sends of a kind. */
+    private static final long PERIOD_MILLIS = Long.getLong("pause.ms", 10);
     /** One client instance, and so one home, for all kinds. */
     private static final String INSTANCE = "client-view";
 
