@@ -34,7 +34,7 @@ PROGRAM := --package flotilla-broker --bin flotilla
 # All programs, for tests. With a test they get the features that tests ask of common dependencies: without, the tests would
 # compile the broker once more.
 PROGRAMS := --workspace --bins --test alone --test together
-# Tests that run at a time: the long ones wait most of the time.
+# Tests that run at a time: the long ones wait most of the time. `make test` has two lanes with three quarters of it each.
 TEST_THREADS ?= $(shell expr 2 '*' $$(nproc))
 
 # Where `make install` puts the program, below bin.
@@ -79,8 +79,7 @@ doc: ## build the documentation, warnings are errors
 test: ## every test: units, storage, simulation, and real processes with official Java clients
 	@.ci/install test
 	$(CARGO) build --release --locked $(PROGRAMS) --test '*' --example install_clients
-	$(CHART_CHECK)
-	@CARGO=$(CARGO) BIN=$(BIN) TEST_THREADS=$(TEST_THREADS) .ci/test
+	@CARGO=$(CARGO) BIN=$(BIN) TEST_THREADS=$(TEST_THREADS) CHART_CHECK="$(CHART_CHECK)" .ci/test
 
 unit: ## the tests without real processes
 	@CARGO=$(CARGO) .ci/test unit
