@@ -67,6 +67,11 @@ impl KnownPlaces {
         false
     }
 
+    /// Whether the client knew any topic of this name.
+    pub fn knows(&self, topic: &str) -> bool {
+        self.0.lock().contains_key(topic)
+    }
+
     /// A client was told where it is in this topic; with `sent_to` it was not asking for that.
     pub fn begin(&self, place: Place<'_>, id: u64, sent_to: Option<i64>) {
         if !self.knows_former(place.topic, id) {
@@ -121,7 +126,9 @@ mod tests {
     #[test]
     fn places_of_a_deleted_topic_are_no_places_of_the_next_one() {
         let known = KnownPlaces::default();
+        assert!(!known.knows("T"));
         assert!(!known.is_former(queue(0), 7), "nothing is known of a new client");
+        assert!(known.knows("T") && !known.knows("U"));
         assert!(!known.is_outdated(queue(1), 7, 10));
         assert!(known.is_former(queue(0), 9) && known.is_outdated(queue(1), 9, 10));
         known.begin(queue(0), 9, Some(0));

@@ -66,6 +66,11 @@ impl Asker {
         self.changed.is_some_and(|changed| changed.is_after(version))
     }
 
+    /// Whether the client asked while the topic that it knew was gone. Its places mean nothing in a topic that is found later.
+    pub(super) fn misses_its_topic(&self) -> bool {
+        self.topic_id.is_none() && self.connection.places.knows(&self.topic)
+    }
+
     /// Where the client is to go on if it asks from a place in a former topic of this name; `None` if it does not.
     pub(super) async fn beginning(
         &self,

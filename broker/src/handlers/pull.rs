@@ -45,6 +45,13 @@ pub async fn pull(broker: &Arc<Broker>, request: RemotingCommand, origin: &Origi
         let result = elsewhere(broker, &pull, PullStatus::NoMatchedMessage, queue_offset);
         return Ok(answer(prepared, queue_offset, result, Bytes::new()));
     }
+    if asker.misses_its_topic() {
+        // The topic may be there again. Then the client asks anew, so that the offset in this pull is not stored in it.
+        topic_changes::confirmed_owner(broker, pull.segment()).await;
+        pull.check(broker)?;
+        let result = elsewhere(broker, &pull, PullStatus::NoMatchedMessage, queue_offset);
+        return Ok(answer(prepared, queue_offset, result, Bytes::new()));
+    }
     if let Some(beginning) = asker.beginning(broker, pull.number(), queue_offset).await? {
         let result = elsewhere(broker, &pull, PullStatus::OffsetOfFormerTopic, beginning);
         return Ok(answer(prepared, queue_offset, result, Bytes::new()));
