@@ -5,7 +5,7 @@
 //! applied again. [`Kv::add_table`] does not follow this order.
 //!
 //! Writes of several entries are gathered in memory and go to RocksDB as one batch ([`Kv::gather`]): its tables in memory are
-//! then in the processor's caches. Whatever reads or flushes the store writes them first, so no caller sees a difference.
+//! then in the processor's caches. Whatever reads records or flushes the store writes them first.
 //!
 //! This file sets the format of tables, not the version of RocksDB, so that the previous release can read them. A later
 //! format will be named in a file `format` beside them, and this program then refuses to open the store.
@@ -64,6 +64,9 @@ const GATHERED_BYTES_MAX: usize = 128 << 10;
 /// Another thread that writes gathered records for longer than this waits for the disk.
 const WRITTEN_WITHIN: Duration = Duration::from_millis(2);
 
+/// Another thread that holds gathered records for longer than this is writing them.
+const ADDED_WITHIN: Duration = Duration::from_micros(200);
+
 /// Memory shared by all stores of this process.
 struct Memory {
     /// Blocks, index blocks and filters.
@@ -120,8 +123,16 @@ pub struct Kv {
     health: Health,
     /// Whether flushes keep up with writes.
     pace: Pace,
-    /// Written by callers and not given to RocksDB yet. Locked until RocksDB has it.
-    gathered: Mutex<WriteBatch>,
+    /// Locked until RocksDB has it.
+    gathered: Mutex<Gathered>,
+}
+
+/// What callers wrote and RocksDB does not have yet.
+#[derive(Default)]
+struct Gathered {
+    batch: WriteBatch,
+    /// A caller panicked after it added a part of its records. Nothing is written any more.
+    is_torn: bool,
 }
 
 struct Pace {
@@ -227,29 +238,43 @@ impl Kv {
     /// Writes all that `add` adds to a batch, or nothing: now, or together with what is added later.
     pub fn gather<T>(&self, add: impl FnOnce(&mut WriteBatch) -> T) -> io::Result<T> {
         let mut gathered = self.gathered();
-        let added = add(&mut gathered);
-        if gathered.len() >= GATHERED_RECORDS_MAX || gathered.size_in_bytes() >= GATHERED_BYTES_MAX {
+        let was_torn = std::mem::replace(&mut gathered.is_torn, true);
+        let added = add(&mut gathered.batch);
+        gathered.is_torn = was_torn;
+        let batch = &gathered.batch;
+        if was_torn || batch.len() >= GATHERED_RECORDS_MAX || batch.size_in_bytes() >= GATHERED_BYTES_MAX {
             self.write_gathered(&mut gathered)?;
         }
         Ok(added)
     }
 
-    fn gathered(&self) -> MutexGuard<'_, WriteBatch> {
+    fn gathered(&self) -> MutexGuard<'_, Gathered> {
         let soon = self.gathered.try_lock_for(WRITTEN_WITHIN);
         soon.unwrap_or_else(|| blocking::in_place(|| self.gathered.lock()))
     }
 
-    fn write_gathered(&self, gathered: &mut WriteBatch) -> io::Result<()> {
-        if gathered.is_empty() {
+    fn write_gathered(&self, Gathered { batch, is_torn }: &mut Gathered) -> io::Result<()> {
+        if *is_torn {
+            return Err(io::Error::other("the store was given only a part of an entry"));
+        }
+        if batch.is_empty() {
             return Ok(());
         }
         // A copy: if the write fails, later batches must not be written without this one.
-        self.write_now(WriteBatch::from_data(gathered.data()))?;
-        match gathered.size_in_bytes() > 2 * GATHERED_BYTES_MAX {
-            true => *gathered = WriteBatch::default(),
-            false => gathered.clear(),
+        self.write_now(WriteBatch::from_data(batch.data()))?;
+        match batch.size_in_bytes() > 2 * GATHERED_BYTES_MAX {
+            true => *batch = WriteBatch::default(),
+            false => batch.clear(),
         }
         Ok(())
+    }
+
+    /// [`Kv::catch_up`], or `WouldBlock` if that may have to wait for the disk.
+    fn catch_up_at_once(&self) -> io::Result<()> {
+        // Others mostly hold it only to see that it is empty, or to add an entry.
+        let gathered = self.gathered.try_lock_for(ADDED_WITHIN);
+        let gathered = gathered.filter(|gathered| gathered.batch.is_empty() || !self.pace.lags.load(Ordering::Relaxed));
+        self.write_gathered(&mut *gathered.ok_or(io::ErrorKind::WouldBlock)?)
     }
 
     /// On return RocksDB has all that was written before.
@@ -329,9 +354,12 @@ impl Kv {
         if reach == Reach::Memory {
             options.set_read_tier(ReadTier::BlockCache);
         }
-        let failure = self.catch_up().err();
+        let caught_up = match reach {
+            Reach::Memory => self.catch_up_at_once(),
+            Reach::Disk => self.catch_up(),
+        };
         Cursor {
-            failure,
+            failure: caught_up.err(),
             raw: self.db.raw_iterator_opt(options),
             health: &self.health,
         }

@@ -251,10 +251,42 @@ fn what_is_gathered_has_a_bound() {
     let folder = tempfile::tempdir().unwrap();
     let kv = Kv::open(folder.path(), &KvSettings::default()).unwrap();
     for number in 0..GATHERED_RECORDS_MAX {
-        assert_eq!(kv.gathered.lock().len(), number);
+        assert_eq!(kv.gathered.lock().batch.len(), number);
         kv.gather(|batch| batch.put(number.to_be_bytes(), b"")).unwrap();
     }
-    assert!(kv.gathered.lock().is_empty());
+    assert!(kv.gathered.lock().batch.is_empty());
     kv.gather(|batch| batch.put(b"a", [0; GATHERED_BYTES_MAX])).unwrap();
-    assert!(kv.gathered.lock().is_empty());
+    assert!(kv.gathered.lock().batch.is_empty());
+}
+
+#[test]
+fn a_read_that_must_not_wait_for_the_disk_waits_for_no_write() {
+    let folder = tempfile::tempdir().unwrap();
+    let kv = Kv::open(folder.path(), &KvSettings::default()).unwrap();
+    let read = |reach| {
+        let mut cursor = kv.cursor_within(b"a".to_vec(), b"b".to_vec(), reach);
+        cursor.seek_to_first().map_err(|error| error.kind())
+    };
+    kv.gather(|batch| batch.put(b"a", b"")).unwrap();
+    let writing = kv.gathered.lock();
+    assert_eq!(read(Reach::Memory), Err(io::ErrorKind::WouldBlock));
+    drop(writing);
+    kv.pace.lags.store(true, Ordering::Relaxed);
+    assert_eq!(read(Reach::Memory), Err(io::ErrorKind::WouldBlock));
+    assert_eq!([read(Reach::Disk), read(Reach::Memory)], [Ok(true), Ok(true)]);
+}
+
+#[test]
+fn a_part_of_an_entry_is_never_written() {
+    let folder = tempfile::tempdir().unwrap();
+    let open = || Kv::open(folder.path(), &KvSettings::default()).unwrap();
+    let kv = open();
+    let half = |batch: &mut WriteBatch| {
+        batch.put(b"a", b"");
+        panic!("in the middle of an entry");
+    };
+    assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| kv.gather(half))).is_err());
+    assert!(kv.gather(|batch| batch.put(b"b", b"")).is_err() && kv.flush().is_err());
+    drop(kv);
+    assert_eq!(open().get(b"a").unwrap(), None);
 }
