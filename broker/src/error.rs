@@ -245,10 +245,10 @@ impl From<Refusal> for Failure {
 /// Has a panic in what answers a request cost that request alone: nobody knows how far it came.
 ///
 /// Not an async function: that would hold `work` twice.
-pub fn guarded(
+pub fn guarded<T>(
     code: i32,
-    work: impl Future<Output = Result<RemotingCommand, Failure>>,
-) -> impl Future<Output = Result<RemotingCommand, Failure>> {
+    work: impl Future<Output = Result<T, Failure>>,
+) -> impl Future<Output = Result<T, Failure>> {
     // The state a handler can leave half changed is behind locks that do not poison and futures that are dropped.
     AssertUnwindSafe(work)
         .catch_unwind()
@@ -301,7 +301,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_panic_in_a_handler_is_an_unknown_outcome() {
-        let outcome = guarded(10, async { panic!("a broken handler") }).await;
+        let outcome = guarded::<()>(10, async { panic!("a broken handler") }).await;
         assert!(matches!(outcome, Err(Failure::Unknown(_))));
     }
 }

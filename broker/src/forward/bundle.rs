@@ -257,12 +257,14 @@ impl<T> Bundle<T> {
                     payload: sends.encode(),
                     requests: count as u32,
                 };
+                // What nobody waits for may take its time.
+                let awaited = self.envelopes().filter(|envelope| !envelope.is_one_way()).count();
                 let tickets = self.members.iter_mut().filter_map(|member| member.ticket.as_mut());
                 let tickets = tickets.collect();
                 let tried = async {
                     tokio::select! {
                         biased;
-                        outcomes = call(broker, (leader, group), question, deadline, tickets) => outcomes,
+                        outcomes = call(broker, (leader, group), (question, awaited), deadline, tickets) => outcomes,
                         () = superseded(&broker.leaderships, group, seen) => {
                             all(Failure::Unknown("another leader was elected before the answer came".to_owned()))
                         }
@@ -279,7 +281,7 @@ impl<T> Bundle<T> {
 async fn call(
     broker: &Broker,
     (leader, group): (&str, u16),
-    question: Question,
+    (question, awaited): (Question, usize),
     deadline: Instant,
     mut tickets: Vec<&mut Ticket>,
 ) -> Vec<Outcome> {
@@ -287,7 +289,7 @@ async fn call(
     broker.metrics.forwarded.inc_by(count as u64);
     let started = Instant::now();
     let answer = ask(broker, leader, question, deadline, &mut tickets).await;
-    observe_times(&broker.metrics.forward_seconds, started.elapsed(), count);
+    observe_times(&broker.metrics.forward_seconds, started.elapsed(), awaited);
     let outcomes = match answer {
         Ok(answer) => decode_outcomes(answer, count),
         Err(error) => vec![Err(failed(leader, &error)); count],

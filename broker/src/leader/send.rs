@@ -11,6 +11,7 @@ use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::send::{SendMessageHeader, SendMessageResponse};
 use flotilla_api::{message_id, properties};
+use futures_util::FutureExt;
 
 use super::recall::Handle;
 use super::send_frames::{Framer, Told};
@@ -18,7 +19,7 @@ use super::send_properties::REGION;
 use crate::cluster::new_message::NewMessage;
 use crate::cluster::sends::{Outcome, Stored};
 use crate::cluster::{Broker, Origin};
-use crate::error::{Failure, guard};
+use crate::error::{Failure, guard, guarded};
 use crate::replica::Replica;
 use crate::state::{ForwardMark, Refusal, Reply};
 
@@ -75,6 +76,18 @@ pub async fn send(
 /// Stores single messages of one client with one proposal, in this order. Each has its own outcome. `first` is the number of the
 /// first one, if another node passed them on.
 pub async fn send_bundle(
+    broker: &Broker,
+    replica: &Replica,
+    messages: &[NewMessage<'_>],
+    first: Option<ForwardMark>,
+    origin: &Origin,
+) -> Vec<Outcome> {
+    let stored = store_bundle(broker, replica, messages, first, origin).map(Ok);
+    let outcomes = guarded(codes::SEND_MESSAGE_V2, stored).await;
+    outcomes.unwrap_or_else(|failure| vec![Err(failure); messages.len()])
+}
+
+async fn store_bundle(
     broker: &Broker,
     replica: &Replica,
     messages: &[NewMessage<'_>],

@@ -24,7 +24,7 @@ pub const NO_BATCH_OF_RETRIES: &str = "batches are not allowed to retry topics";
 const NO_COPY: &str = "CLIENT_PRODUCER";
 
 /// Whether a request is a send under the name of copies.
-pub fn is_named_copy(request: &RemotingCommand) -> bool {
+fn is_named_copy(request: &RemotingCommand) -> bool {
     matches!(
         request.code,
         codes::SEND_MESSAGE | codes::SEND_MESSAGE_V2 | codes::SEND_BATCH_MESSAGE

@@ -36,7 +36,7 @@ pub enum Answer {
 /// What became of one request, or of several.
 pub enum Ended {
     One(Option<RemotingCommand>),
-    Together {
+    Bundle {
         answers: BytesMut,
         /// These go on alone.
         left: Vec<(Sent, ())>,
@@ -148,7 +148,7 @@ impl<F: Future<Output = Ended>> InFlight<F> {
                 self.requests -= 1;
                 answers.extend(answer.map(Answer::One));
             }
-            Ended::Together {
+            Ended::Bundle {
                 answers: more,
                 requests,
                 left,
@@ -181,7 +181,7 @@ async fn answer_bundle(broker: Arc<Broker>, bundle: Bundle<()>, connection: Arc<
         }
     };
     let left = router::handle_bundle(&broker, bundle, &origin, answer).await;
-    Ended::Together {
+    Ended::Bundle {
         answers,
         left,
         requests,

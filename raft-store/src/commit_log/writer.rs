@@ -201,13 +201,11 @@ impl<D: Disk> Writer<D> {
         if self.shared.options.sync {
             handle.append_at(position, &buffers).await?;
             self.synced = self.written;
+            self.shared.usual_append.note(bytes);
         } else {
             handle.write_at(position, &buffers).await?;
             self.unsynced_bytes += bytes;
             self.shared.state.lock().unsynced = true;
-        }
-        if self.shared.options.sync {
-            self.shared.usual_append.note(bytes);
         }
         if file.space.ahead() < self.shared.disk.zero_ahead() / 2 && !self.shared.usual_append.is_large() {
             self.shared.fill.notify_one();
