@@ -178,6 +178,17 @@ impl Program {
 
     /// Runs the program of this language against one address; the client for Java takes several, separated by `;`.
     pub fn start(&self, home: &Path, address: &str, trusted: Option<&Path>) -> Result<GrpcClient> {
+        GrpcClient::start(self.language, home, self.command(home, address, trusted)?)
+    }
+
+    /// As [`Program::start`], with the settings that the manual names for leaving a dead node.
+    pub fn start_for_failover(&self, home: &Path, address: &str, trusted: Option<&Path>) -> Result<GrpcClient> {
+        let mut command = self.command(home, address, trusted)?;
+        command.env("NODES_DIE", "1");
+        GrpcClient::start(self.language, home, command)
+    }
+
+    fn command(&self, home: &Path, address: &str, trusted: Option<&Path>) -> Result<Command> {
         let script = |name| source(self.language).join(name);
         let mut command = match self.language {
             Language::Go => self.go("client", home),
@@ -192,7 +203,7 @@ impl Program {
         command
             .arg(address)
             .arg(if trusted.is_some() { "tls" } else { "plain" });
-        GrpcClient::start(self.language, home, command)
+        Ok(command)
     }
 
     /// A script of this language, run with the client at hand.

@@ -288,11 +288,16 @@ func receive(t task, consumer rocketmq.SimpleConsumer) error {
 }
 
 // While the client tries to reach a dead node, for 5 s unless told otherwise, none of its other calls begins, and they time out
-// after 5 s: it would not hear that its queues are elsewhere. And by itself it sends no more than 2 MiB.
+// after 5 s: it would not hear that its queues are elsewhere. Where no node dies it keeps the 5 s: dozens of its clients start
+// at once there. And by itself it sends no more than 2 MiB.
 func changeConnections() {
+	dial := 5 * time.Second
+	if os.Getenv("NODES_DIE") != "" {
+		dial = time.Second
+	}
 	connect := rocketmq.NewRpcClient
 	rocketmq.NewRpcClient = func(target string, options ...rocketmq.RpcClientOption) (rocketmq.RpcClient, error) {
-		ours := rocketmq.WithRpcClientConnOption(rocketmq.WithDialTimeout(time.Second), rocketmq.WithMaxCallSendMsgSize(8<<20))
+		ours := rocketmq.WithRpcClientConnOption(rocketmq.WithDialTimeout(dial), rocketmq.WithMaxCallSendMsgSize(8<<20))
 		return connect(target, append(options, ours)...)
 	}
 }

@@ -458,7 +458,7 @@ impl Load {
         // Each node has a certificate of its own, and only these two clients take any.
         let speaks_tls = [Language::Go, Language::Java].contains(&program.language);
         let trusted = speaks_tls.then(|| certificate(cluster, 0)).transpose()?;
-        let client = program.start(&home, &address(cluster, 0), trusted.as_deref())?;
+        let client = program.start_for_failover(&home, &address(cluster, 0), trusted.as_deref())?;
         let words = format!("pause=250 {PATIENT}");
         let mut flows = Vec::new();
         for kind in [Kind::Fifo, Kind::Delay, Kind::Transaction] {
