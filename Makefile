@@ -78,7 +78,7 @@ doc: ## build the documentation, warnings are errors
 
 test: ## every test: units, storage, simulation, and real processes with official Java clients
 	@.ci/install test
-	$(CARGO) build --release --locked $(PROGRAMS) --test '*' --example install_clients
+	RUSTC_WRAPPER=$(CURDIR)/.ci/test-rustc $(CARGO) build --release --locked $(PROGRAMS) --test '*' --example install_clients
 	@CARGO=$(CARGO) BIN=$(BIN) TEST_THREADS=$(TEST_THREADS) CHART_CHECK="$(CHART_CHECK)" .ci/test
 
 unit: ## the tests without real processes
