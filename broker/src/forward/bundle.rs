@@ -187,7 +187,7 @@ impl<T> Bundle<T> {
         self.members.iter().map(|member| member.envelope)
     }
 
-    /// Has the leader store the sends, and tells `done` of each finished one, in order. Returns those that go on alone.
+    /// Has the leader store the sends, and tells `done` of each finished one, in order. Returns the sends that go on alone.
     pub async fn send(
         mut self,
         broker: &Arc<Broker>,
