@@ -210,10 +210,11 @@ fn ordered(cluster: &Cluster, language: Language, client: &GrpcClient) -> Result
     Ok(())
 }
 
-/// Delayed messages come when they are due; what was recalled does not.
+/// Delayed messages come when they are due; a recalled one waits no more and does not come.
 fn delayed(cluster: &Cluster, language: Language, client: &GrpcClient) -> Result<()> {
-    // Time enough to recall one. The other is sent afterwards, so it is due later.
     const DELAY_MS: u32 = 8_000;
+    // A message that is due cannot be recalled, and a client on a busy machine may take any time between two calls.
+    const HOUR_MS: u32 = 3_600_000;
     let topic = topic(cluster, language, "delay")?;
     let group_name = format!("{}-patient", language.name());
     group(cluster, &group_name, &topic, &json!({}))?;
@@ -221,9 +222,13 @@ fn delayed(cluster: &Cluster, language: Language, client: &GrpcClient) -> Result
     if ![Language::Go, Language::Rust].contains(&language) {
         tell(
             client,
-            &format!("send as=recalled topic={topic} delay={DELAY_MS} recall=1"),
+            &format!("send as=recalled topic={topic} delay={HOUR_MS} recall=1"),
         )?;
         client.await_told("recalled", "recalled", 1, SOON)?;
+        wait::until("the recalled message waits no more", SOON, || {
+            let waiting = cluster.http(0).get_ok(&format!("/v1/topics/{topic}/waiting"))?;
+            Ok(waiting["items"].as_array().context("items")?.is_empty().then_some(()))
+        })?;
     }
     tell(client, &format!("send as=later topic={topic} delay={DELAY_MS}"))?;
     client.await_told("later", "sent", 1, SOON)?;

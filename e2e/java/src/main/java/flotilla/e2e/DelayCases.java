@@ -150,8 +150,11 @@ final class DelayCases {
         Inbox inbox = new Inbox();
         world.recording(world.group(), topic, "*", inbox);
         DefaultMQProducer producer = world.producer();
-        long due = System.currentTimeMillis() + 3_000;
-        List<String> kept = new ArrayList<>();
+        // Route and connection first: a message that is due cannot be recalled.
+        producer.send(World.message(topic, "t", "at once"));
+        long delayMs = 8_000;
+        long due = System.currentTimeMillis() + delayMs;
+        List<String> kept = new ArrayList<>(List.of("at once"));
         for (int i = 0; i < 6; i++) {
             Message message = World.message(topic, "t", "recall " + i);
             deliverAt(message, due);
@@ -173,7 +176,7 @@ final class DelayCases {
             Exception refused = Expect.fails(Exception.class, wrong, () -> recallMethod().invoke(producer, topic, wrong));
             Expect.equal(604, ((MQBrokerException) refused.getCause()).getResponseCode(), "code for " + wrong);
         }
-        inbox.expectExactly(kept, 3_000 + LATE_MS_MAX + JOIN_MS_MAX);
+        inbox.expectExactly(kept, delayMs + LATE_MS_MAX + JOIN_MS_MAX);
         Expect.always("nothing else comes", 1_000, () -> inbox.size() == kept.size());
     }
 }
