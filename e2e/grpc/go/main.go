@@ -123,6 +123,9 @@ func send(t task) error {
 	checker := &rocketmq.TransactionChecker{Check: func(message *rocketmq.MessageView) rocketmq.TransactionResolution {
 		t.tell("checked", string(message.GetBody()))
 		checked.Store(string(message.GetBody()), true)
+		if t.words["end"] == "rollback" {
+			return rocketmq.UNKNOWN
+		}
 		return rocketmq.COMMIT
 	}}
 	producer, err := rocketmq.NewProducer(t.client(), rocketmq.WithTopics(t.words["topic"]),

@@ -67,7 +67,7 @@ async function send(task) {
     async check(message) {
       task.tell('checked', message.body);
       checked += 1;
-      return TransactionResolution.COMMIT;
+      return task.end === 'rollback' ? null : TransactionResolution.COMMIT;
     },
   };
   const producer = new Producer({ ...task.client(), topics: [task.topic], checker });

@@ -69,6 +69,8 @@ class Checker(TransactionChecker):
     def check(self, message):
         self.task.tell("checked", message.body.decode())
         self.unchecked.release()
+        if self.task.words.get("end") == "rollback":
+            return TransactionResolution.TRANSACTION_RESOLUTION_UNSPECIFIED
         return TransactionResolution.COMMIT
 
 

@@ -393,14 +393,16 @@ fn call(clients: &mut [(Language, GrpcClient)]) -> Result<()> {
             for (way, words) in ways.iter().enumerate() {
                 let task = format!("{number}-{way}");
                 let user = user.as_deref().unwrap_or_default();
-                client.tell(&format!("send as={task} topic={CALLED}{user}{words}"))?;
+                // All start at once, and by itself a client does not start unless it is answered within 3 s.
+                let patient = if told == SENT { " timeout=15" } else { "" };
+                client.tell(&format!("send as={task} topic={CALLED}{user}{words}{patient}"))?;
                 expected.push((place, task, credentials, told == SENT));
             }
         }
         let [user, password] = [ANN.0, ANN.1];
         // The Python client trusts one node of two whose certificates have the same name.
         client.tell(&format!(
-            "send as=revoked topic={CALLED} user={user}:{password} count=1000 pause=250 plain=1"
+            "send as=revoked topic={CALLED} user={user}:{password} count=1000 pause=250 plain=1 timeout=15"
         ))?;
         expected.push((place, "revoked".to_owned(), "ann, again and again", true));
     }

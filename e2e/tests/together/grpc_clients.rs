@@ -210,6 +210,14 @@ fn ordered(cluster: &Cluster, language: Language, client: &GrpcClient) -> Result
     Ok(())
 }
 
+/// Waits until a topic has no delayed or half messages any more.
+fn await_none_waiting(cluster: &Cluster, topic: &str) -> Result<()> {
+    wait::until("no waiting messages", SOON, || {
+        let waiting = cluster.http(0).get_ok(&format!("/v1/topics/{topic}/waiting"))?;
+        Ok(waiting["items"].as_array().context("items")?.is_empty().then_some(()))
+    })
+}
+
 /// Delayed messages come when they are due; a recalled one waits no more and does not come.
 fn delayed(cluster: &Cluster, language: Language, client: &GrpcClient) -> Result<()> {
     const DELAY_MS: u32 = 8_000;
@@ -225,10 +233,7 @@ fn delayed(cluster: &Cluster, language: Language, client: &GrpcClient) -> Result
             &format!("send as=recalled topic={topic} delay={HOUR_MS} recall=1"),
         )?;
         client.await_told("recalled", "recalled", 1, SOON)?;
-        wait::until("the recalled message waits no more", SOON, || {
-            let waiting = cluster.http(0).get_ok(&format!("/v1/topics/{topic}/waiting"))?;
-            Ok(waiting["items"].as_array().context("items")?.is_empty().then_some(()))
-        })?;
+        await_none_waiting(cluster, &topic)?;
     }
     tell(client, &format!("send as=later topic={topic} delay={DELAY_MS}"))?;
     client.await_told("later", "sent", 1, SOON)?;
@@ -255,6 +260,8 @@ fn transactions(cluster: &Cluster, language: Language, client: &GrpcClient) -> R
     let mut expected = sent(client, "commit");
     expected.extend(sent(client, "check"));
     ensure!(expected.len() == 4, "sent {expected:?}");
+    // A rollback that was lost still waits, or a later producer has committed it.
+    await_none_waiting(cluster, &topic)?;
     await_got(client, "decided", &expected, 1)
 }
 

@@ -155,6 +155,7 @@ fn waits(cluster: &Cluster) {
         let (mut waiting, begun) = (popper(cluster, node), Instant::now());
         let waiting = std::thread::spawn(move || (waiting.pop(&ask).map(|messages| (messages, ask)), waiting));
         std::thread::sleep(Duration::from_millis(700));
+        let not_yet_popped = Instant::now();
         cluster
             .client(0)
             .expect("connect")
@@ -170,11 +171,11 @@ fn waits(cluster: &Cluster) {
         );
         let begun = Instant::now();
         let again = waiting.pop(&ask).expect("pop");
-        let took = begun.elapsed();
+        let (took, invisible) = (begun.elapsed(), not_yet_popped.elapsed());
         assert_eq!((again.len(), again[0].reconsume_times), (1, 1));
         assert!(
-            (Duration::from_millis(1_000)..Duration::from_secs(5)).contains(&took),
-            "{took:?}"
+            invisible >= Duration::from_millis(1_400) && took < Duration::from_secs(5),
+            "{invisible:?}, {took:?}"
         );
         waiting.ack(&again[0]).expect("ack");
         let short = PopAsk {

@@ -83,7 +83,10 @@ async fn send(task: Arc<Task>) -> Result<(), ClientError> {
         let checker = move |_, message: rocketmq::model::message::MessageView| {
             asked.tell(format!("checked {}", String::from_utf8_lossy(message.body())));
             checked.add_permits(1);
-            TransactionResolution::COMMIT
+            match asked.word("end") {
+                "rollback" => TransactionResolution::UNKNOWN,
+                _ => TransactionResolution::COMMIT,
+            }
         };
         Producer::new_transaction_producer(option, task.client(), Box::new(checker))?
     };

@@ -76,11 +76,13 @@ final class DelayCases {
         world.recording(world.group(), topic, "*", inbox);
         DefaultMQProducer producer = world.producer();
         List<String> bodies = new ArrayList<>();
+        List<Long> sentMs = new ArrayList<>();
         long base = System.currentTimeMillis();
         for (long afterMs : new long[] {4_001, 1_500, 2_750, 2_750, 999}) {
             Message message = World.message(topic, "t", (base + afterMs) + " " + bodies.size());
             deliverAt(message, base + afterMs);
             producer.send(message);
+            sentMs.add(System.currentTimeMillis());
             bodies.add(Inbox.body(toExt(message)));
         }
         Message relative = World.message(topic, "t", "relative");
@@ -96,7 +98,9 @@ final class DelayCases {
             }
             long due = Long.parseLong(Inbox.body(message).split(" ")[0]);
             long late = message.getStoreTimestamp() - due;
-            Expect.that(late >= 0 && late < LATE_MS_MAX, "stored " + late + " ms after its time");
+            // A message that the client sent after its time is not late by the server's fault.
+            long sentLate = Math.max(0, sentMs.get(bodies.indexOf(Inbox.body(message))) - due);
+            Expect.that(late >= 0 && late < sentLate + LATE_MS_MAX, "stored " + late + " ms after its time");
             Expect.equal(Long.toString(due), message.getProperty("TIMER_DELIVER_MS"), "time it was sent with");
         }
     }

@@ -27,7 +27,7 @@ final class TransactionCases {
     }
 
     /** Decides by the tag: commit, rollback, or anything else for later. */
-    private static final class ByTag implements TransactionListener {
+    private static class ByTag implements TransactionListener {
         final AtomicInteger checks = new AtomicInteger();
 
         @Override
@@ -117,7 +117,13 @@ final class TransactionCases {
         String group = world.env.unique("transactions");
         Inbox inbox = new Inbox();
         world.recording(world.group(), topic, "*", inbox);
-        TransactionMQProducer first = producer(world, group, new ByTag());
+        // On a busy machine it is asked before it has stopped.
+        TransactionMQProducer first = producer(world, group, new ByTag() {
+            @Override
+            public LocalTransactionState checkLocalTransaction(MessageExt message) {
+                return LocalTransactionState.UNKNOW;
+            }
+        });
         first.sendMessageInTransaction(half(topic, "later-commit", "orphan"), null);
         world.stop(first);
         ByTag listener = new ByTag();

@@ -109,7 +109,7 @@ public final class Client {
             builder.setTransactionChecker(message -> {
                 task.tell("checked " + body(message));
                 unchecked.countDown();
-                return TransactionResolution.COMMIT;
+                return "rollback".equals(end) ? TransactionResolution.UNKNOWN : TransactionResolution.COMMIT;
             });
         }
         try (Producer producer = builder.build()) {
