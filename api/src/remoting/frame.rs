@@ -9,7 +9,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::codes::response;
 use super::ext_fields::ExtFields;
-use super::headers::send::SendMessageResponse;
+use super::headers::send::{SendMessageHeader, SendMessageResponse};
 use super::{binary_header, json_header, language};
 use crate::limits::{EXT_FIELDS_MAX, FRAME_BYTES_MAX, FRAME_RESERVE_BYTES_MAX};
 
@@ -241,6 +241,26 @@ pub fn decode(buffer: &mut BytesMut) -> Result<Option<RemotingCommand>, FrameErr
     }
     buffer.advance(4);
     decode_frame(buffer.split_to(length).freeze()).map(Some)
+}
+
+/// A send that was read where it lies.
+#[derive(Debug, PartialEq, Eq)]
+pub struct SendFrame<'a> {
+    pub envelope: Envelope,
+    pub header: SendMessageHeader<'a>,
+    pub body: &'a [u8],
+}
+
+/// Reads one whole frame, with its length field, without a copy: if it is the usual send, which is most of what a server reads.
+/// That has a JSON header with one-letter fields only, each once. One of them may have escapes, and is written to `unescaped`.
+/// Any other frame, good or bad, is for [`decode`].
+pub fn read_send<'a>(frame: &'a [u8], unescaped: &'a mut String) -> Option<SendFrame<'a>> {
+    let (&[_, _, _, _, 0, high, middle, low], rest) = frame.split_first_chunk()? else {
+        return None;
+    };
+    let (header, body) = rest.split_at_checked(u32::from_be_bytes([0, high, middle, low]) as usize)?;
+    let (envelope, header) = json_header::read_send(header, unescaped)?;
+    Some(SendFrame { envelope, header, body })
 }
 
 /// Reads one frame without its length field.

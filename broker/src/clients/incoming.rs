@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::buf::Limit;
-use bytes::{BufMut, BytesMut};
+use bytes::{Buf, BufMut, BytesMut};
 use flotilla_api::limits::FRAME_BYTES_MAX;
 use flotilla_api::remoting::frame::{self, FrameError, RemotingCommand};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -119,6 +119,18 @@ impl Incoming {
     /// What was received first, as long as nothing was taken off.
     pub fn start(&self) -> &[u8] {
         &self.bytes
+    }
+
+    /// Shows `takes` the whole frames that need no share, one by one and where they lie, until it does not take one. Returns
+    /// whether it took any.
+    pub fn take_in_place(&mut self, mut takes: impl FnMut(&[u8]) -> bool) -> bool {
+        let before = self.bytes.len();
+        while let Some(length) = self.announced().filter(|length| *length <= FREE_FRAME_BYTES)
+            && self.bytes.get(..length).is_some_and(&mut takes)
+        {
+            self.bytes.advance(length);
+        }
+        self.bytes.len() < before
     }
 
     /// Takes the next frame off, if it is there and may be.

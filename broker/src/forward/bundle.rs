@@ -81,7 +81,12 @@ pub fn may_join(request: &RemotingCommand) -> bool {
 /// The message of such a request, if it is a single one that goes on as it came.
 pub fn message_of(request: &RemotingCommand) -> Option<NewMessage<'_>> {
     let header = SendMessageHeader::decode(&request.fields, request.code != codes::SEND_MESSAGE).ok()?;
-    (!header.is_batch() && !goes_on(request)).then(|| NewMessage::of(&header, &request.body))?
+    single(&header, &request.body).filter(|_| !goes_on(request))
+}
+
+/// The message of a send, unless it is a batch or leaves its queue to the server.
+pub fn single<'a>(header: &SendMessageHeader<'a>, body: &'a [u8]) -> Option<NewMessage<'a>> {
+    NewMessage::of(header, body).filter(|_| !header.is_batch())
 }
 
 impl<T> Bundler<T> {

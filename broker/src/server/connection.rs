@@ -171,6 +171,9 @@ async fn converse(
 
     loop {
         while std::mem::take(&mut received) {
+            if stopping.is_none() && sends.is_empty() && in_flight.take_sends(&mut input) {
+                begun = None;
+            }
             match input.take().map_err(|error| Broken::Frame(error.to_string()))? {
                 Next::Frame(request, share) => {
                     received = true;

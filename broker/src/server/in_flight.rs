@@ -11,14 +11,14 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::BytesMut;
 use flotilla_api::remoting::codes::{request as codes, response};
-use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::frame::{self, RemotingCommand};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::{admission, audit, router};
 use crate::clients::connection_table::Connection;
-use crate::clients::incoming::Share;
+use crate::clients::incoming::{Incoming, Share};
 use crate::cluster::{Broker, Origin};
 use crate::forward::bundle::{self, Bundle, Bundler, Done, Sent};
 use crate::leader::send;
@@ -51,6 +51,8 @@ pub struct InFlight<F> {
     connection: Arc<Connection>,
     futures: FuturesUnordered<Either<F, BoxFuture<'static, Ended>>>,
     requests: usize,
+    /// Room for the properties of a send that is read in place.
+    unescaped: String,
 }
 
 impl<F: Future<Output = Ended>> InFlight<F> {
@@ -60,6 +62,7 @@ impl<F: Future<Output = Ended>> InFlight<F> {
             connection,
             futures: FuturesUnordered::new(),
             requests: 0,
+            unescaped: String::new(),
         }
     }
 
@@ -76,6 +79,26 @@ impl<F: Future<Output = Ended>> InFlight<F> {
         self.futures.push(Either::Left(answer));
     }
 
+    /// Takes in the sends at the front of `input` that need no [`RemotingCommand`]. Returns whether there were any.
+    pub fn take_sends(&mut self, input: &mut Incoming) -> bool {
+        if self.broker.access.is_on() || self.connection.sends_to_begin.load(Ordering::Relaxed) > 0 {
+            return false;
+        }
+        let (bytes, mut bundler) = (input.start().len(), None);
+        let took = input.take_in_place(|frame| {
+            let Some(send) = frame::read_send(frame, &mut self.unescaped) else {
+                return false;
+            };
+            bundle::single(&send.header, send.body).is_some_and(|message| {
+                let bundler = bundler.get_or_insert_with(|| Bundler::new(&self.broker, bytes / frame.len()));
+                let added = bundler.add(&self.broker, Some(&self.connection.lanes), (send.envelope, message), ());
+                added.is_ok()
+            })
+        });
+        bundler.into_iter().for_each(|bundler| self.send_all(bundler));
+        took
+    }
+
     /// Takes in sends that came together, each of which [`bundle::may_join`] others.
     pub fn push_sends(
         &mut self,
@@ -90,9 +113,7 @@ impl<F: Future<Output = Ended>> InFlight<F> {
         if self.connection.sends_to_begin.load(Ordering::Relaxed) == 0 {
             let mut bundler = Bundler::new(&self.broker, sends.len());
             first_single = sends.by_ref().find_map(|request| self.add(&mut bundler, request));
-            let (bundles, alone) = router::came_together(&self.broker, bundler);
-            bundles.into_iter().for_each(|bundle| self.send(bundle));
-            alone.into_iter().for_each(|(sent, ())| self.go_on(sent));
+            self.send_all(bundler);
         }
         // A send that follows one without a place in its lane must not get its own before that one.
         let singles = first_single.into_iter().chain(sends);
@@ -114,6 +135,12 @@ impl<F: Future<Output = Ended>> InFlight<F> {
         let send = bundle::message_of(&request).map(|message| (request.envelope(), message));
         let is_added = send.is_some_and(|send| bundler.add(&self.broker, lanes, send, ()).is_ok());
         (!is_added).then_some(request)
+    }
+
+    fn send_all(&mut self, bundler: Bundler<()>) {
+        let (bundles, alone) = router::came_together(&self.broker, bundler);
+        bundles.into_iter().for_each(|bundle| self.send(bundle));
+        alone.into_iter().for_each(|(sent, ())| self.go_on(sent));
     }
 
     fn send(&mut self, bundle: Bundle<()>) {

@@ -64,9 +64,11 @@ impl Wire {
 
     /// Writes as much as the client takes now. After `WouldBlock` the caller comes again with the same bytes.
     pub fn write(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        match &mut self.tls {
-            None => self.socket.try_write_vectored(slices),
-            Some(tls) => tls.write(&self.socket, slices),
+        match (&mut self.tls, slices) {
+            // `send` has a shorter way through the kernel than `writev`.
+            (None, [one]) => self.socket.try_write(one),
+            (None, _) => self.socket.try_write_vectored(slices),
+            (Some(tls), _) => tls.write(&self.socket, slices),
         }
     }
 

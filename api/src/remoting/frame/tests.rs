@@ -199,6 +199,47 @@ fn flags() {
     assert!(RemotingCommand::response(&request, 0).is_response());
 }
 
+/// A send as the Java client writes it.
+const SEND: &str = r#"{"code":310,"extFields":{"a":"g","b":"T","c":"TBW102","d":"4","e":"1","f":"0","g":"1700000000000","h":"0","i":"UNIQ_KEY\u0001K\u0002WAIT\u0001true","j":"0","k":"false","m":"false","n":"b"},"flag":0,"language":"JAVA","opaque":7,"serializeTypeCurrentRPC":"JSON","version":479}"#;
+
+/// Whether a header is read in place. If so, it must say what it says to [`decode`].
+fn is_read_in_place(header: &str) -> bool {
+    let (frame, mut unescaped) = (json_frame(header, b"body"), "of the last send".to_owned());
+    let Some(send) = read_send(&frame, &mut unescaped) else {
+        return false;
+    };
+    let command = read(frame.clone());
+    let expected = SendFrame {
+        envelope: command.envelope(),
+        header: SendMessageHeader::decode(&command.fields, true).expect("a send"),
+        body: b"body",
+    };
+    assert_eq!(send, expected, "{header}");
+    assert!(command.code == 310 && !command.is_response() && command.fields.iter().all(|(key, _)| key.len() == 1));
+    true
+}
+
+#[test]
+fn a_send_that_is_read_in_place_is_the_same_send() {
+    assert!(is_read_in_place(SEND));
+    for (old, new) in [
+        ("310", "320"),
+        (r#""flag":0"#, r#""flag":1"#),
+        (r#""n":"b""#, r#""Signature":"s""#),
+        (r#""n":"b""#, r#""b":"Other""#),
+        (r#""n":"b""#, r#""n":null"#),
+        (r#""b":"T""#, r#""b":"\u0054""#),
+        (r#""e":"1""#, r#""e":"x""#),
+    ] {
+        assert!(!is_read_in_place(&SEND.replace(old, new)), "{new}");
+    }
+    for at in 0..SEND.len() {
+        for piece in ["", "\"", "\\", ",", "}", " ", "1", "b", "ä"] {
+            is_read_in_place(&[&SEND[..at], piece, &SEND[at + 1..]].concat());
+        }
+    }
+}
+
 proptest! {
     #[test]
     fn decode_of_encode(

@@ -76,7 +76,10 @@ pub struct SendMessageHeader<'a> {
     pub broker_name: Option<&'a str>,
 }
 
-const V1_NAMES: [&str; 14] = [
+/// How many fields a send has.
+pub(crate) const SEND_FIELDS: usize = 14;
+
+const V1_NAMES: [&str; SEND_FIELDS] = [
     "producerGroup",
     "topic",
     "defaultTopic",
@@ -92,18 +95,27 @@ const V1_NAMES: [&str; 14] = [
     "batch",
     "bname",
 ];
-const V2_NAMES: [&str; 14] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l", "m", "n"];
+const V2_NAMES: [&str; SEND_FIELDS] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l", "m", "n"];
 
 impl<'a> SendMessageHeader<'a> {
     /// Reads the V2 names (310, 320, 325) or the V1 names (10, 324).
     pub fn decode(fields: &'a ExtFields, v2: bool) -> Result<SendMessageHeader<'a>, HeaderError> {
-        let names = if v2 { &V2_NAMES } else { &V1_NAMES };
-        let mut values = [None; 14];
+        let mut values = [None; SEND_FIELDS];
         for (key, value) in fields.iter() {
-            if let Some(at) = place(names, key, v2) {
+            let place = match v2 {
+                true => letter_place(key),
+                false => V1_NAMES.iter().position(|name| *name == key),
+            };
+            if let Some(at) = place {
                 values[at] = Some(value);
             }
         }
+        Self::of_values(values, v2)
+    }
+
+    /// Reads the values of the fields, in the order of their letters.
+    pub(crate) fn of_values(values: [Option<&'a str>; SEND_FIELDS], v2: bool) -> Result<Self, HeaderError> {
+        let names = if v2 { &V2_NAMES } else { &V1_NAMES };
         let reader = Reader { names, values };
         Ok(SendMessageHeader {
             producer_group: reader.text(0)?,
@@ -151,17 +163,18 @@ impl<'a> SendMessageHeader<'a> {
     }
 }
 
-fn place(names: &[&str; 14], key: &str, v2: bool) -> Option<usize> {
+/// Which field a V2 name stands for.
+#[inline]
+pub(crate) fn letter_place(key: &str) -> Option<usize> {
     match key.as_bytes() {
-        [letter @ b'a'..=b'n'] if v2 => Some(usize::from(letter - b'a')),
-        _ if v2 => None,
-        _ => names.iter().position(|name| *name == key),
+        [letter @ b'a'..=b'n'] => Some(usize::from(letter - b'a')),
+        _ => None,
     }
 }
 
 struct Reader<'a> {
-    names: &'static [&'static str; 14],
-    values: [Option<&'a str>; 14],
+    names: &'static [&'static str; SEND_FIELDS],
+    values: [Option<&'a str>; SEND_FIELDS],
 }
 
 impl<'a> Reader<'a> {
