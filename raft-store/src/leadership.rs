@@ -13,7 +13,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use openraft::async_runtime::watch::WatchReceiver;
+use openraft::alias::WatchReceiverOf;
+use openraft::async_runtime::watch::{RecvError, WatchReceiver};
+use openraft::metrics::RaftServerMetrics;
 use openraft::{AsyncRuntime, Instant, Raft};
 use parking_lot::RwLock;
 use tokio::sync::{mpsc, watch};
@@ -32,6 +34,7 @@ const AFTER_SILENCE: Duration = Duration::from_millis(1);
 pub type Heard<I> = Option<(u64, I)>;
 
 type Engine<Rt, D, S> = Raft<Types<Rt, <S as StateMachine>::Reply>, Applier<Rt, D, S>>;
+type Said<Rt, S> = RaftServerMetrics<Types<Rt, <S as StateMachine>::Reply>>;
 
 /// What is known here about the leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -64,6 +67,7 @@ impl Names {
 pub struct LeadershipWatch {
     names: Names,
     now: watch::Receiver<Leadership>,
+    looks: watch::Receiver<()>,
     alone: Arc<AtomicBool>,
 }
 
@@ -77,10 +81,16 @@ impl LeadershipWatch {
         patience: Duration,
     ) -> Self {
         let (sender, now) = watch::channel(Leadership::default());
+        let (looked, looks) = watch::channel(());
         let alone = Arc::new(AtomicBool::new(false));
-        let following = follow::<Rt, D, S>(raft, names.clone(), heard, sender, alone.clone(), patience);
+        let following = follow::<Rt, D, S>(raft, names.clone(), heard, (sender, looked), alone.clone(), patience);
         drop(Rt::spawn(following));
-        Self { names, now, alone }
+        Self {
+            names,
+            now,
+            looks,
+            alone,
+        }
     }
 
     /// Node names by replica id.
@@ -96,6 +106,11 @@ impl LeadershipWatch {
     /// True while this replica would lead if it heard of a majority, or follow if it heard of its leader.
     pub fn is_alone(&self) -> bool {
         self.alone.load(Ordering::Relaxed)
+    }
+
+    /// Changes whenever the engine has news, and at least once within `patience` where a leader is known. Ends with the engine.
+    pub fn looks(&self) -> watch::Receiver<()> {
+        self.looks.clone()
     }
 
     /// What is known now.
@@ -117,7 +132,7 @@ async fn follow<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
     raft: Engine<Rt, D, S>,
     names: Names,
     mut heard: watch::Receiver<Heard<Rt::Instant>>,
-    now: watch::Sender<Leadership>,
+    (now, looked): (watch::Sender<Leadership>, watch::Sender<()>),
     unconfirmed: Arc<AtomicBool>,
     patience: Duration,
 ) {
@@ -174,6 +189,7 @@ async fn follow<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
             *known = found;
             changed
         });
+        looked.send_replace(());
         // Silence is no event: both look by themselves, and a replica that is alone looks at every answer or heartbeat
         // it gets, too.
         let look = patience / LOOKS_PER_PATIENCE;
@@ -186,19 +202,24 @@ async fn follow<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
                         std::future::pending::<()>().await;
                     }
                 };
-                match select(Box::pin(beat), Box::pin(server.changed())).await {
+                match select(Box::pin(beat), Box::pin(news::<Rt, S>(&mut server, &metrics))).await {
                     Either::Left(_) => Ok(()),
                     Either::Right((changed, _)) => changed,
                 }
             }
-            Some(_) if is_leader => Rt::timeout(look, server.changed()).await.unwrap_or(Ok(())),
+            Some(_) if is_leader => Rt::timeout(look, news::<Rt, S>(&mut server, &metrics))
+                .await
+                .unwrap_or(Ok(())),
             Some(at) => {
                 let left = patience.saturating_sub(at.elapsed()) + AFTER_SILENCE;
-                Rt::timeout(left, server.changed()).await.unwrap_or(Ok(()))
+                Rt::timeout(left, news::<Rt, S>(&mut server, &metrics))
+                    .await
+                    .unwrap_or(Ok(()))
             }
-            None => server.changed().await,
+            None => news::<Rt, S>(&mut server, &metrics).await,
         };
         if changed.is_err() {
+            drop(looked);
             // Another leader may still lead. A wrong hint costs nothing, but it is not shown for long.
             now.send_modify(|known| {
                 if std::mem::take(&mut known.is_leader) {
@@ -210,6 +231,22 @@ async fn follow<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
             // Nothing will change any more, so the caller waits for ever.
             now.closed().await;
             return;
+        }
+    }
+}
+
+/// Returns when the engine says something else than `seen`. It also tells of every entry that a follower gets, which is no news.
+async fn news<Rt: AsyncRuntime, S: StateMachine>(
+    server: &mut WatchReceiverOf<Types<Rt, S::Reply>, Said<Rt, S>>,
+    seen: &Said<Rt, S>,
+) -> Result<(), RecvError> {
+    loop {
+        server.changed().await?;
+        let now = server.borrow_watched();
+        if (now.vote, now.state, now.current_leader) != (seen.vote, seen.state, seen.current_leader)
+            || now.membership_config.log_id() != seen.membership_config.log_id()
+        {
+            return Ok(());
         }
     }
 }

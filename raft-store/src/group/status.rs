@@ -119,12 +119,12 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
 
     /// Returns when the replica closed itself, with the reason.
     pub async fn closed(&self) -> String {
-        let mut server = self.shared.raft.server_metrics();
+        let mut looks = self.shared.leadership.looks();
         loop {
             if let Some(reason) = self.status().closed {
                 return reason;
             }
-            if server.changed().await.is_err() && self.status().closed.is_none() {
+            if looks.changed().await.is_err() && self.status().closed.is_none() {
                 // Nothing will change any more.
                 std::future::pending::<()>().await;
             }
