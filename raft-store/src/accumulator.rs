@@ -8,8 +8,8 @@ mod pace;
 use std::collections::BTreeSet;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -61,34 +61,36 @@ struct Proposal<R> {
     _share: OwnedSemaphorePermit,
 }
 
-/// The way in. Cheap to clone.
-pub struct Accumulator<R> {
-    waiting: mpsc::Sender<Proposal<R>>,
+/// The way in. Its task ends when this is dropped.
+pub struct Accumulator<Rt: AsyncRuntime, D: Disk, S: StateMachine> {
+    raft: Engine<Rt, D, S>,
+    names: Names,
+    waiting: OnceLock<mpsc::Sender<Proposal<S::Reply>>>,
     room: Arc<Semaphore>,
 }
 
-impl<R> Clone for Accumulator<R> {
-    fn clone(&self) -> Self {
+impl<Rt: AsyncRuntime, D: Disk, S: StateMachine> Accumulator<Rt, D, S> {
+    pub fn new(raft: Engine<Rt, D, S>, names: Names) -> Self {
         Self {
-            waiting: self.waiting.clone(),
-            room: self.room.clone(),
-        }
-    }
-}
-
-impl<R: Send + Sync + 'static> Accumulator<R> {
-    /// Starts the task that proposes to `raft`; it ends when every handle is gone.
-    pub fn start<Rt: AsyncRuntime, D: Disk, S: StateMachine<Reply = R>>(raft: Engine<Rt, D, S>, names: Names) -> Self {
-        let (waiting, receiver) = mpsc::channel(WAITING_MAX);
-        drop(Rt::spawn(run(raft, receiver, names)));
-        Self {
-            waiting,
+            raft,
+            names,
+            waiting: OnceLock::new(),
             room: Arc::new(Semaphore::new(WAITING_KIB_MAX)),
         }
     }
 
+    /// The first proposal starts the task, so that it runs where the callers do: if the engine has another thread, that is
+    /// woken once for an entry, not for every proposal.
+    fn waiting(&self) -> &mpsc::Sender<Proposal<S::Reply>> {
+        self.waiting.get_or_init(|| {
+            let (waiting, receiver) = mpsc::channel(WAITING_MAX);
+            drop(Rt::spawn(run(self.raft.clone(), receiver, self.names.clone())));
+            waiting
+        })
+    }
+
     /// See [`crate::group::Group::propose`].
-    pub async fn propose(&self, frames: Vec<Bytes>) -> Outcome<R> {
+    pub async fn propose(&self, frames: Vec<Bytes>) -> Outcome<S::Reply> {
         let bytes: usize = frames.iter().map(Bytes::len).sum();
         if frames.len() > FRAMES_MAX || bytes > PROPOSAL_BYTES_MAX {
             return Err(ProposeError::TooLarge);
@@ -105,7 +107,7 @@ impl<R: Send + Sync + 'static> Accumulator<R> {
             reply,
             _share: share,
         };
-        match self.waiting.try_send(proposal) {
+        match self.waiting().try_send(proposal) {
             Ok(()) => {}
             Err(mpsc::error::TrySendError::Full(_)) => return Err(ProposeError::Busy("too many messages are waiting")),
             Err(mpsc::error::TrySendError::Closed(_)) => return Err(ProposeError::NotLeader { leader: None }),

@@ -32,6 +32,11 @@ use crate::state_machine::{Checkpoint, StateMachine};
 use crate::type_config::{Replies, Types};
 use frames_in_log::FramesInLog;
 
+/// After so many bytes of a backlog the other tasks of the thread get a turn: heartbeats wait among them.
+const TURN_BYTES: usize = 256 << 10;
+/// What an entry counts for beside its bytes.
+const ENTRY_BYTES: usize = 1 << 10;
+
 /// Owns the state machine of one replica; the engine calls it from one task, in log order.
 pub struct Applier<Rt, D: Disk, S: StateMachine> {
     state: S,
@@ -283,7 +288,12 @@ impl<Rt: AsyncRuntime, D: Disk, S: StateMachine> RaftStateMachine<Types<Rt, S::R
         Strm: Stream<Item = Result<EntryResponder<Types<Rt, S::Reply>>, io::Error>> + Unpin + OptionalSend,
     {
         let mut frames_in_log = FramesInLog::default();
+        let mut turn_bytes = 0;
         while let Some(item) = entries.next().await {
+            if turn_bytes >= TURN_BYTES {
+                turn_bytes = 0;
+                tokio::task::yield_now().await;
+            }
             let (entry, responder) = item?;
             let log_id = convert::log_id(&entry.log_id);
             if self.gated {
@@ -309,6 +319,7 @@ impl<Rt: AsyncRuntime, D: Disk, S: StateMachine> RaftStateMachine<Types<Rt, S::R
                         }
                         false => payload.bytes,
                     };
+                    turn_bytes += ENTRY_BYTES + packed.len();
                     let frames = Frames::of_entry(packed)
                         .and_then(|frames| S::check(&frames).map(|()| frames))
                         .map_err(io::Error::from);

@@ -68,7 +68,7 @@ struct Shared<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> {
     log: CommitLog<D>,
     disk: D,
     transport: T,
-    accumulator: Accumulator<S::Reply>,
+    accumulator: Accumulator<Rt, D, S>,
     read_index: ReadIndex,
     leadership: LeadershipWatch,
     /// The sender of entries and heartbeats.

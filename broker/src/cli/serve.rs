@@ -18,6 +18,7 @@ use crate::config::{ControllerSettings, Log, Overrides, Ports, Settings, load, n
 use crate::controller_process::{ControllerListeners, ControllerProcess, Options};
 use crate::node::{Listeners, Node};
 use crate::process::open_files;
+use crate::process::threads::Threads;
 use crate::process::volume::Claims;
 use crate::standalone::{self, Standalone};
 
@@ -143,21 +144,25 @@ fn is_of_controller(text: &str) -> bool {
 
 impl ServerArgs {
     pub(super) fn run_broker(self) -> anyhow::Result<()> {
-        self.serve(run_broker)
+        self.serve(Threads::of_nodes, run_broker)
     }
 
     pub(super) fn run_controller(self) -> anyhow::Result<()> {
-        self.serve(run_controller)
+        self.serve(Threads::of_controller, run_controller)
     }
 
-    fn serve<S: Loadable>(self, run: impl AsyncFnOnce(S) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    fn serve<S: Loadable>(
+        self,
+        threads: fn() -> std::io::Result<Threads>,
+        run: impl AsyncFnOnce(S) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
         let (file, overrides) = (self.config.as_deref(), self.flags.overrides());
         if self.print_config {
             print!("{}", to_toml(&load_unfinished::<S>(file, &overrides)?));
             return Ok(());
         }
         let settings: S = load(file, &overrides)?;
-        runtime()?.block_on(run(settings))
+        run_on(threads, run(settings))
     }
 }
 
@@ -192,16 +197,16 @@ impl StandaloneArgs {
         if let Some(fault) = options.cluster.as_deref().and_then(node_name_fault) {
             bail!("--cluster: {}", fault.replace("node name", "cluster name"));
         }
-        runtime()?.block_on(run_standalone(options))
+        run_on(Threads::of_nodes, run_standalone(options))
     }
 }
 
-fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
+fn run_on(
+    threads: fn() -> std::io::Result<Threads>,
+    work: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<()> {
     open_files::raise_limit();
-    tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .context("start the runtime")
+    threads().context("start the threads")?.run(work)
 }
 
 async fn run_broker(settings: Settings) -> anyhow::Result<()> {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use flotilla_raft_store::log_id::LogId;
 use prometheus::Histogram;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tracing::{error, info};
 
@@ -34,6 +35,8 @@ pub struct NodeEvents {
     pub(super) waiting: Arc<watch::Sender<()>>,
     pub(super) tallies: Arc<Tallies>,
     pub(super) apply_seconds: Histogram,
+    /// For calls to other nodes: a connection that they open must not stay on the Raft group's thread.
+    pub(super) runtime: Handle,
 }
 
 impl Events for NodeEvents {
@@ -96,6 +99,7 @@ impl Events for NodeEvents {
         membership::notify_consumers(&self.connections, consumer_group);
         // One replica tells the nodes that have none.
         if broker.leaderships.led(self.group.0).is_some() {
+            let _there = self.runtime.enter();
             membership::notify_other_nodes(&broker, self.group.0, consumer_group.to_owned());
         }
     }

@@ -16,6 +16,7 @@ use crate::cluster::{Broker, metadata_copy};
 use crate::http;
 use crate::peer::{CallKind, Channel, Hello, NodeInfo, PeerHandler, PeerReceiver, PeerSender, Refusal};
 use crate::process::clock::wall_ms;
+use crate::process::threads::RaftThread;
 
 /// Serves peers. The broker is filled in once this process knows its cluster; until then nobody is let in.
 #[derive(Debug)]
@@ -62,6 +63,10 @@ impl PeerHandler for Peering {
     fn address(&self, peer: &str) -> Option<String> {
         let metadata = &self.broker.get()?.metadata;
         metadata.read(|metadata| metadata.address(peer).map(str::to_owned))
+    }
+
+    fn thread(&self, identity: GroupIdentity) -> RaftThread {
+        u16::try_from(identity.group).map(RaftThread::of).unwrap_or_default()
     }
 
     fn raft(

@@ -44,6 +44,7 @@ use crate::config::Flush;
 use crate::duties::{queue_moves, waiting};
 use crate::peer::PeerTransport;
 use crate::process::tasks::{Tasks, stopped};
+use crate::process::threads::RaftThread;
 use crate::process::volume::{Opened, Volume, VolumeError, remove_group};
 use crate::process::{fail_point, memory};
 use crate::replica::load_meter::LoadMeter;
@@ -528,6 +529,7 @@ async fn open(
         waiting: waiting.clone(),
         tallies: broker.clients.tallies.clone(),
         apply_seconds: broker.metrics.apply_seconds.clone(),
+        runtime: tokio::runtime::Handle::current(),
     });
     let state_folder = folder.join("state");
     let (machine, state) = blocking::spawn(move || Machine::open(&state_folder, MachineSettings::default(), events))
@@ -536,7 +538,8 @@ async fn open(
         .context("open the state")?;
     let applied = machine.applied();
     let (disk, transport) = doors(broker, identity);
-    let opened = match Group::open_among(config, disk, transport, machine, damage::others(group, id)).await {
+    let opening = Group::open_among(config, disk, transport, machine, damage::others(group, id));
+    let opened = match RaftThread::of(number).run(opening).await {
         Err(reason) if damage::is_damage(&reason) => return Ok(Err(Damaged { applied, reason })),
         opened => opened.context("open the log")?,
     };

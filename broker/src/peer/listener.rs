@@ -20,7 +20,8 @@ use super::calls::{CallKind, serve_calls};
 use super::handshake::{self, Channel, Hello, Refusal};
 use super::stream::{PeerReceiver, PeerSender, split, tune};
 use crate::process::names;
-use crate::tls::peers::{PeerStream, PeerTls};
+use crate::process::threads::RaftThread;
+use crate::tls::peers::{self, PeerStream, PeerTls};
 
 /// Peers that shake hands at a time; more of them wait.
 const HANDSHAKES_MAX: usize = 256;
@@ -34,6 +35,11 @@ pub trait PeerHandler: Send + Sync + 'static {
 
     /// The `host:port` under which a peer that was let in is known, if it is.
     fn address(&self, peer: &str) -> Option<String>;
+
+    /// Where the connections of a Raft group are served.
+    fn thread(&self, _identity: GroupIdentity) -> RaftThread {
+        RaftThread::default()
+    }
 
     /// Serves a connection of a Raft group until it closes.
     fn raft(
@@ -106,14 +112,23 @@ async fn serve(
         let _one_of_few = handshakes.acquire().await.map_err(io::Error::other)?;
         welcome(from, tls, &*handler).await
     });
-    let Some((stream, hello)) = admitted.await?? else {
+    let Some((mut stream, hello)) = admitted.await?? else {
         return Ok(());
     };
     let sent = tls.metrics.transfer_bytes.with_label_values(&[hello.channel.name()]);
-    let (sender, receiver) = split(stream, sent);
     match hello.channel {
-        Channel::Raft(purpose) => handler.raft(hello.identity, purpose, sender, receiver).await,
-        Channel::Calls => serve_calls(sender, receiver, &hello.from, handler).await,
+        Channel::Raft(purpose) => {
+            let thread = handler.thread(hello.identity);
+            thread.adopt(peers::socket(&mut stream))?;
+            let (sender, receiver) = split(stream, sent);
+            thread
+                .run(handler.raft(hello.identity, purpose, sender, receiver))
+                .await
+        }
+        Channel::Calls => {
+            let (sender, receiver) = split(stream, sent);
+            serve_calls(sender, receiver, &hello.from, handler).await
+        }
     }
 }
 

@@ -10,4 +10,5 @@ pub mod open_files;
 pub mod readiness;
 pub mod spare;
 pub mod tasks;
+pub mod threads;
 pub mod volume;

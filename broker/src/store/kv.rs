@@ -313,8 +313,8 @@ impl Kv {
         lags.load(Ordering::Relaxed)
     }
 
-    /// Adds the records that `fill` puts, in the order of their keys, as one table; on return it is on disk. A crash may keep the table and lose
-    /// batches that were written before it. One call at a time.
+    /// Adds the records that `fill` puts, in the order of their keys, as one table; on return it is on disk. A crash may
+    /// keep the table and lose batches that were written before it. One call at a time.
     pub fn add_table(&self, fill: impl FnOnce(&mut Table<'_>) -> io::Result<()>) -> io::Result<()> {
         let path = self.db.path().join(UNFINISHED_TABLE);
         // After a crash a table in use may still have this name. It must not be overwritten.
@@ -413,9 +413,13 @@ impl Kv {
 impl Drop for Kv {
     /// RocksDB flushes when it is closed, which spares the next start some work.
     fn drop(&mut self) {
-        if let Err(error) = self.catch_up() {
-            tracing::debug!(%error, "the last entries are applied again at the next start");
-        }
+        blocking::in_place(|| {
+            if let Err(error) = self.catch_up() {
+                tracing::debug!(%error, "the last entries are applied again at the next start");
+            }
+            // The part of closing that waits for the disk.
+            self.db.cancel_all_background_work(true);
+        });
     }
 }
 

@@ -51,6 +51,14 @@ pub type ReadHalf = Either<Half, tokio::net::tcp::OwnedReadHalf>;
 /// The other one.
 pub type WriteHalf = Either<Half, tokio::net::tcp::OwnedWriteHalf>;
 
+/// The socket below a connection.
+pub fn socket(stream: &mut PeerStream) -> &mut TcpStream {
+    match stream {
+        Either::Left(secret) => secret.get_mut().0,
+        Either::Right(plain) => plain,
+    }
+}
+
 /// How this process is connected with the others of its cluster.
 #[derive(Debug)]
 pub struct PeerTls {

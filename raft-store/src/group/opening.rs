@@ -166,7 +166,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
             heard.subscribe(),
             2 * config.timing.election_max,
         );
-        let accumulator = Accumulator::start(raft.clone(), names.clone());
+        let accumulator = Accumulator::new(raft.clone(), names.clone());
         let read_index = ReadIndex::start(raft.clone(), names);
         let flushed_mark = FlushedMark::keep::<Rt, D>(log.clone());
         let shared = Shared {

@@ -1,0 +1,166 @@
+//! The threads of a node: some for Raft groups, the others for clients and all else.
+//!
+//! An entry passes a dozen tasks. Workers that share a runtime wake each other at every step, and take tasks from each other.
+//! So all tasks and connections of a Raft group stay on one thread with a runtime of its own. A process with one processor,
+//! a controller and a simulation have no such threads.
+
+use std::io;
+use std::num::NonZeroUsize;
+use std::sync::OnceLock;
+
+use socket2::SockRef;
+use tokio::net::TcpStream;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::task::JoinSet;
+
+/// The number of processors to use, in place of all. Tokio's own name for it.
+const PROCESSORS: &str = "TOKIO_WORKER_THREADS";
+/// Raft groups beyond this share threads, however many processors there are.
+const RAFT_THREADS_MAX: usize = 16;
+
+static RAFT_THREADS: OnceLock<Vec<Handle>> = OnceLock::new();
+
+/// The runtimes of this process.
+#[derive(Debug)]
+pub struct Threads {
+    main: Runtime,
+    raft: Vec<Runtime>,
+}
+
+impl Threads {
+    /// For a process with nodes; once.
+    pub fn of_nodes() -> io::Result<Self> {
+        let processors = processors()?;
+        let count = (processors / 2).min(RAFT_THREADS_MAX);
+        let raft = (0..count).map(|_| runtime("raft", 1)).collect::<io::Result<Vec<_>>>()?;
+        let handles = raft.iter().map(|runtime| runtime.handle().clone()).collect();
+        assert!(RAFT_THREADS.set(handles).is_ok(), "a process starts its threads once");
+        // Only one processor is kept free: a node may have few Raft groups, or mostly readers.
+        let main = runtime("worker", processors - count.min(1))?;
+        Ok(Self { main, raft })
+    }
+
+    pub fn of_controller() -> io::Result<Self> {
+        let main = runtime("worker", processors()?)?;
+        Ok(Self { main, raft: Vec::new() })
+    }
+
+    /// Runs `work`, then ends all tasks.
+    pub fn run<T>(self, work: impl Future<Output = T>) -> T {
+        let outcome = self.main.block_on(work);
+        // All at once: a runtime waits for its blocking work, and no Raft group may go on meanwhile without its node.
+        std::thread::scope(|scope| {
+            for raft in self.raft {
+                scope.spawn(|| drop(raft));
+            }
+            drop(self.main);
+        });
+        outcome
+    }
+}
+
+fn processors() -> io::Result<usize> {
+    let Some(text) = std::env::var_os(PROCESSORS) else {
+        return Ok(std::thread::available_parallelism().map_or(1, NonZeroUsize::get));
+    };
+    let number = text.to_str().and_then(|text| text.parse().ok()).map(NonZeroUsize::get);
+    number.ok_or_else(|| io::Error::other(format!("{PROCESSORS} is {text:?}, not a number above 0")))
+}
+
+/// Multi-threaded also with one worker: only that kind lets a task block in place.
+fn runtime(name: &str, workers: usize) -> io::Result<Runtime> {
+    let mut builder = Builder::new_multi_thread();
+    builder.worker_threads(workers).thread_name(name).enable_all().build()
+}
+
+/// Where the tasks of one Raft group run. By default that is wherever they are started.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RaftThread(Option<&'static Handle>);
+
+impl RaftThread {
+    pub fn of(raft_group: u16) -> Self {
+        let all = RAFT_THREADS.get().filter(|all| !all.is_empty());
+        Self(all.map(|all| &all[usize::from(raft_group) % all.len()]))
+    }
+
+    /// Runs `work` there, and so every task that it starts. Dropping the future ends `work`; its panic is the caller's.
+    pub async fn run<T: Send + 'static>(
+        self,
+        work: impl Future<Output = io::Result<T>> + Send + 'static,
+    ) -> io::Result<T> {
+        let Some(runtime) = self.0 else {
+            return work.await;
+        };
+        let mut task = JoinSet::new();
+        task.spawn_on(work, runtime);
+        match task.join_next().await.expect("it has a task") {
+            Err(ended) if ended.is_panic() => std::panic::resume_unwind(ended.into_panic()),
+            outcome => outcome?,
+        }
+    }
+
+    /// Has this thread wait for the socket from now on: the runtime that accepted it would be woken first.
+    pub fn adopt(self, socket: &mut TcpStream) -> io::Result<()> {
+        if let Some(runtime) = self.0 {
+            let _there = runtime.enter();
+            *socket = TcpStream::from_std(SockRef::from(&*socket).try_clone()?.into())?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    fn raft_thread() -> (Runtime, RaftThread) {
+        let raft = runtime("raft", 1).unwrap();
+        let handle = Box::leak(Box::new(raft.handle().clone()));
+        (raft, RaftThread(Some(handle)))
+    }
+
+    #[test]
+    fn an_adopted_socket_is_read_without_the_runtime_that_accepted_it() {
+        let (raft, thread) = raft_thread();
+        let first = runtime("worker", 1).unwrap();
+        let (mut dialled, mut accepted) = first.block_on(async {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let mut dialled = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            dialled.write_all(b"ear").await.unwrap();
+            (dialled, listener.accept().await.unwrap().0)
+        });
+        thread.adopt(&mut accepted).unwrap();
+        first.block_on(dialled.write_all(b"ly")).unwrap();
+        drop((dialled, first));
+        let read = thread.run(async move {
+            let mut text = String::new();
+            accepted.read_to_string(&mut text).await?;
+            Ok((text, std::thread::current().name().map(str::to_owned)))
+        });
+        let expected = ("early".to_owned(), Some("raft".to_owned()));
+        assert_eq!(raft.block_on(read).unwrap(), expected);
+    }
+
+    #[test]
+    #[should_panic(expected = "of the work")]
+    fn a_panic_is_the_callers() {
+        let (raft, thread) = raft_thread();
+        let _ = raft.block_on(thread.run::<()>(async { panic!("of the work") }));
+    }
+
+    #[test]
+    fn work_ends_when_nobody_waits_for_it() {
+        let (raft, thread) = raft_thread();
+        let (held, dropped) = oneshot::channel::<()>();
+        let work = thread.run(async move {
+            let _held = held;
+            std::future::pending::<io::Result<()>>().await
+        });
+        assert!(futures_util::FutureExt::now_or_never(work).is_none());
+        assert!(raft.block_on(dropped).is_err());
+    }
+}
