@@ -57,7 +57,8 @@ fn tests(bug: &Planted, which: &str, size: &str) -> io::Result<Option<String>> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let tests = Command::new(cargo)
         .args(["test", "--release", "--locked", "--no-fail-fast"])
-        .current_dir(SOURCE)
+        // Not from within the copy: its Cargo settings would name its own compiler script, and RocksDB would be built again.
+        .args(["--manifest-path", &format!("{SOURCE}/Cargo.toml")])
         .args(which.split_whitespace())
         .env("FLOTILLA_PLANTED", bug.name)
         .env("FLOTILLA_TEST_SIZE", size)
