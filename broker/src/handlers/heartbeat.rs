@@ -19,7 +19,7 @@ use crate::clients::connection_table::SeenClient;
 use crate::cluster::{Broker, Origin, Owned, consumer_groups, coordinators};
 use crate::error::Failure;
 use crate::forward::{self, Repeat};
-use crate::leader::heartbeat::{answer, changes, decode, join_of, subscribed};
+use crate::leader::heartbeat::{answer, change_of, decode, subscribed};
 use crate::members::membership;
 use crate::replica::Replica;
 
@@ -51,9 +51,9 @@ pub async fn heartbeat(
     consumer_groups::all_used(broker, &used).await;
     let parts = by_slot(&data).into_iter();
     let changed = parts.filter(|part| {
-        let changes = |replica: &Replica| changes(replica, &join_of(broker, replica, &part.told, request, origin));
+        let change = |replica: &Replica| change_of(broker, replica, &part.told, request, origin);
         // Where nobody here knows, the leader does.
-        !known || coordinators::here(broker, &part.any_group, changes).unwrap_or(true)
+        !known || coordinators::here(broker, &part.any_group, change).is_none_or(|join| join.is_some())
     });
     let changed: Vec<_> = changed
         .map(|part| (part.any_group, request.clone().with_body(part.told.to_bytes())))

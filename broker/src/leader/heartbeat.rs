@@ -16,7 +16,6 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cluster::{Broker, Origin, coordinators};
 use crate::error::{Failure, check_group};
-use crate::peer::Peers;
 use crate::replica::{Replica, propose};
 use crate::state::limits::{GROUPS_PER_CLIENT_MAX, NAME_BYTES_MAX, SUBSCRIPTIONS_PER_GROUP_MAX, TEXT_BYTES_MAX};
 use crate::state::{Command, GroupShape, Join, JoinGroup, Refusal, Subscription};
@@ -40,17 +39,13 @@ pub async fn join(
     let Some(any_group) = data.consumers.first().map(|consumer| consumer.group_name.as_str()) else {
         return Ok(answer(request));
     };
-    let join = join_of(broker, replica, &data, request, origin);
-    let changes = || changes(replica, &join).map_err(|refusal| coordinators::not_here(any_group, refusal));
-    if !changes()? {
-        // What this node has applied already reflects the heartbeat; whether it still leads must be certain.
-        replica.group.read_index().await?;
-        if !changes()? {
-            return Ok(answer(request));
-        }
+    // A new leader may not have applied yet at which node the client is a member.
+    replica.group.read_index().await?;
+    let change = change_of(broker, replica, &data, request, origin);
+    if let Some(join) = change.map_err(|refusal| coordinators::not_here(any_group, refusal))? {
+        warn_of_changes(replica, &join);
+        propose::one(replica, &Command::Join(join)).await?;
     }
-    warn_of_changes(replica, &join);
-    propose::one(replica, &Command::Join(join)).await?;
     Ok(answer(request))
 }
 
@@ -116,17 +111,18 @@ pub fn answer(request: &RemotingCommand) -> RemotingCommand {
     answer
 }
 
-/// The replicated part of a heartbeat: consumer groups. Producers are known to the nodes they are connected to.
-pub fn join_of(
+/// The replicated part of a heartbeat, its consumer groups, unless that changes nothing. Producers are known to the nodes
+/// they are connected to.
+pub fn change_of(
     broker: &Broker,
     replica: &Replica,
     data: &HeartbeatData,
     request: &RemotingCommand,
     origin: &Origin,
-) -> Join {
-    Join {
+) -> Result<Option<Join>, Refusal> {
+    let join = Join {
         client_id: data.client_id.clone(),
-        node: recorded_node(&broker.peers, replica, data).unwrap_or_else(|| origin.node(broker).to_owned()),
+        node: origin.node(broker).to_owned(),
         language: request.language,
         version: request.version,
         groups: data
@@ -135,21 +131,8 @@ pub fn join_of(
             .map(|consumer| join_group(consumer, data.without_subscriptions))
             .collect(),
         now_ms: broker.clock.now_ms(),
-    }
-}
-
-/// The node this client is a member with already, if that node lives.
-fn recorded_node(peers: &Peers, replica: &Replica, data: &HeartbeatData) -> Option<String> {
-    let mut nodes = data.consumers.iter().filter_map(|consumer| {
-        let group = &consumer.group_name;
-        let node = replica.state.consumer_group(group, |known| {
-            let member = known?.members.get(&data.client_id)?;
-            Some(member.node.clone())
-        });
-        node.ok().flatten()
-    });
-    let node = nodes.next()?;
-    peers.is_living(&node).then_some(node)
+    };
+    replica.state.change_of(join, |node| broker.peers.is_living(node))
 }
 
 /// Topics that cannot exist are left out without an error: after a failed heartbeat Java clients pull nothing by SQL92.
@@ -177,10 +160,6 @@ fn join_group(consumer: &ConsumerData, without_subscriptions: bool) -> JoinGroup
         },
         subscriptions: (!without_subscriptions).then(|| subscribed(consumer)),
     }
-}
-
-pub fn changes(replica: &Replica, join: &Join) -> Result<bool, Refusal> {
-    replica.state.would_change(join)
 }
 
 /// Takes a client out of a consumer group, at the leader, whatever node it is recorded with.

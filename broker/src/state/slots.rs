@@ -33,6 +33,20 @@ impl State {
         }
     }
 
+    /// A heartbeat as it has to be logged, `None` if it changes nothing. Clients beat at every node, and another node in
+    /// its record makes the group rebalance: so a member stays with its node while that lives.
+    pub fn change_of(&self, mut join: Join, is_living: impl Fn(&str) -> bool) -> Result<Option<Join>, Refusal> {
+        let mut recorded = None;
+        for wanted in &join.groups {
+            let group = self.coordinated(&wanted.group)?;
+            recorded = recorded.or_else(|| group?.members.get(&join.client_id));
+        }
+        if let Some(member) = recorded.filter(|member| is_living(&member.node)) {
+            join.node.clone_from(&member.node);
+        }
+        Ok(self.coordinator.would_change(&join).then_some(join))
+    }
+
     pub(super) fn join(&mut self, join: &Join, effects: &mut Effects) -> Result<Reply, Refusal> {
         let mut groups = join.groups.iter();
         groups.try_for_each(|wanted| self.check_coordinates(&wanted.group))?;

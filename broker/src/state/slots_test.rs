@@ -171,6 +171,30 @@ fn members_go_with_their_slot_and_nobody_is_told() {
 }
 
 #[test]
+fn a_heartbeat_at_another_node_changes_nothing_while_its_slot_moves() {
+    let Command::Join(at_first) = join("c1", &[CG]) else {
+        unreachable!()
+    };
+    let at_second = Join {
+        node: "n2".to_owned(),
+        ..at_first.clone()
+    };
+    let change = |bench: &Bench| bench.state.change_of(at_second.clone(), |_| true);
+    let (mut old, mut new) = (owning(), Bench::default());
+    assert_eq!(change(&old), Ok(Some(at_second.clone())), "no member yet");
+    old.apply(Command::Join(at_first));
+    assert_eq!(change(&old), Ok(None));
+    new.apply(reserve(2));
+    old.apply(seal(2, 9));
+    assert_eq!(change(&old), Err(moved(2, 9)));
+    assert!(change(&new).is_err(), "its members have not arrived");
+    new.apply(opening(&old, 2).expect("it is sealed"));
+    assert_eq!(change(&new), Ok(None));
+    let without_first = new.state.change_of(at_second.clone(), |node| node != "n1");
+    assert_eq!(without_first, Ok(Some(at_second)));
+}
+
+#[test]
 fn nobody_joins_where_no_slot_is() {
     let mut bench = Bench::default();
     assert_eq!(bench.apply(join("c1", &[CG])), Reply::Refused(Refusal::TopicNotExist));

@@ -348,14 +348,9 @@ impl StateReader {
         })
     }
 
-    /// Whether a heartbeat changes anything. If not, it is not logged. Refused unless the coordinator slots of its
-    /// consumer groups are open here.
-    pub fn would_change(&self, join: &Join) -> Result<bool, Refusal> {
-        self.with(|state| {
-            let mut groups = join.groups.iter();
-            groups.try_for_each(|wanted| state.check_coordinates(&wanted.group))?;
-            Ok(state.coordinator.would_change(join))
-        })
+    /// See [`State::change_of`]. One look at the state: a slot may arrive between two.
+    pub fn change_of(&self, join: Join, is_living: impl Fn(&str) -> bool) -> Result<Option<Join>, Refusal> {
+        self.with(|state| state.change_of(join, is_living))
     }
 
     /// Calls `look` with a consumer group, `None` if it has no members. Refused unless its coordinator slot is open
