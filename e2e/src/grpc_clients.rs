@@ -38,6 +38,8 @@ use crate::process::build_folder;
 use crate::progress;
 use crate::wait;
 
+/// For a task on a busy machine: by itself a client does not start unless it is answered within 3 s.
+pub const PATIENT: &str = "timeout=15";
 /// The version of `rocketmq-client-java`.
 const JAVA_VERSION: &str = "5.2.2";
 /// How long clients may take to finish what is under way and to take leave.

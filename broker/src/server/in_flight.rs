@@ -51,8 +51,6 @@ pub struct InFlight<F> {
     connection: Arc<Connection>,
     futures: FuturesUnordered<Either<F, BoxFuture<'static, Ended>>>,
     requests: usize,
-    /// Room for the properties of a send that is read in place.
-    unescaped: String,
 }
 
 impl<F: Future<Output = Ended>> InFlight<F> {
@@ -62,7 +60,6 @@ impl<F: Future<Output = Ended>> InFlight<F> {
             connection,
             futures: FuturesUnordered::new(),
             requests: 0,
-            unescaped: String::new(),
         }
     }
 
@@ -84,9 +81,9 @@ impl<F: Future<Output = Ended>> InFlight<F> {
         if self.broker.access.is_on() || self.connection.sends_to_begin.load(Ordering::Relaxed) > 0 {
             return false;
         }
-        let (bytes, mut bundler) = (input.start().len(), None);
+        let (bytes, mut bundler, mut unescaped) = (input.start().len(), None, String::new());
         let took = input.take_in_place(|frame| {
-            let Some(send) = frame::read_send(frame, &mut self.unescaped) else {
+            let Some(send) = frame::read_send(frame, &mut unescaped) else {
                 return false;
             };
             bundle::single(&send.header, send.body).is_some_and(|message| {

@@ -23,7 +23,7 @@ use flotilla_bench::caller::Caller;
 use flotilla_e2e::admin::{owner, send};
 use flotilla_e2e::client::{CALL, Client, pull_request};
 use flotilla_e2e::cluster::{ADMINS_PASSWORD, Cluster, SECRETS_KEY, Shape};
-use flotilla_e2e::grpc_clients::{GrpcClient, Language, Program};
+use flotilla_e2e::grpc_clients::{GrpcClient, Language, PATIENT, Program};
 use flotilla_e2e::http::Http;
 use flotilla_e2e::java::{Java, VERSIONS};
 use flotilla_e2e::signed_clients::SignedClients;
@@ -393,8 +393,7 @@ fn call(clients: &mut [(Language, GrpcClient)]) -> Result<()> {
             for (way, words) in ways.iter().enumerate() {
                 let task = format!("{number}-{way}");
                 let user = user.as_deref().unwrap_or_default();
-                // All start at once, and by itself a client does not start unless it is answered within 3 s.
-                let patient = if told == SENT { " timeout=15" } else { "" };
+                let patient = if told == SENT { &format!(" {PATIENT}") } else { "" };
                 client.tell(&format!("send as={task} topic={CALLED}{user}{words}{patient}"))?;
                 expected.push((place, task, credentials, told == SENT));
             }
@@ -402,7 +401,7 @@ fn call(clients: &mut [(Language, GrpcClient)]) -> Result<()> {
         let [user, password] = [ANN.0, ANN.1];
         // The Python client trusts one node of two whose certificates have the same name.
         client.tell(&format!(
-            "send as=revoked topic={CALLED} user={user}:{password} count=1000 pause=250 plain=1 timeout=15"
+            "send as=revoked topic={CALLED} user={user}:{password} count=1000 pause=250 plain=1 {PATIENT}"
         ))?;
         expected.push((place, "revoked".to_owned(), "ann, again and again", true));
     }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Context as _, Result, ensure};
 use flotilla_api::limits::MESSAGE_BYTES_MAX;
 use flotilla_e2e::cluster::{CLUSTER_NAME, Cluster};
-use flotilla_e2e::grpc_clients::{Got, GrpcClient, Language, Program};
+use flotilla_e2e::grpc_clients::{Got, GrpcClient, Language, PATIENT, Program};
 use flotilla_e2e::grpc_flows::{self, Flow, Kind, QUEUES, address, group};
 use flotilla_e2e::moves;
 use flotilla_e2e::mqadmin::{End, Mqadmin, SECONDS};
@@ -23,8 +23,6 @@ use super::grpc_calls;
 
 /// Clients of five languages start at once, on a busy machine.
 const SOON: Duration = Duration::from_secs(90);
-/// For the same reason: by itself a client does not start unless it is answered within 3 s.
-const PATIENT: &str = "timeout=15";
 /// A transaction is asked about after 6 s, then every 30 s.
 const CHECKED_WITHIN: Duration = Duration::from_secs(120);
 /// A client may find out only with its next look at the routes, every 30 s, that its node is gone.
