@@ -1,6 +1,7 @@
 //! The processes of a Flotilla cluster, nodes and controllers: sockets outside, one replicated log a Raft group inside.
 //!
-//! Imports go one way: a module imports the modules above it in this table, and none below it (`rooms_test.rs`).
+//! Imports go one way: a module imports the modules above it in this table, and none below it. No files of a folder
+//! import each other in a circle either (`rooms_test.rs`).
 //!
 //! | module | what it is |
 //! |---|---|

@@ -12,7 +12,7 @@ use super::dead_letters::{DEAD_LETTERS, DeadLetterSelection, NEXT, RESENT};
 use super::moves::{self, MOVES, PLAN, QueueChange};
 use super::nodes;
 use super::scale::ScaleArgs;
-use super::table::{self, Column};
+use super::table::{self, Column, Tables};
 use super::upgrade;
 use super::users::{AclsArgs, TokenArgs, UsersArgs};
 use super::whole::WholeArgs;
@@ -324,9 +324,6 @@ impl AdminArgs {
         Ok(())
     }
 }
-
-/// Lists of an answer, and the columns to show of each.
-pub(super) type Tables = &'static [(&'static str, &'static [Column])];
 
 impl AdminCommand {
     /// The answer, and which lists of it to show as tables; an empty name is the document itself.

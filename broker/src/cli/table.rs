@@ -46,6 +46,9 @@ fn cell(value: &Value) -> String {
     }
 }
 
+/// Lists of an answer, and the columns to show of each.
+pub(super) type Tables = &'static [(&'static str, &'static [Column])];
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

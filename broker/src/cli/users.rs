@@ -9,9 +9,8 @@ use clap::Args;
 use flotilla_api::http::{CheckQuery, Decision, NewRules, Rule, RuleQuery, TokenRequest, UserSettings};
 use serde_json::{Value, json};
 
-use super::admin::Tables;
 use super::admin_client::{AdminClient, path_part, query};
-use super::table::Column;
+use super::table::{Column, Tables};
 
 /// Holds the password that a user gets.
 const NEW_PASSWORD_VARIABLE: &str = "FLOTILLA_NEW_PASSWORD";

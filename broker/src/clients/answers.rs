@@ -14,9 +14,6 @@ use tokio::sync::SemaphorePermit;
 use crate::clients::connection_table::Connection;
 use crate::error::Failure;
 
-/// Requests of one connection that read messages from the log at a time.
-pub const READS_PER_CONNECTION_MAX: u32 = 4;
-
 /// What one of them counts until its answer is there: an entry of the log, and what is copied from it.
 const READ_BYTES: usize = 2 * 1024 * 1024;
 /// One part in so many is reserved for consumers that have kept up.
@@ -168,6 +165,7 @@ mod tests {
 
     use super::*;
     use crate::clients::connection_table::ConnectionTable;
+    use crate::clients::connection_table::READS_PER_CONNECTION_MAX;
 
     #[tokio::test]
     async fn reads_are_bounded_for_one_connection_and_for_all() {

@@ -16,13 +16,14 @@ use flotilla_api::remoting::frame::RemotingCommand;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc, watch};
 
-use crate::clients::answers::READS_PER_CONNECTION_MAX;
 use crate::clients::known_places::KnownPlaces;
 use crate::clients::lanes::Lanes;
 use crate::clients::owed_answers::{NoAnswer, OwedAnswers};
 use crate::clients::resubscriptions::{Resubscribed, Resubscriptions, Subscriptions};
 use crate::state::Subscription;
 
+/// Requests of one connection that read messages from the log at a time.
+pub const READS_PER_CONNECTION_MAX: u32 = 4;
 /// Most client ids one connection may announce: a process with many client instances shares no connection.
 pub const CLIENTS_PER_CONNECTION_MAX: usize = 256;
 

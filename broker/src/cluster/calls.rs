@@ -9,7 +9,7 @@
 
 use std::borrow::Cow;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::SocketAddrV4;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -18,6 +18,7 @@ use flotilla_api::remoting::hop;
 use futures_util::future::join_all;
 
 use super::Broker;
+use super::fields::{put_address, put_name, put_text, take_address, take_name, take_text};
 use super::history::About;
 use super::sends::Sends;
 use crate::peer::CallKind;
@@ -416,43 +417,6 @@ impl Errand<'_> {
     }
 }
 
-pub(super) fn put_address(out: &mut BytesMut, address: SocketAddrV4) {
-    out.put_slice(&address.ip().octets());
-    out.put_u16(address.port());
-}
-
-pub(super) fn take_address(rest: &mut &[u8]) -> Option<SocketAddrV4> {
-    let ip = Ipv4Addr::from(rest.try_get_u32().ok()?);
-    Some(SocketAddrV4::new(ip, rest.try_get_u16().ok()?))
-}
-
-/// `length: 1 | name` of a node.
-pub(super) fn put_name(out: &mut BytesMut, name: &str) {
-    out.put_u8(u8::try_from(name.len()).expect("node names are checked to be short when settings are read"));
-    out.put_slice(name.as_bytes());
-}
-
-pub(super) fn take_name<'a>(rest: &mut &'a [u8]) -> Option<&'a str> {
-    let length = usize::from(rest.try_get_u8().ok()?);
-    let (name, after) = rest.split_at_checked(length)?;
-    *rest = after;
-    std::str::from_utf8(name).ok()
-}
-
-/// `length: 2 | text`. Longer names are refused wherever they come in: then no name is the right answer, too.
-pub(super) fn put_text(out: &mut BytesMut, text: &str) {
-    let length = u16::try_from(text.len()).unwrap_or_default();
-    out.put_u16(length);
-    out.put_slice(&text.as_bytes()[..usize::from(length)]);
-}
-
-pub(super) fn take_text<'a>(rest: &mut &'a [u8]) -> Option<&'a str> {
-    let length = usize::from(rest.try_get_u16().ok()?);
-    let (text, after) = rest.split_at_checked(length)?;
-    *rest = after;
-    std::str::from_utf8(text).ok()
-}
-
 /// Asks a node. See [`crate::peer::surely_not_sent`] for what a failure leaves open.
 pub fn ask<'a>(
     broker: &'a Broker,
@@ -481,6 +445,8 @@ pub fn other_living_nodes(peers: &Peers) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use super::*;
 
     fn request() -> RemotingCommand {

@@ -69,6 +69,14 @@ impl Leaderships {
         }
     }
 
+    /// Returns once another node leads than `seen` says.
+    pub async fn succeeded(&self, group: u16, seen: &Leadership) {
+        let mut now = seen.clone();
+        while now.leader.is_none() || now.leader == seen.leader {
+            now = self.changed(group, &now).await;
+        }
+    }
+
     /// The replica that leads the group, if it is here.
     pub fn led(&self, group: u16) -> Option<Arc<Replica>> {
         self.replicas.get(group).filter(|replica| replica.group.is_leader())

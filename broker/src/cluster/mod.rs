@@ -6,6 +6,7 @@ pub mod calls;
 pub mod consumer_groups;
 pub mod coordinators;
 mod directory;
+mod fields;
 pub mod figures;
 pub mod history;
 pub mod lags;

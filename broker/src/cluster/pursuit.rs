@@ -18,7 +18,7 @@ use crate::error::Failure;
 const HOPELESS_MAX: Duration = Duration::from_millis(300);
 /// First and longest pause before a request is tried again.
 pub const PAUSE_MIN: Duration = Duration::from_millis(5);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+pub const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// One request on its way to a node that can serve it.
 #[derive(Debug)]
@@ -78,8 +78,7 @@ impl Pursuit {
             (Failure::Unknown(_), _) => harmless,
             _ => failure.surely_not_done(),
         };
-        let left = self.deadline.saturating_duration_since(Instant::now());
-        if !may_repeat || left.is_zero() {
+        if !may_repeat || Instant::now() >= self.deadline {
             return None;
         }
         if let Failure::Moved(segment) = failure {
@@ -88,6 +87,12 @@ impl Pursuit {
                 return Some(Again::AtOnce);
             }
         }
+        self.later(broker, group, seen)
+    }
+
+    /// When to ask again after the leader `seen` surely did nothing; `None` if not.
+    pub fn later(&self, broker: &Broker, group: u16, seen: &Leadership) -> Option<Again> {
+        let left = self.deadline.saturating_duration_since(Instant::now());
         let is_hopeless = |from| broker.leaderships.has_no_leader_for_long(group) && Instant::now() > from;
         let over = left <= self.pause || self.hopeless_from.is_some_and(is_hopeless);
         (!over).then(|| Again::Later(group, seen.clone()))

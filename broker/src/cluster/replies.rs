@@ -4,7 +4,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::hop;
 
-use super::calls::{put_text, take_text};
+use super::fields::{put_text, take_text};
 use crate::error::Failure;
 use crate::state::Successor;
 

@@ -18,7 +18,7 @@ use std::net::SocketAddrV4;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_api::remoting::frame::RemotingCommand;
 
-use super::calls::{put_address, put_name, put_text, take_address, take_name, take_text};
+use super::fields::{put_address, put_name, put_text, take_address, take_name, take_text};
 use super::replies::{decode_reply, encode_reply};
 use crate::error::Failure;
 use crate::state::ForwardMark;

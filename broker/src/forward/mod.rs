@@ -295,10 +295,7 @@ fn any_member(broker: &Broker, group: u16) -> Option<String> {
 /// Returns once another node leads than `seen` says, and the one before has had the time to answer: one that handed
 /// over does, a silent one never will.
 async fn superseded(leaderships: &Leaderships, group: u16, seen: &Leadership) {
-    let mut last = seen.clone();
-    while last.leader.is_none() || last.leader == seen.leader {
-        last = leaderships.changed(group, &last).await;
-    }
+    leaderships.succeeded(group, seen).await;
     tokio::time::sleep(ANSWER_OF_OLD_LEADER_MAX).await;
 }
 

@@ -7,19 +7,17 @@ use flotilla_api::names;
 use flotilla_api::remoting::bodies::{
     Connection, ConsumeStats, GroupList, MessageQueue, OffsetWrapper, ProducerConnection, ProducerInfo, ProducerTable,
 };
-use flotilla_api::remoting::codes::response;
+use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::consumer::{ConsumeStatsHeader, ConsumerGroupHeader, ProducerGroupHeader};
 use flotilla_api::remoting::language;
 
-use super::{progress as progress_of_groups, recent_view, whole};
-use crate::clients::Clients;
+use super::{recent_view, whole};
 use crate::cluster::{Broker, Origin, Owned, coordinators};
 use crate::error::Failure;
 use crate::forward::{self, Repeat};
 use crate::handlers::route;
 use crate::leader::members::online;
-use crate::leader::part;
 
 /// GET_CONSUME_STATS: how far a consumer group is behind in each queue, and how much it gets.
 pub async fn consume_stats(
@@ -35,7 +33,7 @@ pub async fn consume_stats(
         topics.extend(header.topic.filter(|topic| !topic.is_empty()).map(str::to_owned));
     }
     if topics.is_empty() {
-        topics = progress_of_groups::topics_read(broker, group, origin).await?;
+        topics = topics_read(broker, group, origin).await?;
     }
     let mut asked = RemotingCommand::request(request.code);
     asked.fields.push("consumerGroup", group);
@@ -90,22 +88,6 @@ pub async fn producer_connections(broker: &Broker, request: &RemotingCommand) ->
     Ok(RemotingCommand::response(request, response::SUCCESS).with_body(ProducerConnection { connections }.to_bytes()))
 }
 
-/// The part of [`producer_connections`] of this node.
-pub fn producers_here(clients: &Clients, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
-    let group = ProducerGroupHeader::decode(&request.fields)?.producer_group;
-    let producers = clients.connections.producers_of(group).into_iter();
-    let connections = producers.map(|producer| Connection {
-        client_addr: producer.peer.to_string(),
-        client_id: producer.client_id,
-        language: language::name(producer.language).to_owned(),
-        version: producer.version,
-    });
-    let told = ProducerConnection {
-        connections: connections.collect(),
-    };
-    Ok(part(request, &told))
-}
-
 /// GET_ALL_PRODUCER_INFO: the producers connected to this node, by group.
 pub fn all_producers(broker: &Broker, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
     let now_ms = broker.clock.now_ms();
@@ -140,4 +122,14 @@ pub async fn groups_of_topic(
         groups: groups.collect(),
     };
     Ok(RemotingCommand::response(request, response::SUCCESS).with_body(body.to_bytes()))
+}
+
+/// The topics in which a group has offsets, in order.
+pub async fn topics_read(broker: &Arc<Broker>, group: &str, origin: &Origin) -> Result<Vec<String>, Failure> {
+    let mut asked = RemotingCommand::request(codes::QUERY_TOPICS_BY_CONSUMER);
+    asked.fields.push("group", group);
+    let all = broker.directory.group_numbers();
+    let parts: Vec<Vec<String>> = whole::of_groups(broker, all, &asked, origin).await?;
+    let topics: BTreeSet<String> = parts.into_iter().flatten().collect();
+    Ok(topics.into_iter().collect())
 }

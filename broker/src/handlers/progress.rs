@@ -3,7 +3,7 @@
 //!
 //! What tells of brokers (317, 43) is about the queues that a node leads; all else is about all queues.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_api::remoting::bodies::{
@@ -108,19 +108,9 @@ pub async fn topics_of_group(
     let group = GroupHeader::decode(&request.fields)?.consumer_group;
     let body = TopicList {
         broker_address: Some(store_host(broker).to_string()),
-        topics: topics_read(broker, group, origin).await?,
+        topics: consumer_stats::topics_read(broker, group, origin).await?,
     };
     Ok(RemotingCommand::response(request, response::SUCCESS).with_body(body.to_bytes()))
-}
-
-/// The topics in which a group has offsets, in order.
-pub async fn topics_read(broker: &Arc<Broker>, group: &str, origin: &Origin) -> Result<Vec<String>, Failure> {
-    let mut asked = RemotingCommand::request(codes::QUERY_TOPICS_BY_CONSUMER);
-    asked.fields.push("group", group);
-    let all = broker.directory.group_numbers();
-    let parts: Vec<Vec<String>> = whole::of_groups(broker, all, &asked, origin).await?;
-    let topics: BTreeSet<String> = parts.into_iter().flatten().collect();
-    Ok(topics.into_iter().collect())
 }
 
 /// QUERY_SUBSCRIPTION_BY_CONSUMER: what a group that is online subscribes to in a topic.

@@ -8,12 +8,11 @@ use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::admin::StatsHeader;
 
+use super::node_part::{counted, not_counted};
 use super::whole;
-use crate::clients::tallies::{Amount, Counted, Recent, Tallies};
 use crate::cluster::Broker;
 use crate::error::Failure;
 use crate::handlers::route;
-use crate::leader::part;
 
 /// Code 1 for what is not counted, or was not seen yet.
 pub async fn view(broker: &Broker, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
@@ -35,11 +34,6 @@ pub async fn view(broker: &Broker, request: &RemotingCommand) -> Result<Remoting
     Ok(RemotingCommand::response(request, response::SUCCESS).with_body(body.to_bytes()))
 }
 
-fn not_counted(header: &StatsHeader<'_>) -> Failure {
-    let remark = format!("The stats <{}> <{}> not exist", header.name, header.key);
-    Failure::answer(response::SYSTEM_ERROR, remark)
-}
-
 /// What all nodes counted together; `None` if none did.
 pub async fn of_all_nodes(broker: &Broker, name: &str, key: &str) -> Option<BrokerStats> {
     let mut request = RemotingCommand::request(codes::VIEW_BROKER_STATS_DATA);
@@ -57,98 +51,5 @@ fn together(one: BrokerStatsItem, other: BrokerStatsItem) -> BrokerStatsItem {
         avgpt: 0.0,
         sum: one.sum + other.sum,
         tps: one.tps + other.tps,
-    }
-}
-
-/// The part of [`of_all_nodes`] of this node.
-pub fn counted_here(broker: &Broker, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
-    let header = StatsHeader::decode(&request.fields)?;
-    let counted = counted(
-        &broker.clients.tallies,
-        &broker.cluster,
-        header.name,
-        header.key,
-        Instant::now(),
-    );
-    Ok(part(request, &counted.ok_or_else(|| not_counted(&header))?))
-}
-
-fn counted(tallies: &Tallies, cluster: &str, name: &str, key: &str, now: Instant) -> Option<BrokerStats> {
-    let messages = |amount: Amount| amount.messages;
-    let bytes = |amount: Amount| amount.bytes;
-    let group = || {
-        let (topic, group) = key.split_once('@')?;
-        tallies.of_group(group, topic, now)
-    };
-    let sent_back = || {
-        let (topic, group) = key.split_once('@')?;
-        tallies.sent_back_by(group, topic, now)
-    };
-    Some(match name {
-        "TOPIC_PUT_NUMS" => stats(tallies.of_topic(Some(key), now)?, messages),
-        "TOPIC_PUT_SIZE" => stats(tallies.of_topic(Some(key), now)?, bytes),
-        "GROUP_GET_NUMS" => stats(group()?, messages),
-        "GROUP_GET_SIZE" => stats(group()?, bytes),
-        "SNDBCK_PUT_NUMS" => stats(sent_back()?, messages),
-        "BROKER_PUT_NUMS" if key == cluster => stats(tallies.of_topic(None, now)?, messages),
-        "BROKER_GET_NUMS" if key == cluster => stats(tallies.all_out(now), messages),
-        _ => return None,
-    })
-}
-
-fn stats(recent: Recent, what: impl Fn(Amount) -> u64) -> BrokerStats {
-    let item = |counted: Counted| {
-        let sum = what(counted.amount);
-        BrokerStatsItem {
-            avgpt: 0.0,
-            sum: i64::try_from(sum).unwrap_or(i64::MAX),
-            tps: per_second(sum, counted.seconds),
-        }
-    };
-    BrokerStats {
-        day: item(recent.day),
-        hour: item(recent.hour),
-        minute: item(recent.minute),
-    }
-}
-
-/// A rate; of a span that has no length there is none.
-pub fn per_second(count: u64, seconds: f64) -> f64 {
-    if seconds > 0.0 { count as f64 / seconds } else { 0.0 }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-
-    #[test]
-    fn tools_see_sums_and_rates_of_what_they_name() {
-        let begun = Instant::now();
-        let tallies = Tallies::new(begun);
-        let amount = Amount {
-            messages: 30,
-            bytes: 900,
-        };
-        tallies.came_in("T", amount, begun);
-        tallies.went_out("CG", "T", amount, begun);
-        let now = begun + Duration::from_secs(29);
-        let view = |name, key| counted(&tallies, "c1", name, key, now);
-        let put = view("TOPIC_PUT_NUMS", "T").unwrap();
-        assert_eq!((put.minute.sum, put.day.sum, put.minute.tps), (30, 30, 1.0));
-        assert_eq!(view("TOPIC_PUT_SIZE", "T").unwrap().hour.sum, 900);
-        assert_eq!(view("GROUP_GET_NUMS", "T@CG").unwrap().minute.sum, 30);
-        assert_eq!(view("BROKER_PUT_NUMS", "c1").unwrap().minute.sum, 30);
-        tallies.sent_back("CG", "T", begun);
-        assert_eq!(view("SNDBCK_PUT_NUMS", "T@CG").unwrap().minute.sum, 1);
-        for (name, key) in [
-            ("TOPIC_PUT_NUMS", "U"),
-            ("GROUP_GET_NUMS", "T"),
-            ("BROKER_PUT_NUMS", "c2"),
-            ("X", "T"),
-        ] {
-            assert_eq!(view(name, key), None, "{name} {key}");
-        }
     }
 }

@@ -14,7 +14,7 @@ use flotilla_controller::metadata::Topic;
 use flotilla_controller::topic::TopicConfig;
 use tokio::time::timeout_at;
 
-use super::send_back;
+use super::retry_send;
 use crate::clients::lanes::{Barred, Ticket};
 use crate::cluster::{Broker, Leaderships, Origin, Owned, topic_changes};
 use crate::error::Failure;
@@ -31,7 +31,7 @@ pub async fn to_any_queue(
     request: RemotingCommand,
     origin: &Origin,
 ) -> Result<RemotingCommand, Failure> {
-    let request = send_back::admitted(broker, request).await?;
+    let request = retry_send::admitted(broker, request).await?;
     to_chosen_queue(broker, request, origin, None).await
 }
 

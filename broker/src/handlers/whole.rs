@@ -8,20 +8,19 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use flotilla_api::remoting::bodies;
-use flotilla_api::remoting::codes::{request as codes, response};
+use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_controller::features::Feature;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 
-use super::{consumer_stats, recent_view};
+use super::node_part::of_this_node;
 use crate::cluster::calls::{self, Call};
 use crate::cluster::{Broker, Origin, Owned};
 use crate::error::Failure;
 use crate::forward::{self, Repeat};
-use crate::leader::{self, not_applicable};
+use crate::leader;
 
 /// How long another node may take to tell its part.
 const ASK_MAX: Duration = Duration::from_secs(2);
@@ -78,17 +77,4 @@ pub async fn of_nodes<T: DeserializeOwned>(broker: &Broker, request: &RemotingCo
         parts.extend(answers.into_iter().flatten().filter_map(|answer| read(&answer).ok()));
     }
     parts
-}
-
-/// Serves what [`of_nodes`] asks of another node; nothing if there is nothing to tell.
-pub fn serve(broker: &Broker, request: &RemotingCommand) -> Bytes {
-    of_this_node(broker, request).map_or_else(|_| Bytes::new(), |answer| answer.body)
-}
-
-fn of_this_node(broker: &Broker, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
-    match request.code {
-        codes::VIEW_BROKER_STATS_DATA => recent_view::counted_here(broker, request),
-        codes::GET_PRODUCER_CONNECTION_LIST => consumer_stats::producers_here(&broker.clients, request),
-        code => Err(not_applicable::failure(code)),
-    }
 }

@@ -19,10 +19,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use schemars::SchemaGenerator;
 
+use super::Stage;
 use super::input::{Asked, Input};
 use super::limits::Peer;
 use super::problem::Problem;
-use super::{Stage, console};
 use crate::access::needs::{May, http as needs};
 use crate::access::{Access, Action, Caller, Denied, Resource, Token};
 use crate::cluster::Broker;
@@ -31,8 +31,11 @@ use crate::cluster::Broker;
 const CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"Flotilla\", charset=\"UTF-8\"");
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
+/// Shows a refusal as a page of the console.
+pub type AsPage = fn(Problem) -> Response;
+
 /// Lets a request pass, or says why not.
-pub async fn admit(State(stage): State<Stage>, request: Request, next: Next) -> Response {
+pub async fn admit(State((stage, as_page)): State<(Stage, AsPage)>, request: Request, next: Next) -> Response {
     let (mut parts, body) = request.into_parts();
     let path = parts.extensions.get::<MatchedPath>().cloned();
     let path = path.as_ref().map_or("", MatchedPath::as_str);
@@ -40,7 +43,7 @@ pub async fn admit(State(stage): State<Stage>, request: Request, next: Next) -> 
     if !is_read && is_foreign(&parts.headers) {
         let detail =
             "A page of another site has sent this. A proxy in between has to pass the Host header on as it is.";
-        return told(path, &Problem::new(StatusCode::FORBIDDEN, detail).refused());
+        return told(path, &Problem::new(StatusCode::FORBIDDEN, detail).refused(), as_page);
     }
     if !needs::is_open(path) {
         let by = match stage.get() {
@@ -58,7 +61,7 @@ pub async fn admit(State(stage): State<Stage>, request: Request, next: Next) -> 
             Ok(by) => parts.extensions.insert(by),
             Err(problem) => {
                 let problem = if is_read { problem } else { problem.refused() };
-                return told(path, &problem);
+                return told(path, &problem, as_page);
             }
         };
     }
@@ -70,10 +73,10 @@ pub async fn admit(State(stage): State<Stage>, request: Request, next: Next) -> 
 pub struct KeptOut;
 
 /// A refusal, as a page where people look.
-fn told(path: &str, problem: &Problem) -> Response {
+fn told(path: &str, problem: &Problem, as_page: AsPage) -> Response {
     let is_page = path == "/" || path.starts_with("/console");
     let mut answer = match is_page {
-        true => console::problem(problem.clone()),
+        true => as_page(problem.clone()),
         false => problem.clone().into_response(),
     };
     match answer.status() {

@@ -55,3 +55,27 @@ impl<T: Serialize> IntoResponse for Answer<T> {
         (status, epoch, [(header::CONTENT_TYPE, "application/json")], body).into_response()
     }
 }
+
+/// Something read, and whether a newer one may exist.
+#[derive(Clone, Debug)]
+pub struct Read<T> {
+    /// What was read.
+    pub value: T,
+    /// Not confirmed as the newest.
+    pub stale: bool,
+}
+
+impl<T> Read<T> {
+    /// Something read from a copy of the metadata that was brought up to date before.
+    pub fn fresh(value: T) -> Self {
+        Self { value, stale: false }
+    }
+
+    /// The same, made into something else.
+    pub fn map<U>(self, into: impl FnOnce(T) -> U) -> Read<U> {
+        Read {
+            value: into(self.value),
+            stale: self.stale,
+        }
+    }
+}

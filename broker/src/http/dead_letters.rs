@@ -17,7 +17,9 @@ use flotilla_api::{message_id, names, properties};
 
 use super::admission::By;
 use super::answer::Answer;
-use super::execute::{Read, epoch, read};
+use super::answer::Read;
+use super::execute::read;
+use super::own_copy::epoch;
 use super::part::ReadPart;
 use super::problem::Problem;
 use crate::access::needs;

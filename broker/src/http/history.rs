@@ -12,7 +12,7 @@ use flotilla_controller::features::Feature;
 use flotilla_raft_store::blocking;
 use futures_util::future::join_all;
 
-use super::execute::Read;
+use super::answer::Read;
 use super::problem::Problem;
 use crate::cluster::calls::{self, Call};
 use crate::cluster::history::About;

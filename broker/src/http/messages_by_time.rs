@@ -12,8 +12,8 @@ use flotilla_api::http::{Message, Messages, Queue};
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use super::execute::Read;
-use super::messages::{ANSWER_BYTES_MAX, from_place};
+use super::answer::Read;
+use super::leader_part::messages::ANSWER_BYTES_MAX;
 use super::problem::Problem;
 use super::topics;
 use crate::cluster::Broker;
@@ -160,7 +160,7 @@ impl Search<'_> {
         if !(queue.min_offset..queue.max_offset).contains(&offset) {
             return Ok(Read::fresh(None));
         }
-        let found = from_place(self.broker, self.topic, queue.queue, offset, Some(1)).await?;
+        let found = topics::from_place(self.broker, self.topic, queue.queue, offset, Some(1)).await?;
         Ok(found.map(|found| match found {
             Messages::List(list) => list.items.into_iter().next(),
             Messages::One(message) => Some(message),

@@ -8,8 +8,9 @@ use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
 use prometheus::{IntGauge, IntGaugeVec, Opts, TextEncoder};
 
+use super::LABELLED_SERIES_MAX;
+use super::leader_part::load;
 use super::problem::Problem;
-use super::{LABELLED_SERIES_MAX, load};
 use crate::cluster::{Broker, lags};
 use crate::process::clock::Verdict;
 use crate::replica::Replica;

@@ -2,7 +2,7 @@
 //!
 //! Any node answers for the whole cluster. All operations are in one table (`routes.rs`), with their words, their handlers and
 //! through these their types; `/openapi.json` and the manual are made from it. The part of an operation that must be fresh or
-//! writes is carried out where the leader is, here or one hop away (`part.rs`, `execute.rs`). When no leader can be reached,
+//! writes is carried out where the leader is, here or one hop away (`execute.rs`, `leader_part`). When no leader can be reached,
 //! reads are answered from this node's own copy and say `"stale": true`; writes say what became of them
 //! (`"outcome"`). `/healthz`, `/readyz` and `/metrics` never ask anybody else.
 //!
@@ -18,6 +18,7 @@ mod dead_letters;
 mod execute;
 mod history;
 mod input;
+mod leader_part;
 mod limits;
 mod load;
 mod messages;
@@ -27,9 +28,11 @@ mod moves;
 mod nodes;
 mod offset_reset;
 mod openapi;
+mod own_copy;
 mod part;
 mod pop;
 mod problem;
+mod raft_groups;
 mod routes;
 mod schema;
 mod table;
@@ -44,14 +47,14 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tracing::warn;
 
-pub use execute::serve_forwarded;
 pub use history::serve as serve_history;
+pub use leader_part::serve_forwarded;
 pub use load::gather as gather_loads;
 pub use moves::MOVE_WAIT_MAX;
 #[cfg(test)]
-pub(crate) use openapi::document as openapi;
-#[cfg(test)]
 pub(crate) use pop::HANDLE_FORMAT;
+#[cfg(test)]
+pub(crate) use routes::document as openapi;
 
 use crate::cluster::Broker;
 use crate::tls::PortTls;

@@ -21,7 +21,10 @@ use flotilla_raft_store::blocking;
 use tokio::time::timeout;
 
 use super::answer::Answer;
-use super::execute::{epoch, group_number};
+use super::leader_part;
+use super::own_copy::arrived;
+use super::own_copy::epoch;
+use super::own_copy::group_number;
 use super::problem::Problem;
 use super::{LIST_ITEMS_MAX, load};
 use crate::cluster::{Broker, topic_changes};
@@ -172,8 +175,8 @@ fn planned_group(metadata: &Metadata, planned: &planning::PlannedGroup) -> Plann
         group: metadata.group_name(planned.group),
         queues_before: planned.before.queues as u64,
         queues_after: planned.after.queues as u64,
-        rate_before: planned.before.rate.map(load::shown),
-        rate_after: planned.after.rate.map(load::shown),
+        rate_before: planned.before.rate.map(leader_part::load::shown),
+        rate_after: planned.after.rate.map(leader_part::load::shown),
     }
 }
 
@@ -361,15 +364,5 @@ async fn start(broker: &Arc<Broker>, moves: Vec<MoveRequest>, reason: &str) -> R
             Ok(ids)
         }
         other => Err(NoController::Unknown(format!("unexpected reply {other:?}"))),
-    }
-}
-
-/// Waits until this process's copy has an epoch.
-pub async fn arrived(broker: &Broker, epoch: u64) -> Result<(), NoController> {
-    match topic_changes::epoch_reached(broker, epoch).await {
-        true => Ok(()),
-        false => Err(NoController::Unknown(format!(
-            "epoch {epoch} did not arrive here in time"
-        ))),
     }
 }

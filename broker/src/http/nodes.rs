@@ -9,9 +9,13 @@ use flotilla_controller::metadata::{Metadata, RaftGroup};
 use flotilla_controller::state::{self, Command};
 
 use super::answer::Answer;
-use super::execute::{Read, epoch, group_number};
+use super::answer::Read;
+use super::own_copy::arrived;
+use super::own_copy::epoch;
+use super::own_copy::group_number;
 use super::problem::Problem;
-use super::{LIST_ITEMS_MAX, cluster, moves, upgrade};
+use super::raft_groups;
+use super::{LIST_ITEMS_MAX, upgrade};
 use crate::cluster::{Broker, topic_changes};
 use crate::peer::NodeView;
 use crate::peer::controllers::NoController;
@@ -80,7 +84,7 @@ fn replica(group: &RaftGroup, node: &str, evacuating: bool, groups: &[http::Raft
 
 /// `GET /v1/nodes`.
 pub async fn list(broker: &Arc<Broker>) -> Read<Items<Node>> {
-    let groups = cluster::all_groups(broker).await;
+    let groups = raft_groups::all_groups(broker).await;
     Read {
         value: Items::at_most(LIST_ITEMS_MAX, all(broker, &groups.value)),
         stale: groups.stale,
@@ -89,7 +93,7 @@ pub async fn list(broker: &Arc<Broker>) -> Read<Items<Node>> {
 
 /// `GET /v1/nodes/{node}`.
 pub async fn one(broker: &Arc<Broker>, node: &str) -> Result<Read<Node>, Problem> {
-    let groups = cluster::all_groups(broker).await;
+    let groups = raft_groups::all_groups(broker).await;
     let found = all(broker, &groups.value).into_iter().find(|shown| shown.node == node);
     Ok(Read {
         value: found.ok_or_else(|| unknown(node))?,
@@ -111,7 +115,7 @@ pub async fn set_evacuating(broker: &Arc<Broker>, node: String, evacuating: bool
         evacuating,
     };
     let reply = broker.controllers.propose(command).await?;
-    moves::arrived(broker, reply.epoch()).await?;
+    arrived(broker, reply.epoch()).await?;
     let Read { value, .. } = one(broker, &node).await.map_err(Problem::unknown)?;
     let done = !evacuating || value.evacuated;
     let status = if done { StatusCode::OK } else { StatusCode::ACCEPTED };
@@ -151,7 +155,7 @@ pub async fn remove(broker: &Arc<Broker>, node: String) -> Result<Answer<Removed
         return Err(Problem::new(StatusCode::CONFLICT, detail).refused());
     }
     let reply = broker.controllers.propose(Command::RemoveNode { node }).await?;
-    moves::arrived(broker, reply.epoch()).await?;
+    arrived(broker, reply.epoch()).await?;
     Ok(Answer::ok(RemovedNode {}, epoch(broker)))
 }
 
@@ -197,7 +201,7 @@ async fn change_members(
         remove,
     };
     let reply = broker.controllers.propose(command).await?;
-    moves::arrived(broker, reply.epoch()).await?;
-    let Read { value, .. } = cluster::group(broker, group).await.map_err(Problem::unknown)?;
+    arrived(broker, reply.epoch()).await?;
+    let Read { value, .. } = raft_groups::group(broker, group).await.map_err(Problem::unknown)?;
     Ok(Answer::new(StatusCode::ACCEPTED, value, epoch(broker)))
 }

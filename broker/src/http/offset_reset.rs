@@ -8,7 +8,7 @@ use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::headers::consumer::ResetOffsetHeader;
 
 use super::answer::Answer;
-use super::execute::epoch;
+use super::own_copy::epoch;
 use super::problem::Problem;
 use crate::cluster::{Broker, Origin};
 use crate::error::Failure;

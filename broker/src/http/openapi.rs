@@ -1,29 +1,18 @@
 //! `/openapi.json`: made from the table of operations and the types of the API.
 
-use std::sync::LazyLock;
-
-use axum::http::header;
-use axum::response::{IntoResponse, Response};
 use flotilla_api::http::Problem;
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
-use super::routes;
 use super::schema::tidy;
-use super::table::Operation;
+use super::table::{Operation, Table};
 
 const DESCRIPTION: &str = "Any node answers for the whole cluster. The header flotilla-epoch of an answer is the last log \
      index it reflects. When no leader can be reached, reads are answered from the node's own copy with \"stale\": true.";
 const PROBLEMS: &str = "400 malformed, 404 not found, 409 conflict, 413 too large, 429 limit, 503 not available";
 
-/// `GET /openapi.json`.
-pub async fn serve() -> Response {
-    static TEXT: LazyLock<String> = LazyLock::new(|| document().to_string());
-    ([(header::CONTENT_TYPE, "application/json")], TEXT.as_str()).into_response()
-}
-
-pub fn document() -> Value {
+pub fn document(table: Table) -> Value {
     // What may be left out differs between what is read and what is written.
     let settings = || {
         SchemaSettings::draft2020_12().with(|settings| {
@@ -34,7 +23,7 @@ pub fn document() -> Value {
     let mut asked = settings().for_deserialize().into_generator();
     let mut answered = settings().for_serialize().into_generator();
     let mut paths = Map::new();
-    for operation in routes::table().operations {
+    for operation in table.operations {
         let (method, path) = (operation.method.as_str().to_lowercase(), operation.path);
         let described = describe(&operation, &mut asked, &mut answered);
         paths.entry(path).or_insert_with(|| json!({}))[method] = described;
@@ -131,7 +120,7 @@ mod tests {
 
     #[test]
     fn operations_read_the_names_in_their_paths() {
-        let document = document();
+        let document = crate::http::openapi();
         for (path, methods) in document["paths"].as_object().unwrap() {
             let in_path = path
                 .split('/')
@@ -157,7 +146,7 @@ mod tests {
 
     #[test]
     fn every_field_says_what_it_is() {
-        let document = document();
+        let document = crate::http::openapi();
         let mut bare = Vec::new();
         for (name, schema) in document["components"]["schemas"].as_object().unwrap() {
             bare_fields(schema, name, &mut bare);

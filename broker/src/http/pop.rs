@@ -17,8 +17,8 @@ use tokio::time::Instant;
 
 use super::admission::By;
 use super::answer::Answer;
-use super::execute::epoch;
-use super::messages;
+use super::leader_part;
+use super::own_copy::epoch;
 use super::problem::Problem;
 use crate::access::{Action, Resource, needs};
 use crate::clients::message_body::{PLAIN_BODY_BYTES_MAX, Unfolder};
@@ -97,7 +97,7 @@ async fn shown(broker: &Arc<Broker>, received: Vec<Received>) -> Result<Vec<Rece
             Ok(ReceivedMessage {
                 handle: handle.text(&stored.topic),
                 attempts: u32::try_from(stored.reconsume_times).unwrap_or(0).saturating_add(1),
-                message: messages::shown(raft_group, stored, &mut unfolder),
+                message: leader_part::messages::shown(raft_group, stored, &mut unfolder),
             })
         });
         shown.collect::<Result<_, MessageError>>()

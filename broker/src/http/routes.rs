@@ -1,6 +1,6 @@
 //! All operations: what each is called, what it does, and which function carries it out.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, State};
@@ -16,10 +16,11 @@ use flotilla_controller::metadata::RaftGroup;
 use schemars::SchemaGenerator;
 use serde_json::{Value, json};
 
-use super::admission::By;
-use super::execute::Read;
+use super::admission::{AsPage, By};
+use super::answer::Read;
 use super::input::{At, Body, MaybeBody, Wish};
 use super::problem::Problem;
+use super::raft_groups;
 use super::table::{About, Table};
 use super::{
     HTTP_BODY_BYTES_MAX, Stage, admission, audit, cluster, console, consumer_groups, dead_letters, history, limits,
@@ -48,7 +49,10 @@ pub fn router(stage: Stage) -> Router {
             limits::large_bodies(),
             limits::one_of_few,
         ))
-        .layer(middleware::from_fn_with_state(stage.clone(), admission::admit))
+        .layer(middleware::from_fn_with_state(
+            (stage.clone(), console::problem as AsPage),
+            admission::admit,
+        ))
         .layer(middleware::from_fn_with_state(stage.clone(), audit::note))
         .with_state(stage)
 }
@@ -65,6 +69,16 @@ pub fn table() -> Table {
         users_and_rules,
     ];
     areas.into_iter().fold(Table::default(), |table, area| area(table))
+}
+
+/// `GET /openapi.json`.
+async fn serve_openapi() -> Response {
+    static TEXT: LazyLock<String> = LazyLock::new(|| document().to_string());
+    ([(header::CONTENT_TYPE, "application/json")], TEXT.as_str()).into_response()
+}
+
+pub fn document() -> Value {
+    openapi::document(table())
 }
 
 fn about(id: &'static str, summary: &'static str, answers: &'static [(u16, &'static str)]) -> About {
@@ -113,7 +127,7 @@ fn process(table: Table) -> Table {
             about("openapi", "This document", &[(200, "OpenAPI")]),
             |_| Some(json!({ "application/json": { "schema": { "type": "object" } } })),
             false,
-            get(openapi::serve),
+            get(serve_openapi),
         )
 }
 
@@ -149,12 +163,12 @@ fn nodes_and_groups(table: Table) -> Table {
         .read(
             "/v1/groups",
             about("raftGroups", "All Raft groups", &[(200, "a list")]),
-            |broker, ()| async move { Ok(cluster::groups(&broker).await) },
+            |broker, ()| async move { Ok(raft_groups::groups(&broker).await) },
         )
         .read(
             "/v1/groups/{group}",
             about("raftGroup", "One Raft group", &[(200, "the Raft group")]),
-            |broker, At(RaftGroupPath { group })| async move { cluster::group(&broker, &group).await },
+            |broker, At(RaftGroupPath { group })| async move { raft_groups::group(&broker, &group).await },
         )
         .write(
             Method::POST,
@@ -164,14 +178,14 @@ fn nodes_and_groups(table: Table) -> Table {
                 "Log a digest point and wait until every live replica has computed its digest there",
                 &[(200, "digests of all live replicas at one log index")],
             ),
-            |broker, At(RaftGroupPath { group })| async move { cluster::compare(&broker, &group).await },
+            |broker, At(RaftGroupPath { group })| async move { raft_groups::compare(&broker, &group).await },
         )
         .write(
             Method::POST,
             "/v1/groups/{group}/leader",
             about("transferLeader", "Hand leadership to a node", &[(200, "the new leader")]),
             |broker, (At(RaftGroupPath { group }), Body(LeaderChange { node }))| async move {
-                cluster::transfer_leader(&broker, &group, node).await
+                raft_groups::transfer_leader(&broker, &group, node).await
             },
         )
         .write(

@@ -17,8 +17,10 @@ use serde_json::{Value, json};
 
 use super::Stage;
 use super::answer::Answer;
-use super::execute::{Read, epoch, fresh};
+use super::answer::Read;
 use super::input::{Asked, Input};
+use super::own_copy::epoch;
+use super::own_copy::fresh;
 use super::problem::Problem;
 use crate::cluster::Broker;
 

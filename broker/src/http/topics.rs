@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use flotilla_api::http::{
-    Items, Queue, QueueSegment, QueueSettings, Queues, Retention, SendLimits, Topic, TopicSettings, TopicType,
+    Items, Messages, Queue, QueueSegment, QueueSettings, Queues, Retention, SendLimits, Topic, TopicSettings, TopicType,
 };
 use flotilla_api::names::{is_system_topic, validate_topic};
 use flotilla_controller::feed::Feed;
@@ -13,17 +13,19 @@ use flotilla_controller::metadata;
 use flotilla_controller::planning::Rate;
 use flotilla_controller::state::Command;
 use flotilla_controller::topic::{TopicConfig, TopicKind, attribute_fault, attributes};
-use serde::{Deserialize, Serialize};
 
+use super::LIST_ITEMS_MAX;
 use super::answer::Answer;
-use super::execute::{Read, epoch, read_all};
-use super::moves::arrived;
+use super::answer::Read;
+use super::execute::{read, read_all};
+use super::leader_part;
+use super::leader_part::segments::Bounds;
+use super::own_copy::arrived;
+use super::own_copy::epoch;
 use super::part::ReadPart;
 use super::problem::Problem;
-use super::{LIST_ITEMS_MAX, load};
-use crate::cluster::{Broker, Directory, topic_changes};
+use crate::cluster::{Broker, Directory, Owned, topic_changes};
 use crate::config::{format_duration, parse_duration};
-use crate::replica::Replica;
 
 /// `GET /v1/topics`.
 pub fn list(broker: &Broker) -> Items<Topic> {
@@ -229,29 +231,6 @@ pub async fn delete(broker: &Arc<Broker>, topic: &str) -> Result<Answer<()>, Pro
     Ok(Answer::new(StatusCode::NO_CONTENT, (), epoch))
 }
 
-/// How far the segments of a topic's queues reach that one Raft group has.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Bounds {
-    /// By queue number: generation, minimum and maximum offset of each segment.
-    queues: BTreeMap<u32, Vec<(u32, i64, i64)>>,
-    /// By queue number, what comes in.
-    #[serde(default)]
-    rates: BTreeMap<u32, Rate>,
-}
-
-/// [`Bounds`] of a replica.
-pub fn bounds(replica: &Replica, topic: &str) -> Bounds {
-    let mut bounds = Bounds {
-        rates: load::of_topic(replica, topic),
-        ..Bounds::default()
-    };
-    for (queue, segment) in replica.state.segments_of(topic) {
-        let segment = (segment.generation, segment.min_offset, segment.max_offset);
-        bounds.queues.entry(queue).or_default().push(segment);
-    }
-    bounds
-}
-
 /// `GET /v1/topics/{topic}/queues`.
 pub async fn queues(broker: &Arc<Broker>, name: &str) -> Result<Read<Queues>, Problem> {
     let topic = find(&broker.directory, name)?;
@@ -282,7 +261,7 @@ pub async fn queues(broker: &Arc<Broker>, name: &str) -> Result<Read<Queues>, Pr
             leader: broker.leaderships.of(open.group).leader.as_deref().map(str::to_owned),
             min_offset,
             max_offset,
-            rate: rates.get(&queue).copied().map(load::shown),
+            rate: rates.get(&queue).copied().map(leader_part::load::shown),
             segments: segments
                 .iter()
                 .map(|segment| shown_segment(&broker.directory, segment))
@@ -305,4 +284,23 @@ fn shown_segment(directory: &Directory, segment: &metadata::Segment) -> QueueSeg
         start_offset: segment.start,
         end_offset: segment.end,
     }
+}
+
+/// The message at a queue offset, or up to `max` from there on.
+pub async fn from_place(
+    broker: &Arc<Broker>,
+    topic: &str,
+    queue: u32,
+    offset: i64,
+    max: Option<usize>,
+) -> Result<Read<Messages>, Problem> {
+    let owner = broker.directory.owner(Owned::Segment(topic, queue, offset));
+    let owner = owner.ok_or_else(|| Problem::not_found(format!("queue {queue} of {topic} does not exist")))?;
+    let part = ReadPart::Place {
+        topic: topic.to_owned(),
+        queue,
+        offset,
+        max,
+    };
+    read(broker, owner, &part).await
 }

@@ -1,7 +1,7 @@
 //! What an upgrade of the cluster waits for, and its end.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
 use flotilla_api::http::{FeatureLevel, FeatureLevels, LateProcess, Upgrade};
@@ -11,18 +11,32 @@ use flotilla_controller::metadata::Controller;
 use flotilla_controller::protocol::{Request, Response, Status};
 use flotilla_controller::state::Reply;
 use flotilla_controller::upgrade::{self, Outlook, Process};
+use futures_util::future::join_all;
 
 use super::answer::Answer;
-use super::cluster::ask_controllers;
-use super::execute::epoch;
-use super::moves;
+use super::own_copy::arrived;
+use super::own_copy::epoch;
 use super::problem::Problem;
 use crate::cluster::programs::{nodes, nodes_asked};
 use crate::cluster::{Broker, topic_changes};
 use crate::peer::controllers::{NoController, PROPOSE_MAX};
 
+/// How long a controller is given to say how it is.
+const CONTROLLER_ASK_TIMEOUT: Duration = Duration::from_millis(800);
+
 /// A controller as the state names it, and what it said of itself.
 pub type Asked = (String, Controller, Option<Status>);
+
+/// Controllers as the state names them, asked whether they live and who leads.
+pub async fn ask_controllers(broker: &Broker) -> Vec<Asked> {
+    let known = broker.metadata.read(|metadata| metadata.controllers.clone());
+    let deadline = Instant::now() + CONTROLLER_ASK_TIMEOUT;
+    let asked = known.into_iter().map(|(name, controller)| async move {
+        let status = broker.controllers.status(&controller.address, deadline).await;
+        (name, controller, status)
+    });
+    join_all(asked).await
+}
 
 /// The feature levels that a program works with.
 pub fn feature_levels(program: &Program) -> FeatureLevels {
@@ -79,7 +93,7 @@ pub async fn finish(broker: &Arc<Broker>) -> Result<Answer<FeatureLevel>, Proble
             Response::Epoch(epoch) => epoch,
             other => return Err(Problem::unavailable(format!("unexpected answer {other:?}")).unknown()),
         };
-        moves::arrived(broker, reply).await?;
+        arrived(broker, reply).await?;
     }
     let feature_level = broker.metadata.read(|metadata| metadata.cluster.feature_level);
     Ok(Answer::ok(FeatureLevel { feature_level }, epoch(broker)))

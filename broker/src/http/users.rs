@@ -11,11 +11,12 @@ use flotilla_controller::access;
 use flotilla_controller::state::{Command, Refusal};
 use futures_util::future::join_all;
 
+use super::LIST_ITEMS_MAX;
 use super::admission::Password;
 use super::answer::Answer;
-use super::execute::epoch;
+use super::own_copy::arrived;
+use super::own_copy::epoch;
 use super::problem::Problem;
-use super::{LIST_ITEMS_MAX, moves};
 use crate::access::{Action, Resource};
 use crate::cluster::{Broker, topic_changes};
 use crate::config::parse_duration;
@@ -232,7 +233,7 @@ pub async fn renew_secrets(broker: &Arc<Broker>) -> Result<Answer<RenewedSecrets
             }
         }
     }
-    moves::arrived(broker, newest).await?;
+    arrived(broker, newest).await?;
     Ok(Answer::ok(outcome, epoch(broker)))
 }
 

@@ -12,7 +12,7 @@ use flotilla_raft_store::blocking;
 use tokio::sync::watch;
 use tracing::warn;
 
-use super::retention::Level;
+use super::disk_level::Level;
 use crate::cluster::Broker;
 use crate::process::tasks::stopped;
 use crate::replica::Replica;

@@ -17,7 +17,8 @@ use flotilla_raft_store::commit_log::LogFileInfo;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::retention::{Level, ended_ms, has_room_for};
+use super::disk_level::{Level, has_room_for};
+use super::retention::ended_ms;
 use crate::cluster::Broker;
 use crate::duties::waiting::carry;
 use crate::process::tasks::stopped;

@@ -11,6 +11,7 @@ mod address;
 mod archive_room;
 mod audit;
 mod damage;
+mod disk_level;
 mod events;
 mod hand_over;
 mod history;

@@ -10,7 +10,7 @@ use crate::cluster::sends::{Sends, encode_outcomes};
 use crate::cluster::{Broker, Origin, new_message, topic_changes};
 use crate::duties::queue_moves;
 use crate::error::Failure;
-use crate::handlers::whole;
+use crate::handlers::node_part;
 use crate::http;
 use crate::leader;
 use crate::leader::send::send_bundle;
@@ -48,7 +48,7 @@ pub async fn serve(broker: &Arc<Broker>, call: Bytes) -> Bytes {
         }
         Call::ToClient(asked) => client_calls::serve(broker, asked).await.encode(),
         Call::Subscriptions { consumer_group } => subscriptions::serve(broker, consumer_group),
-        Call::Part(request) => whole::serve(broker, &request),
+        Call::Part(request) => node_part::serve(broker, &request),
         Call::History { about, since_ms } => http::serve_history(broker, about, since_ms),
     }
 }

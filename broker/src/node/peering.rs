@@ -10,8 +10,8 @@ use flotilla_raft_store::identity::GroupIdentity;
 use flotilla_raft_store::transport::Purpose;
 use futures_util::future::{BoxFuture, FutureExt};
 
+use super::disk_level::Level;
 use super::peer_calls;
-use super::retention::Level;
 use crate::cluster::{Broker, metadata_copy};
 use crate::http;
 use crate::peer::{CallKind, Channel, Hello, NodeInfo, PeerHandler, PeerReceiver, PeerSender, Refusal};

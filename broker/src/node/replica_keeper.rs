@@ -36,8 +36,9 @@ use tokio::time::timeout;
 use tracing::{error, info, warn};
 
 use super::damage::{self, Damaged, Remedy};
+use super::disk_level::Level;
 use super::events::NodeEvents;
-use super::retention::{self, Level};
+use super::retention;
 use super::{archive_room, leader_duties, log_files, scrub, times_ahead, topic_retention};
 use crate::cluster::{Broker, topic_changes};
 use crate::config::Flush;

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::archive_room;
+use super::disk_level::Level;
 use crate::cluster::Broker;
 use crate::config::OnDiskPressure;
 use crate::config::Settings;
@@ -24,12 +25,9 @@ use crate::state::{Command, Reply};
 
 /// Between two looks at what can be removed.
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
-/// Between two looks at how full the disk is. What a fast disk takes in this time fits into [`FREE_BYTES_MIN`] and the
+/// Between two looks at how full the disk is. What a fast disk takes in this time fits into `FREE_BYTES_MIN` and the
 /// share of it that is kept free.
 const DISK_LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// Sends are refused when less is free, however small a share that is: requests under way, zeros written ahead of the
-/// logs, and what is written beside messages need room.
-const FREE_BYTES_MIN: u64 = 64 << 20;
 /// The leader decides once a minute.
 const LOOKS_PER_DECISION: u64 = 6;
 /// Fewer entries than this are not worth a decision when no message lies in them.
@@ -261,47 +259,6 @@ fn used_percent(folder: &Path) -> u64 {
     Level::of(folder).map_or(0, |level| level.used_percent)
 }
 
-/// How full a disk is.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Level {
-    used_percent: u64,
-    free_bytes: u64,
-}
-
-impl Level {
-    /// Of the disk under `folder`; `None` when it cannot be told.
-    pub(super) fn of(folder: &Path) -> Option<Self> {
-        let space = rustix::fs::statvfs(folder).ok().filter(|space| space.f_blocks > 0)?;
-        Some(Self {
-            used_percent: 100 - (100 * space.f_bavail / space.f_blocks).min(100),
-            free_bytes: space.f_bavail.saturating_mul(space.f_frsize),
-        })
-    }
-
-    /// Whether so many bytes can be written to get more room back. Some of what sends must leave may be used for that.
-    pub(super) fn has_room_for(self, bytes: u64) -> bool {
-        has_room_for(self.free_bytes, bytes)
-    }
-
-    /// What others are told: up to a quarter less, so that it seldom changes.
-    pub(super) fn free_bytes(self) -> u64 {
-        let digits = self
-            .free_bytes
-            .checked_ilog2()
-            .map_or(0, |digits| digits.saturating_sub(2));
-        self.free_bytes >> digits << digits
-    }
-
-    pub(super) fn is_full(self, used_percent_max: u64) -> bool {
-        self.used_percent > used_percent_max || self.free_bytes < FREE_BYTES_MIN
-    }
-}
-
-/// The same of a disk with so many bytes free.
-pub(super) fn has_room_for(free_bytes: u64, bytes: u64) -> bool {
-    free_bytes >= bytes.saturating_add(FREE_BYTES_MIN / 4)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -334,23 +291,6 @@ mod tests {
         assert_eq!(log.by_bytes(440), Some(600));
         assert_eq!(log.by_bytes(400), Some(1000));
         assert_eq!(log.by_bytes(300), Some(1500));
-    }
-
-    #[test]
-    fn a_disk_is_full_by_its_share_or_by_what_is_left() {
-        let level = |used_percent, free_bytes| Level {
-            used_percent,
-            free_bytes,
-        };
-        assert!(!level(95, 1 << 40).is_full(95));
-        assert!(level(96, 1 << 40).is_full(95));
-        assert!(!level(50, FREE_BYTES_MIN).is_full(95));
-        assert!(level(50, FREE_BYTES_MIN - 1).is_full(95));
-        assert!(Level::of(Path::new("/")).is_some());
-        let told = [0, 3, 1023, 1024, 1279, 1280].map(|free_bytes| level(0, free_bytes).free_bytes());
-        assert_eq!(told, [0, 3, 896, 1024, 1024, 1280]);
-        let left = level(99, FREE_BYTES_MIN - 1);
-        assert!(left.is_full(99) && left.has_room_for(1 << 20) && !left.has_room_for(FREE_BYTES_MIN));
     }
 
     #[test]

@@ -26,47 +26,9 @@ use tokio::task::{AbortHandle, Id, JoinError, JoinSet, yield_now};
 use tokio::time::{timeout, timeout_at};
 use tracing::debug;
 
-use super::listener::PeerHandler;
+use super::handler::{CallKind, PeerHandler};
 use super::stream::{PeerReceiver, PeerSender};
 use super::{CALLS_IN_FLIGHT_MAX, CALLS_PARKED_MAX, CALLS_SERVED_MAX, LIVING_FOR, PEER_FRAME_BYTES_MAX};
-
-/// What a call is about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CallKind {
-    /// A client's request, passed on.
-    Forward,
-    /// Who are you and how are you?
-    Info,
-    /// An operation of the admin API.
-    Admin,
-    /// A question to a controller.
-    Controller,
-    /// A client's request, passed on, that may wait for a message.
-    Park,
-}
-
-impl CallKind {
-    const fn to_byte(self) -> u8 {
-        match self {
-            Self::Forward => 0,
-            Self::Info => 1,
-            Self::Admin => 2,
-            Self::Controller => 3,
-            Self::Park => 4,
-        }
-    }
-
-    pub(crate) const fn from_byte(byte: u8) -> Option<Self> {
-        match byte {
-            0 => Some(Self::Forward),
-            1 => Some(Self::Info),
-            2 => Some(Self::Admin),
-            3 => Some(Self::Controller),
-            4 => Some(Self::Park),
-            _ => None,
-        }
-    }
-}
 
 /// A call, and how many requests of clients are in it: each takes a turn.
 #[derive(Clone, Debug)]

@@ -9,8 +9,9 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use tokio::sync::Mutex;
 
-use super::calls::{CallConnection, CallKind, Placed, Question};
+use super::calls::{CallConnection, Placed, Question};
 use super::dial::dial;
+use super::handler::CallKind;
 use super::handshake::Hello;
 use crate::tls::peers::PeerTls;
 

@@ -3,12 +3,8 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use bytes::Bytes;
-use flotilla_raft_store::identity::GroupIdentity;
-use flotilla_raft_store::transport::Purpose;
-use futures_util::future::BoxFuture;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -16,48 +12,17 @@ use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
 use super::PEER_CONNECTIONS_MAX;
-use super::calls::{CallKind, serve_calls};
+use super::calls::serve_calls;
+use super::handler::PeerHandler;
 use super::handshake::{self, Channel, Hello, Refusal};
-use super::stream::{PeerReceiver, PeerSender, split, tune};
+use super::stream::{split, tune};
 use crate::process::names;
-use crate::process::threads::RaftThread;
 use crate::tls::peers::{self, PeerStream, PeerTls};
 
 /// Peers that shake hands at a time; more of them wait.
 const HANDSHAKES_MAX: usize = 256;
 /// How long a peer may take until it is let in: it gives up by then.
 const ADMITTED_WITHIN: Duration = Duration::from_secs(3);
-
-/// What a process does with its peers' connections.
-pub trait PeerHandler: Send + Sync + 'static {
-    /// Whether this peer may come in.
-    fn admit(&self, hello: &Hello) -> Result<(), Refusal>;
-
-    /// The `host:port` under which a peer that was let in is known, if it is.
-    fn address(&self, peer: &str) -> Option<String>;
-
-    /// Where the connections of a Raft group are served.
-    fn thread(&self, _identity: GroupIdentity) -> RaftThread {
-        RaftThread::default()
-    }
-
-    /// Serves a connection of a Raft group until it closes.
-    fn raft(
-        &self,
-        identity: GroupIdentity,
-        purpose: Purpose,
-        sender: PeerSender,
-        receiver: PeerReceiver,
-    ) -> BoxFuture<'static, io::Result<()>>;
-
-    /// Answers a call; an `Err` is a text for the other node's log, and an unknown outcome for its caller.
-    fn call(
-        self: Arc<Self>,
-        kind: CallKind,
-        request: Bytes,
-        deadline: Instant,
-    ) -> BoxFuture<'static, Result<Bytes, String>>;
-}
 
 /// Accepts peers until `stop` says true; then closes what is open.
 pub async fn serve_peers(

@@ -12,6 +12,7 @@
 mod calls;
 pub mod controllers;
 mod dial;
+mod handler;
 mod handshake;
 pub mod leaders;
 mod line;
@@ -26,12 +27,13 @@ mod tls_test;
 use std::io;
 use std::time::Duration;
 
-pub use calls::{CallKind, Question};
+pub use calls::Question;
+pub use handler::{CallKind, PeerHandler};
 #[cfg(test)]
 pub(crate) use handshake::FORMS as HANDSHAKE_FORMS;
 pub use handshake::{Channel, Hello, Refusal};
 pub use line::Line;
-pub use listener::{PeerHandler, serve_peers};
+pub use listener::serve_peers;
 pub use stream::{PeerReceiver, PeerSender, PeerTransport};
 pub use table::{DigestInfo, NodeInfo, NodeView, Peers, ReplicaInfo, calls_identity};
 

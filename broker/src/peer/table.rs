@@ -17,8 +17,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tracing::{debug, info};
 
-use super::calls::{CallKind, Placed, Question};
+use super::calls::{Placed, Question};
 use super::dial::dial;
+use super::handler::CallKind;
 use super::handshake::{Channel, Hello};
 use super::line::Line;
 use super::stream::{PeerReceiver, PeerSender};

@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use super::listener::PeerHandler;
+use super::handler::PeerHandler;
 use super::*;
 use crate::config::{Tls, TlsMode};
 use crate::process::metrics::Metrics;

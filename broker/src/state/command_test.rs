@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::state::coordinator::{ConsumerGroup, GroupShape, JoinGroup, Member, Subscription};
-use crate::state::forwarded::StoredAt;
+use crate::state::effects::StoredAt;
 use crate::state::limits::QUEUES_PER_TOPIC_MAX;
 use crate::state::pop::Basis;
 use crate::state::records::QueueId;

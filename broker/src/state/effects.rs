@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::forwarded::Item;
 use super::records::QueueId;
 
 /// One change of the records on disk.
@@ -67,7 +66,7 @@ pub struct Effects {
     /// All keys of the stored messages.
     pub keys: Vec<IndexedKey>,
     /// Messages of the entry that came through another node.
-    pub forwarded: Vec<Item>,
+    pub forwarded: Vec<ForwardedItem>,
     /// Consumer groups whose members should rebalance.
     pub memberships: BTreeSet<String>,
     /// Topics whose messages can now be popped, or popped sooner than before.
@@ -103,4 +102,25 @@ impl Effects {
     pub fn delete_range(&mut self, from: Vec<u8>, to: Vec<u8>) {
         self.records.push(RecordChange::DeleteRange { from, to });
     }
+}
+
+/// Where a message was stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoredAt {
+    /// The entry.
+    pub log_index: u64,
+    pub slot: u16,
+    /// The place in the queue.
+    pub queue_offset: i64,
+    pub store_time: i64,
+}
+
+/// One number and where its message was stored, as an entry's record holds it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ForwardedItem {
+    pub ingress: u64,
+    /// Its number.
+    pub sequence: u64,
+    /// Where the message is.
+    pub stored: StoredAt,
 }

@@ -14,7 +14,7 @@ use flotilla_raft_store::contradiction::Checked;
 use flotilla_raft_store::must_hold;
 
 use super::codec::{Decoder, Encoder, Malformed};
-use super::effects::Effects;
+use super::effects::{Effects, ForwardedItem, StoredAt};
 use super::records::{self, Key};
 
 /// Numbers kept of each ingress: more than it may have under way.
@@ -66,17 +66,6 @@ impl ForwardMark {
     }
 }
 
-/// Where a message was stored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StoredAt {
-    /// The entry.
-    pub log_index: u64,
-    pub slot: u16,
-    /// The place in the queue.
-    pub queue_offset: i64,
-    pub store_time: i64,
-}
-
 /// What is known about a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seen {
@@ -112,16 +101,6 @@ impl Window {
     fn place(sequence: u64) -> usize {
         (sequence % SEQUENCES_PER_INGRESS) as usize
     }
-}
-
-/// One number and where its message was stored, as an entry's record holds it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Item {
-    pub ingress: u64,
-    /// Its number.
-    pub sequence: u64,
-    /// Where the message is.
-    pub stored: StoredAt,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -209,7 +188,7 @@ impl Forwarded {
         if !self.windows.contains_key(&mark.ingress) {
             self.admit(mark, (stored.log_index, stored.slot), effects);
         }
-        let item = Item {
+        let item = ForwardedItem {
             ingress: mark.ingress,
             sequence: mark.sequence,
             stored,
@@ -249,7 +228,7 @@ impl Forwarded {
     }
 
     /// Keeps a number. Returns the entry that lost its last number for it. `None` if the number is too old to be kept.
-    fn keep(&mut self, item: &Item) -> Option<Option<u64>> {
+    fn keep(&mut self, item: &ForwardedItem) -> Option<Option<u64>> {
         let window = self.windows.get_mut(&item.ingress)?;
         if (item.stored.log_index, item.stored.slot) < window.since {
             return None;
@@ -299,7 +278,7 @@ impl Forwarded {
             return Err(Malformed);
         }
         let items = from.list(ITEMS_MAX, |from| {
-            Ok(Item {
+            Ok(ForwardedItem {
                 ingress: from.u64()?,
                 sequence: from.u64()?,
                 stored: StoredAt {
@@ -324,7 +303,7 @@ fn entry_key(log_index: u64) -> Vec<u8> {
 }
 
 /// The record of an entry's numbers: key and value.
-pub fn entry_record(log_index: u64, items: &[Item]) -> (Vec<u8>, Vec<u8>) {
+pub fn entry_record(log_index: u64, items: &[ForwardedItem]) -> (Vec<u8>, Vec<u8>) {
     let mut out = Encoder::starting(&[RECORD_VERSION]);
     out.list(items, |out, item| {
         out.u64(item.ingress).u64(item.sequence).u16(item.stored.slot);

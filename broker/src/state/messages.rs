@@ -4,7 +4,8 @@
 use super::State;
 use super::append::Append;
 use super::effects::Effects;
-use super::forwarded::{Seen, StoredAt};
+use super::effects::StoredAt;
+use super::forwarded::Seen;
 use super::message_frame::Head;
 use super::records::QueueId;
 use super::reply::{Refusal, Reply};

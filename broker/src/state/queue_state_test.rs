@@ -4,9 +4,10 @@ use flotilla_controller::topic::attributes;
 use proptest::prelude::*;
 
 use super::*;
+use crate::state::limits::GROUPS_FORGOTTEN_PER_COMMAND_MAX;
 use crate::state::pop::Basis;
 use crate::state::tests::{Bench, UID, assignment};
-use crate::state::{Command, Copied, OffsetUpdate, Pop, PopAck};
+use crate::state::{Assignment, Command, Copied, OffsetUpdate, Part, Pop, PopAck, Refusal, Reply, Step};
 
 const TOPIC: &str = "T";
 const QUEUE: u32 = 1;

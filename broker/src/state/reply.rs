@@ -1,6 +1,6 @@
 //! Answers to commands. All replicas refuse the same commands, and a refused one changes nothing.
 
-use super::forwarded::StoredAt;
+use super::effects::StoredAt;
 use super::unique_keys::KnownKey;
 
 /// The answer to one frame.

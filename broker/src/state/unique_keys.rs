@@ -16,7 +16,7 @@ use flotilla_raft_store::must_hold;
 
 use super::codec::{Decoder, Encoder, Malformed};
 use super::effects::Effects;
-use super::forwarded::StoredAt;
+use super::effects::StoredAt;
 use super::limits::UNIQUE_KEYS_MAX;
 use super::records::{self, Key, QueueId, after_prefix};
 

@@ -11,10 +11,10 @@ use flotilla_raft_store::leadership::Leadership;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Broker, Command, Replica, Reply};
+use crate::cluster::Owned;
 use crate::cluster::calls::{self, Call};
 use crate::cluster::pursuit::Pursuit;
 use crate::cluster::replies::decode_step;
-use crate::cluster::{Leaderships, Owned};
 use crate::error::Failure;
 use crate::process::fail_point;
 use crate::state::{Refusal, message_frame};
@@ -66,7 +66,7 @@ pub async fn at_group(broker: &Arc<Broker>, group: u16, step: &Command, patience
         tokio::select! {
             told = elsewhere(broker, group, leader, frame, until) => told,
             // A former leader that is cut off may never answer. Every step may come twice.
-            () = succeeded(&broker.leaderships, group, &seen) => Err(Failure::Unknown("another node leads it now".to_owned())),
+            () = broker.leaderships.succeeded(group, &seen) => Err(Failure::Unknown("another node leads it now".to_owned())),
         }
     };
     Pursuit::until(deadline)
@@ -81,14 +81,6 @@ fn message_bytes(frame: &[u8]) -> u64 {
     match message_frame::carries_message(frame) {
         true => frame.len() as u64,
         false => 0,
-    }
-}
-
-/// Returns once another node leads the group than `seen`.
-async fn succeeded(leaderships: &Leaderships, group: u16, seen: &Leadership) {
-    let mut now = seen.clone();
-    while now.leader.is_none() || now.leader == seen.leader {
-        now = leaderships.changed(group, &now).await;
     }
 }
 

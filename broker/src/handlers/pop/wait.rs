@@ -11,14 +11,11 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::clients::pop_waits::{PopWait, TooManyWait};
+use crate::cluster::pursuit::{PAUSE_MAX, PAUSE_MIN};
 use crate::cluster::{Broker, Origin, Owned};
 use crate::forward;
 use crate::leader::pop::ask::Ask;
 use crate::leader::pop::notification::{comes_back, is_ready};
-
-/// First and longest pause of a pop that was told to look and found nothing: a copy is behind, or others were faster.
-const PAUSE_MIN: Duration = Duration::from_millis(5);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Why waiting ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +31,7 @@ pub(super) struct Patience {
     until: Instant,
     /// None if it does not wait at all.
     place: Option<PopWait>,
+    /// Before it looks again after a look in vain: a copy is behind, or others were faster.
     pause: Duration,
     /// It was told to look; waiting again, it found nothing.
     has_looked: bool,

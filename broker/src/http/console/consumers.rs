@@ -7,19 +7,19 @@ use flotilla_api::http::{ConsumerGroup, ConsumerGroupPath, ConsumerQueue};
 use maud::{Markup, html};
 
 use super::super::consumer_groups;
-use super::super::execute::Read;
 use super::super::input::{At, Wish};
 use super::super::problem::Problem;
 use super::actions::{self, ResetOffsets};
 use super::figures::{count, span};
 use super::frame::Page;
+use super::links;
 use super::list::{self, Place, ROWS_MAX};
 use super::over_time::Reach;
 use super::text::text;
-use super::{address, dead_letters, over_time, topics};
+use super::{address, over_time};
 use crate::cluster::Broker;
+use crate::http::answer::Read;
 
-pub const AREA: &str = "/console/consumers";
 /// Most members that are shown.
 const MEMBERS_MAX: usize = 100;
 
@@ -28,17 +28,12 @@ pub async fn list(broker: Arc<Broker>, Wish(place): Wish<Place>) -> Result<Read<
     Ok(found.map(|(groups, all)| {
         let body = html! {
             p { "Clients of a consumer group share the queues of the topics that they read." }
-            (place.search(AREA, "Consumer group"))
+            (place.search(links::CONSUMERS, "Consumer group"))
             (table(&groups))
-            (place.pager(AREA, all))
+            (place.pager(links::CONSUMERS, all))
         };
-        Page::live(AREA, "Consumer groups", body)
+        Page::live(links::CONSUMERS, "Consumer groups", body)
     }))
-}
-
-/// A link to a consumer group's page.
-pub fn link(name: &str) -> Markup {
-    html! { a href=(address("consumers", name)) { (text(name)) } }
 }
 
 /// Messages that a consumer group has not dealt with.
@@ -56,7 +51,7 @@ pub fn table(groups: &[ConsumerGroup]) -> Markup {
     let rows = html! {
         @for group in groups {
             tr {
-                th scope="row" { (link(&group.name)) }
+                th scope="row" { (links::consumer_group(&group.name)) }
                 td.number {
                     @if group.members.is_empty() && lag(group) > 0 { span.state.weak { "none" } }
                     @else { (count(group.members.len() as u64)) }
@@ -92,7 +87,7 @@ pub async fn one(
         let shown_topics = html! {
             @for (topic, (queues, lag)) in by_topic.iter().take(MEMBERS_MAX) {
                 tr {
-                    th scope="row" { (topics::link(topic)) }
+                    th scope="row" { (links::topic(topic)) }
                     td.number { (count(*queues)) }
                     td.number { (count(*lag)) }
                     td { (actions::link::<ResetOffsets>("Reset offsets", &[("group", &name), ("topic", topic)])) }
@@ -117,7 +112,7 @@ pub async fn one(
                 }
             }
             (last_hour)
-            p { (dead_letters::link(&name)) }
+            p { (links::dead_letters(&name)) }
             h2 { "Topics" }
             (list::table("Topics", &["Topic", "#Queues", "#Left to do", ""], &shown_topics))
             h2 { "Members" }
@@ -130,14 +125,14 @@ pub async fn one(
             }))
             (place.pager(&own, all_queues))
         };
-        Page::live(AREA, format!("Consumer group {name}"), body)
+        Page::live(links::CONSUMERS, format!("Consumer group {name}"), body)
     }))
 }
 
 fn queue_row(queue: &ConsumerQueue, most: i64) -> Markup {
     html! {
         tr {
-            th scope="row" { (topics::link(&queue.topic)) }
+            th scope="row" { (links::topic(&queue.topic)) }
             td.number { (queue.queue) }
             td.number { (count(queue.lag)) }
             td { (bar(queue.lag, most)) }

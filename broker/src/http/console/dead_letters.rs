@@ -3,29 +3,20 @@
 use std::sync::Arc;
 
 use flotilla_api::http::{ConsumerGroupPath, DeadLetter, DeadLetterPlace, DeadLetterQuery};
-use maud::{Markup, html};
+use maud::html;
 
 use super::super::dead_letters;
-use super::super::execute::Read;
 use super::super::input::{At, Wish};
 use super::super::problem::Problem;
 use super::actions::{self, ResendDeadLetters};
 use super::frame::Page;
-use super::{address, consumers, messages, topics};
+use super::links;
+use super::messages;
 use crate::cluster::Broker;
+use crate::http::answer::Read;
 
 /// Dead letters of a page: each comes with its body.
 const DEAD_LETTERS_MAX: usize = 20;
-
-/// The address of a consumer group's dead letters.
-pub fn address_of(consumer_group: &str) -> String {
-    format!("{}/dead-letters", address("consumers", consumer_group))
-}
-
-/// The way to the dead letters of a consumer group.
-pub fn link(consumer_group: &str) -> Markup {
-    html! { a.action href=(address_of(consumer_group)) { "Dead letters" } }
-}
 
 pub async fn list(
     broker: Arc<Broker>,
@@ -39,7 +30,7 @@ pub async fn list(
     let found = dead_letters::list(&broker, &name, query).await?;
     Ok(found.map(|found| {
         let letters = &found.items;
-        let own = address_of(&name);
+        let own = links::dead_letters_address(&name);
         let resend = |what: &str, first: &DeadLetter, max: &str| {
             let (queue, offset) = (first.message.queue.to_string(), first.message.offset.to_string());
             let filled = [("group", &*name), ("queue", &queue), ("offset", &offset), ("max", max)];
@@ -47,7 +38,7 @@ pub async fn list(
         };
         let rows = letters.iter().map(|letter| {
             let cells = html! {
-                td { @match &letter.original_topic { Some(topic) => (topics::link(topic)), None => "–" } }
+                td { @match &letter.original_topic { Some(topic) => (links::topic(topic)), None => "–" } }
                 td { (resend("Send again", letter, "1")) }
             };
             (&letter.message, cells)
@@ -70,7 +61,7 @@ pub async fn list(
         };
         Page {
             is_live: false,
-            ..Page::live(consumers::AREA, format!("Dead letters of {name}"), body)
+            ..Page::live(links::CONSUMERS, format!("Dead letters of {name}"), body)
         }
     }))
 }

@@ -8,15 +8,15 @@ use flotilla_api::remoting::bodies::{ConsumerConnection, MessageModel};
 use flotilla_api::{names, properties};
 use maud::{Markup, html};
 
-use super::super::execute::Read;
 use super::super::problem::Problem;
 use super::super::{consumer_groups, messages};
 use super::figures::count;
+use super::links;
 use super::list::table;
 use super::text::text;
-use super::{consumers, dead_letters, messages as message_pages};
 use crate::cluster::{Broker, Origin};
 use crate::handlers::reset_offset;
+use crate::http::answer::Read;
 
 /// Consumer groups that are looked at.
 const CONSUMER_GROUPS_MAX: usize = 20;
@@ -141,7 +141,7 @@ pub fn shown((readers, all): &(Vec<Reader>, usize)) -> Markup {
     let rows = html! {
         @for reader in readers {
             tr {
-                th scope="row" { (consumers::link(&reader.group.name)) }
+                th scope="row" { (links::consumer_group(&reader.group.name)) }
                 td { (shown_state(&reader.state)) }
                 td { (retries(reader)) }
             }
@@ -179,10 +179,10 @@ fn shown_state(state: &State) -> Markup {
 fn retries(reader: &Reader) -> Markup {
     html! {
         @if let Some((times, newest)) = &reader.retries {
-            a href=(message_pages::address_of(newest)) { (times) " times" }
+            a href=(links::message_address(newest)) { (times) " times" }
         }
         @if reader.is_dead {
-            " " span.state.weak { "given up" } " " a href=(dead_letters::address_of(&reader.group.name)) { "Dead letters" }
+            " " span.state.weak { "given up" } " " a href=(links::dead_letters_address(&reader.group.name)) { "Dead letters" }
         }
         @if reader.may_lack_copies {
             " " span.state.weak { @if reader.retries.is_some() { "maybe more" } @else { "not known now" } }

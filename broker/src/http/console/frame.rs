@@ -7,11 +7,12 @@ use axum::response::{IntoResponse, Response};
 use flotilla_api::http::Outcome;
 use maud::{DOCTYPE, Markup, html};
 
-use super::super::execute::Read;
 use super::super::problem::Problem;
+use super::assets;
+use super::links;
 use super::text::{plain, text};
-use super::{assets, consumers, groups, messages, moves, node, settings, topics, users};
 use crate::cluster::Broker;
+use crate::http::answer::Read;
 
 /// Pages load nothing but what this process serves, run no script but that, and are shown in no frame of others.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; \
@@ -20,14 +21,14 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'self'; scr
 /// Where one can go from everywhere.
 const AREAS: [(&str, &str); 9] = [
     ("/", "Overview"),
-    (consumers::AREA, "Consumers"),
-    (messages::AREA, "Messages"),
-    (topics::AREA, "Topics"),
-    (node::AREA, "Nodes"),
-    (groups::AREA, "Raft groups"),
-    (moves::AREA, "Moves"),
-    (users::AREA, "Users"),
-    (settings::AREA, "Settings"),
+    (links::CONSUMERS, "Consumers"),
+    (links::MESSAGES, "Messages"),
+    (links::TOPICS, "Topics"),
+    (links::NODES, "Nodes"),
+    (links::RAFT_GROUPS, "Raft groups"),
+    (links::MOVES, "Moves"),
+    (links::USERS, "Users"),
+    (links::SETTINGS, "Settings"),
 ];
 
 /// What a page shows beside the frame.
@@ -128,7 +129,7 @@ fn framed(broker: Option<&Arc<Broker>>, page: &Page, stale: bool) -> Markup {
                         }
                     }
                     nav aria-label="Areas" {
-                        @for (address, name) in AREAS.into_iter().filter(|(address, _)| has_users || *address != users::AREA) {
+                        @for (address, name) in AREAS.into_iter().filter(|(address, _)| has_users || *address != links::USERS) {
                             a href=(address) aria-current=[(address == page.area).then_some("page")] { (name) }
                         }
                     }

@@ -5,22 +5,21 @@ use std::sync::Arc;
 use flotilla_api::http::{Member, RaftGroup, RaftGroupPath, Role};
 use maud::{Markup, html};
 
-use super::super::cluster;
-use super::super::execute::Read;
 use super::super::input::{At, Wish};
 use super::super::problem::Problem;
 use super::actions::{self, Drain, HandOver, ReopenGroup};
 use super::figures::{count, moment, size};
 use super::frame::Page;
+use super::links;
 use super::list::{Place, table};
 use super::text::text;
-use super::{address, node};
+use super::words::role;
 use crate::cluster::Broker;
-
-pub const AREA: &str = "/console/groups";
+use crate::http::answer::Read;
+use crate::http::raft_groups;
 
 pub async fn list(broker: Arc<Broker>, Wish(place): Wish<Place>) -> Result<Read<Page>, Problem> {
-    let groups = cluster::all_groups(&broker).await;
+    let groups = raft_groups::all_groups(&broker).await;
     Ok(groups.map(|groups| {
         let (groups, all) = place.rows(groups, |group| &group.name);
         let columns = [
@@ -35,17 +34,12 @@ pub async fn list(broker: Arc<Broker>, Wish(place): Wish<Place>) -> Result<Read<
         ];
         let body = html! {
             p { "Each is one replicated log, which holds the messages of some queues." }
-            (place.search(AREA, "Raft group"))
+            (place.search(links::RAFT_GROUPS, "Raft group"))
             (table("Raft groups", &columns, &html! { @for group in &groups { (row(group)) } }))
-            (place.pager(AREA, all))
+            (place.pager(links::RAFT_GROUPS, all))
         };
-        Page::live(AREA, "Raft groups", body)
+        Page::live(links::RAFT_GROUPS, "Raft groups", body)
     }))
-}
-
-/// The address of a Raft group's page.
-pub fn link(name: &str) -> Markup {
-    html! { a href=(address("groups", name)) { (text(name)) } }
 }
 
 fn leader(leader: Option<&str>) -> Markup {
@@ -60,7 +54,7 @@ fn row(group: &RaftGroup) -> Markup {
         .count();
     html! {
         tr {
-            th scope="row" { (link(&group.name)) }
+            th scope="row" { (links::raft_group(&group.name)) }
             td { (leader(group.leader.as_deref())) }
             td {
                 @if works == group.members.len() { (works) }
@@ -76,7 +70,7 @@ fn row(group: &RaftGroup) -> Markup {
 }
 
 pub async fn one(broker: Arc<Broker>, At(RaftGroupPath { group }): At<RaftGroupPath>) -> Result<Read<Page>, Problem> {
-    let group = cluster::group(&broker, &group).await?;
+    let group = raft_groups::group(&broker, &group).await?;
     Ok(group.map(|group| {
         let state = match &group {
             RaftGroup { leader: None, .. } => "no leader: its queues take no messages",
@@ -106,24 +100,15 @@ pub async fn one(broker: Arc<Broker>, At(RaftGroupPath { group }): At<RaftGroupP
             h2 { "Replicas" }
             (table("Replicas", &columns, &html! { @for member in &group.members { (member_row(&group.name, member)) } }))
         };
-        Page::live(AREA, format!("Raft group {}", group.name), body)
+        Page::live(links::RAFT_GROUPS, format!("Raft group {}", group.name), body)
     }))
-}
-
-/// What a replica does in its Raft group.
-pub fn role(role: Role) -> &'static str {
-    match role {
-        Role::Leader => "leads",
-        Role::Follower => "follows",
-        Role::Learner => "is being filled",
-    }
 }
 
 fn member_row(group: &str, member: &Member) -> Markup {
     let index = |index: Option<u64>| index.map_or("–".to_owned(), count);
     html! {
         tr {
-            th scope="row" { (node::link(&member.node)) }
+            th scope="row" { (links::node(&member.node)) }
             td { (role(member.role)) }
             td {
                 @if let Some(reason) = &member.closed { span.state.weak { "stopped" } " " (text(reason)) }

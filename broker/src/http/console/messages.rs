@@ -11,7 +11,6 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::super::admission::By;
-use super::super::execute::Read;
 use super::super::input::Wish;
 use super::super::messages_by_time::{self, Merged, Order};
 use super::super::problem::Problem;
@@ -20,13 +19,15 @@ use super::actions::number;
 use super::body::{self, View};
 use super::figures::{count, moment, parse_moment, size};
 use super::frame::{Page, problem_body, status_of};
+use super::links;
+use super::links::MESSAGES;
 use super::list::table;
 use super::text::text;
-use super::{encoded, fate, groups, topics as topic_pages, trace};
+use super::{encoded, fate, trace};
 use crate::access::{Action, Resource};
 use crate::cluster::Broker;
+use crate::http::answer::Read;
 
-pub const AREA: &str = "/console/messages";
 /// Messages of a page: each comes with its body.
 const MESSAGES_MAX: usize = 20;
 /// Bytes of a body that a list shows.
@@ -80,7 +81,7 @@ pub async fn show(broker: Arc<Broker>, (by, Wish(search)): (By, Wish<Search>)) -
         Page {
             is_live: false,
             status: problem.as_ref().map_or(StatusCode::OK, status_of),
-            ..Page::live(AREA, title, body)
+            ..Page::live(links::MESSAGES, title, body)
         }
     }))
 }
@@ -140,7 +141,7 @@ async fn find(broker: &Arc<Broker>, by: &By, search: &Search) -> Result<Read<Fou
             queues.get(queue as usize).map(beginning_of_newest).unwrap_or_default()
         }
     };
-    let stretch = messages::from_place(broker, &topic, queue, offset, Some(MESSAGES_MAX)).await?;
+    let stretch = topics::from_place(broker, &topic, queue, offset, Some(MESSAGES_MAX)).await?;
     Ok(stretch.map(|messages| match messages {
         Messages::List(list) => Found::Stretch(list.items, queue, offset),
         one => found(one),
@@ -164,7 +165,7 @@ fn beginning_of_newest(queue: &Queue) -> i64 {
 }
 
 fn place(topic: &str, queue: u32, offset: i64) -> String {
-    format!("{AREA}?topic={}&queue={queue}&offset={offset}", encoded(topic))
+    format!("{MESSAGES}?topic={}&queue={queue}&offset={offset}", encoded(topic))
 }
 
 /// The address of a queue's newest messages.
@@ -181,7 +182,7 @@ fn form(search: &Search) -> Markup {
         ("id", "Message id", &search.id, "text"),
     ];
     html! {
-        form.fields method="get" action=(AREA) role="search" {
+        form.fields method="get" action=(links::MESSAGES) role="search" {
             @for (name, label, value, mode) in fields {
                 div {
                     label for=(name) { (label) }
@@ -229,16 +230,6 @@ fn shown(search: &Search, found: &Found, became: &Markup) -> Markup {
     }
 }
 
-/// The address of a message's page.
-pub fn address_of(message_id: &str) -> String {
-    format!("{AREA}?id={}", encoded(message_id))
-}
-
-/// The address of a topic's newest messages.
-pub fn newest_address(topic: &str) -> String {
-    format!("{AREA}?topic={}", encoded(topic))
-}
-
 fn several(messages: &[Message]) -> Markup {
     table_of(messages.iter().map(|message| (message, html! {})).collect(), &[])
 }
@@ -250,7 +241,7 @@ pub fn table_of(messages: Vec<(&Message, Markup)>, more: &[&str]) -> Markup {
         @for (message, cells) in &messages {
             @let body = BASE64.decode(&message.body_base64).unwrap_or_default();
             tr {
-                th scope="row" { a href=(address_of(&message.message_id)) { (moment(message.stored_at)) } }
+                th scope="row" { a href=(links::message_address(&message.message_id)) { (moment(message.stored_at)) } }
                 td.number { (message.queue) }
                 td.number { (count(message.offset)) }
                 td.typed { (text(message.tag.as_deref().unwrap_or_default())) }
@@ -273,7 +264,7 @@ fn one(search: &Search, message: &Message, became: &Markup) -> Markup {
     let id = encoded(&message.message_id);
     html! {
         dl {
-            div { dt { "Topic" } dd { (topic_pages::link(&message.topic)) } }
+            div { dt { "Topic" } dd { (links::topic(&message.topic)) } }
             div { dt { "Queue" } dd { a href=(place(&message.topic, message.queue, message.offset)) { (message.queue) ", from here on" } } }
             div { dt { "Offset" } dd { (count(message.offset)) } }
             div { dt { "Stored" } dd { (moment(message.stored_at)) } }
@@ -281,13 +272,13 @@ fn one(search: &Search, message: &Message, became: &Markup) -> Markup {
             @if let Some(tag) = &message.tag { div { dt { "Tag" } dd { (text(tag)) } } }
             @if !message.keys.is_empty() { div { dt { "Keys" } dd { @for key in &message.keys { (text(key)) " " } } } }
             div { dt { "Message id" } dd { (text(&message.message_id)) } }
-            div { dt { "Raft group" } dd { (groups::link(&message.group)) } }
+            div { dt { "Raft group" } dd { (links::raft_group(&message.group)) } }
         }
         (became)
         h2 { "Body, " (size(bytes.len() as u64)) }
         nav.views aria-label="Ways to show the body" {
             @for (other, name) in [(View::Text, "Text"), (View::Json, "JSON"), (View::Hex, "Hex")] {
-                a href=(format!("{AREA}?id={id}&view={}", name.to_lowercase())) aria-current=[(other == view).then_some("true")] { (name) }
+                a href=(format!("{MESSAGES}?id={id}&view={}", name.to_lowercase())) aria-current=[(other == view).then_some("true")] { (name) }
             }
         }
         (body::shown(&bytes, view))

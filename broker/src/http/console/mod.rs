@@ -15,8 +15,10 @@ mod fate;
 mod figures;
 mod frame;
 mod groups;
+mod links;
 mod list;
 mod messages;
+mod move_tables;
 mod moves;
 mod node;
 mod nodes;
@@ -28,6 +30,7 @@ mod topics;
 mod trace;
 mod users;
 mod waiting;
+mod words;
 
 use std::sync::Arc;
 
@@ -39,10 +42,11 @@ use axum::response::{Redirect, Response};
 use axum::routing::{MethodRouter, get};
 
 use super::Stage;
-use super::execute::{Read, fresh};
 use super::input::Input;
 use super::problem::Problem;
 use crate::cluster::Broker;
+use crate::http::answer::Read;
+use crate::http::own_copy::fresh;
 use frame::Page;
 
 /// All pages.

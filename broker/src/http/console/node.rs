@@ -5,25 +5,20 @@ use std::sync::Arc;
 use flotilla_api::http::{Node, NodePath};
 use maud::{Markup, html};
 
-use super::super::execute::Read;
 use super::super::input::{At, Wish};
 use super::super::nodes;
 use super::super::problem::Problem;
 use super::actions::{self, Evacuate, ForgetNode, ReopenNode};
+use super::address;
 use super::figures::{size, span};
 use super::frame::Page;
+use super::links;
 use super::list::{Place, table};
 use super::over_time::{self, Reach};
 use super::text::text;
-use super::{address, groups};
+use super::words::role;
 use crate::cluster::Broker;
-
-pub const AREA: &str = "/console/nodes";
-
-/// The way to a node's page.
-pub fn link(name: &str) -> Markup {
-    html! { a href=(address("nodes", name)) { (text(name)) } }
-}
+use crate::http::answer::Read;
 
 /// How a node is.
 pub fn state(node: &Node) -> Markup {
@@ -82,14 +77,14 @@ pub async fn one(
             (table("Replicas", &["Raft group", "Does", "#To copy"], &html! {
                 @for replica in &replicas {
                     tr {
-                        th scope="row" { (groups::link(&replica.group)) }
-                        td { (match replica.role { Some(role) => groups::role(role), None => "–" }) @if replica.leaving { ", is leaving" } }
+                        th scope="row" { (links::raft_group(&replica.group)) }
+                        td { (replica.role.map_or("–", role)) @if replica.leaving { ", is leaving" } }
                         td.number { (replica.remaining_bytes.map_or("–".to_owned(), size)) }
                     }
                 }
             }))
             (place.pager(&own, all))
         };
-        Page::live(AREA, format!("Node {name}"), body)
+        Page::live(links::NODES, format!("Node {name}"), body)
     }))
 }

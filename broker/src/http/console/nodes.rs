@@ -6,14 +6,15 @@ use flotilla_api::http::{Controller, Node, Role};
 use maud::{Markup, html};
 
 use super::super::cluster;
-use super::super::execute::Read;
 use super::super::input::Wish;
 use super::super::problem::Problem;
 use super::frame::Page;
+use super::links;
 use super::list::{Place, table};
-use super::node::{self, AREA};
+use super::node;
 use super::text::text;
 use crate::cluster::Broker;
+use crate::http::answer::Read;
 
 pub async fn list(broker: Arc<Broker>, Wish(place): Wish<Place>) -> Result<Read<Page>, Problem> {
     let cluster = cluster::cluster(&broker).await;
@@ -21,16 +22,16 @@ pub async fn list(broker: Arc<Broker>, Wish(place): Wish<Place>) -> Result<Read<
         let (nodes, all) = place.rows(cluster.nodes, |node| &node.node);
         let columns = ["Node", "State", "#Leads", "#Replicas", "Zone", "Clients", "HTTP", "Clock", "Version"];
         let body = html! {
-            (place.search(AREA, "Node"))
+            (place.search(links::NODES, "Node"))
             (table("Nodes", &columns, &html! { @for node in &nodes { (row(node)) } }))
-            (place.pager(AREA, all))
+            (place.pager(links::NODES, all))
             h2 { "Controllers" }
             p { "They decide which nodes hold what. Messages flow without them; topics and moves need a majority of them." }
             (table("Controllers", &["Controller", "State", "Address", "Version"], &html! {
                 @for controller in &cluster.controllers { (controller_row(controller)) }
             }))
         };
-        Page::live(AREA, "Nodes", body)
+        Page::live(links::NODES, "Nodes", body)
     }))
 }
 
@@ -42,7 +43,7 @@ fn row(node: &Node) -> Markup {
         .count();
     html! {
         tr {
-            th scope="row" { (node::link(&node.node)) }
+            th scope="row" { (links::node(&node.node)) }
             td { (node::state(node)) }
             td.number { (leads) }
             td.number { (node.replicas.len()) }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use flotilla_api::http::ConsumerGroup;
 use maud::{Markup, html};
 
-use super::super::execute::Read;
 use super::super::input::Wish;
 use super::super::problem::Problem;
 use super::super::{cluster, consumer_groups, topics};
@@ -16,6 +15,7 @@ use super::frame::Page;
 use super::over_time::{self, Reach};
 use super::text::text;
 use crate::cluster::Broker;
+use crate::http::answer::Read;
 
 /// Most things that need attention; behind a broken network there may be one for each replica.
 const ADVICE_MAX: usize = 20;

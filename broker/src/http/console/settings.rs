@@ -5,22 +5,21 @@ use std::sync::Arc;
 use flotilla_api::http::{FeatureLevels, Upgrade};
 use maud::{Markup, html};
 
-use super::super::execute::Read;
 use super::super::input::Wish;
 use super::super::problem::Problem;
-use super::super::{cluster, nodes, upgrade};
+use super::super::{nodes, upgrade};
 use super::actions::{self, FinishUpgrade};
 use super::figures::span;
 use super::frame::Page;
+use super::links;
 use super::list::{Place, table};
 use super::text::{lines, text};
 use crate::cluster::Broker;
 use crate::config::load::to_toml;
-
-pub const AREA: &str = "/console/settings";
+use crate::http::answer::Read;
 
 pub async fn show(broker: Arc<Broker>, Wish(place): Wish<Place>) -> Result<Read<Page>, Problem> {
-    let controllers = cluster::ask_controllers(&broker).await;
+    let controllers = upgrade::ask_controllers(&broker).await;
     let upgrade = upgrade::shown(&broker, &controllers);
     let (id, feature_level) = broker.metadata.read(|metadata| {
         let cluster = &metadata.cluster;
@@ -46,14 +45,14 @@ pub async fn show(broker: Arc<Broker>, Wish(place): Wish<Place>) -> Result<Read<
         }
         @if let Some(upgrade) = &upgrade { (way_up(upgrade)) }
         (versions(&processes))
-        (place.pager(AREA, all))
+        (place.pager(links::SETTINGS, all))
         h2 { "Settings of " (text(&broker.node)) }
         p { "As a file that would give them. Each process has its own: open this page there for those of another." }
         pre tabindex="0" { (lines(&own)) }
     };
     Ok(Read::fresh(Page {
         is_live: false,
-        ..Page::live(AREA, "Settings", body)
+        ..Page::live(links::SETTINGS, "Settings", body)
     }))
 }
 

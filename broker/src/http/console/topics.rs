@@ -2,51 +2,35 @@
 
 use std::sync::Arc;
 
-use flotilla_api::http::{Queue, Topic, TopicPath, TopicType};
+use flotilla_api::http::{Queue, Topic, TopicPath};
 use maud::{Markup, html};
 
-use super::super::execute::Read;
 use super::super::input::{At, Wish};
 use super::super::problem::Problem;
 use super::super::topics;
 use super::actions::{self, CreateTopic};
 use super::figures::{count, size};
 use super::frame::Page;
+use super::links;
 use super::list::{Place, ROWS_MAX, table};
 use super::over_time::Reach;
 use super::text::text;
-use super::{address, encoded, groups, messages, over_time};
+use super::words::topic_kind;
+use super::{address, encoded, messages, over_time};
 use crate::cluster::Broker;
-
-pub const AREA: &str = "/console/topics";
+use crate::http::answer::Read;
 
 pub async fn list(broker: Arc<Broker>, Wish(place): Wish<Place>) -> Result<Read<Page>, Problem> {
     let (topics, all) = topics::page(&broker, &place.find, place.from, ROWS_MAX);
     let body = html! {
         p { (actions::link::<CreateTopic>("Create a topic", &[])) }
-        (place.search(AREA, "Topic"))
+        (place.search(links::TOPICS, "Topic"))
         (table("Topics", &["Topic", "For", "#Queues", "Kept for", "#Raft groups"], &html! {
             @for topic in &topics { (row(topic)) }
         }))
-        (place.pager(AREA, all))
+        (place.pager(links::TOPICS, all))
     };
-    Ok(Read::fresh(Page::live(AREA, "Topics", body)))
-}
-
-/// A link to a topic's page.
-pub fn link(name: &str) -> Markup {
-    html! { a href=(address("topics", name)) { (text(name)) } }
-}
-
-/// What a topic is for.
-pub fn kind(kind: TopicType) -> &'static str {
-    match kind {
-        TopicType::Normal => "plain messages",
-        TopicType::Fifo => "messages in order",
-        TopicType::Delay => "delayed messages",
-        TopicType::Transaction => "transactions",
-        TopicType::Unspecified => "any messages",
-    }
+    Ok(Read::fresh(Page::live(links::TOPICS, "Topics", body)))
 }
 
 fn kept(topic: &Topic) -> Markup {
@@ -60,8 +44,8 @@ fn kept(topic: &Topic) -> Markup {
 fn row(topic: &Topic) -> Markup {
     html! {
         tr {
-            th scope="row" { (link(&topic.topic)) }
-            td { (kind(topic.kind)) }
+            th scope="row" { (links::topic(&topic.topic)) }
+            td { (topic_kind(topic.kind)) }
             td.number { (count(topic.queues)) }
             td { (kept(topic)) }
             td.number { (topic.groups.len()) }
@@ -86,7 +70,7 @@ pub async fn one(
         let own = address("topics", &name);
         let body = html! {
             dl {
-                div { dt { "For" } dd { (kind(topic.kind)) } }
+                div { dt { "For" } dd { (topic_kind(topic.kind)) } }
                 div { dt { "Messages" } dd { (count(messages)) } }
                 div { dt { "Come in a second" } dd { (come_in) " messages, " (bytes_come_in) } }
                 div { dt { "Kept for" } dd { (kept(&topic)) } }
@@ -95,17 +79,17 @@ pub async fn one(
                     div { dt { "Remembers unique keys" } dd { (count(topic.unique_keys)) " a queue" } }
                 }
                 @if !topic.pinned.is_empty() {
-                    div { dt { "Bound to" } dd { @for group in &topic.pinned { (groups::link(group)) " " } } }
+                    div { dt { "Bound to" } dd { @for group in &topic.pinned { (links::raft_group(group)) " " } } }
                 }
                 @for (name, value) in &topic.attributes { div { dt { (text(name)) } dd { (text(value)) } } }
             }
-            p { a.action href=(format!("{}?topic={}", messages::AREA, encoded(&name))) { "Newest messages" } " " (actions::of_topic(&topic)) }
+            p { a.action href=(format!("{}?topic={}", links::MESSAGES, encoded(&name))) { "Newest messages" } " " (actions::of_topic(&topic)) }
             (last_hour)
             h2 { "Queues" }
             (table("Queues", &columns, &html! { @for queue in &rows { (queue_row(&name, queue)) } }))
             (place.pager(&own, all))
         };
-        Page::live(AREA, format!("Topic {name}"), body)
+        Page::live(links::TOPICS, format!("Topic {name}"), body)
     }))
 }
 
@@ -121,11 +105,11 @@ fn queue_row(topic: &str, queue: &Queue) -> Markup {
             td.number { (count(queue.min_offset)) }
             td.number { (count(queue.max_offset)) }
             td.number { (queue.rate.map_or("–".to_owned(), |rate| count(rate.messages))) }
-            td { (groups::link(&queue.group)) }
+            td { (links::raft_group(&queue.group)) }
             td {
                 @match &queue.leader { Some(node) => (text(node)), None => span.state.broken { "none" } }
             }
-            td { @for group in older { (groups::link(group)) " " } }
+            td { @for group in older { (links::raft_group(group)) " " } }
         }
     }
 }

@@ -12,12 +12,12 @@ use flotilla_api::{names, properties};
 use maud::{Markup, html};
 use tokio::time::timeout;
 
-use super::super::execute::Read;
 use super::super::messages;
 use super::figures::{moment, span};
 use super::list::table;
 use super::text::text;
 use crate::cluster::Broker;
+use crate::http::answer::Read;
 
 /// How long a page waits for traces.
 const READ_MAX: Duration = Duration::from_secs(2);

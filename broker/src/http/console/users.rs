@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use flotilla_api::http::{CheckAnswer, CheckQuery, Decision, Rule, User, UserPath};
+use flotilla_api::http::{CheckAnswer, CheckQuery, Rule, User, UserPath};
 use maud::{Markup, html};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::super::execute::Read;
 use super::super::input::{At, Wish};
 use super::super::problem::Problem;
 use super::super::users;
@@ -15,26 +14,12 @@ use super::actions::{self, DeleteRule, DeleteUser, PutRule, PutUser, choice, fie
 use super::address;
 use super::figures::count;
 use super::frame::{Page, problem_body};
+use super::links;
 use super::list::{Place, table};
 use super::text::text;
+use super::words::{ACTIONS, sentence};
 use crate::cluster::Broker;
-
-pub const AREA: &str = "/console/users";
-/// What users may do, as rules name it, and in words.
-pub const ACTIONS: [(&str, &str); 7] = [
-    ("Pub", "send"),
-    ("Sub", "consume"),
-    ("Get", "look at it"),
-    ("List", "list it"),
-    ("Create", "create it"),
-    ("Update", "change it"),
-    ("Delete", "delete it"),
-];
-
-/// A link to a user's page.
-pub fn link(name: &str) -> Markup {
-    html! { a href=(address("users", name)) { (text(name)) } }
-}
+use crate::http::answer::Read;
 
 pub async fn list(broker: Arc<Broker>, Wish(place): Wish<Place>) -> Result<Read<Page>, Problem> {
     let (users, all) = place.rows(users::list(&broker).items, |user| &user.user);
@@ -43,19 +28,19 @@ pub async fn list(broker: Arc<Broker>, Wish(place): Wish<Place>) -> Result<Read<
             p.problem { "Nobody has to sign in to this cluster: everybody may do everything, whatever is set here." }
         }
         p { (actions::link::<PutUser>("Create a user", &[])) }
-        (place.search(AREA, "User"))
+        (place.search(links::USERS, "User"))
         (table("Users", &["User", "State", "#Rules"], &html! {
             @for user in &users {
                 tr {
-                    th scope="row" { (link(&user.user)) }
+                    th scope="row" { (links::user(&user.user)) }
                     td { (state(user)) }
                     td.number { (count(user.rules as u64)) }
                 }
             }
         }))
-        (place.pager(AREA, all))
+        (place.pager(links::USERS, all))
     };
-    Ok(Read::fresh(Page::live(AREA, "Users", body)))
+    Ok(Read::fresh(Page::live(links::USERS, "Users", body)))
 }
 
 fn state(user: &User) -> Markup {
@@ -124,25 +109,8 @@ pub async fn one(
     };
     Ok(Read::fresh(Page {
         is_live: false,
-        ..Page::live(AREA, format!("User {name}"), body)
+        ..Page::live(links::USERS, format!("User {name}"), body)
     }))
-}
-
-fn words(action: &str) -> &str {
-    let known = ACTIONS.iter().find(|(known, _)| *known == action);
-    known.map_or(action, |(_, words)| *words)
-}
-
-/// A rule in a sentence.
-pub fn sentence(rule: &Rule) -> Markup {
-    html! {
-        (match rule.decision { Decision::Allow => "may", Decision::Deny => "may not" }) " "
-        @if rule.actions.iter().any(|action| action == "All") { "do everything" }
-        @else { (text(&rule.actions.iter().map(|action| words(action)).collect::<Vec<_>>().join(", "))) }
-        ": " (text(&rule.resource))
-        @if !rule.sources.is_empty() { ", from " (text(&rule.sources.join(", "))) }
-        @if rule.default { ", where no other rule fits" }
-    }
 }
 
 fn rules_table(user: &str, rules: &[Rule]) -> Markup {
@@ -211,19 +179,5 @@ mod tests {
         );
         assert_eq!(asked("Pub", "Cluster", "ignored", ""), expected("Cluster", None));
         assert_eq!(asked("", "", "", ""), None);
-    }
-
-    #[test]
-    fn a_rule_is_a_sentence() {
-        let rule = Rule {
-            resource: "Topic:<orders>".to_owned(),
-            actions: vec!["Pub".to_owned(), "Get".to_owned()],
-            sources: vec!["10.0.0.0/8".to_owned()],
-            decision: Decision::Deny,
-            default: true,
-        };
-        let expected = "may not <bdi>send, look at it</bdi>: <bdi>Topic:&lt;orders&gt;</bdi>, from <bdi>10.0.0.0/8</bdi>, where \
-                        no other rule fits";
-        assert_eq!(sentence(&rule).into_string(), expected);
     }
 }

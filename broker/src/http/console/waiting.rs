@@ -5,26 +5,16 @@ use std::sync::Arc;
 use flotilla_api::http::{TopicPath, WaitingMessage, WaitingQuery, WaitsFor};
 use maud::{Markup, html};
 
-use super::super::execute::Read;
 use super::super::input::{At, Wish};
 use super::super::problem::Problem;
 use super::super::waiting;
 use super::figures::{count, moment, size};
 use super::frame::Page;
+use super::links;
 use super::list::{Place, table};
 use super::text::text;
-use super::{address, groups, topics};
 use crate::cluster::Broker;
-
-/// The address of what waits for a topic.
-fn address_of(topic: &str) -> String {
-    format!("{}/waiting", address("topics", topic))
-}
-
-/// The way to the messages that wait for a topic.
-pub fn link(topic: &str) -> Markup {
-    html! { a.action href=(address_of(topic)) { "Waiting messages" } }
-}
+use crate::http::answer::Read;
 
 pub async fn list(
     broker: Arc<Broker>,
@@ -42,11 +32,11 @@ pub async fn list(
             }
             @if !is_whole { p.hint { "These are the " (count(all as u64)) " oldest." } }
             @if all > 0 { (table("Waiting messages", &columns, &html! { @for message in &shown { (row(message)) } })) }
-            (place.pager(&address_of(&name), all))
+            (place.pager(&links::waiting_address(&name), all))
         };
         Page {
             is_live: false,
-            ..Page::live(topics::AREA, format!("Waiting for {name}"), body)
+            ..Page::live(links::TOPICS, format!("Waiting for {name}"), body)
         }
     }))
 }
@@ -68,7 +58,7 @@ fn row(message: &WaitingMessage) -> Markup {
             td { (text(message.tag.as_deref().unwrap_or_default())) }
             td { (text(&message.keys.join(" "))) }
             td.number { (size(message.body_bytes as u64)) }
-            td { (groups::link(&message.group)) }
+            td { (links::raft_group(&message.group)) }
         }
     }
 }

@@ -4,13 +4,14 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use flotilla_api::message::{patch, peek_properties};
+use flotilla_api::message::patch;
 use flotilla_api::remoting::codes::request as codes;
 use flotilla_api::remoting::pop_handle::PoppedPlace;
 use flotilla_controller::features::Feature;
 use tokio::sync::{MutexGuard, OwnedSemaphorePermit};
 
 use super::ask::Ask;
+use super::read::garbled;
 use super::read::{Fresh, QueueReader};
 use crate::cluster::{Broker, Directory};
 use crate::error::Failure;
@@ -396,13 +397,4 @@ fn retries_max(directory: &Directory, group: &str) -> u32 {
     let config = directory.subscription_group(group);
     let set = config.map_or(RETRIES_MAX, |config| config.retry_times_max);
     u32::try_from(set).unwrap_or(RETRIES_MAX as u32)
-}
-
-/// Whether a stored message passes the filter of a pop.
-pub(super) fn passes(ask: &Ask, message: &[u8]) -> bool {
-    peek_properties(message).is_ok_and(|properties| ask.filter.matches(properties))
-}
-
-pub(super) fn garbled(error: &dyn std::fmt::Display) -> Failure {
-    Failure::storage(&std::io::Error::new(std::io::ErrorKind::InvalidData, error.to_string()))
 }

@@ -20,7 +20,7 @@ use tracing::{info, warn};
 
 use super::ack;
 use super::choose::{BURIAL_MS, DeadMessage};
-use super::read::message_at;
+use super::read::{garbled, message_at};
 use crate::cluster::{Broker, topic_changes};
 use crate::error::Failure;
 use crate::leader::send_properties;
@@ -125,7 +125,7 @@ async fn done(broker: &Arc<Broker>, request: RemotingCommand) -> Result<(), Fail
 
 /// The send of a copy of a stored message.
 fn copy(message: &[u8], topic: &str, cluster: &str) -> Result<RemotingCommand, Failure> {
-    let message = wire::view(message).map_err(|error| super::choose::garbled(&error))?;
+    let message = wire::view(message).map_err(|error| garbled(&error))?;
     let id = message_id::encode(message.store_host, message.position);
     let properties = properties_of_copy(message.properties, message.topic, &id, cluster);
     let mut send = RemotingCommand::request(codes::SEND_MESSAGE_V2).with_body(message.body.to_vec());

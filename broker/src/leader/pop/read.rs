@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use flotilla_api::filter::{Filter, TagFilter};
+use flotilla_api::message::peek_properties;
 use flotilla_api::message::records;
 use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
@@ -14,7 +15,6 @@ use flotilla_api::remoting::headers::pull::{PullMessageHeader, PullMessageRespon
 use tokio::time::timeout;
 
 use super::ask::Ask;
-use super::choose::{garbled, passes};
 use crate::cluster::Broker;
 use crate::error::Failure;
 use crate::leader::reset_offset;
@@ -288,6 +288,15 @@ impl Pulled {
     fn first(&self) -> i64 {
         self.messages.first().map_or(self.next, |(offset, _)| *offset)
     }
+}
+
+/// Whether a stored message passes the filter of a pop.
+pub(super) fn passes(ask: &Ask, message: &[u8]) -> bool {
+    peek_properties(message).is_ok_and(|properties| ask.filter.matches(properties))
+}
+
+pub(super) fn garbled(error: &dyn std::fmt::Display) -> Failure {
+    Failure::storage(&std::io::Error::new(std::io::ErrorKind::InvalidData, error.to_string()))
 }
 
 #[cfg(test)]

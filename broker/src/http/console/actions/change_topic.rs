@@ -10,10 +10,12 @@ use serde::{Deserialize, Serialize};
 use super::super::super::admission::By;
 use super::super::super::problem::Problem;
 use super::super::super::topics;
+use super::super::address;
 use super::super::figures::{count, size};
+use super::super::links;
 use super::super::list::table;
 use super::super::text::text;
-use super::super::{address, topics as topic_pages};
+use super::super::words::topic_kind;
 use super::create_topic::{KINDS, kept_for, kind_field, kind_named};
 use super::{Action, Preview, field, link, number};
 use crate::access::needs::May;
@@ -96,11 +98,7 @@ fn changes(now: &Topic, wanted: &TopicSettings) -> Vec<(&'static str, String, St
         add("Queues", count(now.queues), count(queues));
     }
     if let Some(kind) = wanted.kind {
-        add(
-            "For",
-            topic_pages::kind(now.kind).to_owned(),
-            topic_pages::kind(kind).to_owned(),
-        );
+        add("For", topic_kind(now.kind).to_owned(), topic_kind(kind).to_owned());
     }
     if let Some(retention) = &wanted.retention {
         add("Keep messages for", time(&now.retention), time(retention));
@@ -122,7 +120,7 @@ fn changes(now: &Topic, wanted: &TopicSettings) -> Vec<(&'static str, String, St
 
 impl Action for ChangeTopic {
     const PATH: &'static str = "/console/change-topic";
-    const AREA: &'static str = topic_pages::AREA;
+    const AREA: &'static str = links::TOPICS;
     const TITLE: &'static str = "Change a topic";
 
     fn fields(&self) -> Markup {
@@ -163,7 +161,7 @@ impl Action for ChangeTopic {
         let keeps_less = changes.iter().any(|(what, ..)| what.starts_with("Keep"));
         Ok(Preview {
             summary: html! {
-                (topic_pages::link(&now.topic)) " will get other settings, at once."
+                (links::topic(&now.topic)) " will get other settings, at once."
                 @if keeps_less { " Messages that it keeps no more are gone for good." }
             },
             details: table("Settings", &["Setting", "Now", "Then"], &rows),

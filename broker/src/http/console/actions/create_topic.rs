@@ -11,9 +11,11 @@ use serde::{Deserialize, Serialize};
 use super::super::super::admission::By;
 use super::super::super::problem::Problem;
 use super::super::super::topics;
+use super::super::address;
 use super::super::figures::count;
+use super::super::links;
 use super::super::text::text;
-use super::super::{address, topics as topic_pages};
+use super::super::words::topic_kind;
 use super::{Action, Preview, choice, field, number};
 use crate::access::needs::May;
 use crate::access::{self, Denied, Resource};
@@ -37,10 +39,7 @@ pub fn kind_named(name: &str) -> TopicType {
 
 /// A field to choose what a topic is for.
 pub fn kind_field(chosen: &str, kinds: &[(&str, TopicType)]) -> Markup {
-    let kinds: Vec<_> = kinds
-        .iter()
-        .map(|(name, kind)| (*name, topic_pages::kind(*kind)))
-        .collect();
+    let kinds: Vec<_> = kinds.iter().map(|(name, kind)| (*name, topic_kind(*kind))).collect();
     choice("kind", "For", chosen, &kinds)
 }
 
@@ -86,7 +85,7 @@ impl CreateTopic {
 
 impl Action for CreateTopic {
     const PATH: &'static str = "/console/create-topic";
-    const AREA: &'static str = topic_pages::AREA;
+    const AREA: &'static str = links::TOPICS;
     const TITLE: &'static str = "Create a topic";
 
     fn fields(&self) -> Markup {
@@ -108,7 +107,7 @@ impl Action for CreateTopic {
         Ok(Preview {
             summary: html! {
                 "Topic " (text(self.topic.trim())) " will be made, with " (count(settings.queues.unwrap_or_default()))
-                " queues for " (topic_pages::kind(settings.kind.unwrap_or_default())) ". Its messages are kept for "
+                " queues for " (topic_kind(settings.kind.unwrap_or_default())) ". Its messages are kept for "
                 (text(time.as_deref().unwrap_or("the cluster's default"))) "."
             },
             details: html! {},

@@ -10,8 +10,8 @@ use super::super::super::admission::By;
 use super::super::super::problem::Problem;
 use super::super::super::{consumer_groups, topics};
 use super::super::figures::count;
+use super::super::links;
 use super::super::list::{ROWS_MAX, table};
-use super::super::{consumers, topics as topic_pages};
 use super::{Action, Preview, field};
 use crate::access::needs::May;
 use crate::access::{self, Denied, Resource};
@@ -26,7 +26,7 @@ pub struct DeleteTopic {
 
 impl Action for DeleteTopic {
     const PATH: &'static str = "/console/delete-topic";
-    const AREA: &'static str = topic_pages::AREA;
+    const AREA: &'static str = links::TOPICS;
     const TITLE: &'static str = "Delete a topic";
     const LAST: &'static str = "typed";
 
@@ -75,7 +75,7 @@ impl Action for DeleteTopic {
         let rows = html! {
             @for group in readers.iter().flatten().flat_map(|found| &found.value.0) {
                 tr {
-                    th scope="row" { (consumers::link(&group.name)) }
+                    th scope="row" { (links::consumer_group(&group.name)) }
                     td.number { (count(group.members.len() as u64)) }
                     td.number { (count(left(group))) }
                 }
@@ -83,7 +83,7 @@ impl Action for DeleteTopic {
         };
         Ok(Preview {
             summary: html! {
-                "Topic " (topic_pages::link(name)) " will be gone for good, with "
+                "Topic " (links::topic(name)) " will be gone for good, with "
                 @match messages { Some(messages) => { (count(messages)) " messages" }, None => "all its messages" }
                 " and how far its consumer groups are. Clients that use it will fail."
             },

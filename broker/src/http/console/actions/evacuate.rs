@@ -8,16 +8,18 @@ use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
 use super::super::super::admission::By;
+use super::super::super::nodes;
 use super::super::super::problem::Problem;
-use super::super::super::{cluster, nodes};
+use super::super::address;
 use super::super::figures::size;
+use super::super::links;
 use super::super::list::{ROWS_MAX, table};
 use super::super::text::text;
-use super::super::{address, groups, node as node_pages};
 use super::{Action, Preview, change_cluster, field};
 use crate::access::Denied;
 use crate::access::needs::May;
 use crate::cluster::Broker;
+use crate::http::raft_groups;
 
 async fn found(broker: &Arc<Broker>, name: &str) -> Result<Node, Problem> {
     let node = nodes::one(broker, name.trim()).await;
@@ -36,7 +38,7 @@ pub struct Evacuate {
 
 impl Action for Evacuate {
     const PATH: &'static str = "/console/evacuate";
-    const AREA: &'static str = node_pages::AREA;
+    const AREA: &'static str = links::NODES;
     const TITLE: &'static str = "Evacuate a node";
 
     fn fields(&self) -> Markup {
@@ -58,7 +60,7 @@ impl Action for Evacuate {
             return conflict(format!("{} is being evacuated already.", node.node));
         }
         nodes::check_evacuation(broker, &node.node)?;
-        let all = cluster::all_groups(broker).await.value;
+        let all = raft_groups::all_groups(broker).await.value;
         let here = all
             .iter()
             .filter(|group| group.members.iter().any(|member| member.node == node.node));
@@ -67,7 +69,7 @@ impl Action for Evacuate {
         let rows = html! {
             @for group in here.iter().take(ROWS_MAX) {
                 tr {
-                    th scope="row" { (groups::link(&group.name)) }
+                    th scope="row" { (links::raft_group(&group.name)) }
                     td { (if group.leader.as_ref() == Some(&node.node) { "another node will lead it" } else { "" }) }
                     td.number { (size(group.commitlog.bytes)) }
                 }
@@ -100,7 +102,7 @@ pub struct ReopenNode {
 
 impl Action for ReopenNode {
     const PATH: &'static str = "/console/reopen-node";
-    const AREA: &'static str = node_pages::AREA;
+    const AREA: &'static str = links::NODES;
     const TITLE: &'static str = "Keep a node";
 
     fn fields(&self) -> Markup {
@@ -141,7 +143,7 @@ pub struct ForgetNode {
 
 impl Action for ForgetNode {
     const PATH: &'static str = "/console/forget-node";
-    const AREA: &'static str = node_pages::AREA;
+    const AREA: &'static str = links::NODES;
     const TITLE: &'static str = "Forget a node";
 
     fn fields(&self) -> Markup {

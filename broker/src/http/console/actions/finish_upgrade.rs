@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::super::super::admission::By;
 use super::super::super::problem::Problem;
 use super::super::super::{cluster, upgrade};
-use super::super::settings;
+use super::super::links;
 use super::{Action, Preview, change_cluster};
 use crate::access::Denied;
 use crate::access::needs::May;
@@ -21,7 +21,7 @@ pub struct FinishUpgrade {}
 
 impl Action for FinishUpgrade {
     const PATH: &'static str = "/console/finish-upgrade";
-    const AREA: &'static str = settings::AREA;
+    const AREA: &'static str = links::SETTINGS;
     const TITLE: &'static str = "Finish the upgrade";
 
     fn fields(&self) -> Markup {

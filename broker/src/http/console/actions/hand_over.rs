@@ -8,14 +8,15 @@ use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
 use super::super::super::admission::By;
-use super::super::super::cluster;
 use super::super::super::problem::Problem;
+use super::super::address;
+use super::super::links;
 use super::super::text::text;
-use super::super::{address, groups};
 use super::{Action, Preview, field};
 use crate::access::needs::May;
 use crate::access::{self, Denied, Resource};
 use crate::cluster::Broker;
+use crate::http::raft_groups;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -26,7 +27,7 @@ pub struct HandOver {
 
 impl Action for HandOver {
     const PATH: &'static str = "/console/hand-over";
-    const AREA: &'static str = groups::AREA;
+    const AREA: &'static str = links::RAFT_GROUPS;
     const TITLE: &'static str = "Hand leadership over";
 
     fn fields(&self) -> Markup {
@@ -42,7 +43,7 @@ impl Action for HandOver {
 
     async fn preview(&self, broker: &Arc<Broker>, _: &By) -> Result<Preview, Problem> {
         let node = self.node.trim();
-        let group = cluster::group(broker, self.group.trim())
+        let group = raft_groups::group(broker, self.group.trim())
             .await
             .map_err(Problem::refused)?
             .value;
@@ -57,7 +58,7 @@ impl Action for HandOver {
         }
         Ok(Preview {
             summary: html! {
-                (text(node)) " will lead " (groups::link(&group.name))
+                (text(node)) " will lead " (links::raft_group(&group.name))
                 @if let Some(leader) = group.leader.filter(|leader| leader != node) { " in place of " (text(&leader)) }
                 ", now and whenever it can. No message is lost; clients may wait for a moment."
             },
@@ -67,7 +68,7 @@ impl Action for HandOver {
 
     async fn carry_out(self, broker: &Arc<Broker>, _: &By) -> Result<String, Problem> {
         let group = self.group.trim();
-        cluster::transfer_leader(broker, group, self.node.trim().to_owned()).await?;
+        raft_groups::transfer_leader(broker, group, self.node.trim().to_owned()).await?;
         Ok(address("groups", group))
     }
 }

@@ -32,14 +32,16 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::super::Stage;
 use super::super::admission::By;
 use super::super::audit::{self, FormStep};
-use super::super::execute::{Read, fresh};
 use super::super::problem::Problem;
+use super::encoded;
 use super::frame::{self, Page, problem_body, status_of};
-use super::{encoded, waiting};
+use super::links;
 use crate::access::audit::What;
 use crate::access::needs::May;
 use crate::access::{self, Denied, Resource};
 use crate::cluster::{Broker, topic_changes};
+use crate::http::answer::Read;
+use crate::http::own_copy::fresh;
 
 pub use change_topic::ChangeTopic;
 pub use create_topic::CreateTopic;
@@ -169,7 +171,7 @@ pub fn of_topic(topic: &Topic) -> Markup {
     let name = [("topic", &*topic.topic)];
     html! {
         (link::<SendMessage>("Send a message", &name)) " "
-        (waiting::link(&topic.topic)) " "
+        (links::waiting(&topic.topic)) " "
         (ChangeTopic::link(topic)) " "
         (link::<MoveQueue>("Move a queue", &name)) " "
         (link::<DeleteTopic>("Delete", &name))

@@ -11,14 +11,16 @@ use tokio::sync::OnceCell;
 
 use super::super::super::admission::By;
 use super::super::super::problem::Problem;
-use super::super::super::{cluster, load, moves, topics};
+use super::super::super::{load, moves, topics};
+use super::super::address;
 use super::super::figures::count;
-use super::super::moves as move_pages;
-use super::super::{address, groups, topics as topic_pages};
+use super::super::links;
+use super::super::move_tables;
 use super::{Action, Preview, change_cluster, field, number};
 use crate::access::Denied;
 use crate::access::needs::May;
 use crate::cluster::Broker;
+use crate::http::raft_groups;
 
 /// The moves of a plan, without the figures that explain them: those change all the time.
 fn steps(plan: &Moves) -> String {
@@ -33,7 +35,7 @@ fn preview(plan: &Moves, rest: Markup) -> Preview {
             (count(plan.remaining)) " queues will go to another Raft group" (rest) ". No message is copied: new ones are stored \
             there, older ones stay where they are. Producers wait for a moment."
         },
-        details: move_pages::plan(plan),
+        details: move_tables::plan(plan),
     }
 }
 
@@ -55,7 +57,7 @@ impl Rebalance {
 
 impl Action for Rebalance {
     const PATH: &'static str = "/console/rebalance";
-    const AREA: &'static str = move_pages::AREA;
+    const AREA: &'static str = links::MOVES;
     const TITLE: &'static str = "Even out queues";
 
     fn fields(&self) -> Markup {
@@ -103,7 +105,7 @@ impl MoveQueue {
 
 impl Action for MoveQueue {
     const PATH: &'static str = "/console/move-queue";
-    const AREA: &'static str = move_pages::AREA;
+    const AREA: &'static str = links::MOVES;
     const TITLE: &'static str = "Move a queue";
 
     fn fields(&self) -> Markup {
@@ -123,7 +125,7 @@ impl Action for MoveQueue {
         let queues = topics::queues(broker, topic).await.map_err(Problem::refused)?.value;
         let missing = || Problem::not_found(format!("{topic} has no queue {number}.")).refused();
         let queue = queues.queues.get(number as usize).ok_or_else(missing)?;
-        let group = cluster::group(broker, self.group.trim()).await;
+        let group = raft_groups::group(broker, self.group.trim()).await;
         let group = group.map_err(Problem::refused)?.value;
         let refused = |detail: String| Err(Problem::new(StatusCode::CONFLICT, detail).refused());
         match &group.leader {
@@ -134,8 +136,8 @@ impl Action for MoveQueue {
         }
         Ok(Preview {
             summary: html! {
-                "Queue " (number) " of " (topic_pages::link(topic)) " will go from " (groups::link(&queue.group)) " to "
-                (groups::link(&group.name)) ". No message is copied: new ones are stored there, older ones stay where they are. \
+                "Queue " (number) " of " (links::topic(topic)) " will go from " (links::raft_group(&queue.group)) " to "
+                (links::raft_group(&group.name)) ". No message is copied: new ones are stored there, older ones stay where they are. \
                 Producers wait for a moment."
             },
             details: html! {},
@@ -157,7 +159,7 @@ pub struct Drain {
 
 impl Action for Drain {
     const PATH: &'static str = "/console/drain";
-    const AREA: &'static str = groups::AREA;
+    const AREA: &'static str = links::RAFT_GROUPS;
     const TITLE: &'static str = "Drain a Raft group";
 
     fn fields(&self) -> Markup {
@@ -177,7 +179,7 @@ impl Action for Drain {
         let group = self.group.trim();
         let plan = moves::plan_drain(broker, group).await?;
         let rest = html! {
-            ", and " (groups::link(group)) " gets no others until it is reopened"
+            ", and " (links::raft_group(group)) " gets no others until it is reopened"
             @if plan.pinned > 0 { "; " (count(plan.pinned)) " queues stay, which are bound to no other" }
         };
         Ok(preview(&plan, rest))
@@ -189,7 +191,7 @@ impl Action for Drain {
 
     async fn carry_out(self, broker: &Arc<Broker>, _: &By) -> Result<String, Problem> {
         moves::drain(broker, self.group.trim()).await?;
-        Ok(move_pages::AREA.to_owned())
+        Ok(links::MOVES.to_owned())
     }
 }
 
@@ -201,7 +203,7 @@ pub struct ReopenGroup {
 
 impl Action for ReopenGroup {
     const PATH: &'static str = "/console/reopen-group";
-    const AREA: &'static str = groups::AREA;
+    const AREA: &'static str = links::RAFT_GROUPS;
     const TITLE: &'static str = "Reopen a Raft group";
 
     fn fields(&self) -> Markup {
@@ -213,7 +215,7 @@ impl Action for ReopenGroup {
     }
 
     async fn preview(&self, broker: &Arc<Broker>, _: &By) -> Result<Preview, Problem> {
-        let group = cluster::group(broker, self.group.trim()).await;
+        let group = raft_groups::group(broker, self.group.trim()).await;
         let group = group.map_err(Problem::refused)?.value;
         if !group.draining {
             let detail = format!("{} gets queues like the others.", group.name);
@@ -221,7 +223,7 @@ impl Action for ReopenGroup {
         }
         Ok(Preview {
             summary: html! {
-                (groups::link(&group.name)) " may get queues again. Queues that are leaving still leave; evening out the queues gives it some."
+                (links::raft_group(&group.name)) " may get queues again. Queues that are leaving still leave; evening out the queues gives it some."
             },
             details: html! {},
         })

@@ -12,9 +12,9 @@ use super::super::super::admission::By;
 use super::super::super::dead_letters;
 use super::super::super::problem::Problem;
 use super::super::figures::count;
+use super::super::links;
 use super::super::list::table;
 use super::super::text::text;
-use super::super::{consumers, messages, topics};
 use super::{Action, Preview, field, number};
 use crate::access::needs::{self, May};
 use crate::access::{self, Denied, Resource};
@@ -46,7 +46,7 @@ impl ResendDeadLetters {
 
 impl Action for ResendDeadLetters {
     const PATH: &'static str = "/console/resend-dead-letters";
-    const AREA: &'static str = consumers::AREA;
+    const AREA: &'static str = links::CONSUMERS;
     const TITLE: &'static str = "Send dead letters again";
 
     fn fields(&self) -> Markup {
@@ -80,7 +80,7 @@ impl Action for ResendDeadLetters {
             @for (topic, letters) in &by_topic {
                 tr {
                     @match topic {
-                        Some(topic) => { th scope="row" { (topics::link(topic)) } td.number { (count(*letters)) } td { (becomes(topic)) } },
+                        Some(topic) => { th scope="row" { (links::topic(topic)) } td.number { (count(*letters)) } td { (becomes(topic)) } },
                         None => { th scope="row" { "–" } td.number { (count(*letters)) } td { "they do not say where they are from" } },
                     }
                 }
@@ -118,10 +118,10 @@ impl Action for ResendDeadLetters {
             return Err(Problem::new(StatusCode::CONFLICT, detail));
         }
         Ok(match &all[..] {
-            [letter] => messages::address_of(letter.message_id.as_deref().unwrap_or_default()),
+            [letter] => links::message_address(letter.message_id.as_deref().unwrap_or_default()),
             letters => {
                 let topic = letters.iter().find_map(|letter| letter.topic.as_deref());
-                messages::newest_address(topic.unwrap_or_default())
+                links::newest_address(topic.unwrap_or_default())
             }
         })
     }

@@ -10,10 +10,11 @@ use serde::{Deserialize, Serialize};
 use super::super::super::admission::By;
 use super::super::super::problem::Problem;
 use super::super::super::{consumer_groups, offset_reset};
+use super::super::address;
 use super::super::figures::{count, parse_moment};
+use super::super::links;
 use super::super::list::{ROWS_MAX, table};
 use super::super::text::text;
-use super::super::{address, consumers};
 use super::{Action, Preview, choice, field, number};
 use crate::access::needs::May;
 use crate::access::{self, Denied, Resource};
@@ -49,7 +50,7 @@ impl ResetOffsets {
 
 impl Action for ResetOffsets {
     const PATH: &'static str = "/console/reset-offsets";
-    const AREA: &'static str = consumers::AREA;
+    const AREA: &'static str = links::CONSUMERS;
     const TITLE: &'static str = "Reset offsets";
 
     fn fields(&self) -> Markup {

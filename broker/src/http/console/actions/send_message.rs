@@ -11,8 +11,7 @@ use super::super::super::problem::Problem;
 use super::super::super::{messages, topics};
 use super::super::body::{self, View};
 use super::super::figures::size;
-use super::super::messages as message_pages;
-use super::super::topics as topic_pages;
+use super::super::links;
 use super::{Action, Preview, field, number};
 use crate::access::Denied;
 use crate::access::needs::{self, May};
@@ -47,7 +46,7 @@ impl SendMessage {
 
 impl Action for SendMessage {
     const PATH: &'static str = "/console/send-message";
-    const AREA: &'static str = message_pages::AREA;
+    const AREA: &'static str = links::MESSAGES;
     const TITLE: &'static str = "Send a message";
 
     fn fields(&self) -> Markup {
@@ -74,7 +73,7 @@ impl Action for SendMessage {
         let body = request.body.unwrap_or_default();
         Ok(Preview {
             summary: html! {
-                "One message of " (size(body.len() as u64)) " will be stored in " (topic_pages::link(&topic.topic))
+                "One message of " (size(body.len() as u64)) " will be stored in " (links::topic(&topic.topic))
                 @if let Some(queue) = request.queue { ", queue " (queue) }
                 ", and consumers get it. It cannot be taken back."
             },
@@ -86,6 +85,6 @@ impl Action for SendMessage {
 
     async fn carry_out(self, broker: &Arc<Broker>, _: &By) -> Result<String, Problem> {
         let sent = messages::send(broker, self.topic.trim(), self.request()?).await?;
-        Ok(message_pages::address_of(&sent.body.message_id))
+        Ok(links::message_address(&sent.body.message_id))
     }
 }

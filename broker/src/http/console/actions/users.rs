@@ -11,8 +11,9 @@ use super::super::super::admission::By;
 use super::super::super::problem::Problem;
 use super::super::super::users;
 use super::super::address;
+use super::super::links;
 use super::super::text::text;
-use super::super::users as user_pages;
+use super::super::words::sentence;
 use super::{Action, Preview, choice, field};
 use crate::access::Denied;
 use crate::access::needs::{self, May};
@@ -42,7 +43,7 @@ pub struct PutUser {
 
 impl Action for PutUser {
     const PATH: &'static str = "/console/put-user";
-    const AREA: &'static str = user_pages::AREA;
+    const AREA: &'static str = links::USERS;
     const TITLE: &'static str = "Create or change a user";
     const LAST: &'static str = "password";
 
@@ -118,7 +119,7 @@ pub struct DeleteUser {
 
 impl Action for DeleteUser {
     const PATH: &'static str = "/console/delete-user";
-    const AREA: &'static str = user_pages::AREA;
+    const AREA: &'static str = links::USERS;
     const TITLE: &'static str = "Delete a user";
 
     fn fields(&self) -> Markup {
@@ -180,7 +181,7 @@ impl PutRule {
 
 impl Action for PutRule {
     const PATH: &'static str = "/console/put-rule";
-    const AREA: &'static str = user_pages::AREA;
+    const AREA: &'static str = links::USERS;
     const TITLE: &'static str = "Give a user a rule";
 
     fn fields(&self) -> Markup {
@@ -206,8 +207,8 @@ impl Action for PutRule {
         let before = known(broker, user, &rule.resource, rule.default)?;
         Ok(Preview {
             summary: html! {
-                "User " (text(user)) " " (user_pages::sentence(&rule)) "."
-                @if let Some(before) = before { " Until now it " (user_pages::sentence(&before)) "." }
+                "User " (text(user)) " " (sentence(&rule)) "."
+                @if let Some(before) = before { " Until now it " (sentence(&before)) "." }
             },
             details: html! {},
         })
@@ -238,7 +239,7 @@ pub struct DeleteRule {
 
 impl Action for DeleteRule {
     const PATH: &'static str = "/console/delete-rule";
-    const AREA: &'static str = user_pages::AREA;
+    const AREA: &'static str = links::USERS;
     const TITLE: &'static str = "Delete a rule";
 
     fn fields(&self) -> Markup {
@@ -261,7 +262,7 @@ impl Action for DeleteRule {
         let rule = rule.ok_or_else(missing)?;
         Ok(Preview {
             summary: html! {
-                "This will not count any more: " (text(user)) " " (user_pages::sentence(&rule)) ". What no other rule allows is refused."
+                "This will not count any more: " (text(user)) " " (sentence(&rule)) ". What no other rule allows is refused."
             },
             details: html! {},
         })

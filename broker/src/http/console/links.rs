@@ -1,0 +1,59 @@
+//! The addresses of the pages, and links to them. Pages link to each other without knowing each other.
+
+use maud::{Markup, html};
+
+use super::text::text;
+use super::{address, encoded};
+
+pub const CONSUMERS: &str = "/console/consumers";
+pub const MESSAGES: &str = "/console/messages";
+pub const TOPICS: &str = "/console/topics";
+pub const NODES: &str = "/console/nodes";
+pub const RAFT_GROUPS: &str = "/console/groups";
+pub const MOVES: &str = "/console/moves";
+pub const USERS: &str = "/console/users";
+pub const SETTINGS: &str = "/console/settings";
+
+pub fn consumer_group(name: &str) -> Markup {
+    html! { a href=(address("consumers", name)) { (text(name)) } }
+}
+
+pub fn raft_group(name: &str) -> Markup {
+    html! { a href=(address("groups", name)) { (text(name)) } }
+}
+
+pub fn node(name: &str) -> Markup {
+    html! { a href=(address("nodes", name)) { (text(name)) } }
+}
+
+pub fn topic(name: &str) -> Markup {
+    html! { a href=(address("topics", name)) { (text(name)) } }
+}
+
+pub fn user(name: &str) -> Markup {
+    html! { a href=(address("users", name)) { (text(name)) } }
+}
+
+pub fn dead_letters(consumer_group: &str) -> Markup {
+    html! { a.action href=(dead_letters_address(consumer_group)) { "Dead letters" } }
+}
+
+pub fn dead_letters_address(consumer_group: &str) -> String {
+    format!("{}/dead-letters", address("consumers", consumer_group))
+}
+
+pub fn waiting(topic: &str) -> Markup {
+    html! { a.action href=(waiting_address(topic)) { "Waiting messages" } }
+}
+
+pub fn waiting_address(topic: &str) -> String {
+    format!("{}/waiting", address("topics", topic))
+}
+
+pub fn message_address(message_id: &str) -> String {
+    format!("{MESSAGES}?id={}", encoded(message_id))
+}
+
+pub fn newest_address(topic: &str) -> String {
+    format!("{MESSAGES}?topic={}", encoded(topic))
+}

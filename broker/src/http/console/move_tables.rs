@@ -1,0 +1,87 @@
+//! Tables of moves: under way, ended or planned.
+
+use flotilla_api::http::{Move, MoveState, Moves, PlannedGroup};
+use flotilla_controller::coordinator_slots;
+use maud::{Markup, html};
+
+use super::figures::{count, size, span};
+use super::links;
+use super::list::{ROWS_MAX, table};
+use super::text::text;
+
+pub fn is_under_way(one: &Move) -> bool {
+    !matches!(one.state, None | Some(MoveState::Done | MoveState::Cancelled))
+}
+
+/// Moves: planned, under way, or over.
+pub fn table_of(moves: &[Move]) -> Markup {
+    let rows = html! {
+        @for one in moves {
+            tr {
+                th scope="row" { (queue(one)) }
+                td { (links::raft_group(&one.from)) }
+                td { (links::raft_group(&one.to)) }
+                td { (state(one)) }
+                td { (text(&one.reason)) }
+                td.number { (one.writer_pause_ms.map_or("–".to_owned(), |ms| span(i64::try_from(ms).unwrap_or(i64::MAX)))) }
+                td.number { (one.duration_ms.map_or("–".to_owned(), |ms| span(i64::try_from(ms).unwrap_or(i64::MAX)))) }
+            }
+        }
+    };
+    html! {
+        @if !moves.is_empty() {
+            (table("Moves", &["Queue", "From", "To", "State", "Why", "#Producers waited", "#Took"], &rows))
+        }
+    }
+}
+
+/// What moves. Members of consumer groups are known to a Raft group as queues are, and move with them.
+fn queue(one: &Move) -> Markup {
+    html! {
+        @if one.topic == coordinator_slots::TOPIC { "members of some consumer groups, part " (one.queue) }
+        @else { (links::topic(&one.topic)) ", queue " (one.queue) }
+    }
+}
+
+fn state(one: &Move) -> Markup {
+    let (kind, state) = match one.state {
+        None => ("open", "planned"),
+        Some(MoveState::Preparing) => ("open", "getting ready"),
+        Some(MoveState::Sealing) => ("open", "leaves"),
+        Some(MoveState::Opening) => ("open", "arrives"),
+        Some(MoveState::Done) => ("well", "done"),
+        Some(MoveState::Cancelled) => ("weak", "given up"),
+    };
+    html! { span.state.(kind) { (state) } }
+}
+
+/// A plan: what Raft groups have before and after it, and the moves.
+pub fn plan(plan: &Moves) -> Markup {
+    let shown = &plan.moves[..plan.moves.len().min(ROWS_MAX)];
+    let rest = plan.remaining.saturating_sub(shown.len() as u64);
+    html! {
+        @if !plan.groups.is_empty() {
+            h2 { "Raft groups" }
+            (table("Raft groups", &["Raft group", "#Queues now", "#Then", "#Bytes/s now", "#Then"], &html! {
+                @for group in &plan.groups { (planned_group(group)) }
+            }))
+        }
+        @if !shown.is_empty() {
+            h2 { "Moves" }
+            (table_of(shown))
+        }
+        @if rest > 0 { p { "And " (count(rest)) " more." } }
+    }
+}
+
+fn planned_group(group: &PlannedGroup) -> Markup {
+    html! {
+        tr {
+            th scope="row" { (links::raft_group(&group.group)) }
+            td.number { (count(group.queues_before)) }
+            td.number { (count(group.queues_after)) }
+            td.number { (group.rate_before.map_or("–".to_owned(), |rate| size(rate.bytes))) }
+            td.number { (group.rate_after.map_or("–".to_owned(), |rate| size(rate.bytes))) }
+        }
+    }
+}

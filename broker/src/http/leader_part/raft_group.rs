@@ -1,0 +1,225 @@
+//! A Raft group as its leader sees it, its digests, and leadership transfers.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use flotilla_api::http::{CommitLogBounds, Digest, DigestAnswer, Leadership, Member, RaftGroup, Role};
+use flotilla_controller::metadata::Metadata;
+use flotilla_raft_store::group::MemberStatus;
+use flotilla_raft_store::log_id::LogId;
+use futures_util::future::join_all;
+use tokio::time::timeout;
+
+use super::{load, waiting};
+use crate::cluster::Broker;
+use crate::http::problem::Problem;
+use crate::peer::Peers;
+use crate::peer::{DigestInfo, ReplicaInfo};
+use crate::replica::Replica;
+use crate::state::Command;
+
+/// Between two questions whether a replica has its digest.
+const DIGEST_POLL: Duration = Duration::from_millis(20);
+/// How long a replica is given to answer one such question.
+const DIGEST_ASK_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a transfer of leadership may take.
+const TRANSFER_TIME_MAX: Duration = Duration::from_secs(5);
+
+pub fn add_leaving(shown: &mut [Member], metadata: &Metadata, number: u16) {
+    let group = metadata.groups.get(&number);
+    for member in shown {
+        let known = group.and_then(|group| group.members.iter().find(|known| known.id == member.replica));
+        // A replica that the controllers have struck off is about to go.
+        member.leaving = known.is_none_or(|known| known.leaving);
+    }
+}
+
+/// A Raft group as one of its replicas sees it.
+pub fn group_here(broker: &Broker, replica: &Replica) -> RaftGroup {
+    let status = replica.group.status();
+    let index = |id: Option<LogId>| Some(id.map_or(0, |id| id.index));
+    let preferred_leader = broker.metadata.read(|metadata| {
+        let group = metadata.groups.get(&replica.number);
+        group.map(|group| group.preferred.clone())
+    });
+    let kept = replica.state.kept(broker.settings.policy.retention_ms());
+    RaftGroup {
+        name: replica.name.clone(),
+        number: replica.number,
+        kept_segments: Some(kept.segments),
+        kept_until: kept.until_ms,
+        leader: status.leader,
+        preferred_leader,
+        term: status.term,
+        members: shown_members(broker, replica),
+        committed_index: index(status.committed),
+        applied_index: index(status.applied),
+        waiting: Some(waiting::count(replica)),
+        rate: load::of_group(replica).map(load::shown),
+        commitlog: CommitLogBounds {
+            min_offset: status.log_offsets.0,
+            max_offset: status.log_offsets.1,
+            bytes: status.log_bytes,
+        },
+        // The rest is known to the controllers.
+        ..RaftGroup::default()
+    }
+}
+
+fn shown_members(broker: &Broker, leader: &Replica) -> Vec<Member> {
+    let status = leader.group.status();
+    let here = leader.info();
+    let shown = |member: &MemberStatus| {
+        let seen = broker.peers.node(&member.node);
+        let alive = seen.as_ref().is_some_and(|node| node.living);
+        let replica = match member.node == broker.node {
+            true => Some(here.clone()),
+            false => seen
+                .as_ref()
+                .and_then(|node| node.info.as_ref()?.replicas.get(&leader.number).cloned()),
+        };
+        let role = match (status.leader.as_deref() == Some(&member.node), member.voter) {
+            (true, _) => Role::Leader,
+            (false, true) => Role::Follower,
+            (false, false) => Role::Learner,
+        };
+        let own = (member.node == broker.node).then_some(here.last_index);
+        let matched_index = own
+            .or(member.matched_index)
+            .or(replica.as_ref().map(|replica| replica.flushed_index));
+        Member {
+            node: member.node.clone(),
+            replica: member.replica,
+            address: seen.map(|node| node.peer_address).unwrap_or_default(),
+            role,
+            alive,
+            matched_index,
+            applied_index: replica.as_ref().map(|replica| replica.applied_index),
+            lag_bytes: replica.as_ref().map(|replica| lag_bytes(&here, replica)),
+            closed: replica.as_ref().and_then(|replica| replica.closed.clone()),
+            digest: replica.and_then(|replica| replica.digest).map(shown_digest),
+            // Known to the controllers, see `add_leaving`.
+            leaving: false,
+        }
+    };
+    status.members.iter().map(shown).collect()
+}
+
+/// Replicas write the same bytes at the same log offsets, so the ends can be compared.
+fn lag_bytes(here: &ReplicaInfo, replica: &ReplicaInfo) -> u64 {
+    here.log_offset_end.saturating_sub(replica.log_offset_end)
+}
+
+/// The value in hexadecimal: JSON numbers lose the last bits of it in most readers.
+fn shown_digest(digest: DigestInfo) -> Digest {
+    Digest {
+        index: digest.index,
+        value: format!("{:016x}", digest.value),
+    }
+}
+
+/// Has all living replicas compute a digest at one log index.
+pub async fn digest(broker: &Arc<Broker>, replica: &Replica, deadline: Instant) -> Result<DigestAnswer, Problem> {
+    let nonce = rand::random();
+    let proposed = replica
+        .group
+        .propose(vec![Command::DigestPoint { nonce }.encode()])
+        .await?;
+    let members = replica.group.status().members;
+    let asked = members.iter().map(|member| async move {
+        let digest = match member.node == broker.node {
+            true => own_digest(replica, nonce, deadline).await,
+            false if !lives(&broker.peers, &member.node).await => return None,
+            false => digest_of(&broker.peers, &member.node, replica.number, nonce, deadline).await,
+        };
+        Some((member.node.clone(), digest))
+    });
+    let mut computed = Vec::new();
+    let mut late = Vec::new();
+    for (node, digest) in join_all(asked).await.into_iter().flatten() {
+        match digest {
+            Some(digest) => computed.push((node, digest)),
+            None => late.push(node),
+        }
+    }
+    if !late.is_empty() {
+        let detail = format!("no digest of {} in time", late.join(", "));
+        return Err(Problem::unavailable(detail).unknown());
+    }
+    let equal = computed.windows(2).all(|pair| pair[0].1 == pair[1].1);
+    let value = computed.first().map(|(_, digest)| shown_digest(*digest).value);
+    let mut members = shown_members(broker, replica);
+    broker
+        .metadata
+        .read(|metadata| add_leaving(&mut members, metadata, replica.number));
+    for member in &mut members {
+        let own = computed.iter().find(|(name, _)| *name == member.node);
+        member.digest = own.map(|(_, digest)| shown_digest(*digest));
+    }
+    Ok(DigestAnswer {
+        index: proposed.log_id.index,
+        value,
+        equal,
+        members,
+    })
+}
+
+/// A node that was silent lately is asked: it may just have started.
+async fn lives(peers: &Peers, node: &str) -> bool {
+    let until = Instant::now() + DIGEST_ASK_TIMEOUT;
+    peers.is_living(node) || peers.ask_info(node, until).await.is_ok()
+}
+
+async fn own_digest(replica: &Replica, nonce: u64, deadline: Instant) -> Option<DigestInfo> {
+    while Instant::now() < deadline {
+        if let Some(digest) = replica.last_digest().filter(|digest| digest.nonce == nonce) {
+            return Some(digest);
+        }
+        tokio::time::sleep(DIGEST_POLL).await;
+    }
+    None
+}
+
+/// Asks until the replica has passed the digest point. If it stops answering, its digest stays unknown: the operation
+/// is not complete.
+async fn digest_of(peers: &Peers, node: &str, group: u16, nonce: u64, deadline: Instant) -> Option<DigestInfo> {
+    while Instant::now() < deadline {
+        let until = deadline.min(Instant::now() + DIGEST_ASK_TIMEOUT);
+        let info = peers.ask_info(node, until).await.ok();
+        let digest = info.and_then(|info| info.replicas.get(&group)?.digest);
+        if digest.is_some_and(|digest| digest.nonce == nonce) {
+            return digest;
+        }
+        tokio::time::sleep(DIGEST_POLL).await;
+    }
+    None
+}
+
+/// Transfers the leadership to `node`.
+pub async fn transfer(broker: &Broker, replica: &Replica, node: &str) -> Result<Leadership, Problem> {
+    let group = &replica.name;
+    if !replica
+        .group
+        .status()
+        .members
+        .iter()
+        .any(|member| member.node == node && member.voter)
+    {
+        return Err(Problem::not_found(format!("{node} is no voter of {group}")).refused());
+    }
+    if node != broker.node {
+        match timeout(TRANSFER_TIME_MAX, replica.group.transfer_leader(Some(node))).await {
+            Ok(outcome) => outcome.map_err(|error| Problem::from(error).unknown())?,
+            Err(_) => {
+                let problem = Problem::unavailable(format!("{node} did not take over in time"));
+                return Err(problem.unknown());
+            }
+        }
+    }
+    let status = replica.group.status();
+    Ok(Leadership {
+        name: group.clone(),
+        leader: status.leader,
+        term: status.term,
+    })
+}
