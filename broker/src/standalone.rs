@@ -201,7 +201,7 @@ impl Standalone {
         }
     }
 
-    /// Stops all nodes, one after another so that leadership is handed over while there is somebody to take it.
+    /// Stops all nodes, one after another so that leadership is transferred while there is somebody to take it.
     pub async fn stop(self) {
         for node in self.nodes {
             node.stop(std::future::ready(())).await;

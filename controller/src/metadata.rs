@@ -274,9 +274,9 @@ impl Metadata {
     }
 
     /// Whether a Raft group holds a segment of any queue, coordinator slots included.
-    pub fn has_segments(&self, group: u16) -> bool {
+    pub fn has_segments(&self, raft_group: u16) -> bool {
         let queues = self.topics.values().flat_map(|topic| &topic.queues);
-        queues.flatten().any(|segment| segment.group == group)
+        queues.flatten().any(|segment| segment.group == raft_group)
     }
 
     /// The name of a Raft group, even if the group ended.
@@ -286,10 +286,10 @@ impl Metadata {
     }
 
     /// How many coordinator slots are open in a Raft group.
-    pub fn slots_in(&self, group: u16) -> usize {
+    pub fn slots_in(&self, raft_group: u16) -> usize {
         let slots = self.topics.get(coordinator_slots::TOPIC);
         let open = slots.into_iter().flat_map(|topic| &topic.queues);
-        open.filter(|segments| segments.last().is_some_and(|open| open.group == group))
+        open.filter(|segments| segments.last().is_some_and(|open| open.group == raft_group))
             .count()
     }
 }
@@ -323,9 +323,9 @@ impl Topic {
     }
 
     /// Whether its pins allow a queue in this Raft group.
-    pub fn may_be_in(&self, queue: u32, group: u16) -> bool {
+    pub fn may_be_in(&self, queue: u32, raft_group: u16) -> bool {
         let pins = self.pins_of(queue);
-        pins.is_empty() || pins.binary_search(&group).is_ok()
+        pins.is_empty() || pins.binary_search(&raft_group).is_ok()
     }
 
     /// The segment of a queue that takes writes.

@@ -84,9 +84,9 @@ pub struct Share {
 }
 
 impl PlannedGroup {
-    fn unchanged(group: u16, share: Share) -> Self {
+    fn unchanged(raft_group: u16, share: Share) -> Self {
         Self {
-            group,
+            group: raft_group,
             before: share,
             after: share,
         }
@@ -121,29 +121,29 @@ fn even_out(metadata: &Metadata, kind: Kind, loads: &Loads, resting: &BTreeSet<Q
 /// Moves every open queue out of a Raft group, spread evenly over the other groups that stay and that its pins allow.
 /// Empty if there are no such groups. A group that did not take a queue from here before gets queues only if no other
 /// group can.
-pub fn drain(metadata: &Metadata, group: u16) -> Vec<PlannedMove> {
+pub fn drain(metadata: &Metadata, raft_group: u16) -> Vec<PlannedMove> {
     let settled = layout::settled(metadata);
     let mut open: BTreeMap<u16, u64> = BTreeMap::new();
     let counted = settled.iter().filter(|topic| Kind::of(topic.topic) == Kind::Users);
-    for group in counted.flat_map(|topic| &topic.groups) {
-        *open.entry(*group).or_default() += 1;
+    for raft_group in counted.flat_map(|topic| &topic.groups) {
+        *open.entry(*raft_group).or_default() += 1;
     }
-    let refusing = refusing(metadata, group);
+    let refusing = refusing(metadata, raft_group);
     let mut moves = Vec::new();
     for topic in &settled {
-        if !topic.groups.contains(&group) {
+        if !topic.groups.contains(&raft_group) {
             continue;
         }
         // By pins, the groups in the order in which they get queues.
         let mut orders: BTreeMap<&[u16], BinaryHeap<_>> = BTreeMap::new();
         for (at, queue) in topic.groups.iter().zip(0..) {
-            if *at != group || topic.on_their_way.contains(&queue) {
+            if *at != raft_group || topic.on_their_way.contains(&queue) {
                 continue;
             }
             // The next queue goes where the fewest of this topic are, then the fewest of all.
             let order = orders.entry(topic.topic.pins_of(queue)).or_insert_with(|| {
-                let targets = drain_targets(metadata, group, topic.topic, queue).map(|target| {
-                    let own = topic.groups.iter().filter(|group| **group == target).count();
+                let targets = drain_targets(metadata, raft_group, topic.topic, queue).map(|target| {
+                    let own = topic.groups.iter().filter(|raft_group| **raft_group == target).count();
                     let all = open.get(&target).copied().unwrap_or(0);
                     Reverse((refusing.contains(&target), own, all, target))
                 });
@@ -159,9 +159,9 @@ pub fn drain(metadata: &Metadata, group: u16) -> Vec<PlannedMove> {
             moves.push(PlannedMove {
                 topic: topic.name.to_owned(),
                 queue,
-                from: group,
+                from: raft_group,
                 to,
-                reason: format!("drain of {}", layout::group_name(metadata, group)),
+                reason: format!("drain of {}", layout::group_name(metadata, raft_group)),
             });
         }
     }
@@ -170,33 +170,36 @@ pub fn drain(metadata: &Metadata, group: u16) -> Vec<PlannedMove> {
 
 /// How many queues a drain cannot move out of a Raft group, because pins allow no other group that stays. Counts queues
 /// that are on their way to it.
-pub fn held_by_pins(metadata: &Metadata, group: u16) -> usize {
+pub fn held_by_pins(metadata: &Metadata, raft_group: u16) -> usize {
     let settled = layout::settled(metadata);
     let held = settled.iter().map(|topic| {
-        let here = topic.groups.iter().zip(0..).filter(|(at, _)| **at == group);
+        let here = topic.groups.iter().zip(0..).filter(|(at, _)| **at == raft_group);
         let held = here.filter(|(_, queue)| {
             let is_pinned = !topic.topic.pins_of(*queue).is_empty();
-            is_pinned && drain_targets(metadata, group, topic.topic, *queue).next().is_none()
+            is_pinned
+                && drain_targets(metadata, raft_group, topic.topic, *queue)
+                    .next()
+                    .is_none()
         });
         held.count()
     });
     held.sum()
 }
 
-/// Raft groups that did not take a queue from `group` when it last was to go there. A group without a majority never
+/// Raft groups that did not take a queue from `raft_group` when it last was to go there. A group without a majority never
 /// takes one.
-fn refusing(metadata: &Metadata, group: u16) -> BTreeSet<u16> {
+fn refusing(metadata: &Metadata, raft_group: u16) -> BTreeSet<u16> {
     let moves = metadata.moves.values();
     let last: BTreeMap<_, _> = moves.map(|known| ((known.topic_id, known.queue), known)).collect();
     let stayed = last
         .into_values()
-        .filter(|known| known.from == group && known.state == MoveState::Cancelled);
+        .filter(|known| known.from == raft_group && known.state == MoveState::Cancelled);
     stayed.map(|known| known.to).collect()
 }
 
-/// Where a queue can go when `group` is drained.
-fn drain_targets(metadata: &Metadata, group: u16, topic: &Topic, queue: u32) -> impl Iterator<Item = u16> {
-    let others = metadata.groups.iter().filter(move |(number, _)| **number != group);
+/// Where a queue can go when `raft_group` is drained.
+fn drain_targets(metadata: &Metadata, raft_group: u16, topic: &Topic, queue: u32) -> impl Iterator<Item = u16> {
+    let others = metadata.groups.iter().filter(move |(number, _)| **number != raft_group);
     let open = others.filter(move |(number, known)| !known.draining && topic.may_be_in(queue, **number));
     open.map(|(number, _)| *number)
 }

@@ -83,7 +83,6 @@ pub struct Status {
     pub founding: Option<Founding>,
     /// The name of the controller that leads, if it knows.
     pub leader: Option<String>,
-    /// Raft term.
     pub term: u64,
     /// The epoch of its state.
     pub epoch: u64,

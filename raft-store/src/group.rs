@@ -1,4 +1,4 @@
-//! The handle of one Raft group on this node: propose, read index, watch the leader, hand over, shut down.
+//! The handle of one Raft group on this node: propose, read index, watch the leader, transfer leadership, shut down.
 
 mod config;
 mod members;
@@ -219,7 +219,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
         }
     }
 
-    /// Graceful stop: hands leadership over if held, flushes and closes. The caller has stopped proposing.
+    /// Graceful stop: transfers leadership if held, flushes and closes. The caller has stopped proposing.
     pub async fn shutdown(&self) {
         let status = self.status();
         if status.is_leader

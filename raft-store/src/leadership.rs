@@ -39,7 +39,6 @@ type Said<Rt, S> = RaftServerMetrics<Types<Rt, <S as StateMachine>::Reply>>;
 /// What is known here about the leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
-    /// Raft term.
     pub term: u64,
     /// Node name of the leader, as far as known here.
     pub leader: Option<Arc<str>>,

@@ -10,7 +10,7 @@ use bytes::Bytes;
 pub enum Purpose {
     /// Log entries.
     Append,
-    /// Heartbeats, votes, leadership hand-over: small and urgent.
+    /// Heartbeats, votes, leadership transfers: small and urgent.
     Control,
     /// Snapshot files.
     Files,

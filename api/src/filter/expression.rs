@@ -27,7 +27,7 @@ pub(super) enum Expression {
         texts: Vec<String>,
         negated: bool,
     },
-    /// A value, what is said of it, what is said of the truth of that, and so on. A list, so that it can be long without
+    /// A value and a chain of comparisons, each on the result of the one before. A list, so that it can be long without
     /// being deep.
     Said {
         what: Box<Expression>,

@@ -13,7 +13,6 @@ pub struct MessageView<'a> {
     pub size: usize,
     /// Checksum field as stored.
     pub body_crc: u32,
-    /// Queue number.
     pub queue: u32,
     /// The user's flag.
     pub flag: i32,
@@ -46,7 +45,6 @@ pub struct MessageView<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredMessage {
     pub topic: String,
-    /// Queue number.
     pub queue: u32,
     /// The user's flag.
     pub flag: i32,

@@ -51,7 +51,6 @@ pub const SYS_STORE_HOST_V6: i32 = 0x20;
 #[derive(Debug, Clone, Copy)]
 pub struct MessageParts<'a> {
     pub topic: &'a str,
-    /// Queue number.
     pub queue: u32,
     /// The user's flag.
     pub flag: i32,

@@ -19,7 +19,6 @@ pub struct PopHandle {
     pub pop_time: i64,
     /// For how long.
     pub invisible_time: i64,
-    /// Queue number.
     pub queue: u32,
     /// Queue offset, if the handle says it.
     pub offset: Option<i64>,
@@ -67,7 +66,6 @@ impl PopHandle {
 /// One message of an answer to a pop: queue, queue offset, and how often it was handed out before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PoppedPlace {
-    /// Queue number.
     pub queue: u32,
     /// Queue offset.
     pub offset: i64,

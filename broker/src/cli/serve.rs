@@ -22,7 +22,7 @@ use crate::process::threads::Threads;
 use crate::process::volume::Claims;
 use crate::standalone::{self, Standalone};
 
-/// How long handing over and closing may take.
+/// How long leadership transfers and closing may take.
 const STOP_MAX: Duration = Duration::from_secs(25);
 
 /// Start a whole cluster in this process.

@@ -30,18 +30,21 @@ fn leads(node: &str, term: u64) -> Leadership {
 }
 
 /// Asks to go, by the way to one group; true if it may.
-fn asks(ticket: &mut Ticket, group: u16) -> bool {
-    asks_over(ticket, group, 1)
+fn asks(ticket: &mut Ticket, raft_group: u16) -> bool {
+    asks_over(ticket, raft_group, 1)
 }
 
 fn number(connection: u64) -> NonZeroU64 {
     NonZeroU64::new(connection).expect("counted from 1")
 }
 
-fn asks_over(ticket: &mut Ticket, group: u16, connection: u64) -> bool {
+fn asks_over(ticket: &mut Ticket, raft_group: u16, connection: u64) -> bool {
     let waker = Waker::noop();
     let seen = leads("n1", 1);
-    let turn = ticket.poll_go(&Context::from_waker(waker), Some((group, &seen, number(connection))));
+    let turn = ticket.poll_go(
+        &Context::from_waker(waker),
+        Some((raft_group, &seen, number(connection))),
+    );
     matches!(turn, Poll::Ready(Ok(())))
 }
 

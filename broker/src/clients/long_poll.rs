@@ -22,7 +22,7 @@ struct Level {
     /// The queue's maximum offset.
     max_offset: i64,
     /// How often its open segment came or went while anybody waited.
-    handovers: u64,
+    moves: u64,
 }
 
 /// The table of parked pulls of one node, by topic and queue.
@@ -76,19 +76,19 @@ impl ParkedPulls {
         let waiting = queues.entry(queue).or_insert_with(|| Waiting {
             level: watch::Sender::new(Level {
                 max_offset: start,
-                handovers: 0,
+                moves: 0,
             }),
             pulls: 0,
         });
         waiting.pulls += 1;
         let level = waiting.level.subscribe();
-        let handovers = level.borrow().handovers;
+        let moves = level.borrow().moves;
         Ok(Parked {
             pulls: Arc::clone(self),
             topic: topic.to_owned(),
             queue,
             level,
-            handovers,
+            moves,
         })
     }
 
@@ -105,10 +105,10 @@ impl ParkedPulls {
     }
 
     /// Wakes all pulls that wait on a queue: its open segment came or went, or a consumer is to go on elsewhere.
-    pub fn handed_over(&self, topic: &str, queue: u32) {
+    pub fn moved(&self, topic: &str, queue: u32) {
         let table = self.table.lock();
         if let Some(waiting) = table.topics.get(topic).and_then(|queues| queues.get(&queue)) {
-            waiting.level.send_modify(|known| known.handovers += 1);
+            waiting.level.send_modify(|known| known.moves += 1);
         }
     }
 
@@ -151,8 +151,8 @@ pub struct Parked {
     topic: String,
     queue: u32,
     level: watch::Receiver<Level>,
-    /// The handovers that were before.
-    handovers: u64,
+    /// How often the queue had moved when this began to wait.
+    moves: u64,
 }
 
 /// Why a parked pull was woken.
@@ -169,10 +169,10 @@ pub enum Woken {
 impl Parked {
     /// Waits until the queue holds a message at `queue_offset`, its open segment comes or goes, or the node stops.
     pub async fn wait(&mut self, queue_offset: i64) -> Woken {
-        let before = self.handovers;
+        let before = self.moves;
         let level = self
             .level
-            .wait_for(|level| level.max_offset > queue_offset || level.handovers != before)
+            .wait_for(|level| level.max_offset > queue_offset || level.moves != before)
             .await
             .map(|level| *level);
         match level {
@@ -182,7 +182,7 @@ impl Parked {
             | Err(_) => Woken::Released,
             Ok(level) if level.max_offset > queue_offset => Woken::Appended,
             Ok(level) => {
-                self.handovers = level.handovers;
+                self.moves = level.moves;
                 Woken::HandedOver
             }
         }

@@ -191,7 +191,7 @@ impl Pace {
         self.longest_read_ms.fetch_max(millis(took), Ordering::Relaxed);
     }
 
-    /// What there is to tell, with what is counted now.
+    /// The figures to report, including the current `totals`.
     pub fn told(&self, totals: Totals, now: Instant) -> Told {
         self.look(|| totals, now);
         let running = now.saturating_duration_since(self.begun);

@@ -22,11 +22,9 @@ const SECOND: Duration = Duration::from_secs(1);
 /// A request to store messages.
 #[derive(Clone, Copy, Debug)]
 pub struct Sent<'a> {
-    /// The topic.
     pub topic: &'a str,
     /// The address and the producer group.
     pub client: (Ipv4Addr, &'a str),
-    /// Messages.
     pub messages: u64,
     /// Body bytes.
     pub bytes: u64,

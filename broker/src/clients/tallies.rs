@@ -46,7 +46,6 @@ impl Span {
 /// Messages and their bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Amount {
-    /// Messages.
     pub messages: u64,
     /// Stored bytes.
     pub bytes: u64,

@@ -126,11 +126,11 @@ impl Directory {
     }
 
     /// Notes that a Raft group took a message of a queue.
-    pub fn took_a_message(&self, owned: Owned<'_>, group: u16) {
+    pub fn took_a_message(&self, owned: Owned<'_>, raft_group: u16) {
         if let Owned::Queue(topic, queue) = owned
             && let Some(topic) = self.topic(topic)
         {
-            self.moved.took_a_message(&topic, queue, group);
+            self.moved.took_a_message(&topic, queue, raft_group);
         }
     }
 

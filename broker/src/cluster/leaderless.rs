@@ -25,13 +25,13 @@ struct Spell {
 
 impl Leaderless {
     /// Somebody looked for a group's leader, and there was one or not. True if there has been none for long.
-    pub fn looked(&self, group: u16, found: bool, now: Instant) -> bool {
+    pub fn looked(&self, raft_group: u16, found: bool, now: Instant) -> bool {
         let mut spells = self.0.lock();
         if found {
-            spells.remove(&group);
+            spells.remove(&raft_group);
             return false;
         }
-        let spell = spells.entry(group).or_insert(Spell { since: now, last: now });
+        let spell = spells.entry(raft_group).or_insert(Spell { since: now, last: now });
         if now.duration_since(spell.last) > FORGOTTEN_AFTER {
             spell.since = now;
         }

@@ -28,16 +28,16 @@ impl Leaderships {
     }
 
     /// Who leads a Raft group, as far as this process knows.
-    pub fn of(&self, group: u16) -> Leadership {
-        let Some(replica) = self.replicas.get(group) else {
-            return self.told.of(group);
+    pub fn of(&self, raft_group: u16) -> Leadership {
+        let Some(replica) = self.replicas.get(raft_group) else {
+            return self.told.of(raft_group);
         };
         let here = replica.group.leadership();
         if here.leader.is_some() {
             return here;
         }
         // A replica that is being filled has not heard of the others yet.
-        let told = self.told.of(group);
+        let told = self.told.of(raft_group);
         if told.term >= here.term && told.leader.as_deref() != Some(&self.node) {
             told
         } else {
@@ -46,39 +46,42 @@ impl Leaderships {
     }
 
     /// Whether requests have looked in vain for the leader of a group for longer than any election takes.
-    pub fn has_no_leader_for_long(&self, group: u16) -> bool {
-        let has_leader = self.of(group).leader.is_some();
-        self.leaderless.looked(group, has_leader, tokio::time::Instant::now())
+    pub fn has_no_leader_for_long(&self, raft_group: u16) -> bool {
+        let has_leader = self.of(raft_group).leader.is_some();
+        self.leaderless
+            .looked(raft_group, has_leader, tokio::time::Instant::now())
     }
 
     /// Returns when something else than `seen` is known.
-    pub async fn changed(&self, group: u16, seen: &Leadership) -> Leadership {
-        let Some(replica) = self.replicas.get(group) else {
-            return self.told.changed(group, seen).await;
+    pub async fn changed(&self, raft_group: u16, seen: &Leadership) -> Leadership {
+        let Some(replica) = self.replicas.get(raft_group) else {
+            return self.told.changed(raft_group, seen).await;
         };
         loop {
-            let (here, told) = (replica.group.leadership(), self.told.of(group));
-            let now = self.of(group);
+            let (here, told) = (replica.group.leadership(), self.told.of(raft_group));
+            let now = self.of(raft_group);
             if now != *seen {
                 return now;
             }
             tokio::select! {
                 _ = replica.group.leadership_changed(&here) => {}
-                _ = self.told.changed(group, &told) => {}
+                _ = self.told.changed(raft_group, &told) => {}
             }
         }
     }
 
     /// Returns once another node leads than `seen` says.
-    pub async fn succeeded(&self, group: u16, seen: &Leadership) {
+    pub async fn succeeded(&self, raft_group: u16, seen: &Leadership) {
         let mut now = seen.clone();
         while now.leader.is_none() || now.leader == seen.leader {
-            now = self.changed(group, &now).await;
+            now = self.changed(raft_group, &now).await;
         }
     }
 
     /// The replica that leads the group, if it is here.
-    pub fn led(&self, group: u16) -> Option<Arc<Replica>> {
-        self.replicas.get(group).filter(|replica| replica.group.is_leader())
+    pub fn led(&self, raft_group: u16) -> Option<Arc<Replica>> {
+        self.replicas
+            .get(raft_group)
+            .filter(|replica| replica.group.is_leader())
     }
 }

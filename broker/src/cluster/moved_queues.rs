@@ -81,10 +81,10 @@ impl MovedQueues {
     }
 
     /// A Raft group took a message of a queue: its segment is open.
-    pub fn took_a_message(&self, topic: &Topic, queue: u32, group: u16) {
+    pub fn took_a_message(&self, topic: &Topic, queue: u32, raft_group: u16) {
         let mut queues = self.queues.write();
         if let Some(known) = queues.get_mut(&(topic.id, queue))
-            && let Some(segment) = known.segments.iter().rev().find(|segment| segment.group == group)
+            && let Some(segment) = known.segments.iter().rev().find(|segment| segment.group == raft_group)
         {
             known.opened = known.opened.max(segment.generation);
         }
@@ -180,10 +180,10 @@ mod tests {
         }
     }
 
-    fn successor(generation: u32, group: u16, start: i64) -> Successor {
+    fn successor(generation: u32, raft_group: u16, start: i64) -> Successor {
         Successor {
             generation,
-            group,
+            group: raft_group,
             start,
         }
     }

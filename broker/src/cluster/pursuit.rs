@@ -91,11 +91,11 @@ impl Pursuit {
     }
 
     /// When to ask again after the leader `seen` surely did nothing; `None` if not.
-    pub fn later(&self, broker: &Broker, group: u16, seen: &Leadership) -> Option<Again> {
+    pub fn later(&self, broker: &Broker, raft_group: u16, seen: &Leadership) -> Option<Again> {
         let left = self.deadline.saturating_duration_since(Instant::now());
-        let is_hopeless = |from| broker.leaderships.has_no_leader_for_long(group) && Instant::now() > from;
+        let is_hopeless = |from| broker.leaderships.has_no_leader_for_long(raft_group) && Instant::now() > from;
         let over = left <= self.pause || self.hopeless_from.is_some_and(is_hopeless);
-        (!over).then(|| Again::Later(group, seen.clone()))
+        (!over).then(|| Again::Later(raft_group, seen.clone()))
     }
 
     /// Waits until then.

@@ -177,7 +177,7 @@ pub fn perhaps(answer: Option<bool>) -> Bytes {
     answer.map_or(Bytes::from_static(&[1, 0]), flag)
 }
 
-/// What [`perhaps`] made; `None` for what is no answer, too.
+/// The inverse of [`perhaps`]. A malformed answer is `None`, too.
 pub fn decode_perhaps(answer: &[u8]) -> Option<bool> {
     match answer {
         [0] => Some(false),

@@ -23,20 +23,20 @@ impl Sequences {
     }
 
     /// The next number of a Raft group.
-    pub fn next(&self, group: u16) -> ForwardMark {
-        self.next_of(group, 1)
+    pub fn next(&self, raft_group: u16) -> ForwardMark {
+        self.next_of(raft_group, 1)
     }
 
     /// The first of the next `count` numbers.
-    pub fn next_of(&self, group: u16, count: u64) -> ForwardMark {
+    pub fn next_of(&self, raft_group: u16, count: u64) -> ForwardMark {
         let known = self
             .next
             .read()
-            .get(&group)
+            .get(&raft_group)
             .map(|next| next.fetch_add(count, Ordering::Relaxed));
         let sequence = known.unwrap_or_else(|| {
             let mut table = self.next.write();
-            table.entry(group).or_default().fetch_add(count, Ordering::Relaxed)
+            table.entry(raft_group).or_default().fetch_add(count, Ordering::Relaxed)
         });
         ForwardMark {
             ingress: self.ingress,

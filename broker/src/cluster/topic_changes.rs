@@ -237,14 +237,20 @@ pub async fn heard(broker: &Broker, epoch: u64) {
     join_all(others).await;
 }
 
-/// Waits until the leader of `group` has its queues of a topic as they were in `version` or later: open, or gone.
-async fn carried_out(broker: &Arc<Broker>, group: u16, name: &str, version: u64, deadline: Instant) -> Result<(), u16> {
-    let ask = |group, seen: Leadership| async move {
+/// Waits until the leader of `raft_group` has its queues of a topic as they were in `version` or later: open, or gone.
+async fn carried_out(
+    broker: &Arc<Broker>,
+    raft_group: u16,
+    name: &str,
+    version: u64,
+    deadline: Instant,
+) -> Result<(), u16> {
+    let ask = |raft_group, seen: Leadership| async move {
         let has = match seen.leader.as_deref() {
-            Some(leader) if *leader == *broker.node => leader_has(broker, group, name, version).await,
+            Some(leader) if *leader == *broker.node => leader_has(broker, raft_group, name, version).await,
             Some(leader) => {
                 let call = Call::HasTopic {
-                    group,
+                    group: raft_group,
                     version,
                     topic: name,
                 };
@@ -254,21 +260,26 @@ async fn carried_out(broker: &Arc<Broker>, group: u16, name: &str, version: u64,
                     .is_ok_and(|answer| is_yes(&answer))
             }
             // Nothing was left in it, and it is no more.
-            None => !broker.metadata.read(|metadata| metadata.groups.contains_key(&group)),
+            None => !broker
+                .metadata
+                .read(|metadata| metadata.groups.contains_key(&raft_group)),
         };
         has.then_some(())
             .ok_or_else(|| Failure::Unavailable("it has not heard of the topic yet".to_owned()))
     };
     let pursuit = Pursuit::until(deadline.into()).without_giving_up();
-    pursuit.ask(broker, Owned::Group(group), ask).await.map_err(|_| group)
+    pursuit
+        .ask(broker, Owned::Group(raft_group), ask)
+        .await
+        .map_err(|_| raft_group)
 }
 
 /// Waits until the leader here has applied a topic's assignment of `version` or later, or that it is deleted; false if
 /// it does not lead.
-pub async fn leader_has(broker: &Broker, group: u16, topic: &str, version: u64) -> bool {
+pub async fn leader_has(broker: &Broker, raft_group: u16, topic: &str, version: u64) -> bool {
     let deadline = Instant::now() + HEARD_MAX;
     while Instant::now() < deadline {
-        let Some(replica) = broker.leaderships.led(group) else {
+        let Some(replica) = broker.leaderships.led(raft_group) else {
             return false;
         };
         let has = match replica.state.topic_version(topic) {
@@ -353,7 +364,7 @@ fn differences(feed: &Feed, replica: &Replica, changed: Option<Vec<String>>) -> 
 pub fn lacking(
     name: &str,
     (topic, epoch): (Option<&Topic>, u64),
-    group: u16,
+    raft_group: u16,
     here: Option<(u64, u64)>,
 ) -> Vec<Command> {
     if topic.is_some_and(|topic| here == Some((topic.id, topic.epoch))) {
@@ -365,7 +376,7 @@ pub fn lacking(
     };
     let is_same = |uid| topic.is_some_and(|topic| topic.id == uid);
     let mut commands = Vec::new();
-    match (topic.and_then(|topic| assignment(topic, group)), here) {
+    match (topic.and_then(|topic| assignment(topic, raft_group)), here) {
         (None, None) => {}
         // A copy that is behind must not delete what is newer than it.
         (None, Some((uid, version))) if !is_same(uid) && epoch > version => commands.push(delete(uid)),
@@ -387,14 +398,14 @@ pub fn lacking(
     commands
 }
 
-/// A topic's queues that are open in `group`; `None` if it has none there.
-fn assignment(topic: &Topic, group: u16) -> Option<Assignment> {
+/// A topic's queues that are open in `raft_group`; `None` if it has none there.
+fn assignment(topic: &Topic, raft_group: u16) -> Option<Assignment> {
     let open: Vec<OpenQueue> = topic
         .queues
         .iter()
         .zip(0..)
         .filter_map(|(segments, queue)| {
-            let segment = segments.last().filter(|segment| segment.group == group)?;
+            let segment = segments.last().filter(|segment| segment.group == raft_group)?;
             Some(OpenQueue {
                 queue,
                 generation: segment.generation,

@@ -45,8 +45,8 @@ impl Drains {
 }
 
 /// Moves out of a draining group, as many as one command starts.
-pub fn moves_out(metadata: &Metadata, group: u16) -> Vec<MoveRequest> {
-    let planned = planning::drain(metadata, group);
+pub fn moves_out(metadata: &Metadata, raft_group: u16) -> Vec<MoveRequest> {
+    let planned = planning::drain(metadata, raft_group);
     let requests = planned.iter().map(PlannedMove::request);
     requests.take(MOVES_PER_COMMAND_MAX).collect()
 }
@@ -114,8 +114,11 @@ mod tests {
             });
         }
 
-        fn drain(&mut self, group: u16, draining: bool) {
-            self.apply(Command::SetDraining { group, draining });
+        fn drain(&mut self, raft_group: u16, draining: bool) {
+            self.apply(Command::SetDraining {
+                group: raft_group,
+                draining,
+            });
         }
 
         fn start(&mut self, moves: Vec<MoveRequest>) -> Vec<u64> {
@@ -138,11 +141,11 @@ mod tests {
         }
 
         /// Drains a group of its coordinator slots: what is left are its queues.
-        fn drain_to_queues(&mut self, group: u16) {
-            self.drain(group, true);
+        fn drain_to_queues(&mut self, raft_group: u16) {
+            self.drain(raft_group, true);
             let is_slot = |request: &MoveRequest| request.topic == coordinator_slots::TOPIC;
-            let slots: Vec<_> = self.out_of(group).into_iter().filter(is_slot).collect();
-            assert_eq!(slots.len(), self.state.metadata().slots_in(group));
+            let slots: Vec<_> = self.out_of(raft_group).into_iter().filter(is_slot).collect();
+            assert_eq!(slots.len(), self.state.metadata().slots_in(raft_group));
             for id in self.start(slots) {
                 let outcome = MoveOutcome::Opened {
                     end_offset: 0,
@@ -151,11 +154,11 @@ mod tests {
                 };
                 self.apply(Command::EndMove { id, outcome, now_ms: 0 });
             }
-            assert_eq!(self.state.metadata().slots_in(group), 0);
+            assert_eq!(self.state.metadata().slots_in(raft_group), 0);
         }
 
-        fn out_of(&self, group: u16) -> Vec<MoveRequest> {
-            moves_out(self.state.metadata(), group)
+        fn out_of(&self, raft_group: u16) -> Vec<MoveRequest> {
+            moves_out(self.state.metadata(), raft_group)
         }
     }
 

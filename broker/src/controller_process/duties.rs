@@ -135,10 +135,10 @@ impl Duties {
         }
     }
 
-    async fn go_on_draining(&self, group: u16) {
+    async fn go_on_draining(&self, raft_group: u16) {
         let metadata = self.feed.snapshot();
         // Plans for many queues take a while.
-        let planned = blocking::spawn(move || drains::moves_out(&metadata, group));
+        let planned = blocking::spawn(move || drains::moves_out(&metadata, raft_group));
         let moves = planned.await.unwrap_or_default();
         if moves.is_empty() {
             return;
@@ -153,10 +153,10 @@ impl Duties {
         match self.group.propose(vec![command.encode()]).await {
             Ok(proposed) => match proposed.replies.first() {
                 // What changed meanwhile is seen the next time.
-                Some(Reply::Refused(refusal)) => debug!(%refusal, group, "go on with a drain"),
-                _ => info!(group, queues, "goes on with a drain"),
+                Some(Reply::Refused(refusal)) => debug!(%refusal, group = raft_group, "go on with a drain"),
+                _ => info!(group = raft_group, queues, "goes on with a drain"),
             },
-            Err(error) => debug!(%error, group, "go on with a drain"),
+            Err(error) => debug!(%error, group = raft_group, "go on with a drain"),
         }
     }
 

@@ -62,7 +62,6 @@ pub struct View<'a> {
 pub struct Start {
     /// Which.
     pub moves: Vec<MoveRequest>,
-    /// Why.
     pub reason: &'static str,
 }
 

@@ -114,8 +114,11 @@ impl Cluster {
         });
     }
 
-    fn drain(&mut self, group: u16, draining: bool) {
-        self.apply(Command::SetDraining { group, draining });
+    fn drain(&mut self, raft_group: u16, draining: bool) {
+        self.apply(Command::SetDraining {
+            group: raft_group,
+            draining,
+        });
     }
 
     fn open_group(&self, topic: &str, queue: u32) -> u16 {

@@ -3,7 +3,7 @@
 //! For each move the new group *reserves* the generation, then this group *seals* its segment, which is the point of no
 //! return, and the new group *opens* the generation with the queue's state. Then the controllers are told, and this
 //! group forgets the state. A large state is mostly sent before the seal (`queue_moves/copy.rs`).
-//! `state/topics/handover.rs` has the steps. The next step always follows from this group's state and the metadata, so
+//! `state/topics/moves.rs` has the steps. The next step always follows from this group's state and the metadata, so
 //! a new leader goes on where the last one stopped, and no controller is needed between the seal and the opening. If
 //! the new group cannot take the queue, the move is cancelled before the seal: in this group's log, then in the
 //! other's, then at the controllers.
@@ -33,7 +33,7 @@ use crate::process::fail_point;
 use crate::process::tasks::stopped;
 use crate::replica::Replica;
 use crate::replica::offset_commits::OffsetCommits;
-use crate::state::topics::handover::Sealed;
+use crate::state::topics::moves::Sealed;
 use crate::state::{Command, QueueState, Reply, State, Step};
 
 pub use steps::{relay, serve};

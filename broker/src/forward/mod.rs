@@ -200,9 +200,9 @@ fn look(broker: &Broker, owned: Owned<'_>, before: Option<u16>) -> Result<(u16, 
 const HERE: NonZeroU64 = NonZeroU64::MIN;
 
 /// The way that this send may share with others. `None` if the leader is a guess or not connected: the send goes alone.
-fn way<'a>(broker: &Broker, owned: Owned<'_>, group: u16, seen: &'a Leadership) -> Option<Way<'a>> {
+fn way<'a>(broker: &Broker, owned: Owned<'_>, raft_group: u16, seen: &'a Leadership) -> Option<Way<'a>> {
     let connection = connection_to(broker, seen).filter(|_| !broker.directory.owner_is_hearsay(owned))?;
-    Some((group, seen, connection))
+    Some((raft_group, seen, connection))
 }
 
 /// The connection to the leader, if that is known and connected.
@@ -279,10 +279,10 @@ async fn attempt(
 }
 
 /// Some node with a replica of the group, a living one if there is one: it knows who leads.
-fn any_member(broker: &Broker, group: u16) -> Option<String> {
+fn any_member(broker: &Broker, raft_group: u16) -> Option<String> {
     let mut members: Vec<String> = broker.metadata.read(|metadata| {
-        let group = metadata.groups.get(&group)?;
-        Some(group.members.iter().map(|replica| replica.node.clone()).collect())
+        let raft_group = metadata.groups.get(&raft_group)?;
+        Some(raft_group.members.iter().map(|replica| replica.node.clone()).collect())
     })?;
     members.retain(|node| *node != broker.node);
     let living: Vec<&String> = members.iter().filter(|node| broker.peers.is_living(node)).collect();
@@ -292,10 +292,10 @@ fn any_member(broker: &Broker, group: u16) -> Option<String> {
     }
 }
 
-/// Returns once another node leads than `seen` says, and the one before has had the time to answer: one that handed
-/// over does, a silent one never will.
-async fn superseded(leaderships: &Leaderships, group: u16, seen: &Leadership) {
-    leaderships.succeeded(group, seen).await;
+/// Returns once another node leads than `seen` says, and the one before has had the time to answer: it does after a
+/// leadership transfer, and never if it is silent.
+async fn superseded(leaderships: &Leaderships, raft_group: u16, seen: &Leadership) {
+    leaderships.succeeded(raft_group, seen).await;
     tokio::time::sleep(ANSWER_OF_OLD_LEADER_MAX).await;
 }
 
@@ -409,12 +409,14 @@ fn failed(node: &str, error: &io::Error) -> Failure {
 }
 
 /// Learns who leads a Raft group from what a node answered.
-fn note_leader(leaderships: &Leaderships, group: u16, node: &str, failure: Option<&Failure>) {
+fn note_leader(leaderships: &Leaderships, raft_group: u16, node: &str, failure: Option<&Failure>) {
     match failure {
-        Some(Failure::NotLeader { leader: Some(leader) }) if leader != node => leaderships.told.hint(group, leader),
+        Some(Failure::NotLeader { leader: Some(leader) }) if leader != node => {
+            leaderships.told.hint(raft_group, leader)
+        }
         // These come from the leader.
         Some(Failure::Moved(_) | Failure::Busy(_)) => {}
-        Some(_) => leaderships.told.forget(group, node),
-        None => leaderships.told.hint(group, node),
+        Some(_) => leaderships.told.forget(raft_group, node),
+        None => leaderships.told.hint(raft_group, node),
     }
 }

@@ -64,10 +64,10 @@ impl Tries {
     }
 
     /// The number by which the Raft group will know it again; the same as before, if it was asked before.
-    pub(super) fn mark(&mut self, broker: &Broker, group: u16) -> Option<ForwardMark> {
+    pub(super) fn mark(&mut self, broker: &Broker, raft_group: u16) -> Option<ForwardMark> {
         let mark = (self.repeat == Repeat::Recognised).then(|| match self.number {
-            Some((before, mark)) if before == group => mark,
-            _ => self.number.insert((group, broker.sequences.next(group))).1,
+            Some((before, mark)) if before == raft_group => mark,
+            _ => self.number.insert((raft_group, broker.sequences.next(raft_group))).1,
         })?;
         Some(ForwardMark {
             repeated: self.uncertain.is_some(),

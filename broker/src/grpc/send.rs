@@ -68,7 +68,7 @@ pub(super) async fn send(call: Call, mut request: SendMessageRequest) -> Result<
     }
 }
 
-/// The message of a request with only one that passes all checks, with nothing to wait for. Else the request, for [`send`].
+/// Takes the message of a request that has one valid message and needs no waiting. Else returns the request, for [`send`].
 pub(super) fn at_once(
     broker: &Broker,
     mut request: SendMessageRequest,

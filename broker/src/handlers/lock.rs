@@ -98,8 +98,8 @@ struct Question<'a> {
 
 impl Question<'_> {
     /// Asks a Raft group for its part, or the owners of each of the queues if one has left it.
-    async fn part(&self, group: u16, queues: Vec<MessageQueue>) -> Vec<Result<RemotingCommand, Failure>> {
-        match self.ask(Owned::Group(group), queues.clone()).await {
+    async fn part(&self, raft_group: u16, queues: Vec<MessageQueue>) -> Vec<Result<RemotingCommand, Failure>> {
+        match self.ask(Owned::Group(raft_group), queues.clone()).await {
             Err(Failure::Moved(_)) => {
                 let mut answers = Vec::with_capacity(queues.len());
                 for some in queues.chunks(ONE_BY_ONE_MAX) {

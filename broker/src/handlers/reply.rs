@@ -47,16 +47,16 @@ pub async fn reply(
         Failure::answer(response::SYSTEM_ERROR, remark)
     })?;
     let push = push(request, &header, sent, (origin, broker.clock.now_ms()));
-    match hand_over(broker, requester, &push).await {
+    match deliver(broker, requester, &push).await {
         Outcome::Answered(answer) if answer.code == response::SUCCESS => Ok(answer_to(request, &header)),
         outcome => Err(Failure::answer(
             response::SYSTEM_ERROR,
-            not_handed_over(requester, &outcome),
+            not_delivered(requester, &outcome),
         )),
     }
 }
 
-fn not_handed_over(requester: &str, outcome: &Outcome) -> String {
+fn not_delivered(requester: &str, outcome: &Outcome) -> String {
     match outcome {
         Outcome::Absent => format!("push reply message fail, channel of <{requester}> not found."),
         Outcome::Busy => format!("push reply message to {requester} fail, it has too many requests to answer"),
@@ -68,7 +68,7 @@ fn not_handed_over(requester: &str, outcome: &Outcome) -> String {
     }
 }
 
-async fn hand_over(broker: &Arc<Broker>, requester: &str, push: &RemotingCommand) -> Outcome {
+async fn deliver(broker: &Arc<Broker>, requester: &str, push: &RemotingCommand) -> Outcome {
     let deadline = Instant::now() + FOUND_WITHIN;
     let mut pause = LOOK_AGAIN;
     loop {

@@ -23,19 +23,23 @@ const OPERATION_TIME_MAX: Duration = Duration::from_secs(10);
 const FRESH_READ_WAIT_MAX: Duration = Duration::from_millis(2_500);
 
 /// What the leader of a Raft group answers, or the replica here when no leader can be reached.
-pub async fn read<T: DeserializeOwned>(broker: &Arc<Broker>, group: u16, part: &ReadPart) -> Result<Read<T>, Problem> {
-    let Read { value, stale } = read_plain(broker, group, part).await?;
-    let value = serde_json::from_value(value).map_err(|error| garbled(&broker.directory, group, &error))?;
+pub async fn read<T: DeserializeOwned>(
+    broker: &Arc<Broker>,
+    raft_group: u16,
+    part: &ReadPart,
+) -> Result<Read<T>, Problem> {
+    let Read { value, stale } = read_plain(broker, raft_group, part).await?;
+    let value = serde_json::from_value(value).map_err(|error| garbled(&broker.directory, raft_group, &error))?;
     Ok(Read { value, stale })
 }
 
-async fn read_plain(broker: &Arc<Broker>, group: u16, part: &ReadPart) -> Result<Read<Value>, Problem> {
-    let problem = match at_leader(broker, group, &Part::Read(part.clone())).await {
+async fn read_plain(broker: &Arc<Broker>, raft_group: u16, part: &ReadPart) -> Result<Read<Value>, Problem> {
+    let problem = match at_leader(broker, raft_group, &Part::Read(part.clone())).await {
         Ok(answer) => return Ok(Read::fresh(answer.body)),
         Err(problem) if problem.may_pass() => problem,
         Err(problem) => return Err(problem),
     };
-    match broker.replicas.get(group) {
+    match broker.replicas.get(raft_group) {
         Some(replica) => Ok(Read {
             value: serve_read(broker, &replica, part).await?,
             stale: true,
@@ -59,20 +63,24 @@ pub async fn read_all<T: DeserializeOwned>(
 /// Has the leader of a Raft group do something.
 pub async fn write<T: DeserializeOwned>(
     broker: &Arc<Broker>,
-    group: u16,
+    raft_group: u16,
     part: WritePart,
 ) -> Result<Answer<T>, Problem> {
-    let Answer { status, body, epoch } = at_leader(broker, group, &Part::Write(part)).await?;
-    let body = serde_json::from_value(body).map_err(|error| garbled(&broker.directory, group, &error).unknown())?;
+    let Answer { status, body, epoch } = at_leader(broker, raft_group, &Part::Write(part)).await?;
+    let body =
+        serde_json::from_value(body).map_err(|error| garbled(&broker.directory, raft_group, &error).unknown())?;
     Ok(Answer { status, body, epoch })
 }
 
-fn garbled(directory: &Directory, group: u16, error: &serde_json::Error) -> Problem {
-    Problem::unavailable(format!("garbled answer of {}: {error}", directory.group_name(group)))
+fn garbled(directory: &Directory, raft_group: u16, error: &serde_json::Error) -> Problem {
+    Problem::unavailable(format!(
+        "garbled answer of {}: {error}",
+        directory.group_name(raft_group)
+    ))
 }
 
 /// Has the leader of a Raft group do its part, here or one hop away.
-pub async fn at_leader(broker: &Arc<Broker>, group: u16, part: &Part) -> Result<Answer, Problem> {
+pub async fn at_leader(broker: &Arc<Broker>, raft_group: u16, part: &Part) -> Result<Answer, Problem> {
     let patience = if part.is_write() {
         OPERATION_TIME_MAX
     } else {
@@ -81,12 +89,12 @@ pub async fn at_leader(broker: &Arc<Broker>, group: u16, part: &Part) -> Result<
     let deadline = Instant::now() + patience;
     let mut pursuit = Pursuit::until(deadline.into()).without_giving_up();
     loop {
-        let seen = broker.leaderships.of(group);
-        let problem = match attempt(broker, group, part, seen.leader.as_deref(), deadline).await {
+        let seen = broker.leaderships.of(raft_group);
+        let problem = match attempt(broker, raft_group, part, seen.leader.as_deref(), deadline).await {
             Err(problem) if problem.may_pass() => problem,
             outcome => return outcome,
         };
-        let Some(again) = pursuit.later(broker, group, &seen) else {
+        let Some(again) = pursuit.later(broker, raft_group, &seen) else {
             return Err(if part.is_write() { problem.refused() } else { problem });
         };
         pursuit.wait(broker, again).await;
@@ -95,14 +103,14 @@ pub async fn at_leader(broker: &Arc<Broker>, group: u16, part: &Part) -> Result<
 
 async fn attempt(
     broker: &Arc<Broker>,
-    group: u16,
+    raft_group: u16,
     part: &Part,
     leader: Option<&str>,
     deadline: Instant,
 ) -> Result<Answer, Problem> {
     match leader {
-        Some(leader) if leader != broker.node => call_leader(broker, leader, group, part, deadline).await,
-        Some(_) => match broker.replicas.get(group) {
+        Some(leader) if leader != broker.node => call_leader(broker, leader, raft_group, part, deadline).await,
+        Some(_) => match broker.replicas.get(raft_group) {
             Some(replica) => serve(broker, &replica, part, deadline).await,
             None => Err(Problem::not_leader()),
         },
@@ -113,12 +121,12 @@ async fn attempt(
 async fn call_leader(
     broker: &Broker,
     leader: &str,
-    group: u16,
+    raft_group: u16,
     part: &Part,
     deadline: Instant,
 ) -> Result<Answer, Problem> {
     let mut request = BytesMut::new();
-    request.put_u16(group);
+    request.put_u16(raft_group);
     request.extend(serde_json::to_vec(part).map_err(|error| Problem::malformed(error.to_string()))?);
     let asked = broker
         .peers
@@ -126,7 +134,7 @@ async fn call_leader(
     let reply = match asked.await {
         Ok(reply) => reply,
         Err(error) if peer::surely_not_sent(&error) => {
-            broker.leaderships.told.forget(group, leader);
+            broker.leaderships.told.forget(raft_group, leader);
             return Err(Problem::not_leader());
         }
         Err(error) => {
@@ -138,7 +146,7 @@ async fn call_leader(
         Ok(Reply::Answer(answer)) => Ok(answer),
         Ok(Reply::Problem(problem)) => {
             if problem.not_leader {
-                broker.leaderships.told.forget(group, leader);
+                broker.leaderships.told.forget(raft_group, leader);
             }
             Err(problem)
         }

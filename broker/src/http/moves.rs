@@ -254,8 +254,11 @@ pub async fn reopen(broker: &Arc<Broker>, group: &str) -> Result<Answer<Moves>, 
     Ok(Answer::ok(Moves::default(), epoch(broker)))
 }
 
-async fn set_draining(broker: &Arc<Broker>, group: u16, draining: bool) -> Result<(), Problem> {
-    let command = Command::SetDraining { group, draining };
+async fn set_draining(broker: &Arc<Broker>, raft_group: u16, draining: bool) -> Result<(), Problem> {
+    let command = Command::SetDraining {
+        group: raft_group,
+        draining,
+    };
     let reply = broker.controllers.propose(command).await?;
     arrived(broker, reply.epoch()).await?;
     Ok(())

@@ -8,9 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Part {
-    /// To tell something.
     Read(ReadPart),
-    /// To do something.
     Write(WritePart),
 }
 
@@ -21,13 +19,9 @@ pub enum ReadPart {
     /// How the Raft group is.
     Group,
     /// How far its queues of a topic reach.
-    Queues {
-        /// The topic.
-        topic: String,
-    },
+    Queues { topic: String },
     /// Messages for a topic that wait there.
     Waiting {
-        /// The topic.
         topic: String,
         /// Half messages alone.
         undecided: bool,
@@ -48,9 +42,7 @@ pub enum ReadPart {
     },
     /// Messages from a queue offset on.
     Place {
-        /// The topic.
         topic: String,
-        /// The queue.
         queue: u32,
         /// The first queue offset.
         offset: i64,
@@ -59,9 +51,7 @@ pub enum ReadPart {
     },
     /// Messages with a key.
     Key {
-        /// The topic.
         topic: String,
-        /// The key.
         key: String,
         /// At most so many.
         max: usize,
@@ -80,10 +70,7 @@ pub enum WritePart {
     /// Have all live replicas compute a digest at one log index.
     Digest,
     /// Give the leadership to a node.
-    TransferLeader {
-        /// The node.
-        node: String,
-    },
+    TransferLeader { node: String },
 }
 
 impl Part {

@@ -92,7 +92,7 @@ pub async fn time_spans(
             delay_time: next.map_or(0, |at| (broker.clock.now_ms() - at).max(0)),
             max_time_stamp: bounds.last_store_time.max(0),
             message_queue: broker.message_queue(header.topic, queue),
-            // Of the whole queue, which only who asked can tell.
+            // The asking node fills this in: it needs the whole queue.
             min_time_stamp: 0,
         });
     }

@@ -173,7 +173,7 @@ impl Pull {
         }
     }
 
-    /// What the client subscribed to, since it looks at the answer under that. Else what its consumer group did: as the
+    /// The client's own subscription, because it filters the answer by that. Else that of its consumer group: as the
     /// coordinator knows it, if that has a replica here, or as other clients told this node.
     fn subscription(&self, broker: &Broker) -> Option<Subscription> {
         if let Some(own) = &self.own_subscription {

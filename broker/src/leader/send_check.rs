@@ -1,4 +1,4 @@
-//! What a message has to be to be taken, whichever door it comes through: what official producers would not send is refused.
+//! The checks of a new message, for all protocols. A message that official producers would not send is refused.
 //! An empty body, for one, stops consumers of the 4.9 line for good.
 //!
 //! A copy of a stored message is not judged again: what was taken once can be consumed again and buried. Leaders know

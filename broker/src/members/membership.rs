@@ -51,9 +51,9 @@ pub fn notify_consumers(connections: &ConnectionTable, consumer_group: &str) {
 }
 
 /// Tells nodes without a replica of the coordinator to look at the group again, too: clients may be connected there.
-pub fn notify_other_nodes(broker: &Arc<Broker>, group: u16, consumer_group: String) {
+pub fn notify_other_nodes(broker: &Arc<Broker>, raft_group: u16, consumer_group: String) {
     let with_replica = broker.metadata.read(|metadata| {
-        let members = metadata.groups.get(&group).map(|group| &group.members);
+        let members = metadata.groups.get(&raft_group).map(|raft_group| &raft_group.members);
         let nodes = members.into_iter().flatten().map(|replica| replica.node.clone());
         nodes.collect::<HashSet<_>>()
     });

@@ -72,9 +72,9 @@ impl Events for NodeEvents {
         }
     }
 
-    fn handed_over(&self, topic: &str, queue: u32) {
-        self.load.handed_over(topic, queue, Instant::now());
-        self.parked.handed_over(topic, queue);
+    fn moved(&self, topic: &str, queue: u32) {
+        self.load.moved(topic, queue, Instant::now());
+        self.parked.moved(topic, queue);
         self.pop_waits.ready(topic);
     }
 
@@ -87,7 +87,7 @@ impl Events for NodeEvents {
     }
 
     fn offset_reset(&self, topic: &str, queue: u32) {
-        self.parked.handed_over(topic, queue);
+        self.parked.moved(topic, queue);
     }
 
     fn membership_changed(&self, consumer_group: &str) {

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
-use super::hand_over::{is_level, may_hand_over};
+use super::leadership_transfer::{is_level, may_transfer};
 use super::member_change::{self, Step};
 use super::{slow_disk, wrong_clock};
 use crate::cluster::{Broker, topic_changes};
@@ -78,9 +78,13 @@ pub async fn keep(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::R
             continue;
         }
         let since = *level_since.get_or_insert_with(Instant::now);
-        if since.elapsed() >= LEVEL_FOR && may_hand_over(&broker.replicas) {
+        if since.elapsed() >= LEVEL_FOR && may_transfer(&broker.replicas) {
             level_since = None;
-            info!(group = replica.name, to = group.preferred, "hands leadership back");
+            info!(
+                group = replica.name,
+                to = group.preferred,
+                "transfers its leadership back"
+            );
             if let Err(error) = replica.group.transfer_leader(Some(&group.preferred)).await {
                 warn!(group = replica.name, %error, "hand leadership back");
             }
@@ -123,17 +127,17 @@ async fn take(broker: &Broker, replica: &Replica, group: &RaftGroup, step: Step)
                 fail_point::reached(fail_point::MEMBERS_SET);
                 changed.map_err(|error| error.to_string())
             }
-            Step::HandOver => {
+            Step::TransferLeadership => {
                 // Otherwise to the replica with the longest log.
                 let preferred = preferred_may_lead(broker, replica, group).then_some(group.preferred.as_str());
                 info!(
                     group = name,
                     to = preferred,
-                    "hands leadership over: the replica here goes"
+                    "transfers its leadership: the replica here goes"
                 );
-                let handed_over = replica.group.transfer_leader(preferred).await;
-                fail_point::reached(fail_point::HANDED_OVER);
-                handed_over.map_err(|error| error.to_string())
+                let transferred = replica.group.transfer_leader(preferred).await;
+                fail_point::reached(fail_point::LEADERSHIP_TRANSFERRED);
+                transferred.map_err(|error| error.to_string())
             }
             Step::EndReplica(id) => {
                 info!(group = name, replica = id, "a replica is no member any more");

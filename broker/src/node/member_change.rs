@@ -2,7 +2,7 @@
 //!
 //! A staying replica gets its vote in the same step in which others lose theirs, so a group is never larger than asked
 //! for and a dead replica never counts beside its replacement. A leader that is to go first gives the others their
-//! votes, then hands leadership over; the next one removes it. A replica is struck off the metadata when a committed
+//! votes, then transfers its leadership; the next one removes it. A replica is struck off the metadata when a committed
 //! entry says that it is no member: only then may its node close it.
 
 use flotilla_controller::metadata::RaftGroup;
@@ -13,7 +13,7 @@ pub enum Step {
     /// Exactly these are members, all with a vote: replica ids and nodes.
     SetMembers(Vec<(u64, String)>),
     /// Another one must lead: this replica goes.
-    HandOver,
+    TransferLeadership,
     /// This replica is gone.
     EndReplica(u64),
 }
@@ -38,7 +38,7 @@ pub fn next(group: &RaftGroup, own: u64, status: &GroupStatus) -> Option<Step> {
     }
     if !own_stays {
         // Alone it is the last one of a Raft group that nobody else takes part in.
-        return (wanted.len() > 1).then_some(Step::HandOver);
+        return (wanted.len() > 1).then_some(Step::TransferLeadership);
     }
     let gone = group.members.iter().find(|member| member.leaving);
     gone.map(|member| Step::EndReplica(member.id))
@@ -100,10 +100,13 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_goes_hands_over_first() {
+    fn a_leader_that_goes_transfers_its_leadership_first() {
         let wanted = group(&[-1, 2, 3, 4]);
         assert_eq!(next(&wanted, 1, &status(&[1, 2, 3], &[])), set(&[2, 3, 4, 1]));
-        assert_eq!(next(&wanted, 1, &status(&[1, 2, 3, 4], &[])), Some(Step::HandOver));
+        assert_eq!(
+            next(&wanted, 1, &status(&[1, 2, 3, 4], &[])),
+            Some(Step::TransferLeadership)
+        );
         assert_eq!(next(&wanted, 2, &status(&[1, 2, 3, 4], &[])), set(&[2, 3, 4]));
     }
 

@@ -13,11 +13,11 @@ mod audit;
 mod damage;
 mod disk_level;
 mod events;
-mod hand_over;
 mod history;
 mod introduction;
 mod last_time;
 mod leader_duties;
+mod leadership_transfer;
 mod listeners;
 mod log_files;
 mod member_change;
@@ -71,7 +71,7 @@ use introduction::Introduction;
 use replica_keeper::ReplicaKeeper;
 
 /// How long a planned stop waits for other leaders.
-const HAND_OVER_WAIT_MAX: Duration = Duration::from_secs(5);
+const TRANSFER_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long a node with a copy of the metadata waits for controllers to say which cluster they are of.
 const OTHER_CLUSTER_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How often a planned stop looks whether all clients have left.
@@ -281,7 +281,7 @@ impl Node {
                 () = tokio::time::sleep(patience) => {}
                 () = hurry => {}
             }
-            self.hand_over().await;
+            self.transfer_leaderships().await;
         }
         self.stop_clients.send_replace(true);
         self.clients.join("client ports").await;
@@ -292,16 +292,16 @@ impl Node {
         info!(node_id = self.broker.node, "stopped");
     }
 
-    async fn hand_over(&self) {
+    async fn transfer_leaderships(&self) {
         let led = self.broker.replicas.led();
-        let handed_over = led.iter().map(|replica| async move {
-            match timeout(HAND_OVER_WAIT_MAX, replica.group.transfer_leader(None)).await {
+        let transferred = led.iter().map(|replica| async move {
+            match timeout(TRANSFER_WAIT_MAX, replica.group.transfer_leader(None)).await {
                 Ok(Ok(())) => info!(group = replica.name, "handed leadership over"),
                 Ok(Err(error)) => warn!(group = replica.name, %error, "hand leadership over"),
                 Err(_) => warn!(group = replica.name, "nobody took leadership over in time"),
             }
         });
-        join_all(handed_over).await;
+        join_all(transferred).await;
     }
 
     /// Returns once no client is connected to any node. A client connected elsewhere may have this node in its routes,

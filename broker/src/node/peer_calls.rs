@@ -72,10 +72,13 @@ async fn serve_sends(broker: &Arc<Broker>, sends: &Sends<'_>) -> Bytes {
 }
 
 /// The replica of a Raft group that this node leads; otherwise the failure names the leader.
-fn led_here(broker: &Broker, group: u16) -> Result<Arc<Replica>, Failure> {
-    let replica = broker.replicas.get(group).filter(|replica| replica.group.is_leader());
+fn led_here(broker: &Broker, raft_group: u16) -> Result<Arc<Replica>, Failure> {
+    let replica = broker
+        .replicas
+        .get(raft_group)
+        .filter(|replica| replica.group.is_leader());
     replica.ok_or_else(|| Failure::NotLeader {
-        leader: broker.leaderships.of(group).leader.as_deref().map(str::to_owned),
+        leader: broker.leaderships.of(raft_group).leader.as_deref().map(str::to_owned),
     })
 }
 

@@ -565,7 +565,7 @@ async fn found(broker: Arc<Broker>, replica: Arc<Replica>) {
 
 /// Waits a moment until enough replicas take part for the first election to succeed: an early election costs an
 /// election timeout.
-async fn majority_takes_part(broker: &Broker, group: u16, members: &[(u64, String)]) {
+async fn majority_takes_part(broker: &Broker, raft_group: u16, members: &[(u64, String)]) {
     let deadline = Instant::now() + FIRST_ELECTION_WAIT_MAX;
     let others: Vec<&String> = members
         .iter()
@@ -578,7 +578,7 @@ async fn majority_takes_part(broker: &Broker, group: u16, members: &[(u64, Strin
         let taking_part = answers
             .iter()
             .flatten()
-            .filter(|info| info.replicas.contains_key(&group));
+            .filter(|info| info.replicas.contains_key(&raft_group));
         if taking_part.count() >= others.len().div_ceil(2) {
             return;
         }

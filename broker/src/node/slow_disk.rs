@@ -1,7 +1,7 @@
 //! Leadership leaves a node whose disk is slow.
 //!
 //! A message is answered only when it is on the leader's disk, too: one slow disk slows down all that its node leads, and
-//! nothing that it follows in. So the node compares its disk with the other nodes' disks, and hands over one Raft group
+//! nothing that it follows in. So the node compares its disk with the other nodes' disks, and transfers one leadership
 //! after another to nodes that write more quickly. Leadership comes back as after a restart (`leader_duties.rs`) once the
 //! disk is quick again, which shows by what the node writes as a follower.
 
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::hand_over::hand_over_one;
+use super::leadership_transfer::transfer_one;
 use crate::cluster::Broker;
 use crate::peer::Peers;
 use crate::process::tasks::stopped;
@@ -22,7 +22,7 @@ const SLOW: Duration = Duration::from_millis(25);
 const TIMES_SLOWER: u32 = 4;
 /// Looks in a row, each at new syncs, at which the disk must be slow.
 const SLOW_LOOKS: u32 = 5;
-/// Hands over what this node leads while its disk is slow, until `stop`.
+/// Transfers this node's leaderships while its disk is slow, until `stop`.
 pub async fn watch(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
     let (mut slow_looks, mut seen, mut turn) = (0, 0, 0);
     let mut ticks = tokio::time::interval(LOOK_INTERVAL);
@@ -49,7 +49,7 @@ pub async fn watch(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
             turn += 1;
             let quicker = |node: &str| sync_time(&broker.peers, node).is_some_and(|theirs| is_slow(own, theirs));
             let reason = format!("the disk here is slow: {} ms", own.as_millis());
-            hand_over_one(&broker, turn, &reason, quicker).await;
+            transfer_one(&broker, turn, &reason, quicker).await;
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Every process compares its clock with the nodes' clocks ([`crate::process::clock`]). A process whose clock is wrong says so and
-//! hands over what it leads; leadership comes back as after a restart (`leader_duties.rs`) once the clock is right.
+//! transfers its leaderships; leadership comes back as after a restart (`leader_duties.rs`) once the clock is right.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::hand_over::hand_over_one;
+use super::leadership_transfer::transfer_one;
 use crate::cluster::Broker;
 use crate::process::clock::Clock;
 use crate::process::clock::Verdict;
@@ -37,7 +37,7 @@ pub async fn watch(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
             }
             if matches!(verdict, Verdict::Wrong(_)) {
                 turn += 1;
-                hand_over_one(&broker, turn, "the clock here is wrong", |node| {
+                transfer_one(&broker, turn, "the clock here is wrong", |node| {
                     may_lead(&broker.clock, node)
                 })
                 .await;

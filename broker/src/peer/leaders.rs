@@ -34,17 +34,17 @@ struct Known {
 
 impl Leaders {
     /// What is known of a Raft group.
-    pub fn of(&self, group: u16) -> Leadership {
+    pub fn of(&self, raft_group: u16) -> Leadership {
         let groups = self.groups.read();
         groups
-            .get(&group)
+            .get(&raft_group)
             .map(|known| known.borrow().leadership.clone())
             .unwrap_or_default()
     }
 
     /// Returns when something else than `seen` is known.
-    pub async fn changed(&self, group: u16, seen: &Leadership) -> Leadership {
-        let mut known = self.entry(group, watch::Sender::subscribe);
+    pub async fn changed(&self, raft_group: u16, seen: &Leadership) -> Leadership {
+        let mut known = self.entry(raft_group, watch::Sender::subscribe);
         let changed = known.wait_for(|known| known.leadership != *seen).await;
         let changed = changed.map(|known| known.leadership.clone());
         match changed {
@@ -55,8 +55,8 @@ impl Leaders {
     }
 
     /// A member said who leads.
-    pub fn learn(&self, group: u16, term: u64, leader: Option<&str>) {
-        self.entry(group, |known| {
+    pub fn learn(&self, raft_group: u16, term: u64, leader: Option<&str>) {
+        self.entry(raft_group, |known| {
             known.send_if_modified(|Known { leadership, confirmed }| {
                 if leader.is_some() && (term, leader) == (leadership.term, leadership.leader.as_deref()) {
                     *confirmed = Some(Instant::now());
@@ -78,8 +78,8 @@ impl Leaders {
     }
 
     /// A node that was taken for the leader says that `leader` leads, in a term it did not name.
-    pub fn hint(&self, group: u16, leader: &str) {
-        self.entry(group, |known| {
+    pub fn hint(&self, raft_group: u16, leader: &str) {
+        self.entry(raft_group, |known| {
             known.send_if_modified(|Known { leadership, confirmed }| {
                 let differs = leadership.leader.as_deref() != Some(leader);
                 if differs {
@@ -92,8 +92,8 @@ impl Leaders {
     }
 
     /// The node taken for the leader does not answer, or does not lead.
-    pub fn forget(&self, group: u16, leader: &str) {
-        self.entry(group, |known| {
+    pub fn forget(&self, raft_group: u16, leader: &str) {
+        self.entry(raft_group, |known| {
             known.send_if_modified(|known| {
                 let was = known.leadership.leader.as_deref() == Some(leader);
                 if was {
@@ -123,11 +123,11 @@ impl Leaders {
         }
     }
 
-    fn entry<T>(&self, group: u16, with: impl FnOnce(&watch::Sender<Known>) -> T) -> T {
-        if let Some(known) = self.groups.read().get(&group) {
+    fn entry<T>(&self, raft_group: u16, with: impl FnOnce(&watch::Sender<Known>) -> T) -> T {
+        if let Some(known) = self.groups.read().get(&raft_group) {
             return with(known);
         }
-        with(self.groups.write().entry(group).or_default())
+        with(self.groups.write().entry(raft_group).or_default())
     }
 }
 

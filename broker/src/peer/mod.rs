@@ -7,7 +7,7 @@
 //!
 //! Holds: a connection dialled by name is answered by the node of that name or refused; where that is, is asked at every
 //! connect (`names.rs`); every buffer has a named limit. A killed process resets its connections (linger 0), so its peers
-//! know at once. Not here: what calls mean (`forward.rs`, `http/`).
+//! know at once. Not here: what calls mean (`cluster/calls.rs`, `http/`).
 
 mod calls;
 pub mod controllers;

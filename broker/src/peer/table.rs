@@ -287,12 +287,12 @@ impl Peers {
     }
 
     /// What the members that answer say about their replicas of a Raft group.
-    pub fn replicas(&self, group: u16) -> Vec<(String, ReplicaInfo)> {
+    pub fn replicas(&self, raft_group: u16) -> Vec<(String, ReplicaInfo)> {
         let nodes = self.nodes.read();
         let said = nodes.iter().filter_map(|(name, node)| {
             let seen = node.seen.read();
             let (info, at) = seen.as_ref()?;
-            (at.elapsed() < LIVING_FOR).then(|| Some((name.clone(), info.replicas.get(&group)?.clone())))?
+            (at.elapsed() < LIVING_FOR).then(|| Some((name.clone(), info.replicas.get(&raft_group)?.clone())))?
         });
         said.collect()
     }

@@ -38,8 +38,8 @@ pub const MEMBERS_WANTED: &str = "members-wanted";
 pub const MEMBERS_NEXT: &str = "members-next";
 /// It did.
 pub const MEMBERS_SET: &str = "members-set";
-/// A leader whose replica goes handed over.
-pub const HANDED_OVER: &str = "handed-over";
+/// A leader whose replica goes has transferred its leadership.
+pub const LEADERSHIP_TRANSFERRED: &str = "handed-over";
 /// The leading controller wrote down that a replica is gone.
 pub const REPLICA_ENDED: &str = "replica-ended";
 /// What a replica kept is about to be thrown away.

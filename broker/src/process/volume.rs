@@ -58,14 +58,12 @@ pub enum Role {
 pub struct Owner {
     /// What kind of process.
     pub role: Role,
-    /// Its name.
     pub name: String,
 }
 
 /// The cluster a folder belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterLabel {
-    /// Its name.
     pub name: String,
     /// Its id: 32 hexadecimal digits.
     pub id: String,
@@ -153,7 +151,6 @@ pub enum VolumeError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// Why.
         reason: String,
     },
     /// A replica was opened here before, and what it kept is gone.

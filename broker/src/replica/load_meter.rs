@@ -87,9 +87,9 @@ impl LoadMeter {
     }
 
     /// Forgets a queue whose open segment left or arrived.
-    pub fn handed_over(&self, topic: &str, queue: u32, now: Instant) {
+    pub fn moved(&self, topic: &str, queue: u32, now: Instant) {
         if let Some(measured) = &mut *self.measured.lock() {
-            measured.handed_over(topic, queue, now);
+            measured.moved(topic, queue, now);
         }
     }
 
@@ -207,7 +207,7 @@ impl Measured {
         self.queues.len() < QUEUES_MAX
     }
 
-    fn handed_over(&mut self, topic: &str, queue: u32, now: Instant) {
+    fn moved(&mut self, topic: &str, queue: u32, now: Instant) {
         let name = (Arc::from(topic), queue);
         self.queues.remove(&name);
         if self.has_room(now) {
@@ -321,7 +321,7 @@ mod tests {
         feed(&from, begun, 0..600, &batch("t", 0, 10));
         feed(&from, begun, 0..600, &batch("t", 1, 10));
         for meter in [&from, &to] {
-            meter.handed_over("t", 0, seconds(begun, 600));
+            meter.moved("t", 0, seconds(begun, 600));
         }
         assert!((messages(&from, seconds(begun, 600)) - 10.0).abs() < 0.2);
         feed(&to, begun, 600..620, &batch("t", 0, 10));

@@ -202,8 +202,8 @@ pub struct Replicas {
 
 impl Replicas {
     /// The replica of a Raft group, if it is here and open.
-    pub fn get(&self, group: u16) -> Option<Arc<Replica>> {
-        self.open.read().get(&group).cloned()
+    pub fn get(&self, raft_group: u16) -> Option<Arc<Replica>> {
+        self.open.read().get(&raft_group).cloned()
     }
 
     /// All of them.
@@ -246,10 +246,10 @@ impl Replicas {
     }
 
     /// Whether the replica of this Raft group is stopped because its state contradicts itself.
-    pub fn contradicts(&self, group: u16) -> bool {
+    pub fn contradicts(&self, raft_group: u16) -> bool {
         self.stopped
             .read()
-            .get(&group)
+            .get(&raft_group)
             .is_some_and(|stopped| stopped.contradicts)
     }
 
@@ -280,7 +280,7 @@ impl Replicas {
     }
 
     /// Removes a replica, to close it.
-    pub fn remove(&self, group: u16) -> Option<Arc<Replica>> {
-        self.open.write().remove(&group)
+    pub fn remove(&self, raft_group: u16) -> Option<Arc<Replica>> {
+        self.open.write().remove(&raft_group)
     }
 }

@@ -80,7 +80,6 @@ impl std::fmt::Debug for KeyHashes {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppendHeader<'a> {
     pub topic: &'a str,
-    /// The queue number.
     pub queue: u32,
     /// The generation of the queue's open segment as the sender knows it.
     pub generation: u32,
@@ -145,7 +144,6 @@ impl AppendHeader<'_> {
 #[derive(Clone, Debug)]
 pub struct Append<'a> {
     pub topic: &'a str,
-    /// The queue number.
     pub queue: u32,
     /// The generation the sender knew.
     pub generation: u32,

@@ -11,7 +11,7 @@ use super::limits::{GROUPS_PER_CLIENT_MAX, LOCKS_PER_COMMAND_MAX, OFFSETS_PER_CO
 use super::pop::{Pop, PopAck, PopChange};
 use super::queue_state::STATE_VERSIONS;
 use super::topics::Assignment;
-use super::topics::handover::{Opening, Part, Step};
+use super::topics::moves::{Opening, Part, Step};
 use super::waiting::{Change, Due};
 
 /// The version of every frame, except openings, which have the version of the state they bring, and pops that name
@@ -55,7 +55,6 @@ pub struct OffsetUpdate {
     /// The subscription group.
     pub group: String,
     pub topic: String,
-    /// The queue number.
     pub queue: u32,
     /// The next queue offset the group will read.
     pub offset: i64,
@@ -93,7 +92,6 @@ pub enum Command {
         /// The subscription group.
         group: String,
         topic: String,
-        /// The queue number.
         queue: u32,
     },
     /// Takes or renews queue locks.
@@ -146,12 +144,11 @@ pub enum Command {
         /// The last entry whose messages are forgotten.
         log_index: u64,
     },
-    /// Allows a segment of a queue to be opened in this group. `topics/handover.rs` explains this and the next five
+    /// Allows a segment of a queue to be opened in this group. `topics/moves.rs` explains this and the next five
     /// commands.
     Reserve {
         /// The topic's settings. Opens no queue.
         topic: Assignment,
-        /// Queue number.
         queue: u32,
         /// Generation of the segment.
         generation: u32,

@@ -13,7 +13,7 @@ use crate::state::pop::Basis;
 use crate::state::records::QueueId;
 use crate::state::resets::Reset;
 use crate::state::topics::OpenQueue;
-use crate::state::topics::handover::Copied;
+use crate::state::topics::moves::Copied;
 use crate::state::unique_keys::KnownKey;
 use crate::state::waiting::{Change, Id};
 use crate::state::{Changes, QueueState};

@@ -7,7 +7,7 @@
 //! at another node.
 //!
 //! A consumer group is here while its coordinator slot is open in this Raft group. `state/slots.rs` checks that before
-//! every change, and [`handover`] moves the group.
+//! every change, and [`moves`] moves the group.
 //!
 //! As in RocketMQ, the last heartbeat sets the group's shape and topics. Of a subscription the greatest version counts.
 
@@ -25,7 +25,7 @@ use super::limits::{
 use super::records::{self, Key, after_prefix, name_in_key};
 use super::reply::Refusal;
 
-pub mod handover;
+pub mod moves;
 
 pub(super) const RECORD_VERSION: u8 = 1;
 /// An old field in the frame of a [`Join`]: a list of producer groups, always empty.

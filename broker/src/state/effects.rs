@@ -72,7 +72,7 @@ pub struct Effects {
     /// Topics whose messages can now be popped, or popped sooner than before.
     pub pop_ready: BTreeSet<String>,
     /// Queues that were sealed or opened: topic and number.
-    pub handed_over: Vec<(Arc<str>, u32)>,
+    pub moved: Vec<(Arc<str>, u32)>,
     /// Queues of which a consumer offset was reset: topic and number.
     pub resets: Vec<(String, u32)>,
     /// Nonces of the digest points in the entry.

@@ -6,7 +6,7 @@
 use flotilla_raft_store::format::{Format, Newer};
 
 use super::records::*;
-use super::topics::{archive, ends, handover};
+use super::topics::{archive, ends, moves};
 use super::{
     append, command, coordinator, forwarded, locks, message_frame, pop, resets, set_back, topics, unique_keys, waiting,
 };
@@ -33,7 +33,7 @@ pub const FRAMES: &[(u8, Format)] = &[
     (command::KIND_RESERVE, frame("reserve", command::VERSION)),
     (command::KIND_BAR, frame("bar", command::VERSION)),
     (command::KIND_SEAL, frame("seal", command::VERSION)),
-    (command::KIND_OPEN, frame("open", handover::Opening::COPIED_VERSION)),
+    (command::KIND_OPEN, frame("open", moves::Opening::COPIED_VERSION)),
     (command::KIND_DELIVERED, frame("delivered", command::VERSION)),
     (
         command::KIND_FORGET_SEGMENTS,
@@ -71,7 +71,7 @@ pub const RECORDS: &[(u8, Format)] = &[
     (COUNTERS, record("counters", super::COUNTERS_VERSION)),
     (TOPIC, record("topic", topics::RECORD_VERSION)),
     (QUEUE, record("queue", topics::QUEUE_RECORD_VERSION)),
-    (SEALED, record("sealed segment", handover::SEALED_RECORD_VERSION)),
+    (SEALED, record("sealed segment", moves::SEALED_RECORD_VERSION)),
     (CONSUMER_OFFSET, record("consumer offset", 1)),
     (LOCK, record("queue lock", locks::RECORD_VERSION)),
     (CONSUMER_GROUP, record("consumer group", coordinator::RECORD_VERSION)),
@@ -79,7 +79,7 @@ pub const RECORDS: &[(u8, Format)] = &[
     (SUBSCRIPTION, record("subscription", coordinator::RECORD_VERSION)),
     (INGRESSES, record("ingresses", forwarded::RECORD_VERSION)),
     (FORWARDED, record("forwarded messages", forwarded::RECORD_VERSION)),
-    (INTENT, record("queue move", handover::INTENT_WITH_COPY_VERSION)),
+    (INTENT, record("queue move", moves::INTENT_WITH_COPY_VERSION)),
     (WAITING, record("waiting message", waiting::RECORD_VERSION)),
     (OUTBOX, record("outbox", waiting::OUTBOX_VERSION)),
     (RELAYED, record("relayed messages", 1)),

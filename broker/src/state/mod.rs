@@ -51,8 +51,8 @@ pub use queue_state::{Changes, QueueState};
 pub use reply::{Refusal, Reply, Successor};
 pub use resets::Reset;
 pub use set_back::SetBack;
-pub use topics::handover::{Copied, Opening, Part, Step};
-pub use topics::{Assignment, OpenQueue, Queue, Topic};
+pub use topics::moves::{Copied, Opening, Part, Step};
+pub use topics::{Assignment, OpenQueue, Segment, Topic};
 pub use unique_keys::KnownKey;
 pub use waiting::Waiting;
 

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use flotilla_controller::coordinator_slots;
 
-use super::coordinator::handover::group_bytes;
+use super::coordinator::moves::group_bytes;
 use super::effects::Effects;
 use super::limits::GROUPS_FORGOTTEN_PER_COMMAND_MAX;
 use super::queue_state::{Changes, QueueState, RELAYED_BYTES, lock_bytes, offset_bytes, pop_bytes, reset_bytes};
 use super::records::QueueId;
 use super::reply::{Refusal, Reply};
-use super::topics::handover::{Opening, Part, Step};
+use super::topics::moves::{Opening, Part, Step};
 use super::topics::{Assignment, Topics};
 use super::unique_keys::KnownKey;
 use super::{ConsumerGroup, State};

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use flotilla_controller::topic::UNIQUE_KEYS_PER_QUEUE_MAX;
 
 use super::codec::{Decoder, Encoder, Malformed};
-use super::coordinator::handover::{Named, decode_groups, encode_groups, group_bytes};
+use super::coordinator::moves::{Named, decode_groups, encode_groups, group_bytes};
 use super::limits::RESETS_MAX;
 use super::pop::PopQueue;
 use super::resets::Reset;
@@ -61,9 +61,9 @@ pub struct QueueState {
 
 impl QueueState {
     /// Names the group that the queue leaves, where 0 stood for this group.
-    pub fn leaving(mut self, group: u16) -> Self {
+    pub fn leaving(mut self, raft_group: u16) -> Self {
         for key in self.unique_keys.iter_mut().filter(|key| key.group == 0) {
-            key.group = group;
+            key.group = raft_group;
         }
         self
     }

@@ -20,7 +20,7 @@ pub const COUNTERS: u8 = 0x03;
 pub const TOPIC: u8 = 0x04;
 /// One for each queue of this group. The last messages may be missing in it: see [`QUEUE_ENDS`].
 pub const QUEUE: u8 = 0x05;
-/// One for each sealed segment of a queue: see `topics/handover.rs`.
+/// One for each sealed segment of a queue: see `topics/moves.rs`.
 pub const SEALED: u8 = 0x06;
 /// One for each (group, topic, queue).
 pub const CONSUMER_OFFSET: u8 = 0x07;
@@ -37,7 +37,7 @@ pub const SUBSCRIPTION: u8 = 0x0b;
 pub const INGRESSES: u8 = 0x0d;
 /// One for each entry with messages that came through another node: see `forwarded.rs`.
 pub const FORWARDED: u8 = 0x0e;
-/// One for each queue that was moved or will be: see `topics/handover.rs`.
+/// One for each queue that was moved or will be: see `topics/moves.rs`.
 pub const INTENT: u8 = 0x0f;
 /// One for each message that waits: see `waiting.rs`.
 pub const WAITING: u8 = 0x10;

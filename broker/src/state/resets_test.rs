@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::state::tests::{Bench, UID, assignment, delete_topic};
-use crate::state::topics::handover::Step;
+use crate::state::topics::moves::Step;
 use crate::state::{Command, OffsetUpdate, Refusal, Reply};
 
 fn update(offset: i64) -> OffsetUpdate {

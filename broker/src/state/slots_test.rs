@@ -89,10 +89,10 @@ fn owning() -> Bench {
     bench
 }
 
-fn moved(generation: u32, group: u16) -> Refusal {
+fn moved(generation: u32, raft_group: u16) -> Refusal {
     Refusal::Moved(Successor {
         generation,
-        group,
+        group: raft_group,
         start: 0,
     })
 }
@@ -109,7 +109,7 @@ fn in_silence(bench: &mut Bench, command: Command) -> Reply {
     reply
 }
 
-fn hand_over(old: &mut Bench, new: &mut Bench, generation: u32, to: usize) {
+fn move_queue(old: &mut Bench, new: &mut Bench, generation: u32, to: usize) {
     assert_eq!(in_silence(new, reserve(generation)), Reply::Done);
     assert_eq!(in_silence(old, seal(generation, to)), Reply::Sealed { end: 0 });
     let open = opening(old, generation).expect("it is sealed");
@@ -137,7 +137,7 @@ fn members_go_with_their_slot_and_nobody_is_told() {
     assert_eq!(old.apply(join("c2", &[CG])), joined(true));
     let before = [group(&old, CG), group(&old, &same)];
     let left = group(&old, &other);
-    hand_over(&mut old, &mut new, 2, 9);
+    move_queue(&mut old, &mut new, 2, 9);
 
     assert_eq!([group(&new, CG), group(&new, &same)], before);
     assert_eq!(group(&old, &other), left);
@@ -234,7 +234,7 @@ fn a_slot_on_its_way_is_known_until_it_is_open_elsewhere() {
     assert_eq!(names(&new), [CG]);
 
     // And back, under another generation.
-    hand_over(&mut new, &mut old, 6, 1);
+    move_queue(&mut new, &mut old, 6, 1);
     assert_eq!((group(&old, CG), known(&old)), (before, Some((6, true))));
     assert_eq!((known(&new), names(&new).len()), (None, 0));
 }

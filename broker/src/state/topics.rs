@@ -2,7 +2,7 @@
 //!
 //! Holds: queue offsets have no gaps, because only this file gives them out. A queue's store time goes back only where
 //! `state/set_back.rs` does it. `min_offset <= max_offset`. Topic ids are never reused. A queue has at most one segment
-//! that takes writes here, and any number of sealed ones ([`handover`]), which never overlap. Where messages lie is not
+//! that takes writes here, and any number of sealed ones ([`moves`]), which never overlap. Where messages lie is not
 //! here: see `queue_index.rs`.
 
 use std::collections::BTreeMap;
@@ -21,10 +21,10 @@ use super::reply::{Refusal, Reply};
 pub mod archive;
 mod check;
 pub(super) mod ends;
-pub mod handover;
+pub mod moves;
 mod times;
 
-use handover::{Intent, Sealed};
+use moves::{Intent, Sealed};
 
 pub(super) const RECORD_VERSION: u8 = 1;
 /// Version 1 had no start of the segment: that was 0.
@@ -100,7 +100,6 @@ pub struct Assignment {
 /// The open segment of a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenQueue {
-    /// Queue number.
     pub queue: u32,
     /// The segment's generation.
     pub generation: u32,
@@ -136,7 +135,7 @@ impl Assignment {
 
 /// A segment of a queue and how far it reaches.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Queue {
+pub struct Segment {
     /// The segment's generation.
     pub generation: u32,
     /// Its first queue offset, even if that can no longer be read.
@@ -156,7 +155,7 @@ pub struct Queue {
     open_batch: Option<(u64, usize)>,
 }
 
-impl Default for Queue {
+impl Default for Segment {
     fn default() -> Self {
         Self {
             generation: 0,
@@ -171,7 +170,7 @@ impl Default for Queue {
     }
 }
 
-impl Queue {
+impl Segment {
     fn opened(open: &OpenQueue) -> Self {
         Self {
             generation: open.generation,
@@ -251,7 +250,7 @@ pub struct Topic {
     /// The name once more, to share.
     pub name: Arc<str>,
     /// By number; `None` for the queues of other Raft groups.
-    pub queues: Vec<Option<Queue>>,
+    pub queues: Vec<Option<Segment>>,
     /// Sealed segments, by queue number and generation.
     pub sealed: BTreeMap<(u32, u32), Sealed>,
     /// How far moves of its queues have come here, by queue number.
@@ -267,7 +266,7 @@ impl Topic {
     }
 
     /// The queues that are open here, by number.
-    pub fn queues(&self) -> impl Iterator<Item = (u32, &Queue)> {
+    pub fn queues(&self) -> impl Iterator<Item = (u32, &Segment)> {
         self.queues
             .iter()
             .zip(0..)
@@ -275,7 +274,7 @@ impl Topic {
     }
 
     /// A queue that is open here.
-    pub fn queue(&self, number: u32) -> Option<&Queue> {
+    pub fn queue(&self, number: u32) -> Option<&Segment> {
         self.queues.get(number as usize)?.as_ref()
     }
 }
@@ -359,18 +358,18 @@ impl Topics {
     }
 
     /// The queue and its id.
-    pub fn queue(&self, topic: &str, queue: u32) -> Option<(QueueId, &Queue)> {
+    pub fn queue(&self, topic: &str, queue: u32) -> Option<(QueueId, &Segment)> {
         let topic = self.get(topic)?;
         Some((QueueId::new(topic.id, queue), topic.queue(queue)?))
     }
 
     /// The queue with this id.
-    pub fn queue_by_id(&self, id: QueueId) -> Option<&Queue> {
+    pub fn queue_by_id(&self, id: QueueId) -> Option<&Segment> {
         self.by_id.get(&id.topic())?.queue(id.queue())
     }
 
     /// A segment, open or sealed.
-    pub fn segment(&self, id: SegmentId) -> Option<&Queue> {
+    pub fn segment(&self, id: SegmentId) -> Option<&Segment> {
         self.by_id
             .get(&id.queue.topic())?
             .segment(id.queue.queue(), id.generation)
@@ -388,7 +387,7 @@ impl Topics {
         append: &Append<'_>,
         cached: &mut Option<u32>,
         taken: Taken,
-    ) -> Result<(QueueId, &Arc<str>, &mut Queue), Refusal> {
+    ) -> Result<(QueueId, &Arc<str>, &mut Segment), Refusal> {
         let id = match cached
             .and_then(|id| self.by_id.get(&id))
             .filter(|topic| &*topic.name == append.topic)
@@ -523,7 +522,7 @@ impl Topics {
             let moved = topic.newest_generation(open.queue) >= open.generation;
             let queue = &mut topic.queues[open.queue as usize];
             if queue.is_none() && !moved {
-                let queue = queue.insert(Queue::opened(open));
+                let queue = queue.insert(Segment::opened(open));
                 self.queues += 1;
                 effects.put(
                     Key::new(records::QUEUE).u64(QueueId::new(id, open.queue).0).finish(),
@@ -658,7 +657,7 @@ impl Topics {
         key.finish()?;
         let topic = self.by_id.get_mut(&id.topic()).ok_or(Malformed)?;
         let queue = topic.queues.get_mut(id.queue() as usize).ok_or(Malformed)?;
-        if queue.replace(Queue::decode(value)?).is_none() {
+        if queue.replace(Segment::decode(value)?).is_none() {
             self.queues += 1;
         }
         Ok(())

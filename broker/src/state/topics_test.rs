@@ -56,7 +56,7 @@ fn numbers(bench: &Bench, topic: &str) -> Vec<u32> {
     topic.queues().map(|(number, _)| number).collect()
 }
 
-fn queue<'a>(bench: &'a Bench, topic: &str, number: u32) -> &'a Queue {
+fn queue<'a>(bench: &'a Bench, topic: &str, number: u32) -> &'a Segment {
     bench.state.topics.queue(topic, number).unwrap().1
 }
 
@@ -482,7 +482,7 @@ fn a_queue_is_recorded_once_nothing_came_for_long() {
 
 #[test]
 fn a_queue_records_bytes_do_not_change() {
-    let queue = Queue {
+    let queue = Segment {
         generation: 1,
         start: 1,
         min_offset: 2,
@@ -497,17 +497,17 @@ fn a_queue_records_bytes_do_not_change() {
         0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0, 6,
     ];
     assert_eq!(queue.encode(), golden);
-    let decoded = Queue {
+    let decoded = Segment {
         open_batch: None,
         ..queue
     };
-    assert_eq!(Queue::decode(&golden).unwrap(), decoded);
-    assert_eq!(Queue::decode(&golden[1..]), Err(Malformed));
+    assert_eq!(Segment::decode(&golden).unwrap(), decoded);
+    assert_eq!(Segment::decode(&golden[1..]), Err(Malformed));
     // The first version, of queues that begin at 0.
     let mut first = golden.to_vec();
     first[0] = 1;
     first.drain(5..13);
-    assert_eq!(Queue::decode(&first).unwrap(), Queue { start: 0, ..decoded });
+    assert_eq!(Segment::decode(&first).unwrap(), Segment { start: 0, ..decoded });
 }
 
 #[test]

@@ -36,7 +36,7 @@ fn stored(queue_offset: i64) -> Reply {
 }
 
 /// What a key that was stored by the entry and lies there is answered with.
-fn known(reply: Reply, group: u16, log_index: u64, queue_offset: i64) {
+fn known(reply: Reply, raft_group: u16, log_index: u64, queue_offset: i64) {
     let Reply::SameKey(known) = reply else {
         panic!("{reply:?}");
     };
@@ -46,7 +46,7 @@ fn known(reply: Reply, group: u16, log_index: u64, queue_offset: i64) {
         queue_offset,
         store_time: TIME,
     };
-    assert_eq!((known.group, known.stored), (group, stored));
+    assert_eq!((known.group, known.stored), (raft_group, stored));
 }
 
 #[test]

@@ -63,7 +63,7 @@ pub trait Events: Send + Sync + 'static {
     /// All messages that an entry stored, by queue.
     fn stored(&self, _batches: &[IndexBatch]) {}
     /// A queue's open segment left or arrived.
-    fn handed_over(&self, _topic: &str, _queue: u32) {}
+    fn moved(&self, _topic: &str, _queue: u32) {}
     /// Messages of a topic can be popped now, or sooner than before.
     fn pop_ready(&self, _topic: &str) {}
     /// Messages began or ceased to wait.
@@ -157,8 +157,8 @@ impl Machine {
         if !entry.batches.is_empty() {
             self.events.stored(&entry.batches);
         }
-        for (topic, queue) in &effects.handed_over {
-            self.events.handed_over(topic, *queue);
+        for (topic, queue) in &effects.moved {
+            self.events.moved(topic, *queue);
         }
         for topic in &effects.pop_ready {
             self.events.pop_ready(topic);
@@ -169,7 +169,7 @@ impl Machine {
         for group in &effects.memberships {
             self.events.membership_changed(group);
         }
-        if effects.waiting || !effects.handed_over.is_empty() {
+        if effects.waiting || !effects.moved.is_empty() {
             self.events.waiting_changed();
         }
         if let Some(log_index) = effects.trimmed {
@@ -195,7 +195,7 @@ impl Machine {
         };
         for (topic, queue, max_offset) in queues {
             self.events.appended(&topic, queue, max_offset);
-            self.events.handed_over(&topic, queue);
+            self.events.moved(&topic, queue);
         }
         for group in groups {
             self.events.membership_changed(&group);

@@ -91,31 +91,31 @@ pub struct Loads {
 
 impl Loads {
     /// Adds the rates of a Raft group.
-    pub fn insert(&mut self, group: u16, load: GroupLoad) {
+    pub fn insert(&mut self, raft_group: u16, load: GroupLoad) {
         let mut all = load.others;
-        self.others.insert(group, load.others);
+        self.others.insert(raft_group, load.others);
         for (queue, rate) in load.queues {
             all += rate;
             // A queue that just moved may have been measured in both groups.
             *self.queues.entry(queue).or_default() += rate;
         }
-        self.groups.insert(group, all);
+        self.groups.insert(raft_group, all);
     }
 
     /// The whole rate of a Raft group; `None` if it was not measured.
-    pub fn of_group(&self, group: u16) -> Option<Rate> {
-        self.groups.get(&group).copied()
+    pub fn of_group(&self, raft_group: u16) -> Option<Rate> {
+        self.groups.get(&raft_group).copied()
     }
 
     /// The rate of a Raft group that was not counted by queue.
-    pub(super) fn others_of(&self, group: u16) -> Rate {
-        self.others.get(&group).copied().unwrap_or_default()
+    pub(super) fn others_of(&self, raft_group: u16) -> Rate {
+        self.others.get(&raft_group).copied().unwrap_or_default()
     }
 
     /// The rate of a queue in this group; `average` if the group was not measured.
-    pub(super) fn of_queue(&self, queue: QueueKey, group: u16, average: Rate) -> Rate {
+    pub(super) fn of_queue(&self, queue: QueueKey, raft_group: u16, average: Rate) -> Rate {
         let measured = self.queues.get(&queue).copied();
-        measured.unwrap_or_else(|| match self.groups.contains_key(&group) {
+        measured.unwrap_or_else(|| match self.groups.contains_key(&raft_group) {
             true => Rate::default(),
             false => average,
         })

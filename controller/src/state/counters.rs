@@ -88,8 +88,8 @@ impl QueueCounts {
     }
 
     /// Queues whose writes go to this Raft group.
-    pub fn open_in(&self, group: u16) -> u64 {
-        self.open.get(&group).copied().unwrap_or(0)
+    pub fn open_in(&self, raft_group: u16) -> u64 {
+        self.open.get(&raft_group).copied().unwrap_or(0)
     }
 
     pub(super) fn add(&mut self, topic: &Topic) {

@@ -480,10 +480,10 @@ impl State {
 }
 
 /// The segments of a new queue.
-fn first_segment(group: u16) -> Vec<Segment> {
+fn first_segment(raft_group: u16) -> Vec<Segment> {
     vec![Segment {
         generation: FIRST_GENERATION,
-        group,
+        group: raft_group,
         start: 0,
         end: None,
     }]

@@ -149,9 +149,9 @@ fn put_groups(names: impl IntoIterator<Item = String>, if_absent: bool) -> Comma
     }
 }
 
-fn prefer(group: u16, node: &str) -> Command {
+fn prefer(raft_group: u16, node: &str) -> Command {
     Command::PreferLeader {
-        group,
+        group: raft_group,
         node: node.to_owned(),
     }
 }

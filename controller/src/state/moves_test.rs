@@ -75,14 +75,17 @@ fn unpin(name: &str, queues: u32) -> Command {
     }
 }
 
-fn drain(group: u16, draining: bool) -> Command {
-    Command::SetDraining { group, draining }
+fn drain(raft_group: u16, draining: bool) -> Command {
+    Command::SetDraining {
+        group: raft_group,
+        draining,
+    }
 }
 
-fn segment(generation: u32, group: u16, start: i64, end: Option<i64>) -> Segment {
+fn segment(generation: u32, raft_group: u16, start: i64, end: Option<i64>) -> Segment {
     Segment {
         generation,
-        group,
+        group: raft_group,
         start,
         end,
     }

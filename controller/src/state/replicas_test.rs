@@ -5,9 +5,9 @@ use crate::queue_move::{MoveOutcome, MoveRequest};
 use crate::state::tests::{Check, put_topic, register};
 use crate::state::{Command, Refusal, Reply};
 
-fn change(group: u16, add: Option<&str>, remove: Option<&str>) -> Command {
+fn change(raft_group: u16, add: Option<&str>, remove: Option<&str>) -> Command {
     Command::ChangeMembers {
-        group,
+        group: raft_group,
         add: add.map(str::to_owned),
         remove: remove.map(str::to_owned),
     }
@@ -24,8 +24,11 @@ fn remove_node(node: &str) -> Command {
     Command::RemoveNode { node: node.to_owned() }
 }
 
-fn end(group: u16, replica: u64) -> Command {
-    Command::EndReplica { group, replica }
+fn end(raft_group: u16, replica: u64) -> Command {
+    Command::EndReplica {
+        group: raft_group,
+        replica,
+    }
 }
 
 fn four_nodes() -> Check {
@@ -209,9 +212,12 @@ fn empty(check: &mut Check, node: &str) {
     }
 }
 
-fn end_group(check: &Check, group: u16) -> Command {
-    let creation = check.group(group).creation;
-    Command::EndGroup { group, creation }
+fn end_group(check: &Check, raft_group: u16) -> Command {
+    let creation = check.group(raft_group).creation;
+    Command::EndGroup {
+        group: raft_group,
+        creation,
+    }
 }
 
 #[test]

@@ -126,7 +126,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
             .await
             .map_err(|fatal| unavailable(&fatal))?;
         let limit = 2 * self.shared.config.timing.election_max;
-        let handed_over = async {
+        let transferred = async {
             let mut server = self.shared.raft.server_metrics();
             while server
                 .borrow_watched()
@@ -138,7 +138,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
                 }
             }
         };
-        Rt::timeout(limit, handed_over)
+        Rt::timeout(limit, transferred)
             .await
             .map_err(|_| unavailable(&"the other replica did not take over in time"))
     }

@@ -90,7 +90,7 @@ fn lenders<Rt: AsyncRuntime, T: Transport, S: StateMachine>(
     })
 }
 
-/// What the engine's error means that ended while it started. `damage` is what was found in the log, and what was mended.
+/// Explains why the engine stopped during its start. `damage` is what was found in the log, and what was mended.
 fn why_ended(error: String, stopped: Option<Stopped>, damage: (u64, u64)) -> io::Error {
     if let Some(Stopped::Contradiction(found)) = stopped {
         return found.into();

@@ -20,7 +20,6 @@ pub struct GroupStatus {
     pub leader: Option<String>,
     /// True while this replica leads and hears of a majority (it may not know yet that it was deposed).
     pub is_leader: bool,
-    /// Raft term.
     pub term: u64,
     /// Last entry in the local log.
     pub last: Option<LogId>,
@@ -49,7 +48,6 @@ pub struct GroupStatus {
 pub struct MemberStatus {
     /// Raft id.
     pub replica: u64,
-    /// Node name.
     pub node: String,
     /// Voter or learner.
     pub voter: bool,

@@ -45,7 +45,7 @@ pub enum Request<Rt: AsyncRuntime, R: Send + Sync + 'static> {
     Vote(VoteRequest<Types<Rt, R>>, bool),
     /// Whether a vote would be given.
     PreVote(VoteRequest<Types<Rt, R>>),
-    /// Leadership is handed over.
+    /// Leadership is transferred.
     Transfer(TransferLeaderRequest<Types<Rt, R>>),
 }
 

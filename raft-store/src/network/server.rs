@@ -76,7 +76,7 @@ fn asked_for_by(own: EngineVote, term: u64) -> Option<EngineVote> {
     (own.committed && own.leader_id.term.checked_add(1) == Some(term)).then_some(own)
 }
 
-/// Heartbeats, votes and hand-overs, one at a time.
+/// Heartbeats, votes and leadership transfers, one at a time.
 pub async fn serve_control<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
     raft: &Engine<Rt, D, S>,
     mut sender: impl FrameSender,

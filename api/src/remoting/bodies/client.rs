@@ -92,7 +92,6 @@ wire_enum! {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HeartbeatData {
-    /// Client id.
     #[serde(rename = "clientID", deserialize_with = "or_default")]
     pub client_id: String,
     /// Consumer groups.
@@ -201,10 +200,8 @@ pub struct GroupList {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct CheckClientRequest {
-    /// Client id.
     #[serde(deserialize_with = "or_default")]
     pub client_id: String,
-    /// Consumer group.
     #[serde(rename = "group", deserialize_with = "or_default")]
     pub consumer_group: String,
     /// The subscription in question.
@@ -218,7 +215,6 @@ pub struct CheckClientRequest {
 pub struct Connection {
     /// Address it comes from.
     pub client_addr: String,
-    /// Client id.
     pub client_id: String,
     /// Language name.
     pub language: String,
@@ -256,7 +252,6 @@ pub struct ProducerConnection {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ProducerInfo {
-    /// Client id.
     pub client_id: String,
     /// Language name.
     pub language: String,

@@ -13,10 +13,8 @@ use super::tolerant::{number, or_default, truth};
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct MessageQueue {
-    /// Broker name.
     #[serde(deserialize_with = "or_default")]
     pub broker_name: String,
-    /// Queue number.
     #[serde(rename = "queueId", deserialize_with = "queue_number")]
     pub queue: i32,
     #[serde(deserialize_with = "or_default")]
@@ -31,10 +29,8 @@ fn queue_number<'de, D: serde::Deserializer<'de>>(from: D) -> Result<i32, D::Err
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct LockBatchRequest {
-    /// Client id.
     #[serde(deserialize_with = "or_default")]
     pub client_id: String,
-    /// Consumer group.
     #[serde(deserialize_with = "or_default")]
     pub consumer_group: String,
     /// Queues to lock or unlock.

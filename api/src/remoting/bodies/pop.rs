@@ -34,10 +34,8 @@ impl<'de> Deserialize<'de> for RequestMode {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct QueryAssignment {
-    /// Client id.
     #[serde(deserialize_with = "or_default")]
     pub client_id: String,
-    /// Consumer group.
     #[serde(deserialize_with = "or_default")]
     pub consumer_group: String,
     /// Whether members share the messages.
@@ -75,7 +73,6 @@ pub struct Assignments {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct SetRequestMode {
-    /// Consumer group.
     #[serde(deserialize_with = "or_default")]
     pub consumer_group: String,
     /// How its members get messages.
@@ -104,7 +101,6 @@ pub struct BatchAckRequest {
     /// What is acknowledged.
     #[serde(deserialize_with = "or_default")]
     pub acks: Vec<BatchAck>,
-    /// Broker name.
     #[serde(deserialize_with = "or_default")]
     pub broker_name: String,
 }
@@ -116,7 +112,6 @@ pub struct BatchAck {
     /// Base64 of a little-endian bit set: which offsets from `start_offset` on.
     #[serde(rename = "b", alias = "bitSet", deserialize_with = "or_default")]
     pub bit_set: String,
-    /// Consumer group.
     #[serde(rename = "c", alias = "consumerGroup", deserialize_with = "or_default")]
     pub consumer_group: String,
     /// For how long they were handed out.
@@ -125,7 +120,6 @@ pub struct BatchAck {
     /// When they were handed out.
     #[serde(rename = "pt", alias = "popTime", deserialize_with = "number")]
     pub pop_time: i64,
-    /// Queue number.
     #[serde(rename = "q", alias = "queueId", deserialize_with = "number")]
     pub queue: i64,
     /// Mark of a copy in a retry topic; `0` for none.

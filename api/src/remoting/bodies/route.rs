@@ -32,9 +32,7 @@ pub struct BrokerData {
     /// Address by broker id; 0 is the one to write to.
     #[serde(rename = "brokerAddrs", deserialize_with = "or_default")]
     pub addresses: BTreeMap<i64, String>,
-    /// Broker name.
     pub broker_name: String,
-    /// Cluster name.
     pub cluster: String,
     /// Whether another id stands in for a missing 0.
     pub enable_acting_master: bool,
@@ -46,7 +44,6 @@ pub struct BrokerData {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct QueueData {
-    /// Broker name.
     pub broker_name: String,
     /// Permission bits, see [`crate::route`].
     pub perm: i32,

@@ -7,7 +7,6 @@ header! {
     QueryConsumerOffsetHeader<'a> {
         consumer_group: &'a str = "consumerGroup",
         topic: &'a str = "topic",
-        /// Queue number.
         queue: i32 = "queueId",
         /// Whether a young queue counts as offset 0.
         set_zero_if_not_found: Option<bool> = "setZeroIfNotFound",
@@ -19,7 +18,6 @@ header! {
     UpdateConsumerOffsetHeader<'a> {
         consumer_group: &'a str = "consumerGroup",
         topic: &'a str = "topic",
-        /// Queue number.
         queue: i32 = "queueId",
         /// Next queue offset the group will read.
         commit_offset: i64 = "commitOffset",
@@ -30,7 +28,6 @@ header! {
     /// Request 29.
     SearchOffsetHeader<'a> {
         topic: &'a str = "topic",
-        /// Queue number.
         queue: i32 = "queueId",
         /// Store time looked for.
         timestamp: i64 = "timestamp",
@@ -50,7 +47,6 @@ header! {
     /// Requests 30, 31 and 32.
     QueueHeader<'a> {
         topic: &'a str = "topic",
-        /// Queue number.
         queue: i32 = "queueId",
         /// Request 30 only; ignored.
         committed: Option<bool> = "committed",

@@ -62,7 +62,6 @@ header! {
     AckMessageHeader<'a> {
         consumer_group: &'a str = "consumerGroup",
         topic: &'a str = "topic",
-        /// Queue number.
         queue: i32 = "queueId",
         /// The handle.
         extra_info: &'a str = "extraInfo",
@@ -76,7 +75,6 @@ header! {
     ChangeInvisibleTimeHeader<'a> {
         consumer_group: &'a str = "consumerGroup",
         topic: &'a str = "topic",
-        /// Queue number.
         queue: i32 = "queueId",
         /// The handle.
         extra_info: &'a str = "extraInfo",

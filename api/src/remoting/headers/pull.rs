@@ -18,7 +18,6 @@ header! {
     PullMessageHeader<'a> {
         consumer_group: &'a str = "consumerGroup",
         topic: &'a str = "topic",
-        /// Queue number.
         queue: i32 = "queueId",
         /// First queue offset wanted.
         queue_offset: i64 = "queueOffset",

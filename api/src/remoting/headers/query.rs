@@ -41,7 +41,6 @@ header! {
     /// Request 321.
     QueryQueueHeader<'a> {
         topic: &'a str = "topic",
-        /// Queue number.
         queue: i32 = "queueId",
         /// First queue offset wanted.
         index: i64 = "index",

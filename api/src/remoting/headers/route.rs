@@ -46,7 +46,6 @@ header! {
 header! {
     /// Request 224.
     ClusterTopicsHeader<'a> {
-        /// Cluster name.
         cluster: &'a str = "cluster",
     }
 }

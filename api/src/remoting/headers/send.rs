@@ -202,7 +202,6 @@ header! {
     SendMessageResponse<'a> {
         /// Offset message id; several, joined with commas, for a batch.
         message_id: &'a str = "msgId",
-        /// Queue number.
         queue: i32 = "queueId",
         /// Queue offset, of the first message of a batch.
         queue_offset: i64 = "queueOffset",
@@ -230,7 +229,6 @@ header! {
         default_topic: &'a str = "defaultTopic",
         /// Queues wanted when the topic is created.
         default_topic_queues: i32 = "defaultTopicQueueNums",
-        /// Queue number.
         queue: i32 = "queueId",
         /// Compression bits.
         sys_flag: i32 = "sysFlag",

@@ -50,28 +50,33 @@ async fn of_arrival(broker: &Broker, replica: &Replica, step: &Command) -> Resul
 }
 
 /// Has the leader of another group log a step. Keeps trying for `patience`.
-pub async fn at_group(broker: &Arc<Broker>, group: u16, step: &Command, patience: Duration) -> Result<(), Failure> {
+pub async fn at_group(
+    broker: &Arc<Broker>,
+    raft_group: u16,
+    step: &Command,
+    patience: Duration,
+) -> Result<(), Failure> {
     let deadline = Instant::now() + patience;
     let frame = step.encode();
     broker.metrics.segment_bytes().inc_by(message_bytes(&frame));
     let frame = frame.as_ref();
-    let ask = |group, seen: Leadership| async move {
+    let ask = |raft_group, seen: Leadership| async move {
         let until = deadline.min(Instant::now() + super::TRY_MAX);
-        if let Some(replica) = broker.leaderships.led(group) {
+        if let Some(replica) = broker.leaderships.led(raft_group) {
             // A leader that is cut off may never learn the outcome, while another one already leads.
             let logged = timeout_at(until, of_arrival(broker, &replica, step)).await;
             return logged.unwrap_or_else(|_| Err(Failure::Unknown("not logged in time".to_owned())));
         }
         let leader = seen.leader.as_deref().filter(|leader| **leader != *broker.node);
         tokio::select! {
-            told = elsewhere(broker, group, leader, frame, until) => told,
+            told = elsewhere(broker, raft_group, leader, frame, until) => told,
             // A former leader that is cut off may never answer. Every step may come twice.
-            () = broker.leaderships.succeeded(group, &seen) => Err(Failure::Unknown("another node leads it now".to_owned())),
+            () = broker.leaderships.succeeded(raft_group, &seen) => Err(Failure::Unknown("another node leads it now".to_owned())),
         }
     };
     Pursuit::until(deadline)
         .without_giving_up()
-        .ask(broker, Owned::Group(group), ask)
+        .ask(broker, Owned::Group(raft_group), ask)
         .await
 }
 
@@ -87,7 +92,7 @@ fn message_bytes(frame: &[u8]) -> u64 {
 /// Has a leader log a step. The step goes through another node if the leader is unknown or does not answer in time.
 async fn elsewhere(
     broker: &Arc<Broker>,
-    group: u16,
+    raft_group: u16,
     leader: Option<&str>,
     step: &[u8],
     until: Instant,
@@ -96,13 +101,31 @@ async fn elsewhere(
     let patience = if lives { ANSWERS_AT_ONCE } else { Duration::ZERO };
     let direct = async {
         let leader = leader.ok_or(Failure::NotLeader { leader: None })?;
-        ask(broker, leader, &Call::Step { group, step }, until).await
+        ask(
+            broker,
+            leader,
+            &Call::Step {
+                group: raft_group,
+                step,
+            },
+            until,
+        )
+        .await
     };
     let relayed = async {
         sleep(patience).await;
-        let relay = relay_for(broker, group, leader);
+        let relay = relay_for(broker, raft_group, leader);
         let relay = relay.ok_or_else(|| Failure::Unavailable("nobody passes it on".to_owned()))?;
-        ask(broker, &relay, &Call::RelayedStep { group, step }, until).await
+        ask(
+            broker,
+            &relay,
+            &Call::RelayedStep {
+                group: raft_group,
+                step,
+            },
+            until,
+        )
+        .await
     };
     tokio::pin!(direct, relayed);
     tokio::select! {
@@ -120,10 +143,10 @@ async fn elsewhere(
 }
 
 /// A living node that may reach the leader of a group, preferably one with a replica.
-fn relay_for(broker: &Broker, group: u16, leader: Option<&str>) -> Option<String> {
+fn relay_for(broker: &Broker, raft_group: u16, leader: Option<&str>) -> Option<String> {
     let members: Vec<String> = broker.metadata.read(|metadata| {
-        let group = metadata.groups.get(&group);
-        let members = group.into_iter().flat_map(|group| &group.members);
+        let raft_group = metadata.groups.get(&raft_group);
+        let members = raft_group.into_iter().flat_map(|raft_group| &raft_group.members);
         members.map(|member| member.node.clone()).collect()
     });
     let others = broker.peers.nodes().into_iter();
@@ -140,24 +163,33 @@ async fn ask(broker: &Broker, node: &str, call: &Call<'_>, until: Instant) -> Re
 }
 
 /// Passes on a step that another group's leader sent with [`Call::RelayedStep`], or logs it if this node leads.
-pub async fn relay(broker: &Arc<Broker>, group: u16, step: &[u8]) -> Result<(), Failure> {
-    if broker.leaderships.led(group).is_some() {
-        return serve(broker, group, step).await;
+pub async fn relay(broker: &Arc<Broker>, raft_group: u16, step: &[u8]) -> Result<(), Failure> {
+    if broker.leaderships.led(raft_group).is_some() {
+        return serve(broker, raft_group, step).await;
     }
-    match broker.leaderships.of(group).leader.as_deref() {
+    match broker.leaderships.of(raft_group).leader.as_deref() {
         Some(leader) if *leader != *broker.node => {
             let until = Instant::now() + super::TRY_MAX;
-            ask(broker, leader, &Call::Step { group, step }, until).await
+            ask(
+                broker,
+                leader,
+                &Call::Step {
+                    group: raft_group,
+                    step,
+                },
+                until,
+            )
+            .await
         }
         _ => Err(Failure::NotLeader { leader: None }),
     }
 }
 
 /// Logs a step that another group's leader sent with [`Call::Step`].
-pub async fn serve(broker: &Arc<Broker>, group: u16, step: &[u8]) -> Result<(), Failure> {
+pub async fn serve(broker: &Arc<Broker>, raft_group: u16, step: &[u8]) -> Result<(), Failure> {
     let replica = broker
         .leaderships
-        .led(group)
+        .led(raft_group)
         .ok_or(Failure::NotLeader { leader: None })?;
     let step = Command::decode(step).map_err(Failure::malformed)?;
     let (asked, done) = match step {

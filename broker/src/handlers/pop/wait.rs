@@ -115,7 +115,7 @@ fn is_same(owners: Vec<u16>, before: &[u16]) -> bool {
 }
 
 /// Returns once another node says that there is something in this Raft group.
-async fn ready_elsewhere(broker: &Arc<Broker>, group: u16, ask: &Ask, until: Instant, origin: &Origin) -> u16 {
+async fn ready_elsewhere(broker: &Arc<Broker>, raft_group: u16, ask: &Ask, until: Instant, origin: &Origin) -> u16 {
     loop {
         let left = until.saturating_duration_since(Instant::now());
         if left.is_zero() {
@@ -124,10 +124,10 @@ async fn ready_elsewhere(broker: &Arc<Broker>, group: u16, ask: &Ask, until: Ins
             continue;
         }
         let question = question(ask, left);
-        let answer = forward::wait_at_owner(broker, Owned::Group(group), &question, origin, left).await;
+        let answer = forward::wait_at_owner(broker, Owned::Group(raft_group), &question, origin, left).await;
         let header = answer.map(|answer| NotificationResponse::decode(&answer.fields));
         if let Ok(Ok(NotificationResponse { has_message: true, .. })) = header {
-            return group;
+            return raft_group;
         }
         sleep(PAUSE_MAX).await;
     }

@@ -7,7 +7,7 @@ use maud::{Markup, html};
 
 use super::super::input::{At, Wish};
 use super::super::problem::Problem;
-use super::actions::{self, Drain, HandOver, ReopenGroup};
+use super::actions::{self, Drain, ReopenGroup, TransferLeadership};
 use super::figures::{count, moment, size};
 use super::frame::Page;
 use super::links;
@@ -121,7 +121,7 @@ fn member_row(group: &str, member: &Member) -> Markup {
             td.number { (index(member.applied_index)) }
             td {
                 @if member.role == Role::Follower && member.alive && !member.leaving {
-                    (actions::link::<HandOver>("Have it lead", &[("group", group), ("node", &member.node)]))
+                    (actions::link::<TransferLeadership>("Have it lead", &[("group", group), ("node", &member.node)]))
                 }
             }
         }

@@ -182,11 +182,11 @@ async fn own_digest(replica: &Replica, nonce: u64, deadline: Instant) -> Option<
 
 /// Asks until the replica has passed the digest point. If it stops answering, its digest stays unknown: the operation
 /// is not complete.
-async fn digest_of(peers: &Peers, node: &str, group: u16, nonce: u64, deadline: Instant) -> Option<DigestInfo> {
+async fn digest_of(peers: &Peers, node: &str, raft_group: u16, nonce: u64, deadline: Instant) -> Option<DigestInfo> {
     while Instant::now() < deadline {
         let until = deadline.min(Instant::now() + DIGEST_ASK_TIMEOUT);
         let info = peers.ask_info(node, until).await.ok();
-        let digest = info.and_then(|info| info.replicas.get(&group)?.digest);
+        let digest = info.and_then(|info| info.replicas.get(&raft_group)?.digest);
         if digest.is_some_and(|digest| digest.nonce == nonce) {
             return digest;
         }

@@ -348,7 +348,7 @@ pub(super) async fn choose<'a>(
     if wanted > 0 && !in_order_again {
         let length = choice.body.len();
         let fresh = match reader.fresh(start..view.end, wanted, &mut choice.body).await {
-            // What came back need not wait for what cannot be read.
+            // Messages that are due again go out, even if new ones cannot be read.
             Err(_) if !choice.places.is_empty() => {
                 choice.body.truncate(length);
                 Fresh::default()

@@ -3,7 +3,7 @@
 use super::{Pop, PopAck, PopChange};
 use crate::state::effects::Effects;
 use crate::state::reply::{Refusal, Reply};
-use crate::state::{Queue, State};
+use crate::state::{Segment, State};
 
 impl State {
     pub(in crate::state) fn pop(&mut self, pop: &Pop, effects: &mut Effects) -> Result<Reply, Refusal> {
@@ -39,7 +39,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    fn open_queue(&self, name: &str, number: u32) -> Result<&Queue, Refusal> {
+    fn open_queue(&self, name: &str, number: u32) -> Result<&Segment, Refusal> {
         let topic = self.topics.get(name).ok_or(Refusal::TopicNotExist)?;
         let open = self.topics.queue(name, number);
         open.map(|(_, queue)| queue).ok_or_else(|| topic.not_open(number))

@@ -29,7 +29,6 @@ pub struct Pop {
     /// The consumer group.
     pub group: String,
     pub topic: String,
-    /// The queue number.
     pub queue: u32,
     /// Generation of its open segment.
     pub generation: u32,
@@ -60,7 +59,6 @@ pub struct PopAck {
     /// The consumer group.
     pub group: String,
     pub topic: String,
-    /// The queue number.
     pub queue: u32,
     /// The pop time in their handle.
     pub pop_time: i64,
@@ -74,7 +72,6 @@ pub struct PopChange {
     /// The consumer group.
     pub group: String,
     pub topic: String,
-    /// The queue number.
     pub queue: u32,
     /// Its queue offset.
     pub offset: i64,

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use flotilla_raft_store::contradiction::Checked;
 use flotilla_raft_store::must_hold;
 
-use super::handover::{Intent, Sealed};
-use super::{Queue, SegmentId, Topic, Topics};
+use super::moves::{Intent, Sealed};
+use super::{Segment, SegmentId, Topic, Topics};
 use crate::state::effects::IndexBatch;
 use crate::state::records::QueueId;
 
@@ -125,7 +125,7 @@ impl Topic {
         SegmentId { queue, generation }
     }
 
-    fn check_segment(&self, id: SegmentId, queue: &Queue, before: Option<&Sealed>, trimmed: u64) -> Checked {
+    fn check_segment(&self, id: SegmentId, queue: &Segment, before: Option<&Sealed>, trimmed: u64) -> Checked {
         queue.check(id)?;
         let (is_empty, first) = (queue.min_offset == queue.max_offset, queue.first_log_index);
         must_hold!(
@@ -179,7 +179,7 @@ impl Topic {
     }
 }
 
-impl Queue {
+impl Segment {
     /// Checks one segment by itself.
     fn check(&self, id: impl std::fmt::Debug) -> Checked {
         let Self {

@@ -12,24 +12,16 @@ use crate::state::reply::{Refusal, Reply};
 pub enum Change {
     /// The producer committed a half message: it is delivered when due.
     Commit {
-        /// Which.
         id: Id,
         /// Milliseconds since 1970.
         due_ms: i64,
     },
     /// The producer rolled a half message back.
-    RollBack {
-        /// Which.
-        id: Id,
-    },
+    RollBack { id: Id },
     /// A delayed message is recalled.
-    Recall {
-        /// Which.
-        id: Id,
-    },
+    Recall { id: Id },
     /// Producers are being asked about half messages. Messages that wait no more are skipped.
     Checked {
-        /// Which.
         ids: Vec<Id>,
         /// When they are asked about again, in milliseconds since 1970.
         next_ms: i64,
@@ -37,11 +29,7 @@ pub enum Change {
         counted: bool,
     },
     /// Puts messages into an empty outbox, in order. Messages that wait no more are skipped.
-    Dispatch {
-        queue: QueueId,
-        /// Which.
-        ids: Vec<Id>,
-    },
+    Dispatch { queue: QueueId, ids: Vec<Id> },
     /// Empties an outbox whose messages are stored in the queue.
     Settle {
         queue: QueueId,
@@ -53,7 +41,6 @@ pub enum Change {
 /// A corrected time for a waiting message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Due {
-    /// Which.
     pub id: Id,
     /// Milliseconds since 1970.
     pub due_ms: i64,

@@ -19,8 +19,8 @@ use super::shared::{Digest, Memory, Shared};
 use super::tail::EntryBatches;
 use crate::state::effects::IndexBatch;
 use crate::state::records::QueueId;
-use crate::state::topics::Queue;
-use crate::state::topics::handover::Sealed;
+use crate::state::topics::Segment;
+use crate::state::topics::moves::Sealed;
 use crate::state::{ConsumerGroup, Join, Lock, Refusal, Reset, State, Successor, Topic, key_hash};
 use crate::store::key_index::{KeyHit, StoreTimes};
 use crate::store::kv::Kv;
@@ -59,7 +59,7 @@ pub struct SegmentBounds {
 }
 
 impl SegmentBounds {
-    fn of(topic: &Topic, number: u32, queue: &Queue) -> Self {
+    fn of(topic: &Topic, number: u32, queue: &Segment) -> Self {
         let sealed = topic.sealed.get(&(number, queue.generation));
         Self {
             generation: queue.generation,
@@ -75,7 +75,6 @@ impl SegmentBounds {
 /// A message found by key. Another key may have the same hash, so compare the message's own keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FoundByKey {
-    /// Queue number.
     pub queue: u32,
     /// Where it lies.
     pub located: Located,
@@ -104,7 +103,7 @@ struct View {
 }
 
 impl View {
-    fn of(memory: &Memory, id: QueueId, queue: &Queue) -> Self {
+    fn of(memory: &Memory, id: QueueId, queue: &Segment) -> Self {
         let last_entry = memory
             .last_batch(id, queue)
             .zip(queue.batch_in(memory.last_entry.log_index));

@@ -17,7 +17,7 @@ use crate::state::records::{
     self, APPLIED_VERSION, ARCHIVE, ARCHIVE_KEY, KEY_FRESH, KEY_INDEX, KEY_RUN, Key, MEMBERSHIP_VERSION, QUEUE_INDEX,
     QueueId, SMALL_TO,
 };
-use crate::state::topics::Queue;
+use crate::state::topics::Segment;
 use crate::store::key_index::KeyIndex;
 use crate::store::kv::{Kv, OpenError};
 use crate::store::queue_index::QueueIndex;
@@ -163,7 +163,7 @@ pub struct Memory {
 
 impl Memory {
     /// The batch of `queue` in the last entry, if it has one.
-    pub fn last_batch(&self, queue: QueueId, state: &Queue) -> Option<Arc<EntryBatches>> {
+    pub fn last_batch(&self, queue: QueueId, state: &Segment) -> Option<Arc<EntryBatches>> {
         let number = state.batch_in(self.last_entry.log_index)?;
         (self.last_entry.batches.get(number)?.queue == queue).then(|| self.last_entry.clone())
     }

@@ -7,11 +7,11 @@ mod delete_topic;
 mod evacuate;
 mod finish_upgrade;
 mod guard;
-mod hand_over;
 mod move_queues;
 mod resend_dead_letters;
 mod reset_offsets;
 mod send_message;
+mod transfer_leadership;
 mod users;
 
 use std::collections::BTreeMap;
@@ -48,11 +48,11 @@ pub use create_topic::CreateTopic;
 pub use delete_topic::DeleteTopic;
 pub use evacuate::{Evacuate, ForgetNode, ReopenNode};
 pub use finish_upgrade::FinishUpgrade;
-pub use hand_over::HandOver;
 pub use move_queues::{Drain, MoveQueue, Rebalance, ReopenGroup};
 pub use resend_dead_letters::ResendDeadLetters;
 pub use reset_offsets::ResetOffsets;
 pub use send_message::SendMessage;
+pub use transfer_leadership::TransferLeadership;
 pub use users::{DeleteRule, DeleteUser, PutRule, PutUser};
 
 /// Most bytes that a form sends: it comes back with what will happen.
@@ -134,7 +134,7 @@ const FORMS: [Served; 19] = [
     Served::of::<CreateTopic>(),
     Served::of::<ChangeTopic>(),
     Served::of::<DeleteTopic>(),
-    Served::of::<HandOver>(),
+    Served::of::<TransferLeadership>(),
     Served::of::<Evacuate>(),
     Served::of::<ReopenNode>(),
     Served::of::<ForgetNode>(),

@@ -85,7 +85,6 @@ pub struct Left {
     pub topic: Arc<str>,
     /// Its id at the controller.
     pub uid: u64,
-    /// Queue number.
     pub queue: u32,
     /// The segment's generation.
     pub generation: u32,

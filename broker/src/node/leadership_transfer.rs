@@ -10,8 +10,8 @@ use crate::replica::Replicas;
 
 /// Entries another replica may be behind and still count as level: an election's worth of load.
 const LEVEL_ENTRIES: u64 = 512;
-/// Between two hand-overs by one node.
-const HAND_OVER_INTERVAL: Duration = Duration::from_secs(3);
+/// Between two leadership transfers by one node.
+const TRANSFER_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Whether another node could take over without being waited for.
 pub(super) fn is_level(broker: &Broker, replica: &Replica, node: &str) -> bool {
@@ -34,18 +34,18 @@ pub(super) fn is_level(broker: &Broker, replica: &Replica, node: &str) -> bool {
         .is_some_and(|theirs| theirs.closed.is_none() && theirs.applied_index + LEVEL_ENTRIES >= last)
 }
 
-/// Takes this node's turn to hand over, if it is due.
-pub(super) fn may_hand_over(replicas: &Replicas) -> bool {
+/// Takes this node's turn to transfer a leadership, if it is due.
+pub(super) fn may_transfer(replicas: &Replicas) -> bool {
     let mut last = replicas.last_transfer.lock();
-    if last.is_some_and(|at| at.elapsed() < HAND_OVER_INTERVAL) {
+    if last.is_some_and(|at| at.elapsed() < TRANSFER_INTERVAL) {
         return false;
     }
     *last = Some(Instant::now());
     true
 }
 
-/// Hands over one of the Raft groups that have a member on a node that is `better`; another one at every turn.
-pub(super) async fn hand_over_one(broker: &Broker, turn: usize, reason: &str, better: impl Fn(&str) -> bool) {
+/// Transfers the leadership of one Raft group that has a member on a node that is `better`; another one at every turn.
+pub(super) async fn transfer_one(broker: &Broker, turn: usize, reason: &str, better: impl Fn(&str) -> bool) {
     let mut led = broker.replicas.led();
     let count = led.len().max(1);
     led.rotate_left(turn % count);
@@ -54,11 +54,11 @@ pub(super) async fn hand_over_one(broker: &Broker, turn: usize, reason: &str, be
     else {
         return;
     };
-    if !may_hand_over(&broker.replicas) {
+    if !may_transfer(&broker.replicas) {
         return;
     }
     let name = &replica.name;
-    warn!(group = name, to, reason, "hands leadership over");
+    warn!(group = name, to, reason, "transfers its leadership");
     if let Err(error) = replica.group.transfer_leader(Some(&to)).await {
         warn!(group = name, %error, "hand leadership over");
     }

@@ -20,12 +20,12 @@ use crate::http::raft_groups;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct HandOver {
+pub struct TransferLeadership {
     group: String,
     node: String,
 }
 
-impl Action for HandOver {
+impl Action for TransferLeadership {
     const PATH: &'static str = "/console/hand-over";
     const AREA: &'static str = links::RAFT_GROUPS;
     const TITLE: &'static str = "Hand leadership over";

@@ -23,7 +23,7 @@ pub(in crate::state) const SEALED_RECORD_VERSION: u8 = 1;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sealed {
     /// The segment as it was; `max_offset` is final.
-    pub queue: Queue,
+    pub queue: Segment,
     /// Generation of the segment that follows.
     pub next: u32,
     /// The Raft group of the next segment.
@@ -86,7 +86,6 @@ pub struct Step {
     pub topic: String,
     /// Its id at the controller.
     pub uid: u64,
-    /// Queue number.
     pub queue: u32,
     /// Generation of the segment that the move opens.
     pub generation: u32,
@@ -192,12 +191,12 @@ impl Opening {
 
 impl Topic {
     /// A segment of a queue, open or sealed.
-    pub fn segment(&self, number: u32, generation: u32) -> Option<&Queue> {
+    pub fn segment(&self, number: u32, generation: u32) -> Option<&Segment> {
         let open = self.queue(number).filter(|queue| queue.generation == generation);
         open.or_else(|| Some(&self.sealed.get(&(number, generation))?.queue))
     }
 
-    pub(super) fn segment_mut(&mut self, number: u32, generation: u32) -> Option<&mut Queue> {
+    pub(super) fn segment_mut(&mut self, number: u32, generation: u32) -> Option<&mut Segment> {
         let open = self.queues.get_mut(number as usize).and_then(Option::as_mut);
         match open.filter(|queue| queue.generation == generation) {
             Some(queue) => Some(queue),
@@ -214,7 +213,7 @@ impl Topic {
 
     /// The segment here for a read at `offset`: the newest segment that starts there or before. Offsets before all
     /// segments belong to the first one, unless older segments were forgotten.
-    pub fn segment_at(&self, number: u32, offset: i64) -> Option<&Queue> {
+    pub fn segment_at(&self, number: u32, offset: i64) -> Option<&Segment> {
         let open = self.queue(number);
         let all = open
             .into_iter()
@@ -275,7 +274,7 @@ impl Topic {
 
     /// Whether the segment is or was open here.
     fn was_opened(&self, step: &Step) -> bool {
-        let reached = |queue: &Queue| queue.generation >= step.generation;
+        let reached = |queue: &Segment| queue.generation >= step.generation;
         self.queue(step.queue).is_some_and(reached)
             || self.sealed_of(step.queue).any(|sealed| reached(&sealed.queue))
             || self
@@ -330,7 +329,7 @@ fn sealed_key(id: u64, generation: u32) -> Vec<u8> {
 
 impl Topics {
     /// The segment here for a read at `offset`: see [`Topic::segment_at`].
-    pub fn segment_at(&self, topic: &str, queue: u32, offset: i64) -> Option<(QueueId, &Queue)> {
+    pub fn segment_at(&self, topic: &str, queue: u32, offset: i64) -> Option<(QueueId, &Segment)> {
         let topic = self.get(topic)?;
         Some((QueueId::new(topic.id, queue), topic.segment_at(queue, offset)?))
     }
@@ -493,7 +492,7 @@ impl Topics {
         let id = QueueId::new(topic.id, step.queue).0;
         effects.delete(Key::new(records::QUEUE).u64(id).finish());
         topic.record_segment(step.queue, generation, effects);
-        effects.handed_over.push((topic.name.clone(), step.queue));
+        effects.moved.push((topic.name.clone(), step.queue));
         Ok(Reply::Sealed { end })
     }
 
@@ -561,12 +560,12 @@ impl Topics {
             generation: step.generation,
             start: *start,
         };
-        topic.queues[step.queue as usize] = Some(Queue {
+        topic.queues[step.queue as usize] = Some(Segment {
             last_store_time: state.last_store_time,
-            ..Queue::opened(&open)
+            ..Segment::opened(&open)
         });
         topic.record_segment(step.queue, step.generation, effects);
-        effects.handed_over.push((topic.name.clone(), step.queue));
+        effects.moved.push((topic.name.clone(), step.queue));
         self.queues += 1;
         Ok(true)
     }
@@ -628,7 +627,7 @@ impl Topics {
             return Err(Malformed);
         }
         let sealed = Sealed {
-            queue: Queue::decode_fields(&mut from, true)?,
+            queue: Segment::decode_fields(&mut from, true)?,
             next: from.u32()?,
             to: from.u16()?,
             at_ms: from.i64()?,
@@ -677,5 +676,5 @@ impl Topics {
 }
 
 #[cfg(test)]
-#[path = "handover_test.rs"]
+#[path = "moves_test.rs"]
 mod tests;

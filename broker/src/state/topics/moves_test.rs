@@ -52,10 +52,10 @@ fn owning() -> Bench {
     bench
 }
 
-fn moved(generation: u32, group: u16, start: i64) -> Reply {
+fn moved(generation: u32, raft_group: u16, start: i64) -> Reply {
     Reply::Refused(Refusal::Moved(Successor {
         generation,
-        group,
+        group: raft_group,
         start,
     }))
 }
@@ -71,7 +71,7 @@ fn apply(bench: &mut Bench, command: Command) -> Reply {
 }
 
 /// Moves the queue from one group to another.
-fn hand_over(from: &mut Bench, to: &mut Bench, generation: u32) -> i64 {
+fn move_queue(from: &mut Bench, to: &mut Bench, generation: u32) -> i64 {
     assert_eq!(apply(to, reserve(generation)), Reply::Done);
     let Reply::Sealed { end } = apply(from, seal(generation, 2)) else {
         panic!("not sealed");
@@ -98,7 +98,7 @@ fn a_queue_goes_on_where_it_ended() {
             store_time: 90
         }
     );
-    assert_eq!(hand_over(&mut old, &mut new, 5), 2);
+    assert_eq!(move_queue(&mut old, &mut new, 5), 2);
     assert_eq!(send(&mut old, 95), moved(5, 2, 2));
     let next = Reply::Appended {
         queue_offset: 2,
@@ -118,7 +118,7 @@ fn a_queue_goes_on_where_it_ended() {
 fn times_that_ran_ahead_go_back_where_a_queue_was_and_where_it_is() {
     let (mut old, mut new) = (owning(), Bench::default());
     send(&mut old, 900_000_000);
-    hand_over(&mut old, &mut new, 5);
+    move_queue(&mut old, &mut new, 5);
     for bench in [&mut old, &mut new] {
         assert!(bench.state.runs_ahead(10_000));
         assert_eq!(bench.apply(Command::SetBack { now_ms: 10_000 }), Reply::Done);
@@ -154,7 +154,7 @@ fn offsets_and_locks_go_with_the_queue() {
     let held = Reply::Locked(vec![(TOPIC.to_owned(), QUEUE)]);
     assert_eq!(old.apply(update(1)), Reply::Done);
     assert_eq!(old.apply(lock("a", 1_000)), held);
-    hand_over(&mut old, &mut new, 2);
+    move_queue(&mut old, &mut new, 2);
     assert_eq!(old.state.consumer_offsets.get("G", TOPIC, QUEUE), None);
     assert_eq!(old.apply(update(0)), moved(2, 2, 1));
     assert_eq!(
@@ -239,7 +239,7 @@ fn what_was_not_reserved_is_not_opened_and_what_is_not_here_is_not_sealed() {
 fn an_assignment_does_not_bring_back_what_left() {
     let (mut old, mut new) = (owning(), Bench::default());
     send(&mut old, 10);
-    hand_over(&mut old, &mut new, 2);
+    move_queue(&mut old, &mut new, 2);
     let before_the_move = crate::state::Assignment {
         version: 7,
         ..assignment(TOPIC, 2, [QUEUE])
@@ -260,7 +260,7 @@ fn segments_that_came_and_went_are_read_trimmed_and_forgotten_one_by_one() {
         };
         send(from, 10);
         send(from, 10);
-        ends.push(hand_over(from, to, generation));
+        ends.push(move_queue(from, to, generation));
     }
     assert_eq!(ends, [2, 4, 6, 8]);
     // a has 0..2, 4..6 and the open one from 8 on.
@@ -301,7 +301,7 @@ fn segments_that_came_and_went_are_read_trimmed_and_forgotten_one_by_one() {
 fn a_deleted_topic_takes_its_sealed_segments_along() {
     let (mut old, mut new) = (owning(), Bench::default());
     send(&mut old, 10);
-    hand_over(&mut old, &mut new, 2);
+    move_queue(&mut old, &mut new, 2);
     for bench in [&mut old, &mut new] {
         let delete = Command::DeleteTopic {
             topic: TOPIC.to_owned(),

@@ -117,5 +117,5 @@ impl Coordinator {
 }
 
 #[cfg(test)]
-#[path = "handover_test.rs"]
+#[path = "moves_test.rs"]
 mod tests;
