@@ -484,7 +484,9 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         // What is left to write must be written before the folder goes or is kept.
         let _ = self.kill_everything();
-        if std::thread::panicking()
+        let of_nodes = self.nodes.iter().find_map(Process::contradiction);
+        let contradiction = of_nodes.or_else(|| self.controllers.iter().find_map(Process::contradiction));
+        if (std::thread::panicking() || contradiction.is_some())
             && let Some(folder) = self.folder.take()
         {
             let path = folder.keep();
@@ -494,6 +496,7 @@ impl Drop for Cluster {
             }
             progress::line(format!("data and logs stay in {}", path.display()));
         }
+        assert!(std::thread::panicking() || contradiction.is_none(), "{contradiction:?}");
     }
 }
 

@@ -226,6 +226,15 @@ impl<P> Process<P> {
         self.child.take()
     }
 
+    /// The first line of its log about a state that contradicts itself. The replica recovers, so clients may notice nothing.
+    pub(crate) fn contradiction(&self) -> Option<String> {
+        let text = fs::read_to_string(&self.log).ok()?;
+        let line = text
+            .lines()
+            .find(|line| line.contains("the state contradicts itself"))?;
+        Some(format!("{}: {line}", self.name))
+    }
+
     /// Its log, and the end of it.
     pub(crate) fn log_tail(&self) -> String {
         let text = fs::read_to_string(&self.log).unwrap_or_else(|error| error.to_string());

@@ -19,7 +19,10 @@ use std::io::IsTerminal;
 
 use clap::{Parser, Subcommand};
 use flotilla_bench::BenchArgs;
+use flotilla_raft_store::contradiction;
 use tracing_subscriber::EnvFilter;
+
+use crate::process::fail_point;
 
 /// What the Raft engine logs unless it is named in the filter: at `info` it tells of every heartbeat.
 const ENGINE_LOG: &str = "openraft=warn,openraft::core::heartbeat=error";
@@ -65,6 +68,9 @@ enum Command {
 impl Cli {
     /// Does what was asked.
     pub fn run(self) -> anyhow::Result<()> {
+        if fail_point::is_under_test() {
+            contradiction::look_closely();
+        }
         let serves = matches!(
             self.command,
             Command::Standalone(_) | Command::Controller(_) | Command::Broker(_)

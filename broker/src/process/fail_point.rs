@@ -45,6 +45,13 @@ pub const REPLICA_ENDED: &str = "replica-ended";
 /// What a replica kept is about to be thrown away.
 pub const THROWN_AWAY_NEXT: &str = "thrown-away-next";
 
+const FOLDER_VARIABLE: &str = "FLOTILLA_FAIL_POINTS";
+
+/// Whether a test started this process.
+pub fn is_under_test() -> bool {
+    cfg!(feature = "fail-points") && std::env::var_os(FOLDER_VARIABLE).is_some()
+}
+
 /// The process comes to `point`.
 #[cfg(not(feature = "fail-points"))]
 #[inline]
@@ -56,7 +63,7 @@ pub fn reached(point: &str) {
     use std::path::PathBuf;
 
     static FOLDER: std::sync::OnceLock<Option<PathBuf>> = std::sync::OnceLock::new();
-    let folder = FOLDER.get_or_init(|| std::env::var_os("FLOTILLA_FAIL_POINTS").map(PathBuf::from));
+    let folder = FOLDER.get_or_init(|| std::env::var_os(FOLDER_VARIABLE).map(PathBuf::from));
     let Some(file) = folder.as_ref().map(|folder| folder.join(point)) else {
         return;
     };
