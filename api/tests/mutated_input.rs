@@ -161,11 +161,7 @@ fn stored_messages() {
         for read in message::records(input) {
             let _ = read.map(|message| (message.to_owned(), properties::decode(message.properties)));
         }
-        let _ = (
-            message::peek_topic(input),
-            message::peek_queue(input),
-            message::peek_properties(input),
-        );
+        let _ = message::peek_properties(input);
         let mut bytes = input.to_vec();
         let _ = message::patch::set_queue_offset(&mut bytes, 1);
         let _ = message::patch::set_position(&mut bytes, 1);

@@ -13,7 +13,7 @@ pub mod patch;
 pub mod peek;
 
 pub use decode::{MessageView, StoredMessage, decode, records, view};
-pub use peek::{peek_properties, peek_queue, peek_topic};
+pub use peek::peek_properties;
 
 use std::net::{SocketAddr, SocketAddrV4};
 
@@ -32,16 +32,12 @@ const HEAD_BYTES: usize = FIXED_BYTES - 3;
 
 /// sysFlag: the body is compressed.
 pub const SYS_COMPRESSED: i32 = 0x1;
-/// sysFlag: the broker found several tags.
-pub const SYS_MULTI_TAGS: i32 = 0x2;
 /// sysFlag: bits of the transaction state.
 pub const SYS_TRANSACTION_MASK: i32 = 0xC;
 /// sysFlag: half message.
 pub const SYS_TRANSACTION_PREPARED: i32 = 0x4;
 /// sysFlag: committed.
 pub const SYS_TRANSACTION_COMMIT: i32 = 0x8;
-/// sysFlag: rolled back.
-pub const SYS_TRANSACTION_ROLLBACK: i32 = 0xC;
 /// sysFlag: the born host is an IPv6 address.
 pub const SYS_BORN_HOST_V6: i32 = 0x10;
 /// sysFlag: the store host is an IPv6 address.

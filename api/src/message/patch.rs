@@ -1,7 +1,7 @@
 //! Filling in what is known only once a message has its place. The fields lie at fixed offsets.
 
 use super::MessageError;
-use super::peek::{self, POSITION_AT, QUEUE_AT, QUEUE_OFFSET_AT};
+use super::peek::{self, POSITION_AT, QUEUE_OFFSET_AT};
 
 /// Writes the queue offset.
 pub fn set_queue_offset(message: &mut [u8], queue_offset: i64) -> Result<(), MessageError> {
@@ -11,11 +11,6 @@ pub fn set_queue_offset(message: &mut [u8], queue_offset: i64) -> Result<(), Mes
 /// Writes the position.
 pub fn set_position(message: &mut [u8], position: i64) -> Result<(), MessageError> {
     put(message, POSITION_AT, &position.to_be_bytes())
-}
-
-/// Writes the queue number.
-pub fn set_queue(message: &mut [u8], queue: u32) -> Result<(), MessageError> {
-    put(message, QUEUE_AT, &queue.to_be_bytes())
 }
 
 /// Writes the store time.

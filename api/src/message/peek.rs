@@ -2,35 +2,9 @@
 
 use super::{MAGIC_V1, MAGIC_V2, MessageError, SYS_BORN_HOST_V6, SYS_STORE_HOST_V6};
 
-pub(super) const QUEUE_AT: usize = 12;
 pub(super) const QUEUE_OFFSET_AT: usize = 20;
 pub(super) const POSITION_AT: usize = 28;
 const SYS_FLAG_AT: usize = 36;
-
-/// The size field: bytes of the whole record.
-pub fn peek_size(message: &[u8]) -> Result<usize, MessageError> {
-    Ok(u32_at(message, 0)? as usize)
-}
-
-/// The queue number.
-pub fn peek_queue(message: &[u8]) -> Result<u32, MessageError> {
-    u32_at(message, QUEUE_AT)
-}
-
-/// The queue offset.
-pub fn peek_queue_offset(message: &[u8]) -> Result<i64, MessageError> {
-    i64_at(message, QUEUE_OFFSET_AT)
-}
-
-/// The store time.
-pub fn peek_store_timestamp(message: &[u8]) -> Result<i64, MessageError> {
-    i64_at(message, store_timestamp_at(message)?)
-}
-
-pub fn peek_topic(message: &[u8]) -> Result<&str, MessageError> {
-    let (start, end) = topic_range(message)?;
-    text(message, start, end)
-}
 
 /// The encoded properties.
 pub fn peek_properties(message: &[u8]) -> Result<&str, MessageError> {
@@ -85,8 +59,4 @@ fn array_at<const N: usize>(message: &[u8], at: usize) -> Result<[u8; N], Messag
 
 fn u32_at(message: &[u8], at: usize) -> Result<u32, MessageError> {
     Ok(u32::from_be_bytes(array_at(message, at)?))
-}
-
-fn i64_at(message: &[u8], at: usize) -> Result<i64, MessageError> {
-    Ok(i64::from_be_bytes(array_at(message, at)?))
 }

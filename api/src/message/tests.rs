@@ -51,14 +51,12 @@ fn patched_fields_are_read_back_and_nothing_else_changes() {
     patch::set_queue_offset(&mut bytes, 99).expect("whole");
     patch::set_position(&mut bytes, 1 << 60).expect("whole");
     patch::set_store_timestamp(&mut bytes, 5).expect("whole");
-    patch::set_queue(&mut bytes, 8).expect("whole");
     patch::set_store_host(&mut bytes, "127.0.0.1:1".parse().expect("an address")).expect("whole");
     let mut expected = BytesMut::new();
     let parts = MessageParts {
         queue_offset: 99,
         position: 1 << 60,
         store_timestamp: 5,
-        queue: 8,
         store_host: "127.0.0.1:1".parse().expect("an address"),
         ..official_parts()
     };
@@ -87,12 +85,7 @@ fn a_message_says_how_often_it_was_consumed_before() {
 #[test]
 fn peeks_agree_with_the_view() {
     let bytes = official();
-    assert_eq!(peek_topic(&bytes), Ok("TopicTest"));
-    assert_eq!(peek_queue(&bytes), Ok(3));
     assert_eq!(peek_properties(&bytes), Ok("KEYS\u{1}k1\u{2}TAGS\u{1}TagA\u{2}"));
-    assert_eq!(peek::peek_size(&bytes), Ok(bytes.len()));
-    assert_eq!(peek::peek_queue_offset(&bytes), Ok(7));
-    assert_eq!(peek::peek_store_timestamp(&bytes), Ok(1_700_000_000_001));
 }
 
 #[test]
@@ -110,7 +103,7 @@ fn long_topics_take_the_second_form_and_limits_are_kept() {
     assert_eq!(out[4..8], MAGIC_V2.to_be_bytes());
     assert_eq!(out.len(), encoded_len(&topic, 5, official_parts().properties));
     assert_eq!(decode(&out).expect("decodes").topic, topic);
-    assert_eq!(peek_topic(&out), Ok(topic.as_str()));
+    assert_eq!(peek_properties(&out), Ok(official_parts().properties));
 
     let long = "x".repeat(PROPERTIES_BYTES_MAX + 1);
     let before = out.len();
@@ -171,7 +164,7 @@ fn ipv6_hosts_are_read() {
         (read.topic.as_str(), read.store_timestamp),
         ("TopicTest", 1_700_000_000_001)
     );
-    assert_eq!(peek_topic(&v6), Ok("TopicTest"));
+    assert_eq!(peek_properties(&v6), Ok(official_parts().properties));
 }
 
 #[test]
@@ -207,6 +200,6 @@ proptest! {
     #[test]
     fn any_bytes_are_read(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let _ = records(&bytes).count();
-        let _ = (peek_topic(&bytes), peek_properties(&bytes), peek_queue(&bytes));
+        let _ = peek_properties(&bytes);
     }
 }

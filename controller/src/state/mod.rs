@@ -88,6 +88,7 @@ impl State {
     }
 
     /// Queue counts, in all and by Raft group.
+    #[cfg(test)]
     pub fn queue_counts(&self) -> &QueueCounts {
         &self.queues
     }

@@ -163,13 +163,6 @@ pub struct SubscriptionData {
     pub topic: String,
 }
 
-impl SubscriptionData {
-    /// Whether the expression is a list of tags.
-    pub fn is_tag(&self) -> bool {
-        self.expression_type.is_empty() || self.expression_type == "TAG"
-    }
-}
-
 fn tag_expression() -> String {
     "TAG".to_owned()
 }

@@ -58,8 +58,8 @@ fn heartbeat_of_a_cpp_client() {
     );
     let subscription = &consumer.subscriptions[0];
     assert_eq!(
-        (subscription.sub_version, subscription.is_tag()),
-        (1_700_000_000_000, true)
+        (subscription.sub_version, subscription.expression_type.as_str()),
+        (1_700_000_000_000, "TAG")
     );
     assert!(heartbeat.producers.is_empty() && !heartbeat.without_subscriptions);
 }

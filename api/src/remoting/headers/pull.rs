@@ -8,10 +8,6 @@ pub const SYS_COMMIT_OFFSET: i32 = 0x1;
 pub const SYS_SUSPEND: i32 = 0x2;
 /// sysFlag: the filter is in this request.
 pub const SYS_SUBSCRIPTION: i32 = 0x4;
-/// sysFlag: class filter, no longer supported by anyone.
-pub const SYS_CLASS_FILTER: i32 = 0x8;
-/// sysFlag: lite pull.
-pub const SYS_LITE_PULL: i32 = 0x10;
 
 header! {
     /// What a pull asks for.

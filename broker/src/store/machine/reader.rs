@@ -21,7 +21,7 @@ use crate::state::effects::IndexBatch;
 use crate::state::records::QueueId;
 use crate::state::topics::Segment;
 use crate::state::topics::moves::Sealed;
-use crate::state::{ConsumerGroup, Join, Lock, Refusal, Reset, State, Successor, Topic, key_hash};
+use crate::state::{ConsumerGroup, Join, Refusal, Reset, State, Successor, Topic, key_hash};
 use crate::store::key_index::{KeyHit, StoreTimes};
 use crate::store::kv::Kv;
 use crate::store::queue_index::{Located, QueueIndex, locate_in_batch};
@@ -390,7 +390,8 @@ impl StateReader {
     }
 
     /// The lock of a queue, unless it expired before `now_ms`.
-    pub fn lock_owner(&self, group: &str, topic: &str, queue: u32, now_ms: i64) -> Option<Lock> {
+    #[cfg(test)]
+    pub fn lock_owner(&self, group: &str, topic: &str, queue: u32, now_ms: i64) -> Option<crate::state::Lock> {
         self.with(|state| {
             state.topics.queue(topic, queue)?;
             state
