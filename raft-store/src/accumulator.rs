@@ -31,6 +31,7 @@ use crate::frames::{self, FRAMES_MAX};
 use crate::group::Proposed;
 use crate::leadership::Names;
 use crate::log_id::LogId;
+use crate::slab::Slab;
 use crate::state_machine::StateMachine;
 use crate::type_config::{Payload, Replies, Types};
 use pace::{Crowd, Pace, Waiting, When};
@@ -131,7 +132,7 @@ async fn run<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
     let handed_over = HandedOver::default();
     let mut number = 0;
     let (mut pace, begun) = (Pace::default(), Rt::Instant::now());
-    let mut batch = Batch::default();
+    let (mut batch, mut slab) = (Batch::default(), Slab::default());
     // The proposal that did not fit the last batch.
     let mut next: Option<Proposal<S::Reply>> = None;
     loop {
@@ -166,7 +167,7 @@ async fn run<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
                 pace.proposed(closed.crowd(), in_flight.len(), begun.elapsed());
                 in_flight.push(Box::pin(propose::<Rt, D, S>(
                     raft.clone(),
-                    closed,
+                    (closed.payload(&mut slab), closed),
                     names.clone(),
                     (number, refused.clone(), handed_over.clone()),
                 )));
@@ -274,9 +275,9 @@ impl<R> Batch<R> {
         Ok(())
     }
 
-    fn payload(&self) -> Payload {
+    fn payload(&self, slab: &mut Slab) -> Payload {
         let frames = self.proposals.iter().flat_map(|proposal| &proposal.frames);
-        Payload::new(frames::pack_all(frames))
+        Payload::new(frames::pack_all(frames, |bytes| slab.room(bytes)))
     }
 
     fn answer(self, log_id: LogId, replies: Vec<R>) {
@@ -329,11 +330,10 @@ impl Drop for Left {
 /// proposed. But not once the engine was given a later batch: that one may be accepted, and this one must not come after it.
 async fn propose<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
     raft: Engine<Rt, D, S>,
-    batch: Batch<S::Reply>,
+    (payload, batch): (Payload, Batch<S::Reply>),
     names: Names,
     (number, refused, handed_over): (u64, Refused, HandedOver),
 ) {
-    let payload = batch.payload();
     let mut waited = Duration::ZERO;
     let _left = Left(refused.clone(), number);
     loop {

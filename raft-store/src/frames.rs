@@ -117,15 +117,18 @@ impl Frames {
 /// # Panics
 /// With more than [`FRAMES_MAX`] frames, or 4 GiB of them: the accumulator closes a batch long before.
 pub fn pack(frames: &[Bytes]) -> Bytes {
-    pack_all(frames.iter())
+    pack_all(frames.iter(), BytesMut::with_capacity)
 }
 
-/// [`pack`] for frames from several lists.
-pub(crate) fn pack_all<'a>(frames: impl Iterator<Item = &'a Bytes> + Clone) -> Bytes {
+/// [`pack`] for frames from several lists, into the buffer that `room` makes for so many bytes.
+pub(crate) fn pack_all<'a>(
+    frames: impl Iterator<Item = &'a Bytes> + Clone,
+    room: impl FnOnce(usize) -> BytesMut,
+) -> Bytes {
     let count = frames.clone().count();
     assert!(count <= FRAMES_MAX, "an entry holds at most {FRAMES_MAX} frames");
     let bytes: usize = frames.clone().map(Bytes::len).sum();
-    let mut payload = BytesMut::with_capacity(2 + 4 * count + bytes);
+    let mut payload = room(2 + 4 * count + bytes);
     payload.put_u16(u16::try_from(count).expect("at most FRAMES_MAX"));
     let mut end = 0;
     for frame in frames.clone() {

@@ -25,6 +25,7 @@ pub mod identity;
 pub mod leadership;
 pub mod log_id;
 pub mod runtime;
+pub mod slab;
 pub mod state_machine;
 pub mod transport;
 pub mod vote;

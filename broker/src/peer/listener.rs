@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_raft_store::transport::Purpose;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -85,7 +86,10 @@ async fn serve(
         Channel::Raft(purpose) => {
             let thread = handler.thread(hello.identity);
             thread.adopt(peers::socket(&mut stream))?;
-            let (sender, receiver) = split(stream, sent);
+            let (sender, mut receiver) = split(stream, sent);
+            if purpose == Purpose::Append {
+                receiver.expect_entries();
+            }
             thread
                 .run(handler.raft(hello.identity, purpose, sender, receiver))
                 .await

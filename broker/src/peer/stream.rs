@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use flotilla_raft_store::identity::GroupIdentity;
+use flotilla_raft_store::slab::Slab;
 use flotilla_raft_store::transport::{FrameReceiver, FrameSender, Purpose, Transport};
 use prometheus::IntCounter;
 use socket2::{SockRef, TcpKeepalive};
@@ -36,6 +37,7 @@ pub struct PeerSender {
 #[derive(Debug)]
 pub struct PeerReceiver {
     stream: BufReader<ReadHalf>,
+    slab: Option<Slab>,
 }
 
 /// Socket options of both sides: no delay, dead hosts found by keep-alive or by what they do not acknowledge, and a reset instead of an orderly close
@@ -58,6 +60,7 @@ pub(super) fn split(stream: PeerStream, sent_bytes: IntCounter) -> (PeerSender, 
     let (read, write) = peers::split(stream);
     let receiver = PeerReceiver {
         stream: BufReader::with_capacity(READ_BUFFER_BYTES, read),
+        slab: None,
     };
     (
         PeerSender {
@@ -147,6 +150,13 @@ impl Drop for PeerSender {
     }
 }
 
+impl PeerReceiver {
+    /// Its frames are entries, which the log keeps in memory.
+    pub(super) fn expect_entries(&mut self) {
+        self.slab = Some(Slab::default());
+    }
+}
+
 impl FrameReceiver for PeerReceiver {
     async fn receive(&mut self) -> io::Result<Option<Bytes>> {
         let mut length = [0; 4];
@@ -161,7 +171,10 @@ impl FrameReceiver for PeerReceiver {
                 format!("frame of {length} bytes is too large"),
             ));
         }
-        let mut frame = BytesMut::with_capacity(length);
+        let mut frame = match &mut self.slab {
+            Some(slab) => slab.room(length),
+            None => BytesMut::with_capacity(length),
+        };
         while frame.len() < length {
             let missing = length - frame.len();
             if self.stream.read_buf(&mut (&mut frame).limit(missing)).await? == 0 {

@@ -43,7 +43,7 @@ impl Shares {
             blocks: share(10, 16, 1024),
             // Fills up however slowly it is written to: of little memory it takes little.
             unwritten: share(16, 16, 1024),
-            log_tail: share(64, 4, 64),
+            log_tail: share(64, 4, 48),
             near: share(64, 1, 64),
             waiting: share(8, 32, 1 << 20),
         }
@@ -92,6 +92,8 @@ fn group_limit(membership: &str, read: impl Fn(&Path) -> Option<String>) -> Opti
 
 #[cfg(test)]
 mod tests {
+    use flotilla_raft_store::slab::SLAB_BYTES;
+
     use super::*;
 
     fn limit_of(membership: &str, files: &[(&str, &str)]) -> Option<u64> {
@@ -136,8 +138,9 @@ mod tests {
         for limit in [512 * MIB, 1024 * MIB, 64 * 1024 * MIB] {
             let shares = Shares::of(limit);
             let stores = shares.blocks + shares.unwritten;
+            let replica = shares.log_tail + 2 * SLAB_BYTES + shares.near;
             // A node has three replicas by default.
-            let sum = shares.answers + 2 * shares.requests + stores + 3 * (shares.log_tail + shares.near);
+            let sum = shares.answers + 2 * shares.requests + stores + 3 * replica;
             assert!(sum as u64 <= limit * 2 / 3, "{sum} of {limit}");
         }
     }

@@ -1,0 +1,63 @@
+//! Memory for large entries, which stay in the log's tail and leave it in the order they came.
+//!
+//! An allocator keeps megabytes for each size that it is asked for, and entries have all sizes. Slabs have one, so the slab that
+//! the oldest entries leave is used for the newest.
+
+use bytes::BytesMut;
+
+/// A tail takes up to two of these beside its entries: the rest of its oldest slab, and of its newest.
+pub const SLAB_BYTES: usize = 2 << 20;
+/// A shorter buffer wastes little by itself, and a reader that keeps it would keep a whole slab.
+const SHARED_BYTES_MIN: usize = 32 << 10;
+/// A longer one would leave too much of a slab unused.
+const SHARED_BYTES_MAX: usize = SLAB_BYTES / 4;
+
+/// Hands out buffers for one source of entries.
+#[derive(Debug, Default)]
+pub struct Slab {
+    /// The unused rest of the newest slab.
+    rest: BytesMut,
+    /// Bytes of large buffers before the first slab. A connection that soon breaks must not leave a slab with one entry in it.
+    before: usize,
+}
+
+impl Slab {
+    /// An empty buffer with room for `bytes`.
+    pub fn room(&mut self, bytes: usize) -> BytesMut {
+        if !(SHARED_BYTES_MIN..=SHARED_BYTES_MAX).contains(&bytes) {
+            return BytesMut::with_capacity(bytes);
+        }
+        if self.before < SLAB_BYTES {
+            self.before += bytes;
+            return BytesMut::with_capacity(bytes);
+        }
+        if self.rest.capacity() < bytes {
+            self.rest = BytesMut::with_capacity(SLAB_BYTES);
+        }
+        let rest = self.rest.split_off(bytes);
+        std::mem::replace(&mut self.rest, rest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_buffers_share_a_slab_once_there_were_many() {
+        let mut slab = Slab::default();
+        for _ in 0..SLAB_BYTES / SHARED_BYTES_MAX {
+            slab.room(SHARED_BYTES_MAX);
+        }
+        assert_eq!(slab.rest.capacity(), 0);
+        let first = slab.room(SHARED_BYTES_MIN);
+        slab.room(SHARED_BYTES_MIN - 1);
+        slab.room(SHARED_BYTES_MAX + 1);
+        let second = slab.room(SHARED_BYTES_MAX);
+        assert_eq!(second.as_ptr(), first.as_ptr().wrapping_add(SHARED_BYTES_MIN));
+        for _ in 0..8 {
+            let room = slab.room(SHARED_BYTES_MAX);
+            assert_eq!((room.len(), room.capacity()), (0, SHARED_BYTES_MAX));
+        }
+    }
+}
