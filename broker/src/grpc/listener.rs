@@ -24,6 +24,7 @@ use crate::clients::incoming::Budget;
 use crate::clients::ipv4;
 use crate::cluster::Broker;
 use crate::process::memory::shares;
+use crate::process::port::Port;
 use crate::process::tasks::stopped;
 use crate::server::STOP_WAIT_MAX;
 use crate::tls::PortTls;
@@ -53,16 +54,17 @@ pub async fn serve_grpc(
         leaving,
         closed: closed.clone(),
     });
+    let port = Port::new(listener);
     let mut connections = JoinSet::new();
     connections.spawn(renewal::keep(front.clone(), closed.clone()));
     connections.spawn(renewal::clear(front.clone(), closed.clone()));
     connections.spawn(unsent.watch(closed));
     loop {
         tokio::select! {
-            accepted = listener.accept() => match accepted {
-                Ok((stream, peer)) => match front.broker.clients.connections.socket() {
+            accepted = port.accept() => match accepted {
+                Ok((stream, peer, newcomer)) => match front.broker.clients.connections.socket() {
                     Some(socket) => {
-                        connections.spawn(serve(stream, peer, front.clone(), tls.clone(), socket));
+                        connections.spawn(newcomer.task(serve(stream, peer, front.clone(), tls.clone(), socket)));
                     }
                     None => {
                         warn!(%peer, "too many client connections, refusing one");
@@ -78,7 +80,7 @@ pub async fn serve_grpc(
             () = stopped(&mut shutdown) => break,
         }
     }
-    drop(listener);
+    drop(port);
     port_closed.send_replace(true);
     let finished = async { while connections.join_next().await.is_some() {} };
     if timeout(STOP_WAIT_MAX, finished).await.is_err() {

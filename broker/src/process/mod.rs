@@ -7,6 +7,7 @@ pub mod memory;
 pub mod metrics;
 pub mod names;
 pub mod open_files;
+pub mod port;
 pub mod readiness;
 pub mod spare;
 pub mod tasks;

@@ -21,6 +21,7 @@ use tracing::{debug, warn};
 
 use crate::clients::ipv4;
 use crate::cluster::Broker;
+use crate::process::port::Port;
 use crate::process::tasks::stopped;
 use crate::tls::PortTls;
 
@@ -38,14 +39,15 @@ pub async fn serve_remoting(
     broker: Arc<Broker>,
     mut shutdown: watch::Receiver<bool>,
 ) {
+    let port = Port::new(listener);
     let mut connections = JoinSet::new();
     let (port_closed, closed) = watch::channel(false);
     loop {
         tokio::select! {
-            accepted = listener.accept() => match accepted {
-                Ok((stream, peer)) => {
+            accepted = port.accept() => match accepted {
+                Ok((stream, peer, newcomer)) => {
                     if let Some(task) = admit((stream, &tls), peer, &broker, &closed) {
-                        connections.spawn(task);
+                        connections.spawn(newcomer.task(task));
                     }
                 }
                 Err(error) => {
@@ -57,7 +59,7 @@ pub async fn serve_remoting(
             () = stopped(&mut shutdown) => break,
         }
     }
-    drop(listener);
+    drop(port);
     port_closed.send_replace(true);
     broker.clients.parked.release_all();
     broker.clients.pop_waits.release_all();
