@@ -1,6 +1,7 @@
 //! The replicas of Raft groups on this node.
 
 pub mod load_meter;
+mod long_copies;
 pub mod offset_commits;
 pub mod pop_acks;
 pub mod propose;

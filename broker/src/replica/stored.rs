@@ -11,7 +11,7 @@ use flotilla_api::message::patch;
 use flotilla_api::positions::Position;
 use flotilla_raft_store::frames::Frames;
 
-use crate::replica::Replica;
+use crate::replica::{Replica, long_copies};
 use crate::state::records::QueueId;
 use crate::state::{Append, message_frame};
 use crate::store::machine::Located;
@@ -149,6 +149,7 @@ impl<'a> EntryReader<'a> {
         if !out.is_empty() && out.len() + message.len() > bytes_max {
             return Ok(Copied::NoRoom);
         }
+        long_copies::turn(message.len()).await;
         put(self.replica.number, located, &message, out)?;
         Ok(Copied::Yes)
     }
