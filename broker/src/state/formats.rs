@@ -64,7 +64,7 @@ pub const FRAMES: &[(u8, Format)] = &[
 pub const FRAME_KINDS: Format = Format::kinds("command", command::KIND_FREE_LOG as u32);
 
 /// Records in the order of their keys, by the first byte of the key. The first byte of the value is the version, except
-/// for [`WITHOUT_VERSION`].
+/// for `WITHOUT_VERSION`.
 pub const RECORDS: &[(u8, Format)] = &[
     (APPLIED, record("progress", APPLIED_VERSION)),
     (MEMBERSHIP, record("membership", MEMBERSHIP_VERSION)),

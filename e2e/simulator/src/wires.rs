@@ -1,7 +1,7 @@
 //! The network: connections carry bytes in order, late, and not at all while they are cut.
 //!
 //! As with TCP, what is sent into a cut arrives when it heals, but a connection that gets nothing through for
-//! [`UNACKNOWLEDGED_MAX`] is reset. A lost packet is a pause.
+//! `UNACKNOWLEDGED_MAX` is reset. A lost packet is a pause.
 
 use std::collections::BTreeSet;
 use std::io;

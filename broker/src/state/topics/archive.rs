@@ -6,7 +6,7 @@
 //! stored first, so its position, its store time and all ids that clients know stay valid.
 //!
 //! The messages of a segment are archived in order, from its first readable one on. The log may go
-//! ([`State::free_log`]) up to the first message that is not archived yet. All progress is in the state, so a new
+//! (`State::free_log`) up to the first message that is not archived yet. All progress is in the state, so a new
 //! leader goes on where the last one stopped.
 //!
 //!   archived message: key `| prefix: 1 | queue id: 8 | queue offset: 8 |`, value `| version: 1 | message in wire form |`
