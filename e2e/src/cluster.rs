@@ -199,7 +199,7 @@ impl Cluster {
         let controllers: Vec<String> = controllers
             .map(|controller| format!("{}:{}", controller.host.address, controller.ports.controller))
             .collect();
-        let config = broker_toml(name, &data, host.address, ports, &controllers);
+        let config = broker_toml(name, &data, host.address, ports, &controllers, &self.shape);
         self.arguments("broker", name, &config)
     }
 

@@ -9,13 +9,21 @@ use crate::ports::{ControllerPorts, Ports};
 /// Small log files, so that a run rolls through several.
 const LOG_FILE_BYTES: u64 = 32 << 20;
 
-/// `broker.toml`. A planned stop does not wait for clients to look elsewhere: tests look at once.
-pub fn broker_toml(name: &str, data: &Path, listen: Ipv4Addr, ports: Ports, controllers: &[String]) -> String {
+/// `broker.toml`.
+pub fn broker_toml(
+    name: &str,
+    data: &Path,
+    listen: Ipv4Addr,
+    ports: Ports,
+    controllers: &[String],
+    shape: &Shape,
+) -> String {
     format!(
         "node = \"{name}\"\ndata = \"{data}\"\nlisten = \"{listen}\"\ncontrollers = {controllers:?}\n\n\
          [ports]\nremoting = {remoting}\nhttp = {http}\ngrpc = {grpc}\npeer = {peer}\nname_server = {name_server}\n\n\
          [log]\nfile_bytes = {LOG_FILE_BYTES}\n\n\
-         [policy]\nleave_seconds = 0\n",
+         [policy]\nleave_seconds = {leave_seconds}\n",
+        leave_seconds = shape.leave_seconds,
         data = data.display(),
         remoting = ports.remoting,
         http = ports.http,

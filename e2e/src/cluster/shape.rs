@@ -28,6 +28,8 @@ pub struct Shape {
     pub auth: bool,
     /// How long a node may be silent before it is replaced; empty: for ever.
     pub replace_after: &'static str,
+    /// How long a node that is told to stop serves on, so that clients look at their routes again.
+    pub leave_seconds: u64,
 }
 
 impl Shape {
@@ -44,6 +46,7 @@ impl Shape {
             networked: false,
             auth: false,
             replace_after: "",
+            leave_seconds: 0,
         }
     }
 
@@ -79,6 +82,11 @@ impl Shape {
             networked: true,
             ..self
         }
+    }
+
+    /// With nodes that serve on for so long when they are told to stop.
+    pub const fn leave_seconds(self, leave_seconds: u64) -> Self {
+        Self { leave_seconds, ..self }
     }
 
     /// With users.

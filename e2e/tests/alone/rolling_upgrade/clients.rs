@@ -15,8 +15,11 @@ const TOPIC: &str = "upgrade";
 const QUEUES: u32 = 6;
 /// What is seen acknowledged in each state of the cluster.
 const ACKS: u64 = 60;
-/// After a kill some clients learn of another node only when they next look at their routes: every 30 s.
 const ACKS_WITHIN: Duration = Duration::from_secs(45);
+/// As in production, 35 s and 30 s, a node serves on until clients have looked at their routes again. Without that a send may
+/// cross the end of its connection, and with 0.1.0 the client then waits until its timeout.
+pub const LEAVE_SECONDS: u64 = 2;
+const ROUTES: (&str, &str) = ("routes.ms", "500");
 /// Programs beside the load: consumers in order, by tag and SQL92, requests; delays and transactions.
 const PROGRAMS: [(&str, usize); 3] = [("Ways", 0), ("Ways", 1), ("Waits", 1)];
 const SENT_WITHIN: Duration = Duration::from_secs(30);
@@ -36,7 +39,7 @@ impl Clients {
         let nodes: Vec<usize> = (0..cluster.len()).collect();
         http.create_topic(TOPIC, QUEUES)?;
         // A send by key has one try by the client's own rule; what retries is what is promised here.
-        let senders = [("ordered", "0"), ("plain", "2"), ("pause.micros", "20000")];
+        let senders = [("ordered", "0"), ("plain", "2"), ("pause.micros", "20000"), ROUTES];
         let mut load = LoadRun::start(cluster, &java[0], TOPIC, QUEUES, &senders)?;
         load.join(cluster, &java[1], &senders)?;
         load.watch_offsets(cluster);
@@ -45,7 +48,7 @@ impl Clients {
             let topic = format!("{program}-{}", java.version.replace('.', "-"));
             http.create_topic(&topic, QUEUES)?;
             http.create_topic(&format!("{topic}-requests"), 2)?;
-            let further = [("pause.ms", "100"), ("patience.ms", PATIENCE_MS)];
+            let further = [("pause.ms", "100"), ("patience.ms", PATIENCE_MS), ROUTES];
             let started = Waits::start(program, java, cluster, &nodes, &topic, &further);
             started.with_context(|| topic.clone()).map(|started| (topic, started))
         };

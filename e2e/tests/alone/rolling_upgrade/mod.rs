@@ -42,6 +42,7 @@ fn a_cluster_is_upgraded_rolled_back_and_upgraded_and_nobody_notices() {
         progress::line(format!("UPGRADE_SEED={seed}"));
     }
     // Here, so that it is alive when an assertion fails: then its logs stay.
-    let mut cluster = Shape::of(3).start_with(&programs.before).expect("three nodes start");
+    let shape = Shape::of(3).leave_seconds(clients::LEAVE_SECONDS);
+    let mut cluster = shape.start_with(&programs.before).expect("three nodes start");
     scene::play(&mut cluster, &programs, turns, &mut StdRng::seed_from_u64(seed)).expect("every promise is kept");
 }

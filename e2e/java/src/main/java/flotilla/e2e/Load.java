@@ -45,7 +45,6 @@ import org.apache.rocketmq.remoting.exception.RemotingConnectException;
  * {@code done}.
  */
 public final class Load {
-    private final String nameServers = System.getProperty("namesrv");
     private final String topic = System.getProperty("topic");
     private final String group = System.getProperty("group");
     private final String program = System.getProperty("program", "");
@@ -70,7 +69,7 @@ public final class Load {
     private void run() throws Exception {
         RPCHook signer = SignedClients.hook(System.getProperty("credentials", "-"));
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(group, signer, new AllocateMessageQueueAveragely());
-        consumer.setNamesrvAddr(nameServers);
+        Program.direct(consumer);
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.subscribe(topic, "*");
         consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
@@ -84,7 +83,7 @@ public final class Load {
         });
         consumer.start();
         DefaultMQProducer producer = new DefaultMQProducer("load-" + group, signer);
-        producer.setNamesrvAddr(nameServers);
+        Program.direct(producer);
         producer.start();
 
         List<Thread> senders = new ArrayList<>();

@@ -48,7 +48,7 @@ public final class Waits {
 
     private void run() throws Exception {
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(System.getProperty("group"));
-        consumer.setNamesrvAddr(System.getProperty("namesrv"));
+        Program.direct(consumer);
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.subscribe(topic, "*");
         consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
@@ -61,7 +61,7 @@ public final class Waits {
         });
         consumer.start();
         TransactionMQProducer producer = new TransactionMQProducer(System.getProperty("group") + "-producers");
-        producer.setNamesrvAddr(System.getProperty("namesrv"));
+        Program.direct(producer);
         producer.setTransactionListener(new ByBody());
         producer.start();
         System.out.println("started");

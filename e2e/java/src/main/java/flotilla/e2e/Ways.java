@@ -50,7 +50,6 @@ public final class Ways {
     private static final long ANSWER_MS = 10_000;
     private static final long ASK_EVERY_MS = 500;
 
-    private final String nameServers = System.getProperty("namesrv");
     private final String topic = System.getProperty("topic");
     private final String requests = topic + "-requests";
     private final String group = System.getProperty("group");
@@ -178,7 +177,7 @@ public final class Ways {
         broadcast(1);
         pull(new Reader("pulled", one -> true));
         DefaultMQProducer producer = new DefaultMQProducer(group + "-producers");
-        producer.setNamesrvAddr(nameServers);
+        Program.direct(producer);
         producer.start();
         reply(producer);
         Thread requester = new Thread(() -> ask(producer), "ask");
@@ -249,7 +248,7 @@ public final class Ways {
 
     private DefaultMQPushConsumer consumer(String name, String instance) {
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(group + "-" + name);
-        consumer.setNamesrvAddr(nameServers);
+        Program.direct(consumer);
         consumer.setInstanceName(name + "-" + instance);
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.setConsumeThreadMin(2);
@@ -290,7 +289,7 @@ public final class Ways {
 
     private void pull(Reader reader) throws Exception {
         DefaultLitePullConsumer consumer = new DefaultLitePullConsumer(group + "-pull");
-        consumer.setNamesrvAddr(nameServers);
+        Program.direct(consumer);
         consumer.setInstanceName("pull");
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.subscribe(topic, "*");
