@@ -85,9 +85,11 @@ pub async fn serve(
     let mut wire = Wire::new(stream);
     match converse((&mut wire, tls), &broker, &connection, pushes, port_closed).await {
         Ok(End::Closed) => {}
-        Ok(End::Stopped) => {
+        Ok(End::Stopped { is_quiet }) => {
             entered.by_this_node = true;
-            wire.take_leave();
+            if !(is_quiet && wire.has_sent_all()) {
+                wire.take_leave();
+            }
         }
         Ok(End::Idle) => debug!(%peer, "closing an idle connection"),
         Err(Broken::Io(error)) => debug!(%peer, %error, "connection broke"),
@@ -127,7 +129,7 @@ impl Drop for Entered {
 enum End {
     Closed,
     Idle,
-    Stopped,
+    Stopped { is_quiet: bool },
 }
 
 enum Broken {
@@ -205,10 +207,12 @@ async fn converse(
         if let Some(stopping) = stopping
             && in_flight.is_empty()
             && unsent.is_empty()
-            && (stopping.is_over()
-                || wanted_share.is_none() && last_traffic.elapsed() >= QUIET_WHEN_STOPPING && !wire.holds_more())
         {
-            return Ok(End::Stopped);
+            let is_quiet =
+                wanted_share.is_none() && last_traffic.elapsed() >= QUIET_WHEN_STOPPING && !wire.holds_more();
+            if is_quiet || stopping.is_over() {
+                return Ok(End::Stopped { is_quiet });
+            }
         }
         let parked = connection.parked.load(Ordering::Relaxed);
         let roomy = unsent.has_room();
@@ -313,6 +317,10 @@ async fn converse(
 /// away before: producers that know GO_AWAY leave the connection with the first such answer, and send again elsewhere. They
 /// close it then, whatever else is on its way, so this answer comes after all others. Everything else is served for a while,
 /// then refused with the code that makes producers try another node. Pulls are refused at once.
+///
+/// A request may still cross the end of a quiet connection. So that end is a reset: Java clients of the 4.x line then send again
+/// at once, while after an orderly close they wait until their timeout. The price is that of a kill: an answer whose
+/// packet was lost just before is not sent again.
 #[derive(Clone, Copy, Debug)]
 struct Stopping {
     since: Instant,

@@ -95,7 +95,7 @@ fn admit(
 }
 
 /// Linger 0: when this process is killed the kernel resets its connections, and clients that would wait for the
-/// timeout after an orderly close fail over at once. An orderly stop turns it off again.
+/// timeout after an orderly close fail over at once. A stop turns it off where answers are still to be sent.
 fn prepare(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     SockRef::from(stream).set_linger(Some(Duration::ZERO))

@@ -5,6 +5,7 @@ use std::mem::MaybeUninit;
 use std::sync::Arc;
 
 use bytes::BufMut;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::SockRef;
 use tokio::io::Interest;
 use tokio::net::TcpStream;
@@ -90,6 +91,14 @@ impl Wire {
             || SockRef::from(&self.socket).peek(&mut byte).is_ok_and(|bytes| bytes > 0)
     }
 
+    /// Whether the system has sent all that was written.
+    pub fn has_sent_all(&self) -> bool {
+        // With this mark a socket is writable only while it holds no unsent byte.
+        let marked = SockRef::from(&self.socket).set_tcp_notsent_lowat(1);
+        let mut asked = [PollFd::new(&self.socket, PollFlags::OUT)];
+        marked.is_ok() && poll(&mut asked, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+    }
+
     /// Takes leave, so that whatever was sent arrives: it will close in order, not by a reset.
     pub fn take_leave(&mut self) {
         if let Some(tls) = &mut self.tls {
@@ -112,4 +121,31 @@ fn read_plain(socket: &TcpStream, room: &mut impl BufMut) -> io::Result<usize> {
         }
     });
     if read > 0 { Ok(read) } else { filled }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// A wire, and its client, which reads nothing.
+    async fn connected() -> (Wire, TcpStream) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let wire = Wire::new(listener.accept().await.unwrap().0);
+        wire.writable().await.unwrap();
+        (wire, client)
+    }
+
+    #[tokio::test]
+    async fn answers_that_a_client_has_no_room_for_are_not_sent() {
+        let (mut wire, _client) = connected().await;
+        wire.write(&[IoSlice::new(b"short")]).unwrap();
+        assert!(wire.has_sent_all());
+
+        let (mut wire, _client) = connected().await;
+        while wire.write(&[IoSlice::new(&[0; 16 << 10])]).is_ok() {}
+        assert!(!wire.has_sent_all());
+    }
 }

@@ -1,28 +1,19 @@
 //! A planned stop gives clients the time to look at their routes, also those that were told of the node and did not use
-//! it yet.
+//! it yet. A connection that stays is reset, so that a request which crosses its end fails at once.
 
-use std::fs;
-use std::thread::sleep;
+use std::io::{ErrorKind, Read as _};
+use std::net::{SocketAddr, TcpStream};
+use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
-use flotilla_e2e::cluster::Cluster;
+use anyhow::{Result, ensure};
+use flotilla_e2e::cluster::{Cluster, Shape};
 
 /// What the node is told to wait for clients at most.
 const PATIENCE: Duration = Duration::from_secs(8);
 /// Nodes have heard of each other's clients by then.
 const HEARD_WITHIN: Duration = Duration::from_secs(2);
 const LEAVING: usize = 0;
-
-fn configure(cluster: &mut Cluster) -> Result<()> {
-    let file = cluster.folder().join(format!("{}.toml", cluster.nodes()[LEAVING].name));
-    let patient = format!("leave_seconds = {}", PATIENCE.as_secs());
-    let config = fs::read_to_string(&file)?.replace("leave_seconds = 0", &patient);
-    fs::write(file, config)?;
-    cluster.terminate(LEAVING)?;
-    cluster.launch(LEAVING)?;
-    cluster.await_whole()
-}
 
 /// How long the node takes to stop.
 fn stop(cluster: &mut Cluster) -> Result<Duration> {
@@ -32,10 +23,22 @@ fn stop(cluster: &mut Cluster) -> Result<Duration> {
     Ok(begun.elapsed())
 }
 
+/// How a connection ends that is made while the node waits.
+fn end_of_late_connection(node: SocketAddr) -> std::io::Result<usize> {
+    sleep(HEARD_WITHIN + PATIENCE / 2);
+    TcpStream::connect(node)?.read(&mut [0])
+}
+
 fn run(cluster: &mut Cluster) -> Result<(Duration, Duration)> {
-    configure(cluster)?;
     let client = cluster.client(1)?;
+    let address = cluster.remoting(LEAVING);
+    let late = spawn(move || end_of_late_connection(address));
     let with_client = stop(cluster)?;
+    let end = late.join().expect("returns its errors").map_err(|error| error.kind());
+    ensure!(
+        end == Err(ErrorKind::ConnectionReset),
+        "the connection ended with {end:?}"
+    );
     drop(client);
     cluster.launch(LEAVING)?;
     cluster.await_whole()?;
@@ -44,7 +47,10 @@ fn run(cluster: &mut Cluster) -> Result<(Duration, Duration)> {
 
 #[test]
 fn a_node_waits_for_clients_of_other_nodes() {
-    let mut cluster = Cluster::start(3).expect("three nodes start");
+    let mut cluster = Shape::of(3)
+        .leave_seconds(PATIENCE.as_secs())
+        .start()
+        .expect("three nodes start");
     let (with_client, without) = run(&mut cluster).expect("the run completes");
     assert!(
         with_client >= PATIENCE,
