@@ -29,8 +29,6 @@ use crate::process::tasks::stopped;
 use crate::server::STOP_WAIT_MAX;
 use crate::tls::PortTls;
 
-/// Pause after a failed accept, when the process is out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How long a client may take to begin, the handshake of TLS included.
 const BEGIN_MAX: Duration = Duration::from_secs(15);
 /// Bodies that come compressed have one part in so many of what long requests have.
@@ -61,19 +59,13 @@ pub async fn serve_grpc(
     connections.spawn(unsent.watch(closed));
     loop {
         tokio::select! {
-            accepted = port.accept() => match accepted {
-                Ok((stream, peer, newcomer)) => match front.broker.clients.connections.socket() {
-                    Some(socket) => {
-                        connections.spawn(newcomer.task(serve(stream, peer, front.clone(), tls.clone(), socket)));
-                    }
-                    None => {
-                        warn!(%peer, "too many client connections, refusing one");
-                        front.broker.metrics.connections_refused.inc();
-                    }
-                },
-                Err(error) => {
-                    warn!(%error, "accept a gRPC connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+            (stream, peer, newcomer) = port.accept() => match front.broker.clients.connections.socket() {
+                Some(socket) => {
+                    connections.spawn(newcomer.task(serve(stream, peer, front.clone(), tls.clone(), socket)));
+                }
+                None => {
+                    warn!(%peer, "too many client connections, refusing one");
+                    front.broker.metrics.connections_refused.inc();
                 }
             },
             Some(_) = connections.join_next() => {}

@@ -3,17 +3,20 @@
 //! A flood of connections then waits in the system's backlog. Else its tasks would fill the runtime's queue, and the requests
 //! of connected clients would wait for seconds behind them.
 
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{join, lazy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tracing::warn;
 
 /// Accepted connections whose tasks have not begun.
 const NEWCOMERS_MAX: usize = 32;
+/// Pause after a failed accept, when the process is out of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 pub struct Port {
@@ -31,11 +34,16 @@ impl Port {
         Self { listener, room }
     }
 
-    /// Dropping the future loses no connection.
-    pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr, Newcomer)> {
+    /// The next connection. Dropping the future loses none.
+    pub async fn accept(&self) -> (TcpStream, SocketAddr, Newcomer) {
         let place = self.room.clone().acquire_owned().await.expect("never closed");
-        let (stream, peer) = self.listener.accept().await?;
-        Ok((stream, peer, Newcomer(place)))
+        loop {
+            match self.listener.accept().await {
+                Ok((stream, peer)) => return (stream, peer, Newcomer(place)),
+                Err(error) => warn!(%error, "accept a client connection"),
+            }
+            tokio::time::sleep(ACCEPT_PAUSE).await;
+        }
     }
 }
 
@@ -61,11 +69,11 @@ mod tests {
             clients.push(TcpStream::connect(address).await.unwrap());
         }
         for _ in 0..NEWCOMERS_MAX {
-            let (_, _, newcomer) = port.accept().await.unwrap();
+            let (_, _, newcomer) = port.accept().await;
             tasks.push(Box::pin(newcomer.task(std::future::pending())));
         }
         assert!(tokio::task::unconstrained(port.accept()).now_or_never().is_none());
         assert!(futures_util::poll!(&mut tasks[0]).is_pending());
-        port.accept().await.unwrap();
+        port.accept().await;
     }
 }

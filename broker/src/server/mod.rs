@@ -25,9 +25,6 @@ use crate::process::port::Port;
 use crate::process::tasks::stopped;
 use crate::tls::PortTls;
 
-/// Pause after a failed accept, when the process is out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-
 /// How long a graceful stop waits for requests in flight.
 pub const STOP_WAIT_MAX: Duration = Duration::from_secs(5);
 
@@ -44,17 +41,11 @@ pub async fn serve_remoting(
     let (port_closed, closed) = watch::channel(false);
     loop {
         tokio::select! {
-            accepted = port.accept() => match accepted {
-                Ok((stream, peer, newcomer)) => {
-                    if let Some(task) = admit((stream, &tls), peer, &broker, &closed) {
-                        connections.spawn(newcomer.task(task));
-                    }
+            (stream, peer, newcomer) = port.accept() => {
+                if let Some(task) = admit((stream, &tls), peer, &broker, &closed) {
+                    connections.spawn(newcomer.task(task));
                 }
-                Err(error) => {
-                    warn!(%error, "accept a client connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
-                }
-            },
+            }
             Some(_) = connections.join_next(), if !connections.is_empty() => {}
             () = stopped(&mut shutdown) => break,
         }
