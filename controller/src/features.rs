@@ -44,6 +44,8 @@ pub enum Feature {
     History,
     /// Nodes pass on sends that came together in one call.
     SendsTogether,
+    /// Nodes pass on acknowledgements of one pop in one request.
+    AcksTogether,
 }
 
 impl Feature {
@@ -61,7 +63,8 @@ impl Feature {
             | Self::KeptHandles
             | Self::Users
             | Self::History
-            | Self::SendsTogether => 2,
+            | Self::SendsTogether
+            | Self::AcksTogether => 2,
         }
     }
 }
@@ -100,6 +103,11 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
         "fields that nodes add to a request",
         "keepsHandle",
         Feature::KeptHandles,
+    ),
+    (
+        "fields that nodes add to a request",
+        "moreOffsets",
+        Feature::AcksTogether,
     ),
     (QUESTIONS, "finish_upgrade", Feature::RaisedLevel),
     (COMMANDS, "raise_level", Feature::RaisedLevel),

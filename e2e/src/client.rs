@@ -84,16 +84,38 @@ impl Client {
     }
 
     /// Sends a request; returns what its answer is known by.
-    pub fn ask(&mut self, mut request: RemotingCommand) -> Result<i32> {
-        request.opaque = self.next_opaque;
-        self.next_opaque = self.next_opaque.wrapping_add(1);
-        if let Some(signer) = &self.signer {
-            signer.sign(&mut request);
+    pub fn ask(&mut self, request: RemotingCommand) -> Result<i32> {
+        Ok(self.ask_together([request])?[0])
+    }
+
+    /// Sends requests with one write, and waits for their answers.
+    pub fn call_together(&mut self, requests: Vec<RemotingCommand>) -> Result<Vec<RemotingCommand>> {
+        let asked = self.ask_together(requests)?;
+        let mut answers = Vec::new();
+        while answers.len() < asked.len() {
+            let answer = self.next().context("wait for answers")?;
+            if answer.is_response() && asked.contains(&answer.opaque) {
+                answers.push(answer);
+            }
         }
-        let mut out = BytesMut::new();
-        request.encode(&mut out);
+        answers.sort_by_key(|answer| answer.opaque);
+        ensure!(answers.iter().map(|answer| answer.opaque).eq(asked), "answered twice");
+        Ok(answers)
+    }
+
+    fn ask_together(&mut self, requests: impl IntoIterator<Item = RemotingCommand>) -> Result<Vec<i32>> {
+        let (mut asked, mut out) = (Vec::new(), BytesMut::new());
+        for mut request in requests {
+            request.opaque = self.next_opaque;
+            self.next_opaque = self.next_opaque.wrapping_add(1);
+            if let Some(signer) = &self.signer {
+                signer.sign(&mut request);
+            }
+            request.encode(&mut out);
+            asked.push(request.opaque);
+        }
         self.stream.write_all(&out).context("write the request")?;
-        Ok(request.opaque)
+        Ok(asked)
     }
 
     /// Waits for the answer to a request.

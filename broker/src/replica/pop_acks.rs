@@ -18,10 +18,12 @@ use crate::replica::propose;
 use crate::state::limits::POP_ACKS_PER_COMMAND_MAX;
 use crate::state::{Command, PopAck};
 
-/// Most acknowledgements in one entry.
+/// Most messages that one caller acknowledges.
+pub const OFFSETS_MAX: usize = 256;
+/// Most messages acknowledged by one entry.
 const TOGETHER_MAX: usize = 1_024;
-const _: () = assert!(TOGETHER_MAX <= POP_ACKS_PER_COMMAND_MAX);
-/// Acknowledgements waiting in one Raft group; one more is refused.
+const _: () = assert!(OFFSETS_MAX <= TOGETHER_MAX && TOGETHER_MAX <= POP_ACKS_PER_COMMAND_MAX);
+/// Messages whose acknowledgements wait in one Raft group; more are refused.
 const WAITING_MAX: usize = 32 * 1_024;
 
 type Teller = oneshot::Sender<Result<(), Failure>>;
@@ -34,19 +36,23 @@ pub struct PopAcks {
 #[derive(Debug, Default)]
 struct Queue {
     waiting: VecDeque<(PopAck, Teller)>,
+    /// The offsets in `waiting`.
+    messages: usize,
     /// Whether a task is running that logs them until none is waiting.
     is_logged: bool,
 }
 
 impl PopAcks {
-    /// Logs the acknowledgement of one message.
+    /// Logs the acknowledgement of up to [`OFFSETS_MAX`] messages.
     pub async fn log(replica: &Arc<Replica>, ack: PopAck) -> Result<(), Failure> {
+        assert!(ack.offsets.len() <= OFFSETS_MAX, "it fits into an entry");
         let (teller, told) = oneshot::channel();
         let is_logged = {
             let mut queue = replica.pop_acks.queue.lock();
-            if queue.waiting.len() >= WAITING_MAX {
+            if queue.messages + ack.offsets.len() > WAITING_MAX {
                 return Err(Failure::Busy("too many acknowledgements are waiting".to_owned()));
             }
+            queue.messages += ack.offsets.len();
             queue.waiting.push_back((ack, teller));
             std::mem::replace(&mut queue.is_logged, true)
         };
@@ -66,8 +72,13 @@ impl PopAcks {
     fn take(&self) -> Option<Vec<(PopAck, Teller)>> {
         let mut queue = self.queue.lock();
         queue.is_logged = !queue.waiting.is_empty();
-        let count = queue.waiting.len().min(TOGETHER_MAX);
-        queue.is_logged.then(|| queue.waiting.drain(..count).collect())
+        let (mut taken, mut room) = (Vec::new(), TOGETHER_MAX);
+        while let Some(next) = queue.waiting.pop_front_if(|(ack, _)| ack.offsets.len() <= room) {
+            room -= next.0.offsets.len();
+            taken.push(next);
+        }
+        queue.messages -= TOGETHER_MAX - room;
+        queue.is_logged.then_some(taken)
     }
 }
 
@@ -89,7 +100,7 @@ async fn log_together(replica: &Replica, waiting: Vec<(PopAck, Teller)>) {
 }
 
 /// Joins the acknowledgements of a queue that have the same pop time.
-fn join<T>(mut waiting: Vec<(PopAck, T)>) -> Vec<(PopAck, Vec<T>)> {
+pub fn join<T>(mut waiting: Vec<(PopAck, T)>) -> Vec<(PopAck, Vec<T>)> {
     fn pop(ack: &PopAck) -> (&str, u32, &str, i64) {
         (&ack.topic, ack.queue, &ack.group, ack.pop_time)
     }

@@ -36,7 +36,7 @@ use crate::error::Failure;
 use crate::forward::bundle;
 use crate::members::membership;
 use crate::process::tasks::stopped;
-use crate::server::in_flight::{Answer, InFlight, answer};
+use crate::server::in_flight::{Answer, InFlight};
 use crate::server::wire::Wire;
 use crate::tls::PortTls;
 
@@ -160,9 +160,8 @@ async fn converse(
     let mut begun: Option<Instant> = None;
     let mut unsent = Unsent::new(broker.clients.answers.clone());
     let mut in_flight = InFlight::new(broker.clone(), connection.clone());
-    let begin = |request, share| answer(Arc::clone(broker), request, share, Arc::clone(connection));
     let mut answers = Vec::new();
-    let mut sends = Vec::new();
+    let (mut sends, mut acks) = (Vec::new(), Vec::new());
     let mut check = tokio::time::interval(CHECK_INTERVAL);
     let mut last_traffic = Instant::now();
     let mut unheard = true;
@@ -188,16 +187,20 @@ async fn converse(
                         unsent.push(refusal(&request, response::SERVICE_NOT_AVAILABLE));
                     } else if share.is_none() && bundle::may_join(&request) {
                         sends.push(request);
+                    } else if share.is_none() && request.code == codes::ACK_MESSAGE {
+                        acks.push(request);
                     } else {
-                        in_flight.push_sends(&mut sends, begin);
-                        in_flight.push(begin(request, share));
+                        in_flight.push_sends(&mut sends);
+                        in_flight.push_acks(&mut acks);
+                        in_flight.push(request, share);
                     }
                 }
                 Next::Share(bytes) => wanted_share = Some(broker.clients.request_budget.clone().share(bytes).boxed()),
                 Next::More => {}
             }
         }
-        in_flight.push_sends(&mut sends, begin);
+        in_flight.push_sends(&mut sends);
+        in_flight.push_acks(&mut acks);
         if in_flight.is_empty() || stopping.is_some_and(Stopping::is_over) {
             sent_away.drain(..).for_each(|answer| unsent.push(answer));
         }
@@ -302,7 +305,7 @@ async fn converse(
                 if last_traffic.elapsed() > CHECK_INTERVAL {
                     input.rest();
                     unsent.rest();
-                    (answers, sends) = (Vec::new(), Vec::new());
+                    (answers, sends, acks) = (Vec::new(), Vec::new(), Vec::new());
                 }
             }
         }

@@ -1,7 +1,8 @@
 //! The requests of one connection that are under way, and their answers.
 //!
 //! Each is a future of its own, polled for the first time in the order in which it came. Sends that came together go on
-//! in bundles ([`crate::forward::bundle`]), but not past one that has not begun yet.
+//! in bundles ([`crate::forward::bundle`]), but not past one that has not begun yet. Acknowledgements of one pop that came together
+//! go on as one request.
 
 use std::future::ready;
 use std::ops::ControlFlow;
@@ -12,8 +13,9 @@ use std::task::{Context, Poll, Waker};
 use bytes::BytesMut;
 use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::{self, RemotingCommand};
+use flotilla_controller::features::Feature;
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, Either};
+use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::{admission, audit, router};
@@ -21,7 +23,10 @@ use crate::clients::connection_table::Connection;
 use crate::clients::incoming::{Incoming, Share};
 use crate::cluster::{Broker, Origin};
 use crate::forward::bundle::{self, Bundle, Bundler, Done, Sent};
+use crate::leader::pop::ack::acknowledged;
 use crate::leader::send;
+use crate::replica::pop_acks;
+use crate::state::PopAck;
 
 /// Bytes of the usual answer to a send.
 const ANSWER_BYTES: usize = 288;
@@ -34,7 +39,7 @@ pub enum Answer {
 }
 
 /// What became of one request, or of several.
-pub enum Ended {
+enum Ended {
     One(Option<RemotingCommand>),
     Bundle {
         answers: BytesMut,
@@ -45,15 +50,14 @@ pub enum Ended {
     },
 }
 
-/// `F` is what [`answer`] returns.
-pub struct InFlight<F> {
+pub struct InFlight {
     broker: Arc<Broker>,
     connection: Arc<Connection>,
-    futures: FuturesUnordered<Either<F, BoxFuture<'static, Ended>>>,
+    futures: FuturesUnordered<BoxFuture<'static, Ended>>,
     requests: usize,
 }
 
-impl<F: Future<Output = Ended>> InFlight<F> {
+impl InFlight {
     pub fn new(broker: Arc<Broker>, connection: Arc<Connection>) -> Self {
         Self {
             broker,
@@ -71,9 +75,13 @@ impl<F: Future<Output = Ended>> InFlight<F> {
         self.requests == 0
     }
 
-    pub fn push(&mut self, answer: F) {
-        self.requests += 1;
-        self.futures.push(Either::Left(answer));
+    /// Takes in one request, which keeps its share of the node's budget until it is answered.
+    pub fn push(&mut self, request: RemotingCommand, share: Option<Share>) {
+        if is_send(request.code) {
+            self.connection.sends_to_begin.fetch_add(1, Ordering::Relaxed);
+        }
+        let answered = answer(self.broker.clone(), request, share, self.connection.clone());
+        self.push_boxed(1, answered.boxed());
     }
 
     /// Takes in the sends at the front of `input` that need no [`RemotingCommand`]. Returns whether there were any.
@@ -97,11 +105,7 @@ impl<F: Future<Output = Ended>> InFlight<F> {
     }
 
     /// Takes in sends that came together, each of which [`bundle::may_join`] others.
-    pub fn push_sends(
-        &mut self,
-        sends: &mut Vec<RemotingCommand>,
-        begin: impl Fn(RemotingCommand, Option<Share>) -> F,
-    ) {
+    pub fn push_sends(&mut self, sends: &mut Vec<RemotingCommand>) {
         if sends.is_empty() {
             return;
         }
@@ -114,24 +118,50 @@ impl<F: Future<Output = Ended>> InFlight<F> {
         }
         // A send that follows one without a place in its lane must not get its own before that one.
         let singles = first_single.into_iter().chain(sends);
-        singles.for_each(|request| self.push(begin(request, None)));
+        singles.for_each(|request| self.push(request, None));
     }
 
     /// Gives the request back if it needs the way of any request.
-    fn add(&mut self, bundler: &mut Bundler<()>, mut request: RemotingCommand) -> Option<RemotingCommand> {
-        if self.broker.access.is_on() {
-            request = match admission::check(&self.broker, request, self.connection.peer) {
-                ControlFlow::Continue(request) => request,
-                ControlFlow::Break(refusal) => {
-                    self.push_boxed(1, ready(Ended::One(refusal)).boxed());
-                    return None;
-                }
-            };
-        }
+    fn add(&mut self, bundler: &mut Bundler<()>, request: RemotingCommand) -> Option<RemotingCommand> {
+        let request = self.admit(request)?;
         let lanes = Some(&self.connection.lanes);
         let send = bundle::message_of(&request).map(|message| (request.envelope(), message));
         let is_added = send.is_some_and(|send| bundler.add(&self.broker, lanes, send, ()).is_ok());
         (!is_added).then_some(request)
+    }
+
+    /// The request, if its client may ask for it. If not, it is answered.
+    fn admit(&mut self, request: RemotingCommand) -> Option<RemotingCommand> {
+        if !self.broker.access.is_on() {
+            return Some(request);
+        }
+        match admission::check(&self.broker, request, self.connection.peer) {
+            ControlFlow::Continue(request) => Some(request),
+            ControlFlow::Break(refusal) => {
+                self.push_boxed(1, ready(Ended::One(refusal)).boxed());
+                None
+            }
+        }
+    }
+
+    /// Takes in ACK_MESSAGE requests that came together.
+    pub fn push_acks(&mut self, acks: &mut Vec<RemotingCommand>) {
+        if acks.is_empty() {
+            return;
+        }
+        let may_join = self.broker.directory.allows(Feature::AcksTogether);
+        let mut admitted = Vec::with_capacity(acks.len());
+        for request in acks.drain(..) {
+            match acknowledged(&request) {
+                Ok(ack) if may_join => admitted.extend(self.admit(request).map(|request| (ack, request))),
+                _ => self.push(request, None),
+            }
+        }
+        for joined in pop_acks::join(admitted) {
+            let requests = joined.1.len();
+            let answered = answer_acks(self.broker.clone(), joined, self.connection.clone());
+            self.push_boxed(requests, answered.boxed());
+        }
     }
 
     fn send_all(&mut self, bundler: Bundler<()>) {
@@ -153,7 +183,7 @@ impl<F: Future<Output = Ended>> InFlight<F> {
 
     fn push_boxed(&mut self, requests: usize, ended: BoxFuture<'static, Ended>) {
         self.requests += requests;
-        self.futures.push(Either::Right(ended));
+        self.futures.push(ended);
     }
 
     fn go_on(&mut self, sent: Sent) {
@@ -212,6 +242,23 @@ async fn answer_bundle(broker: Arc<Broker>, bundle: Bundle<()>, connection: Arc<
     }
 }
 
+async fn answer_acks(
+    broker: Arc<Broker>,
+    joined: (PopAck, Vec<RemotingCommand>),
+    connection: Arc<Connection>,
+) -> Ended {
+    let (origin, requests) = (Origin::client(&broker, &connection), joined.1.len());
+    let mut answers = BytesMut::new();
+    for answer in router::handle_acks(&broker, joined, &origin).await {
+        answer.encode(&mut answers);
+    }
+    Ended::Bundle {
+        answers,
+        left: Vec::new(),
+        requests,
+    }
+}
+
 fn is_send(code: i32) -> bool {
     matches!(
         code,
@@ -219,21 +266,8 @@ fn is_send(code: i32) -> bool {
     )
 }
 
-/// Answers one request, which keeps its share of the node's budget until then.
-pub fn answer(
-    broker: Arc<Broker>,
-    request: RemotingCommand,
-    share: Option<Share>,
-    connection: Arc<Connection>,
-) -> impl Future<Output = Ended> {
-    if is_send(request.code) {
-        connection.sends_to_begin.fetch_add(1, Ordering::Relaxed);
-    }
-    answered(broker, request, share, connection)
-}
-
-/// What is not sent or acknowledged all the time lies on the heap.
-async fn answered(
+/// What is not sent or acknowledged all the time lies in a box of its own.
+async fn answer(
     broker: Arc<Broker>,
     mut request: RemotingCommand,
     _share: Option<Share>,

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
-use futures_util::future::OptionFuture;
+use futures_util::future::{OptionFuture, join_all};
 use tracing::info;
 
 use crate::cluster::as_client::AsClient;
@@ -27,6 +27,7 @@ use crate::leader::not_applicable;
 use crate::leader::send::goes_on;
 use crate::leader::send_check::name_as_new;
 use crate::process::metrics::observe_times;
+use crate::state::PopAck;
 
 /// How every process answers its own leaders.
 pub const AS_CLIENT: AsClient =
@@ -151,6 +152,37 @@ pub async fn handle_sent(broker: &Arc<Broker>, sent: Sent, origin: Origin) -> Op
     let prepared = RemotingCommand::response(&sent.request, response::SUCCESS);
     let outcome = guarded(code, sent.go_on(broker, &origin)).await;
     told(broker, (code, one_way), started, outcome, || prepared)
+}
+
+/// Answers `requests`, which acknowledge the messages of `ack`, with one question to their owner.
+pub async fn handle_acks(
+    broker: &Arc<Broker>,
+    (ack, requests): (PopAck, Vec<RemotingCommand>),
+    origin: &Origin,
+) -> Vec<RemotingCommand> {
+    let (code, started) = (request::ACK_MESSAGE, Instant::now());
+    came(broker, code, started, requests.len());
+    let prepared = |request| RemotingCommand::response(request, response::SUCCESS);
+    let outcomes = match guarded(code, pop::acknowledge(broker, &ack, origin)).await {
+        Ok(()) => requests.iter().map(|request| Ok(prepared(request))).collect(),
+        // The refusal may be meant for only one of them.
+        Err(Failure::Answer { .. }) => {
+            join_all(
+                requests
+                    .iter()
+                    .map(|request| guarded(code, pop::ack(broker, request, origin))),
+            )
+            .await
+        }
+        Err(failure) => vec![Err(failure); requests.len()],
+    };
+    let ended = requests.iter().zip(outcomes);
+    let answers = ended.filter_map(|(request, outcome)| {
+        told(broker, (code, request.is_one_way()), started, outcome, || {
+            prepared(request)
+        })
+    });
+    answers.collect()
 }
 
 /// The state of a send is moved with each request and kept small; all others lie on the heap.

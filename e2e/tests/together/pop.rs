@@ -70,6 +70,7 @@ fn bodies(messages: &[Popped]) -> BTreeSet<String> {
 fn messages_are_hidden_come_back_and_are_acknowledged_through_any_node() {
     let cluster = Cluster::start(3).expect("three nodes start");
     comes_back(&cluster);
+    (0..cluster.len()).for_each(|node| acknowledged_together(&cluster, node));
     waits(&cluster);
     passes_a_filter(&cluster);
     in_order(&cluster);
@@ -140,6 +141,36 @@ fn comes_back(cluster: &Cluster) {
         assert_eq!(offset.expect("offset"), Some(20), "all of queue {queue}");
     }
     assert!(pop_all(cluster, &PopAsk::new(topic, "G")).is_empty());
+}
+
+/// Acknowledgements that come in one read count each for itself, also beside one that is refused.
+fn acknowledged_together(cluster: &Cluster, node: usize) {
+    let topic = format!("together-{node}");
+    cluster.http(0).create_topic(&topic, 3).expect("topic");
+    send(cluster, &topic, 3, 24);
+    let popped = pop_all(cluster, &PopAsk::new(&topic, "G"));
+    let left_out = |message: &&Popped| (message.queue, message.offset) == (2, 5);
+    let acks = popped.iter().filter(|message| !left_out(message));
+    let mut acks: Vec<_> = acks.map(|message| ack_request(message, &message.handle)).collect();
+    let beside = popped.iter().find(|message| message.queue == 1).expect("a message");
+    let (of_the_pop, _) = beside.handle.rsplit_once(' ').expect("a handle ends with the offset");
+    acks.push(ack_request(beside, &format!("{of_the_pop} 8")).with_field("offset", 8));
+    acks.push(ack_request(beside, &beside.handle).with_field("moreOffsets", "1,x"));
+
+    let mut client = cluster.client(node).expect("connect");
+    let answers = client.call_together(acks).expect("answers");
+    let codes: Vec<i32> = answers.iter().map(|answer| answer.code).collect();
+    assert_eq!(codes[..23], [response::SUCCESS; 23]);
+    assert_eq!(codes[23..], [response::NO_MESSAGE, response::INVALID_PARAMETER]);
+    let offsets = [0, 1, 2].map(|queue| client.consumer_offset("G", &topic, queue).expect("offset"));
+    assert_eq!(offsets, [Some(8), Some(8), Some(5)]);
+
+    // As a node passes them on.
+    let done = popped.iter().find(|message| message.queue == 2 && !left_out(message));
+    let done = done.expect("a message");
+    let answer = client.call(ack_request(done, &done.handle).with_field("moreOffsets", "6,5"));
+    assert_eq!(answer.expect("an answer").code, response::SUCCESS);
+    assert_eq!(client.consumer_offset("G", &topic, 2).expect("offset"), Some(8));
 }
 
 /// A pop that waits is answered when a message comes, or comes back, and not before.

@@ -5,12 +5,14 @@ use std::sync::Arc;
 use flotilla_api::remoting::bodies::BatchAckRequest;
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_controller::features::Feature;
 use futures_util::future::join_all;
 
 use crate::cluster::{Broker, Origin, Owned, topic_changes};
 use crate::error::Failure;
 use crate::forward::{self, Repeat};
 use crate::leader::pop::ack::{BATCH_ENTRIES_MAX, acknowledged, batch, question};
+use crate::replica::pop_acks::OFFSETS_MAX;
 use crate::state::PopAck;
 
 /// ACK_MESSAGE at the node the client asked.
@@ -25,8 +27,12 @@ pub async fn ack(broker: &Arc<Broker>, request: &RemotingCommand, origin: &Origi
 pub async fn acknowledge(broker: &Arc<Broker>, ack: &PopAck, origin: &Origin) -> Result<(), Failure> {
     check_place(broker, &ack.topic, ack.queue).await?;
     let owned = Owned::Queue(&ack.topic, ack.queue);
-    for offset in &ack.offsets {
-        let request = question(ack, *offset);
+    let at_a_time = match broker.directory.allows(Feature::AcksTogether) {
+        true => OFFSETS_MAX,
+        false => 1,
+    };
+    for offsets in ack.offsets.chunks(at_a_time) {
+        let request = question(ack, offsets);
         let answer = forward::at_owner(broker, owned, &request, origin, Repeat::Harmless).await?;
         if answer.code != response::SUCCESS {
             return Err(Failure::answer(answer.code, answer.remark.unwrap_or_default()));

@@ -16,7 +16,7 @@ use flotilla_api::remoting::pop_handle::PopHandle;
 
 use crate::error::{Failure, check_group};
 use crate::leader::offset;
-use crate::replica::pop_acks::PopAcks;
+use crate::replica::pop_acks::{OFFSETS_MAX, PopAcks};
 use crate::replica::{Replica, propose};
 use crate::state::limits::POP_ACKS_PER_COMMAND_MAX;
 use crate::state::{Command, PopAck, State};
@@ -27,22 +27,35 @@ pub const BATCH_ENTRIES_MAX: usize = 1_024;
 const BIT_SET_TEXT_MAX: usize = 64 * 1024;
 /// Messages acknowledged by one batch: more than one consumer group may have in flight in a queue.
 const BATCH_MESSAGES_MAX: usize = 16_384;
+/// A field of our own in ACK_MESSAGE: queue offsets of further messages of the same pop, with commas between them.
+const MORE_OFFSETS: &str = "moreOffsets";
 
 pub fn acknowledged(request: &RemotingCommand) -> Result<PopAck, Failure> {
     let header = AckMessageHeader::decode(&request.fields)?;
     check_group(header.consumer_group)?;
     let (handle, queue) = handle(header.extra_info, header.queue, header.offset)?;
+    let mut offsets = vec![header.offset];
+    for more in request.fields.get(MORE_OFFSETS).iter().flat_map(|all| all.split(',')) {
+        let offset = more.parse().ok().filter(|_| offsets.len() < OFFSETS_MAX);
+        let invalid = || {
+            Failure::invalid(format!(
+                "{MORE_OFFSETS}: not a list of fewer than {OFFSETS_MAX} numbers"
+            ))
+        };
+        offsets.push(offset.ok_or_else(invalid)?);
+    }
     Ok(PopAck {
         group: header.consumer_group.to_owned(),
         topic: header.topic.to_owned(),
         queue,
         pop_time: handle.pop_time,
-        offsets: vec![header.offset],
+        offsets,
     })
 }
 
-/// The request that acknowledges one of these messages.
-pub fn question(ack: &PopAck, offset: i64) -> RemotingCommand {
+/// The request that acknowledges some of these messages, at least one.
+pub fn question(ack: &PopAck, offsets: &[i64]) -> RemotingCommand {
+    let (&offset, more) = offsets.split_first().expect("at least one");
     let handle = format!("{offset} {} 0 0 0 - {}", ack.pop_time, ack.queue);
     let mut request = RemotingCommand::request(codes::ACK_MESSAGE);
     let header = AckMessageHeader {
@@ -53,6 +66,10 @@ pub fn question(ack: &PopAck, offset: i64) -> RemotingCommand {
         offset,
     };
     header.encode(&mut request.fields);
+    if !more.is_empty() {
+        let more: Vec<String> = more.iter().map(i64::to_string).collect();
+        request.fields.push(MORE_OFFSETS, more.join(",").as_str());
+    }
     request
 }
 
@@ -80,7 +97,12 @@ pub fn check_offset(replica: &Replica, topic: &str, queue: u32, offset: i64) -> 
 /// ACK_MESSAGE.
 pub async fn ack(replica: &Arc<Replica>, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
     let mut ack = acknowledged(request)?;
-    check_offset(replica, &ack.topic, ack.queue, ack.offsets[0])?;
+    for offset in [ack.offsets.iter().min(), ack.offsets.iter().max()]
+        .into_iter()
+        .flatten()
+    {
+        check_offset(replica, &ack.topic, ack.queue, *offset)?;
+    }
     replica.state.with(|state| leave_out_former(state, &mut ack));
     if !ack.offsets.is_empty() {
         PopAcks::log(replica, ack).await?;
@@ -175,6 +197,20 @@ fn entry(entry: &BatchAck, left: &mut usize) -> Result<PopAck, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_question_carries_a_bounded_number_of_offsets() {
+        let mut ack = PopAck {
+            group: "CG".to_owned(),
+            topic: "T".to_owned(),
+            queue: 1,
+            pop_time: 7,
+            offsets: (100..).take(OFFSETS_MAX).collect(),
+        };
+        assert_eq!(acknowledged(&question(&ack, &ack.offsets)).unwrap(), ack);
+        ack.offsets.push(5);
+        assert!(acknowledged(&question(&ack, &ack.offsets)).is_err());
+    }
 
     #[test]
     fn a_bit_set_is_offsets_from_its_start() {

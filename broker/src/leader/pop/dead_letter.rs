@@ -109,7 +109,7 @@ async fn dead_letter(broker: &Arc<Broker>, acknowledged: &PopAck, message: &[u8]
     let copy = copy(message, &topic, &broker.cluster)?;
     done(broker, copy).await?;
     for offset in &acknowledged.offsets {
-        done(broker, ack::question(acknowledged, *offset)).await?;
+        done(broker, ack::question(acknowledged, &[*offset])).await?;
     }
     Ok(())
 }
