@@ -1,12 +1,13 @@
 //! The real file system: blocking calls, on the writer's own thread or on threads meant for blocking.
 //!
 //! A call made by a future that [`Disk::spawn_writer`] runs happens right there: nobody else waits for that thread.
-//! A call made from an async runtime is moved to its blocking pool, so that a slow disk never holds a worker.
+//! A call made from an async runtime is moved to its blocking pool, so that a slow disk never holds a worker. Only a short
+//! read that the page cache can serve is done at once.
 
 use std::cell::Cell;
 use std::fs::{File, OpenOptions};
 use std::future::Future;
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, IoSliceMut};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,12 +15,18 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rustix::io::{ReadWriteFlags, preadv2};
+use tokio::task::coop::consume_budget;
 
 use super::appends::{Appends, zero_blocks};
 use super::{Disk, DiskFile, DiskSpace, write_zeros};
 
 /// Most buffers the kernel takes in one vectored write (`IOV_MAX`).
 const BUFFERS_PER_CALL_MAX: usize = 1024;
+/// A longer read goes to the blocking pool in any case: beside its copy the two turns of threads cost little.
+const CACHED_READ_BYTES_MAX: usize = 512 << 10;
+/// Reading so many bytes counts as one step of a task, which yields after some hundred steps.
+const STEP_BYTES: usize = 16 << 10;
 
 thread_local! {
     /// True on threads started by [`FileDisk::spawn_writer`].
@@ -235,9 +242,19 @@ impl DiskFile for OpenFile {
     }
 
     async fn read_at(&self, offset: u64, length: usize) -> io::Result<Bytes> {
-        let file = self.file.clone();
         // Made here: a buffer from each of the blocking threads would leave memory with every one of them.
         let mut bytes = Vec::with_capacity(length);
+        // A simulation must not depend on what the page cache holds.
+        if length <= CACHED_READ_BYTES_MAX && !BLOCKING_ALLOWED.get() && !crate::blocking::is_alone() {
+            read_cached(&self.file, offset, length, &mut bytes);
+            if bytes.len() == length {
+                for _ in 0..length.div_ceil(STEP_BYTES) {
+                    consume_budget().await;
+                }
+                return Ok(Bytes::from(bytes));
+            }
+        }
+        let file = self.file.clone();
         blocking(move || {
             read_exact_at(&file, offset, length, &mut bytes)?;
             Ok(Bytes::from(bytes))
@@ -263,7 +280,15 @@ impl DiskFile for OpenFile {
     }
 }
 
-/// Appends `length` bytes to `bytes`, which is empty and has room for them.
+/// Fills `bytes`, which is empty, with as many of the first `length` bytes at `offset` as the system has without the disk.
+fn read_cached(file: &File, offset: u64, length: usize, bytes: &mut Vec<u8>) {
+    bytes.resize(length, 0);
+    // A real error comes again when the rest is read.
+    let read = preadv2(file, &mut [IoSliceMut::new(bytes)], offset, ReadWriteFlags::NOWAIT);
+    bytes.truncate(read.unwrap_or(0));
+}
+
+/// Fills `bytes` up to the `length` bytes at `offset`. It holds their beginning, and has room for the rest.
 pub(super) fn read_exact_at(file: &File, offset: u64, length: usize, bytes: &mut Vec<u8>) -> io::Result<()> {
     while bytes.len() < length {
         let at = offset + bytes.len() as u64;
