@@ -2,13 +2,14 @@
 //!
 //! A killed process closes its connections, and a new connection to it is refused. A follower that sees both starts
 //! an election with the transfer flag, which waives the lease. Safe, because nothing trusts a lease: the flag costs
-//! at most a needless election when a network lies about a living leader. Followers are spread by rank so that they
-//! do not split the vote, and one follower does this at most once in [`AT_MOST_EVERY`].
+//! at most a needless election when a network lies about a living leader. Only followers with the longest log
+//! stand, and they are spread by rank so that they do not split the vote. One follower does this at most once in [`AT_MOST_EVERY`].
 
 use std::io;
 use std::time::Duration;
 
-use openraft::raft::TransferLeaderRequest;
+use futures_util::future::join_all;
+use openraft::raft::{TransferLeaderRequest, VoteRequest};
 use openraft::{AsyncRuntime, Instant, Raft};
 use parking_lot::Mutex;
 
@@ -16,15 +17,18 @@ use crate::apply::Applier;
 use crate::commit_log::CommitLog;
 use crate::convert;
 use crate::disk::Disk;
+use crate::log_id::LogId;
+use crate::network::codec::{self, Response};
 use crate::state_machine::StateMachine;
-use crate::transport::{Purpose, Transport};
-use crate::type_config::Types;
+use crate::transport::{FrameReceiver, FrameSender, Purpose, Transport};
+use crate::type_config::{EngineVote, Types};
 
 /// A group's follower calls an early election at most this often.
 pub const AT_MOST_EVERY: Duration = Duration::from_secs(5);
 /// Head start of one follower before the next.
 const RANK_DELAY: Duration = Duration::from_millis(60);
-/// A leader that neither accepts nor refuses a connection within this time is left to the timers.
+/// A leader that neither accepts nor refuses a connection within this time is left to the timers. Other followers have as
+/// long to say where their logs end.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 /// Pause before a connection that was reset is tried again.
 const PROBE_AGAIN: Duration = Duration::from_millis(2);
@@ -64,7 +68,22 @@ impl<Rt: AsyncRuntime> EarlyElection<Rt> {
             self.release();
             return;
         }
-        Rt::sleep(RANK_DELAY * suspicion.rank).await;
+        let others = suspicion.others.iter().map(|(other, node)| async move {
+            let asked = last_of::<Rt, T, S::Reply>(transport, (*other, node), suspicion.vote);
+            let told = match Rt::timeout(PROBE_TIMEOUT, asked).await {
+                Ok(Some(last)) => Told::Last(last),
+                Ok(None) => Told::Gone,
+                Err(_) => Told::Late,
+            };
+            (*other, told)
+        });
+        let others = join_all(others).await;
+        // Read after the answers: while entries still arrive, two followers must not both take the other's log for longer.
+        let Some(rank) = rank((replica, log.last()), &others) else {
+            self.release();
+            return;
+        };
+        Rt::sleep(RANK_DELAY * rank).await;
         // Somebody of a lower rank may have been elected meanwhile.
         if Suspicion::of(raft, replica, leader).is_none_or(|now| now.vote != suspicion.vote) {
             self.release();
@@ -110,11 +129,48 @@ async fn is_refused<Rt: AsyncRuntime, T: Transport>(transport: &T, replica: u64,
     }
 }
 
+/// Where the log of another follower ends. Its answer to a pre-vote says so, and changes nothing.
+async fn last_of<Rt: AsyncRuntime, T: Transport, R: Send + Sync + 'static>(
+    transport: &T,
+    (replica, node): (u64, &str),
+    vote: EngineVote,
+) -> Option<Option<LogId>> {
+    let (mut sender, mut receiver) = transport.connect(replica, node, Purpose::Control).await.ok()?;
+    let question = codec::encode_vote(&VoteRequest::<Types<Rt, R>>::new(vote, None), true);
+    sender.send(&[question]).await.ok()?;
+    match codec::decode_response::<Rt, R>(receiver.receive().await.ok()??) {
+        Ok(Response::Voted(voted)) => Some(voted.last_log_id.as_ref().map(convert::log_id)),
+        _ => None,
+    }
+}
+
+/// What another follower said of its log.
+#[derive(Clone, Copy, Debug)]
+enum Told {
+    Last(Option<LogId>),
+    /// It did not answer in time, and may stand itself.
+    Late,
+    /// It cannot be asked.
+    Gone,
+}
+
+/// How many followers go before this one. `None` if another has a longer log: it would refuse its vote, and could not get this
+/// follower's any more.
+fn rank((replica, own): (u64, Option<LogId>), others: &[(u64, Told)]) -> Option<u32> {
+    others.iter().try_fold(0, |rank, (other, told)| match *told {
+        Told::Last(last) if last > own => None,
+        Told::Last(last) if last < own => Some(rank),
+        Told::Gone => Some(rank),
+        Told::Last(_) | Told::Late => Some(rank + u32::from(*other < replica)),
+    })
+}
+
 /// What a follower believes about the leader it lost.
 struct Suspicion {
-    vote: crate::type_config::EngineVote,
+    vote: EngineVote,
     leader_node: String,
-    rank: u32,
+    /// The other followers with a vote, and their nodes.
+    others: Vec<(u64, String)>,
 }
 
 impl Suspicion {
@@ -130,14 +186,40 @@ impl Suspicion {
             return None;
         }
         let membership = metrics.membership_config.membership();
-        let mut others: Vec<u64> = membership.voter_ids().filter(|id| *id != leader).collect();
-        others.sort_unstable();
-        let rank = others.iter().position(|id| *id == replica)?;
-        let leader_node = membership.get_node(&leader)?.node.clone();
+        membership.voter_ids().find(|id| *id == replica)?;
+        let node_of = |id| Some((id, membership.get_node(&id)?.node.clone()));
+        let others = membership.voter_ids().filter(|id| ![leader, replica].contains(id));
         Some(Self {
             vote: metrics.vote,
-            leader_node,
-            rank: u32::try_from(rank).ok()?,
+            leader_node: node_of(leader)?.1,
+            others: others.filter_map(node_of).collect(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_longest_logs_stand_and_no_two_together() {
+        let ranks = |lasts: [u64; 3]| {
+            let all = [1, 2, 3].map(|replica| (replica, Some(LogId::new(4, lasts[replica as usize - 1]))));
+            all.map(|own| {
+                let others = all.iter().filter(|other| **other != own);
+                let others: Vec<_> = others.map(|(other, last)| (*other, Told::Last(*last))).collect();
+                rank(own, &others)
+            })
+        };
+        assert_eq!(ranks([7, 7, 7]), [Some(0), Some(1), Some(2)]);
+        assert_eq!(ranks([6, 7, 7]), [None, Some(0), Some(1)]);
+        assert_eq!(ranks([6, 5, 7]), [None, None, Some(0)]);
+    }
+
+    #[test]
+    fn a_late_follower_keeps_its_turn_and_one_that_is_gone_does_not() {
+        assert_eq!(rank((1, None), &[(2, Told::Late)]), Some(0));
+        assert_eq!(rank((2, None), &[(1, Told::Late)]), Some(1));
+        assert_eq!(rank((2, None), &[(1, Told::Gone)]), Some(0));
     }
 }
