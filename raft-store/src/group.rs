@@ -159,15 +159,16 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
     }
 
     /// Serves one incoming connection of a peer until it closes, or this replica does. The transport has already checked the
-    /// handshake.
+    /// handshake. While `may_trail` says so, the leader may send entries some milliseconds late if the majority does not need them here.
     pub async fn serve(
         &self,
         purpose: Purpose,
         sender: impl FrameSender,
         receiver: impl FrameReceiver,
+        may_trail: impl FnMut() -> bool + Send,
     ) -> io::Result<()> {
         let mut leader = None;
-        let serving = self.serve_as(purpose, sender, receiver, &mut leader);
+        let serving = self.serve_as(purpose, sender, receiver, may_trail, &mut leader);
         // A connection holds the replica's files, too, and they may be needed to open it anew.
         let result = match select(Box::pin(serving), Box::pin(self.closed())).await {
             Either::Left((result, _)) => result,
@@ -191,6 +192,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
         purpose: Purpose,
         sender: impl FrameSender,
         receiver: impl FrameReceiver,
+        mut may_trail: impl FnMut() -> bool + Send,
         leader: &mut Option<u64>,
     ) -> io::Result<()> {
         let shared = &self.shared;
@@ -199,7 +201,19 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
             shared.heard.send_replace(Some((id, Rt::Instant::now())));
         };
         match purpose {
-            Purpose::Append => server::serve_append::<Rt, D, S>(&shared.raft, sender, receiver, heard).await,
+            Purpose::Append => {
+                // A learner gets its vote only when it is level.
+                let metrics = shared.raft.server_metrics();
+                let votes = move || {
+                    let metrics = metrics.borrow_watched();
+                    metrics
+                        .membership_config
+                        .voter_ids()
+                        .any(|id| id == shared.config.replica)
+                };
+                let may_trail = move || may_trail() && votes();
+                server::serve_append::<Rt, D, S>(&shared.raft, sender, receiver, heard, may_trail).await
+            }
             Purpose::Control => server::serve_control::<Rt, D, S>(&shared.raft, sender, receiver, heard).await,
             Purpose::Records => {
                 let metrics = shared.raft.metrics();

@@ -71,6 +71,11 @@ impl Clients {
             pace: pace::Pace::new(Instant::now(), wall_ms()),
         }
     }
+
+    /// Whether a pull or a pop waits for a message, of any topic.
+    pub fn has_waiting_consumers(&self) -> bool {
+        self.parked.parked() + self.pop_waits.waiting() > 0
+    }
 }
 
 /// Messages store the client's address in four bytes. A true IPv6 peer is shown by its port alone.

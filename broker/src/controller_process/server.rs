@@ -327,7 +327,7 @@ impl PeerHandler for Server {
         receiver: PeerReceiver,
     ) -> BoxFuture<'static, io::Result<()>> {
         match self.group().cloned() {
-            Some(group) => async move { group.serve(purpose, sender, receiver).await }.boxed(),
+            Some(group) => async move { group.serve(purpose, sender, receiver, || false).await }.boxed(),
             None => std::future::ready(Ok(())).boxed(),
         }
     }

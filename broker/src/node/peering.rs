@@ -76,14 +76,15 @@ impl PeerHandler for Peering {
         sender: PeerSender,
         receiver: PeerReceiver,
     ) -> BoxFuture<'static, io::Result<()>> {
-        let replica = self.broker.get().and_then(|broker| {
-            let number = u16::try_from(identity.group).ok()?;
-            broker.replicas.get(number)
+        let found = self.broker.get().and_then(|broker| {
+            let replica = broker.replicas.get(u16::try_from(identity.group).ok()?)?;
+            (replica.identity == identity).then(|| (broker.clone(), replica))
         });
-        match replica.filter(|replica| replica.identity == identity) {
-            Some(replica) => async move { replica.group.serve(purpose, sender, receiver).await }.boxed(),
-            None => std::future::ready(Ok(())).boxed(),
-        }
+        let Some((broker, replica)) = found else {
+            return std::future::ready(Ok(())).boxed();
+        };
+        let may_trail = move || !broker.clients.has_waiting_consumers();
+        async move { replica.group.serve(purpose, sender, receiver, may_trail).await }.boxed()
     }
 
     fn call(

@@ -30,6 +30,8 @@ pub struct Node {
     pub name: String,
     /// Raft id.
     pub replica: u64,
+    /// What it tells its leader from its next start on.
+    pub may_trail: bool,
     disk: SimulatedDisk,
     store: Store,
     shown: Store,
@@ -54,6 +56,7 @@ impl Node {
         Self {
             name: format!("n{replica}"),
             replica,
+            may_trail: true,
             disk,
             store: Store::default(),
             shown: Store::default(),
@@ -77,6 +80,11 @@ impl Node {
     /// Where the live state can be read.
     pub fn shown(&self) -> Store {
         self.shown.clone()
+    }
+
+    /// How often its disk has synced a file.
+    pub fn syncs(&self) -> u64 {
+        self.disk.calls(Call::Sync)
     }
 
     /// Lets the n-th sync from now fail, once.
@@ -156,14 +164,14 @@ impl Node {
         };
         let (disk, doors) = (self.disk.clone(), transport.clone());
         let group = SimGroup::open(config, disk, doors, machine).await?;
-        let serving = group.clone();
+        let (serving, may_trail) = (group.clone(), self.may_trail);
         drop(SimRuntime::spawn(async move {
             while let Some(connection) = incoming.recv().await {
                 let group = serving.clone();
                 drop(SimRuntime::spawn(async move {
                     // A connection ends in an error when it is cut; the other side connects again.
                     let _ = group
-                        .serve(connection.purpose, connection.sender, connection.receiver)
+                        .serve(connection.purpose, connection.sender, connection.receiver, || may_trail)
                         .await;
                 }));
             }

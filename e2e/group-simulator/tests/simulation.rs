@@ -76,23 +76,87 @@ fn a_seed_decides_everything() {
     }
 }
 
+fn leader_of(nodes: &[Node]) -> Option<usize> {
+    nodes
+        .iter()
+        .position(|node| node.group().is_some_and(SimGroup::is_leader))
+}
+
+/// Three nodes, and the place of their leader.
+async fn founded(seed: u64, may_trail: bool) -> (Network, Vec<Node>, usize) {
+    let random = Random::new(seed);
+    let network = Network::new(random.fork());
+    let mut nodes: Vec<Node> = (1..=3).map(|replica| Node::new(replica, random.fork())).collect();
+    for node in &mut nodes {
+        node.may_trail = may_trail;
+        node.start(&network).await.expect("start");
+    }
+    let members = nodes.iter().map(|node| (node.replica, node.name.clone())).collect();
+    let founder = nodes[0].group().expect("runs");
+    founder.initialize(members).await.expect("founded");
+    // Many times what an election takes.
+    SimRuntime::sleep(Duration::from_secs(5)).await;
+    let leader = leader_of(&nodes).expect("a leader");
+    (network, nodes, leader)
+}
+
+async fn write(leader: &Node) {
+    let proposed = leader.group().expect("runs").propose(vec![Bytes::from("value")]);
+    proposed.await.expect("stored");
+}
+
+#[test]
+fn a_follower_that_trails_saves_flushes() {
+    let syncs_of_followers = |may_trail| {
+        SimRuntime::with_seed(1).block_on(async move {
+            let (_network, nodes, leader) = founded(1, may_trail).await;
+            for _ in 0..1_000 {
+                write(&nodes[leader]).await;
+            }
+            nodes.iter().map(Node::syncs).sum::<u64>() - nodes[leader].syncs()
+        })
+    };
+    let (trailing, level) = (syncs_of_followers(true), syncs_of_followers(false));
+    assert!(5 * trailing < 4 * level, "{trailing} against {level}");
+}
+
+/// The follower with the lower id is not always the one that can win.
+#[test]
+fn a_follower_that_trails_delays_no_failover() {
+    for (seed, is_leader_lost) in (0..8).flat_map(|seed| [(seed, true), (seed, false)]) {
+        SimRuntime::with_seed(seed).block_on(async move {
+            let (network, mut nodes, leader) = founded(seed, true).await;
+            let last = |node: &Node| {
+                node.group()
+                    .and_then(|group| group.status().last)
+                    .map_or(0, |id| id.index)
+            };
+            let behind = loop {
+                write(&nodes[leader]).await;
+                assert!(last(&nodes[leader]) < 1_000, "seed {seed}: no follower trails");
+                if let Some(behind) = nodes.iter().position(|node| last(node) + 2 <= last(&nodes[leader])) {
+                    break behind;
+                }
+            };
+            let lost = if is_leader_lost { leader } else { 3 - leader - behind };
+            nodes[lost].end_process(&network);
+            // Less than one follower waits for another in an election.
+            let stored = SimRuntime::timeout(Duration::from_millis(50), async {
+                while leader_of(&nodes).is_none() {
+                    SimRuntime::sleep(Duration::from_millis(1)).await;
+                }
+                write(&nodes[leader_of(&nodes).expect("a leader")]).await;
+            });
+            assert!(stored.await.is_ok(), "seed {seed}, leader lost: {is_leader_lost}");
+        });
+    }
+}
+
 /// Such a follower cannot know that it acknowledged more than it has. All sleeps pass in virtual time, the same in every run.
 #[test]
 fn a_follower_whose_disk_lost_the_last_entry_gets_it_back_from_the_same_leader() {
     SimRuntime::with_seed(1).block_on(async {
-        let random = Random::new(1);
-        let network = Network::new(random.fork());
-        let mut nodes: Vec<Node> = (1..=3).map(|replica| Node::new(replica, random.fork())).collect();
-        for node in &mut nodes {
-            node.start(&network).await.expect("start");
-        }
-        let members = nodes.iter().map(|node| (node.replica, node.name.clone())).collect();
-        let founder = nodes[0].group().expect("runs");
-        founder.initialize(members).await.expect("founded");
-        // Many times what an election takes.
-        SimRuntime::sleep(Duration::from_secs(5)).await;
-        let leads = |node: &Node| node.group().is_some_and(SimGroup::is_leader);
-        let leader = nodes.iter().position(leads).expect("a leader");
+        let (network, mut nodes, leader) = founded(1, false).await;
         let group = nodes[leader].group().expect("runs").clone();
         let write = |value: String| group.propose(vec![Bytes::from(value)]);
         for number in 0..50 {

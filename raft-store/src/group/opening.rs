@@ -25,6 +25,7 @@ use crate::leadership::{LeadershipWatch, Names};
 use crate::log_id::LogId;
 use crate::log_store::LogStore;
 use crate::network::client::Network;
+use crate::network::pipeline::Followers;
 use crate::network::records::Lenders;
 use crate::read_index::ReadIndex;
 use crate::state_machine::StateMachine;
@@ -140,7 +141,13 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
         log.borrow_from(Arc::new(lenders));
         let applier = Applier::new(state, log.clone(), disk.clone(), snapshots, config.identity);
         let stopped = applier.stopped();
-        let network = Network::new(transport.clone(), disk.clone(), config.timing.heartbeat);
+        let followers = Arc::new(Followers::default());
+        let network = Network::new(
+            transport.clone(),
+            disk.clone(),
+            config.timing.heartbeat,
+            followers.clone(),
+        );
         let raft: Engine<Rt, D, S> = async {
             let store = LogStore::new(log.clone());
             let raft = Raft::build(config.replica, engine, network, store, applier).await;
@@ -157,8 +164,9 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
         .await
         .map_err(|error: String| why_ended(error, why_stopped(&stopped, &log), log.damage()))?;
         let names = Names::default();
-        // The first one: nobody else has it.
+        // Nobody else sets these.
         let _ = members.set(raft.server_metrics());
+        let _ = followers.committed.set(raft.watch_commit_progress());
         let heard = watch::Sender::default();
         let leadership = LeadershipWatch::start::<Rt, D, S>(
             raft.clone(),

@@ -5,7 +5,7 @@
 //! log id?:   present u8 | term u64 | index u64
 //! append:    1 | vote | prev log id? | leader commit log id? | entries u32
 //!              | per entry: term u64, index u64, kind u8, payload crc u32, payload length u32 | payloads
-//! appended:  2 | result u8 (0 matched, 1 conflict, 2 higher vote) | log id? or vote
+//! appended:  2 | result u8 (0 matched, 1 conflict, 2 higher vote) | log id? or vote | only from a follower that may trail: 1 u8
 //! vote:      3 (pre-vote: 4) | vote | last log id? | the leader of the term before asked for it u8
 //! voted:     5 | vote | granted u8 | last log id?
 //! transfer:  6 | vote | to u64 | last log id?
@@ -51,8 +51,8 @@ pub enum Request<Rt: AsyncRuntime, R: Send + Sync + 'static> {
 
 /// An answer as its asker receives it.
 pub enum Response<Rt: AsyncRuntime, R: Send + Sync + 'static> {
-    /// To an append request.
-    Appended(Result<Option<EngineLogId>, StreamAppendError<Types<Rt, R>>>),
+    /// To an append request, and whether the follower may trail ([`super::trailing`]).
+    Appended(Result<Option<EngineLogId>, StreamAppendError<Types<Rt, R>>>, bool),
     /// To a vote request.
     Voted(VoteResponse<Types<Rt, R>>),
     /// To a transfer request.
@@ -122,7 +122,7 @@ pub fn encode_transfer<Rt: AsyncRuntime, R: Send + Sync + 'static>(
 pub fn encode_response<Rt: AsyncRuntime, R: Send + Sync + 'static>(response: &Response<Rt, R>) -> Bytes {
     let mut frame = BytesMut::with_capacity(40);
     match response {
-        Response::Appended(result) => {
+        Response::Appended(result, may_trail) => {
             frame.put_u8(APPENDED);
             match result {
                 Ok(matched) => {
@@ -137,6 +137,9 @@ pub fn encode_response<Rt: AsyncRuntime, R: Send + Sync + 'static>(response: &Re
                     frame.put_u8(2);
                     put_vote(&mut frame, vote);
                 }
+            }
+            if *may_trail {
+                frame.put_u8(1);
             }
         }
         Response::Voted(voted) => {
@@ -194,12 +197,15 @@ pub fn decode_response<Rt: AsyncRuntime, R: Send + Sync + 'static>(
 ) -> Result<Response<Rt, R>, Unreadable> {
     let mut reader = BytesReader::new(frame);
     Ok(match version::kind(&mut reader)? {
-        APPENDED => Response::Appended(match reader.u8()? {
-            0 => Ok(log_id(&mut reader)?),
-            1 => Err(StreamAppendError::Conflict(log_id(&mut reader)?.ok_or(Malformed)?)),
-            2 => Err(StreamAppendError::HigherVote(vote(&mut reader)?)),
-            _ => return Err(Malformed.into()),
-        }),
+        APPENDED => {
+            let result = match reader.u8()? {
+                0 => Ok(log_id(&mut reader)?),
+                1 => Err(StreamAppendError::Conflict(log_id(&mut reader)?.ok_or(Malformed)?)),
+                2 => Err(StreamAppendError::HigherVote(vote(&mut reader)?)),
+                _ => return Err(Malformed.into()),
+            };
+            Response::Appended(result, matches!(reader.u8(), Ok(1)))
+        }
         VOTED => {
             let vote = vote(&mut reader)?;
             let granted = reader.u8()? == 1;
@@ -368,13 +374,14 @@ mod tests {
         assert_eq!(hex(&encode_transfer(&transfer)), format!("06{leads}{node}{none}"));
 
         let answers = [
-            (Reply::Appended(Ok(log_id)), format!("0200{id}")),
+            (Reply::Appended(Ok(log_id), false), format!("0200{id}")),
+            (Reply::Appended(Ok(log_id), true), format!("0200{id}01")),
             (
-                Reply::Appended(Err(StreamAppendError::Conflict(conflict))),
+                Reply::Appended(Err(StreamAppendError::Conflict(conflict)), false),
                 format!("0201{id}"),
             ),
             (
-                Reply::Appended(Err(StreamAppendError::HigherVote(EngineVote::new(3, 2)))),
+                Reply::Appended(Err(StreamAppendError::HigherVote(EngineVote::new(3, 2))), false),
                 format!("0202{asked}"),
             ),
             (
@@ -386,6 +393,8 @@ mod tests {
         ];
         for (answer, bytes) in answers {
             assert_eq!(hex(&encode_response(&answer)), bytes);
+            let read: Reply = decode_response(encode_response(&answer)).unwrap();
+            assert_eq!(hex(&encode_response(&read)), bytes);
         }
     }
 
@@ -411,10 +420,11 @@ mod tests {
             encode_vote(&vote, false),
             encode_vote(&vote, true),
             encode_transfer(&transfer),
-            encode_response(&Reply::Appended(Ok(id()))),
-            encode_response(&Reply::Appended(Err(StreamAppendError::HigherVote(EngineVote::new(
-                3, 2,
-            ))))),
+            encode_response(&Reply::Appended(Ok(id()), true)),
+            encode_response(&Reply::Appended(
+                Err(StreamAppendError::HigherVote(EngineVote::new(3, 2))),
+                false,
+            )),
             encode_response(&Reply::Voted(VoteResponse::new(EngineVote::new(3, 2), id(), true))),
             encode_response(&Reply::Refused("not now".to_owned())),
         ];

@@ -8,8 +8,10 @@ pub mod client;
 pub mod codec;
 pub mod files;
 mod heartbeats;
+pub mod pipeline;
 pub mod records;
 pub mod server;
+mod trailing;
 mod version;
 
 #[cfg(test)]

@@ -29,12 +29,13 @@ const REQUESTS_WAITING: usize = 16;
 type Engine<Rt, D, S> = Raft<Types<Rt, <S as StateMachine>::Reply>, Applier<Rt, D, S>>;
 
 /// Pipelined append requests, answered in order after the flush. Ends after a conflict or a higher vote: the sender
-/// starts a new stream. `leader` is told who sends.
+/// starts a new stream. `leader` is told who sends. Each answer says what `may_trail` says.
 pub async fn serve_append<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
     raft: &Engine<Rt, D, S>,
     mut sender: impl FrameSender,
     mut receiver: impl FrameReceiver,
     mut leader: impl FnMut(u64) + Send,
+    mut may_trail: impl FnMut() -> bool + Send,
 ) -> io::Result<()> {
     let (requests, waiting) = mpsc::channel::<AppendEntriesRequest<Types<Rt, S::Reply>>>(REQUESTS_WAITING);
     let waiting = stream::unfold(
@@ -58,7 +59,7 @@ pub async fn serve_append<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
     let writing = async {
         while let Some(response) = responses.next().await {
             let response = match response {
-                Ok(result) => Response::<Rt, S::Reply>::Appended(result.map_err(StreamAppendError::from)),
+                Ok(result) => Response::<Rt, S::Reply>::Appended(result.map_err(StreamAppendError::from), may_trail()),
                 Err(fatal) => Response::Refused(fatal.to_string()),
             };
             sender.send(&[codec::encode_response(&response)]).await?;
@@ -98,7 +99,7 @@ pub async fn serve_control<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
             Request::Append(request) => {
                 leader(request.vote.leader_id.voted_for);
                 match raft.append_entries(request).await {
-                    Ok(result) => Response::Appended(result.map_err(StreamAppendError::from)),
+                    Ok(result) => Response::Appended(result.map_err(StreamAppendError::from), false),
                     Err(error) => refused(&error),
                 }
             }
