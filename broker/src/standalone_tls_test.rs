@@ -163,9 +163,9 @@ fn each_mode_takes_its_clients_and_a_new_certificate_drops_nobody() {
     connect_tls(enforcing.ports().remoting, &first, "").unwrap_err();
     ask(&mut kept).unwrap();
 
-    // A stop answers what is there and takes leave.
+    // A stop resets a quiet connection, as it does without TLS.
     runtime.block_on(enforcing.stop(std::future::ready(())));
-    assert_eq!(kept.read(&mut [0]).unwrap(), 0);
+    assert_eq!(kept.read(&mut [0]).unwrap_err().kind(), io::ErrorKind::ConnectionReset);
     runtime.block_on(disabled.stop(std::future::ready(())));
     runtime.block_on(cluster.stop());
 }
