@@ -94,7 +94,7 @@ async fn founded(seed: u64, may_trail: bool) -> (Network, Vec<Node>, usize) {
     let members = nodes.iter().map(|node| (node.replica, node.name.clone())).collect();
     let founder = nodes[0].group().expect("runs");
     founder.initialize(members).await.expect("founded");
-    // Many times what an election takes.
+    // Virtual time, the same in every run: many times what an election takes.
     SimRuntime::sleep(Duration::from_secs(5)).await;
     let leader = leader_of(&nodes).expect("a leader");
     (network, nodes, leader)
@@ -143,6 +143,7 @@ fn a_follower_that_trails_delays_no_failover() {
             // Less than one follower waits for another in an election.
             let stored = SimRuntime::timeout(Duration::from_millis(50), async {
                 while leader_of(&nodes).is_none() {
+                    // A poll in virtual time, which passes only while all tasks wait.
                     SimRuntime::sleep(Duration::from_millis(1)).await;
                 }
                 write(&nodes[leader_of(&nodes).expect("a leader")]).await;

@@ -25,6 +25,7 @@ fn stop(cluster: &mut Cluster) -> Result<Duration> {
 
 /// How a connection ends that is made while the node waits.
 fn end_of_late_connection(node: SocketAddr) -> std::io::Result<usize> {
+    // In the middle of the wait: an earlier connection would itself keep the node waiting.
     sleep(HEARD_WITHIN + PATIENCE / 2);
     TcpStream::connect(node)?.read(&mut [0])
 }
