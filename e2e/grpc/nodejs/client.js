@@ -8,10 +8,13 @@ const {
 } = require('rocketmq-client-nodejs');
 const { FilterType, TransactionResolution } = require('rocketmq-client-nodejs/proto/apache/rocketmq/v2/definition_pb');
 
+const UNAVAILABLE = 14;
+
 const logger = new Console(process.stderr);
 const consumers = [];
 const stopped = new Set();
 let ending = false;
+let leaving = false;
 
 /** A line of the input: a verb, and words name=value. */
 class Task {
@@ -58,7 +61,17 @@ class Task {
 const oneLine = error => String(error).replace(/\s+/g, ' ');
 
 /** Says goodbye to every node; the client calls it an error when one of them is dead. */
-const leave = client => client.shutdown().catch(error => console.error(oneLine(error)));
+function leave(client) {
+  leaving = true;
+  return client.shutdown().catch(error => console.error(oneLine(error)));
+}
+
+// A client that shuts down takes the error listener from a stream that it has just opened to a dead node. Nothing else is excused.
+process.on('uncaughtException', error => {
+  const isOfReleasedStream = error.code === UNAVAILABLE && /TelemetrySession/.test(error.stack);
+  console.error(error);
+  if (!(leaving && isOfReleasedStream)) process.exit(1);
+});
 
 async function send(task) {
   const count = Number(task.count ?? 1);
