@@ -67,7 +67,7 @@ struct Run {
 
 impl Run {
     async fn open(disk: &SimulatedDisk, model: Model, faulty: bool) -> Self {
-        let log = open(disk, FILE_BYTES, None).await.ok();
+        let log = open_checkpointed(disk, FILE_BYTES, None).await.ok();
         let crashed = log.is_none();
         assert!(
             !crashed || disk.is_dead() || faulty,
@@ -195,7 +195,7 @@ impl Run {
                 model.complete = model.last.map(|last| last.index);
                 self.log = None;
                 self.log = Some(
-                    open(&self.disk, FILE_BYTES, model.complete_id())
+                    open_checkpointed(&self.disk, FILE_BYTES, model.complete_id())
                         .await
                         .map_err(|error| error.into_io())?,
                 );
@@ -299,6 +299,14 @@ async fn found(log: &CommitLog<SimulatedDisk>) -> Model {
     }
 }
 
+/// A start that believes the checkpoint finds what a start found that read all of the last file.
+async fn check_checkpoint(disk: &SimulatedDisk, read: &Model, what: &str) {
+    let log = open(disk, FILE_BYTES, read.last).await;
+    let log = log.unwrap_or_else(|error| panic!("{what}: does not open by its checkpoint: {error}"));
+    let believed = found(&log).await;
+    assert!(believed == *read, "{what}: {} by its checkpoint", summary(&believed));
+}
+
 fn check(found: &Model, run: &Run, what: &str) {
     let term = found.vote.map_or(1, |vote| vote.term);
     assert!(
@@ -386,6 +394,7 @@ fn play(steps: &[Step], crashes: &[u64], seed: u64, what: &str) -> Outcome {
             disk = disk.crash(seed.wrapping_add(at as u64));
         }
         driver.settle();
+        let untouched = disk.copy();
         let (now, log) = driver.run(async {
             let log = match open(&disk, FILE_BYTES, None).await {
                 Ok(log) => log,
@@ -394,6 +403,7 @@ fn play(steps: &[Step], crashes: &[u64], seed: u64, what: &str) -> Outcome {
             (found(&log).await, log)
         });
         check(&now, &run, what);
+        driver.run(check_checkpoint(&untouched, &now, what));
         driver.run(log.close());
         drop(log);
         if crash.is_none() || at >= steps.len() {
@@ -518,12 +528,14 @@ fn play_with_fault(steps: &[Step], (call, n, fault): (Call, u64, Fault)) {
     }
     let after_kill = disk.kill();
     driver.settle();
+    let untouched = after_kill.copy();
     let (now, log) = driver.run(async {
         let log = open(&after_kill, FILE_BYTES, None).await;
         let log = log.unwrap_or_else(|error| panic!("{what}: does not open: {error}"));
         (found(&log).await, log)
     });
     check(&now, &run, &what);
+    driver.run(check_checkpoint(&untouched, &now, &what));
     drop(log);
     // What the successor found it has, perhaps, told others.
     let after_power_loss = after_kill.crash_losing_all();

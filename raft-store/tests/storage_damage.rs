@@ -364,3 +364,29 @@ fn a_reader_never_serves_a_record_damaged_after_the_start() {
     assert_eq!(driver.run(log.read_one(1)).unwrap(), Some(expected(1)));
     assert_eq!(log.damage(), (1, 1));
 }
+
+#[test]
+fn a_start_reads_only_what_the_checkpoint_lacks_or_the_state_has_not_applied() {
+    let mut driver = Driver::new();
+    let disk = driver.disk();
+    driver.run(async {
+        let log = open_checkpointed(&disk, 64 << 10, None).await.unwrap();
+        for index in 1..=60 {
+            append(&log, vec![expected(index)]).await.unwrap();
+        }
+        assert_eq!(log.files().len(), 1);
+        log.close().await;
+    });
+    let is_log = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "log");
+    let path = disk.files().into_iter().find(is_log).unwrap();
+    let mut bytes = disk.content(&path).unwrap();
+    bytes[(FILE_HEADER_BYTES + expected(1).stored_bytes()) as usize + 20] ^= 1;
+    disk.put(&path, bytes);
+    let mut start = |applied| driver.run(open(&disk, 64 << 10, Some(expected(applied).log_id)));
+    assert!(matches!(start(1), Err(OpenError::Damaged { log_index: Some(2), .. })));
+    let log = start(2).unwrap();
+    assert_eq!(log.last(), Some(expected(60).log_id));
+    log.borrow_from(peer());
+    assert_eq!(driver.run(log.read_one(2)).unwrap(), Some(expected(2)));
+    assert_eq!(log.damage(), (1, 1));
+}

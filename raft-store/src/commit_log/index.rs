@@ -11,10 +11,14 @@
 //! Record offsets and `end` count from the first record. Written when the writer leaves a file for good, removed and
 //! the removal synced before a truncation cuts the file.
 
+use std::io;
+use std::path::Path;
+
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::file::FileHeader;
 use super::record::{RECORD_HEADER_BYTES, u32_at, u64_at};
+use crate::disk::{Disk, DiskFile};
 use crate::format::{LOG_INDEX, Unreadable};
 use crate::identity::GroupIdentity;
 use crate::log_id::LogId;
@@ -99,6 +103,30 @@ impl FileIndex {
     /// Term of the last record.
     pub fn last_term(&self) -> Option<u64> {
         self.terms.last().map(|start| start.term)
+    }
+
+    /// Forgets the entry `index` and all after it.
+    pub fn truncate(&mut self, header: &FileHeader, index: u64) {
+        let count = usize::try_from(index.saturating_sub(header.first_index)).unwrap_or(usize::MAX);
+        self.end = self.offsets.get(count).copied().unwrap_or(self.end);
+        self.offsets.truncate(count);
+        self.terms.retain(|start| start.index < index);
+    }
+}
+
+/// The index at `path`, if it is there, whole, and of the log file with this header. One of a later release is an error,
+/// although all of it could be found out anew.
+pub(super) async fn read<D: Disk>(disk: &D, path: &Path, header: &FileHeader) -> io::Result<Option<FileIndex>> {
+    let handle = match disk.open(path).await {
+        Ok(handle) => handle,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    let bytes = usize::try_from(handle.len().await?).map_err(io::Error::other)?;
+    match FileIndex::decode(header, &handle.read_at(0, bytes).await?) {
+        Ok(index) => Ok(Some(index)),
+        Err(Unreadable::Damaged) => Ok(None),
+        Err(Unreadable::Newer(newer)) => Err(newer.into()),
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Records are appended to files of a bounded size, written and synced in groups by one writer, readable at once by
 //! everyone. Reading order: [`record`] and `file` (bytes), `state` (the log as its users see it; `check`), `writer`,
-//! `recovery`, `read`; `slots`, `marker`, `index` (the small files beside), `prefill`, `install`; `mend`, `scrub` and
+//! `recovery`, `read`; `slots`, `marker`, `index`, `checkpoint` (the small files beside), `prefill`, `install`; `mend`, `scrub` and
 //! `rebuild` (damage).
 //!
 //! ```text
@@ -10,6 +10,7 @@
 //! FOLDER/marker                                  two slots: Raft start, physical start, which folder is the log
 //! FOLDER/files-{n}/{log offset}-{index}.log      header, then records
 //! FOLDER/files-{n}/{log offset}-{index}.index    derived: where the records of a sealed file lie
+//! FOLDER/files-{n}/checkpoint                    derived: where most records of the last file lie
 //! ```
 //!
 //! A *log offset* counts record bytes from the group's first record: the same on all replicas, whatever the size of
@@ -36,6 +37,7 @@ use crate::log_id::LogId;
 use crate::vote::StoredVote;
 
 mod check;
+mod checkpoint;
 mod file;
 mod index;
 mod install;
@@ -77,6 +79,8 @@ pub type RecordCheck = fn(&Record) -> Result<(), Newer>;
 pub struct LogOptions {
     /// A log file is left for the next one before it grows beyond this, unless a single record is larger.
     pub file_bytes: u64,
+    /// The last file gets a new checkpoint each time it has grown by this. A start reads what lies behind it.
+    pub checkpoint_bytes: u64,
     /// Bytes of recent records kept in memory, beside those not on disk yet.
     pub tail_bytes: usize,
     /// True: complete appends after a sync. False: after the write; syncs follow by time and bytes, and "flushed"
@@ -90,6 +94,7 @@ impl Default for LogOptions {
     fn default() -> Self {
         Self {
             file_bytes: 64 << 20,
+            checkpoint_bytes: 32 << 20,
             tail_bytes: 64 << 20,
             sync: true,
             check: |_| Ok(()),

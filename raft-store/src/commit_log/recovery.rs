@@ -1,7 +1,7 @@
 //! Opening a log: what was on disk is found again, a torn tail is cut, damage is reported and nothing is cut.
 //!
-//! Only the last log file is read through; the others are known by their index files, each checked against its
-//! neighbours. The tail of the last file is *torn* if the first unreadable record was never known to be on disk:
+//! Only the last log file is read, and of it only what its checkpoint lacks or the state has not applied; the others are known
+//! by their index files, each checked against its neighbours. The tail of the last file is *torn* if the first unreadable record was never known to be on disk:
 //! every record says which index was when it was written, and records written after the bad one are looked at too,
 //! so sectors of one unfinished write may be lost in any order. Else it is *damage*: a record that had been synced,
 //! and perhaps acknowledged, is unreadable. Then the log does not open and no byte is changed; the caller has it made
@@ -17,16 +17,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::file::{FILE_HEADER_BYTES, FileHeader, LogFile, file_name, index_name, parse_file_name};
-use super::index::FileIndex;
+use super::index::{self, FileIndex};
 use super::marker::Marker;
 use super::record::checksum_seed;
-use super::scan::{Scan, rest, scan};
+use super::scan::{Scan, rest, scan_behind};
 use super::shared::{Idle, Shared};
 use super::slots::Slots;
 use super::state::{Entry, State, generation_name};
 use super::tail::Tail;
 use super::writer::write_index;
-use super::{LogOptions, OpenError};
+use super::{LogOptions, OpenError, checkpoint};
 use crate::disk::{Disk, DiskFile};
 use crate::format::Unreadable;
 use crate::identity::GroupIdentity;
@@ -235,7 +235,7 @@ async fn load_files<D: Disk>(shared: &Shared<D>, marker: Marker, known_synced: O
     }
     let mut seen = Vec::with_capacity(headers.len());
     for (at, header) in headers.iter().enumerate() {
-        seen.push(look(shared, &folder, *header, headers.get(at + 1)).await?);
+        seen.push(look(shared, &folder, *header, headers.get(at + 1), known_synced).await?);
     }
     write_slots_again(shared).await?;
     remove_leftovers(&shared.disk, &shared.folder, marker.generation).await?;
@@ -346,8 +346,8 @@ async fn list_folder<D: Disk>(
         |name: &String| parse_file_name(name).is_some_and(|(first_offset, _)| first_offset >= marker.start_offset);
     let (kept, others): (Vec<String>, Vec<String>) = names.into_iter().partition(is_kept);
     let indexes: BTreeSet<String> = kept.iter().map(|name| index_name(name)).collect();
-    let leftovers = others.into_iter().filter(|name| !indexes.contains(name)).collect();
-    Ok((kept, leftovers))
+    let is_left_over = |name: &String| !indexes.contains(name) && name != checkpoint::NAME;
+    Ok((kept, others.into_iter().filter(is_left_over).collect()))
 }
 
 async fn read_header<D: Disk>(shared: &Shared<D>, folder: &Path, name: &str) -> Result<FileHeader, OpenError> {
@@ -398,6 +398,7 @@ async fn look<D: Disk>(
     folder: &Path,
     header: FileHeader,
     next: Option<&FileHeader>,
+    applied: Option<LogId>,
 ) -> io::Result<Seen<D>> {
     let name = file_name(header.first_offset, header.first_index);
     let handle = shared.disk.open(&folder.join(name)).await?;
@@ -406,16 +407,14 @@ async fn look<D: Disk>(
     let wanted_end = next.map(|next| next.first_offset - header.first_offset);
     let content = match read_index(shared, &file, length, wanted_end).await? {
         Some(index) => Content::Indexed(index),
-        None => Content::Scanned(
-            scan(
-                &handle,
-                &header,
-                (shared.seed, shared.options.check),
-                length,
-                wanted_end,
-            )
-            .await?,
-        ),
+        None => {
+            let skipped = match (next, applied) {
+                (None, Some(applied)) => skipped(shared, &file, length, applied).await?,
+                _ => FileIndex::default(),
+            };
+            let checks = (shared.seed, shared.options.check);
+            Content::Scanned(scan_behind(skipped, &handle, &header, checks, length, wanted_end).await?)
+        }
     };
     Ok(Seen {
         file,
@@ -423,6 +422,16 @@ async fn look<D: Disk>(
         wanted_end,
         content,
     })
+}
+
+/// The records of the last file that need not be read. Those that the state has yet to apply are read even if the checkpoint has
+/// them: damage or a later release's entry must show before the replica votes.
+async fn skipped<D: Disk>(shared: &Shared<D>, file: &LogFile<D>, length: u64, applied: LogId) -> io::Result<FileIndex> {
+    let checkpoint = checkpoint::read(&shared.disk, &file.folder, &file.header).await?;
+    let fits = |index: &FileIndex| FILE_HEADER_BYTES + u64::from(index.end) <= length;
+    let mut index = checkpoint.filter(fits).unwrap_or_default();
+    index.truncate(&file.header, applied.index + 1);
+    Ok(index)
 }
 
 /// What one log file contains, on disk; `None` for a last file without a record.
@@ -513,24 +522,15 @@ fn damaged_record<D: Disk>(file: &LogFile<D>, scan: &Scan) -> OpenError {
     }
 }
 
-/// The index file, if it is there, whole, and fits the log file and the next one. One of a later release is an error,
-/// although all of it could be found out anew.
+/// The index file, if it fits the log file and the next one.
 pub(super) async fn read_index<D: Disk>(
     shared: &Shared<D>,
     file: &LogFile<D>,
     length: u64,
     wanted_end: Option<u64>,
 ) -> io::Result<Option<FileIndex>> {
-    let handle = match shared.disk.open(&file.index_path()).await {
-        Ok(handle) => handle,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
-    };
-    let bytes = usize::try_from(handle.len().await?).map_err(io::Error::other)?;
-    let index = match FileIndex::decode(&file.header, &handle.read_at(0, bytes).await?) {
-        Ok(index) => index,
-        Err(Unreadable::Damaged) => return Ok(None),
-        Err(Unreadable::Newer(newer)) => return Err(newer.into()),
+    let Some(index) = index::read(&shared.disk, &file.index_path(), &file.header).await? else {
+        return Ok(None);
     };
     let fits =
         FILE_HEADER_BYTES + u64::from(index.end) <= length && wanted_end.is_none_or(|end| end == u64::from(index.end));

@@ -65,6 +65,18 @@ impl<F: DiskFile> Window<'_, F> {
 pub(super) async fn scan<F: DiskFile>(
     file: &F,
     header: &FileHeader,
+    checks: (u32, RecordCheck),
+    length: u64,
+    end: Option<u64>,
+) -> io::Result<Scan> {
+    scan_behind(FileIndex::default(), file, header, checks, length, end).await
+}
+
+/// As [`scan`], without reading the first records, which are `known` to be on disk.
+pub(super) async fn scan_behind<F: DiskFile>(
+    known: FileIndex,
+    file: &F,
+    header: &FileHeader,
     (seed, check): (u32, RecordCheck),
     length: u64,
     end: Option<u64>,
@@ -76,14 +88,15 @@ pub(super) async fn scan<F: DiskFile>(
         start: 0,
         bytes: Bytes::new(),
     };
+    let mut next = header.first_index + known.offsets.len() as u64;
+    let last = known.last_term().map(|term| LogId::new(term, next - 1));
+    let mut term = last.or(header.previous).map_or(0, |before| before.term);
     let mut found = Scan {
-        index: FileIndex::default(),
-        last: None,
-        synced: None,
+        index: known,
+        last,
+        synced: last.map(|last| last.index),
         stop: "end of file",
     };
-    let mut next = header.first_index;
-    let mut term = header.previous.map_or(0, |previous| previous.term);
     loop {
         let position = FILE_HEADER_BYTES + u64::from(found.index.end);
         let log_offset = header.first_offset + u64::from(found.index.end);

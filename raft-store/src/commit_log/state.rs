@@ -366,10 +366,10 @@ impl<D: Disk> State<D> {
         (index < entry.next_index()).then_some(entry)
     }
 
-    /// What the index file of `file` says, if it is sealed and nothing queued will change it.
+    /// Where the records of `file` lie, unless something queued will change that.
     pub fn index_of(&self, file: &Arc<LogFile<D>>) -> Option<FileIndex> {
         let entry = self.files.iter().rev().find(|entry| Arc::ptr_eq(&entry.file, file))?;
-        if !entry.sealed || !self.cuts.is_empty() {
+        if !self.cuts.is_empty() {
             return None;
         }
         let first = LogId::new(self.term_of(entry.first_index())?, entry.first_index());

@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
-use super::Completion;
 use super::file::{FILE_HEADER_BYTES, LogFile};
 use super::marker::Marker;
 use super::record::{RECORD_HEADER_BYTES, Record, RecordHeader};
 use super::shared::{Action, Failure, Idle, Op, Queue, Shared, closed, complete_all};
 use super::slots::Slots;
+use super::{Completion, checkpoint};
 use crate::disk::{BLOCK_BYTES, Disk, DiskFile};
 use crate::log_id::LogId;
 use crate::vote;
@@ -57,6 +57,8 @@ pub(super) struct Writer<D: Disk> {
     written: Option<LogId>,
     synced: Option<LogId>,
     unsynced_bytes: u64,
+    /// Where the current file ended when it got its checkpoint.
+    checkpointed: u64,
 }
 
 impl<D: Disk> Writer<D> {
@@ -76,6 +78,7 @@ impl<D: Disk> Writer<D> {
             written,
             synced: written,
             unsynced_bytes: 0,
+            checkpointed: 0,
         }
     }
 
@@ -175,13 +178,34 @@ impl<D: Disk> Writer<D> {
 
     /// Ends the group: write, sync, complete.
     async fn commit(&mut self) -> io::Result<()> {
-        if let Some(group) = self.group.take() {
-            self.write(group).await?;
-            if self.unsynced_bytes >= UNSYNCED_BYTES_MAX {
-                self.sync().await?;
-            }
+        let Some(group) = self.group.take() else {
+            return self.finish();
+        };
+        let end = group.file.position(group.log_offset) + group.bytes;
+        self.write(group).await?;
+        if self.unsynced_bytes >= UNSYNCED_BYTES_MAX {
+            self.sync().await?;
         }
-        self.finish()
+        self.finish()?;
+        if end >= self.checkpointed + self.shared.options.checkpoint_bytes {
+            self.checkpointed = end;
+            self.checkpoint().await;
+        }
+        Ok(())
+    }
+
+    /// A checkpoint that fails costs only time at the next start.
+    async fn checkpoint(&mut self) {
+        let (Some(file), Some(synced)) = (&self.current, self.synced) else {
+            return;
+        };
+        let Some(mut index) = self.shared.state.lock().index_of(file) else {
+            return;
+        };
+        index.truncate(&file.header, synced.index + 1);
+        if let Err(error) = checkpoint::write(&self.shared.disk, &file.folder, &file.header, &index).await {
+            tracing::warn!(identity = %self.shared.identity, %error, "write a checkpoint of the log");
+        }
     }
 
     async fn write(&mut self, group: Group<D>) -> io::Result<()> {
@@ -267,6 +291,7 @@ impl<D: Disk> Writer<D> {
             self.create(file).await?;
         }
         self.current = Some(file.clone());
+        self.checkpointed = 0;
         self.shared.state.lock().active = Some(file.clone());
         self.shared.fill.notify_one();
         Ok(())
@@ -325,6 +350,10 @@ impl<D: Disk> Writer<D> {
         }
         if self.unsynced_bytes > 0 {
             self.sync().await?;
+        }
+        if let Some(file) = removed.first().or(cut.as_ref().map(|(file, _)| file)) {
+            checkpoint::remove(&disk, &file.folder).await?;
+            self.checkpointed = 0;
         }
         for file in removed {
             if self.current.as_ref().is_some_and(|current| Arc::ptr_eq(current, &file)) {

@@ -38,6 +38,7 @@ impl GroupConfig {
             tail_bytes: self.log_tail_bytes,
             sync: self.flush_sync,
             check,
+            ..LogOptions::default()
         }
     }
 }

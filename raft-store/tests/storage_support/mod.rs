@@ -134,6 +134,19 @@ pub async fn open(
     CommitLog::open(disk.clone(), &folder(), IDENTITY, options(file_bytes), known).await
 }
 
+/// As [`open`], with several checkpoints in each file.
+pub async fn open_checkpointed(
+    disk: &SimulatedDisk,
+    file_bytes: u64,
+    known: Option<LogId>,
+) -> Result<CommitLog<SimulatedDisk>, OpenError> {
+    let options = LogOptions {
+        checkpoint_bytes: file_bytes / 8,
+        ..options(file_bytes)
+    };
+    CommitLog::open(disk.clone(), &folder(), IDENTITY, options, known).await
+}
+
 /// A record whose payload follows from its log id, of a length that does too.
 pub fn record(term: u64, index: u64) -> Record {
     let mut random = Random::new(term << 32 | index);

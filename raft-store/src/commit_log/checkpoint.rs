@@ -1,0 +1,36 @@
+//! The checkpoint of the last log file: the index of its synced records, so that a start need not read them.
+//!
+//! It has the layout of an index ([`super::index`]) and lies in the folder of the log files. It is derived and not synced: if it is
+//! missing, torn or of another file, the log file is read from its beginning. It is removed before records are cut or replaced.
+
+use std::io;
+use std::path::Path;
+
+use super::file::FileHeader;
+use super::index::{self, FileIndex};
+use crate::disk::{Disk, DiskFile};
+
+pub(super) const NAME: &str = "checkpoint";
+const TEMPORARY: &str = "checkpoint.tmp";
+
+pub(super) async fn write<D: Disk>(disk: &D, folder: &Path, header: &FileHeader, index: &FileIndex) -> io::Result<()> {
+    let temporary = folder.join(TEMPORARY);
+    disk.unlink_if_there(&temporary).await?;
+    let file = disk.create(&temporary).await?;
+    file.write_at(0, &[index.encode(header)]).await?;
+    disk.rename(&temporary, &folder.join(NAME)).await
+}
+
+/// The checkpoint, if it is whole and belongs to the log file with this header.
+pub(super) async fn read<D: Disk>(disk: &D, folder: &Path, header: &FileHeader) -> io::Result<Option<FileIndex>> {
+    index::read(disk, &folder.join(NAME), header).await
+}
+
+/// On return no crash brings a checkpoint back.
+pub(super) async fn remove<D: Disk>(disk: &D, folder: &Path) -> io::Result<()> {
+    match disk.unlink(&folder.join(NAME)).await {
+        Ok(()) => disk.sync_folder(folder).await,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+    }
+}
