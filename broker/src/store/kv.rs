@@ -23,6 +23,7 @@ use flotilla_raft_store::blocking;
 use flotilla_raft_store::format::{Format, Newer};
 use parking_lot::{Mutex, MutexGuard};
 use rocksdb::checkpoint::Checkpoint;
+use rocksdb::properties::PropName;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ChecksumType, DB, DBCompressionType, DBRawIterator,
     DataBlockIndexType, ErrorKind, FlushOptions, IngestExternalFileOptions, LogLevel, Options, ReadOptions, ReadTier,
@@ -56,6 +57,9 @@ const COPY_BYTES: usize = 1 << 20;
 
 /// How many bytes are written before it checks again whether flushes keep up.
 const LOOK_BYTES: u64 = 256 << 10;
+
+/// With this many tables that are not compacted yet no early flush is begun. RocksDB slows writes down at 20.
+const NEW_TABLES_MAX: u64 = 12;
 
 /// Records and bytes that are gathered before they are written: about a tenth of a millisecond of work.
 const GATHERED_RECORDS_MAX: usize = 128;
@@ -393,6 +397,23 @@ impl Kv {
         let mut options = FlushOptions::default();
         options.set_wait(true);
         self.db.flush_opt(&options).map_err(|error| self.health.error(error))
+    }
+
+    /// Has RocksDB put everything written on disk, without waiting for that. False while it is busy with earlier writes.
+    pub fn begin_flush(&self) -> io::Result<bool> {
+        // RocksDB makes even this call wait if one more table would slow writes down.
+        let count = |property: &PropName| self.db.property_int_value(property).ok().flatten().unwrap_or(0);
+        if self.pace.lags.load(Ordering::Relaxed)
+            || count(properties::NUM_IMMUTABLE_MEM_TABLE) > 0
+            || count(&properties::num_files_at_level(0)) >= NEW_TABLES_MAX
+        {
+            return Ok(false);
+        }
+        self.catch_up()?;
+        let mut options = FlushOptions::default();
+        options.set_wait(false);
+        self.db.flush_opt(&options).map_err(|error| self.health.error(error))?;
+        Ok(true)
     }
 
     /// Makes a copy in the new folder `into` with hard links. Returns false if the links cannot be made: then use

@@ -93,6 +93,8 @@ pub struct MachineSettings {
     pub checkpoint_entries: u64,
     /// Keys of messages that are kept in memory before a thread sorts them.
     pub run_keys: usize,
+    /// The store is flushed after this many bytes of entries at the latest. A start after a crash applies the rest again.
+    pub replay_bytes: usize,
 }
 
 impl Default for MachineSettings {
@@ -101,6 +103,7 @@ impl Default for MachineSettings {
             kv: KvSettings::default(),
             checkpoint_entries: 100_000,
             run_keys: RUN_KEYS,
+            replay_bytes: 128 << 20,
         }
     }
 }
@@ -117,6 +120,8 @@ pub struct Machine {
     checkpoint: Option<Aside>,
     key_runs: KeyRuns,
     rounds: Rounds,
+    /// Bytes of the entries applied since [`Machine::bound_replay`] last began a flush.
+    unflushed_bytes: usize,
 }
 
 impl Machine {
@@ -144,6 +149,7 @@ impl Machine {
                 checkpoint: None,
                 key_runs: KeyRuns::new(settings.run_keys),
                 rounds: Rounds::default(),
+                unflushed_bytes: 0,
             },
             reader,
         ))
@@ -250,6 +256,15 @@ impl Machine {
         Ok(())
     }
 
+    /// RocksDB flushes by the size of its own records, and a memtable holds those of many GiB of large messages.
+    fn bound_replay(&mut self, applied_bytes: usize) -> io::Result<()> {
+        self.unflushed_bytes += applied_bytes;
+        if self.unflushed_bytes >= self.settings.replay_bytes && self.shared.kv()?.begin_flush()? {
+            self.unflushed_bytes = 0;
+        }
+        Ok(())
+    }
+
     /// Returns once no thread uses the store.
     fn end_threads(&mut self) {
         for running in [&mut self.digest, &mut self.copy, &mut self.checkpoint] {
@@ -318,6 +333,7 @@ impl StateMachine for Machine {
             self.key_runs.keep_up(&self.shared, &keys)?;
         }
         self.tell(&entry, &effects);
+        self.bound_replay(frames.bytes_len())?;
         self.events.applied(started.elapsed());
         if !effects.digest_points.is_empty() {
             self.start_digest(log_id, effects.digest_points)?;

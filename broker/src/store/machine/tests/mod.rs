@@ -98,6 +98,7 @@ impl Node {
             },
             checkpoint_entries: 4,
             run_keys: 5,
+            ..MachineSettings::default()
         };
         let (machine, reader) = Machine::open(&folder, settings, told.clone()).unwrap();
         Self {

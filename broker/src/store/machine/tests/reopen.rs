@@ -90,6 +90,22 @@ fn a_crash_leaves_a_prefix_and_applying_again_leads_to_the_same_digest() {
 }
 
 #[test]
+fn a_state_that_nobody_flushes_reaches_the_disk_by_the_bytes_of_its_entries() {
+    let root = tempfile::tempdir().unwrap();
+    let log = sample_log();
+    let mut node = Node::open(root.path().join("n"));
+    node.machine.settings.replay_bytes = log.iter().flatten().map(Bytes::len).sum();
+    node.apply_all(&log);
+    let is_on_disk = (0..1_000).any(|attempt| {
+        // RocksDB's own thread says nothing when it is done.
+        std::thread::sleep(Duration::from_millis(10));
+        let crashed = Node::open(node.crash_copy(&root, &format!("crash {attempt}")));
+        crashed.machine.applied().is_some()
+    });
+    assert!(is_on_disk);
+}
+
+#[test]
 fn a_damaged_state_is_set_aside_and_a_checkpoint_takes_its_place() {
     let root = tempfile::tempdir().unwrap();
     let folder = root.path().join("n");
