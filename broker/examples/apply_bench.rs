@@ -20,6 +20,9 @@ const BODY: [u8; 1024] = [7; 1024];
 struct Nobody;
 
 impl Events for Nobody {
+    fn allows(&self, _feature: flotilla_controller::features::Feature) -> bool {
+        true
+    }
     fn appended(&self, _topic: &str, _queue: u32, _max_offset: i64) {}
     fn membership_changed(&self, _consumer_group: &str) {}
     fn digest(&self, _nonce: u64, _log_id: LogId, _value: u64) {}

@@ -46,6 +46,8 @@ pub enum Feature {
     SendsTogether,
     /// Nodes pass on acknowledgements of one pop in one request.
     AcksTogether,
+    /// Runs of the key index in which many keys share a record.
+    KeyBuckets,
 }
 
 impl Feature {
@@ -64,7 +66,8 @@ impl Feature {
             | Self::Users
             | Self::History
             | Self::SendsTogether
-            | Self::AcksTogether => 2,
+            | Self::AcksTogether
+            | Self::KeyBuckets => 2,
         }
     }
 }
@@ -94,6 +97,7 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     ("freed log", "1", Feature::Archive),
     ("archived message", "1", Feature::Archive),
     ("key of an archived message", "1", Feature::Archive),
+    ("run of keys", "2", Feature::KeyBuckets),
     // Between processes.
     ("handshake", "2", Feature::Introduction),
     (CALLS, "22", Feature::WholeAnswers),

@@ -6,6 +6,7 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use flotilla_controller::features::Feature;
 use flotilla_raft_store::log_id::LogId;
 use prometheus::Histogram;
 use tokio::runtime::Handle;
@@ -40,6 +41,12 @@ pub struct NodeEvents {
 }
 
 impl Events for NodeEvents {
+    fn allows(&self, feature: Feature) -> bool {
+        self.broker
+            .upgrade()
+            .is_some_and(|broker| broker.directory.allows(feature))
+    }
+
     /// The keeper of the replicas closes it soon; until then no request finds it.
     fn contradiction(&self, found: &io::Error) {
         error!(group = self.group.1, %found, "a replica stops answering");

@@ -103,7 +103,7 @@ pub const ARCHIVED_KEY: Format = Format::new("key of an archived message", 1);
 pub const FRESH_KEYS: Format = Format::new("keys of an entry", 1);
 /// One for each run of keys, with the version of all keys in the run. It begins with a log index, whose first byte is 0
 /// in the first version.
-pub const KEY_RUNS: Format = Format::new("run of keys", 1);
+pub const KEY_RUNS: Format = Format::new("run of keys", 2);
 
 pub const RECORD_KINDS: Format = Format::kinds("state record", KEY_INDEX as u32);
 

@@ -23,6 +23,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use flotilla_controller::features::Feature;
 use flotilla_raft_store::contradiction::{self, Rounds};
 use flotilla_raft_store::format::Newer;
 use flotilla_raft_store::frames::Frames;
@@ -58,6 +59,10 @@ pub use reader::{FoundByKey, SegmentBounds, StateReader};
 /// Announces what an entry did, after it is applied and visible to readers. Runs on the thread that applies, so it must
 /// return quickly. Digests come from another thread.
 pub trait Events: Send + Sync + 'static {
+    /// Whether every node can read this. Replicas learn it at different entries, so only what is not in the digest may depend on it.
+    fn allows(&self, _feature: Feature) -> bool {
+        false
+    }
     /// A queue now ends at `max_offset`.
     fn appended(&self, topic: &str, queue: u32, max_offset: i64);
     /// All messages that an entry stored, by queue.
@@ -330,7 +335,7 @@ impl StateMachine for Machine {
         })?;
         if let Some(fresh) = fresh {
             keys.applied(fresh);
-            self.key_runs.keep_up(&self.shared, &keys)?;
+            self.key_runs.keep_up(&self.shared, &keys, &*self.events)?;
         }
         self.tell(&entry, &effects);
         self.bound_replay(frames.bytes_len())?;

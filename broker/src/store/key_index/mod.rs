@@ -8,7 +8,7 @@
 //!   end to end;
 //! - *runs* (module `run`): once there are [`RUN_KEYS`] fresh keys, or many entries with fewer, a thread sorts them into
 //!   one table that is added to the store as it is. Runs never overlap, so that the store has nothing to merge; a query
-//!   asks the filter of each whose messages are of its time.
+//!   reads one record of each whose messages are of its time.
 //!
 //! Both go with the log. Messages that are kept for longer have their keys in other records (module `archived`).
 //!
@@ -36,6 +36,7 @@ use fresh::Fresh;
 use run::Run;
 
 pub use fresh::FreshEntry;
+pub use run::RunLayout;
 
 /// The number of fresh keys that make a run by default: 4 MiB of memory, two seconds of a busy group.
 pub const RUN_KEYS: usize = 128 * 1024;
@@ -155,19 +156,20 @@ impl KeyIndex {
     }
 
     /// Makes a run of the present fresh keys. Takes tens of milliseconds; entries may be applied meanwhile.
-    pub fn make_run(&self, kv: &Kv) -> io::Result<()> {
+    pub fn make_run(&self, kv: &Kv, layout: RunLayout) -> io::Result<()> {
         let entries = self.inner.lock().fresh.oldest(RUN_SPAN_MAX);
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             return Ok(());
         };
         let first = first.log_index;
         let run = Run {
+            layout,
             last: last.log_index,
             times: entries
                 .iter()
                 .fold(StoreTimes::NONE, |times, entry| times.and(entry.times)),
         };
-        run::write(kv, first, &entries)?;
+        run::write(kv, layout, first, &entries)?;
         let mut out = WriteBatch::default();
         run::put_record(&mut out, first, &run);
         for entry in &entries {
@@ -181,7 +183,7 @@ impl KeyIndex {
     }
 
     /// Calls `found` for messages with keys of this hash, newest entry first, until it returns false. Some messages
-    /// stored outside of `times` are left out. May take long, because it asks the filter of every run within `times`.
+    /// stored outside of `times` are left out. May take long, because it asks every run within `times`.
     pub fn find(
         &self,
         kv: &Kv,
@@ -210,7 +212,7 @@ impl KeyIndex {
             }
         }
         for (first, run) in runs {
-            for hit in run::find(kv, first, run.last, hash)?.into_iter().rev() {
+            for hit in run::find(kv, first, &run, hash)?.into_iter().rev() {
                 if !found(hit)? {
                     return Ok(());
                 }

@@ -1,16 +1,21 @@
-//! Runs: the keys of a stretch of the log, sorted by hash, in one table of the store.
+//! Runs: the keys of a stretch of the log, in one table of the store. A record costs far more than a key in it, so the keys whose
+//! hashes begin alike share one, a *bucket*.
 //!
-//!   key:   | prefix: 1 | first log index of the run: 8 | hash of topic and key: 8 |
-//!   value: per message, oldest first: | log index within the run, slot: 4 | topic id | queue number | queue offset |,
-//!          the last three as varints
+//!   key:   | prefix: 1 | first log index of the run: 8 | bucket: 2 |
+//!   value: per message, oldest first: | hash of topic and key: 8 | log index within the run, slot: 4 | topic id | queue number |
+//!          queue offset |, the last three as varints
 //!
-//! and one record a run: key `| prefix: 1 | first log index: 8 |`, value `| last log index: 8 | oldest store time: 8 |
+//! and one record a run: key `| prefix: 1 | first log index: 8 |`, value `| version: 1 | last log index: 8 | oldest store time: 8 |
 //! newest: 8 |`.
+//!
+//! Version 1 has a record for each hash: the hash stands in the place of the bucket and not in the value. Its record of the run has
+//! no version.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use flotilla_raft_store::format::VERSION_MARK;
 use rocksdb::WriteBatch;
 
 use super::{FreshEntry, KeyHit, StoreTimes};
@@ -18,12 +23,43 @@ use crate::state::formats::KEY_RUNS;
 use crate::state::records::{KEY_INDEX, KEY_RUN, Key, QueueId, after_prefix};
 use crate::store::kv::Kv;
 
+/// First byte of the record of a run of version 2.
+const BY_BUCKET: u8 = VERSION_MARK + 2;
+
 const SLOT_BITS: u32 = 11;
 const VARINT_BYTES_MAX: usize = 10;
+
+/// The first bits of a hash name its bucket: some 30 keys of a full run.
+const BUCKET_BITS: u32 = 12;
+
+/// How the keys of a run lie in its table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RunLayout {
+    /// Version 1.
+    ByHash,
+    /// Version 2.
+    ByBucket,
+}
+
+impl RunLayout {
+    /// The record of the run that begins at `first` for keys of this hash.
+    fn key(self, first: u64, hash: u64) -> Vec<u8> {
+        let run = Key::new(KEY_INDEX).u64(first);
+        match self {
+            Self::ByHash => run.u64(hash).finish(),
+            Self::ByBucket => run.u16(bucket_of(hash)).finish(),
+        }
+    }
+}
+
+fn bucket_of(hash: u64) -> u16 {
+    (hash >> (u64::BITS - BUCKET_BITS)) as u16
+}
 
 /// A run, without its first log index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Run {
+    pub layout: RunLayout,
     /// Its last log index.
     pub last: u64,
     /// When its messages were stored.
@@ -32,6 +68,10 @@ pub(super) struct Run {
 
 impl Run {
     fn decode(value: &[u8]) -> Option<Self> {
+        let (layout, value) = match value {
+            [BY_BUCKET, rest @ ..] => (RunLayout::ByBucket, rest),
+            _ => (RunLayout::ByHash, value),
+        };
         let (last, value) = value.split_first_chunk::<8>()?;
         let (oldest, newest) = value.split_first_chunk::<8>()?;
         let times = StoreTimes {
@@ -39,6 +79,7 @@ impl Run {
             newest: i64::from_be_bytes(*newest.as_array()?),
         };
         Some(Self {
+            layout,
             last: u64::from_be_bytes(*last),
             times,
         })
@@ -66,7 +107,10 @@ pub(super) fn load(kv: &Kv) -> io::Result<BTreeMap<u64, Run>> {
 }
 
 pub(super) fn put_record(out: &mut WriteBatch, first: u64, run: &Run) {
-    let mut value = Vec::with_capacity(24);
+    let mut value = Vec::with_capacity(25);
+    if run.layout == RunLayout::ByBucket {
+        value.push(BY_BUCKET);
+    }
     value.extend_from_slice(&run.last.to_be_bytes());
     value.extend_from_slice(&run.times.oldest.to_be_bytes());
     value.extend_from_slice(&run.times.newest.to_be_bytes());
@@ -83,56 +127,101 @@ pub(super) fn remove(out: &mut WriteBatch, firsts: &[u64]) {
     out.delete_range(vec![KEY_INDEX], to);
 }
 
-/// Adds the keys of `entries`, of which `first` is the log index of the first, to the store.
-pub(super) fn write(kv: &Kv, first: u64, entries: &[Arc<FreshEntry>]) -> io::Result<()> {
-    // Copies, not references: in the order of their hashes each reference would be a cache miss.
-    let mut keys: Vec<(u64, u32, QueueId, i64)> =
-        Vec::with_capacity(entries.iter().map(|entry| entry.keys.len()).sum());
+/// A key on its way into a run. A copy, not a reference: in the order of the hashes each reference would be a cache miss.
+#[derive(Clone, Copy)]
+struct Placed {
+    hash: u64,
+    /// Log index within the run, and slot.
+    place: u32,
+    queue: QueueId,
+    queue_offset: i64,
+}
+
+/// The keys in the order of their buckets, and in each bucket in the order of the log.
+fn by_bucket(first: u64, entries: &[Arc<FreshEntry>]) -> Vec<Placed> {
+    let mut starts = vec![0; 1 << BUCKET_BITS];
+    for key in entries.iter().flat_map(|entry| &entry.keys) {
+        starts[usize::from(bucket_of(key.hash))] += 1;
+    }
+    let mut count = 0;
+    for start in &mut starts {
+        count += std::mem::replace(start, count);
+    }
+    let unset = Placed {
+        hash: 0,
+        place: 0,
+        queue: QueueId(0),
+        queue_offset: 0,
+    };
+    let mut keys = vec![unset; count];
     for entry in entries {
         let within = u32::try_from(entry.log_index - first).expect("a run spans at most RUN_SPAN_MAX");
-        keys.extend(entry.keys.iter().map(|key| {
-            (
-                key.hash,
-                within << SLOT_BITS | u32::from(key.slot),
-                key.queue,
-                key.queue_offset,
-            )
-        }));
+        for key in &entry.keys {
+            let next = &mut starts[usize::from(bucket_of(key.hash))];
+            keys[*next] = Placed {
+                hash: key.hash,
+                place: within << SLOT_BITS | u32::from(key.slot),
+                queue: key.queue,
+                queue_offset: key.queue_offset,
+            };
+            *next += 1;
+        }
     }
-    keys.sort_unstable_by_key(|(hash, place, ..)| (*hash, *place));
-    let mut key = Key::new(KEY_INDEX).u64(first).u64(0).finish();
+    keys
+}
+
+/// Adds the keys of `entries`, of which `first` is the log index of the first, to the store.
+pub(super) fn write(kv: &Kv, layout: RunLayout, first: u64, entries: &[Arc<FreshEntry>]) -> io::Result<()> {
+    let mut keys = by_bucket(first, entries);
+    if layout == RunLayout::ByHash {
+        keys.sort_unstable_by_key(|key| (key.hash, key.place));
+    }
+    let share_record = |one: &Placed, next: &Placed| match layout {
+        RunLayout::ByHash => one.hash == next.hash,
+        RunLayout::ByBucket => bucket_of(one.hash) == bucket_of(next.hash),
+    };
     let mut value = Vec::new();
     kv.add_table(|table| {
-        for group in keys.chunk_by(|one, next| one.0 == next.0) {
-            *key.last_chunk_mut().expect("it ends with a hash") = group[0].0.to_be_bytes();
+        for record in keys.chunk_by(share_record) {
             value.clear();
-            for (_, place, queue, queue_offset) in group {
-                value.extend_from_slice(&place.to_be_bytes());
-                put_varint(u64::from(queue.topic()), &mut value);
-                put_varint(u64::from(queue.queue()), &mut value);
-                put_varint(*queue_offset as u64, &mut value);
+            for key in record {
+                if layout == RunLayout::ByBucket {
+                    value.extend_from_slice(&key.hash.to_be_bytes());
+                }
+                value.extend_from_slice(&key.place.to_be_bytes());
+                put_varint(u64::from(key.queue.topic()), &mut value);
+                put_varint(u64::from(key.queue.queue()), &mut value);
+                put_varint(key.queue_offset as u64, &mut value);
             }
-            table.put(&key, &value)?;
+            table.put(&layout.key(first, record[0].hash), &value)?;
         }
         Ok(())
     })
 }
 
-/// The messages of the run `first..=last` with keys of this hash, oldest first.
-pub(super) fn find(kv: &Kv, first: u64, last: u64, hash: u64) -> io::Result<Vec<KeyHit>> {
-    let Some(value) = kv.get(&Key::new(KEY_INDEX).u64(first).u64(hash).finish())? else {
-        return Ok(Vec::new());
-    };
+/// The messages of the run that begins at `first` with keys of this hash, oldest first.
+pub(super) fn find(kv: &Kv, first: u64, run: &Run, hash: u64) -> io::Result<Vec<KeyHit>> {
+    let value = kv.get(&run.layout.key(first, hash))?.unwrap_or_default();
     let mut hits = Vec::new();
     let mut rest = value.as_slice();
     while !rest.is_empty() {
+        let found = match run.layout {
+            RunLayout::ByHash => hash,
+            RunLayout::ByBucket => take_hash(&mut rest).ok_or_else(damaged)?,
+        };
         let (place, hit) = take_hit(&mut rest).ok_or_else(damaged)?;
         // A crash can leave a table without a record. It may reach further than the run that took its place.
-        if first + u64::from(place >> SLOT_BITS) <= last {
+        if found == hash && first + u64::from(place >> SLOT_BITS) <= run.last {
             hits.push(hit);
         }
     }
     Ok(hits)
+}
+
+fn take_hash(bytes: &mut &[u8]) -> Option<u64> {
+    let (hash, rest) = bytes.split_first_chunk::<8>()?;
+    *bytes = rest;
+    Some(u64::from_be_bytes(*hash))
 }
 
 fn take_hit(bytes: &mut &[u8]) -> Option<(u32, KeyHit)> {

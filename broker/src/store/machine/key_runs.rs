@@ -5,11 +5,13 @@
 use std::io;
 use std::sync::Arc;
 
+use flotilla_controller::features::Feature;
 use flotilla_raft_store::blocking::{self, Thread};
 use tracing::warn;
 
+use super::Events;
 use super::shared::Shared;
-use crate::store::key_index::KeyIndex;
+use crate::store::key_index::{KeyIndex, RunLayout};
 
 /// How many runs' keys may be in memory before apply waits.
 const RUNS_WAITING_MAX: usize = 4;
@@ -35,7 +37,7 @@ impl KeyRuns {
 
     /// Called after every entry with keys. An error means that keys cannot be sorted and that there is no memory for
     /// more.
-    pub fn keep_up(&mut self, shared: &Arc<Shared>, keys: &Arc<KeyIndex>) -> io::Result<()> {
+    pub fn keep_up(&mut self, shared: &Arc<Shared>, keys: &Arc<KeyIndex>, events: &dyn Events) -> io::Result<()> {
         let fresh = keys.fresh_keys();
         let must_wait = fresh >= RUNS_WAITING_MAX * self.run_keys;
         if must_wait || self.running.as_ref().is_some_and(Thread::is_finished) {
@@ -51,7 +53,12 @@ impl KeyRuns {
         };
         if due && self.running.is_none() {
             let (shared, keys) = (shared.clone(), keys.clone());
-            let make = move || keys.make_run(&*shared.kv()?);
+            // A snapshot takes the run to other nodes.
+            let layout = match events.allows(Feature::KeyBuckets) {
+                true => RunLayout::ByBucket,
+                false => RunLayout::ByHash,
+            };
+            let make = move || keys.make_run(&*shared.kv()?, layout);
             match blocking::thread("key-run", make) {
                 Ok(running) => self.running = Some(running),
                 Err(error) => self.failed(fresh, &error),

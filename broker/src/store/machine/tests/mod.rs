@@ -35,6 +35,10 @@ struct Told {
 }
 
 impl Events for Told {
+    fn allows(&self, _feature: Feature) -> bool {
+        true
+    }
+
     fn appended(&self, topic: &str, queue: u32, max_offset: i64) {
         self.lines.lock().push(format!("{topic}/{queue} to {max_offset}"));
     }

@@ -202,6 +202,7 @@ fn records_of_a_later_release_are_refused_and_stay_as_they_are() {
     for (kind, format) in formats::RECORDS.iter().copied().chain(others) {
         let has_mark = kind >= QUEUE_INDEX || [CONSUMER_OFFSET, RELAYED].contains(&kind);
         let version = match has_mark {
+            true if kind == KEY_RUN => 0x83,
             true => 0x82,
             false => format.known as u8 + 1,
         };
