@@ -11,8 +11,6 @@ const TAG: &str = "bench";
 /// A filter that is true for all of them, so that none may be missing.
 const FILTER: &str = "TAGS = 'bench' AND price IS NULL AND UNIQ_KEY NOT IN ('none', 'other')";
 
-const SMALL_BACKLOG_MIB: u64 = 32;
-
 /// What a row sends and what it must reach.
 struct Shape {
     connections: usize,
@@ -192,9 +190,9 @@ pub(super) fn fill(cluster: &Cluster, topic: &str, size: usize, mib: u64) -> any
         run: unmeasured(2.0),
         ..send_args(cluster, &closed(4, 64, size, 8, Goal::AtLeast(0.0)), 2.0)
     };
-    // Two seconds of sends are several times a small backlog.
+    // Short steps, or a faster program would get a longer log.
     let step = SendArgs {
-        run: unmeasured(if mib <= SMALL_BACKLOG_MIB { 0.5 } else { 2.0 }),
+        run: unmeasured(0.25),
         ..sending.clone()
     };
     let mut messages = 0;
