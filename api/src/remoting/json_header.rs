@@ -492,6 +492,14 @@ impl Scanner<'_> {
     fn string(&mut self) -> Option<Token> {
         self.expect(b'"')?;
         let start = self.at;
+        // Half the texts of a send have one letter. A branch that is predicted goes on sooner than a search.
+        if let Some(&[letter, b'"']) = self.bytes[start..].first_chunk()
+            && !matches!(letter, b'"' | b'\\')
+        {
+            self.at += 2;
+            let span = Span::new(start, start + 1);
+            return Some(Token { span, escaped: false });
+        }
         let mut escaped = false;
         loop {
             let Some(at) = special(self.bytes, self.at) else {

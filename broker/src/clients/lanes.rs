@@ -13,23 +13,20 @@
 //!
 //! The requests of a connection are futures of one task. So it is enough to hand a released send on before awaiting it.
 
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, HashMap};
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use flotilla_raft_store::leadership::Leadership;
 use parking_lot::Mutex;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::clients::REQUESTS_IN_FLIGHT_MAX;
 
 /// Sends of one lane that wait. All of a connection may be to one queue.
 pub const WAITING_MAX: usize = REQUESTS_IN_FLIGHT_MAX;
-/// Lanes whose memory an idle connection keeps.
-const LANES_KEPT: usize = 64;
-
 /// The route of sends: a Raft group, its leader and term, and the connection to that node. Sends under way on a route that
 /// ended are sent again, and no new send may take the next route before them.
 pub type Way<'a> = (u16, &'a Leadership, NonZeroU64);
@@ -53,7 +50,7 @@ pub struct Lanes {
 struct Table {
     next_number: u64,
     /// By a hash of topic and queue: two queues of one hash would share a lane, which costs time and no order.
-    lanes: HashMap<u64, Lane>,
+    lanes: BTreeMap<u64, Lane>,
 }
 
 #[derive(Debug, Default)]
@@ -125,23 +122,14 @@ impl Table {
         self.next_number += 1;
         self.next_number
     }
-
-    /// Gives memory back that only a burst needed.
-    fn rest(&mut self) {
-        if self.lanes.is_empty() && self.lanes.capacity() > 2 * LANES_KEPT {
-            self.lanes.shrink_to(LANES_KEPT);
-        }
-    }
 }
 
 impl Lanes {
     /// A send to a queue; it has its place among the others once it asks to go.
     pub fn ticket(&self, topic: &str, queue: u32) -> Ticket {
-        let mut hasher = DefaultHasher::new();
-        (topic, queue).hash(&mut hasher);
         Ticket {
             table: self.table.clone(),
-            key: hasher.finish(),
+            key: xxh3_64_with_seed(topic.as_bytes(), queue.into()),
             number: 0,
             state: State::Outside,
         }
@@ -331,7 +319,6 @@ impl Drop for Ticket {
         lane.wake_first();
         if lane.is_empty() {
             place.remove();
-            table.rest();
         }
     }
 }

@@ -166,7 +166,7 @@ pub async fn handle_acks(
     let outcomes = match guarded(code, pop::acknowledge(broker, &ack, origin)).await {
         Ok(()) => requests.iter().map(|request| Ok(prepared(request))).collect(),
         // The refusal may be meant for only one of them.
-        Err(Failure::Answer { .. }) => {
+        Err(Failure::Answer { .. }) if requests.len() > 1 => {
             join_all(
                 requests
                     .iter()
