@@ -31,6 +31,7 @@ use crate::flushed_mark::FlushedMark;
 use crate::frames::Frames;
 use crate::leadership::{Heard, Leadership, LeadershipWatch};
 use crate::log_id::LogId;
+use crate::network::pipeline::Followers;
 use crate::network::records;
 use crate::network::server;
 use crate::read_index::ReadIndex;
@@ -70,6 +71,7 @@ struct Shared<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> {
     transport: T,
     accumulator: Accumulator<Rt, D, S>,
     read_index: ReadIndex,
+    followers: Arc<Followers<Rt, S::Reply>>,
     leadership: LeadershipWatch,
     /// The sender of entries and heartbeats.
     heard: watch::Sender<Heard<Rt::Instant>>,

@@ -120,24 +120,77 @@ fn a_follower_that_trails_saves_flushes() {
     assert!(5 * trailing < 4 * level, "{trailing} against {level}");
 }
 
+#[test]
+fn followers_apply_entries_together_only_if_they_may_trail_and_then_apply_the_last_one_soon() {
+    for may_trail in [true, false] {
+        SimRuntime::with_seed(1).block_on(async move {
+            let (_network, nodes, leader) = founded(1, may_trail).await;
+            let applied = |node: &Node| node.image().frames.len();
+            let mut all_behind = 0;
+            for written in 1..=200 {
+                write(&nodes[leader]).await;
+                // The entry before the last one was committed when the last one left.
+                all_behind += usize::from(nodes.iter().filter(|node| applied(node) + 1 < written).count() == 2);
+            }
+            assert_eq!(all_behind > 50, may_trail, "{all_behind} times");
+            // Less than a heartbeat's interval, in virtual time.
+            SimRuntime::sleep(Duration::from_millis(30)).await;
+            assert_eq!(nodes.iter().map(applied).collect::<Vec<_>>(), [200; 3]);
+        });
+    }
+}
+
+/// Writes until a follower is behind, and returns its place.
+async fn write_until_one_trails(nodes: &[Node], leader: usize) -> usize {
+    let last = |node: &Node| {
+        node.group()
+            .and_then(|group| group.status().last)
+            .map_or(0, |id| id.index)
+    };
+    loop {
+        write(&nodes[leader]).await;
+        assert!(last(&nodes[leader]) < 1_000, "no follower trails");
+        if let Some(behind) = nodes.iter().position(|node| last(node) + 2 <= last(&nodes[leader])) {
+            return behind;
+        }
+    }
+}
+
+/// The earlier of the two followers' timers counts, though only one of them can win.
+#[test]
+fn a_follower_that_trails_delays_no_failover_from_a_silent_leader() {
+    let mean_failover = |may_trail| {
+        let failover = |seed| {
+            SimRuntime::with_seed(seed).block_on(async move {
+                let (network, nodes, leader) = founded(seed, may_trail).await;
+                match may_trail {
+                    true => drop(write_until_one_trails(&nodes, leader).await),
+                    false => write(&nodes[leader]).await,
+                }
+                network.cut(&nodes[leader].name, false);
+                let mut waited_ms = 0;
+                while !(1..3).any(|next| nodes[(leader + next) % 3].group().is_some_and(SimGroup::is_leader)) {
+                    // A poll in virtual time, which passes only while all tasks wait.
+                    SimRuntime::sleep(Duration::from_millis(1)).await;
+                    waited_ms += 1;
+                }
+                waited_ms
+            })
+        };
+        (0..64).map(failover).sum::<u64>() / 64
+    };
+    let (trailing, level) = (mean_failover(true), mean_failover(false));
+    eprintln!("{trailing} ms against {level}");
+    assert!(trailing < level + 15, "{trailing} ms against {level}");
+}
+
 /// The follower with the lower id is not always the one that can win.
 #[test]
 fn a_follower_that_trails_delays_no_failover() {
     for (seed, is_leader_lost) in (0..8).flat_map(|seed| [(seed, true), (seed, false)]) {
         SimRuntime::with_seed(seed).block_on(async move {
             let (network, mut nodes, leader) = founded(seed, true).await;
-            let last = |node: &Node| {
-                node.group()
-                    .and_then(|group| group.status().last)
-                    .map_or(0, |id| id.index)
-            };
-            let behind = loop {
-                write(&nodes[leader]).await;
-                assert!(last(&nodes[leader]) < 1_000, "seed {seed}: no follower trails");
-                if let Some(behind) = nodes.iter().position(|node| last(node) + 2 <= last(&nodes[leader])) {
-                    break behind;
-                }
-            };
+            let behind = write_until_one_trails(&nodes, leader).await;
             let lost = if is_leader_lost { leader } else { 3 - leader - behind };
             nodes[lost].end_process(&network);
             // Less than one follower waits for another in an election.

@@ -119,6 +119,8 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
             ));
         };
         let unavailable = |error: &dyn std::fmt::Display| ReadError::Unavailable(error.to_string());
+        // Proposals are refused from the trigger until the target has all entries, so it must not trail then.
+        let _prompt = self.shared.followers.without_pauses().await;
         self.shared
             .raft
             .trigger()

@@ -185,6 +185,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
             transport,
             accumulator,
             read_index,
+            followers,
             leadership,
             heard,
             early_election: EarlyElection::new(),

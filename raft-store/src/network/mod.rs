@@ -6,6 +6,7 @@
 
 pub mod client;
 pub mod codec;
+mod commits;
 pub mod files;
 mod heartbeats;
 pub mod pipeline;

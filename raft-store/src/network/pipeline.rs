@@ -3,7 +3,6 @@
 //! The window is the only limit on what is in flight to a follower.
 
 use std::io;
-use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -13,12 +12,13 @@ use futures_util::stream::{BoxStream, Peekable};
 use futures_util::{Stream, StreamExt, stream};
 use openraft::errors::{NetworkError, RPCError, Unreachable};
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, CommitProgress};
-use openraft::{AnyError, AsyncRuntime, Instant};
+use openraft::{AnyError, AsyncRuntime};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use crate::network::codec::{self, Response};
-use crate::network::trailing::{self, Trailing};
+use crate::network::commits::Commits;
+use crate::network::trailing::{self, Haste, Trailing};
 use crate::network::version;
 use crate::transport::{FrameReceiver, FrameSender, Transport};
 use crate::type_config::Types;
@@ -29,9 +29,6 @@ const WINDOW_REQUESTS: usize = 32;
 const WINDOW_KIB: u32 = 16 * 1024;
 /// An append stream with requests in flight and no answer for this long is broken.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Entries that follow each other so soon bring along what was committed meanwhile; a request for that alone, and its answer,
-/// would cost all members as much as the entry did.
-const SOON: Duration = Duration::from_millis(2);
 
 /// What a follower said to an append request.
 pub(super) type Appended<Rt, R> = Result<AppendResult<Types<Rt, R>>, RPCError<Types<Rt, R>>>;
@@ -54,6 +51,13 @@ impl<Rt: AsyncRuntime, R: Send + Sync + 'static> Default for Followers<Rt, R> {
     }
 }
 
+impl<Rt: AsyncRuntime, R: Send + Sync + 'static> Followers<Rt, R> {
+    /// Waits until no follower pauses. None does until the result is dropped.
+    pub async fn without_pauses(&self) -> impl Send + '_ {
+        self.pause.acquire().await
+    }
+}
+
 pub(super) fn unreachable<Rt: AsyncRuntime, R: Send + Sync + 'static>(error: &io::Error) -> RPCError<Types<Rt, R>> {
     RPCError::Unreachable(Unreachable::new(error))
 }
@@ -72,9 +76,9 @@ pub(super) fn start<Rt: AsyncRuntime, T: Transport, R: Send + Sync + 'static>(
     let (sent_tx, sent) = mpsc::channel(WINDOW_REQUESTS);
     let (sender_tx, sender_back) = oneshot::channel();
     let (cancel, cancelled) = oneshot::channel();
-    let trails = watch::Sender::new(false);
+    let haste = watch::Sender::new(Haste::Prompt);
     let pause = Pause {
-        trails: trails.subscribe(),
+        haste: haste.subscribe(),
         turn: followers.pause.clone(),
     };
     drop(Rt::spawn(send_requests(
@@ -87,7 +91,7 @@ pub(super) fn start<Rt: AsyncRuntime, T: Transport, R: Send + Sync + 'static>(
         idle,
         _cancel: cancel,
         trailing: Trailing::default(),
-        trails,
+        haste,
         followers,
     };
     let responses = stream::unfold(Some(answers), |answers| async move {
@@ -136,9 +140,9 @@ async fn send_requests<Rt: AsyncRuntime, R: Send + Sync + 'static, F: FrameSende
     cancelled: oneshot::Receiver<()>,
 ) {
     let window = Arc::new(Semaphore::new(WINDOW_KIB as usize));
-    let mut pace = Pace::<Rt>::default();
+    let mut commits = Commits::<Rt>::default();
     let sending = async {
-        while let Some(request) = pace.next(&mut input).await {
+        while let Some(request) = commits.next(&mut input, || pause.may_trail()).await {
             let kib = u32::try_from(codec::payload_bytes(&request.entries) / 1024 + 1)
                 .unwrap_or(u32::MAX)
                 .min(WINDOW_KIB);
@@ -168,57 +172,21 @@ async fn send_requests<Rt: AsyncRuntime, R: Send + Sync + 'static, F: FrameSende
 
 /// The pause after a request to a follower that trails.
 struct Pause {
-    trails: watch::Receiver<bool>,
+    haste: watch::Receiver<Haste>,
     turn: Arc<Semaphore>,
 }
 
 impl Pause {
+    fn may_trail(&self) -> bool {
+        *self.haste.borrow() != Haste::Prompt
+    }
+
     /// Ends early when the follower stops trailing.
     async fn take<Rt: AsyncRuntime>(&mut self) {
-        let trails = *self.trails.borrow_and_update();
+        let trails = *self.haste.borrow_and_update() == Haste::Trails;
         if trails && let Ok(_turn) = self.turn.try_acquire() {
-            let _ = Rt::timeout(trailing::INTERVAL, self.trails.changed()).await;
+            let _ = Rt::timeout(trailing::INTERVAL, self.haste.changed()).await;
         }
-    }
-}
-
-/// How soon entries follow each other.
-struct Pace<Rt: AsyncRuntime> {
-    last: Option<Rt::Instant>,
-    gap: Duration,
-}
-
-impl<Rt: AsyncRuntime> Default for Pace<Rt> {
-    fn default() -> Self {
-        Self {
-            last: None,
-            gap: Duration::MAX,
-        }
-    }
-}
-
-impl<Rt: AsyncRuntime> Pace<Rt> {
-    /// The next request. A request without entries waits for entries if these come [`SOON`], and is left out then: they say the
-    /// same.
-    async fn next<R: Send + Sync + 'static>(
-        &mut self,
-        input: &mut Peekable<impl Stream<Item = AppendEntriesRequest<Types<Rt, R>>> + Unpin + Send>,
-    ) -> Option<AppendEntriesRequest<Types<Rt, R>>> {
-        let mut request = input.next().await?;
-        if request.entries.is_empty() && self.gap < SOON {
-            let until = Rt::Instant::now() + SOON;
-            while request.entries.is_empty()
-                && let Ok(Some(_)) = Rt::timeout_at(until, Pin::new(&mut *input).peek()).await
-            {
-                request = input.next().await?;
-            }
-        }
-        if !request.entries.is_empty() {
-            let now = Rt::Instant::now();
-            self.gap = self.last.map_or(Duration::MAX, |last| now - last);
-            self.last = Some(now);
-        }
-        Some(request)
     }
 }
 
@@ -230,7 +198,7 @@ struct Answers<Rt: AsyncRuntime, T: Transport, R: Send + Sync + 'static> {
     idle: Arc<Mutex<Option<Connection<T>>>>,
     _cancel: oneshot::Sender<()>,
     trailing: Trailing,
-    trails: watch::Sender<bool>,
+    haste: watch::Sender<Haste>,
     followers: Arc<Followers<Rt, R>>,
 }
 
@@ -252,9 +220,9 @@ impl<Rt: AsyncRuntime, T: Transport, R: Send + Sync + 'static> Answers<Rt, T, R>
                 .get()
                 .and_then(CommitProgress::<Types<Rt, R>>::get);
             let was_committed = committed.is_some_and(|id| id.index >= first);
-            let trails = self.trailing.answered(was_committed, may_trail);
-            self.trails
-                .send_if_modified(|told| std::mem::replace(told, trails) != trails);
+            let haste = self.trailing.answered(was_committed, may_trail);
+            self.haste
+                .send_if_modified(|told| std::mem::replace(told, haste) != haste);
         }
         Some(answer)
     }

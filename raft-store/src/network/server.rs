@@ -6,7 +6,9 @@ use std::path::Path;
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};
 use futures_util::stream;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError};
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::RaftError;
+use openraft::raft::{AppendEntriesRequest, StreamAppendError, VoteRequest, VoteResponse};
 use openraft::{AsyncRuntime, Raft, Snapshot, SnapshotMeta};
 use tokio::sync::mpsc;
 
@@ -77,6 +79,27 @@ fn asked_for_by(own: EngineVote, term: u64) -> Option<EngineVote> {
     (own.committed && own.leader_id.term.checked_add(1) == Some(term)).then_some(own)
 }
 
+/// Answers a pre-vote. A follower that misses its leader and has the shorter log cannot win, so this one tries without waiting for
+/// its own timer. The engine ignores that while the leader's lease holds. With more than three voters several would try at once
+/// and split the vote.
+async fn pre_vote<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
+    raft: &Engine<Rt, D, S>,
+    request: VoteRequest<Types<Rt, S::Reply>>,
+) -> Result<VoteResponse<Types<Rt, S::Reply>>, RaftError<Types<Rt, S::Reply>>> {
+    let asker_last = request.last_log_id;
+    let voted = raft.pre_vote(request).await?;
+    let voters = raft
+        .server_metrics()
+        .borrow_watched()
+        .membership_config
+        .voter_ids()
+        .count();
+    if voted.vote.committed && asker_last < voted.last_log_id && voters <= 3 {
+        raft.trigger().elect(true).await?;
+    }
+    Ok(voted)
+}
+
 /// Heartbeats, votes and leadership transfers, one at a time.
 pub async fn serve_control<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
     raft: &Engine<Rt, D, S>,
@@ -114,7 +137,7 @@ pub async fn serve_control<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
                     Err(error) => refused(&error),
                 }
             }
-            Request::PreVote(request) => match raft.pre_vote(request).await {
+            Request::PreVote(request) => match pre_vote::<Rt, D, S>(raft, request).await {
                 Ok(voted) => Response::Voted(voted),
                 Err(error) => refused(&error),
             },

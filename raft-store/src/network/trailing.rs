@@ -17,6 +17,16 @@ const ENDS_AFTER: u32 = 256;
 /// Answers that do not count after one that forbids trailing: a consumer does not wait all the time.
 const BARRED_ANSWERS: u32 = 1024;
 
+/// How soon a follower gets what the leader has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Haste {
+    /// It may not trail.
+    Prompt,
+    /// It may trail, but the majority needs it: only commits come late ([`super::commits`]).
+    Needed,
+    Trails,
+}
+
 /// What the leader knows of one follower.
 #[derive(Debug, Default)]
 pub(super) struct Trailing {
@@ -27,9 +37,8 @@ pub(super) struct Trailing {
 }
 
 impl Trailing {
-    /// Notes the answer to a request with entries. `was_committed`: the first of them was committed before. Returns whether the
-    /// follower trails from now on.
-    pub fn answered(&mut self, was_committed: bool, may_trail: bool) -> bool {
+    /// Notes the answer to a request with entries. `was_committed`: the first of them was committed before.
+    pub fn answered(&mut self, was_committed: bool, may_trail: bool) -> Haste {
         self.barred = match may_trail {
             true => self.barred.saturating_sub(1),
             false => BARRED_ANSWERS,
@@ -38,7 +47,11 @@ impl Trailing {
             true => (self.late + 1) % ENDS_AFTER,
             false => 0,
         };
-        self.late >= BEGINS_AFTER
+        match (self.barred, self.late) {
+            (1.., _) => Haste::Prompt,
+            (0, ..BEGINS_AFTER) => Haste::Needed,
+            (0, _) => Haste::Trails,
+        }
     }
 }
 
@@ -48,16 +61,16 @@ mod tests {
 
     /// Late answers until the follower trails.
     fn begins_after(trailing: &mut Trailing) -> u32 {
-        (1..).find(|_| trailing.answered(true, true)).unwrap()
+        (1..).find(|_| trailing.answered(true, true) == Haste::Trails).unwrap()
     }
 
     #[test]
     fn a_follower_trails_until_it_is_needed_or_competes_again() {
         let mut trailing = Trailing::default();
         assert_eq!(begins_after(&mut trailing), BEGINS_AFTER);
-        assert!(!trailing.answered(false, true));
+        assert_eq!(trailing.answered(false, true), Haste::Needed);
         assert_eq!(begins_after(&mut trailing), BEGINS_AFTER);
-        assert!((0..ENDS_AFTER).any(|_| !trailing.answered(true, true)));
+        assert!((0..ENDS_AFTER).any(|_| trailing.answered(true, true) == Haste::Needed));
         assert_eq!(begins_after(&mut trailing), BEGINS_AFTER);
     }
 
@@ -65,7 +78,7 @@ mod tests {
     fn one_waiting_consumer_ends_it_for_long() {
         let mut trailing = Trailing::default();
         begins_after(&mut trailing);
-        assert!(!trailing.answered(true, false));
+        assert_eq!(trailing.answered(true, false), Haste::Prompt);
         assert!(begins_after(&mut trailing) > BARRED_ANSWERS);
     }
 }
