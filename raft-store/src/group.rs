@@ -161,7 +161,8 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
     }
 
     /// Serves one incoming connection of a peer until it closes, or this replica does. The transport has already checked the
-    /// handshake. While `may_trail` says so, the leader may send entries some milliseconds late if the majority does not need them here.
+    /// handshake. While `may_trail` says so, the leader may tell commits some milliseconds late, and send entries late
+    /// if the majority does not need them here.
     pub async fn serve(
         &self,
         purpose: Purpose,

@@ -382,7 +382,7 @@ fn a_start_reads_only_what_the_checkpoint_lacks_or_the_state_has_not_applied() {
     let mut bytes = disk.content(&path).unwrap();
     bytes[(FILE_HEADER_BYTES + expected(1).stored_bytes()) as usize + 20] ^= 1;
     disk.put(&path, bytes);
-    let mut start = |applied| driver.run(open(&disk, 64 << 10, Some(expected(applied).log_id)));
+    let mut start = |applied| driver.run(open(&disk.copy(), 64 << 10, Some(expected(applied).log_id)));
     assert!(matches!(start(1), Err(OpenError::Damaged { log_index: Some(2), .. })));
     let log = start(2).unwrap();
     assert_eq!(log.last(), Some(expected(60).log_id));

@@ -27,6 +27,7 @@ use crate::clients::REQUESTS_IN_FLIGHT_MAX;
 
 /// Sends of one lane that wait. All of a connection may be to one queue.
 pub const WAITING_MAX: usize = REQUESTS_IN_FLIGHT_MAX;
+
 /// The route of sends: a Raft group, its leader and term, and the connection to that node. Sends under way on a route that
 /// ended are sent again, and no new send may take the next route before them.
 pub type Way<'a> = (u16, &'a Leadership, NonZeroU64);

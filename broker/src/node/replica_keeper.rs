@@ -533,7 +533,12 @@ async fn open(
         runtime: tokio::runtime::Handle::current(),
     });
     let state_folder = folder.join("state");
-    let (machine, state) = blocking::spawn(move || Machine::open(&state_folder, MachineSettings::default(), events))
+    let mut settings = MachineSettings::default();
+    if !config.flush_sync {
+        // Applied entries may not be on disk yet, and a power loss during a flush would leave the state ahead of its log.
+        settings.replay_bytes = usize::MAX;
+    }
+    let (machine, state) = blocking::spawn(move || Machine::open(&state_folder, settings, events))
         .await
         .context("open the state")?
         .context("open the state")?;

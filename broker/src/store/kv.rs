@@ -403,9 +403,7 @@ impl Kv {
     pub fn begin_flush(&self) -> io::Result<bool> {
         // RocksDB makes even this call wait if one more table would slow writes down.
         let count = |property: &PropName| self.db.property_int_value(property).ok().flatten().unwrap_or(0);
-        if self.pace.lags.load(Ordering::Relaxed)
-            || count(properties::NUM_IMMUTABLE_MEM_TABLE) > 0
-            || count(&properties::num_files_at_level(0)) >= NEW_TABLES_MAX
+        if count(properties::NUM_IMMUTABLE_MEM_TABLE) > 0 || count(&properties::num_files_at_level(0)) >= NEW_TABLES_MAX
         {
             return Ok(false);
         }

@@ -98,7 +98,7 @@ pub struct MachineSettings {
     pub checkpoint_entries: u64,
     /// Keys of messages that are kept in memory before a thread sorts them.
     pub run_keys: usize,
-    /// The store is flushed after this many bytes of entries at the latest. A start after a crash applies the rest again.
+    /// A flush begins after this many bytes of entries, unless the store is busy. A start after a crash applies the rest again.
     pub replay_bytes: usize,
 }
 

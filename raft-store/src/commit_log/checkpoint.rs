@@ -1,7 +1,10 @@
 //! The checkpoint of the last log file: the index of its synced records, so that a start need not read them.
 //!
 //! It has the layout of an index ([`super::index`]) and lies in the folder of the log files. It is derived and not synced: if it is
-//! missing, torn or of another file, the log file is read from its beginning. It is removed before records are cut or replaced.
+//! missing, torn or of another file, the log file is read from its beginning.
+//!
+//! Holds: it says where the applied entries lie. Later entries may be replaced, so a truncation removes it, and so does every start,
+//! which may cut a torn tail. The next append writes a new one.
 
 use std::io;
 use std::path::Path;
@@ -10,7 +13,7 @@ use super::file::FileHeader;
 use super::index::{self, FileIndex};
 use crate::disk::{Disk, DiskFile};
 
-pub(super) const NAME: &str = "checkpoint";
+const NAME: &str = "checkpoint";
 const TEMPORARY: &str = "checkpoint.tmp";
 
 pub(super) async fn write<D: Disk>(disk: &D, folder: &Path, header: &FileHeader, index: &FileIndex) -> io::Result<()> {

@@ -1,5 +1,5 @@
 //! The index of a sealed log file: where each record lies, and where terms begin. Derived: rebuilt by reading the
-//! log file when it is missing or bad.
+//! log file when it is missing or bad. The checkpoint of the last file has the same layout.
 //!
 //! Layout, big-endian, in a file named like the log file with `.index`:
 //!

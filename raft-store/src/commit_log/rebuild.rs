@@ -21,7 +21,7 @@ use super::recovery::{damaged, open_without_files, read_file_header, read_index,
 use super::scan::{rest, scan};
 use super::shared::Shared;
 use super::state::generation_name;
-use super::{LogOptions, OpenError, checkpoint};
+use super::{LogOptions, OpenError};
 use crate::disk::{Disk, DiskFile};
 use crate::identity::GroupIdentity;
 use crate::log_id::LogId;
@@ -226,7 +226,6 @@ async fn make_whole<D: Disk>(
             return Err(damaged(&broken.name, "the log before it is not that of the others"));
         }
     }
-    checkpoint::remove(&shared.disk, folder).await?;
     let (path, temporary) = (folder.join(&broken.name), folder.join("rebuilt.tmp"));
     shared.disk.unlink_if_there(&temporary).await?;
     let file = shared.disk.create(&temporary).await?;

@@ -1,11 +1,13 @@
 //! Opening a log: what was on disk is found again, a torn tail is cut, damage is reported and nothing is cut.
 //!
-//! Only the last log file is read, and of it only what its checkpoint lacks or the state has not applied; the others are known
-//! by their index files, each checked against its neighbours. The tail of the last file is *torn* if the first unreadable record was never known to be on disk:
-//! every record says which index was when it was written, and records written after the bad one are looked at too,
-//! so sectors of one unfinished write may be lost in any order. Else it is *damage*: a record that had been synced,
-//! and perhaps acknowledged, is unreadable. Then the log does not open and no byte is changed; the caller has it made
-//! whole with what other replicas hold ([`super::rebuild`]), or rejoins as a new replica.
+//! Only the last log file is read, and of it only what its checkpoint lacks or the state has not applied; the others are
+//! known by their index files, each checked against its neighbours.
+//!
+//! The tail of the last file is *torn* if the first unreadable record was never known to be on disk: every record says
+//! which index was when it was written, and records written after the bad one are looked at too, so sectors of one
+//! unfinished write may be lost in any order. Else it is *damage*: a record that had been synced, and perhaps
+//! acknowledged, is unreadable. Then the log does not open and no record is changed; the caller has it made whole with
+//! what other replicas hold ([`super::rebuild`]), or rejoins as a new replica.
 //!
 //! All is read before anything is written: where a later release wrote something, that is the error
 //! ([`crate::format::Newer`]), and the log stays as it is.
@@ -335,7 +337,7 @@ fn check_known<D: Disk>(state: &State<D>, known: LogId, is_right: impl Fn(u64) -
     })
 }
 
-/// Names of the log files, in order, and of what a crash left behind.
+/// Names of the log files, in order, and of what a start removes: the checkpoint, and what a crash left behind.
 async fn list_folder<D: Disk>(
     shared: &Shared<D>,
     folder: &Path,
@@ -346,8 +348,8 @@ async fn list_folder<D: Disk>(
         |name: &String| parse_file_name(name).is_some_and(|(first_offset, _)| first_offset >= marker.start_offset);
     let (kept, others): (Vec<String>, Vec<String>) = names.into_iter().partition(is_kept);
     let indexes: BTreeSet<String> = kept.iter().map(|name| index_name(name)).collect();
-    let is_left_over = |name: &String| !indexes.contains(name) && name != checkpoint::NAME;
-    Ok((kept, others.into_iter().filter(is_left_over).collect()))
+    let leftovers = others.into_iter().filter(|name| !indexes.contains(name)).collect();
+    Ok((kept, leftovers))
 }
 
 async fn read_header<D: Disk>(shared: &Shared<D>, folder: &Path, name: &str) -> Result<FileHeader, OpenError> {

@@ -8,6 +8,7 @@ use std::cell::Cell;
 use std::fs::{File, OpenOptions};
 use std::future::Future;
 use std::io::{self, IoSlice, IoSliceMut};
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rustix::fs::{Advice, fadvise};
 use rustix::io::{ReadWriteFlags, preadv2};
 use tokio::task::coop::consume_budget;
 
@@ -25,6 +27,9 @@ use super::{Disk, DiskFile, DiskSpace, write_zeros};
 const BUFFERS_PER_CALL_MAX: usize = 1024;
 /// A longer read goes to the blocking pool in any case: beside its copy the two turns of threads cost little.
 const CACHED_READ_BYTES_MAX: usize = 512 << 10;
+/// So long a read is one of many in a row, for a replica that catches up or a start: the disk fetches the next one meanwhile.
+const SEQUENTIAL_READ_BYTES: usize = 2 << 20;
+
 /// Reading so many bytes counts as one step of a task, which yields after some hundred steps.
 const STEP_BYTES: usize = 16 << 10;
 
@@ -257,6 +262,15 @@ impl DiskFile for OpenFile {
         let file = self.file.clone();
         blocking(move || {
             read_exact_at(&file, offset, length, &mut bytes)?;
+            if length >= SEQUENTIAL_READ_BYTES {
+                // Only a hint: a refusal costs time.
+                let _ = fadvise(
+                    &*file,
+                    offset + length as u64,
+                    NonZeroU64::new(length as u64),
+                    Advice::WillNeed,
+                );
+            }
             Ok(Bytes::from(bytes))
         })
         .await

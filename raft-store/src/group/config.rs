@@ -35,10 +35,10 @@ impl GroupConfig {
     pub(super) fn log_options(&self, check: RecordCheck) -> LogOptions {
         LogOptions {
             file_bytes: self.log_file_bytes,
+            checkpoint_bytes: (self.log_file_bytes / 8).min(LogOptions::default().checkpoint_bytes),
             tail_bytes: self.log_tail_bytes,
             sync: self.flush_sync,
             check,
-            ..LogOptions::default()
         }
     }
 }

@@ -94,7 +94,9 @@ async fn pre_vote<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
         .membership_config
         .voter_ids()
         .count();
-    if voted.vote.committed && asker_last < voted.last_log_id && voters <= 3 {
+    // An early election asks without a log, only to learn where this one ends.
+    let is_shorter = asker_last.is_some() && asker_last < voted.last_log_id;
+    if voted.vote.committed && is_shorter && voters <= 3 {
         raft.trigger().elect(true).await?;
     }
     Ok(voted)

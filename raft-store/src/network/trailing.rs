@@ -4,7 +4,7 @@
 //! followers, so the others save that. A follower begins to trail when entries were committed before it answered, and stops
 //! with the first entry that waited for it. So a follower that stalls delays commits by up to two intervals, once.
 //!
-//! Holds: only the time at which requests leave depends on this. A follower says with each answer whether it may trail.
+//! Holds: only the time at which entries and commits leave depends on this. A follower says with each answer whether it may trail.
 
 use std::time::Duration;
 
