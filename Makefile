@@ -14,6 +14,8 @@ SEEDS ?= 0..200
 # Which planted bugs `make planted` looks for (all whose name contains this), and how long for each.
 PLANTED ?=
 PLANTED_SECONDS ?= 600
+# Not the product's folder: Cargo would take the crates with planted bugs for the product's, and link them into it.
+PLANTED_TARGET := $(CURDIR)/target/planted/target
 # For how long `make soak` begins rows, and which (all): make soak SOAK_ARGS="--rows D1,R9".
 SOAK_MINUTES ?= 60
 SOAK_ARGS ?=
@@ -129,9 +131,9 @@ sim-group: ## the same for single Raft groups, which take less time: make sim-gr
 
 planted: ## whether the simulator finds bugs planted on purpose: make planted PLANTED=vote PLANTED_SECONDS=60
 	$(CARGO) run --release --locked -p flotilla-planted -- target/planted
-	$(CARGO) build --release --locked --manifest-path target/planted/Cargo.toml --target-dir $(CARGO_TARGET_DIR) \
+	cd target/planted && CARGO_TARGET_DIR=$(PLANTED_TARGET) $(CARGO) build --release --locked \
 		-p flotilla-simulator --bin flotilla-sim-planted --features planted
-	CARGO_TARGET_DIR=$(CARGO_TARGET_DIR) $(BIN)/flotilla-sim-planted --planted "$(PLANTED)" --budget $(PLANTED_SECONDS)
+	CARGO_TARGET_DIR=$(PLANTED_TARGET) $(PLANTED_TARGET)/release/flotilla-sim-planted --planted "$(PLANTED)" --budget $(PLANTED_SECONDS)
 
 storage: ## the log torn, damaged, crashed and failing at every place, in full
 	FLOTILLA_TEST_SIZE=full $(CARGO) test --release --locked --workspace --test 'storage_*' -- --nocapture
