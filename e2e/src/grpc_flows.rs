@@ -12,7 +12,7 @@ use flotilla_api::remoting::frame::RemotingCommand;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
-use crate::grpc_clients::GrpcClient;
+use crate::grpc_clients::{GrpcClient, PATIENT};
 use crate::wait;
 
 /// Queues of every topic here.
@@ -84,7 +84,13 @@ pub struct Flow {
 impl Flow {
     /// Makes topic and consumer group, and tells the client to begin.
     pub fn start(cluster: &Cluster, client: &mut GrpcClient, kind: Kind, raft_group: Option<&str>) -> Result<Self> {
-        Self::start_with(cluster, client, kind, raft_group, &format!("pause={PAUSE_MS}"))
+        Self::start_with(
+            cluster,
+            client,
+            kind,
+            raft_group,
+            &format!("pause={PAUSE_MS} {PATIENT}"),
+        )
     }
 
     /// The same with these words for both tasks. One of them is the producer's `pause`.

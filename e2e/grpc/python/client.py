@@ -95,6 +95,12 @@ def send(task):
         return
     for _ in range(count if end == "check" else 0):
         checked.acquire(timeout=120)
+    if end == "check":
+        # The client sends the checker's answer later, and a shutdown would cancel it.
+        task.tell("done")
+        ending.wait()
+        producer.shutdown()
+        return
     producer.shutdown()
     task.tell("done")
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use serde_json::json;
 
 use super::Cluster;
 use crate::http::Http;
@@ -87,6 +88,18 @@ impl Cluster {
                 return Ok(None);
             };
             Ok(self.place(leader))
+        })
+    }
+
+    /// As [`Cluster::leader`], for a test that kills the leader and needs the first node: that one hands the group over.
+    pub fn leader_but_first(&self, group: &str) -> Result<usize> {
+        wait::until("another leader than the first node", READY, || {
+            let leader = self.leader(group)?;
+            if leader == 0 {
+                let wanted = json!({ "node": self.nodes()[1].name });
+                self.http(0).post(&format!("/v1/groups/{group}/leader"), &wanted)?;
+            }
+            Ok((leader != 0).then_some(leader))
         })
     }
 

@@ -541,20 +541,6 @@ fn await_consumed(client: &GrpcClient) -> Result<usize> {
     Ok(client.got("consumer").len() - sent.len())
 }
 
-/// The node that leads this Raft group. The first one, which clients were given, hands it over.
-fn other_leader(cluster: &Cluster, raft_group: &str) -> Result<usize> {
-    wait::until("another leader than the first node", SOON, || {
-        let leader = cluster.leader(raft_group)?;
-        if leader == 0 {
-            let wanted = json!({ "node": cluster.nodes()[1].name });
-            cluster
-                .http(0)
-                .post(&format!("/v1/groups/{raft_group}/leader"), &wanted)?;
-        }
-        Ok((leader != 0).then_some(leader))
-    })
-}
-
 #[test]
 fn clients_go_on_while_queues_move_and_their_leader_dies() {
     const FROM: &str = "g2";
@@ -572,7 +558,7 @@ fn clients_go_on_while_queues_move_and_their_leader_dies() {
     let moved: Vec<u64> = moved.collect::<Result<_>>().expect("moves start");
     let ended = moves::await_ended(&cluster.http(0), &moved, SOON).expect("moves end");
     assert!(ended.iter().all(|one| one.state == "done"), "{ended:?}");
-    let leader = other_leader(&cluster, FROM).expect("a leader");
+    let leader = cluster.leader_but_first(FROM).expect("a leader");
     cluster.kill(leader).expect("kill");
     at_once(&mut loads, Load::goes_on).expect("clients go on");
     // The Python client does not end before the node that gave it a message took its acknowledgement.

@@ -303,8 +303,12 @@ fn dies(cluster: &Cluster) {
         invisible: Duration::from_millis(300),
         ..PopAsk::new(topic, "mortal")
     };
+    let patient = PopAsk {
+        poll: Duration::from_secs(8),
+        ..ask.clone()
+    };
     for times in 0..3 {
-        let messages = popper.pop(&ask).expect("pop");
+        let messages = popper.pop(&patient).expect("pop");
         assert_eq!((messages.len(), messages[0].reconsume_times), (1, times));
     }
     let dead = wait::until("a dead letter", SOON, || {
@@ -567,8 +571,7 @@ fn a_dead_leader_loses_and_repeats_nothing() {
     let topic = "leader-dies";
     moves::topic_in(&cluster.http(0), topic, 2, "g2").expect("topic");
     let begun = begin(&cluster, topic, 2);
-    let leader = cluster.leader("g2").expect("leader");
-    assert_ne!(leader, 0, "the consumers' node lives");
+    let leader = cluster.leader_but_first("g2").expect("leader");
     let killed = Instant::now();
     cluster.kill(leader).expect("kill");
     wait::until("a new leader answers", SOON, || {

@@ -139,8 +139,7 @@ fn a_move_and_a_dead_leader_make_no_more_than_what_was_in_flight_come_twice() {
         Ok((deliveries(&consumers.got()).len() > 150).then_some(()))
     })
     .expect("consumers go on");
-    let leader = cluster.leader("g2").expect("leader");
-    assert_ne!(leader, 0, "the senders' node lives");
+    let leader = cluster.leader_but_first("g2").expect("leader");
     cluster.kill(leader).expect("kill");
     wait::until("a new leader", CONSUMED_WITHIN, || {
         Ok(cluster.client(0)?.max_offset(topic, 1).ok())

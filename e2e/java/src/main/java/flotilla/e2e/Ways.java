@@ -197,8 +197,13 @@ public final class Ways {
             && (readers.stream().anyMatch(Reader::isMissingAny) || lastAnswerMs.get() <= sentMs)) {
             Thread.sleep(100);
         }
-        // What should not come has time to come, and so have the last replies.
         stopAsking = true;
+        requester.join();
+        long askedMs = System.currentTimeMillis();
+        while (System.currentTimeMillis() < askedMs + ANSWER_MS && !answered.contains("request " + asked.get())) {
+            Thread.sleep(100);
+        }
+        // What should not come has time to come, and so have replies that were overtaken.
         Thread.sleep(2_000);
         judge(lastAnswerMs.get() > sentMs);
         // The clients end with the process: some take their time.
@@ -309,7 +314,7 @@ public final class Ways {
         consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
             for (MessageExt message : messages) {
                 try {
-                    producer.send(MessageUtil.createReplyMessage(message, ("re: " + Inbox.body(message)).getBytes()), 3_000);
+                    producer.send(MessageUtil.createReplyMessage(message, ("re: " + Inbox.body(message)).getBytes()), ANSWER_MS);
                 } catch (Exception e) {
                     // Whoever asked waits no longer than it takes to ask again.
                     Verdict.print("no reply to " + Inbox.body(message) + ": " + e);
@@ -318,6 +323,8 @@ public final class Ways {
             return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
         });
         consumer.start();
+        // A request expires if the replier finds its queues only at the next rebalance.
+        GroupCases.awaitQueues(consumer, requests, 2);
     }
 
     private void ask(DefaultMQProducer producer) {

@@ -69,6 +69,8 @@ final class World implements AutoCloseable {
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(group, hook, new AllocateMessageQueueAveragely());
         configure(consumer);
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
+        // The client moves its offset after the listener has returned, and by itself stops without waiting for that.
+        consumer.setAwaitTerminationMillisWhenShutdown(5_000);
         return consumer;
     }
 
