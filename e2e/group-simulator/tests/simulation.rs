@@ -162,17 +162,19 @@ fn a_follower_that_trails_delays_no_failover_from_a_silent_leader() {
     let mean_failover = |may_trail| {
         let failover = |seed| {
             SimRuntime::with_seed(seed).block_on(async move {
-                let (network, nodes, leader) = founded(seed, may_trail).await;
+                let (_network, nodes, leader) = founded(seed, may_trail).await;
                 match may_trail {
                     true => drop(write_until_one_trails(&nodes, leader).await),
                     false => write(&nodes[leader]).await,
                 }
-                network.cut(&nodes[leader].name, false);
+                // Its node still takes connections, so nobody elects early.
+                nodes[leader].group().expect("runs").stop_engine().await;
                 let mut waited_ms = 0;
                 while !(1..3).any(|next| nodes[(leader + next) % 3].group().is_some_and(SimGroup::is_leader)) {
                     // A poll in virtual time, which passes only while all tasks wait.
                     SimRuntime::sleep(Duration::from_millis(1)).await;
                     waited_ms += 1;
+                    assert!(waited_ms < 5_000, "seed {seed}: no leader");
                 }
                 waited_ms
             })
