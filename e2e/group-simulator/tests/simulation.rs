@@ -182,7 +182,6 @@ fn a_follower_that_trails_delays_no_failover_from_a_silent_leader() {
         (0..64).map(failover).sum::<u64>() / 64
     };
     let (trailing, level) = (mean_failover(true), mean_failover(false));
-    eprintln!("{trailing} ms against {level}");
     assert!(trailing < level + 15, "{trailing} ms against {level}");
 }
 
