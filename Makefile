@@ -131,7 +131,7 @@ sim-group: ## the same for single Raft groups, which take less time: make sim-gr
 
 planted: ## whether the simulator finds bugs planted on purpose: make planted PLANTED=vote PLANTED_SECONDS=60
 	$(CARGO) run --release --locked -p flotilla-planted -- target/planted
-	cd target/planted && CARGO_TARGET_DIR=$(PLANTED_TARGET) $(CARGO) build --release --locked \
+	$(CARGO) build --release --locked --manifest-path target/planted/Cargo.toml --target-dir $(PLANTED_TARGET) \
 		-p flotilla-simulator --bin flotilla-sim-planted --features planted
 	CARGO_TARGET_DIR=$(PLANTED_TARGET) $(PLANTED_TARGET)/release/flotilla-sim-planted --planted "$(PLANTED)" --budget $(PLANTED_SECONDS)
 
