@@ -40,6 +40,12 @@ impl CpuTimes {
     }
 }
 
+/// CPU seconds of this thread.
+pub(crate) fn thread_seconds() -> f64 {
+    let stat = std::fs::read_to_string("/proc/thread-self/stat");
+    stat.ok().and_then(|stat| seconds(&stat)).unwrap_or(0.0)
+}
+
 /// Fields 14 and 15 of a stat line; the second field is a name in brackets and may contain anything.
 fn seconds(stat: &str) -> Option<f64> {
     let (_, rest) = stat.rsplit_once(')')?;

@@ -1,5 +1,5 @@
-//! What this machine can do at best: frames are on two disks of three before they are answered, without a protocol, an index
-//! or an election.
+//! The least that a send asks of this machine: frames are on two disks of three before they are answered, with one thread for
+//! each replica and without a protocol, an index or an election.
 //!
 //! Rates and latencies say little without it: what a system call, a wake-up and a sync take differs by ten times between
 //! machines of the same size.
@@ -10,17 +10,19 @@ use std::iter;
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use rustix::event::{PollFd, PollFlags, poll};
 use serde::Serialize;
 
-use crate::cpu::CpuTimes;
+use crate::cpu::thread_seconds;
 use crate::measure::Sample;
 
 /// About what a message with a body of 128 bytes takes in the log.
 const FRAME_BYTES: usize = 300;
+/// As much as an entry holds.
+const BATCH_BYTES_MAX: usize = 1 << 20;
 /// Each log is written over and over again.
 const LOG_BYTES: usize = 16 << 20;
 const RUN: Duration = Duration::from_secs(1);
@@ -49,7 +51,7 @@ pub(super) struct BareRun {
     pub(super) frames_per_second: f64,
     pub(super) p50_ms: f64,
     pub(super) p99_ms: f64,
-    /// Clients, leader and followers together.
+    /// Leader and followers together.
     pub(super) cpu_us_per_frame: f64,
 }
 
@@ -68,50 +70,57 @@ impl BareRun {
 }
 
 /// So many clients with so many frames under way each; how long frames took, how many there were a second, and the CPU
-/// seconds of all threads.
+/// seconds of the replicas.
 ///
 /// Every thread ends when what it reads from is closed, beginning with the clients.
 fn run(folder: &Path, clients: usize, window: usize) -> io::Result<(Sample, f64, f64)> {
     thread::scope(|scope| {
-        let (tell_written, written) = channel();
-        let mut followers = Vec::new();
+        let (mut replicas, mut followers) = (Vec::new(), Vec::new());
         for _ in 0..2 {
-            let (batches, received) = connected()?;
-            let (answers, answered) = connected()?;
-            let log = Log::create(folder)?;
-            scope.spawn(move || follow(received, answers, log));
-            let tell_written = tell_written.clone();
-            scope.spawn(move || hear(answered, &tell_written));
-            followers.push(batches);
+            let ((follower, leader), log) = (connected()?, Log::create(folder)?);
+            replicas.push(scope.spawn(move || cpu_seconds_of(|| follow(leader, log))));
+            followers.push(follower);
         }
-        drop(tell_written);
-        let (tell_came, came) = channel();
-        let (mut answers, mut connections) = (Vec::new(), Vec::new());
-        for client in 0..clients {
-            let (frames, received) = connected()?;
-            let (answer, answered) = connected()?;
-            let tell_came = tell_came.clone();
-            scope.spawn(move || take(client, received, &tell_came));
-            answers.push(answer);
-            connections.push((frames, answered));
+        let ends: io::Result<(Vec<_>, Vec<_>)> = (0..clients).map(|_| connected()).collect();
+        let ((sending, served), log) = (ends?, Log::create(folder)?);
+        replicas.push(scope.spawn(move || cpu_seconds_of(|| lead(&served, &followers, log))));
+        let begun = Instant::now();
+        let sample = send(sending, window, begun + RUN);
+        let took = begun.elapsed();
+        // The error of a replica comes first: clients only see it close.
+        let mut used = 0.0;
+        for replica in replicas {
+            used += replica.join().map_err(|_| io::Error::other("a replica panicked"))??;
         }
-        drop(tell_came);
-        let log = Log::create(folder)?;
-        scope.spawn(move || lead(&came, answers, followers, &written, log));
-        let (begun, cpu) = (Instant::now(), CpuTimes::read(&[]));
-        let sending = connections.into_iter().map(|(frames, answered)| {
-            let until = begun + RUN;
-            scope.spawn(move || send(frames, answered, window, until))
-        });
-        let sending: Vec<_> = sending.collect();
-        let mut sample = Sample::new();
-        for client in sending {
-            let sent = client.join().map_err(|_| io::Error::other("a client panicked"))?;
-            sample.merge(&sent?);
-        }
-        let rate = sample.latency_us().len() as f64 / begun.elapsed().as_secs_f64();
-        Ok((sample, rate, CpuTimes::read(&[]).since(&cpu).tool))
+        let sample = sample?;
+        let rate = sample.latency_us().len() as f64 / took.as_secs_f64();
+        Ok((sample, rate, used))
     })
+}
+
+fn cpu_seconds_of(replica: impl FnOnce() -> io::Result<()>) -> io::Result<f64> {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    match replica() {
+        Err(error) if !matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe) => Err(error),
+        _ => Ok(thread_seconds()),
+    }
+}
+
+/// Waits until some of the connections have something to read, and returns their places.
+fn readable(connections: &[TcpStream]) -> io::Result<Vec<usize>> {
+    let mut polled: Vec<_> = connections.iter().map(|one| PollFd::new(one, PollFlags::IN)).collect();
+    rustix::io::retry_on_intr(|| poll(&mut polled, None))?;
+    Ok((0..polled.len())
+        .filter(|at| !polled[*at].revents().is_empty())
+        .collect())
+}
+
+/// Reads at least one byte.
+fn read_some(mut connection: &TcpStream, buffer: &mut [u8]) -> io::Result<usize> {
+    match connection.read(buffer)? {
+        0 => Err(io::ErrorKind::UnexpectedEof.into()),
+        read => Ok(read),
+    }
 }
 
 /// Both ends of a connection over loopback.
@@ -150,85 +159,69 @@ impl Log {
     }
 }
 
-/// Sends frames, as many at a time as there is room for in the window.
-fn send(mut frames: TcpStream, mut answered: TcpStream, window: usize, until: Instant) -> io::Result<Sample> {
-    let (bytes, mut answers) = (vec![1; window * FRAME_BYTES], vec![0; window]);
-    let (mut sample, mut sent) = (Sample::new(), Vec::with_capacity(window));
-    let mut room = window;
+/// Sends frames over each connection, as many at a time as there is room for in its window.
+fn send(connections: Vec<TcpStream>, window: usize, until: Instant) -> io::Result<Sample> {
+    let (frames, mut answers) = (vec![1; window * FRAME_BYTES], vec![0; window]);
+    let (mut sample, mut sent) = (Sample::new(), vec![Vec::with_capacity(window); connections.len()]);
+    let mut clients: Vec<_> = (0..connections.len()).collect();
     while Instant::now() < until {
-        sent.extend(iter::repeat_n(Instant::now(), room));
-        frames.write_all(&bytes[..room * FRAME_BYTES])?;
-        room = answered.read(&mut answers)?;
-        if room == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+        for client in clients {
+            let (mut connection, sent) = (&connections[client], &mut sent[client]);
+            if !sent.is_empty() {
+                let answered = read_some(connection, &mut answers)?;
+                sent.drain(..answered)
+                    .for_each(|sent: Instant| sample.record(sent.elapsed()));
+            }
+            let room = window - sent.len();
+            sent.extend(iter::repeat_n(Instant::now(), room));
+            connection.write_all(&frames[..room * FRAME_BYTES])?;
         }
-        sent.drain(..room).for_each(|sent| sample.record(sent.elapsed()));
+        clients = readable(&connections)?;
     }
     Ok(sample)
 }
 
-/// Tells the leader how many frames of a client came.
-fn take(client: usize, mut received: TcpStream, tell: &Sender<(usize, usize)>) -> io::Result<()> {
-    let mut buffer = vec![0; 64 << 10];
-    let mut bytes = 0;
-    loop {
-        match received.read(&mut buffer)? {
-            0 => return Ok(()),
-            read => bytes += read,
-        }
-        let frames = bytes / FRAME_BYTES;
-        bytes %= FRAME_BYTES;
-        if frames > 0 && tell.send((client, frames)).is_err() {
-            return Ok(());
-        }
-    }
-}
-
 /// Has whatever came written by a majority, a batch at a time, and answers with a byte for each frame.
-fn lead(
-    came: &Receiver<(usize, usize)>,
-    mut clients: Vec<TcpStream>,
-    mut followers: Vec<TcpStream>,
-    written: &Receiver<u32>,
-    mut log: Log,
-) -> io::Result<()> {
-    for number in 0.. {
-        let Ok(first) = came.recv() else { break };
-        let frames: Vec<_> = iter::once(first).chain(came.try_iter()).collect();
-        let count: usize = frames.iter().map(|(_, count)| count).sum();
-        let batch = vec![1; count * FRAME_BYTES];
-        for follower in &mut followers {
-            follower.write_all(&[u32::to_be_bytes(number), u32::to_be_bytes(batch.len() as u32)].concat())?;
-            follower.write_all(&batch)?;
+fn lead(clients: &[TcpStream], followers: &[TcpStream], mut log: Log) -> io::Result<()> {
+    let (mut batch, mut received) = (vec![0; 4 + BATCH_BYTES_MAX], vec![0; clients.len()]);
+    let mut written = vec![0; followers.len()];
+    for batches in 1.. {
+        let (mut end, mut frames) = (4, Vec::new());
+        for client in readable(clients)? {
+            let room = end..end + BATCH_BYTES_MAX / clients.len();
+            let read = read_some(&clients[client], &mut batch[room])?;
+            end += read;
+            received[client] += read;
+            frames.push((&clients[client], received[client] / FRAME_BYTES));
+            received[client] %= FRAME_BYTES;
         }
-        log.append(&batch)?;
-        // The slower follower may still tell of those before.
-        while written.recv().map_err(io::Error::other)? != number {}
-        for (client, count) in frames {
-            // One that has ended wants no answer any more.
-            let _ = clients[client].write_all(&vec![1; count]);
+        batch[..4].copy_from_slice(&(end as u32 - 4).to_be_bytes());
+        for mut follower in followers {
+            follower.write_all(&batch[..end])?;
+        }
+        log.append(&batch[4..end])?;
+        while !written.contains(&batches) {
+            for follower in readable(followers)? {
+                written[follower] += read_some(&followers[follower], &mut [0; 64])?;
+            }
+        }
+        for (mut client, count) in frames {
+            client.write_all(&batch[..count])?;
         }
     }
     Ok(())
 }
 
-/// Writes batches and answers each with its number.
-fn follow(mut received: TcpStream, mut answers: TcpStream, mut log: Log) -> io::Result<()> {
-    let (mut number, mut length) = ([0; 4], [0; 4]);
+/// Writes batches and answers each with a byte.
+fn follow(mut leader: TcpStream, mut log: Log) -> io::Result<()> {
+    let (mut length, mut batch) = ([0; 4], vec![0; BATCH_BYTES_MAX]);
     loop {
-        received.read_exact(&mut number)?;
-        received.read_exact(&mut length)?;
-        let mut batch = vec![0; u32::from_be_bytes(length) as usize];
-        received.read_exact(&mut batch)?;
-        log.append(&batch)?;
-        answers.write_all(&number)?;
+        leader.read_exact(&mut length)?;
+        let batch = &mut batch[..u32::from_be_bytes(length) as usize];
+        leader.read_exact(batch)?;
+        log.append(batch)?;
+        leader.write_all(&[1])?;
     }
-}
-
-/// Passes on what a follower answers.
-fn hear(mut answered: TcpStream, tell: &Sender<u32>) {
-    let mut number = [0; 4];
-    while answered.read_exact(&mut number).is_ok() && tell.send(u32::from_be_bytes(number)).is_ok() {}
 }
 
 #[cfg(test)]
@@ -240,6 +233,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let bare = Bare::measure(folder.path()).unwrap();
         assert!(bare.lone_ms > 0.0 && bare.frames_per_second > 0.0, "{bare:?}");
+        let many = BareRun::of(folder.path(), 64, 1).unwrap();
+        assert!(many.cpu_us_per_frame > 0.0, "{many:?}");
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
     }
 }
