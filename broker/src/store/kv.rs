@@ -393,9 +393,13 @@ impl Kv {
 
     /// On return everything written is on disk.
     pub fn flush(&self) -> io::Result<()> {
+        self.ask_for_flush(true)
+    }
+
+    fn ask_for_flush(&self, waits: bool) -> io::Result<()> {
         self.catch_up()?;
         let mut options = FlushOptions::default();
-        options.set_wait(true);
+        options.set_wait(waits);
         self.db.flush_opt(&options).map_err(|error| self.health.error(error))
     }
 
@@ -407,11 +411,7 @@ impl Kv {
         {
             return Ok(false);
         }
-        self.catch_up()?;
-        let mut options = FlushOptions::default();
-        options.set_wait(false);
-        self.db.flush_opt(&options).map_err(|error| self.health.error(error))?;
-        Ok(true)
+        self.ask_for_flush(false).map(|()| true)
     }
 
     /// Makes a copy in the new folder `into` with hard links. Returns false if the links cannot be made: then use

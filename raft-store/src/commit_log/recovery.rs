@@ -430,8 +430,9 @@ async fn look<D: Disk>(
 /// them: damage or a later release's entry must show before the replica votes.
 async fn skipped<D: Disk>(shared: &Shared<D>, file: &LogFile<D>, length: u64, applied: LogId) -> io::Result<FileIndex> {
     let checkpoint = checkpoint::read(&shared.disk, &file.folder, &file.header).await?;
-    let fits = |index: &FileIndex| FILE_HEADER_BYTES + u64::from(index.end) <= length;
-    let mut index = checkpoint.filter(fits).unwrap_or_default();
+    let mut index = checkpoint
+        .filter(|index| ends_within(index, length))
+        .unwrap_or_default();
     index.truncate(&file.header, applied.index + 1);
     Ok(index)
 }
@@ -534,9 +535,12 @@ pub(super) async fn read_index<D: Disk>(
     let Some(index) = index::read(&shared.disk, &file.index_path(), &file.header).await? else {
         return Ok(None);
     };
-    let fits =
-        FILE_HEADER_BYTES + u64::from(index.end) <= length && wanted_end.is_none_or(|end| end == u64::from(index.end));
+    let fits = ends_within(&index, length) && wanted_end.is_none_or(|end| end == u64::from(index.end));
     Ok(fits.then_some(index))
+}
+
+fn ends_within(index: &FileIndex, file_length: u64) -> bool {
+    FILE_HEADER_BYTES + u64::from(index.end) <= file_length
 }
 
 /// The end of the last file: torn and cut, or damaged.

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use bytes::Buf;
 use flotilla_raft_store::format::VERSION_MARK;
 use rocksdb::WriteBatch;
 
@@ -207,7 +208,7 @@ pub(super) fn find(kv: &Kv, first: u64, run: &Run, hash: u64) -> io::Result<Vec<
     while !rest.is_empty() {
         let found = match run.layout {
             RunLayout::ByHash => hash,
-            RunLayout::ByBucket => take_hash(&mut rest).ok_or_else(damaged)?,
+            RunLayout::ByBucket => rest.try_get_u64().map_err(|_| damaged())?,
         };
         let (place, hit) = take_hit(&mut rest).ok_or_else(damaged)?;
         // A crash can leave a table without a record. It may reach further than the run that took its place.
@@ -218,20 +219,13 @@ pub(super) fn find(kv: &Kv, first: u64, run: &Run, hash: u64) -> io::Result<Vec<
     Ok(hits)
 }
 
-fn take_hash(bytes: &mut &[u8]) -> Option<u64> {
-    let (hash, rest) = bytes.split_first_chunk::<8>()?;
-    *bytes = rest;
-    Some(u64::from_be_bytes(*hash))
-}
-
 fn take_hit(bytes: &mut &[u8]) -> Option<(u32, KeyHit)> {
-    let (place, rest) = bytes.split_first_chunk::<4>()?;
-    *bytes = rest;
+    let place = bytes.try_get_u32().ok()?;
     let topic = u32::try_from(take_varint(bytes)?).ok()?;
     let queue = u32::try_from(take_varint(bytes)?).ok()?;
     let queue_offset = i64::try_from(take_varint(bytes)?).ok()?;
     let queue = QueueId::new(topic, queue);
-    Some((u32::from_be_bytes(*place), KeyHit { queue, queue_offset }))
+    Some((place, KeyHit { queue, queue_offset }))
 }
 
 /// Seven bits a byte, low ones first, the high bit set on all but the last.
