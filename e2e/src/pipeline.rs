@@ -14,7 +14,7 @@ use anyhow::{Context as _, Result, ensure};
 use bytes::BytesMut;
 use flotilla_api::remoting::frame;
 
-use crate::client::send_request;
+use crate::client::{Client, send_request};
 use crate::cluster::Cluster;
 use crate::history::Dump;
 use crate::progress;
@@ -22,6 +22,7 @@ use crate::progress;
 /// How long nothing may come while answers are due.
 const PATIENCE: Duration = Duration::from_secs(10);
 const READ_BYTES: usize = 64 * 1024;
+const LONG_BYTES: usize = 5_000;
 
 /// What a connection sends.
 #[derive(Clone, Debug)]
@@ -37,6 +38,8 @@ pub struct Plan {
     pub window: u64,
     /// Most sends to one queue; the pipeline may be stopped earlier.
     pub messages_max: u64,
+    /// Every so many sends one is too long for a bundle, and takes another way through the node.
+    pub long_every: Option<u64>,
 }
 
 /// Sends to one queue that one connection made.
@@ -82,8 +85,13 @@ impl Pipeline {
             queues,
             window,
             messages_max,
+            long_every: None,
         };
         (0..cluster.len()).map(|node| Self::start(plan(node))).collect()
+    }
+
+    pub fn plan(&self) -> &Plan {
+        &self.plan
     }
 
     /// Sends that were answered so far.
@@ -100,8 +108,10 @@ impl Pipeline {
     }
 }
 
-fn body(name: &str, queue: u32, number: u64) -> String {
-    format!("{name} {queue} {number}")
+fn body(plan: &Plan, queue: u32, number: u64) -> String {
+    let is_long = plan.long_every.is_some_and(|every| (number + 1).is_multiple_of(every));
+    let digits = if is_long { LONG_BYTES } else { 0 };
+    format!("{} {queue} {number:0digits$}", plan.name)
 }
 
 fn run(plan: &Plan, stop: &AtomicBool, answered: &AtomicU64) -> Result<BTreeMap<u32, Sent>> {
@@ -119,7 +129,7 @@ fn run(plan: &Plan, stop: &AtomicBool, answered: &AtomicU64) -> Result<BTreeMap<
         for (queue, sent) in &mut sent {
             let room = &mut room[*queue as usize];
             while *room > 0 && sent.count < plan.messages_max && !stop.load(Ordering::Relaxed) {
-                let mut request = send_request(&plan.topic, (*queue).into(), body(&plan.name, *queue, sent.count));
+                let mut request = send_request(&plan.topic, (*queue).into(), body(plan, *queue, sent.count));
                 opaque += 1;
                 request.opaque = opaque;
                 request.encode(&mut output);
@@ -171,11 +181,11 @@ impl Order {
     const EXAMPLES_MAX: usize = 8;
 
     /// Has pipelines to one topic end, now or by themselves, and looks at what is stored.
-    pub fn of(cluster: &Cluster, pipelines: Vec<Pipeline>, stop: bool) -> Result<Self> {
+    pub fn of(pipelines: Vec<Pipeline>, stop: bool) -> Result<Self> {
         let ended = pipelines.into_iter().map(|one| one.finish(stop));
         let ended = ended.collect::<Result<Vec<_>>>()?;
         let (plan, _) = ended.first().context("a pipeline")?;
-        let dump = cluster.client(0)?.dump(&plan.topic, plan.queues)?;
+        let dump = Client::connect_to(plan.address, PATIENCE)?.dump(&plan.topic, plan.queues)?;
         let mut order = Self::default();
         for (plan, sent) in &ended {
             order.check(&dump, plan, sent);
@@ -217,7 +227,9 @@ impl Order {
                 };
                 if newest > Some(number) {
                     self.late += 1;
-                    self.example(format!("{text} at {offset} stands behind number {newest:?}"));
+                    self.example(format!(
+                        "{prefix}{queue} {number} at {offset} stands behind number {newest:?}"
+                    ));
                 }
                 newest = newest.max(Some(number));
                 seen[number as usize] += 1;
@@ -266,9 +278,12 @@ mod tests {
             queues: 1,
             window: 1,
             messages_max: 1,
+            long_every: None,
         };
-        let mut messages: Vec<_> = (0..).zip(numbers.iter().map(|number| body("c1", 0, *number))).collect();
-        messages.push((99, body("c10", 0, 7)));
+        let mut messages: Vec<_> = (0..)
+            .zip(numbers.iter().map(|number| body(&plan, 0, *number)))
+            .collect();
+        messages.push((99, "c10 0 7".to_owned()));
         let read = QueueDump {
             first_offset: 0,
             end_offset: 100,

@@ -110,10 +110,15 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
     /// Puts `frames` into one entry, in order, and waits until it is applied here. Frames of several callers share
     /// an entry. Dropping the future does not undo the proposal.
     pub async fn propose(&self, frames: Vec<Bytes>) -> Result<Proposed<S::Reply>, ProposeError> {
+        self.propose_for(1, frames).await
+    }
+
+    /// [`Group::propose`] for several callers: the next entry waits a moment for as many.
+    pub async fn propose_for(&self, callers: usize, frames: Vec<Bytes>) -> Result<Proposed<S::Reply>, ProposeError> {
         if self.shared.leadership.is_alone() {
             return Err(ProposeError::NotLeader { leader: None });
         }
-        self.shared.accumulator.propose(frames).await
+        self.shared.accumulator.propose(callers, frames).await
     }
 
     /// ReadIndex, shared by all callers waiting: on return the local state reflects every write that was answered

@@ -12,6 +12,7 @@
 //! dropped with its connection. Bounded: each waiting send is a request in flight of the connection.
 //!
 //! The requests of a connection are futures of one task. So it is enough to hand a released send on before awaiting it.
+//! A send that another task hands on holds its lane until then.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -133,6 +134,7 @@ impl Lanes {
             key: xxh3_64_with_seed(topic.as_bytes(), queue.into()),
             number: 0,
             state: State::Outside,
+            holds: false,
         }
     }
 }
@@ -160,6 +162,8 @@ pub struct Ticket {
     key: u64,
     number: u64,
     state: State,
+    /// It is under way and not handed on yet. Most sends never are, and save a lock.
+    holds: bool,
 }
 
 impl Ticket {
@@ -255,15 +259,20 @@ impl Ticket {
         }
     }
 
-    /// The send could not be handed on at once: later sends wait until [`Ticket::handed_on`].
+    /// The send waits in a pool or for a connection: later sends wait until [`Ticket::handed_on`].
     pub fn hold(&mut self) {
+        self.holds = true;
         self.in_lane(|number, lane| lane.held_by = Some(number));
     }
 
     /// It is on its way.
     pub fn handed_on(&mut self) {
-        self.in_lane(|_, lane| {
-            lane.held_by = None;
+        if !std::mem::take(&mut self.holds) {
+            return;
+        }
+        self.in_lane(|number, lane| {
+            // A later send may hold the lane by now.
+            lane.held_by.take_if(|holder| *holder == number);
             lane.wake_first();
         });
     }
@@ -279,7 +288,7 @@ impl Ticket {
             lane.waiting.insert(number, None);
             lane.wake_first();
         });
-        self.state = State::Waiting { refused };
+        (self.state, self.holds) = (State::Waiting { refused }, false);
     }
 
     /// It is stored.

@@ -136,6 +136,20 @@ fn who_is_not_handed_on_holds_those_behind_it() {
 }
 
 #[test]
+fn a_send_that_is_handed_on_releases_no_hold_of_another() {
+    let lanes = Lanes::default();
+    let [mut first, mut second, mut third, mut fourth] = std::array::from_fn(|_| lanes.ticket("T", 1));
+    assert!(asks(&mut first, 1) && asks(&mut second, 1));
+    first.hold();
+    second.hold();
+    second.handed_on();
+    assert!(asks(&mut third, 1));
+    third.hold();
+    first.handed_on();
+    assert!(!asks(&mut fourth, 1));
+}
+
+#[test]
 fn no_more_than_so_many_wait() {
     let lanes = Lanes::default();
     let mut first = lanes.ticket("T", 1);

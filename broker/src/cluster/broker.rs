@@ -12,6 +12,7 @@ use super::consumer_groups::{AppearedGroups, ConsumerGroups};
 use super::directory::{Directory, Owned};
 use super::history::History;
 use super::leaderships::Leaderships;
+use super::pools::Pools;
 use super::sequences::Sequences;
 use super::topic_changes::CaughtUp;
 use crate::access::Access;
@@ -46,6 +47,7 @@ pub struct Broker {
     pub controllers: Arc<Controllers>,
     /// Numbers of the requests this process passes on.
     pub sequences: Sequences,
+    pub pools: Pools,
     /// How its leaders ask other Raft groups.
     pub as_client: AsClient,
 
@@ -83,6 +85,7 @@ impl Broker {
             peers: Peers::new(&settings.node, id, controllers.tls().clone()),
             controllers,
             sequences: Sequences::new(),
+            pools: Pools::default(),
             as_client,
             clients: Clients::new(&settings),
             access: Arc::new(Access::open(&settings.auth, metadata.clone())?),

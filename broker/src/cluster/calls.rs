@@ -30,7 +30,7 @@ use crate::state::ForwardMark;
 pub enum Call<'a> {
     /// A client's request, for the leader of a Raft group.
     Request(Forwarded<'a>),
-    /// Sends of a client that came together, for the leader of a Raft group. Came with `Feature::SendsTogether`.
+    /// Sends that came together, for the leader of a Raft group. Came with `Feature::SendsTogether`.
     Sends(Sends<'a>),
     /// Which members of consumer groups are alive there?
     AliveMembers,

@@ -121,17 +121,17 @@ impl<'a> NewMessage<'a> {
     }
 }
 
-/// Reads messages that were written one after another; `None` if these are other bytes.
-pub fn read_all(mut bytes: &[u8]) -> Option<Vec<NewMessage<'_>>> {
-    let mut messages = Vec::new();
+/// Adds messages that were written one after another, and returns how many; `None` if these are other bytes.
+pub fn read_all<'a>(mut bytes: &'a [u8], messages: &mut Vec<NewMessage<'a>>) -> Option<usize> {
+    let before = messages.len();
     while !bytes.is_empty() {
         let message = NewMessage::take(&mut bytes)?;
-        if messages.is_empty() {
-            messages.reserve_exact(1 + bytes.len().div_ceil(message.encoded_len()));
+        if messages.len() == before {
+            messages.reserve(1 + bytes.len().div_ceil(message.encoded_len()));
         }
         messages.push(message);
     }
-    Some(messages)
+    Some(messages.len() - before)
 }
 
 #[cfg(test)]
@@ -150,6 +150,12 @@ mod tests {
         body: b"\xff",
     };
 
+    fn read(bytes: &[u8]) -> Option<Vec<NewMessage<'_>>> {
+        let mut messages = vec![MESSAGE];
+        let count = read_all(bytes, &mut messages)?;
+        Some(messages.split_off(messages.len() - count))
+    }
+
     #[test]
     fn messages_have_these_bytes_and_no_cut_of_them_is_read() {
         let mut bytes = Vec::new();
@@ -159,9 +165,9 @@ mod tests {
         assert_eq!((&bytes[..], bytes.len()), (&golden[..], MESSAGE.encoded_len()));
         let other = NewMessage { body: b"", ..MESSAGE };
         other.put(&mut bytes);
-        assert_eq!(read_all(&bytes), Some(vec![MESSAGE, other]));
+        assert_eq!(read(&bytes), Some(vec![MESSAGE, other]));
         for end in (1..bytes.len()).filter(|end| *end != golden.len()) {
-            assert_eq!(read_all(&bytes[..end]), None, "cut at {end}");
+            assert_eq!(read(&bytes[..end]), None, "cut at {end}");
         }
     }
 
@@ -170,7 +176,7 @@ mod tests {
         let mut bytes = Vec::new();
         MESSAGE.put(&mut bytes);
         (bytes[27], bytes[31]) = (1, 2);
-        assert_eq!(read_all(&bytes), None);
+        assert_eq!(read(&bytes), None);
     }
 
     #[test]

@@ -24,6 +24,23 @@ pub struct Origin {
     pub mark: Option<ForwardMark>,
 }
 
+/// The addresses that a message is stored with, as in its [`Origin`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Hosts {
+    pub client: SocketAddrV4,
+    pub store_host: SocketAddrV4,
+}
+
+impl Hosts {
+    /// Of a client of this node.
+    pub fn of(broker: &Broker, client: SocketAddrV4) -> Self {
+        Self {
+            client,
+            store_host: store_host(broker),
+        }
+    }
+}
+
 impl Origin {
     /// A request that came over a connection of this node.
     pub fn client(broker: &Broker, connection: &Arc<Connection>) -> Self {
@@ -45,6 +62,13 @@ impl Origin {
             ingress: None,
             connection: None,
             mark: None,
+        }
+    }
+
+    pub fn hosts(&self) -> Hosts {
+        Hosts {
+            client: self.client,
+            store_host: self.store_host,
         }
     }
 

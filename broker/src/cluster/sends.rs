@@ -1,8 +1,8 @@
-//! A bundle on its one hop to the leader, and what became of each of its sends.
+//! Bundles on their one hop to the leader, and what became of each of their sends.
 //!
 //! ```text
-//! | raft group: 2 | ingress process: 8 | number of the first send: 8 | client: 6 | store host: 6 | ingress length: 1 | ingress |
-//! | messages, in the order in which they came: see `new_message.rs` |
+//! | raft group: 2 | ingress process: 8 | number of the first send: 8 | and for each bundle:
+//! | client: 6 | store host: 6 | length: 4 | messages, in the order in which they came: see `new_message.rs` |
 //! ```
 //!
 //! The answer is one reply for all, if none was tried. Else it is `6`, and for each send one of these:
@@ -13,12 +13,11 @@
 //! | 2 | length: 4 | reply that says why it is not stored |
 //! ```
 
-use std::net::SocketAddrV4;
-
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_api::remoting::frame::RemotingCommand;
 
-use super::fields::{put_address, put_name, put_text, take_address, take_name, take_text};
+use super::fields::{put_address, put_text, take_address, take_text};
+use super::origin::Hosts;
 use super::replies::{decode_reply, encode_reply};
 use crate::error::Failure;
 use crate::state::ForwardMark;
@@ -35,32 +34,38 @@ pub struct Sends<'a> {
     pub group: u16,
     /// The number of the first send; the others follow densely.
     pub first: ForwardMark,
-    pub client: SocketAddrV4,
-    pub store_host: SocketAddrV4,
-    /// The node that the client asked.
-    pub ingress: &'a str,
+    pub bundles: Vec<Packed<'a>>,
+}
+
+/// The messages of one bundle.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Packed<'a> {
+    pub hosts: Hosts,
     /// For [`super::new_message::read_all`].
     pub messages: &'a [u8],
 }
 
 impl<'a> Sends<'a> {
     pub(super) fn encoded_len(&self) -> usize {
-        31 + self.ingress.len() + self.messages.len()
+        let bundles = self.bundles.iter().map(|bundle| 16 + bundle.messages.len());
+        18 + bundles.sum::<usize>()
     }
 
     pub(super) fn put(&self, out: &mut BytesMut) {
         out.put_u16(self.group);
         out.put_u64(self.first.ingress);
         out.put_u64(self.first.sequence);
-        put_address(out, self.client);
-        put_address(out, self.store_host);
-        put_name(out, self.ingress);
-        out.put_slice(self.messages);
+        for Packed { hosts, messages } in &self.bundles {
+            put_address(out, hosts.client);
+            put_address(out, hosts.store_host);
+            out.put_u32(u32::try_from(messages.len()).expect("a bundle is far below 4 GiB"));
+            out.put_slice(messages);
+        }
     }
 
     pub(super) fn read(call: &'a [u8]) -> Option<Self> {
         let mut rest = &call[1..];
-        Some(Self {
+        let mut sends = Self {
             group: rest.try_get_u16().ok()?,
             first: ForwardMark {
                 ingress: rest.try_get_u64().ok()?,
@@ -68,11 +73,18 @@ impl<'a> Sends<'a> {
                 part: 0,
                 repeated: false,
             },
-            client: take_address(&mut rest)?,
-            store_host: take_address(&mut rest)?,
-            ingress: take_name(&mut rest)?,
-            messages: rest,
-        })
+            bundles: Vec::new(),
+        };
+        while sends.bundles.is_empty() || !rest.is_empty() {
+            let hosts = Hosts {
+                client: take_address(&mut rest)?,
+                store_host: take_address(&mut rest)?,
+            };
+            let length = rest.try_get_u32().ok()? as usize;
+            let messages = rest.split_off(..length)?;
+            sends.bundles.push(Packed { hosts, messages });
+        }
+        Some(sends)
     }
 }
 
@@ -163,32 +175,39 @@ fn garbled() -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use std::net::Ipv4Addr;
+    use std::net::{Ipv4Addr, SocketAddrV4};
 
     use super::super::calls::Call;
     use super::*;
 
     #[test]
     fn sends_survive_their_hop() {
-        let call = Call::Sends(Sends {
-            group: 7,
-            first: ForwardMark {
-                ingress: 5,
-                sequence: 6,
-                part: 0,
-                repeated: false,
-            },
+        let hosts = Hosts {
             client: SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, 9), 40_000),
             store_host: SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, 2), 10_911),
-            ingress: "n2",
-            messages: b"M",
-        });
-        let bytes = call.encode();
-        let golden = b"\x18\0\x07\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x06\x0a\0\0\x09\x9c\x40\x0a\0\0\x02\x2a\x9f\x02n2M";
+        };
+        let call = |messages: &[&'static [u8]]| {
+            Call::Sends(Sends {
+                group: 7,
+                first: ForwardMark {
+                    ingress: 5,
+                    sequence: 6,
+                    part: 0,
+                    repeated: false,
+                },
+                bundles: messages.iter().map(|messages| Packed { hosts, messages }).collect(),
+            })
+        };
+        let bytes = call(&[b"M"]).encode();
+        let golden =
+            b"\x18\0\x07\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x06\x0a\0\0\x09\x9c\x40\x0a\0\0\x02\x2a\x9f\0\0\0\x01M";
         assert_eq!(&bytes[..], golden);
-        assert_eq!(Call::decode(&bytes), Some(call));
-        for end in 0..bytes.len() - 1 {
+        for end in 0..bytes.len() {
             assert_eq!(Call::decode(&bytes.slice(..end)), None, "cut at {end}");
+        }
+        for call in [call(&[b"M"]), call(&[b"M", b"NO"])] {
+            let bytes = call.encode();
+            assert_eq!(Call::decode(&bytes), Some(call));
         }
     }
 

@@ -13,6 +13,7 @@
 
 pub mod bundle;
 mod tries;
+mod trip;
 
 use std::borrow::Cow;
 use std::future::poll_fn;
@@ -179,7 +180,7 @@ async fn pursue(
                     mark: tries.mark(broker, group),
                 };
                 let attempt = attempt(broker, asked, repeat, &seen, deadline, tries.ticket.as_mut());
-                // Put off for others in the middle of it, it would be overtaken.
+                // A forced yield before the call is placed would let later sends overtake it.
                 Box::pin(unconstrained(attempt)).await
             }
         };
@@ -392,11 +393,10 @@ async fn ask(
         Poll::Ready(placed) => placed,
         Poll::Pending => {
             tickets.iter_mut().for_each(|ticket| ticket.hold());
-            let placed = placing.await;
-            tickets.iter_mut().for_each(|ticket| ticket.handed_on());
-            placed
+            placing.await
         }
     };
+    tickets.iter_mut().for_each(|ticket| ticket.handed_on());
     placed?.answer().await
 }
 

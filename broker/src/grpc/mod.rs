@@ -100,13 +100,9 @@ impl Call {
     }
 
     fn origin(&self) -> Origin {
-        origin(&self.front.broker, self.caller.address)
-    }
-}
-
-fn origin(broker: &Broker, client: SocketAddrV4) -> Origin {
-    Origin {
-        client,
-        ..Origin::local(broker)
+        Origin {
+            client: self.caller.address,
+            ..Origin::local(&self.front.broker)
+        }
     }
 }

@@ -21,7 +21,7 @@ use super::unsent::{Calls, Piece, UnderWay};
 use super::{Call, Front, codec, service};
 use crate::clients::REQUESTS_IN_FLIGHT_MAX;
 use crate::clients::incoming::FREE_FRAME_BYTES;
-use crate::cluster::{Broker, Origin};
+use crate::cluster::Broker;
 use crate::forward::bundle::{Bundle, Bundler, Done, Sent};
 use crate::server::router;
 
@@ -81,7 +81,7 @@ impl ShortSends {
         let turn = self.turn.get_or_insert_with(|| Turn {
             under_way: self.calls.begin(&self.front.unsent),
             calls: 0,
-            bundler: Bundler::new(&self.front.broker, self.usual),
+            bundler: Bundler::new(&self.front.broker, self.client, self.unanswered, self.usual),
         });
         turn.calls += 1;
         self.unanswered += 1;
@@ -119,8 +119,7 @@ impl ShortSends {
         self.usual = turn.calls;
         let (bundles, alone) = router::came_together(broker, turn.bundler);
         for bundle in bundles {
-            let origin = super::origin(broker, self.client);
-            self.under_way.push(store(broker.clone(), origin, bundle).boxed());
+            self.under_way.push(store(broker.clone(), bundle).boxed());
         }
         self.under_way.extend(alone.into_iter().map(go_on));
         true
@@ -146,7 +145,7 @@ fn short_send(exchange: &mut Exchange) -> Option<SendMessageRequest> {
 }
 
 /// Has the leader store a bundle.
-async fn store(broker: Arc<Broker>, origin: Origin, bundle: Bundle<Waiting>) -> Ended {
+async fn store(broker: Arc<Broker>, bundle: Bundle<Waiting>) -> Ended {
     let calls = bundle.envelopes().len();
     let answer = |done: Done<'_, Waiting>| {
         let Waiting { respond, call, single } = done.kept;
@@ -156,7 +155,7 @@ async fn store(broker: Arc<Broker>, origin: Origin, bundle: Bundle<Waiting>) -> 
             &single.response(&call.caller, done.outcome.map_err(Fault::from)),
         );
     };
-    let left = router::handle_bundle(&broker, bundle, &origin, answer).await;
+    let left = router::handle_bundle(&broker, bundle, answer).await;
     let left = left.into_iter().map(go_on).collect();
     Ended { calls, left }
 }

@@ -16,9 +16,9 @@ use futures_util::FutureExt;
 use super::recall::Handle;
 use super::send_frames::{Framer, Told};
 use super::send_properties::REGION;
-use crate::cluster::new_message::NewMessage;
-use crate::cluster::sends::{Outcome, Stored};
-use crate::cluster::{Broker, Origin};
+use crate::cluster::new_message::{self, NewMessage};
+use crate::cluster::sends::{Outcome, Packed, Stored};
+use crate::cluster::{Broker, Hosts, Origin};
 use crate::error::{Failure, guard, guarded};
 use crate::replica::Replica;
 use crate::state::{ForwardMark, Refusal, Reply};
@@ -42,7 +42,7 @@ pub async fn send(
         let header = SendMessageHeader::decode(&request.fields, request.code != codes::SEND_MESSAGE)?;
         let message = NewMessage::of(&header, &request.body);
         let message = message.ok_or_else(|| Failure::invalid("a forwarded send names its queue"))?;
-        let mut framer = Framer::new(broker, replica, origin, &[]);
+        let mut framer = Framer::new(broker, replica, origin.hosts(), &[]);
         let told = match header.is_batch() {
             true => {
                 framer.batch(&message, &request.body, origin.mark, goes_on(request))?;
@@ -73,39 +73,58 @@ pub async fn send(
     Ok(answer)
 }
 
-/// Stores single messages of one client with one proposal, in this order. Each has its own outcome. `first` is the number of the
-/// first one, if another node passed them on.
-pub async fn send_bundle(
-    broker: &Broker,
-    replica: &Replica,
-    messages: &[NewMessage<'_>],
-    first: Option<ForwardMark>,
-    origin: &Origin,
-) -> Vec<Outcome> {
-    let stored = store_bundle(broker, replica, messages, first, origin).map(Ok);
-    let outcomes = guarded(codes::SEND_MESSAGE_V2, stored).await;
-    outcomes.unwrap_or_else(|failure| vec![Err(failure); messages.len()])
+/// The messages of bundles, in their order.
+pub struct Unpacked<'a> {
+    pub messages: Vec<NewMessage<'a>>,
+    /// Of each bundle, with the number of its messages.
+    hosts: Vec<(Hosts, usize)>,
 }
 
-async fn store_bundle(
+impl<'a> Unpacked<'a> {
+    /// `None` if there is no bundle, or one has other bytes than messages.
+    pub fn of(bundles: impl ExactSizeIterator<Item = Packed<'a>>) -> Option<Self> {
+        let (mut messages, mut hosts) = (Vec::with_capacity(bundles.len()), Vec::with_capacity(bundles.len()));
+        for bundle in bundles {
+            hosts.push((bundle.hosts, new_message::read_all(bundle.messages, &mut messages)?));
+        }
+        (!hosts.is_empty()).then_some(Self { messages, hosts })
+    }
+}
+
+/// Stores the messages of bundles with one proposal, in this order. Each has its own outcome. `first` is the number of the
+/// first one, if another node passed them on.
+pub async fn send_bundles(
     broker: &Broker,
     replica: &Replica,
-    messages: &[NewMessage<'_>],
+    bundles: &Unpacked<'_>,
     first: Option<ForwardMark>,
-    origin: &Origin,
+) -> Vec<Outcome> {
+    let stored = store_bundles(broker, replica, bundles, first).map(Ok);
+    let outcomes = guarded(codes::SEND_MESSAGE_V2, stored).await;
+    outcomes.unwrap_or_else(|failure| vec![Err(failure); bundles.messages.len()])
+}
+
+async fn store_bundles(
+    broker: &Broker,
+    replica: &Replica,
+    Unpacked { messages, hosts }: &Unpacked<'_>,
+    first: Option<ForwardMark>,
 ) -> Vec<Outcome> {
     let (taken, frames) = {
-        let mut framer = Framer::new(broker, replica, origin, messages);
-        let take = |(place, message)| {
-            let mark = first.map(|first| first.after(place as u64));
-            guard(codes::SEND_MESSAGE_V2, || framer.single(message, mark, false))
-        };
-        let taken: Vec<_> = messages.iter().enumerate().map(take).collect();
+        let mut framer = Framer::new(broker, replica, hosts[0].0, messages);
+        let (mut taken, mut numbered) = (Vec::with_capacity(messages.len()), messages.iter().zip(0..));
+        for &(hosts, count) in hosts {
+            framer.hosts = hosts;
+            taken.extend(numbered.by_ref().take(count).map(|(message, place)| {
+                let mark = first.map(|first| first.after(place));
+                guard(codes::SEND_MESSAGE_V2, || framer.single(message, mark, false))
+            }));
+        }
         (taken, framer.finish())
     };
     let proposed = match frames.is_empty() {
         true => Err(Failure::Unavailable("none may be stored".to_owned())),
-        false => replica.group.propose(frames).await.map_err(Failure::from),
+        false => (replica.group.propose_for(hosts.len(), frames).await).map_err(Failure::from),
     };
     let mut proposed = proposed.map(|proposed| (proposed.log_id.index, (proposed.first_slot..).zip(proposed.replies)));
     let (mut count, mut bytes) = (0, 0);

@@ -18,7 +18,7 @@ use super::send_kind::{SendKind, check_type, kind_of};
 use super::send_properties::{self, Sought};
 use crate::clients::send_limits::Sent;
 use crate::cluster::new_message::NewMessage;
-use crate::cluster::{Broker, Origin};
+use crate::cluster::{Broker, Hosts};
 use crate::error::Failure;
 use crate::replica::Replica;
 use crate::state::waiting::What;
@@ -33,7 +33,8 @@ const ADDED_BYTES: usize = 224;
 pub(super) struct Framer<'a> {
     broker: &'a Broker,
     replica: &'a Replica,
-    origin: &'a Origin,
+    /// Of the messages at hand.
+    pub hosts: Hosts,
     now_ms: i64,
     /// The name of the last topic that takes messages, and the topic if the metadata has it.
     topic: Option<(&'a str, Option<Arc<Topic>>)>,
@@ -62,12 +63,12 @@ struct Place {
 }
 
 impl<'a> Framer<'a> {
-    pub fn new(broker: &'a Broker, replica: &'a Replica, origin: &'a Origin, messages: &[NewMessage<'_>]) -> Self {
+    pub fn new(broker: &'a Broker, replica: &'a Replica, hosts: Hosts, messages: &[NewMessage<'_>]) -> Self {
         let bytes = |message: &NewMessage<'_>| 2 * message.topic.len() + message.properties.len() + message.body.len();
         Self {
             broker,
             replica,
-            origin,
+            hosts,
             now_ms: broker.clock.now_ms(),
             topic: None,
             properties: String::new(),
@@ -215,7 +216,7 @@ impl<'a> Framer<'a> {
         };
         let counted = Sent {
             topic: sent.topic,
-            client: (*self.origin.client.ip(), sent.producer_group),
+            client: (*self.hosts.client.ip(), sent.producer_group),
             messages: messages as u64,
             bytes: sent.body.len() as u64,
             is_let_in,
@@ -247,9 +248,9 @@ impl<'a> Framer<'a> {
             flag: message.flag,
             sys_flag: message.sys_flag & CLIENT_SYS_FLAGS,
             born_timestamp: message.born_timestamp,
-            born_host: self.origin.client,
+            born_host: self.hosts.client,
             store_timestamp: 0,
-            store_host: self.origin.store_host,
+            store_host: self.hosts.store_host,
             reconsume_times: message.reconsume_times,
             prepared_transaction_offset: 0,
             body,

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use crate::cluster::calls::{Call, Forwarded};
 use crate::cluster::replies::{encode_members, encode_reply, encode_step, flag, not_understood, perhaps};
 use crate::cluster::sends::{Sends, encode_outcomes};
-use crate::cluster::{Broker, Origin, new_message, topic_changes};
+use crate::cluster::{Broker, Origin, topic_changes};
 use crate::duties::queue_moves;
 use crate::error::Failure;
 use crate::handlers::node_part;
 use crate::http;
 use crate::leader;
-use crate::leader::send::send_bundle;
+use crate::leader::send::{Unpacked, send_bundles};
 use crate::members::{client_calls, membership, subscriptions};
 use crate::replica::Replica;
 
@@ -54,19 +54,12 @@ pub async fn serve(broker: &Arc<Broker>, call: Bytes) -> Bytes {
 }
 
 async fn serve_sends(broker: &Arc<Broker>, sends: &Sends<'_>) -> Bytes {
-    let Some(messages) = new_message::read_all(sends.messages) else {
+    let Some(bundles) = Unpacked::of(sends.bundles.iter().copied()) else {
         return not_understood();
     };
-    broker.metrics.forwarded_in.inc_by(messages.len() as u64);
-    let origin = Origin {
-        client: sends.client,
-        store_host: sends.store_host,
-        ingress: Some(sends.ingress.to_owned()),
-        connection: None,
-        mark: None,
-    };
+    broker.metrics.forwarded_in.inc_by(bundles.messages.len() as u64);
     match led_here(broker, sends.group) {
-        Ok(replica) => encode_outcomes(send_bundle(broker, &replica, &messages, Some(sends.first), &origin).await),
+        Ok(replica) => encode_outcomes(send_bundles(broker, &replica, &bundles, Some(sends.first)).await),
         Err(failure) => encode_reply(&Err(failure), None),
     }
 }

@@ -83,7 +83,21 @@ pub async fn serve(
     };
     let peer = connection.peer;
     let mut wire = Wire::new(stream);
-    match converse((&mut wire, tls), &broker, &connection, pushes, port_closed).await {
+    let mut in_flight = InFlight::new(broker.clone(), connection.clone());
+    let end = converse(
+        (&mut wire, tls),
+        &broker,
+        &connection,
+        &mut in_flight,
+        pushes,
+        port_closed,
+    )
+    .await;
+    match end {
+        Ok(End::Closed) | Err(Broken::Io(_)) => in_flight.abandon().await,
+        _ => drop(in_flight),
+    }
+    match end {
         Ok(End::Closed) => {}
         Ok(End::Stopped { is_quiet }) => {
             entered.by_this_node = true;
@@ -149,6 +163,7 @@ async fn converse(
     (wire, tls): (&mut Wire, PortTls),
     broker: &Arc<Broker>,
     connection: &Arc<Connection>,
+    in_flight: &mut InFlight,
     mut pushes: mpsc::Receiver<RemotingCommand>,
     mut port_closed: watch::Receiver<bool>,
 ) -> Result<End, Broken> {
@@ -159,7 +174,6 @@ async fn converse(
     // Since when a frame is not whole while it could be.
     let mut begun: Option<Instant> = None;
     let mut unsent = Unsent::new(broker.clients.answers.clone());
-    let mut in_flight = InFlight::new(broker.clone(), connection.clone());
     let mut answers = Vec::new();
     let (mut sends, mut acks) = (Vec::new(), Vec::new());
     let mut check = tokio::time::interval(CHECK_INTERVAL);
@@ -246,8 +260,6 @@ async fn converse(
             ready = wire.readable(), if may_read => {
                 ready?;
                 if !read(wire, &mut input)? {
-                    // One-way requests that came just before are under way with this.
-                    while let Some(Some(())) = in_flight.next(&mut answers).now_or_never() {}
                     return Ok(End::Closed);
                 }
                 last_traffic = Instant::now();

@@ -47,6 +47,7 @@ enum Ended {
         left: Vec<(Sent, ())>,
         /// How many there were in all.
         requests: usize,
+        was_pooled: bool,
     },
 }
 
@@ -55,6 +56,8 @@ pub struct InFlight {
     connection: Arc<Connection>,
     futures: FuturesUnordered<BoxFuture<'static, Ended>>,
     requests: usize,
+    /// Bundles that went into a pool and have not ended.
+    pooled: usize,
 }
 
 impl InFlight {
@@ -64,6 +67,7 @@ impl InFlight {
             connection,
             futures: FuturesUnordered::new(),
             requests: 0,
+            pooled: 0,
         }
     }
 
@@ -95,7 +99,7 @@ impl InFlight {
                 return false;
             };
             bundle::single(&send.header, send.body).is_some_and(|message| {
-                let bundler = bundler.get_or_insert_with(|| Bundler::new(&self.broker, bytes / frame.len()));
+                let bundler = bundler.get_or_insert_with(|| self.bundler(bytes / frame.len()));
                 let added = bundler.add(&self.broker, Some(&self.connection.lanes), (send.envelope, message), ());
                 added.is_ok()
             })
@@ -112,13 +116,23 @@ impl InFlight {
         let mut sends = sends.drain(..);
         let mut first_single = None;
         if self.connection.sends_to_begin.load(Ordering::Relaxed) == 0 {
-            let mut bundler = Bundler::new(&self.broker, sends.len());
+            let mut bundler = self.bundler(sends.len());
             first_single = sends.by_ref().find_map(|request| self.add(&mut bundler, request));
             self.send_all(bundler);
         }
         // A send that follows one without a place in its lane must not get its own before that one.
         let singles = first_single.into_iter().chain(sends);
         singles.for_each(|request| self.push(request, None));
+    }
+
+    fn bundler(&self, expected: usize) -> Bundler<()> {
+        let parked = self.connection.parked.load(Ordering::Relaxed);
+        Bundler::new(
+            &self.broker,
+            self.connection.peer,
+            self.requests.saturating_sub(parked),
+            expected,
+        )
     }
 
     /// Gives the request back if it needs the way of any request.
@@ -172,7 +186,8 @@ impl InFlight {
 
     fn send(&mut self, bundle: Bundle<()>) {
         let requests = bundle.envelopes().len();
-        let mut answered = answer_bundle(self.broker.clone(), bundle, self.connection.clone()).boxed();
+        self.pooled += usize::from(bundle.is_pooled());
+        let mut answered = answer_bundle(self.broker.clone(), bundle).boxed();
         // On its way, or held, before others of its lanes ask to go.
         let answered = match answered.poll_unpin(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(ended) => ready(ended).boxed(),
@@ -206,7 +221,9 @@ impl InFlight {
                 answers: more,
                 requests,
                 left,
+                was_pooled,
             } => {
+                self.pooled -= usize::from(was_pooled);
                 self.requests -= requests;
                 answers.push(Answer::Encoded(more));
                 left.into_iter().for_each(|(sent, ())| self.go_on(sent));
@@ -214,11 +231,21 @@ impl InFlight {
         }
         Some(())
     }
+
+    /// The client is gone. Its last one-way requests still get under way, also those behind a pool.
+    pub async fn abandon(mut self) {
+        let mut answers = Vec::new();
+        while self.pooled > 0 && self.next(&mut answers).await.is_some() {
+            answers.clear();
+        }
+        while let Some(Some(())) = self.next(&mut answers).now_or_never() {
+            answers.clear();
+        }
+    }
 }
 
-async fn answer_bundle(broker: Arc<Broker>, bundle: Bundle<()>, connection: Arc<Connection>) -> Ended {
-    let origin = Origin::client(&broker, &connection);
-    let requests = bundle.envelopes().len();
+async fn answer_bundle(broker: Arc<Broker>, bundle: Bundle<()>) -> Ended {
+    let (requests, was_pooled) = (bundle.envelopes().len(), bundle.is_pooled());
     let (mut answers, mut id) = (BytesMut::new(), String::new());
     let answer = |done: Done<'_, ()>| {
         if answers.is_empty() {
@@ -226,7 +253,7 @@ async fn answer_bundle(broker: Arc<Broker>, bundle: Bundle<()>, connection: Arc<
         }
         match done.outcome {
             Ok(stored) => {
-                let told = send::response(&mut id, origin.store_host, done.message, &stored);
+                let told = send::response(&mut id, done.store_host, done.message, &stored);
                 told.encode_frame(done.envelope, &mut answers);
             }
             Err(failure) => failure
@@ -234,11 +261,12 @@ async fn answer_bundle(broker: Arc<Broker>, bundle: Bundle<()>, connection: Arc<
                 .encode(&mut answers),
         }
     };
-    let left = router::handle_bundle(&broker, bundle, &origin, answer).await;
+    let left = router::handle_bundle(&broker, bundle, answer).await;
     Ended::Bundle {
         answers,
         left,
         requests,
+        was_pooled,
     }
 }
 
@@ -256,6 +284,7 @@ async fn answer_acks(
         answers,
         left: Vec::new(),
         requests,
+        was_pooled: false,
     }
 }
 

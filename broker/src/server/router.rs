@@ -121,7 +121,6 @@ fn count_sends(broker: &Broker, took: Duration, stored: bool, sends: usize) {
 pub async fn handle_bundle<T>(
     broker: &Arc<Broker>,
     bundle: Bundle<T>,
-    origin: &Origin,
     mut answer: impl FnMut(Done<'_, T>),
 ) -> Vec<(Sent, T)> {
     let (begun, mut stored) = (bundle.begun(), 0);
@@ -137,7 +136,7 @@ pub async fn handle_bundle<T>(
         }
         answer(done);
     };
-    let left = bundle.send(broker, origin, done).await;
+    let left = bundle.send(broker, done).await;
     if stored > 0 {
         count_answers(broker, response::SUCCESS, stored);
         count_sends(broker, begun.elapsed(), true, stored);

@@ -70,7 +70,7 @@ fn slow_lines_cost_no_leader_and_no_message() {
         assert_eq!(carried.resets > 0, weather.resets > 0.0, "{carried:?}");
         resets += carried.resets;
     }
-    let order = Order::of(&cluster, pipelines, true).expect("every send is answered");
+    let order = Order::of(pipelines, true).expect("every send is answered");
     assert!(order.holds(), "{order}");
     println!(
         "figure: G2 seconds over slow lines without an election: {}",

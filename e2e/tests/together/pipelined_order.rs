@@ -1,12 +1,19 @@
 //! Clients that do not wait for the answer of the send before: what they send to a queue is stored once and in that order,
-//! through whichever node, while nothing happens, while the queue moves and while its leader hands over.
+//! through whichever node, while nothing happens, while the queue moves and while its leader hands over. Connections with
+//! few sends under way share their calls to the leader, and each keeps its own order, answers and address.
 
+use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use bytes::BytesMut;
+use flotilla_api::message;
+use flotilla_e2e::client::{pull_request, send_request};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::moves;
-use flotilla_e2e::pipeline::{Order, Pipeline};
+use flotilla_e2e::pipeline::{Order, Pipeline, Plan};
 use flotilla_e2e::progress;
 use flotilla_e2e::wait;
 use serde_json::json;
@@ -15,6 +22,8 @@ const TOPIC: &str = "pipelined";
 const QUEUES: u32 = 4;
 /// Sends of one connection to one queue under way.
 const WINDOW: u64 = 64;
+/// Connections of a node with few sends under way.
+const NARROW: usize = 6;
 /// Sends of one connection to one queue, where a test has no other end.
 const MESSAGES: u64 = 5_000;
 /// All queues go from one group to the other so often.
@@ -37,15 +46,33 @@ fn start() -> (Cluster, String, String) {
 }
 
 fn pipelines(cluster: &Cluster, messages_max: u64) -> Vec<Pipeline> {
-    Pipeline::to_every_node(cluster, (TOPIC, QUEUES), WINDOW, messages_max)
+    let mut all = Pipeline::to_every_node(cluster, (TOPIC, QUEUES), WINDOW, messages_max);
+    all.extend((0..cluster.len()).flat_map(|node| narrow(cluster, node, messages_max / WINDOW)));
+    all
 }
 
-/// Waits until every connection got so many more answers.
-fn await_answers(pipelines: &[Pipeline], more: u64) -> Result<()> {
-    let before: Vec<u64> = pipelines.iter().map(Pipeline::answered).collect();
+/// A long send follows a short one that still waits for the sends of other connections.
+fn narrow(cluster: &Cluster, node: usize, messages_max: u64) -> impl Iterator<Item = Pipeline> {
+    (0..NARROW).map(move |number| {
+        Pipeline::start(Plan {
+            address: cluster.remoting(node),
+            name: format!("c{node}.{number}"),
+            topic: TOPIC.to_owned(),
+            queues: QUEUES,
+            window: 2,
+            messages_max,
+            long_every: (number == 0).then_some(2),
+        })
+    })
+}
+
+/// Waits until every connection got as many more answers as it has sends under way, so many times.
+fn await_rounds(pipelines: &[Pipeline], rounds: u64) -> Result<()> {
+    let wanted = |one: &Pipeline| one.answered() + rounds * one.plan().window * u64::from(QUEUES);
+    let wanted: Vec<u64> = pipelines.iter().map(wanted).collect();
     wait::until("answers on every connection", SERVED, || {
-        let mut pairs = pipelines.iter().zip(&before);
-        Ok(pairs.all(|(one, before)| one.answered() >= before + more).then_some(()))
+        let mut pairs = pipelines.iter().zip(&wanted);
+        Ok(pairs.all(|(one, wanted)| one.answered() >= *wanted).then_some(()))
     })
 }
 
@@ -55,26 +82,46 @@ fn sent_again(cluster: &Cluster) -> Result<f64> {
     nodes.sum()
 }
 
-fn order(cluster: &Cluster, pipelines: Vec<Pipeline>, stop: bool) -> Order {
-    Order::of(cluster, pipelines, stop).expect("every send is answered")
+fn order(pipelines: Vec<Pipeline>, stop: bool) -> Order {
+    Order::of(pipelines, stop).expect("every send is answered")
 }
 
 #[test]
 fn pipelined_sends_are_stored_in_the_order_they_came_here_and_one_hop_away() {
     let (cluster, ..) = start();
-    let order = order(&cluster, pipelines(&cluster, MESSAGES), false);
-    assert_eq!(order.sent, 3 * u64::from(QUEUES) * MESSAGES);
+    let order = order(pipelines(&cluster, MESSAGES), false);
+    let of_a_node = MESSAGES + NARROW as u64 * (MESSAGES / WINDOW);
+    assert_eq!(order.sent, 3 * u64::from(QUEUES) * of_a_node);
     assert!(order.holds(), "{order}");
+    for node in 0..cluster.len() {
+        one_way_sends_outlive_their_connection(&cluster, node).expect("all are stored");
+    }
+}
+
+/// A few of them come with the first read, and the others with the end of the connection.
+fn one_way_sends_outlive_their_connection(cluster: &Cluster, node: usize) -> Result<()> {
+    const CONNECTIONS: i64 = 20;
+    const SENDS: i64 = 50;
+    let mut client = cluster.client(node)?;
+    let wanted = client.max_offset(TOPIC, 0)? + CONNECTIONS * SENDS;
+    let mut frames = BytesMut::new();
+    (0..SENDS).for_each(|_| send_request(TOPIC, 0, "one way").mark_one_way().encode(&mut frames));
+    for _ in 0..CONNECTIONS {
+        TcpStream::connect(cluster.remoting(node))?.write_all(&frames)?;
+    }
+    wait::until("the queue has every one-way send", SERVED, || {
+        Ok((client.max_offset(TOPIC, 0)? == wanted).then_some(()))
+    })
 }
 
 #[test]
 fn moves_keep_the_order_of_pipelined_sends() {
     let (cluster, first, second) = start();
     let pipelines = pipelines(&cluster, u64::MAX);
-    await_answers(&pipelines, 1_000).expect("service");
+    await_rounds(&pipelines, 4).expect("service");
     let before = sent_again(&cluster).expect("metrics");
     for number in 0..MOVES {
-        await_answers(&pipelines, 1_000).expect("service");
+        await_rounds(&pipelines, 4).expect("service");
         let to = [&second, &first][number % 2];
         let http = cluster.http(number % cluster.len());
         let started = (0..QUEUES).map(|queue| moves::start(&http, TOPIC, queue, to));
@@ -82,9 +129,9 @@ fn moves_keep_the_order_of_pipelined_sends() {
         let moved = moves::await_ended(&http, &ids, MOVED).expect("moves end");
         assert!(moved.iter().all(|one| one.state == "done"), "{moved:?}");
     }
-    await_answers(&pipelines, 1_000).expect("service");
+    await_rounds(&pipelines, 4).expect("service");
     let again = sent_again(&cluster).expect("metrics") - before;
-    let order = order(&cluster, pipelines, true);
+    let order = order(pipelines, true);
     progress::line(format!("{again} were sent again"));
     assert!(order.holds(), "{order}");
     assert!(again > 0.0, "nothing met what it was to meet");
@@ -94,18 +141,46 @@ fn moves_keep_the_order_of_pipelined_sends() {
 fn a_leader_that_hands_over_keeps_the_order_of_pipelined_sends() {
     let (cluster, group, _) = start();
     let pipelines = pipelines(&cluster, u64::MAX);
-    await_answers(&pipelines, 1_000).expect("service");
+    await_rounds(&pipelines, 4).expect("service");
     let before = sent_again(&cluster).expect("metrics");
     for _ in 0..TRANSFERS {
-        await_answers(&pipelines, 1_000).expect("service");
+        await_rounds(&pipelines, 4).expect("service");
         hand_over(&cluster, &group).expect("another leader");
     }
-    await_answers(&pipelines, 1_000).expect("service");
+    await_rounds(&pipelines, 4).expect("service");
     let again = sent_again(&cluster).expect("metrics") - before;
-    let order = order(&cluster, pipelines, true);
+    let order = order(pipelines, true);
     progress::line(format!("{again} were sent again"));
     assert!(order.holds(), "{order}");
     assert!(again > 0.0, "nothing met what it was to meet");
+}
+
+#[test]
+fn sends_that_shared_a_call_are_stored_once_and_as_their_own_when_the_leader_is_killed() {
+    let (mut cluster, group, _) = start();
+    let leader = cluster.leaders().expect("leaders")[&group];
+    let others: Vec<_> = (0..cluster.len()).filter(|node| *node != leader).collect();
+    let pipelines = others.iter().flat_map(|node| narrow(&cluster, *node, u64::MAX));
+    let pipelines: Vec<_> = pipelines.collect();
+    await_rounds(&pipelines, 20).expect("service");
+    cluster.kill(leader).expect("a kill");
+    await_rounds(&pipelines, 20).expect("service");
+    let order = order(pipelines, true);
+    assert_eq!((order.lost, order.doubled), (0, 0), "{order}");
+
+    let mut client = cluster.client(others[0]).expect("a client");
+    let (mut names, mut offset) = (BTreeMap::new(), 0);
+    while offset < client.max_offset(TOPIC, 0).expect("the end") {
+        let pulled = client.call(pull_request(TOPIC, 0, offset, SERVED)).expect("a pull");
+        assert_eq!(pulled.code, 0, "{pulled:?}");
+        for stored in message::records(&pulled.body).map(|record| record.expect("a message")) {
+            let name = stored.body.split(|byte| *byte == b' ').next().map(<[u8]>::to_vec);
+            let host = (stored.born_host, stored.store_host);
+            assert_eq!(*names.entry(host).or_insert(name.clone()), name, "sent from {host:?}");
+            offset += 1;
+        }
+    }
+    assert_eq!(names.len(), others.len() * NARROW);
 }
 
 /// Has the next node lead.

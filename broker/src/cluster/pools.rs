@@ -1,0 +1,140 @@
+//! Small bundles of different connections that wait, for one turn, to go to their leader together.
+//!
+//! A call and a proposal cost more than a message does, and most producers have one send under way on a connection.
+
+use std::num::NonZeroU64;
+
+use flotilla_raft_store::leadership::Leadership;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::origin::Hosts;
+use super::sends::{Outcome, Packed};
+use crate::clients::lanes::Ticket;
+use crate::state::ForwardMark;
+
+/// More would save little, and the first one would wait for all.
+const BUNDLES_MAX: usize = 32;
+
+/// Where a bundle goes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Target {
+    pub raft_group: u16,
+    pub seen: Leadership,
+    /// To the leader; `None` if the leader is a guess or not connected.
+    pub connection: Option<NonZeroU64>,
+}
+
+/// What of a bundle goes to the leader.
+#[derive(Debug)]
+pub struct Load {
+    pub hosts: Hosts,
+    /// See [`super::new_message`].
+    pub messages: Vec<u8>,
+    pub sends: usize,
+    /// The sends that are not one-way.
+    pub awaited: usize,
+    /// One for each send, or none where a protocol promises no order.
+    pub tickets: Vec<Ticket>,
+}
+
+impl Load {
+    pub fn empty(hosts: Hosts) -> Self {
+        Self {
+            hosts,
+            messages: Vec::new(),
+            sends: 0,
+            awaited: 0,
+            tickets: Vec::new(),
+        }
+    }
+
+    pub fn packed(&self) -> Packed<'_> {
+        Packed {
+            hosts: self.hosts,
+            messages: &self.messages,
+        }
+    }
+}
+
+/// What became of sends at the first try.
+#[derive(Debug)]
+pub struct Tried {
+    /// The number of the first send, if they went to another node.
+    pub first: Option<ForwardMark>,
+    pub outcomes: Vec<Outcome>,
+}
+
+/// Bundles with one target, and where each goes back to.
+#[derive(Debug, Default)]
+pub struct Pool {
+    pub loads: Vec<Load>,
+    pub returns: Vec<oneshot::Sender<(Load, Tried)>>,
+}
+
+/// The pools that have not left yet: one for each task that will take one.
+#[derive(Debug, Default)]
+pub struct Pools(Mutex<Vec<(Target, Pool)>>);
+
+impl Pools {
+    /// Returns true if the load began a pool: the caller then has to [`Pools::take`] one soon.
+    pub fn add(&self, target: &Target, load: Load, back: oneshot::Sender<(Load, Tried)>) -> bool {
+        let mut pools = self.0.lock();
+        let has_room = |(to, pool): &(Target, Pool)| to == target && pool.loads.len() < BUNDLES_MAX;
+        let open = pools.iter().rposition(has_room);
+        let place = open.unwrap_or_else(|| {
+            pools.push((target.clone(), Pool::default()));
+            pools.len() - 1
+        });
+        let (_, pool) = &mut pools[place];
+        pool.loads.push(load);
+        pool.returns.push(back);
+        open.is_none()
+    }
+
+    /// The oldest pool for this target.
+    pub fn take(&self, target: &Target) -> Pool {
+        let mut pools = self.0.lock();
+        let place = pools.iter().position(|(to, _)| to == target);
+        pools.remove(place.expect("each pool is taken once")).1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, SocketAddrV4};
+
+    use super::*;
+
+    fn target(term: u64) -> Target {
+        Target {
+            raft_group: 1,
+            seen: Leadership {
+                term,
+                ..Leadership::default()
+            },
+            connection: None,
+        }
+    }
+
+    fn add(pools: &Pools, target: &Target) -> bool {
+        let host = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1);
+        let hosts = Hosts {
+            client: host,
+            store_host: host,
+        };
+        pools.add(target, Load::empty(hosts), oneshot::channel().0)
+    }
+
+    #[test]
+    fn a_pool_has_one_target_a_bound_and_one_taker() {
+        let (pools, old, new) = (Pools::default(), target(1), target(2));
+        assert!(add(&pools, &old));
+        assert!(add(&pools, &new));
+        assert!((1..BUNDLES_MAX).all(|_| !add(&pools, &old)));
+        assert!(add(&pools, &old));
+        let taken = [&old, &new, &old].map(|target| pools.take(target).loads.len());
+        assert_eq!(taken, [BUNDLES_MAX, 1, 1]);
+        assert!(add(&pools, &old));
+    }
+}
