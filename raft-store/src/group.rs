@@ -133,6 +133,11 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
         Ok(self.shared.log.read_one(log_index).await?.and_then(frames_of))
     }
 
+    /// As [`Group::read_frames`], if the entry is in memory.
+    pub fn recent_frames(&self, log_index: u64) -> Option<Frames> {
+        self.shared.log.recent(log_index).and_then(frames_of)
+    }
+
     /// As [`Group::read_frames`], of the entries from `from` on and before `to`, with their log indexes: of as many as
     /// `bytes_max` allows, and of one in any case. Empty once retention removed the first of them.
     pub async fn read_frames_from(

@@ -333,7 +333,9 @@ impl ReplicaKeeper {
         loop {
             tokio::select! {
                 changed = epochs.changed() => if changed.is_err() { break },
-                _ = ticks.tick() => {}
+                _ = ticks.tick() => {
+                    self.running.values().for_each(|running| running.replica.entry_cache.drop_unused());
+                }
                 () = stopped(&mut stop) => break,
             }
             self.look().await;

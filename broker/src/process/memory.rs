@@ -27,6 +27,8 @@ pub struct Shares {
     pub unwritten: usize,
     /// Recent records of the log of one Raft group.
     pub log_tail: usize,
+    /// Older entries of one Raft group that consumers are reading.
+    pub entry_cache: usize,
     /// Messages of one Raft group that are due soon.
     pub near: usize,
     /// What is known of messages that wait. It grows into the rest, and no further than this.
@@ -44,6 +46,7 @@ impl Shares {
             // Fills up however slowly it is written to: of little memory it takes little.
             unwritten: share(16, 16, 1024),
             log_tail: share(64, 4, 48),
+            entry_cache: share(128, 2, 16),
             near: share(64, 1, 64),
             waiting: share(8, 32, 1 << 20),
         }
@@ -138,7 +141,7 @@ mod tests {
         for limit in [512 * MIB, 1024 * MIB, 64 * 1024 * MIB] {
             let shares = Shares::of(limit);
             let stores = shares.blocks + shares.unwritten;
-            let replica = shares.log_tail + 2 * SLAB_BYTES + shares.near;
+            let replica = shares.log_tail + 2 * SLAB_BYTES + shares.entry_cache + shares.near;
             // A node has three replicas by default.
             let sum = shares.answers + 2 * shares.requests + stores + 3 * replica;
             assert!(sum as u64 <= limit * 2 / 3, "{sum} of {limit}");

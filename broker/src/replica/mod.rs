@@ -1,5 +1,6 @@
 //! The replicas of Raft groups on this node.
 
+mod entry_cache;
 pub mod load_meter;
 mod long_copies;
 pub mod offset_commits;
@@ -23,6 +24,7 @@ use tokio::sync::watch;
 use crate::peer::{DigestInfo, PeerTransport, ReplicaInfo};
 use crate::process::clock::Clock;
 use crate::process::memory;
+use crate::replica::entry_cache::EntryCache;
 use crate::replica::load_meter::LoadMeter;
 use crate::replica::offset_commits::OffsetCommits;
 use crate::replica::pop_acks::PopAcks;
@@ -56,6 +58,7 @@ pub struct Replica {
     pub pop_acks: PopAcks,
     /// Signals when messages begin or cease to wait, and when the leadership changes.
     pub waiting: Arc<watch::Sender<()>>,
+    pub entry_cache: EntryCache,
     /// Whether it is up to date with the other replicas, except for the last moments.
     level: AtomicBool,
     /// An entry that others had and this replica did not, and when that was noticed.
@@ -91,6 +94,7 @@ impl Replica {
             offset_commits: OffsetCommits::default(),
             pop_acks: PopAcks::default(),
             waiting,
+            entry_cache: EntryCache::new(memory::shares().entry_cache),
             level,
             lacks: Mutex::default(),
         }

@@ -75,8 +75,17 @@ impl<'a> EntryReader<'a> {
         }
         match self.ahead.front() {
             Some((index, _)) if *index == log_index => Ok(self.ahead.pop_front().and_then(|(_, frames)| frames)),
-            _ => group.read_frames(log_index).await,
+            _ => self.one_entry(log_index).await,
         }
+    }
+
+    async fn one_entry(&self, log_index: u64) -> io::Result<Option<Frames>> {
+        let Replica { group, entry_cache, .. } = self.replica;
+        if let Some(frames) = group.recent_frames(log_index).or_else(|| entry_cache.get(log_index)) {
+            return Ok(Some(frames));
+        }
+        let frames = group.read_frames(log_index).await?;
+        Ok(frames.inspect(|frames| entry_cache.offer(log_index, frames)))
     }
 
     /// Bytes of all entries read so far.

@@ -356,10 +356,15 @@ impl<D: Disk> CommitLog<D> {
 
     /// The record with this index, purged or not, or `None` if it is in no file. Recent ones come from memory.
     pub async fn read_one(&self, index: u64) -> io::Result<Option<Record>> {
-        if let Some(record) = self.shared().state.lock().tail.get(index) {
-            return Ok(Some(record.clone()));
+        if let Some(record) = self.recent(index) {
+            return Ok(Some(record));
         }
         Ok(self.read(index, index.saturating_add(1), 0).await?.pop())
+    }
+
+    /// The record with this index, if it is in memory.
+    pub fn recent(&self, index: u64) -> Option<Record> {
+        self.shared().state.lock().tail.get(index).cloned()
     }
 
     /// The first entry of every term, from the first entry in the files to the last.

@@ -1,0 +1,104 @@
+//! Large entries that were just read from files. A pull takes a few messages of one, and the next pull goes on in it.
+//!
+//! Holds: only applied entries are here, and those never change.
+
+use std::collections::VecDeque;
+
+use flotilla_raft_store::frames::Frames;
+use parking_lot::Mutex;
+
+/// A smaller entry is read again in a few microseconds.
+const ENTRY_BYTES_MIN: usize = 64 << 10;
+
+#[derive(Debug)]
+pub struct EntryCache {
+    bytes_max: usize,
+    /// The one that was used last stands last.
+    entries: Mutex<VecDeque<Cached>>,
+}
+
+#[derive(Debug)]
+struct Cached {
+    log_index: u64,
+    frames: Frames,
+    /// Since the last [`EntryCache::drop_unused`].
+    is_used: bool,
+}
+
+impl EntryCache {
+    pub fn new(bytes_max: usize) -> Self {
+        Self {
+            bytes_max,
+            entries: Mutex::default(),
+        }
+    }
+
+    pub fn get(&self, log_index: u64) -> Option<Frames> {
+        let mut entries = self.entries.lock();
+        let place = entries.iter().rposition(|entry| entry.log_index == log_index)?;
+        let mut entry = entries.remove(place)?;
+        entry.is_used = true;
+        let frames = entry.frames.clone();
+        entries.push_back(entry);
+        Some(frames)
+    }
+
+    /// Keeps the entry if that is worth it.
+    pub fn offer(&self, log_index: u64, frames: &Frames) {
+        if frames.len() < 2 || !(ENTRY_BYTES_MIN..=self.bytes_max).contains(&frames.bytes_len()) {
+            return;
+        }
+        let mut entries = self.entries.lock();
+        // Two readers may have read it at once.
+        entries.retain(|entry| entry.log_index != log_index);
+        entries.push_back(Cached {
+            log_index,
+            frames: frames.clone(),
+            is_used: true,
+        });
+        let mut bytes: usize = entries.iter().map(|entry| entry.frames.bytes_len()).sum();
+        while bytes > self.bytes_max {
+            bytes -= entries.pop_front().expect("their bytes are counted").frames.bytes_len();
+        }
+    }
+
+    /// Drops the entries that nobody used since the last call.
+    pub fn drop_unused(&self) {
+        let mut entries = self.entries.lock();
+        entries.retain_mut(|entry| std::mem::take(&mut entry.is_used));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use flotilla_raft_store::frames::pack;
+
+    use super::*;
+
+    fn entry(frames: usize, bytes_each: usize) -> Frames {
+        Frames::parse(pack(&vec![Bytes::from(vec![7; bytes_each]); frames])).unwrap()
+    }
+
+    fn kept(cache: &EntryCache) -> Vec<u64> {
+        cache.entries.lock().iter().map(|entry| entry.log_index).collect()
+    }
+
+    #[test]
+    fn large_entries_stay_while_they_are_used_and_there_is_room() {
+        let large = entry(2, ENTRY_BYTES_MIN);
+        let cache = EntryCache::new(2 * large.bytes_len());
+        for useless in [entry(2, 100), entry(1, ENTRY_BYTES_MIN), entry(5, ENTRY_BYTES_MIN)] {
+            cache.offer(9, &useless);
+        }
+        assert!(cache.get(9).is_none());
+        [1, 2, 2].iter().for_each(|index| cache.offer(*index, &large));
+        assert_eq!(cache.get(1).map(|frames| frames.len()), Some(2));
+        cache.offer(3, &large);
+        assert_eq!(kept(&cache), [1, 3]);
+        cache.drop_unused();
+        cache.get(1);
+        cache.drop_unused();
+        assert_eq!(kept(&cache), [1]);
+    }
+}
