@@ -197,10 +197,6 @@ impl<T> Bundle<T> {
         self.begun
     }
 
-    pub fn is_pooled(&self) -> bool {
-        self.is_pooled
-    }
-
     pub fn envelopes(&self) -> impl ExactSizeIterator<Item = Envelope> {
         self.members.iter().map(|(envelope, _)| *envelope)
     }

@@ -80,12 +80,21 @@ impl<'a> EntryReader<'a> {
     }
 
     async fn one_entry(&self, log_index: u64) -> io::Result<Option<Frames>> {
-        let Replica { group, entry_cache, .. } = self.replica;
+        let Replica {
+            group,
+            entry_cache,
+            state,
+            ..
+        } = self.replica;
         if let Some(frames) = group.recent_frames(log_index).or_else(|| entry_cache.get(log_index)) {
             return Ok(Some(frames));
         }
+        let is_applied = state.applied().is_some_and(|applied| applied.index >= log_index);
         let frames = group.read_frames(log_index).await?;
-        Ok(frames.inspect(|frames| entry_cache.offer(log_index, frames)))
+        if is_applied && let Some(frames) = &frames {
+            entry_cache.offer(log_index, frames);
+        }
+        Ok(frames)
     }
 
     /// Bytes of all entries read so far.
@@ -93,7 +102,7 @@ impl<'a> EntryReader<'a> {
         self.read_bytes
     }
 
-    /// The frame in `slot` of an entry; `None` when retention removed it.
+    /// The frame in `slot` of an entry; `None` when retention removed it, and no cache has it.
     pub async fn frame(&mut self, log_index: u64, slot: u16) -> io::Result<Option<Bytes>> {
         if self.last.as_ref().is_none_or(|(index, _)| *index != log_index) {
             if self.damaged == Some(log_index) {

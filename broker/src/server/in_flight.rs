@@ -6,6 +6,7 @@
 
 use std::future::ready;
 use std::ops::ControlFlow;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
@@ -47,17 +48,27 @@ enum Ended {
         left: Vec<(Sent, ())>,
         /// How many there were in all.
         requests: usize,
-        was_pooled: bool,
     },
+}
+
+struct UnderWay {
+    ended: BoxFuture<'static, Ended>,
+    has_one_way_send: bool,
+}
+
+impl Future for UnderWay {
+    type Output = Ended;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Ended> {
+        self.ended.poll_unpin(context)
+    }
 }
 
 pub struct InFlight {
     broker: Arc<Broker>,
     connection: Arc<Connection>,
-    futures: FuturesUnordered<BoxFuture<'static, Ended>>,
+    futures: FuturesUnordered<UnderWay>,
     requests: usize,
-    /// Bundles that went into a pool and have not ended.
-    pooled: usize,
 }
 
 impl InFlight {
@@ -67,7 +78,6 @@ impl InFlight {
             connection,
             futures: FuturesUnordered::new(),
             requests: 0,
-            pooled: 0,
         }
     }
 
@@ -84,8 +94,9 @@ impl InFlight {
         if is_send(request.code) {
             self.connection.sends_to_begin.fetch_add(1, Ordering::Relaxed);
         }
+        let has_one_way_send = is_send(request.code) && request.is_one_way();
         let answered = answer(self.broker.clone(), request, share, self.connection.clone());
-        self.push_boxed(1, answered.boxed());
+        self.push_boxed(1, has_one_way_send, answered.boxed());
     }
 
     /// Takes in the sends at the front of `input` that need no [`RemotingCommand`]. Returns whether there were any.
@@ -152,7 +163,7 @@ impl InFlight {
         match admission::check(&self.broker, request, self.connection.peer) {
             ControlFlow::Continue(request) => Some(request),
             ControlFlow::Break(refusal) => {
-                self.push_boxed(1, ready(Ended::One(refusal)).boxed());
+                self.push_boxed(1, false, ready(Ended::One(refusal)).boxed());
                 None
             }
         }
@@ -174,7 +185,7 @@ impl InFlight {
         for joined in pop_acks::join(admitted) {
             let requests = joined.1.len();
             let answered = answer_acks(self.broker.clone(), joined, self.connection.clone());
-            self.push_boxed(requests, answered.boxed());
+            self.push_boxed(requests, false, answered.boxed());
         }
     }
 
@@ -186,28 +197,32 @@ impl InFlight {
 
     fn send(&mut self, bundle: Bundle<()>) {
         let requests = bundle.envelopes().len();
-        self.pooled += usize::from(bundle.is_pooled());
+        let has_one_way_send = bundle.envelopes().any(|envelope| envelope.is_one_way());
         let mut answered = answer_bundle(self.broker.clone(), bundle).boxed();
         // On its way, or held, before others of its lanes ask to go.
         let answered = match answered.poll_unpin(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(ended) => ready(ended).boxed(),
             Poll::Pending => answered,
         };
-        self.push_boxed(requests, answered);
+        self.push_boxed(requests, has_one_way_send, answered);
     }
 
-    fn push_boxed(&mut self, requests: usize, ended: BoxFuture<'static, Ended>) {
+    fn push_boxed(&mut self, requests: usize, has_one_way_send: bool, ended: BoxFuture<'static, Ended>) {
         self.requests += requests;
-        self.futures.push(ended);
+        self.futures.push(UnderWay {
+            ended,
+            has_one_way_send,
+        });
     }
 
     fn go_on(&mut self, sent: Sent) {
         let (broker, connection) = (self.broker.clone(), self.connection.clone());
+        let is_one_way = sent.request.is_one_way();
         let answered = async move {
             let origin = Origin::client(&broker, &connection);
             Ended::One(router::handle_sent(&broker, sent, origin).await)
         };
-        self.push_boxed(1, answered.boxed());
+        self.push_boxed(1, is_one_way, answered.boxed());
     }
 
     /// Waits until something ended, and adds the answers. Losing the future loses nothing.
@@ -221,9 +236,7 @@ impl InFlight {
                 answers: more,
                 requests,
                 left,
-                was_pooled,
             } => {
-                self.pooled -= usize::from(was_pooled);
                 self.requests -= requests;
                 answers.push(Answer::Encoded(more));
                 left.into_iter().for_each(|(sent, ())| self.go_on(sent));
@@ -232,20 +245,22 @@ impl InFlight {
         Some(())
     }
 
-    /// The client is gone. Its last one-way requests still get under way, also those behind a pool.
+    /// The client is gone. Its last requests begin, and its one-way sends go on until they end: it takes those for sent.
     pub async fn abandon(mut self) {
         let mut answers = Vec::new();
-        while self.pooled > 0 && self.next(&mut answers).await.is_some() {
+        while let Some(Some(())) = self.next(&mut answers).now_or_never() {
             answers.clear();
         }
-        while let Some(Some(())) = self.next(&mut answers).now_or_never() {
+        let all = std::mem::take(&mut self.futures);
+        self.futures.extend(all.into_iter().filter(|one| one.has_one_way_send));
+        while self.next(&mut answers).await.is_some() {
             answers.clear();
         }
     }
 }
 
 async fn answer_bundle(broker: Arc<Broker>, bundle: Bundle<()>) -> Ended {
-    let (requests, was_pooled) = (bundle.envelopes().len(), bundle.is_pooled());
+    let requests = bundle.envelopes().len();
     let (mut answers, mut id) = (BytesMut::new(), String::new());
     let answer = |done: Done<'_, ()>| {
         if answers.is_empty() {
@@ -266,7 +281,6 @@ async fn answer_bundle(broker: Arc<Broker>, bundle: Bundle<()>) -> Ended {
         answers,
         left,
         requests,
-        was_pooled,
     }
 }
 
@@ -284,7 +298,6 @@ async fn answer_acks(
         answers,
         left: Vec::new(),
         requests,
-        was_pooled: false,
     }
 }
 

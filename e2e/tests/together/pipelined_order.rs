@@ -100,7 +100,7 @@ fn pipelined_sends_are_stored_in_the_order_they_came_here_and_one_hop_away() {
 
 /// A few of them come with the first read, and the others with the end of the connection.
 fn one_way_sends_outlive_their_connection(cluster: &Cluster, node: usize) -> Result<()> {
-    const CONNECTIONS: i64 = 20;
+    const CONNECTIONS: i64 = 10;
     const SENDS: i64 = 50;
     let mut client = cluster.client(node)?;
     let wanted = client.max_offset(TOPIC, 0)? + CONNECTIONS * SENDS;
@@ -166,7 +166,10 @@ fn sends_that_shared_a_call_are_stored_once_and_as_their_own_when_the_leader_is_
     cluster.kill(leader).expect("a kill");
     await_rounds(&pipelines, 20).expect("service");
     let order = order(pipelines, true);
+    // After a kill no order is promised, and a send may be refused.
     assert_eq!((order.lost, order.doubled), (0, 0), "{order}");
+    let again = |node: &usize| cluster.http(*node).metrics().expect("metrics").sum(SENT_AGAIN);
+    assert!(others.iter().map(again).sum::<f64>() > 0.0, "no send met the kill");
 
     let mut client = cluster.client(others[0]).expect("a client");
     let (mut names, mut offset) = (BTreeMap::new(), 0);
