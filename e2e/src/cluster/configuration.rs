@@ -8,6 +8,8 @@ use crate::ports::{ControllerPorts, Ports};
 
 /// Small log files, so that a run rolls through several.
 const LOG_FILE_BYTES: u64 = 32 << 20;
+/// A busy machine stalls a process for up to four seconds.
+const LONG_ELECTION_TIMEOUTS: &str = "election_min_ms = 5000\nelection_max_ms = 6000\n";
 
 /// `broker.toml`.
 pub fn broker_toml(
@@ -22,7 +24,12 @@ pub fn broker_toml(
         "node = \"{name}\"\ndata = \"{data}\"\nlisten = \"{listen}\"\ncontrollers = {controllers:?}\n\n\
          [ports]\nremoting = {remoting}\nhttp = {http}\ngrpc = {grpc}\npeer = {peer}\nname_server = {name_server}\n\n\
          [log]\nfile_bytes = {LOG_FILE_BYTES}\n\n\
-         [policy]\nleave_seconds = {leave_seconds}\n",
+         [policy]\nleave_seconds = {leave_seconds}\n{elections}",
+        elections = if shape.steady_leaders {
+            LONG_ELECTION_TIMEOUTS
+        } else {
+            ""
+        },
         leave_seconds = shape.leave_seconds,
         data = data.display(),
         remoting = ports.remoting,

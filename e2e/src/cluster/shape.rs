@@ -30,6 +30,8 @@ pub struct Shape {
     pub replace_after: &'static str,
     /// How long a node that is told to stop serves on, so that clients look at their routes again.
     pub leave_seconds: u64,
+    /// Whether election timeouts are longer than a busy machine stalls a process.
+    pub steady_leaders: bool,
 }
 
 impl Shape {
@@ -47,6 +49,7 @@ impl Shape {
             auth: false,
             replace_after: "",
             leave_seconds: 0,
+            steady_leaders: false,
         }
     }
 
@@ -87,6 +90,14 @@ impl Shape {
     /// With nodes that serve on for so long when they are told to stop.
     pub const fn leave_seconds(self, leave_seconds: u64) -> Self {
         Self { leave_seconds, ..self }
+    }
+
+    /// With leaders that outlast a stall, for tests that need no fast election. A new Raft group elects at once anyway.
+    pub const fn steady_leaders(self) -> Self {
+        Self {
+            steady_leaders: true,
+            ..self
+        }
     }
 
     /// With users.

@@ -3,7 +3,7 @@
 
 use anyhow::ensure;
 use flotilla_e2e::admin::{EMPTY, SOON, all, ask, at, found, get, is_problem, one, owner, queues, send, three, topics};
-use flotilla_e2e::cluster::{CLUSTER_NAME, Cluster};
+use flotilla_e2e::cluster::{CLUSTER_NAME, Cluster, Shape};
 use flotilla_e2e::http::{Answer, Http};
 use flotilla_e2e::process::Node;
 use flotilla_e2e::wait;
@@ -45,7 +45,7 @@ fn a_fresh_process_is_healthy_and_has_metrics() {
 
 #[test]
 fn three_fresh_nodes_are_healthy_and_describe_one_cluster() {
-    let cluster = three();
+    let cluster = Shape::of(3).steady_leaders().start().expect("three nodes start");
     assert_healthy_when_fresh(&cluster);
     let leaders = cluster.leaders().expect("leaders");
     let groups: Vec<Value> = leaders.keys().map(|group| json!(group)).collect();

@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use flotilla_e2e::admin::{GROUP, three};
-use flotilla_e2e::cluster::Cluster;
+use flotilla_e2e::admin::{GROUP, SOON, three};
+use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::progress;
 use flotilla_e2e::wait;
 use serde_json::json;
@@ -43,7 +43,9 @@ fn send_until_it_leads(cluster: &Cluster, node: usize) -> Duration {
 fn leadership_returns_to_the_nodes_that_were_killed() {
     let mut cluster = three();
     cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
-    let before = cluster.leaders().expect("leaders");
+    // A stall may have caused an election, and leadership does not return to its winner.
+    cluster.await_preferred_leaders().expect("every node leads its group");
+    let before = cluster.preferred_leaders().expect("leaders");
     let first = before[GROUP];
     cluster.kill(first).expect("kill");
     assert_ne!(cluster.leader(GROUP).expect("another leader"), first);
@@ -68,18 +70,24 @@ fn leadership_returns_to_the_nodes_that_were_killed() {
 
 #[test]
 fn leadership_stays_where_an_operator_put_it_and_returns_there() {
-    let mut cluster = three();
+    let mut cluster = Shape::of(3).steady_leaders().start().expect("three nodes start");
     cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
     let target = (cluster.leader(GROUP).expect("leader") + 1) % 3;
     let name = cluster.nodes()[target].name.clone();
     let path = format!("/v1/groups/{GROUP}/leader");
     let (status, answer) = cluster.http(2).post(&path, &json!({ "node": name })).expect("transfer");
     assert_eq!((status, &answer["leader"]), (200, &json!(name)), "{answer}");
-    let until = Instant::now() + STAYS;
+    // Nobody names the leader while it is stalled. The term shows that no other one led meanwhile.
+    let term = || {
+        let told = wait::until("the leader tells its term", SOON, || {
+            let group = cluster.http(target).get_ok(&format!("/v1/groups/{GROUP}"))?;
+            Ok(group["term"].as_u64().filter(|_| group["leader"].is_string()))
+        });
+        told.expect("a term")
+    };
+    let (its_term, until) = (term(), Instant::now() + STAYS);
     while Instant::now() < until {
-        for http in cluster.nodes().iter().map(|node| node.http()) {
-            assert_eq!(http.leader(GROUP).expect("leader"), Some(name.clone()));
-        }
+        assert_eq!((cluster.leader(GROUP).expect("leader"), term()), (target, its_term));
         // Between two looks at the leader.
         std::thread::sleep(Duration::from_millis(100));
     }

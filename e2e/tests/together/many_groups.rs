@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use flotilla_e2e::admin::{owner, three};
-use flotilla_e2e::cluster::Cluster;
+use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::history::Dump;
 
 const TOPIC: &str = "many-groups";
@@ -54,7 +54,7 @@ fn send_everywhere(cluster: &Cluster, topic: &str, queues: u32) -> Dump {
 
 #[test]
 fn queues_and_leaders_spread_and_every_node_serves_every_queue() {
-    let cluster = three();
+    let cluster = Shape::of(3).steady_leaders().start().expect("three nodes start");
     assert_every_node_leads_one_group(&cluster);
     cluster.http(1).create_topic(TOPIC, QUEUES).expect("topic");
     let spread = spread(&cluster, TOPIC);
@@ -82,6 +82,8 @@ fn queues_and_leaders_spread_and_every_node_serves_every_queue() {
 fn killing_a_node_stops_nothing_that_another_one_leads() {
     let mut cluster = three();
     cluster.http(0).create_topic(TOPIC, 3).expect("topic");
+    // After an election the victim could lead two Raft groups. Long timeouts would hide one that the kill causes.
+    cluster.await_preferred_leaders().expect("every node leads its group");
     let (group, victim) = owner(&cluster, TOPIC, 0);
     let leaders = cluster.leaders().expect("leaders");
     cluster.kill(victim).expect("kill");
@@ -109,7 +111,7 @@ fn killing_a_node_stops_nothing_that_another_one_leads() {
 
 #[test]
 fn more_nodes_bring_more_groups_and_new_topics_lie_on_all_of_them() {
-    let mut cluster = three();
+    let mut cluster = Shape::of(3).steady_leaders().start().expect("three nodes start");
     cluster.http(0).create_topic("old", 6).expect("topic");
     let before = send_everywhere(&cluster, "old", 6);
     let old_owners = cluster.http(0).owners("old").expect("owners");
