@@ -6,6 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use flotilla_api::remoting::codes::request;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_e2e::client::{SUCCESS, expect};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::java::{Java, Load, VERSIONS};
 use flotilla_e2e::progress;
@@ -48,6 +51,23 @@ fn received(history: &Path) -> Result<Vec<(u64, u64)>> {
     Ok(received)
 }
 
+/// The queues of the topic that a member says it holds.
+fn held(cluster: &Cluster, client_id: &str) -> Result<BTreeSet<u64>> {
+    let question = RemotingCommand::request(request::GET_CONSUMER_RUNNING_INFO)
+        .with_field("consumerGroup", GROUP)
+        .with_field("clientId", client_id)
+        .with_field("jstackEnable", "false");
+    let answer = cluster.client(0)?.call(question)?;
+    expect(&answer, &[SUCCESS])?;
+    // The whole is no JSON, for queues are keys in it. Each queue by itself is.
+    let innermost = std::str::from_utf8(&answer.body)?.split('{').filter_map(|rest| {
+        let (fields, _) = rest.split_once('}')?;
+        serde_json::from_str::<Value>(&format!("{{{fields}}}")).ok()
+    });
+    let of_topic = innermost.filter(|object| object["topic"] == TOPIC);
+    Ok(of_topic.filter_map(|queue| queue["queueId"].as_u64()).collect())
+}
+
 fn run(cluster: &Cluster) -> Result<()> {
     cluster.http(0).create_topic(TOPIC, QUEUES)?;
     let consumers = VERSIONS
@@ -55,13 +75,18 @@ fn run(cluster: &Cluster) -> Result<()> {
         .map(|version| start(cluster, version, GROUP, 0))
         .collect::<Result<Vec<_>>>()?;
     // Both share the queues before the first message, so that nothing is consumed twice by handing over.
-    wait::until("both are members", SHARED_WITHIN, || {
-        let group = cluster.http(0).get_ok(&format!("/v1/consumer-groups/{GROUP}"));
-        let members = group.ok().and_then(|group| Some(group["members"].as_array()?.len()));
-        Ok((members == Some(VERSIONS.len())).then_some(()))
+    let members: [String; 2] = wait::until("both are members", SHARED_WITHIN, || {
+        let group = cluster.http(0).get_ok(&format!("/v1/consumer-groups/{GROUP}"))?;
+        let members = group["members"].as_array().context("members")?.iter();
+        let ids = members.filter_map(|member| member["client_id"].as_str().map(str::to_owned));
+        Ok(<[String; 2]>::try_from(ids.collect::<Vec<_>>()).ok())
     })?;
-    // Which queues a client holds is asked of nobody: the time it has for its rebalance after it was told of the members.
-    std::thread::sleep(Duration::from_secs(5));
+    wait::until("each holds half of the queues", SHARED_WITHIN, || {
+        let (one, other) = (held(cluster, &members[0])?, held(cluster, &members[1])?);
+        let halves = [one.len(), other.len()] == [QUEUES as usize / 2; 2];
+        ensure!(halves && one.is_disjoint(&other), "they hold {one:?} and {other:?}");
+        Ok(Some(()))
+    })?;
     let (mut sender, _) = start(cluster, VERSIONS[0], "sender", 4)?;
     sender.await_more_acks(ACKS, SHARED_WITHIN)?;
     sender.stop_sending(SHARED_WITHIN)?;

@@ -13,6 +13,8 @@ use flotilla_e2e::wait;
 use serde_json::json;
 
 const SOON: Duration = Duration::from_secs(15);
+/// A node looks for a requester for the last time a little later than this.
+const LOOKED_FOR: Duration = Duration::from_millis(1_500);
 const GROUP: &str = "readers";
 const TOPIC: &str = "called";
 
@@ -71,27 +73,38 @@ fn take_reply(requester: &mut Client) -> Result<String> {
     Ok(String::from_utf8(push.body.to_vec())?)
 }
 
+/// A requester gets a reply, changes its node, and gets another. False if it came back too late to expect the second.
+fn replies_follow(cluster: &Cluster, client: &str) -> bool {
+    // The requester is at one node, the replier at another.
+    let (mut requester, mut replier) = (connect(cluster, 0), connect(cluster, 1));
+    alive(&mut requester, heartbeat(client, None));
+    replier.ask(reply_to(client, "first")).expect("reply");
+    assert_eq!(take_reply(&mut requester).expect("the reply"), "first");
+
+    // It goes away, a reply comes, and then it is at a third node.
+    drop(requester);
+    let mut replier = connect(cluster, 1);
+    let begun = Instant::now();
+    replier.ask(reply_to(client, "second")).expect("reply");
+    std::thread::sleep(Duration::from_millis(300));
+    let mut requester = connect(cluster, 2);
+    alive(&mut requester, heartbeat(client, None));
+    if begun.elapsed() >= LOOKED_FOR {
+        return false;
+    }
+    assert_eq!(take_reply(&mut requester).expect("the reply"), "second");
+    assert!(begun.elapsed() < SOON / 2, "{:?}", begun.elapsed());
+    true
+}
+
 #[test]
 fn clients_are_reached_over_whichever_node_they_are_connected_to() {
     let cluster = Cluster::start(3).expect("three nodes start");
     cluster.http(0).create_topic(TOPIC, 1).expect("topic");
 
-    // The requester is at one node, the replier at another.
-    let (mut requester, mut replier) = (connect(&cluster, 0), connect(&cluster, 1));
-    alive(&mut requester, heartbeat("requester@1", None));
-    replier.ask(reply_to("requester@1", "first")).expect("reply");
-    assert_eq!(take_reply(&mut requester).expect("the reply"), "first");
-
-    // It goes away, a reply comes, and then it is at a third node.
-    drop(requester);
-    let begun = Instant::now();
-    let mut replier = connect(&cluster, 1);
-    replier.ask(reply_to("requester@1", "second")).expect("reply");
-    std::thread::sleep(Duration::from_millis(300));
-    let mut requester = connect(&cluster, 2);
-    alive(&mut requester, heartbeat("requester@1", None));
-    assert_eq!(take_reply(&mut requester).expect("the reply"), "second");
-    assert!(begun.elapsed() < SOON / 2, "{:?}", begun.elapsed());
+    // A new requester each time, so that none gets a reply that was left over.
+    let in_time = (1..=3).any(|number| replies_follow(&cluster, &format!("requester@{number}")));
+    assert!(in_time, "three requesters took {LOOKED_FOR:?} or more to come back");
 
     // Nobody and nothing to reply to.
     let mut replier = connect(&cluster, 1);

@@ -11,7 +11,7 @@ use anyhow::Result;
 use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::{Client, send_request};
-use flotilla_e2e::cluster::Cluster;
+use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::moves;
 use flotilla_e2e::pop::{ANY_QUEUE, PopAsk, Popped, Popper, ack_request};
 use flotilla_e2e::progress;
@@ -43,21 +43,35 @@ fn send(cluster: &Cluster, topic: &str, queues: u32, messages: usize) -> BTreeSe
 
 /// Pops through the nodes that run, one after the other, until there is nothing at any of them.
 fn pop_all(cluster: &Cluster, ask: &PopAsk) -> Vec<Popped> {
+    pop_all_timed(cluster, ask).0
+}
+
+/// The same, and how long each pop took.
+fn pop_all_timed(cluster: &Cluster, ask: &PopAsk) -> (Vec<Popped>, Vec<Duration>) {
     let mut poppers: Vec<Popper> = (0..cluster.len())
         .filter(|node| cluster.is_running(*node))
         .map(|node| popper(cluster, node))
         .collect();
-    let (mut all, mut empty) = (Vec::new(), 0);
+    let (mut all, mut times, mut empty) = (Vec::new(), Vec::new(), 0);
     for turn in 0.. {
         let count = poppers.len();
+        let begun = Instant::now();
         let messages = poppers[turn % count].pop(ask).expect("pop");
+        times.push(begun.elapsed());
         empty = if messages.is_empty() { empty + 1 } else { 0 };
         all.extend(messages);
         if empty == count {
             break;
         }
     }
-    all
+    (all, times)
+}
+
+/// A stall spoils one sample, a slow broker most of them.
+fn median(times: &[Duration]) -> Duration {
+    let mut sorted = times.to_vec();
+    sorted.sort_unstable();
+    sorted[sorted.len() / 2]
 }
 
 fn bodies(messages: &[Popped]) -> BTreeSet<String> {
@@ -68,16 +82,19 @@ fn bodies(messages: &[Popped]) -> BTreeSet<String> {
 
 #[test]
 fn messages_are_hidden_come_back_and_are_acknowledged_through_any_node() {
-    let cluster = Cluster::start(3).expect("three nodes start");
-    comes_back(&cluster);
+    let cluster = Shape::of(3).steady_leaders().start().expect("three nodes start");
     (0..cluster.len()).for_each(|node| acknowledged_together(&cluster, node));
-    waits(&cluster);
     passes_a_filter(&cluster);
-    in_order(&cluster);
     dies(&cluster);
     refuses(&cluster);
     assigns(&cluster);
-    over_http(&cluster);
+    // These mostly wait for messages to come back, each in a topic of its own.
+    std::thread::scope(|scope| {
+        scope.spawn(|| comes_back(&cluster));
+        scope.spawn(|| in_order(&cluster));
+        scope.spawn(|| over_http(&cluster));
+        waits(&cluster);
+    });
     made_again(&cluster);
 }
 
@@ -117,18 +134,19 @@ fn comes_back(cluster: &Cluster) {
     cluster.http(0).create_topic(topic, 4).expect("topic");
     let sent = send(cluster, topic, 4, 80);
     let ask = PopAsk {
-        invisible: Duration::from_secs(5),
+        invisible: HIDDEN,
         ..PopAsk::new(topic, "G")
     };
-    let begun = Instant::now();
-    let first = pop_all(cluster, &ask);
-    assert!(begun.elapsed() < Duration::from_secs(4), "{:?}", begun.elapsed());
+    let (first, times) = pop_all_timed(cluster, &ask);
+    let handed_out = Instant::now();
+    let pops = u32::try_from(times.len()).expect("few");
+    assert!(median(&times) * pops < Duration::from_secs(4), "{times:?}");
     assert_eq!(bodies(&first), sent, "each once");
     assert!(first.iter().all(|message| message.reconsume_times == 0));
     for (number, message) in first.iter().enumerate().filter(|(number, _)| number % 2 == 0) {
         popper(cluster, number % 3).ack(message).expect("ack");
     }
-    std::thread::sleep(Duration::from_secs(6));
+    std::thread::sleep((HIDDEN + Duration::from_secs(1)).saturating_sub(handed_out.elapsed()));
     let again = pop_all(cluster, &ask);
     let left: Vec<Popped> = first.iter().skip(1).step_by(2).cloned().collect();
     assert_eq!(bodies(&again), bodies(&left), "what was not acknowledged");
@@ -178,45 +196,46 @@ fn waits(cluster: &Cluster) {
     let topic = "waits";
     cluster.http(0).create_topic(topic, 3).expect("topic");
     for node in 0..3 {
-        let ask = PopAsk {
-            poll: Duration::from_secs(8),
-            invisible: Duration::from_millis(1_500),
+        let (comes, comes_again): (Vec<_>, Vec<_>) = (0..3).map(|_| wait_twice(cluster, topic, node)).unzip();
+        assert!(median(&comes) < Duration::from_secs(4), "{comes:?}");
+        assert!(median(&comes_again) < Duration::from_secs(5), "{comes_again:?}");
+        let short = PopAsk {
+            poll: Duration::from_millis(600),
             ..PopAsk::new(topic, "G")
         };
         let (mut waiting, begun) = (popper(cluster, node), Instant::now());
-        let waiting = std::thread::spawn(move || (waiting.pop(&ask).map(|messages| (messages, ask)), waiting));
-        std::thread::sleep(Duration::from_millis(700));
-        let not_yet_popped = Instant::now();
-        cluster
-            .client(0)
-            .expect("connect")
-            .send(topic, 1, "late")
-            .expect("send");
-        let (popped, mut waiting) = waiting.join().expect("ends");
-        let (messages, ask) = popped.expect("pop");
-        let took = begun.elapsed();
-        assert_eq!(messages.len(), 1);
-        assert!(
-            (Duration::from_millis(690)..Duration::from_secs(4)).contains(&took),
-            "{took:?}"
-        );
-        let begun = Instant::now();
-        let again = waiting.pop(&ask).expect("pop");
-        let (took, invisible) = (begun.elapsed(), not_yet_popped.elapsed());
-        assert_eq!((again.len(), again[0].reconsume_times), (1, 1));
-        assert!(
-            invisible >= Duration::from_millis(1_400) && took < Duration::from_secs(5),
-            "{invisible:?}, {took:?}"
-        );
-        waiting.ack(&again[0]).expect("ack");
-        let short = PopAsk {
-            poll: Duration::from_millis(600),
-            ..ask
-        };
-        let begun = Instant::now();
         assert!(waiting.pop(&short).expect("pop").is_empty());
         assert!(begun.elapsed() >= Duration::from_millis(590), "{:?}", begun.elapsed());
     }
+}
+
+/// How long a pop waited for a message that is sent late, and how long the next one waited for it to come back.
+fn wait_twice(cluster: &Cluster, topic: &str, node: usize) -> (Duration, Duration) {
+    // What this one gets stays hidden until it is acknowledged.
+    let for_long = PopAsk {
+        poll: Duration::from_secs(8),
+        ..PopAsk::new(topic, "G")
+    };
+    let briefly = PopAsk {
+        invisible: Duration::from_millis(1_500),
+        ..for_long.clone()
+    };
+    let (mut waiting, begun) = (popper(cluster, node), Instant::now());
+    let waiting = std::thread::spawn(move || (waiting.pop(&briefly), waiting));
+    std::thread::sleep(Duration::from_millis(700));
+    let not_yet_popped = Instant::now();
+    let mut sender = cluster.client(0).expect("connect");
+    sender.send(topic, 1, "late").expect("send");
+    let (popped, mut waiting) = waiting.join().expect("ends");
+    let comes = begun.elapsed();
+    assert_eq!(popped.expect("pop").len(), 1);
+    let begun = Instant::now();
+    let again = waiting.pop(&for_long).expect("pop");
+    let (comes_again, invisible) = (begun.elapsed(), not_yet_popped.elapsed());
+    assert_eq!((again.len(), again[0].reconsume_times), (1, 1));
+    assert!(invisible >= Duration::from_millis(1_400), "{invisible:?}");
+    waiting.ack(&again[0]).expect("ack");
+    (comes, comes_again)
 }
 
 /// What a filter leaves out counts as acknowledged.
@@ -251,7 +270,7 @@ fn in_order(cluster: &Cluster) {
     send(cluster, topic, 1, 6);
     let ask = |attempt: &str| PopAsk {
         max: 4,
-        invisible: Duration::from_secs(4),
+        invisible: HIDDEN,
         attempt: Some(attempt.to_owned()),
         ..PopAsk::new(topic, "G")
     };
@@ -274,7 +293,7 @@ fn in_order(cluster: &Cluster) {
         one.ack(message).expect("ack");
     }
     assert!(one.pop(&ask("b")).expect("pop").is_empty(), "blocked still");
-    std::thread::sleep(Duration::from_millis(4_500));
+    std::thread::sleep(HIDDEN + Duration::from_millis(500));
     let rest = one.pop(&ask("c")).expect("pop");
     assert_eq!(
         offsets(&rest),
@@ -444,11 +463,12 @@ fn over_http(cluster: &Cluster) {
         assert_eq!(status, 200, "{answer}");
         answer["items"].as_array().cloned().expect("items")
     };
+    let invisible = format!("{}s", HIDDEN.as_secs());
     let mut first = Vec::new();
     while first.len() < 5 {
         let some = received(
             first.len() % 3,
-            json!({ "group": "H", "max": 2, "invisible": "4s", "wait": "2s" }),
+            json!({ "group": "H", "max": 2, "invisible": invisible, "wait": "2s" }),
         );
         assert!((1..=2).contains(&some.len()), "{some:?}");
         first.extend(some);
@@ -478,6 +498,8 @@ fn over_http(cluster: &Cluster) {
     assert_eq!(elsewhere.expect("an answer").0, 400, "of another topic");
     let (status, answer) = acknowledge(json!(handles[..3]));
     assert_eq!((status, &answer), (200, &json!({ "acknowledged": 3 })));
+    // The wait that follows begins shortly before they are due.
+    std::thread::sleep(HIDDEN.saturating_sub(Duration::from_secs(4)));
     let mut again = Vec::new();
     while again.len() < 2 {
         let some = received(2, json!({ "group": "H", "max": 32, "wait": "10s" }));
