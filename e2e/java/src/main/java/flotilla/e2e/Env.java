@@ -85,6 +85,10 @@ final class Env implements AutoCloseable {
 
     /** 4.x: createTopic(key, topic, queues); 5.x adds a map of attributes. */
     void createTopicByRemoting(String topic, int queues) throws Exception {
+        // The client asks for this route only once, and its first request also has to connect.
+        var api = admin.getDefaultMQProducerImpl().getmQClientFactory().getMQClientAPIImpl();
+        Expect.eventually("route of " + templateTopic, 10_000,
+            () -> api.getTopicRouteInfoFromNameServer(templateTopic, 3_000) != null);
         for (Method method : DefaultMQProducer.class.getMethods()) {
             if (!method.getName().equals("createTopic")) {
                 continue;

@@ -1,5 +1,6 @@
 package flotilla.e2e;
 
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
@@ -79,21 +80,27 @@ final class PullCases {
         PushCases.send(producer, topic, "t", "first", 1);
         DefaultMQPullConsumer consumer = world.pullConsumer(world.group());
         MessageQueue queue = onlyQueue(consumer, topic);
-        CompletableFuture<PullResult> blocked = CompletableFuture.supplyAsync(() -> {
-            try {
-                return consumer.pullBlockIfNotFound(queue, "*", 1, 8);
-            } catch (Exception e) {
-                throw new IllegalStateException(e);
-            }
-        });
-        Expect.always("the pull waits", 1000, () -> !blocked.isDone());
-        long begin = System.nanoTime();
-        producer.send(World.message(topic, "t", "awaited"));
-        PullResult result = blocked.get(10, TimeUnit.SECONDS);
-        long tookMs = (System.nanoTime() - begin) / 1_000_000;
-        Expect.equal(PullStatus.FOUND, result.getPullStatus(), "status");
-        Expect.equal("awaited", Inbox.body(result.getMsgFoundList().get(0)), "body");
-        Expect.that(tookMs < 1000, "milliseconds from send to answer: " + tookMs);
+        List<Long> latencies = new ArrayList<>();
+        for (int i = 1; i <= 5; i++) {
+            long end = i;
+            CompletableFuture<PullResult> blocked = CompletableFuture.supplyAsync(() -> {
+                try {
+                    return consumer.pullBlockIfNotFound(queue, "*", end, 8);
+                } catch (Exception e) {
+                    throw new IllegalStateException(e);
+                }
+            });
+            Expect.always("the pull waits", 1000, () -> !blocked.isDone());
+            long begin = System.nanoTime();
+            producer.send(World.message(topic, "t", "awaited " + i));
+            PullResult result = blocked.get(10, TimeUnit.SECONDS);
+            latencies.add((System.nanoTime() - begin) / 1_000_000);
+            Expect.equal(PullStatus.FOUND, result.getPullStatus(), "status");
+            Expect.equal("awaited " + i, Inbox.body(result.getMsgFoundList().get(0)), "body");
+        }
+        // The median: a stall of the machine spoils one sample.
+        latencies.sort(null);
+        Expect.that(latencies.get(2) < 1000, "milliseconds from send to answer: " + latencies);
     }
 
     private static void offset(World world) throws Exception {

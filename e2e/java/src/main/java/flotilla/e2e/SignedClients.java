@@ -12,6 +12,7 @@ import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
 import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely;
 import org.apache.rocketmq.client.exception.MQBrokerException;
+import org.apache.rocketmq.client.exception.MQClientException;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.Message;
@@ -26,6 +27,8 @@ import org.apache.rocketmq.remoting.RPCHook;
  * <p>Properties: {@code namesrv}, {@code topic}, {@code group}.
  */
 public final class SignedClients {
+    /** The first request of a cold JVM on a busy machine can take longer than the usual 3 s. */
+    private static final int ROUTE_MS = 15_000;
     private static final Map<String, DefaultMQProducer> PRODUCERS = new HashMap<>();
 
     private SignedClients() {
@@ -59,8 +62,10 @@ public final class SignedClients {
             producer.setInstanceName("producer-" + PRODUCERS.size());
             // Many programs start at once.
             producer.setSendMsgTimeout(30_000);
+            producer.setMqClientApiTimeout(ROUTE_MS);
             producer.setUseTLS(credentials.endsWith("@tls"));
             producer.start();
+            reachNameServer(producer);
             PRODUCERS.put(credentials, producer);
         }
         try {
@@ -77,11 +82,22 @@ public final class SignedClients {
         }
     }
 
+    /** A send fails with its one request for the route, so the first request, which has to connect, is made before it. */
+    private static void reachNameServer(DefaultMQProducer producer) {
+        try {
+            producer.fetchPublishMessageQueues(System.getProperty("topic"));
+        } catch (MQClientException e) {
+            // The send asks again, and its outcome is what counts.
+            e.printStackTrace();
+        }
+    }
+
     private static void consume(String credentials) throws Exception {
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(
             System.getProperty("group"), hook(credentials), new AllocateMessageQueueAveragely());
         consumer.setNamesrvAddr(System.getProperty("namesrv"));
         consumer.setInstanceName("consumer-" + credentials.hashCode());
+        consumer.setMqClientApiTimeout(ROUTE_MS);
         consumer.setUseTLS(credentials.endsWith("@tls"));
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.subscribe(System.getProperty("topic"), "*");

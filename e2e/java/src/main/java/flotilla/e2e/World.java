@@ -26,6 +26,8 @@ final class World implements AutoCloseable {
      */
     private static final long REBALANCE_INTERVAL_MS = 20_000;
     private static final long REBALANCE_SLACK_MS = 1_000;
+    /** A busy machine stalls a process for longer than the 3 s that a producer waits by itself. */
+    private static final int PATIENCE_MS = 15_000;
 
     final Env env;
     private final Deque<Runnable> shutdowns = new ArrayDeque<>();
@@ -53,7 +55,10 @@ final class World implements AutoCloseable {
         return producer;
     }
 
+    /** Starts it patient with sends and routes; a case about a timeout names its own in the call. */
     DefaultMQProducer start(DefaultMQProducer producer) throws Exception {
+        producer.setSendMsgTimeout(PATIENCE_MS);
+        producer.setMqClientApiTimeout(PATIENCE_MS);
         producer.start();
         track(producer, producer::shutdown);
         return producer;

@@ -3,6 +3,7 @@ package flotilla.mqadmin;
 import java.nio.charset.StandardCharsets;
 import java.util.Collections;
 import java.util.Set;
+import java.util.concurrent.Callable;
 import java.util.concurrent.ConcurrentHashMap;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
@@ -23,6 +24,8 @@ final class Scene implements AutoCloseable {
     static final String CONSUMERS = "Billing";
     static final String PRODUCERS = "Shop";
     private static final int MESSAGES = 40;
+    /** A busy machine stalls a process for longer than the 3 s that a client waits by itself. */
+    private static final int PATIENCE_MS = 15_000;
 
     private final DefaultMQProducer producer = new DefaultMQProducer(PRODUCERS, true, null);
     private final DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(CONSUMERS);
@@ -35,10 +38,12 @@ final class Scene implements AutoCloseable {
         admin.setNamesrvAddr(namesrv);
         admin.setInstanceName("scene-admin");
         admin.start();
+        askTwice(() -> admin.examineTopicRouteInfo(cluster));
         admin.createTopic(cluster, TOPIC, 4, Collections.emptyMap());
         admin.shutdown();
         consumer.setNamesrvAddr(namesrv);
         consumer.setInstanceName("scene-consumer");
+        consumer.setMqClientApiTimeout(PATIENCE_MS);
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.subscribe(TOPIC, "*");
         consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
@@ -48,6 +53,7 @@ final class Scene implements AutoCloseable {
         consumer.start();
         broadcasting.setNamesrvAddr(namesrv);
         broadcasting.setInstanceName("scene-broadcasting");
+        broadcasting.setMqClientApiTimeout(PATIENCE_MS);
         broadcasting.setMessageModel(MessageModel.BROADCASTING);
         broadcasting.subscribe(TOPIC, "*");
         broadcasting.registerMessageListener(
@@ -55,7 +61,10 @@ final class Scene implements AutoCloseable {
         broadcasting.start();
         producer.setNamesrvAddr(namesrv);
         producer.setInstanceName("scene-producer");
+        producer.setMqClientApiTimeout(PATIENCE_MS);
+        producer.setSendMsgTimeout(PATIENCE_MS);
         producer.start();
+        askTwice(() -> producer.fetchPublishMessageQueues(TOPIC));
         SendResult last = null;
         for (int number = 0; number < MESSAGES; number++) {
             byte[] body = ("order " + number).getBytes(StandardCharsets.UTF_8);
@@ -73,6 +82,16 @@ final class Scene implements AutoCloseable {
         described = String.join("\t", last.getMsgId(), last.getOffsetMsgId(),
             Integer.toString(last.getMessageQueue().getQueueId()), Long.toString(last.getQueueOffset()),
             consumer.getDefaultMQPushConsumerImpl().getmQClientFactory().getClientId());
+    }
+
+    /** A client's first request also has to load classes and connect, and may run out of time. */
+    private static void askTwice(Callable<?> nameServer) throws Exception {
+        try {
+            nameServer.call();
+        } catch (Exception first) {
+            first.printStackTrace();
+            nameServer.call();
+        }
     }
 
     /** Unique key, offset message id, queue and queue offset of the last message; the consumer's client id. */
