@@ -59,7 +59,7 @@ pub struct Envelope {
     /// Request code.
     pub code: i32,
     pub(super) opaque: i32,
-    flag: i32,
+    pub(super) flag: i32,
     pub(super) encoding: HeaderEncoding,
 }
 
@@ -77,6 +77,10 @@ impl Envelope {
     /// Whether no answer is wanted.
     pub fn is_one_way(self) -> bool {
         self.flag & FLAG_ONE_WAY != 0
+    }
+
+    pub(super) fn is_response(self) -> bool {
+        self.flag & FLAG_RESPONSE != 0
     }
 
     /// A request in this envelope, without fields and body.
@@ -251,15 +255,14 @@ pub struct SendFrame<'a> {
     pub body: &'a [u8],
 }
 
-/// Reads one whole frame, with its length field, without a copy: if it is the usual send, which is most of what a server reads.
-/// That has a JSON header with one-letter fields only, each once. One of them may have escapes, and is written to `unescaped`.
-/// Any other frame, good or bad, is for [`decode`].
+/// Reads one whole frame, with its length field, in place, if it is a send as Java clients write it. Its properties are written
+/// to `unescaped`. Any other frame, good or bad, is for [`decode`].
 pub fn read_send<'a>(frame: &'a [u8], unescaped: &'a mut String) -> Option<SendFrame<'a>> {
     let (&[_, _, _, _, 0, high, middle, low], rest) = frame.split_first_chunk()? else {
         return None;
     };
     let (header, body) = rest.split_at_checked(u32::from_be_bytes([0, high, middle, low]) as usize)?;
-    let (envelope, header) = json_header::read_send(header, unescaped)?;
+    let (envelope, header) = super::json_send::read(header, unescaped)?;
     Some(SendFrame { envelope, header, body })
 }
 

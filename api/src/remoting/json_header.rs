@@ -8,10 +8,9 @@ use std::borrow::Cow;
 
 use bytes::BytesMut;
 
-use super::codes::request as codes;
 use super::ext_fields::{ExtFields, Span};
-use super::frame::{Envelope, FrameError, HeaderEncoding, RemotingCommand, VERSION};
-use super::headers::send::{SEND_FIELDS, SendMessageHeader, SendMessageResponse, letter_place};
+use super::frame::{FrameError, HeaderEncoding, RemotingCommand, VERSION};
+use super::headers::send::SendMessageResponse;
 use super::language;
 use crate::limits::{EXT_FIELDS_MAX, FRAME_BYTES_MAX, HEADER_DEPTH_MAX};
 
@@ -205,7 +204,7 @@ pub(super) fn decode(header: &[u8]) -> Result<RemotingCommand, FrameError> {
         at: 0,
     };
     let mut fields = Fields::new(&header);
-    match read(&mut scanner, &mut command, |key, value| fields.add(key, value)) {
+    match read(&mut scanner, &mut command, &mut fields) {
         Some(()) => command.fields = fields.finish(),
         None if fields.too_many => return Err(FrameError::TooManyFields),
         None => return Err(FrameError::Header(scanner.at)),
@@ -213,44 +212,8 @@ pub(super) fn decode(header: &[u8]) -> Result<RemotingCommand, FrameError> {
     Ok(command)
 }
 
-/// Reads the header of a send with one-letter names in place: see [`super::frame::read_send`].
-pub(super) fn read_send<'a>(header: &'a [u8], unescaped: &'a mut String) -> Option<(Envelope, SendMessageHeader<'a>)> {
-    let text = std::str::from_utf8(header).ok()?;
-    let mut scanner = Scanner {
-        text,
-        bytes: header,
-        at: 0,
-    };
-    let mut command = RemotingCommand::request(0);
-    let mut values = [None; SEND_FIELDS];
-    let mut escaped = None;
-    read(&mut scanner, &mut command, |key, value| {
-        let at = letter_place(key.raw(text))?;
-        let token = match value {
-            Value::Text(token) => token,
-            Value::Raw(token) => Some(token).filter(|token| token.raw(text) != "null")?,
-        };
-        let is_usual =
-            values[at].replace(token.raw(text)).is_none() && !(token.escaped && escaped.replace(at).is_some());
-        is_usual.then_some(())
-    })?;
-    if command.code != codes::SEND_MESSAGE_V2 || command.is_response() {
-        return None;
-    }
-    if let Some(at) = escaped {
-        unescaped.clear();
-        unescape_into(values[at]?, unescaped);
-        values[at] = Some(unescaped);
-    }
-    Some((command.envelope(), SendMessageHeader::of_values(values, true).ok()?))
-}
-
-/// `None` where it stops at something that cannot be read, or at a field that `add` does not take.
-fn read(
-    scanner: &mut Scanner<'_>,
-    command: &mut RemotingCommand,
-    mut add: impl FnMut(Token, Value) -> Option<()>,
-) -> Option<()> {
+/// `None` where it stops at something that cannot be read, or at one field too many.
+fn read(scanner: &mut Scanner<'_>, command: &mut RemotingCommand, fields: &mut Fields<'_>) -> Option<()> {
     scanner.expect(b'{')?;
     if scanner.accept(b'}') {
         return Some(());
@@ -259,7 +222,7 @@ fn read(
         let key = scanner.string()?;
         scanner.expect(b':')?;
         match &*key.unescaped(scanner.text) {
-            "extFields" if scanner.peek() == Some(b'{') => read_fields(scanner, &mut add)?,
+            "extFields" if scanner.peek() == Some(b'{') => read_fields(scanner, fields)?,
             "code" => command.code = scanner.integer()?,
             "version" => command.version = scanner.integer()?,
             "opaque" => command.opaque = scanner.integer()?,
@@ -284,7 +247,7 @@ fn read(
     }
 }
 
-fn read_fields(scanner: &mut Scanner<'_>, add: &mut impl FnMut(Token, Value) -> Option<()>) -> Option<()> {
+fn read_fields(scanner: &mut Scanner<'_>, fields: &mut Fields<'_>) -> Option<()> {
     scanner.expect(b'{')?;
     if scanner.accept(b'}') {
         return Some(());
@@ -293,7 +256,7 @@ fn read_fields(scanner: &mut Scanner<'_>, add: &mut impl FnMut(Token, Value) -> 
         let key = scanner.string()?;
         scanner.expect(b':')?;
         let value = scanner.value(0)?;
-        add(key, value)?;
+        fields.add(key, value)?;
         if !scanner.accept(b',') {
             return scanner.expect(b'}');
         }
@@ -386,7 +349,7 @@ impl Token {
 }
 
 /// Writes the text an escaped string stands for. What is no valid escape is taken literally.
-fn unescape_into(mut rest: &str, out: &mut String) {
+pub(super) fn unescape_into(mut rest: &str, out: &mut String) {
     while let Some(at) = memchr::memchr(b'\\', rest.as_bytes()) {
         out.push_str(&rest[..at]);
         rest = &rest[at + 1..];
@@ -440,7 +403,7 @@ fn hex_unit(text: &str) -> Option<(u32, &str)> {
 
 /// The place of the next quote or backslash, beginning at `at`.
 #[inline]
-fn special(bytes: &[u8], mut at: usize) -> Option<usize> {
+pub(super) fn special(bytes: &[u8], mut at: usize) -> Option<usize> {
     // Eight at a time: the lowest zero byte of a word is found exactly. Most texts are shorter.
     let zeros = |word: u64| word.wrapping_sub(ONES) & !word & HIGHEST;
     while let Some(eight) = bytes.get(at..).and_then(<[u8]>::first_chunk) {

@@ -8,6 +8,7 @@ pub mod frame;
 pub mod headers;
 pub mod hop;
 mod json_header;
+mod json_send;
 pub mod language;
 pub mod pop_handle;
 pub mod signature;

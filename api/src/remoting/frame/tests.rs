@@ -223,6 +223,14 @@ fn is_read_in_place(header: &str) -> bool {
 fn a_send_that_is_read_in_place_is_the_same_send() {
     assert!(is_read_in_place(SEND));
     for (old, new) in [
+        (r#""opaque":7"#, r#""opaque":-2147483648"#),
+        (r#""opaque":7"#, r#""opaque":4294967295"#),
+        (r#""flag":0"#, r#""flag":2"#),
+        ("true", r#"\"ä\\\",\\"#),
+    ] {
+        assert!(is_read_in_place(&SEND.replace(old, new)), "{new}");
+    }
+    for (old, new) in [
         ("310", "320"),
         (r#""flag":0"#, r#""flag":1"#),
         (r#""n":"b""#, r#""Signature":"s""#),
@@ -234,7 +242,7 @@ fn a_send_that_is_read_in_place_is_the_same_send() {
         assert!(!is_read_in_place(&SEND.replace(old, new)), "{new}");
     }
     for at in 0..SEND.len() {
-        for piece in ["", "\"", "\\", ",", "}", " ", "1", "b", "ä"] {
+        for piece in ["", "\"", "\\", ",", "}", " ", "1", "-", "b", "ä"] {
             is_read_in_place(&[&SEND[..at], piece, &SEND[at + 1..]].concat());
         }
     }

@@ -78,6 +78,8 @@ pub struct SendMessageHeader<'a> {
 
 /// How many fields a send has.
 pub(crate) const SEND_FIELDS: usize = 14;
+/// Which of them has the properties.
+pub(crate) const PROPERTIES_PLACE: usize = 8;
 
 const V1_NAMES: [&str; SEND_FIELDS] = [
     "producerGroup",
@@ -102,9 +104,10 @@ impl<'a> SendMessageHeader<'a> {
     pub fn decode(fields: &'a ExtFields, v2: bool) -> Result<SendMessageHeader<'a>, HeaderError> {
         let mut values = [None; SEND_FIELDS];
         for (key, value) in fields.iter() {
-            let place = match v2 {
-                true => letter_place(key),
-                false => V1_NAMES.iter().position(|name| *name == key),
+            let place = match (v2, key.as_bytes()) {
+                (true, [letter]) => letter_place(*letter),
+                (true, _) => None,
+                (false, _) => V1_NAMES.iter().position(|name| *name == key),
             };
             if let Some(at) = place {
                 values[at] = Some(value);
@@ -126,7 +129,7 @@ impl<'a> SendMessageHeader<'a> {
             sys_flag: reader.required(5)?,
             born_timestamp: reader.required(6)?,
             flag: reader.required(7)?,
-            properties: reader.values[8],
+            properties: reader.values[PROPERTIES_PLACE],
             reconsume_times: reader.optional(9)?,
             unit_mode: reader.values[10].map(parse_bool),
             max_reconsume_times: reader.optional(11)?,
@@ -165,11 +168,8 @@ impl<'a> SendMessageHeader<'a> {
 
 /// Which field a V2 name stands for.
 #[inline]
-pub(crate) fn letter_place(key: &str) -> Option<usize> {
-    match key.as_bytes() {
-        [letter @ b'a'..=b'n'] => Some(usize::from(letter - b'a')),
-        _ => None,
-    }
+pub(crate) fn letter_place(letter: u8) -> Option<usize> {
+    matches!(letter, b'a'..=b'n').then(|| usize::from(letter - b'a'))
 }
 
 struct Reader<'a> {
