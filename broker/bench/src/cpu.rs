@@ -15,13 +15,9 @@ pub(crate) struct CpuTimes {
 impl CpuTimes {
     /// Reads the times now; a process that is gone has none.
     pub(crate) fn read(pids: &[u32]) -> CpuTimes {
-        let of = |path: String| std::fs::read_to_string(path).ok().and_then(|text| seconds(&text));
         CpuTimes {
-            tool: of("/proc/self/stat".to_owned()).unwrap_or(0.0),
-            servers: pids
-                .iter()
-                .filter_map(|pid| Some((*pid, of(format!("/proc/{pid}/stat"))?)))
-                .collect(),
+            tool: seconds_of("self").unwrap_or(0.0),
+            servers: pids.iter().filter_map(|pid| Some((*pid, seconds_of(pid)?))).collect(),
         }
     }
 
@@ -42,8 +38,12 @@ impl CpuTimes {
 
 /// CPU seconds of this thread.
 pub(crate) fn thread_seconds() -> f64 {
-    let stat = std::fs::read_to_string("/proc/thread-self/stat");
-    stat.ok().and_then(|stat| seconds(&stat)).unwrap_or(0.0)
+    seconds_of("thread-self").unwrap_or(0.0)
+}
+
+/// Of what has this name in `/proc`.
+fn seconds_of(name: impl std::fmt::Display) -> Option<f64> {
+    seconds(&std::fs::read_to_string(format!("/proc/{name}/stat")).ok()?)
 }
 
 /// Fields 14 and 15 of a stat line; the second field is a name in brackets and may contain anything.

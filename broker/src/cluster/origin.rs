@@ -12,10 +12,7 @@ use crate::state::ForwardMark;
 /// Where a request came from.
 #[derive(Clone, Debug)]
 pub struct Origin {
-    /// The client's address.
-    pub client: SocketAddrV4,
-    /// The address shown to clients of the node the client asked: what messages carry as their store host.
-    pub store_host: SocketAddrV4,
+    pub hosts: Hosts,
     /// The node that passed the request on; `None` for a request of a client of this node.
     pub ingress: Option<String>,
     /// The client's connection, if it is one of this node.
@@ -24,10 +21,11 @@ pub struct Origin {
     pub mark: Option<ForwardMark>,
 }
 
-/// The addresses that a message is stored with, as in its [`Origin`].
+/// The addresses that a message is stored with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hosts {
     pub client: SocketAddrV4,
+    /// The address that the node which the client asked shows to clients.
     pub store_host: SocketAddrV4,
 }
 
@@ -45,8 +43,7 @@ impl Origin {
     /// A request that came over a connection of this node.
     pub fn client(broker: &Broker, connection: &Arc<Connection>) -> Self {
         Self {
-            client: connection.peer,
-            store_host: store_host(broker),
+            hosts: Hosts::of(broker, connection.peer),
             ingress: None,
             connection: Some(Arc::clone(connection)),
             mark: None,
@@ -56,19 +53,19 @@ impl Origin {
     /// A request this node makes by itself, or for an HTTP caller.
     pub fn local(broker: &Broker) -> Self {
         let store_host = store_host(broker);
-        Self {
+        Self::without_connection(Hosts {
             client: store_host,
             store_host,
+        })
+    }
+
+    /// A request that keeps no order with others.
+    pub fn without_connection(hosts: Hosts) -> Self {
+        Self {
+            hosts,
             ingress: None,
             connection: None,
             mark: None,
-        }
-    }
-
-    pub fn hosts(&self) -> Hosts {
-        Hosts {
-            client: self.client,
-            store_host: self.store_host,
         }
     }
 

@@ -53,7 +53,7 @@ pub struct Bundle<T> {
 pub struct Bundler<T> {
     hosts: Hosts,
     begun: Instant,
-    /// Requests of the connection, those that were added included.
+    /// Requests of the connection, with the sends added so far.
     under_way: usize,
     /// How many sends may still come, as far as the caller knows.
     expected: usize,

@@ -363,8 +363,8 @@ async fn call(
         group,
         waits,
         mark: asked.mark,
-        client: asked.origin.client,
-        store_host: asked.origin.store_host,
+        client: asked.origin.hosts.client,
+        store_host: asked.origin.hosts.store_host,
         ingress: &broker.node,
         request: Cow::Borrowed(asked.request),
     });

@@ -54,7 +54,7 @@ pub use listener::serve_grpc;
 use tokio::sync::{Semaphore, watch};
 
 use crate::clients::incoming::Budget;
-use crate::cluster::{Broker, Origin};
+use crate::cluster::{Broker, Hosts, Origin};
 use admission::Credentials;
 use caller::Caller;
 use in_hand::InHand;
@@ -100,9 +100,6 @@ impl Call {
     }
 
     fn origin(&self) -> Origin {
-        Origin {
-            client: self.caller.address,
-            ..Origin::local(&self.front.broker)
-        }
+        Origin::without_connection(Hosts::of(&self.front.broker, self.caller.address))
     }
 }

@@ -73,10 +73,11 @@ async fn deliver(broker: &Arc<Broker>, requester: &str, push: &RemotingCommand) 
     let mut pause = LOOK_AGAIN;
     loop {
         let outcome = client_calls::reach(broker, Whom::Client(requester), push, Some(ANSWER_MAX)).await;
-        if outcome != Outcome::Absent || Instant::now() + pause >= deadline {
+        let left = deadline.saturating_duration_since(Instant::now());
+        if outcome != Outcome::Absent || left.is_zero() {
             return outcome;
         }
-        sleep(pause).await;
+        sleep(pause.min(left)).await;
         pause *= 2;
     }
 }
@@ -103,8 +104,8 @@ fn push(
         properties: Some(&properties),
         reconsume_times: header.reconsume_times,
         unit_mode: header.unit_mode,
-        born_host: &origin.client.to_string(),
-        store_host: &origin.store_host.to_string(),
+        born_host: &origin.hosts.client.to_string(),
+        store_host: &origin.hosts.store_host.to_string(),
         store_timestamp: now_ms,
     };
     header.encode(&mut push.fields);
@@ -148,13 +149,10 @@ mod tests {
         };
         let mut request = RemotingCommand::request(325).with_body(&b"body"[..]);
         header.encode(&mut request.fields, true);
-        let origin = Origin {
+        let origin = Origin::without_connection(crate::cluster::Hosts {
             client: SocketAddrV4::new(Ipv4Addr::LOCALHOST, 5),
             store_host: SocketAddrV4::new(Ipv4Addr::LOCALHOST, 10_911),
-            ingress: None,
-            connection: None,
-            mark: None,
-        };
+        });
         let header = SendMessageHeader::decode(&request.fields, true).unwrap();
         let push = push(&request, &header, sent, (&origin, 7));
         assert_eq!((push.code, push.body.as_ref()), (326, &b"body"[..]));

@@ -140,7 +140,7 @@ fn home(broker: &Broker, origin: &Origin, topic: Option<&str>, endpoints: &[Endp
         let node = endpoint.node.as_str();
         (node, led.get(node).copied().unwrap_or_default())
     });
-    let asker = origin.client.to_string();
+    let asker = origin.hosts.client.to_string();
     let home = choose_home(&asker, candidates)
         .and_then(named)
         .expect("there is at least one endpoint");
@@ -194,7 +194,7 @@ pub async fn topic_route(
     origin: &Origin,
 ) -> Result<RemotingCommand, Failure> {
     let topic = RouteHeader::decode(&request.fields)?.topic;
-    let asker = origin.client.to_string();
+    let asker = origin.hosts.client.to_string();
     let answer = RemotingCommand::response(request, response::SUCCESS);
     let known = broker.directory.queues_and_perm(topic);
     // RocketMQ has a topic named after every cluster and broker: what clients name to create a topic like it.

@@ -20,7 +20,7 @@ use super::retried::Consumed;
 use super::retry_policy::retry_delay;
 use super::retry_send::{DEAD_LETTER_QUEUES, make_topic, settings, times_max};
 use super::send_queue;
-use crate::cluster::{Broker, Origin};
+use crate::cluster::{Broker, Hosts, Origin};
 use crate::error::{Failure, check_group};
 use crate::leader::send_frames::CLIENT_SYS_FLAGS;
 
@@ -165,16 +165,13 @@ impl Copy<'_> {
         header.encode(&mut command.fields, true);
         let born_host = match message.born_host {
             SocketAddr::V4(host) => host,
-            SocketAddr::V6(_) => origin.client,
+            SocketAddr::V6(_) => origin.hosts.client,
         };
         // No connection: it keeps no order with what the consumer sends itself.
-        let origin = Origin {
+        let origin = Origin::without_connection(Hosts {
             client: born_host,
-            store_host: origin.store_host,
-            ingress: None,
-            connection: None,
-            mark: None,
-        };
+            ..origin.hosts
+        });
         Box::pin(send_queue::to_chosen_queue(broker, command, &origin, Some(deadline))).await
     }
 }

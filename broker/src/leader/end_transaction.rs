@@ -89,7 +89,7 @@ fn may_end(access: &Access, request: &RemotingCommand, origin: &Origin, topic: &
     let user = request.fields.get(signature::USER).filter(|user| !user.is_empty());
     match user.filter(|_| access.is_on()) {
         Some(user) => {
-            let address = (*origin.client.ip()).into();
+            let address = (*origin.hosts.client.ip()).into();
             let (allowed, _) = access.explain(user, address, Action::Pub, Resource::Topic(topic));
             Ok(allowed?)
         }

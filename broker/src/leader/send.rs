@@ -42,7 +42,7 @@ pub async fn send(
         let header = SendMessageHeader::decode(&request.fields, request.code != codes::SEND_MESSAGE)?;
         let message = NewMessage::of(&header, &request.body);
         let message = message.ok_or_else(|| Failure::invalid("a forwarded send names its queue"))?;
-        let mut framer = Framer::new(broker, replica, origin.hosts(), &[]);
+        let mut framer = Framer::new(broker, replica, origin.hosts, &[]);
         let told = match header.is_batch() {
             true => {
                 framer.batch(&message, &request.body, origin.mark, goes_on(request))?;
@@ -63,7 +63,7 @@ pub async fn send(
             ids.push(',');
         }
         first.get_or_insert(place);
-        message_id::append(&mut ids, origin.store_host.into(), place.0.as_i64());
+        message_id::append(&mut ids, origin.hosts.store_host.into(), place.0.as_i64());
     }
     broker.metrics.messages_in.inc_by(count as u64);
     broker.metrics.message_bytes_in.inc_by(request.body.len() as u64);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::cluster::calls::{Call, Forwarded};
 use crate::cluster::replies::{encode_members, encode_reply, encode_step, flag, not_understood, perhaps};
 use crate::cluster::sends::{Sends, encode_outcomes};
-use crate::cluster::{Broker, Origin, topic_changes};
+use crate::cluster::{Broker, Hosts, Origin, topic_changes};
 use crate::duties::queue_moves;
 use crate::error::Failure;
 use crate::handlers::node_part;
@@ -87,8 +87,7 @@ async fn serve_request(broker: &Arc<Broker>, forwarded: Forwarded<'_>) -> Bytes 
         request,
     } = forwarded;
     let origin = Origin {
-        client,
-        store_host,
+        hosts: Hosts { client, store_host },
         ingress: Some(ingress.to_owned()),
         connection: None,
         mark,

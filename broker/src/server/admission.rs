@@ -52,7 +52,7 @@ pub fn check(
 pub async fn handle(broker: &Arc<Broker>, request: RemotingCommand, origin: Origin) -> Option<RemotingCommand> {
     // Before the first look, so that no change goes unseen.
     let mut changes = broker.access.changes();
-    let client = origin.client;
+    let client = origin.hosts.client;
     let caller = match caller_of(&broker.access, &request, client) {
         Ok(caller) => caller,
         Err(failure) => return Some(refused_at_once(&broker.metrics, &request, failure)),

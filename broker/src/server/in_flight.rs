@@ -29,8 +29,8 @@ use crate::leader::send;
 use crate::replica::pop_acks;
 use crate::state::PopAck;
 
-/// Bytes of the usual answer to a send.
-const ANSWER_BYTES: usize = 288;
+/// More than the usual answer to a send takes.
+const ANSWER_BYTES: usize = 320;
 
 /// What a client is sent.
 pub enum Answer {

@@ -14,7 +14,7 @@ use serde_json::json;
 
 const SOON: Duration = Duration::from_secs(15);
 /// A node looks for a requester for the last time a little later than this.
-const LOOKED_FOR: Duration = Duration::from_millis(1_500);
+const LOOKED_FOR: Duration = Duration::from_millis(1_900);
 const GROUP: &str = "readers";
 const TOPIC: &str = "called";
 
