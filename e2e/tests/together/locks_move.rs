@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use anyhow::ensure;
 use flotilla_api::remoting::bodies::{LockBatchRequest, LockBatchResponse, MessageQueue};
 use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
@@ -18,10 +17,7 @@ const QUEUES: u32 = 2;
 /// The only controller dies before it writes down that the queue moved.
 const NOBODY_IS_TOLD: &str = "end-asked";
 const MOVED: Duration = Duration::from_secs(20);
-/// A node gives up on a lock call after 600 ms, which a stall outlasts. No lock runs out in this time.
-const ANSWERED: Duration = Duration::from_secs(10);
 
-/// The first answer that is no failure.
 fn ask(client: &mut Client, code: i32, client_id: &str) -> RemotingCommand {
     let queue = |queue| MessageQueue {
         broker_name: "any".to_owned(),
@@ -35,12 +31,9 @@ fn ask(client: &mut Client, code: i32, client_id: &str) -> RemotingCommand {
         only_this_broker: false,
     };
     let asked = RemotingCommand::request(code).with_body(body.to_bytes());
-    wait::until("the call succeeds", ANSWERED, || {
-        let answer = client.call(asked.clone()).expect("an answer");
-        ensure!(answer.code == response::SUCCESS, "{}: {:?}", answer.code, answer.remark);
-        Ok(Some(answer))
-    })
-    .expect("a success")
+    let answer = client.call(asked).expect("an answer");
+    assert_eq!(answer.code, response::SUCCESS, "{:?}", answer.remark);
+    answer
 }
 
 fn locks(client: &mut Client, client_id: &str) -> usize {
