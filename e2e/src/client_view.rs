@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 
 use crate::fault;
-use crate::java::Java;
+use crate::java::{self, Java};
 use crate::wait;
 
 /// A client without a success for longer does not get on.
@@ -43,6 +43,10 @@ pub struct ClientView {
 impl ClientView {
     /// Starts all kinds; returns once all had successes.
     pub fn start(java: &Java, folder: &Path, properties: &[(&str, String)]) -> Result<Self> {
+        java::start_patiently("ClientView", || Self::launch(java, folder, properties))
+    }
+
+    fn launch(java: &Java, folder: &Path, properties: &[(&str, String)]) -> Result<Self> {
         let errors = folder.join(format!("client-view-{}.stderr", java.version));
         let mut process = java
             .command("ClientView", folder, properties)?

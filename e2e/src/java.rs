@@ -7,7 +7,7 @@ use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use parking_lot::Mutex;
@@ -170,28 +170,20 @@ impl Java {
         Ok(passed)
     }
 
-    /// Starts the load program, which writes `history`. An official client that is not answered within 3 s when it starts
-    /// ends, which a busy machine may make it do: then the program is started again.
+    /// Starts the load program, which writes `history`; returns once its clients run.
     pub fn load(&self, home: &Path, history: &Path, properties: &[(&str, String)]) -> Result<Load> {
-        for _ in 1..STARTS_MAX {
-            let mut load = self.start_load(home, history, properties)?;
-            if load.has_started()? {
-                return Ok(load);
-            }
-            progress::line("the load program is started again");
-        }
-        self.start_load(home, history, properties)
+        start_patiently("Load", || self.start_load(home, history, properties))
     }
 
     fn start_load(&self, home: &Path, history: &Path, properties: &[(&str, String)]) -> Result<Load> {
         let mut all = vec![("history", history.display().to_string())];
         all.extend(properties.iter().map(|(name, value)| (*name, value.clone())));
-        let errors = File::create(history.with_extension("stderr"))?;
+        let errors = history.with_extension("stderr");
         let mut process = self
             .command("Load", home, &all)?
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            .stderr(errors)
+            .stderr(File::create(&errors)?)
             .spawn()
             .context("run java")?;
         let input = process.stdin.take();
@@ -203,8 +195,35 @@ impl Java {
                 shared.lock().read(&line);
             }
         });
-        Ok(Load { process, input, state })
+        let mut load = Load { process, input, state };
+        await_start(&mut load.process, &errors, || load.state.lock().started)?;
+        Ok(load)
     }
+}
+
+/// An official client ends its program if its first request for a route fails, as it does after 3 s on a busy machine. So a
+/// program gets several starts, unless it hangs.
+pub(crate) fn start_patiently<T>(program: &str, mut start: impl FnMut() -> Result<T>) -> Result<T> {
+    for _ in 1..STARTS_MAX {
+        let begun = Instant::now();
+        let error = match start() {
+            Err(error) if begun.elapsed() < STARTED_WITHIN => format!("{error:#}"),
+            outcome => return outcome,
+        };
+        let reason = error.lines().next().unwrap_or_default();
+        progress::line(format!("{program} is started again: {reason}"));
+    }
+    start()
+}
+
+/// Waits until a program says that its clients run. If it ends before, the error has what it wrote to `errors`.
+pub(crate) fn await_start(process: &mut Child, errors: &Path, has_started: impl Fn() -> bool) -> Result<()> {
+    let ended = wait::until("the clients start", STARTED_WITHIN, || match has_started() {
+        true => Ok(Some(None)),
+        false => Ok(process.try_wait()?.map(Some)),
+    })?;
+    let Some(status) = ended else { return Ok(()) };
+    bail!("the clients ended with {status}: {}", fs::read_to_string(errors)?)
 }
 
 /// What a running load has told.
@@ -264,14 +283,6 @@ impl Load {
     /// What it told last.
     pub fn state(&self) -> LoadState {
         *self.state.lock()
-    }
-
-    /// Waits until its clients run. False if it ended.
-    fn has_started(&mut self) -> Result<bool> {
-        wait::until("the load program starts", STARTED_WITHIN, || {
-            let has_ended = self.process.try_wait()?.is_some();
-            Ok((has_ended || self.state().started).then_some(!has_ended))
-        })
     }
 
     /// Waits until so many more sends are acknowledged than now.

@@ -4,17 +4,12 @@ use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Child, Stdio};
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use parking_lot::Mutex;
 
 use crate::fault;
-use crate::java::Java;
-use crate::wait;
-
-/// How long the members may take to start.
-const STARTED_WITHIN: Duration = Duration::from_secs(60);
+use crate::java::{self, Java};
 
 /// A message as a listener got it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,13 +40,17 @@ pub struct PopConsumers {
 impl PopConsumers {
     /// Starts the members; returns once all run.
     pub fn start(java: &Java, home: &Path, properties: &[(&str, String)]) -> Result<Self> {
+        java::start_patiently("PopConsumers", || Self::launch(java, home, properties))
+    }
+
+    fn launch(java: &Java, home: &Path, properties: &[(&str, String)]) -> Result<Self> {
         std::fs::create_dir_all(home)?;
-        let errors = std::fs::File::create(home.join("pop-consumers.stderr"))?;
+        let errors = home.join("pop-consumers.stderr");
         let mut process = java
             .command("PopConsumers", home, properties)?
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            .stderr(errors)
+            .stderr(std::fs::File::create(&errors)?)
             .spawn()
             .context("run java")?;
         let output = process.stdout.take().context("output of java")?;
@@ -64,10 +63,8 @@ impl PopConsumers {
                 told.got.extend(parse(&line));
             }
         });
-        let consumers = Self { process, told };
-        wait::until("the members start", STARTED_WITHIN, || {
-            Ok(consumers.told.lock().started.then_some(()))
-        })?;
+        let mut consumers = Self { process, told };
+        java::await_start(&mut consumers.process, &errors, || consumers.told.lock().started)?;
         Ok(consumers)
     }
 

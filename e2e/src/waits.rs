@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::cluster::Cluster;
 use crate::fault;
-use crate::java::Java;
+use crate::java::{self, Java};
 use crate::moves;
 use crate::progress;
 
@@ -23,7 +23,6 @@ const UNDISTURBED: Duration = Duration::from_secs(2);
 const ROUNDS: usize = 4;
 /// Official clients do not start while the node that they ask first is down: nothing may happen to one before.
 const STARTED_WITHIN: Duration = Duration::from_secs(60);
-const STARTS_MAX: usize = 3;
 
 /// Kills the nodes before number `stays` in turn, and starts each again; how many Raft groups lost their leader by it.
 pub fn kill_in_turn(cluster: &mut Cluster, stays: usize) -> Result<usize> {
@@ -109,8 +108,7 @@ fn figures(line: &str) -> Result<Figures> {
 }
 
 impl Waits {
-    /// Starts a program with clients that know these nodes. An official client that is not answered within 3 s when it
-    /// starts ends, which a busy machine may make it do: it is started again then.
+    /// Starts a program with clients that know these nodes.
     pub fn start(
         program: &str,
         java: &Java,
@@ -130,13 +128,7 @@ impl Waits {
             ("group", format!("{topic}-{}", java.version.replace('.', "-"))),
         ];
         properties.extend(further.iter().map(|(name, value)| (*name, (*value).to_owned())));
-        for _ in 1..STARTS_MAX {
-            match Self::launch(program, java, &home, &properties) {
-                Ok(run) => return Ok(run),
-                Err(error) => progress::line(format!("{program} for {topic} is started again: {error:#}")),
-            }
-        }
-        Self::launch(program, java, &home, &properties)
+        java::start_patiently(program, || Self::launch(program, java, &home, &properties))
     }
 
     fn launch(program: &str, java: &Java, home: &Path, properties: &[(&str, String)]) -> Result<Self> {

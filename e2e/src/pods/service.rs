@@ -23,7 +23,7 @@ const CONNECT_MAX: Duration = Duration::from_secs(1);
 pub struct Service {
     /// Addresses of all pods.
     pods: Arc<Mutex<Vec<Ipv4Addr>>>,
-    /// The pods that were ready at the last probe.
+    /// The pods that were ready at one of the last two probes.
     ready: Arc<Mutex<Vec<Ipv4Addr>>>,
     next: Arc<AtomicUsize>,
 }
@@ -44,13 +44,16 @@ impl Service {
         }
         let looking = service.clone();
         thread::spawn(move || {
+            let mut passed_last = Vec::new();
             loop {
                 let pods = looking.pods.lock().clone();
                 let is_ready = |pod: &Ipv4Addr| Http::new(SocketAddr::from((*pod, http))).is_ready().unwrap_or(false);
-                let ready: Vec<Ipv4Addr> = pods.into_iter().filter(is_ready).collect();
-                // A pod that was deleted meanwhile is not brought back.
+                let passed: Vec<Ipv4Addr> = pods.into_iter().filter(is_ready).collect();
+                // A pod that was deleted meanwhile is not brought back. As in the chart, only a second failure in a row counts.
                 let pods = looking.pods.lock();
-                *looking.ready.lock() = ready.into_iter().filter(|pod| pods.contains(pod)).collect();
+                let stays = |pod: &&Ipv4Addr| passed.contains(pod) || passed_last.contains(*pod);
+                *looking.ready.lock() = pods.iter().filter(stays).copied().collect();
+                passed_last = passed;
                 drop(pods);
                 thread::sleep(PROBE_INTERVAL);
             }

@@ -43,7 +43,7 @@ fn send_until_it_leads(cluster: &Cluster, node: usize) -> Duration {
 fn leadership_returns_to_the_nodes_that_were_killed() {
     let mut cluster = three();
     cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
-    // A stall may have caused an election, and leadership does not return to its winner.
+    // Leadership returns to the preferred node. After a stall another one may lead.
     cluster.await_preferred_leaders().expect("every node leads its group");
     let before = cluster.preferred_leaders().expect("leaders");
     let first = before[GROUP];

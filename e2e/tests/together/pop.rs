@@ -139,8 +139,9 @@ fn comes_back(cluster: &Cluster) {
     };
     let (first, times) = pop_all_timed(cluster, &ask);
     let handed_out = Instant::now();
-    let pops = u32::try_from(times.len()).expect("few");
-    assert!(median(&times) * pops < Duration::from_secs(4), "{times:?}");
+    // Without the slowest one, which a stall may have hit.
+    let took = times.iter().sum::<Duration>() - *times.iter().max().expect("a pop");
+    assert!(took < Duration::from_secs(4), "{times:?}");
     assert_eq!(bodies(&first), sent, "each once");
     assert!(first.iter().all(|message| message.reconsume_times == 0));
     for (number, message) in first.iter().enumerate().filter(|(number, _)| number % 2 == 0) {

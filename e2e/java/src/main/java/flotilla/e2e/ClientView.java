@@ -43,6 +43,8 @@ public final class ClientView {
     private static final long PERIOD_MILLIS = Long.getLong("pause.ms", 10);
     /** One client instance, and so one home, for all kinds. */
     private static final String INSTANCE = "client-view";
+    /** In every body: a message of an earlier start must not stand in for a lost one. */
+    private static final long RUN = ProcessHandle.current().pid();
 
     /** Successes and failures of one kind. */
     private static final class Kind {
@@ -104,15 +106,8 @@ public final class ClientView {
     private final AtomicBoolean stop = new AtomicBoolean();
     private final Ledger ledger = new Ledger();
 
-    public static void main(String[] arguments) throws Exception {
-        try {
-            new ClientView().run();
-        } catch (Exception why) {
-            // Threads of clients that have started would keep the process.
-            why.printStackTrace();
-            System.exit(1);
-        }
-        System.exit(0);
+    public static void main(String[] arguments) {
+        Program.run(() -> new ClientView().run());
     }
 
     private void run() throws Exception {
@@ -194,7 +189,7 @@ public final class ClientView {
         Thread thread = new Thread(() -> {
             for (long number = 0; !stop.get(); number++) {
                 try {
-                    send.send(kind, name + "/" + number);
+                    send.send(kind, name + "/" + RUN + "/" + number);
                 } catch (Exception why) {
                     kind.failed(why);
                 }

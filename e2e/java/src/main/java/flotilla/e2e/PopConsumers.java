@@ -23,7 +23,11 @@ public final class PopConsumers {
     private PopConsumers() {
     }
 
-    public static void main(String[] arguments) throws Exception {
+    public static void main(String[] arguments) {
+        Program.run(PopConsumers::run);
+    }
+
+    private static void run() throws Exception {
         List<DefaultMQPushConsumer> members = new ArrayList<>();
         for (int number = 0; number < Integer.getInteger("members"); number++) {
             members.add(start(number));
@@ -31,10 +35,9 @@ public final class PopConsumers {
         print("started");
         BufferedReader input = new BufferedReader(new InputStreamReader(System.in));
         while (input.readLine() != null) {
-            // Whoever started this says when it ends.
+            // The end of the input ends the program.
         }
         members.forEach(DefaultMQPushConsumer::shutdown);
-        System.exit(0);
     }
 
     private static DefaultMQPushConsumer start(int number) throws Exception {

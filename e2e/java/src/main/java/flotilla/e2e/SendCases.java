@@ -252,7 +252,6 @@ final class SendCases {
         byte[] body = new byte[1 << 20];
         new Random(7).nextBytes(body);
         DefaultMQProducer producer = world.producer();
-        producer.setSendMsgTimeout(10_000);
         producer.send(new Message(topic, "noise", body));
         Expect.that(Arrays.equals(body, world.env.dump(topic, 1).get(0).get(0).getBody()), "body of one megabyte");
     }
