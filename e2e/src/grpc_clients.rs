@@ -16,7 +16,8 @@
 //! takes 0 for none. With `sizes` it has the n-th of them, `BYTES:PROPERTIES:FIRST`: dots fill its body to so many bytes, and
 //! it has so many more properties `p0`, `p1` and so on. The value of the first has `FIRST` bytes, the others have one.
 //!
-//! Checkers commit whatever they are asked about. That of a producer that rolls back has no answer: it may be asked first.
+//! With `end=check` the checker commits whatever it is asked about; other checkers have no answer. Such a producer also stays
+//! and tells `stopped`: the client sends the checker's answer later, and a shutdown would cancel it.
 //!
 //! The end of the input ends all tasks, and what the program tells last is `ended`.
 

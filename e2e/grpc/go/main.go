@@ -20,9 +20,6 @@ import (
 
 var (
 	ending atomic.Bool
-	// Bodies of half messages that a checker was asked about. That may be any task's: a producer that was stopped still
-	// hears the server, and answers.
-	checked sync.Map
 	// Names of tasks that are to send no more.
 	stopped sync.Map
 )
@@ -122,8 +119,7 @@ func send(t task) error {
 	count := max(t.number("count"), 1)
 	checker := &rocketmq.TransactionChecker{Check: func(message *rocketmq.MessageView) rocketmq.TransactionResolution {
 		t.tell("checked", string(message.GetBody()))
-		checked.Store(string(message.GetBody()), true)
-		if t.words["end"] == "rollback" {
+		if t.words["end"] != "check" {
 			return rocketmq.UNKNOWN
 		}
 		return rocketmq.COMMIT
@@ -147,30 +143,16 @@ func send(t task) error {
 		}
 		time.Sleep(time.Duration(t.number("pause")) * time.Millisecond)
 	}
-	if t.isStopped() {
+	if t.isStopped() || t.words["end"] == "check" {
 		t.tell("stopped")
 		awaitEnding()
 		return producer.GracefulStop()
-	}
-	if t.words["end"] == "check" {
-		awaitChecked(name, count)
 	}
 	if err := producer.GracefulStop(); err != nil {
 		return err
 	}
 	t.tell("done")
 	return nil
-}
-
-func awaitChecked(name string, count int) {
-	tooLate := time.Now().Add(2 * time.Minute)
-	for number := 0; number < count && time.Now().Before(tooLate); {
-		if _, is := checked.Load(fmt.Sprintf("%s-%d", name, number)); is {
-			number++
-		} else {
-			time.Sleep(100 * time.Millisecond)
-		}
-	}
 }
 
 func sendOne(t task, producer rocketmq.Producer, body string, number int) error {

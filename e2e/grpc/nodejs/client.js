@@ -75,12 +75,10 @@ process.on('uncaughtException', error => {
 
 async function send(task) {
   const count = Number(task.count ?? 1);
-  let checked = 0;
   const checker = {
     async check(message) {
       task.tell('checked', message.body);
-      checked += 1;
-      return task.end === 'rollback' ? null : TransactionResolution.COMMIT;
+      return task.end === 'check' ? TransactionResolution.COMMIT : null;
     },
   };
   const producer = new Producer({ ...task.client(), topics: [task.topic], checker });
@@ -94,14 +92,11 @@ async function send(task) {
     }
     await sleep(Number(task.pause ?? 0));
   }
-  if (stopped.has(task.as)) {
+  if (stopped.has(task.as) || task.end === 'check') {
     task.tell('stopped');
     while (!ending) await sleep(100);
     await leave(producer);
     return;
-  }
-  for (let waited = 0; task.end === 'check' && checked < count && waited < 1200; waited += 1) {
-    await sleep(100);
   }
   await leave(producer);
   task.tell('done');

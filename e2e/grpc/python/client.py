@@ -63,21 +63,19 @@ def one_line(error):
 
 
 class Checker(TransactionChecker):
-    def __init__(self, task, unchecked):
-        self.task, self.unchecked = task, unchecked
+    def __init__(self, task):
+        self.task = task
 
     def check(self, message):
         self.task.tell("checked", message.body.decode())
-        self.unchecked.release()
-        if self.task.words.get("end") == "rollback":
+        if self.task.words.get("end") != "check":
             return TransactionResolution.TRANSACTION_RESOLUTION_UNSPECIFIED
         return TransactionResolution.COMMIT
 
 
 def send(task):
     count, end = task.number("count", 1), task.words.get("end")
-    checked = threading.Semaphore(0)
-    producer = Producer(task.client(), [task.topic], Checker(task, checked), tls_enable=task.tls())
+    producer = Producer(task.client(), [task.topic], Checker(task), tls_enable=task.tls())
     producer.startup()
     for number in range(count):
         if ending.is_set() or task.words["as"] in stopped:
@@ -88,16 +86,8 @@ def send(task):
         except Exception as error:
             task.tell("refused", body, one_line(error))
         time.sleep(task.number("pause") / 1000)
-    if task.words["as"] in stopped:
+    if task.words["as"] in stopped or end == "check":
         task.tell("stopped")
-        ending.wait()
-        producer.shutdown()
-        return
-    for _ in range(count if end == "check" else 0):
-        checked.acquire(timeout=120)
-    if end == "check":
-        # The client sends the checker's answer later, and a shutdown would cancel it.
-        task.tell("done")
         ending.wait()
         producer.shutdown()
         return

@@ -23,8 +23,6 @@ use super::grpc_calls;
 
 /// Clients of five languages start at once, on a busy machine.
 const SOON: Duration = Duration::from_secs(90);
-/// A transaction is asked about after 6 s, then every 30 s.
-const CHECKED_WITHIN: Duration = Duration::from_secs(120);
 /// A client may find out only with its next look at the routes, every 30 s, that its node is gone.
 const FOUND_WITHIN: Duration = Duration::from_secs(240);
 
@@ -244,23 +242,34 @@ fn delayed(cluster: &Cluster, language: Language, client: &GrpcClient) -> Result
     Ok(())
 }
 
-/// Half messages: what is committed comes, by the producer or by its checker, and nothing else.
+/// Half messages: what the producer commits comes, and what it rolls back does not.
 fn transactions(cluster: &Cluster, language: Language, client: &GrpcClient) -> Result<()> {
     let topic = topic(cluster, language, "transaction")?;
-    let group_name = format!("{}-decided", language.name());
-    group(cluster, &group_name, &topic, &json!({}))?;
-    tell(client, &format!("simple as=decided topic={topic} group={group_name}"))?;
-    // One after the other: any producer of the topic may be asked, and the last one waits until it is.
-    for end in ["rollback", "commit", "check"] {
+    group(cluster, &topic, &topic, &json!({}))?;
+    tell(client, &format!("simple as=decided topic={topic} group={topic}"))?;
+    for end in ["rollback", "commit"] {
         tell(client, &format!("send as={end} topic={topic} end={end} count=2"))?;
-        client.await_told(end, "done", 1, CHECKED_WITHIN)?;
+        client.await_told(end, "done", 1, SOON)?;
+        ensure!(sent(client, end).len() == 2, "{:?}", client.told(end, ""));
     }
-    let mut expected = sent(client, "commit");
-    expected.extend(sent(client, "check"));
-    ensure!(expected.len() == 4, "sent {expected:?}");
-    // A rollback that was lost still waits, or a later producer has committed it.
+    // No checker of this topic answers, so a decision that was lost leaves its message waiting.
     await_none_waiting(cluster, &topic)?;
-    await_got(client, "decided", &expected, 1)
+    await_got(client, "decided", &sent(client, "commit"), 1)
+}
+
+/// Half messages that the producer leaves open come when its checker commits them.
+///
+/// The topic has one producer only: a Go producer that was shut down keeps its stream, and would be asked in vain.
+fn checks(cluster: &Cluster, language: Language, client: &GrpcClient) -> Result<()> {
+    let topic = format!("{}-checks", language.name());
+    grpc_flows::topic(cluster, &topic, "transaction", None)?;
+    group(cluster, &topic, &topic, &json!({}))?;
+    tell(client, &format!("simple as=settled topic={topic} group={topic}"))?;
+    tell(client, &format!("send as=open topic={topic} end=check count=2"))?;
+    client.await_told("open", "sent", 2, SOON)?;
+    client.await_told("open", "checked", 2, SOON)?;
+    await_none_waiting(cluster, &topic)?;
+    await_got(client, "settled", &sent(client, "open"), 1)
 }
 
 /// A body and properties at their limits arrive whole. With a byte or a property more they are refused.
@@ -408,11 +417,12 @@ fn certificate(cluster: &Cluster, node: usize) -> Result<PathBuf> {
 
 type Case = fn(&Cluster, Language, &GrpcClient) -> Result<()>;
 
-const CASES: [(&str, Case); 7] = [
+const CASES: [(&str, Case); 8] = [
     ("plain", plain),
     ("ordered", ordered),
     ("delayed", delayed),
     ("transactions", transactions),
+    ("checks", checks),
     ("limits", limits),
     ("priorities", priorities),
     ("lite", lite),

@@ -14,8 +14,7 @@ use rocketmq::model::message::MessageBuilder;
 use rocketmq::model::transaction::{Transaction as _, TransactionResolution};
 use rocketmq::{Producer, SimpleConsumer};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
-use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 /// Names of tasks that are to send no more.
 static STOPPED: Mutex<Vec<String>> = Mutex::new(Vec::new());
@@ -73,19 +72,17 @@ fn one_line(error: &ClientError) -> String {
 
 async fn send(task: Arc<Task>) -> Result<(), ClientError> {
     let count = task.number("count").unwrap_or(1);
-    let checked = Arc::new(Semaphore::new(0));
     let mut option = ProducerOption::default();
     option.set_topics(vec![task.word("topic")]);
     let mut producer = if task.word("end").is_empty() {
         Producer::new(option, task.client())?
     } else {
-        let (asked, checked) = (Arc::clone(&task), Arc::clone(&checked));
+        let asked = Arc::clone(&task);
         let checker = move |_, message: rocketmq::model::message::MessageView| {
             asked.tell(format!("checked {}", String::from_utf8_lossy(message.body())));
-            checked.add_permits(1);
             match asked.word("end") {
-                "rollback" => TransactionResolution::UNKNOWN,
-                _ => TransactionResolution::COMMIT,
+                "check" => TransactionResolution::COMMIT,
+                _ => TransactionResolution::UNKNOWN,
             }
         };
         Producer::new_transaction_producer(option, task.client(), Box::new(checker))?
@@ -102,16 +99,12 @@ async fn send(task: Arc<Task>) -> Result<(), ClientError> {
         }
         sleep(Duration::from_millis(task.number("pause").unwrap_or(0))).await;
     }
-    if task.is_stopped() {
+    if task.is_stopped() || task.word("end") == "check" {
         task.tell("stopped");
         while !task.is_ending() {
             sleep(Duration::from_millis(100)).await;
         }
         return producer.shutdown().await;
-    }
-    if task.word("end") == "check" {
-        let all = checked.acquire_many(u32::try_from(count).expect("a small number"));
-        let _ = timeout(Duration::from_secs(120), all).await;
     }
     producer.shutdown().await?;
     task.tell("done");

@@ -11,7 +11,6 @@ import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CopyOnWriteArrayList;
-import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.TimeUnit;
@@ -102,14 +101,12 @@ public final class Client {
     private void send(Task task) throws Exception {
         int count = task.number("count", 1);
         String end = task.words.get("end");
-        CountDownLatch unchecked = new CountDownLatch("check".equals(end) ? count : 0);
         ProducerBuilder builder = PROVIDER.newProducerBuilder().setClientConfiguration(configuration(task))
             .setTopics(task.words.get("topic"));
         if (end != null) {
             builder.setTransactionChecker(message -> {
                 task.tell("checked " + body(message));
-                unchecked.countDown();
-                return "rollback".equals(end) ? TransactionResolution.UNKNOWN : TransactionResolution.COMMIT;
+                return "check".equals(end) ? TransactionResolution.COMMIT : TransactionResolution.UNKNOWN;
             });
         }
         try (Producer producer = builder.build()) {
@@ -123,14 +120,13 @@ public final class Client {
                 }
                 Thread.sleep(task.number("pause", 0));
             }
-            if (stopped.contains(task.name)) {
+            if (stopped.contains(task.name) || "check".equals(end)) {
                 task.tell("stopped");
                 while (!ending) {
                     Thread.sleep(100);
                 }
                 return;
             }
-            unchecked.await(2, TimeUnit.MINUTES);
         }
         task.tell("done");
     }
