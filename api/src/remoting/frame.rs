@@ -171,12 +171,12 @@ impl RemotingCommand {
 
     /// Whether this answers a request.
     pub fn is_response(&self) -> bool {
-        self.flag & FLAG_RESPONSE != 0
+        self.envelope().is_response()
     }
 
     /// Whether no answer is wanted.
     pub fn is_one_way(&self) -> bool {
-        self.flag & FLAG_ONE_WAY != 0
+        self.envelope().is_one_way()
     }
 
     /// As a request that is not answered.
