@@ -36,7 +36,11 @@ public final class Matrix {
         cases.add(new Case(name, body, true));
     }
 
-    public static void main(String[] arguments) throws Exception {
+    public static void main(String[] arguments) {
+        Program.run(Matrix::runAll);
+    }
+
+    private static void runAll() throws Exception {
         Matrix matrix = new Matrix();
         try (Env env = new Env()) {
             SendCases.register(matrix, env);

@@ -1,12 +1,19 @@
 package flotilla.e2e;
 
+import java.net.InetAddress;
+import java.net.ServerSocket;
 import org.apache.rocketmq.client.ClientConfig;
+import org.apache.rocketmq.remoting.netty.NettyClientConfig;
+import org.apache.rocketmq.remoting.netty.NettyRemotingClient;
+import org.apache.rocketmq.remoting.protocol.RemotingCommand;
 
 /** What the programs that run on their own share. */
 final class Program {
     interface Body {
         void run() throws Exception;
     }
+
+    private static final int WARM_UP_MS = 30_000;
 
     private Program() {
     }
@@ -21,11 +28,37 @@ final class Program {
     static void run(Body body) {
         int code = 0;
         try {
+            warmUp();
             body.run();
-        } catch (Exception e) {
+        } catch (Throwable e) {
             e.printStackTrace();
             code = 1;
         }
         System.exit(code);
+    }
+
+    /**
+     * Loads the classes that a request needs, with a request to a socket of this process. A client would load them within the
+     * 3 s of its first request, which is too short on a busy machine, and then fail to start.
+     */
+    private static void warmUp() throws Exception {
+        RemotingCommand request = RemotingCommand.createRequestCommand(0, null);
+        request.addExtField("topic", "none");
+        // A frame begins with its length, which the decoder does not take.
+        RemotingCommand.decode(request.encode().position(Integer.BYTES).slice());
+        NettyClientConfig settings = new NettyClientConfig();
+        settings.setConnectTimeoutMillis(WARM_UP_MS);
+        NettyRemotingClient client = new NettyRemotingClient(settings);
+        client.start();
+        try (ServerSocket own = new ServerSocket(0, 1, InetAddress.getByName("127.0.0.1"))) {
+            client.invokeOneway("127.0.0.1:" + own.getLocalPort(), request, WARM_UP_MS);
+            own.setSoTimeout(WARM_UP_MS);
+            try (var connection = own.accept()) {
+                connection.setSoTimeout(WARM_UP_MS);
+                connection.getInputStream().read();
+            }
+        } finally {
+            client.shutdown();
+        }
     }
 }

@@ -34,7 +34,11 @@ public final class SignedClients {
     private SignedClients() {
     }
 
-    public static void main(String[] arguments) throws Exception {
+    public static void main(String[] arguments) {
+        Program.run(SignedClients::serve);
+    }
+
+    private static void serve() throws Exception {
         BufferedReader input = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
         for (String line = input.readLine(); line != null; line = input.readLine()) {
             String[] words = line.split(" ");
@@ -45,7 +49,6 @@ public final class SignedClients {
                 print("consuming " + words[1]);
             }
         }
-        System.exit(0);
     }
 
     /** Signs as {@code USER:PASSWORD}; null for {@code -}. */
