@@ -1,19 +1,18 @@
 //! What applications on official clients notice of a fault: the program `ClientView` of `e2e/java` and what it tells.
 
-use std::fs::File;
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, ChildStdout, Stdio};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
-use crate::fault;
-use crate::java::{self, Java};
+use crate::client_process::{Dialogue, STARTED_WITHIN, start_patiently};
+use crate::java::Java;
 use crate::wait;
 
 /// A client without a success for longer does not get on.
 const QUIET_MAX: Duration = Duration::from_secs(1);
+/// The program answers from memory, so only a hang takes this long.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(60);
 
 /// What one kind of client noticed since the mark.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,10 +29,7 @@ pub struct KindView {
 
 /// A running program with all kinds of clients.
 pub struct ClientView {
-    process: Child,
-    input: ChildStdin,
-    output: BufReader<ChildStdout>,
-    errors: PathBuf,
+    program: Dialogue,
     /// The node under which the clients see all queues: `ip:port`.
     pub home: String,
     /// The nodes they may send to as well.
@@ -43,49 +39,35 @@ pub struct ClientView {
 impl ClientView {
     /// Starts all kinds; returns once all had successes.
     pub fn start(java: &Java, folder: &Path, properties: &[(&str, String)]) -> Result<Self> {
-        java::start_patiently("ClientView", || Self::launch(java, folder, properties))
+        start_patiently("ClientView", || Self::launch(java, folder, properties))
     }
 
     fn launch(java: &Java, folder: &Path, properties: &[(&str, String)]) -> Result<Self> {
         let errors = folder.join(format!("client-view-{}.stderr", java.version));
-        let mut process = java
-            .command("ClientView", folder, properties)?
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(File::create(&errors)?)
-            .spawn()
-            .context("run java")?;
-        let input = process.stdin.take().context("input of java")?;
-        let output = BufReader::new(process.stdout.take().context("output of java")?);
-        let mut view = Self {
-            process,
-            input,
-            output,
-            errors,
-            home: String::new(),
-            doors: Vec::new(),
-        };
-        let line = view.line()?;
+        let program = Dialogue::spawn(&mut java.command("ClientView", folder, properties)?, &errors)?;
+        let line = program.line(STARTED_WITHIN)?;
         let home = line
             .strip_prefix("home ")
             .with_context(|| format!("home, not {line:?}"))?;
         let mut addresses = home.split(' ').map(str::to_owned);
-        view.home = addresses.next().unwrap_or_default();
-        view.doors = addresses.collect();
-        Ok(view)
+        Ok(Self {
+            home: addresses.next().unwrap_or_default(),
+            doors: addresses.collect(),
+            program,
+        })
     }
 
     /// Starts counting anew.
     pub fn mark(&mut self) -> Result<()> {
-        self.tell("mark")
+        self.program.tell("mark")
     }
 
     /// What every kind noticed since the mark.
     pub fn report(&mut self) -> Result<Vec<KindView>> {
-        self.tell("report")?;
+        self.program.tell("report")?;
         let mut kinds = Vec::new();
         loop {
-            let line = self.line()?;
+            let line = self.program.line(ANSWERED_WITHIN)?;
             if line == "end" {
                 return Ok(kinds);
             }
@@ -96,8 +78,8 @@ impl ClientView {
     /// Waits until every kind of client gets on again.
     pub fn await_success(&mut self, limit: Duration) -> Result<()> {
         wait::until("clients that get on", limit, || {
-            self.tell("silent")?;
-            let line = self.line()?;
+            self.program.tell("silent")?;
+            let line = self.program.line(ANSWERED_WITHIN)?;
             let silent = line.strip_prefix("silent ").and_then(|text| text.parse().ok());
             let silent = Duration::from_millis(silent.with_context(|| format!("a time, not {line:?}"))?);
             Ok((silent < QUIET_MAX).then_some(()))
@@ -106,10 +88,10 @@ impl ClientView {
 
     /// Ends the senders and waits until all that was acknowledged has come; returns how many messages that were.
     pub fn await_all(&mut self, limit: Duration) -> Result<u64> {
-        self.tell("stop")?;
+        self.program.tell("stop")?;
         wait::until("all that was acknowledged", limit, || {
-            self.tell("owed")?;
-            let line = self.line()?;
+            self.program.tell("owed")?;
+            let line = self.program.line(ANSWERED_WITHIN)?;
             let words: Vec<&str> = line.split(' ').collect();
             let ["owed", owed, "of", all] = words[..] else {
                 anyhow::bail!("not what is owed: {line:?}");
@@ -117,19 +99,6 @@ impl ClientView {
             anyhow::ensure!(owed == "0", "{line}");
             Ok(Some(all.parse()?))
         })
-    }
-
-    fn tell(&mut self, word: &str) -> Result<()> {
-        writeln!(self.input, "{word}").context("tell the clients")?;
-        self.input.flush().context("tell the clients")
-    }
-
-    fn line(&mut self) -> Result<String> {
-        let mut line = String::new();
-        let read = self.output.read_line(&mut line).context("hear of the clients")?;
-        let errors = || std::fs::read_to_string(&self.errors).unwrap_or_default();
-        anyhow::ensure!(read > 0, "the clients ended: {}", errors());
-        Ok(line.trim_end().to_owned())
     }
 }
 
@@ -146,13 +115,6 @@ fn parse(line: &str) -> Option<KindView> {
         pause,
         error,
     })
-}
-
-impl Drop for ClientView {
-    fn drop(&mut self) {
-        // Ours, and must not outlive the test.
-        let _ = fault::kill(&mut self.process);
-    }
 }
 
 #[cfg(test)]

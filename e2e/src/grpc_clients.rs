@@ -21,18 +21,16 @@
 //!
 //! The end of the input ends all tasks, and what the program tells last is `ended`.
 
-use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::Command;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use parking_lot::Mutex;
 
-use crate::fault;
+use crate::client_process::ClientProcess;
 use crate::java::Java;
 use crate::packages::{self, once, run};
 use crate::process::build_folder;
@@ -282,46 +280,28 @@ pub struct Got {
 pub struct GrpcClient {
     /// Its language.
     pub language: Language,
-    process: Child,
-    input: Mutex<Option<ChildStdin>>,
+    process: ClientProcess,
     told: Arc<Mutex<Vec<String>>>,
 }
 
 impl GrpcClient {
     fn start(language: Language, home: &Path, mut command: Command) -> Result<Self> {
-        fs::create_dir_all(home)?;
-        let errors: OsString = format!("{}.stderr", language.name()).into();
-        let mut process = command
-            // The clients write their logs there.
-            .env("HOME", home)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(File::create(home.join(errors))?)
-            .spawn()
-            .with_context(|| format!("{command:?}"))?;
-        let (input, output) = (process.stdin.take(), process.stdout.take());
-        let output = output.context("its output")?;
+        // The clients write their logs there.
+        command.env("HOME", home);
+        let errors = home.join(format!("{}.stderr", language.name()));
         let told = Arc::new(Mutex::new(Vec::new()));
         let shared = Arc::clone(&told);
-        std::thread::spawn(move || {
-            for line in BufReader::new(output).lines().map_while(Result::ok) {
-                shared.lock().push(line);
-            }
-        });
+        let process = ClientProcess::spawn(&mut command, &errors, move |line| shared.lock().push(line))?;
         Ok(Self {
             language,
             process,
-            input: Mutex::new(input),
             told,
         })
     }
 
     /// Begins a task.
     pub fn tell(&self, task: &str) -> Result<()> {
-        let mut input = self.input.lock();
-        let input = input.as_mut().context("it was ended")?;
-        writeln!(input, "{task}").with_context(|| format!("tell {} to {task}", self.language.name()))?;
-        Ok(input.flush()?)
+        self.process.tell(task).context(self.language.name())
     }
 
     /// What a task told so far that begins with this word, without both.
@@ -361,9 +341,9 @@ impl GrpcClient {
 
     /// Ends all tasks; fails if the program does not end by itself.
     pub fn end(&mut self) -> Result<()> {
-        drop(self.input.lock().take());
+        self.process.close_input();
         let name = self.language.name();
-        let status = wait::until(&format!("{name} ends"), ENDED_WITHIN, || Ok(self.process.try_wait()?));
+        let status = self.process.await_end(ENDED_WITHIN);
         let status = status.with_context(|| self.last_lines())?;
         wait::until(&format!("the last word of {name}"), ENDED_WITHIN, || {
             Ok((self.told.lock().last().is_some_and(|line| line == "ended")).then_some(()))
@@ -377,14 +357,5 @@ impl GrpcClient {
         let told = self.told.lock();
         let last = told.len().saturating_sub(15);
         format!("{} told last:\n{}", self.language.name(), told[last..].join("\n"))
-    }
-}
-
-impl Drop for GrpcClient {
-    fn drop(&mut self) {
-        if matches!(self.process.try_wait(), Ok(None)) {
-            // Ours, and must not outlive the test.
-            let _ = fault::kill(&mut self.process);
-        }
     }
 }

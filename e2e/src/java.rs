@@ -3,16 +3,16 @@
 
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use parking_lot::Mutex;
 
-use crate::fault;
+use crate::client_process::{ClientProcess, start_patiently};
 use crate::process::build_folder;
 use crate::progress;
 use crate::settings::setting;
@@ -23,9 +23,6 @@ pub const VERSIONS: [&str; 2] = ["4.9.8", "5.3.3"];
 /// The version of `rocketmq-tools`.
 pub const MQADMIN_VERSION: &str = "5.3.3";
 
-/// How long a program's clients may take until they run.
-const STARTED_WITHIN: Duration = Duration::from_secs(60);
-const STARTS_MAX: usize = 3;
 /// Clients and Maven live for seconds: the second compiler costs more than it brings.
 const FIRST_COMPILER_ONLY: &str = "-XX:TieredStopAtLevel=1";
 
@@ -178,52 +175,14 @@ impl Java {
     fn start_load(&self, home: &Path, history: &Path, properties: &[(&str, String)]) -> Result<Load> {
         let mut all = vec![("history", history.display().to_string())];
         all.extend(properties.iter().map(|(name, value)| (*name, value.clone())));
-        let errors = history.with_extension("stderr");
-        let mut process = self
-            .command("Load", home, &all)?
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(File::create(&errors)?)
-            .spawn()
-            .context("run java")?;
-        let input = process.stdin.take();
-        let output = process.stdout.take().context("output of java")?;
+        let mut command = self.command("Load", home, &all)?;
         let state = Arc::new(Mutex::new(LoadState::default()));
         let shared = Arc::clone(&state);
-        std::thread::spawn(move || {
-            for line in BufReader::new(output).lines().map_while(Result::ok) {
-                shared.lock().read(&line);
-            }
-        });
-        let mut load = Load { process, input, state };
-        await_start(&mut load.process, &errors, || load.state.lock().started)?;
-        Ok(load)
+        let hear = move |line: String| shared.lock().read(&line);
+        let mut process = ClientProcess::spawn(&mut command, &history.with_extension("stderr"), hear)?;
+        process.await_start(|| state.lock().started)?;
+        Ok(Load { process, state })
     }
-}
-
-/// An official client ends its program if its first request for a route fails, as it does after 3 s on a busy machine. So a
-/// program gets several starts, unless it hangs.
-pub(crate) fn start_patiently<T>(program: &str, mut start: impl FnMut() -> Result<T>) -> Result<T> {
-    for _ in 1..STARTS_MAX {
-        let begun = Instant::now();
-        let error = match start() {
-            Err(error) if begun.elapsed() < STARTED_WITHIN => format!("{error:#}"),
-            outcome => return outcome,
-        };
-        let reason = error.lines().next().unwrap_or_default();
-        progress::line(format!("{program} is started again: {reason}"));
-    }
-    start()
-}
-
-/// Waits until a program says that its clients run. If it ends before, the error has what it wrote to `errors`.
-pub(crate) fn await_start(process: &mut Child, errors: &Path, has_started: impl Fn() -> bool) -> Result<()> {
-    let ended = wait::until("the clients start", STARTED_WITHIN, || match has_started() {
-        true => Ok(Some(None)),
-        false => Ok(process.try_wait()?.map(Some)),
-    })?;
-    let Some(status) = ended else { return Ok(()) };
-    bail!("the clients ended with {status}: {}", fs::read_to_string(errors)?)
 }
 
 /// What a running load has told.
@@ -274,8 +233,7 @@ impl LoadState {
 
 /// A producer and a consumer that run.
 pub struct Load {
-    process: Child,
-    input: Option<ChildStdin>,
+    process: ClientProcess,
     state: Arc<Mutex<LoadState>>,
 }
 
@@ -295,34 +253,19 @@ impl Load {
 
     /// Ends the producers; their last sends have their outcome when this returns.
     pub fn stop_sending(&mut self, limit: Duration) -> Result<()> {
-        self.tell("stop")?;
+        self.process.tell("stop")?;
         wait::until("the producers stop", limit, || Ok(self.state().stopped.then_some(())))
     }
 
     /// Ends consumer and process; the history is whole when this returns.
     pub fn exit(mut self, limit: Duration) -> Result<()> {
-        self.tell("exit")?;
-        let status = wait::until("the load program ends", limit, || Ok(self.process.try_wait()?))?;
-        ensure!(
-            status.success() && self.state().done,
-            "the load program ended with {status}"
-        );
-        Ok(())
-    }
-
-    fn tell(&mut self, word: &str) -> Result<()> {
-        let input = self.input.as_mut().context("input of java")?;
-        writeln!(input, "{word}").context("tell the load program")?;
-        input.flush().context("tell the load program")
-    }
-}
-
-impl Drop for Load {
-    fn drop(&mut self) {
-        if matches!(self.process.try_wait(), Ok(None)) {
-            // Ours, and must not outlive the test.
-            let _ = fault::kill(&mut self.process);
-        }
+        self.process.tell("exit")?;
+        let status = self.process.await_end(limit)?;
+        ensure!(status.success(), "the load program ended with {status}");
+        // Its last line may still be in the pipe.
+        wait::until("the load program's last line", limit, || {
+            Ok(self.state().done.then_some(()))
+        })
     }
 }
 

@@ -15,6 +15,7 @@
 //! | [`consumer`] | a member of consumer groups that consumes nothing and records what the nodes send it |
 //! | [`http`], [`admin`] | the admin API as a caller sees it; short ways to ask it |
 //! | [`command`] | the `flotilla` program as a shell runs it |
+//! | [`client_process`] | a program with official clients as a process: its input, its lines, why it failed |
 //! | [`client_view`] | what applications on official clients notice of a fault |
 //! | [`java`] | official Java clients: built once a version, run as processes |
 //! | [`grpc_clients`] | official gRPC clients in five languages, told what to do |
@@ -37,6 +38,7 @@
 //! | [`slow_disk`] | a disk that is slow for one process |
 //! | [`small_disk`] | a disk that can be filled up |
 //! | [`soak`] | the long forms of the tests, and what they tried in all |
+//! | [`samples`] | what is said of repeated measurements |
 //! | [`progress`] | lines that show even while the test harness captures output |
 //!
 //! `tests/together` and `tests/alone` hold one file a promise. They need the `flotilla` program of the same build: `cargo build
@@ -46,6 +48,7 @@ pub mod admin;
 pub mod browser;
 pub mod certificates;
 pub mod client;
+pub mod client_process;
 pub mod client_view;
 pub mod clock;
 pub mod cluster;
@@ -78,6 +81,7 @@ pub mod progress;
 pub mod raw;
 pub mod released;
 pub mod resources;
+pub mod samples;
 pub mod settings;
 pub mod signed_clients;
 pub mod slow_disk;

@@ -1,17 +1,17 @@
 //! The official administration tool in one long-running process, and what it prints.
 
-use std::fs::File;
-use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
-use std::process::{Child, ChildStdin, ChildStdout, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 
-use crate::fault;
+use crate::client_process::Dialogue;
 use crate::java::Java;
 
 /// How long a command may take unless a test says otherwise, in seconds.
 pub const SECONDS: u32 = 60;
+/// How long the program may be silent beyond the time of a command. At its start it sends and consumes the scene's messages.
+const SILENT_MAX: Duration = Duration::from_secs(150);
 
 /// How a command ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,9 +49,7 @@ pub struct Scene {
 
 /// The running program; see `e2e/mqadmin`.
 pub struct Mqadmin {
-    process: Child,
-    input: ChildStdin,
-    output: BufReader<ChildStdout>,
+    program: Dialogue,
     /// What there is to look at.
     pub scene: Scene,
     /// Names of all commands the tool has.
@@ -67,26 +65,13 @@ impl Mqadmin {
             // The tool writes its logs like any client.
             ("rocketmq.client.logRoot", home.display().to_string()),
         ];
-        let mut process = Java::mqadmin()?
-            .command("Driver", home, &properties)?
-            .env("ROCKETMQ_HOME", home)
-            .current_dir(home)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(File::create(home.join("stderr"))?)
-            .spawn()
-            .context("run java")?;
-        let input = process.stdin.take().context("input of java")?;
-        let mut output = BufReader::new(process.stdout.take().context("output of java")?);
-        let scene = read_scene(&mut output).with_context(|| {
-            let errors = std::fs::read_to_string(home.join("stderr")).unwrap_or_default();
-            format!("start the clients of mqadmin: {errors}")
-        })?;
-        let commands = after(&mut output, "COMMANDS ")?;
+        let mut command = Java::mqadmin()?.command("Driver", home, &properties)?;
+        command.env("ROCKETMQ_HOME", home).current_dir(home);
+        let program = Dialogue::spawn(&mut command, &home.join("stderr"))?;
+        let scene = read_scene(&program).context("start the clients of mqadmin")?;
+        let commands = after(&program, "COMMANDS ", SILENT_MAX)?;
         Ok(Self {
-            process,
-            input,
-            output,
+            program,
             scene,
             commands: commands.split(' ').map(str::to_owned).collect(),
         })
@@ -94,21 +79,22 @@ impl Mqadmin {
 
     /// Runs a command with its arguments.
     pub fn run(&mut self, seconds: u32, words: &[String]) -> Result<Run> {
-        writeln!(self.input, "{seconds}\t{}", words.join("\t"))?;
-        self.input.flush()?;
-        after(&mut self.output, "BEGIN")?;
+        self.program.tell(&format!("{seconds}\t{}", words.join("\t")))?;
+        let limit = Duration::from_secs(seconds.into()) + SILENT_MAX;
+        after(&self.program, "BEGIN", limit).with_context(|| format!("{words:?}"))?;
         let mut printed = String::new();
         loop {
-            let mut line = String::new();
-            if self.output.read_line(&mut line)? == 0 {
-                bail!("the program ended with {words:?}: {printed}");
-            }
+            let line = self
+                .program
+                .line(SILENT_MAX)
+                .with_context(|| format!("{words:?}: {printed}"))?;
             let end = match line.trim_end() {
                 "END done" => End::Done,
                 "END failed" => End::Failed,
                 "END running" => End::Running,
                 _ => {
                     printed.push_str(&line);
+                    printed.push('\n');
                     continue;
                 }
             };
@@ -118,20 +104,16 @@ impl Mqadmin {
 }
 
 /// The rest of the next line that begins like this.
-fn after(output: &mut impl std::io::BufRead, start: &str) -> Result<String> {
+fn after(program: &Dialogue, start: &str, limit: Duration) -> Result<String> {
     loop {
-        let mut line = String::new();
-        if output.read_line(&mut line)? == 0 {
-            bail!("the program ended before {start:?}");
-        }
-        if let Some(rest) = line.trim_end_matches('\n').strip_prefix(start) {
+        if let Some(rest) = program.line(limit)?.strip_prefix(start) {
             return Ok(rest.to_owned());
         }
     }
 }
 
-fn read_scene(output: &mut impl std::io::BufRead) -> Result<Scene> {
-    let told = after(output, "SCENE ")?;
+fn read_scene(program: &Dialogue) -> Result<Scene> {
+    let told = after(program, "SCENE ", SILENT_MAX)?;
     let words: Vec<&str> = told.split('\t').collect();
     let [unique_key, message_id, queue, offset, consumer] = words[..] else {
         bail!("{told:?} does not describe the scene");
@@ -143,13 +125,4 @@ fn read_scene(output: &mut impl std::io::BufRead) -> Result<Scene> {
         offset: offset.to_owned(),
         consumer: consumer.to_owned(),
     })
-}
-
-impl Drop for Mqadmin {
-    fn drop(&mut self) {
-        if matches!(self.process.try_wait(), Ok(None)) {
-            // Ours, and must not outlive the test.
-            let _ = fault::kill(&mut self.process);
-        }
-    }
 }

@@ -1,15 +1,13 @@
 //! Official push consumers that pop: the program `PopConsumers` of `e2e/java` and what it tells.
 
-use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::{Child, Stdio};
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use parking_lot::Mutex;
 
-use crate::fault;
-use crate::java::{self, Java};
+use crate::client_process::{ClientProcess, start_patiently};
+use crate::java::Java;
 
 /// A message as a listener got it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,39 +31,30 @@ struct Told {
 
 /// Members of one consumer group, in one process; dropping it ends them.
 pub struct PopConsumers {
-    process: Child,
+    _process: ClientProcess,
     told: Arc<Mutex<Told>>,
 }
 
 impl PopConsumers {
     /// Starts the members; returns once all run.
     pub fn start(java: &Java, home: &Path, properties: &[(&str, String)]) -> Result<Self> {
-        java::start_patiently("PopConsumers", || Self::launch(java, home, properties))
+        start_patiently("PopConsumers", || Self::launch(java, home, properties))
     }
 
     fn launch(java: &Java, home: &Path, properties: &[(&str, String)]) -> Result<Self> {
-        std::fs::create_dir_all(home)?;
-        let errors = home.join("pop-consumers.stderr");
-        let mut process = java
-            .command("PopConsumers", home, properties)?
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(std::fs::File::create(&errors)?)
-            .spawn()
-            .context("run java")?;
-        let output = process.stdout.take().context("output of java")?;
+        let mut command = java.command("PopConsumers", home, properties)?;
         let told = Arc::new(Mutex::new(Told::default()));
         let shared = Arc::clone(&told);
-        std::thread::spawn(move || {
-            for line in BufReader::new(output).lines().map_while(Result::ok) {
-                let mut told = shared.lock();
-                told.started |= line == "started";
-                told.got.extend(parse(&line));
-            }
-        });
-        let mut consumers = Self { process, told };
-        java::await_start(&mut consumers.process, &errors, || consumers.told.lock().started)?;
-        Ok(consumers)
+        let mut process = ClientProcess::spawn(&mut command, &home.join("pop-consumers.stderr"), move |line| {
+            let mut told = shared.lock();
+            told.started |= line == "started";
+            told.got.extend(parse(&line));
+        })?;
+        process.await_start(|| told.lock().started)?;
+        Ok(Self {
+            _process: process,
+            told,
+        })
     }
 
     /// All that the listeners got so far, in order.
@@ -76,13 +65,6 @@ impl PopConsumers {
     /// [`PopConsumers::got`] without the first so many.
     pub fn got_since(&self, seen: usize) -> Vec<Got> {
         self.told.lock().got[seen..].to_vec()
-    }
-}
-
-impl Drop for PopConsumers {
-    fn drop(&mut self) {
-        // Ours, and must not outlive the test.
-        let _ = fault::kill(&mut self.process);
     }
 }
 

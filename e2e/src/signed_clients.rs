@@ -1,16 +1,15 @@
 //! Official clients with credentials of all kinds: the program `SignedClients` of `e2e/java`, the one in `e2e/go`, and what they
 //! tell.
 
-use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use parking_lot::Mutex;
 
-use crate::fault;
+use crate::client_process::ClientProcess;
 use crate::java::Java;
 use crate::process::build_folder;
 use crate::wait;
@@ -23,8 +22,7 @@ const DONE_WITHIN: Duration = Duration::from_secs(60);
 pub struct SignedClients {
     /// Which client it is.
     pub name: String,
-    process: Child,
-    input: ChildStdin,
+    process: ClientProcess,
     told: Arc<Mutex<Vec<String>>>,
 }
 
@@ -66,27 +64,13 @@ impl SignedClients {
     }
 
     fn start(name: &str, home: &Path, mut command: Command) -> Result<Self> {
-        std::fs::create_dir_all(home)?;
-        let errors = std::fs::File::create(home.join("signed-clients.stderr"))?;
-        let mut process = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(errors)
-            .spawn()
-            .with_context(|| format!("{command:?}"))?;
-        let input = process.stdin.take().context("its input")?;
-        let output = process.stdout.take().context("its output")?;
         let told = Arc::new(Mutex::new(Vec::new()));
         let shared = Arc::clone(&told);
-        std::thread::spawn(move || {
-            for line in BufReader::new(output).lines().map_while(Result::ok) {
-                shared.lock().push(line);
-            }
-        });
+        let hear = move |line| shared.lock().push(line);
+        let process = ClientProcess::spawn(&mut command, &home.join("signed-clients.stderr"), hear)?;
         Ok(Self {
             name: name.to_owned(),
             process,
-            input,
             told,
         })
     }
@@ -101,7 +85,7 @@ impl SignedClients {
                 .collect()
         };
         let before = outcomes(&self.told.lock()).len();
-        writeln!(self.input, "send {credentials}")?;
+        self.process.tell(&format!("send {credentials}"))?;
         wait::until("a client sends", DONE_WITHIN, || {
             Ok(outcomes(&self.told.lock()).into_iter().nth(before))
         })
@@ -109,7 +93,7 @@ impl SignedClients {
 
     /// Starts a consumer as a user.
     pub fn consume(&mut self, credentials: &str) -> Result<()> {
-        writeln!(self.input, "consume {credentials}")?;
+        self.process.tell(&format!("consume {credentials}"))?;
         let started = format!("consuming {credentials}");
         wait::until("a consumer starts", DONE_WITHIN, || {
             Ok(self.told.lock().contains(&started).then_some(()))
@@ -127,12 +111,5 @@ impl SignedClients {
     pub fn got(&self, credentials: &str) -> usize {
         let prefix = format!("got {credentials} ");
         self.told.lock().iter().filter(|line| line.starts_with(&prefix)).count()
-    }
-}
-
-impl Drop for SignedClients {
-    fn drop(&mut self) {
-        // Ours, and must not outlive the test.
-        let _ = fault::kill(&mut self.process);
     }
 }

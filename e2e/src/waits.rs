@@ -2,27 +2,21 @@
 //! wait, `Retries` for those consumed in vain, `Ways` for many ways to consume the same.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::path::Path;
-use std::process::{Child, ChildStdin, Stdio};
-use std::sync::mpsc::{Receiver, channel};
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
 
+use crate::client_process::{Dialogue, STARTED_WITHIN, start_patiently};
 use crate::cluster::Cluster;
-use crate::fault;
-use crate::java::{self, Java};
+use crate::java::Java;
 use crate::moves;
 use crate::progress;
 
 /// Between two disturbances: messages come and go in each state of the cluster, and some become due amid each change.
 const UNDISTURBED: Duration = Duration::from_secs(2);
 const ROUNDS: usize = 4;
-/// Official clients do not start while the node that they ask first is down: nothing may happen to one before.
-const STARTED_WITHIN: Duration = Duration::from_secs(60);
 
 /// Kills the nodes before number `stays` in turn, and starts each again; how many Raft groups lost their leader by it.
 pub fn kill_in_turn(cluster: &mut Cluster, stays: usize) -> Result<usize> {
@@ -61,12 +55,8 @@ pub fn drain_and_refill(cluster: &Cluster, group: &str, limit: Duration) -> Resu
     Ok(())
 }
 
-/// One run of it.
-pub struct Waits {
-    process: Child,
-    input: ChildStdin,
-    lines: Receiver<String>,
-}
+/// One run of a program.
+pub struct Waits(Dialogue);
 
 /// What nothing excuses.
 const BROKEN_PROMISES: [&str; 6] = ["missing", "doubled", "early", "unwanted", "disordered", "wrong"];
@@ -108,7 +98,7 @@ fn figures(line: &str) -> Result<Figures> {
 }
 
 impl Waits {
-    /// Starts a program with clients that know these nodes.
+    /// Starts a program with clients that know these nodes. Returns once they run: they do not start while a node is down.
     pub fn start(
         program: &str,
         java: &Java,
@@ -118,7 +108,6 @@ impl Waits {
         further: &[(&str, &str)],
     ) -> Result<Self> {
         let home = cluster.folder().join(format!("{program}-{topic}-{}", java.version));
-        std::fs::create_dir_all(&home)?;
         let name_servers = nodes
             .iter()
             .map(|node| format!("127.0.0.1:{}", cluster.nodes()[*node].ports.name_server));
@@ -128,35 +117,17 @@ impl Waits {
             ("group", format!("{topic}-{}", java.version.replace('.', "-"))),
         ];
         properties.extend(further.iter().map(|(name, value)| (*name, (*value).to_owned())));
-        java::start_patiently(program, || Self::launch(program, java, &home, &properties))
-    }
-
-    fn launch(program: &str, java: &Java, home: &Path, properties: &[(&str, String)]) -> Result<Self> {
-        let mut process = java
-            .command(program, home, properties)?
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(std::fs::File::create(home.join("stderr"))?)
-            .spawn()
-            .context("run java")?;
-        let input = process.stdin.take().context("input of java")?;
-        let output = process.stdout.take().context("output of java")?;
-        let (told, lines) = channel();
-        std::thread::spawn(move || {
-            for line in BufReader::new(output).lines().map_while(Result::ok) {
-                if told.send(line).is_err() {
-                    return;
-                }
-            }
-        });
-        let program = Self { process, input, lines };
-        program.line("started", STARTED_WITHIN)?;
-        Ok(program)
+        start_patiently(program, || {
+            let mut command = java.command(program, &home, &properties)?;
+            let run = Self(Dialogue::spawn(&mut command, &home.join("stderr"))?);
+            run.line("started", STARTED_WITHIN)?;
+            Ok(run)
+        })
     }
 
     /// Ends its sends, if they do not end by themselves.
     pub fn stop_sending(&mut self) -> Result<()> {
-        writeln!(self.input, "stop").context("tell the program")
+        self.0.tell("stop")
     }
 
     /// Waits until all is sent.
@@ -192,23 +163,16 @@ impl Waits {
 
     /// The next line that begins with this word; `others` gets the lines before it.
     fn lines_until(&self, first: &str, limit: Duration, mut others: impl FnMut(&str) -> Result<()>) -> Result<String> {
-        let begin = std::time::Instant::now();
-        while let Some(left) = limit.checked_sub(begin.elapsed()) {
-            let line = self.lines.recv_timeout(left).context("a line of the program")?;
+        let begin = Instant::now();
+        loop {
+            let left = limit.checked_sub(begin.elapsed());
+            let line = self
+                .0
+                .line(left.with_context(|| format!("no line {first} within {limit:?}"))?)?;
             if line.split(' ').next() == Some(first) {
                 return Ok(line);
             }
             others(&line)?;
-        }
-        bail!("no line {first} within {limit:?}")
-    }
-}
-
-impl Drop for Waits {
-    fn drop(&mut self) {
-        if matches!(self.process.try_wait(), Ok(None)) {
-            // Ours, and must not outlive the test.
-            let _ = fault::kill(&mut self.process);
         }
     }
 }

@@ -17,6 +17,7 @@ use flotilla_e2e::java::{Java, VERSIONS};
 use flotilla_e2e::load_run::LoadRun;
 use flotilla_e2e::moves::{self, Moved};
 use flotilla_e2e::progress;
+use flotilla_e2e::samples::median;
 use flotilla_e2e::settings::setting;
 use flotilla_e2e::wait;
 
@@ -66,10 +67,7 @@ impl Totals {
 }
 
 fn median_and_most(values: &[u64]) -> (u64, u64) {
-    let mut sorted = values.to_vec();
-    sorted.sort_unstable();
-    let median = sorted.get(sorted.len() / 2).copied().unwrap_or(0);
-    (median, sorted.last().copied().unwrap_or(0))
+    (median(values), values.iter().copied().max().unwrap_or(0))
 }
 
 /// How many queues each Raft group has.

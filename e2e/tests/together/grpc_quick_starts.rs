@@ -6,6 +6,8 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use anyhow::ensure;
+use flotilla_e2e::client_process::start_patiently;
 use flotilla_e2e::command::succeeds;
 use flotilla_e2e::fault;
 use flotilla_e2e::grpc_clients::{Language, Program};
@@ -36,13 +38,16 @@ impl Drop for Standalone {
     }
 }
 
-/// What the program printed; it has to end well.
+/// What the program printed; it has to end well. The manual's lines keep the clients' limit of 3 s for a first request.
 fn output(command: &mut Command, home: &Path) -> String {
-    let output = command.env("HOME", home).output().expect("it starts");
-    let text = |bytes| String::from_utf8(bytes).expect("text");
-    let (out, errors) = (text(output.stdout), text(output.stderr));
-    assert!(output.status.success(), "{command:?}: {out}{errors}");
-    out
+    let name = command.get_program().display().to_string();
+    let printed = start_patiently(&name, || {
+        let output = command.env("HOME", home).output()?;
+        let (out, errors) = (String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?);
+        ensure!(output.status.success(), "{out}{errors}");
+        Ok(out)
+    });
+    printed.expect(&name)
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use anyhow::Result;
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::resources::{Usage, mib};
+use flotilla_e2e::samples::median;
 
 /// What a node may grow by for what it knows of more messages, whatever else it holds.
 const GROWTH_BYTES_MAX: u64 = 64 << 20;
@@ -51,12 +52,6 @@ impl Memory {
     pub fn is_flat(&self) -> bool {
         self.growth_bytes().is_none_or(|bytes| bytes <= GROWTH_BYTES_MAX)
     }
-}
-
-fn median(values: &[u64]) -> u64 {
-    let mut sorted = values.to_vec();
-    sorted.sort_unstable();
-    sorted[sorted.len() / 2]
 }
 
 #[test]

@@ -1,0 +1,166 @@
+//! A program with official clients as a process: it takes lines on its input and tells lines on its output.
+
+use std::fs::{self, File};
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use parking_lot::Mutex;
+
+use crate::{fault, progress, wait};
+
+/// How long a program's clients may take until they run.
+pub const STARTED_WITHIN: Duration = Duration::from_secs(60);
+const STARTS_MAX: usize = 3;
+/// Lines of a stack trace in an error: the first ones name the cause.
+const TRACE_LINES_MAX: usize = 12;
+
+/// A running program; dropping it ends it.
+pub struct ClientProcess {
+    process: Child,
+    input: Mutex<Option<ChildStdin>>,
+    errors: PathBuf,
+    is_java: bool,
+}
+
+impl ClientProcess {
+    /// Starts the program. A thread calls `hear` with each line of its output; its standard error goes to the file `errors`.
+    pub fn spawn(command: &mut Command, errors: &Path, hear: impl FnMut(String) + Send + 'static) -> Result<Self> {
+        fs::create_dir_all(errors.parent().context("a folder for errors")?)?;
+        let mut process = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(File::create(errors)?)
+            .spawn()
+            .with_context(|| format!("run {}", command.get_program().display()))?;
+        let output = process.stdout.take().context("its output")?;
+        std::thread::spawn(move || BufReader::new(output).lines().map_while(Result::ok).for_each(hear));
+        Ok(Self {
+            input: Mutex::new(process.stdin.take()),
+            process,
+            errors: errors.to_owned(),
+            is_java: command.get_program() == "java",
+        })
+    }
+
+    pub fn tell(&self, line: &str) -> Result<()> {
+        let mut input = self.input.lock();
+        let input = input.as_mut().context("its input is closed")?;
+        writeln!(input, "{line}").with_context(|| format!("tell {line:?}: {}", self.errors()))
+    }
+
+    pub fn close_input(&self) {
+        drop(self.input.lock().take());
+    }
+
+    /// Waits until the program has said that its clients run.
+    pub fn await_start(&mut self, has_started: impl Fn() -> bool) -> Result<()> {
+        let ended = wait::until("the clients start", STARTED_WITHIN, || match has_started() {
+            true => Ok(Some(None)),
+            false => Ok(self.process.try_wait()?.map(Some)),
+        });
+        match ended.map_err(|error| self.silent(error))? {
+            Some(status) => bail!("the program ended with {status}: {}", self.errors()),
+            None => Ok(()),
+        }
+    }
+
+    pub fn await_end(&mut self, limit: Duration) -> Result<ExitStatus> {
+        let status = wait::until("the program ends", limit, || Ok(self.process.try_wait()?));
+        status.map_err(|error| self.silent(error))
+    }
+
+    /// The beginning of what the program wrote to its standard error.
+    fn errors(&self) -> String {
+        let errors = fs::read_to_string(&self.errors).unwrap_or_default();
+        errors.lines().take(TRACE_LINES_MAX).collect::<Vec<_>>().join("\n")
+    }
+
+    /// Adds to the error of a wait where the program hangs, as far as that can be seen.
+    fn silent(&self, error: anyhow::Error) -> anyhow::Error {
+        let main = self.is_java.then(|| main_thread(self.process.id())).flatten();
+        anyhow!("{error:#}\n{}\n{}", main.unwrap_or_default(), self.errors())
+    }
+}
+
+impl Drop for ClientProcess {
+    fn drop(&mut self) {
+        // Ours, and must not outlive the test.
+        let _ = fault::kill(&mut self.process);
+    }
+}
+
+/// The top of the stack of a JVM's main thread.
+fn main_thread(process: u32) -> Option<String> {
+    let dump = Command::new("timeout")
+        .args(["20", "jstack", &process.to_string()])
+        .output();
+    let dump = String::from_utf8(dump.ok()?.stdout).ok()?;
+    let main = dump.split("\n\n").find(|thread| thread.starts_with("\"main\""))?;
+    Some(main.lines().take(TRACE_LINES_MAX).collect::<Vec<_>>().join("\n"))
+}
+
+/// A running program whose lines are read one by one.
+pub struct Dialogue {
+    process: ClientProcess,
+    lines: Receiver<String>,
+}
+
+impl Dialogue {
+    /// See [`ClientProcess::spawn`].
+    pub fn spawn(command: &mut Command, errors: &Path) -> Result<Self> {
+        let (told, lines) = channel();
+        // A send fails only after the dialogue was dropped.
+        let process = ClientProcess::spawn(command, errors, move |line| drop(told.send(line)))?;
+        Ok(Self { process, lines })
+    }
+
+    pub fn tell(&self, line: &str) -> Result<()> {
+        self.process.tell(line)
+    }
+
+    /// The program's next line.
+    pub fn line(&self, limit: Duration) -> Result<String> {
+        self.lines.recv_timeout(limit).map_err(|error| match error {
+            RecvTimeoutError::Disconnected => anyhow!("the program ended: {}", self.process.errors()),
+            RecvTimeoutError::Timeout => self.process.silent(anyhow!("no line of the program within {limit:?}")),
+        })
+    }
+}
+
+/// An official client ends its program if its first request for a route fails, as it does when the machine stalls for 3 s.
+/// So a program gets several starts.
+pub fn start_patiently<T>(program: &str, mut start: impl FnMut() -> Result<T>) -> Result<T> {
+    for _ in 1..STARTS_MAX {
+        match start() {
+            Err(error) => progress::line(format!("{program} is started again: {error:#}")),
+            started => return started,
+        }
+    }
+    start()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_program_that_ends_or_is_silent_gives_an_error_with_what_it_wrote() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut command = Command::new("sh");
+        command.args(["-c", "echo trouble >&2; echo ready; read word; echo got $word"]);
+        let dialogue = Dialogue::spawn(&mut command, &folder.path().join("errors")).unwrap();
+        let failure = |limit| dialogue.line(limit).unwrap_err().to_string();
+        assert_eq!(dialogue.line(STARTED_WITHIN).unwrap(), "ready");
+        assert_eq!(
+            failure(Duration::from_millis(1)),
+            "no line of the program within 1ms\n\ntrouble"
+        );
+        dialogue.tell("it").unwrap();
+        assert_eq!(dialogue.line(STARTED_WITHIN).unwrap(), "got it");
+        assert_eq!(failure(STARTED_WITHIN), "the program ended: trouble");
+    }
+}
