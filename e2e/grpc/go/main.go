@@ -20,6 +20,8 @@ import (
 
 var (
 	ending atomic.Bool
+	// How many clients are starting.
+	starting atomic.Int32
 	// Names of tasks that are to send no more.
 	stopped sync.Map
 )
@@ -78,6 +80,8 @@ func (t task) start(client startable) error {
 	if t.has("timeout") {
 		client.SetRequestTimeout(time.Duration(t.number("timeout")) * time.Second)
 	}
+	starting.Add(1)
+	defer starting.Add(-1)
 	return client.Start()
 }
 
@@ -273,15 +277,15 @@ func receive(t task, consumer rocketmq.SimpleConsumer) error {
 }
 
 // While the client tries to reach a dead node, for 5 s unless told otherwise, none of its other calls begins, and they time out
-// after 5 s: it would not hear that its queues are elsewhere. Where no node dies it keeps the 5 s: dozens of its clients start
-// at once there. And by itself it sends no more than 2 MiB.
+// after 5 s: it would not hear that its queues are elsewhere. It keeps the 5 s where no node dies, and while a client starts: a
+// start fails with its first slow handshake. And by itself it sends no more than 2 MiB.
 func changeConnections() {
-	dial := 5 * time.Second
-	if os.Getenv("NODES_DIE") != "" {
-		dial = time.Second
-	}
 	connect := rocketmq.NewRpcClient
 	rocketmq.NewRpcClient = func(target string, options ...rocketmq.RpcClientOption) (rocketmq.RpcClient, error) {
+		dial := 5 * time.Second
+		if os.Getenv("NODES_DIE") != "" && starting.Load() == 0 {
+			dial = time.Second
+		}
 		ours := rocketmq.WithRpcClientConnOption(rocketmq.WithDialTimeout(dial), rocketmq.WithMaxCallSendMsgSize(8<<20))
 		return connect(target, append(options, ours)...)
 	}

@@ -499,6 +499,7 @@ impl Load {
         group(cluster, &topic, &topic, &json!({}))?;
         let verb = client.language.consumer();
         client.tell(&format!("{verb} as=consumer topic={topic} group={topic}"))?;
+        client.await_told("consumer", "ready", 1, SOON)?;
         client.tell(&format!("send as=producer topic={topic} count={MESSAGES} pause=60"))?;
         client.await_told("producer", "sent", 20, SOON)
     }
