@@ -105,7 +105,7 @@ public final class Load {
                 for (Thread sender : senders) {
                     sender.join();
                 }
-                print(counts());
+                printCounts();
                 print("stopped");
             }
         }
@@ -118,7 +118,7 @@ public final class Load {
         synchronized (history) {
             history.close();
         }
-        print(counts());
+        printCounts();
         print("done");
     }
 
@@ -181,7 +181,7 @@ public final class Load {
 
     private void report() {
         while (true) {
-            print(counts());
+            printCounts();
             try {
                 Thread.sleep(200);
             } catch (InterruptedException e) {
@@ -190,8 +190,9 @@ public final class Load {
         }
     }
 
-    private String counts() {
-        return "acked " + acked + " unknown " + unknown + " failed " + failed + " received " + received;
+    /** Reads and prints under one lock, so that older counts do not follow newer ones. */
+    private synchronized void printCounts() {
+        print("acked " + acked + " unknown " + unknown + " failed " + failed + " received " + received);
     }
 
     private static synchronized void print(String line) {

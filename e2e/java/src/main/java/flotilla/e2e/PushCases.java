@@ -17,6 +17,8 @@ import org.apache.rocketmq.client.consumer.listener.MessageListenerOrderly;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.selector.SelectMessageQueueByHash;
 import org.apache.rocketmq.common.message.MessageExt;
+import org.apache.rocketmq.remoting.RPCHook;
+import org.apache.rocketmq.remoting.protocol.RemotingCommand;
 
 /** DefaultMQPushConsumer alone in its group: concurrent, orderly, broadcasting, filtered, waiting, failing. */
 final class PushCases {
@@ -260,18 +262,42 @@ final class PushCases {
         inbox.expectExactly(bodies, ARRIVAL_MS);
     }
 
+    /** Counts the heartbeats that the creating thread sends. */
+    private static final class OwnHeartbeats implements RPCHook {
+        private static final int HEART_BEAT = 34;
+        private final Thread owner = Thread.currentThread();
+        int count;
+
+        @Override
+        public void doBeforeRequest(String address, RemotingCommand request) {
+            if (request.getCode() == HEART_BEAT && Thread.currentThread() == owner) {
+                count++;
+            }
+        }
+
+        @Override
+        public void doAfterResponse(String address, RemotingCommand request, RemotingCommand response) {
+        }
+    }
+
     /** Its pulls wait at the broker when it changes its mind. */
     private static void moreTags(World world) throws Exception {
         int queues = 4;
         String topic = world.topic(queues);
         DefaultMQProducer producer = world.producer();
         Inbox inbox = new Inbox();
-        DefaultMQPushConsumer consumer = world.recording(world.group(), topic, "y", inbox);
+        OwnHeartbeats heartbeats = new OwnHeartbeats();
+        DefaultMQPushConsumer consumer = world.recording(world.pushConsumer(world.group(), heartbeats), topic, "y", inbox);
         GroupCases.awaitQueues(consumer, topic, queues);
         List<String> expected = send(producer, topic, "y", "before", 2 * queues);
         inbox.expectExactly(expected, ARRIVAL_MS);
         Expect.always("quiet", 500, () -> inbox.size() == expected.size());
-        consumer.subscribe(topic, "y || z");
+        int before = heartbeats.count;
+        // The client skips the heartbeat of a new subscription while its timer sends one.
+        Expect.eventually("the client tells its subscription", ARRIVAL_MS, () -> {
+            consumer.subscribe(topic, "y || z");
+            return heartbeats.count > before;
+        });
         expected.addAll(send(producer, topic, "z", "after", 2 * queues));
         expected.addAll(send(producer, topic, "y", "after as before", 2 * queues));
         inbox.expectExactly(expected, ARRIVAL_MS);

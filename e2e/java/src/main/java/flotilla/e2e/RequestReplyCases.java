@@ -39,7 +39,7 @@ final class RequestReplyCases {
             for (MessageExt message : messages) {
                 try {
                     Message reply = MessageUtil.createReplyMessage(message, ("re: " + Inbox.body(message)).getBytes(StandardCharsets.UTF_8));
-                    producer.send(reply, 3_000);
+                    producer.send(reply);
                 } catch (Exception e) {
                     return ConsumeConcurrentlyStatus.RECONSUME_LATER;
                 }

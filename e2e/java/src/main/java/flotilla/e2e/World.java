@@ -81,7 +81,11 @@ final class World implements AutoCloseable {
 
     /** Starts a concurrent push consumer that records what it gets. */
     DefaultMQPushConsumer recording(String group, String topic, String expression, Inbox inbox) throws Exception {
-        DefaultMQPushConsumer consumer = pushConsumer(group);
+        return recording(pushConsumer(group), topic, expression, inbox);
+    }
+
+    DefaultMQPushConsumer recording(DefaultMQPushConsumer consumer, String topic, String expression, Inbox inbox)
+        throws Exception {
         consumer.subscribe(topic, expression);
         consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
             messages.forEach(inbox::add);
