@@ -17,6 +17,11 @@ pub fn three() -> Cluster {
     Cluster::start(3).expect("three nodes start")
 }
 
+/// Three nodes as processes, for a test that kills none.
+pub fn steady_three() -> Cluster {
+    Cluster::steady(3).expect("three nodes start")
+}
+
 /// One process.
 pub fn one() -> Cluster {
     Cluster::standalone().expect("the process starts")

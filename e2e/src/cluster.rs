@@ -63,6 +63,11 @@ impl Cluster {
         Shape::of(nodes).start()
     }
 
+    /// As [`Cluster::start`], for a test that kills nothing: a busy machine deposes no leader.
+    pub fn steady(nodes: usize) -> Result<Self> {
+        Shape::of(nodes).steady_leaders().start()
+    }
+
     fn of(shape: Shape, program: Option<&Path>) -> Result<Self> {
         let mut cluster = Self {
             folder: Some(tempfile::Builder::new().prefix("flotilla-e2e-").tempdir()?),

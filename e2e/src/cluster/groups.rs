@@ -48,7 +48,7 @@ impl Cluster {
                 // Raft groups that are to end stay until their messages are gone.
                 ensure!(view.len() >= groups, "there are {view:?}");
                 let places = view.iter().map(|(group, leader)| {
-                    let place = leader.as_ref().and_then(|leader| self.place(leader));
+                    let place = leader.as_ref().and_then(|leader| self.running_place(leader));
                     Some((group.clone(), place?))
                 });
                 Ok(places.collect())
@@ -87,20 +87,33 @@ impl Cluster {
             let [Some(leader)] = leaders.as_slice() else {
                 return Ok(None);
             };
-            Ok(self.place(leader))
+            Ok(self.running_place(leader))
+        })
+    }
+
+    /// Until the election all nodes may still name a leader that is dead.
+    fn running_place(&self, name: &str) -> Option<usize> {
+        self.place(name).filter(|place| self.is_running(*place))
+    }
+
+    /// Has this node lead the group.
+    pub fn transfer_leadership(&self, group: &str, node: usize) -> Result<()> {
+        wait::until(&format!("node {node} leads {group}"), READY, || {
+            let leader = self.leader(group)?;
+            if leader != node {
+                let wanted = json!({ "node": self.nodes()[node].name });
+                self.http(leader).post(&format!("/v1/groups/{group}/leader"), &wanted)?;
+            }
+            Ok((leader == node).then_some(()))
         })
     }
 
     /// As [`Cluster::leader`], for a test that kills the leader and needs the first node: that one hands the group over.
     pub fn leader_but_first(&self, group: &str) -> Result<usize> {
-        wait::until("another leader than the first node", READY, || {
-            let leader = self.leader(group)?;
-            if leader == 0 {
-                let wanted = json!({ "node": self.nodes()[1].name });
-                self.http(0).post(&format!("/v1/groups/{group}/leader"), &wanted)?;
-            }
-            Ok((leader != 0).then_some(leader))
-        })
+        match self.leader(group)? {
+            0 => self.transfer_leadership(group, 1).map(|()| 1),
+            leader => Ok(leader),
+        }
     }
 
     /// The Raft group that owns a queue.
@@ -122,6 +135,10 @@ impl Cluster {
     pub fn await_alike(&self, limit: Duration) -> Result<()> {
         for group in self.groups()? {
             let digests = wait::until(&format!("a digest of every replica of {group}"), limit, || {
+                // An empty Raft group that is to end may do so meanwhile.
+                if !self.groups()?.contains(&group) {
+                    return Ok(Some(Vec::new()));
+                }
                 let digests = self.any_http()?.digests(&group)?;
                 let complete = digests.len() == self.shape.replicas;
                 Ok((complete && digests.iter().all(|digest| digest.index == digests[0].index)).then_some(digests))

@@ -2,8 +2,10 @@
 //! so and changes nothing.
 
 use anyhow::ensure;
-use flotilla_e2e::admin::{EMPTY, SOON, all, ask, at, found, get, is_problem, one, owner, queues, send, three, topics};
-use flotilla_e2e::cluster::{CLUSTER_NAME, Cluster, Shape};
+use flotilla_e2e::admin::{
+    EMPTY, SOON, all, ask, at, found, get, is_problem, one, owner, queues, send, steady_three, topics,
+};
+use flotilla_e2e::cluster::{CLUSTER_NAME, Cluster};
 use flotilla_e2e::http::{Answer, Http};
 use flotilla_e2e::process::Node;
 use flotilla_e2e::wait;
@@ -45,7 +47,7 @@ fn a_fresh_process_is_healthy_and_has_metrics() {
 
 #[test]
 fn three_fresh_nodes_are_healthy_and_describe_one_cluster() {
-    let cluster = Shape::of(3).steady_leaders().start().expect("three nodes start");
+    let cluster = steady_three();
     assert_healthy_when_fresh(&cluster);
     let leaders = cluster.leaders().expect("leaders");
     let groups: Vec<Value> = leaders.keys().map(|group| json!(group)).collect();
@@ -100,7 +102,7 @@ fn three_fresh_nodes_are_healthy_and_describe_one_cluster() {
 
 #[test]
 fn a_topic_is_created_changed_and_deleted_for_all_nodes_at_once() {
-    let cluster = three();
+    let cluster = steady_three();
     let nodes = all(&cluster);
     let path = "/v1/topics/orders";
     let epoch = |answer: &Answer| answer.header("flotilla-epoch").parse::<u64>().expect("epoch");
@@ -197,7 +199,7 @@ fn what_is_wrong_with_a_request_is_told_in_a_problem_document_and_changes_nothin
 
 #[test]
 fn a_message_sent_at_a_follower_is_found_the_same_at_every_node() {
-    let cluster = three();
+    let cluster = steady_three();
     let nodes = all(&cluster);
     nodes[0].create_topic("found", 2).expect("topic");
     let (group, leader) = owner(&cluster, "found", 1);
@@ -273,7 +275,7 @@ fn assert_equal_digests(http: &Http, group: &str) {
 
 #[test]
 fn leadership_goes_where_it_is_told_and_digests_stay_equal() {
-    let cluster = three();
+    let cluster = steady_three();
     let nodes = all(&cluster);
     nodes[0].create_topic("moves", 1).expect("topic");
     let group = owner(&cluster, "moves", 0).0;

@@ -90,10 +90,15 @@ fn run(cluster: &Cluster) -> Result<()> {
     let (mut sender, _) = start(cluster, VERSIONS[0], "sender", 4)?;
     sender.await_more_acks(ACKS, SHARED_WITHIN)?;
     sender.stop_sending(SHARED_WITHIN)?;
-    let acked = sender.state().acked;
+    let (sent, mut client) = (sender.state(), cluster.client(0)?);
+    let ends = (0..QUEUES).map(|queue| Ok(u64::try_from(client.max_offset(TOPIC, queue)?)?));
+    let stored = ends.sum::<Result<u64>>()?;
+    // A send that timed out may be stored.
+    let possible = sent.acked..=sent.acked + sent.unknown;
+    ensure!(possible.contains(&stored), "{stored} are stored of {sent:?}");
     let all = || consumers.iter().map(|(load, _)| load.state().received).sum::<u64>();
     wait::until("everything is consumed", CONSUMED_WITHIN, || {
-        Ok((all() >= acked).then_some(()))
+        Ok((all() >= stored).then_some(()))
     })?;
     sender.exit(SHARED_WITHIN)?;
     let mut owners: BTreeMap<u64, BTreeSet<usize>> = BTreeMap::new();
@@ -109,8 +114,8 @@ fn run(cluster: &Cluster) -> Result<()> {
         }
     }
     let shares = [0, 1].map(|place| owners.values().filter(|owners| owners.contains(&place)).count());
-    progress::line(format!("{acked} messages consumed once, queues shared {shares:?}"));
-    ensure!(once.len() as u64 == acked, "{} of {acked} consumed", once.len());
+    progress::line(format!("{stored} messages consumed once, queues shared {shares:?}"));
+    ensure!(once.len() as u64 == stored, "{} of {stored} consumed", once.len());
     ensure!(owners.len() == QUEUES as usize, "queues with messages: {owners:?}");
     ensure!(
         owners.values().all(|owners| owners.len() == 1),
@@ -122,6 +127,6 @@ fn run(cluster: &Cluster) -> Result<()> {
 
 #[test]
 fn both_lines_share_the_queues_of_one_group_and_consume_every_message_once() {
-    let cluster = Cluster::start(3).expect("three nodes start");
+    let cluster = Cluster::steady(3).expect("three nodes start");
     run(&cluster).expect("the run completes");
 }

@@ -99,7 +99,7 @@ fn replies_follow(cluster: &Cluster, client: &str) -> bool {
 
 #[test]
 fn clients_are_reached_over_whichever_node_they_are_connected_to() {
-    let cluster = Cluster::start(3).expect("three nodes start");
+    let cluster = Cluster::steady(3).expect("three nodes start");
     cluster.http(0).create_topic(TOPIC, 1).expect("topic");
 
     // A new requester each time, so that none gets a reply that was left over.
@@ -149,7 +149,7 @@ fn clients_are_reached_over_whichever_node_they_are_connected_to() {
 
 #[test]
 fn groups_that_disagree_are_told_and_offsets_set_hold_against_what_consumers_say() {
-    let cluster = Cluster::start(3).expect("three nodes start");
+    let cluster = Cluster::steady(3).expect("three nodes start");
     let http = cluster.http(0);
     http.create_topic(TOPIC, 1).expect("topic");
     let (mut one, mut other) = (connect(&cluster, 0), connect(&cluster, 1));

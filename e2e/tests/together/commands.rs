@@ -1,6 +1,6 @@
 //! The commands of the `flotilla` program: what they print, their exit codes, and what they do to a cluster.
 
-use flotilla_e2e::admin::{GROUP, SOON, all, at, found, get, owner, send, three};
+use flotilla_e2e::admin::{GROUP, SOON, all, at, found, get, owner, send, steady_three};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::command::{fails, succeeds};
 use flotilla_e2e::wait;
@@ -25,7 +25,7 @@ fn await_lag(cluster: &Cluster, group: &str, topic: &str, lag: f64) {
 
 #[test]
 fn messages_are_produced_and_consumed_from_a_shell() {
-    let cluster = three();
+    let cluster = steady_three();
     cluster.http(0).create_topic("shell", 1).expect("topic");
     let ports = cluster.nodes()[(owner(&cluster, "shell", 0).1 + 1) % 3].ports;
     let (server, names) = (at(ports.remoting), at(ports.name_server));
@@ -88,7 +88,7 @@ fn messages_are_produced_and_consumed_from_a_shell() {
 
 #[test]
 fn a_cluster_is_looked_at_and_changed_from_a_shell() {
-    let cluster = three();
+    let cluster = steady_three();
     let leader = cluster.leader(GROUP).expect("leader");
     let next = &cluster.nodes()[(leader + 1) % 3];
     let admin = format!("admin --http {}", at(next.ports.http));

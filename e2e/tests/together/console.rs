@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use flotilla_e2e::admin::{EMPTY, SOON, ask, at, found, get, is_problem, one, queues, send, three, topics};
+use flotilla_e2e::admin::{EMPTY, SOON, ask, at, found, get, is_problem, one, queues, send, steady_three, topics};
 use flotilla_e2e::command::succeeds;
 use flotilla_e2e::consumer::Consumer;
 use flotilla_e2e::http::{Answer, Http};
@@ -247,7 +247,7 @@ impl Browser {
 
 #[test]
 fn forms_say_what_will_happen_and_then_have_it_happen() {
-    let cluster = three();
+    let cluster = steady_three();
     let http = cluster.http(0);
     let browser = Browser::at(cluster.nodes()[0].ports.http);
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 use flotilla_api::message_id;
 use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_e2e::admin::{at, get, send, three};
+use flotilla_e2e::admin::{at, get, send};
 use flotilla_e2e::browser::{Browser, DOWN, ENTER, SHOWN};
-use flotilla_e2e::cluster::Cluster;
+use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::command::succeeds;
 use flotilla_e2e::http::Http;
 use flotilla_e2e::wait;
@@ -309,7 +309,7 @@ fn address(cluster: &Cluster, node: usize) -> String {
 
 #[test]
 fn people_do_everything_by_mouse_or_keyboard_and_pages_outlive_leaders() {
-    let mut cluster = three();
+    let mut cluster = Shape::of(3).steady_leaders().start().expect("three nodes start");
     let http = cluster.http(0);
     http.create_topic("read", 1).expect("topic");
     let once = send(&http, "read", json!({ "body": "once" }));

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use flotilla_e2e::admin::{SOON, ask, send, three};
+use flotilla_e2e::admin::{SOON, ask, send, steady_three};
 use flotilla_e2e::client::Client;
 use flotilla_e2e::consumer::heartbeat;
 use flotilla_e2e::progress;
@@ -47,7 +47,7 @@ fn pages_of_a_large_cluster_are_quick_and_small() {
     let (topics, clients) = (TOPICS / part, CLIENTS / part);
     // This program has one end of each connection.
     allow_open_files(clients as u64 + 500, Some(clients as u64 + 500)).expect("open files");
-    let cluster = three();
+    let cluster = steady_three();
     let http = cluster.http(0);
     let begin = Instant::now();
     for topic in 0..topics {

@@ -288,7 +288,7 @@ fn last_one_leaves(cluster: &Cluster, mut consumers: Vec<Consumer>) -> Result<()
 
 #[test]
 fn slots_leave_a_group_and_come_back_and_consumers_do_not_notice() {
-    let cluster = Cluster::start(3).expect("nodes start");
+    let cluster = Cluster::steady(3).expect("nodes start");
     assert_eq!(slots(&cluster).expect("slots"), [22, 21, 21]);
     let consumers = join(&cluster, &[0, 1, 2]);
     check_everywhere(&cluster, &CONSUMERS).expect("members");
@@ -433,6 +433,8 @@ fn a_move_that_its_leader_did_not_survive_is_no_reason_to_share_out_queues_again
     let group = cluster.groups().expect("groups").remove(0);
     let leader = cluster.leader(&group).expect("leader");
     let consumers = join(&cluster, &[(leader + 1) % 3, (leader + 2) % 3]);
+    // Leadership may have moved while they joined.
+    cluster.transfer_leadership(&group, leader).expect("the same leader");
     let before = told(&consumers);
     drain_and_die(&mut cluster, &group, Some("sealed")).expect("it is drained");
     std::thread::sleep(QUIET);

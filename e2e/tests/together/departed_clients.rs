@@ -66,7 +66,7 @@ fn soon_without_members(cluster: &Cluster, names: &[(String, String)]) {
 
 #[test]
 fn who_hangs_up_is_soon_no_member() {
-    let cluster = Cluster::start(3).expect("three nodes start");
+    let cluster = Cluster::steady(3).expect("three nodes start");
     let port = |node: usize| cluster.nodes()[node % 3].ports.remoting;
 
     // In the middle of the first heartbeat.

@@ -151,7 +151,7 @@ fn every_kind_survives_the_death_of_leaders() {
 #[test]
 fn every_kind_survives_that_its_queues_move() {
     let _alone = is_full().then(|| ALONE.lock());
-    let cluster = Cluster::start(3).expect("three nodes start");
+    let cluster = Cluster::steady(3).expect("three nodes start");
     let runs = start(&cluster, 1).expect("the programs start");
     move_in_turn(&cluster, MOVED_WITHIN).expect("moved");
     let sums = judge(&runs).expect("every kind keeps its promise");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use flotilla_e2e::admin::{all, ask, at, get, is_problem, one, three};
+use flotilla_e2e::admin::{all, ask, at, get, is_problem, one, steady_three};
 use flotilla_e2e::command::{fails, succeeds, succeeds_with_progress};
 use flotilla_e2e::http::Http;
 use flotilla_e2e::moves;
@@ -23,7 +23,7 @@ fn all_moves(http: &Http) -> Value {
 
 #[test]
 fn a_dry_run_says_at_every_node_what_would_move_and_why_and_moves_nothing() {
-    let cluster = three();
+    let cluster = steady_three();
     let nodes = all(&cluster);
     moves::topic_in(&nodes[0], "uneven", 6, "g2").expect("topic");
     for http in &nodes {
@@ -195,7 +195,7 @@ fn moves_are_asked_for_from_a_shell() {
 
 #[test]
 fn pinned_queues_stay_in_the_groups_that_their_topic_names() {
-    let cluster = three();
+    let cluster = steady_three();
     let http = cluster.http(1);
     let put = |settings: Value| http.put("/v1/topics/t", &settings).expect("put");
     let queues = |group: &str| {
@@ -231,7 +231,7 @@ fn pinned_queues_stay_in_the_groups_that_their_topic_names() {
 
 #[test]
 fn one_queue_is_pinned_apart_from_its_topic() {
-    let cluster = three();
+    let cluster = steady_three();
     let http = cluster.http(1);
     let admin = format!("admin --http {}", at(cluster.nodes()[1].ports.http));
     let run = |command: &str| succeeds(&format!("{admin} {command} -o json"), "");
@@ -271,7 +271,7 @@ fn one_queue_is_pinned_apart_from_its_topic() {
 
 #[test]
 fn a_draining_group_whose_moves_were_not_started_becomes_empty_by_itself() {
-    let cluster = three();
+    let cluster = steady_three();
     let http = cluster.http(0);
     moves::topic_in(&http, "t", 3, "g1").expect("topic");
     let (status, _) = http.put("/v1/topics/t", &json!({ "groups": ["g1"] })).expect("pin");

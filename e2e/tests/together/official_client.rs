@@ -92,7 +92,7 @@ fn one_process_serves_every_official_java_client_over_tls() {
 
 #[test]
 fn three_processes_serve_every_official_java_client() {
-    let cluster = Cluster::start(3).expect("three nodes start");
+    let cluster = Cluster::steady(3).expect("three nodes start");
     let encodings: &[Encoding] = sized(&[Encoding::Binary], &Encoding::ALL);
     run_matrix(&cluster, &VERSIONS, encodings, false, &[]).expect("every case passes");
 }

@@ -1,5 +1,7 @@
 //! `/openapi.json` is what the server does: every operation it names is served as it says.
 
+use std::time::Duration;
+
 use flotilla_e2e::admin::{GROUP, SOON, ask, at, get, is_problem, send};
 use flotilla_e2e::cluster::Shape;
 use flotilla_e2e::command::succeeds;
@@ -10,6 +12,8 @@ use serde_json::{Value, json};
 
 /// A node that was emptied.
 const EMPTIED: &str = "n3";
+/// Its replica is made on another node, which then takes over.
+const EMPTIED_WITHIN: Duration = Duration::from_secs(60);
 const USER: &str = "shop";
 
 /// Whether a value is all that a schema of the document says, and nothing else.
@@ -61,8 +65,9 @@ fn every_operation_of_the_document_is_served_as_described_and_no_other_method_is
     // A Raft group on each node; the last node is emptied and switched off, to be forgotten.
     let mut cluster = Shape::of(3).replicas(1).start().expect("three nodes start");
     let emptied = format!("/v1/nodes/{EMPTIED}");
-    ask(&cluster.http(0), "POST", &format!("{emptied}/evacuate"), "");
-    wait::until("an empty node", SOON, || {
+    let asked = ask(&cluster.http(0), "POST", &format!("{emptied}/evacuate"), "");
+    assert_eq!(asked.status / 100, 2, "{asked:?}");
+    wait::until("an empty node", EMPTIED_WITHIN, || {
         Ok((get(&cluster.http(0), &emptied)["evacuated"] == true).then_some(()))
     })
     .expect("emptied");

@@ -36,7 +36,7 @@ const SERVED: Duration = Duration::from_secs(20);
 
 /// Three nodes; all queues in one group.
 fn start() -> (Cluster, String, String) {
-    let cluster = Cluster::start(3).expect("three nodes start");
+    let cluster = Cluster::steady(3).expect("three nodes start");
     let groups = cluster.groups().expect("groups");
     let [first, second, ..] = groups.as_slice() else {
         panic!("groups {groups:?}");

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::send_request;
-use flotilla_e2e::cluster::{Cluster, Shape};
+use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::pop::{ANY_QUEUE, PopAsk, Popped, Popper, ack_request};
 use flotilla_e2e::samples::median;
 use flotilla_e2e::wait;
@@ -69,7 +69,7 @@ fn bodies(messages: &[Popped]) -> BTreeSet<String> {
 
 #[test]
 fn messages_are_hidden_come_back_and_are_acknowledged_through_any_node() {
-    let cluster = Shape::of(3).steady_leaders().start().expect("three nodes start");
+    let cluster = Cluster::steady(3).expect("three nodes start");
     (0..cluster.len()).for_each(|node| acknowledged_together(&cluster, node));
     passes_a_filter(&cluster);
     dies(&cluster);

@@ -101,7 +101,7 @@ fn await_consumed(consumers: &PopConsumers, sent: &BTreeMap<String, u32>) -> Res
 
 #[test]
 fn failed_messages_come_again_and_others_once() {
-    let cluster = Cluster::start(3).expect("three nodes start");
+    let cluster = Cluster::steady(3).expect("three nodes start");
     let topic = "java-pops";
     cluster.http(0).create_topic(topic, QUEUES).expect("topic");
     let mut sent = send(&cluster, topic, 0..100).expect("send");

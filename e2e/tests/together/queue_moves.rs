@@ -37,13 +37,12 @@ fn owners(cluster: &Cluster) -> Result<Vec<String>> {
     cluster.http(0).owners(TOPIC)
 }
 
-fn start(nodes: usize) -> (Cluster, Traffic) {
-    let cluster = Cluster::start(nodes).expect("nodes start");
+fn with_traffic(cluster: Cluster) -> (Cluster, Traffic) {
     cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
     let begin = Instant::now();
     let traffic = Traffic::start(&cluster, TOPIC, QUEUES);
     traffic
-        .await_all_lanes(nodes, SERVED, begin)
+        .await_all_lanes(cluster.len(), SERVED, begin)
         .expect("every lane is served");
     (cluster, traffic)
 }
@@ -85,7 +84,7 @@ fn round(cluster: &Cluster, group: &str) -> Result<Vec<Moved>> {
 
 #[test]
 fn queues_leave_a_group_and_come_back_and_nobody_notices() {
-    let (cluster, traffic) = start(3);
+    let (cluster, traffic) = with_traffic(Cluster::steady(3).expect("nodes start"));
     let begin = Instant::now();
     let groups = cluster.groups().expect("groups");
     let mut moved = Vec::new();
@@ -164,7 +163,7 @@ fn whoever_dies_at_whatever_step_of_a_move_it_ends_and_nothing_is_lost() {
     let seed = u64::from(std::process::id());
     progress::line(format!("seed {seed}"));
     let mut random = StdRng::seed_from_u64(seed);
-    let (mut cluster, traffic) = start(3);
+    let (mut cluster, traffic) = with_traffic(Cluster::start(3).expect("nodes start"));
     let mut moved = Vec::new();
     for point in moves::STEPS {
         let ended = die_at(&mut cluster, &traffic, point, &mut random);
@@ -191,7 +190,7 @@ fn bytes_between_nodes(cluster: &Cluster) -> Result<f64> {
 
 #[test]
 fn a_move_takes_no_stored_byte_along() {
-    let cluster = Cluster::start(3).expect("three nodes start");
+    let cluster = Cluster::steady(3).expect("three nodes start");
     cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
     let mut client = cluster.client(0).expect("connect");
     let body = "x".repeat(BODY_BYTES);

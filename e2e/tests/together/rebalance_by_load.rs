@@ -79,7 +79,7 @@ fn finish(cluster: &Cluster, traffic: Traffic, begin: Instant) {
 
 #[test]
 fn a_rebalance_evens_out_the_measured_rates_and_its_dry_run_says_how() {
-    let cluster = Cluster::start(2).expect("two nodes start");
+    let cluster = Cluster::steady(2).expect("two nodes start");
     let http = cluster.http(0);
     http.create_topic(TOPIC, QUEUES).expect("topic");
     let owners = http.owners(TOPIC).expect("owners");
@@ -167,7 +167,11 @@ fn a_rebalance_evens_out_the_measured_rates_and_its_dry_run_says_how() {
 
 #[test]
 fn queues_flow_to_nodes_that_join_with_no_command() {
-    let mut cluster = Shape::of(2).auto_rebalance().start().expect("two nodes start");
+    let mut cluster = Shape::of(2)
+        .auto_rebalance()
+        .steady_leaders()
+        .start()
+        .expect("two nodes start");
     let http = cluster.http(0);
     http.create_topic(TOPIC, 12).expect("topic");
     let begin = Instant::now();

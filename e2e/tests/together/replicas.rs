@@ -45,6 +45,14 @@ fn node(cluster: &Cluster, name: &str, asked: usize) -> Result<Value> {
     cluster.http(asked).get_ok(&format!("/v1/nodes/{name}"))
 }
 
+/// Waits until a node that runs is empty, as the node `asked` knows.
+fn await_evacuated(cluster: &Cluster, name: &str, asked: usize) -> Result<()> {
+    wait::until(&format!("{name} runs and is empty"), EMPTIED, || {
+        let node = node(cluster, name, asked)?;
+        Ok((node["evacuated"] == true && node["alive"] == true).then_some(()))
+    })
+}
+
 fn post(cluster: &Cluster, asked: usize, path: &str, body: &Value) -> Result<Value> {
     let (status, answer) = cluster.http(asked).post(path, body)?;
     ensure!(status == 200 || status == 202, "POST {path} {body}: {status} {answer}");
@@ -136,10 +144,7 @@ fn six_nodes_become_three_under_load() {
         assert_eq!(answer["evacuating"], true, "{answer}");
     }
     for name in ["n4", "n5", "n6"] {
-        wait::until(&format!("{name} is empty"), EMPTIED, || {
-            Ok((node(&cluster, name, 1)?["evacuated"] == true).then_some(()))
-        })
-        .expect("emptied");
+        await_evacuated(&cluster, name, 1).expect("emptied");
     }
     let took = begin.elapsed();
     let after = transferred(&cluster).expect("metrics");
@@ -214,10 +219,7 @@ fn a_node_that_goes_takes_a_raft_group_along_and_one_that_comes_brings_one() {
         .await_all_lanes(3, SERVED, Instant::now())
         .expect("every lane is served");
     post(&cluster, 0, "/v1/nodes/n4/evacuate", &json!({})).expect("evacuate");
-    wait::until("n4 is empty", EMPTIED, || {
-        Ok((node(&cluster, "n4", 0)?["evacuated"] == true).then_some(()))
-    })
-    .expect("emptied");
+    await_evacuated(&cluster, "n4", 0).expect("emptied");
     cluster.terminate(3).expect("stop");
     wait::until("n4 is forgotten", SERVED, || {
         Ok((ask(&cluster.http(0), "DELETE", "/v1/nodes/n4", "").status == 200).then_some(()))
@@ -288,12 +290,11 @@ fn a_node_lost_for_good_is_replaced_by_the_policy_and_comes_back_as_an_empty_one
         begin.elapsed(),
         (after - before) / 1e6
     ));
-    let lost = node(&cluster, "n4", 0).expect("the node");
-    assert_eq!(
-        (&lost["alive"], &lost["replicas"]),
-        (&json!(false), &json!([])),
-        "{lost}"
-    );
+    // The metadata hears of it a step after the Raft groups.
+    let lost = wait::until("n4 has no replicas", SERVED, || {
+        Ok(Some(node(&cluster, "n4", 0)?).filter(|lost| lost["replicas"] == json!([])))
+    });
+    assert_eq!(lost.expect("the node")["alive"], false);
     let reopened = ask(&cluster.http(0), "POST", "/v1/nodes/n4/reopen", "{}");
     assert_eq!(reopened.status, 409, "{reopened:?}");
     // Nothing depends on it: another one may die.
@@ -341,9 +342,7 @@ fn die_at(cluster: &mut Cluster, traffic: &Traffic, point: &str, random: &mut St
     // A while later it comes back: with two of five gone some groups could not do without it.
     std::thread::sleep(Duration::from_secs(1));
     cluster.launch_all()?;
-    wait::until(&format!("{leaving} is empty"), EMPTIED, || {
-        Ok((node(cluster, leaving, 0)?["evacuated"] == true).then_some(()))
-    })?;
+    await_evacuated(cluster, leaving, 0)?;
     await_only_on(cluster, 0, 3, |name| name != leaving, EMPTIED)?;
     let end = Instant::now();
     let lanes = (0..cluster.len()).flat_map(|node| (0..QUEUES).map(move |queue| (node, queue)));
@@ -498,6 +497,7 @@ fn replicas_and_nodes_are_changed_from_a_shell_and_what_cannot_be_is_refused() {
     let too_few = ask(&http, "POST", &format!("/v1/nodes/{other}/evacuate"), "");
     assert!(is_problem(&too_few, 409, true), "{too_few:?}");
     await_only_on(&cluster, 2, 2, |name| name != here, SERVED).expect("it is empty");
+    await_evacuated(&cluster, here, 0).expect("the metadata says so");
     succeeds(&format!("{admin} evacuate {here} --cancel"), "");
     succeeds(&format!("{admin} members g1 --add {here}"), "");
     wait::until("g1 has three voters", EMPTIED, || {

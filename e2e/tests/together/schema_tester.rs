@@ -53,7 +53,7 @@ fn try_api(tester: &Path, cluster: &Cluster) -> Result<()> {
 #[test]
 fn no_request_made_from_the_document_is_answered_otherwise_than_it_says() {
     let tester = tester().expect("schemathesis installs");
-    let cluster = Cluster::start(3).expect("three nodes start");
+    let cluster = Cluster::steady(3).expect("three nodes start");
     cluster.http(0).create_topic("tried", 4).expect("a topic to find");
     try_api(&tester, &cluster).expect("every answer is as documented");
     for node in 0..cluster.len() {

@@ -142,5 +142,12 @@ pub async fn receive(caller: &Caller) -> Result<Code> {
         long_polling_timeout: seconds(15),
         ..ReceiveMessageRequest::default()
     };
-    code(caller, "ReceiveMessage", &question).await
+    receive_all(caller, &question).await
+}
+
+/// The status of a ReceiveMessage that is read to its end: a delivery that is not read is given back.
+pub async fn receive_all(caller: &Caller, question: &ReceiveMessageRequest) -> Result<Code> {
+    let answers: Vec<HeartbeatResponse> = caller.call_all("ReceiveMessage", question).await?;
+    let status = answers.into_iter().find_map(|answer| answer.status);
+    Ok(status.context("no status")?.code())
 }

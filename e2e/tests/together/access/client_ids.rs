@@ -2,16 +2,16 @@
 
 use std::net::SocketAddr;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use flotilla_api::grpc::{
-    ClientType, Code, Duration, HeartbeatRequest, HeartbeatResponse, MessageQueue, NotifyClientTerminationRequest,
-    ReceiveMessageRequest, TelemetryCommand,
+    ClientType, Code, Duration, HeartbeatRequest, MessageQueue, NotifyClientTerminationRequest, ReceiveMessageRequest,
+    TelemetryCommand,
 };
 use flotilla_bench::caller::Caller;
 use flotilla_e2e::cluster::{ADMINS_PASSWORD, Cluster};
 use serde_json::json;
 
-use super::calls::{code, named, producer, settles};
+use super::calls::{code, named, producer, receive_all, settles};
 use super::{ANN, BOB, signer};
 
 /// Has one message.
@@ -37,10 +37,7 @@ async fn receive(caller: &Caller, seconds: i64) -> Result<Code> {
         long_polling_timeout: Some(Duration { seconds, nanos: 0 }),
         ..ReceiveMessageRequest::default()
     };
-    // To the end: a delivery that is not read is given back.
-    let answers: Vec<HeartbeatResponse> = caller.call_all("ReceiveMessage", &question).await?;
-    let status = answers.into_iter().find_map(|answer| answer.status);
-    Ok(status.context("no status")?.code())
+    receive_all(caller, &question).await
 }
 
 pub async fn run(cluster: &Cluster, address: SocketAddr) -> Result<()> {

@@ -179,7 +179,7 @@ fn popped_again(poppers: &PopConsumers, stored: &Dump) -> Result<usize> {
         left.extend(places);
     }
     let messages = left.len();
-    let mut seen = 0;
+    let (mut seen, mut wrong) = (0, Vec::new());
     wait::until("everything stored is popped", JUDGED_WITHIN, || {
         let got: Vec<Got> = poppers.got_since(seen);
         seen += got.len();
@@ -188,13 +188,14 @@ fn popped_again(poppers: &PopConsumers, stored: &Dump) -> Result<usize> {
                 queue: one.queue,
                 offset: one.offset,
             };
-            if let Some(value) = left.remove(&place) {
-                ensure!(value == one.body, "{place:?} holds {value}, popped was {}", one.body);
+            if let Some(value) = left.remove(&place).filter(|value| *value != one.body) {
+                wrong.push(format!("{place:?} holds {value}, popped was {}", one.body));
             }
         }
         Ok(left.is_empty().then_some(()))
     })
     .with_context(|| format!("{} are left of {messages}", left.len()))?;
+    ensure!(wrong.is_empty(), "{wrong:?}");
     Ok(seen - messages)
 }
 

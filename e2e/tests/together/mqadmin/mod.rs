@@ -147,7 +147,7 @@ fn reason(run: &Run) -> Option<String> {
 }
 
 fn run_all() -> Result<()> {
-    let cluster = Cluster::start(3)?;
+    let cluster = Cluster::steady(3)?;
     let home: PathBuf = cluster.folder().join("mqadmin");
     fs::create_dir_all(&home)?;
     for (name, text) in FILES {

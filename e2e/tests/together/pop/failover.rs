@@ -23,7 +23,9 @@ const POPPED_WITHIN: Duration = Duration::from_secs(60);
 struct Begun {
     in_flight: Vec<Popped>,
     untouched: BTreeSet<String>,
+    /// Before the first pop, and after the last.
     since: Instant,
+    handed_out: Instant,
 }
 
 fn begin(cluster: &Cluster, topic: &str, queues: u32) -> Begun {
@@ -35,6 +37,7 @@ fn begin(cluster: &Cluster, topic: &str, queues: u32) -> Begun {
     let mut popper = popper(cluster, 0);
     let since = Instant::now();
     let mut in_flight: Vec<Popped> = (0..4).flat_map(|_| popper.pop(&ask).expect("pop")).collect();
+    let handed_out = Instant::now();
     assert!(in_flight.len() > 30, "{}", in_flight.len());
     for message in &in_flight {
         sent.remove(&message.body);
@@ -46,6 +49,7 @@ fn begin(cluster: &Cluster, topic: &str, queues: u32) -> Begun {
         in_flight,
         untouched: sent,
         since,
+        handed_out,
     }
 }
 
@@ -61,7 +65,7 @@ fn finish(cluster: &Cluster, topic: &str, begun: Begun) {
     // The handles are good still.
     let mut in_flight = begun.in_flight;
     popper(cluster, 0).ack(&in_flight.remove(0)).expect("ack");
-    std::thread::sleep((HIDDEN + Duration::from_secs(1)).saturating_sub(begun.since.elapsed()));
+    std::thread::sleep((HIDDEN + Duration::from_secs(1)).saturating_sub(begun.handed_out.elapsed()));
     let again = pop_all(cluster, &ask);
     assert_eq!(bodies(&again), bodies(&in_flight), "what was in flight");
     assert!(again.iter().all(|message| message.reconsume_times == 1));
@@ -180,7 +184,7 @@ fn members_that_pop_at_once_get_every_message_though_leaders_die() {
 
 #[test]
 fn a_queue_that_moves_loses_and_repeats_nothing() {
-    let cluster = Cluster::start(3).expect("three nodes start");
+    let cluster = Cluster::steady(3).expect("three nodes start");
     let (topic, http) = ("moves", cluster.http(0));
     moves::topic_in(&http, topic, 2, "g1").expect("topic");
     let begun = begin(&cluster, topic, 2);
