@@ -5,7 +5,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use parking_lot::Mutex;
@@ -132,12 +132,15 @@ impl Dialogue {
 }
 
 /// An official client ends its program if its first request for a route fails, as it does when the machine stalls for 3 s.
-/// So a program gets several starts.
+/// So a program gets several starts, unless it hangs.
 pub fn start_patiently<T>(program: &str, mut start: impl FnMut() -> Result<T>) -> Result<T> {
     for _ in 1..STARTS_MAX {
+        let begun = Instant::now();
         match start() {
-            Err(error) => progress::line(format!("{program} is started again: {error:#}")),
-            started => return started,
+            Err(error) if begun.elapsed() < STARTED_WITHIN => {
+                progress::line(format!("{program} is started again: {error:#}"))
+            }
+            outcome => return outcome,
         }
     }
     start()

@@ -12,6 +12,7 @@ use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::progress;
 use flotilla_e2e::raw::Raw;
 use flotilla_e2e::resources::{self, Usage, mib};
+use flotilla_e2e::samples::median;
 use flotilla_e2e::settings::sized;
 use flotilla_e2e::wait;
 
@@ -45,9 +46,7 @@ fn use_beside(good: &mut Client, done: impl Fn() -> bool) -> (Duration, Duration
         next += 1;
         std::thread::sleep(PAUSE);
     }
-    times.sort_unstable();
-    let slowest = times.last().copied().unwrap_or_default();
-    (times.get(times.len() / 2).copied().unwrap_or_default(), slowest)
+    (median(&times), times.iter().copied().max().unwrap_or_default())
 }
 
 fn connections(cluster: &Cluster) -> Result<usize> {

@@ -9,6 +9,7 @@ use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::progress;
 use flotilla_e2e::raw::Raw;
 use flotilla_e2e::resources::{self, Usage, mib};
+use flotilla_e2e::samples::median;
 use flotilla_e2e::wait;
 
 use crate::alone;
@@ -42,9 +43,8 @@ fn served(client: &mut Client) -> (Duration, Duration) {
         assert_eq!(client.pull(TOPIC, 0, offset).expect("pull"), [(offset, body)]);
         begin.elapsed()
     });
-    let mut rounds: Vec<Duration> = rounds.collect();
-    rounds.sort_unstable();
-    (rounds[rounds.len() / 2], rounds[rounds.len() - 1])
+    let rounds: Vec<Duration> = rounds.collect();
+    (median(&rounds), rounds.iter().copied().max().unwrap_or_default())
 }
 
 fn connections(cluster: &Cluster) -> anyhow::Result<usize> {

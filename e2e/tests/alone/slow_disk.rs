@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::progress;
 use flotilla_e2e::resources::Usage;
+use flotilla_e2e::samples::median;
 use flotilla_e2e::slow_disk::SlowDisk;
 
 use crate::alone;
@@ -33,11 +34,7 @@ fn send_until(cluster: &Cluster, through: usize, mut done: impl FnMut() -> bool)
             times.push(begin.elapsed());
         }
     }
-    let median = |times: &mut Vec<Duration>| {
-        times.sort_unstable();
-        times[times.len() / 2]
-    };
-    times.iter_mut().map(median).collect()
+    times.iter().map(|times| median(times)).collect()
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The first lines of a gRPC client in every language work as they stand in `docs/clients.md`, against a cluster as
 //! `flotilla standalone` starts it: on a machine of its own, where its usual ports are free.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -13,7 +14,8 @@ use flotilla_e2e::fault;
 use flotilla_e2e::grpc_clients::{Language, Program};
 use flotilla_e2e::network::Network;
 use flotilla_e2e::process::program;
-use flotilla_e2e::wait;
+use flotilla_e2e::{progress, wait};
+use serde_json::Value;
 
 const READY: Duration = Duration::from_secs(60);
 
@@ -45,6 +47,10 @@ fn output(command: &mut Command, home: &Path) -> String {
         let output = command.env("HOME", home).output()?;
         let (out, errors) = (String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?);
         ensure!(output.status.success(), "{out}{errors}");
+        // The Java program tries again by itself.
+        if let Some(error) = errors.lines().find(|line| line.contains("Exception")) {
+            progress::line(format!("{name} sent again: {error}"));
+        }
         Ok(out)
     });
     printed.expect(&name)
@@ -71,6 +77,7 @@ fn first_messages_are_sent_as_the_manual_says() {
         topic.trim().strip_prefix("flotilla ").expect("a command of flotilla"),
         "",
     );
+    let mut ids = Vec::new();
     for program in &programs {
         let script = folder.path().join(program.language.name());
         let printed = match program.language {
@@ -99,11 +106,19 @@ fn first_messages_are_sent_as_the_manual_says() {
             "{} printed no message id: {printed}",
             program.language.name()
         );
+        ids.push(printed.trim().to_owned());
     }
-    let count = programs.len();
-    let all = succeeds(
-        &format!("consume --topic hello --group readers --from first --count {count} --format body"),
-        "",
-    );
-    assert_eq!(all, "world\n".repeat(count));
+    // By their ids: a send that timed out may be stored too.
+    let mut bodies = BTreeMap::new();
+    wait::until("every message is consumed", READY, || {
+        let consume = "consume --topic hello --group readers --from first --idle 1 --format json";
+        for line in succeeds(consume, "").lines() {
+            let message: Value = serde_json::from_str(line)?;
+            let id = message["properties"]["UNIQ_KEY"].as_str().unwrap_or_default();
+            bodies.insert(id.to_owned(), message["body"].clone());
+        }
+        Ok(ids.iter().all(|id| bodies.contains_key(id)).then_some(()))
+    })
+    .unwrap_or_else(|error| panic!("{error:#}: {ids:?} in {bodies:?}"));
+    assert!(bodies.values().all(|body| body == "world"), "{bodies:?}");
 }

@@ -35,8 +35,8 @@ const MOVED: Duration = Duration::from_secs(20);
 const SERVED: Duration = Duration::from_secs(20);
 
 /// Three nodes; all queues in one group.
-fn start() -> (Cluster, String, String) {
-    let cluster = Cluster::steady(3).expect("three nodes start");
+fn start(nodes: fn(usize) -> Result<Cluster>) -> (Cluster, String, String) {
+    let cluster = nodes(3).expect("three nodes start");
     let groups = cluster.groups().expect("groups");
     let [first, second, ..] = groups.as_slice() else {
         panic!("groups {groups:?}");
@@ -88,7 +88,7 @@ fn order(pipelines: Vec<Pipeline>, stop: bool) -> Order {
 
 #[test]
 fn pipelined_sends_are_stored_in_the_order_they_came_here_and_one_hop_away() {
-    let (cluster, ..) = start();
+    let (cluster, ..) = start(Cluster::steady);
     let order = order(pipelines(&cluster, MESSAGES), false);
     let of_a_node = MESSAGES + NARROW as u64 * (MESSAGES / WINDOW);
     assert_eq!(order.sent, 3 * u64::from(QUEUES) * of_a_node);
@@ -116,7 +116,7 @@ fn one_way_sends_outlive_their_connection(cluster: &Cluster, node: usize) -> Res
 
 #[test]
 fn moves_keep_the_order_of_pipelined_sends() {
-    let (cluster, first, second) = start();
+    let (cluster, first, second) = start(Cluster::steady);
     let pipelines = pipelines(&cluster, u64::MAX);
     await_rounds(&pipelines, 4).expect("service");
     let before = sent_again(&cluster).expect("metrics");
@@ -139,7 +139,7 @@ fn moves_keep_the_order_of_pipelined_sends() {
 
 #[test]
 fn a_leader_that_hands_over_keeps_the_order_of_pipelined_sends() {
-    let (cluster, group, _) = start();
+    let (cluster, group, _) = start(Cluster::steady);
     let pipelines = pipelines(&cluster, u64::MAX);
     await_rounds(&pipelines, 4).expect("service");
     let before = sent_again(&cluster).expect("metrics");
@@ -157,7 +157,7 @@ fn a_leader_that_hands_over_keeps_the_order_of_pipelined_sends() {
 
 #[test]
 fn sends_that_shared_a_call_are_stored_once_and_as_their_own_when_the_leader_is_killed() {
-    let (mut cluster, group, _) = start();
+    let (mut cluster, group, _) = start(Cluster::start);
     let leader = cluster.leaders().expect("leaders")[&group];
     let others: Vec<_> = (0..cluster.len()).filter(|node| *node != leader).collect();
     let pipelines = others.iter().flat_map(|node| narrow(&cluster, *node, u64::MAX));
