@@ -1,8 +1,14 @@
 //! Repeated measurements.
 
-/// A stall spoils one sample, a slow program most of them. Without samples it is zero.
-pub fn median<T: Copy + Default + Ord>(samples: &[T]) -> T {
+/// A stall spoils one sample, a slow program most of them. Panics without samples.
+pub fn median<T: Copy + Ord>(samples: &[T]) -> T {
     let mut sorted = samples.to_vec();
     sorted.sort_unstable();
-    sorted.get(sorted.len() / 2).copied().unwrap_or_default()
+    sorted[sorted.len() / 2]
+}
+
+/// The median and the largest sample; `None` without samples.
+pub fn median_and_most<T: Copy + Ord>(samples: &[T]) -> Option<(T, T)> {
+    let most = *samples.iter().max()?;
+    Some((median(samples), most))
 }

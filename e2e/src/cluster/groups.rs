@@ -97,8 +97,8 @@ impl Cluster {
     }
 
     /// Has this node lead the group.
-    pub fn transfer_leadership(&self, group: &str, node: usize) -> Result<()> {
-        wait::until(&format!("node {node} leads {group}"), READY, || {
+    pub fn transfer_leadership(&self, group: &str, node: usize, limit: Duration) -> Result<()> {
+        wait::until(&format!("node {node} leads {group}"), limit, || {
             let leader = self.leader(group)?;
             if leader != node {
                 let wanted = json!({ "node": self.nodes()[node].name });
@@ -111,7 +111,7 @@ impl Cluster {
     /// As [`Cluster::leader`], for a test that kills the leader and needs the first node: that one hands the group over.
     pub fn leader_but_first(&self, group: &str) -> Result<usize> {
         match self.leader(group)? {
-            0 => self.transfer_leadership(group, 1).map(|()| 1),
+            0 => self.transfer_leadership(group, 1, READY).map(|()| 1),
             leader => Ok(leader),
         }
     }

@@ -12,7 +12,7 @@ use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::progress;
 use flotilla_e2e::raw::Raw;
 use flotilla_e2e::resources::{self, Usage, mib};
-use flotilla_e2e::samples::median;
+use flotilla_e2e::samples::median_and_most;
 use flotilla_e2e::settings::sized;
 use flotilla_e2e::wait;
 
@@ -46,7 +46,7 @@ fn use_beside(good: &mut Client, done: impl Fn() -> bool) -> (Duration, Duration
         next += 1;
         std::thread::sleep(PAUSE);
     }
-    (median(&times), times.iter().copied().max().unwrap_or_default())
+    median_and_most(&times).unwrap_or_default()
 }
 
 fn connections(cluster: &Cluster) -> Result<usize> {

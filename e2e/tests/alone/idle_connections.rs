@@ -9,7 +9,7 @@ use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::progress;
 use flotilla_e2e::raw::Raw;
 use flotilla_e2e::resources::{self, Usage, mib};
-use flotilla_e2e::samples::median;
+use flotilla_e2e::samples::median_and_most;
 use flotilla_e2e::wait;
 
 use crate::alone;
@@ -44,7 +44,7 @@ fn served(client: &mut Client) -> (Duration, Duration) {
         begin.elapsed()
     });
     let rounds: Vec<Duration> = rounds.collect();
-    (median(&rounds), rounds.iter().copied().max().unwrap_or_default())
+    median_and_most(&rounds).expect("a round")
 }
 
 fn connections(cluster: &Cluster) -> anyhow::Result<usize> {

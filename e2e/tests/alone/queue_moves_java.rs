@@ -17,7 +17,7 @@ use flotilla_e2e::java::{Java, VERSIONS};
 use flotilla_e2e::load_run::LoadRun;
 use flotilla_e2e::moves::{self, Moved};
 use flotilla_e2e::progress;
-use flotilla_e2e::samples::median;
+use flotilla_e2e::samples::median_and_most;
 use flotilla_e2e::settings::setting;
 use flotilla_e2e::wait;
 
@@ -55,7 +55,7 @@ impl Totals {
         ensure!(moved.iter().all(|one| one.bytes_copied == 0), "{what}: {moved:?}");
         let (queues, others): (Vec<Moved>, Vec<Moved>) = moved.into_iter().partition(|one| one.topic == TOPIC);
         let pauses: Vec<u64> = queues.iter().map(|one| one.writer_pause_ms).collect();
-        let (median, most) = median_and_most(&pauses);
+        let (median, most) = median_and_most(&pauses).unwrap_or_default();
         let slots = others.iter().filter(|one| one.topic == moves::SLOTS).count();
         progress::line(format!(
             "{what}: {} queues and {slots} slots in {took:?}, writers paused {median} ms (median), {most} ms (most)",
@@ -64,10 +64,6 @@ impl Totals {
         self.pauses.extend(pauses);
         Ok(())
     }
-}
-
-fn median_and_most(values: &[u64]) -> (u64, u64) {
-    (median(values), values.iter().copied().max().unwrap_or(0))
 }
 
 /// How many queues each Raft group has.
@@ -210,7 +206,7 @@ fn a_topic_scales_out_and_in_and_clients_of_both_lines_notice_nothing() {
     let mut cluster = Shape::of(2).start().expect("two nodes start");
     let mut totals = Totals::default();
     let report = run(&mut cluster, &mut totals).expect("the run completes");
-    let (median, most) = median_and_most(&totals.pauses);
+    let (median, most) = median_and_most(&totals.pauses).unwrap_or_default();
     let unmeasured = totals.pauses.iter().filter(|pause| **pause == 0).count();
     progress::line(format!(
         "{report}{} moves, writers paused {median} ms (median), {most} ms (most), {unmeasured} told of no pause",

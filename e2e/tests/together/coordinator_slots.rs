@@ -434,7 +434,9 @@ fn a_move_that_its_leader_did_not_survive_is_no_reason_to_share_out_queues_again
     let leader = cluster.leader(&group).expect("leader");
     let consumers = join(&cluster, &[(leader + 1) % 3, (leader + 2) % 3]);
     // Leadership may have moved while they joined.
-    cluster.transfer_leadership(&group, leader).expect("the same leader");
+    cluster
+        .transfer_leadership(&group, leader, MOVED_WITHIN)
+        .expect("the same leader");
     let before = told(&consumers);
     drain_and_die(&mut cluster, &group, Some("sealed")).expect("it is drained");
     std::thread::sleep(QUIET);

@@ -11,7 +11,6 @@ use flotilla_e2e::progress;
 use flotilla_e2e::traffic::{Attempt, Traffic};
 use flotilla_e2e::wait;
 use parking_lot::MutexGuard;
-use serde_json::json;
 
 use crate::alone;
 
@@ -133,17 +132,9 @@ impl Scene {
     /// Has every Raft group led where it belongs, so that each node leads one, and none moves by itself for a while.
     pub fn restore_leaders(&self) {
         for (group, node) in &self.preferred {
-            let name = &self.cluster.nodes()[*node].name;
-            let path = format!("/v1/groups/{group}/leader");
-            wait::until(&format!("{name} leads {group}"), HEALED, || {
-                if self.cluster.leaders()?[group] == *node {
-                    return Ok(Some(()));
-                }
-                let (status, body) = self.cluster.http(*node).post(&path, &json!({ "node": name }))?;
-                ensure!((200..300).contains(&status), "{status} {body}");
-                Ok(None)
-            })
-            .expect("a node is given a Raft group to lead");
+            self.cluster
+                .transfer_leadership(group, *node, HEALED)
+                .expect("a node is given a Raft group to lead");
         }
     }
 
