@@ -1,9 +1,10 @@
 //! Memory for large entries, which stay in the log's tail and leave it in the order they came.
 //!
 //! An allocator keeps megabytes for each size that it is asked for, and entries have all sizes. Slabs have one, so the slab that
-//! the oldest entries leave is used for the newest.
+//! the oldest entries leave is used for the newest. It is kept, not freed: the allocator would give its pages back to the system.
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 
 /// A tail takes up to two of these beside its entries: the rest of its oldest slab, and of its newest.
 pub const SLAB_BYTES: usize = 2 << 20;
@@ -11,6 +12,26 @@ pub const SLAB_BYTES: usize = 2 << 20;
 const SHARED_BYTES_MIN: usize = 32 << 10;
 /// A longer one would leave too much of a slab unused.
 const SHARED_BYTES_MAX: usize = SLAB_BYTES / 4;
+/// Empty slabs that a process keeps.
+pub const EMPTY_MAX: usize = 2;
+
+static EMPTY: Mutex<Vec<BytesMut>> = Mutex::new(Vec::new());
+
+/// Drops an entry's bytes, and keeps their slab if nothing else is left in it.
+pub(crate) fn give_back(bytes: Bytes) {
+    if let Some(slab) = emptied(bytes) {
+        let mut empty = EMPTY.lock();
+        if empty.len() < EMPTY_MAX {
+            empty.push(slab);
+        }
+    }
+}
+
+fn emptied(bytes: Bytes) -> Option<BytesMut> {
+    let mut slab = bytes.try_into_mut().ok()?;
+    slab.clear();
+    (slab.try_reclaim(SLAB_BYTES) && slab.capacity() == SLAB_BYTES).then_some(slab)
+}
 
 /// Hands out buffers for one source of entries.
 #[derive(Debug, Default)]
@@ -32,7 +53,8 @@ impl Slab {
             return BytesMut::with_capacity(bytes);
         }
         if self.rest.capacity() < bytes {
-            self.rest = BytesMut::with_capacity(SLAB_BYTES);
+            let empty = EMPTY.lock().pop();
+            self.rest = empty.unwrap_or_else(|| BytesMut::with_capacity(SLAB_BYTES));
         }
         let rest = self.rest.split_off(bytes);
         std::mem::replace(&mut self.rest, rest)
@@ -42,6 +64,20 @@ impl Slab {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_slab_is_empty_when_its_last_entry_goes() {
+        let mut slab = BytesMut::zeroed(SLAB_BYTES);
+        let start = slab.as_ptr();
+        let [first, second] = [100, 200].map(|bytes| slab.split_to(bytes).freeze().slice(8..));
+        drop(slab);
+        assert_eq!(emptied(first), None);
+        let empty = emptied(second).expect("the slab");
+        assert_eq!((empty.as_ptr(), empty.len(), empty.capacity()), (start, 0, SLAB_BYTES));
+        for other in [100, SLAB_BYTES + 1] {
+            assert_eq!(emptied(BytesMut::zeroed(other).freeze()), None);
+        }
+    }
 
     #[test]
     fn large_buffers_share_a_slab_once_there_were_many() {

@@ -95,7 +95,7 @@ fn group_limit(membership: &str, read: impl Fn(&Path) -> Option<String>) -> Opti
 
 #[cfg(test)]
 mod tests {
-    use flotilla_raft_store::slab::SLAB_BYTES;
+    use flotilla_raft_store::slab::{EMPTY_MAX, SLAB_BYTES};
 
     use super::*;
 
@@ -143,7 +143,7 @@ mod tests {
             let stores = shares.blocks + shares.unwritten;
             let replica = shares.log_tail + 2 * SLAB_BYTES + shares.entry_cache + shares.near;
             // A node has three replicas by default.
-            let sum = shares.answers + 2 * shares.requests + stores + 3 * replica;
+            let sum = shares.answers + 2 * shares.requests + stores + 3 * replica + EMPTY_MAX * SLAB_BYTES;
             assert!(sum as u64 <= limit * 2 / 3, "{sum} of {limit}");
         }
     }

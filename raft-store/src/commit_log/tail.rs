@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use super::record::{RECORD_HEADER_BYTES, Record};
+use crate::slab;
 
 /// Consecutive records ending with the log's last one.
 pub(super) struct Tail {
@@ -35,14 +36,11 @@ impl Tail {
 
     /// Drops the oldest records beyond the budget, but none after `flushed`.
     pub fn evict(&mut self, flushed: Option<u64>) {
-        while self.bytes > self.bytes_max {
-            match self.records.front() {
-                Some(record) if Some(record.log_id.index) <= flushed => {
-                    self.bytes -= cost(record);
-                    self.records.pop_front();
-                }
-                _ => break,
-            }
+        while self.bytes > self.bytes_max
+            && let Some(record) = self.records.pop_front_if(|record| Some(record.log_id.index) <= flushed)
+        {
+            self.bytes -= cost(&record);
+            slab::give_back(record.payload);
         }
     }
 
