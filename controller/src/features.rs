@@ -48,6 +48,8 @@ pub enum Feature {
     AcksTogether,
     /// Runs of the key index in which many keys share a record.
     KeyBuckets,
+    /// Records of an entry's keys and forwarded messages whose numbers are deltas.
+    Deltas,
 }
 
 impl Feature {
@@ -67,7 +69,8 @@ impl Feature {
             | Self::History
             | Self::SendsTogether
             | Self::AcksTogether
-            | Self::KeyBuckets => 2,
+            | Self::KeyBuckets
+            | Self::Deltas => 2,
         }
     }
 }
@@ -98,6 +101,8 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     ("archived message", "1", Feature::Archive),
     ("key of an archived message", "1", Feature::Archive),
     ("run of keys", "2", Feature::KeyBuckets),
+    ("keys of an entry", "2", Feature::Deltas),
+    ("forwarded messages", "2", Feature::Deltas),
     // Between processes.
     ("handshake", "2", Feature::Introduction),
     (CALLS, "22", Feature::WholeAnswers),

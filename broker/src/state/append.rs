@@ -49,9 +49,14 @@ impl KeyHashes {
     pub fn of(topic: &str, unique_key: Option<&str>, keys: Option<&str>) -> Self {
         let mut all = Self::none();
         let seed = xxh3_64(topic.as_bytes());
-        let tokens = keys.unwrap_or_default().split(' ');
-        for key in unique_key.into_iter().chain(tokens).filter(|key| !key.is_empty()) {
-            all.push(xxh3_64_with_seed(key.as_bytes(), seed));
+        let mut add = |key: &str| {
+            if !key.is_empty() {
+                all.push(xxh3_64_with_seed(key.as_bytes(), seed));
+            }
+        };
+        add(unique_key.unwrap_or_default());
+        if let Some(keys) = keys {
+            keys.split(' ').for_each(add);
         }
         all
     }

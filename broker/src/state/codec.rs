@@ -31,6 +31,22 @@ impl Encoder {
         Self { bytes }
     }
 
+    /// An empty buffer with room for `bytes`.
+    pub fn with_room(bytes: usize) -> Self {
+        let bytes = Vec::with_capacity(bytes);
+        Self { bytes }
+    }
+
+    /// What was written so far.
+    pub fn as_slice(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// Begins anew, in the same buffer.
+    pub fn clear(&mut self) {
+        self.bytes.clear();
+    }
+
     /// What was written.
     pub fn finish(self) -> Vec<u8> {
         self.bytes
@@ -74,6 +90,26 @@ impl Encoder {
     /// Eight bytes.
     pub fn i64(&mut self, value: i64) -> &mut Self {
         self.bytes.extend_from_slice(&value.to_be_bytes());
+        self
+    }
+
+    /// Seven bits a byte, low ones first, the high bit set on all but the last.
+    #[inline]
+    pub fn varint(&mut self, mut value: u64) -> &mut Self {
+        while value >= 0x80 {
+            self.bytes.push(value as u8 | 0x80);
+            value >>= 7;
+        }
+        self.u8(value as u8)
+    }
+
+    /// How each of `values` differs from its place in `last`, as a varint whose lowest bit is the sign. They become `last`.
+    #[inline]
+    pub fn deltas<const N: usize>(&mut self, last: &mut [u64; N], values: [u64; N]) -> &mut Self {
+        for (last, value) in last.iter_mut().zip(values) {
+            let delta = value.wrapping_sub(std::mem::replace(last, value)).cast_signed();
+            self.varint((delta << 1 ^ delta >> 63).cast_unsigned());
+        }
         self
     }
 
@@ -128,6 +164,15 @@ impl Encoder {
     }
 }
 
+/// How a record with an item for each message of an entry writes their numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Numbers {
+    /// As release 0.1.0 reads them.
+    Whole,
+    /// Fewer bytes: see [`Encoder::deltas`].
+    Deltas,
+}
+
 /// Takes values off the front of a slice.
 #[derive(Debug)]
 pub struct Decoder<'a> {
@@ -166,6 +211,28 @@ impl<'a> Decoder<'a> {
     /// One byte.
     pub fn u8(&mut self) -> Result<u8, Malformed> {
         Ok(self.array::<1>()?[0])
+    }
+
+    /// See [`Encoder::varint`].
+    pub fn varint(&mut self) -> Result<u64, Malformed> {
+        let mut value = 0;
+        for shift in (0..u64::BITS).step_by(7) {
+            let byte = self.u8()?;
+            value |= u64::from(byte & 0x7f) << shift;
+            if byte & 0x80 == 0 {
+                return Ok(value);
+            }
+        }
+        Err(Malformed)
+    }
+
+    /// See [`Encoder::deltas`].
+    pub fn deltas<const N: usize>(&mut self, last: &mut [u64; N]) -> Result<[u64; N], Malformed> {
+        for value in last.iter_mut() {
+            let delta = self.varint()?;
+            *value = value.wrapping_add(delta >> 1 ^ (delta & 1).wrapping_neg());
+        }
+        Ok(*last)
     }
 
     /// 0 or 1, nothing else.
@@ -295,6 +362,24 @@ mod tests {
         assert_eq!(decoder.optional_text(1), Ok(Some("x".to_owned())));
         assert_eq!(decoder.attributes(), Ok(attributes));
         assert_eq!(decoder.finish(), Ok(()));
+    }
+
+    #[test]
+    fn varints_and_deltas_survive_their_bytes() {
+        let values = [0, 1, 0x7f, 0x80, 0x3fff, 0x4000, 1 << 63, u64::from(u32::MAX), u64::MAX];
+        for (last, value) in values.into_iter().flat_map(|last| values.map(|value| (last, value))) {
+            let mut encoder = Encoder::new();
+            encoder.varint(value).deltas(&mut [last], [value]);
+            let bytes = encoder.finish();
+            let read = |bytes| {
+                let mut from = Decoder::new(bytes);
+                let read = (from.varint()?, from.deltas(&mut [last])?);
+                from.finish().map(|()| read)
+            };
+            assert_eq!(read(&bytes), Ok((value, [value])));
+            assert_eq!(read(&bytes[..bytes.len() - 1]), Err(Malformed));
+        }
+        assert_eq!(Decoder::new(&[0x80; 11]).varint(), Err(Malformed));
     }
 
     #[test]

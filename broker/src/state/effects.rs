@@ -6,6 +6,9 @@ use std::sync::Arc;
 
 use super::records::QueueId;
 
+/// Queues that share the messages of a large entry. A wrong guess costs a little time.
+const USUAL_QUEUES: usize = 8;
+
 /// One change of the records on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecordChange {
@@ -59,6 +62,8 @@ pub struct IndexedKey {
 
 #[derive(Debug, Default)]
 pub struct Effects {
+    /// Frames of the entry, to size lists by.
+    pub frames: usize,
     /// Changes of records in the order they have to be made.
     pub records: Vec<RecordChange>,
     /// One for each queue that got messages.
@@ -88,6 +93,23 @@ pub struct Effects {
 }
 
 impl Effects {
+    /// For an entry with so many frames. Most have one key.
+    pub fn of_frames(frames: usize) -> Self {
+        Self {
+            frames,
+            keys: Vec::with_capacity(frames),
+            ..Self::default()
+        }
+    }
+
+    /// Messages that the next batch has room for at first. All batches together get no more room than there are frames.
+    pub fn room_for_batch(&self) -> usize {
+        match self.batches.len() {
+            ..USUAL_QUEUES => self.frames / USUAL_QUEUES,
+            _ => 0,
+        }
+    }
+
     /// Notes a record to write.
     pub fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
         self.records.push(RecordChange::Put { key, value });

@@ -78,7 +78,7 @@ pub const RECORDS: &[(u8, Format)] = &[
     (CONSUMER, record("consumer", coordinator::RECORD_VERSION)),
     (SUBSCRIPTION, record("subscription", coordinator::RECORD_VERSION)),
     (INGRESSES, record("ingresses", forwarded::RECORD_VERSION)),
-    (FORWARDED, record("forwarded messages", forwarded::RECORD_VERSION)),
+    (FORWARDED, record("forwarded messages", forwarded::WITH_DELTAS_VERSION)),
     (INTENT, record("queue move", moves::INTENT_WITH_COPY_VERSION)),
     (WAITING, record("waiting message", waiting::RECORD_VERSION)),
     (OUTBOX, record("outbox", waiting::OUTBOX_VERSION)),
@@ -100,7 +100,7 @@ pub const ARCHIVED: Format = Format::new("archived message", 1);
 /// One for each key of an archived message.
 pub const ARCHIVED_KEY: Format = Format::new("key of an archived message", 1);
 /// One for each entry with keys. It begins with a time, whose first byte is low in the first version.
-pub const FRESH_KEYS: Format = Format::new("keys of an entry", 1);
+pub const FRESH_KEYS: Format = Format::new("keys of an entry", 2);
 /// One for each run of keys, with the version of all keys in the run. It begins with a log index, whose first byte is 0
 /// in the first version.
 pub const KEY_RUNS: Format = Format::new("run of keys", 2);

@@ -8,12 +8,13 @@
 //! is no longer kept, because nobody can tell whether it was stored. The messages of a batch share a number and lie in
 //! one entry, so the record of the first one is enough.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use flotilla_raft_store::contradiction::Checked;
 use flotilla_raft_store::must_hold;
 
-use super::codec::{Decoder, Encoder, Malformed};
+use super::codec::{Decoder, Encoder, Malformed, Numbers};
 use super::effects::{Effects, ForwardedItem, StoredAt};
 use super::records::{self, Key};
 
@@ -22,9 +23,14 @@ pub const SEQUENCES_PER_INGRESS: u64 = 4_096;
 /// Ingress processes that are remembered. The longest silent process is forgotten first.
 pub const INGRESSES_MAX: usize = 64;
 pub(super) const RECORD_VERSION: u8 = 1;
+/// The record of an entry, with [`Numbers::Deltas`].
+pub(super) const WITH_DELTAS_VERSION: u8 = 2;
 const TABLE: &str = "forwarded";
 /// Most items of one record: an entry's frames.
 const ITEMS_MAX: usize = 4_096;
+const HEAD_BYTES: usize = 5;
+/// With whole numbers. Deltas mostly take less.
+const ITEM_BYTES: usize = 34;
 
 /// The number that an ingress gave a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -197,6 +203,9 @@ impl Forwarded {
             if let Some(entry) = emptied {
                 effects.delete(entry_key(entry));
             }
+            if effects.forwarded.is_empty() {
+                effects.forwarded.reserve(effects.frames);
+            }
             effects.forwarded.push(item);
         }
     }
@@ -273,24 +282,7 @@ impl Forwarded {
     pub(super) fn load_entry(&mut self, mut key: Decoder<'_>, value: &[u8]) -> Result<(), Malformed> {
         let log_index = key.u64()?;
         key.finish()?;
-        let mut from = Decoder::new(value);
-        if from.u8()? != RECORD_VERSION {
-            return Err(Malformed);
-        }
-        let items = from.list(ITEMS_MAX, |from| {
-            Ok(ForwardedItem {
-                ingress: from.u64()?,
-                sequence: from.u64()?,
-                stored: StoredAt {
-                    log_index,
-                    slot: from.u16()?,
-                    queue_offset: from.i64()?,
-                    store_time: from.i64()?,
-                },
-            })
-        })?;
-        from.finish()?;
-        for item in items {
+        for item in decode_items(log_index, value)? {
             // Nothing is kept of an ingress that was forgotten, even if it came back later.
             self.keep(&item);
         }
@@ -303,13 +295,66 @@ fn entry_key(log_index: u64) -> Vec<u8> {
 }
 
 /// The record of an entry's numbers: key and value.
-pub fn entry_record(log_index: u64, items: &[ForwardedItem]) -> (Vec<u8>, Vec<u8>) {
-    let mut out = Encoder::starting(&[RECORD_VERSION]);
-    out.list(items, |out, item| {
-        out.u64(item.ingress).u64(item.sequence).u16(item.stored.slot);
-        out.i64(item.stored.queue_offset).i64(item.stored.store_time);
+pub fn entry_record(log_index: u64, items: &[ForwardedItem], numbers: Numbers) -> (Vec<u8>, Vec<u8>) {
+    (entry_key(log_index), encode_items(items, numbers))
+}
+
+/// A record's value as the digest takes it: with whole numbers. Replicas begin to write deltas at different entries.
+pub fn for_digest<'a>(key: &[u8], value: &'a [u8]) -> Result<Cow<'a, [u8]>, Malformed> {
+    Ok(match (key, value) {
+        ([records::FORWARDED, ..], [WITH_DELTAS_VERSION, ..]) => {
+            encode_items(&decode_items(0, value)?, Numbers::Whole).into()
+        }
+        _ => value.into(),
+    })
+}
+
+fn encode_items(items: &[ForwardedItem], numbers: Numbers) -> Vec<u8> {
+    let mut out = Encoder::with_room(HEAD_BYTES + ITEM_BYTES * items.len());
+    out.u8(match numbers {
+        Numbers::Whole => RECORD_VERSION,
+        Numbers::Deltas => WITH_DELTAS_VERSION,
     });
-    (entry_key(log_index), out.finish())
+    let mut last = [0; 5];
+    out.list(items, |out, item| {
+        let ForwardedItem {
+            ingress,
+            sequence,
+            stored,
+        } = *item;
+        let (offset, time) = (stored.queue_offset as u64, stored.store_time as u64);
+        match numbers {
+            Numbers::Whole => out.u64(ingress).u64(sequence).u16(stored.slot).u64(offset).u64(time),
+            Numbers::Deltas => out.deltas(&mut last, [ingress, sequence, stored.slot.into(), offset, time]),
+        };
+    });
+    out.finish()
+}
+
+fn decode_items(log_index: u64, value: &[u8]) -> Result<Vec<ForwardedItem>, Malformed> {
+    let mut from = Decoder::new(value);
+    let (version, mut last) = (from.u8()?, [0; 5]);
+    if ![RECORD_VERSION, WITH_DELTAS_VERSION].contains(&version) {
+        return Err(Malformed);
+    }
+    let items = from.list(ITEMS_MAX, |from| {
+        let [ingress, sequence, slot, offset, time] = match version {
+            RECORD_VERSION => [from.u64()?, from.u64()?, from.u16()?.into(), from.u64()?, from.u64()?],
+            _ => from.deltas(&mut last)?,
+        };
+        let stored = StoredAt {
+            log_index,
+            slot: u16::try_from(slot).map_err(|_| Malformed)?,
+            queue_offset: offset as i64,
+            store_time: time as i64,
+        };
+        Ok(ForwardedItem {
+            ingress,
+            sequence,
+            stored,
+        })
+    })?;
+    from.finish().map(|()| items)
 }
 
 #[cfg(test)]
@@ -355,7 +400,8 @@ mod tests {
                 }
             }
             if !effects.forwarded.is_empty() {
-                let (key, value) = entry_record(log_index, &effects.forwarded);
+                let numbers = [Numbers::Whole, Numbers::Deltas][log_index as usize % 2];
+                let (key, value) = entry_record(log_index, &effects.forwarded, numbers);
                 self.records.insert(key, value);
             }
         }
@@ -371,6 +417,28 @@ mod tests {
             }
             assert_eq!(loaded, self.state);
         }
+    }
+
+    #[test]
+    fn both_versions_have_these_bytes_and_one_digest() {
+        let items = [(9, 0), (8, 1)].map(|(sequence, slot)| ForwardedItem {
+            ingress: 3,
+            sequence,
+            stored: at(7, slot),
+        });
+        let [three, five, eight, nine, first, second] = [3, 5, 8, 9, 70, 71].map(u64::to_be_bytes);
+        let whole = [
+            [&[1, 0, 0, 0, 2][..], &three, &nine, &[0, 0], &first, &five].concat(),
+            [&three[..], &eight, &[0, 1], &second, &five].concat(),
+        ];
+        let (whole, deltas) = (whole.concat(), vec![2, 0, 0, 0, 2, 6, 18, 0, 140, 1, 10, 0, 1, 2, 2, 0]);
+        for (numbers, bytes) in [(Numbers::Whole, &whole), (Numbers::Deltas, &deltas)] {
+            let (key, value) = entry_record(7, &items, numbers);
+            assert_eq!(&value, bytes);
+            assert_eq!(decode_items(7, &value), Ok(items.to_vec()));
+            assert_eq!(for_digest(&key, &value), Ok(whole.clone().into()));
+        }
+        assert_eq!(for_digest(&[records::TOPIC], &deltas), Ok(deltas.clone().into()));
     }
 
     #[test]

@@ -193,7 +193,7 @@ impl Bench {
             }
         }
         if !effects.forwarded.is_empty() {
-            let (key, value) = forwarded::entry_record(self.log_index, &effects.forwarded);
+            let (key, value) = forwarded::entry_record(self.log_index, &effects.forwarded, codec::Numbers::Deltas);
             self.records.insert(key, value);
         }
         self.effects = effects;

@@ -445,7 +445,7 @@ impl Topics {
                     queue: queue_id,
                     first_offset: queue_offset,
                     store_time: queue.last_store_time,
-                    messages: Vec::new(),
+                    messages: Vec::with_capacity(effects.room_for_batch()),
                     bytes: 0,
                 });
                 queue.open_batch = Some((log_index, effects.batches.len() - 1));

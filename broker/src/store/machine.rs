@@ -34,6 +34,7 @@ use tokio::sync::oneshot;
 use tracing::warn;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::state::codec::Numbers;
 use crate::state::effects::{IndexBatch, RecordChange};
 use crate::state::forwarded;
 use crate::state::records::QueueId;
@@ -59,7 +60,7 @@ pub use reader::{FoundByKey, SegmentBounds, StateReader};
 /// Announces what an entry did, after it is applied and visible to readers. Runs on the thread that applies, so it must
 /// return quickly. Digests come from another thread.
 pub trait Events: Send + Sync + 'static {
-    /// Whether every node can read this. Replicas learn it at different entries, so only what is not in the digest may depend on it.
+    /// Whether every node can read this. Replicas learn it at different entries, so the digest must not depend on it.
     fn allows(&self, _feature: Feature) -> bool {
         false
     }
@@ -299,7 +300,7 @@ impl StateMachine for Machine {
 
     fn apply(&mut self, log_id: LogId, frames: &Frames) -> io::Result<Vec<Reply>> {
         let started = Instant::now();
-        let mut effects = Effects::default();
+        let mut effects = Effects::of_frames(frames.len());
         let shared = self.shared.clone();
         let (entry, replies) = {
             let mut memory = shared.memory.write();
@@ -319,19 +320,24 @@ impl StateMachine for Machine {
         let times = times.fold(StoreTimes::NONE, |times, at| {
             times.and(StoreTimes { oldest: at, newest: at })
         });
+        // A snapshot takes the records to other nodes.
+        let numbers = match self.events.allows(Feature::Deltas) {
+            true => Numbers::Deltas,
+            false => Numbers::Whole,
+        };
         let fresh = self.shared.kv()?.gather(|out| {
             let memory = shared.memory.read();
             put_progress(out, &memory);
             put_records(out, &effects);
             put_batches(out, &memory, &entry);
             if !effects.forwarded.is_empty() {
-                let (key, value) = forwarded::entry_record(log_id.index, &effects.forwarded);
+                let (key, value) = forwarded::entry_record(log_id.index, &effects.forwarded, numbers);
                 out.put(key, value);
             }
             if let Some(freed) = effects.trimmed.max(effects.freed) {
                 keys.trim(out, freed);
             }
-            KeyIndex::put(out, log_id.index, times, std::mem::take(&mut effects.keys))
+            KeyIndex::put(out, log_id.index, times, std::mem::take(&mut effects.keys), numbers)
         })?;
         if let Some(fresh) = fresh {
             keys.applied(fresh);
@@ -454,7 +460,6 @@ impl Machine {
         let mut replies = Vec::with_capacity(frames.len());
         let mut chain = chain_log_id(memory.progress.chain, log_id);
         let mut cached_topic = None;
-        effects.keys.reserve_exact(frames.len());
         for (frame, slot) in frames.slices().zip(0..) {
             chain = xxh3_64_with_seed(frame, chain);
             replies.push(self.apply_frame(memory, frame, log_index, slot, &mut cached_topic, effects)?);

@@ -269,8 +269,8 @@ pub const PLANTED: &[Planted] = &[
         what: "after a restart repeated messages are not recognised",
         finder: Finder::State,
         file: "broker/src/state/forwarded.rs",
-        right: "for item in items",
-        wrong: "for item in items.into_iter().filter(|_| !PLANTED)",
+        right: "for item in decode_items(log_index, value)?",
+        wrong: "for item in decode_items(log_index, value)?.into_iter().filter(|_| !PLANTED)",
     },
     Planted {
         name: "sent-again-with-new-number",

@@ -1,21 +1,29 @@
 //! Keys of the newest messages, in the order of the log: one record an entry, with a copy in memory.
 //!
 //!   key:   | prefix: 1 | log index: 8 |
-//!   value: | oldest store time: 8 | newest: 8 | then per key: | hash of topic and key: 8 | slot: 2 | queue id: 8 | queue offset: 8 |
+//!   value: | version: 1 | oldest store time: 8 | newest: 8 | then per key: | hash of topic and key: 8 | slot | queue id | queue offset |,
+//!          the last three as deltas from the key before
+//!
+//! Version 1 has no version, and 2, 8 and 8 bytes in place of the deltas.
 
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
+use flotilla_raft_store::format::VERSION_MARK;
 use rocksdb::WriteBatch;
 
 use super::StoreTimes;
+use crate::state::codec::{Decoder, Encoder, Malformed, Numbers};
 use crate::state::effects::IndexedKey;
 use crate::state::formats::FRESH_KEYS;
 use crate::state::records::{KEY_FRESH, Key, QueueId, after_prefix};
 use crate::store::kv::Kv;
 
-const TIMES_BYTES: usize = 16;
+/// First byte of a record of version 2.
+const WITH_DELTAS: u8 = VERSION_MARK + 2;
+const HEAD_BYTES: usize = 17;
+/// With whole numbers. Deltas mostly take less.
 const KEY_BYTES: usize = 26;
 
 /// The keys of one entry's messages.
@@ -29,50 +37,57 @@ pub struct FreshEntry {
 }
 
 impl FreshEntry {
-    pub(super) fn put(&self, out: &mut WriteBatch) {
-        let mut value = Vec::with_capacity(TIMES_BYTES + KEY_BYTES * self.keys.len());
-        value.extend_from_slice(&self.times.oldest.to_be_bytes());
-        value.extend_from_slice(&self.times.newest.to_be_bytes());
-        for key in self.keys.iter() {
-            value.extend_from_slice(&key.hash.to_be_bytes());
-            value.extend_from_slice(&key.slot.to_be_bytes());
-            value.extend_from_slice(&key.queue.0.to_be_bytes());
-            value.extend_from_slice(&key.queue_offset.to_be_bytes());
+    pub(super) fn put(&self, out: &mut WriteBatch, numbers: Numbers) {
+        out.put(record_key(self.log_index), self.encode(numbers));
+    }
+
+    fn encode(&self, numbers: Numbers) -> Vec<u8> {
+        let mut value = Encoder::with_room(HEAD_BYTES + KEY_BYTES * self.keys.len());
+        if numbers == Numbers::Deltas {
+            value.u8(WITH_DELTAS);
         }
-        out.put(record_key(self.log_index), value);
+        value.i64(self.times.oldest).i64(self.times.newest);
+        let mut last = [0; 3];
+        for key in &self.keys {
+            value.u64(key.hash);
+            match numbers {
+                Numbers::Whole => value.u16(key.slot).u64(key.queue.0).i64(key.queue_offset),
+                Numbers::Deltas => value.deltas(&mut last, [key.slot.into(), key.queue.0, key.queue_offset as u64]),
+            };
+        }
+        value.finish()
     }
 
     pub(super) fn remove(&self, out: &mut WriteBatch) {
         out.delete(record_key(self.log_index));
     }
 
-    fn decode(key: &[u8], value: &[u8]) -> Option<Self> {
-        let log_index = u64::from_be_bytes(*key.get(1..)?.as_array()?);
-        let (oldest, value) = value.split_first_chunk::<8>()?;
-        let (newest, value) = value.split_first_chunk::<8>()?;
-        let (keys, rest) = value.as_chunks::<KEY_BYTES>();
-        if !rest.is_empty() {
-            return None;
+    fn decode(key: &[u8], value: &[u8]) -> Result<Self, Malformed> {
+        let log_index = u64::from_be_bytes(*key.get(1..).and_then(<[u8]>::as_array).ok_or(Malformed)?);
+        let (numbers, mut from) = match value {
+            [WITH_DELTAS, rest @ ..] => (Numbers::Deltas, Decoder::new(rest)),
+            _ => (Numbers::Whole, Decoder::new(value)),
+        };
+        let times = StoreTimes {
+            oldest: from.i64()?,
+            newest: from.i64()?,
+        };
+        let (mut keys, mut last) = (Vec::new(), [0; 3]);
+        while !from.rest().is_empty() {
+            let hash = from.u64()?;
+            let [slot, queue, queue_offset] = match numbers {
+                Numbers::Whole => [from.u16()?.into(), from.u64()?, from.u64()?],
+                Numbers::Deltas => from.deltas(&mut last)?,
+            };
+            keys.push(IndexedKey {
+                hash,
+                slot: u16::try_from(slot).map_err(|_| Malformed)?,
+                queue: QueueId(queue),
+                queue_offset: queue_offset as i64,
+            });
         }
-        let keys = keys.iter().map(|key| {
-            let (hash, rest) = key.split_first_chunk::<8>()?;
-            let (slot, rest) = rest.split_first_chunk::<2>()?;
-            let (queue, offset) = rest.split_first_chunk::<8>()?;
-            Some(IndexedKey {
-                hash: u64::from_be_bytes(*hash),
-                slot: u16::from_be_bytes(*slot),
-                queue: QueueId(u64::from_be_bytes(*queue)),
-                queue_offset: i64::from_be_bytes(*offset.as_array()?),
-            })
-        });
-        Some(Self {
-            log_index,
-            times: StoreTimes {
-                oldest: i64::from_be_bytes(*oldest),
-                newest: i64::from_be_bytes(*newest),
-            },
-            keys: keys.collect::<Option<_>>()?,
-        })
+        let keys = keys.into_boxed_slice();
+        Ok(Self { log_index, times, keys })
     }
 }
 
@@ -96,7 +111,7 @@ impl Fresh {
             let Some((key, value)) = cursor.item() else { break };
             FRESH_KEYS.check_first_byte(value.first().copied().unwrap_or_default())?;
             let entry = FreshEntry::decode(key, value)
-                .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "fresh key record is damaged"))?;
+                .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "fresh key record is damaged"))?;
             fresh.push(entry);
             here = cursor.step()?;
         }
@@ -150,6 +165,48 @@ impl Fresh {
         while let Some(entry) = self.entries.pop_front_if(|entry| entry.log_index <= last) {
             self.keys -= entry.keys.len();
             popped(&entry);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_versions_have_these_bytes_and_are_read_again() {
+        let key = |hash, slot, queue, queue_offset| IndexedKey {
+            hash,
+            slot,
+            queue: QueueId(queue),
+            queue_offset,
+        };
+        let entry = FreshEntry {
+            log_index: 7,
+            times: StoreTimes { oldest: 1, newest: 2 },
+            keys: [key(3, 0, 5, 64), key(4, 1, 4, 64)].into(),
+        };
+        let [one, two, three, four, five, offset] = [1, 2, 3, 4, 5, 64].map(u64::to_be_bytes);
+        let whole = [
+            &one[..],
+            &two,
+            &three,
+            &[0, 0],
+            &five,
+            &offset,
+            &four,
+            &[0, 1],
+            &four,
+            &offset,
+        ];
+        let deltas = [&[0x82][..], &one, &two, &three, &[0, 10, 0x80, 1], &four, &[2, 1, 0]];
+        for (numbers, bytes) in [(Numbers::Whole, whole.concat()), (Numbers::Deltas, deltas.concat())] {
+            assert_eq!(entry.encode(numbers), bytes);
+            assert_eq!(FreshEntry::decode(&record_key(7), &bytes).as_ref(), Ok(&entry));
+            assert_eq!(
+                FreshEntry::decode(&record_key(7), &bytes[..bytes.len() - 1]),
+                Err(Malformed)
+            );
         }
     }
 }

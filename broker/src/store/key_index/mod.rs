@@ -29,6 +29,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rocksdb::WriteBatch;
 
+use crate::state::codec::Numbers;
 use crate::state::effects::IndexedKey;
 use crate::state::records::QueueId;
 use crate::store::kv::Kv;
@@ -108,7 +109,13 @@ impl KeyIndex {
     }
 
     /// Adds an entry's keys to its write batch. Call [`KeyIndex::applied`] once the store has the batch.
-    pub fn put(out: &mut WriteBatch, log_index: u64, times: StoreTimes, keys: Vec<IndexedKey>) -> Option<FreshEntry> {
+    pub fn put(
+        out: &mut WriteBatch,
+        log_index: u64,
+        times: StoreTimes,
+        keys: Vec<IndexedKey>,
+        numbers: Numbers,
+    ) -> Option<FreshEntry> {
         let entry = FreshEntry {
             log_index,
             times,
@@ -117,7 +124,7 @@ impl KeyIndex {
         if entry.keys.is_empty() {
             return None;
         }
-        entry.put(out);
+        entry.put(out, numbers);
         Some(entry)
     }
 

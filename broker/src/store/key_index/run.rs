@@ -15,11 +15,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use bytes::Buf;
 use flotilla_raft_store::format::VERSION_MARK;
+use parking_lot::Mutex;
 use rocksdb::WriteBatch;
 
-use super::{FreshEntry, KeyHit, StoreTimes};
+use super::{FreshEntry, KeyHit, RUN_KEYS, StoreTimes};
+use crate::state::codec::{Decoder, Encoder, Malformed};
 use crate::state::formats::KEY_RUNS;
 use crate::state::records::{KEY_INDEX, KEY_RUN, Key, QueueId, after_prefix};
 use crate::store::kv::Kv;
@@ -28,7 +29,6 @@ use crate::store::kv::Kv;
 const BY_BUCKET: u8 = VERSION_MARK + 2;
 
 const SLOT_BITS: u32 = 11;
-const VARINT_BYTES_MAX: usize = 10;
 
 /// The first bits of a hash name its bucket: some 30 keys of a full run.
 const BUCKET_BITS: u32 = 12;
@@ -138,13 +138,18 @@ struct Placed {
     queue_offset: i64,
 }
 
+/// The memory of the process's last run, for its next one: fresh pages would cost more than the sorting.
+static LAST_KEYS: Mutex<Vec<Placed>> = Mutex::new(Vec::new());
+/// Room in it, 4.5 MiB. A run begins at [`RUN_KEYS`], and more come meanwhile.
+const LAST_KEYS_MAX: usize = RUN_KEYS + RUN_KEYS / 8;
+
 /// The keys in the order of their buckets, and in each bucket in the order of the log.
 fn by_bucket(first: u64, entries: &[Arc<FreshEntry>]) -> Vec<Placed> {
     let mut starts = vec![0; 1 << BUCKET_BITS];
     for key in entries.iter().flat_map(|entry| &entry.keys) {
         starts[usize::from(bucket_of(key.hash))] += 1;
     }
-    let mut count = 0;
+    let mut count: usize = 0;
     for start in &mut starts {
         count += std::mem::replace(start, count);
     }
@@ -154,7 +159,9 @@ fn by_bucket(first: u64, entries: &[Arc<FreshEntry>]) -> Vec<Placed> {
         queue: QueueId(0),
         queue_offset: 0,
     };
-    let mut keys = vec![unset; count];
+    let mut keys = std::mem::take(&mut *LAST_KEYS.lock());
+    keys.reserve_exact(count.max(LAST_KEYS_MAX) - keys.len());
+    keys.resize(count, unset);
     for entry in entries {
         let within = u32::try_from(entry.log_index - first).expect("a run spans at most RUN_SPAN_MAX");
         for key in &entry.keys {
@@ -181,36 +188,38 @@ pub(super) fn write(kv: &Kv, layout: RunLayout, first: u64, entries: &[Arc<Fresh
         RunLayout::ByHash => one.hash == next.hash,
         RunLayout::ByBucket => bucket_of(one.hash) == bucket_of(next.hash),
     };
-    let mut value = Vec::new();
-    kv.add_table(|table| {
+    let mut value = Encoder::new();
+    let added = kv.add_table(|table| {
         for record in keys.chunk_by(share_record) {
             value.clear();
             for key in record {
                 if layout == RunLayout::ByBucket {
-                    value.extend_from_slice(&key.hash.to_be_bytes());
+                    value.u64(key.hash);
                 }
-                value.extend_from_slice(&key.place.to_be_bytes());
-                put_varint(u64::from(key.queue.topic()), &mut value);
-                put_varint(u64::from(key.queue.queue()), &mut value);
-                put_varint(key.queue_offset as u64, &mut value);
+                value.u32(key.place).varint(key.queue.topic().into());
+                value.varint(key.queue.queue().into()).varint(key.queue_offset as u64);
             }
-            table.put(&layout.key(first, record[0].hash), &value)?;
+            table.put(&layout.key(first, record[0].hash), value.as_slice())?;
         }
         Ok(())
-    })
+    });
+    if keys.capacity() <= LAST_KEYS_MAX {
+        *LAST_KEYS.lock() = keys;
+    }
+    added
 }
 
 /// The messages of the run that begins at `first` with keys of this hash, oldest first.
 pub(super) fn find(kv: &Kv, first: u64, run: &Run, hash: u64) -> io::Result<Vec<KeyHit>> {
     let value = kv.get(&run.layout.key(first, hash))?.unwrap_or_default();
     let mut hits = Vec::new();
-    let mut rest = value.as_slice();
-    while !rest.is_empty() {
+    let mut from = Decoder::new(&value);
+    while !from.rest().is_empty() {
         let found = match run.layout {
             RunLayout::ByHash => hash,
-            RunLayout::ByBucket => rest.try_get_u64().map_err(|_| damaged())?,
+            RunLayout::ByBucket => from.u64().map_err(|_| damaged())?,
         };
-        let (place, hit) = take_hit(&mut rest).ok_or_else(damaged)?;
+        let (place, hit) = take_hit(&mut from).map_err(|_| damaged())?;
         // A crash can leave a table without a record. It may reach further than the run that took its place.
         if found == hash && first + u64::from(place >> SLOT_BITS) <= run.last {
             hits.push(hit);
@@ -219,53 +228,15 @@ pub(super) fn find(kv: &Kv, first: u64, run: &Run, hash: u64) -> io::Result<Vec<
     Ok(hits)
 }
 
-fn take_hit(bytes: &mut &[u8]) -> Option<(u32, KeyHit)> {
-    let place = bytes.try_get_u32().ok()?;
-    let topic = u32::try_from(take_varint(bytes)?).ok()?;
-    let queue = u32::try_from(take_varint(bytes)?).ok()?;
-    let queue_offset = i64::try_from(take_varint(bytes)?).ok()?;
+fn take_hit(from: &mut Decoder<'_>) -> Result<(u32, KeyHit), Malformed> {
+    let place = from.u32()?;
+    let topic = u32::try_from(from.varint()?).map_err(|_| Malformed)?;
+    let queue = u32::try_from(from.varint()?).map_err(|_| Malformed)?;
+    let queue_offset = i64::try_from(from.varint()?).map_err(|_| Malformed)?;
     let queue = QueueId::new(topic, queue);
-    Some((place, KeyHit { queue, queue_offset }))
-}
-
-/// Seven bits a byte, low ones first, the high bit set on all but the last.
-fn put_varint(mut value: u64, out: &mut Vec<u8>) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
-}
-
-fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
-    let mut value = 0;
-    for (place, byte) in bytes.iter().enumerate().take(VARINT_BYTES_MAX) {
-        value |= u64::from(byte & 0x7f).checked_shl(7 * place as u32)?;
-        if byte & 0x80 == 0 {
-            *bytes = &bytes[place + 1..];
-            return Some(value);
-        }
-    }
-    None
+    Ok((place, KeyHit { queue, queue_offset }))
 }
 
 fn damaged() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "key index record is damaged")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn varints_survive_their_bytes() {
-        for value in [0, 1, 0x7f, 0x80, 0x3fff, 0x4000, u64::from(u32::MAX), u64::MAX] {
-            let mut bytes = Vec::new();
-            put_varint(value, &mut bytes);
-            let mut rest = bytes.as_slice();
-            assert_eq!(take_varint(&mut rest), Some(value));
-            assert!(rest.is_empty());
-            assert_eq!(take_varint(&mut &bytes[..bytes.len() - 1]), None);
-        }
-    }
 }

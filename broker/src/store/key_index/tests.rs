@@ -65,7 +65,8 @@ impl Store {
             queue_offset: *queue_offset,
         });
         let mut out = WriteBatch::default();
-        let entry = KeyIndex::put(&mut out, log_index, at(log_index), keys.collect()).unwrap();
+        let numbers = [Numbers::Whole, Numbers::Deltas][log_index as usize % 2];
+        let entry = KeyIndex::put(&mut out, log_index, at(log_index), keys.collect(), numbers).unwrap();
         self.kv().write(out).unwrap();
         self.index.applied(entry);
     }

@@ -2,7 +2,7 @@
 //!
 //! XXH3 over all records from `records::DIGEST_FROM` to `DIGEST_TO` in key order, each as
 //! `key length: 4 | key | value length: 4 | value`, big-endian. The records hold the small objects, the queue index
-//! and the running hash of the log; the key index is not part of it.
+//! and the running hash of the log; the key index is not part of it. Forwarded messages count in the first version of their record.
 //!
 //! It is computed beside apply, from the store as it was at that log id. One at a time: the next one ends it.
 
@@ -17,6 +17,7 @@ use xxhash_rust::xxh3::Xxh3;
 use super::Events;
 use super::aside::Aside;
 use super::shared::{Digest, Shared};
+use crate::state::forwarded;
 use crate::state::records::{DIGEST_FROM, DIGEST_TO};
 use crate::store::kv::KvSnapshot;
 
@@ -44,7 +45,9 @@ fn compute(snapshot: &KvSnapshot<'_>, cancelled: &AtomicBool) -> io::Result<Opti
     let mut here = cursor.seek_to_first()?;
     while here {
         let Some((key, value)) = cursor.item() else { break };
-        for bytes in [key, value] {
+        let value =
+            forwarded::for_digest(key, value).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+        for bytes in [key, &value] {
             hasher.update(&(bytes.len() as u32).to_be_bytes());
             hasher.update(bytes);
         }

@@ -32,11 +32,12 @@ struct Told {
     lines: Mutex<Vec<String>>,
     digests: Mutex<BTreeMap<u64, u64>>,
     digest_known: Condvar,
+    is_first_level: std::sync::atomic::AtomicBool,
 }
 
 impl Events for Told {
     fn allows(&self, _feature: Feature) -> bool {
-        true
+        !self.is_first_level.load(Ordering::Relaxed)
     }
 
     fn appended(&self, topic: &str, queue: u32, max_offset: i64) {

@@ -5,9 +5,47 @@ use flotilla_raft_store::format::is_newer;
 use super::*;
 use crate::state::StoredAt;
 use crate::state::records::{
-    ARCHIVE, ARCHIVE_KEY, CONSUMER_OFFSET, KEY_FRESH, KEY_INDEX, KEY_RUN, QUEUE_INDEX, RELAYED,
+    ARCHIVE, ARCHIVE_KEY, CONSUMER_OFFSET, FORWARDED, KEY_FRESH, KEY_INDEX, KEY_RUN, QUEUE_INDEX, RELAYED,
 };
 use crate::store::kv::Kv;
+
+#[test]
+fn deltas_wait_for_the_feature_level_and_change_no_digest() {
+    let root = tempfile::tempdir().unwrap();
+    let sent = |sequence| vec![forwarded_message("A", 0, 5, sequence, false)];
+    let log = [vec![assign_topic("A", 1)], sent(1), sent(2)];
+    // The first bytes of both entries' forwarded messages, then of their keys.
+    let cases = [(3, [1, 1, 0, 0]), (2, [1, 2, 0, 0x82]), (0, [2, 2, 0x82, 0x82])];
+    let digests = cases.map(|(raised_after, expected)| {
+        let mut node = Node::open(root.path().join(raised_after.to_string()));
+        for (entries, is_first_level) in [(&log[..raised_after], true), (&log[..], false)] {
+            node.told.is_first_level.store(is_first_level, Ordering::Relaxed);
+            node.apply_all(entries);
+        }
+        let mut first_bytes = Vec::new();
+        for kind in [FORWARDED, KEY_FRESH] {
+            let kv = node.machine.shared.kv().unwrap();
+            let mut cursor = kv.cursor(vec![kind], vec![kind + 1]);
+            cursor.seek_to_first().unwrap();
+            while let Some((_, value)) = cursor.item() {
+                first_bytes.push(value[0]);
+                cursor.step().unwrap();
+            }
+        }
+        assert_eq!(first_bytes, expected);
+        let folder = node.folder.clone();
+        drop(node);
+        let mut node = Node::open(folder);
+        assert_eq!(node.found_by_key(), [("k", 0, 1), ("k", 0, 0)]);
+        let again = node.apply(&[1, 2].map(|sequence| forwarded_message("A", 0, 6, sequence, true)));
+        assert!(
+            again.iter().all(|reply| matches!(reply, Reply::Repeated(_))),
+            "{again:?}"
+        );
+        node.digest(1)
+    });
+    assert_eq!(digests, [digests[0]; 3]);
+}
 
 #[test]
 fn a_state_closed_in_order_reopens_as_it_was() {
@@ -202,7 +240,7 @@ fn records_of_a_later_release_are_refused_and_stay_as_they_are() {
     for (kind, format) in formats::RECORDS.iter().copied().chain(others) {
         let has_mark = kind >= QUEUE_INDEX || [CONSUMER_OFFSET, RELAYED].contains(&kind);
         let version = match has_mark {
-            true if kind == KEY_RUN => 0x83,
+            true if [KEY_FRESH, KEY_RUN].contains(&kind) => 0x83,
             true => 0x82,
             false => format.known as u8 + 1,
         };
