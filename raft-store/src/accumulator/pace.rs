@@ -6,9 +6,10 @@
 
 use std::time::Duration;
 
-/// So many frames, or bytes, are worth an entry at once, also beside another one.
-const FRAMES_WORTH_IT: usize = 256;
-const BYTES_WORTH_IT: usize = 256 * 1024;
+/// So many frames, or bytes, are worth an entry at once, also beside another one. More than half a full batch: else callers that
+/// could fill two entries settle into three.
+const FRAMES_WORTH_IT: usize = 640;
+const BYTES_WORTH_IT: usize = 384 * 1024;
 /// What is worth it is proposed up to this many in flight.
 const ENTRIES_IN_FLIGHT: usize = 2;
 /// Full batches, and batches behind a late entry, are proposed up to this many in flight.
@@ -172,15 +173,18 @@ mod tests {
     #[test]
     fn few_messages_wait_for_the_entry_under_way_unless_that_is_late() {
         let pace = after(1, 0);
-        assert_eq!(pace.when(waiting(255), 1, MOMENT), When::After(LATE - MOMENT));
-        assert_eq!(pace.when(waiting(256), 1, MOMENT), When::Now);
+        assert_eq!(
+            pace.when(waiting(FRAMES_WORTH_IT - 1), 1, MOMENT),
+            When::After(LATE - MOMENT)
+        );
+        assert_eq!(pace.when(waiting(FRAMES_WORTH_IT), 1, MOMENT), When::Now);
         let large = Waiting {
             bytes: BYTES_WORTH_IT,
             ..waiting(1)
         };
         assert_eq!(pace.when(large, 1, MOMENT), When::Now);
         assert_eq!(pace.when(waiting(1), 1, LATE), When::Now);
-        assert_eq!(pace.when(waiting(500), 2, MOMENT), When::After(LATE - MOMENT));
+        assert_eq!(pace.when(waiting(1_000), 2, MOMENT), When::After(LATE - MOMENT));
     }
 
     #[test]
