@@ -1,7 +1,7 @@
 //! The door to the file system: every byte this crate writes or reads goes through [`Disk`].
 //!
-//! The product's form is [`files`], with blocking calls on threads of their own. Tests have another one, which forgets
-//! what was not synced (`e2e/virtual-disk`).
+//! The product's form is [`files`], the real file system. Tests have another one, which forgets what was not synced
+//! (`e2e/virtual-disk`).
 
 use std::future::Future;
 use std::io;
@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 mod appends;
 pub mod files;
+pub mod standby;
 
 /// What is written past the page cache lies in whole blocks of this size.
 pub const BLOCK_BYTES: u64 = 4096;
@@ -22,11 +23,17 @@ pub trait Disk: Clone + Send + Sync + 'static {
     /// An open file.
     type File: DiskFile;
 
-    /// Runs the log writer: its own thread where calls block, a task where they do not.
-    fn spawn_writer(&self, name: &str, writer: impl Future<Output = ()> + Send + 'static);
+    /// Runs the log's writer, or one of its helpers.
+    fn spawn_writer(&self, writer: impl Future<Output = ()> + Send + 'static);
 
     /// Waits, in a future run by [`Disk::spawn_writer`].
     fn pause(&self, duration: Duration) -> impl Future<Output = ()> + Send;
+
+    /// The writer is about to take what is queued. Where an append holds up other tasks, they run first: a leader's entries leave
+    /// for its followers, and more may be queued.
+    fn before_writes(&self) -> impl Future<Output = ()> + Send {
+        async {}
+    }
 
     /// How far ahead of the writer a log file is filled with zeros, so that a sync writes no metadata.
     fn zero_ahead(&self) -> u64 {

@@ -1,8 +1,24 @@
 //! The door to time and tasks: every task, sleep and timeout of this crate goes through the Raft engine's runtime
 //! trait, so that a whole group runs on virtual time in the simulator.
 
+use std::future::poll_fn;
+use std::task::Poll;
+
 pub use openraft::AsyncRuntime;
 pub use openraft_rt_tokio::TokioRuntime;
+
+/// Lets the tasks run that are ready now. `yield_now` would look at the sockets first, which costs a system call.
+pub async fn after_ready_tasks() {
+    let mut has_waited = false;
+    poll_fn(|context| {
+        if std::mem::replace(&mut has_waited, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}
 
 #[cfg(test)]
 mod tests {

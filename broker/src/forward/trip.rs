@@ -3,12 +3,13 @@
 //! Holds: a bundle that waits in a pool ([`crate::cluster::pools`]) holds its lanes until the pool is on its way, so no later
 //! send of its connection overtakes it.
 
-use std::future::{pending, poll_fn};
+use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
 use flotilla_api::remoting::codes::request::SEND_MESSAGE_V2;
+use flotilla_raft_store::runtime::after_ready_tasks;
 use futures_util::{FutureExt, poll};
 use tokio::sync::oneshot;
 use tokio::task::unconstrained;
@@ -73,19 +74,6 @@ async fn send_pool(broker: Arc<Broker>, target: Target, deadline: Instant) {
         // Its connection may be closed.
         let _ = back.send((load, tried));
     }
-}
-
-/// Lets the tasks run that are ready now. `yield_now` would look at the sockets first, which costs a system call.
-async fn after_ready_tasks() {
-    let mut has_waited = false;
-    poll_fn(|context| {
-        if std::mem::replace(&mut has_waited, true) {
-            return Poll::Ready(());
-        }
-        context.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
 }
 
 /// Has the leader store the loads, in this order.

@@ -66,7 +66,7 @@ impl PeerHandler for Peering {
     }
 
     fn thread(&self, identity: GroupIdentity) -> RaftThread {
-        u16::try_from(identity.group).map(RaftThread::of).unwrap_or_default()
+        RaftThread::of(identity)
     }
 
     fn raft(

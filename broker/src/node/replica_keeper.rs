@@ -507,6 +507,7 @@ fn doors(broker: &Broker, identity: GroupIdentity) -> (FileDisk, PeerTransport) 
             syncs.add(took);
         }
     });
+    let disk = disk.with_standby(RaftThread::of(identity).standby());
     (disk, PeerTransport::new(broker.peers.clone(), identity))
 }
 
@@ -547,7 +548,7 @@ async fn open(
     let applied = machine.applied();
     let (disk, transport) = doors(broker, identity);
     let opening = Group::open_among(config, disk, transport, machine, damage::others(group, id));
-    let opened = match RaftThread::of(number).run(opening).await {
+    let opened = match RaftThread::of(identity).run(opening).await {
         Err(reason) if damage::is_damage(&reason) => return Ok(Err(Damaged { applied, reason })),
         opened => opened.context("open the log")?,
     };

@@ -8,6 +8,8 @@ use std::io;
 use std::num::NonZeroUsize;
 use std::sync::OnceLock;
 
+use flotilla_raft_store::disk::standby::{Standby, StandbyThreads};
+use flotilla_raft_store::identity::GroupIdentity;
 use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -19,12 +21,15 @@ const PROCESSORS: &str = "TOKIO_WORKER_THREADS";
 const RAFT_THREADS_MAX: usize = 16;
 
 static RAFT_THREADS: OnceLock<Vec<Handle>> = OnceLock::new();
+/// One for each Raft thread, or for the only worker.
+static STANDBYS: OnceLock<Vec<Standby>> = OnceLock::new();
 
 /// The runtimes of this process.
 #[derive(Debug)]
 pub struct Threads {
     main: Runtime,
     raft: Vec<Runtime>,
+    standbys: Vec<StandbyThreads>,
 }
 
 impl Threads {
@@ -37,12 +42,20 @@ impl Threads {
         assert!(RAFT_THREADS.set(handles).is_ok(), "a process starts its threads once");
         // Only one processor is kept free: a node may have few Raft groups, or mostly readers.
         let main = runtime("worker", processors - count.min(1))?;
-        Ok(Self { main, raft })
+        let standbys = match raft.is_empty() {
+            true => vec![StandbyThreads::of(&main, "worker")?],
+            false => (raft.iter().map(|raft| StandbyThreads::of(raft, "raft"))).collect::<io::Result<_>>()?,
+        };
+        STANDBYS.get_or_init(|| standbys.iter().map(StandbyThreads::standby).collect());
+        Ok(Self { main, raft, standbys })
     }
 
     pub fn of_controller() -> io::Result<Self> {
-        let main = runtime("worker", processors()?)?;
-        Ok(Self { main, raft: Vec::new() })
+        Ok(Self {
+            main: runtime("worker", processors()?)?,
+            raft: Vec::new(),
+            standbys: Vec::new(),
+        })
     }
 
     /// Runs `work`, then ends all tasks.
@@ -55,6 +68,7 @@ impl Threads {
             }
             drop(self.main);
         });
+        drop(self.standbys);
         outcome
     }
 }
@@ -75,12 +89,27 @@ fn runtime(name: &str, workers: usize) -> io::Result<Runtime> {
 
 /// Where the tasks of one Raft group run. By default that is wherever they are started.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct RaftThread(Option<&'static Handle>);
+pub struct RaftThread {
+    runtime: Option<&'static Handle>,
+    standby: Option<&'static Standby>,
+}
 
 impl RaftThread {
-    pub fn of(raft_group: u16) -> Self {
-        let all = RAFT_THREADS.get().filter(|all| !all.is_empty());
-        Self(all.map(|all| &all[usize::from(raft_group) % all.len()]))
+    pub fn of(identity: GroupIdentity) -> Self {
+        fn in_turn<T>(all: &OnceLock<Vec<T>>, raft_group: u16) -> Option<&T> {
+            let all = all.get()?;
+            all.get(usize::from(raft_group).checked_rem(all.len())?)
+        }
+        let of_number = |raft_group| Self {
+            runtime: in_turn(&RAFT_THREADS, raft_group),
+            standby: in_turn(&STANDBYS, raft_group),
+        };
+        u16::try_from(identity.group).map(of_number).unwrap_or_default()
+    }
+
+    /// Lets the thread append to the group's log itself.
+    pub fn standby(self) -> Option<Standby> {
+        self.standby.cloned()
     }
 
     /// Runs `work` there, and so every task that it starts. Dropping the future ends `work`; its panic is the caller's.
@@ -88,7 +117,7 @@ impl RaftThread {
         self,
         work: impl Future<Output = io::Result<T>> + Send + 'static,
     ) -> io::Result<T> {
-        let Some(runtime) = self.0 else {
+        let Some(runtime) = self.runtime else {
             return work.await;
         };
         let mut task = JoinSet::new();
@@ -101,7 +130,7 @@ impl RaftThread {
 
     /// Has this thread wait for the socket from now on: the runtime that accepted it would be woken first.
     pub fn adopt(self, socket: &mut TcpStream) -> io::Result<()> {
-        if let Some(runtime) = self.0 {
+        if let Some(runtime) = self.runtime {
             let _there = runtime.enter();
             *socket = TcpStream::from_std(SockRef::from(&*socket).try_clone()?.into())?;
         }
@@ -120,7 +149,8 @@ mod tests {
     fn raft_thread() -> (Runtime, RaftThread) {
         let raft = runtime("raft", 1).unwrap();
         let handle = Box::leak(Box::new(raft.handle().clone()));
-        (raft, RaftThread(Some(handle)))
+        let (runtime, standby) = (Some(&*handle), None);
+        (raft, RaftThread { runtime, standby })
     }
 
     #[test]

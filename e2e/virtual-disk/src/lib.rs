@@ -286,17 +286,10 @@ impl SimulatedDisk {
 impl Disk for SimulatedDisk {
     type File = SimulatedFile;
 
-    fn spawn_writer(&self, name: &str, writer: impl Future<Output = ()> + Send + 'static) {
+    fn spawn_writer(&self, writer: impl Future<Output = ()> + Send + 'static) {
         match &self.hooks {
             Some(hooks) => (hooks.spawn)(Box::pin(writer)),
-            None => {
-                let started = std::thread::Builder::new()
-                    .name(name.to_owned())
-                    .spawn(move || futures_executor::block_on(writer));
-                if let Err(error) = started {
-                    tracing::error!(name, %error, "start a writer thread");
-                }
-            }
+            None => drop(std::thread::spawn(move || futures_executor::block_on(writer))),
         }
     }
 

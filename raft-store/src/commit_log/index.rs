@@ -18,6 +18,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::file::FileHeader;
 use super::record::{RECORD_HEADER_BYTES, u32_at, u64_at};
+use crate::blocking;
 use crate::disk::{Disk, DiskFile};
 use crate::format::{LOG_INDEX, Unreadable};
 use crate::identity::GroupIdentity;
@@ -25,6 +26,8 @@ use crate::log_id::LogId;
 
 const MAGIC: [u8; 7] = *b"FLLOGI\x00";
 const FIXED: usize = 8 + GroupIdentity::BYTES + 8 + 8 + 4 + 4 + 4;
+/// To encode so many takes a millisecond, for which heartbeats would wait.
+const MANY_RECORDS: usize = 200_000;
 
 /// What a log file contains.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,6 +42,13 @@ pub(super) struct FileIndex {
 
 impl FileIndex {
     pub fn encode(&self, header: &FileHeader) -> Bytes {
+        match self.offsets.len() >= MANY_RECORDS {
+            true => blocking::in_place(|| self.encode_here(header)),
+            false => self.encode_here(header),
+        }
+    }
+
+    fn encode_here(&self, header: &FileHeader) -> Bytes {
         let count = |length: usize| u32::try_from(length).expect("records of one file are counted in 32 bits");
         let mut out = BytesMut::with_capacity(FIXED + 4 * self.offsets.len() + 16 * self.terms.len() + 4);
         out.put_slice(&MAGIC);

@@ -1,6 +1,6 @@
 //! The filler: writes zeros ahead of the log writer, so that a sync after an append writes data only, no metadata.
 //!
-//! A worker of its own fills the active file step by step and prepares the next one. [`Space`] keeps it apart from
+//! A task of its own fills the active file step by step and prepares the next one. [`Space`] keeps it apart from
 //! the writer: a range is being zeroed, or claimed by the writer, never both, and what the writer ever claimed is
 //! never zeroed. Each step is synced by itself, so a sync of the writer never finds a backlog of zeros.
 //!

@@ -160,7 +160,7 @@ impl<D: Disk> Shared<D> {
         self.temporaries.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Changes the state and queues what follows from it, in one step. Starts the workers at the first call.
+    /// Changes the state and queues what follows from it, in one step. Starts the writer and its helpers at the first call.
     pub fn submit<T>(
         self: &Arc<Self>,
         change: impl FnOnce(&mut State<D>) -> io::Result<(T, Vec<Op<D>>)>,
@@ -214,13 +214,12 @@ impl<D: Disk> Shared<D> {
 
     fn start(self: &Arc<Self>, idle: Idle<D>) {
         let writer = Writer::new(self.clone(), idle);
-        self.disk.spawn_writer("log-writer", writer::run(writer));
+        self.disk.spawn_writer(writer::run(writer));
         if self.disk.zero_ahead() > 0 {
-            self.disk.spawn_writer("log-filler", prefill::run(self.clone()));
+            self.disk.spawn_writer(prefill::run(self.clone()));
         }
         if !self.options.sync {
-            self.disk
-                .spawn_writer("log-flusher", writer::flush_now_and_then(self.clone()));
+            self.disk.spawn_writer(writer::flush_now_and_then(self.clone()));
         }
     }
 

@@ -86,9 +86,9 @@ impl<D: Disk> Writer<D> {
     async fn next(&mut self) -> Option<Queue<D>> {
         loop {
             {
-                let mut state = self.shared.state.lock();
+                let state = self.shared.state.lock();
                 if !state.queue.is_empty() {
-                    return Some(std::mem::take(&mut state.queue));
+                    break;
                 }
                 if state.closing || state.failure.is_some() {
                     return None;
@@ -96,6 +96,8 @@ impl<D: Disk> Writer<D> {
             }
             self.shared.wake.notified().await;
         }
+        self.shared.disk.before_writes().await;
+        Some(std::mem::take(&mut self.shared.state.lock().queue))
     }
 
     async fn step(&mut self, op: Op<D>) -> io::Result<()> {

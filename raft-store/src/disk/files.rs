@@ -1,15 +1,13 @@
-//! The real file system: blocking calls, on the writer's own thread or on threads meant for blocking.
+//! The real file system.
 //!
-//! A call made by a future that [`Disk::spawn_writer`] runs happens right there: nobody else waits for that thread.
-//! A call made from an async runtime is moved to its blocking pool, so that a slow disk never holds a worker. Only a short
-//! read that the page cache can serve is done at once.
+//! Calls go to a blocking pool, so that a slow disk never holds a worker. Two kinds are done at once: a short read
+//! that the page cache can serve, and a quick append while a thread stands by ([`super::standby`]).
 
-use std::cell::Cell;
 use std::fs::{File, OpenOptions};
 use std::future::Future;
 use std::io::{self, IoSlice, IoSliceMut};
 use std::num::NonZeroU64;
-use std::ops::Range;
+use std::ops::{Deref, Range};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,10 +16,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rustix::fs::{Advice, fadvise};
 use rustix::io::{ReadWriteFlags, preadv2};
+use tokio::runtime::Handle;
 use tokio::task::coop::consume_budget;
 
 use super::appends::{Appends, zero_blocks};
+use super::standby::Standby;
 use super::{Disk, DiskFile, DiskSpace, write_zeros};
+use crate::runtime::after_ready_tasks;
 
 /// Most buffers the kernel takes in one vectored write (`IOV_MAX`).
 const BUFFERS_PER_CALL_MAX: usize = 1024;
@@ -33,11 +34,6 @@ const SEQUENTIAL_READ_BYTES: usize = 2 << 20;
 /// Reading so many bytes counts as one step of a task, which yields after some hundred steps.
 const STEP_BYTES: usize = 16 << 10;
 
-thread_local! {
-    /// True on threads started by [`FileDisk::spawn_writer`].
-    static BLOCKING_ALLOWED: Cell<bool> = const { Cell::new(false) };
-}
-
 /// Told how long each sync of a file took.
 type SyncObserver = Arc<dyn Fn(Duration) + Send + Sync>;
 
@@ -45,6 +41,7 @@ type SyncObserver = Arc<dyn Fn(Duration) + Send + Sync>;
 #[derive(Clone, Default)]
 pub struct FileDisk {
     synced: Option<SyncObserver>,
+    standby: Option<Standby>,
 }
 
 impl std::fmt::Debug for FileDisk {
@@ -58,52 +55,87 @@ impl FileDisk {
     pub fn observed(synced: impl Fn(Duration) + Send + Sync + 'static) -> Self {
         Self {
             synced: Some(Arc::new(synced)),
+            standby: None,
         }
+    }
+
+    /// Writers run on the standby's runtime, whose worker then does quick appends itself.
+    #[must_use]
+    pub fn with_standby(self, standby: Option<Standby>) -> Self {
+        Self { standby, ..self }
     }
 
     fn opened(&self, file: File) -> OpenFile {
         OpenFile {
-            file: Arc::new(file),
             appends: Arc::default(),
-            synced: self.synced.clone(),
+            file: Arc::new(ClosedAside(Some(file))),
+            disk: self.clone(),
+        }
+    }
+
+    /// Runs a call that changes something.
+    async fn change<T: Send + 'static>(&self, call: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+        match &self.standby {
+            Some(standby) => standby.writes().spawn_blocking(call).await?,
+            None => blocking(call).await,
+        }
+    }
+
+    /// Runs a call that ends with a sync.
+    async fn sync(&self, call: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
+        let started = Instant::now();
+        let (outcome, took) = self.change(move || Ok(timed(call))).await?;
+        // A simulated disk takes its time before the call.
+        self.tell_synced(if crate::blocking::is_alone() {
+            started.elapsed()
+        } else {
+            took
+        });
+        outcome
+    }
+
+    fn tell_synced(&self, took: Duration) {
+        if let Some(synced) = &self.synced {
+            synced(took);
         }
     }
 }
 
-/// Runs `call` here if this thread may block, else on the runtime's blocking pool.
+/// Runs `call` on the runtime's blocking pool, or here if there is no runtime.
 async fn blocking<T: Send + 'static>(call: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    if BLOCKING_ALLOWED.get() {
+    if Handle::try_current().is_err() {
         return call();
     }
-    match tokio::runtime::Handle::try_current() {
-        Ok(_) => crate::blocking::spawn(call).await.map_err(io::Error::other)?,
-        Err(_) => call(),
+    match crate::blocking::spawn(call).await {
+        // The runtime is dropping its tasks, and this one next: no disk has failed.
+        Err(ended) if ended.is_cancelled() => std::future::pending().await,
+        ended => ended?,
     }
+}
+
+/// Measures the call alone: the wait for a thread says nothing about the disk.
+fn timed<T>(call: impl FnOnce() -> T) -> (T, Duration) {
+    let started = Instant::now();
+    (call(), started.elapsed())
 }
 
 impl Disk for FileDisk {
     type File = OpenFile;
 
-    fn spawn_writer(&self, name: &str, writer: impl Future<Output = ()> + Send + 'static) {
-        if crate::blocking::is_alone() {
-            drop(tokio::spawn(writer));
-            return;
-        }
-        let started = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-            BLOCKING_ALLOWED.set(true);
-            futures_executor::block_on(writer);
+    fn spawn_writer(&self, writer: impl Future<Output = ()> + Send + 'static) {
+        drop(match &self.standby {
+            Some(standby) => standby.runtime().spawn(writer),
+            None => tokio::spawn(writer),
         });
-        if let Err(error) = started {
-            // The future was dropped with the closure: its drop fails all waiting callers.
-            tracing::error!(name, %error, "start a writer thread");
-        }
     }
 
     async fn pause(&self, duration: Duration) {
-        if BLOCKING_ALLOWED.get() {
-            std::thread::sleep(duration);
-        } else {
-            tokio::time::sleep(duration).await;
+        tokio::time::sleep(duration).await;
+    }
+
+    async fn before_writes(&self) {
+        if self.standby.as_ref().is_some_and(Standby::is_in_use) {
+            after_ready_tasks().await;
         }
     }
 
@@ -115,7 +147,9 @@ impl Disk for FileDisk {
 
     async fn create(&self, path: &Path) -> io::Result<OpenFile> {
         let path = path.to_owned();
-        let created = blocking(move || OpenOptions::new().read(true).write(true).create_new(true).open(path)).await;
+        let created = self
+            .change(move || OpenOptions::new().read(true).write(true).create_new(true).open(path))
+            .await;
         created.map(|file| self.opened(file))
     }
 
@@ -137,7 +171,7 @@ impl Disk for FileDisk {
 
     async fn create_folder(&self, folder: &Path) -> io::Result<()> {
         let folder = folder.to_owned();
-        blocking(move || {
+        self.change(move || {
             let missing: Vec<&Path> = folder.ancestors().take_while(|part| !part.exists()).collect();
             std::fs::create_dir_all(&folder)?;
             // Their names are on disk, too.
@@ -152,22 +186,22 @@ impl Disk for FileDisk {
 
     async fn remove_folder(&self, folder: &Path) -> io::Result<()> {
         let folder = folder.to_owned();
-        blocking(move || std::fs::remove_dir(folder)).await
+        self.change(move || std::fs::remove_dir(folder)).await
     }
 
     async fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let (from, to) = (from.to_owned(), to.to_owned());
-        blocking(move || std::fs::rename(from, to)).await
+        self.change(move || std::fs::rename(from, to)).await
     }
 
     async fn unlink(&self, path: &Path) -> io::Result<()> {
         let path = path.to_owned();
-        blocking(move || std::fs::remove_file(path)).await
+        self.change(move || std::fs::remove_file(path)).await
     }
 
     async fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
         let (from, to) = (from.to_owned(), to.to_owned());
-        blocking(move || std::fs::hard_link(from, to)).await
+        self.change(move || std::fs::hard_link(from, to)).await
     }
 
     async fn sync_folder(&self, folder: &Path) -> io::Result<()> {
@@ -176,7 +210,7 @@ impl Disk for FileDisk {
         } else {
             folder.to_owned()
         };
-        blocking(move || File::open(folder)?.sync_all()).await
+        self.change(move || File::open(folder)?.sync_all()).await
     }
 
     async fn space(&self, folder: &Path) -> io::Result<DiskSpace> {
@@ -194,15 +228,29 @@ impl Disk for FileDisk {
 
 /// A file of the local file system.
 pub struct OpenFile {
-    file: Arc<File>,
+    /// First, so that its second handle is not the last to be closed.
     appends: Arc<Mutex<Appends>>,
-    synced: Option<SyncObserver>,
+    file: Arc<ClosedAside>,
+    disk: FileDisk,
 }
 
-impl OpenFile {
-    fn tell_synced(&self, started: Instant) {
-        if let Some(synced) = &self.synced {
-            synced(started.elapsed());
+/// A file that is closed on the blocking pool: the last close of a removed file frees its blocks, and waits for the disk.
+#[derive(Debug)]
+struct ClosedAside(Option<File>);
+
+impl Deref for ClosedAside {
+    type Target = File;
+
+    fn deref(&self) -> &File {
+        self.0.as_ref().expect("it is taken only in drop")
+    }
+}
+
+impl Drop for ClosedAside {
+    fn drop(&mut self) {
+        if let (Ok(runtime), false) = (Handle::try_current(), crate::blocking::is_alone()) {
+            let file = self.0.take();
+            drop(runtime.spawn_blocking(move || drop(file)));
         }
     }
 }
@@ -215,28 +263,25 @@ impl std::fmt::Debug for OpenFile {
 
 impl DiskFile for OpenFile {
     async fn write_at(&self, offset: u64, buffers: &[Bytes]) -> io::Result<()> {
-        if BLOCKING_ALLOWED.get() {
-            return write_all_at(&self.file, offset, buffers);
-        }
         let (file, buffers) = (self.file.clone(), buffers.to_vec());
-        blocking(move || write_all_at(&file, offset, &buffers)).await
+        self.disk.change(move || write_all_at(&file, offset, &buffers)).await
     }
 
     async fn append_at(&self, offset: u64, buffers: &[Bytes]) -> io::Result<()> {
-        let started = Instant::now();
-        let outcome = if BLOCKING_ALLOWED.get() {
-            self.appends.lock().append(&self.file, offset, buffers)
-        } else {
-            let (file, appends, buffers) = (self.file.clone(), self.appends.clone(), buffers.to_vec());
-            blocking(move || appends.lock().append(&file, offset, &buffers)).await
+        let bytes = buffers.iter().map(Bytes::len).sum();
+        let (file, appends, buffers) = (self.file.clone(), self.appends.clone(), buffers.to_vec());
+        let append = move || appends.lock().append(&file, offset, &buffers);
+        let Some(standby) = &self.disk.standby else {
+            return self.disk.sync(append).await;
         };
-        self.tell_synced(started);
+        let (outcome, took) = (standby.append(Arc::as_ptr(&self.file).addr(), bytes, || timed(append))).await?;
+        self.disk.tell_synced(took);
         outcome
     }
 
     async fn zero_for_appends(&self, range: Range<u64>) -> io::Result<()> {
         let (file, blocks) = (self.file.clone(), range.clone());
-        match blocking(move || zero_blocks(&file, blocks)).await? {
+        match self.disk.change(move || zero_blocks(&file, blocks)).await? {
             true => Ok(()),
             false => write_zeros(self, range).await,
         }
@@ -250,7 +295,7 @@ impl DiskFile for OpenFile {
         // Made here: a buffer from each of the blocking threads would leave memory with every one of them.
         let mut bytes = Vec::with_capacity(length);
         // A simulation must not depend on what the page cache holds.
-        if length <= CACHED_READ_BYTES_MAX && !BLOCKING_ALLOWED.get() && !crate::blocking::is_alone() {
+        if length <= CACHED_READ_BYTES_MAX && !crate::blocking::is_alone() {
             read_cached(&self.file, offset, length, &mut bytes);
             if bytes.len() == length {
                 for _ in 0..length.div_ceil(STEP_BYTES) {
@@ -265,7 +310,7 @@ impl DiskFile for OpenFile {
             if length >= SEQUENTIAL_READ_BYTES {
                 // Only a hint: a refusal costs time.
                 let _ = fadvise(
-                    &*file,
+                    &**file,
                     offset + length as u64,
                     NonZeroU64::new(length as u64),
                     Advice::WillNeed,
@@ -277,15 +322,13 @@ impl DiskFile for OpenFile {
     }
 
     async fn sync(&self) -> io::Result<()> {
-        let (file, started) = (self.file.clone(), Instant::now());
-        let outcome = blocking(move || file.sync_data()).await;
-        self.tell_synced(started);
-        outcome
+        let file = self.file.clone();
+        self.disk.sync(move || file.sync_data()).await
     }
 
     async fn set_len(&self, length: u64) -> io::Result<()> {
         let file = self.file.clone();
-        blocking(move || file.set_len(length)).await
+        self.disk.change(move || file.set_len(length)).await
     }
 
     async fn len(&self) -> io::Result<u64> {

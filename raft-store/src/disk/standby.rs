@@ -1,0 +1,325 @@
+//! Lets the only worker of a runtime append to a log itself, while another thread stands by for a disk that stalls.
+//!
+//! An append on another thread costs two wake-ups, a fifth of a small entry's CPU time. `block_in_place` costs as much: it wakes a
+//! thread that takes over the worker's tasks. It asks the blocking pool of the *entered* runtime for that thread. Here that is
+//! a *spare*: a pool whose only thread is busy watching the call. Nothing is woken, and the worker keeps its tasks. If the call
+//! stalls, the watch ends, and the thread finds the request in its pool's queue.
+//!
+//! Holds: a call runs on the worker only while a spare watches, so no task waits for more than two [`LOOK_INTERVAL`]s.
+
+mod streak;
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+use tokio::runtime::{Builder, Handle, Runtime};
+
+use streak::{Append, Streak};
+
+/// A spare takes over when it finds the same call twice. Two intervals are less than one between heartbeats.
+const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+/// A watch ends after so many looks: each call leaves a request in the pool's queue, which only the spare can drop. It waits for a
+/// moment between calls, but at most for as many looks again.
+const LOOKS: u32 = 10;
+/// A spare that took over stays the worker, so there is a second one.
+const SPARES: usize = 2;
+
+/// Owns the threads of a [`Standby`]. Drop it after its runtime: one of them may be that runtime's worker.
+#[derive(Debug)]
+pub struct StandbyThreads {
+    standby: Standby,
+    _pools: Vec<Runtime>,
+}
+
+/// For [`super::files::FileDisk::with_standby`].
+#[derive(Clone, Debug)]
+pub struct Standby(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    runtime: Handle,
+    pools: Vec<Handle>,
+    writes: Handle,
+    begun: Instant,
+    state: Mutex<State>,
+    closed: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    spares: [Spare; SPARES],
+    calls: u64,
+    streak: Streak,
+    is_closed: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Spare {
+    /// Its thread is idle, or is the worker.
+    #[default]
+    Away,
+    /// A watch waits in its pool's queue.
+    Asked,
+    Watching,
+    /// It watches the call of this number.
+    Covering(u64),
+}
+
+impl StandbyThreads {
+    /// For a multi-threaded runtime with one worker. `name` is that of its threads.
+    pub fn of(runtime: &Runtime, name: &str) -> io::Result<Self> {
+        assert_eq!(runtime.metrics().num_workers(), 1, "a spare stands in for one worker");
+        let pool = |_| {
+            let mut builder = Builder::new_current_thread();
+            builder.max_blocking_threads(1).thread_name(name).build()
+        };
+        let writes = Builder::new_current_thread().thread_name("log-writer").build()?;
+        let mut pools = (0..SPARES).map(pool).collect::<io::Result<Vec<_>>>()?;
+        let shared = Shared {
+            runtime: runtime.handle().clone(),
+            pools: pools.iter().map(|pool| pool.handle().clone()).collect(),
+            writes: writes.handle().clone(),
+            begun: Instant::now(),
+            state: Mutex::default(),
+            closed: Condvar::new(),
+        };
+        // Last, so that it outlives a spare that is the worker.
+        pools.push(writes);
+        Ok(Self {
+            standby: Standby(Arc::new(shared)),
+            _pools: pools,
+        })
+    }
+
+    /// Its handle.
+    pub fn standby(&self) -> Standby {
+        self.standby.clone()
+    }
+}
+
+impl Drop for StandbyThreads {
+    fn drop(&mut self) {
+        self.standby.0.state.lock().is_closed = true;
+        self.standby.0.closed.notify_all();
+    }
+}
+
+impl Standby {
+    /// The runtime whose tasks may call [`Standby::append`].
+    pub(super) fn runtime(&self) -> &Handle {
+        &self.0.runtime
+    }
+
+    /// Whether the next append is likely to run on the worker.
+    pub(super) fn is_in_use(&self) -> bool {
+        self.0.state.lock().streak.is_on()
+    }
+
+    /// The blocking pool for all that changes files: in the runtime's own pool it would queue behind clients' reads.
+    pub(super) fn writes(&self) -> &Handle {
+        &self.0.writes
+    }
+
+    /// Runs an append to `file` on the worker if it goes on a streak, else in the pool. It returns how long it took.
+    pub(super) async fn append<T: Send + 'static>(
+        &self,
+        file: usize,
+        bytes: usize,
+        append: impl FnOnce() -> (T, Duration) + Send + 'static,
+    ) -> io::Result<(T, Duration)> {
+        let (now, busy) = (
+            self.0.begun.elapsed(),
+            self.0.runtime.metrics().worker_total_busy_duration(0),
+        );
+        let in_streak = self.0.state.lock().streak.begin(Append { file, bytes, now, busy });
+        let cover = in_streak.then(|| self.cover()).flatten();
+        let is_on_worker = cover.is_some();
+        let (outcome, took) = match cover {
+            Some(cover) => cover.run(append),
+            None => self.0.writes.spawn_blocking(append).await?,
+        };
+        self.0.state.lock().streak.end(took, is_on_worker);
+        Ok((outcome, took))
+    }
+
+    /// A spare for one call. If none watches, one is asked to, for later calls.
+    fn cover(&self) -> Option<Cover<'_>> {
+        let mut state = self.0.state.lock();
+        let find = |wanted| state.spares.iter().position(|spare| *spare == wanted);
+        if let Some(spare) = find(Spare::Watching) {
+            state.calls += 1;
+            state.spares[spare] = Spare::Covering(state.calls);
+            return Some(Cover {
+                shared: &self.0,
+                spare,
+                call: state.calls,
+            });
+        }
+        let spare = find(Spare::Away)?;
+        state.spares[spare] = Spare::Asked;
+        drop(state);
+        let shared = self.0.clone();
+        drop(self.0.pools[spare].spawn_blocking(move || shared.watch(spare)));
+        None
+    }
+}
+
+impl Shared {
+    /// Keeps a spare's thread from its pool's queue, until a call stalls or the watch is over.
+    fn watch(&self, spare: usize) {
+        let mut state = self.state.lock();
+        state.spares[spare] = Spare::Watching;
+        for look in 1.. {
+            let before = state.spares[spare];
+            if !state.is_closed {
+                self.closed.wait_for(&mut state, LOOK_INTERVAL);
+            }
+            let ends = match state.spares[spare] {
+                Spare::Watching => look >= LOOKS,
+                covering => covering == before || look >= 2 * LOOKS,
+            };
+            if ends || state.is_closed {
+                break;
+            }
+        }
+        state.spares[spare] = Spare::Away;
+    }
+}
+
+/// A spare watches one call.
+struct Cover<'a> {
+    shared: &'a Shared,
+    spare: usize,
+    call: u64,
+}
+
+impl Cover<'_> {
+    fn run<T>(self, call: impl FnOnce() -> T) -> T {
+        let _pool = self.shared.pools[self.spare].enter();
+        tokio::task::block_in_place(call)
+    }
+}
+
+impl Drop for Cover<'_> {
+    fn drop(&mut self) {
+        let spare = &mut self.shared.state.lock().spares[self.spare];
+        if *spare == Spare::Covering(self.call) {
+            *spare = Spare::Watching;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::thread;
+
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::commit_log::{CommitLog, LogOptions, Record, RecordKind};
+    use crate::disk::files::FileDisk;
+    use crate::identity::GroupIdentity;
+    use crate::log_id::LogId;
+
+    /// Only a failing test waits for so long.
+    const NEVER: Duration = Duration::from_secs(30);
+
+    /// Runs a task on a runtime with one worker and a standby.
+    fn with_standby<F: Future<Output = ()> + Send + 'static>(task: impl FnOnce(Standby) -> F) {
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_time().build();
+        let runtime = runtime.expect("a runtime");
+        let threads = StandbyThreads::of(&runtime, "spare").expect("spares");
+        let ended = runtime.block_on(runtime.spawn(task(threads.standby())));
+        drop((runtime, threads));
+        ended.expect("the task");
+    }
+
+    async fn covered<T>(standby: &Standby, call: impl FnOnce() -> T) -> T {
+        let begun = Instant::now();
+        loop {
+            if let Some(cover) = standby.cover() {
+                return cover.run(call);
+            }
+            assert!(begun.elapsed() < NEVER, "no spare watches");
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
+
+    /// Whether an append runs on the worker depends on this machine's disk; the log is the same.
+    #[test]
+    fn a_log_with_a_standby_keeps_its_records() {
+        let folder = tempfile::tempdir().expect("a folder");
+        with_standby(async move |standby| {
+            let identity = GroupIdentity {
+                cluster: [1; 16],
+                group: 1,
+                creation: 1,
+            };
+            let options = LogOptions {
+                file_bytes: 64 << 10,
+                ..LogOptions::default()
+            };
+            let disk = FileDisk::default().with_standby(Some(standby));
+            let open = || CommitLog::open(disk.clone(), folder.path(), identity, options, None);
+            let record = |index| {
+                Record::new(
+                    LogId::new(1, index),
+                    RecordKind::Normal,
+                    Bytes::from(vec![index as u8; 999]),
+                )
+            };
+            let log = open().await.expect("a new log");
+            for index in 0..100 {
+                log.append(vec![record(index)], Box::new(drop)).expect("append");
+                log.wait_flushed(index).await.expect("flush");
+            }
+            log.close().await;
+            let log = open().await.expect("the log");
+            for index in 0..100 {
+                let read = log.read(index, index + 1, 1).await.expect("read");
+                assert_eq!(read[0].payload, record(index).payload);
+            }
+        });
+    }
+
+    /// More often than there are spares: each takes over from the other.
+    #[test]
+    fn tasks_and_timers_go_on_whenever_a_call_stalls() {
+        with_standby(async |standby| {
+            for _ in 0..2 * SPARES + 1 {
+                let (tell, told) = mpsc::channel();
+                let (begin, begun) = tokio::sync::oneshot::channel();
+                tokio::spawn(async move {
+                    begun.await.expect("the call begins");
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                    tell.send(())
+                });
+                // The call ends only after the worker has run a task and a timer.
+                let outcome = covered(&standby, move || begin.send(()).map(|()| told.recv_timeout(NEVER))).await;
+                assert_eq!(outcome, Ok(Ok(())));
+            }
+        });
+    }
+
+    /// Fails if tokio no longer asks the entered runtime for a thread: each call would hand the worker over.
+    #[test]
+    fn the_worker_keeps_its_thread_through_short_calls() {
+        with_standby(async |standby| {
+            let mut moves = 0;
+            for _ in 0..100 {
+                let caller = covered(&standby, || {
+                    thread::sleep(Duration::from_micros(200));
+                    thread::current().id()
+                });
+                let caller = caller.await;
+                tokio::task::yield_now().await;
+                moves += usize::from(thread::current().id() != caller);
+            }
+            // A busy machine may stall any call.
+            assert!(moves < 50, "{moves} of 100 calls");
+        });
+    }
+}

@@ -1,0 +1,120 @@
+//! Which appends the worker may do itself: those of a *streak*, small and quick appends to one file, close behind each other.
+//!
+//! All its tasks wait meanwhile, so a slow disk ends a streak, and so does a busy worker. So does a second log, whose flush should
+//! run at the same time.
+
+use std::time::Duration;
+
+/// Beside a longer append two wake-ups cost little.
+const QUICK: Duration = Duration::from_millis(1);
+/// A larger one has many messages, and the worker has work for the next ones meanwhile.
+const BYTES_MAX: usize = 8 << 10;
+/// The worker's other work between two reports of its busy time. It reports when it becomes idle, and every few dozen tasks.
+const BUSY_MAX: Duration = Duration::from_millis(2);
+/// With longer gaps the spare's watch costs more than it saves.
+const GAP_MAX: Duration = Duration::from_millis(20);
+/// A streak begins after so many quick appends, and a slow one takes as many away.
+const STEP: u32 = 4;
+
+/// An append that begins.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Append {
+    /// Any number that only this file has.
+    pub file: usize,
+    pub bytes: usize,
+    /// Counts from any one moment.
+    pub now: Duration,
+    /// How long the worker has been busy in all, by its last report.
+    pub busy: Duration,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Streak {
+    last: Append,
+    /// At most two steps: one slow append may be chance, the second ends the streak.
+    score: u32,
+    /// The worker's own appends since its last report.
+    unreported: Duration,
+}
+
+impl Streak {
+    /// Whether the next append is likely to be one of a streak.
+    pub fn is_on(&self) -> bool {
+        self.score >= STEP
+    }
+
+    /// An append begins. Returns whether it is one of a streak.
+    pub fn begin(&mut self, append: Append) -> bool {
+        let last = std::mem::replace(&mut self.last, append);
+        let other_work = match append.busy.saturating_sub(last.busy) {
+            Duration::ZERO => Duration::ZERO,
+            reported => reported.saturating_sub(std::mem::take(&mut self.unreported)),
+        };
+        let is_close = append.file == last.file && append.now <= last.now + GAP_MAX;
+        if !is_close || append.bytes > BYTES_MAX || other_work > BUSY_MAX {
+            self.score = 0;
+        }
+        self.is_on()
+    }
+
+    /// An append ended.
+    pub fn end(&mut self, took: Duration, was_on_worker: bool) {
+        if was_on_worker {
+            self.unreported += took;
+        }
+        self.score = match took <= QUICK {
+            true => (self.score + 1).min(2 * STEP),
+            false => self.score.saturating_sub(STEP),
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SLOW: Duration = BUSY_MAX.saturating_mul(2);
+
+    /// Of so many appends, each changed from the one before, how many the worker does itself.
+    fn on_worker(streak: &mut Streak, appends: u32, took: Duration, change: impl Fn(&mut Append)) -> u32 {
+        let one = |_| {
+            let mut append = Append {
+                bytes: 1,
+                ..streak.last
+            };
+            append.busy += streak.unreported;
+            change(&mut append);
+            let is_on = streak.begin(append);
+            streak.end(took, is_on);
+            u32::from(is_on)
+        };
+        (0..appends).map(one).sum()
+    }
+
+    fn long_streak() -> Streak {
+        let mut streak = Streak::default();
+        assert_eq!(on_worker(&mut streak, 100, QUICK, |_| {}), 100 - STEP);
+        streak
+    }
+
+    #[test]
+    fn the_second_slow_append_ends_a_streak() {
+        assert_eq!(on_worker(&mut long_streak(), 100, SLOW, |_| {}), 2);
+        let mut streak = long_streak();
+        on_worker(&mut streak, 1, SLOW, |_| {});
+        assert_eq!(on_worker(&mut streak, 100, QUICK, |_| {}), 100);
+    }
+
+    #[test]
+    fn large_or_rare_appends_two_logs_and_a_busy_worker_make_no_streak() {
+        let changes: [fn(&mut Append); 4] = [
+            |append| append.busy += 2 * BUSY_MAX,
+            |append| append.bytes = BYTES_MAX + 1,
+            |append| append.now += 2 * GAP_MAX,
+            |append| append.file ^= 1,
+        ];
+        for change in changes {
+            assert_eq!(on_worker(&mut long_streak(), 100, QUICK, change), 0);
+        }
+    }
+}
