@@ -1,6 +1,6 @@
 //! Lets the only worker of a runtime append to a log itself, while another thread stands by for a disk that stalls.
 //!
-//! An append on another thread costs two wake-ups, a fifth of a small entry's CPU time. `block_in_place` costs as much: it wakes a
+//! An append on another thread costs two wake-ups, more than a tenth of a small entry's CPU time. `block_in_place` costs as much: it wakes a
 //! thread that takes over the worker's tasks. It asks the blocking pool of the *entered* runtime for that thread. Here that is
 //! a *spare*: a pool whose only thread is busy watching the call. Nothing is woken, and the worker keeps its tasks. If the call
 //! stalls, the watch ends, and the thread finds the request in its pool's queue.

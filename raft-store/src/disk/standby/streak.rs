@@ -5,16 +5,18 @@
 
 use std::time::Duration;
 
-/// Beside a longer append two wake-ups cost little.
+/// The usual append takes no longer. Beside a longer one two wake-ups cost little.
 const QUICK: Duration = Duration::from_millis(1);
+/// No append counts for more: one stall may be chance.
+const COUNTED_MAX: Duration = Duration::from_millis(4);
 /// A larger one has many messages, and the worker has work for the next ones meanwhile.
 const BYTES_MAX: usize = 8 << 10;
 /// The worker's other work between two reports of its busy time. It reports when it becomes idle, and every few dozen tasks.
 const BUSY_MAX: Duration = Duration::from_millis(2);
 /// With longer gaps the spare's watch costs more than it saves.
 const GAP_MAX: Duration = Duration::from_millis(20);
-/// A streak begins after so many quick appends, and a slow one takes as many away.
-const STEP: u32 = 4;
+/// So many appends begin a streak.
+const BEGINS_AFTER: u32 = 4;
 
 /// An append that begins.
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,8 +33,10 @@ pub(super) struct Append {
 #[derive(Debug, Default)]
 pub(super) struct Streak {
     last: Append,
-    /// At most two steps: one slow append may be chance, the second ends the streak.
-    score: u32,
+    /// Appends since the last one that broke the streak.
+    appends: u32,
+    /// A moving average over about eight appends.
+    usual: Duration,
     /// The worker's own appends since its last report.
     unreported: Duration,
 }
@@ -40,7 +44,7 @@ pub(super) struct Streak {
 impl Streak {
     /// Whether the next append is likely to be one of a streak.
     pub fn is_on(&self) -> bool {
-        self.score >= STEP
+        self.appends >= BEGINS_AFTER && self.usual <= QUICK
     }
 
     /// An append begins. Returns whether it is one of a streak.
@@ -52,7 +56,7 @@ impl Streak {
         };
         let is_close = append.file == last.file && append.now <= last.now + GAP_MAX;
         if !is_close || append.bytes > BYTES_MAX || other_work > BUSY_MAX {
-            self.score = 0;
+            self.appends = 0;
         }
         self.is_on()
     }
@@ -62,10 +66,8 @@ impl Streak {
         if was_on_worker {
             self.unreported += took;
         }
-        self.score = match took <= QUICK {
-            true => (self.score + 1).min(2 * STEP),
-            false => self.score.saturating_sub(STEP),
-        };
+        self.appends = self.appends.saturating_add(1);
+        self.usual = (7 * self.usual + took.min(COUNTED_MAX)) / 8;
     }
 }
 
@@ -73,7 +75,8 @@ impl Streak {
 mod tests {
     use super::*;
 
-    const SLOW: Duration = BUSY_MAX.saturating_mul(2);
+    const USUAL: Duration = Duration::from_micros(400);
+    const SLOW: Duration = Duration::from_millis(10);
 
     /// Of so many appends, each changed from the one before, how many the worker does itself.
     fn on_worker(streak: &mut Streak, appends: u32, took: Duration, change: impl Fn(&mut Append)) -> u32 {
@@ -93,16 +96,17 @@ mod tests {
 
     fn long_streak() -> Streak {
         let mut streak = Streak::default();
-        assert_eq!(on_worker(&mut streak, 100, QUICK, |_| {}), 100 - STEP);
+        assert_eq!(on_worker(&mut streak, 100, USUAL, |_| {}), 100 - BEGINS_AFTER);
         streak
     }
 
     #[test]
-    fn the_second_slow_append_ends_a_streak() {
+    fn a_slow_disk_ends_a_streak_and_one_slow_append_does_not() {
         assert_eq!(on_worker(&mut long_streak(), 100, SLOW, |_| {}), 2);
+        assert!(on_worker(&mut long_streak(), 100, 2 * QUICK, |_| {}) <= 4);
         let mut streak = long_streak();
         on_worker(&mut streak, 1, SLOW, |_| {});
-        assert_eq!(on_worker(&mut streak, 100, QUICK, |_| {}), 100);
+        assert_eq!(on_worker(&mut streak, 100, USUAL, |_| {}), 100);
     }
 
     #[test]
@@ -114,7 +118,7 @@ mod tests {
             |append| append.file ^= 1,
         ];
         for change in changes {
-            assert_eq!(on_worker(&mut long_streak(), 100, QUICK, change), 0);
+            assert_eq!(on_worker(&mut long_streak(), 100, USUAL, change), 0);
         }
     }
 }
