@@ -22,7 +22,6 @@ use tokio::task::coop::consume_budget;
 use super::appends::{Appends, zero_blocks};
 use super::standby::Standby;
 use super::{Disk, DiskFile, DiskSpace, write_zeros};
-use crate::runtime::after_ready_tasks;
 
 /// Most buffers the kernel takes in one vectored write (`IOV_MAX`).
 const BUFFERS_PER_CALL_MAX: usize = 1024;
@@ -134,8 +133,8 @@ impl Disk for FileDisk {
     }
 
     async fn before_writes(&self) {
-        if self.standby.as_ref().is_some_and(Standby::is_in_use) {
-            after_ready_tasks().await;
+        if let Some(standby) = &self.standby {
+            standby.before_append().await;
         }
     }
 
@@ -274,7 +273,7 @@ impl DiskFile for OpenFile {
         let Some(standby) = &self.disk.standby else {
             return self.disk.sync(append).await;
         };
-        let (outcome, took) = (standby.append(Arc::as_ptr(&self.file).addr(), bytes, || timed(append))).await?;
+        let (outcome, took) = standby.append(bytes, || timed(append)).await?;
         self.disk.tell_synced(took);
         outcome
     }

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 use tokio::runtime::{Builder, Handle, Runtime};
 
+use crate::runtime::after_ready_tasks;
 use streak::{Append, Streak};
 
 /// A spare takes over when it finds the same call twice. Two intervals are less than one between heartbeats.
@@ -42,6 +43,8 @@ struct Shared {
     runtime: Handle,
     pools: Vec<Handle>,
     writes: Handle,
+    /// Each writer holds a clone while it appends, or is about to.
+    writers: Arc<()>,
     begun: Instant,
     state: Mutex<State>,
     closed: Condvar,
@@ -81,6 +84,7 @@ impl StandbyThreads {
             runtime: runtime.handle().clone(),
             pools: pools.iter().map(|pool| pool.handle().clone()).collect(),
             writes: writes.handle().clone(),
+            writers: Arc::default(),
             begun: Instant::now(),
             state: Mutex::default(),
             closed: Condvar::new(),
@@ -112,9 +116,12 @@ impl Standby {
         &self.0.runtime
     }
 
-    /// Whether the next append is likely to run on the worker.
-    pub(super) fn is_in_use(&self) -> bool {
-        self.0.state.lock().streak.is_on()
+    /// Lets ready tasks run first if the next append is likely to hold them up. Other logs' writers are counted then.
+    pub(super) async fn before_append(&self) {
+        if self.0.state.lock().streak.is_on() {
+            let _counted = self.0.writers.clone();
+            after_ready_tasks().await;
+        }
     }
 
     /// The blocking pool for all that changes files: in the runtime's own pool it would queue behind clients' reads.
@@ -122,10 +129,10 @@ impl Standby {
         &self.0.writes
     }
 
-    /// Runs an append to `file` on the worker if it goes on a streak, else in the pool. It returns how long it took.
+    /// Runs an append on the worker if it goes on a streak, else in the pool. Appends of several logs run there too, side by
+    /// side. `append` returns how long it took.
     pub(super) async fn append<T: Send + 'static>(
         &self,
-        file: usize,
         bytes: usize,
         append: impl FnOnce() -> (T, Duration) + Send + 'static,
     ) -> io::Result<(T, Duration)> {
@@ -133,8 +140,10 @@ impl Standby {
             self.0.begun.elapsed(),
             self.0.runtime.metrics().worker_total_busy_duration(0),
         );
-        let in_streak = self.0.state.lock().streak.begin(Append { file, bytes, now, busy });
-        let cover = in_streak.then(|| self.cover()).flatten();
+        let in_streak = self.0.state.lock().streak.begin(Append { bytes, now, busy });
+        let is_alone = Arc::strong_count(&self.0.writers) == 1;
+        let _counted = self.0.writers.clone();
+        let cover = (in_streak && is_alone).then(|| self.cover()).flatten();
         let is_on_worker = cover.is_some();
         let (outcome, took) = match cover {
             Some(cover) => cover.run(append),
@@ -282,6 +291,27 @@ mod tests {
                 let read = log.read(index, index + 1, 1).await.expect("read");
                 assert_eq!(read[0].payload, record(index).payload);
             }
+        });
+    }
+
+    #[test]
+    fn the_worker_appends_itself_unless_another_log_appends() {
+        async fn is_on_worker(standby: &Standby) -> bool {
+            let append = || (thread::current().name() != Some("log-writer"), Duration::ZERO);
+            standby.append(1, append).await.expect("an append").0
+        }
+        with_standby(async |standby| {
+            let begun = Instant::now();
+            while !is_on_worker(&standby).await {
+                assert!(begun.elapsed() < NEVER, "no streak begins");
+            }
+            let (end, ended) = mpsc::channel::<()>();
+            let mut other = Box::pin(standby.append(usize::MAX, move || (ended.recv(), Duration::ZERO)));
+            assert!(futures_util::FutureExt::now_or_never(&mut other).is_none());
+            for _ in 0..20 {
+                assert!(!is_on_worker(&standby).await);
+            }
+            drop(end);
         });
     }
 

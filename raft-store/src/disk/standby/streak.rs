@@ -1,7 +1,6 @@
-//! Which appends the worker may do itself: those of a *streak*, small and quick appends to one file, close behind each other.
+//! Which appends the worker may do itself: those of a *streak*, small and quick appends close behind each other.
 //!
-//! All its tasks wait meanwhile, so a slow disk ends a streak, and so does a busy worker. So does a second log, whose flush should
-//! run at the same time.
+//! All its tasks wait meanwhile, so a slow disk ends a streak, and so does a busy worker.
 
 use std::time::Duration;
 
@@ -21,8 +20,6 @@ const BEGINS_AFTER: u32 = 4;
 /// An append that begins.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Append {
-    /// Any number that only this file has.
-    pub file: usize,
     pub bytes: usize,
     /// Counts from any one moment.
     pub now: Duration,
@@ -54,8 +51,7 @@ impl Streak {
             Duration::ZERO => Duration::ZERO,
             reported => reported.saturating_sub(std::mem::take(&mut self.unreported)),
         };
-        let is_close = append.file == last.file && append.now <= last.now + GAP_MAX;
-        if !is_close || append.bytes > BYTES_MAX || other_work > BUSY_MAX {
+        if append.now > last.now + GAP_MAX || append.bytes > BYTES_MAX || other_work > BUSY_MAX {
             self.appends = 0;
         }
         self.is_on()
@@ -110,12 +106,11 @@ mod tests {
     }
 
     #[test]
-    fn large_or_rare_appends_two_logs_and_a_busy_worker_make_no_streak() {
-        let changes: [fn(&mut Append); 4] = [
+    fn large_or_rare_appends_and_a_busy_worker_make_no_streak() {
+        let changes: [fn(&mut Append); 3] = [
             |append| append.busy += 2 * BUSY_MAX,
             |append| append.bytes = BYTES_MAX + 1,
             |append| append.now += 2 * GAP_MAX,
-            |append| append.file ^= 1,
         ];
         for change in changes {
             assert_eq!(on_worker(&mut long_streak(), 100, USUAL, change), 0);
