@@ -26,7 +26,7 @@ use crate::log_id::LogId;
 
 const MAGIC: [u8; 7] = *b"FLLOGI\x00";
 const FIXED: usize = 8 + GroupIdentity::BYTES + 8 + 8 + 4 + 4 + 4;
-/// To encode so many takes a millisecond, for which heartbeats would wait.
+/// Heartbeats do not wait while an index of so many is encoded. A smaller one is not worth a change of threads.
 const MANY_RECORDS: usize = 200_000;
 
 /// What a log file contains.

@@ -253,6 +253,7 @@ mod tests {
                 return cover.run(call);
             }
             assert!(begun.elapsed() < NEVER, "no spare watches");
+            // A spare does not tell when its watch begins.
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
@@ -324,6 +325,7 @@ mod tests {
                 let (begin, begun) = tokio::sync::oneshot::channel();
                 tokio::spawn(async move {
                     begun.await.expect("the call begins");
+                    // Any timer shows that the new worker drives timers, too.
                     tokio::time::sleep(Duration::from_millis(1)).await;
                     tell.send(())
                 });
@@ -341,6 +343,7 @@ mod tests {
             let mut moves = 0;
             for _ in 0..100 {
                 let caller = covered(&standby, || {
+                    // As long as a quick append: a thread that was woken has time to take the worker over.
                     thread::sleep(Duration::from_micros(200));
                     thread::current().id()
                 });
