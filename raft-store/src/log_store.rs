@@ -20,6 +20,7 @@ use crate::convert::{self, EngineEntry};
 use crate::disk::Disk;
 use crate::log_id::LogId;
 use crate::type_config::{Payload, Types};
+use crate::vote::StoredVote;
 
 /// Most bytes of entries in one AppendEntries request, and read at once for apply. One entry is always allowed.
 pub const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -187,8 +188,15 @@ impl<Rt: AsyncRuntime, D: Disk, R: Send + Sync + 'static> RaftLogStorage<Types<R
         self.clone()
     }
 
+    /// Term and candidate are on disk when this returns, which is all that Raft needs. The mark that the candidate has won is not
+    /// waited for: it would hold up the first heartbeats, and on slow disks the voters would elect again before these come.
     async fn save_vote(&mut self, vote: &VoteOf<Types<Rt, R>>) -> Result<(), io::Error> {
-        self.log.save_vote(convert::stored_vote(vote)).await
+        let vote = convert::stored_vote(vote);
+        let is_saved = |saved: StoredVote| (saved.term, saved.node) == (vote.term, vote.node);
+        match vote.committed && self.log.vote().is_some_and(is_saved) {
+            true => self.log.commit_vote(),
+            false => self.log.save_vote(vote).await,
+        }
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types<Rt, R>>) -> Result<(), io::Error>

@@ -11,9 +11,10 @@ use flotilla_group_simulator::cluster::{Node, SimGroup};
 use flotilla_group_simulator::faults::Mix;
 use flotilla_group_simulator::network::Network;
 use flotilla_group_simulator::random::Random;
-use flotilla_group_simulator::runtime::SimRuntime;
+use flotilla_group_simulator::runtime::{SimInstant, SimRuntime};
 use flotilla_group_simulator::trial::{Settings, Summary, run};
 use flotilla_raft_store::runtime::AsyncRuntime;
+use openraft_rt::Instant;
 
 fn trial(seed: u64) -> Summary {
     run(Settings {
@@ -204,6 +205,43 @@ fn a_follower_that_trails_delays_no_failover() {
             });
             assert!(stored.await.is_ok(), "seed {seed}, leader lost: {is_leader_lost}");
         });
+    }
+}
+
+/// How long nothing is stored after the leader left, while a sync takes up to 300 ms on every disk.
+async fn pause_on_slow_disks(seed: u64, is_transfer: bool) -> Duration {
+    let (network, mut nodes, leader) = founded(seed, false).await;
+    for node in &nodes {
+        *node.sync_delay.lock() = 300_000;
+    }
+    let begun = SimInstant::now();
+    let old = nodes[leader].group().expect("runs").clone();
+    let term = old.status().term;
+    match is_transfer {
+        true => drop(SimRuntime::spawn(async move { old.transfer_leader(None).await })),
+        false => nodes[leader].end_process(&network),
+    }
+    loop {
+        let mut running = nodes.iter().filter_map(Node::group);
+        if let Some(new) = running.find(|group| group.is_leader() && group.status().term > term)
+            && new.propose(vec![Bytes::from("value")]).await.is_ok()
+        {
+            return begun.elapsed();
+        }
+        assert!(begun.elapsed() < Duration::from_secs(10), "seed {seed}: no leader");
+        // A poll in virtual time, which passes only while all tasks wait.
+        SimRuntime::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+/// A vote takes two syncs, here as long as an election timeout.
+#[test]
+fn slow_disks_do_not_make_one_election_follow_the_other() {
+    for is_transfer in [true, false] {
+        let pause = |seed| SimRuntime::with_seed(seed).block_on(pause_on_slow_disks(seed, is_transfer));
+        let mean = (0..40).map(pause).sum::<Duration>() / 40;
+        println!("transfer: {is_transfer}, mean pause: {mean:?}");
+        assert!(mean < Duration::from_millis(2_500), "transfer: {is_transfer}, {mean:?}");
     }
 }
 

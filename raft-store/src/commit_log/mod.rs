@@ -267,6 +267,15 @@ impl<D: Disk> CommitLog<D> {
         self.shared().submit_and_wait(|_| Ok(Some(Op::of(action)))).await
     }
 
+    /// Marks the saved vote as committed, without waiting for the disk. The mark gets there in its turn, before any later entry.
+    pub fn commit_vote(&self) -> io::Result<()> {
+        self.shared().submit(|state| {
+            let vote = state.vote.as_mut().expect("a vote was saved before");
+            vote.committed = true;
+            Ok(((), vec![Op::of(Action::Vote(*vote))]))
+        })
+    }
+
     /// On return everything appended before is on stable storage. Nothing to do where every append is synced.
     pub async fn sync(&self) -> io::Result<()> {
         if self.shared().options.sync {
@@ -283,7 +292,7 @@ impl<D: Disk> CommitLog<D> {
             .await
     }
 
-    /// The last vote on disk.
+    /// The last vote on disk, but see [`Self::commit_vote`].
     pub fn vote(&self) -> Option<StoredVote> {
         self.shared().state.lock().vote
     }

@@ -33,6 +33,9 @@ use crate::snapshot::SnapshotFiles;
 use crate::transport::{FrameReceiver, FrameSender, Purpose, Transport};
 use crate::type_config::{Member, Types};
 
+/// A candidate waits for a vote for so many election timeouts. The voter syncs its disk first, and a late vote still counts.
+const VOTE_TIMEOUTS: u32 = 8;
+
 /// Makes the clients of one replica.
 pub struct Network<Rt: AsyncRuntime, D: Disk, T: Transport, R: Send + Sync + 'static> {
     transport: T,
@@ -146,10 +149,8 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, R: Send + Sync + 'static> Client<R
         pre: bool,
         option: RPCOption,
     ) -> Result<VoteResponse<Types<Rt, R>>, RPCError<Types<Rt, R>>> {
-        match self
-            .request(codec::encode_vote(&request, pre), option.hard_ttl())
-            .await?
-        {
+        let limit = option.hard_ttl() * if pre { 1 } else { VOTE_TIMEOUTS };
+        match self.request(codec::encode_vote(&request, pre), limit).await? {
             Response::Voted(response) => Ok(response),
             Response::Refused(reason) => Err(broken(&reason)),
             _ => Err(broken("unexpected response")),
