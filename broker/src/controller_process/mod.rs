@@ -39,7 +39,7 @@ use tracing::{info, warn};
 use crate::cluster::{Broker, metadata_copy};
 use crate::config::{ControllerSettings, Member, Policy as NodePolicy, Ports, Settings};
 use crate::http;
-use crate::node::{BoundPorts, bind, spawn_common};
+use crate::node::{BoundPorts, ClosedPort, bind, spawn_common};
 use crate::peer::controllers::Controllers;
 use crate::peer::{PeerTransport, Peers, serve_peers};
 use crate::process::clock::Clock;
@@ -83,7 +83,7 @@ pub struct ControllerListeners {
     /// Controllers and nodes.
     pub controller: TcpListener,
     /// HTTP and the name-server protocol.
-    pub ingress: Option<(TcpListener, TcpListener)>,
+    pub ingress: Option<(TcpListener, ClosedPort)>,
 }
 
 /// What to start.
@@ -118,7 +118,10 @@ impl ControllerListeners {
         Ok(Self {
             controller: bind(address, ports.controller)?,
             ingress: match ingress {
-                true => Some((bind(address, ports.http)?, bind(address, ports.name_server)?)),
+                true => Some((
+                    bind(address, ports.http)?,
+                    ClosedPort::bind(address, ports.name_server)?,
+                )),
                 false => None,
             },
         })
@@ -132,7 +135,7 @@ impl ControllerListeners {
     fn ports(&self) -> anyhow::Result<BoundPorts> {
         let port = |listener: &TcpListener| Ok::<_, std::io::Error>(listener.local_addr()?.port());
         let (http, name_server) = match &self.ingress {
-            Some((http, name_server)) => (port(http)?, port(name_server)?),
+            Some((http, name_server)) => (port(http)?, name_server.number()?),
             None => (0, 0),
         };
         Ok(BoundPorts {
@@ -284,7 +287,7 @@ impl ControllerProcess {
     async fn serve_clients(
         &mut self,
         settings: &ControllerSettings,
-        name_server: (TcpListener, PortTls),
+        (name_server, tls): (ClosedPort, PortTls),
         stage: http::Stage,
         metrics: Arc<Metrics>,
         addresses: &[String],
@@ -305,6 +308,7 @@ impl ControllerProcess {
         )?;
         let broker = Arc::new(broker);
         metadata_copy::set_peers(&broker);
+        let name_server = (name_server.open()?, tls);
         if stage.set(broker.clone()).is_err() {
             unreachable!("the broker of a process is made once");
         }

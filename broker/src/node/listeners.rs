@@ -1,5 +1,4 @@
-//! The listening sockets of a node, bound before anything else is done, so that a port in use is found at once and
-//! clients of a restarting node queue up instead of being refused.
+//! The sockets of a node, bound before anything else is done, so that a port in use is found at once.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -20,17 +19,22 @@ const PAIR_TRIES: usize = 64;
 #[derive(Debug)]
 pub struct Listeners {
     /// Remoting protocol.
-    pub remoting: TcpListener,
+    pub remoting: ClosedPort,
     /// Remoting protocol, two ports below.
-    pub vip: TcpListener,
+    pub vip: ClosedPort,
     /// Name-server protocol.
-    pub name_server: TcpListener,
+    pub name_server: ClosedPort,
     /// gRPC; `None` if the usual port was taken.
-    pub grpc: Option<TcpListener>,
+    pub grpc: Option<ClosedPort>,
     pub http: TcpListener,
     /// Other nodes.
     pub peer: TcpListener,
 }
+
+/// A port that is bound and refuses connections, until the process can serve clients. A client that is refused goes to another
+/// node at once; in the backlog it would wait until its timeout.
+#[derive(Debug)]
+pub struct ClosedPort(TcpSocket);
 
 /// The content of `ports.json`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -68,7 +72,7 @@ impl Listeners {
         Ok(Self {
             remoting,
             vip,
-            name_server: bind(address, name_server)?,
+            name_server: ClosedPort::bind(address, name_server)?,
             http: bind(address, http)?,
             peer: bind(address, peer)?,
             // The last one: the others have to be there.
@@ -79,51 +83,73 @@ impl Listeners {
     /// Where the sockets are.
     pub fn ports(&self) -> io::Result<BoundPorts> {
         Ok(BoundPorts {
-            name_server: self.name_server.local_addr()?.port(),
+            name_server: self.name_server.number()?,
             http: self.http.local_addr()?.port(),
-            remoting: self.remoting.local_addr()?.port(),
-            vip: self.vip.local_addr()?.port(),
-            grpc: match &self.grpc {
-                Some(listener) => Some(listener.local_addr()?.port()),
-                None => None,
-            },
+            remoting: self.remoting.number()?,
+            vip: self.vip.number()?,
+            grpc: self.grpc.as_ref().map(ClosedPort::number).transpose()?,
             peer: self.peer.local_addr()?.port(),
             controller: None,
         })
     }
 }
 
+impl ClosedPort {
+    pub fn bind(mut address: IpAddr, port: u16) -> io::Result<Self> {
+        let mut bound = || {
+            let socket = match address {
+                IpAddr::V4(_) => TcpSocket::new_v4()?,
+                IpAddr::V6(asked) => match TcpSocket::new_v6() {
+                    // A machine that has no IPv6 at all.
+                    Err(_) if asked.is_unspecified() => {
+                        address = Ipv4Addr::UNSPECIFIED.into();
+                        TcpSocket::new_v4()?
+                    }
+                    socket => socket?,
+                },
+            };
+            if address == Ipv6Addr::UNSPECIFIED {
+                // `::` is every address of the machine, of both kinds.
+                SockRef::from(&socket).set_only_v6(false)?;
+            }
+            let at = SocketAddr::new(address, port);
+            // A restarted node must not wait for the old connections of its port. But with the option for that, other sockets can
+            // bind the port too until this one listens.
+            socket.bind(at).or_else(|_| {
+                socket.set_reuseaddr(true)?;
+                socket.bind(at)
+            })?;
+            Ok(Self(socket))
+        };
+        bound().map_err(|error| cannot_listen(SocketAddr::new(address, port), &error))
+    }
+
+    pub fn number(&self) -> io::Result<u16> {
+        Ok(self.0.local_addr()?.port())
+    }
+
+    /// Takes connections from now on.
+    pub fn open(self) -> io::Result<TcpListener> {
+        let address = self.0.local_addr()?;
+        // Connections inherit the option: without it they would keep the next process from the port.
+        self.0.set_reuseaddr(true)?;
+        self.0.listen(BACKLOG).map_err(|error| cannot_listen(address, &error))
+    }
+}
+
+fn cannot_listen(address: SocketAddr, error: &io::Error) -> io::Error {
+    let (host, port) = (address.ip(), address.port());
+    io::Error::new(error.kind(), format!("listen on {host}:{port}: {error}"))
+}
+
 /// Listens on a port.
 pub fn bind(address: IpAddr, port: u16) -> io::Result<TcpListener> {
-    let mut address = address;
-    let mut bound = || {
-        let socket = match address {
-            IpAddr::V4(_) => TcpSocket::new_v4()?,
-            IpAddr::V6(asked) => match TcpSocket::new_v6() {
-                // A machine that has no IPv6 at all.
-                Err(_) if asked.is_unspecified() => {
-                    address = Ipv4Addr::UNSPECIFIED.into();
-                    TcpSocket::new_v4()?
-                }
-                socket => socket?,
-            },
-        };
-        // A restarted node must not wait for the old connections of its port.
-        socket.set_reuseaddr(true)?;
-        if address == Ipv6Addr::UNSPECIFIED {
-            // `::` is every address of the machine, of both kinds.
-            SockRef::from(&socket).set_only_v6(false)?;
-        }
-        socket.bind(SocketAddr::new(address, port))?;
-        socket.listen(BACKLOG)
-    };
-    let bound = bound();
-    bound.map_err(|error: io::Error| io::Error::new(error.kind(), format!("listen on {address}:{port}: {error}")))
+    ClosedPort::bind(address, port)?.open()
 }
 
 /// The port for gRPC. Nodes of the first release left it free, and something else may be there: then they go on without.
-fn bind_grpc(address: IpAddr, port: u16) -> io::Result<Option<TcpListener>> {
-    match bind(address, port) {
+fn bind_grpc(address: IpAddr, port: u16) -> io::Result<Option<ClosedPort>> {
+    match ClosedPort::bind(address, port) {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse && port == Ports::default().grpc => {
             warn!(%error, "no gRPC clients are served; set ports.grpc to another port");
             Ok(None)
@@ -133,14 +159,14 @@ fn bind_grpc(address: IpAddr, port: u16) -> io::Result<Option<TcpListener>> {
 }
 
 /// A port and the one two below it.
-fn bind_pair(address: IpAddr, port: u16) -> io::Result<(TcpListener, TcpListener)> {
+fn bind_pair(address: IpAddr, port: u16) -> io::Result<(ClosedPort, ClosedPort)> {
     if port != 0 {
-        return Ok((bind(address, port)?, bind(address, port - 2)?));
+        return Ok((ClosedPort::bind(address, port)?, ClosedPort::bind(address, port - 2)?));
     }
     let mut last = io::Error::from(io::ErrorKind::AddrInUse);
     for _ in 0..PAIR_TRIES {
-        let main = bind(address, 0)?;
-        match bind(address, main.local_addr()?.port().saturating_sub(2)) {
+        let main = ClosedPort::bind(address, 0)?;
+        match ClosedPort::bind(address, main.number()?.saturating_sub(2)) {
             Ok(vip) => return Ok((main, vip)),
             Err(error) => last = error,
         }
@@ -183,6 +209,23 @@ mod tests {
         let error = Listeners::bind(&settings).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
         assert!(error.to_string().contains(&port.to_string()), "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_closed_port_refuses_clients_and_opens_beside_old_connections() {
+        let address = Ipv4Addr::LOCALHOST.into();
+        let first = ClosedPort::bind(address, 0).unwrap();
+        let port = first.number().unwrap();
+        let connect = || tokio::net::TcpStream::connect((address, port));
+        let taken = ClosedPort::bind(address, port).unwrap_err();
+        assert_eq!(taken.kind(), io::ErrorKind::AddrInUse);
+        assert_eq!(connect().await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+
+        let listener = first.open().unwrap();
+        let _old = (connect().await.unwrap(), listener.accept().await.unwrap());
+        drop(listener);
+        let _listener = ClosedPort::bind(address, port).unwrap().open().unwrap();
+        connect().await.unwrap();
     }
 
     #[tokio::test]

@@ -1,8 +1,8 @@
 //! One node: its sockets, its volume, its replicas, and the order in which they start and stop.
 //!
-//! Start: bind every listener, lock the volume, learn the cluster from the copy on disk or from the controllers, serve
-//! clients by passing their requests on, open the replicas, be ready. Stop: wait until it can be spared, leave the routes, hand leaderships over,
-//! let clients go, answer what waits, close the replicas, close the sockets.
+//! Start: bind every listener, lock the volume, learn the cluster from the copy on disk or from the controllers, open
+//! the clients' ports and pass their requests on, open the replicas, be ready. Stop: wait until it can be spared, leave the routes,
+//! hand leaderships over, let clients go, answer what waits, close the replicas, close the sockets.
 //!
 //! Holds: nothing takes part in Raft under an id that the controller did not give this volume. A crash at any step is
 //! a restart. Not here: deciding which groups exist and where, which is the controller's.
@@ -47,7 +47,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-pub use listeners::{BoundPorts, Listeners, bind};
+pub use listeners::{BoundPorts, ClosedPort, Listeners, bind};
 pub use peering::Peering;
 
 use crate::access;
@@ -161,6 +161,12 @@ impl Node {
             },
         };
         introduction.renew().await;
+        let remoting = [
+            listeners.remoting.open()?,
+            listeners.vip.open()?,
+            listeners.name_server.open()?,
+        ];
+        let grpc = listeners.grpc.map(ClosedPort::open).transpose()?;
         if stage.set(broker.clone()).is_err() {
             unreachable!("the broker of a process is made once");
         }
@@ -184,11 +190,11 @@ impl Node {
 
         // Forwarding comes first: a node that was killed is of use to its clients before its replicas are open.
         let mut clients = Tasks::default();
-        for listener in [listeners.remoting, listeners.vip, listeners.name_server] {
+        for listener in remoting {
             let listener = (listener, tls.remoting());
             clients.spawn(serve_remoting(listener, broker.clone(), stop_clients.subscribe()));
         }
-        if let Some(listener) = listeners.grpc {
+        if let Some(listener) = grpc {
             clients.spawn(serve_grpc(
                 (listener, tls.grpc()),
                 broker.clone(),

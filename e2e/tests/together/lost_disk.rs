@@ -2,11 +2,14 @@
 //! leaders of the Raft groups bring it up to date, and nobody has to be told anything.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::history::Dump;
+use flotilla_e2e::process::READY;
 use flotilla_e2e::progress;
 use flotilla_e2e::wait;
 
@@ -127,4 +130,23 @@ fn a_node_that_lost_its_disk_counts_for_a_majority_again() {
         );
     }
     assert_eq!(after.1, before.1, "consumer offsets");
+}
+
+/// Clients with an older route still name it. They try another node if they are refused, but not while they wait for an answer.
+#[test]
+fn a_node_that_does_not_know_its_cluster_yet_refuses_clients() -> Result<()> {
+    let mut cluster = Cluster::start(1)?;
+    cluster.kill_everything()?;
+    cluster.wipe(0)?;
+    cluster.launch(0)?;
+    let http = cluster.http(0);
+    let is_ready = wait::until("the node answers over HTTP", READY, || http.is_ready().map(Some))?;
+    ensure!(!is_ready, "ready without controllers");
+    let ports = cluster.nodes()[0].ports;
+    let connect = |port| TcpStream::connect((cluster.remoting(0).ip(), port)).map_err(|error| error.kind());
+    for port in [ports.remoting, ports.remoting - 2, ports.name_server, ports.grpc] {
+        assert_eq!(connect(port).err(), Some(ErrorKind::ConnectionRefused), "port {port}");
+    }
+    cluster.launch_all()?;
+    cluster.client(0).map(drop)
 }
