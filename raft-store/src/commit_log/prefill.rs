@@ -4,6 +4,9 @@
 //! the writer: a range is being zeroed, or claimed by the writer, never both, and what the writer ever claimed is
 //! never zeroed. Each step is synced by itself, so a sync of the writer never finds a backlog of zeros.
 //!
+//! An append waits in the disk for a step that is under way. So steps are small while appends are small, and come one at a time
+//! as the writer uses up the zeros. Only a new file gets its first zeros at a stretch.
+//!
 //! The filler rests while appends are large: to write their bytes twice would cost more than the metadata does.
 //!
 //! Without the filler everything works the same, slower: a full disk only stops it.
@@ -20,8 +23,11 @@ use super::file::LogFile;
 use super::shared::Shared;
 use crate::disk::{Disk, DiskFile, write_zeros};
 
-/// Zeros written and synced at once.
-const STEP_BYTES: u64 = 1 << 20;
+/// Zeros written and synced at once, at least and at most.
+const STEP_BYTES_MIN: u64 = 128 << 10;
+const STEP_BYTES_MAX: u64 = 1 << 20;
+/// A step is for about so many appends.
+const APPENDS_PER_STEP: u64 = 32;
 
 /// From so many bytes on, the usual append is large.
 const LARGE_APPEND_BYTES: u64 = 128 << 10;
@@ -39,8 +45,43 @@ impl UsualAppend {
         self.0.store((7 * usual + bytes) / 8, Ordering::Relaxed);
     }
 
-    pub fn is_large(&self) -> bool {
+    fn is_large(&self) -> bool {
         self.0.load(Ordering::Relaxed) >= LARGE_APPEND_BYTES
+    }
+
+    fn step_bytes(&self) -> u64 {
+        let bytes = APPENDS_PER_STEP * self.0.load(Ordering::Relaxed);
+        bytes.next_power_of_two().clamp(STEP_BYTES_MIN, STEP_BYTES_MAX)
+    }
+}
+
+/// How far the filler stays ahead of the writer, and in which steps. Both are 0 without a filler.
+#[derive(Clone, Copy, Debug)]
+struct Lead {
+    bytes: u64,
+    step: u64,
+}
+
+impl Lead {
+    fn of<D: Disk>(shared: &Shared<D>) -> Self {
+        let step = match shared.options.sync {
+            true => shared.usual_append.step_bytes(),
+            // No append waits for the disk.
+            false => STEP_BYTES_MAX,
+        };
+        let bytes = shared.disk.zero_ahead();
+        Self {
+            bytes,
+            step: step.min(bytes / 2),
+        }
+    }
+}
+
+/// Wakes the filler once the writer has used up a step.
+pub(super) fn wake_if_due<D: Disk>(shared: &Shared<D>, space: &Space) {
+    let due = space.ranges.lock().due(Lead::of(shared), shared.options.file_bytes);
+    if due.is_some() && !shared.usual_append.is_large() {
+        shared.fill.notify_one();
     }
 }
 
@@ -60,6 +101,17 @@ struct Ranges {
     filling: Option<u64>,
     /// The disk is too full for the filler, or the writer is about to cut the file.
     held: bool,
+}
+
+impl Ranges {
+    /// The step that is due: from, to. Steps end at multiples of their size, so that blocks are zeroed whole.
+    fn due(&self, lead: Lead, file_bytes: u64) -> Option<(u64, u64)> {
+        let round_down = |position: u64| Some(position - position.checked_rem(lead.step)?);
+        let from = self.zeroed.max(self.claimed);
+        let goal = round_down(self.claimed.saturating_add(lead.bytes))?.min(file_bytes);
+        let to = (round_down(from)? + lead.step).min(goal);
+        (!self.held && from < to).then_some((from, to))
+    }
 }
 
 impl Space {
@@ -85,13 +137,13 @@ impl Space {
         ranges.held = false;
     }
 
-    /// The writer will write up to `end`: waits for a step that is under way there.
+    /// The writer will write up to `end`: waits for a step that is under way there. The next step begins behind `end`.
     pub async fn claim(&self, end: u64) {
         loop {
             {
                 let mut ranges = self.ranges.lock();
+                ranges.claimed = ranges.claimed.max(end);
                 if ranges.filling.is_none() || end <= ranges.zeroed {
-                    ranges.claimed = ranges.claimed.max(end);
                     return;
                 }
             }
@@ -119,26 +171,10 @@ impl Space {
         ranges.zeroed.max(ranges.claimed)
     }
 
-    /// Zeros left ahead of the writer.
-    pub fn ahead(&self) -> u64 {
-        let ranges = self.ranges.lock();
-        if ranges.held {
-            u64::MAX
-        } else {
-            ranges.zeroed.saturating_sub(ranges.claimed)
-        }
-    }
-
-    /// The next step for the filler, if there is one: from, to.
-    fn next_step(&self, ahead: u64, file_bytes: u64) -> Option<(u64, u64)> {
+    /// Begins the step that is due, if there is one.
+    fn next_step(&self, lead: Lead, file_bytes: u64) -> Option<(u64, u64)> {
         let mut ranges = self.ranges.lock();
-        let from = ranges.zeroed.max(ranges.claimed);
-        let goal = ranges.claimed.saturating_add(ahead).min(file_bytes);
-        if ranges.held || from >= goal {
-            return None;
-        }
-        // Steps end at multiples of the step, so that blocks are zeroed whole.
-        let to = (from / STEP_BYTES + 1).saturating_mul(STEP_BYTES).min(goal);
+        let (from, to) = ranges.due(lead, file_bytes)?;
         ranges.zeroed = from;
         ranges.filling = Some(to);
         Some((from, to))
@@ -193,7 +229,7 @@ pub(super) async fn run<D: Disk>(shared: Arc<Shared<D>>) {
 }
 
 fn next_task<D: Disk>(shared: &Shared<D>) -> Task<D> {
-    let ahead = shared.disk.zero_ahead();
+    let lead = Lead::of(shared);
     let file_bytes = shared.options.file_bytes;
     let state = shared.state.lock();
     if state.failure.is_some() || state.writer_ended {
@@ -202,11 +238,11 @@ fn next_task<D: Disk>(shared: &Shared<D>) -> Task<D> {
     let Some(active) = state.active.clone().filter(|_| !shared.usual_append.is_large()) else {
         return Task::Wait;
     };
-    if let Some((from, to)) = active.space.next_step(ahead, file_bytes) {
+    if let Some((from, to)) = active.space.next_step(lead, file_bytes) {
         return Task::Fill(active, from, to);
     }
-    let nearly_full = active.space.allocated() >= file_bytes.saturating_sub(ahead / 2);
-    if ahead > 0 && nearly_full && state.prepared.is_none() && !state.prepare_failed {
+    let nearly_full = active.space.allocated() >= file_bytes.saturating_sub(lead.bytes / 2);
+    if nearly_full && state.prepared.is_none() && !state.prepare_failed {
         return Task::Prepare(active.folder.clone());
     }
     Task::Wait
@@ -231,7 +267,7 @@ async fn prepare<D: Disk>(shared: &Shared<D>, folder: PathBuf) -> io::Result<()>
         let file = shared.disk.create(&path).await?;
         let mut zeroed = 0;
         while zeroed < goal {
-            let to = (zeroed + STEP_BYTES).min(goal);
+            let to = (zeroed + Lead::of(shared).step).min(goal);
             zero(shared, &file, zeroed, to).await?;
             zeroed = to;
         }
@@ -275,24 +311,38 @@ fn is_full(error: &io::Error) -> bool {
 mod tests {
     use super::*;
 
+    const LEAD: Lead = Lead { bytes: 1000, step: 500 };
+
     #[test]
     fn steps_never_touch_what_the_writer_claimed() {
         let space = Space::new(100);
-        assert_eq!(space.next_step(1000, 4096), Some((100, 1100)));
+        assert_eq!(space.next_step(LEAD, 4096), Some((100, 500)));
         futures_executor::block_on(async {
-            let claim = space.claim(200);
+            let claim = space.claim(700);
             futures_util::pin_mut!(claim);
             assert!(futures_util::poll!(&mut claim).is_pending(), "the step is under way");
             space.end_step(true);
-            claim.await;
+            assert_eq!(space.next_step(LEAD, 4096), Some((700, 1000)));
+            assert!(futures_util::poll!(&mut claim).is_ready(), "it waits for one step only");
         });
-        assert_eq!(space.ahead(), 900);
-        assert_eq!(space.next_step(1000, 4096), Some((1100, 1200)));
         space.end_step(true);
-        futures_executor::block_on(space.claim(3000));
-        assert_eq!(space.next_step(1000, 4096), Some((3000, 4000)));
+        futures_executor::block_on(space.claim(3600));
+        assert_eq!(space.next_step(LEAD, 3900), Some((3600, 3900)));
         space.end_step(true);
-        assert_eq!(space.next_step(1000, 4000), None, "the file is full");
+        assert_eq!(space.next_step(LEAD, 3900), None, "the file is full");
+    }
+
+    #[test]
+    fn one_whole_step_follows_each_that_the_writer_used_up() {
+        let space = Space::new(0);
+        space.set(0, LEAD.bytes);
+        for end in (100..3000).step_by(100) {
+            futures_executor::block_on(space.claim(end));
+            let due = (end % LEAD.step == 0).then_some((end + 500, end + 1000));
+            assert_eq!(space.next_step(LEAD, 4096), due);
+            space.end_step(true);
+            assert_eq!(space.next_step(LEAD, 4096), None);
+        }
     }
 
     #[test]
@@ -311,8 +361,8 @@ mod tests {
     fn a_held_file_is_left_alone() {
         let space = Space::new(0);
         futures_executor::block_on(space.hold());
-        assert_eq!(space.next_step(1000, 4096), None);
+        assert_eq!(space.next_step(LEAD, 4096), None);
         space.set(10, 10);
-        assert_eq!(space.next_step(1000, 4096), Some((10, 1010)));
+        assert_eq!(space.next_step(LEAD, 4096), Some((10, 500)));
     }
 }

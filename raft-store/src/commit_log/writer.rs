@@ -16,7 +16,7 @@ use super::marker::Marker;
 use super::record::{RECORD_HEADER_BYTES, Record, RecordHeader};
 use super::shared::{Action, Failure, Idle, Op, Queue, Shared, closed, complete_all};
 use super::slots::Slots;
-use super::{Completion, checkpoint};
+use super::{Completion, checkpoint, prefill};
 use crate::disk::{BLOCK_BYTES, Disk, DiskFile};
 use crate::log_id::LogId;
 use crate::vote;
@@ -233,9 +233,7 @@ impl<D: Disk> Writer<D> {
             self.unsynced_bytes += bytes;
             self.shared.state.lock().unsynced = true;
         }
-        if file.space.ahead() < self.shared.disk.zero_ahead() / 2 && !self.shared.usual_append.is_large() {
-            self.shared.fill.notify_one();
-        }
+        prefill::wake_if_due(&self.shared, &file.space);
         Ok(())
     }
 
