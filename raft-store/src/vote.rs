@@ -2,6 +2,7 @@
 //!
 //! It lives in a file of two slots beside the log and is on disk, twice, before anybody hears of it; the log's
 //! writer saves it in its turn among appends and truncations, so a vote is never younger than an entry of its term.
+//! Only the mark `committed` may reach the disk later, in its turn too.
 //! If both slots are unreadable this replica may not vote any more: opening fails.
 //!
 //! Value layout, big-endian: `present: 1 | term: 8 | voted for a node: 1 | node: 8 | committed: 1`. The first byte is 0 or 1

@@ -76,7 +76,7 @@ impl Listeners {
             http: bind(address, http)?,
             peer: bind(address, peer)?,
             // The last one: the others have to be there.
-            grpc: bind_grpc(address, grpc)?,
+            grpc: grpc_unless_taken(grpc, ClosedPort::bind(address, grpc))?,
         })
     }
 
@@ -147,14 +147,19 @@ pub fn bind(address: IpAddr, port: u16) -> io::Result<TcpListener> {
     ClosedPort::bind(address, port)?.open()
 }
 
-/// The port for gRPC. Nodes of the first release left it free, and something else may be there: then they go on without.
-fn bind_grpc(address: IpAddr, port: u16) -> io::Result<Option<ClosedPort>> {
-    match ClosedPort::bind(address, port) {
+/// Opens the port for gRPC. Another socket may have taken it since it was bound.
+pub(super) fn open_grpc(port: Option<ClosedPort>) -> io::Result<Option<TcpListener>> {
+    port.map_or(Ok(None), |port| grpc_unless_taken(port.number()?, port.open()))
+}
+
+/// Nodes of the first release left the port for gRPC free, and something else may be there: then they go on without.
+fn grpc_unless_taken<T>(port: u16, outcome: io::Result<T>) -> io::Result<Option<T>> {
+    match outcome {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse && port == Ports::default().grpc => {
             warn!(%error, "no gRPC clients are served; set ports.grpc to another port");
             Ok(None)
         }
-        bound => bound.map(Some),
+        outcome => outcome.map(Some),
     }
 }
 

@@ -108,7 +108,7 @@ impl Node {
         listeners: Listeners,
         clock: Arc<Clock>,
     ) -> anyhow::Result<Self> {
-        let ports = listeners.ports().context("read the bound ports")?;
+        let mut ports = listeners.ports().context("read the bound ports")?;
         let owner = Owner {
             role: Role::Node,
             name: settings.node.clone(),
@@ -166,7 +166,10 @@ impl Node {
             listeners.vip.open()?,
             listeners.name_server.open()?,
         ];
-        let grpc = listeners.grpc.map(ClosedPort::open).transpose()?;
+        let grpc = listeners::open_grpc(listeners.grpc)?;
+        if grpc.is_none() {
+            (ports.grpc, introduction.grpc, introduction.info.grpc) = (None, None, None);
+        }
         if stage.set(broker.clone()).is_err() {
             unreachable!("the broker of a process is made once");
         }
