@@ -32,6 +32,7 @@ pub struct Network {
     inner: Arc<Mutex<Inner>>,
     /// Milliseconds that a way across may take beyond the usual.
     slow_ms: Arc<AtomicU64>,
+    handshake_ms: Arc<AtomicU64>,
     random: Random,
 }
 
@@ -71,6 +72,7 @@ impl Network {
         Self {
             inner: Arc::new(Mutex::new(inner)),
             slow_ms: Arc::default(),
+            handshake_ms: Arc::default(),
             random,
         }
     }
@@ -113,6 +115,11 @@ impl Network {
     /// Until [`Network::heal`] every way across takes up to so many milliseconds longer.
     pub fn slow_down(&self, slow_ms: u64) {
         self.slow_ms.store(slow_ms, Ordering::Relaxed);
+    }
+
+    /// From now on every new connection takes so many milliseconds longer.
+    pub fn slow_down_handshakes(&self, handshake_ms: u64) {
+        self.handshake_ms.store(handshake_ms, Ordering::Relaxed);
     }
 
     /// Nothing is refused any more, and nothing slow.
@@ -164,7 +171,8 @@ impl Transport for SimTransport {
     type Receiver = SimReceiver;
 
     async fn connect(&self, _replica: u64, name: &str, purpose: Purpose) -> io::Result<(SimSender, SimReceiver)> {
-        SimRuntime::sleep(self.network.delay() * 2).await;
+        let handshake = Duration::from_millis(self.network.handshake_ms.load(Ordering::Relaxed));
+        SimRuntime::sleep(self.network.delay() * 2 + handshake).await;
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         if !self.alive.load(Ordering::Relaxed) {
             return Err(refused());

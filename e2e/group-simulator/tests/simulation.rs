@@ -245,6 +245,25 @@ fn slow_disks_do_not_make_one_election_follow_the_other() {
     }
 }
 
+/// As with TLS on a busy machine, or between distant ones. All sleeps pass in virtual time.
+#[test]
+fn a_leader_is_elected_and_stays_though_a_handshake_takes_longer_than_an_election_timeout() {
+    for seed in 0..20 {
+        SimRuntime::with_seed(seed).block_on(async move {
+            let (network, mut nodes, old) = founded(seed, false).await;
+            network.slow_down_handshakes(300);
+            nodes[old].end_process(&network);
+            SimRuntime::sleep(Duration::from_secs(10)).await;
+            let leader = &nodes[leader_of(&nodes).unwrap_or_else(|| panic!("seed {seed}: no leader"))];
+            let term = || leader.group().expect("runs").status().term;
+            let elected_in = term();
+            SimRuntime::sleep(Duration::from_secs(5)).await;
+            write(leader).await;
+            assert_eq!(term(), elected_in, "seed {seed}");
+        });
+    }
+}
+
 /// Such a follower cannot know that it acknowledged more than it has. All sleeps pass in virtual time, the same in every run.
 #[test]
 fn a_follower_whose_disk_lost_the_last_entry_gets_it_back_from_the_same_leader() {

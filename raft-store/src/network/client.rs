@@ -30,7 +30,7 @@ use crate::network::heartbeats::Heartbeats;
 use crate::network::pipeline::{self, Appended, Connection, Followers, appended, broken, unreachable};
 use crate::network::version;
 use crate::snapshot::SnapshotFiles;
-use crate::transport::{FrameReceiver, FrameSender, Purpose, Transport};
+use crate::transport::{CONNECT_MAX, FrameReceiver, FrameSender, Purpose, Transport};
 use crate::type_config::{Member, Types};
 
 /// A candidate waits for a vote for so many election timeouts. The voter syncs its disk first, and a late vote still counts.
@@ -111,10 +111,12 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, R: Send + Sync + 'static> Client<R
         self.transport.connect(self.replica, &self.node, purpose).await
     }
 
-    /// One request, one response, within `limit`.
+    /// One request over a new connection, and its response within `limit` from then.
     async fn request(&self, frame: Bytes, limit: Duration) -> Result<Response<Rt, R>, RPCError<Types<Rt, R>>> {
+        let connection = Rt::timeout(CONNECT_MAX, self.connection(Purpose::Control)).await;
+        let connection = connection.map_err(|_| broken("no connection in time"))?;
+        let (mut sender, mut receiver) = connection.map_err(|e| unreachable(&e))?;
         let exchange = async {
-            let (mut sender, mut receiver) = self.connection(Purpose::Control).await.map_err(|e| unreachable(&e))?;
             sender.send(&[frame]).await.map_err(|e| unreachable(&e))?;
             let frame = receiver
                 .receive()

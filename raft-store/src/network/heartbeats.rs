@@ -15,9 +15,9 @@ use openraft::AsyncRuntime;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::transport::{FrameReceiver, FrameSender};
+use crate::transport::{CONNECT_MAX, FrameReceiver, FrameSender};
 
-/// After so many heartbeat intervals without an answer, the connection is given up. Connecting may take as long.
+/// After so many heartbeat intervals without an answer, the connection is given up.
 const SILENT_MAX: u32 = 4;
 /// Heartbeats that wait for the connection, and as many for their answers.
 const UNDER_WAY_MAX: usize = 4;
@@ -64,7 +64,7 @@ where
     S: FrameSender,
     R: FrameReceiver,
 {
-    let Ok(Ok((mut sender, mut receiver))) = Rt::timeout(patience, connect).await else {
+    let Ok(Ok((mut sender, mut receiver))) = Rt::timeout(CONNECT_MAX, connect).await else {
         return;
     };
     let (sent, mut unanswered) = mpsc::channel(UNDER_WAY_MAX);
