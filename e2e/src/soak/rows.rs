@@ -154,12 +154,7 @@ pub(super) const ROWS: &[Row] = &[
         ("together", "kill_under_load::"),
         &[("KILL_ONE_ROUNDS", "90"), ("KILL_ALL_ROUNDS", "10")],
     ),
-    cluster(
-        "R5",
-        "planned restarts under load",
-        ("together", "rolling_restart::"),
-        &[],
-    ),
+    cluster("R5", "planned restarts under load", ("alone", "rolling_restart::"), &[]),
     cluster("R6", "lost disks", ("together", "lost_disk::"), &[]),
     cluster(
         "R7",

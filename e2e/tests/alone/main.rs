@@ -10,6 +10,7 @@ mod much_state;
 mod nemesis;
 mod network_cuts;
 mod queue_moves_java;
+mod rolling_restart;
 mod rolling_upgrade;
 mod slow_disk;
 mod slow_network;

@@ -135,8 +135,9 @@ fn a_node_that_lost_its_disk_counts_for_a_majority_again() {
 /// Clients with an older route still name it. They try another node if they are refused, but not while they wait for an answer.
 #[test]
 fn a_node_that_does_not_know_its_cluster_yet_refuses_clients() -> Result<()> {
-    let mut cluster = Cluster::start(1)?;
-    cluster.kill_everything()?;
+    let mut cluster = Cluster::start(3)?;
+    cluster.kill_controllers()?;
+    cluster.kill(0)?;
     cluster.wipe(0)?;
     cluster.launch(0)?;
     let http = cluster.http(0);

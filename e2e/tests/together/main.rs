@@ -47,6 +47,5 @@ mod refused_starts;
 mod released;
 mod replicas;
 mod restart;
-mod rolling_restart;
 mod schema_tester;
 mod send_back;

@@ -18,6 +18,8 @@ use flotilla_e2e::load_run::LoadRun;
 use flotilla_e2e::{progress, wait};
 use serde_json::json;
 
+use crate::alone;
+
 const TOPIC: &str = "rolling";
 const QUEUES: u32 = 8;
 /// Acknowledgements seen before, during and after each restart.
@@ -191,6 +193,7 @@ fn refuse_a_stranger(cluster: &mut Cluster) -> Result<()> {
 
 #[test]
 fn closing_a_running_cluster_fails_no_send() {
+    let _alone = alone();
     let mut cluster = Cluster::start(3).expect("three nodes start");
     let report = run(&mut cluster).expect("the run completes");
     progress::line(report.to_string());
