@@ -19,6 +19,8 @@ const TOPIC: &str = "mixed";
 const QUEUES: u32 = 16;
 const GROUP: &str = "mixed";
 const ACKS: u64 = 2_000;
+/// Each waits for its answer, which takes long on a busy machine.
+const SENDERS: usize = 16;
 const SHARED_WITHIN: Duration = Duration::from_secs(40);
 const CONSUMED_WITHIN: Duration = Duration::from_secs(60);
 
@@ -87,7 +89,7 @@ fn run(cluster: &Cluster) -> Result<()> {
         ensure!(halves && one.is_disjoint(&other), "they hold {one:?} and {other:?}");
         Ok(Some(()))
     })?;
-    let (mut sender, _) = start(cluster, VERSIONS[0], "sender", 4)?;
+    let (mut sender, _) = start(cluster, VERSIONS[0], "sender", SENDERS)?;
     sender.await_more_acks(ACKS, SHARED_WITHIN)?;
     sender.stop_sending(SHARED_WITHIN)?;
     let (sent, mut client) = (sender.state(), cluster.client(0)?);
