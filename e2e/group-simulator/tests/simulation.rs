@@ -245,7 +245,7 @@ fn slow_disks_do_not_make_one_election_follow_the_other() {
     }
 }
 
-/// As with TLS on a busy machine, or between distant ones. All sleeps pass in virtual time.
+/// As with TLS on a busy machine, or between distant ones.
 #[test]
 fn a_leader_is_elected_and_stays_though_a_handshake_takes_longer_than_an_election_timeout() {
     for seed in 0..20 {
@@ -253,10 +253,12 @@ fn a_leader_is_elected_and_stays_though_a_handshake_takes_longer_than_an_electio
             let (network, mut nodes, old) = founded(seed, false).await;
             network.slow_down_handshakes(300);
             nodes[old].end_process(&network);
+            // Virtual time, the same in every run: the bound for an election that needs several handshakes.
             SimRuntime::sleep(Duration::from_secs(10)).await;
             let leader = &nodes[leader_of(&nodes).unwrap_or_else(|| panic!("seed {seed}: no leader"))];
             let term = || leader.group().expect("runs").status().term;
             let elected_in = term();
+            // Many election timeouts of virtual time, in which no election may happen.
             SimRuntime::sleep(Duration::from_secs(5)).await;
             write(leader).await;
             assert_eq!(term(), elected_in, "seed {seed}");
