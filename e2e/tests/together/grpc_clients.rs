@@ -45,8 +45,10 @@ fn at_once<I: Send, T: Send>(
     ended.into_iter().collect()
 }
 
+/// Begins a task whose messages must come exactly once. A client repeats a call that times out, and the first one may have
+/// arrived too. So the timeout only ends what hangs.
 fn tell(client: &GrpcClient, task: &str) -> Result<()> {
-    client.tell(&format!("{task} {PATIENT}"))
+    client.tell(&format!("{task} timeout=60"))
 }
 
 /// A topic for messages of this type, whose name says so.
