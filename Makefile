@@ -36,7 +36,7 @@ PROGRAM := --package flotilla-broker --bin flotilla
 # All programs, for tests. With a test they get the features that tests ask of common dependencies: without, the tests would
 # compile the broker once more.
 PROGRAMS := --workspace --bins --test alone --test together
-# Tests that run at a time: the long ones wait most of the time. `make test` has two lanes with three quarters of it each.
+# Tests that run at a time: the long ones wait most of the time. `make test` has two lanes with half of it each.
 TEST_THREADS ?= $(shell expr 2 '*' $$(nproc))
 
 # Where `make install` puts the program, below bin.
