@@ -21,7 +21,7 @@ const LATE: Duration = Duration::from_millis(100);
 const FRAMES_WAITED_FOR: usize = 16;
 /// How long they are waited for, until three quarters of them are back.
 const BACK_WITHIN: Duration = Duration::from_millis(2);
-/// Most entries that go without waiting before it is tried again.
+/// Most large entries that go without waiting before it is tried again.
 const PAUSE_ENTRIES_MAX: u32 = 511;
 
 /// Callers and their frames.
@@ -61,7 +61,7 @@ pub(super) struct Pace {
     left_behind: Crowd,
     /// The frames that came while the last entry waited for callers, and how long it did.
     came_back: Option<(usize, Duration)>,
-    /// Entries that still go without waiting, and how many did the last time.
+    /// Large entries that still go without waiting, and how many did the last time.
     skips: u32,
     pause: u32,
 }
@@ -100,7 +100,10 @@ impl Pace {
         let came = entry.frames.saturating_sub(self.left_behind.frames);
         let waited = now.saturating_sub(self.ended).min(BACK_WITHIN);
         self.came_back = (in_flight == 0 && self.waits_for_callers()).then_some((came, waited));
-        self.skips = self.skips.saturating_sub(1);
+        // Small entries do not count: else the first large one, a backlog after a stall, would always wait.
+        if self.last.frames >= FRAMES_WAITED_FOR {
+            self.skips = self.skips.saturating_sub(1);
+        }
         (self.proposed, self.last) = (now, entry);
     }
 
@@ -126,6 +129,7 @@ impl Pace {
 mod tests {
     use std::cmp::Reverse;
     use std::collections::BinaryHeap;
+    use std::iter;
 
     use super::*;
 
@@ -236,5 +240,20 @@ mod tests {
             let (_, held) = run((0..2_000_000 / gap_us as u32).map(|place| place * gap), |_| None);
             assert!(held < 0.02, "{held} of those that come every {gap:?}");
         }
+    }
+
+    /// Of 200 stalls of 5 ms, at 5,000 callers a second.
+    #[test]
+    fn callers_that_come_evenly_are_hardly_ever_held_after_a_stall() {
+        let (mut pace, mut now, mut held) = (Pace::default(), Duration::ZERO, 0);
+        for frames in iter::repeat_n([25].into_iter().chain([4; 130]), 200).flatten() {
+            if let When::After(rest) = pace.when(waiting(frames), 0, now) {
+                (now, held) = (now + rest, held + 1);
+            }
+            pace.proposed(waiting(frames).crowd, 0, now);
+            now += ENTRY;
+            pace.ended(waiting(4).crowd, now);
+        }
+        assert!(held <= 8, "{held}");
     }
 }
