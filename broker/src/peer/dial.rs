@@ -1,10 +1,12 @@
 //! Dialling another process, and shaking hands with it: with TLS, without, or first this and then that.
 
 use std::io;
+use std::time::Duration;
 
 use flotilla_controller::features::Program;
+use futures_util::future::select_all;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_util::either::Either;
 use tracing::debug;
 
@@ -13,6 +15,9 @@ use super::handshake::{Hello, is_refused_for_level};
 use super::stream::{PeerReceiver, PeerSender, split, tune};
 use crate::process::names;
 use crate::tls::peers::{PeerStream, PeerTls};
+
+/// The system repeats a lost SYN only after a second, by when followers have elected another leader.
+const CONNECT_TRIES: u32 = 4;
 
 /// Dials `address` and shakes hands.
 pub(super) async fn dial(address: &str, hello: &Hello, tls: &PeerTls) -> io::Result<(PeerSender, PeerReceiver)> {
@@ -44,9 +49,23 @@ async fn dial_once(address: &str, hello: &Hello, tls: &PeerTls) -> io::Result<(P
 }
 
 async fn connect(address: &str) -> io::Result<TcpStream> {
-    let stream = timeout(CONNECT_TIMEOUT, names::connect(address)).await??;
+    let tries = first_to_end(CONNECT_TIMEOUT / CONNECT_TRIES, || names::connect(address));
+    let stream = timeout(CONNECT_TIMEOUT, tries).await??;
     tune(&stream)?;
     Ok(stream)
+}
+
+/// Begins another try after each `gap`. Earlier ones go on: the peer may be far away.
+async fn first_to_end<F: Future>(gap: Duration, begin: impl Fn() -> F) -> F::Output {
+    let begin = &begin;
+    let tries = (0..CONNECT_TRIES).map(|earlier| async move {
+        if earlier > 0 {
+            sleep(earlier * gap).await;
+        }
+        begin().await
+    });
+    let tries: Vec<_> = tries.map(Box::pin).collect();
+    select_all(tries).await.0
 }
 
 async fn greet(
@@ -60,4 +79,34 @@ async fn greet(
     debug!(address, to = hello.to, ?program, encrypted, "connected to a peer");
     let sent = tls.metrics.transfer_bytes.with_label_values(&[hello.channel.name()]);
     Ok(split(stream, sent))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::future::pending;
+
+    use tokio::sync::Notify;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn any_try_may_be_the_one_that_ends() {
+        for answered in 0..CONNECT_TRIES {
+            let (begun, all_begun) = (Cell::new(0), Notify::new());
+            let one_try = || async {
+                let number = begun.replace(begun.get() + 1);
+                if begun.get() == CONNECT_TRIES {
+                    all_begun.notify_one();
+                }
+                match number == answered {
+                    true => all_begun.notified().await,
+                    false => pending().await,
+                }
+                number
+            };
+            let ended = timeout(Duration::from_secs(30), first_to_end(Duration::from_millis(1), one_try));
+            assert_eq!(ended.await, Ok(answered));
+        }
+    }
 }
