@@ -4,16 +4,18 @@
 //! Rates and latencies say little without it: what a system call, a wake-up and a sync take differs by ten times between
 //! machines of the same size.
 
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::iter;
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::event::{PollFd, PollFlags, poll};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::Serialize;
 
 use crate::cpu::thread_seconds;
@@ -39,9 +41,29 @@ impl Bare {
     /// Takes some two seconds; the logs are in `folder` meanwhile.
     pub(super) fn measure(folder: &Path) -> io::Result<Bare> {
         Ok(Bare {
-            lone_ms: BareRun::of(folder, 1, 1)?.p50_ms,
-            frames_per_second: BareRun::of(folder, 4, 64)?.frames_per_second,
+            lone_ms: BareRun::of(folder, Load::closed(1, 1))?.p50_ms,
+            frames_per_second: BareRun::of(folder, Load::closed(4, 64))?.frames_per_second,
         })
+    }
+}
+
+/// What the clients send.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Load {
+    pub(super) clients: usize,
+    /// Most frames under way for each.
+    pub(super) window: usize,
+    /// Frames a second from all together. Without it the windows are kept full.
+    pub(super) rate: Option<u64>,
+}
+
+impl Load {
+    fn closed(clients: usize, window: usize) -> Self {
+        Self {
+            clients,
+            window,
+            rate: None,
+        }
     }
 }
 
@@ -56,8 +78,8 @@ pub(super) struct BareRun {
 }
 
 impl BareRun {
-    pub(super) fn of(folder: &Path, clients: usize, window: usize) -> io::Result<Self> {
-        let (sample, frames_per_second, cpu_seconds) = run(folder, clients, window)?;
+    pub(super) fn of(folder: &Path, load: Load) -> io::Result<Self> {
+        let (sample, frames_per_second, cpu_seconds) = run(folder, load)?;
         let latency = sample.latency_us();
         let ms = |quantile| latency.value_at_quantile(quantile) as f64 / 1_000.0;
         Ok(Self {
@@ -69,11 +91,10 @@ impl BareRun {
     }
 }
 
-/// So many clients with so many frames under way each; how long frames took, how many there were a second, and the CPU
-/// seconds of the replicas.
+/// How long frames took, how many there were a second, and the CPU seconds of the replicas.
 ///
 /// Every thread ends when what it reads from is closed, beginning with the clients.
-fn run(folder: &Path, clients: usize, window: usize) -> io::Result<(Sample, f64, f64)> {
+fn run(folder: &Path, load: Load) -> io::Result<(Sample, f64, f64)> {
     thread::scope(|scope| {
         let (mut replicas, mut followers) = (Vec::new(), Vec::new());
         for _ in 0..2 {
@@ -81,11 +102,14 @@ fn run(folder: &Path, clients: usize, window: usize) -> io::Result<(Sample, f64,
             replicas.push(scope.spawn(move || cpu_seconds_of(|| follow(leader, log))));
             followers.push(follower);
         }
-        let ends: io::Result<(Vec<_>, Vec<_>)> = (0..clients).map(|_| connected()).collect();
+        let ends: io::Result<(Vec<_>, Vec<_>)> = (0..load.clients).map(|_| connected()).collect();
         let ((sending, served), log) = (ends?, Log::create(folder)?);
         replicas.push(scope.spawn(move || cpu_seconds_of(|| lead(&served, &followers, log))));
         let begun = Instant::now();
-        let sample = send(sending, window, begun + RUN);
+        let sample = match load.rate {
+            None => send(sending, load.window, begun + RUN),
+            Some(rate) => send_when_due(sending, load.window, rate, begun..begun + RUN),
+        };
         let took = begun.elapsed();
         // The error of a replica comes first: clients only see it close.
         let mut used = 0.0;
@@ -108,8 +132,13 @@ fn cpu_seconds_of(replica: impl FnOnce() -> io::Result<()>) -> io::Result<f64> {
 
 /// Waits until some of the connections have something to read, and returns their places.
 fn readable(connections: &[TcpStream]) -> io::Result<Vec<usize>> {
+    readable_within(connections, None)
+}
+
+fn readable_within(connections: &[TcpStream], limit: Option<Duration>) -> io::Result<Vec<usize>> {
+    let limit = limit.map(Timespec::try_from).transpose().map_err(io::Error::other)?;
     let mut polled: Vec<_> = connections.iter().map(|one| PollFd::new(one, PollFlags::IN)).collect();
-    rustix::io::retry_on_intr(|| poll(&mut polled, None))?;
+    rustix::io::retry_on_intr(|| poll(&mut polled, limit.as_ref()))?;
     Ok((0..polled.len())
         .filter(|at| !polled[*at].revents().is_empty())
         .collect())
@@ -181,6 +210,28 @@ fn send(connections: Vec<TcpStream>, window: usize, until: Instant) -> io::Resul
     Ok(sample)
 }
 
+/// Sends frames at a fixed rate over the connections in turn. A frame's time counts from when it was due, as in row L2.
+fn send_when_due(connections: Vec<TcpStream>, window: usize, rate: u64, span: Range<Instant>) -> io::Result<Sample> {
+    let interval = Duration::from_nanos(1_000_000_000 / rate);
+    let (mut sample, mut sent) = (Sample::new(), vec![VecDeque::new(); connections.len()]);
+    let (mut answers, mut due, mut turn) = (vec![0; window], span.start, 0);
+    while due < span.end || sent.iter().any(|sent| !sent.is_empty()) {
+        let may_send = due < span.end && sent[turn].len() < window;
+        let wait = may_send.then(|| due.saturating_duration_since(Instant::now()));
+        for client in readable_within(&connections, wait)? {
+            let answered = read_some(&connections[client], &mut answers)?;
+            let answered = sent[client].drain(..answered);
+            answered.for_each(|due: Instant| sample.record(due.elapsed()));
+        }
+        if may_send && due <= Instant::now() {
+            (&connections[turn]).write_all(&[1; FRAME_BYTES])?;
+            sent[turn].push_back(due);
+            (due, turn) = (due + interval, (turn + 1) % connections.len());
+        }
+    }
+    Ok(sample)
+}
+
 /// Has whatever came written by a majority, a batch at a time, and answers with a byte for each frame.
 fn lead(clients: &[TcpStream], followers: &[TcpStream], mut log: Log) -> io::Result<()> {
     let (mut batch, mut received) = (vec![0; 4 + BATCH_BYTES_MAX], vec![0; clients.len()]);
@@ -233,8 +284,23 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let bare = Bare::measure(folder.path()).unwrap();
         assert!(bare.lone_ms > 0.0 && bare.frames_per_second > 0.0, "{bare:?}");
-        let many = BareRun::of(folder.path(), 64, 1).unwrap();
+        let many = BareRun::of(folder.path(), Load::closed(64, 1)).unwrap();
         assert!(many.cpu_us_per_frame > 0.0, "{many:?}");
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn frames_behind_a_full_window_are_sent_later_and_count_from_when_they_were_due() {
+        let (client, mut server) = connected().unwrap();
+        let answering = thread::spawn(move || {
+            while server.read_exact(&mut [0; FRAME_BYTES]).is_ok() {
+                server.write_all(&[1]).unwrap();
+            }
+        });
+        let end = Instant::now() - RUN;
+        let sample = send_when_due(vec![client], 2, 200, end - RUN..end).unwrap();
+        answering.join().unwrap();
+        assert_eq!(sample.latency_us().len(), 200);
+        assert!(u128::from(sample.latency_us().min()) >= RUN.as_micros());
     }
 }

@@ -211,8 +211,7 @@ fn run_on_one_cluster(args: &MatrixArgs, setup: Setup, rows: &[&str], matrix: &m
             "R3" => rejoin::empty_follower(&mut cluster, args.restart_mib, args.seconds),
             "R2" => faults::crash_restart(&mut cluster, args.restart_mib).map(|row| vec![row]),
             _ => traffic::row(name, &cluster, args.seconds, args.runs, one_log).and_then(|row| {
-                let bare =
-                    traffic::bare_load(name).map(|(clients, window)| BareRun::of(&args.folder(), clients, window));
+                let bare = traffic::bare_load(name).map(|load| BareRun::of(&args.folder(), load));
                 let bare = bare.transpose()?;
                 Ok(vec![Row { bare, ..row }])
             }),

@@ -1,5 +1,6 @@
 //! Rows of throughput and latency: sends in closed and open loops, and consumers at the tail.
 
+use super::bare::Load;
 use super::cluster::{Cluster, NODES};
 use super::row::{Goal, Row, median_of};
 use crate::consume::{self, ConsumeArgs};
@@ -59,10 +60,14 @@ fn shape(name: &str) -> Option<Shape> {
     })
 }
 
-/// Connections and window of the rows whose load the bare model can carry, too: small single messages in a closed loop.
-pub(super) fn bare_load(name: &str) -> Option<(usize, usize)> {
-    let shape = shape(name).filter(|_| matches!(name, "T1" | "T2" | "T3" | "L1"))?;
-    Some((shape.connections, shape.window as usize))
+/// The load of the rows that the bare model can carry, too: small single messages without consumers.
+pub(super) fn bare_load(name: &str) -> Option<Load> {
+    let shape = shape(name).filter(|_| matches!(name, "T1" | "T2" | "T3" | "L1" | "L2"))?;
+    Some(Load {
+        clients: shape.connections,
+        window: shape.window as usize,
+        rate: shape.rate,
+    })
 }
 
 /// Runs one row. `one_log` is what row T2 reached, for the rows that are compared with it.
