@@ -190,6 +190,7 @@ impl<Rt: AsyncRuntime, D: Disk, R: Send + Sync + 'static> RaftLogStorage<Types<R
 
     /// Term and candidate are on disk when this returns, which is all that Raft needs. The mark that the candidate has won is not
     /// waited for: it would hold up the first heartbeats, and on slow disks the voters would elect again before these come.
+    /// A crash may lose the mark, and the leader's lease with it. No read relies on leases.
     async fn save_vote(&mut self, vote: &VoteOf<Types<Rt, R>>) -> Result<(), io::Error> {
         let vote = convert::stored_vote(vote);
         let is_saved = |saved: StoredVote| (saved.term, saved.node) == (vote.term, vote.node);

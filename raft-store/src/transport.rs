@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-/// How long a connection for heartbeats or votes may take. A handshake with TLS can take longer than an election timeout, and to
-/// begin it anew each time would only add to the load that slows it.
+/// How long a connection for heartbeats or votes may take. A TLS handshake can take longer than an election timeout.
 pub(crate) const CONNECT_MAX: Duration = Duration::from_secs(2);
 
 /// What a connection is for. Each has its own, so that a large frame never delays a heartbeat.

@@ -268,6 +268,7 @@ impl<D: Disk> CommitLog<D> {
     }
 
     /// Marks the saved vote as committed, without waiting for the disk. The mark gets there in its turn, before any later entry.
+    /// No [`Self::save_vote`] may be under way: the older vote would be written last.
     pub fn commit_vote(&self) -> io::Result<()> {
         self.shared().submit(|state| {
             let vote = state.vote.as_mut().expect("a vote was saved before");
