@@ -16,7 +16,7 @@ use super::stream::{PeerReceiver, PeerSender, split, tune};
 use crate::process::names;
 use crate::tls::peers::{PeerStream, PeerTls};
 
-/// The system repeats a lost SYN only after a second, by when followers have elected another leader.
+/// Tries for one connect. The system resends a lost SYN only after a second, longer than an election timeout.
 const CONNECT_TRIES: u32 = 4;
 
 /// Dials `address` and shakes hands.
@@ -56,6 +56,7 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
 }
 
 /// Begins another try after each `gap`. Earlier ones go on: the peer may be far away.
+/// The first result wins, even an error: a refusal starts an early election.
 async fn first_to_end<F: Future>(gap: Duration, begin: impl Fn() -> F) -> F::Output {
     let begin = &begin;
     let tries = (0..CONNECT_TRIES).map(|earlier| async move {
@@ -108,5 +109,17 @@ mod tests {
             let ended = timeout(Duration::from_secs(30), first_to_end(Duration::from_millis(1), one_try));
             assert_eq!(ended.await, Ok(answered));
         }
+    }
+
+    #[tokio::test]
+    async fn a_refusal_ends_the_connect_after_one_try() {
+        let begun = Cell::new(0);
+        let refused = || async {
+            begun.set(begun.get() + 1);
+            tokio::task::yield_now().await;
+            Err::<(), _>(io::ErrorKind::ConnectionRefused)
+        };
+        let ended = first_to_end(Duration::from_secs(10), refused).await;
+        assert_eq!((ended, begun.get()), (Err(io::ErrorKind::ConnectionRefused), 1));
     }
 }

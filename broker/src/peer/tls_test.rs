@@ -80,6 +80,8 @@ async fn each_mode_connects_with_its_neighbours() {
     let modes = [TlsMode::Disabled, TlsMode::Permissive, TlsMode::Enforcing].map(|mode| (mode, of(mode)));
     for (number, (mode, settings)) in modes.iter().enumerate() {
         let (address, tls, _stop) = listen(settings).await;
+        // A connection that says nothing counts as nothing.
+        drop(tokio::net::TcpStream::connect(&address).await.unwrap());
         for (other, (dialling, dialler)) in modes.iter().enumerate() {
             let question = Bytes::from(vec![7; 3_000_000]);
             let answer = ask(&Arc::default(), dialler, &address, question.clone()).await;

@@ -288,7 +288,10 @@ impl PeerTls {
             return Ok(Either::Right(stream));
         };
         let mut first = [0];
-        stream.peek(&mut first).await?;
+        // A dialler drops its spare tries unused. They are no plain connections.
+        if stream.peek(&mut first).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
         if first[0] != HANDSHAKE {
             return Ok(Either::Right(stream));
         }
