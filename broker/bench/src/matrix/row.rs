@@ -109,8 +109,9 @@ pub(super) fn table(rows: &[Row]) -> String {
             (None, true) => "yes",
             (None, false) => "no",
         };
-        let bare = row.bare.map(|bare| match row.unit {
-            "ms" => bare.p50_ms,
+        let bare = row.bare.map(|bare| match row.id.as_str() {
+            "L1" => bare.p50_ms,
+            "L2" => bare.p99_ms,
             _ => bare.frames_per_second,
         });
         text += &format!(
