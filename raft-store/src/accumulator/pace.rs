@@ -100,7 +100,7 @@ impl Pace {
         let came = entry.frames.saturating_sub(self.left_behind.frames);
         let waited = now.saturating_sub(self.ended).min(BACK_WITHIN);
         self.came_back = (in_flight == 0 && self.waits_for_callers()).then_some((came, waited));
-        // Small entries do not count: else the first large one, a backlog after a stall, would always wait.
+        // Only entries that would have waited count. Else every backlog after a stall would be the next try.
         if self.last.frames >= FRAMES_WAITED_FOR {
             self.skips = self.skips.saturating_sub(1);
         }
