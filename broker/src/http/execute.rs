@@ -94,6 +94,11 @@ pub async fn at_leader(broker: &Arc<Broker>, raft_group: u16, part: &Part) -> Re
             Err(problem) if problem.may_pass() => problem,
             outcome => return outcome,
         };
+        let has_ended = || !broker.directory.group_numbers().contains(&raft_group);
+        if part.is_write() && has_ended() {
+            let name = broker.directory.group_name(raft_group);
+            return Err(Problem::not_found(format!("raft group {name} does not exist")).refused());
+        }
         let Some(again) = pursuit.later(broker, raft_group, &seen) else {
             return Err(if part.is_write() { problem.refused() } else { problem });
         };

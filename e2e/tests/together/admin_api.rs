@@ -299,3 +299,49 @@ fn leadership_goes_where_it_is_told_and_digests_stay_equal() {
     }
     assert_eq!(told, expected);
 }
+
+#[test]
+fn digests_are_answered_for_two_callers_while_replicas_go_and_come() {
+    let cluster = steady_three();
+    let nodes = all(&cluster);
+    let await_voters = |count: usize| {
+        wait::until(&format!("g1 has {count} replicas, all with a vote"), 3 * SOON, || {
+            let group = nodes[0].get_ok("/v1/groups/g1")?;
+            let members = group["members"].as_array().expect("members");
+            let stays = |member: &Value| member["role"] != "learner" && member["leaving"] != true;
+            Ok((members.len() == count && members.iter().all(stays)).then_some(()))
+        })
+        .expect("the members change");
+    };
+    // One of the three leads when its turn comes.
+    let renew_replicas = || {
+        for node in ["n1", "n2", "n3"] {
+            let removed = ask(&nodes[0], "DELETE", &format!("/v1/groups/g1/members/{node}"), "");
+            assert_eq!(removed.status, 202, "{}", removed.text);
+            await_voters(2);
+            wait::until(&format!("{node} gets a replica again"), SOON, || {
+                let (status, answer) = nodes[0].post("/v1/groups/g1/members", &json!({ "node": node }))?;
+                ensure!(status == 202, "{answer}");
+                Ok(Some(()))
+            })
+            .expect("the old replica is struck off");
+            await_voters(3);
+        }
+    };
+    std::thread::scope(|scope| {
+        let renewing = scope.spawn(renew_replicas);
+        let compare = |http: &Http| {
+            let (status, answer) = http.post("/v1/groups/g1/digest", &json!({})).expect("digest");
+            assert_eq!((status, &answer["equal"]), (200, &json!(true)), "{answer}");
+            let members = answer["members"].as_array().expect("members").iter();
+            let compared = members.filter(|member| member["digest"]["index"] == answer["index"]);
+            assert!(compared.count() >= 2, "{answer}");
+        };
+        while !renewing.is_finished() {
+            std::thread::scope(|both| {
+                both.spawn(|| compare(&nodes[1]));
+                compare(&nodes[2]);
+            });
+        }
+    });
+}

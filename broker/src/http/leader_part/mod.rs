@@ -1,6 +1,7 @@
 //! The leader's part of an operation ([`Part`]), done on the node that leads the Raft group.
 
 pub mod consumers;
+mod digest;
 pub mod load;
 pub mod messages;
 pub mod raft_group;
@@ -56,7 +57,7 @@ async fn serve_write(
     deadline: Instant,
 ) -> Result<Answer, Problem> {
     let value = match part {
-        WritePart::Digest => plain(raft_group::digest(broker, replica, deadline).await?),
+        WritePart::Digest => plain(digest::compare(broker, replica, deadline).await?),
         WritePart::TransferLeader { node } => plain(raft_group::transfer(broker, replica, node).await?),
     };
     Ok(Answer::ok(value, epoch(broker)))

@@ -1,27 +1,19 @@
-//! A Raft group as its leader sees it, its digests, and leadership transfers.
+//! A Raft group as its leader sees it, and leadership transfers.
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use flotilla_api::http::{CommitLogBounds, Digest, DigestAnswer, Leadership, Member, RaftGroup, Role};
+use flotilla_api::http::{CommitLogBounds, Digest, Leadership, Member, RaftGroup, Role};
 use flotilla_controller::metadata::Metadata;
 use flotilla_raft_store::group::MemberStatus;
 use flotilla_raft_store::log_id::LogId;
-use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::{load, waiting};
 use crate::cluster::Broker;
 use crate::http::problem::Problem;
-use crate::peer::Peers;
 use crate::peer::{DigestInfo, ReplicaInfo};
 use crate::replica::Replica;
-use crate::state::Command;
 
-/// Between two questions whether a replica has its digest.
-const DIGEST_POLL: Duration = Duration::from_millis(20);
-/// How long a replica is given to answer one such question.
-const DIGEST_ASK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a transfer of leadership may take.
 const TRANSFER_TIME_MAX: Duration = Duration::from_secs(5);
 
@@ -66,7 +58,7 @@ pub fn group_here(broker: &Broker, replica: &Replica) -> RaftGroup {
     }
 }
 
-fn shown_members(broker: &Broker, leader: &Replica) -> Vec<Member> {
+pub(super) fn shown_members(broker: &Broker, leader: &Replica) -> Vec<Member> {
     let status = leader.group.status();
     let here = leader.info();
     let shown = |member: &MemberStatus| {
@@ -111,88 +103,11 @@ fn lag_bytes(here: &ReplicaInfo, replica: &ReplicaInfo) -> u64 {
 }
 
 /// The value in hexadecimal: JSON numbers lose the last bits of it in most readers.
-fn shown_digest(digest: DigestInfo) -> Digest {
+pub(super) fn shown_digest(digest: DigestInfo) -> Digest {
     Digest {
         index: digest.index,
         value: format!("{:016x}", digest.value),
     }
-}
-
-/// Has all living replicas compute a digest at one log index.
-pub async fn digest(broker: &Arc<Broker>, replica: &Replica, deadline: Instant) -> Result<DigestAnswer, Problem> {
-    let nonce = rand::random();
-    let proposed = replica
-        .group
-        .propose(vec![Command::DigestPoint { nonce }.encode()])
-        .await?;
-    let members = replica.group.status().members;
-    let asked = members.iter().map(|member| async move {
-        let digest = match member.node == broker.node {
-            true => own_digest(replica, nonce, deadline).await,
-            false if !lives(&broker.peers, &member.node).await => return None,
-            false => digest_of(&broker.peers, &member.node, replica.number, nonce, deadline).await,
-        };
-        Some((member.node.clone(), digest))
-    });
-    let mut computed = Vec::new();
-    let mut late = Vec::new();
-    for (node, digest) in join_all(asked).await.into_iter().flatten() {
-        match digest {
-            Some(digest) => computed.push((node, digest)),
-            None => late.push(node),
-        }
-    }
-    if !late.is_empty() {
-        let detail = format!("no digest of {} in time", late.join(", "));
-        return Err(Problem::unavailable(detail).unknown());
-    }
-    let equal = computed.windows(2).all(|pair| pair[0].1 == pair[1].1);
-    let value = computed.first().map(|(_, digest)| shown_digest(*digest).value);
-    let mut members = shown_members(broker, replica);
-    broker
-        .metadata
-        .read(|metadata| add_leaving(&mut members, metadata, replica.number));
-    for member in &mut members {
-        let own = computed.iter().find(|(name, _)| *name == member.node);
-        member.digest = own.map(|(_, digest)| shown_digest(*digest));
-    }
-    Ok(DigestAnswer {
-        index: proposed.log_id.index,
-        value,
-        equal,
-        members,
-    })
-}
-
-/// A node that was silent lately is asked: it may just have started.
-async fn lives(peers: &Peers, node: &str) -> bool {
-    let until = Instant::now() + DIGEST_ASK_TIMEOUT;
-    peers.is_living(node) || peers.ask_info(node, until).await.is_ok()
-}
-
-async fn own_digest(replica: &Replica, nonce: u64, deadline: Instant) -> Option<DigestInfo> {
-    while Instant::now() < deadline {
-        if let Some(digest) = replica.last_digest().filter(|digest| digest.nonce == nonce) {
-            return Some(digest);
-        }
-        tokio::time::sleep(DIGEST_POLL).await;
-    }
-    None
-}
-
-/// Asks until the replica has passed the digest point. If it stops answering, its digest stays unknown: the operation
-/// is not complete.
-async fn digest_of(peers: &Peers, node: &str, raft_group: u16, nonce: u64, deadline: Instant) -> Option<DigestInfo> {
-    while Instant::now() < deadline {
-        let until = deadline.min(Instant::now() + DIGEST_ASK_TIMEOUT);
-        let info = peers.ask_info(node, until).await.ok();
-        let digest = info.and_then(|info| info.replicas.get(&raft_group)?.digest);
-        if digest.is_some_and(|digest| digest.nonce == nonce) {
-            return digest;
-        }
-        tokio::time::sleep(DIGEST_POLL).await;
-    }
-    None
 }
 
 /// Transfers the leadership to `node`.

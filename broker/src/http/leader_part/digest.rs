@@ -1,0 +1,189 @@
+//! Compares the replicas of a Raft group by their digests at one log index.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use flotilla_api::http::DigestAnswer;
+use flotilla_raft_store::group::MemberStatus;
+use futures_util::future::join_all;
+use tokio::time::timeout_at;
+
+use super::raft_group::{add_leaving, shown_digest, shown_members};
+use crate::cluster::Broker;
+use crate::http::problem::Problem;
+use crate::peer::{DigestInfo, Peers};
+use crate::replica::Replica;
+use crate::state::Command;
+
+/// Between two questions whether a replica has its digest.
+const POLL: Duration = Duration::from_millis(20);
+/// How long a replica is given to answer one such question.
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+/// The wait ends this long before the deadline, so that a caller at another node learns which replica was late.
+const WAY_BACK: Duration = Duration::from_millis(100);
+
+/// The digests collected so far.
+#[derive(Debug)]
+struct Comparison {
+    /// The log index of the newest digest point seen. Another caller's point cancels a running digest, so it takes over.
+    index: u64,
+    /// The node and the last known digest of each awaited replica, by replica id.
+    replicas: BTreeMap<u64, (String, Option<DigestInfo>)>,
+}
+
+impl Comparison {
+    fn new(index: u64, members: impl Iterator<Item = MemberStatus>) -> Self {
+        let replicas = members.map(|member| (member.replica, (member.node, None))).collect();
+        Self { index, replicas }
+    }
+
+    fn add(&mut self, replica: u64, digest: DigestInfo) {
+        if let Some((_, known)) = self.replicas.get_mut(&replica) {
+            self.index = self.index.max(digest.index);
+            *known = Some(digest);
+        }
+    }
+
+    /// A replica that left the Raft group is closed and never answers.
+    fn keep_only(&mut self, members: &[MemberStatus]) {
+        self.replicas
+            .retain(|replica, _| members.iter().any(|member| member.replica == *replica));
+    }
+
+    fn digest_of(&self, replica: u64) -> Option<DigestInfo> {
+        let (_, digest) = self.replicas.get(&replica)?;
+        digest.filter(|digest| digest.index == self.index)
+    }
+
+    /// The ids and nodes of the replicas whose digest is missing.
+    fn missing(&self) -> Vec<(u64, String)> {
+        let missing = self.replicas.iter().filter(|(id, _)| self.digest_of(**id).is_none());
+        missing.map(|(id, (node, _))| (*id, node.clone())).collect()
+    }
+}
+
+/// Has all living replicas compute a digest at one log index. A node that dies meanwhile makes the operation fail.
+pub async fn compare(broker: &Broker, replica: &Replica, deadline: Instant) -> Result<DigestAnswer, Problem> {
+    let deadline = deadline.checked_sub(WAY_BACK).unwrap_or(deadline);
+    let index = log_point(broker, replica, deadline).await?;
+    let living = replica.group.status().members.into_iter().map(|member| async move {
+        (member.node == broker.node || lives(&broker.peers, &member.node).await).then_some(member)
+    });
+    let mut comparison = Comparison::new(index, join_all(living).await.into_iter().flatten());
+    loop {
+        let asked = comparison
+            .missing()
+            .into_iter()
+            .map(|(id, node)| async move { Some((id, last_digest(broker, replica, &node, deadline).await?)) });
+        for (id, digest) in join_all(asked).await.into_iter().flatten() {
+            comparison.add(id, digest);
+        }
+        comparison.keep_only(&replica.group.status().members);
+        let missing: Vec<String> = comparison.missing().into_iter().map(|(_, node)| node).collect();
+        if missing.is_empty() {
+            return Ok(answer(broker, replica, &comparison));
+        }
+        // Only the leader is sure to learn who leaves. A second digest point does no harm, so the next leader starts anew.
+        if broker.leaderships.led(replica.number).is_none() {
+            return Err(Problem::not_leader());
+        }
+        if Instant::now() + POLL >= deadline {
+            let detail = format!("no digest of {} in time", missing.join(", "));
+            return Err(Problem::unavailable(detail).unknown());
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Returns the log index of a new digest point.
+async fn log_point(broker: &Broker, replica: &Replica, deadline: Instant) -> Result<u64, Problem> {
+    let point = Command::DigestPoint { nonce: rand::random() };
+    match timeout_at(deadline.into(), replica.group.propose(vec![point.encode()])).await {
+        Ok(Ok(proposed)) => Ok(proposed.log_id.index),
+        // Whatever became of this point, the next leader may log another.
+        Ok(Err(_)) if broker.leaderships.led(replica.number).is_none() => Err(Problem::not_leader()),
+        Ok(Err(error)) => Err(error.into()),
+        Err(_) => Err(Problem::unavailable("no majority stored the digest point in time").unknown()),
+    }
+}
+
+/// A node that was silent lately is asked: it may just have started.
+async fn lives(peers: &Peers, node: &str) -> bool {
+    peers.is_living(node) || peers.ask_info(node, Instant::now() + ASK_TIMEOUT).await.is_ok()
+}
+
+async fn last_digest(broker: &Broker, replica: &Replica, node: &str, deadline: Instant) -> Option<DigestInfo> {
+    if node == broker.node {
+        return replica.last_digest();
+    }
+    let until = deadline.min(Instant::now() + ASK_TIMEOUT);
+    let info = broker.peers.ask_info(node, until).await.ok()?;
+    info.replicas.get(&replica.number)?.digest
+}
+
+fn answer(broker: &Broker, replica: &Replica, comparison: &Comparison) -> DigestAnswer {
+    let mut members = shown_members(broker, replica);
+    broker
+        .metadata
+        .read(|metadata| add_leaving(&mut members, metadata, replica.number));
+    for member in &mut members {
+        member.digest = comparison.digest_of(member.replica).map(shown_digest);
+    }
+    let mut values = members.iter().filter_map(|member| Some(&member.digest.as_ref()?.value));
+    let value = values.next().cloned();
+    DigestAnswer {
+        index: comparison.index,
+        equal: values.all(|other| Some(other) == value.as_ref()),
+        value,
+        members,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Pairs of replica id and node number.
+    fn members(replicas: &[(u64, u64)]) -> Vec<MemberStatus> {
+        let member = |(replica, node): &(u64, u64)| MemberStatus {
+            replica: *replica,
+            node: format!("n{node}"),
+            voter: true,
+            matched_index: None,
+        };
+        replicas.iter().map(member).collect()
+    }
+
+    fn at(index: u64) -> DigestInfo {
+        DigestInfo {
+            nonce: 0,
+            index,
+            value: 1,
+        }
+    }
+
+    fn missing(comparison: &Comparison) -> Vec<u64> {
+        comparison.missing().into_iter().map(|(id, _)| id).collect()
+    }
+
+    #[test]
+    fn digests_count_only_at_the_newest_point() {
+        let mut comparison = Comparison::new(10, members(&[(1, 1), (2, 2), (3, 3)]).into_iter());
+        comparison.add(1, at(10));
+        comparison.add(2, at(7));
+        assert_eq!(missing(&comparison), [2, 3]);
+        comparison.add(3, at(12));
+        assert_eq!(missing(&comparison), [1, 2]);
+        comparison.add(1, at(12));
+        comparison.add(2, at(12));
+        assert_eq!((missing(&comparison), comparison.index), (vec![], 12));
+    }
+
+    #[test]
+    fn neither_a_replica_that_left_nor_its_successor_is_awaited() {
+        let mut comparison = Comparison::new(10, members(&[(1, 1), (2, 2), (3, 3)]).into_iter());
+        comparison.add(1, at(10));
+        comparison.keep_only(&members(&[(1, 1), (2, 2), (4, 3)]));
+        assert_eq!(missing(&comparison), [2]);
+    }
+}
