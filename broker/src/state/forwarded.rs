@@ -358,6 +358,10 @@ fn decode_items(log_index: u64, value: &[u8]) -> Result<Vec<ForwardedItem>, Malf
 }
 
 #[cfg(test)]
+#[path = "forwarded_test.rs"]
+mod state_tests;
+
+#[cfg(test)]
 mod tests {
     use super::super::effects::RecordChange;
     use super::*;
