@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::answer::Answer;
 use super::answer::Read;
 use super::leader_part::{Reply, serve, serve_read};
+use super::own_copy::group_number;
 use super::part::{Part, ReadPart, WritePart};
 use super::problem::Problem;
 use crate::cluster::pursuit::Pursuit;
@@ -94,10 +95,9 @@ pub async fn at_leader(broker: &Arc<Broker>, raft_group: u16, part: &Part) -> Re
             Err(problem) if problem.may_pass() => problem,
             outcome => return outcome,
         };
-        let has_ended = || !broker.directory.group_numbers().contains(&raft_group);
-        if part.is_write() && has_ended() {
-            let name = broker.directory.group_name(raft_group);
-            return Err(Problem::not_found(format!("raft group {name} does not exist")).refused());
+        if part.is_write() {
+            // The Raft group may have ended meanwhile.
+            group_number(broker, &broker.directory.group_name(raft_group)).map_err(Problem::refused)?;
         }
         let Some(again) = pursuit.later(broker, raft_group, &seen) else {
             return Err(if part.is_write() { problem.refused() } else { problem });
