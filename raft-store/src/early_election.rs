@@ -174,7 +174,7 @@ struct Suspicion {
 }
 
 impl Suspicion {
-    /// `None` unless `replica` is a voter that follows `leader`.
+    /// `None` unless `replica` is a voter that follows `leader`, and has not resigned.
     fn of<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
         raft: &Raft<Types<Rt, S::Reply>, Applier<Rt, D, S>>,
         replica: u64,
@@ -182,7 +182,7 @@ impl Suspicion {
     ) -> Option<Self> {
         use openraft::async_runtime::watch::WatchReceiver;
         let metrics = raft.server_metrics().borrow_watched().clone();
-        if metrics.current_leader != Some(leader) || leader == replica {
+        if metrics.current_leader != Some(leader) || leader == replica || !raft.runtime_config().is_elect_enabled() {
             return None;
         }
         let membership = metrics.membership_config.membership();

@@ -16,10 +16,11 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{AsyncRuntime, Instant, Raft};
 use tokio::sync::watch;
 
-pub use config::{GroupConfig, Timing};
+pub use config::GroupConfig;
 pub use status::{GroupStatus, MemberStatus};
 
 pub use crate::apply::Stopped;
+pub use crate::timing::Timing;
 
 use crate::accumulator::Accumulator;
 use crate::apply::Applier;
@@ -227,7 +228,9 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
                 let may_trail = move || may_trail() && votes();
                 server::serve_append::<Rt, D, S>(&shared.raft, sender, receiver, heard, may_trail).await
             }
-            Purpose::Control => server::serve_control::<Rt, D, S>(&shared.raft, sender, receiver, heard).await,
+            Purpose::Control => {
+                server::serve_control::<Rt, D, S>(&shared.raft, shared.config.timing, sender, receiver, heard).await
+            }
             Purpose::Records => {
                 let metrics = shared.raft.metrics();
                 let applied = move || metrics.borrow_watched().last_applied.as_ref().map(|id| id.index);
@@ -248,9 +251,10 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
 
     /// Graceful stop: transfers leadership if held, flushes and closes. The caller has stopped proposing.
     pub async fn shutdown(&self) {
+        self.shared.raft.runtime_config().elect(false);
         let status = self.status();
         if status.is_leader
-            && status.members.iter().filter(|member| member.voter).count() > 1
+            && self.other_voters(&status).next().is_some()
             && let Err(error) = self.transfer_leader(None).await
         {
             tracing::warn!(%error, "stopping without handing leadership over");

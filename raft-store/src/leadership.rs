@@ -22,6 +22,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::apply::Applier;
 use crate::disk::Disk;
+use crate::network::quiet::Quiet;
 use crate::state_machine::StateMachine;
 use crate::type_config::Types;
 
@@ -73,16 +74,25 @@ pub struct LeadershipWatch {
 impl LeadershipWatch {
     /// Starts to follow; also tells the state machine when this replica starts or stops leading. A leader that hears of
     /// no majority for `patience`, or was not `heard` for so long, is published as none.
-    pub fn start<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
+    pub(crate) fn start<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
         raft: Engine<Rt, D, S>,
         names: Names,
         heard: watch::Receiver<Heard<Rt::Instant>>,
+        quiet: Arc<Quiet<Rt>>,
         patience: Duration,
     ) -> Self {
         let (sender, now) = watch::channel(Leadership::default());
         let (looked, looks) = watch::channel(());
         let alone = Arc::new(AtomicBool::new(false));
-        let following = follow::<Rt, D, S>(raft, names.clone(), heard, (sender, looked), alone.clone(), patience);
+        let following = follow::<Rt, D, S>(
+            raft,
+            names.clone(),
+            heard,
+            (sender, looked),
+            alone.clone(),
+            quiet,
+            patience,
+        );
         drop(Rt::spawn(following));
         Self {
             names,
@@ -133,6 +143,7 @@ async fn follow<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
     mut heard: watch::Receiver<Heard<Rt::Instant>>,
     (now, looked): (watch::Sender<Leadership>, watch::Sender<()>),
     unconfirmed: Arc<AtomicBool>,
+    quiet: Arc<Quiet<Rt>>,
     patience: Duration,
 ) {
     let (mut server, mut answers) = (raft.server_metrics(), raft.metrics());
@@ -169,6 +180,7 @@ async fn follow<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
             _ => None,
         };
         let alone = confirmed.is_some_and(|at| at.elapsed() > patience);
+        quiet.note(is_leader && alone);
         if unconfirmed.swap(alone, Ordering::Relaxed) != alone {
             let leader = names.of(metrics.current_leader);
             tracing::warn!(

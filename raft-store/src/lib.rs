@@ -41,6 +41,7 @@ mod log_store;
 mod network;
 mod read_index;
 mod snapshot;
+mod timing;
 mod type_config;
 
 #[cfg(test)]

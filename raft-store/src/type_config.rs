@@ -12,7 +12,7 @@ use openraft::impls::leader_id_std::LeaderId;
 use openraft::impls::{BoxedErrorSource, ChangeMembers, Entry, InlineBatch, Membership, OneshotResponder, Vote};
 use openraft::{AsyncRuntime, Config, EntryPayload, OptionalSend, RaftTypeConfig, SnapshotPolicy};
 
-use crate::group::Timing;
+use crate::timing::Timing;
 
 /// The engine's parameters for a group whose answers are `R`, on the runtime `Rt`.
 pub struct Types<Rt, R>(PhantomData<fn() -> (Rt, R)>);
@@ -160,7 +160,8 @@ pub fn engine_config(name: String, timing: Timing) -> Arc<Config> {
         enable_pre_vote: Some(true),
         // A leader that starts again is one of several: the others may have chosen another one already.
         enable_leader_restore: Some(false),
-        quorum_loss_probe_interval: Some((2 * millis(timing.election_max)).max(1000)),
+        // `network/quiet.rs` does this, and lets a leader outlast a stall.
+        quorum_loss_probe_interval: None,
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         purge_batch_size: 1,

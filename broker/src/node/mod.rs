@@ -74,7 +74,7 @@ use replica_keeper::ReplicaKeeper;
 const TRANSFER_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long a node with a copy of the metadata waits for controllers to say which cluster they are of.
 const OTHER_CLUSTER_WAIT_MAX: Duration = Duration::from_secs(1);
-/// How often a planned stop looks whether all clients have left.
+/// How often a planned stop looks whether all clients, or all other nodes, have left.
 const LEAVE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A running node.
@@ -290,7 +290,7 @@ impl Node {
                 () = tokio::time::sleep(patience) => {}
                 () = hurry => {}
             }
-            self.transfer_leaderships().await;
+            self.resign().await;
         }
         self.stop_clients.send_replace(true);
         self.clients.join("client ports").await;
@@ -301,16 +301,30 @@ impl Node {
         info!(node_id = self.broker.node, "stopped");
     }
 
-    async fn transfer_leaderships(&self) {
-        let led = self.broker.replicas.led();
-        let transferred = led.iter().map(|replica| async move {
-            match timeout(TRANSFER_WAIT_MAX, replica.group.transfer_leader(None)).await {
-                Ok(Ok(())) => info!(group = replica.name, "handed leadership over"),
-                Ok(Err(error)) => warn!(group = replica.name, %error, "hand leadership over"),
+    /// Waits until other nodes lead all Raft groups, and votes meanwhile.
+    async fn resign(&self) {
+        let replicas = self.broker.replicas.all();
+        let resigned = replicas.iter().map(|replica| async move {
+            let led = replica.group.is_leader();
+            match timeout(TRANSFER_WAIT_MAX, replica.group.resign()).await {
+                Ok(()) if led => info!(group = replica.name, "handed leadership over"),
+                Ok(()) => {}
                 Err(_) => warn!(group = replica.name, "nobody took leadership over in time"),
             }
         });
-        join_all(transferred).await;
+        tokio::select! {
+            _ = join_all(resigned) => {}
+            () = self.nobody_stays() => {}
+        }
+    }
+
+    /// Returns once all other nodes stop or have stopped: no leader will come then.
+    async fn nobody_stays(&self) {
+        let mut checks = tokio::time::interval(LEAVE_CHECK_INTERVAL);
+        let stays = |node: NodeView| !node.here && node.living && node.info.is_some_and(|info| !info.leaving);
+        while self.broker.peers.nodes().into_iter().any(stays) {
+            checks.tick().await;
+        }
     }
 
     /// Returns once no client is connected to any node. A client connected elsewhere may have this node in its routes,

@@ -33,6 +33,8 @@ pub struct Network {
     /// Milliseconds that a way across may take beyond the usual.
     slow_ms: Arc<AtomicU64>,
     handshake_ms: Arc<AtomicU64>,
+    /// When the last stall began, and its length.
+    stall: Arc<Mutex<Option<(SimInstant, Duration)>>>,
     random: Random,
 }
 
@@ -40,6 +42,8 @@ struct Inner {
     accepting: BTreeMap<String, mpsc::UnboundedSender<Incoming>>,
     /// Pairs whose connections are refused although both nodes live.
     refused: BTreeSet<(String, String)>,
+    /// Pairs without a route between them: neither can tell whether the other lives.
+    apart: BTreeSet<(String, String)>,
     links: Vec<Arc<Link>>,
 }
 
@@ -67,12 +71,14 @@ impl Network {
         let inner = Inner {
             accepting: BTreeMap::new(),
             refused: BTreeSet::new(),
+            apart: BTreeSet::new(),
             links: Vec::new(),
         };
         Self {
             inner: Arc::new(Mutex::new(inner)),
             slow_ms: Arc::default(),
             handshake_ms: Arc::default(),
+            stall: Arc::default(),
             random,
         }
     }
@@ -112,6 +118,18 @@ impl Network {
         self.close(|link| link.ends.0 == name || link.ends.1 == name);
     }
 
+    /// Until [`Network::heal`] there is no route between these two nodes.
+    pub fn part(&self, one: &str, other: &str) {
+        let both = pair(one, other);
+        self.inner.lock().apart.insert(both.clone());
+        self.close(|link| pair(&link.ends.0, &link.ends.1) == both);
+    }
+
+    /// What is sent within `length` from now arrives only after it.
+    pub fn stall(&self, length: Duration) {
+        *self.stall.lock() = Some((SimInstant::now(), length));
+    }
+
     /// Until [`Network::heal`] every way across takes up to so many milliseconds longer.
     pub fn slow_down(&self, slow_ms: u64) {
         self.slow_ms.store(slow_ms, Ordering::Relaxed);
@@ -125,7 +143,9 @@ impl Network {
     /// Nothing is refused any more, and nothing slow.
     pub fn heal(&self) {
         self.slow_ms.store(0, Ordering::Relaxed);
-        self.inner.lock().refused.clear();
+        let mut inner = self.inner.lock();
+        inner.refused.clear();
+        inner.apart.clear();
     }
 
     fn close(&self, which: impl Fn(&Link) -> bool) {
@@ -156,6 +176,12 @@ impl Network {
         };
         Duration::from_micros(base + extra + slow)
     }
+
+    /// What is left of a stall.
+    fn stalled_for(&self) -> Duration {
+        let stall = *self.stall.lock();
+        stall.map_or(Duration::ZERO, |(since, length)| length.saturating_sub(since.elapsed()))
+    }
 }
 
 /// The doors of one node's process.
@@ -172,7 +198,7 @@ impl Transport for SimTransport {
 
     async fn connect(&self, _replica: u64, name: &str, purpose: Purpose) -> io::Result<(SimSender, SimReceiver)> {
         let handshake = Duration::from_millis(self.network.handshake_ms.load(Ordering::Relaxed));
-        SimRuntime::sleep(self.network.delay() * 2 + handshake).await;
+        SimRuntime::sleep(self.network.stalled_for() + self.network.delay() * 2 + handshake).await;
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         if !self.alive.load(Ordering::Relaxed) {
             return Err(refused());
@@ -180,6 +206,9 @@ impl Transport for SimTransport {
         let mut inner = self.network.inner.lock();
         if inner.refused.contains(&pair(&self.node, name)) {
             return Err(refused());
+        }
+        if inner.apart.contains(&pair(&self.node, name)) {
+            return Err(io::ErrorKind::HostUnreachable.into());
         }
         let accepting = inner.accepting.get(name).ok_or_else(refused)?.clone();
         let link = Arc::new(Link {
@@ -236,7 +265,7 @@ impl FrameSender for SimSender {
             frame.extend_from_slice(part);
         }
         // Frames of one connection never overtake each other.
-        let arrival = (SimInstant::now() + self.network.delay()).max(self.last);
+        let arrival = (SimInstant::now() + self.network.stalled_for() + self.network.delay()).max(self.last);
         self.last = arrival;
         self.frames
             .send((arrival, frame.freeze()))

@@ -1,10 +1,10 @@
 //! Settings of a replica.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use crate::commit_log::{LogOptions, RecordCheck};
 use crate::identity::GroupIdentity;
+use crate::timing::Timing;
 
 /// Settings of one replica.
 #[derive(Clone, Debug)]
@@ -39,27 +39,6 @@ impl GroupConfig {
             tail_bytes: self.log_tail_bytes,
             sync: self.flush_sync,
             check,
-        }
-    }
-}
-
-/// Election and heartbeat times of a group.
-#[derive(Clone, Copy, Debug)]
-pub struct Timing {
-    /// Heartbeat interval.
-    pub heartbeat: Duration,
-    /// Shortest election timeout.
-    pub election_min: Duration,
-    /// Longest election timeout; also the leader's lease.
-    pub election_max: Duration,
-}
-
-impl Default for Timing {
-    fn default() -> Self {
-        Self {
-            heartbeat: Duration::from_millis(60),
-            election_min: Duration::from_millis(250),
-            election_max: Duration::from_millis(450),
         }
     }
 }

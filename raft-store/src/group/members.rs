@@ -6,7 +6,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, InitializeError, RaftError};
 use openraft::{AsyncRuntime, ChangeMembers};
 
-use super::{EngineTypes, Group, STEP_POLL};
+use super::{EngineTypes, Group, GroupStatus, MemberStatus, STEP_POLL};
 use crate::disk::Disk;
 use crate::error::{ProposeError, ReadError};
 use crate::state_machine::StateMachine;
@@ -98,6 +98,30 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
         }
     }
 
+    /// Prepares a planned stop: this replica stands in no election from now on, and transfers its leadership. It still votes.
+    /// Returns once another replica leads, or none can; the caller limits the wait.
+    pub async fn resign(&self) {
+        // Otherwise its timer ends during a slow transfer, and it deposes its successor just before it stops.
+        self.shared.raft.runtime_config().elect(false);
+        loop {
+            let status = self.status();
+            let is_followed = !status.is_leader && status.leader.is_some();
+            if is_followed || status.closed.is_some() || self.other_voters(&status).next().is_none() {
+                return;
+            }
+            if let Err(ReadError::Unavailable(why)) = self.transfer_leader(None).await {
+                tracing::info!(why, "a leadership transfer is not done yet");
+            }
+            Rt::sleep(STEP_POLL).await;
+        }
+    }
+
+    pub(super) fn other_voters<'s>(&self, status: &'s GroupStatus) -> impl Iterator<Item = &'s MemberStatus> {
+        let own = self.shared.config.replica;
+        let members = status.members.iter();
+        members.filter(move |member| member.voter && member.replica != own)
+    }
+
     /// Hands leadership to the voter on node `to`, or to the most caught-up one. Returns once another leads.
     pub async fn transfer_leader(&self, to: Option<&str>) -> Result<(), ReadError> {
         let status = self.status();
@@ -105,12 +129,9 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
             return Err(ReadError::NotLeader { leader: status.leader });
         }
         let own = self.shared.config.replica;
-        let others = status
-            .members
-            .iter()
-            .filter(|member| member.voter && member.replica != own);
+        let mut others = self.other_voters(&status);
         let target = match to {
-            Some(name) => others.into_iter().find(|member| member.node == name),
+            Some(name) => others.find(|member| member.node == name),
             None => others.max_by_key(|member| member.matched_index),
         };
         let Some(target) = target else {

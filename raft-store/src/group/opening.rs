@@ -26,6 +26,7 @@ use crate::log_id::LogId;
 use crate::log_store::LogStore;
 use crate::network::client::Network;
 use crate::network::pipeline::Followers;
+use crate::network::quiet::Quiet;
 use crate::network::records::Lenders;
 use crate::read_index::ReadIndex;
 use crate::state_machine::StateMachine;
@@ -142,11 +143,13 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
         let applier = Applier::new(state, log.clone(), disk.clone(), snapshots, config.identity);
         let stopped = applier.stopped();
         let followers = Arc::new(Followers::default());
+        let quiet = Arc::new(Quiet::new(config.timing));
         let network = Network::new(
             transport.clone(),
             disk.clone(),
             config.timing.heartbeat,
             followers.clone(),
+            quiet.clone(),
         );
         let raft: Engine<Rt, D, S> = async {
             let store = LogStore::new(log.clone());
@@ -172,6 +175,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
             raft.clone(),
             names.clone(),
             heard.subscribe(),
+            quiet,
             2 * config.timing.election_max,
         );
         let accumulator = Accumulator::new(raft.clone(), names.clone());

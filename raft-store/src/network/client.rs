@@ -28,6 +28,7 @@ use crate::network::codec::{self, Response};
 use crate::network::files;
 use crate::network::heartbeats::Heartbeats;
 use crate::network::pipeline::{self, Appended, Connection, Followers, appended, broken, unreachable};
+use crate::network::quiet::Quiet;
 use crate::network::version;
 use crate::snapshot::SnapshotFiles;
 use crate::transport::{CONNECT_MAX, FrameReceiver, FrameSender, Purpose, Transport};
@@ -42,16 +43,24 @@ pub struct Network<Rt: AsyncRuntime, D: Disk, T: Transport, R: Send + Sync + 'st
     disk: D,
     heartbeat: Duration,
     followers: Arc<Followers<Rt, R>>,
+    quiet: Arc<Quiet<Rt>>,
 }
 
 impl<Rt: AsyncRuntime, D: Disk, T: Transport, R: Send + Sync + 'static> Network<Rt, D, T, R> {
     /// Connects through `transport`, reads snapshot files from `disk`. Heartbeats are due every `heartbeat`.
-    pub fn new(transport: T, disk: D, heartbeat: Duration, followers: Arc<Followers<Rt, R>>) -> Self {
+    pub fn new(
+        transport: T,
+        disk: D,
+        heartbeat: Duration,
+        followers: Arc<Followers<Rt, R>>,
+        quiet: Arc<Quiet<Rt>>,
+    ) -> Self {
         Self {
             transport,
             disk,
             heartbeat,
             followers,
+            quiet,
         }
     }
 
@@ -66,6 +75,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, R: Send + Sync + 'static> Network<
             heartbeat: self.heartbeat,
             heartbeats: Heartbeats::default(),
             followers: self.followers.clone(),
+            quiet: self.quiet.clone(),
         }
     }
 }
@@ -99,6 +109,7 @@ pub struct Client<Rt: AsyncRuntime, D: Disk, T: Transport, R: Send + Sync + 'sta
     heartbeat: Duration,
     heartbeats: Heartbeats,
     followers: Arc<Followers<Rt, R>>,
+    quiet: Arc<Quiet<Rt>>,
 }
 
 impl<Rt: AsyncRuntime, D: Disk, T: Transport, R: Send + Sync + 'static> Client<Rt, D, T, R> {
@@ -136,6 +147,9 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, R: Send + Sync + 'static> Client<R
         beats: impl Stream<Item = AppendEntriesRequest<Types<Rt, R>>> + Send,
     ) -> impl Stream<Item = Appended<Rt, R>> + Send {
         beats.then(move |request| async move {
+            if self.quiet.is_on() {
+                return Err(broken("quiet without a majority"));
+            }
             let (transport, node, replica) = (self.transport.clone(), self.node.clone(), self.replica);
             let connect = async move { transport.connect(replica, &node, Purpose::Control).await };
             let frame = codec::encode_append(request);

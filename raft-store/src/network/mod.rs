@@ -10,6 +10,7 @@ mod commits;
 pub mod files;
 mod heartbeats;
 pub mod pipeline;
+pub mod quiet;
 pub mod records;
 pub mod server;
 mod trailing;

@@ -7,9 +7,9 @@ use futures_util::StreamExt;
 use futures_util::future::{Either, select};
 use futures_util::stream;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::RaftError;
+use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, VoteRequest, VoteResponse};
-use openraft::{AsyncRuntime, Raft, Snapshot, SnapshotMeta};
+use openraft::{AsyncRuntime, Instant, Raft, Snapshot, SnapshotMeta};
 use tokio::sync::mpsc;
 
 use crate::apply::Applier;
@@ -22,6 +22,7 @@ use crate::network::codec::{self, Request, Response};
 use crate::network::files;
 use crate::network::version;
 use crate::state_machine::StateMachine;
+use crate::timing::Timing;
 use crate::transport::{FrameReceiver, FrameSender};
 use crate::type_config::{EngineVote, Types};
 
@@ -79,15 +80,32 @@ fn asked_for_by(own: EngineVote, term: u64) -> Option<EngineVote> {
     (own.committed && own.leader_id.term.checked_add(1) == Some(term)).then_some(own)
 }
 
+/// True shortly after this replica voted for another one. On slow disks or lines the winner's first heartbeat comes after an
+/// election timeout, and a pre-vote that is granted meanwhile starts the next election.
+async fn awaits_candidate<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
+    raft: &Engine<Rt, D, S>,
+    timing: Timing,
+) -> Result<bool, Fatal<Types<Rt, S::Reply>>> {
+    let own = raft.server_metrics().borrow_watched().id;
+    let (vote, voted_at) = raft
+        .with_raft_state(|state| (*state.vote_ref(), state.vote_last_modified()))
+        .await?;
+    // Term 0 is the state of a replica that has never voted.
+    let is_for_another = !vote.committed && vote.leader_id.term > 0 && vote.leader_id.voted_for != own;
+    Ok(is_for_another && voted_at.is_some_and(|at| at.elapsed() < 2 * timing.election_max))
+}
+
 /// Answers a pre-vote. A follower that misses its leader and has the shorter log cannot win, so this one tries without waiting for
 /// its own timer. The engine ignores that while the leader's lease holds. With more than three voters several would try at once
 /// and split the vote.
 async fn pre_vote<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
     raft: &Engine<Rt, D, S>,
+    timing: Timing,
     request: VoteRequest<Types<Rt, S::Reply>>,
 ) -> Result<VoteResponse<Types<Rt, S::Reply>>, RaftError<Types<Rt, S::Reply>>> {
     let asker_last = request.last_log_id;
-    let voted = raft.pre_vote(request).await?;
+    let mut voted = raft.pre_vote(request).await?;
+    voted.vote_granted = voted.vote_granted && !awaits_candidate::<Rt, D, S>(raft, timing).await?;
     let voters = raft
         .server_metrics()
         .borrow_watched()
@@ -96,7 +114,7 @@ async fn pre_vote<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
         .count();
     // An early election asks without a log, only to learn where this one ends.
     let is_shorter = asker_last.is_some() && asker_last < voted.last_log_id;
-    if voted.vote.committed && is_shorter && voters <= 3 {
+    if voted.vote.committed && is_shorter && voters <= 3 && raft.runtime_config().is_elect_enabled() {
         raft.trigger().elect(true).await?;
     }
     Ok(voted)
@@ -105,6 +123,7 @@ async fn pre_vote<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
 /// Heartbeats, votes and leadership transfers, one at a time.
 pub async fn serve_control<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
     raft: &Engine<Rt, D, S>,
+    timing: Timing,
     mut sender: impl FrameSender,
     mut receiver: impl FrameReceiver,
     mut leader: impl FnMut(u64) + Send,
@@ -139,7 +158,7 @@ pub async fn serve_control<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
                     Err(error) => refused(&error),
                 }
             }
-            Request::PreVote(request) => match pre_vote::<Rt, D, S>(raft, request).await {
+            Request::PreVote(request) => match pre_vote::<Rt, D, S>(raft, timing, request).await {
                 Ok(voted) => Response::Voted(voted),
                 Err(error) => refused(&error),
             },

@@ -2,6 +2,8 @@
 //! connections of living leaders. Each trial is decided by its seed; a failure is replayed by
 //! `flotilla-sim --group --seed S`.
 
+mod elections;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -11,10 +13,9 @@ use flotilla_group_simulator::cluster::{Node, SimGroup};
 use flotilla_group_simulator::faults::Mix;
 use flotilla_group_simulator::network::Network;
 use flotilla_group_simulator::random::Random;
-use flotilla_group_simulator::runtime::{SimInstant, SimRuntime};
+use flotilla_group_simulator::runtime::SimRuntime;
 use flotilla_group_simulator::trial::{Settings, Summary, run};
 use flotilla_raft_store::runtime::AsyncRuntime;
-use openraft_rt::Instant;
 
 fn trial(seed: u64) -> Summary {
     run(Settings {
@@ -85,9 +86,15 @@ fn leader_of(nodes: &[Node]) -> Option<usize> {
 
 /// Three nodes, and the place of their leader.
 async fn founded(seed: u64, may_trail: bool) -> (Network, Vec<Node>, usize) {
+    founded_by(3, seed, may_trail).await
+}
+
+async fn founded_by(replicas: u64, seed: u64, may_trail: bool) -> (Network, Vec<Node>, usize) {
     let random = Random::new(seed);
     let network = Network::new(random.fork());
-    let mut nodes: Vec<Node> = (1..=3).map(|replica| Node::new(replica, random.fork())).collect();
+    let mut nodes: Vec<Node> = (1..=replicas)
+        .map(|replica| Node::new(replica, random.fork()))
+        .collect();
     for node in &mut nodes {
         node.may_trail = may_trail;
         node.start(&network).await.expect("start");
@@ -204,64 +211,6 @@ fn a_follower_that_trails_delays_no_failover() {
                 write(&nodes[leader_of(&nodes).expect("a leader")]).await;
             });
             assert!(stored.await.is_ok(), "seed {seed}, leader lost: {is_leader_lost}");
-        });
-    }
-}
-
-/// How long nothing is stored after the leader left, while a sync takes up to 300 ms on every disk.
-async fn pause_on_slow_disks(seed: u64, is_transfer: bool) -> Duration {
-    let (network, mut nodes, leader) = founded(seed, false).await;
-    for node in &nodes {
-        *node.sync_delay.lock() = 300_000;
-    }
-    let begun = SimInstant::now();
-    let old = nodes[leader].group().expect("runs").clone();
-    let term = old.status().term;
-    match is_transfer {
-        true => drop(SimRuntime::spawn(async move { old.transfer_leader(None).await })),
-        false => nodes[leader].end_process(&network),
-    }
-    loop {
-        let mut running = nodes.iter().filter_map(Node::group);
-        if let Some(new) = running.find(|group| group.is_leader() && group.status().term > term)
-            && new.propose(vec![Bytes::from("value")]).await.is_ok()
-        {
-            return begun.elapsed();
-        }
-        assert!(begun.elapsed() < Duration::from_secs(10), "seed {seed}: no leader");
-        // A poll in virtual time, which passes only while all tasks wait.
-        SimRuntime::sleep(Duration::from_millis(5)).await;
-    }
-}
-
-/// A vote takes two syncs, here as long as an election timeout.
-#[test]
-fn slow_disks_do_not_make_one_election_follow_the_other() {
-    for is_transfer in [true, false] {
-        let pause = |seed| SimRuntime::with_seed(seed).block_on(pause_on_slow_disks(seed, is_transfer));
-        let mean = (0..40).map(pause).sum::<Duration>() / 40;
-        println!("transfer: {is_transfer}, mean pause: {mean:?}");
-        assert!(mean < Duration::from_millis(2_500), "transfer: {is_transfer}, {mean:?}");
-    }
-}
-
-/// As with TLS on a busy machine, or between distant ones.
-#[test]
-fn a_leader_is_elected_and_stays_though_a_handshake_takes_longer_than_an_election_timeout() {
-    for seed in 0..20 {
-        SimRuntime::with_seed(seed).block_on(async move {
-            let (network, mut nodes, old) = founded(seed, false).await;
-            network.slow_down_handshakes(300);
-            nodes[old].end_process(&network);
-            // Virtual time, the same in every run: the bound for an election that needs several handshakes.
-            SimRuntime::sleep(Duration::from_secs(10)).await;
-            let leader = &nodes[leader_of(&nodes).unwrap_or_else(|| panic!("seed {seed}: no leader"))];
-            let term = || leader.group().expect("runs").status().term;
-            let elected_in = term();
-            // Many election timeouts of virtual time, in which no election may happen.
-            SimRuntime::sleep(Duration::from_secs(5)).await;
-            write(leader).await;
-            assert_eq!(term(), elected_in, "seed {seed}");
         });
     }
 }
