@@ -251,6 +251,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
 
     /// Graceful stop: transfers leadership if held, flushes and closes. The caller has stopped proposing.
     pub async fn shutdown(&self) {
+        // A replica that is elected now would end as leader.
         self.shared.raft.runtime_config().elect(false);
         let status = self.status();
         if status.is_leader

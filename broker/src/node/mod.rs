@@ -64,6 +64,7 @@ use crate::process::clock::Clock;
 use crate::process::metrics::Metrics;
 use crate::process::tasks::Tasks;
 use crate::process::volume::{ClusterLabel, Owner, Role, Volume};
+use crate::replica::Replica;
 use crate::server::{router, serve_remoting};
 use crate::tls::ClientTls;
 use crate::tls::peers::PeerTls;
@@ -74,7 +75,7 @@ use replica_keeper::ReplicaKeeper;
 const TRANSFER_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long a node with a copy of the metadata waits for controllers to say which cluster they are of.
 const OTHER_CLUSTER_WAIT_MAX: Duration = Duration::from_secs(1);
-/// How often a planned stop looks whether all clients, or all other nodes, have left.
+/// How often a planned stop looks whether clients and other nodes have left.
 const LEAVE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A running node.
@@ -301,28 +302,29 @@ impl Node {
         info!(node_id = self.broker.node, "stopped");
     }
 
-    /// Waits until other nodes lead all Raft groups, and votes meanwhile.
+    /// Waits until other nodes lead all Raft groups that can go on without this one, and votes meanwhile.
     async fn resign(&self) {
         let replicas = self.broker.replicas.all();
         let resigned = replicas.iter().map(|replica| async move {
             let led = replica.group.is_leader();
-            match timeout(TRANSFER_WAIT_MAX, replica.group.resign()).await {
-                Ok(()) if led => info!(group = replica.name, "handed leadership over"),
+            let resigned = tokio::select! {
+                biased;
+                () = self.no_majority_stays(replica) => return,
+                resigned = timeout(TRANSFER_WAIT_MAX, replica.group.resign()) => resigned,
+            };
+            match resigned {
+                Ok(()) if led => info!(group = replica.name, "leads no more"),
                 Ok(()) => {}
                 Err(_) => warn!(group = replica.name, "nobody took leadership over in time"),
             }
         });
-        tokio::select! {
-            _ = join_all(resigned) => {}
-            () = self.nobody_stays() => {}
-        }
+        join_all(resigned).await;
     }
 
-    /// Returns once all other nodes stop or have stopped: no leader will come then.
-    async fn nobody_stays(&self) {
+    /// Returns once too few voters of a Raft group stay for it to keep a leader.
+    async fn no_majority_stays(&self, replica: &Replica) {
         let mut checks = tokio::time::interval(LEAVE_CHECK_INTERVAL);
-        let stays = |node: NodeView| !node.here && node.living && node.info.is_some_and(|info| !info.leaving);
-        while self.broker.peers.nodes().into_iter().any(stays) {
+        while sparing::majority_stays(&self.broker, replica) {
             checks.tick().await;
         }
     }

@@ -14,6 +14,17 @@ pub async fn wait(broker: &Broker, hurry: &mut (impl Future<Output = ()> + Unpin
     spare::wait(patience, hurry, async || needed(broker)).await;
 }
 
+/// Whether the voters on other nodes that live and do not leave are a majority.
+pub fn majority_stays(broker: &Broker, replica: &Replica) -> bool {
+    let stays = |node: NodeView| !node.here && node.living && node.info.is_some_and(|info| !info.leaving);
+    let members = replica.group.status().members;
+    let voters = members.iter().filter(|member| member.voter);
+    let staying = voters
+        .clone()
+        .filter(|voter| broker.peers.node(&voter.node).is_some_and(stays));
+    2 * staying.count() > voters.count()
+}
+
 /// Why it has to stay, if it has to.
 fn needed(broker: &Broker) -> Option<String> {
     let others: Vec<NodeView> = broker.peers.nodes().into_iter().filter(|node| !node.here).collect();

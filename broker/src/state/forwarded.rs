@@ -359,7 +359,7 @@ fn decode_items(log_index: u64, value: &[u8]) -> Result<Vec<ForwardedItem>, Malf
 
 #[cfg(test)]
 #[path = "forwarded_test.rs"]
-mod state_tests;
+mod repeat_tests;
 
 #[cfg(test)]
 mod tests {

@@ -99,19 +99,18 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
     }
 
     /// Prepares a planned stop: this replica stands in no election from now on, and transfers its leadership. It still votes.
-    /// Returns once another replica leads, or none can; the caller limits the wait.
+    /// Returns once another replica leads, or this one is closed; the caller limits the wait.
     pub async fn resign(&self) {
         // Otherwise its timer ends during a slow transfer, and it deposes its successor just before it stops.
         self.shared.raft.runtime_config().elect(false);
         loop {
             let status = self.status();
-            let is_followed = !status.is_leader && status.leader.is_some();
-            if is_followed || status.closed.is_some() || self.other_voters(&status).next().is_none() {
+            let follows_another = !status.is_leader && status.leader.is_some();
+            if follows_another || status.closed.is_some() {
                 return;
             }
-            if let Err(ReadError::Unavailable(why)) = self.transfer_leader(None).await {
-                tracing::info!(why, "a leadership transfer is not done yet");
-            }
+            // A failed transfer ends the heartbeats, so the others elect by their timers.
+            let _ = self.transfer_leader(None).await;
             Rt::sleep(STEP_POLL).await;
         }
     }

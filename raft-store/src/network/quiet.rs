@@ -1,8 +1,10 @@
 //! When a leader without a majority holds back its heartbeats.
 //!
 //! Its heartbeats renew the lease of the followers that it still reaches, and those then refuse their votes to the others. So it
-//! sends and is quiet in turn. It sends first: after a stall of its own process, or of the network, the next answer ends the
-//! doubt. The engine's own rule is quiet first, from the end of the lease on, and so turns every such stall into an election.
+//! sends and is quiet in turn. It sends first: after a stall of its own process, or of the network, the next answer restores its
+//! majority. The engine's own rule is quiet first, from the end of the lease on, and so turns every such stall into an election.
+//!
+//! Entries still go to a follower that is behind: a leader that needs its vote needs it level, too.
 
 use std::time::Duration;
 

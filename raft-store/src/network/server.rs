@@ -95,9 +95,11 @@ async fn awaits_candidate<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
     Ok(is_for_another && voted_at.is_some_and(|at| at.elapsed() < 2 * timing.election_max))
 }
 
-/// Answers a pre-vote. A follower that misses its leader and has the shorter log cannot win, so this one tries without waiting for
-/// its own timer. The engine ignores that while the leader's lease holds. With more than three voters several would try at once
-/// and split the vote.
+/// Answers a pre-vote, with a refusal while this replica awaits its candidate.
+///
+/// A follower that misses its leader and has the shorter log cannot win, so this one tries without waiting for its own timer.
+/// The engine ignores that while the leader's lease holds. With more than three voters several would try at once and split the
+/// vote.
 async fn pre_vote<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
     raft: &Engine<Rt, D, S>,
     timing: Timing,
@@ -118,6 +120,11 @@ async fn pre_vote<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
         raft.trigger().elect(true).await?;
     }
     Ok(voted)
+}
+
+/// True if `replica` is this one, and it has resigned.
+fn has_resigned_as<Rt: AsyncRuntime, D: Disk, S: StateMachine>(raft: &Engine<Rt, D, S>, replica: u64) -> bool {
+    !raft.runtime_config().is_elect_enabled() && raft.server_metrics().borrow_watched().id == replica
 }
 
 /// Heartbeats, votes and leadership transfers, one at a time.
@@ -162,6 +169,10 @@ pub async fn serve_control<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
                 Ok(voted) => Response::Voted(voted),
                 Err(error) => refused(&error),
             },
+            // The others get the request too, so their leases end and they elect one of them.
+            Request::Transfer(request) if has_resigned_as::<Rt, D, S>(raft, *request.to_node_id()) => {
+                refused(&"this replica is about to stop")
+            }
             Request::Transfer(request) => match raft.handle_transfer_leader(request).await {
                 Ok(Ok(())) => Response::Transferring,
                 Ok(Err(error)) => refused(&error),

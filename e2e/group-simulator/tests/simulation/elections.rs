@@ -77,6 +77,12 @@ fn a_replica_that_resigned_votes_but_is_not_elected() {
             group(&nodes[resigned]).resign().await;
             let successor = leader_of(&nodes).expect("a leader");
             assert_ne!(successor, resigned, "seed {seed}");
+            // It is refused, and ends in an election.
+            let _ = group(&nodes[successor])
+                .transfer_leader(Some(&nodes[resigned].name))
+                .await;
+            until_stored(seed, &others(&nodes, resigned)).await;
+            let successor = leader_of(&nodes).expect("a leader");
             SimRuntime::sleep(Duration::from_secs(1)).await;
             // An early election, or one by the timers.
             match is_killed {
