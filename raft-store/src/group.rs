@@ -22,7 +22,7 @@ pub use status::{GroupStatus, MemberStatus};
 pub use crate::apply::Stopped;
 pub use crate::timing::Timing;
 
-use crate::accumulator::Accumulator;
+use crate::accumulator::{Accumulator, Place};
 use crate::apply::Applier;
 use crate::commit_log::{CommitLog, Record, RecordKind, Scrubbed};
 use crate::disk::Disk;
@@ -116,10 +116,24 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
 
     /// [`Group::propose`] for several callers: the next entry waits a moment for as many.
     pub async fn propose_for(&self, callers: usize, frames: Vec<Bytes>) -> Result<Proposed<S::Reply>, ProposeError> {
+        self.propose_at(Place::Any, callers, frames).await
+    }
+
+    /// As [`Group::propose`], but `frames` begin their entry.
+    pub async fn propose_first(&self, frames: Vec<Bytes>) -> Result<Proposed<S::Reply>, ProposeError> {
+        self.propose_at(Place::First, 1, frames).await
+    }
+
+    async fn propose_at(
+        &self,
+        place: Place,
+        callers: usize,
+        frames: Vec<Bytes>,
+    ) -> Result<Proposed<S::Reply>, ProposeError> {
         if self.shared.leadership.is_alone() {
             return Err(ProposeError::NotLeader { leader: None });
         }
-        self.shared.accumulator.propose(callers, frames).await
+        self.shared.accumulator.propose(place, callers, frames).await
     }
 
     /// ReadIndex, shared by all callers waiting: on return the local state reflects every write that was answered

@@ -40,7 +40,8 @@ pub async fn store(broker: &Broker, replica: &Replica, request: &RemotingCommand
         first,
     );
     let frames = frames.map_err(Failure::malformed)?;
-    let proposed = replica.group.propose(frames).await?;
+    // Behind an earlier send they would get its store time, which may be before they are due.
+    let proposed = replica.group.propose_first(frames).await?;
     for reply in proposed.replies {
         match reply {
             Reply::Appended { .. } | Reply::Done => {}

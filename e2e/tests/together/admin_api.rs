@@ -247,6 +247,40 @@ fn a_message_sent_at_a_follower_is_found_the_same_at_every_node() {
     assert_eq!(queues(follower, "unknown"), [EMPTY; 2], "nothing was stored");
 }
 
+/// The other sends share log entries with the deliveries.
+#[test]
+fn a_delayed_message_in_a_busy_queue_has_no_store_time_before_it_was_due() {
+    const DELAYED: usize = 100;
+    let cluster = steady_three();
+    let http = cluster.http(0);
+    http.create_topic("busy", 1).expect("created");
+    let delay = || {
+        for _ in 0..DELAYED {
+            let message = json!({ "body": "x", "keys": ["later"], "properties": { "TIMER_DELAY_MS": "50" } });
+            send(&http, "busy", message);
+        }
+        wait::until("all are delivered", SOON, || {
+            let listed = found(&http, &format!("topic=busy&key=later&max={DELAYED}"));
+            Ok(listed["items"].as_array().filter(|all| all.len() == DELAYED).cloned())
+        })
+    };
+    let delivered = std::thread::scope(|scope| {
+        let delaying = scope.spawn(delay);
+        let keep_busy = || {
+            while !delaying.is_finished() {
+                send(&http, "busy", json!({ "body": "x" }));
+            }
+        };
+        std::thread::scope(|senders| (0..6).for_each(|_| drop(senders.spawn(keep_busy))));
+        delaying.join().expect("sends succeed")
+    });
+    for message in delivered.expect("delivered") {
+        let due = message["properties"]["TIMER_OUT_MS"].as_str().expect("a due time");
+        let due: i64 = due.parse().expect("milliseconds");
+        assert!(message["stored_at"].as_i64() >= Some(due), "{message}");
+    }
+}
+
 #[test]
 fn messages_of_one_ordering_key_share_a_queue_from_the_first_on() {
     let cluster = one();

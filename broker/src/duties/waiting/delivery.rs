@@ -39,7 +39,8 @@ pub(super) async fn round(broker: &Broker, replica: &Replica, near: &Near) -> Ne
     if frames.is_empty() {
         return Next::Pause;
     }
-    let Ok(proposed) = replica.group.propose(frames).await else {
+    // A queue's messages in one entry get the store time of the first, and that of an earlier send may be before they are due.
+    let Ok(proposed) = replica.group.propose_first(frames).await else {
         // This replica leads no more, or is too busy: the next leader or the next round delivers them.
         return Next::Pause;
     };
