@@ -32,6 +32,8 @@
 //! | [`transaction`] | half messages, and their producers' word |
 //! | [`settings`] | environment variables that change a run |
 //! | [`ports`], [`wait`] | free ports; conditions to wait for |
+//! | [`timing`] | upper bounds on wall-clock time, which only `make soak` enforces |
+//! | [`skip`] | reports tests that cannot run on this machine |
 //! | [`raw`] | sockets without a protocol, for bytes that no client sends |
 //! | [`resources`] | memory and open files of a process |
 //! | [`memory_group`] | little memory for a process |
@@ -41,8 +43,7 @@
 //! | [`samples`] | what is said of repeated measurements |
 //! | [`progress`] | lines that show even while the test harness captures output |
 //!
-//! `tests/together` and `tests/alone` hold one file a promise. They need the `flotilla` program of the same build: `cargo build
-//! --release` first. `cargo test --release -p flotilla-e2e --test together -- pop::` runs one file.
+//! `make test` runs `tests/gate`; `make test-all` adds `tests/together` and `tests/alone`. `make e2e FILTER=pop::` runs one file.
 
 pub mod admin;
 pub mod browser;
@@ -84,9 +85,11 @@ pub mod resources;
 pub mod samples;
 pub mod settings;
 pub mod signed_clients;
+pub mod skip;
 pub mod slow_disk;
 pub mod small_disk;
 pub mod soak;
+pub mod timing;
 pub mod traffic;
 pub mod transaction;
 pub mod wait;

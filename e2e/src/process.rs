@@ -52,20 +52,26 @@ pub fn program() -> Result<PathBuf> {
     if let Some(path) = std::env::var_os("FLOTILLA_BIN") {
         return Ok(path.into());
     }
-    let path = build_folder()?.join("release/flotilla");
+    let path = profile_directory()?.join("flotilla");
     ensure!(
         path.exists(),
-        "{} is missing: run `cargo build --release` first",
+        "{} is missing: run the tests with `make e2e`, which builds it",
         path.display()
     );
     Ok(path)
 }
 
-/// Where this program was built, and what tests make for later runs goes: they lie in `release/deps` of it.
+/// Cargo's target directory. Tests keep installed clients and unpacked releases there for later runs.
 pub fn build_folder() -> Result<PathBuf> {
-    let test = std::env::current_exe().context("path of this program")?;
-    let folder = test.ancestors().nth(3).context("build folder of this program")?;
-    Ok(folder.to_owned())
+    let profile = profile_directory()?;
+    Ok(profile.parent().context("find Cargo's target directory")?.to_owned())
+}
+
+/// `target/debug` or `target/release`: test binaries and examples are one directory below it.
+fn profile_directory() -> Result<PathBuf> {
+    let test = std::env::current_exe().context("find the path of this binary")?;
+    let directory = test.ancestors().nth(2).context("find the directory of this build")?;
+    Ok(directory.to_owned())
 }
 
 impl<P> Process<P> {

@@ -4,13 +4,22 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
+use crate::timing;
+
 /// How often a condition is looked at in the first two seconds.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// Later the pause is a hundredth of the time waited, up to this: most looks are requests to every node.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
-/// Waits until `condition` gives a value. Its errors mean "not yet"; the last one is told when time runs out.
-pub fn until<T>(what: &str, limit: Duration, mut condition: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+/// Polls until `condition` returns a value. Its errors mean "not yet"; a timeout reports the last one.
+///
+/// Only `make soak` enforces `limit`. Other runs wait until the condition counts as hung: see [`timing::timeout`].
+pub fn until<T>(what: &str, limit: Duration, condition: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+    at_most(what, timing::timeout(limit), condition)
+}
+
+/// Like [`until`], but gives up after `limit` in every run. For callers that carry on after a timeout.
+pub fn at_most<T>(what: &str, limit: Duration, mut condition: impl FnMut() -> Result<Option<T>>) -> Result<T> {
     let begin = Instant::now();
     loop {
         let last = match condition() {
@@ -40,7 +49,7 @@ mod tests {
             Ok((calls == 3).then_some(calls))
         });
         assert_eq!(value.unwrap(), 3);
-        let error = until::<()>("never", Duration::from_millis(1), || bail!("still closed")).unwrap_err();
+        let error = at_most::<()>("never", Duration::from_millis(1), || bail!("still closed")).unwrap_err();
         assert!(format!("{error:#}").contains("still closed"));
     }
 }

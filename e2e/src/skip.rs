@@ -1,0 +1,22 @@
+//! Reports a test, or a part of one, that cannot run on this machine. `.ci/test` lists these lines at the end of a run.
+
+use std::fmt::Display;
+
+use crate::progress;
+
+/// Reports a skip that CI accepts, because its cause lies outside the machine's set-up.
+pub fn expected(reason: impl Display) {
+    report("expected", &reason);
+}
+
+/// Reports a skip for lack of a tool, a privilege or a kernel feature. It fails the run in CI.
+pub fn unexpected(reason: impl Display) {
+    report("unexpected", &reason);
+}
+
+fn report(kind: &str, reason: &dyn Display) {
+    // The test harness names each thread after its test.
+    let thread = std::thread::current();
+    let test = thread.name().unwrap_or("a test");
+    progress::line(format!("SKIP ({kind}) {test}: {}", reason.to_string().replace('\n', " ")));
+}

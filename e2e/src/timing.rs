@@ -1,0 +1,45 @@
+//! Upper bounds on wall-clock time, which only `make soak` enforces.
+//!
+//! A busy machine stalls a process for seconds, so `make test` and `make test-all` assert safety and eventual progress only.
+//! The simulator asserts the same bounds on virtual time. `CONTRIBUTING.md` says which kind of test goes where.
+
+use std::fmt::Arguments;
+use std::time::Duration;
+
+use crate::progress;
+use crate::settings::setting;
+
+/// The environment variable that turns the bounds on when it is `1`. The Java test programs read it too.
+pub const VARIABLE: &str = "FLOTILLA_TIME_BOUNDS";
+/// No stall lasts this long: an operation that does is hung.
+pub const HANG: Duration = Duration::from_secs(120);
+
+/// Whether this run enforces upper bounds on wall-clock time.
+pub fn enforced() -> bool {
+    setting(VARIABLE, 0) == 1
+}
+
+/// The timeout for an operation that should finish within `bound`: `bound` if bounds are enforced, else at least [`HANG`].
+pub fn timeout(bound: Duration) -> Duration {
+    if enforced() { bound } else { bound.max(HANG) }
+}
+
+/// Like `assert!`, for a condition that a stalled machine can break: a latency, a pause, "no send timed out", "no election".
+/// It fails the test if bounds are [`enforced`], and otherwise prints the message.
+#[macro_export]
+macro_rules! time_bound {
+    ($holds:expr, $($message:tt)+) => {
+        $crate::timing::check($holds, format_args!($($message)+))
+    };
+}
+
+/// The implementation of [`time_bound!`].
+#[track_caller]
+pub fn check(holds: bool, message: Arguments) {
+    if enforced() {
+        assert!(holds, "time bound missed: {message}");
+        println!("figure: T time bounds met: 1");
+    } else if !holds {
+        progress::line(format!("time bound missed, enforced only by `make soak`: {message}"));
+    }
+}
