@@ -44,7 +44,6 @@ mod queue_moves;
 mod queue_segments;
 mod rebalance_by_load;
 mod refused_starts;
-mod released;
 mod replicas;
 mod restart;
 mod schema_tester;

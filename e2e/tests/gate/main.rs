@@ -1,0 +1,10 @@
+//! The tests with real processes that `make test` runs: one for each protocol, one kill, one queue move, one upgrade, and
+//! compatibility with earlier releases. They assert safety and eventual progress, so they pass on a machine that stalls.
+
+mod grpc;
+mod http;
+mod kill;
+mod queue_move;
+mod released;
+mod remoting;
+mod upgrade;
