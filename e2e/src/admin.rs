@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use crate::cluster::Cluster;
 use crate::http::{Answer, Http};
+use crate::retry;
 
 /// A Raft group that every cluster has.
 pub const GROUP: &str = "g1";
@@ -52,7 +53,9 @@ pub fn ask(http: &Http, method: &str, path: &str, body: &str) -> Answer {
 
 /// A read that is no stale copy.
 pub fn get(http: &Http, path: &str) -> Value {
-    let body = http.get_ok(path).expect("read");
+    let is_transient = |(status, body): &(u16, Value)| *status == 503 || body["stale"] == true;
+    let (status, body) = retry::while_transient(|| http.get(path), is_transient).expect("read");
+    assert_eq!(status, 200, "{path}: {body}");
     assert_eq!(body["stale"], Value::Null, "{path}: {body}");
     body
 }
@@ -60,7 +63,7 @@ pub fn get(http: &Http, path: &str) -> Value {
 /// Sends one message, which must succeed.
 pub fn send(http: &Http, topic: &str, message: Value) -> Value {
     let path = format!("/v1/topics/{topic}/messages");
-    let (status, body) = http.post(&path, &message).expect("send");
+    let (status, body) = http.post_retrying(&path, &message).expect("send");
     assert_eq!(status, 200, "{path}: {body}");
     body
 }

@@ -1,9 +1,9 @@
 //! A small remoting client, apart from the official ones: one connection, one request at a time.
 //!
-//! It reads what the checks need, from the given node, and takes no decision of its own: no retry, no other address.
+//! It reads what the checks need from the given node. It never tries another address and never repeats a send.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{Read as _, Write as _};
+use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use flotilla_api::remoting::frame::{self, RemotingCommand};
 use flotilla_api::remoting::signature::Signer;
 
 use crate::history::{Dump, QueueDump};
-use crate::wait;
+use crate::{retry, timing, wait};
 
 /// How long one request may take, unless a test says otherwise.
 pub const CALL: Duration = Duration::from_secs(10);
@@ -36,9 +36,12 @@ pub const GET_MIN_OFFSET: i32 = 31;
 
 /// Done.
 pub const SUCCESS: i32 = 0;
+const SERVICE_NOT_AVAILABLE: i32 = 14;
 const NO_NEW_MESSAGE: i32 = 19;
 const RETRY_AT_ONCE: i32 = 20;
 const NOT_FOUND: i32 = 22;
+/// The prefix of the remark in a response whose outcome is unknown.
+pub(crate) const UNKNOWN: &str = "[UNKNOWN]";
 /// In a pull: it may wait for a message.
 const PULL_MAY_WAIT: i32 = 2;
 /// In a pull: the request carries its filter.
@@ -50,12 +53,24 @@ pub struct Client {
     buffer: BytesMut,
     next_opaque: i32,
     signer: Option<Signer>,
+    /// Whether idempotent requests are retried after a transient failure.
+    retries: bool,
 }
 
 impl Client {
     /// Connects to the remoting port of a node of this machine.
     pub fn connect(port: u16) -> Result<Self> {
-        Self::connect_to(SocketAddr::from((Ipv4Addr::LOCALHOST, port)), CALL)
+        Self::stall_tolerant(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
+    }
+
+    /// Connects to a node that is expected to serve. Outside `make soak` the client outlasts a stall: its timeout is
+    /// [`timing::timeout`], and it retries reads, offset commits and acknowledgements (see [`retry`]).
+    pub fn stall_tolerant(address: SocketAddr) -> Result<Self> {
+        let client = Self::connect_to(address, timing::timeout(CALL))?;
+        Ok(Self {
+            retries: true,
+            ..client
+        })
     }
 
     /// Connects to the remoting address of a node; neither that nor a call takes longer than `patience`.
@@ -69,6 +84,7 @@ impl Client {
             buffer: BytesMut::new(),
             next_opaque: 1,
             signer: None,
+            retries: false,
         })
     }
 
@@ -81,6 +97,15 @@ impl Client {
     pub fn call(&mut self, request: RemotingCommand) -> Result<RemotingCommand> {
         let opaque = self.ask(request)?;
         self.answer(opaque)
+    }
+
+    /// Like [`Client::call`], for a request that is safe to repeat.
+    pub fn call_idempotent(&mut self, request: RemotingCommand) -> Result<RemotingCommand> {
+        let retries = self.retries;
+        retry::while_transient(
+            || self.call(request.clone()),
+            |response| retries && is_transient(response),
+        )
     }
 
     /// Sends a request; returns what its answer is known by.
@@ -146,7 +171,7 @@ impl Client {
                 return Ok(frame);
             }
             let mut bytes = [0; READ_BYTES];
-            let count = self.stream.read(&mut bytes)?;
+            let count = retry::read(&mut self.stream, &mut bytes)?;
             ensure!(count > 0, "the node closed the connection");
             self.buffer.extend_from_slice(&bytes[..count]);
         }
@@ -188,19 +213,22 @@ impl Client {
     }
 
     fn bound(&mut self, code: i32, topic: &str, queue: u32) -> Result<i64> {
-        let answer = self.call(bound_request(code, topic, queue))?;
+        let answer = self.call_idempotent(bound_request(code, topic, queue))?;
         expect(&answer, &[SUCCESS])?;
         number(&answer, "offset")
     }
 
     /// A consumer group's progress in a queue.
     pub fn consumer_offset(&mut self, group: &str, topic: &str, queue: u32) -> Result<Option<i64>> {
-        committed(&self.call(committed_request(group, topic, queue))?)
+        committed(&self.call_idempotent(committed_request(group, topic, queue))?)
     }
 
     /// Stores a consumer group's progress; acknowledged when this returns.
     pub fn set_consumer_offset(&mut self, group: &str, topic: &str, queue: u32, offset: i64) -> Result<()> {
-        expect(&self.call(commit_request(group, topic, queue, offset))?, &[SUCCESS])
+        expect(
+            &self.call_idempotent(commit_request(group, topic, queue, offset))?,
+            &[SUCCESS],
+        )
     }
 
     /// Sends so many messages to every queue, which continue where it ended, and stores a consumer offset halfway into
@@ -253,7 +281,7 @@ impl Client {
 
     /// Offsets and bodies at and after an offset, as they came; empty when there is nothing yet.
     pub fn pull(&mut self, topic: &str, queue: u32, offset: i64) -> Result<Vec<(i64, String)>> {
-        let answer = self.call(pull_request(topic, queue.into(), offset, Duration::ZERO))?;
+        let answer = self.call_idempotent(pull_request(topic, queue.into(), offset, Duration::ZERO))?;
         pulled(&answer, topic, queue)
     }
 
@@ -375,6 +403,12 @@ pub fn pulled(answer: &RemotingCommand, topic: &str, queue: u32) -> Result<Vec<(
         ));
     }
     Ok(messages)
+}
+
+/// Whether the node gave up on the request for lack of a leader or a quorum.
+pub fn is_transient(response: &RemotingCommand) -> bool {
+    let remark = response.remark.as_deref().unwrap_or_default();
+    response.code == SERVICE_NOT_AVAILABLE || remark.starts_with(UNKNOWN)
 }
 
 /// An error unless the answer has one of these codes.

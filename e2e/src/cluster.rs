@@ -23,7 +23,7 @@ use tempfile::TempDir;
 pub use controllers::ControllerView;
 pub use shape::Shape;
 
-use crate::client::{CALL, Client};
+use crate::client::Client;
 use crate::host::Host;
 use crate::http::Http;
 use crate::network::Network;
@@ -298,7 +298,7 @@ impl Cluster {
 
     /// A remoting connection to one node; signed in as the first user, if there is one.
     pub fn client(&self, number: usize) -> Result<Client> {
-        let mut client = Client::connect_to(self.remoting(number), CALL)?;
+        let mut client = Client::stall_tolerant(self.remoting(number))?;
         if let Some((user, password)) = self.nodes[number].first_user() {
             client.sign_in(user, password);
         }

@@ -2,8 +2,14 @@
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
-use crate::process;
+use crate::{process, timing};
+
+/// The `--idle` option for a `consume --count N` that should never have to wait `seconds` for its next message.
+pub fn idle(seconds: u64) -> String {
+    format!("--idle {}", timing::timeout(Duration::from_secs(seconds)).as_secs())
+}
 
 /// Runs the program to its end: exit code, standard output, standard error.
 fn flotilla(arguments: &str, input: &str) -> (Option<i32>, String, String) {

@@ -2,7 +2,7 @@
 //! own, as official clients do but more often, and records what the nodes send it. It broadcasts, so that no retry
 //! topic is made for its groups.
 
-use std::io::{ErrorKind, Read as _, Write as _};
+use std::io::{ErrorKind, Write as _};
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,6 +15,8 @@ use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::{self, RemotingCommand};
 use parking_lot::Mutex;
 use serde_json::json;
+
+use crate::{retry, timing};
 
 /// Between two heartbeats at one node, and before a lost connection is made anew.
 const BEAT: Duration = Duration::from_millis(300);
@@ -157,7 +159,8 @@ impl Connection {
     /// Sends a request and waits until it is answered with success.
     fn call(&mut self, request: &RemotingCommand, told: &Mutex<Told>) -> Result<()> {
         let opaque = self.send(request)?;
-        let deadline = Instant::now() + ANSWER;
+        let timeout = timing::timeout(ANSWER);
+        let deadline = Instant::now() + timeout;
         loop {
             if let Some(answer) = self.receive(told, Some(opaque))? {
                 ensure!(
@@ -168,7 +171,7 @@ impl Connection {
                 );
                 return Ok(());
             }
-            ensure!(Instant::now() < deadline, "no answer within {ANSWER:?}");
+            ensure!(Instant::now() < deadline, "no answer within {timeout:?}");
         }
     }
 
@@ -178,10 +181,10 @@ impl Connection {
             None => {
                 self.received.clear();
                 let address = ([127, 0, 0, 1], self.port).into();
-                let stream = TcpStream::connect_timeout(&address, BEAT).context("connect")?;
+                let stream = TcpStream::connect_timeout(&address, timing::timeout(BEAT)).context("connect")?;
                 stream.set_nodelay(true)?;
                 stream.set_read_timeout(Some(LOOK))?;
-                stream.set_write_timeout(Some(ANSWER))?;
+                stream.set_write_timeout(Some(timing::timeout(ANSWER)))?;
                 self.stream.insert(stream)
             }
         };
@@ -201,7 +204,7 @@ impl Connection {
             return Ok(None);
         };
         let mut bytes = [0; 16 * 1024];
-        match stream.read(&mut bytes) {
+        match retry::read(stream, &mut bytes) {
             Ok(0) => anyhow::bail!("the node closed the connection"),
             Ok(count) => self.received.extend_from_slice(&bytes[..count]),
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {}

@@ -11,7 +11,9 @@ use serde_json::{Value, json};
 use ureq::http::{HeaderMap, Request, header};
 use ureq::{Agent, RequestBuilder};
 
-/// How long one call may take.
+use crate::{retry, timing};
+
+/// How long one call may take in `make soak`.
 const CALL: Duration = Duration::from_secs(15);
 
 /// The HTTP address of one node.
@@ -64,8 +66,13 @@ pub struct Metrics(BTreeMap<(String, BTreeMap<String, String>), f64>);
 impl Http {
     /// A caller of this address.
     pub fn new(address: SocketAddr) -> Self {
+        Self::with_timeout(address, timing::timeout(CALL))
+    }
+
+    /// A caller that gives up after `timeout` in every run, for a node that may be paused or cut off.
+    pub fn with_timeout(address: SocketAddr, timeout: Duration) -> Self {
         let config = Agent::config_builder()
-            .timeout_global(Some(CALL))
+            .timeout_global(Some(timeout))
             .http_status_as_error(false)
             .build();
         Self {
@@ -119,6 +126,17 @@ impl Http {
         read(self.by_user(request).send_json(body), path)
     }
 
+    /// An idempotent `PUT`, retried while the cluster is unavailable: see [`retry`].
+    pub fn put_retrying(&self, path: &str, body: &Value) -> Result<(u16, Value)> {
+        retry::while_transient(|| self.put(path, body), |(status, _)| *status == 503)
+    }
+
+    /// `POST`, retried while the cluster is unavailable and reports that nothing was done: see [`retry`].
+    pub fn post_retrying(&self, path: &str, body: &Value) -> Result<(u16, Value)> {
+        let is_refused = |(status, problem): &(u16, Value)| *status == 503 && problem["outcome"] == "refused";
+        retry::while_transient(|| self.post(path, body), is_refused)
+    }
+
     /// Any request; the body is sent as it is, as JSON.
     pub fn request(&self, method: &str, path: &str, body: Option<&str>) -> Result<Answer> {
         let mut request = Request::builder()
@@ -165,7 +183,7 @@ impl Http {
     /// Creates a topic.
     pub fn create_topic(&self, topic: &str, queues: u32) -> Result<()> {
         let path = format!("/v1/topics/{topic}");
-        let (status, body) = self.put(&path, &json!({ "queues": queues }))?;
+        let (status, body) = self.put_retrying(&path, &json!({ "queues": queues }))?;
         ensure!(status == 200 || status == 201, "PUT {path}: {status} {body}");
         Ok(())
     }

@@ -33,6 +33,7 @@
 //! | [`settings`] | environment variables that change a run |
 //! | [`ports`], [`wait`] | free ports; conditions to wait for |
 //! | [`timing`] | upper bounds on wall-clock time, which only `make soak` enforces |
+//! | [`retry`] | retries of requests that a stalled machine made a node reject |
 //! | [`skip`] | reports tests that cannot run on this machine |
 //! | [`raw`] | sockets without a protocol, for bytes that no client sends |
 //! | [`resources`] | memory and open files of a process |
@@ -43,7 +44,7 @@
 //! | [`samples`] | what is said of repeated measurements |
 //! | [`progress`] | lines that show even while the test harness captures output |
 //!
-//! `make test` runs `tests/gate`; `make test-all` adds `tests/together` and `tests/alone`. `make e2e FILTER=pop::` runs one file.
+//! `make test` runs `tests/gate`; `make test-all` adds `tests/together` and `tests/alone`. See `CONTRIBUTING.md`.
 
 pub mod admin;
 pub mod browser;
@@ -82,6 +83,7 @@ pub mod progress;
 pub mod raw;
 pub mod released;
 pub mod resources;
+pub mod retry;
 pub mod samples;
 pub mod settings;
 pub mod signed_clients;

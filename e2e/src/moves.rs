@@ -1,13 +1,13 @@
 //! Moves of queues over the HTTP API, and what they came to.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
 use crate::http::Http;
-use crate::wait;
+use crate::{time_bound, timing, wait};
 
 /// The topic under which the coordinators of consumer groups move.
 pub const SLOTS: &str = "rmq_sys_coordinator_slots";
@@ -70,8 +70,13 @@ pub fn topic_in(http: &Http, topic: &str, queues: u32, group: &str) -> Result<()
     let path = format!("/v1/topics/{topic}");
     for (expected, groups) in [(201, json!([group])), (200, json!([]))] {
         let settings = json!({ "queues": queues, "groups": groups });
-        let (status, document) = http.put(&path, &settings)?;
-        ensure!(status == expected, "PUT {path} {settings}: {status} {document}");
+        let (status, document) = http.put_retrying(&path, &settings)?;
+        ensure!(
+            status == expected || status == 200,
+            "PUT {path} {settings}: {status} {document}"
+        );
+        // An attempt that timed out may have created the topic.
+        time_bound!(status == expected, "PUT {path} {settings}: {status} {document}");
     }
     Ok(())
 }
@@ -79,7 +84,7 @@ pub fn topic_in(http: &Http, topic: &str, queues: u32, group: &str) -> Result<()
 /// Asks for a move of one queue and returns its number.
 pub fn start(http: &Http, topic: &str, queue: u32, group: &str) -> Result<u64> {
     let path = format!("/v1/topics/{topic}/queues/{queue}/move");
-    let (status, document) = http.post(&path, &json!({ "group": group }))?;
+    let (status, document) = http.post_retrying(&path, &json!({ "group": group }))?;
     ensure!(status == 202 || status == 200, "POST {path}: {status} {document}");
     Ok(read(&document)?.id)
 }
@@ -107,7 +112,7 @@ pub fn lead_apart(cluster: &Cluster, from: &str, to: &str) -> Result<()> {
 
 /// Asks for something that starts several moves (`rebalance`, `drain`) and returns their numbers.
 pub fn start_all(http: &Http, path: &str, body: &Value) -> Result<Vec<u64>> {
-    let (status, document) = http.post(path, body)?;
+    let (status, document) = http.post_retrying(path, body)?;
     ensure!(status == 202 || status == 200, "POST {path}: {status} {document}");
     let moves = document["moves"]
         .as_array()
@@ -131,24 +136,69 @@ pub fn await_ended(http: &Http, ids: &[u64], limit: Duration) -> Result<Vec<Move
 /// Waits until no move is under way.
 pub fn await_none(http: &Http, limit: Duration) -> Result<()> {
     wait::until("no move under way", limit, || {
-        let document = http.get_ok("/v1/moves")?;
-        let moves = document["moves"].as_array().context("moves")?.iter().map(read);
-        let moves = moves.collect::<Result<Vec<_>>>()?;
-        Ok(moves.iter().all(Moved::has_ended).then_some(()))
+        Ok(list(http)?.iter().all(Moved::has_ended).then_some(()))
     })
+}
+
+fn list(http: &Http) -> Result<Vec<Moved>> {
+    let document = http.get_ok("/v1/moves")?;
+    document["moves"]
+        .as_array()
+        .context("moves")?
+        .iter()
+        .map(read)
+        .collect()
+}
+
+/// Moves one queue and waits until that is done. No other move may start meanwhile.
+///
+/// A stall can cancel a move or lose the response to its request. Outside `make soak` the move is then requested again.
+pub fn complete(http: &Http, topic: &str, queue: u32, group: &str, limit: Duration) -> Result<Moved> {
+    let last_before = list(http)?.iter().map(|one| one.id).max();
+    let mut requests = 0;
+    let moved = wait::until(&format!("queue {queue} of {topic} moves to {group}"), limit, || {
+        let mut attempts = list(http)?;
+        attempts.retain(|one| Some(one.id) > last_before);
+        let done = attempts.iter().find(|one| one.state == "done");
+        if done.is_none() && attempts.iter().all(Moved::has_ended) {
+            requests += 1;
+            start(http, topic, queue, group)?;
+        }
+        Ok(done.cloned())
+    })?;
+    time_bound!(requests == 1, "the move took {requests} requests: {moved:?}");
+    Ok(moved)
+}
+
+/// Checks that the moves which a request to `path` started are done. Outside `make soak` a stall may have cancelled some:
+/// then the request is repeated until nothing is left to move.
+pub fn redo_cancelled(http: &Http, path: &str, ended: &[Moved], limit: Duration) -> Result<()> {
+    let all_done = ended.iter().all(|one| one.state == "done");
+    time_bound!(all_done, "{path}: {ended:?}");
+    if !all_done {
+        carry_out(http, path, limit)?;
+    }
+    Ok(())
 }
 
 /// Asks for something that starts several moves, and waits until all of it is done: what is left over is asked for
 /// again.
 pub fn carry_out(http: &Http, path: &str, limit: Duration) -> Result<Vec<Moved>> {
-    let mut all = Vec::new();
+    let (mut all, mut last_progress) = (Vec::new(), Instant::now());
     loop {
         let ids = start_all(http, path, &json!({}))?;
         if ids.is_empty() {
             return Ok(all);
         }
         let ended = await_ended(http, &ids, limit)?;
-        ensure!(ended.iter().all(|one| one.state == "done"), "{path}: {ended:?}");
-        all.extend(ended);
+        let (done, cancelled): (Vec<_>, Vec<_>) = ended.into_iter().partition(|one| one.state == "done");
+        // A stall cancels the moves that it delays. The next round requests them again.
+        time_bound!(cancelled.is_empty(), "{path}: {cancelled:?}");
+        if done.is_empty() {
+            ensure!(last_progress.elapsed() < timing::HANG, "{path}: {cancelled:?}");
+        } else {
+            last_progress = Instant::now();
+        }
+        all.extend(done);
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
-use std::io::{Read as _, Write as _};
+use std::io::Write as _;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,7 +17,7 @@ use flotilla_api::remoting::frame;
 use crate::client::{Client, send_request};
 use crate::cluster::Cluster;
 use crate::history::Dump;
-use crate::progress;
+use crate::{progress, retry, time_bound, timing};
 
 /// How long nothing may come while answers are due.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -117,8 +117,8 @@ fn body(plan: &Plan, queue: u32, number: u64) -> String {
 fn run(plan: &Plan, stop: &AtomicBool, answered: &AtomicU64) -> Result<BTreeMap<u32, Sent>> {
     let mut stream = TcpStream::connect(plan.address).context("connect")?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(timing::timeout(PATIENCE)))?;
+    stream.set_write_timeout(Some(timing::timeout(PATIENCE)))?;
     let mut sent: BTreeMap<u32, Sent> = (0..plan.queues).map(|queue| (queue, Sent::default())).collect();
     let mut under_way: HashMap<i32, (u32, u64)> = HashMap::new();
     let mut room = vec![plan.window; plan.queues as usize];
@@ -143,7 +143,7 @@ fn run(plan: &Plan, stop: &AtomicBool, answered: &AtomicU64) -> Result<BTreeMap<
             return Ok(sent);
         }
         let mut bytes = [0; READ_BYTES];
-        let count = stream.read(&mut bytes).context("wait for answers")?;
+        let count = retry::read(&mut stream, &mut bytes).context("wait for answers")?;
         ensure!(count > 0, "the node closed the connection");
         input.extend_from_slice(&bytes[..count]);
         while let Some(answer) = frame::decode(&mut input).context("read an answer")? {
@@ -185,7 +185,7 @@ impl Order {
         let ended = pipelines.into_iter().map(|one| one.finish(stop));
         let ended = ended.collect::<Result<Vec<_>>>()?;
         let (plan, _) = ended.first().context("a pipeline")?;
-        let dump = Client::connect_to(plan.address, PATIENCE)?.dump(&plan.topic, plan.queues)?;
+        let dump = Client::stall_tolerant(plan.address)?.dump(&plan.topic, plan.queues)?;
         let mut order = Self::default();
         for (plan, sent) in &ended {
             order.check(&dump, plan, sent);
@@ -197,6 +197,14 @@ impl Order {
     /// True if every message is there once, in order.
     pub fn holds(&self) -> bool {
         self.refused == 0 && self.late == 0 && self.lost == 0 && self.doubled == 0
+    }
+
+    /// Asserts [`Order::holds`]. Outside `make soak` a stall may make sends fail, and order is promised only if none did.
+    #[track_caller]
+    pub fn assert_holds(&self) {
+        assert!(self.lost == 0 && self.doubled == 0, "{self}");
+        assert!(self.late == 0 || self.refused > 0, "{self}");
+        time_bound!(self.refused == 0, "{self}");
     }
 
     fn example(&mut self, text: String) {

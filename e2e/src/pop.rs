@@ -117,7 +117,7 @@ impl Popper {
 
     /// Acknowledges.
     pub fn ack(&mut self, message: &Popped) -> Result<()> {
-        let answer = self.0.call(ack_request(message, &message.handle))?;
+        let answer = self.0.call_idempotent(ack_request(message, &message.handle))?;
         ensure!(
             answer.code == response::SUCCESS,
             "ack: {}: {:?}",

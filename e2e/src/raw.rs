@@ -1,12 +1,14 @@
 //! Sockets without a protocol: any bytes to any port, and what comes back.
 
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::BytesMut;
 use flotilla_api::remoting::frame::{self, RemotingCommand};
+
+use crate::{retry, timing};
 
 /// How long a connection may take.
 const CONNECT: Duration = Duration::from_secs(5);
@@ -34,10 +36,11 @@ impl Raw {
     /// Connects.
     pub fn connect(port: u16) -> Result<Self> {
         let address = ([127, 0, 0, 1], port).into();
-        let stream = TcpStream::connect_timeout(&address, CONNECT).with_context(|| format!("connect to {address}"))?;
+        let stream = TcpStream::connect_timeout(&address, timing::timeout(CONNECT))
+            .with_context(|| format!("connect to {address}"))?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_write_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(timing::timeout(PATIENCE)))?;
+        stream.set_write_timeout(Some(timing::timeout(PATIENCE)))?;
         Ok(Self {
             stream,
             received: BytesMut::new(),
@@ -107,13 +110,13 @@ impl Raw {
                 Err(error) => return Err(error.into()),
             }
         };
-        self.stream.set_read_timeout(Some(PATIENCE))?;
+        self.stream.set_read_timeout(Some(timing::timeout(PATIENCE)))?;
         Ok((self.received.split().to_vec(), end))
     }
 
     fn receive(&mut self) -> io::Result<usize> {
         let mut bytes = [0; READ_BYTES];
-        let count = self.stream.read(&mut bytes)?;
+        let count = retry::read(&mut self.stream, &mut bytes)?;
         self.received.extend_from_slice(&bytes[..count]);
         Ok(count)
     }
@@ -131,7 +134,7 @@ pub fn converse_and_finish(port: u16, bytes: &[u8]) -> Result<(Vec<u8>, End)> {
     let mut raw = Raw::connect(port)?;
     raw.send(bytes)?;
     raw.finish();
-    raw.rest(PATIENCE)
+    raw.rest(timing::timeout(PATIENCE))
 }
 
 fn is_close(error: &io::Error) -> bool {
@@ -158,7 +161,7 @@ mod tests {
             listener.accept().unwrap()
         });
         assert_eq!(
-            converse(port, b"", PATIENCE).unwrap(),
+            converse(port, b"", timing::timeout(PATIENCE)).unwrap(),
             (b"go away".to_vec(), End::Closed)
         );
         assert_eq!(

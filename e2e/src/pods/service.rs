@@ -15,6 +15,8 @@ use crate::http::Http;
 
 /// Between two readiness probes, as in the chart.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// Fixed in every run: a probe of a lost pod gets no response and delays the probes of the others.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a pod may take to take a connection.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 
@@ -47,7 +49,8 @@ impl Service {
             let mut passed_last = Vec::new();
             loop {
                 let pods = looking.pods.lock().clone();
-                let is_ready = |pod: &Ipv4Addr| Http::new(SocketAddr::from((*pod, http))).is_ready().unwrap_or(false);
+                let probe = |pod: &Ipv4Addr| Http::with_timeout(SocketAddr::from((*pod, http)), PROBE_TIMEOUT);
+                let is_ready = |pod: &Ipv4Addr| probe(pod).is_ready().unwrap_or(false);
                 let passed: Vec<Ipv4Addr> = pods.into_iter().filter(is_ready).collect();
                 // A pod that was deleted meanwhile is not brought back. As in the chart, only a second failure in a row counts.
                 let pods = looking.pods.lock();

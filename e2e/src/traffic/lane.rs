@@ -9,12 +9,10 @@ use flotilla_api::remoting::frame::RemotingCommand;
 use parking_lot::Mutex;
 
 use super::{Attempt, connected};
-use crate::client::{Client, send_request};
+use crate::client::{Client, UNKNOWN, send_request};
 use crate::history::{Outcome, Place};
 
 const SUCCESS: i32 = 0;
-/// How the answer to a send of unknown outcome begins.
-const UNKNOWN: &str = "[UNKNOWN]";
 
 pub struct Lane {
     pub node: usize,
