@@ -157,6 +157,9 @@ public final class ClientView {
         producer.fetchPublishMessageQueues(topic).stream().map(MessageQueue::getBrokerName).distinct().sorted()
             .filter(name -> !name.equals(queueName))
             .forEach(name -> doors.append(' ').append(address(producer, name)));
+        // Start-up is over: faults are measured with the default timeout.
+        producer.getDefaultMQProducerImpl().getMqClientFactory().getClientConfig()
+            .setMqClientApiTimeout(producer.getMqClientApiTimeout());
         print("home " + address(producer, queueName) + doors);
         BufferedReader input = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
         for (String line = input.readLine(); line != null; line = input.readLine()) {
@@ -211,6 +214,8 @@ public final class ClientView {
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer("client-view-" + name);
         consumer.setNamesrvAddr(nameServers);
         consumer.setInstanceName(INSTANCE);
+        // A consumer does not start if its first route request times out. The shared instance takes this from the first one.
+        consumer.setMqClientApiTimeout(Timing.REQUEST_MS);
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.subscribe(topic, "*");
         if (orderly) {

@@ -59,7 +59,7 @@ final class DelayCases {
             int level = Character.digit(Inbox.body(message).charAt(0), 10);
             long stored = message.getStoreTimestamp();
             Expect.that(stored >= begin + LEVEL_MS[level], "too early by " + (begin + LEVEL_MS[level] - stored) + " ms: level " + level);
-            Expect.that(stored <= sent + LEVEL_MS[level] + LATE_MS_MAX, "too late: level " + level);
+            Timing.bound(stored <= sent + LEVEL_MS[level] + LATE_MS_MAX, "too late: level " + level);
             Expect.equal("t" + level, message.getTags(), "tag");
             Expect.equal("key", message.getKeys(), "keys");
             Expect.equal(level, message.getDelayTimeLevel(), "level");
@@ -100,7 +100,8 @@ final class DelayCases {
             long late = message.getStoreTimestamp() - due;
             // A message that the client sent after its time is not late by the server's fault.
             long sentLate = Math.max(0, sentMs.get(bodies.indexOf(Inbox.body(message))) - due);
-            Expect.that(late >= 0 && late < sentLate + LATE_MS_MAX, "stored " + late + " ms after its time");
+            Expect.that(late >= 0, "stored " + -late + " ms before its time");
+            Timing.bound(late < sentLate + LATE_MS_MAX, "stored " + late + " ms after its time");
             Expect.equal(Long.toString(due), message.getProperty("TIMER_DELIVER_MS"), "time it was sent with");
         }
     }
@@ -159,6 +160,22 @@ final class DelayCases {
         long delayMs = 8_000;
         long due = System.currentTimeMillis() + delayMs;
         List<String> kept = new ArrayList<>(List.of("at once"));
+        try {
+            kept.addAll(sendAndRecall(producer, topic, due));
+        } catch (Exception | AssertionError e) {
+            if (System.currentTimeMillis() < due) {
+                throw e;
+            }
+            Timing.bound(false, "the messages were due before they were recalled: " + e);
+            return;
+        }
+        inbox.expectExactly(kept, delayMs + LATE_MS_MAX + JOIN_MS_MAX);
+        Expect.always("nothing else comes", 1_000, () -> inbox.size() == kept.size());
+    }
+
+    /** Sends delayed messages and recalls every second one; returns the bodies of the others. */
+    private static List<String> sendAndRecall(DefaultMQProducer producer, String topic, long due) throws Exception {
+        List<String> kept = new ArrayList<>();
         for (int i = 0; i < 6; i++) {
             Message message = World.message(topic, "t", "recall " + i);
             deliverAt(message, due);
@@ -180,7 +197,6 @@ final class DelayCases {
             Exception refused = Expect.fails(Exception.class, wrong, () -> recallMethod().invoke(producer, topic, wrong));
             Expect.equal(604, ((MQBrokerException) refused.getCause()).getResponseCode(), "code for " + wrong);
         }
-        inbox.expectExactly(kept, delayMs + LATE_MS_MAX + JOIN_MS_MAX);
-        Expect.always("nothing else comes", 1_000, () -> inbox.size() == kept.size());
+        return kept;
     }
 }

@@ -38,14 +38,17 @@ final class Env implements AutoCloseable {
     private final String run = Long.toString(System.currentTimeMillis(), 36)
         + Long.toString(ProcessHandle.current().pid(), 36);
     private final AtomicInteger names = new AtomicInteger();
-    private final HttpClient httpClient = HttpClient.newBuilder().connectTimeout(Duration.ofSeconds(5)).build();
+    private final HttpClient httpClient =
+        HttpClient.newBuilder().connectTimeout(Duration.ofMillis(Timing.timeout(5_000))).build();
     private final DefaultMQProducer admin = new DefaultMQProducer("admin-" + run);
     private final DefaultMQPullConsumer reader = new DefaultMQPullConsumer("reader-" + run);
 
     Env() throws Exception {
         admin.setNamesrvAddr(nameServers);
+        Timing.extendTimeouts(admin);
         admin.start();
         reader.setNamesrvAddr(nameServers);
+        Timing.extendTimeouts(reader);
         reader.start();
     }
 
@@ -117,7 +120,8 @@ final class Env implements AutoCloseable {
     }
 
     private HttpResponse<String> send(HttpRequest.Builder request) throws Exception {
-        return httpClient.send(request.timeout(Duration.ofSeconds(15)).build(), HttpResponse.BodyHandlers.ofString());
+        request.timeout(Duration.ofMillis(Timing.timeout(15_000)));
+        return httpClient.send(request.build(), HttpResponse.BodyHandlers.ofString());
     }
 
     /** The readable queues of a topic in order of their numbers. */

@@ -27,8 +27,9 @@ final class Expect {
         }
     }
 
-    /** Waits until the condition holds; a condition that throws does not hold yet. */
-    static void eventually(String what, long timeoutMs, Condition condition) throws InterruptedException {
+    /** Waits until the condition holds; a condition that throws does not hold yet. See {@link Timing#timeout}. */
+    static void eventually(String what, long boundMs, Condition condition) throws InterruptedException {
+        long timeoutMs = Timing.timeout(boundMs);
         long deadline = System.nanoTime() + timeoutMs * 1_000_000L;
         Exception last = null;
         while (true) {

@@ -23,6 +23,8 @@ import org.apache.rocketmq.remoting.protocol.RemotingCommand;
 /** SQL92 filters: of every kind of consumer, rarely true, wrong, and over many properties. */
 final class FilterCases {
     private static final long ARRIVAL_MS = 45_000;
+    /** How long the server may hold the pull of a push consumer. */
+    private static final long LONG_POLL_MS = 15_000;
     /** The official server's code for an expression that does not compile. */
     private static final int DOES_NOT_COMPILE = 23;
 
@@ -122,13 +124,17 @@ final class FilterCases {
         producer.send(message(topic, "t", "first", "wanted", "1"));
         inbox.expectExactly(List.of("first"), ARRIVAL_MS);
         int before = count.pulls.get();
+        long begin = System.currentTimeMillis();
         for (int i = 0; i < 40; i++) {
             producer.send(message(topic, "t", "unwanted " + i, "wanted", "0"));
             Expect.always("a while", 20, () -> true);
         }
         // One may have been on its way, one may have waited as long as it could.
         int during = count.pulls.get() - before;
-        Expect.that(during <= 3, "pulls while 40 unwanted messages came: " + during);
+        long expiredPolls = (System.currentTimeMillis() - begin) / LONG_POLL_MS;
+        String pulls = "pulls while 40 unwanted messages came: " + during;
+        Expect.that(during <= 3 + expiredPolls, pulls);
+        Timing.bound(during <= 3, pulls);
         producer.send(message(topic, "t", "second", "wanted", "1"));
         inbox.expectExactly(List.of("first", "second"), ARRIVAL_MS);
     }

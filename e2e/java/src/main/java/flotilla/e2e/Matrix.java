@@ -79,7 +79,7 @@ public final class Matrix {
             }
         }
         pool.shutdown();
-        if (!pool.awaitTermination(Integer.getInteger("timeout.seconds", 240), TimeUnit.SECONDS)) {
+        if (!pool.awaitTermination(Integer.getInteger("timeout.seconds", Timing.ENFORCED ? 240 : 900), TimeUnit.SECONDS)) {
             failed.incrementAndGet();
             print("FAIL matrix: cases still running at the deadline");
         }

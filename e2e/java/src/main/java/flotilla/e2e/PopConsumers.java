@@ -42,7 +42,7 @@ public final class PopConsumers {
 
     private static DefaultMQPushConsumer start(int number) throws Exception {
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(System.getProperty("group"));
-        consumer.setNamesrvAddr(System.getProperty("namesrv"));
+        Program.direct(consumer);
         consumer.setInstanceName("member-" + number);
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         // This program is compiled with 4.9 as well.

@@ -13,13 +13,14 @@ final class Program {
         void run() throws Exception;
     }
 
-    private static final int WARM_UP_MS = 30_000;
+    private static final int WARM_UP_MS = Timing.timeout(30_000);
 
     private Program() {
     }
 
-    /** Tells a client its name servers, {@code namesrv}, and how often to ask them for routes, {@code routes.ms}. */
+    /** Sets a client's name servers, {@code namesrv}, its interval for polling routes, {@code routes.ms}, and its timeouts. */
     static void direct(ClientConfig client) {
+        Timing.extendTimeouts(client);
         client.setNamesrvAddr(System.getProperty("namesrv"));
         client.setPollNameServerInterval(Integer.getInteger("routes.ms", client.getPollNameServerInterval()));
     }

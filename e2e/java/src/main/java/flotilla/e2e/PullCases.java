@@ -93,14 +93,14 @@ final class PullCases {
             Expect.always("the pull waits", 1000, () -> !blocked.isDone());
             long begin = System.nanoTime();
             producer.send(World.message(topic, "t", "awaited " + i));
-            PullResult result = blocked.get(10, TimeUnit.SECONDS);
+            PullResult result = blocked.get(Timing.timeout(10_000), TimeUnit.MILLISECONDS);
             latencies.add((System.nanoTime() - begin) / 1_000_000);
             Expect.equal(PullStatus.FOUND, result.getPullStatus(), "status");
             Expect.equal("awaited " + i, Inbox.body(result.getMsgFoundList().get(0)), "body");
         }
         // The median: a stall of the machine spoils one sample.
         latencies.sort(null);
-        Expect.that(latencies.get(2) < 1000, "milliseconds from send to answer: " + latencies);
+        Timing.bound(latencies.get(2) < 1000, "milliseconds from send to answer: " + latencies);
     }
 
     private static void offset(World world) throws Exception {

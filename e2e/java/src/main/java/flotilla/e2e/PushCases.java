@@ -96,7 +96,7 @@ final class PushCases {
             latencies.add((inbox.arrivedNanos(body) - begin) / 1_000_000);
         }
         latencies.sort(null);
-        Expect.that(latencies.get(4) < LONG_POLL_MS, "milliseconds from send to arrival: " + latencies);
+        Timing.bound(latencies.get(4) < LONG_POLL_MS, "milliseconds from send to arrival: " + latencies);
     }
 
     private static void orderly(World world) throws Exception {

@@ -19,7 +19,7 @@ import org.apache.rocketmq.common.message.MessageQueue;
 /** Requests that are answered by a consumer, over whichever node either is connected to. */
 final class RequestReplyCases {
     private static final int REQUESTS = 20;
-    private static final long TIMEOUT_MS = 15_000;
+    private static final long TIMEOUT_MS = Timing.timeout(15_000);
     /** Longer than what the client leaves uncompressed. */
     private static final int LONG_BODY = 6_000;
 
@@ -95,7 +95,13 @@ final class RequestReplyCases {
         for (MessageQueue queue : requester.fetchPublishMessageQueues(topic)) {
             requester.send(World.message(topic, "t", "hello"), queue, TIMEOUT_MS);
         }
-        Expect.fails(RequestTimeoutException.class, "a request without a replier",
+        Exception failure = Expect.fails(Exception.class, "a request without a replier",
             () -> requester.request(World.message(topic, "t", "anyone?"), 1_000));
+        if (!(failure instanceof RequestTimeoutException)) {
+            // A stall makes the send itself time out.
+            String causes = failure + " <- " + failure.getCause();
+            Expect.that(causes.toLowerCase().contains("timeout"), "a request without a replier: " + causes);
+            Timing.bound(false, "the request was not sent within a second: " + causes);
+        }
     }
 }

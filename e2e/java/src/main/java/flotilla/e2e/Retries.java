@@ -88,9 +88,8 @@ public final class Retries {
     private final int retriesMax = Integer.getInteger("retries", 3);
     private final String topic = System.getProperty("topic");
     private final String group = System.getProperty("group");
-    private final String nameServers = System.getProperty("namesrv");
     private final long pauseMs = Long.getLong("pause.ms", 5);
-    private final long patienceMs = Long.getLong("patience.ms", 60_000);
+    private final long patienceMs = Timing.timeout(Long.getLong("patience.ms", 60_000));
     /** By body, how often it is consumed in vain; one more than the retries means that it dies. */
     private final Map<String, Integer> sent = new HashMap<>();
     private final Map<String, TreeMap<Integer, Try>> tries = new HashMap<>();
@@ -104,7 +103,7 @@ public final class Retries {
     private void run() throws Exception {
         SentBack sentBack = new SentBack();
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(group, sentBack, new AllocateMessageQueueAveragely());
-        consumer.setNamesrvAddr(nameServers);
+        Program.direct(consumer);
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.setMaxReconsumeTimes(retriesMax);
         consumer.subscribe(topic, "*");
@@ -118,14 +117,14 @@ public final class Retries {
         });
         consumer.start();
         DefaultMQProducer producer = new DefaultMQProducer(group + "-producers");
-        producer.setNamesrvAddr(nameServers);
+        Program.direct(producer);
         producer.start();
         System.out.println("started");
         int failed = send(producer);
         System.out.println("sent " + sent.size());
         System.out.flush();
         DefaultMQPullConsumer reader = new DefaultMQPullConsumer(group + "-reader");
-        reader.setNamesrvAddr(nameServers);
+        Program.direct(reader);
         reader.start();
         long deadline = System.currentTimeMillis() + patienceMs;
         while ((missing().size() > 0 || !allDied(reader)) && System.currentTimeMillis() < deadline) {

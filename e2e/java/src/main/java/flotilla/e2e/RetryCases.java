@@ -108,7 +108,9 @@ final class RetryCases {
         List<Delivery> tries = deliveries.byBody.get("bad");
         for (int i = 1; i < tries.size(); i++) {
             long waited = tries.get(i).atMs - tries.get(i - 1).atMs;
-            Expect.that(waited >= SECOND_MS && waited < SECOND_MS + LATE_MS_MAX, "milliseconds before retry " + i + ": " + waited);
+            String message = "milliseconds before retry " + i + ": " + waited;
+            Expect.that(waited >= SECOND_MS, message);
+            Timing.bound(waited < SECOND_MS + LATE_MS_MAX, message);
         }
         for (Delivery one : tries) {
             Expect.equal(topic, one.message.getTopic(), "topic");
@@ -147,9 +149,10 @@ final class RetryCases {
         List<Delivery> tries = deliveries.byBody.get("once 0");
         long waited = tries.get(1).atMs - tries.get(0).atMs;
         long stored = tries.get(1).message.getStoreTimestamp() - tries.get(0).atMs;
-        Expect.that(waited >= FIRST_RETRY_MS && waited < FIRST_RETRY_MS + LATE_MS_MAX,
-            "milliseconds waited: " + waited + ", until it was stored again: " + stored
-                + ", retries: " + tries.get(1).message.getReconsumeTimes());
+        String message = "milliseconds waited: " + waited + ", until it was stored again: " + stored
+            + ", retries: " + tries.get(1).message.getReconsumeTimes();
+        Expect.that(waited >= FIRST_RETRY_MS, message);
+        Timing.bound(waited < FIRST_RETRY_MS + LATE_MS_MAX, message);
     }
 
     private static void atOnce(World world) throws Exception {

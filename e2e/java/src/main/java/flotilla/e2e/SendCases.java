@@ -122,7 +122,7 @@ final class SendCases {
                 }
             });
         }
-        Expect.that(answered.await(15, TimeUnit.SECONDS), "answers missing: " + answered.getCount());
+        Expect.that(answered.await(Timing.timeout(15_000), TimeUnit.MILLISECONDS), "answers missing: " + answered.getCount());
         Expect.that(errors.isEmpty(), "async errors: " + errors.peek());
         Expect.equal((long) count, places.stream().distinct().count(), "different places");
         Map<Integer, List<MessageExt>> stored = world.env.dump(topic, count);
@@ -175,7 +175,7 @@ final class SendCases {
         for (int i = 0; i < count; i++) {
             messages.add(World.message(topic, "", Integer.toString(i)));
         }
-        SendResult result = producer.send(messages, 10_000);
+        SendResult result = producer.send(messages, Timing.timeout(10_000));
         Expect.equal(SendStatus.SEND_OK, result.getSendStatus(), "status of the batch");
         Expect.equal(0L, result.getQueueOffset(), "offset of the batch's first message");
         Expect.equal(count, result.getOffsetMsgId().split(",").length, "ids of the batch");

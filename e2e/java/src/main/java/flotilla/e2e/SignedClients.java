@@ -28,7 +28,7 @@ import org.apache.rocketmq.remoting.RPCHook;
  */
 public final class SignedClients {
     /** The first request of a cold JVM on a busy machine can take longer than the usual 3 s. */
-    private static final int ROUTE_MS = 15_000;
+    private static final int ROUTE_MS = Timing.timeout(15_000);
     private static final Map<String, DefaultMQProducer> PRODUCERS = new HashMap<>();
 
     private SignedClients() {
@@ -64,7 +64,7 @@ public final class SignedClients {
             producer.setNamesrvAddr(System.getProperty("namesrv"));
             producer.setInstanceName("producer-" + PRODUCERS.size());
             // Many programs start at once.
-            producer.setSendMsgTimeout(30_000);
+            producer.setSendMsgTimeout(Timing.timeout(30_000));
             producer.setMqClientApiTimeout(ROUTE_MS);
             producer.setUseTLS(credentials.endsWith("@tls"));
             producer.start();

@@ -16,7 +16,7 @@ final class ToolCases {
     private static final long ARRIVAL_MS = 45_000;
     /** A 4.9 client waits ten seconds before it goes on from another offset, and up to twenty for its next round. */
     private static final long RESET_MS = 60_000;
-    private static final long CALL_MS = 10_000;
+    private static final long CALL_MS = Timing.timeout(10_000);
     private static final int MESSAGES = 40;
 
     private ToolCases() {

@@ -37,6 +37,7 @@ final class TraceCases {
         String group = world.group();
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(group, null, new AllocateMessageQueueAveragely(), true, null);
         consumer.setNamesrvAddr(world.env.nameServers);
+        Timing.extendTimeouts(consumer);
         consumer.setInstanceName(world.env.unique("instance"));
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.subscribe(topic, "*");

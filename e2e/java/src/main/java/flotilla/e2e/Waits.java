@@ -12,6 +12,7 @@ import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
 import org.apache.rocketmq.client.producer.LocalTransactionState;
+import org.apache.rocketmq.client.producer.SendResult;
 import org.apache.rocketmq.client.producer.SendStatus;
 import org.apache.rocketmq.client.producer.TransactionListener;
 import org.apache.rocketmq.client.producer.TransactionMQProducer;
@@ -22,7 +23,7 @@ import org.apache.rocketmq.common.message.MessageExt;
 
 /**
  * Sends messages that wait, for a time or for the word of their producer, at an even pace, consumes them, and says what
- * came of them: which never came, came more than once, before their time, or although they were taken back.
+ * came of them: which never came, came more than once, before their time, under another id, or although they were taken back.
  *
  * <p>Properties: {@code namesrv}, {@code topic}, {@code group}, those of {@link Sending}, {@code pause.ms} between two
  * sends, {@code span.ms} for the longest delay, {@code patience.ms} after the last send. Standard output: {@code started},
@@ -33,10 +34,12 @@ public final class Waits {
     private final String topic = System.getProperty("topic");
     private final long pauseMs = Long.getLong("pause.ms", 5);
     private final long spanMs = Long.getLong("span.ms", 8_000);
-    private final long patienceMs = Long.getLong("patience.ms", 60_000);
+    private final long patienceMs = Timing.timeout(Long.getLong("patience.ms", 60_000));
     /** By body: the time before which it must not come, or the maximum if it must never come. */
     private final Map<String, Long> dueMs = new ConcurrentHashMap<>();
     private final Map<String, List<MessageExt>> arrived = new HashMap<>();
+    /** By body: the message id of an acknowledged send. */
+    private final Map<String, String> ids = new HashMap<>();
     /** What may have been stored although its send failed. */
     private final Set<String> uncertain = ConcurrentHashMap.newKeySet();
     private int checks;
@@ -95,15 +98,15 @@ public final class Waits {
                 long due = now + 1 + random.nextLong(spanMs);
                 MessageAccessor.putProperty(message, "TIMER_DELIVER_MS", Long.toString(due));
                 dueMs.put(body, due);
-                accept(producer.send(message).getSendStatus(), body);
+                accept(producer.send(message), body);
             } else if (kind.equals("level")) {
                 message.setDelayTimeLevel(1);
                 dueMs.put(body, now + 1_000);
-                accept(producer.send(message).getSendStatus(), body);
+                accept(producer.send(message), body);
             } else {
                 MessageAccessor.putProperty(message, "CHECK_IMMUNITY_TIME_IN_SECONDS", "1");
                 dueMs.put(body, kind.endsWith("commit") ? now : Long.MAX_VALUE);
-                accept(producer.sendMessageInTransaction(message, null).getSendStatus(), body);
+                accept(producer.sendMessageInTransaction(message, null), body);
             }
         } catch (Exception e) {
             uncertain.add(body);
@@ -112,10 +115,11 @@ public final class Waits {
         }
     }
 
-    private void accept(SendStatus status, String body) {
-        if (status != SendStatus.SEND_OK) {
-            throw new IllegalStateException(body + ": " + status);
+    private void accept(SendResult result, String body) {
+        if (result.getSendStatus() != SendStatus.SEND_OK) {
+            throw new IllegalStateException(body + ": " + result.getSendStatus());
         }
+        ids.put(body, result.getMsgId());
     }
 
     private List<String> missing() {
@@ -149,6 +153,10 @@ public final class Waits {
                     verdict.fault("doubled", kind, messages.toString());
                 } else if (places > 1) {
                     retried++;
+                }
+                String id = ids.get(one.getKey());
+                if (id != null && messages.stream().anyMatch(message -> !id.equals(message.getMsgId()))) {
+                    verdict.fault("wrong", kind, "sent as " + id + ": " + messages);
                 }
                 long stored = messages.get(0).getStoreTimestamp();
                 if (due == null || due == Long.MAX_VALUE) {

@@ -54,7 +54,7 @@ public final class Ways {
     private final String requests = topic + "-requests";
     private final String group = System.getProperty("group");
     private final long pauseMs = Long.getLong("pause.ms", 50);
-    private final long patienceMs = Long.getLong("patience.ms", 60_000);
+    private final long patienceMs = Timing.timeout(Long.getLong("patience.ms", 60_000));
     /** By name, which is the first word of the body. */
     private final Map<String, Sent> sent = new ConcurrentHashMap<>();
     private final List<Reader> readers = new ArrayList<>();

@@ -27,7 +27,7 @@ final class World implements AutoCloseable {
     private static final long REBALANCE_INTERVAL_MS = 20_000;
     private static final long REBALANCE_SLACK_MS = 1_000;
     /** A busy machine stalls a process for longer than the 3 s that a producer waits by itself. */
-    private static final int PATIENCE_MS = 15_000;
+    private static final int TIMEOUT_MS = Timing.timeout(15_000);
 
     final Env env;
     private final Deque<Runnable> shutdowns = new ArrayDeque<>();
@@ -57,8 +57,8 @@ final class World implements AutoCloseable {
 
     /** Starts it patient with sends and routes; a case about a timeout names its own in the call. */
     DefaultMQProducer start(DefaultMQProducer producer) throws Exception {
-        producer.setSendMsgTimeout(PATIENCE_MS);
-        producer.setMqClientApiTimeout(PATIENCE_MS);
+        producer.setSendMsgTimeout(TIMEOUT_MS);
+        producer.setMqClientApiTimeout(TIMEOUT_MS);
         producer.start();
         track(producer, producer::shutdown);
         return producer;
@@ -75,7 +75,7 @@ final class World implements AutoCloseable {
         configure(consumer);
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         // The client moves its offset after the listener has returned, and by itself stops without waiting for that.
-        consumer.setAwaitTerminationMillisWhenShutdown(5_000);
+        consumer.setAwaitTerminationMillisWhenShutdown(Timing.timeout(5_000));
         return consumer;
     }
 
@@ -137,6 +137,7 @@ final class World implements AutoCloseable {
 
     private void configure(ClientConfig client) {
         client.setNamesrvAddr(env.nameServers);
+        Timing.extendTimeouts(client);
         client.setInstanceName(env.unique("instance"));
     }
 
@@ -152,7 +153,7 @@ final class World implements AutoCloseable {
             long tookMs = (System.nanoTime() - begin) / 1_000_000;
             boolean missedWakeUp =
                 tookMs >= REBALANCE_INTERVAL_MS && tookMs < REBALANCE_INTERVAL_MS + REBALANCE_SLACK_MS;
-            Expect.that(tookMs < SHUTDOWN_MS_MAX || missedWakeUp, client.getClass().getSimpleName() + " took " + tookMs + " ms to shut down");
+            Timing.bound(tookMs < SHUTDOWN_MS_MAX || missedWakeUp, client.getClass().getSimpleName() + " took " + tookMs + " ms to shut down");
         };
         byClient.put(client, once);
         shutdowns.push(once);
