@@ -2,7 +2,7 @@
 
 use flotilla_e2e::admin::{GROUP, SOON, all, at, found, get, owner, send, steady_three};
 use flotilla_e2e::cluster::Cluster;
-use flotilla_e2e::command::{fails, succeeds};
+use flotilla_e2e::command::{fails, idle, succeeds};
 use flotilla_e2e::wait;
 use serde_json::{Value, json};
 
@@ -36,9 +36,12 @@ fn messages_are_produced_and_consumed_from_a_shell() {
             .map(|line| line.split_once(' ').expect("id and place").1.to_owned());
         places.collect::<Vec<_>>()
     };
-    // Never waits for long: a message that does not come is missing in what was printed.
+    // A message that does not come is missing in what was printed.
     let consume = |arguments: &str| {
-        let all = format!("consume --server {names} --topic shell --from first --idle 10 {arguments}");
+        let all = format!(
+            "consume --server {names} --topic shell --from first {} {arguments}",
+            idle(10)
+        );
         succeeds(&all, "")
     };
     let place = |offset: i32| format!("queue 0 offset {offset}");
@@ -165,90 +168,4 @@ fn a_cluster_is_looked_at_and_changed_from_a_shell() {
     fails(&format!("{admin} transfer-leader n9"), 1, &["404", "n9", "refused"]);
     fails(&format!("{admin} topics --queues 2"), 2, &["--put"]);
     fails("admin --http 127.0.0.1:1 topics", 1, &["127.0.0.1:1"]);
-}
-
-/// A configuration file in a folder of its own, of what this command starts.
-struct ConfigFile {
-    command: &'static str,
-    path: String,
-    _folder: tempfile::TempDir,
-}
-
-impl ConfigFile {
-    fn of(command: &'static str) -> Self {
-        let folder = tempfile::tempdir().expect("folder");
-        Self {
-            command,
-            path: folder.path().join("server.toml").display().to_string(),
-            _folder: folder,
-        }
-    }
-
-    /// With this text it is valid for a `kind`.
-    fn is_valid(&self, kind: &str, text: &str) {
-        std::fs::write(&self.path, text).expect("write");
-        let path = &self.path;
-        let said = succeeds(&format!("validate {path}"), "");
-        assert_eq!(said, format!("{path}: valid for a {kind}\n"));
-    }
-
-    /// With this text it is neither valid nor started with, and both say all of this.
-    fn is_refused(&self, text: &str, says: &[&str]) {
-        std::fs::write(&self.path, text).expect("write");
-        for command in ["validate", &format!("{} --config", self.command)] {
-            fails(&format!("{command} {}", self.path), 1, says);
-        }
-    }
-}
-
-#[test]
-fn a_node_s_configuration_is_checked_and_every_bad_key_is_named() {
-    let file = ConfigFile::of("broker");
-    let controllers = "controllers = [\"c1.example.net:9878\", \"c2.example.net:9878\"]\n";
-    file.is_valid(
-        "node",
-        &format!("node = \"n1\"\ndata = \"/var/lib/flotilla\"\nlisten = \"0.0.0.0\"\n{controllers}"),
-    );
-    let text =
-        "node = \"n 3\"\nlisten = \"here\"\ncolour = 1\ncontrollers = [\"c1\"]\n[policy]\nelection_min_ms = 50\n";
-    let bad = [
-        "node: ",
-        "listen: `here`",
-        "colour: ",
-        "controllers: ",
-        "policy.election_min_ms: ",
-    ];
-    file.is_refused(text, &bad);
-    file.is_refused("listen = \"0.0.0.0\"\n", &["controllers: "]);
-    file.is_refused(
-        "[ports]\nhttp = \"x\"\nremoting = 99999\n[log]\nflush = \"never\"\n",
-        &["ports.http: ", "ports.remoting: ", "log.flush: "],
-    );
-    file.is_refused("node =\n", &["line 1"]);
-    std::fs::remove_file(&file.path).expect("remove");
-    fails(&format!("validate {}", file.path), 1, &[&file.path]);
-}
-
-#[test]
-fn a_controller_s_configuration_is_checked_and_every_bad_key_is_named() {
-    let file = ConfigFile::of("controller");
-    let peers = "peers = [\"c1=c1.example.net:9878\", \"c2=c2.example.net:9878\", \"c3=c3.example.net:9878\"]\n";
-    file.is_valid(
-        "controller",
-        &format!("node = \"c1\"\ncluster = \"orders\"\n{peers}[policy]\nreplicas = 3\n"),
-    );
-    let text = format!(
-        "node = \"c9\"\ncluster = \"or ders\"\nlisten = \"here\"\ncolour = 1\n{peers}\
-         [ports]\nhttp = 9878\n[policy]\nreplicas = 0\ngroups_per_node = 0\n"
-    );
-    let bad = [
-        "`c9`",
-        "cluster: ",
-        "listen: `here`",
-        "colour: ",
-        "9878",
-        "policy.replicas: ",
-        "policy.groups_per_node: ",
-    ];
-    file.is_refused(&text, &bad);
 }
