@@ -8,7 +8,7 @@ use flotilla_e2e::admin::{
 use flotilla_e2e::cluster::{CLUSTER_NAME, Cluster};
 use flotilla_e2e::http::{Answer, Http};
 use flotilla_e2e::process::Node;
-use flotilla_e2e::wait;
+use flotilla_e2e::{retry, wait};
 use serde_json::{Value, json};
 
 /// One more than a message may have.
@@ -238,7 +238,9 @@ fn a_message_sent_at_a_follower_is_found_the_same_at_every_node() {
         let lost = ask(http, "POST", "/v1/topics/unknown/messages", r#"{"body":"lost"}"#);
         assert!(is_problem(&lost, 404, true), "{lost:?}");
         assert_eq!(topics(http), ["found"]);
-        let history = get(http, "/v1/history?topic=found");
+        // A node that does not respond within a second is reported as missing.
+        let is_partial = |history: &Value| history["missing"] != json!([]);
+        let history = retry::while_transient(|| Ok(get(http, "/v1/history?topic=found")), is_partial).expect("history");
         let minutes = history["minutes"].as_array().into_iter().flatten();
         let came_in: u64 = minutes.filter_map(|minute| minute["messages_in"].as_u64()).sum();
         assert_eq!((came_in, &history["missing"]), (2, &json!([])), "{history}");
@@ -295,7 +297,7 @@ fn messages_of_one_ordering_key_share_a_queue_from_the_first_on() {
 
 fn assert_equal_digests(http: &Http, group: &str) {
     let path = format!("/v1/groups/{group}/digest");
-    let (status, answer) = http.post(&path, &json!({})).expect("digest");
+    let (status, answer) = http.post_retrying(&path, &json!({})).expect("digest");
     assert_eq!((status, &answer["equal"]), (200, &json!(true)), "{answer}");
     let digest = json!({ "index": answer["index"], "value": answer["value"] });
     let expected = ["n1", "n2", "n3"].map(|node| json!([node, digest]));
@@ -325,7 +327,7 @@ fn leadership_goes_where_it_is_told_and_digests_stay_equal() {
         // To the next node, asked at the one after it.
         let target = (leader() + 1) % 3;
         let name = json!({ "node": cluster.nodes()[target].name });
-        let moved = nodes[(target + 1) % 3].post(&format!("/v1/groups/{group}/leader"), &name);
+        let moved = nodes[(target + 1) % 3].post_retrying(&format!("/v1/groups/{group}/leader"), &name);
         let (status, answer) = moved.expect("transfer");
         told.push(json!([status, answer["leader"]]));
         expected.push(json!([200, name["node"]]));

@@ -13,6 +13,7 @@ use flotilla_e2e::history::Dump;
 use flotilla_e2e::progress;
 use flotilla_e2e::raw::{End, PATIENCE, Raw, converse, converse_and_finish};
 use flotilla_e2e::resources::{Usage, mib};
+use flotilla_e2e::timing::timeout;
 use rand::rngs::SmallRng;
 use rand::{Rng as _, RngCore as _, SeedableRng as _};
 use serde_json::Value;
@@ -127,7 +128,7 @@ fn no_frames() -> Vec<(String, Vec<u8>)> {
 /// What is no frame ends its connection, without an answer but for that of TLS.
 fn closes_on_what_is_no_frame(port: u16, random: &mut SmallRng) -> Result<()> {
     for (what, bytes) in no_frames() {
-        let (answer, end) = converse(port, &bytes, PATIENCE).with_context(|| what.clone())?;
+        let (answer, end) = converse(port, &bytes, timeout(PATIENCE)).with_context(|| what.clone())?;
         ensure!(
             end == End::Closed && answer.first() == (what == BAD_TLS).then_some(&TLS_ALERT),
             "{what}: {end:?} after {} bytes",
@@ -353,7 +354,7 @@ fn call_answer(raw: &mut Raw) -> Result<(u8, u64, Vec<u8>)> {
 /// off.
 fn survives_strange_peers(port: u16, cluster: [u8; 16], name: &str, random: &mut SmallRng) -> Result<()> {
     let refused = |what: &str, hello: &[u8], says: &str| -> Result<()> {
-        let (answer, end) = converse(port, hello, PATIENCE).with_context(|| what.to_owned())?;
+        let (answer, end) = converse(port, hello, timeout(PATIENCE)).with_context(|| what.to_owned())?;
         let text = String::from_utf8_lossy(answer.get(2..).unwrap_or_default());
         ensure!(
             end == End::Closed && answer.first().is_some_and(|status| *status != 0) && text.contains(says),
@@ -394,7 +395,11 @@ fn survives_strange_peers(port: u16, cluster: [u8; 16], name: &str, random: &mut
         "",
     )?;
 
-    let (answer, end) = converse(port, &hello(cluster, VERSION, CALLS, b"\xff\xfe", own), PATIENCE)?;
+    let (answer, end) = converse(
+        port,
+        &hello(cluster, VERSION, CALLS, b"\xff\xfe", own),
+        timeout(PATIENCE),
+    )?;
     ensure!(
         answer.is_empty() && end == End::Closed,
         "a name that is no text: {answer:?}"
@@ -407,12 +412,12 @@ fn survives_strange_peers(port: u16, cluster: [u8; 16], name: &str, random: &mut
             "a hello cut at {length}: {answer:?}"
         );
     }
-    let (_, end) = converse(port, &whole[..20], INTRODUCED_WITHIN)?;
+    let (_, end) = converse(port, &whole[..20], timeout(INTRODUCED_WITHIN))?;
     ensure!(end == End::Closed, "one that does not finish its hello is kept");
 
     let mut raw = caller(port, cluster, name, name)?;
     ensure!(raw.send(&[0xff; 64])?, "closed");
-    let (answer, end) = raw.rest(PATIENCE)?;
+    let (answer, end) = raw.rest(timeout(PATIENCE))?;
     ensure!(answer.is_empty() && end == End::Closed, "a frame of 4 GiB: {end:?}");
 
     let mut raw = caller(port, cluster, name, name)?;

@@ -9,7 +9,7 @@ use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::{Client, pull_request};
 use flotilla_e2e::cluster::Cluster;
-use flotilla_e2e::wait;
+use flotilla_e2e::{time_bound, wait};
 use serde_json::json;
 
 const SOON: Duration = Duration::from_secs(15);
@@ -93,7 +93,7 @@ fn replies_follow(cluster: &Cluster, client: &str) -> bool {
         return false;
     }
     assert_eq!(take_reply(&mut requester).expect("the reply"), "second");
-    assert!(begun.elapsed() < SOON / 2, "{:?}", begun.elapsed());
+    time_bound!(begun.elapsed() < SOON / 2, "{:?}", begun.elapsed());
     true
 }
 
@@ -104,7 +104,7 @@ fn clients_are_reached_over_whichever_node_they_are_connected_to() {
 
     // A new requester each time, so that none gets a reply that was left over.
     let in_time = (1..=3).any(|number| replies_follow(&cluster, &format!("requester@{number}")));
-    assert!(in_time, "three requesters took {LOOKED_FOR:?} or more to come back");
+    time_bound!(in_time, "three requesters took {LOOKED_FOR:?} or more to come back");
 
     // Nobody and nothing to reply to.
     let mut replier = connect(&cluster, 1);
@@ -168,12 +168,9 @@ fn groups_that_disagree_are_told_and_offsets_set_hold_against_what_consumers_say
     one.set_consumer_offset(GROUP, TOPIC, 0, 8).expect("offset");
     let queue = http.get(&path).expect("group").1["queues"][0].clone();
     assert_eq!(queue["lag"], 2);
-    assert!(
-        queue["lag_ms"]
-            .as_i64()
-            .is_some_and(|waited| (0..60_000).contains(&waited)),
-        "{queue}"
-    );
+    let lag_ms = queue["lag_ms"].as_i64();
+    assert!(lag_ms >= Some(0), "{queue}");
+    time_bound!(lag_ms < Some(60_000), "{queue}");
 
     // A consumer waits at the end; the reset wakes it and sends it back, and what it still says is left out.
     let wait_at = |offset| {
@@ -188,7 +185,7 @@ fn groups_that_disagree_are_told_and_offsets_set_hold_against_what_consumers_say
     assert_eq!((status, &told["items"][0]["offset"]), (200, &json!(3)), "{told}");
     let begun = Instant::now();
     let sent_back = waits.answer(waiting).expect("an answer");
-    assert!(begun.elapsed() < SOON / 2, "it need not wait for a message");
+    time_bound!(begun.elapsed() < SOON / 2, "it need not wait for a message");
     assert_eq!(
         (sent_back.code, sent_back.fields.get("nextBeginOffset")),
         (21, Some("3"))

@@ -6,10 +6,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use flotilla_e2e::admin::{all, ask, at, get, is_problem, owner, three};
 use flotilla_e2e::cluster::{Cluster, ControllerView, Shape};
-use flotilla_e2e::command::succeeds;
+use flotilla_e2e::command::{idle, succeeds};
 use flotilla_e2e::history::Dump;
-use flotilla_e2e::progress;
-use flotilla_e2e::wait;
+use flotilla_e2e::{progress, time_bound, wait};
 use serde_json::Value;
 
 const TOPIC: &str = "controllers";
@@ -127,7 +126,10 @@ fn without_controllers_everything_but_new_topics_goes_on() {
     expected.sort_unstable();
     let server = at(cluster.nodes()[1].ports.name_server);
     let count = expected.len();
-    let arguments = format!("--topic {TOPIC} --group new --from first --idle 15 --format body --count {count}");
+    let arguments = format!(
+        "--topic {TOPIC} --group new --from first {} --format body --count {count}",
+        idle(15)
+    );
     let consumed = succeeds(&format!("consume --server {server} {arguments}"), "");
     let mut consumed: Vec<&str> = consumed.lines().collect();
     consumed.sort_unstable();
@@ -255,7 +257,7 @@ fn when_the_leading_controller_dies_another_leads_and_topics_go_on() {
     }
     times.sort();
     progress::line(format!("leading controller killed, topic made after {times:?}"));
-    assert!(times.iter().all(|time| *time < LEADS_WITHIN), "{times:?}");
+    time_bound!(times.iter().all(|time| *time < LEADS_WITHIN), "{times:?}");
 }
 
 #[test]

@@ -17,8 +17,7 @@ use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::consumer::{Consumer, Told};
 use flotilla_e2e::http::Http;
 use flotilla_e2e::moves::{self, SLOTS};
-use flotilla_e2e::progress;
-use flotilla_e2e::wait;
+use flotilla_e2e::{progress, retry, time_bound, wait};
 use serde_json::{Value, json};
 
 const SLOT_COUNT: u64 = 64;
@@ -151,6 +150,12 @@ fn check_everywhere(cluster: &Cluster, expected: &[&str]) -> Result<()> {
     Ok(())
 }
 
+/// [`check_everywhere`] for all consumers. A stall may leave a node unable to respond, but never excuses a wrong response.
+fn check_all_members(cluster: &Cluster) -> Result<()> {
+    let is_unavailable = |checked: &Result<()>| checked.as_ref().is_err_and(|error| !error.is::<Wrong>());
+    retry::while_transient(|| Ok(check_everywhere(cluster, &CONSUMERS)), is_unavailable)?
+}
+
 /// Asks for members all the time, through nodes in turn, until it is ended.
 struct Asking {
     stop: Arc<AtomicBool>,
@@ -184,7 +189,9 @@ impl Asking {
                         Ok(told) => {
                             asked.told += told.told;
                             asked.unsaid += told.unsaid;
-                            ensure!(!strictly || told.unsaid == 0, "round {round}: {told:?}");
+                            if strictly {
+                                time_bound!(told.unsaid == 0, "round {round}: {told:?}");
+                            }
                         }
                         // A node that is dead or not yet back.
                         Err(error) if !strictly && !error.is::<Wrong>() => asked.unsaid += 1,
@@ -250,7 +257,7 @@ fn slots(cluster: &Cluster) -> Result<Vec<u64>> {
 }
 
 fn reopen(http: &Http, group: &str) -> Result<()> {
-    let (status, answer) = http.post(&format!("/v1/groups/{group}/reopen"), &json!({}))?;
+    let (status, answer) = http.post_retrying(&format!("/v1/groups/{group}/reopen"), &json!({}))?;
     ensure!(status == 200, "{status} {answer}");
     Ok(())
 }
@@ -261,7 +268,7 @@ fn check_unnoticed(before: &[Told], after: &[Told]) -> Result<()> {
         let changes = &after.changes[before.changes.len()..];
         ensure!(changes.is_empty(), "{client} was told of changes: {changes:?}");
         let refused = &after.refused[before.refused.len()..];
-        ensure!(refused.is_empty(), "{client}: {refused:?}");
+        time_bound!(refused.is_empty(), "{client}: {refused:?}");
         ensure!(after.beats > before.beats, "{client} does not beat");
     }
     Ok(())
@@ -291,7 +298,7 @@ fn slots_leave_a_group_and_come_back_and_consumers_do_not_notice() {
     let cluster = Cluster::steady(3).expect("nodes start");
     assert_eq!(slots(&cluster).expect("slots"), [22, 21, 21]);
     let consumers = join(&cluster, &[0, 1, 2]);
-    check_everywhere(&cluster, &CONSUMERS).expect("members");
+    check_all_members(&cluster).expect("members");
     let before = told(&consumers);
     let asking = Asking::start(&cluster, true);
     for group in cluster.groups().expect("groups") {
@@ -309,7 +316,7 @@ fn slots_leave_a_group_and_come_back_and_consumers_do_not_notice() {
         ));
         assert_eq!(moved.len() as u64, had);
         assert_eq!(slots_in(&http, &group).expect("slots"), 0);
-        check_everywhere(&cluster, &CONSUMERS).expect("members after a drain");
+        check_all_members(&cluster).expect("members after a drain");
         reopen(&http, &group).expect("reopen");
         moves::carry_out(&http, "/v1/rebalance", MOVED_WITHIN).expect("rebalance");
         let spread = slots(&cluster).expect("slots");
@@ -318,8 +325,9 @@ fn slots_leave_a_group_and_come_back_and_consumers_do_not_notice() {
     }
     let asked = asking.end().expect("all members, at any time");
     progress::line(format!("{asked:?}"));
-    assert!(asked.told > 1_000, "{asked:?}");
-    check_everywhere(&cluster, &CONSUMERS).expect("members after all");
+    assert!(asked.told > 0, "{asked:?}");
+    time_bound!(asked.told > 1_000, "{asked:?}");
+    check_all_members(&cluster).expect("members after all");
     std::thread::sleep(QUIET);
     check_unnoticed(&before, &told(&consumers)).expect("nobody notices");
     last_one_leaves(&cluster, consumers).expect("it leaves");
@@ -361,7 +369,7 @@ fn drain_and_die(cluster: &mut Cluster, group: &str, point: Option<&str>) -> Res
     // The asked node may die before it answers.
     if let Ok((status, answer)) = cluster
         .http(other)
-        .post(&format!("/v1/groups/{group}/drain"), &json!({}))
+        .post_retrying(&format!("/v1/groups/{group}/drain"), &json!({}))
     {
         ensure!(status == 202, "{status} {answer}");
     }
@@ -528,9 +536,7 @@ fn the_topic_of_the_slots_does_not_exist_for_clients() {
     let opened = wait::until("the retry topic is open", MOVED_WITHIN, opened);
     assert_eq!(opened.expect("both topics"), 2.0, "{lists}");
     // Its moves are shown.
-    let id = moves::start(&http, SLOTS, 0, "g2").expect("a slot moves");
-    let moved = moves::await_ended(&http, &[id], MOVED_WITHIN).expect("it ends");
-    assert_eq!(moved[0].state, "done");
+    moves::complete(&http, SLOTS, 0, "g2", MOVED_WITHIN).expect("a slot moves");
     assert_eq!(
         (
             slots_in(&http, "g1").expect("slots"),

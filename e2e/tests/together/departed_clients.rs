@@ -1,18 +1,20 @@
 //! A client that goes away in the middle of anything is soon no member any more: others get its queues within
 //! seconds, not after the time that an absent member is waited for. A client whose nodes go away stays one.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::raw::Raw;
-use flotilla_e2e::wait;
+use flotilla_e2e::{time_bound, wait};
 use serde_json::json;
 
 /// Consumer groups, each with a client that hangs up.
 const GROUPS: usize = 40;
-/// Shorter than the 45 s after which absent members are taken out anyway.
+/// Absent members are removed after this time anyway.
+const ABSENT_MAX: Duration = Duration::from_secs(45);
+/// Shorter than [`ABSENT_MAX`].
 const SOON: Duration = Duration::from_secs(15);
 
 fn heartbeat(client: &str, groups: &[&str]) -> RemotingCommand {
@@ -121,13 +123,20 @@ fn a_client_stays_a_member_while_all_nodes_restart() {
         connection.answer()?;
         anyhow::Ok(connection)
     };
+    let before_heartbeats = Instant::now();
     let connections: Vec<Raw> = ports.iter().map(|port| beat(port).expect("heartbeat")).collect();
     for node in 0..3 {
         cluster.terminate(node).expect("it stops");
         cluster.launch_all().expect("it starts again");
         cluster.await_whole().expect("all are there");
         let left = with_members(&cluster, &names).expect("the members");
-        assert_eq!(left, [group.as_str()], "after a restart of n{}", node + 1);
+        let (is_member, silent) = (left == [group.as_str()], before_heartbeats.elapsed());
+        let failure = format!(
+            "no member after a restart of n{}, {silent:?} after its heartbeats",
+            node + 1
+        );
+        assert!(is_member || silent >= ABSENT_MAX, "{failure}");
+        time_bound!(is_member, "{failure}");
     }
     drop(connections);
 }

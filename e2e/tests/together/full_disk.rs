@@ -2,7 +2,7 @@
 //! meanwhile and after a restart, and once there is room again sends go on by themselves. Room comes back when a topic need not keep
 //! its messages any more, though another one does.
 //!
-//! The disk is a small one in memory, which only root can make; without it these tests say so and do nothing.
+//! The disk is a small one in memory, which only root can make; without root the test is skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -17,7 +17,7 @@ use flotilla_e2e::command;
 use flotilla_e2e::progress;
 use flotilla_e2e::resources::{Usage, mib};
 use flotilla_e2e::small_disk::SmallDisk;
-use flotilla_e2e::wait;
+use flotilla_e2e::{skip, timing, wait};
 use serde_json::json;
 
 const TOPIC: &str = "full-disk";
@@ -48,8 +48,7 @@ const FREED_WITHIN: Duration = Duration::from_secs(60);
 /// A disk, or the reason why this cannot be tested here.
 fn disk() -> Option<SmallDisk> {
     let disk = SmallDisk::mount(DISK_BYTES);
-    disk.inspect_err(|error| progress::line(format!("not tested: {error:#}")))
-        .ok()
+    disk.inspect_err(|error| skip::unexpected(format!("{error:#}"))).ok()
 }
 
 /// A cluster whose first node has its data on the disk, beside something else.
@@ -98,7 +97,10 @@ fn fill(mut client: Client, queue: u32, stop: &AtomicBool) -> Result<i64> {
             Err(error) if is_refusal(&error) => return Ok(number),
             Err(error) => return Err(error.context(format!("message {number} of queue {queue}"))),
         }
-        ensure!(begin.elapsed() < FULL_WITHIN, "not full after {number} messages");
+        ensure!(
+            begin.elapsed() < timing::timeout(FULL_WITHIN),
+            "not full after {number} messages"
+        );
     }
     unreachable!("offsets do not end")
 }
@@ -173,7 +175,9 @@ fn store_kept(cluster: &Cluster) -> Result<()> {
 fn room_comes_back(cluster: &Cluster, disk: &SmallDisk) -> Result<()> {
     let before = disk.free_bytes()?;
     let retention = json!({ "queues": SENDERS, "retention": { "time": "1s" } });
-    let (status, answer) = cluster.http(0).put(&format!("/v1/topics/{TOPIC}"), &retention)?;
+    let (status, answer) = cluster
+        .http(0)
+        .put_retrying(&format!("/v1/topics/{TOPIC}"), &retention)?;
     ensure!(status == 200, "{status} {answer}");
     let begin = Instant::now();
     wait::until("room comes back", FREED_WITHIN, || {
@@ -183,7 +187,8 @@ fn room_comes_back(cluster: &Cluster, disk: &SmallDisk) -> Result<()> {
     let server = format!("127.0.0.1:{}", cluster.nodes()[0].ports.remoting);
     let consumed = command::succeeds(
         &format!(
-            "consume --server {server} --topic {KEPT} --group later --from first --idle 10 --format body --count {KEPT_MESSAGES}"
+            "consume --server {server} --topic {KEPT} --group later --from first {} --format body --count {KEPT_MESSAGES}",
+            command::idle(10)
         ),
         "",
     );

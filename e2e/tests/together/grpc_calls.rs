@@ -30,7 +30,7 @@ use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_bench::caller::Caller;
 use flotilla_e2e::cluster::Cluster;
-use flotilla_e2e::grpc_flows;
+use flotilla_e2e::{grpc_flows, timing};
 use serde_json::json;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -633,7 +633,7 @@ pub(super) fn sends_clients_away(cluster: &mut Cluster, node: usize) -> Result<(
     const GOAWAY: u8 = 7;
     const ACK: u8 = 1;
     let mut stream = std::net::TcpStream::connect(address(cluster, node))?;
-    stream.set_read_timeout(Some(Duration::from_secs(60)))?;
+    stream.set_read_timeout(Some(timing::timeout(Duration::from_secs(60))))?;
     stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")?;
     stream.write_all(&[0, 0, 0, SETTINGS, 0, 0, 0, 0, 0])?;
     await_frame(&mut stream, SETTINGS, ACK).context("the node takes the connection")?;

@@ -5,8 +5,7 @@ use std::time::{Duration, Instant};
 
 use flotilla_e2e::admin::{GROUP, SOON, three};
 use flotilla_e2e::cluster::{Cluster, Shape};
-use flotilla_e2e::progress;
-use flotilla_e2e::wait;
+use flotilla_e2e::{progress, time_bound, wait};
 use serde_json::json;
 
 const TOPIC: &str = "leadership-returns";
@@ -26,7 +25,7 @@ fn send_until_it_leads(cluster: &Cluster, node: usize) -> Duration {
         for (place, client) in clients.iter_mut().enumerate() {
             for queue in 0..QUEUES {
                 let sent = client.send(TOPIC, queue, "while leadership returns");
-                sent.unwrap_or_else(|error| panic!("send to {queue} at {place}: {error:#}"));
+                time_bound!(sent.is_ok(), "send to {queue} at {place}: {sent:?}");
             }
         }
         let mut leads = true;
@@ -60,7 +59,8 @@ fn leadership_returns_to_the_nodes_that_were_killed() {
         cluster.launch(node).expect("start again");
         cluster.await_whole().expect("whole again");
     }
-    assert_ne!(cluster.leaders().expect("leaders"), before);
+    let leaders = cluster.leaders().expect("leaders");
+    time_bound!(leaders != before, "leadership returned before the restarts ended");
     wait::until("all leaders are where they were", RETURNS_WITHIN, || {
         Ok((cluster.leaders()? == before).then_some(()))
     })
@@ -75,7 +75,10 @@ fn leadership_stays_where_an_operator_put_it_and_returns_there() {
     let target = (cluster.leader(GROUP).expect("leader") + 1) % 3;
     let name = cluster.nodes()[target].name.clone();
     let path = format!("/v1/groups/{GROUP}/leader");
-    let (status, answer) = cluster.http(2).post(&path, &json!({ "node": name })).expect("transfer");
+    let (status, answer) = cluster
+        .http(2)
+        .post_retrying(&path, &json!({ "node": name }))
+        .expect("transfer");
     assert_eq!((status, &answer["leader"]), (200, &json!(name)), "{answer}");
     // Nobody names the leader while it is stalled. The term shows that no other one led meanwhile.
     let term = || {
@@ -87,10 +90,16 @@ fn leadership_stays_where_an_operator_put_it_and_returns_there() {
     };
     let (its_term, until) = (term(), Instant::now() + STAYS);
     while Instant::now() < until {
-        assert_eq!((cluster.leader(GROUP).expect("leader"), term()), (target, its_term));
+        let now = (cluster.leader(GROUP).expect("leader"), term());
+        time_bound!(
+            now == (target, its_term),
+            "leader and term are {now:?}, not {:?}",
+            (target, its_term)
+        );
         // Between two looks at the leader.
         std::thread::sleep(Duration::from_millis(100));
     }
+    assert_eq!(cluster.preferred_leaders().expect("leaders")[GROUP], target);
     cluster.kill(target).expect("kill");
     assert_ne!(cluster.leader(GROUP).expect("another leader"), target);
     cluster.launch(target).expect("start again");

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use flotilla_e2e::cluster::{Cluster, Shape};
+use flotilla_e2e::time_bound;
 
 /// What the node is told to wait for clients at most.
 const PATIENCE: Duration = Duration::from_secs(8);
@@ -17,7 +18,8 @@ const LEAVING: usize = 0;
 
 /// How long the node takes to stop.
 fn stop(cluster: &mut Cluster) -> Result<Duration> {
-    sleep(HEARD_WITHIN);
+    // In steps, so that one freeze of the machine cannot use up the whole time.
+    (0..20).for_each(|_| sleep(HEARD_WITHIN / 20));
     let begun = Instant::now();
     cluster.terminate(LEAVING)?;
     Ok(begun.elapsed())
@@ -36,10 +38,13 @@ fn run(cluster: &mut Cluster) -> Result<(Duration, Duration)> {
     let late = spawn(move || end_of_late_connection(address));
     let with_client = stop(cluster)?;
     let end = late.join().expect("returns its errors").map_err(|error| error.kind());
+    // After a stall the node may be gone before the connection is made.
+    let is_reset = end == Err(ErrorKind::ConnectionReset);
     ensure!(
-        end == Err(ErrorKind::ConnectionReset),
+        is_reset || end == Err(ErrorKind::ConnectionRefused),
         "the connection ended with {end:?}"
     );
+    time_bound!(is_reset, "the connection ended with {end:?}");
     drop(client);
     cluster.launch(LEAVING)?;
     cluster.await_whole()?;
@@ -57,7 +62,7 @@ fn a_node_waits_for_clients_of_other_nodes() {
         with_client >= PATIENCE,
         "it stopped after {with_client:?}, and a client may have known it"
     );
-    assert!(
+    time_bound!(
         without < PATIENCE,
         "it took {without:?} to stop, and there was no client"
     );

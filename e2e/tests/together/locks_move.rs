@@ -7,8 +7,7 @@ use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::Client;
 use flotilla_e2e::cluster::Shape;
-use flotilla_e2e::moves;
-use flotilla_e2e::wait;
+use flotilla_e2e::{moves, retry, wait};
 
 const TOPIC: &str = "locked";
 const GROUP: &str = "orderly";
@@ -31,7 +30,7 @@ fn ask(client: &mut Client, code: i32, client_id: &str) -> RemotingCommand {
         only_this_broker: false,
     };
     let asked = RemotingCommand::request(code).with_body(body.to_bytes());
-    let answer = client.call(asked).expect("an answer");
+    let answer = client.call_idempotent(asked).expect("an answer");
     assert_eq!(answer.code, response::SUCCESS, "{:?}", answer.remark);
     answer
 }
@@ -44,6 +43,12 @@ fn locks(client: &mut Client, client_id: &str) -> usize {
         .len()
 }
 
+/// A node omits the queues whose leader does not respond in time.
+fn assert_locks_all(client: &mut Client, client_id: &str) {
+    let locked = retry::while_transient(|| Ok(locks(client, client_id)), |locked| *locked < QUEUES as usize);
+    assert_eq!(locked.expect("locks"), QUEUES as usize, "{client_id}");
+}
+
 #[test]
 fn locks_are_given_back_and_taken_where_the_queue_went() {
     let mut cluster = Shape::of(3).controllers(1).start().expect("three nodes start");
@@ -51,7 +56,7 @@ fn locks_are_given_back_and_taken_where_the_queue_went() {
     let http = cluster.http(0);
     moves::topic_in(&http, TOPIC, QUEUES, &groups[0]).expect("topic");
     let mut clients: Vec<_> = (0..3).map(|node| cluster.client(node).expect("connect")).collect();
-    assert_eq!(locks(&mut clients[0], "first"), QUEUES as usize);
+    assert_locks_all(&mut clients[0], "first");
     assert_eq!(locks(&mut clients[1], "second"), 0);
 
     cluster.arm(NOBODY_IS_TOLD).expect("arm");
@@ -68,6 +73,6 @@ fn locks_are_given_back_and_taken_where_the_queue_went() {
 
     assert_eq!(locks(&mut clients[1], "second"), 0, "they went along");
     ask(&mut clients[2], request::UNLOCK_BATCH_MQ, "first");
-    assert_eq!(locks(&mut clients[1], "second"), QUEUES as usize);
+    assert_locks_all(&mut clients[1], "second");
     assert_eq!(locks(&mut clients[0], "first"), 0);
 }

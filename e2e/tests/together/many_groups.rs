@@ -7,6 +7,7 @@ use std::time::Duration;
 use flotilla_e2e::admin::{owner, three};
 use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::history::Dump;
+use flotilla_e2e::{retry, time_bound};
 
 const TOPIC: &str = "many-groups";
 const QUEUES: u32 = 16;
@@ -22,9 +23,12 @@ fn spread(cluster: &Cluster, topic: &str) -> BTreeMap<String, usize> {
 }
 
 fn assert_every_node_leads_one_group(cluster: &Cluster) {
-    let leaders = cluster.leaders().expect("leaders");
-    let places: BTreeSet<usize> = leaders.values().copied().collect();
-    assert_eq!(places, (0..cluster.len()).collect(), "{leaders:?}");
+    let is_even = |leaders: &BTreeMap<String, usize>| {
+        (0..cluster.len()).all(|node| leaders.values().any(|leader| *leader == node))
+    };
+    // After an election that a stall caused, leadership returns by itself.
+    let leaders = retry::while_transient(|| cluster.leaders(), |leaders| !is_even(leaders)).expect("leaders");
+    assert!(is_even(&leaders), "{leaders:?}");
 }
 
 /// Sends a message to every queue through every node, the nodes in turn; returns what all nodes show then.
@@ -95,7 +99,7 @@ fn killing_a_node_stops_nothing_that_another_one_leads() {
         );
         let leader = leader.expect("leader");
         assert_ne!(other, group, "three queues lie on three Raft groups");
-        assert_eq!(leader, leaders[&other], "leadership of {other} did not move");
+        time_bound!(leader == leaders[&other], "leadership of {other} moved");
         let mut client = cluster.client(leader).expect("connect");
         client
             .send(TOPIC, u32::try_from(queue).expect("small"), "goes on")

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use flotilla_e2e::admin::{SOON, found, owner, send};
 use flotilla_e2e::client::WaitingPull;
 use flotilla_e2e::cluster::{Cluster, Shape};
-use flotilla_e2e::wait;
+use flotilla_e2e::{time_bound, timing, wait};
 use serde_json::json;
 
 const TOPIC: &str = "elsewhere";
@@ -35,7 +35,9 @@ fn start() -> (Cluster, usize, usize) {
 fn wait_for_a_message(cluster: &Cluster, outsider: usize, leader: usize) -> WaitingPull {
     let mut client = cluster.client(outsider).expect("connect");
     let end = client.max_offset(TOPIC, 0).expect("end");
-    let pull = client.begin_pull(TOPIC, 0, end, PATIENCE).expect("pull");
+    let pull = client
+        .begin_pull(TOPIC, 0, end, timing::timeout(PATIENCE))
+        .expect("pull");
     await_parked(cluster, leader, 1.0, SOON);
     pull
 }
@@ -113,7 +115,7 @@ fn a_waiting_pull_is_woken_by_a_later_message() {
             .and_then(|mut client| client.send(TOPIC, 0, &body))
             .expect("send");
         assert_eq!(pull.finish().expect("the pull is answered"), [(offset, body)]);
-        assert!(begin.elapsed() < AT_ONCE, "woken after {:?}", begin.elapsed());
+        time_bound!(begin.elapsed() < AT_ONCE, "woken after {:?}", begin.elapsed());
         await_parked(&cluster, leader, 0.0, AT_ONCE);
     }
 }
@@ -124,7 +126,7 @@ fn a_waiting_pull_ends_at_the_owner_when_the_connection_closes() {
     let pulls: Vec<_> = (0..5)
         .map(|_| {
             let client = cluster.client(outsider).expect("connect");
-            client.begin_pull(TOPIC, 0, 0, PATIENCE).expect("pull")
+            client.begin_pull(TOPIC, 0, 0, timing::timeout(PATIENCE)).expect("pull")
         })
         .collect();
     await_parked(&cluster, leader, 5.0, SOON);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use flotilla_e2e::admin::{GROUP, SOON, ask, at, get, is_problem, send};
 use flotilla_e2e::cluster::Shape;
-use flotilla_e2e::command::succeeds;
+use flotilla_e2e::command::{idle, succeeds};
 use flotilla_e2e::http::Answer;
 use flotilla_e2e::moves;
 use flotilla_e2e::wait;
@@ -80,7 +80,7 @@ fn every_operation_of_the_document_is_served_as_described_and_no_other_method_is
     http.create_topic("described", 1).expect("topic");
     let message = json!({ "body": "hello", "tag": "a", "keys": ["k"], "properties": { "b": "c" } });
     send(&http, "described", message);
-    let read = "--topic described --group readers --from first --count 1 --idle 10";
+    let read = format!("--topic described --group readers --from first --count 1 {}", idle(10));
     succeeds(&format!("consume --server {server} {read}"), "");
     // Two queues that can move: one to look at, the other for the operation that moves one.
     moves::topic_in(&http, "moved", 2, "g2").expect("topic");

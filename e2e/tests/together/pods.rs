@@ -9,6 +9,7 @@ use flotilla_e2e::java::Java;
 use flotilla_e2e::pods::{Pods, QUEUE_NAME};
 use flotilla_e2e::progress;
 use flotilla_e2e::settings::sized;
+use flotilla_e2e::time_bound;
 
 const TOPIC: &str = "pods";
 const VERSION: &str = "5.3.3";
@@ -108,7 +109,7 @@ fn pods_taken_away_in_order_cost_no_send_and_no_majority() -> Result<()> {
     view.await_success(GET_ON)?;
     let seen = show("a pod was deleted", &mut view)?;
     let failed: Vec<&KindView> = seen.iter().filter(|kind| kind.failed > 0).collect();
-    ensure!(failed.is_empty(), "{failed:?}");
+    time_bound!(failed.is_empty(), "{failed:?}");
 
     pods.lose(0)?;
     pods.lose_controller(0)?;

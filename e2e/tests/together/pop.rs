@@ -6,18 +6,24 @@ mod failover;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use flotilla_api::limits::POP_SUSPEND_MILLIS_MAX;
 use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::send_request;
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::pop::{ANY_QUEUE, PopAsk, Popped, Popper, ack_request};
 use flotilla_e2e::samples::median;
-use flotilla_e2e::wait;
+use flotilla_e2e::{time_bound, timing, wait};
 use serde_json::json;
 
 const SOON: Duration = Duration::from_secs(10);
 /// Longer than what is done while messages are hidden, on a busy machine.
 const HIDDEN: Duration = Duration::from_secs(12);
+
+/// The poll time for a message that should arrive within `seconds`. Outside `make soak` it is the longest that nodes allow.
+fn long_poll(seconds: u64) -> Duration {
+    timing::timeout(Duration::from_secs(seconds)).min(Duration::from_millis(POP_SUSPEND_MILLIS_MAX.unsigned_abs()))
+}
 
 fn popper(cluster: &Cluster, node: usize) -> Popper {
     Popper::over(cluster.client(node).expect("connect"))
@@ -128,7 +134,7 @@ fn comes_back(cluster: &Cluster) {
     let handed_out = Instant::now();
     // Without the slowest one, which a stall may have hit.
     let took = times.iter().sum::<Duration>() - *times.iter().max().expect("a pop");
-    assert!(took < Duration::from_secs(4), "{times:?}");
+    time_bound!(took < Duration::from_secs(4), "{times:?}");
     assert_eq!(bodies(&first), sent, "each once");
     assert!(first.iter().all(|message| message.reconsume_times == 0));
     for (number, message) in first.iter().enumerate().filter(|(number, _)| number % 2 == 0) {
@@ -185,8 +191,8 @@ fn waits(cluster: &Cluster) {
     cluster.http(0).create_topic(topic, 3).expect("topic");
     for node in 0..3 {
         let (comes, comes_again): (Vec<_>, Vec<_>) = (0..3).map(|_| wait_twice(cluster, topic, node)).unzip();
-        assert!(median(&comes) < Duration::from_secs(4), "{comes:?}");
-        assert!(median(&comes_again) < Duration::from_secs(5), "{comes_again:?}");
+        time_bound!(median(&comes) < Duration::from_secs(4), "{comes:?}");
+        time_bound!(median(&comes_again) < Duration::from_secs(5), "{comes_again:?}");
         let short = PopAsk {
             poll: Duration::from_millis(600),
             ..PopAsk::new(topic, "G")
@@ -201,7 +207,7 @@ fn waits(cluster: &Cluster) {
 fn wait_twice(cluster: &Cluster, topic: &str, node: usize) -> (Duration, Duration) {
     // What this one gets stays hidden until it is acknowledged.
     let for_long = PopAsk {
-        poll: Duration::from_secs(8),
+        poll: long_poll(8),
         ..PopAsk::new(topic, "G")
     };
     let briefly = PopAsk {
@@ -312,7 +318,7 @@ fn dies(cluster: &Cluster) {
         ..PopAsk::new(topic, "mortal")
     };
     let patient = PopAsk {
-        poll: Duration::from_secs(8),
+        poll: long_poll(8),
         ..ask.clone()
     };
     for times in 0..3 {
@@ -448,16 +454,17 @@ fn over_http(cluster: &Cluster) {
     let receive = format!("/v1/topics/{topic}/receive");
     let acks = format!("/v1/topics/{topic}/acks");
     let received = |node: usize, asked: serde_json::Value| {
-        let (status, answer) = cluster.http(node).post(&receive, &asked).expect("an answer");
+        let (status, answer) = cluster.http(node).post_retrying(&receive, &asked).expect("an answer");
         assert_eq!(status, 200, "{answer}");
         answer["items"].as_array().cloned().expect("items")
     };
     let invisible = format!("{}s", HIDDEN.as_secs());
+    let wait = |seconds| format!("{}s", long_poll(seconds).as_secs());
     let mut first = Vec::new();
     while first.len() < 5 {
         let some = received(
             first.len() % 3,
-            json!({ "group": "H", "max": 2, "invisible": invisible, "wait": "2s" }),
+            json!({ "group": "H", "max": 2, "invisible": invisible, "wait": wait(2) }),
         );
         assert!((1..=2).contains(&some.len()), "{some:?}");
         first.extend(some);
@@ -470,7 +477,7 @@ fn over_http(cluster: &Cluster) {
     let handles: Vec<_> = first.iter().map(|message| message["handle"].clone()).collect();
     let acknowledge = |handles: serde_json::Value| {
         let asked = json!({ "handles": handles });
-        cluster.http(1).post(&acks, &asked).expect("an answer")
+        cluster.http(1).post_retrying(&acks, &asked).expect("an answer")
     };
     for wrong in [
         json!([]),
@@ -491,7 +498,7 @@ fn over_http(cluster: &Cluster) {
     std::thread::sleep(HIDDEN.saturating_sub(Duration::from_secs(4)));
     let mut again = Vec::new();
     while again.len() < 2 {
-        let some = received(2, json!({ "group": "H", "max": 32, "wait": "10s" }));
+        let some = received(2, json!({ "group": "H", "max": 32, "wait": wait(10) }));
         assert!(!some.is_empty(), "two come back");
         again.extend(some);
     }
@@ -503,7 +510,7 @@ fn over_http(cluster: &Cluster) {
         let sent = cluster.http(0).post(&format!("/v1/topics/{topic}/messages"), &new);
         assert_eq!(sent.expect("an answer").0, 200);
     }
-    let wanted = received(1, json!({ "group": "exact", "tags": "BB", "max": 32, "wait": "5s" }));
+    let wanted = received(1, json!({ "group": "exact", "tags": "BB", "max": 32, "wait": wait(5) }));
     assert_eq!(
         wanted.iter().map(|message| &message["tag"]).collect::<Vec<_>>(),
         ["BB"],

@@ -47,7 +47,7 @@ fn ask(client: &mut Client, code: i32, fields: &[(&str, &str)]) -> RemotingComma
     for (name, value) in fields {
         asked.fields.push(name, *value);
     }
-    client.call(asked).expect("an answer")
+    client.call_idempotent(asked).expect("an answer")
 }
 
 fn number(answer: &RemotingCommand, field: &str) -> i64 {
@@ -75,9 +75,7 @@ fn it_is_one_queue_through_every_node() {
     groups.push(home);
     // To each of the others, and back to where it began.
     for group in &groups {
-        let id = moves::start(&http, TOPIC, 0, group).expect("move");
-        let moved = moves::await_ended(&http, &[id], MOVED).expect("moved");
-        assert_eq!(moved[0].state, "done");
+        moves::complete(&http, TOPIC, 0, group, MOVED).expect("move");
         marks.push(fill(&mut client));
     }
     let end = EACH * marks.len() as i64;
@@ -93,7 +91,9 @@ fn it_is_one_queue_through_every_node() {
         let expected: Vec<_> = (0..end).map(|offset| (offset, format!("message {offset}"))).collect();
         assert_eq!(dump.0[&0].messages, expected, "node {node}");
         // What lies in a segment that ended is not told to be the end of the queue.
-        let pulled = client.call(pull_request(TOPIC, 0, 0, Duration::ZERO)).expect("pull");
+        let pulled = client
+            .call_idempotent(pull_request(TOPIC, 0, 0, Duration::ZERO))
+            .expect("pull");
         let bounds = (number(&pulled, "minOffset"), number(&pulled, "maxOffset"));
         assert_eq!(bounds, (0, end), "node {node}");
         for mark in &marks {

@@ -13,7 +13,7 @@ use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::process;
 use flotilla_e2e::progress;
 use flotilla_e2e::small_disk::SmallDisk;
-use flotilla_e2e::wait;
+use flotilla_e2e::{skip, wait};
 
 /// A refusal takes no longer.
 const REFUSED_WITHIN: Duration = Duration::from_secs(30);
@@ -120,7 +120,7 @@ fn a_data_folder_that_cannot_be_used_is_refused() {
 
     let disk = match SmallDisk::mount(DISK_BYTES) {
         Ok(disk) => disk,
-        Err(error) => return progress::line(format!("read-only folders not tested: {error:#}")),
+        Err(error) => return skip::unexpected(format!("read-only data directories: {error:#}")),
     };
     let (new, used) = (disk.path().join("new"), disk.path().join("used"));
     for folder in [&new, &used] {

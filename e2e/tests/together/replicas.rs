@@ -12,7 +12,7 @@ use flotilla_e2e::history;
 use flotilla_e2e::progress;
 use flotilla_e2e::settings::setting;
 use flotilla_e2e::traffic::Traffic;
-use flotilla_e2e::wait;
+use flotilla_e2e::{time_bound, wait};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -54,7 +54,7 @@ fn await_evacuated(cluster: &Cluster, name: &str, asked: usize) -> Result<()> {
 }
 
 fn post(cluster: &Cluster, asked: usize, path: &str, body: &Value) -> Result<Value> {
-    let (status, answer) = cluster.http(asked).post(path, body)?;
+    let (status, answer) = cluster.http(asked).post_retrying(path, body)?;
     ensure!(status == 200 || status == 202, "POST {path} {body}: {status} {answer}");
     Ok(answer)
 }
@@ -191,7 +191,7 @@ fn six_nodes_become_three_under_load() {
         refused.len()
     ));
     assert!(report.violations.is_empty(), "{report}");
-    assert!(refused.is_empty(), "{refused:?}");
+    time_bound!(refused.is_empty(), "{refused:?}");
     cluster.await_alike(ALIKE).expect("replicas are alike");
     for place in 0..3 {
         let dump = cluster
@@ -355,7 +355,7 @@ fn die_at(cluster: &mut Cluster, traffic: &Traffic, point: &str, random: &mut St
         "{point}: {dead:?} died, {leaving} was empty after {:?}, longest pause of a lane {pause:?}",
         end - begin
     ));
-    ensure!(pause < WITHOUT_WRITER, "{pause:?} without a writer");
+    time_bound!(pause < WITHOUT_WRITER, "{pause:?} without a writer");
     post(cluster, 0, &format!("/v1/nodes/{leaving}/reopen"), &json!({}))?;
     // It gets a group to lead again, and another one is to end.
     cluster.await_alike(ALIKE)

@@ -13,7 +13,7 @@ use flotilla_e2e::client::{Client, pull_request};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::command::succeeds;
 use flotilla_e2e::http::Http;
-use flotilla_e2e::wait;
+use flotilla_e2e::{time_bound, wait};
 use serde_json::{Value, json};
 
 const TOPIC: &str = "orders";
@@ -142,7 +142,8 @@ fn settings_of_the_group_say_how_often_and_how_long() {
             last = scene.message(&retry_topic, i64::from(times) - 1);
             let waited = begun.elapsed();
             let due = Duration::from_millis(delay);
-            assert!(waited >= due && waited < due + SOON / 4, "{group} {times}: {waited:?}");
+            assert!(waited >= due, "{group} {times}: {waited:?}");
+            time_bound!(waited < due + SOON / 4, "{group} {times}: {waited:?}");
             assert_eq!(last.reconsume_times, times);
             assert_eq!((last.flag, &last.body), (first.flag, &first.body));
             assert_eq!(

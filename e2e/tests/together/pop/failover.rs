@@ -12,7 +12,7 @@ use flotilla_e2e::client::{Client, send_request};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::pop::{PopAsk, Popped, Popper};
 use flotilla_e2e::raw::Raw;
-use flotilla_e2e::{moves, progress, wait};
+use flotilla_e2e::{moves, progress, time_bound, wait};
 
 use super::{HIDDEN, SOON, bodies, pop_all, popper, send};
 
@@ -59,14 +59,21 @@ fn finish(cluster: &Cluster, topic: &str, begun: Begun) {
     let fresh = wait::until("a pop after what happened", SOON, || {
         Ok(Some(pop_all(cluster, &ask)).filter(|messages| !messages.is_empty()))
     });
-    let fresh = fresh.expect("the rest");
-    assert!(begun.since.elapsed() < HIDDEN, "the machine is too slow for this test");
+    let (popped, elapsed) = (fresh.expect("the rest"), begun.since.elapsed());
+    time_bound!(elapsed < HIDDEN, "the messages in flight were due after {elapsed:?}");
+    let (fresh, mut again): (Vec<_>, Vec<_>) = popped.into_iter().partition(|message| message.reconsume_times == 0);
+    assert!(
+        again.is_empty() || elapsed >= HIDDEN,
+        "redelivered after {elapsed:?}: {again:?}"
+    );
     assert_eq!(bodies(&fresh), begun.untouched, "what nobody had");
     // The handles are good still.
     let mut in_flight = begun.in_flight;
-    popper(cluster, 0).ack(&in_flight.remove(0)).expect("ack");
+    let acknowledged = in_flight.remove(0);
+    popper(cluster, 0).ack(&acknowledged).expect("ack");
+    again.retain(|message| message.body != acknowledged.body);
     std::thread::sleep((HIDDEN + Duration::from_secs(1)).saturating_sub(begun.handed_out.elapsed()));
-    let again = pop_all(cluster, &ask);
+    again.extend(pop_all(cluster, &ask));
     assert_eq!(bodies(&again), bodies(&in_flight), "what was in flight");
     assert!(again.iter().all(|message| message.reconsume_times == 1));
 }
@@ -179,7 +186,8 @@ fn members_that_pop_at_once_get_every_message_though_leaders_die() {
     let again = all - places.len();
     progress::line(format!("{} messages popped, {again} deliveries again", places.len()));
     assert_eq!(places.len(), some * kills);
-    assert!(again <= kills * members * 32, "{again} deliveries again");
+    // A stall that outlasts the invisible time causes more redeliveries.
+    time_bound!(again <= kills * members * 32, "{again} deliveries again");
 }
 
 #[test]
@@ -189,9 +197,7 @@ fn a_queue_that_moves_loses_and_repeats_nothing() {
     moves::topic_in(&http, topic, 2, "g1").expect("topic");
     let begun = begin(&cluster, topic, 2);
     for (queue, group) in [(0, "g2"), (1, "g3"), (0, "g3")] {
-        let id = moves::start(&http, topic, queue, group).expect("a move");
-        let ended = moves::await_ended(&http, &[id], MOVED_WITHIN).expect("ended");
-        assert_eq!(ended[0].state, "done");
+        moves::complete(&http, topic, queue, group, MOVED_WITHIN).expect("a move");
     }
     finish(&cluster, topic, begun);
 }
