@@ -4,7 +4,8 @@
 //! |---|---|
 //! | [`cluster`] | controllers and nodes that form one cluster, its Raft groups |
 //! | [`process`] | one process: its ports, its data, its log |
-//! | [`released`] | programs and data of earlier releases |
+//! | [`released`] | fixtures and binaries of earlier releases |
+//! | [`upgrade`] | the steps of a rolling upgrade under official clients |
 //! | [`certificates`] | certificates for processes that connect with each other |
 //! | [`clock`] | a clock of its own for a process |
 //! | [`host`], [`network`] | where a process runs; machines with addresses of their own, and cuts between them |
@@ -94,5 +95,6 @@ pub mod soak;
 pub mod timing;
 pub mod traffic;
 pub mod transaction;
+pub mod upgrade;
 pub mod wait;
 pub mod waits;

@@ -1,9 +1,7 @@
-//! What earlier releases were like: their programs, data that they wrote, what their users rely on.
-//!
-//! They lie beside the checkout, in `../shared/compat`, a folder for each release, or where `FLOTILLA_RELEASES` says. A
-//! user's clone has none: tests that need them say that they were left out, and pass.
+//! Earlier releases: their fixtures in `e2e/fixtures/releases`, and their binaries, which are not in the repository.
 
 use std::fs::{self, File, Permissions};
+use std::hash::{DefaultHasher, Hasher as _};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -14,71 +12,46 @@ use ruzstd::decoding::StreamingDecoder;
 use serde_json::Value;
 
 use crate::process::build_folder;
-use crate::progress;
+use crate::skip;
 
-/// Names another folder of releases.
-const FOLDER: &str = "FLOTILLA_RELEASES";
+/// The commit of the first release, 0.1.0.
+pub const FIRST: &str = "d6a685d";
+/// The commit of the latest release, from which users upgrade to this build.
+pub const PREVIOUS: &str = "c2fd885";
 
-/// One release.
+/// Names a directory that holds `<commit>/flotilla.zst`. A relative path starts at the root of the repository.
+const BINARIES_VARIABLE: &str = "FLOTILLA_RELEASES";
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/releases");
+const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+
+/// The fixtures of one release.
 #[derive(Clone, Debug)]
 pub struct Release {
     /// The commit that was released.
     pub name: String,
-    folder: PathBuf,
 }
 
 impl Release {
-    /// All that are there; says so when there are none.
+    /// Every release that has fixtures.
     pub fn all() -> Result<Vec<Self>> {
-        let beside = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/compat");
-        let named = std::env::var_os(FOLDER).map(PathBuf::from);
-        let folder = named.clone().unwrap_or_else(beside);
-        if named.is_none() && !folder.exists() {
-            progress::line(format!("left out: no released programs in {}", folder.display()));
-            return Ok(Vec::new());
-        }
-        let mut releases = Vec::new();
-        for entry in fs::read_dir(&folder).with_context(|| format!("read {}", folder.display()))? {
-            let folder = entry?.path();
-            if folder.is_dir() {
-                let name = folder.file_name().and_then(|name| name.to_str()).context("a name")?;
-                releases.push(Self {
-                    name: name.to_owned(),
-                    folder,
-                });
+        let mut names = Vec::new();
+        for entry in fs::read_dir(FIXTURES).with_context(|| format!("read {FIXTURES}"))? {
+            let entry = entry?;
+            if entry.path().is_dir() {
+                names.push(entry.file_name().to_string_lossy().into_owned());
             }
         }
-        ensure!(!releases.is_empty(), "{} holds no release", folder.display());
-        Ok(releases)
-    }
-
-    /// The release of this commit; none if there are no releases at all.
-    pub fn named(name: &str) -> Result<Option<Self>> {
-        let releases = Self::all()?;
-        if releases.is_empty() {
-            return Ok(None);
+        names.sort();
+        for known in [FIRST, PREVIOUS] {
+            ensure!(names.iter().any(|name| name == known), "{FIXTURES} lacks {known}");
         }
-        let found = releases.into_iter().find(|release| release.name == name);
-        found.with_context(|| format!("no release {name}")).map(Some)
+        Ok(names.into_iter().map(|name| Self { name }).collect())
     }
 
-    /// Its program, unpacked into the build folder on first use.
-    pub fn program(&self) -> Result<PathBuf> {
-        let folder = build_folder()?.join("e2e-released").join(&self.name);
-        let program = folder.join("flotilla");
-        if !program.exists() {
-            fs::create_dir_all(&folder)?;
-            // Found whole or not at all.
-            let mut unseen = tempfile::NamedTempFile::new_in(&folder)?;
-            io::copy(&mut self.unpacked("flotilla.zst")?, &mut unseen).context("unpack the program")?;
-            fs::set_permissions(unseen.path(), Permissions::from_mode(0o755))?;
-            unseen.into_temp_path().persist(&program)?;
-        }
-        Ok(program)
-    }
-
-    /// Unpacks the data folder of a standalone cluster to this place.
+    /// Unpacks the data directory of a standalone cluster.
     pub fn unpack_data(&self, into: &Path) -> Result<()> {
+        let archive = File::open(self.file("standalone.tar.zst")).context("open standalone.tar.zst")?;
+        let mut archive = StreamingDecoder::new(archive).context("read standalone.tar.zst")?;
         fs::create_dir_all(into)?;
         let mut tar = Command::new("tar")
             .args(["--extract", "--strip-components=1", "--directory"])
@@ -87,7 +60,7 @@ impl Release {
             .spawn()
             .context("run tar")?;
         let mut input = tar.stdin.take().context("input of tar")?;
-        let copied = io::copy(&mut self.unpacked("standalone.tar.zst")?, &mut input);
+        let copied = io::copy(&mut archive, &mut input);
         drop(input);
         let status = tar.wait()?;
         copied.context("unpack the data")?;
@@ -95,9 +68,9 @@ impl Release {
         Ok(())
     }
 
-    /// One of its files.
+    /// The path of one of its files.
     pub fn file(&self, name: &str) -> PathBuf {
-        self.folder.join(name)
+        Path::new(FIXTURES).join(&self.name).join(name)
     }
 
     /// One of its JSON files.
@@ -106,10 +79,65 @@ impl Release {
         let text = fs::read(&file).with_context(|| format!("read {}", file.display()))?;
         serde_json::from_slice(&text).with_context(|| format!("no JSON in {}", file.display()))
     }
+}
 
-    fn unpacked(&self, name: &str) -> Result<impl io::Read> {
-        let file = self.file(name);
-        let packed = File::open(&file).with_context(|| format!("open {}", file.display()))?;
-        StreamingDecoder::new(packed).with_context(|| format!("read {}", file.display()))
+/// The binary of the release with this commit. Reports an expected skip and returns `None` if this machine has none.
+pub fn binary(commit: &str) -> Result<Option<PathBuf>> {
+    if let Some(directory) = std::env::var_os(BINARIES_VARIABLE).filter(|value| !value.is_empty()) {
+        let archive = Path::new(REPOSITORY).join(directory).join(commit).join("flotilla.zst");
+        let binary = decompress(&archive, &build_folder()?.join("e2e-released").join(commit));
+        let context = || format!("{BINARIES_VARIABLE} is set, but {} is unusable", archive.display());
+        return binary.with_context(context).map(Some);
+    }
+    let built = build_folder()?.join("releases").join(commit).join("flotilla");
+    if built.exists() {
+        return Ok(Some(built));
+    }
+    let build = match commit {
+        PREVIOUS => "run `make test-all`, which builds it".to_owned(),
+        _ => format!("build that commit and copy its binary to {}", built.display()),
+    };
+    skip::expected(format!(
+        "no binary of release {commit}: set {BINARIES_VARIABLE} to a directory with {commit}/flotilla.zst, or {build}"
+    ));
+    Ok(None)
+}
+
+/// Decompresses a binary into `cache` once. Its path holds a hash of the archive, so a replaced archive is decompressed again.
+fn decompress(archive: &Path, cache: &Path) -> Result<PathBuf> {
+    let compressed = fs::read(archive)?;
+    let mut hasher = DefaultHasher::new();
+    hasher.write(&compressed);
+    let directory = cache.join(format!("{:016x}", hasher.finish()));
+    let binary = directory.join("flotilla");
+    if !binary.exists() {
+        fs::create_dir_all(&directory)?;
+        // Renamed into place, so that no other test runs a partial file.
+        let mut partial = tempfile::NamedTempFile::new_in(&directory)?;
+        io::copy(&mut StreamingDecoder::new(compressed.as_slice())?, &mut partial)?;
+        fs::set_permissions(partial.path(), Permissions::from_mode(0o755))?;
+        partial.into_temp_path().persist(&binary)?;
+    }
+    Ok(binary)
+}
+
+#[cfg(test)]
+mod tests {
+    use ruzstd::encoding::{CompressionLevel, compress_to_vec};
+
+    use super::*;
+
+    #[test]
+    fn a_cached_binary_follows_its_archive() {
+        let directory = tempfile::tempdir().unwrap();
+        let (archive, cache) = (directory.path().join("flotilla.zst"), directory.path().join("cache"));
+        for content in ["one", "two", "one"] {
+            let compressed = compress_to_vec(content.as_bytes(), CompressionLevel::Uncompressed);
+            fs::write(&archive, compressed).unwrap();
+            let binary = decompress(&archive, &cache).unwrap();
+            assert_eq!(fs::read_to_string(binary).unwrap(), content);
+        }
+        fs::remove_file(&archive).unwrap();
+        assert!(decompress(&archive, &cache).is_err());
     }
 }

@@ -1,5 +1,6 @@
-//! Tests that measure times or want the whole machine: one after another, each with [`alone`] held from its first line on.
-//! All others are in `tests/together`.
+//! Tests with real processes that measure times or need the whole machine. They run one at a time: each holds [`alone`] from
+//! its first line on. `make test-all` asserts their safety and eventual progress; only `make soak` enforces their upper bounds
+//! on wall-clock time (see [`flotilla_e2e::timing`]). Tests that can share the machine are in `tests/gate` and `tests/together`.
 
 mod client_view;
 mod hostile_clients;
@@ -10,6 +11,7 @@ mod much_state;
 mod nemesis;
 mod network_cuts;
 mod queue_moves_java;
+mod requests;
 mod rolling_restart;
 mod rolling_upgrade;
 mod slow_disk;

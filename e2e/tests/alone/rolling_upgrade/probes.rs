@@ -1,12 +1,15 @@
 //! What every node must do for every client, whichever versions it and the leaders are of: looked at through each.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::consumer::Consumer;
 use flotilla_e2e::pop::{PopAsk, Popper};
-use flotilla_e2e::wait;
+use flotilla_e2e::{time_bound, wait};
+
+use crate::requests;
 
 const TOPIC: &str = "probed";
 const QUEUES: u32 = 3;
@@ -23,6 +26,8 @@ const SOON: Duration = Duration::from_secs(20);
 pub struct Probes {
     _members: Vec<Consumer>,
     rounds: i64,
+    /// The next offset of each queue.
+    ends: [i64; QUEUES as usize],
 }
 
 impl Probes {
@@ -36,6 +41,7 @@ impl Probes {
         Ok(Self {
             _members: members.collect::<Result<_>>()?,
             rounds: 0,
+            ends: [0; QUEUES as usize],
         })
     }
 
@@ -46,22 +52,27 @@ impl Probes {
         let http = cluster.http(popper);
         http.create_topic(&format!("{TOPIC}-{}", self.rounds), QUEUES)?;
         let mut client = cluster.client(sender)?;
-        client.fill(TOPIC, QUEUES, GROUP, MESSAGES, &format!("round {}", self.rounds))?;
+        let mut new = BTreeSet::new();
+        for (queue, end) in (0..).zip(&mut self.ends) {
+            let first = client.max_offset(TOPIC, queue)?;
+            ensure!(first == *end, "queue {queue} ends at {first}, not {end}");
+            for number in 0..MESSAGES {
+                let body = format!("round {} queue {queue} number {number}", self.rounds);
+                *end = requests::append(&mut client, TOPIC, queue, *end, &body)? + 1;
+            }
+            client.set_consumer_offset(GROUP, TOPIC, queue, *end - MESSAGES / 2)?;
+            new.extend((first..*end).map(|offset| (queue, offset)));
+        }
         self.rounds += 1;
         let views = (0..cluster.len()).map(|node| cluster.client(node)?.view(TOPIC, QUEUES, GROUP));
         let views = views.collect::<Result<Vec<_>>>()?;
         ensure!(views.iter().all(|view| *view == views[0]), "nodes differ: {views:?}");
         let (dump, offsets) = &views[0];
-        let end = MESSAGES * self.rounds;
-        ensure!(
-            dump.0.values().all(|queue| queue.end_offset == end),
-            "not {end}: {dump:?}"
-        );
-        ensure!(
-            offsets.iter().all(|offset| *offset == Some(end - MESSAGES / 2)),
-            "{offsets:?}"
-        );
-        self.pop(
+        let ends = dump.0.values().map(|queue| queue.end_offset);
+        ensure!(ends.eq(self.ends), "not {:?}: {dump:?}", self.ends);
+        ensure!(*offsets == self.ends.map(|end| Some(end - MESSAGES / 2)), "{offsets:?}");
+        pop(
+            &new,
             &mut Popper::over(cluster.client(popper)?),
             &mut Popper::over(cluster.client(acker)?),
         )?;
@@ -74,21 +85,24 @@ impl Probes {
             Ok(Some(()))
         })
     }
+}
 
-    /// Pops at one node what is new, and acknowledges it at another.
-    fn pop(&self, popper: &mut Popper, acker: &mut Popper) -> Result<()> {
-        let new = MESSAGES * i64::from(QUEUES);
-        let mut popped = 0;
-        wait::until("everything new is popped", SOON, || {
-            for message in popper.pop(&PopAsk::new(TOPIC, POPPERS))? {
-                let is_new = message.offset >= MESSAGES * (self.rounds - 1) && message.reconsume_times == 0;
-                ensure!(is_new, "popped again: {message:?}");
-                acker.ack(&message)?;
-                popped += 1;
-            }
-            Ok((popped >= new).then_some(()))
-        })?;
-        ensure!(popped == new, "{popped} of {new} were popped");
-        Ok(())
-    }
+/// Pops the `new` messages, given by queue and offset, at one node and acknowledges them at another.
+fn pop(new: &BTreeSet<(u32, i64)>, popper: &mut Popper, acker: &mut Popper) -> Result<()> {
+    let (mut popped, mut acked, mut has_failed) = (Vec::new(), BTreeSet::new(), false);
+    wait::until("everything new is popped", SOON, || {
+        let messages = popper.pop(&PopAsk::new(TOPIC, POPPERS));
+        for message in messages.inspect_err(|_| has_failed = true)? {
+            popped.push(message.clone());
+            acker.ack(&message).inspect_err(|_| has_failed = true)?;
+            acked.insert((message.queue, message.offset));
+        }
+        Ok(acked.is_superset(new).then_some(()))
+    })?;
+    ensure!(acked == *new, "acknowledged messages were popped again: {popped:?}");
+    // A request that fails in a stall leaves messages in flight, and they are redelivered.
+    let once = popped.len() == new.len() && popped.iter().all(|message| message.reconsume_times == 0);
+    ensure!(once || has_failed, "popped again: {popped:?}");
+    time_bound!(once, "popped again after a failed request: {popped:?}");
+    Ok(())
 }

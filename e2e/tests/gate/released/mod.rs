@@ -1,7 +1,8 @@
 //! What worked with an earlier release works with this program: it opens the data that the other wrote and finds
-//! everything in it, takes its configuration files, and has its routes and commands.
+//! everything in it, takes its configuration files, and has its routes, commands, metrics and chart values.
 
 mod api;
+mod chart;
 mod commands;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,19 +10,22 @@ use std::fs;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
-use flotilla_e2e::clock;
+use flotilla_e2e::client::{self, Client};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::command::succeeds;
 use flotilla_e2e::history::{Dump, Place};
 use flotilla_e2e::http::Http;
-use flotilla_e2e::released::Release;
-use flotilla_e2e::wait;
+use flotilla_e2e::released::{self, Release};
+use flotilla_e2e::{clock, moves, retry, time_bound, wait};
 use serde_json::json;
 
 /// When the delayed messages are due, which were sent 300 days before.
 const DUE: Duration = Duration::from_millis(1_823_850_206_535);
 const DELAYED: usize = 10;
 const DELIVERED_WITHIN: Duration = Duration::from_secs(20);
+const MOVED_WITHIN: Duration = Duration::from_secs(30);
+const EXPORTED_WITHIN: Duration = Duration::from_secs(10);
+const CHART_VALUES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../charts/flotilla/values.yaml");
 /// What was in flight when the data was written: it comes again, and its group knows that it does.
 const IN_FLIGHT: (u32, std::ops::Range<i64>) = (1, 0..5);
 
@@ -65,27 +69,69 @@ fn delayed_messages_come(cluster: &Cluster) -> Result<()> {
 
 /// The group gets every message, and of those that it had before it is told so.
 fn popping_goes_on(http: &Http, all: usize) -> Result<()> {
-    let mut again = BTreeSet::new();
-    let mut places = BTreeSet::new();
-    while places.len() < all {
-        let path = "/v1/topics/orders/receive";
-        let (status, answer) = http.post(path, &json!({ "group": "poppers", "max": 32 }))?;
-        let items = answer["items"]
-            .as_array()
-            .filter(|items| status == 200 && !items.is_empty());
-        for item in items.with_context(|| format!("{} of {all}, then {status} {answer}", places.len()))? {
-            let place = (item["queue"].as_u64(), item["offset"].as_i64());
-            ensure!(places.insert(place), "twice: {item}");
-            if item["attempts"] != 1 {
-                ensure!(item["attempts"] == 2, "{item}");
-                again.insert(place);
-            }
+    let request = json!({ "group": "poppers", "max": 32, "invisible": "1h" });
+    let (queue, offsets) = IN_FLIGHT;
+    let mut received = BTreeSet::new();
+    // A request that times out in a stall may have made messages invisible without returning them.
+    let mut has_timed_out = false;
+    while received.len() < all {
+        let receive = || {
+            let (status, response) = http.post_retrying("/v1/topics/orders/receive", &request)?;
+            has_timed_out |= status == 503;
+            Ok((status, response))
+        };
+        let (status, response) = retry::while_transient(receive, |(status, _)| *status == 503)?;
+        let items = response["items"].as_array().filter(|_| status == 200);
+        let items = items.with_context(|| format!("{} of {all}, then {status} {response}", received.len()))?;
+        if items.is_empty() {
+            ensure!(has_timed_out, "only {} of {all} were received", received.len());
+            break;
+        }
+        for item in items {
+            let offset = item["offset"].as_i64().context("an offset")?;
+            ensure!(received.insert((item["queue"].as_u64(), offset)), "twice: {item}");
+            let was_in_flight = item["queue"] == queue && offsets.contains(&offset);
+            ensure!(item["attempts"] == if was_in_flight { 2 } else { 1 }, "{item}");
         }
     }
-    let (queue, offsets) = IN_FLIGHT;
-    let in_flight = offsets.map(|offset| (Some(queue.into()), Some(offset)));
-    ensure!(again == in_flight.collect(), "in flight were {again:?}");
     Ok(())
+}
+
+/// The next message of a queue is stored at `offset`.
+fn sending_goes_on(client: &mut Client, topic: &str, queue: u32, offset: i64) -> Result<()> {
+    const BODY: &str = "one more";
+    // A retry after a stall may store a second copy, behind the first.
+    let response = client.call_idempotent(client::send_request(topic, queue.into(), BODY))?;
+    client::expect(&response, &[client::SUCCESS])?;
+    let (acked, stored) = (
+        client::number(&response, "queueOffset")?,
+        client.pull(topic, queue, offset)?,
+    );
+    let copies: Vec<_> = (offset..=acked).map(|at| (at, BODY.to_owned())).collect();
+    ensure!(
+        acked >= offset && stored == copies,
+        "{topic} {queue} goes on at {acked}, not {offset}: {stored:?}"
+    );
+    time_bound!(acked == offset, "{topic} {queue}: the send was repeated");
+    Ok(())
+}
+
+/// Moves a queue to the other Raft group.
+fn a_queue_moves(http: &Http) -> Result<()> {
+    let other = if http.owners("orders")?[0] == "g1" { "g2" } else { "g1" };
+    moves::complete(http, "orders", 0, other, MOVED_WITHIN).map(drop)
+}
+
+/// Call it last: some metrics appear only after the first request or queue move.
+fn metrics_are_exported(release: &Release, http: &Http) -> Result<()> {
+    let names: Vec<String> = serde_json::from_value(release.json("metrics.json")?)?;
+    wait::until("every released metric is exported", EXPORTED_WITHIN, || {
+        let metrics = http.metrics()?;
+        let is_missing = |name: &&String| !metrics.has(name) && !metrics.has(&format!("{name}_count"));
+        let missing: Vec<_> = names.iter().filter(is_missing).collect();
+        ensure!(missing.is_empty(), "missing: {missing:?}");
+        Ok(Some(()))
+    })
 }
 
 fn open(release: &Release) -> Result<()> {
@@ -113,11 +159,7 @@ fn open(release: &Release) -> Result<()> {
             let places = expected
                 .keys()
                 .filter(|(of, place)| of == topic && place.queue == queue);
-            let offset = client.send(topic, queue, "one more")?;
-            ensure!(
-                offset == i64::try_from(places.count())?,
-                "{topic} {queue} goes on at {offset}"
-            );
+            sending_goes_on(&mut client, topic, queue, i64::try_from(places.count())?)?;
         }
     }
     let missing = api::missing(
@@ -125,11 +167,16 @@ fn open(release: &Release) -> Result<()> {
         &cluster.http(0).get_ok("/openapi.json")?,
     );
     ensure!(missing.is_empty(), "the admin API lacks\n{}", missing.join("\n"));
+    a_queue_moves(&cluster.http(0))?;
+    // The fixtures of the first release have no list of metrics.
+    if release.name != released::FIRST {
+        metrics_are_exported(release, &cluster.http(0))?;
+    }
     Ok(())
 }
 
 #[test]
-fn data_of_earlier_releases_is_whole_and_their_routes_are_served() {
+fn data_of_earlier_releases_is_whole_and_their_routes_and_metrics_are_served() {
     for release in Release::all().expect("releases") {
         open(&release).unwrap_or_else(|error| panic!("{}: {error:#}", release.name));
     }
@@ -145,5 +192,16 @@ fn commands_and_configuration_files_of_earlier_releases_are_taken() {
             let said = succeeds(&format!("validate {file}"), "");
             assert_eq!(said, format!("{file}: valid for a {kind}\n"), "{}", release.name);
         }
+    }
+}
+
+#[test]
+fn chart_values_of_earlier_releases_still_exist() {
+    let current = fs::read_to_string(CHART_VALUES).expect("the chart's values");
+    let releases = Release::all().expect("releases");
+    // The fixtures of the first release have no chart values.
+    for release in releases.iter().filter(|release| release.name != released::FIRST) {
+        let values = fs::read_to_string(release.file("values.yaml")).expect("the released values");
+        assert_eq!(chart::missing(&values, &current), [""; 0], "{}", release.name);
     }
 }

@@ -3,37 +3,37 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use flotilla_e2e::cluster::Cluster;
-use flotilla_e2e::history;
-use flotilla_e2e::java::{Java, VERSIONS};
-use flotilla_e2e::load_run::LoadRun;
-use flotilla_e2e::progress;
-use flotilla_e2e::waits::Waits;
+
+use crate::cluster::Cluster;
+use crate::java::{Java, VERSIONS};
+use crate::load_run::LoadRun;
+use crate::waits::Waits;
+use crate::{history, progress, time_bound};
 
 /// Sent to with default retries; both lines share the consumer group of its name.
-const TOPIC: &str = "upgrade";
+pub const TOPIC: &str = "upgrade";
 const QUEUES: u32 = 6;
 /// What is seen acknowledged in each state of the cluster.
 const ACKS: u64 = 60;
 const ACKS_WITHIN: Duration = Duration::from_secs(45);
 /// As in production, 35 s and 30 s, a node serves on until clients have looked at their routes again. Without that a send may
 /// cross the end of its connection, and with 0.1.0 the client then waits until its timeout.
-pub const LEAVE_SECONDS: u64 = 2;
+pub(super) const LEAVE_SECONDS: u64 = 2;
 const ROUTES: (&str, &str) = ("routes.ms", "500");
-/// Programs beside the load: consumers in order, by tag and SQL92, requests; delays and transactions.
-const PROGRAMS: [(&str, usize); 3] = [("Ways", 0), ("Ways", 1), ("Waits", 1)];
 const SENT_WITHIN: Duration = Duration::from_secs(30);
 const JUDGED_WITHIN: Duration = Duration::from_secs(210);
 const PATIENCE_MS: &str = "150000";
 
+/// The running client processes.
 pub struct Clients {
     load: LoadRun,
     programs: Vec<(String, Waits)>,
 }
 
 impl Clients {
-    /// Starts all; returns once they send and receive.
-    pub fn start(cluster: &Cluster) -> Result<Self> {
+    /// Starts a producer and a consumer of each client version, and `programs`: [`Waits`] programs by name and index into
+    /// [`VERSIONS`]. Returns once sends are acknowledged.
+    pub fn start(cluster: &Cluster, programs: &[(&str, usize)]) -> Result<Self> {
         let java = VERSIONS.map(Java::build).into_iter().collect::<Result<Vec<_>>>()?;
         let http = cluster.http(0);
         let nodes: Vec<usize> = (0..cluster.len()).collect();
@@ -54,17 +54,18 @@ impl Clients {
         };
         let start = &start;
         let programs = std::thread::scope(|scope| {
-            let starting = PROGRAMS.map(|program| scope.spawn(move || start(program)));
+            let starting = programs.iter().map(|program| scope.spawn(move || start(*program)));
+            let starting: Vec<_> = starting.collect();
             let started = starting.into_iter().map(|one| one.join().expect("returns its errors"));
             started.collect::<Result<Vec<_>>>()
         })?;
         let clients = Self { load, programs };
-        clients.go_on()?;
+        clients.await_progress()?;
         Ok(clients)
     }
 
     /// Waits until sends of every program are acknowledged that began after this was called.
-    pub fn go_on(&self) -> Result<()> {
+    pub fn await_progress(&self) -> Result<()> {
         for load in self.load.loads() {
             load.await_more_acks(ACKS, ACKS_WITHIN)?;
         }
@@ -73,7 +74,7 @@ impl Clients {
 
     /// Lets everybody come to an end, and holds what they say against what is promised. Sends may have failed only where
     /// processes were `killed`.
-    pub fn finish(self, cluster: &Cluster, killed: bool) -> Result<usize> {
+    pub(super) fn finish(self, cluster: &Cluster, killed: bool) -> Result<usize> {
         let Self { load, mut programs } = self;
         for (_, program) in &mut programs {
             program.stop_sending()?;
@@ -81,9 +82,13 @@ impl Clients {
         let history = load.finish(cluster)?;
         let report = history::check(&history);
         let mut broken = Vec::new();
-        let copies = report.stored > report.acked + report.unknown;
-        if !report.violations.is_empty() || (!killed && (copies || report.unknown + report.failed > 0)) {
+        if !report.violations.is_empty() {
             broken.push(report.to_string());
+        }
+        // After a stall a send can fail, or be stored twice because the client retried it.
+        let mut disturbed = Vec::new();
+        if report.stored > report.acked + report.unknown || report.unknown + report.failed > 0 {
+            disturbed.push(report.to_string());
         }
         progress::line(format!(
             "{report}{} looks at consumer offsets",
@@ -92,11 +97,18 @@ impl Clients {
         for (name, program) in &programs {
             program.await_sent(SENT_WITHIN).with_context(|| name.clone())?;
             let outcome = program.outcome(JUDGED_WITHIN).with_context(|| name.clone())?;
-            if !outcome.keeps_promises() || (!killed && !outcome.is_clean()) {
+            if !outcome.keeps_promises() {
                 broken.push(format!("{name}: {outcome:?}"));
+            } else if !outcome.is_clean() {
+                disturbed.push(format!("{name}: {outcome:?}"));
             }
         }
         ensure!(broken.is_empty(), "{}", broken.join("\n"));
+        time_bound!(
+            killed || disturbed.is_empty(),
+            "sends failed or were repeated: {}",
+            disturbed.join("\n")
+        );
         Ok(report.acked)
     }
 }
