@@ -38,7 +38,7 @@ impl ControlGroup {
 impl Drop for ControlGroup {
     fn drop(&mut self) {
         // A process that was killed leaves it a moment later.
-        let _ = wait::until("an empty control group", Duration::from_secs(5), || {
+        let _ = wait::at_most("an empty control group", Duration::from_secs(5), || {
             Ok(Some(fs::remove_dir(&self.0)?))
         });
     }

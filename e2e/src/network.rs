@@ -8,7 +8,7 @@
 //! The thread that makes a network is moved to a machine of its own there, the *tester's*, and back when the network goes;
 //! threads and processes that it starts in between begin there. That machine is never cut off.
 //!
-//! Needs root and `ip` (iproute2). Without them making a network fails: a test that needs one must not pass for want of it.
+//! Needs root and `ip` (iproute2). Without them making a network fails: tests call [`available_or_skip`] first.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::host::Host;
+use crate::skip;
 
 mod slow_lines;
 
@@ -213,6 +214,18 @@ impl Drop for Network {
             let _ = std::fs::remove_dir_all(Path::new(FILES).join(namespace));
         }
     }
+}
+
+/// Whether this process can create network namespaces. If not, reports an unexpected skip.
+pub fn available_or_skip() -> bool {
+    let number = NEXT.fetch_add(1, Ordering::Relaxed);
+    let name = format!("{PREFIX}{}-{number}-probe", std::process::id());
+    let created = add_namespace(&name);
+    // If this fails, a later run removes the namespace.
+    let _ = Command::new("ip").args(["netns", "delete", &name]).output();
+    created
+        .inspect_err(|error| skip::unexpected(format!("{error:#}")))
+        .is_ok()
 }
 
 /// Namespaces whose process is gone without having removed them.

@@ -1,8 +1,9 @@
+use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use super::*;
-use crate::wait;
+use crate::{timing, wait};
 
 const PORT: u16 = 4000;
 const LIMIT: Duration = Duration::from_secs(5);
@@ -21,50 +22,59 @@ fn socket(network: &Network, machine: &str) -> UdpSocket {
     .unwrap()
 }
 
-fn passes(from: &UdpSocket, to: &UdpSocket) -> bool {
+/// Waits long for a packet that must arrive, and briefly for one that must not.
+#[track_caller]
+fn assert_passes(from: &UdpSocket, to: &UdpSocket, expected: bool) {
     from.send_to(b"x", to.local_addr().unwrap())
         .expect("the sender is not told of a cut");
-    to.set_read_timeout(Some(SILENCE)).unwrap();
-    to.recv(&mut [0]).is_ok()
+    let timeout = if expected { timing::timeout(SILENCE) } else { SILENCE };
+    to.set_read_timeout(Some(timeout)).unwrap();
+    let arrived = loop {
+        match to.recv(&mut [0]) {
+            // The process was frozen and resumed.
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            result => break result.is_ok(),
+        }
+    };
+    assert_eq!(arrived, expected, "from {from:?} to {to:?}");
+}
+
+/// For a and b, a and c, and b and c: whether packets pass from the first to the second, and back.
+#[track_caller]
+fn assert_open([a, b, c]: &[UdpSocket; 3], expected: [(bool, bool); 3]) {
+    for ((first, second), (forth, back)) in [(a, b), (a, c), (b, c)].into_iter().zip(expected) {
+        assert_passes(first, second, forth);
+        assert_passes(second, first, back);
+    }
 }
 
 #[test]
 fn cuts_drop_silently_what_they_name_and_nothing_else() {
+    if !available_or_skip() {
+        return;
+    }
     let mut network = Network::new().unwrap();
-    let [a, b, c] = ["a1", "b1", "c1"].map(|machine| {
+    let sockets = ["a1", "b1", "c1"].map(|machine| {
         network.add(machine).unwrap();
         socket(&network, machine)
     });
-    let open = |from: &UdpSocket, to: &UdpSocket| (passes(from, to), passes(to, from));
-    assert_eq!(
-        (open(&a, &b), open(&a, &c), open(&b, &c)),
-        ((true, true), (true, true), (true, true))
-    );
+    assert_open(&sockets, [(true, true), (true, true), (true, true)]);
     network.cut("a1", &["b1"], Direction::Outgoing).unwrap();
-    assert_eq!(
-        (open(&a, &b), open(&a, &c), open(&b, &c)),
-        ((false, true), (true, true), (true, true))
-    );
+    assert_open(&sockets, [(false, true), (true, true), (true, true)]);
     // What is cut already stays cut once.
     network.cut("a1", &["b1", "c1"], Direction::Both).unwrap();
-    assert_eq!(
-        (open(&a, &b), open(&a, &c), open(&b, &c)),
-        ((false, false), (false, false), (true, true))
-    );
+    assert_open(&sockets, [(false, false), (false, false), (true, true)]);
     network.heal().unwrap();
-    assert_eq!(
-        (open(&a, &b), open(&a, &c), open(&b, &c)),
-        ((true, true), (true, true), (true, true))
-    );
+    assert_open(&sockets, [(true, true), (true, true), (true, true)]);
     network.cut("c1", &["a1", "b1"], Direction::Incoming).unwrap();
-    assert_eq!(
-        (open(&a, &b), open(&a, &c), open(&b, &c)),
-        ((true, true), (false, true), (false, true))
-    );
+    assert_open(&sockets, [(true, true), (false, true), (false, true)]);
 }
 
 #[test]
 fn a_network_is_reached_by_who_made_it_and_leaves_nothing_behind() {
+    if !available_or_skip() {
+        return;
+    }
     let here = || std::fs::read_link("/proc/thread-self/ns/net").unwrap();
     let before = here();
     let mut network = Network::new().unwrap();
@@ -78,12 +88,9 @@ fn a_network_is_reached_by_who_made_it_and_leaves_nothing_behind() {
         .unwrap();
     let listing = String::from_utf8(listing.stdout).unwrap();
     assert!(listing.contains(&host.address.to_string()), "{listing}");
-    let refused = TcpStream::connect_timeout(&SocketAddr::from((host.address, PORT)), LIMIT).unwrap_err();
-    assert_eq!(
-        refused.kind(),
-        std::io::ErrorKind::ConnectionRefused,
-        "the machine is reached"
-    );
+    let refused =
+        TcpStream::connect_timeout(&SocketAddr::from((host.address, PORT)), timing::timeout(LIMIT)).unwrap_err();
+    assert_eq!(refused.kind(), ErrorKind::ConnectionRefused, "the machine is reached");
     drop(network);
     let left = || {
         let names = std::fs::read_dir(NAMESPACES)?.collect::<std::io::Result<Vec<_>>>()?;

@@ -127,7 +127,8 @@ mod tests {
         assert!(own.is_alive());
         let held = std::hint::black_box(vec![1_u8; 32 << 20]);
         assert!(own.resident_bytes().unwrap() > std::hint::black_box(&held).len() as u64);
-        assert!(own.peak_bytes().unwrap() >= own.resident_bytes().unwrap());
+        // Not compared with the resident size, which other tests of this process change between two reads.
+        assert!(own.peak_bytes().unwrap() > std::hint::black_box(&held).len() as u64);
         assert!(own.open_files().unwrap() > 2);
         assert!(Usage::started_with(Path::new("/nobody/was/started/with/this")).is_err());
     }

@@ -1,6 +1,8 @@
 //! What applications on official Java clients notice when a node is killed: a pause and not one error if they do not talk
 //! to it, whatever it leads; at most the plain send under way fails if they do.
 //!
+//! Pauses and failed sends are time bounds. Every run requires that sends are stored again after the fault.
+//!
 //! The short form tries each death with one line of clients, the long form with both.
 //! `make client-view` measures the same for longer, for a table of pauses.
 
@@ -12,6 +14,7 @@ use flotilla_e2e::cluster::{CLUSTER_NAME, Cluster};
 use flotilla_e2e::java::{Java, VERSIONS};
 use flotilla_e2e::progress;
 use flotilla_e2e::settings::sized;
+use flotilla_e2e::{time_bound, wait};
 
 use crate::alone;
 
@@ -58,6 +61,16 @@ fn name_servers(cluster: &Cluster) -> String {
     addresses.join(";")
 }
 
+/// Waits until the topic grows, as seen through this node.
+fn await_more_messages(cluster: &Cluster, node: usize) -> Result<()> {
+    let mut client = cluster.client(node)?;
+    let mut stored = || -> Result<i64> { (0..QUEUES).map(|queue| client.max_offset(TOPIC, queue)).sum() };
+    let before = stored()?;
+    wait::until("more messages are stored", ROUTE_POLL, || {
+        Ok((stored()? > before).then_some(()))
+    })
+}
+
 /// Takes a node from clients of one version and returns what they noticed.
 fn lose(version: &str, victim: Victim, fault: Fault, look_on: Duration) -> Result<Vec<KindView>> {
     let java = Java::build(version)?;
@@ -93,7 +106,7 @@ fn lose(version: &str, victim: Victim, fault: Fault, look_on: Duration) -> Resul
         let metrics = cluster.http(node).metrics()?;
         let all = metrics.get("flotilla_send_seconds_count", &[]);
         let soon = metrics.get("flotilla_send_seconds_bucket", &[("le", "2.048")]);
-        anyhow::ensure!(
+        time_bound!(
             all == soon,
             "node {node} answered a send late: {soon:?} of {all:?} within 2 s"
         );
@@ -106,6 +119,11 @@ fn lose(version: &str, victim: Victim, fault: Fault, look_on: Duration) -> Resul
             kind.pause.as_millis(),
             kind.error
         ));
+    }
+    await_more_messages(&cluster, (killed + 1) % NODES)?;
+    if victim == Victim::Leader {
+        // No client has to wait for its next route poll.
+        view.await_success(ROUTE_POLL)?;
     }
     println!("figure: J3 nodes lost under official clients: 1");
     Ok(kinds)
@@ -121,8 +139,8 @@ fn the_death_of_a_leader_is_a_pause_and_no_error() {
     let _alone = alone();
     for version in sized(&VERSIONS[..1], &VERSIONS) {
         for kind in lose(version, Victim::Leader, Fault::Killed, LOOK_ON).expect("the run completes") {
-            assert_eq!(kind.failed, 0, "{version}: {kind:?}");
-            assert!(kind.pause < PAUSE_MAX, "{version}: {kind:?}");
+            time_bound!(kind.failed == 0, "{version}: {kind:?}");
+            time_bound!(kind.pause < PAUSE_MAX, "{version}: {kind:?}");
         }
     }
 }
@@ -135,12 +153,12 @@ fn the_death_of_their_own_node_fails_no_plain_send_but_one_under_way() {
         let sync = kinds.iter().find(|kind| kind.kind == "sync").expect("sync sends");
         // The one under way when the node dies: client 5.3.3 now and then spends its 3 s on it and tries no other node.
         // All nodes that live answered in time.
-        assert!(sync.failed <= 1, "{version}: {sync:?}");
-        assert!(
+        time_bound!(sync.failed <= 1, "{version}: {sync:?}");
+        time_bound!(
             sync.failed == 0 || sync.error.contains("call timeout"),
             "{version}: {sync:?}"
         );
-        assert!(sync.pause < PAUSE_MAX, "{version}: {sync:?}");
+        time_bound!(sync.pause < PAUSE_MAX, "{version}: {sync:?}");
     }
 }
 
@@ -153,11 +171,11 @@ fn pauses_until_all_goes_on() {
             let kinds = lose(version, victim, Fault::Killed, ROUTE_POLL).expect("the run completes");
             let gone_on = kinds.iter().filter(|kind| is_patient(kind));
             for kind in gone_on {
-                assert!(kind.pause < ROUTE_POLL, "{version}: {kind:?}");
+                time_bound!(kind.pause < ROUTE_POLL, "{version}: {kind:?}");
             }
         }
         for kind in lose(version, Victim::Home, Fault::Silent, SILENT_POLL).expect("the run completes") {
-            assert!(kind.pause < SILENT_POLL, "{version}: {kind:?}");
+            time_bound!(kind.pause < SILENT_POLL, "{version}: {kind:?}");
         }
     }
 }

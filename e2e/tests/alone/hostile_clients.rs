@@ -7,16 +7,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use bytes::BytesMut;
-use flotilla_e2e::client::{Client, pull_request, send_request};
+use flotilla_e2e::client::{Client, SUCCESS, is_transient, pull_request, send_request};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::progress;
 use flotilla_e2e::raw::Raw;
 use flotilla_e2e::resources::{self, Usage, mib};
 use flotilla_e2e::samples::median_and_most;
 use flotilla_e2e::settings::sized;
-use flotilla_e2e::wait;
+use flotilla_e2e::{skip, time_bound, timing, wait};
 
-use crate::alone;
+use crate::{alone, requests};
 
 const TOPIC: &str = "hostile-clients";
 /// A send and a pull of somebody else take no longer than this, on a machine that is busy with the rest.
@@ -39,11 +39,8 @@ fn use_beside(good: &mut Client, done: impl Fn() -> bool) -> (Duration, Duration
     let mut times = Vec::new();
     while !done() {
         let begin = Instant::now();
-        let body = format!("beside them {next}");
-        assert_eq!(good.send(TOPIC, 0, &body).expect("send"), next);
-        assert_eq!(good.pull(TOPIC, 0, next).expect("pull"), [(next, body)]);
+        next = requests::round_trip(good, TOPIC, 0, next);
         times.push(begin.elapsed());
-        next += 1;
         std::thread::sleep(PAUSE);
     }
     median_and_most(&times).unwrap_or_default()
@@ -62,7 +59,7 @@ fn clients_that_send_byte_by_byte_are_cut_off() {
     let clients: usize = sized(500, 5_000);
     let (cluster, usage) = start(1);
     if let Err(error) = resources::allow_open_files(clients as u64 + 500, Some(clients as u64 + 500)) {
-        progress::line(format!("not tested: {error:#}"));
+        skip::unexpected(format!("{error:#}"));
         return;
     }
     let before = usage.resident_bytes().expect("memory");
@@ -70,6 +67,7 @@ fn clients_that_send_byte_by_byte_are_cut_off() {
     send_request(TOPIC, 0, &b"one that takes its time"[..]).encode(&mut request);
     let port = cluster.nodes()[0].ports.remoting;
     let mut slow: Vec<Raw> = (0..clients).map(|_| Raw::connect(port).expect("connect")).collect();
+    let limit = timing::timeout(CUT_OFF_WITHIN);
     let open = AtomicU64::new(clients as u64);
     let mut good = cluster.client(0).expect("connect");
     let begin = Instant::now();
@@ -78,14 +76,14 @@ fn clients_that_send_byte_by_byte_are_cut_off() {
             for byte in &request[..] {
                 slow.retain_mut(|client| client.send(&[*byte]).unwrap_or(false));
                 open.store(slow.len() as u64, Ordering::Relaxed);
-                if slow.is_empty() || begin.elapsed() > CUT_OFF_WITHIN {
+                if slow.is_empty() || begin.elapsed() > limit {
                     return;
                 }
                 std::thread::sleep(Duration::from_secs(1));
             }
         });
         use_beside(&mut good, || {
-            open.load(Ordering::Relaxed) == 0 || begin.elapsed() > CUT_OFF_WITHIN
+            open.load(Ordering::Relaxed) == 0 || begin.elapsed() > limit
         })
     });
     let peak = usage.peak_bytes().expect("memory");
@@ -97,7 +95,7 @@ fn clients_that_send_byte_by_byte_are_cut_off() {
         mib(peak)
     ));
     assert_eq!(open.load(Ordering::Relaxed), 0, "still connected");
-    assert!(slowest <= SERVED_WITHIN, "{slowest:?}");
+    time_bound!(slowest <= SERVED_WITHIN, "another client waited for {slowest:?}");
     assert!(
         peak <= before + (64 << 20) + clients as u64 * 24 * 1024,
         "{}",
@@ -108,6 +106,7 @@ fn clients_that_send_byte_by_byte_are_cut_off() {
 
 #[test]
 fn a_flood_of_connections_keeps_nobody_from_being_served() {
+    const CONNECTIONS_MIN: u64 = 1_000;
     let _alone = alone();
     let (cluster, usage) = start(1);
     let length = Duration::from_secs(sized(4, 60));
@@ -134,7 +133,10 @@ fn a_flood_of_connections_keeps_nobody_from_being_served() {
                 }
             });
         }
-        let times = use_beside(&mut good, || begin.elapsed() > length);
+        // On a slow machine the flood lasts longer.
+        let limit = timing::timeout(length);
+        let is_enough = || made.load(Ordering::Relaxed) > CONNECTIONS_MIN;
+        let times = use_beside(&mut good, || begin.elapsed() > if is_enough() { length } else { limit });
         stop.store(true, Ordering::Relaxed);
         times
     });
@@ -143,8 +145,8 @@ fn a_flood_of_connections_keeps_nobody_from_being_served() {
         "{} connections a second for {length:?}: half of the others served in {median:?}, the slowest in {slowest:?}",
         made / length.as_secs()
     ));
-    assert!(made > 1_000, "{made} connections");
-    assert!(slowest <= SERVED_WITHIN, "{slowest:?}");
+    assert!(made > CONNECTIONS_MIN, "{made} connections");
+    time_bound!(slowest <= SERVED_WITHIN, "another client waited for {slowest:?}");
     wait::until("they are gone", KNOWN_WITHIN, || {
         Ok((connections(&cluster)? < 20).then_some(()))
     })
@@ -163,13 +165,13 @@ fn old_messages_for_thousands_cost_a_bounded_amount() {
     let clients: usize = sized(1_000, 10_000);
     let (mut cluster, _) = start(2);
     if let Err(error) = resources::allow_open_files(clients as u64 + 500, Some(clients as u64 + 500)) {
-        progress::line(format!("not tested: {error:#}"));
+        skip::unexpected(format!("{error:#}"));
         return;
     }
     let mut good = cluster.client(0).expect("connect");
     let body = "x".repeat(BODY_BYTES);
     for _ in 0..MESSAGES {
-        good.send(TOPIC, 1, &body).expect("send");
+        requests::send(&mut good, TOPIC, 1, &body).expect("send");
     }
     // What was in memory is on disk alone.
     cluster.terminate(0).expect("stop");
@@ -179,7 +181,7 @@ fn old_messages_for_thousands_cost_a_bounded_amount() {
     let before = usage.resident_bytes().expect("memory");
     let mut good = cluster.client(0).expect("connect");
     let port = cluster.nodes()[0].ports.remoting;
-    let (done, answered) = (AtomicBool::new(false), AtomicU64::new(0));
+    let (done, answered, timed_out) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
     let (median, slowest) = std::thread::scope(|scope| {
         scope.spawn(|| {
             let mut readers: Vec<Raw> = (0..clients).map(|_| Raw::connect(port).expect("connect")).collect();
@@ -191,8 +193,12 @@ fn old_messages_for_thousands_cost_a_bounded_amount() {
                         .expect("ask");
                 }
                 for reader in &mut readers {
-                    // 0: found.
-                    assert_eq!(reader.answer().expect("answer").code, 0);
+                    let response = reader.answer().expect("answer");
+                    if is_transient(&response) {
+                        timed_out.fetch_add(1, Ordering::Relaxed);
+                        continue;
+                    }
+                    assert_eq!(response.code, SUCCESS);
                     answered.fetch_add(1, Ordering::Relaxed);
                 }
             }
@@ -209,6 +215,9 @@ fn old_messages_for_thousands_cost_a_bounded_amount() {
         mib(peak)
     ));
     assert!(peak <= before + MEMORY_GROWTH_MAX, "{}", mib(peak));
+    let timed_out = timed_out.into_inner();
+    time_bound!(timed_out == 0, "{timed_out} pulls timed out");
+    assert!(answered > 0, "no pull found a message");
     println!("figure: H4 pulls of old messages by slow consumers: {answered}");
 }
 

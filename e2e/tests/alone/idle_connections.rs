@@ -10,9 +10,9 @@ use flotilla_e2e::progress;
 use flotilla_e2e::raw::Raw;
 use flotilla_e2e::resources::{self, Usage, mib};
 use flotilla_e2e::samples::median_and_most;
-use flotilla_e2e::wait;
+use flotilla_e2e::{skip, time_bound, wait};
 
-use crate::alone;
+use crate::{alone, requests};
 
 const TOPIC: &str = "idle-connections";
 /// Clients that are connected and say nothing; half of them asked something before.
@@ -35,12 +35,10 @@ const GET_ROUTE: i32 = 105;
 
 /// How long sends with their pulls take: half of them, and the slowest.
 fn served(client: &mut Client) -> (Duration, Duration) {
-    let first = client.max_offset(TOPIC, 0).expect("end of the queue");
-    let rounds = (first..first + ROUNDS).map(|offset| {
+    let mut end = client.max_offset(TOPIC, 0).expect("end of the queue");
+    let rounds = (0..ROUNDS).map(|_| {
         let begin = Instant::now();
-        let body = format!("message {offset}");
-        assert_eq!(client.send(TOPIC, 0, &body).expect("send"), offset);
-        assert_eq!(client.pull(TOPIC, 0, offset).expect("pull"), [(offset, body)]);
+        end = requests::round_trip(client, TOPIC, 0, end);
         begin.elapsed()
     });
     let rounds: Vec<Duration> = rounds.collect();
@@ -59,7 +57,7 @@ fn idle_connections_cost_little_and_slow_nobody_down() {
     resources::allow_open_files(OPEN_FILES_OF_A_SHELL, None).expect("fewer open files");
     let cluster = Cluster::start(1).expect("start");
     if let Err(error) = resources::allow_open_files(OPEN_FILES, Some(OPEN_FILES)) {
-        progress::line(format!("not tested: {error:#}"));
+        skip::unexpected(format!("{error:#}"));
         return;
     }
     let usage = Usage::of(&cluster, "n1").expect("the process");
@@ -98,9 +96,9 @@ fn idle_connections_cost_little_and_slow_nobody_down() {
         usage.open_files().expect("open files"),
     ));
     assert!(each <= BYTES_PER_CONNECTION_MAX, "{each} bytes each");
-    assert!(
+    time_bound!(
         beside.0 <= HALF_SERVED_WITHIN && beside.1 <= SERVED_WITHIN,
-        "{beside:?}"
+        "median and slowest round trip: {beside:?}"
     );
     drop(idle);
     wait::until("all are gone", KNOWN_WITHIN, || {

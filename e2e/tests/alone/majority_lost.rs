@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::http::Http;
-use flotilla_e2e::wait;
+use flotilla_e2e::{time_bound, wait};
 use serde_json::Value;
 
-use crate::alone;
+use crate::{alone, requests};
 
 const TOPIC: &str = "majority-lost";
 /// One queue on each Raft group.
@@ -74,8 +74,8 @@ fn groups_without_a_majority_take_nothing_and_the_others_go_on() {
     for queue in 0..QUEUES {
         let sent = cluster
             .client(through)
-            .and_then(|mut client| client.send(TOPIC, queue, "before"));
-        assert_eq!(sent.expect("send"), 0);
+            .and_then(|mut client| requests::append(&mut client, TOPIC, queue, 0, "before"));
+        sent.expect("send");
         must_stand.entry(queue).or_default().push("before".to_owned());
     }
     for victim in victims {
@@ -106,20 +106,25 @@ fn groups_without_a_majority_take_nothing_and_the_others_go_on() {
             let body = format!("round {round} queue {queue}");
             let mut client = cluster.client(through).expect("connect");
             let begin = Instant::now();
-            let sent = client.send(TOPIC, queue, &body);
+            let sent = match lives(queue) {
+                true => requests::send(&mut client, TOPIC, queue, &body).map(drop),
+                false => client.send(TOPIC, queue, &body).map(drop),
+            };
             let time = begin.elapsed();
             match sent {
-                Ok(_) => {
+                Ok(()) => {
                     assert!(lives(queue), "{body} was acknowledged without a majority");
-                    assert!(time < AT_ONCE, "{body} took {time:?}");
+                    time_bound!(time < AT_ONCE, "{body} took {time:?}");
                     must_stand.entry(queue).or_default().push(body);
                 }
                 Err(error) => {
                     let told = format!("{error:#}");
                     assert!(!lives(queue), "{body}: {told}");
-                    assert!(time < ANSWERED_WITHIN, "{body} took {time:?}: {told}");
-                    // Code 14: surely not stored.
-                    assert!(told.starts_with("code 14:"), "{body}: {told}");
+                    time_bound!(time < ANSWERED_WITHIN, "{body} took {time:?}: {told}");
+                    // Code 14: surely not stored. A stall can make a forwarded send time out instead.
+                    let is_refused = told.starts_with("code 14:");
+                    assert!(is_refused || told.starts_with("code 1: [UNKNOWN]"), "{body}: {told}");
+                    time_bound!(is_refused, "{body}: {told}");
                 }
             }
         }
@@ -154,9 +159,7 @@ fn groups_without_a_majority_take_nothing_and_the_others_go_on() {
         }
         let mut client = cluster.client(node).expect("connect");
         for queue in 0..QUEUES {
-            client
-                .send(TOPIC, queue, "after")
-                .expect("every queue takes messages again");
+            requests::send(&mut client, TOPIC, queue, "after").expect("every queue takes messages again");
             must_stand.entry(queue).or_default().push("after".to_owned());
         }
     }

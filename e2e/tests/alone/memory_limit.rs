@@ -6,6 +6,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use flotilla_e2e::fault;
@@ -14,7 +15,7 @@ use flotilla_e2e::process::{READY, program};
 use flotilla_e2e::progress;
 use flotilla_e2e::resources::mib;
 use flotilla_e2e::settings::sized;
-use flotilla_e2e::wait;
+use flotilla_e2e::{skip, time_bound, timing, wait};
 use serde_json::Value;
 
 use crate::alone;
@@ -24,6 +25,8 @@ const GROUPS: &str = "3";
 const BODY: &str = "4096";
 /// At least so much is read from disk, several times what fits into memory.
 const STORED_MIN: u64 = 1 << 30;
+/// The default timeout of `flotilla bench`.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 struct Running(Child);
 
@@ -40,6 +43,7 @@ fn bench(folder: &Path, name_server: &str, mode: &str, arguments: &[&str]) -> Re
     let done = Command::new(program()?)
         .args(["bench", mode, "--name-server", name_server, "--quiet", "--json"])
         .arg(&report)
+        .args(["--timeout", &timing::timeout(REQUEST_TIMEOUT).as_millis().to_string()])
         .args(arguments)
         .output()?;
     ensure!(
@@ -54,7 +58,13 @@ fn bench(folder: &Path, name_server: &str, mode: &str, arguments: &[&str]) -> Re
 fn a_small_container_is_enough_under_load_with_cold_reads() -> Result<()> {
     let _alone = alone();
     let folder = tempfile::Builder::new().prefix("flotilla-memory-").tempdir()?;
-    let group = MemoryGroup::new("node", SMALL_POD)?;
+    let group = match MemoryGroup::new("node", SMALL_POD) {
+        Ok(group) => group,
+        Err(error) => {
+            skip::unexpected(format!("{error:#}"));
+            return Ok(());
+        }
+    };
     let data = folder.path().join("data");
     let log = fs::File::create(folder.path().join("log"))?;
     let child = group
@@ -81,11 +91,17 @@ fn a_small_container_is_enough_under_load_with_cold_reads() -> Result<()> {
         "--duration",
         sized("5", "15"),
     ];
-    let mut stored = 0;
+    let (mut stored, mut last_stored) = (0, Instant::now());
     while stored < STORED_MIN {
         let sent = bench(folder.path(), &server, "send", &send)?;
-        ensure!(sent["errors"] == serde_json::json!({}), "sends failed: {sent}");
-        stored += sent["messages"].as_u64().context("messages")? * BODY.parse::<u64>()?;
+        time_bound!(sent["errors"] == serde_json::json!({}), "sends failed: {sent}");
+        ensure!(node.0.try_wait()?.is_none(), "the node ended");
+        let messages = sent["messages"].as_u64().context("messages")?;
+        if messages > 0 {
+            last_stored = Instant::now();
+        }
+        ensure!(last_stored.elapsed() < timing::HANG, "no send succeeds: {sent}");
+        stored += messages * BODY.parse::<u64>()?;
     }
     let read = std::thread::scope(|scope| {
         let read = scope.spawn(|| {
@@ -95,7 +111,8 @@ fn a_small_container_is_enough_under_load_with_cold_reads() -> Result<()> {
                 "--from-start",
                 "--stop-at-end",
                 "--duration",
-                "120",
+                // It stops at the end of the topic, so this is only a limit.
+                if timing::enforced() { "120" } else { "1200" },
                 "--warmup",
                 "0",
             ];

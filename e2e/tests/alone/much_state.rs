@@ -1,21 +1,23 @@
 //! A queue of which much is known, offsets of many thousand consumer groups and many messages in flight, moves as fast as
 //! others: its writers hardly notice, and everything that was known is known afterwards. Also if a process dies meanwhile.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use flotilla_api::remoting::codes::request::UPDATE_CONSUMER_OFFSET;
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_e2e::client::{Client, send_request};
+use flotilla_e2e::client::{Client, SUCCESS, commit_request, expect, is_transient, send_request};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::history::{self, Outcome, Place, Send};
 use flotilla_e2e::moves;
-use flotilla_e2e::pop::{PopAsk, Popped, Popper};
+use flotilla_e2e::pop::{PopAsk, Popped, Popper, popped};
 use flotilla_e2e::progress;
 use flotilla_e2e::settings::setting;
-use flotilla_e2e::traffic::Traffic;
+use flotilla_e2e::traffic::{Traffic, outcome};
+use flotilla_e2e::{retry, time_bound};
 
-use crate::alone;
+use crate::{alone, requests};
 
 const TOPIC: &str = "known";
 /// Consumer groups with an offset in the queue; their names are long.
@@ -47,46 +49,80 @@ fn offset(number: u32) -> i64 {
     i64::from(number % 1_000)
 }
 
-/// Sends many requests, a part of them at a time.
-fn send_all(client: &mut Client, requests: impl Iterator<Item = RemotingCommand>) -> Result<()> {
-    let mut asked = Vec::new();
-    let mut requests = requests.peekable();
-    while let Some(request) = requests.next() {
-        asked.push(client.ask(request)?);
-        if asked.len() == PIPELINED || requests.peek().is_none() {
-            client.succeeded(&std::mem::take(&mut asked))?;
-        }
+/// Pipelines a request for each number, and repeats those that fail in a stall. Returns the responses to all attempts.
+fn call_all(
+    client: &mut Client,
+    numbers: Range<u32>,
+    request: impl Fn(u32) -> RemotingCommand,
+) -> Result<Vec<(u32, RemotingCommand)>> {
+    let mut all = Vec::new();
+    for batch in Vec::from_iter(numbers).chunks(PIPELINED) {
+        let mut pending = batch.to_vec();
+        let attempt = || {
+            let responses = client.call_together(pending.iter().map(|number| request(*number)).collect())?;
+            for (number, response) in std::mem::take(&mut pending).into_iter().zip(responses) {
+                if is_transient(&response) {
+                    pending.push(number);
+                } else {
+                    expect(&response, &[SUCCESS])?;
+                }
+                all.push((number, response));
+            }
+            Ok(pending.len())
+        };
+        let failed = retry::while_transient(attempt, |failed| *failed > 0)?;
+        ensure!(failed == 0, "{failed} requests failed");
     }
-    Ok(())
+    Ok(all)
 }
 
-fn commit(number: u32) -> RemotingCommand {
-    RemotingCommand::request(UPDATE_CONSUMER_OFFSET)
-        .with_field("consumerGroup", name(number))
-        .with_field("topic", TOPIC)
-        .with_field("queueId", 0)
-        .with_field("commitOffset", offset(number))
+/// Sends the first messages, each with its number as the body.
+fn send_all(client: &mut Client, count: u32) -> Result<Vec<Send>> {
+    let mut sends = BTreeMap::new();
+    for (number, response) in call_all(client, 0..count, |number| send_request(TOPIC, 0, number.to_string()))? {
+        let tries_before = sends.get(&number).map_or(0, |send: &Send| send.tries_max);
+        let send = Send {
+            value: number.to_string(),
+            outcome: outcome(0, Ok(response)).0,
+            tries_max: tries_before + 1,
+            begin: 0,
+            end: 0,
+        };
+        sends.insert(number, send);
+    }
+    let was_retried = sends.values().any(|send| send.tries_max > 1);
+    for (number, send) in &sends {
+        let offset = i64::from(*number);
+        ensure!(
+            was_retried || send.outcome == Outcome::Stored(Place { queue: 0, offset }),
+            "{send:?}"
+        );
+    }
+    Ok(sends.into_values().collect())
 }
 
-/// The messages that a new consumer group has in flight.
-fn pop(popper: &mut Popper, group: &str, count: usize) -> Result<Vec<Popped>> {
+/// The messages that a new consumer group has in flight; `None` if a stall made a pop fail, so that they are not known.
+fn pop(popper: &mut Popper, group: &str, count: usize) -> Result<Option<Vec<Popped>>> {
     let ask = PopAsk {
         invisible: Duration::from_secs(600),
         ..PopAsk::new(TOPIC, group)
     };
     let mut all = Vec::new();
     while all.len() < count {
-        let popped = popper.pop(&ask)?;
-        ensure!(!popped.is_empty(), "{} messages, then none", all.len());
-        all.extend(popped);
+        let response = popper.call(ask.request())?;
+        if is_transient(&response) {
+            return Ok(None);
+        }
+        expect(&response, &[SUCCESS]).with_context(|| format!("{} messages, then none", all.len()))?;
+        all.extend(popped(&ask, &response)?);
     }
-    Ok(all)
+    Ok(Some(all))
 }
 
 /// What is known of the queue.
 struct Known {
-    /// Messages that were there first.
-    messages: i64,
+    /// The sends of the messages that were there first.
+    sends: Vec<Send>,
     groups: u32,
     /// In flight, by consumer group.
     popped: Vec<Vec<Popped>>,
@@ -102,31 +138,23 @@ impl Known {
         let in_flight = setting("STATE_IN_FLIGHT", IN_FLIGHT);
         moves::topic_in(&cluster.http(0), TOPIC, 1, "g1")?;
         let mut client = cluster.client(0)?;
-        let messages = in_flight + PIPELINED;
-        let sends = (0..messages).map(|number| send_request(TOPIC, 0, number.to_string()));
-        send_all(&mut client, sends)?;
-        send_all(&mut client, (0..groups).map(commit))?;
+        let sends = send_all(&mut client, u32::try_from(in_flight + PIPELINED)?)?;
+        call_all(&mut client, 0..groups, |number| {
+            commit_request(&name(number), TOPIC, 0, offset(number))
+        })?;
         let mut popper = Popper::over(client);
-        let popped = (0..popping).map(|number| pop(&mut popper, &format!("popping-{number}"), in_flight));
+        let mut number = 0;
+        let mut pop_as_new_group = || {
+            number += 1;
+            pop(&mut popper, &format!("popping-{number}"), in_flight)
+        };
+        let popped = (0..popping)
+            .map(|_| retry::while_transient(&mut pop_as_new_group, Option::is_none)?.context("a pop failed"));
         Ok(Self {
-            messages: i64::try_from(messages)?,
+            sends,
             groups,
             popped: popped.collect::<Result<_>>()?,
             acked: 0,
-        })
-    }
-
-    /// How the first messages were sent.
-    fn sends(&self) -> impl Iterator<Item = Send> {
-        (0..self.messages).map(|number| Send {
-            value: number.to_string(),
-            outcome: Outcome::Stored(Place {
-                queue: 0,
-                offset: number,
-            }),
-            tries_max: 1,
-            begin: 0,
-            end: 0,
         })
     }
 
@@ -159,22 +187,20 @@ fn a_queue_of_which_much_is_known_moves_with_a_short_pause() {
     let traffic = Traffic::start(&cluster, TOPIC, 1);
     for group in ["g2", "g3", "g1"] {
         let begin = Instant::now();
-        let id = moves::start(&cluster.http(0), TOPIC, 0, group).expect("a move");
-        let moved = moves::await_ended(&cluster.http(0), &[id], MOVED).expect("it ends");
+        let moved = moves::complete(&cluster.http(0), TOPIC, 0, group, MOVED).expect("the queue moves");
         let took = begin.elapsed();
         let slowest = traffic.since(begin).iter().map(|attempt| attempt.time()).max();
         progress::line(format!(
             "to {group} in {took:?}, writer pause {} ms, slowest send {slowest:?}",
-            moved[0].writer_pause_ms
+            moved.writer_pause_ms
         ));
-        assert_eq!(moved[0].state, "done", "{moved:?}");
-        let pause = Duration::from_millis(moved[0].writer_pause_ms);
-        assert!(pause < PAUSE_MAX, "{pause:?}");
+        let pause = Duration::from_millis(moved.writer_pause_ms);
+        time_bound!(pause < PAUSE_MAX, "writers paused for {pause:?}");
         known.check(&cluster).expect("all is known");
     }
     let sent = traffic.since(began);
     let refused: Vec<_> = sent.iter().filter(|attempt| !attempt.is_acked()).collect();
-    assert!(refused.is_empty(), "{refused:?}");
+    time_bound!(refused.is_empty(), "sends failed: {refused:?}");
 }
 
 /// Moves the queue while some process dies at `point`, and has it come back when it has moved.
@@ -182,7 +208,8 @@ fn die_at(cluster: &mut Cluster, traffic: &Traffic, point: &str, [from, to]: [&s
     moves::lead_apart(cluster, from, to)?;
     let begin = Instant::now();
     cluster.arm(point)?;
-    let id = moves::start(&cluster.http(0), TOPIC, 0, to)?;
+    let http = cluster.http(0);
+    let id = requests::move_until(cluster, &http, point, MOVED, || moves::start(&http, TOPIC, 0, to))?;
     let dead = cluster.await_death(point, MOVED)?;
     let living: Vec<usize> = (0..cluster.len()).filter(|node| cluster.is_running(*node)).collect();
     let moved = moves::await_ended(&cluster.http(living[0]), &[id], MOVED)?;
@@ -194,8 +221,12 @@ fn die_at(cluster: &mut Cluster, traffic: &Traffic, point: &str, [from, to]: [&s
         end - begin,
         moved[0].state
     ));
-    ensure!(moved[0].state == "done", "{moved:?}");
-    ensure!(pause < WITHOUT_WRITER, "{pause:?} without a writer");
+    let is_done = moved[0].state == "done";
+    time_bound!(is_done, "the move timed out: {moved:?}");
+    if !is_done {
+        moves::complete(&cluster.http(living[0]), TOPIC, 0, to, MOVED)?;
+    }
+    time_bound!(pause < WITHOUT_WRITER, "{pause:?} without a writer");
     cluster.launch_all()?;
     cluster.await_alike(ALIKE)
 }
@@ -215,7 +246,7 @@ fn whoever_dies_while_much_is_sent_ahead_all_of_it_arrives() {
             .expect("it moves whole");
     }
     let mut history = traffic.finish(&cluster).expect("everything is read");
-    history.sends.extend(known.sends());
+    history.sends.extend(known.sends);
     let report = history::check(&history);
     progress::line(format!("{report}"));
     assert!(report.violations.is_empty(), "{report}");

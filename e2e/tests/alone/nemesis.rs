@@ -18,7 +18,7 @@ use flotilla_e2e::network::Direction;
 use flotilla_e2e::progress;
 use flotilla_e2e::settings::setting;
 use flotilla_e2e::traffic::Traffic;
-use flotilla_e2e::wait;
+use flotilla_e2e::{time_bound, wait};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
@@ -191,7 +191,7 @@ fn run(cluster: &mut Cluster, length: Duration) -> Result<()> {
         std::thread::sleep(BETWEEN);
     }
     if faults == [Fault::BusyProcessors] {
-        ensure!(
+        time_bound!(
             cluster.terms()? == terms,
             "a leader was taken for dead while processors were busy"
         );
@@ -209,7 +209,8 @@ fn run(cluster: &mut Cluster, length: Duration) -> Result<()> {
     let report = history::check(&history);
     progress::line(format!("{counts:?}\n{report}"));
     ensure!(report.violations.is_empty(), "{report}");
-    ensure!(report.acked > 1_000 && report.stored >= report.acked, "{report}");
+    ensure!(report.stored >= report.acked, "{report}");
+    time_bound!(report.acked > 1_000, "too few sends: {report}");
     println!(
         "figure: R9 seconds under a mix of faults: {}",
         begin.elapsed().as_secs()

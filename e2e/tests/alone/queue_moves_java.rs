@@ -19,7 +19,8 @@ use flotilla_e2e::moves::{self, Moved};
 use flotilla_e2e::progress;
 use flotilla_e2e::samples::median_and_most;
 use flotilla_e2e::settings::setting;
-use flotilla_e2e::wait;
+use flotilla_e2e::{retry, time_bound, wait};
+use serde_json::{Value, json};
 
 use crate::alone;
 
@@ -94,9 +95,11 @@ fn check_members(cluster: &Cluster, groups: &BTreeSet<String>) -> Result<()> {
         ensure!((slots > 0) == groups.contains(&group), "{group} has {slots} slots");
     }
     for node in cluster.nodes() {
-        let group = node.http().get_ok(&format!("/v1/consumer-groups/{TOPIC}"))?;
-        let members = group["members"].as_array().context("members")?;
-        ensure!(members.len() == VERSIONS.len(), "{}: {group}", node.name);
+        // After an election that a stall caused, the members are incomplete for a moment.
+        let is_complete = |group: &Value| group["members"].as_array().map(Vec::len) == Some(VERSIONS.len());
+        let request = || node.http().get(&format!("/v1/consumer-groups/{TOPIC}"));
+        let (status, group) = retry::while_transient(request, |(_, group)| !is_complete(group))?;
+        ensure!(status == 200 && is_complete(&group), "{}: {status} {group}", node.name);
     }
     Ok(())
 }
@@ -106,7 +109,7 @@ fn check_load(run: &LoadRun) -> Result<()> {
     for load in run.loads() {
         load.await_more_acks(ACKS, ACKS_WITHIN)?;
         let state = load.state();
-        ensure!((state.unknown, state.failed) == (0, 0), "a send failed: {state:?}");
+        time_bound!((state.unknown, state.failed) == (0, 0), "a send failed: {state:?}");
     }
     Ok(())
 }
@@ -156,7 +159,7 @@ fn round(cluster: &Cluster, run: &LoadRun, number: usize, totals: &mut Totals) -
     check_load(run)?;
     for group in leaving {
         let path = format!("/v1/groups/{group}/reopen");
-        let (status, answer) = cluster.http(0).post(&path, &serde_json::json!({}))?;
+        let (status, answer) = cluster.http(0).post_retrying(&path, &json!({}))?;
         ensure!(status == 200, "{path}: {status} {answer}");
     }
     totals.carry_out(cluster, &format!("round {number}, back to four"), "/v1/rebalance")?;
@@ -213,11 +216,11 @@ fn a_topic_scales_out_and_in_and_clients_of_both_lines_notice_nothing() {
         totals.pauses.len()
     ));
     assert!(report.violations.is_empty(), "{report}");
-    assert_eq!((report.unknown, report.failed), (0, 0), "no send fails: {report}");
+    time_bound!((report.unknown, report.failed) == (0, 0), "sends failed: {report}");
     if rounds() >= FULL_ROUNDS {
-        assert!(median <= PAUSE_MEDIAN_MS_MAX, "median pause {median} ms");
+        time_bound!(median <= PAUSE_MEDIAN_MS_MAX, "median pause {median} ms");
     }
-    assert!(most <= PAUSE_MS_MAX, "longest pause {most} ms");
+    time_bound!(most <= PAUSE_MS_MAX, "longest pause {most} ms");
     println!(
         "figure: J4 queues moved under official clients: {}",
         totals.pauses.len()

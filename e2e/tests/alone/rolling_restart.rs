@@ -15,7 +15,7 @@ use flotilla_e2e::cluster::{Cluster, users};
 use flotilla_e2e::history::{self, Report};
 use flotilla_e2e::java::Java;
 use flotilla_e2e::load_run::LoadRun;
-use flotilla_e2e::{progress, wait};
+use flotilla_e2e::{progress, time_bound, wait};
 use serde_json::json;
 
 use crate::alone;
@@ -123,7 +123,9 @@ fn replace(cluster: &Cluster, run: &LoadRun, certificates: &Certificates, next: 
         "certificates replaced under {} connections, ended: {ended:?}",
         before.len()
     ));
-    ensure!(!before.is_empty() && ended.is_empty(), "connections ended: {ended:?}");
+    ensure!(!before.is_empty(), "no client is connected");
+    // A client closes a connection itself when a request on it times out.
+    time_bound!(ended.is_empty(), "connections ended: {ended:?}");
     Ok(())
 }
 
@@ -163,15 +165,16 @@ fn connections(cluster: &Cluster) -> Result<BTreeSet<(u16, u16)>> {
 fn let_in(cluster: &Cluster) -> Result<()> {
     let http = cluster.http(0);
     let (user, password) = SHOP;
-    let (status, answer) = http.put(&format!("/v1/users/{user}"), &json!({ "password": password }))?;
-    ensure!(status == 201, "{status} {answer}");
+    let (status, answer) = http.put_retrying(&format!("/v1/users/{user}"), &json!({ "password": password }))?;
+    ensure!(status == 201 || status == 200, "{status} {answer}");
+    time_bound!(status == 201, "an attempt that timed out created the user: {answer}");
     let allow =
         |resource: &str, actions: &[&str]| json!({ "resource": resource, "actions": actions, "decision": "allow" });
     let rules = [
         allow(&format!("Topic:{TOPIC}"), &["Pub", "Sub"]),
         allow(&format!("Group:{TOPIC}"), &["Sub"]),
     ];
-    let (status, answer) = http.put(&format!("/v1/acls/{user}"), &json!({ "rules": rules }))?;
+    let (status, answer) = http.put_retrying(&format!("/v1/acls/{user}"), &json!({ "rules": rules }))?;
     ensure!(status == 200, "{status} {answer}");
     Ok(())
 }
@@ -198,7 +201,7 @@ fn closing_a_running_cluster_fails_no_send() {
     let report = run(&mut cluster).expect("the run completes");
     progress::line(report.to_string());
     assert!(report.violations.is_empty(), "{report}");
-    assert_eq!((report.unknown, report.failed), (0, 0), "no send fails: {report}");
+    time_bound!((report.unknown, report.failed) == (0, 0), "sends failed: {report}");
     assert!(report.acked as u64 > 6 * ACKS, "{report}");
     println!(
         "figure: R5 planned restarts without a failed send: {}",

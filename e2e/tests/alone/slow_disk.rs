@@ -7,8 +7,9 @@ use flotilla_e2e::progress;
 use flotilla_e2e::resources::Usage;
 use flotilla_e2e::samples::median;
 use flotilla_e2e::slow_disk::SlowDisk;
+use flotilla_e2e::{skip, time_bound, timing};
 
-use crate::alone;
+use crate::{alone, requests};
 
 const TOPIC: &str = "slow-disk";
 /// One queue in every Raft group.
@@ -27,10 +28,10 @@ const MEASURED_FOR: Duration = Duration::from_secs(3);
 fn send_until(cluster: &Cluster, through: usize, mut done: impl FnMut() -> bool) -> Vec<Duration> {
     let mut client = cluster.client(through).expect("connect");
     let mut times = vec![Vec::new(); QUEUES as usize];
-    while !done() {
+    while times[0].is_empty() || !done() {
         for (queue, times) in (0..).zip(&mut times) {
             let begin = Instant::now();
-            client.send(TOPIC, queue, "beside a slow disk").expect("send");
+            requests::send(&mut client, TOPIC, queue, "beside a slow disk").expect("send");
             times.push(begin.elapsed());
         }
     }
@@ -59,30 +60,41 @@ fn a_node_whose_disk_is_slow_leads_no_more_until_it_is_quick_again() {
     let pid = Usage::of(&cluster, name).expect("the process").pid();
     let slow = match SlowDisk::of(pid, cluster.nodes()[victim].data(), WRITES_A_SECOND) {
         Ok(slow) => slow,
-        Err(error) => return progress::line(format!("not tested: {error:#}")),
+        Err(error) => return skip::unexpected(format!("{error:#}")),
     };
     let begin = Instant::now();
     let slowed = send_until(&cluster, through, for_a_while(begin));
     if slowed.iter().all(|median| *median < QUICK) {
-        return progress::line("not tested: the limit does not reach the files that a process has open");
+        return skip::unexpected("this kernel's I/O limit does not apply to files that a process has already opened");
     }
-    let meanwhile = send_until(&cluster, through, || !leads() || begin.elapsed() > HANDED_OVER_WITHIN);
+    let mut still_leads = true;
+    let meanwhile = send_until(&cluster, through, || {
+        still_leads = leads();
+        !still_leads || begin.elapsed() > timing::timeout(HANDED_OVER_WITHIN)
+    });
     let handed_over = begin.elapsed();
-    assert!(!leads(), "{name} still leads after {handed_over:?}");
+    assert!(!still_leads, "{name} still leads after {handed_over:?}");
     let after = send_until(&cluster, through, for_a_while(Instant::now()));
     progress::line(format!(
         "handed over after {handed_over:?}; half of the sends by queue took {usual:?} before, {meanwhile:?} until then, \
          {after:?} after"
     ));
     for (queue, owner) in owners.iter().enumerate() {
-        assert!(before[owner] == victim || meanwhile[queue] < QUICK, "{meanwhile:?}");
-        assert!(after[queue] < QUICK, "{after:?}");
+        time_bound!(
+            before[owner] == victim || meanwhile[queue] < QUICK,
+            "median sends before the handover: {meanwhile:?}"
+        );
+        time_bound!(after[queue] < QUICK, "median sends after the handover: {after:?}");
     }
 
     drop(slow);
     let begin = Instant::now();
-    send_until(&cluster, through, || is_as_before() || begin.elapsed() > BACK_WITHIN);
-    assert!(is_as_before(), "{name} does not lead again");
+    let mut is_back = false;
+    send_until(&cluster, through, || {
+        is_back = is_as_before();
+        is_back || begin.elapsed() > timing::timeout(BACK_WITHIN)
+    });
+    assert!(is_back, "{name} does not lead again");
     progress::line(format!("led again {:?} after its disk was quick", begin.elapsed()));
     println!("figure: G1 slow disks of leaders: 1");
 }

@@ -5,10 +5,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use flotilla_e2e::cluster::Shape;
-use flotilla_e2e::network::Weather;
+use flotilla_e2e::network::{self, Weather};
 use flotilla_e2e::pipeline::{Order, Pipeline};
 use flotilla_e2e::progress;
 use flotilla_e2e::settings::setting;
+use flotilla_e2e::{skip, time_bound};
 
 use crate::alone;
 
@@ -42,7 +43,10 @@ fn rate(pipelines: &[Pipeline], length: Duration) -> f64 {
 fn slow_lines_cost_no_leader_and_no_message() {
     let _alone = alone();
     if !Path::new("/dev/net/tun").exists() {
-        return progress::line("not tested: this machine has no TUN devices");
+        return skip::unexpected("this machine has no /dev/net/tun");
+    }
+    if !network::available_or_skip() {
+        return;
     }
     let length = Duration::from_secs(setting("SLOW_SECONDS", 4));
     let cluster = Shape::of(3).networked().start().expect("three nodes start");
@@ -64,14 +68,21 @@ fn slow_lines_cost_no_leader_and_no_message() {
         let after = cluster.terms().expect("terms");
         let carried = lines.end().expect("the lines carried packets all the time");
         progress::line(format!("{rate:.0} over {weather:?}: {carried:?}"));
-        assert_eq!(before, after, "leaders were taken for dead");
-        assert!(carried.passed > 10_000, "{carried:?}");
-        assert_eq!(carried.lost > 0, weather.loss > 0.0, "{carried:?}");
-        assert_eq!(carried.resets > 0, weather.resets > 0.0, "{carried:?}");
+        time_bound!(
+            before == after,
+            "leaders were taken for dead: terms {before:?}, then {after:?}"
+        );
+        // Only with many packets is it certain that some were lost or reset.
+        let is_enough = carried.passed > 10_000;
+        time_bound!(is_enough, "too few packets: {carried:?}");
+        if is_enough {
+            assert_eq!(carried.lost > 0, weather.loss > 0.0, "{carried:?}");
+            assert_eq!(carried.resets > 0, weather.resets > 0.0, "{carried:?}");
+        }
         resets += carried.resets;
     }
     let order = Order::of(pipelines, true).expect("every send is answered");
-    assert!(order.holds(), "{order}");
+    order.assert_holds();
     println!(
         "figure: G2 seconds over slow lines without an election: {}",
         3 * length.as_secs()

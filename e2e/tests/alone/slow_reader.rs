@@ -9,9 +9,9 @@ use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::progress;
 use flotilla_e2e::raw::Raw;
 use flotilla_e2e::resources::{Usage, mib};
-use flotilla_e2e::wait;
+use flotilla_e2e::{time_bound, wait};
 
-use crate::alone;
+use crate::{alone, requests};
 
 const TOPIC: &str = "slow-reader";
 /// The messages they ask for.
@@ -39,11 +39,8 @@ fn use_beside(good: &mut Client) -> (i64, Duration) {
     let (begin, mut slowest, mut next) = (Instant::now(), Duration::ZERO, first);
     while begin.elapsed() < LOOKED_AT_FOR {
         let asked = Instant::now();
-        let body = format!("beside them {next}");
-        assert_eq!(good.send(TOPIC, 1, &body).expect("send"), next);
-        assert_eq!(good.pull(TOPIC, 1, next).expect("pull"), [(next, body)]);
+        next = requests::round_trip(good, TOPIC, 1, next);
         slowest = slowest.max(asked.elapsed());
-        next += 1;
     }
     (next - first, slowest)
 }
@@ -78,7 +75,7 @@ fn do_not_read(cluster: &Cluster, messages_are: &str) {
         mib(before),
         mib(peak)
     );
-    assert!(slowest <= SERVED_WITHIN, "somebody else waited for {slowest:?}");
+    time_bound!(slowest <= SERVED_WITHIN, "somebody else waited for {slowest:?}");
 
     drop(readers);
     let kept = wait::until("the memory is given back", GIVEN_BACK_WITHIN, || {
@@ -99,8 +96,9 @@ fn clients_that_do_not_read_cost_a_bounded_amount_and_hold_up_nobody() {
     cluster.http(0).create_topic(TOPIC, 2).expect("topic");
     let mut client = cluster.client(0).expect("connect");
     let large = "x".repeat(BODY_BYTES);
-    for number in 0..MESSAGES {
-        assert_eq!(client.send(TOPIC, 0, &large).expect("send"), number);
+    let mut end = 0;
+    while end < MESSAGES {
+        end = requests::append(&mut client, TOPIC, 0, end, &large).expect("send") + 1;
     }
     do_not_read(&cluster, "in memory");
     cluster.terminate(0).expect("stop");

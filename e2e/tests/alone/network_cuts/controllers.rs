@@ -11,6 +11,7 @@ use serde_json::json;
 
 use super::figures::Figures;
 use super::scene::{HEALED, NODES, QUEUES, Scene};
+use crate::requests;
 
 /// Of each kind of cut, in the long form.
 const TRIALS: usize = 2;
@@ -45,7 +46,7 @@ fn leader_trial(scene: &Scene, topic: &str, direction: Direction, figures: &mut 
             let sent = scene
                 .cluster
                 .client(node)
-                .and_then(|mut client| client.send(topic, queue, "first"));
+                .and_then(|mut client| requests::send(&mut client, topic, queue, "first"));
             sent.unwrap_or_else(|error| panic!("{topic} {queue} at {node}: {error:#}"));
         }
     }
@@ -76,7 +77,7 @@ fn leader_trial(scene: &Scene, topic: &str, direction: Direction, figures: &mut 
 
 #[test]
 fn a_leading_controller_that_is_cut_off_is_replaced() {
-    let scene = Scene::set();
+    let Some(scene) = Scene::set() else { return };
     let mut figures = Figures::default();
     for number in 0..sized(1, TRIALS) {
         for direction in Direction::ALL {
@@ -90,7 +91,7 @@ fn a_leading_controller_that_is_cut_off_is_replaced() {
 
 #[test]
 fn nodes_that_reach_no_controller_go_on() {
-    let scene = Scene::set();
+    let Some(scene) = Scene::set() else { return };
     let mut figures = Figures::default();
     for direction in Direction::ALL {
         scene.restore_leaders();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use flotilla_e2e::progress;
+use flotilla_e2e::{progress, time_bound};
 
 use super::scene::Led;
 
@@ -53,9 +53,8 @@ impl Figures {
         self.elections.sort_unstable();
         progress::line(format!("elections that no cut explains: {:?}", self.elections));
         let median = self.elections.get(self.elections.len() / 2);
-        assert_eq!(
-            median,
-            Some(&0),
+        time_bound!(
+            median == Some(&0),
             "cuts disturb Raft groups that could go on: {:?}",
             self.elections
         );

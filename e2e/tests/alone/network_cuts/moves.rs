@@ -8,9 +8,10 @@ use flotilla_e2e::moves;
 use flotilla_e2e::network::Direction;
 use flotilla_e2e::progress;
 use flotilla_e2e::settings::setting;
-use flotilla_e2e::wait;
+use flotilla_e2e::{retry, time_bound, wait};
 
 use super::scene::{HEALED, NODES, QUEUES, Scene, TOPIC};
+use crate::requests;
 
 /// Kinds of cuts tried at each step; the first of them is another one at each.
 const KINDS_PER_STEP: usize = 1;
@@ -43,10 +44,14 @@ const KINDS: [Cut; 6] = [
 ];
 
 fn trial(scene: &Scene, point: &str, cut: Cut, queue: u32) -> Result<()> {
-    scene.restore_leaders();
+    // An election in a stall can leave one node leading every group.
+    let restore = || {
+        scene.restore_leaders();
+        scene.cluster.leaders()
+    };
+    let leaders = retry::while_transient(restore, |leaders| leaders.values().min() == leaders.values().max())?;
     let http = scene.cluster.http(0);
     let from = http.owners(TOPIC)?[queue as usize].clone();
-    let leaders = scene.cluster.leaders()?;
     let old = *leaders.get(&from).context("the old leader")?;
     let others = leaders.iter().filter(|(_, leader)| **leader != old);
     let (to, new) = others.min().context("a group led by another node")?;
@@ -58,10 +63,9 @@ fn trial(scene: &Scene, point: &str, cut: Cut, queue: u32) -> Result<()> {
     let third = (0..NODES)
         .find(|node| *node != old && node != new)
         .context("a third node")?;
-    let id = moves::start(&scene.cluster.http(third), TOPIC, queue, to)?;
-    wait::until(&format!("some process comes to {point}"), REACHED, || {
-        Ok((!scene.cluster.is_armed(point)).then_some(()))
-    })?;
+    let at_third = scene.cluster.http(third);
+    let start = || moves::start(&at_third, TOPIC, queue, to);
+    let id = requests::move_until(&scene.cluster, &at_third, point, REACHED, start)?;
     let begin = match cut {
         Cut::OldFromNew => scene.cut(old_name, &[new_name], Direction::Both),
         Cut::OldFromController => scene.cut(old_name, &[controller], Direction::Both),
@@ -76,7 +80,7 @@ fn trial(scene: &Scene, point: &str, cut: Cut, queue: u32) -> Result<()> {
     let pauses = (0..QUEUES).map(|queue| scene.traffic().pause(third, queue, begin, end));
     let pause = pauses.max().context("a lane")?;
     let state = |id: u64| -> Result<String> {
-        let document = scene.cluster.http(third).get_ok(&format!("/v1/moves/{id}"))?;
+        let document = at_third.get_ok(&format!("/v1/moves/{id}"))?;
         Ok(document["state"].as_str().unwrap_or_default().to_owned())
     };
     let meanwhile = state(id)?;
@@ -85,22 +89,22 @@ fn trial(scene: &Scene, point: &str, cut: Cut, queue: u32) -> Result<()> {
         let state = state(id)?;
         Ok((state == "done" || state == "cancelled").then_some(state))
     })?;
-    let owner = http.owners(TOPIC)?[queue as usize].clone();
-    ensure!(
-        owner == if ended == "done" { to.clone() } else { from.clone() },
-        "{ended}, yet it is in {owner}"
-    );
+    // The first node may learn of the end later than the third.
+    let expected = if ended == "done" { to } else { &from };
+    let owner = || Ok(http.owners(TOPIC)?[queue as usize].clone());
+    let owner = retry::while_transient(owner, |owner| owner != expected)?;
+    ensure!(owner == *expected, "{ended}, yet it is in {owner}");
     progress::line(format!(
         "{point}, {cut:?}: longest pause {pause:?}, {meanwhile} while cut, {ended} in the end, all served {:?} after the cut",
         healed[0]
     ));
-    ensure!(pause < WITHOUT_WRITER, "{pause:?} without a writer");
+    time_bound!(pause < WITHOUT_WRITER, "{pause:?} without a writer");
     Ok(())
 }
 
 #[test]
 fn a_move_ends_whoever_loses_sight_of_whom_at_whatever_step() {
-    let scene = Scene::set();
+    let Some(scene) = Scene::set() else { return };
     let seed = std::process::id() as usize;
     progress::line(format!("seed {seed}"));
     for (number, point) in moves::STEPS.iter().enumerate() {

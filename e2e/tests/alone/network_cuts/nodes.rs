@@ -8,6 +8,7 @@ use flotilla_e2e::network::Direction;
 use flotilla_e2e::progress;
 use flotilla_e2e::settings::sized;
 use flotilla_e2e::traffic::{Attempt, PATIENCE};
+use flotilla_e2e::{time_bound, timing};
 
 use super::figures::Figures;
 use super::scene::{ANSWERED, Led, NODES, QUEUES, Scene, TOPIC, refusals};
@@ -34,7 +35,7 @@ fn trial(scene: &Scene, victim: usize, direction: Direction, figures: &mut Figur
     }
     // A reader that must not be told what was true once is told nothing.
     for Led { queue, .. } in before.iter().filter(|led| led.leader == victim) {
-        let client = Client::connect_to(scene.cluster.remoting(victim), PATIENCE);
+        let client = Client::connect_to(scene.cluster.remoting(victim), timing::timeout(PATIENCE));
         let asked = client.expect("the client is not cut off").max_offset(TOPIC, *queue);
         assert!(
             asked.is_err(),
@@ -74,15 +75,16 @@ fn what_it_told(scene: &Scene, victim: usize, begin: Instant, end: Instant) -> V
             !attempt.is_acked(),
             "acknowledged by a node that is cut off: {attempt:?}"
         );
-        let answered = attempt.told.starts_with("code ");
-        assert!(answered && attempt.time() < ANSWERED, "{attempt:?}");
     }
+    let is_in_time = |attempt: &Attempt| attempt.told.starts_with("code ") && attempt.time() < ANSWERED;
+    let late: Vec<_> = told.iter().filter(|attempt| !is_in_time(attempt)).collect();
+    time_bound!(late.is_empty(), "no response in time: {late:?}");
     told
 }
 
 #[test]
 fn a_node_that_is_cut_off_acknowledges_nothing_and_the_others_go_on() {
-    let scene = Scene::set();
+    let Some(scene) = Scene::set() else { return };
     let mut figures = Figures::default();
     for number in 0..sized(1, TRIALS) {
         for (place, direction) in Direction::ALL.into_iter().enumerate() {

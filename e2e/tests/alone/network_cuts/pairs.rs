@@ -7,6 +7,7 @@ use flotilla_e2e::history::Outcome;
 use flotilla_e2e::network::Direction;
 use flotilla_e2e::progress;
 use flotilla_e2e::settings::sized;
+use flotilla_e2e::time_bound;
 use flotilla_e2e::traffic::Attempt;
 
 use super::figures::Figures;
@@ -95,9 +96,8 @@ fn trial(scene: &Scene, nodes: [usize; 2], direction: Direction, is_long: bool, 
             words.push(format!("{error:#}"));
         }
     }
-    for attempt in &attempts {
-        assert!(attempt.time() < ANSWERED, "{attempt:?}");
-    }
+    let late: Vec<_> = attempts.iter().filter(|attempt| attempt.time() >= ANSWERED).collect();
+    time_bound!(late.is_empty(), "no response in time: {late:?}");
     words.push(figures.add_heal(&format!("{direction:?}, pair"), scene.heal()));
     let told = refusals(&attempts);
     progress::line(format!(
@@ -109,11 +109,11 @@ fn trial(scene: &Scene, nodes: [usize; 2], direction: Direction, is_long: bool, 
 
 #[test]
 fn two_nodes_that_do_not_reach_each_other_do_not_stop_the_queues_they_lead() {
-    let scene = Scene::set();
+    let Some(scene) = Scene::set() else { return };
     let mut figures = Figures::default();
     for direction in [Direction::Both, Direction::Outgoing] {
         let seen = (0..LONG_TRIES).any(|_| trial(&scene, [0, 1], direction, true, &mut figures));
-        assert!(seen, "{direction:?}: leaders moved in {LONG_TRIES} long trials");
+        time_bound!(seen, "{direction:?}: leaders moved in {LONG_TRIES} long trials");
         for number in 1..=sized(1, TRIALS) {
             let pair = [number, (number + 1) % NODES];
             trial(&scene, pair, direction, false, &mut figures);

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::history;
-use flotilla_e2e::network::{Direction, Network};
+use flotilla_e2e::network::{self, Direction, Network};
 use flotilla_e2e::progress;
 use flotilla_e2e::traffic::{Attempt, Traffic};
-use flotilla_e2e::wait;
+use flotilla_e2e::{time_bound, timing, wait};
 use parking_lot::MutexGuard;
 
 use crate::alone;
@@ -55,9 +55,12 @@ pub struct Scene {
 }
 
 impl Scene {
-    /// Three nodes, three controllers, traffic that is served on every lane.
-    pub fn set() -> Self {
+    /// Three nodes, three controllers, traffic that is served on every lane. `None` after a reported skip.
+    pub fn set() -> Option<Self> {
         let alone = alone();
+        if !network::available_or_skip() {
+            return None;
+        }
         let cluster = Shape::of(NODES).networked().start().expect("three nodes start");
         cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
         let owners = cluster.http(0).owners(TOPIC).expect("owners");
@@ -78,7 +81,7 @@ impl Scene {
             _alone: alone,
         };
         scene.restore_leaders();
-        scene
+        Some(scene)
     }
 
     pub fn network(&self) -> &Network {
@@ -152,7 +155,7 @@ impl Scene {
     pub fn untouched(&self, node: usize, queue: u32, begin: Instant, end: Instant) -> Result<Duration> {
         let pause = self.traffic().pause(node, queue, begin, end);
         ensure!(
-            pause < UNTOUCHED,
+            pause < timing::timeout(UNTOUCHED),
             "queue {queue} through node {node}: {pause:?} without an acknowledgement"
         );
         Ok(pause)
@@ -201,7 +204,8 @@ impl Scene {
         let report = history::check(&history);
         progress::line(report.to_string());
         assert!(report.violations.is_empty(), "{report}");
-        assert!(report.acked > 1_000 && report.stored >= report.acked, "{report}");
+        assert!(report.stored >= report.acked, "{report}");
+        time_bound!(report.acked > 1_000, "too few sends: {report}");
         println!("figure: R11 acknowledged messages checked: {}", report.acked);
     }
 }
