@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"time"
 
 	"github.com/apache/rocketmq-client-go/v2"
 	"github.com/apache/rocketmq-client-go/v2/consumer"
@@ -35,6 +36,10 @@ func send(user string) (string, error) {
 			producer.WithGroupName("signed-clients"),
 			producer.WithInstanceName(fmt.Sprint("producer-", len(producers))),
 			producer.WithRetry(0),
+		}
+		// Only soak runs keep the default of 3 s, which a stalled machine exceeds.
+		if os.Getenv("FLOTILLA_TIME_BOUNDS") != "1" {
+			options = append(options, producer.WithSendMsgTimeout(time.Minute))
 		}
 		if user != "-" {
 			options = append(options, producer.WithCredentials(credentials(user)))

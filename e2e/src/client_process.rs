@@ -5,16 +5,15 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use parking_lot::Mutex;
 
-use crate::{fault, progress, wait};
+use crate::{fault, wait};
 
 /// How long a program's clients may take until they run.
 pub const STARTED_WITHIN: Duration = Duration::from_secs(60);
-const STARTS_MAX: usize = 3;
 /// Lines of a stack trace in an error: the first ones name the cause.
 const TRACE_LINES_MAX: usize = 12;
 
@@ -129,21 +128,6 @@ impl Dialogue {
             RecvTimeoutError::Timeout => self.process.silent(anyhow!("no line of the program within {limit:?}")),
         })
     }
-}
-
-/// An official client ends its program if its first request for a route fails, as it does when the machine stalls for 3 s.
-/// So a program gets several starts, unless it hangs.
-pub fn start_patiently<T>(program: &str, mut start: impl FnMut() -> Result<T>) -> Result<T> {
-    for _ in 1..STARTS_MAX {
-        let begun = Instant::now();
-        match start() {
-            Err(error) if begun.elapsed() < STARTED_WITHIN => {
-                progress::line(format!("{program} is started again: {error:#}"))
-            }
-            outcome => return outcome,
-        }
-    }
-    start()
 }
 
 #[cfg(test)]

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
-use crate::client_process::{Dialogue, STARTED_WITHIN, start_patiently};
+use crate::client_process::{Dialogue, STARTED_WITHIN};
 use crate::java::Java;
-use crate::wait;
+use crate::{timing, wait};
 
 /// A client without a success for longer does not get on.
 const QUIET_MAX: Duration = Duration::from_secs(1);
@@ -39,13 +39,9 @@ pub struct ClientView {
 impl ClientView {
     /// Starts all kinds; returns once all had successes.
     pub fn start(java: &Java, folder: &Path, properties: &[(&str, String)]) -> Result<Self> {
-        start_patiently("ClientView", || Self::launch(java, folder, properties))
-    }
-
-    fn launch(java: &Java, folder: &Path, properties: &[(&str, String)]) -> Result<Self> {
         let errors = folder.join(format!("client-view-{}.stderr", java.version));
         let program = Dialogue::spawn(&mut java.command("ClientView", folder, properties)?, &errors)?;
-        let line = program.line(STARTED_WITHIN)?;
+        let line = program.line(timing::timeout(STARTED_WITHIN))?;
         let home = line
             .strip_prefix("home ")
             .with_context(|| format!("home, not {line:?}"))?;
@@ -67,7 +63,7 @@ impl ClientView {
         self.program.tell("report")?;
         let mut kinds = Vec::new();
         loop {
-            let line = self.program.line(ANSWERED_WITHIN)?;
+            let line = self.program.line(timing::timeout(ANSWERED_WITHIN))?;
             if line == "end" {
                 return Ok(kinds);
             }
@@ -79,7 +75,7 @@ impl ClientView {
     pub fn await_success(&mut self, limit: Duration) -> Result<()> {
         wait::until("clients that get on", limit, || {
             self.program.tell("silent")?;
-            let line = self.program.line(ANSWERED_WITHIN)?;
+            let line = self.program.line(timing::timeout(ANSWERED_WITHIN))?;
             let silent = line.strip_prefix("silent ").and_then(|text| text.parse().ok());
             let silent = Duration::from_millis(silent.with_context(|| format!("a time, not {line:?}"))?);
             Ok((silent < QUIET_MAX).then_some(()))
@@ -91,7 +87,7 @@ impl ClientView {
         self.program.tell("stop")?;
         wait::until("all that was acknowledged", limit, || {
             self.program.tell("owed")?;
-            let line = self.program.line(ANSWERED_WITHIN)?;
+            let line = self.program.line(timing::timeout(ANSWERED_WITHIN))?;
             let words: Vec<&str> = line.split(' ').collect();
             let ["owed", owed, "of", all] = words[..] else {
                 anyhow::bail!("not what is owed: {line:?}");

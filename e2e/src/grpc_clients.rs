@@ -34,15 +34,18 @@ use crate::client_process::ClientProcess;
 use crate::java::Java;
 use crate::packages::{self, once, run};
 use crate::process::build_folder;
-use crate::progress;
-use crate::wait;
+use crate::{skip, timing, wait};
 
-/// For a task on a busy machine: by itself a client does not start unless it is answered within 3 s.
-pub const PATIENT: &str = "timeout=15";
 /// The version of `rocketmq-client-java`.
 const JAVA_VERSION: &str = "5.2.2";
 /// How long clients may take to finish what is under way and to take leave.
 const ENDED_WITHIN: Duration = Duration::from_secs(60);
+
+/// The `timeout` word for a task that must start on a busy machine, where the default of 3 s is too short. It stays well
+/// below [`timing::HANG`], because a call to a node that died may wait out the whole timeout.
+pub fn long_timeout() -> &'static str {
+    if timing::enforced() { "timeout=15" } else { "timeout=30" }
+}
 
 /// A language with an official client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,8 +107,7 @@ pub struct Program {
 }
 
 impl Program {
-    /// All that can be had on this machine. Others are named. A missing toolchain is an error in CI; Go modules that
-    /// the registry does not serve are none.
+    /// All that can be had on this machine. The first call reports a skip for each of the others.
     pub fn all() -> Result<Vec<Self>> {
         // Once for all tests: asking five toolchains takes seconds, also when they have nothing to do.
         static ALL: OnceLock<Result<Vec<Program>, String>> = OnceLock::new();
@@ -120,11 +122,7 @@ impl Program {
             let tool = language.tool();
             let has_tool = std::env::split_paths(&path).any(|folder| folder.join(tool).is_file());
             if !has_tool {
-                ensure!(std::env::var_os("CI").is_none(), "{tool} is missing");
-                progress::line(format!(
-                    "not tested: gRPC clients for {}, for want of {tool}",
-                    language.name()
-                ));
+                skip::unexpected(format!("the gRPC client for {} needs {tool}", language.name()));
                 continue;
             }
             if language == Language::Go && !packages::has_go_modules(&source(language))? {

@@ -12,8 +12,8 @@ use flotilla_api::remoting::frame::RemotingCommand;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
-use crate::grpc_clients::{GrpcClient, PATIENT};
-use crate::wait;
+use crate::grpc_clients::{GrpcClient, long_timeout};
+use crate::{time_bound, wait};
 
 /// Queues of every topic here.
 pub const QUEUES: u32 = 4;
@@ -33,8 +33,13 @@ pub fn topic(cluster: &Cluster, name: &str, kind: &str, raft_group: Option<&str>
     let path = format!("/v1/topics/{name}");
     let mut settings = json!({ "queues": QUEUES, "type": kind });
     let put = |settings: &Value, expected: u16| -> Result<()> {
-        let (status, answer) = cluster.http(0).put(&path, settings)?;
-        ensure!(status == expected, "PUT {path} {settings}: {status} {answer}");
+        let (status, answer) = cluster.http(0).put_retrying(&path, settings)?;
+        ensure!(
+            [200, expected].contains(&status),
+            "PUT {path} {settings}: {status} {answer}"
+        );
+        // A retry may find that the first attempt created the topic.
+        time_bound!(status == expected, "PUT {path} {settings}: {status} {answer}");
         Ok(())
     };
     let Some(raft_group) = raft_group else {
@@ -52,7 +57,7 @@ pub fn group(cluster: &Cluster, name: &str, topic: &str, settings: &Value) -> Re
     settings["groupName"] = json!(name);
     let put = RemotingCommand::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP);
     let mut client = cluster.client(0)?;
-    let answer = client.call(put.with_body(settings.to_string()))?;
+    let answer = client.call_idempotent(put.with_body(settings.to_string()))?;
     ensure!(answer.code == response::SUCCESS, "group {name}: {answer:?}");
     for queue in 0..QUEUES {
         client.set_consumer_offset(name, topic, queue, 0)?;
@@ -77,7 +82,8 @@ pub enum Kind {
 pub struct Flow {
     /// The name of its topic, its consumer group and its producer's task.
     pub name: String,
-    consumer: String,
+    /// The name of its consumer's task.
+    pub consumer: String,
     kind: Kind,
 }
 
@@ -89,7 +95,7 @@ impl Flow {
             client,
             kind,
             raft_group,
-            &format!("pause={PAUSE_MS} {PATIENT}"),
+            &format!("pause={PAUSE_MS} {}", long_timeout()),
         )
     }
 

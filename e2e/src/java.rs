@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use parking_lot::Mutex;
 
-use crate::client_process::{ClientProcess, start_patiently};
+use crate::client_process::ClientProcess;
 use crate::process::build_folder;
 use crate::progress;
 use crate::settings::setting;
@@ -153,6 +153,8 @@ impl Java {
             .output()
             .context("run java")?;
         let text = String::from_utf8_lossy(&output.stdout);
+        let missed_bounds = text.lines().filter(|line| line.starts_with("time bound missed"));
+        missed_bounds.for_each(progress::line);
         let passed = text.lines().filter(|line| line.starts_with("PASS ")).count();
         let failed: Vec<&str> = text.lines().filter(|line| line.starts_with("FAIL ")).collect();
         if !output.status.success() || !failed.is_empty() || passed == 0 {
@@ -169,10 +171,6 @@ impl Java {
 
     /// Starts the load program, which writes `history`; returns once its clients run.
     pub fn load(&self, home: &Path, history: &Path, properties: &[(&str, String)]) -> Result<Load> {
-        start_patiently("Load", || self.start_load(home, history, properties))
-    }
-
-    fn start_load(&self, home: &Path, history: &Path, properties: &[(&str, String)]) -> Result<Load> {
         let mut all = vec![("history", history.display().to_string())];
         all.extend(properties.iter().map(|(name, value)| (*name, value.clone())));
         let mut command = self.command("Load", home, &all)?;

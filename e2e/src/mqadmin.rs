@@ -7,9 +7,12 @@ use anyhow::{Context as _, Result, bail};
 
 use crate::client_process::Dialogue;
 use crate::java::Java;
+use crate::timing;
 
-/// How long a command may take unless a test says otherwise, in seconds.
-pub const SECONDS: u32 = 60;
+/// How long a command may take that ends by itself.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a request of the scene's clients may take.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the program may be silent beyond the time of a command. At its start it sends and consumes the scene's messages.
 const SILENT_MAX: Duration = Duration::from_secs(150);
 
@@ -62,6 +65,7 @@ impl Mqadmin {
         let properties = [
             ("namesrv", name_servers.to_owned()),
             ("cluster", cluster.to_owned()),
+            ("timeout.ms", timing::timeout(REQUEST_TIMEOUT).as_millis().to_string()),
             // The tool writes its logs like any client.
             ("rocketmq.client.logRoot", home.display().to_string()),
         ];
@@ -77,10 +81,11 @@ impl Mqadmin {
         })
     }
 
-    /// Runs a command with its arguments.
-    pub fn run(&mut self, seconds: u32, words: &[String]) -> Result<Run> {
+    /// Runs a command with its arguments. One that never ends by itself is interrupted after `seconds`.
+    pub fn run(&mut self, seconds: Option<u64>, words: &[String]) -> Result<Run> {
+        let seconds = seconds.unwrap_or_else(|| timing::timeout(COMMAND_TIMEOUT).as_secs());
         self.program.tell(&format!("{seconds}\t{}", words.join("\t")))?;
-        let limit = Duration::from_secs(seconds.into()) + SILENT_MAX;
+        let limit = Duration::from_secs(seconds) + SILENT_MAX;
         after(&self.program, "BEGIN", limit).with_context(|| format!("{words:?}"))?;
         let mut printed = String::new();
         loop {

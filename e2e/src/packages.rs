@@ -1,12 +1,15 @@
 //! Packages for programs in other languages, from their registries: installed once into the build folder.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::progress;
+use crate::process::build_folder;
+use crate::{progress, skip};
+
+const SCHEMATHESIS_VERSION: &str = "4.32.5";
 
 /// Installs what the file `wanted` says, unless that was done.
 pub fn once(folder: &Path, wanted: &Path, install: impl FnOnce() -> Result<()>) -> Result<()> {
@@ -35,6 +38,20 @@ pub fn npm(folder: &Path, wanted: &Path) -> Result<()> {
     })
 }
 
+/// The path of schemathesis, which tests an API against its OpenAPI document. Installs it if it is missing.
+pub fn schemathesis() -> Result<PathBuf> {
+    let folder = build_folder()?.join(format!("e2e-python/schemathesis-{SCHEMATHESIS_VERSION}"));
+    let program = folder.join("bin/schemathesis");
+    if !program.exists() {
+        progress::line(format!("installing schemathesis {SCHEMATHESIS_VERSION}"));
+        run(Command::new("python3").args(["-m", "venv"]).arg(&folder))?;
+        run(Command::new(folder.join("bin/pip"))
+            .args(["install", "--quiet", "--disable-pip-version-check", "--no-compile"])
+            .arg(format!("schemathesis=={SCHEMATHESIS_VERSION}")))?;
+    }
+    Ok(program)
+}
+
 /// Runs a command that must succeed.
 pub fn run(command: &mut Command) -> Result<()> {
     let output = command.stdin(Stdio::null()).output();
@@ -44,8 +61,8 @@ pub fn run(command: &mut Command) -> Result<()> {
     Ok(())
 }
 
-/// Whether the registry serves what a Go program needs: not all of them have every module. If not, a line says that the
-/// program is left out, and why. Any other failure, such as a wrong `go.sum`, is an error.
+/// Whether the registry serves what a Go program needs: not all of them have every module. If not, it reports an
+/// expected skip. Any other failure, such as a wrong `go.sum`, is an error.
 pub fn has_go_modules(source: &Path) -> Result<bool> {
     let mut command = Command::new("go");
     command.args(["mod", "download"]).current_dir(source);
@@ -55,7 +72,9 @@ pub fn has_go_modules(source: &Path) -> Result<bool> {
     }
     let (source, said) = (source.display(), String::from_utf8_lossy(&got.stderr));
     let reason = failed_download(&said).with_context(|| format!("go mod download in {source}:\n{said}"))?;
-    progress::line(format!("not tested: {source}, for want of its modules: {reason}"));
+    skip::expected(format!(
+        "the Go registry does not serve the modules of {source}: {reason}"
+    ));
     Ok(false)
 }
 

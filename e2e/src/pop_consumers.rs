@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::Result;
 use parking_lot::Mutex;
 
-use crate::client_process::{ClientProcess, start_patiently};
+use crate::client_process::ClientProcess;
 use crate::java::Java;
 
 /// A message as a listener got it.
@@ -38,10 +38,6 @@ pub struct PopConsumers {
 impl PopConsumers {
     /// Starts the members; returns once all run.
     pub fn start(java: &Java, home: &Path, properties: &[(&str, String)]) -> Result<Self> {
-        start_patiently("PopConsumers", || Self::launch(java, home, properties))
-    }
-
-    fn launch(java: &Java, home: &Path, properties: &[(&str, String)]) -> Result<Self> {
         let mut command = java.command("PopConsumers", home, properties)?;
         let told = Arc::new(Mutex::new(Told::default()));
         let shared = Arc::clone(&told);

@@ -1,19 +1,18 @@
 //! Official clients with credentials of all kinds: the program `SignedClients` of `e2e/java`, the one in `e2e/go`, and what they
 //! tell.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use parking_lot::Mutex;
 
 use crate::client_process::ClientProcess;
 use crate::java::Java;
 use crate::process::build_folder;
-use crate::wait;
-use crate::{packages, progress};
+use crate::{packages, skip, wait};
 
 /// How long a client may take to carry out a command.
 const DONE_WITHIN: Duration = Duration::from_secs(60);
@@ -35,12 +34,10 @@ impl SignedClients {
         Self::start(&format!("Java {}", java.version), home, command)
     }
 
-    /// Go clients, which know no TLS. `None` where there is no Go, which CI must have, and where the registry does not
-    /// serve their modules, in CI too.
-    pub fn go(home: &Path, arguments: [&str; 3]) -> Result<Option<Self>> {
+    /// Compiles the Go program. Reports a skip and returns `None` if Go or its modules are not available.
+    pub fn build_go() -> Result<Option<PathBuf>> {
         if Command::new("go").arg("version").output().is_err() {
-            ensure!(std::env::var_os("CI").is_none(), "go is missing");
-            progress::line("not tested: clients for Go, for want of go");
+            skip::unexpected("the remoting client for Go needs go");
             return Ok(None);
         }
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("go");
@@ -48,16 +45,20 @@ impl SignedClients {
             return Ok(None);
         }
         let program = build_folder()?.join("e2e-go");
-        let built = Command::new("go")
-            .args(["build", "-o"])
-            .arg(&program)
-            .current_dir(source)
-            .output()?;
-        ensure!(
-            built.status.success(),
-            "go build: {}",
-            String::from_utf8_lossy(&built.stderr)
-        );
+        packages::run(
+            Command::new("go")
+                .args(["build", "-o"])
+                .arg(&program)
+                .current_dir(source),
+        )?;
+        Ok(Some(program))
+    }
+
+    /// Go clients, which know no TLS. `None` if [`SignedClients::build_go`] skips them.
+    pub fn go(home: &Path, arguments: [&str; 3]) -> Result<Option<Self>> {
+        let Some(program) = Self::build_go()? else {
+            return Ok(None);
+        };
         let mut command = Command::new(program);
         command.args(arguments).env("HOME", home);
         Self::start("Go", home, command).map(Some)

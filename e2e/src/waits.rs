@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
 
-use crate::client_process::{Dialogue, STARTED_WITHIN, start_patiently};
+use crate::client_process::{Dialogue, STARTED_WITHIN};
 use crate::cluster::Cluster;
 use crate::java::Java;
 use crate::moves;
-use crate::progress;
+use crate::{progress, timing};
 
 /// Between two disturbances: messages come and go in each state of the cluster, and some become due amid each change.
 const UNDISTURBED: Duration = Duration::from_secs(2);
@@ -49,7 +49,7 @@ pub fn drain_and_refill(cluster: &Cluster, group: &str, limit: Duration) -> Resu
     let http = cluster.http(0);
     moves::carry_out(&http, &format!("/v1/groups/{group}/drain"), limit)?;
     sleep(UNDISTURBED);
-    let (status, answer) = http.post(&format!("/v1/groups/{group}/reopen"), &json!({}))?;
+    let (status, answer) = http.post_retrying(&format!("/v1/groups/{group}/reopen"), &json!({}))?;
     ensure!(status == 200, "reopen {group}: {status} {answer}");
     moves::carry_out(&http, "/v1/rebalance", limit)?;
     Ok(())
@@ -117,12 +117,10 @@ impl Waits {
             ("group", format!("{topic}-{}", java.version.replace('.', "-"))),
         ];
         properties.extend(further.iter().map(|(name, value)| (*name, (*value).to_owned())));
-        start_patiently(program, || {
-            let mut command = java.command(program, &home, &properties)?;
-            let run = Self(Dialogue::spawn(&mut command, &home.join("stderr"))?);
-            run.line("started", STARTED_WITHIN)?;
-            Ok(run)
-        })
+        let mut command = java.command(program, &home, &properties)?;
+        let run = Self(Dialogue::spawn(&mut command, &home.join("stderr"))?);
+        run.line("started", STARTED_WITHIN)?;
+        Ok(run)
     }
 
     /// Ends its sends, if they do not end by themselves.
@@ -163,7 +161,7 @@ impl Waits {
 
     /// The next line that begins with this word; `others` gets the lines before it.
     fn lines_until(&self, first: &str, limit: Duration, mut others: impl FnMut(&str) -> Result<()>) -> Result<String> {
-        let begin = Instant::now();
+        let (begin, limit) = (Instant::now(), timing::timeout(limit));
         loop {
             let left = limit.checked_sub(begin.elapsed());
             let line = self

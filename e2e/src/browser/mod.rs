@@ -17,10 +17,12 @@ use ureq::Agent;
 
 use crate::fault;
 use crate::settings::setting;
-use crate::wait;
+use crate::{timing, wait};
 
 /// How long one command may take: a whole page with a busy machine below it.
 const COMMAND: Duration = Duration::from_secs(60);
+/// WebDriver's default limit for one script.
+const SCRIPT: Duration = Duration::from_secs(30);
 /// How long what somebody waits for may take to be shown.
 pub const SHOWN: Duration = Duration::from_secs(60);
 /// What the line of ChromeDriver begins with that tells its port.
@@ -74,7 +76,7 @@ impl Browser {
             .with_context(|| format!("start {program}: `.ci/install test` installs it"))?;
         let output = BufReader::new(driver.stdout.take().context("its output")?);
         let config = Agent::config_builder()
-            .timeout_global(Some(COMMAND))
+            .timeout_global(Some(timing::timeout(COMMAND)))
             .http_status_as_error(false)
             .build();
         let mut browser = Self {
@@ -217,6 +219,7 @@ fn wishes() -> Value {
         options["binary"] = program.into();
     }
     json!({ "capabilities": { "alwaysMatch": {
+        "timeouts": { "script": timing::timeout(SCRIPT).as_millis() },
         "goog:chromeOptions": options,
         "goog:loggingPrefs": { "browser": "ALL" },
     } } })

@@ -21,14 +21,14 @@ use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::signature::Signer;
 use flotilla_bench::caller::Caller;
 use flotilla_e2e::admin::{owner, send};
-use flotilla_e2e::client::{CALL, Client, pull_request};
+use flotilla_e2e::client::{Client, pull_request};
 use flotilla_e2e::cluster::{ADMINS_PASSWORD, Cluster, SECRETS_KEY, Shape};
-use flotilla_e2e::grpc_clients::{GrpcClient, Language, PATIENT, Program};
+use flotilla_e2e::grpc_clients::{GrpcClient, Language, Program, long_timeout};
 use flotilla_e2e::http::Http;
 use flotilla_e2e::java::{Java, VERSIONS};
 use flotilla_e2e::signed_clients::SignedClients;
 use flotilla_e2e::transaction::{Half, half_request};
-use flotilla_e2e::{progress, wait};
+use flotilla_e2e::{progress, time_bound, timing, wait};
 use serde_json::{Value, json};
 use tokio::task::LocalSet;
 use ureq::Agent;
@@ -118,13 +118,15 @@ const FORMS: [&str; 19] = [
 ];
 
 fn put_user(http: &Http, (user, password): (&str, &str)) -> Result<()> {
-    let (status, answer) = http.put(&format!("/v1/users/{user}"), &json!({ "password": password }))?;
-    ensure!(status == 201, "{user}: {status} {answer}");
+    let (status, answer) = http.put_retrying(&format!("/v1/users/{user}"), &json!({ "password": password }))?;
+    ensure!([200, 201].contains(&status), "{user}: {status} {answer}");
+    // A retry may find that the first attempt created the user.
+    time_bound!(status == 201, "{user}: {status} {answer}");
     Ok(())
 }
 
 fn put_rules(http: &Http, (user, _): (&str, &str), rules: Value) -> Result<()> {
-    let (status, answer) = http.put(&format!("/v1/acls/{user}"), &json!({ "rules": rules }))?;
+    let (status, answer) = http.put_retrying(&format!("/v1/acls/{user}"), &json!({ "rules": rules }))?;
     ensure!(status == 200, "{user}: {status} {answer}");
     Ok(())
 }
@@ -195,7 +197,7 @@ fn request(code: i32) -> RemotingCommand {
 fn walk_codes(cluster: &Cluster, outsider: usize) -> Result<usize> {
     let half = half_request(TOPIC, 0, "undecided", "walkers");
     let half = Half::sent(&cluster.client(outsider)?.call(half)?)?;
-    let client = &mut Client::connect_to(cluster.remoting(outsider), CALL)?;
+    let client = &mut Client::stall_tolerant(cluster.remoting(outsider))?;
     let request = |code| match code {
         // It names no topic, like the requests of older clients.
         codes::END_TRANSACTION => half.end("walkers", false, false),
@@ -393,7 +395,11 @@ fn call(clients: &mut [(Language, GrpcClient)]) -> Result<()> {
             for (way, words) in ways.iter().enumerate() {
                 let task = format!("{number}-{way}");
                 let user = user.as_deref().unwrap_or_default();
-                let patient = if told == SENT { &format!(" {PATIENT}") } else { "" };
+                let patient = if told == SENT {
+                    &format!(" {}", long_timeout())
+                } else {
+                    ""
+                };
                 client.tell(&format!("send as={task} topic={CALLED}{user}{words}{patient}"))?;
                 expected.push((place, task, credentials, told == SENT));
             }
@@ -401,7 +407,8 @@ fn call(clients: &mut [(Language, GrpcClient)]) -> Result<()> {
         let [user, password] = [ANN.0, ANN.1];
         // The Python client trusts one node of two whose certificates have the same name.
         client.tell(&format!(
-            "send as=revoked topic={CALLED} user={user}:{password} count=1000 pause=250 plain=1 {PATIENT}"
+            "send as=revoked topic={CALLED} user={user}:{password} count=1000 pause=250 plain=1 {}",
+            long_timeout()
         ))?;
         expected.push((place, "revoked".to_owned(), "ann, again and again", true));
     }
@@ -503,8 +510,9 @@ fn run(cluster: &Cluster, outsider: usize) -> Result<()> {
     };
     let waiting = || total("flotilla_parked_pulls");
     let waited = waiting()?;
-    let mut client = Client::connect_to(cluster.remoting(outsider), CALL)?;
-    let mut pull = pull_request(TOPIC, 0, cluster.client(outsider)?.max_offset(TOPIC, 0)?, PATIENCE);
+    let mut client = Client::stall_tolerant(cluster.remoting(outsider))?;
+    let timeout = timing::timeout(PATIENCE);
+    let mut pull = pull_request(TOPIC, 0, cluster.client(outsider)?.max_offset(TOPIC, 0)?, timeout);
     pull.fields.set("consumerGroup", GROUP);
     signer(ANN).sign(&mut pull);
     let pull = client.ask(pull)?;
@@ -519,7 +527,7 @@ fn run(cluster: &Cluster, outsider: usize) -> Result<()> {
             // That pull, and this call.
             let begin = Instant::now();
             while waiting()? < waited + 2.0 {
-                ensure!(begin.elapsed() < PATIENCE, "nothing waits for a message");
+                ensure!(begin.elapsed() < timeout, "nothing waits for a message");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
             put_rules(&cluster.http(outsider), ANN, json!([]))?;
@@ -532,7 +540,7 @@ fn run(cluster: &Cluster, outsider: usize) -> Result<()> {
     ensure!(received == Code::Unauthorized, "a call that waited: {received:?}");
     let pulled = client.answer(pull)?;
     ensure!(pulled.code == response::NO_PERMISSION, "a pull that waited: {pulled:?}");
-    ensure!(
+    time_bound!(
         revoked.elapsed() < ENDED_WITHIN,
         "it ended after {:?}",
         revoked.elapsed()
@@ -555,7 +563,7 @@ fn run(cluster: &Cluster, outsider: usize) -> Result<()> {
     }
     let (status, answer) = cluster
         .http(outsider)
-        .post(&format!("/v1/topics/{TOPIC}/messages"), &json!({ "body": "late" }))?;
+        .post_retrying(&format!("/v1/topics/{TOPIC}/messages"), &json!({ "body": "late" }))?;
     ensure!(status == 200, "{status} {answer}");
     let pulls = || -> Result<f64> {
         let nodes = (0..cluster.len()).map(|node| {

@@ -12,7 +12,7 @@ use flotilla_e2e::client::{SUCCESS, expect};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::java::{Java, Load, VERSIONS};
 use flotilla_e2e::progress;
-use flotilla_e2e::wait;
+use flotilla_e2e::{time_bound, wait};
 use serde_json::Value;
 
 const TOPIC: &str = "mixed";
@@ -21,6 +21,8 @@ const GROUP: &str = "mixed";
 const ACKS: u64 = 2_000;
 /// Each waits for its answer, which takes long on a busy machine.
 const SENDERS: usize = 16;
+/// The client's default. A stall makes it repeat a send, and each attempt may be stored.
+const SEND_ATTEMPTS: u64 = 3;
 const SHARED_WITHIN: Duration = Duration::from_secs(40);
 const CONSUMED_WITHIN: Duration = Duration::from_secs(60);
 
@@ -96,8 +98,15 @@ fn run(cluster: &Cluster) -> Result<()> {
     let ends = (0..QUEUES).map(|queue| Ok(u64::try_from(client.max_offset(TOPIC, queue)?)?));
     let stored = ends.sum::<Result<u64>>()?;
     // A send that timed out may be stored.
-    let possible = sent.acked..=sent.acked + sent.unknown;
-    ensure!(possible.contains(&stored), "{stored} are stored of {sent:?}");
+    let sends = sent.acked + sent.unknown;
+    ensure!(
+        (sent.acked..=SEND_ATTEMPTS * sends).contains(&stored),
+        "{stored} are stored of {sent:?}"
+    );
+    time_bound!(
+        stored <= sends,
+        "the client repeated sends: {stored} are stored of {sent:?}"
+    );
     let all = || consumers.iter().map(|(load, _)| load.state().received).sum::<u64>();
     wait::until("everything is consumed", CONSUMED_WITHIN, || {
         Ok((all() >= stored).then_some(()))

@@ -13,9 +13,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::java::{Java, VERSIONS};
-use flotilla_e2e::progress;
 use flotilla_e2e::settings::is_full;
 use flotilla_e2e::waits::{Outcome, Waits, kill_in_turn, move_in_turn};
+use flotilla_e2e::{progress, time_bound};
 use parking_lot::Mutex;
 
 /// One cluster at a time in the long form, whose six programs fill the machine.
@@ -114,7 +114,8 @@ fn judge(runs: &Runs) -> Result<BTreeMap<String, i64>> {
     let mut sums = BTreeMap::new();
     for (program, run) in runs {
         let outcome: Outcome = run.outcome(JUDGED_WITHIN).context(program.name)?;
-        ensure!(outcome.is_clean(), "{}: {outcome:?}", program.name);
+        ensure!(outcome.keeps_promises(), "{}: {outcome:?}", program.name);
+        time_bound!(outcome.is_clean(), "{}: a send failed: {outcome:?}", program.name);
         for kind in program
             .ways
             .iter()
@@ -155,7 +156,7 @@ fn every_kind_survives_that_its_queues_move() {
     let runs = start(&cluster, 1).expect("the programs start");
     move_in_turn(&cluster, MOVED_WITHIN).expect("moved");
     let sums = judge(&runs).expect("every kind keeps its promise");
-    assert_eq!(sums["answered"], sums["asked"], "every request is answered");
-    assert_eq!(sums["failed_by_key"], 0, "sends that clients do not try again");
+    time_bound!(sums["answered"] == sums["asked"], "a request timed out: {sums:?}");
+    time_bound!(sums["failed_by_key"] == 0, "a send by key failed: {sums:?}");
     cluster.await_alike(MOVED_WITHIN).expect("replicas are alike");
 }

@@ -11,12 +11,12 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Context as _, Result, ensure};
 use flotilla_api::limits::MESSAGE_BYTES_MAX;
 use flotilla_e2e::cluster::{CLUSTER_NAME, Cluster};
-use flotilla_e2e::grpc_clients::{Got, GrpcClient, Language, PATIENT, Program};
+use flotilla_e2e::grpc_clients::{Got, GrpcClient, Language, Program, long_timeout};
 use flotilla_e2e::grpc_flows::{self, Flow, Kind, QUEUES, address, group};
 use flotilla_e2e::moves;
-use flotilla_e2e::mqadmin::{End, Mqadmin, SECONDS};
+use flotilla_e2e::mqadmin::{End, Mqadmin};
 use flotilla_e2e::progress;
-use flotilla_e2e::wait;
+use flotilla_e2e::{time_bound, timing, wait};
 use serde_json::json;
 
 use super::grpc_calls;
@@ -48,7 +48,8 @@ fn at_once<I: Send, T: Send>(
 /// Begins a task whose messages must come exactly once. A client repeats a call that times out, and the first one may have
 /// arrived too. So the timeout only ends what hangs.
 fn tell(client: &GrpcClient, task: &str) -> Result<()> {
-    client.tell(&format!("{task} timeout=60"))
+    let seconds = timing::timeout(Duration::from_secs(60)).as_secs();
+    client.tell(&format!("{task} timeout={seconds}"))
 }
 
 /// A topic for messages of this type, whose name says so.
@@ -399,7 +400,7 @@ fn beside_remoting(cluster: &Cluster, client: &GrpcClient) -> Result<()> {
         Ok((members.len() == 2 && languages.len() == 2).then_some(()))
     })?;
     let words = ["consumerConnection", "-g", "Billing"].map(str::to_owned);
-    let run = tool.run(SECONDS, &words)?;
+    let run = tool.run(None, &words)?;
     let shows_both = run.printed.contains("JAVA") && run.printed.contains("PYTHON");
     ensure!(run.end == End::Done && shows_both, "{}", run.printed);
     Ok(())
@@ -481,7 +482,7 @@ impl Load {
         let speaks_tls = [Language::Go, Language::Java].contains(&program.language);
         let trusted = speaks_tls.then(|| certificate(cluster, 0)).transpose()?;
         let client = program.start_for_failover(&home, &address(cluster, 0), trusted.as_deref())?;
-        let words = format!("pause=250 {PATIENT}");
+        let words = format!("pause=250 {}", long_timeout());
         let mut flows = Vec::new();
         for kind in [Kind::Fifo, Kind::Delay, Kind::Transaction] {
             flows.push(Flow::start_with(cluster, &client, kind, Some(raft_group), &words)?);
@@ -494,15 +495,22 @@ impl Load {
         format!("{}-busy", self.client.language.name())
     }
 
-    /// Starts the plain messages, which end after some seconds. Their clients are as impatient as they come.
+    /// Starts the plain messages, which end after some seconds. With time bounds their clients keep the default timeout.
     fn start_plain(&self, cluster: &Cluster, raft_group: &str) -> Result<()> {
         let (client, topic) = (&self.client, self.plain_topic());
         moves::topic_in(&cluster.http(0), &topic, QUEUES, raft_group)?;
         group(cluster, &topic, &topic, &json!({}))?;
         let verb = client.language.consumer();
-        client.tell(&format!("{verb} as=consumer topic={topic} group={topic}"))?;
+        let timeout = if timing::enforced() {
+            String::new()
+        } else {
+            format!(" {}", long_timeout())
+        };
+        client.tell(&format!("{verb} as=consumer topic={topic} group={topic}{timeout}"))?;
         client.await_told("consumer", "ready", 1, SOON)?;
-        client.tell(&format!("send as=producer topic={topic} count={MESSAGES} pause=60"))?;
+        client.tell(&format!(
+            "send as=producer topic={topic} count={MESSAGES} pause=60{timeout}"
+        ))?;
         client.await_told("producer", "sent", 20, SOON)
     }
 
@@ -535,7 +543,7 @@ impl Load {
 fn await_consumed(client: &GrpcClient) -> Result<usize> {
     client.await_told("producer", "done", 1, FOUND_WITHIN)?;
     let sent = sent(client, "producer");
-    ensure!(
+    time_bound!(
         sent.len() >= MESSAGES / 2,
         "only {} of {MESSAGES} were taken",
         sent.len()

@@ -7,8 +7,6 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use anyhow::ensure;
-use flotilla_e2e::client_process::start_patiently;
 use flotilla_e2e::command::succeeds;
 use flotilla_e2e::fault;
 use flotilla_e2e::grpc_clients::{Language, Program};
@@ -18,6 +16,8 @@ use flotilla_e2e::{progress, wait};
 use serde_json::Value;
 
 const READY: Duration = Duration::from_secs(60);
+/// The manual's lines run unchanged, so they keep the clients' timeout of 3 s, which a stall exceeds.
+const ATTEMPTS: usize = 3;
 
 /// The lines between marks of this kind, the first in the section.
 fn lines(manual: &str, mark: &str) -> String {
@@ -40,20 +40,22 @@ impl Drop for Standalone {
     }
 }
 
-/// What the program printed; it has to end well. The manual's lines keep the clients' limit of 3 s for a first request.
+/// What the program printed; it has to end well.
 fn output(command: &mut Command, home: &Path) -> String {
     let name = command.get_program().display().to_string();
-    let printed = start_patiently(&name, || {
-        let output = command.env("HOME", home).output()?;
-        let (out, errors) = (String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?);
-        ensure!(output.status.success(), "{out}{errors}");
-        // The Java program tries again by itself.
-        if let Some(error) = errors.lines().find(|line| line.contains("Exception")) {
-            progress::line(format!("{name} sent again: {error}"));
+    for _ in 0..ATTEMPTS {
+        let output = command.env("HOME", home).output().expect(&name);
+        let [out, errors] = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
+        if output.status.success() {
+            // The Java program tries again by itself.
+            if let Some(error) = errors.lines().find(|line| line.contains("Exception")) {
+                progress::line(format!("{name} sent again: {error}"));
+            }
+            return out;
         }
-        Ok(out)
-    });
-    printed.expect(&name)
+        progress::line(format!("{name} failed: {out}{errors}"));
+    }
+    panic!("{name} failed {ATTEMPTS} times");
 }
 
 #[test]

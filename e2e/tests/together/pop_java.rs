@@ -6,13 +6,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use flotilla_api::remoting::codes::response::SERVICE_NOT_AVAILABLE;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_e2e::client::{SUCCESS, expect, send_request};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::java::{Java, VERSIONS};
 use flotilla_e2e::moves;
 use flotilla_e2e::pop::Popper;
 use flotilla_e2e::pop_consumers::{Got, PopConsumers};
 use flotilla_e2e::progress;
-use flotilla_e2e::wait;
+use flotilla_e2e::{retry, time_bound, wait};
 
 const GROUP: &str = "java-poppers";
 const QUEUES: u32 = 2;
@@ -55,7 +58,13 @@ fn send(cluster: &Cluster, topic: &str, numbers: std::ops::Range<u32>) -> Result
             _ => 0,
         };
         let body = format!("fail-{fails}-{number}");
-        client.send(topic, number % QUEUES, &body)?;
+        let request = send_request(topic, (number % QUEUES).into(), body.clone());
+        // During an election a node refuses the send and stores nothing.
+        let is_refused = |response: &RemotingCommand| response.code == SERVICE_NOT_AVAILABLE;
+        expect(
+            &retry::while_transient(|| client.call(request.clone()), is_refused)?,
+            &[SUCCESS],
+        )?;
         sent.insert(body, fails + 1);
     }
     Ok(sent)
@@ -108,7 +117,9 @@ fn failed_messages_come_again_and_others_once() {
     let consumers = start(&cluster, topic).expect("consumers start");
     sent.extend(send(&cluster, topic, 100..400).expect("send"));
     let more = await_consumed(&consumers, &sent).expect("all consumed");
-    assert_eq!(more, 0, "nothing came twice");
+    // A stall can time out the pops and acknowledgements that are in flight.
+    assert!(more <= MEMBERS as usize * BATCH, "{more} came again");
+    time_bound!(more == 0, "{more} came again");
     let members: std::collections::BTreeSet<u32> = consumers.got().iter().map(|got| got.member).collect();
     assert!(
         members.len() > QUEUES as usize,

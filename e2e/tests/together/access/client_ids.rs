@@ -1,6 +1,7 @@
 //! A user cannot act for another's gRPC client by naming its id.
 
 use std::net::SocketAddr;
+use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use flotilla_api::grpc::{
@@ -9,6 +10,7 @@ use flotilla_api::grpc::{
 };
 use flotilla_bench::caller::Caller;
 use flotilla_e2e::cluster::{ADMINS_PASSWORD, Cluster};
+use flotilla_e2e::time_bound;
 use serde_json::json;
 
 use super::calls::{code, named, producer, receive_all, settles};
@@ -16,6 +18,8 @@ use super::{ANN, BOB, signer};
 
 /// Has one message.
 const HELD: &str = "guarded-held";
+/// After so long a node releases the messages of a client that has no stream.
+const ABSENT_SECONDS: u64 = 10;
 const GOODBYE: &str = "NotifyClientTermination";
 
 async fn caller(address: SocketAddr, client_id: &str, user: (&str, &str)) -> Result<Caller> {
@@ -63,18 +67,19 @@ pub async fn run(cluster: &Cluster, address: SocketAddr) -> Result<()> {
 
     let http = cluster.http(0);
     http.create_topic(HELD, 1)?;
-    let (status, answer) = http.post(&format!("/v1/topics/{HELD}/messages"), &json!({ "body": "held" }))?;
+    let (status, answer) = http.post_retrying(&format!("/v1/topics/{HELD}/messages"), &json!({ "body": "held" }))?;
     ensure!(status == 200, "{status} {answer}");
     let ann = caller(address, "without-stream", ANN).await?;
     let bob = caller(address, "without-stream", BOB).await?;
+    let begin = Instant::now();
     // A new group begins with the last message.
     ensure!(receive(&ann, 15).await? == Code::Ok, "no message to hold");
     code(&bob, GOODBYE, &goodbye).await?;
     let again = receive(&ann, 3).await?;
-    ensure!(
-        again == Code::MessageNotFound,
-        "after another user's goodbye: {again:?}"
-    );
+    let is_held = again == Code::MessageNotFound;
+    let may_be_released = begin.elapsed().as_secs() >= ABSENT_SECONDS;
+    ensure!(is_held || may_be_released, "after another user's goodbye: {again:?}");
+    time_bound!(is_held, "the message was released after {:?}", begin.elapsed());
     code(&ann, GOODBYE, &goodbye).await?;
     let again = receive(&ann, 15).await?;
     ensure!(again == Code::Ok, "after its own goodbye: {again:?}");

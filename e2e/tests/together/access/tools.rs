@@ -1,6 +1,7 @@
 //! `flotilla admin users`, `acls` and `token`, and what the audit topic says of them.
 
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
@@ -52,9 +53,12 @@ pub fn run(cluster: &Cluster) -> Result<()> {
     let token = admin(cluster, CID, "token --lifetime 10m")?;
     let bearer = cluster.http(1).with_token(token.trim_end());
     let is_told = |expected: u16, when: &str| -> Result<()> {
-        let (status, answer) = bearer.get(&format!("/v1/topics/{TOPIC}"))?;
-        ensure!(status == expected, "a token, {when}: {status} {answer}");
-        Ok(())
+        // A change waits only briefly for all nodes to apply it, so "at once" is a time bound.
+        wait::until(&format!("a token, {when}"), Duration::ZERO, || {
+            let (status, answer) = bearer.get(&format!("/v1/topics/{TOPIC}"))?;
+            ensure!(status == expected, "{status} {answer}");
+            Ok(Some(()))
+        })
     };
     is_told(403, "without a rule")?;
     ask("acls cid --allow Get --on Topic:guarded")?;

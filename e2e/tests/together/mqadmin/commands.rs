@@ -1,6 +1,6 @@
 //! What each command is run with, and what it has to print.
 
-use flotilla_e2e::mqadmin::{End, SECONDS};
+use flotilla_e2e::mqadmin::End;
 
 /// What a command means here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,8 +22,8 @@ pub struct Call {
     pub prints: &'static [&'static str],
     /// How it may end.
     pub end: &'static [End],
-    /// How long it is waited for.
-    pub seconds: u32,
+    /// When it is interrupted, if it does not end by itself.
+    pub seconds: Option<u64>,
 }
 
 /// A command of the tool.
@@ -49,12 +49,15 @@ const fn call(words: &'static str, prints: &'static [&'static str], end: &'stati
         words,
         prints,
         end,
-        seconds: SECONDS,
+        seconds: None,
     }
 }
 
-const fn within(seconds: u32, call: Call) -> Call {
-    Call { seconds, ..call }
+const fn within(seconds: u64, call: Call) -> Call {
+    Call {
+        seconds: Some(seconds),
+        ..call
+    }
 }
 
 const fn same(name: &'static str, note: &'static str, calls: &'static [Call]) -> Command {

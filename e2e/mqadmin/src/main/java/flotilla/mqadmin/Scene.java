@@ -3,7 +3,6 @@ package flotilla.mqadmin;
 import java.nio.charset.StandardCharsets;
 import java.util.Collections;
 import java.util.Set;
-import java.util.concurrent.Callable;
 import java.util.concurrent.ConcurrentHashMap;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
@@ -25,7 +24,7 @@ final class Scene implements AutoCloseable {
     static final String PRODUCERS = "Shop";
     private static final int MESSAGES = 40;
     /** A busy machine stalls a process for longer than the 3 s that a client waits by itself. */
-    private static final int PATIENCE_MS = 15_000;
+    private static final int TIMEOUT_MS = Integer.getInteger("timeout.ms");
 
     private final DefaultMQProducer producer = new DefaultMQProducer(PRODUCERS, true, null);
     private final DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(CONSUMERS);
@@ -34,16 +33,17 @@ final class Scene implements AutoCloseable {
     private final String described;
 
     Scene(String namesrv, String cluster) throws Exception {
-        DefaultMQAdminExt admin = new DefaultMQAdminExt();
+        DefaultMQAdminExt admin = new DefaultMQAdminExt(TIMEOUT_MS);
         admin.setNamesrvAddr(namesrv);
         admin.setInstanceName("scene-admin");
         admin.start();
-        askTwice(() -> admin.examineTopicRouteInfo(cluster));
+        // Loads classes and connects: createTopic has a short timeout of its own.
+        admin.examineTopicRouteInfo(cluster);
         admin.createTopic(cluster, TOPIC, 4, Collections.emptyMap());
         admin.shutdown();
         consumer.setNamesrvAddr(namesrv);
         consumer.setInstanceName("scene-consumer");
-        consumer.setMqClientApiTimeout(PATIENCE_MS);
+        consumer.setMqClientApiTimeout(TIMEOUT_MS);
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.subscribe(TOPIC, "*");
         consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
@@ -53,7 +53,7 @@ final class Scene implements AutoCloseable {
         consumer.start();
         broadcasting.setNamesrvAddr(namesrv);
         broadcasting.setInstanceName("scene-broadcasting");
-        broadcasting.setMqClientApiTimeout(PATIENCE_MS);
+        broadcasting.setMqClientApiTimeout(TIMEOUT_MS);
         broadcasting.setMessageModel(MessageModel.BROADCASTING);
         broadcasting.subscribe(TOPIC, "*");
         broadcasting.registerMessageListener(
@@ -61,16 +61,15 @@ final class Scene implements AutoCloseable {
         broadcasting.start();
         producer.setNamesrvAddr(namesrv);
         producer.setInstanceName("scene-producer");
-        producer.setMqClientApiTimeout(PATIENCE_MS);
-        producer.setSendMsgTimeout(PATIENCE_MS);
+        producer.setMqClientApiTimeout(TIMEOUT_MS);
+        producer.setSendMsgTimeout(TIMEOUT_MS);
         producer.start();
-        askTwice(() -> producer.fetchPublishMessageQueues(TOPIC));
         SendResult last = null;
         for (int number = 0; number < MESSAGES; number++) {
             byte[] body = ("order " + number).getBytes(StandardCharsets.UTF_8);
             last = producer.send(new Message(TOPIC, "paid", "order-" + number, body));
         }
-        long deadline = System.currentTimeMillis() + 60_000;
+        long deadline = System.currentTimeMillis() + Math.max(60_000, TIMEOUT_MS);
         while (consumed.size() < MESSAGES && System.currentTimeMillis() < deadline) {
             Thread.sleep(50);
         }
@@ -82,16 +81,6 @@ final class Scene implements AutoCloseable {
         described = String.join("\t", last.getMsgId(), last.getOffsetMsgId(),
             Integer.toString(last.getMessageQueue().getQueueId()), Long.toString(last.getQueueOffset()),
             consumer.getDefaultMQPushConsumerImpl().getmQClientFactory().getClientId());
-    }
-
-    /** A client's first request also has to load classes and connect, and may run out of time. */
-    private static void askTwice(Callable<?> nameServer) throws Exception {
-        try {
-            nameServer.call();
-        } catch (Exception first) {
-            first.printStackTrace();
-            nameServer.call();
-        }
     }
 
     /** Unique key, offset message id, queue and queue offset of the last message; the consumer's client id. */
