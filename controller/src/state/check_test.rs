@@ -1,5 +1,7 @@
 //! Each check finds what it is for, and names the object with both values.
 
+use flotilla_raft_store::contradiction::caught;
+
 use super::super::tests::Check;
 use super::*;
 use crate::metadata::Controller;
@@ -62,7 +64,8 @@ fn what_contradicts_itself_is_named() {
     for (expected, change) in BROKEN {
         let mut state = check.state.clone();
         change(&mut state);
-        let found = state.check().expect_err(expected).to_string();
+        // With debug assertions a contradiction panics.
+        let found = caught("state", || Ok(state.check()?)).expect_err(expected).to_string();
         assert!(found.contains(expected), "{found}, not {expected}");
     }
 }

@@ -643,7 +643,7 @@ fn any_commands_keep_copies_equal_and_ids_apart() {
     let mut moved = 0;
     for seed in 1..=60 {
         println!("seed {seed}");
-        let mut random = Random(seed * 0x9e37_79b9_7f4a_7c15);
+        let mut random = Random(u64::wrapping_mul(seed, 0x9e37_79b9_7f4a_7c15));
         let mut check = Check::default();
         let (mut given, mut topics) = (BTreeMap::new(), BTreeMap::new());
         for step in 0..300 {
