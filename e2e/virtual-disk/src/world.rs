@@ -175,16 +175,18 @@ impl World {
             return Err(not_found(from));
         }
         let mut change = Change::new();
-        for (path, node) in &self.written {
-            if let Ok(below) = path.strip_prefix(from) {
-                let target = if below.as_os_str().is_empty() {
-                    to.to_owned()
-                } else {
-                    to.join(below)
-                };
-                change.push((path.clone(), None));
-                change.push((target, Some(node.clone())));
-            }
+        // Paths sort by component, so everything below `from` directly follows it.
+        for (path, node) in self.written.range(from.to_owned()..) {
+            let Ok(below) = path.strip_prefix(from) else {
+                break;
+            };
+            let target = if below.as_os_str().is_empty() {
+                to.to_owned()
+            } else {
+                to.join(below)
+            };
+            change.push((path.clone(), None));
+            change.push((target, Some(node.clone())));
         }
         self.change(change);
         Ok(())
