@@ -234,7 +234,7 @@ mod tests {
     use crate::log_id::LogId;
 
     /// Only a failing test waits for so long.
-    const NEVER: Duration = Duration::from_secs(30);
+    const NEVER: Duration = Duration::from_secs(120);
 
     /// Runs a task on a runtime with one worker and a standby.
     fn with_standby<F: Future<Output = ()> + Send + 'static>(task: impl FnOnce(Standby) -> F) {
@@ -340,18 +340,25 @@ mod tests {
     #[test]
     fn the_worker_keeps_its_thread_through_short_calls() {
         with_standby(async |standby| {
-            let mut moves = 0;
-            for _ in 0..100 {
+            let (begun, mut calls, mut moves) = (Instant::now(), 0, 0);
+            while calls < 100 {
+                assert!(begun.elapsed() < NEVER, "only {calls} calls were short");
+                let called = Instant::now();
                 let caller = covered(&standby, || {
                     // As long as a quick append: a thread that was woken has time to take the worker over.
                     thread::sleep(Duration::from_micros(200));
                     thread::current().id()
                 });
                 let caller = caller.await;
+                // A busy machine may stall any call, and then the spare is meant to take over.
+                let was_short = called.elapsed() < LOOK_INTERVAL;
                 tokio::task::yield_now().await;
-                moves += usize::from(thread::current().id() != caller);
+                if was_short {
+                    calls += 1;
+                    moves += usize::from(thread::current().id() != caller);
+                }
             }
-            // A busy machine may stall any call.
+            // A spare whose watch ends during a call takes over, too.
             assert!(moves < 50, "{moves} of 100 calls");
         });
     }

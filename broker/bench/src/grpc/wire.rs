@@ -287,7 +287,8 @@ mod tests {
     use bytes::{Bytes, BytesMut};
     use clap::Parser;
     use flotilla_api::grpc::{self, SendMessageRequest, SendMessageResponse};
-    use tokio::net::TcpListener;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpListener, TcpStream};
 
     use crate::SendArgs;
     use crate::caller::received;
@@ -336,13 +337,51 @@ mod tests {
         ids.collect()
     }
 
+    /// Requests of two messages each, longer than the server's flow-control windows.
+    fn long_requests() -> SendArgs {
+        let line =
+            "bench --grpc --connections 1 --window 8 --size 50000 --batch 2 --keys --quiet --warmup 0 --duration 1";
+        Line::parse_from(line.split(' ')).args
+    }
+
+    /// Sends `requests` over one connection and waits for all responses.
+    async fn exchange(address: SocketAddr, requests: u32) -> Vec<Answered> {
+        let mut wire = Http2::new(Request::new(&long_requests()).unwrap(), 0, address);
+        let mut socket = TcpStream::connect(address).await.unwrap();
+        socket.set_nodelay(true).unwrap();
+        let (mut output, mut input, mut responses) = (Vec::new(), Vec::new(), Vec::new());
+        let mut slots = 0..requests;
+        wire.greet(&mut output);
+        while responses.len() < requests as usize {
+            while wire.has_room()
+                && let Some(slot) = slots.next()
+            {
+                wire.send(&mut output, slot, 0, 2 * u64::from(slot)).unwrap();
+            }
+            socket.write_all(&std::mem::take(&mut output)).await.unwrap();
+            assert_ne!(socket.read_buf(&mut input).await.unwrap(), 0, "the server closed");
+            let consumed = wire.receive(&input, &mut output, &mut responses).unwrap();
+            input.drain(..consumed);
+        }
+        responses
+    }
+
     #[tokio::test]
     async fn a_library_understands_requests_that_are_longer_than_its_windows() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let line =
-            "bench --grpc --connections 1 --window 8 --size 50000 --batch 2 --keys --quiet --warmup 0 --duration 1";
-        let args = Line::parse_from(line.split(' ')).args;
+        let (responses, ids) = tokio::join!(exchange(address, 40), serve(listener, 50_000));
+        let failures: Vec<i32> = responses.iter().filter_map(|response| response.failure).collect();
+        assert_eq!(failures, [i32::from(Code::TooManyRequests); 20]);
+        assert_eq!((ids.len(), ids.iter().collect::<BTreeSet<_>>().len()), (80, 80));
+    }
+
+    #[tokio::test]
+    #[ignore = "a time bound: make soak"]
+    async fn a_run_of_one_second_counts_responses_and_rejections_in_real_time() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let args = long_requests();
         let request = Request::new(&args).unwrap();
         let wire = |number, address| Http2::new(request.clone(), number, address);
         let addresses = [address];

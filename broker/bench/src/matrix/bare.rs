@@ -282,6 +282,21 @@ mod tests {
     #[test]
     fn frames_are_answered_and_every_thread_ends() {
         let folder = tempfile::tempdir().unwrap();
+        // A closed loop ends on time, so a stall can leave it without a response. A fixed rate waits for every one.
+        BareRun::of(folder.path(), Load::closed(64, 1)).unwrap();
+        let paced = Load {
+            rate: Some(200),
+            ..Load::closed(4, 64)
+        };
+        let (sample, ..) = run(folder.path(), paced).unwrap();
+        assert_eq!(sample.latency_us().len(), 200);
+        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+    }
+
+    #[test]
+    #[ignore = "a time bound: make soak"]
+    fn one_second_yields_a_latency_a_rate_and_cpu_time_in_real_time() {
+        let folder = tempfile::tempdir().unwrap();
         let bare = Bare::measure(folder.path()).unwrap();
         assert!(bare.lone_ms > 0.0 && bare.frames_per_second > 0.0, "{bare:?}");
         let many = BareRun::of(folder.path(), Load::closed(64, 1)).unwrap();
