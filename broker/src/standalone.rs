@@ -337,6 +337,10 @@ impl Options {
 }
 
 #[cfg(test)]
+#[path = "standalone_support_test.rs"]
+mod test_support;
+
+#[cfg(test)]
 #[path = "standalone_contradiction_test.rs"]
 mod contradiction_test;
 

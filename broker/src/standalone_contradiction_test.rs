@@ -1,36 +1,29 @@
 //! A replica whose state contradicts itself stops answering and says why; the others go on. What the disk has is from before: it is
 //! read once more, and if that does not help the replica starts anew from the others. If that does not help it stays closed.
 
-use std::time::Instant;
-
 use serde_json::json;
 use tokio::runtime::Runtime;
 
+use super::test_support::{Client, get, until};
 use super::*;
 use crate::replica::Replica;
 
 const GROUP: u16 = 1;
 
-/// Waits until something is so.
-fn until<T>(what: &str, look: impl Fn() -> Option<T>) -> T {
-    let deadline = Instant::now() + LEADERS_MAX;
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "{what}");
-        std::thread::sleep(LEADERS_POLL);
-    }
-}
-
-fn get(url: &str) -> (u16, String) {
-    let config = ureq::Agent::config_builder().http_status_as_error(false).build();
-    let mut answer = ureq::Agent::new_with_config(config).get(url).call().unwrap();
-    (answer.status().as_u16(), answer.body_mut().read_to_string().unwrap())
+#[test]
+fn a_replica_that_contradicts_itself_stops_and_the_others_go_on() {
+    contradict_one_replica(&Client::RETRYING);
 }
 
 #[test]
-fn a_replica_that_contradicts_itself_stops_and_the_others_go_on() {
+#[ignore = "a time bound: make soak"]
+fn no_request_fails_while_a_replica_contradicts_itself_in_real_time() {
+    contradict_one_replica(&Client {
+        retry_for: Duration::ZERO,
+    });
+}
+
+fn contradict_one_replica(client: &Client) {
     let folder = tempfile::tempdir().unwrap();
     let runtime = Runtime::new().unwrap();
     let options = Options::for_test(folder.path().join("data"), 1, 3);
@@ -44,26 +37,23 @@ fn a_replica_that_contradicts_itself_stops_and_the_others_go_on() {
         nodes.iter().find(|(broker, _)| broker.leaderships.led(GROUP).is_some())
     });
     let http = format!("http://127.0.0.1:{}", leader.1);
-    ureq::put(format!("{http}/v1/topics/T"))
-        .send_json(json!({ "queues": 1 }))
-        .unwrap();
+    client.put(&format!("{http}/v1/topics/T"), &json!({ "queues": 1 }));
+    // Returns the end of the queue.
     let send = || {
-        let message = json!({ "body": "x" });
-        ureq::post(format!("{http}/v1/topics/T/messages"))
-            .send_json(message)
-            .unwrap();
+        let receipt = client.post(&format!("{http}/v1/topics/T/messages"), &json!({ "body": "x" }));
+        receipt["offset"].as_i64().unwrap() + 1
     };
-    send();
+    let end = send();
 
     let (follower, port) = nodes.iter().find(|(_, port)| *port != leader.1).unwrap();
     let has = |end: i64| {
         let replica = follower.replicas.get(GROUP)?;
         let bounds = replica.state.queue_bounds("T", 0)?;
-        (bounds.max_offset == end).then_some(replica)
+        (bounds.max_offset >= end).then_some(replica)
     };
-    until("the follower has the message", || has(1)).state.contradict();
-    send();
-    let again = until("it is read from the disk anew", || has(2));
+    until("the follower has the message", || has(end)).state.contradict();
+    let end = send();
+    let again = until("it is read from the disk anew", || has(end));
     let first_id = again.id;
     assert!(follower.replicas.stopped().is_empty());
     drop(again);
@@ -80,9 +70,10 @@ fn a_replica_that_contradicts_itself_stops_and_the_others_go_on() {
         contradict(&replica);
         None
     });
-    let bounds = leader.0.replicas.get(GROUP).unwrap().state.queue_bounds("T", 0);
-    let end = bounds.unwrap().max_offset;
-    until("it has all messages", || has(end));
+    until("it has all messages", || {
+        let bounds = leader.0.replicas.get(GROUP).unwrap().state.queue_bounds("T", 0);
+        has(bounds.unwrap().max_offset)
+    });
 
     let reason = until("it stays closed", || {
         if let Some(replica) = follower.replicas.get(GROUP) {

@@ -4,13 +4,13 @@
 //! The records of the state are tried one by one in `machine/tests/reopen.rs`.
 
 use std::fs;
-use std::time::Instant;
 
 use flotilla_raft_store::format::{self, Format};
 use rocksdb::WriteBatch;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::runtime::Runtime;
 
+use super::test_support::{Client, get, until};
 use super::*;
 use crate::state::formats::{FRAME_KINDS, FRAMES, RECORD_KINDS};
 use crate::state::records::{Key, MEMBERSHIP};
@@ -184,22 +184,10 @@ impl Bench {
     }
 }
 
-fn get(url: &str) -> (u16, String) {
-    let config = ureq::Agent::config_builder().http_status_as_error(false).build();
-    let mut answer = ureq::Agent::new_with_config(config).get(url).call().unwrap();
-    (answer.status().as_u16(), answer.body_mut().read_to_string().unwrap())
-}
-
-fn get_json(url: &str) -> Value {
-    let (status, text) = get(url);
-    assert_eq!(status, 200, "{url}: {text}");
-    serde_json::from_str(&text).unwrap()
-}
-
-/// Reads the only message of each queue.
+/// Reads the first message of each queue.
 fn check_messages(http: &str, queues: usize) {
     for queue in 0..queues {
-        let found = get_json(&format!("{http}/v1/messages?topic=T&queue={queue}&offset=0"));
+        let found = Client::RETRYING.get(&format!("{http}/v1/messages?topic=T&queue={queue}&offset=0"));
         assert_eq!(found["tag"], format!("t{queue}"));
     }
 }
@@ -210,14 +198,12 @@ fn check_stopped(bench: &Bench, groups: usize, formats: &[Format], kept: &Path) 
     let before: Vec<_> = (1..=formats.len()).map(|number| files(&bench.group(number))).collect();
     bench.run(|cluster, http| {
         let stopped = || cluster.nodes[0].broker().replicas.stopped();
-        let until = Instant::now() + LEADERS_MAX;
-        while stopped().len() < formats.len() {
-            assert!(Instant::now() < until, "stopped: {:?}", stopped());
-            std::thread::sleep(LEADERS_POLL);
-        }
+        until("all changed replicas stop", || {
+            (stopped().len() >= formats.len()).then_some(())
+        });
         let (status, not_ready) = get(&format!("{http}/readyz"));
         assert_eq!(status, 503);
-        let shown = get_json(&format!("{http}/v1/groups"));
+        let shown = Client::RETRYING.get(&format!("{http}/v1/groups"));
         let metrics = get(&format!("{http}/metrics")).1;
         assert!(metrics.contains(&format!("flotilla_replicas_stopped {}\n", formats.len())));
         for (format, number) in formats.iter().zip(1_u16..) {
@@ -264,12 +250,10 @@ fn what_a_later_release_wrote_stops_a_replica_and_nothing_is_changed() {
     bench.run(|cluster, http| {
         bench.runtime.block_on(cluster.led(groups)).unwrap();
         let topic = json!({ "queues": groups });
-        ureq::put(format!("{http}/v1/topics/T")).send_json(topic).unwrap();
+        Client::RETRYING.put(&format!("{http}/v1/topics/T"), &topic);
         for queue in 0..groups {
             let message = json!({ "body": "x", "tag": format!("t{queue}"), "queue": queue });
-            ureq::post(format!("{http}/v1/topics/T/messages"))
-                .send_json(message)
-                .unwrap();
+            Client::RETRYING.post(&format!("{http}/v1/topics/T/messages"), &message);
         }
         check_messages(http, groups);
     });

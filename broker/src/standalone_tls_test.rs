@@ -3,7 +3,6 @@
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
-use std::time::Instant;
 
 use bytes::BytesMut;
 use flotilla_api::remoting::frame::{self, RemotingCommand};
@@ -12,17 +11,16 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
+use super::test_support::until;
 use super::*;
 use crate::config::{Tls, TlsMode};
-
-/// What a client meets for a while that knows nothing better.
-const PATIENCE: Duration = Duration::from_secs(10);
+use crate::process::timeouts::HANG;
 
 type Secret = StreamOwned<ClientConnection, TcpStream>;
 
 fn connect(port: u16) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(("127.0.0.1", port))?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(HANG))?;
     Ok(stream)
 }
 
@@ -155,11 +153,9 @@ fn each_mode_takes_its_clients_and_a_new_certificate_drops_nobody() {
     let mut kept = connect_tls(enforcing.ports().remoting, &first, "").unwrap();
     ask(&mut kept).unwrap();
     let second = write_certificate(&given(TlsMode::Enforcing));
-    let deadline = Instant::now() + 3 * PATIENCE;
-    while connect_tls(enforcing.ports().remoting, &second, "").is_err() {
-        assert!(Instant::now() < deadline, "the new certificate is not shown");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    until("the new certificate is served", || {
+        connect_tls(enforcing.ports().remoting, &second, "").ok()
+    });
     connect_tls(enforcing.ports().remoting, &first, "").unwrap_err();
     ask(&mut kept).unwrap();
 

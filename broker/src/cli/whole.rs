@@ -35,6 +35,10 @@ fn duration(text: &str) -> Result<Duration, String> {
 impl WholeArgs {
     pub(super) fn run(self, client: &AdminClient) -> anyhow::Result<Value> {
         let begun = Instant::now();
+        self.run_with_clock(client, || begun.elapsed())
+    }
+
+    fn run_with_clock(self, client: &AdminClient, mut elapsed: impl FnMut() -> Duration) -> anyhow::Result<Value> {
         // Somebody did, so there is a cluster, however silent it is now.
         let mut answered = false;
         let mut said = Vec::new();
@@ -46,7 +50,7 @@ impl WholeArgs {
                     if missing.is_empty() {
                         return Ok(cluster);
                     }
-                    if begun.elapsed() >= self.wait {
+                    if elapsed() >= self.wait {
                         bail!("{}", missing.join("\n"));
                     }
                     if missing != said {
@@ -56,11 +60,11 @@ impl WholeArgs {
                 }
                 Err(error) => {
                     answered |= !is_silence(&error);
-                    if !answered && begun.elapsed() >= SILENCE_MAX {
+                    if !answered && elapsed() >= SILENCE_MAX {
                         eprintln!("{error:#}; nobody answers, so there is nothing to lose");
                         return Ok(Value::Null);
                     }
-                    if answered && begun.elapsed() >= self.wait {
+                    if answered && elapsed() >= self.wait {
                         return Err(error);
                     }
                     eprintln!("{error:#}; trying again");
@@ -125,8 +129,16 @@ mod tests {
             stream.write_all((head + &body).as_bytes()).unwrap();
         });
         let wait = Duration::from_millis(500);
-        let outcome = WholeArgs { wait }.run(&client);
-        answering.join().unwrap();
+        // No time has passed at the only response. The port is closed from then on, and every timeout has expired.
+        let mut server = Some(answering);
+        let elapsed = || match server.take() {
+            Some(server) => {
+                server.join().unwrap();
+                Duration::ZERO
+            }
+            None => SILENCE_MAX,
+        };
+        let outcome = WholeArgs { wait }.run_with_clock(&client, elapsed);
         assert!(is_silence(&outcome.unwrap_err()));
     }
 

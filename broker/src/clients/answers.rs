@@ -13,6 +13,7 @@ use tokio::sync::SemaphorePermit;
 
 use crate::clients::connection_table::Connection;
 use crate::error::Failure;
+use crate::process::timeouts::relaxed_in_unit_tests;
 
 /// What one of them counts until its answer is there: an entry of the log, and what is copied from it.
 const READ_BYTES: usize = 2 * 1024 * 1024;
@@ -22,7 +23,7 @@ const KEPT_PART: usize = 8;
 const SHORT_BYTES: usize = 32 * 1024;
 /// How long a request waits for other answers to leave. A forwarded request waits less, since the forwarding node gives up
 /// sooner.
-const CLIENT_WAIT_MAX: Duration = Duration::from_secs(5);
+const CLIENT_WAIT_MAX: Duration = relaxed_in_unit_tests(Duration::from_secs(5));
 const NODE_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How often one looks, and all of them together: each look wakes the task of a connection.
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);

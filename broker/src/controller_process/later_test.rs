@@ -13,9 +13,7 @@ use crate::config::controller::ControllerPorts;
 use crate::error::Failure;
 use crate::peer::stand_in::StandIn;
 use crate::peer::{CallKind, Channel, Hello, Line, calls_identity};
-
-/// Long enough on a busy machine.
-const SOON: Duration = Duration::from_secs(60);
+use crate::process::timeouts::HANG;
 
 async fn start(settings: &ControllerSettings) -> anyhow::Result<ControllerProcess> {
     let listeners = ControllerListeners::bind(settings, false)?;
@@ -31,7 +29,7 @@ async fn check_unknown_questions(process: &ControllerProcess) {
     let address = format!("127.0.0.1:{}", process.ports().controller.unwrap());
     let tls = PeerTls::disabled(Arc::new(Metrics::new()));
     let line = Arc::new(Line::default());
-    let deadline = Instant::now() + SOON;
+    let deadline = Instant::now() + HANG;
     let ask = async |question: &'static str| {
         let hello = || Hello {
             channel: Channel::Calls,
@@ -86,13 +84,13 @@ async fn an_unknown_question_is_refused_and_an_unknown_command_ends_the_controll
     let later = vec![Bytes::from_static(b"\x01{\"tomorrow\":{}}")];
     let reason = tokio::select! {
         Ok(proposed) = process.group.propose(later) => panic!("carried out: {proposed:?}"),
-        reason = timeout(SOON, process.must_end()) => reason.unwrap(),
+        reason = timeout(HANG, process.must_end()) => reason.unwrap(),
     };
     process.stop().await;
     let before = state();
     let again = match start(&settings).await {
         Ok(process) => {
-            let reason = timeout(SOON, process.must_end()).await.unwrap();
+            let reason = timeout(HANG, process.must_end()).await.unwrap();
             process.stop().await;
             reason
         }
@@ -150,10 +148,10 @@ async fn a_node_takes_nothing_of_an_update_with_an_unknown_change_and_ends_at_an
     let clock = Arc::new(Clock::alone());
     let (broker, _appeared) = Broker::new((settings, as_client), feed.clone(), controllers, (metrics, clock)).unwrap();
 
-    timeout(SOON, metadata_copy::follow(Arc::new(broker), stop))
+    timeout(HANG, metadata_copy::follow(Arc::new(broker), stop))
         .await
         .unwrap();
-    let reason = timeout(SOON, feed.refused()).await.unwrap().to_string();
+    let reason = timeout(HANG, feed.refused()).await.unwrap().to_string();
     for part in ["9.9.9", env!("CARGO_PKG_VERSION")] {
         assert!(reason.contains(part), "no {part} in {reason}");
     }

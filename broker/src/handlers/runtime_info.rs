@@ -243,14 +243,11 @@ mod tests {
     fn times_are_written_as_tools_read_them() {
         let text = running(Duration::from_secs(2 * 86_400 + 3 * 3_600 + 4 * 60 + 5));
         assert_eq!(text, "[ 2 days, 3 hours, 4 minutes, 5 seconds ]");
-        let pace = Pace::new(Instant::now(), 0);
+        let now = Instant::now();
+        let pace = Pace::new(now, 0);
         pace.sent(Duration::from_millis(20), true, 1);
         let mut table = BTreeMap::new();
-        of_pace(
-            &pace.told(Totals::default(), Instant::now()),
-            Totals::default(),
-            &mut table,
-        );
+        of_pace(&pace.told(Totals::default(), now), Totals::default(), &mut table);
         assert!(table["putMessageDistributeTime"].starts_with("[<=0ms]:0 [0~10ms]:0 [10~50ms]:1 "));
         assert_eq!(table["putTps"], "0.00 0.00 0.00");
     }

@@ -77,6 +77,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_restart_does_not_end_the_doubt() {
+        crate::process::clock::freeze();
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join(FILE);
         let start = || {

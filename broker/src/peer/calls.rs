@@ -401,6 +401,7 @@ mod tests {
     use super::super::surely_not_sent;
     use super::*;
     use crate::process::metrics::Metrics;
+    use crate::process::timeouts::HANG;
     use crate::tls::peers::PeerTls;
 
     #[test]
@@ -479,11 +480,12 @@ mod tests {
         };
         let moment = Duration::from_millis(10);
 
-        let unknown = call(CallKind::Forward, LIVING_FOR + moment).await.unwrap_err();
+        let unknown = call(CallKind::Forward, moment).await.unwrap_err();
         assert!(!surely_not_sent(&unknown), "{unknown}");
+        tokio::time::sleep(LIVING_FOR).await;
         let refused = call(CallKind::Forward, moment).await.unwrap_err();
         assert!(surely_not_sent(&refused), "{refused}");
-        let (told, ()) = tokio::join!(call(CallKind::Info, LIVING_FOR), async {
+        let (told, ()) = tokio::join!(call(CallKind::Info, HANG), async {
             loop {
                 let frame = asked.receive().await.unwrap().unwrap();
                 if CallKind::from_byte(frame[0]) == Some(CallKind::Info) {

@@ -90,6 +90,7 @@ mod tests {
     use tokio::sync::Notify;
 
     use super::*;
+    use crate::process::timeouts::HANG;
 
     #[tokio::test]
     async fn any_try_may_be_the_one_that_ends() {
@@ -106,7 +107,7 @@ mod tests {
                 }
                 number
             };
-            let ended = timeout(Duration::from_secs(30), first_to_end(Duration::from_millis(1), one_try));
+            let ended = timeout(HANG, first_to_end(Duration::from_millis(1), one_try));
             assert_eq!(ended.await, Ok(answered));
         }
     }
@@ -119,7 +120,7 @@ mod tests {
             tokio::task::yield_now().await;
             Err::<(), _>(io::ErrorKind::ConnectionRefused)
         };
-        let ended = first_to_end(Duration::from_secs(10), refused).await;
+        let ended = first_to_end(HANG, refused).await;
         assert_eq!((ended, begun.get()), (Err(io::ErrorKind::ConnectionRefused), 1));
     }
 }

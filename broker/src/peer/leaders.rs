@@ -155,11 +155,11 @@ mod tests {
     #[test]
     fn a_leader_that_nobody_names_any_more_is_forgotten() {
         let leaders = Leaders::default();
+        let before = Instant::now();
         leaders.learn(1, 1, Some("n1"));
-        let now = Instant::now();
-        leaders.forget_unconfirmed(now + CONFIRMED_FOR / 2);
+        leaders.forget_unconfirmed(before + CONFIRMED_FOR / 2);
         assert_eq!(leader(&leaders).as_deref(), Some("n1"));
-        leaders.forget_unconfirmed(now + CONFIRMED_FOR * 2);
+        leaders.forget_unconfirmed(Instant::now() + CONFIRMED_FOR * 2);
         assert_eq!(leader(&leaders), None);
         leaders.learn(1, 1, Some("n1"));
         assert_eq!(leader(&leaders).as_deref(), Some("n1"), "it was only out of reach");

@@ -18,12 +18,13 @@ use super::handler::PeerHandler;
 use super::handshake::{self, Channel, Hello, Refusal};
 use super::stream::{split, tune};
 use crate::process::names;
+use crate::process::timeouts::relaxed_in_unit_tests;
 use crate::tls::peers::{self, PeerStream, PeerTls};
 
 /// Peers that shake hands at a time; more of them wait.
 const HANDSHAKES_MAX: usize = 256;
 /// How long a peer may take until it is let in: it gives up by then.
-const ADMITTED_WITHIN: Duration = Duration::from_secs(3);
+const ADMITTED_WITHIN: Duration = relaxed_in_unit_tests(Duration::from_secs(3));
 
 /// Accepts peers until `stop` says true; then closes what is open.
 pub async fn serve_peers(

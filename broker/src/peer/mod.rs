@@ -37,6 +37,8 @@ pub use listener::serve_peers;
 pub use stream::{PeerReceiver, PeerSender, PeerTransport};
 pub use table::{DigestInfo, NodeInfo, NodeView, Peers, ReplicaInfo, calls_identity};
 
+use crate::process::timeouts::relaxed_in_unit_tests;
+
 /// Largest frame between nodes: the largest batch of log entries with room to spare.
 pub const PEER_FRAME_BYTES_MAX: usize = 64 << 20;
 /// Most incoming peer connections; a member keeps one, and up to three for each Raft group.
@@ -48,9 +50,9 @@ pub const CALLS_PARKED_MAX: usize = 2048;
 /// Most calls of one connection served at a time; past it the connection is not read.
 pub const CALLS_SERVED_MAX: usize = 8192;
 /// Dialling and shaking hands, each.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = relaxed_in_unit_tests(Duration::from_secs(1));
 /// A frame that cannot be handed to the network for this long breaks the connection.
-const SEND_STALL_MAX: Duration = Duration::from_secs(10);
+const SEND_STALL_MAX: Duration = relaxed_in_unit_tests(Duration::from_secs(10));
 /// A node is taken for living while its last answer is younger.
 pub const LIVING_FOR: Duration = Duration::from_secs(2);
 /// How often the other nodes are asked who they are.

@@ -17,10 +17,11 @@ use tokio::time::timeout;
 use tokio_util::either::Either;
 
 use super::{PEER_FRAME_BYTES_MAX, Peers, SEND_STALL_MAX};
+use crate::process::timeouts::relaxed_in_unit_tests;
 use crate::tls::peers::{self, PeerStream, ReadHalf, WriteHalf};
 
 /// A host that acknowledges nothing for this long is gone.
-const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(5);
+const UNACKNOWLEDGED_MAX: Duration = relaxed_in_unit_tests(Duration::from_secs(5));
 /// Small frames are read several at a time; larger ones go past this buffer straight into their own.
 const READ_BUFFER_BYTES: usize = 16 << 10;
 

@@ -16,6 +16,7 @@ use super::handler::PeerHandler;
 use super::*;
 use crate::config::{Tls, TlsMode};
 use crate::process::metrics::Metrics;
+use crate::process::timeouts::HANG;
 use crate::tls::authority_for_test::Authority;
 use crate::tls::peers::PeerTls;
 
@@ -60,7 +61,7 @@ async fn ask(line: &Arc<Line>, settings: &Tls, address: &str, question: Bytes) -
         to: "n2".to_owned(),
         program: None,
     };
-    let deadline = Instant::now() + Duration::from_secs(10);
+    let deadline = Instant::now() + HANG;
     line.call(address, hello, &tls, (CallKind::Info, question), deadline)
         .await
 }

@@ -40,8 +40,31 @@ const LATE_START_MS: i64 = 60 * 60 * 1_000;
 
 /// What this machine's wall clock shows, right or not: milliseconds since 1970.
 pub fn wall_ms() -> i64 {
+    #[cfg(test)]
+    if let Some((_, wall_ms)) = FROZEN.get() {
+        return wall_ms;
+    }
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
+}
+
+fn monotonic_now() -> Instant {
+    #[cfg(test)]
+    if let Some((now, _)) = FROZEN.get() {
+        return now;
+    }
+    Instant::now()
+}
+
+#[cfg(test)]
+thread_local! {
+    static FROZEN: std::cell::Cell<Option<(Instant, i64)>> = const { std::cell::Cell::new(None) };
+}
+
+/// Stops both clocks for the calling test's thread. A stall between two readings would look like a step of the wall clock.
+#[cfg(test)]
+pub fn freeze() {
+    FROZEN.set(Some((Instant::now(), wall_ms())));
 }
 
 /// What is known of this machine's wall clock.
@@ -121,7 +144,7 @@ impl Clock {
 
     fn new(has_others: bool) -> Self {
         Self {
-            begun: Instant::now(),
+            begun: monotonic_now(),
             origin_ms: AtomicI64::new(wall_ms()),
             has_others,
             known: Mutex::default(),
@@ -130,7 +153,7 @@ impl Clock {
 
     /// The time: milliseconds since 1970.
     pub fn now_ms(&self) -> i64 {
-        let elapsed = self.elapsed_ms(Instant::now());
+        let elapsed = self.elapsed_ms(monotonic_now());
         let wall = wall_ms();
         let origin = self.origin_ms.load(Ordering::Relaxed);
         let moved = wall - elapsed - origin;
@@ -151,7 +174,7 @@ impl Clock {
 
     /// The node `name` said what its wall clock shows, in an answer to a question that was asked at `asked`.
     pub fn heard(&self, name: &str, wall_ms: i64, asked: Instant) {
-        let now = Instant::now();
+        let now = monotonic_now();
         let (asked_ms, now_ms) = (self.elapsed_ms(asked), self.elapsed_ms(now));
         let reading = Reading {
             origin_ms: wall_ms.saturating_sub(asked_ms.midpoint(now_ms)),
@@ -173,7 +196,7 @@ impl Clock {
     pub fn started_late_ms(&self) -> Option<i64> {
         let before_ms = self.known.lock().before_ms?;
         let late_ms = self.origin_ms.load(Ordering::Relaxed).saturating_sub(before_ms);
-        (late_ms > LATE_START_MS && self.begun.elapsed() < TELLS_AGE_AFTER).then_some(late_ms)
+        (late_ms > LATE_START_MS && monotonic_now() - self.begun < TELLS_AGE_AFTER).then_some(late_ms)
     }
 
     fn own(&self, now: Instant) -> Reading {
@@ -185,7 +208,7 @@ impl Clock {
 
     /// Compares the wall clock with the other clocks; `clocks` is how many there are, this one included.
     pub fn compare(&self, clocks: usize) -> Verdict {
-        let now = Instant::now();
+        let now = monotonic_now();
         let own = self.own(now);
         let mut known = self.known.lock();
         known
@@ -285,7 +308,7 @@ impl Clock {
     pub fn tells_age(&self) -> bool {
         let started_late = self.started_late_ms().is_some();
         let known = self.known.lock();
-        known.verdict == Verdict::Right && !started_late && !known.followed_lately(Instant::now())
+        known.verdict == Verdict::Right && !started_late && !known.followed_lately(monotonic_now())
     }
 
     /// False in the first moments of a process, until it knows whether its clock is right.
@@ -305,7 +328,7 @@ impl Clock {
         let known = self.known.lock();
         let (reading, at) = known.others.get(name)?;
         let ahead = reading.origin_ms - self.origin_ms.load(Ordering::Relaxed);
-        (at.elapsed() < HEARD_FOR).then_some(ahead)
+        (monotonic_now() - *at < HEARD_FOR).then_some(ahead)
     }
 
     /// Whether another node's clock is wrong, as far as is known here.
@@ -375,10 +398,11 @@ mod tests {
 
     #[test]
     fn a_wrong_clock_is_not_followed_and_nothing_is_removed_by_it() {
+        freeze();
         let clock = Clock::among_others();
         let tell = |ahead_ms| {
             for name in ["n2", "n3"] {
-                clock.heard(name, wall_ms() + ahead_ms, Instant::now());
+                clock.heard(name, wall_ms() + ahead_ms, monotonic_now());
             }
         };
         assert!(!clock.is_settled() && !clock.tells_age());
@@ -400,7 +424,7 @@ mod tests {
         assert_eq!(clock.compare(3), Verdict::Right);
         assert!((wall_ms() - clock.now_ms()).abs() < STEP_MS);
         assert!(!clock.tells_age(), "all of them may have been set wrong");
-        clock.heard("n2", wall_ms() + DAYS, Instant::now());
+        clock.heard("n2", wall_ms() + DAYS, monotonic_now());
         assert!(clock.is_wrong("n2") && !clock.is_wrong("n3"));
         assert_eq!(clock.compare(5), Verdict::Unknown);
         assert!(!clock.tells_age());
@@ -408,14 +432,15 @@ mod tests {
 
     #[test]
     fn a_step_is_followed_where_nobody_is_left_to_ask() {
+        freeze();
         let clock = Clock::among_others();
         let is_followed = || (wall_ms() - clock.now_ms()).abs() < STEP_MS;
         let look = |heard: Option<i64>| {
             if let Some(ahead_ms) = heard {
-                clock.heard("n2", wall_ms() + ahead_ms, Instant::now());
+                clock.heard("n2", wall_ms() + ahead_ms, monotonic_now());
             }
             // As if that had been so for long.
-            clock.known.lock().stepped = Instant::now().checked_sub(FOLLOWS_AFTER);
+            clock.known.lock().stepped = monotonic_now().checked_sub(FOLLOWS_AFTER);
             assert_eq!(clock.compare(4), Verdict::Unknown);
             is_followed()
         };
@@ -425,7 +450,7 @@ mod tests {
         assert!(look(None) && !clock.tells_age());
         jump(&clock, DAYS);
         for name in ["n2", "n3"] {
-            clock.heard(name, wall_ms() - DAYS, Instant::now());
+            clock.heard(name, wall_ms() - DAYS, monotonic_now());
         }
         assert!(matches!(clock.compare(3), Verdict::Wrong(_)));
         clock.known.lock().others.clear();
@@ -440,43 +465,45 @@ mod tests {
 
     #[test]
     fn without_a_majority_a_start_goes_by_the_earliest_clock() {
+        freeze();
         let goes_by = |clock: &Clock, ahead_ms: i64| (wall_ms() + ahead_ms - clock.now_ms()).abs() < STEP_MS;
         for (other_ms, expected_ms) in [(-DAYS, -DAYS), (DAYS, 0)] {
             let mut clock = Clock::among_others();
             age(&mut clock, UNHEARD_MAX);
-            clock.heard("n2", wall_ms() + other_ms, Instant::now());
+            clock.heard("n2", wall_ms() + other_ms, monotonic_now());
             assert!(!clock.is_settled() && goes_by(&clock, 0));
             assert_eq!(clock.compare(3), Verdict::Unknown);
             assert!(clock.is_settled() && goes_by(&clock, expected_ms) && !clock.tells_age());
             // The other falls silent for long.
             clock.known.lock().others.clear();
-            clock.known.lock().stepped = Instant::now().checked_sub(FOLLOWS_AFTER);
+            clock.known.lock().stepped = monotonic_now().checked_sub(FOLLOWS_AFTER);
             assert_eq!(clock.compare(3), Verdict::Unknown);
             assert!(goes_by(&clock, expected_ms));
-            clock.heard("n3", wall_ms(), Instant::now());
+            clock.heard("n3", wall_ms(), monotonic_now());
             assert_eq!(clock.compare(3), Verdict::Right);
             assert!(goes_by(&clock, 0) && clock.tells_age());
             clock.known.lock().others.clear();
-            clock.heard("n2", wall_ms() - DAYS, Instant::now());
+            clock.heard("n2", wall_ms() - DAYS, monotonic_now());
             assert_eq!(clock.compare(3), Verdict::Unknown);
             assert!(goes_by(&clock, 0), "a majority has confirmed it");
         }
         let mut clock = Clock::among_others();
         age(&mut clock, UNHEARD_MAX);
         assert_eq!(clock.compare(3), Verdict::Unknown);
-        clock.heard("n2", wall_ms() - DAYS, Instant::now());
+        clock.heard("n2", wall_ms() - DAYS, monotonic_now());
         assert!(goes_by(&clock, -DAYS), "heard late, and before the next comparison");
 
         let mut clock = Clock::among_others();
         clock.ran_before(wall_ms() - DAYS / 2);
         age(&mut clock, UNHEARD_MAX);
-        clock.heard("n2", wall_ms() - DAYS, Instant::now());
+        clock.heard("n2", wall_ms() - DAYS, monotonic_now());
         assert_eq!(clock.compare(3), Verdict::Unknown);
         assert!(goes_by(&clock, 0), "the other one is from before the last run");
     }
 
     #[test]
     fn after_a_start_long_after_the_last_run_nothing_is_removed_for_a_while() {
+        freeze();
         let started = |after_ms: i64| {
             let clock = Clock::alone();
             clock.ran_before(wall_ms() - after_ms);
@@ -494,13 +521,14 @@ mod tests {
 
         let clock = Clock::among_others();
         clock.ran_before(wall_ms() - DAYS);
-        clock.heard("n2", wall_ms(), Instant::now());
+        clock.heard("n2", wall_ms(), monotonic_now());
         assert_eq!(clock.compare(3), Verdict::Right);
         assert!(!clock.tells_age(), "all of them may have started wrong");
     }
 
     #[test]
     fn alone_a_step_is_followed_after_a_while_and_nothing_removed_for_longer() {
+        freeze();
         let clock = Clock::alone();
         assert_eq!(clock.compare(3), Verdict::Right);
         jump(&clock, DAYS);
@@ -509,9 +537,9 @@ mod tests {
         assert_eq!(clock.compare(3), Verdict::Right, "it went back");
         jump(&clock, DAYS);
         assert!(matches!(clock.compare(3), Verdict::Wrong(_)));
-        let own_ms = wall_ms() - clock.elapsed_ms(Instant::now());
+        let own_ms = wall_ms() - clock.elapsed_ms(monotonic_now());
         let mut known = clock.known.lock();
-        let mut judge = |after| clock.judge_alone(&mut known, own_ms, Instant::now() + after);
+        let mut judge = |after| clock.judge_alone(&mut known, own_ms, monotonic_now() + after);
         assert_eq!(judge(FOLLOWS_AFTER), Verdict::Unknown);
         assert!((wall_ms() - clock.now_ms()).abs() < STEP_MS);
         assert_eq!(judge(TELLS_AGE_AFTER), Verdict::Unknown);

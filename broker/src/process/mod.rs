@@ -12,4 +12,5 @@ pub mod readiness;
 pub mod spare;
 pub mod tasks;
 pub mod threads;
+pub mod timeouts;
 pub mod volume;

@@ -278,6 +278,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::process::timeouts::HANG;
 
     const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 1, 2, 3));
 
@@ -293,6 +294,9 @@ mod tests {
             Answer::Addresses(Arc::new([HERE]))
         });
         assert_eq!(*names.addresses("a").await.unwrap(), [HERE]);
+        // Keeps the result fresh through a stall.
+        let postpone = |known: &mut Known| known.answered = known.answered.map(|at| at + HANG);
+        names.entry("a").send_modify(postpone);
         assert_eq!(*names.addresses("a").await.unwrap(), [HERE]);
         assert_eq!(ASKED.load(Ordering::Relaxed), 1, "a fresh answer is used again");
 
@@ -301,11 +305,12 @@ mod tests {
         for _ in 0..50 {
             assert_eq!(*names.addresses("a").await.unwrap(), [HERE]);
         }
-        assert_eq!(ASKED.load(Ordering::Relaxed), 2, "one look-up at a time");
+        assert_eq!(names.under_way.load(Ordering::Relaxed), 1, "one look-up at a time");
         MUTE.store(false, Ordering::Relaxed);
         let mut known = names.entry("a").subscribe();
         known.wait_for(|known| known.asked.is_none()).await.unwrap();
         assert_eq!(names.under_way.load(Ordering::Relaxed), 0);
+        assert_eq!(ASKED.load(Ordering::Relaxed), 2);
     }
 
     #[tokio::test]

@@ -70,6 +70,7 @@ impl Tasks {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::process::timeouts::HANG;
 
     #[tokio::test]
     async fn a_task_that_panics_is_noticed_and_one_that_ends_is_not() {
@@ -79,7 +80,7 @@ mod tests {
         assert!(!tasks.is_broken());
         tasks.spawn(std::future::pending());
         tasks.spawn(async { panic!("as the test wants") });
-        timeout(Duration::from_secs(5), tasks.broken()).await.expect("noticed");
+        timeout(HANG, tasks.broken()).await.expect("noticed");
         assert!(tasks.is_broken());
         tasks.end().await;
     }

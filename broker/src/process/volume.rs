@@ -23,6 +23,8 @@ use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
+use crate::process::timeouts::relaxed_in_unit_tests;
+
 mod closing;
 mod layout;
 
@@ -34,7 +36,7 @@ pub const LABEL: Format = Format::new("volume.json", 1);
 /// The version of this program.
 const PROGRAM: &str = env!("CARGO_PKG_VERSION");
 /// How long a process that has the folder is waited for.
-const FREE_WITHIN: Duration = Duration::from_secs(5);
+const FREE_WITHIN: Duration = relaxed_in_unit_tests(Duration::from_secs(5));
 const FREE_POLL: Duration = Duration::from_millis(100);
 /// Written by a process that finds the folder locked, as a signal to the holder.
 const CLAIM: &str = "lock.wanted";

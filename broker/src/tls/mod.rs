@@ -32,11 +32,12 @@ pub use session::Session;
 use crate::config::{Settings, TlsMode};
 use crate::process::metrics::Metrics;
 use crate::process::tasks::Tasks;
+use crate::process::timeouts::relaxed_in_unit_tests;
 
 /// How long a client may take for its part of a handshake.
 pub const HANDSHAKE_MAX: Duration = Duration::from_secs(15);
 /// How long a client that was refused is heard out, and how much of what it says.
-const HEARD_MAX: Duration = Duration::from_secs(1);
+const HEARD_MAX: Duration = relaxed_in_unit_tests(Duration::from_secs(1));
 const HEARD_BYTES_MAX: u64 = 64 * 1024;
 /// First byte of a connection with TLS.
 const HANDSHAKE: u8 = 0x16;

@@ -37,9 +37,10 @@ use super::{HANDSHAKE, refuse};
 use crate::config::{Tls, TlsMode};
 use crate::process::metrics::Metrics;
 use crate::process::tasks::Tasks;
+use crate::process::timeouts::relaxed_in_unit_tests;
 
 /// How long another process may take for its part of a handshake.
-const PEER_HANDSHAKE_MAX: Duration = Duration::from_secs(2);
+const PEER_HANDSHAKE_MAX: Duration = relaxed_in_unit_tests(Duration::from_secs(2));
 /// How often the same is said of the same address, and of how many it is known.
 const SAID_AGAIN_AFTER: Duration = Duration::from_secs(60);
 const SAID_MAX: usize = 256;

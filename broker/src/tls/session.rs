@@ -184,6 +184,7 @@ impl Session {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc;
     use std::thread;
 
     use tokio::io::AsyncReadExt;
@@ -221,15 +222,15 @@ mod tests {
         (server, Arc::new(client))
     }
 
-    /// The client asks at length, reads nothing for a while, then all of a long answer, and takes leave.
-    fn ask(config: Arc<ClientConfig>, address: std::net::SocketAddr) {
+    /// The client asks at length, reads nothing until the server is `blocked`, then all of a long answer, and takes leave.
+    fn ask(config: Arc<ClientConfig>, address: std::net::SocketAddr, blocked: &mpsc::Receiver<()>) {
         let socket = std::net::TcpStream::connect(address).unwrap();
         // Else the systems at both ends take all of the answer.
         SockRef::from(&socket).set_recv_buffer_size(16 * 1024).unwrap();
         let tls = ClientConnection::new(config, ServerName::try_from("localhost").unwrap()).unwrap();
         let mut client = StreamOwned::new(tls, socket);
         client.write_all(&pattern(ASKED_BYTES)).unwrap();
-        thread::sleep(std::time::Duration::from_millis(50));
+        blocked.recv().unwrap();
         let mut answer = vec![0; ANSWER_BYTES];
         client.read_exact(&mut answer).unwrap();
         assert!(answer == pattern(ANSWER_BYTES));
@@ -243,7 +244,8 @@ mod tests {
         let (server, client) = configs();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let client = thread::spawn(move || ask(client, address));
+        let (report_blocked, blocked) = mpsc::channel();
+        let client = thread::spawn(move || ask(client, address, &blocked));
         let (mut socket, _) = listener.accept().await.unwrap();
         SockRef::from(&socket).set_send_buffer_size(16 * 1024).unwrap();
         let mut first = [0; 100];
@@ -271,6 +273,7 @@ mod tests {
                 Err(error) => {
                     assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
                     waits += 1;
+                    report_blocked.send(()).unwrap();
                     socket.writable().await.unwrap();
                 }
             }

@@ -21,6 +21,7 @@ use parking_lot::{Condvar, Mutex};
 use tempfile::TempDir;
 
 use super::*;
+use crate::process::timeouts::HANG;
 use crate::state::limits::STORED_MESSAGE_BYTES_MIN;
 use crate::state::{
     AppendHeader, Assignment, ForwardMark, GroupShape, Join, JoinGroup, KeyHashes, OffsetUpdate, OpenQueue,
@@ -72,7 +73,7 @@ impl Told {
     }
 
     fn digest(&self, nonce: u64) -> u64 {
-        let until = Instant::now() + Duration::from_secs(30);
+        let until = Instant::now() + HANG;
         let mut digests = self.digests.lock();
         while !digests.contains_key(&nonce) {
             assert!(

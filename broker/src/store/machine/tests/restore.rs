@@ -119,7 +119,7 @@ fn without_hard_links_there_is_a_checkpoint_to_fall_back_to() {
     refuse_links(&node.folder.join("checkpoint.tmp"));
     node.apply_all(&log[..10]);
     node.machine.flush().unwrap();
-    let until = Instant::now() + Duration::from_secs(30);
+    let until = Instant::now() + HANG;
     while node.machine.folders.newest_checkpoint().unwrap() != Some(10) {
         assert!(Instant::now() < until, "no checkpoint");
         std::thread::sleep(Duration::from_millis(5));
