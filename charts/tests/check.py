@@ -362,7 +362,7 @@ def scrape(program):
             free = ["ports.http=0", "ports.name_server=0"]
             controller = start("controller", "ports.controller=0", "policy.replicas=1", *free)
             address = f"127.0.0.1:{controller['controller']}"
-            node = start("broker", f'controllers=["{address}"]', "ports.remoting=0", "ports.peer=0", *free)
+            node = start("broker", f'controllers=["{address}"]', "ports.remoting=0", "ports.peer=0", "ports.grpc=0", *free)
             server = ["--server", f"127.0.0.1:{node['name_server']}", "--topic", "figures"]
 
             def run(*arguments):
@@ -370,8 +370,13 @@ def scrape(program):
 
             http = f"127.0.0.1:{node['http']}"
             wait(lambda: run("admin", "--http", http, "topics", "figures", "--put"), running[-1], f"{folder}/broker.log")
-            run("produce", *server, "--body", "one")
-            run("consume", *server, "--group", "readers", "--from", "first", "--count", "1")
+
+            def pass_a_message():
+                run("produce", *server, "--body", "one")
+                run("consume", *server, "--group", "readers", "--from", "first", "--count", "1")
+
+            # Both commands give up after 3 s, which a stall of the machine can exceed.
+            wait(pass_a_message, running[-1], f"{folder}/broker.log")
             names = set()
             for port in (controller["http"], node["http"]):
                 with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics") as answer:
