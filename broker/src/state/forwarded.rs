@@ -372,7 +372,7 @@ mod tests {
         records: BTreeMap<Vec<u8>, Vec<u8>>,
     }
 
-    fn mark(ingress: u64, sequence: u64) -> ForwardMark {
+    pub(super) fn mark(ingress: u64, sequence: u64) -> ForwardMark {
         ForwardMark {
             ingress,
             sequence,

@@ -1,17 +1,9 @@
 //! A forwarded message that is sent again is stored once, or refused if the state cannot tell.
 
+use super::tests::mark;
 use super::{INGRESSES_MAX, SEQUENCES_PER_INGRESS};
 use crate::state::tests::Bench;
 use crate::state::*;
-
-fn mark(ingress: u64, sequence: u64) -> ForwardMark {
-    ForwardMark {
-        ingress,
-        sequence,
-        part: 0,
-        repeated: false,
-    }
-}
 
 fn again(mark: ForwardMark) -> ForwardMark {
     ForwardMark { repeated: true, ..mark }

@@ -24,47 +24,73 @@ fn others(nodes: &[Node], place: usize) -> Vec<SimGroup> {
 
 /// How long it takes until one of these replicas leads and stores something.
 async fn until_stored(seed: u64, groups: &[SimGroup]) -> Duration {
+    until_stored_after(seed, 0, groups).await
+}
+
+/// The same, with a leader of a later term than `term`.
+async fn until_stored_after(seed: u64, term: u64, groups: &[SimGroup]) -> Duration {
     let begun = SimInstant::now();
     loop {
-        if let Some(leader) = groups.iter().find(|group| group.is_leader())
+        if let Some(leader) = groups
+            .iter()
+            .find(|group| group.is_leader() && group.status().term > term)
             && leader.propose(vec![Bytes::from("value")]).await.is_ok()
         {
             return begun.elapsed();
         }
         assert!(begun.elapsed() < Duration::from_secs(10), "seed {seed}: no leader");
+        // A poll in virtual time, which passes only while all tasks wait.
         SimRuntime::sleep(Duration::from_millis(5)).await;
     }
 }
 
+/// How a leader gives up its leadership.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Leaves {
+    Transfers,
+    Stops,
+    IsKilled,
+}
+
 /// How long nothing is stored after the leader left, while a sync takes up to 300 ms on every disk.
-async fn pause_on_slow_disks(seed: u64, is_planned: bool) -> Duration {
+async fn pause_on_slow_disks(seed: u64, leaves: Leaves) -> Duration {
     let (network, mut nodes, old) = founded(seed, false).await;
     for node in &nodes {
         *node.sync_delay.lock() = 300_000;
     }
-    let others = others(&nodes, old);
-    let leaves = async {
-        if is_planned {
-            group(&nodes[old]).resign().await;
-            group(&nodes[old]).shutdown().await;
+    let leader = group(&nodes[old]).clone();
+    let mut successors = others(&nodes, old);
+    let term = leader.status().term;
+    let left = async {
+        match leaves {
+            Leaves::Transfers => drop(leader.transfer_leader(None).await),
+            Leaves::Stops => {
+                leader.resign().await;
+                leader.shutdown().await;
+                nodes[old].end_process(&network);
+            }
+            Leaves::IsKilled => nodes[old].end_process(&network),
         }
-        nodes[old].end_process(&network);
     };
-    join(until_stored(seed, &others), leaves).await.0
+    // A leader that stays may win the election after a transfer that failed.
+    if leaves == Leaves::Transfers {
+        successors.push(leader.clone());
+    }
+    join(until_stored_after(seed, term, &successors), left).await.0
 }
 
 /// A vote takes two syncs, here as long as an election timeout.
 #[test]
 fn slow_disks_do_not_make_one_election_follow_the_other() {
-    for is_planned in [true, false] {
-        let pause = |seed| SimRuntime::with_seed(seed).block_on(pause_on_slow_disks(seed, is_planned));
+    for leaves in [Leaves::Transfers, Leaves::Stops, Leaves::IsKilled] {
+        let pause = |seed| SimRuntime::with_seed(seed).block_on(pause_on_slow_disks(seed, leaves));
         let mut pauses: Vec<Duration> = (0..40).map(pause).collect();
         pauses.sort();
         let mean = pauses.iter().sum::<Duration>() / 40;
         // Nine in ten end within what a client waits for a send.
         assert!(
             mean < Duration::from_millis(2_000) && pauses[36] < Duration::from_millis(2_500),
-            "planned: {is_planned}, {pauses:?}"
+            "{leaves:?}: {pauses:?}"
         );
     }
 }
@@ -77,12 +103,13 @@ fn a_replica_that_resigned_votes_but_is_not_elected() {
             group(&nodes[resigned]).resign().await;
             let successor = leader_of(&nodes).expect("a leader");
             assert_ne!(successor, resigned, "seed {seed}");
-            // It is refused, and ends in an election.
+            // The resigned replica refuses this transfer, so the others elect.
             let _ = group(&nodes[successor])
                 .transfer_leader(Some(&nodes[resigned].name))
                 .await;
             until_stored(seed, &others(&nodes, resigned)).await;
             let successor = leader_of(&nodes).expect("a leader");
+            // Both followers get the whole log meanwhile, so either could win.
             SimRuntime::sleep(Duration::from_secs(1)).await;
             // An early election, or one by the timers.
             match is_killed {
@@ -107,6 +134,7 @@ fn a_short_stall_costs_no_election() {
             SimRuntime::sleep(stall).await;
             let pause = until_stored(seed, std::slice::from_ref(leader)).await;
             assert!(pause < Duration::from_millis(150), "seed {seed}: {pause:?}");
+            // Several election timeouts, in which no election may happen.
             SimRuntime::sleep(Duration::from_secs(2)).await;
             assert_eq!((leader.is_leader(), leader.status().term), (true, term), "seed {seed}");
         });
@@ -142,6 +170,7 @@ fn a_leader_without_a_majority_goes_on_when_a_follower_returns() {
             for next in [1, 2] {
                 nodes[(place + next) % 3].end_process(&network);
             }
+            // The seeds spread the return over a quiet phase and a sending one.
             SimRuntime::sleep(Duration::from_millis(2_000 + 300 * seed)).await;
             let follower = &mut nodes[(place + 1) % 3];
             follower.lose_last_entry();
