@@ -2,7 +2,7 @@
 //!
 //! It reads what the checks need from the given node. It never tries another address and never repeats a send.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
@@ -151,18 +151,6 @@ impl Client {
                 return Ok(answer);
             }
         }
-    }
-
-    /// Waits until all these requests have succeeded.
-    pub fn succeeded(&mut self, asked: &[i32]) -> Result<()> {
-        let mut missing: BTreeSet<i32> = asked.iter().copied().collect();
-        while !missing.is_empty() {
-            let answer = self.next().context("wait for answers")?;
-            if answer.is_response() && missing.remove(&answer.opaque) {
-                expect(&answer, &[SUCCESS])?;
-            }
-        }
-        Ok(())
     }
 
     fn next(&mut self) -> Result<RemotingCommand> {

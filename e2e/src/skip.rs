@@ -18,5 +18,8 @@ fn report(kind: &str, reason: &dyn Display) {
     // The test harness names each thread after its test.
     let thread = std::thread::current();
     let test = thread.name().unwrap_or("a test");
-    progress::line(format!("SKIP ({kind}) {test}: {}", reason.to_string().replace('\n', " ")));
+    progress::line(format!(
+        "SKIP ({kind}) {test}: {}",
+        reason.to_string().replace('\n', " ")
+    ));
 }

@@ -24,6 +24,12 @@ pub fn timeout(bound: Duration) -> Duration {
     if enforced() { bound } else { bound.max(HANG) }
 }
 
+/// Like [`timeout`], where a timer of the product has the awaited effect anyway after `expiry`. The timeout stays well below that,
+/// or the test could not fail. This is still a bound, if a wide one, so the tests of `make test` do not use it.
+pub fn timeout_before(bound: Duration, expiry: Duration) -> Duration {
+    timeout(bound).min(expiry * 2 / 3)
+}
+
 /// Like `assert!`, for a condition that a stalled machine can break: a latency, a pause, "no send timed out", "no election".
 /// It fails the test if bounds are [`enforced`], and otherwise prints the message.
 #[macro_export]

@@ -7,7 +7,7 @@ use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::raw::Raw;
-use flotilla_e2e::{time_bound, wait};
+use flotilla_e2e::{time_bound, timing, wait};
 use serde_json::json;
 
 /// Consumer groups, each with a client that hangs up.
@@ -59,7 +59,8 @@ fn with_members(cluster: &Cluster, names: &[(String, String)]) -> anyhow::Result
 
 fn soon_without_members(cluster: &Cluster, names: &[(String, String)]) {
     let mut last = Vec::new();
-    wait::until("nobody is a member any more", SOON, || {
+    let limit = timing::timeout_before(SOON, ABSENT_MAX);
+    wait::at_most("nobody is a member any more", limit, || {
         last = with_members(cluster, names)?;
         Ok(last.is_empty().then_some(()))
     })

@@ -7,7 +7,7 @@ use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::Client;
 use flotilla_e2e::cluster::Shape;
-use flotilla_e2e::{moves, retry, wait};
+use flotilla_e2e::{moves, timing, wait};
 
 const TOPIC: &str = "locked";
 const GROUP: &str = "orderly";
@@ -16,6 +16,8 @@ const QUEUES: u32 = 2;
 /// The only controller dies before it writes down that the queue moved.
 const NOBODY_IS_TOLD: &str = "end-asked";
 const MOVED: Duration = Duration::from_secs(20);
+/// A lock that is not released expires after this time.
+const LOCK_LEASE: Duration = Duration::from_secs(60);
 
 fn ask(client: &mut Client, code: i32, client_id: &str) -> RemotingCommand {
     let queue = |queue| MessageQueue {
@@ -45,8 +47,11 @@ fn locks(client: &mut Client, client_id: &str) -> usize {
 
 /// A node omits the queues whose leader does not respond in time.
 fn assert_locks_all(client: &mut Client, client_id: &str) {
-    let locked = retry::while_transient(|| Ok(locks(client, client_id)), |locked| *locked < QUEUES as usize);
-    assert_eq!(locked.expect("locks"), QUEUES as usize, "{client_id}");
+    let limit = timing::timeout_before(Duration::ZERO, LOCK_LEASE);
+    wait::at_most(&format!("{client_id} locks every queue"), limit, || {
+        Ok((locks(client, client_id) == QUEUES as usize).then_some(()))
+    })
+    .expect("locks");
 }
 
 #[test]

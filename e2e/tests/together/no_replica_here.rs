@@ -15,6 +15,8 @@ const GROUP: &str = "elsewhere-group";
 const PATIENCE: Duration = Duration::from_secs(9);
 /// A message wakes a pull, and a closed connection ends it, within this time.
 const AT_ONCE: Duration = Duration::from_secs(4);
+/// A node ends a parked pull after this time anyway.
+const PARKED_MAX: Duration = Duration::from_secs(20);
 /// Another leader serves.
 const FAILED_OVER: Duration = Duration::from_secs(15);
 
@@ -43,7 +45,8 @@ fn wait_for_a_message(cluster: &Cluster, outsider: usize, leader: usize) -> Wait
 }
 
 fn await_parked(cluster: &Cluster, node: usize, pulls: f64, limit: Duration) {
-    wait::until(&format!("{pulls} pulls parked at the owner"), limit, || {
+    let limit = timing::timeout_before(limit, PARKED_MAX);
+    wait::at_most(&format!("{pulls} pulls parked at the owner"), limit, || {
         let parked = cluster.http(node).metrics()?.get("flotilla_parked_pulls", &[]);
         Ok((parked == Some(pulls)).then_some(()))
     })
