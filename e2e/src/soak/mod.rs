@@ -2,11 +2,12 @@
 //!
 //! Each row prints lines `figure: ROW what: count`, which are added to the results file as soon as the row has passed; a row
 //! that fails ends the run and counts for nothing. The rows that ran least often go first, so an interrupted run goes on where
-//! it was when it is started again.
+//! it was when it is started again. Every row enforces the upper bounds on wall-clock time: see [`crate::timing`].
 
 mod results;
 mod rows;
 
+use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -66,18 +67,18 @@ fn figures(row: &Row, results: &Results) -> Result<Vec<(String, u64)>> {
     let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
     let mut child = child.with_context(|| format!("run {}", command.get_program().display()))?;
     let output = child.stdout.take().context("the output")?;
-    let (mut figures, mut lines) = (Vec::new(), Vec::new());
+    let (mut figures, mut lines) = (BTreeMap::new(), Vec::new());
     for line in BufReader::new(output).lines() {
         let line = line?;
-        match figure(&line) {
-            Some(figure) => figures.push(figure),
+        match figure(&line).or_else(|| tests_passed(&line).filter(|_| row.is_suite())) {
+            Some((what, count)) => *figures.entry(what).or_default() += count,
             None => lines.push(line),
         }
     }
     let ended = child.wait()?;
     ensure!(ended.success(), "{}\n{} failed: {ended}", lines.join("\n"), row.name);
     ensure!(!figures.is_empty(), "{} says nothing of what it tried", row.name);
-    Ok(figures)
+    Ok(figures.into_iter().collect())
 }
 
 /// What was counted, without the row that counted it. A test's first line may begin with the harness's words.
@@ -86,6 +87,12 @@ fn figure(line: &str) -> Option<(String, u64)> {
     let (name, count) = figure.rsplit_once(": ")?;
     let (_, what) = name.split_once(' ')?;
     Some((what.to_owned(), count.trim().parse().ok()?))
+}
+
+/// The count in the test harness's closing line, as a figure.
+fn tests_passed(line: &str) -> Option<(String, u64)> {
+    let (count, _) = line.strip_prefix("test result: ok. ")?.split_once(" passed")?;
+    Some(("tests passed".to_owned(), count.parse().ok()?))
 }
 
 fn version() -> String {
@@ -105,5 +112,7 @@ mod tests {
         let found = figure("test a_test ... figure: D1 tails torn: at a byte: 65536");
         assert_eq!(found, Some(("tails torn: at a byte".to_owned(), 65_536)));
         assert_eq!(figure("test a_test ... ok"), None);
+        let passed = tests_passed("test result: ok. 12 passed; 0 failed");
+        assert_eq!(passed, Some(("tests passed".to_owned(), 12)));
     }
 }

@@ -4,6 +4,7 @@ use std::io;
 use std::process::Command;
 
 use super::results::Results;
+use crate::timing;
 
 /// Seeds of one row are begun for so long.
 const SEEDS_SECONDS: u64 = 600;
@@ -23,6 +24,8 @@ pub(super) struct Row {
 enum Kind {
     /// Test program, and the part of it.
     Tests(&'static str, &'static str),
+    /// All tests that these arguments of `cargo test` select, in their short forms.
+    Suite(&'static str),
     /// Seeds of the simulator that were not run before, with this argument.
     Seeds(&'static str),
 }
@@ -31,17 +34,23 @@ enum Kind {
 const SEEDS: &str = "seeds";
 
 impl Row {
+    /// Whether it runs whole test binaries. Their tests need not print figures, so the row counts the tests.
+    pub(super) fn is_suite(&self) -> bool {
+        matches!(self.kind, Kind::Suite(_))
+    }
+
     /// What runs it. The simulator stands beside this program.
     pub(super) fn command(&self, results: &Results) -> io::Result<Command> {
-        let (program, arguments) = match self.kind {
-            // Of the whole workspace: for a package alone, dependencies are compiled anew with other features.
-            Kind::Tests(program, test) => (
+        // Of the whole workspace: for a package alone, dependencies are compiled anew with other features.
+        let cargo_test = |selection: &str| {
+            (
                 std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()),
-                format!(
-                    "test --release --locked --workspace --test {program} -- {test} --include-ignored --nocapture \
-                     --test-threads=2"
-                ),
-            ),
+                format!("test --release --locked --workspace {selection} --nocapture --test-threads=2"),
+            )
+        };
+        let (program, arguments) = match self.kind {
+            Kind::Tests(program, test) => cargo_test(&format!("--test {program} -- {test} --include-ignored")),
+            Kind::Suite(selection) => cargo_test(selection),
             Kind::Seeds(more) => {
                 let first = results.total(self.name, SEEDS);
                 let last = first + SEEDS_MAX;
@@ -54,6 +63,9 @@ impl Row {
         let mut command = Command::new(program);
         command
             .args(arguments.split_whitespace())
+            .env(timing::VARIABLE, "1")
+            // Other runs repeat the cases of one fixed seed: see `.cargo/config.toml`.
+            .env("PROPTEST_RNG_SEED", (results.runs(self.name) + 2).to_string())
             .envs(self.settings.iter().copied());
         Ok(command)
     }
@@ -93,6 +105,18 @@ const fn seeds(name: &'static str, what: &'static str, more: &'static str) -> Ro
 
 /// In the order in which they are run first.
 pub(super) const ROWS: &[Row] = &[
+    Row {
+        name: "W1",
+        what: "the wall-clock bounds of all tests with real processes",
+        kind: Kind::Suite("--test gate --test together --test alone --"),
+        settings: &[],
+    },
+    Row {
+        name: "W2",
+        what: "all unit tests, with their wall-clock bounds and new random cases",
+        kind: Kind::Suite("--lib -- --include-ignored"),
+        settings: &[],
+    },
     storage("D1", "the log torn at every byte", "storage_torn", ""),
     storage("D2", "every bit flipped", "storage_damage", "a_flipped_bit"),
     storage("D3", "garbage and misplaced sectors", "storage_damage", "garbage"),
@@ -240,7 +264,7 @@ mod tests {
 
     #[test]
     fn every_file_of_the_tests_is_run_and_rows_name_what_is_there() {
-        let programs = ["together", "alone"];
+        let programs = ["gate", "together", "alone"];
         for program in programs {
             let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests").join(program);
             let main = fs::read_to_string(folder.join("main.rs")).unwrap();
