@@ -1,15 +1,22 @@
 # The front door. `make run` and `make test` work on a fresh Debian machine with Rust; `make help` lists the rest.
-# There is one profile, release, for programs and tests alike: RocksDB is compiled once.
+# Tests use Cargo's dev profile; the program that users run, benchmarks and long runs use the release profile.
 
 CARGO ?= cargo
-# Where Debian's ccache is installed, RocksDB, most of a first build, is compiled once a machine, not once a checkout.
+# Where Debian's ccache is installed, RocksDB, most of a first build, is compiled once a machine, not once for each
+# checkout and profile.
 export PATH := /usr/lib/ccache:$(PATH)
 CARGO_TARGET_DIR ?= $(CURDIR)/target
 BIN := $(CARGO_TARGET_DIR)/release
+TEST_BIN := $(CARGO_TARGET_DIR)/debug
 # Where `make run` keeps its data; delete it to start anew.
 DATA ?= $(CURDIR)/target/standalone
 # What `make run` adds to the command line, for example RUN_ARGS="--replicas 3".
 RUN_ARGS ?=
+# `make unit` and `make e2e` run the tests whose names contain FILTER; `make e2e` looks in the test binaries that TEST names.
+FILTER ?=
+TEST ?= gate together alone
+# The release that the upgrade tests start from.
+PREVIOUS_RELEASE := c2fd885
 SEEDS ?= 0..200
 # Which planted bugs `make planted` looks for (all whose name contains this), and how long for each.
 PLANTED ?=
@@ -29,20 +36,18 @@ BENCH_ARGS ?=
 IMAGE ?= flotilla:0.2.0
 # What `make e2e-k8s` adds, for example K8S_ARGS="--values my-storage-class.yaml".
 K8S_ARGS ?=
-CHART_CHECK := charts/tests/check.py --tools $(CARGO_TARGET_DIR)/chart-tools --program $(BIN)/flotilla
+CHART_CHECK := charts/tests/check.py --tools $(CARGO_TARGET_DIR)/chart-tools --program $(TEST_BIN)/flotilla
 
 # What users run, and nothing else.
 PROGRAM := --package flotilla-broker --bin flotilla
 # All programs, for tests. With a test they get the features that tests ask of common dependencies: without, the tests would
 # compile the broker once more.
-PROGRAMS := --workspace --bins --test alone --test together
-# Tests that run at a time: the long ones wait most of the time. `make test` has two lanes with half of it each.
-TEST_THREADS ?= $(shell expr 2 '*' $$(nproc))
+PROGRAMS := --workspace --bins --test gate
 
 # Where `make install` puts the program, below bin.
 PREFIX ?= /usr/local
 
-.PHONY: help run build install dist first-message fmt fmt-check lint doc test unit e2e chart chart-golden image-tar e2e-k8s client-view controllers-gone mixed sim sim-group planted storage nemesis soak fuzz bench verify
+.PHONY: help run build install dist first-message fmt fmt-check lint doc test test-build test-all unit e2e chart chart-golden image-tar e2e-k8s client-view controllers-gone mixed sim sim-group planted storage nemesis soak fuzz bench verify
 
 help: ## this list
 	@grep -E '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /\1|/' | awk -F'|' '{printf "  make %-16s %s\n", $$1, $$2}'
@@ -71,31 +76,44 @@ fmt: ## format the code
 fmt-check: ## check the format, change nothing
 	$(CARGO) fmt --all --check
 
-lint: ## clippy, warnings are errors
-	@.ci/install build
-	$(CARGO) clippy --release --locked --workspace --all-targets -- -D warnings
+lint: ## clippy, shellcheck, ruff and mypy; warnings are errors
+	@.ci/install lint
+	@.ci/lint-scripts
+	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
 
 doc: ## build the documentation, warnings are errors
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --release --locked --workspace --no-deps --document-private-items
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items
 
-test: ## every test: units, storage, simulation, and real processes with official Java clients
+test: test-build ## what CI runs: unit, storage, simulator, compatibility and smoke tests, and the chart
+	@.ci/test gate
+
+test-build: ## install and build everything that `make test` needs
 	@.ci/install test
-	RUSTC_WRAPPER=$(CURDIR)/.ci/test-rustc $(CARGO) build --release --locked $(PROGRAMS) --test '*' --example install_clients
-	@CARGO=$(CARGO) BIN=$(BIN) TEST_THREADS=$(TEST_THREADS) CHART_CHECK="$(CHART_CHECK)" .ci/test
+	$(CARGO) build --locked $(PROGRAMS) --example install_clients
+	$(CARGO) build --locked --workspace --exclude flotilla-e2e --test '*'
+	$(CARGO) unit --locked --no-run
+	@$(TEST_BIN)/examples/install_clients gate
+	@$(CHART_CHECK) --tools-only
 
-unit: ## the tests without real processes
-	@CARGO=$(CARGO) .ci/test unit
+test-all: test-build ## also the client matrix, the browser, network cuts and the schema tester; as root
+	@.ci/install test-all
+	@$(TEST_BIN)/examples/install_clients
+	@$(if $(FLOTILLA_RELEASES),,.ci/build-release $(PREVIOUS_RELEASE))
+	@.ci/test all
 
-e2e: ## real processes, official Java clients, kills under load
-	@.ci/install test
-	$(CARGO) build --release --locked $(PROGRAMS)
-	RUST_TEST_THREADS=$(TEST_THREADS) $(CARGO) test --release --locked --workspace --test alone --test together --no-fail-fast
+unit: ## unit tests, the edit loop: make unit FILTER=handlers::
+	@.ci/install unit
+	@.ci/test unit $(FILTER)
 
-chart: build ## the Helm chart: lint, golden files, schemas of Kubernetes, figures that alerts ask for
-	@.ci/install test
+e2e: ## integration tests: make e2e TEST=together FILTER=pop::
+	@.ci/install $(if $(filter together alone,$(TEST)),test-all,test)
+	$(CARGO) build --locked $(PROGRAMS)
+	@.ci/test cargo $(TEST:%=--test %) -- $(FILTER)
+
+chart: test-build ## the Helm chart: lint, golden files, schemas of Kubernetes, figures that alerts ask for
 	$(CHART_CHECK)
 
-chart-golden: build ## what the chart renders now becomes what it should render
+chart-golden: test-build ## what the chart renders now becomes what it should render
 	$(CHART_CHECK) --update
 
 image-tar: build ## a container image without a container engine: target/flotilla-image.tar
@@ -106,18 +124,21 @@ e2e-k8s: ## the chart on the Kubernetes of the current context, pods killed unde
 	@charts/tests/check.py --tools $(CARGO_TARGET_DIR)/chart-tools --tools-only
 	e2e/kubernetes/run.py --image $(IMAGE) --tools $(CARGO_TARGET_DIR)/chart-tools $(K8S_ARGS)
 
+# Like `make soak`, these long runs enforce the upper bounds on wall-clock time; see e2e/src/timing.rs.
+client-view controllers-gone mixed nemesis: export FLOTILLA_TIME_BOUNDS := 1
+
 client-view: ## what official Java clients notice of a killed node: failed sends and pauses, some minutes
-	@.ci/install test
+	@.ci/install test-all
 	$(CARGO) build --release --locked $(PROGRAMS)
 	$(CARGO) test --release --locked --workspace --test alone -- client_view:: --ignored --nocapture
 
 controllers-gone: ## ten minutes without controllers: clients go on while nodes die and restart
-	@.ci/install test
+	@.ci/install test-all
 	$(CARGO) build --release --locked $(PROGRAMS)
 	$(CARGO) test --release --locked --workspace --test together -- controllers_gone:: --ignored --nocapture
 
 mixed: ## an hour of every kind of message with a random kill a minute: make mixed MIXED_MINUTES=10 MIXED_SEED=1
-	@.ci/install test
+	@.ci/install test-all
 	$(CARGO) build --release --locked $(PROGRAMS)
 	$(CARGO) test --release --locked --workspace --test together -- mixed_traffic:: --ignored --nocapture
 
@@ -130,10 +151,10 @@ sim-group: ## the same for single Raft groups, which take less time: make sim-gr
 	$(BIN)/flotilla-sim --group --seeds $(SEEDS)
 
 planted: ## whether the simulator finds bugs planted on purpose: make planted PLANTED=vote PLANTED_SECONDS=60
-	$(CARGO) run --release --locked -p flotilla-planted -- target/planted
-	$(CARGO) build --release --locked --manifest-path target/planted/Cargo.toml --target-dir $(PLANTED_TARGET) \
+	$(CARGO) run --locked -p flotilla-planted -- target/planted
+	$(CARGO) build --locked --manifest-path target/planted/Cargo.toml --target-dir $(PLANTED_TARGET) \
 		-p flotilla-simulator --bin flotilla-sim-planted --features planted
-	CARGO_TARGET_DIR=$(PLANTED_TARGET) $(PLANTED_TARGET)/release/flotilla-sim-planted --planted "$(PLANTED)" --budget $(PLANTED_SECONDS)
+	CARGO_TARGET_DIR=$(PLANTED_TARGET) $(PLANTED_TARGET)/debug/flotilla-sim-planted --planted "$(PLANTED)" --budget $(PLANTED_SECONDS)
 
 storage: ## the log torn, damaged, crashed and failing at every place, in full
 	FLOTILLA_TEST_SIZE=full $(CARGO) test --release --locked --workspace --test 'storage_*' -- --nocapture
@@ -142,8 +163,8 @@ nemesis: ## everything at once, as root: make nemesis NEMESIS_SECONDS=3600 NEMES
 	$(CARGO) build --release --locked $(PROGRAMS)
 	$(CARGO) test --release --locked --workspace --test alone -- nemesis:: --ignored --nocapture
 
-soak: ## the long forms of tests under faults, as root; adds what they tried to target/soak.md
-	@.ci/install test
+soak: ## the long forms of tests under faults and all bounds on wall-clock time, as root; adds what they tried to target/soak.md
+	@.ci/install test-all
 	$(CARGO) build --release --locked $(PROGRAMS)
 	$(BIN)/flotilla-soak --minutes $(SOAK_MINUTES) $(SOAK_ARGS)
 
