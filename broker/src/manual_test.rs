@@ -1,7 +1,7 @@
 //! The generated parts of the manual say what the program does, and its links lead somewhere.
 //!
 //! A generated part stands between `<!-- generated: NAME -->` and `<!-- end -->`. To write all of them anew:
-//! `FLOTILLA_WRITE_DOCS=1 cargo test --release -p flotilla-broker --lib manual`.
+//! `FLOTILLA_WRITE_DOCS=1 make unit FILTER=manual`.
 
 mod commands;
 mod http;

@@ -32,7 +32,7 @@ pub fn broken() -> Vec<String> {
     let root = super::root();
     let docs = std::fs::read_dir(root.join("docs")).unwrap();
     let docs = docs.map(|entry| format!("docs/{}", entry.unwrap().file_name().to_string_lossy()));
-    let names = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md"].map(str::to_owned);
+    let names = ["README", "ARCHITECTURE", "CHANGELOG", "CONTRIBUTING", "SECURITY"].map(|name| format!("{name}.md"));
     let names = names.into_iter().chain(docs.filter(|name| name.ends_with(".md")));
     let pages: BTreeMap<String, String> = names
         .map(|name| {

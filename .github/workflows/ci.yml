@@ -1,0 +1,36 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  test:
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    container:
+      # Debian with the Rust of rust-toolchain.toml; .ci/run installs everything else.
+      image: rust:1.95-bookworm
+      # Some tests create network namespaces and mount file systems, and CI fails if they have to be skipped.
+      options: --privileged
+    env:
+      CCACHE_DIR: /tmp/ccache
+    steps:
+      - uses: actions/checkout@v4
+      # The runner's user owns the checkout, and the container runs as root.
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # Compiled RocksDB.
+      - uses: actions/cache@v4
+        with:
+          path: /tmp/ccache
+          key: ccache-${{ hashFiles('Cargo.lock', '.ci/unity-c++') }}
+          restore-keys: ccache-
+      - run: .ci/run
