@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use flotilla_group_simulator::random::Random;
@@ -33,7 +33,7 @@ pub fn copy_left(from: &Path, to: &Path, power_loss: Option<&Random>) -> io::Res
         let source = here.get(number).map(|name| from.join(name));
         let target = to.join(name);
         match source {
-            Some(source) if source.is_dir() && name == STATE => copy_all(&source, &target)?,
+            Some(source) if source.is_dir() && name == STATE => copy_state(&source, &target)?,
             Some(source) if source.is_dir() => copy_left(&source, &target, power_loss)?,
             source => {
                 let durable = files::synced_content(*number);
@@ -95,6 +95,34 @@ fn left_of(written: Vec<u8>, synced: &[u8], random: &Random) -> Vec<u8> {
         }
     }
     left
+}
+
+/// Copies the derived state as it is at one instant.
+///
+/// RocksDB flushes and compacts on real threads, which a simulated kill does not stop. A copy that overlaps with their work can
+/// lack a table that its manifest names, so it is repeated.
+fn copy_state(from: &Path, to: &Path) -> io::Result<()> {
+    loop {
+        let before = file_sizes(from)?;
+        let copied = copy_all(from, to);
+        if file_sizes(from)? == before {
+            return copied;
+        }
+        fs::remove_dir_all(to)?;
+    }
+}
+
+/// Every file below a directory, with its size unless it was just deleted. RocksDB only creates, appends and deletes.
+fn file_sizes(directory: &Path) -> io::Result<BTreeMap<PathBuf, Option<u64>>> {
+    let mut sizes = BTreeMap::new();
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        match entry.metadata() {
+            Ok(metadata) if metadata.is_dir() => sizes.extend(file_sizes(&entry.path())?),
+            metadata => sizes.extend([(entry.path(), metadata.ok().map(|metadata| metadata.len()))]),
+        }
+    }
+    Ok(sizes)
 }
 
 /// Copies a folder of files that are either never changed again (tables of the state) or small.
