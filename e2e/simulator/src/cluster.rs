@@ -21,7 +21,7 @@ use crate::wires::Wires;
 use flotilla_group_simulator::random::Random;
 
 /// Number of the first controller; nodes count from 1.
-const CONTROLLERS_FROM: u16 = 50;
+pub const CONTROLLERS_FROM: u16 = 50;
 /// Number of the process in which all clients run.
 pub const CLIENTS: u16 = 90;
 pub const CONTROLLERS: u16 = 3;
@@ -60,6 +60,8 @@ pub struct Cluster {
     pub trace: Trace,
     /// How many nodes there are.
     pub nodes: u16,
+    /// `policy.leave_seconds` of the nodes that start from now on.
+    pub leave_seconds: u64,
     /// Processes that ended by themselves, with the reason.
     ended: Arc<Mutex<BTreeMap<u16, String>>>,
     /// Tell processes to stop that were not told yet.
@@ -88,6 +90,7 @@ impl Cluster {
             wires: wires.clone(),
             trace,
             nodes,
+            leave_seconds: 0,
             ended: Arc::default(),
             stops: BTreeMap::new(),
             folder: folder.to_owned(),
@@ -128,7 +131,7 @@ impl Cluster {
         let stop = Arc::new(Notify::new());
         self.stops.insert(number, stop.clone());
         if number < CONTROLLERS_FROM {
-            let settings = node_settings(number, folder);
+            let settings = node_settings(number, folder, self.leave_seconds);
             process.start(async move { end(run_node(settings, &stop).await) })
         } else {
             let settings = controller_settings(number, folder);
@@ -255,7 +258,7 @@ fn controllers() -> std::ops::Range<u16> {
     CONTROLLERS_FROM..CONTROLLERS_FROM + CONTROLLERS
 }
 
-fn node_settings(number: u16, data: PathBuf) -> Settings {
+fn node_settings(number: u16, data: PathBuf, leave_seconds: u64) -> Settings {
     Settings {
         node: format!("n{number}"),
         data,
@@ -272,7 +275,7 @@ fn node_settings(number: u16, data: PathBuf) -> Settings {
             ..Log::default()
         },
         policy: Policy {
-            leave_seconds: 0,
+            leave_seconds,
             ..Policy::default()
         },
         ..Settings::default()

@@ -16,17 +16,18 @@ use flotilla_group_simulator::random::Random;
 
 thread_local! {
     /// The disk of the process that runs now: its chance, and how slow it is.
-    static DISK: RefCell<Option<(Random, u64)>> = const { RefCell::new(None) };
+    static DISK: RefCell<Option<(Random, u64, Duration)>> = const { RefCell::new(None) };
 }
 
 /// How long the next call takes that may wait for the disk of the process that runs now.
 pub fn disk_takes() -> Duration {
     DISK.with_borrow(|disk| match disk {
         // Mostly through the page cache.
-        Some((random, slow_ms)) if *slow_ms > 0 || random.one_in(3) => {
-            Duration::from_micros(random.below(2_000) + 1_000 * random.below(slow_ms + 1))
+        Some((random, slow_ms, delay)) if *slow_ms > 0 || random.one_in(3) => {
+            *delay + Duration::from_micros(random.below(2_000) + 1_000 * random.below(slow_ms + 1))
         }
-        _ => Duration::ZERO,
+        Some((_, _, delay)) => *delay,
+        None => Duration::ZERO,
     })
 }
 
@@ -39,6 +40,8 @@ pub struct Process {
     pub folder: PathBuf,
     /// Longest time in milliseconds that its disk takes beyond the usual.
     pub slow_ms: u64,
+    /// Added to every disk call, unlike the random `slow_ms`.
+    pub disk_delay: Duration,
     /// How far its wall clock is off, in nanoseconds.
     pub wall_offset: i64,
     /// Stopped, as by SIGSTOP, until then.
@@ -59,6 +62,7 @@ impl Process {
             name: name.to_owned(),
             folder,
             slow_ms: 0,
+            disk_delay: Duration::ZERO,
             wall_offset: 0,
             paused_until: None,
             runtime: None,
@@ -95,7 +99,7 @@ impl Process {
 
     fn enter(&self) {
         os::set_process(self.number, self.wall_offset);
-        DISK.set(Some((self.random.clone(), self.slow_ms)));
+        DISK.set(Some((self.random.clone(), self.slow_ms, self.disk_delay)));
     }
 
     fn is_paused(&self) -> bool {

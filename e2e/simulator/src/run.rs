@@ -79,7 +79,8 @@ fn simulate(settings: Settings) -> io::Result<Summary> {
     let trace = Trace::new(settings.trace);
     let random = Random::new(settings.seed);
     let mut summary = Summary::default();
-    let mut cluster = Cluster::new(NODES, &folder_of(std::process::id()), trace.clone(), &random)?;
+    let nodes = settings.scenario.map_or(NODES, Scenario::nodes);
+    let mut cluster = Cluster::new(nodes, &folder_of(std::process::id()), trace.clone(), &random)?;
     if cluster
         .ask(FOUNDED_WITHIN, clients::create_topic(clients::TOPIC, clients::QUEUES))
         .is_none()

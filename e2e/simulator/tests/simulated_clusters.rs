@@ -48,7 +48,12 @@ fn what_waits_comes_once_and_in_time_and_what_is_acknowledged_never_again() {
 fn play(scenario: &str) {
     let mut many = Many::new(Path::new(env!("CARGO_BIN_EXE_flotilla-sim")), 1..2);
     many.arguments = vec!["--scenario".to_owned(), scenario.to_owned()];
-    let outcome = many.run(|_, summary| assert!(summary.violations.is_empty(), "{summary}"));
+    let outcome = many.run(|seed, summary| {
+        assert!(
+            summary.violations.is_empty(),
+            "flotilla-sim --scenario {scenario} --seed {seed} --trace\n{summary}"
+        );
+    });
     outcome.expect("the scenario runs");
 }
 
@@ -65,6 +70,71 @@ fn one_wrong_clock_deletes_nobodys_messages_and_delays_none() {
 #[test]
 fn one_topic_that_keeps_for_long_does_not_keep_the_log_of_all() {
     play("long-kept");
+}
+
+#[test]
+fn a_killed_leader_is_a_short_pause_and_no_error() {
+    play("leader-killed");
+}
+
+#[test]
+fn a_silent_leader_is_replaced_in_time_and_acknowledges_nothing() {
+    play("leader-silent");
+}
+
+#[test]
+fn a_cut_link_delays_only_the_sends_that_need_it() {
+    play("link-cut");
+}
+
+#[test]
+fn a_killed_controller_is_replaced_in_time() {
+    play("controller-killed");
+}
+
+#[test]
+fn groups_without_a_quorum_refuse_sends_in_time_and_the_others_go_on() {
+    play("quorum-lost");
+}
+
+#[test]
+fn a_rolling_restart_fails_no_send() {
+    play("rolling-restart");
+}
+
+#[test]
+fn a_node_with_a_slow_disk_gives_up_leadership_in_time() {
+    play("slow-disk");
+}
+
+#[test]
+fn a_queue_move_is_a_short_pause_and_no_error() {
+    play("queue-moves");
+}
+
+#[test]
+fn a_kill_during_a_queue_move_is_a_short_pause() {
+    play("queue-move-kills");
+}
+
+#[test]
+fn a_network_cut_during_a_queue_move_is_a_bounded_pause() {
+    play("queue-move-cuts");
+}
+
+#[test]
+fn a_kill_during_an_evacuation_is_a_short_pause() {
+    play("evacuation");
+}
+
+#[test]
+fn long_polls_wake_up_at_once_and_expire_on_time() {
+    play("wake-ups");
+}
+
+#[test]
+fn timers_fire_neither_early_nor_late() {
+    play("timers");
 }
 
 #[test]

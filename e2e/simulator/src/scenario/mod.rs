@@ -1,0 +1,112 @@
+//! Scripted runs: what takes longer than a seed lasts, and upper bounds on time.
+//!
+//! The bounds are on virtual time, so the machine's load cannot break them. `flotilla-sim --scenario NAME --seed S --trace`
+//! prints every measured time beside its bound. Any change to the product changes what a seed does, so a bound has to hold
+//! for every seed.
+
+mod driver;
+mod failover;
+mod long_kept;
+mod moves;
+mod returned_queue;
+mod timers;
+mod traffic;
+mod wake_ups;
+mod wrong_clock;
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use clap::ValueEnum;
+use serde_json::Value;
+
+use self::driver::Driver;
+use crate::cluster::Cluster;
+use crate::{cluster, http};
+
+/// How long the steps of a scenario may take.
+const STEPS_WITHIN: Duration = Duration::from_secs(600);
+/// Leaders forget what is too old once a minute.
+const LEADERS_LOOK_WITHIN: Duration = Duration::from_secs(130);
+
+/// Which one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Scenario {
+    /// A queue goes to another Raft group and comes back, then all that was in it before is too old. A client that still
+    /// asks for it learns where the queue begins.
+    ReturnedQueue,
+    /// The clock of a node that leads is suddenly ten days ahead. Nobody notices, and each topic keeps what it should.
+    WrongClock,
+    /// One topic keeps its messages beside busy topics that do not. Old log files go, while nodes are killed, and nobody
+    /// notices.
+    LongKept,
+    /// Each node is killed in turn. Clients of the other nodes see a short pause and no error.
+    LeaderKilled,
+    /// A node is frozen or cut off. It acknowledges nothing, and the others elect a leader.
+    LeaderSilent,
+    /// Two nodes cannot reach each other. Sends that do not need that link go on.
+    LinkCut,
+    /// The leading controller is killed. Sends go on, and topics can soon be created again.
+    ControllerKilled,
+    /// Two of four nodes are killed. Raft groups without a quorum refuse sends, and the others go on.
+    QuorumLost,
+    /// Each node is stopped gracefully in turn, and no send through another node fails.
+    RollingRestart,
+    /// A node with a slow disk gives up its leadership until the disk recovers.
+    SlowDisk,
+    /// Queues move between Raft groups with a short pause and no failed send.
+    QueueMoves,
+    /// The old leader, the new leader or the leading controller is killed during a queue move.
+    QueueMoveKills,
+    /// The network is cut between them during a queue move.
+    QueueMoveCuts,
+    /// A node is killed while the replicas of another one move away.
+    Evacuation,
+    /// Long polls return as soon as a message arrives, or else when they expire.
+    WakeUps,
+    /// Delayed messages, retries, invisible times and transaction checks are neither early nor late.
+    Timers,
+}
+
+impl Scenario {
+    /// The size of its cluster. With four nodes, each Raft group has a node without a replica.
+    pub fn nodes(self) -> u16 {
+        match self {
+            Self::QuorumLost | Self::Evacuation | Self::WakeUps => 4,
+            _ => 3,
+        }
+    }
+
+    /// Plays it.
+    pub fn play(self, cluster: &mut Cluster) -> Result<()> {
+        match self {
+            Self::ReturnedQueue => steps(cluster, returned_queue::play(cluster.nodes)),
+            Self::WrongClock => wrong_clock::play(cluster),
+            Self::LongKept => long_kept::play(cluster),
+            Self::LeaderKilled => Driver::play(cluster, failover::leader_killed),
+            Self::LeaderSilent => Driver::play(cluster, failover::leader_silent),
+            Self::LinkCut => Driver::play(cluster, failover::link_cut),
+            Self::ControllerKilled => Driver::play(cluster, failover::controller_killed),
+            Self::QuorumLost => Driver::play(cluster, failover::quorum_lost),
+            Self::RollingRestart => Driver::play(cluster, failover::rolling_restart),
+            Self::SlowDisk => Driver::play(cluster, failover::slow_disk),
+            Self::QueueMoves => Driver::play(cluster, moves::undisturbed),
+            Self::QueueMoveKills => Driver::play(cluster, moves::with_kills),
+            Self::QueueMoveCuts => Driver::play(cluster, moves::with_cuts),
+            Self::Evacuation => Driver::play(cluster, moves::evacuation),
+            Self::WakeUps => Driver::play(cluster, wake_ups::play),
+            Self::Timers => Driver::play(cluster, timers::play),
+        }
+    }
+}
+
+fn steps(cluster: &mut Cluster, steps: impl Future<Output = Result<()>> + Send + 'static) -> Result<()> {
+    let taken = cluster.ask(STEPS_WITHIN, steps);
+    taken.context("the scenario does not end")?
+}
+
+async fn ask(method: &str, path: &str, body: Value) -> Result<Value> {
+    let (status, document) = http::request(cluster::http_port(1), method, path, &body).await?;
+    ensure!((200..300).contains(&status), "{method} {path}: {status} {document}");
+    Ok(document)
+}
