@@ -12,11 +12,9 @@ TEST_BIN := $(CARGO_TARGET_DIR)/debug
 DATA ?= $(CURDIR)/target/standalone
 # What `make run` adds to the command line, for example RUN_ARGS="--replicas 3".
 RUN_ARGS ?=
-# `make unit` and `make e2e` run the tests whose names contain FILTER; `make e2e` looks in the test binaries that TEST names.
+# `make unit` and `make e2e` run the tests whose names contain FILTER; `make e2e` runs the test binaries that TEST names.
 FILTER ?=
 TEST ?= gate together alone
-# The release that the upgrade tests start from.
-PREVIOUS_RELEASE := c2fd885
 SEEDS ?= 0..200
 # Which planted bugs `make planted` looks for (all whose name contains this), and how long for each.
 PLANTED ?=
@@ -43,6 +41,9 @@ PROGRAM := --package flotilla-broker --bin flotilla
 # All programs, for tests. With a test they get the features that tests ask of common dependencies: without, the tests would
 # compile the broker once more.
 PROGRAMS := --workspace --bins --test gate
+# Builds the release that the upgrade tests start from, unless FLOTILLA_RELEASES provides it.
+PREVIOUS_RELEASE := $(shell sed -n 's/^pub const PREVIOUS: .*"\(.*\)";/\1/p' e2e/src/released.rs)
+BUILD_PREVIOUS := $(if $(FLOTILLA_RELEASES),,.ci/build-release $(PREVIOUS_RELEASE))
 
 # Where `make install` puts the program, below bin.
 PREFIX ?= /usr/local
@@ -98,7 +99,7 @@ test-build: ## install and build everything that `make test` needs
 test-all: test-build ## also the client matrix, the browser, network cuts and the schema tester; as root
 	@.ci/install test-all
 	@$(TEST_BIN)/examples/install_clients
-	@$(if $(FLOTILLA_RELEASES),,.ci/build-release $(PREVIOUS_RELEASE))
+	@$(BUILD_PREVIOUS)
 	@.ci/test all
 
 unit: ## unit tests, the edit loop: make unit FILTER=handlers::
@@ -166,6 +167,7 @@ nemesis: ## everything at once, as root: make nemesis NEMESIS_SECONDS=3600 NEMES
 soak: ## the long forms of tests under faults and all bounds on wall-clock time, as root; adds what they tried to target/soak.md
 	@.ci/install test-all
 	$(CARGO) build --release --locked $(PROGRAMS)
+	@$(BUILD_PREVIOUS)
 	$(BIN)/flotilla-soak --minutes $(SOAK_MINUTES) $(SOAK_ARGS)
 
 fuzz: ## the decoders under libFuzzer: make fuzz FUZZ_SECONDS=600; gets nightly Rust and cargo-fuzz if missing

@@ -83,7 +83,12 @@ impl Mqadmin {
 
     /// Runs a command with its arguments. One that never ends by itself is interrupted after `seconds`.
     pub fn run(&mut self, seconds: Option<u64>, words: &[String]) -> Result<Run> {
-        let seconds = seconds.unwrap_or_else(|| timing::timeout(COMMAND_TIMEOUT).as_secs());
+        let seconds = match seconds {
+            Some(seconds) if timing::enforced() => seconds,
+            // It must have printed its first results by then, also on a machine that stalls.
+            Some(seconds) => 3 * seconds,
+            None => timing::timeout(COMMAND_TIMEOUT).as_secs(),
+        };
         self.program.tell(&format!("{seconds}\t{}", words.join("\t")))?;
         let limit = Duration::from_secs(seconds) + SILENT_MAX;
         after(&self.program, "BEGIN", limit).with_context(|| format!("{words:?}"))?;

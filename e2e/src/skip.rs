@@ -2,15 +2,16 @@
 
 use std::fmt::Display;
 
-use crate::progress;
+use crate::{progress, timing};
 
 /// Reports a skip that CI accepts, because its cause lies outside the machine's set-up.
 pub fn expected(reason: impl Display) {
     report("expected", &reason);
 }
 
-/// Reports a skip for lack of a tool, a privilege or a kernel feature. It fails the run in CI.
+/// Reports a skip for lack of a tool, a privilege or a kernel feature. It fails the run in CI and in `make soak`.
 pub fn unexpected(reason: impl Display) {
+    assert!(!timing::enforced(), "a soak run cannot skip this test: {reason}");
     report("unexpected", &reason);
 }
 

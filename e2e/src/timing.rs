@@ -1,7 +1,8 @@
 //! Upper bounds on wall-clock time, which only `make soak` enforces.
 //!
-//! A busy machine stalls a process for seconds, so `make test` and `make test-all` assert safety and eventual progress only.
-//! The simulator asserts the same bounds on virtual time. `CONTRIBUTING.md` says which kind of test goes where.
+//! A busy machine stalls a process for seconds, so other runs assert safety and eventual progress. The simulator asserts the
+//! bounds on virtual time. `make test` survives any such stall. In `make test-all` one can still fail a test that sends a message
+//! once, when the node's own deadline expires. `CONTRIBUTING.md` says which kind of test goes where.
 
 use std::fmt::Arguments;
 use std::time::Duration;

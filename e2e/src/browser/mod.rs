@@ -73,7 +73,7 @@ impl Browser {
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
-            .with_context(|| format!("start {program}: `.ci/install test` installs it"))?;
+            .with_context(|| format!("start {program}: `make test-all` installs it"))?;
         let output = BufReader::new(driver.stdout.take().context("its output")?);
         let config = Agent::config_builder()
             .timeout_global(Some(timing::timeout(COMMAND)))

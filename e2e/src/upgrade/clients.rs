@@ -82,12 +82,14 @@ impl Clients {
         let history = load.finish(cluster)?;
         let report = history::check(&history);
         let mut broken = Vec::new();
-        if !report.violations.is_empty() {
+        // A stall or a kill makes the clients repeat the few sends in flight, never a tenth of all.
+        let sends = report.acked + report.unknown;
+        if !report.violations.is_empty() || report.stored > sends + sends / 10 {
             broken.push(report.to_string());
         }
         // After a stall a send can fail, or be stored twice because the client retried it.
         let mut disturbed = Vec::new();
-        if report.stored > report.acked + report.unknown || report.unknown + report.failed > 0 {
+        if report.stored > sends || report.unknown + report.failed > 0 {
             disturbed.push(report.to_string());
         }
         progress::line(format!(

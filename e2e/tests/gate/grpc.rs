@@ -29,11 +29,12 @@ fn send_and_consume(cluster: &Cluster, program: &Program) -> Result<()> {
         start(Kind::Fifo)?,
         start(Kind::Normal)?,
     ];
+    // First, while the delay is still running.
+    ensure_not_early(&client, &flows[0])?;
     for flow in &flows {
         flow.await_more(&client, HANG)?;
         flow.stop(&mut client)?;
     }
-    ensure_not_early(&client, &flows[0])?;
     // The client is killed afterwards: an orderly shutdown waits up to 20 s for its long polls.
     flows.iter().try_for_each(|flow| flow.check(&client, HANG))
 }

@@ -1,5 +1,5 @@
 //! A short rolling upgrade from the previous release, under official Java clients of both versions. Nothing acknowledged is
-//! lost or reordered, and the replicas of both versions stay identical. The long form is `tests/alone/rolling_upgrade`.
+//! lost or changed, and the replicas of both versions stay identical. The long form is `tests/alone/rolling_upgrade`.
 
 use std::time::Duration;
 

@@ -61,6 +61,8 @@ const SECRETS: [&str; 5] = [ANN.1, BOB.1, "a-mistyped-secret", ADMINS_PASSWORD, 
 const PATIENCE: Duration = Duration::from_secs(15);
 /// What waits ends so soon after the right to it.
 const ENDED_WITHIN: Duration = Duration::from_secs(5);
+/// A node ends a long poll after this time anyway.
+const PARKED_MAX: Duration = Duration::from_secs(20);
 const CONSUMED_WITHIN: Duration = Duration::from_secs(40);
 /// How long clients may take that start all at once.
 const SENT_WITHIN: Duration = Duration::from_secs(60);
@@ -540,10 +542,10 @@ fn run(cluster: &Cluster, outsider: usize) -> Result<()> {
     ensure!(received == Code::Unauthorized, "a call that waited: {received:?}");
     let pulled = client.answer(pull)?;
     ensure!(pulled.code == response::NO_PERMISSION, "a pull that waited: {pulled:?}");
-    time_bound!(
-        revoked.elapsed() < ENDED_WITHIN,
-        "it ended after {:?}",
-        revoked.elapsed()
+    let ended_after = revoked.elapsed();
+    ensure!(
+        ended_after < timing::timeout_before(ENDED_WITHIN, PARKED_MAX),
+        "it ended after {ended_after:?}"
     );
 
     for clients in &mut clients {

@@ -21,8 +21,6 @@ const GROUP: &str = "mixed";
 const ACKS: u64 = 2_000;
 /// Each waits for its answer, which takes long on a busy machine.
 const SENDERS: usize = 16;
-/// The client's default. A stall makes it repeat a send, and each attempt may be stored.
-const SEND_ATTEMPTS: u64 = 3;
 const SHARED_WITHIN: Duration = Duration::from_secs(40);
 const CONSUMED_WITHIN: Duration = Duration::from_secs(60);
 
@@ -97,10 +95,10 @@ fn run(cluster: &Cluster) -> Result<()> {
     let (sent, mut client) = (sender.state(), cluster.client(0)?);
     let ends = (0..QUEUES).map(|queue| Ok(u64::try_from(client.max_offset(TOPIC, queue)?)?));
     let stored = ends.sum::<Result<u64>>()?;
-    // A send that timed out may be stored.
+    // A send that timed out may be stored. A stall makes the client repeat the few sends in flight, never a tenth of all.
     let sends = sent.acked + sent.unknown;
     ensure!(
-        (sent.acked..=SEND_ATTEMPTS * sends).contains(&stored),
+        (sent.acked..=sends + sends / 10).contains(&stored),
         "{stored} are stored of {sent:?}"
     );
     time_bound!(

@@ -1,14 +1,13 @@
 //! `flotilla admin users`, `acls` and `token`, and what the audit topic says of them.
 
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use flotilla_e2e::cluster::{ADMINS_PASSWORD, Cluster, users};
 use flotilla_e2e::process::program;
-use flotilla_e2e::wait;
+use flotilla_e2e::{retry, wait};
 use serde_json::{Value, json};
 
 use super::{ASKED_WITHIN, TOPIC, keeps_secrets};
@@ -52,13 +51,15 @@ pub fn run(cluster: &Cluster) -> Result<()> {
     // Made at one node, shown at the other.
     let token = admin(cluster, CID, "token --lifetime 10m")?;
     let bearer = cluster.http(1).with_token(token.trim_end());
-    let is_told = |expected: u16, when: &str| -> Result<()> {
-        // A change waits only briefly for all nodes to apply it, so "at once" is a time bound.
-        wait::until(&format!("a token, {when}"), Duration::ZERO, || {
-            let (status, answer) = bearer.get(&format!("/v1/topics/{TOPIC}"))?;
-            ensure!(status == expected, "{status} {answer}");
-            Ok(Some(()))
-        })
+    // Before the new user reaches that node, its token is unknown there.
+    let mut previous = 401;
+    let mut is_told = |expected: u16, when: &str| -> Result<()> {
+        // A change waits only briefly for all nodes to apply it, so a stalled node may still give the previous response.
+        let request = || bearer.get(&format!("/v1/topics/{TOPIC}"));
+        let (status, body) = retry::while_transient(request, |(status, _)| *status == previous)?;
+        ensure!(status == expected, "a token, {when}: {status} {body}");
+        previous = expected;
+        Ok(())
     };
     is_told(403, "without a rule")?;
     ask("acls cid --allow Get --on Topic:guarded")?;

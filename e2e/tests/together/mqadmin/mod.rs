@@ -19,7 +19,7 @@ use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::Client;
 use flotilla_e2e::cluster::{CLUSTER_NAME, Cluster};
 use flotilla_e2e::mqadmin::{End, Mqadmin, Run};
-use flotilla_e2e::{progress, time_bound};
+use flotilla_e2e::progress;
 
 /// What a refusal starts with, before its reason.
 const NOT_APPLICABLE: &str = "not applicable, ";
@@ -62,13 +62,7 @@ fn check(command: &Command, call: &Call, run: &Run, seen: impl Fn(&str) -> Strin
     ensure!(call.end.contains(&run.end), "{}", told());
     for wanted in call.prints {
         let wanted = seen(wanted);
-        let is_printed = run.printed.contains(&wanted);
-        ensure!(
-            is_printed || run.end == End::Running,
-            "{wanted:?} is missing in {}",
-            told()
-        );
-        time_bound!(is_printed, "interrupted before it printed {wanted:?}: {}", told());
+        ensure!(run.printed.contains(&wanted), "{wanted:?} is missing in {}", told());
     }
     for unwanted in ["MQBrokerException", "MQClientException", "[UNKNOWN]", "not supported"] {
         let refused = command.meaning == Meaning::NotApplicable || call.end == [End::Failed];
