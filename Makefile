@@ -152,10 +152,10 @@ sim-group: ## the same for single Raft groups, which take less time: make sim-gr
 	$(BIN)/flotilla-sim --group --seeds $(SEEDS)
 
 planted: ## whether the simulator finds bugs planted on purpose: make planted PLANTED=vote PLANTED_SECONDS=60
-	$(CARGO) run --locked -p flotilla-planted -- target/planted
-	$(CARGO) build --locked --manifest-path target/planted/Cargo.toml --target-dir $(PLANTED_TARGET) \
+	$(CARGO) run --release --locked -p flotilla-planted -- target/planted
+	$(CARGO) build --release --locked --manifest-path target/planted/Cargo.toml --target-dir $(PLANTED_TARGET) \
 		-p flotilla-simulator --bin flotilla-sim-planted --features planted
-	CARGO_TARGET_DIR=$(PLANTED_TARGET) $(PLANTED_TARGET)/debug/flotilla-sim-planted --planted "$(PLANTED)" --budget $(PLANTED_SECONDS)
+	CARGO_TARGET_DIR=$(PLANTED_TARGET) $(PLANTED_TARGET)/release/flotilla-sim-planted --planted "$(PLANTED)" --budget $(PLANTED_SECONDS)
 
 storage: ## the log torn, damaged, crashed and failing at every place, in full
 	FLOTILLA_TEST_SIZE=full $(CARGO) test --release --locked --workspace --test 'storage_*' -- --nocapture

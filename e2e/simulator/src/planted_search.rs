@@ -16,7 +16,7 @@ const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 const STORAGE_TESTS: &str = "--package flotilla-raft-store --test storage_*";
 /// The tests of the broker's state. Compiling them is most of their time.
 const STATE_TESTS: &str = "--package flotilla-broker --lib \
-                           --config profile.dev.package.flotilla-broker.opt-level=0 -- state::";
+                           --config profile.release.package.flotilla-broker.opt-level=0 -- state::";
 /// How much is shown of what gave a bug away.
 const SHOWN_MAX: usize = 110;
 
@@ -56,7 +56,7 @@ pub fn run(name: &str, seconds: u64, budget: Duration) -> io::Result<bool> {
 fn tests(bug: &Planted, which: &str, size: &str) -> io::Result<Option<String>> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let tests = Command::new(cargo)
-        .args(["test", "--locked", "--no-fail-fast"])
+        .args(["test", "--release", "--locked", "--no-fail-fast"])
         // Not from within the copy: its Cargo settings would name its own compiler script, and RocksDB would be built again.
         .args(["--manifest-path", &format!("{SOURCE}/Cargo.toml")])
         .args(which.split_whitespace())
