@@ -48,7 +48,7 @@ BUILD_PREVIOUS := $(if $(FLOTILLA_RELEASES),,.ci/build-release $(PREVIOUS_RELEAS
 # Where `make install` puts the program, below bin.
 PREFIX ?= /usr/local
 
-.PHONY: help run build install dist first-message fmt fmt-check lint doc test test-build test-all unit e2e chart chart-golden image-tar e2e-k8s client-view controllers-gone mixed sim sim-group planted storage nemesis soak fuzz bench verify
+.PHONY: help run build install dist first-message fmt fmt-check lint doc test test-programs test-build test-all unit e2e chart chart-golden image-tar e2e-k8s client-view controllers-gone mixed sim sim-group planted storage nemesis soak fuzz bench verify
 
 help: ## this list
 	@grep -E '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /\1|/' | awk -F'|' '{printf "  make %-16s %s\n", $$1, $$2}'
@@ -88,9 +88,11 @@ doc: ## build the documentation, warnings are errors
 test: test-build ## what CI runs: unit, storage, simulator, compatibility and smoke tests, and the chart
 	@.ci/test gate
 
-test-build: ## install and build everything that `make test` needs
+test-programs:
 	@.ci/install test
 	$(CARGO) build --locked $(PROGRAMS) --example install_clients
+
+test-build: test-programs ## install and build everything that `make test` needs
 	$(CARGO) build --locked --workspace --exclude flotilla-e2e --test '*'
 	$(CARGO) unit --locked --no-run
 	@$(TEST_BIN)/examples/install_clients gate
@@ -111,10 +113,10 @@ e2e: ## integration tests: make e2e TEST=together FILTER=pop::
 	$(CARGO) build --locked $(PROGRAMS)
 	@.ci/test cargo $(TEST:%=--test %) -- $(FILTER)
 
-chart: test-build ## the Helm chart: lint, golden files, schemas of Kubernetes, figures that alerts ask for
+chart: test-programs ## the Helm chart: lint, golden files, schemas of Kubernetes, figures that alerts ask for
 	$(CHART_CHECK)
 
-chart-golden: test-build ## what the chart renders now becomes what it should render
+chart-golden: test-programs ## what the chart renders now becomes what it should render
 	$(CHART_CHECK) --update
 
 image-tar: build ## a container image without a container engine: target/flotilla-image.tar
