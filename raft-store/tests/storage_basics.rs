@@ -82,6 +82,27 @@ fn log_offsets_do_not_depend_on_the_size_of_files() {
 }
 
 #[test]
+fn a_lower_file_limit_closes_the_last_file_so_that_it_can_be_removed() {
+    let mut driver = Driver::new();
+    let disk = driver.disk();
+    driver.run(async {
+        let log = open(&disk, 1 << 20, None).await.unwrap();
+        append(&log, records(1, 1..100)).await.unwrap();
+        log.purge(LogId::new(1, 99)).await.unwrap();
+        assert_eq!(log.remove_before(100).await.unwrap(), 0, "the last file stays");
+        log.limit_file_bytes(8 << 10);
+        append(&log, records(1, 100..101)).await.unwrap();
+        assert!(log.remove_before(100).await.unwrap() > 8 << 10);
+        log.limit_file_bytes(u64::MAX);
+        append(&log, records(1, 101..200)).await.unwrap();
+        log.close().await;
+        let log = open(&disk, 1 << 20, Some(LogId::new(1, 199))).await.unwrap();
+        let files = log.files();
+        assert_eq!((files.len(), files[0].first_index, files[0].last_index), (1, 100, 199));
+    });
+}
+
+#[test]
 fn records_are_readable_before_they_are_flushed() {
     let mut driver = Driver::new();
     let disk = driver.disk();

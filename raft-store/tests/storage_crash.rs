@@ -33,6 +33,8 @@ enum Step {
     /// Purge this far beyond the end.
     PurgeBeyond(u64),
     RemoveBefore,
+    /// Roll at this file size from now on.
+    LimitFiles(u64),
     Link,
     /// Install a snapshot that ends this far beyond the last entry.
     Install(u64),
@@ -169,6 +171,7 @@ impl Run {
                     model.records.retain(|index, _| *index >= first);
                 }
             }
+            Step::LimitFiles(bytes) => log.limit_file_bytes(bytes),
             Step::Link => {
                 let Some(last) = log.flushed().filter(|last| model.records.contains_key(&last.index)) else {
                     return Ok(());
@@ -608,7 +611,7 @@ fn random_steps(random: &mut Random) -> Vec<Step> {
     let count = 5 + random.below(25);
     let mut steps = Vec::new();
     for _ in 0..count {
-        steps.push(match random.below(25) {
+        steps.push(match random.below(26) {
             0..=6 => Step::Append(1 + random.below(4), 1 + random.below(12)),
             7..=10 => Step::AppendBehind(1 + random.below(30)),
             11..=12 => Step::Vote,
@@ -619,6 +622,7 @@ fn random_steps(random: &mut Random) -> Vec<Step> {
             21 => Step::Link,
             22 => Step::Install(1 + random.below(60)),
             23 => Step::Remember,
+            24 => Step::LimitFiles(FILE_BYTES - random.below(2 << 10)),
             _ => Step::Reopen,
         });
     }

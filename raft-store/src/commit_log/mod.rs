@@ -454,6 +454,12 @@ impl<D: Disk> CommitLog<D> {
         self.shared().state.lock().files.iter().map(info).collect()
     }
 
+    /// Rolls at `bytes` from now on, or at [`LogOptions::file_bytes`] if that is less. If the last file is already
+    /// larger, the next append starts a new one. The limit is not stored: recovery accepts files of any size.
+    pub fn limit_file_bytes(&self, bytes: u64) {
+        self.shared().limit_file_bytes(bytes);
+    }
+
     /// Removes the files whose entries are all before both `index` and the Raft start, except the last file. Returns
     /// the bytes freed. A crash leaves complete files, which the next startup removes.
     pub async fn remove_before(&self, index: u64) -> io::Result<u64> {

@@ -79,10 +79,7 @@ impl PrefillWindow {
 
 /// Wakes the prefill task once the writer has used up a step.
 pub(super) fn wake_if_due<D: Disk>(shared: &LogShared<D>, space: &FileSpace) {
-    let due = space
-        .ranges
-        .lock()
-        .due(PrefillWindow::of(shared), shared.options.file_bytes);
+    let due = space.ranges.lock().due(PrefillWindow::of(shared), shared.file_bytes());
     if due.is_some() && !shared.average_append.is_large() {
         shared.fill.notify_one();
     }
@@ -235,7 +232,7 @@ pub(super) async fn run<D: Disk>(shared: Arc<LogShared<D>>) {
 
 fn next_task<D: Disk>(shared: &LogShared<D>) -> PrefillTask<D> {
     let window = PrefillWindow::of(shared);
-    let file_bytes = shared.options.file_bytes;
+    let file_bytes = shared.file_bytes();
     let state = shared.state.lock();
     if state.failure.is_some() || state.writer_ended {
         return PrefillTask::Stop;
@@ -267,7 +264,7 @@ async fn fill_step<D: Disk>(shared: &LogShared<D>, file: &LogFile<D>, from: u64,
 
 async fn prepare<D: Disk>(shared: &LogShared<D>, directory: PathBuf) -> io::Result<()> {
     let path = directory.join(format!("prepared-{}.tmp", shared.next_temporary()));
-    let goal = shared.disk.zero_ahead().min(shared.options.file_bytes);
+    let goal = shared.disk.zero_ahead().min(shared.file_bytes());
     let outcome = async {
         let file = shared.disk.create(&path).await?;
         let mut zeroed = 0;

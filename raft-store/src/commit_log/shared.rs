@@ -126,6 +126,8 @@ pub(super) struct LogShared<D: Disk> {
     pub identity: GroupIdentity,
     pub seed: u32,
     pub options: LogOptions,
+    /// The size at which the log rolls now: `options.file_bytes` or less.
+    file_bytes: AtomicU64,
     pub state: Mutex<CommitLogState<D>>,
     /// Wakes the writer.
     pub wake: Notify,
@@ -152,6 +154,7 @@ impl<D: Disk> LogShared<D> {
             identity,
             seed: super::record::checksum_seed(identity),
             options,
+            file_bytes: AtomicU64::new(options.file_bytes),
             state: Mutex::new(state),
             wake: Notify::new(),
             fill: Notify::new(),
@@ -160,6 +163,16 @@ impl<D: Disk> LogShared<D> {
             source: OnceLock::new(),
             temporaries: AtomicU64::new(0),
         }
+    }
+
+    /// Returns the size at which the log rolls to a new file.
+    pub fn file_bytes(&self) -> u64 {
+        self.file_bytes.load(Ordering::Relaxed)
+    }
+
+    pub fn limit_file_bytes(&self, bytes: u64) {
+        let bytes = bytes.min(self.options.file_bytes);
+        self.file_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Returns a number for a temporary file name, unique since the log was opened.

@@ -110,8 +110,7 @@ impl<D: Disk> CommitLogState<D> {
             let bytes = u32::try_from(record.stored_bytes()).expect("payloads are bounded");
             let fits = self.files.back().is_some_and(|entry| {
                 let free = shared
-                    .options
-                    .file_bytes
+                    .file_bytes()
                     .saturating_sub(FILE_HEADER_BYTES + u64::from(entry.end));
                 !entry.sealed && entry.next_index() == record.log_id.index && u64::from(bytes) <= free
             });

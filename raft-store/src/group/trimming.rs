@@ -67,6 +67,12 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
         self.shared.log.files()
     }
 
+    /// Rolls the log at `bytes` from now on, or at the configured size if that is less. The last file is never removed,
+    /// so its size bounds the space that [`Self::trim`] cannot free.
+    pub fn limit_log_file_bytes(&self, bytes: u64) {
+        self.shared.log.limit_file_bytes(bytes);
+    }
+
     /// Waits until (snapshot index, purged index) satisfy `done`.
     async fn wait_for_pointers(
         &self,
