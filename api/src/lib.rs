@@ -17,6 +17,7 @@
 //! | [`route`] | topic routes returned to clients |
 //! | [`grpc`] | protobuf messages of RocketMQ's gRPC protocol |
 //! | [`http`] | request and response types of the HTTP API |
+//! | [`text`] | encodings of files and bodies that people save |
 
 pub mod batch;
 mod deprecated;
@@ -32,3 +33,4 @@ pub mod properties;
 pub mod remoting;
 pub mod route;
 pub mod tag;
+pub mod text;

@@ -101,6 +101,8 @@ pub enum TopicType {
 /// after less than half of their log file is still retained.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
+// Only in the schema, which nodes check requests against. Readers of responses still ignore unknown fields.
+#[schemars(deny_unknown_fields)]
 pub struct Retention {
     /// Maximum message age, such as `72h`. Defaults to the cluster's retention time.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -53,3 +53,4 @@ mod restart;
 mod schema_tester;
 mod send_back;
 mod startup_errors;
+mod typed_input;

@@ -4,12 +4,15 @@
 use axum::body::Bytes;
 use axum::extract::rejection::BytesRejection;
 use axum::extract::{FromRequestParts, Path, Query};
-use axum::http::Method;
 use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method};
+use flotilla_api::text;
+use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use super::field_names::KnownNames;
 use super::problem::Problem;
 use super::schema;
 
@@ -73,11 +76,7 @@ impl<Q: DeserializeOwned + JsonSchema + Send + 'static> RequestInput for QueryPa
     async fn read(parts: &mut Parts, _: &Result<Bytes, BytesRejection>) -> Result<Self, Problem> {
         match Query::<Q>::try_from_uri(&parts.uri) {
             Ok(Query(query)) => Ok(Self(query)),
-            Err(rejection) => {
-                let problem = Problem::malformed(rejection.body_text());
-                let is_read = parts.method == Method::GET;
-                Err(if is_read { problem } else { problem.refused() })
-            }
+            Err(rejection) => Err(malformed(parts, rejection.body_text())),
         }
     }
 
@@ -120,6 +119,39 @@ impl<A: RequestInput, B: RequestInput> RequestInput for (A, B) {
         combined.body = combined.body.or(more.body);
         combined
     }
+}
+
+/// Returns the query parameters and body fields that an input accepts.
+pub fn known_names<I: RequestInput>() -> KnownNames {
+    let settings = SchemaSettings::draft2020_12().with(|settings| settings.inline_subschemas = true);
+    let request = I::describe(&mut settings.for_deserialize().into_generator());
+    let mut body = request.body.unwrap_or_default()["content"]["application/json"]["schema"].clone();
+    schema::simplify(&mut body);
+    KnownNames::new(&request.parameters, &body)
+}
+
+/// Rejects a request with a mistyped name. Returns the `Warning` header if it has other unknown names.
+pub fn check_names(known: &KnownNames, parts: &Parts, body: &[u8]) -> Result<Option<HeaderValue>, Problem> {
+    let query = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri);
+    let Query(query) = query.map_err(|rejection| malformed(parts, rejection.body_text()))?;
+    let checked = known.check(query.iter().map(|(name, _)| name.as_str()), body);
+    let warning = checked.map_err(|detail| malformed(parts, detail))?;
+    // 299 is the code for a miscellaneous persistent warning (RFC 7234).
+    Ok(warning.and_then(|warning| HeaderValue::from_str(&format!("299 - \"{warning}\"")).ok()))
+}
+
+/// Converts a body with a byte order mark, such as a file saved on Windows, to plain UTF-8.
+pub fn to_utf8(body: Bytes) -> Bytes {
+    if text::is_utf16(&body) {
+        return text::decode(&body).map_or(body, Bytes::from);
+    }
+    body.slice_ref(text::strip_byte_order_mark(&body))
+}
+
+fn malformed(parts: &Parts, detail: String) -> Problem {
+    let problem = Problem::malformed(detail);
+    let is_read = parts.method == Method::GET;
+    if is_read { problem } else { problem.refused() }
 }
 
 /// Parses a JSON body.

@@ -15,6 +15,7 @@ mod console;
 mod consumer_groups;
 mod dead_letters;
 mod execute;
+mod field_names;
 mod history;
 mod input;
 mod leader_handlers;

@@ -7,8 +7,9 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::extract::rejection::BytesRejection;
-use axum::http::Method;
 use axum::http::request::Parts;
+use axum::http::{Method, header};
+use axum::response::IntoResponse;
 use axum::routing::{MethodFilter, MethodRouter, on};
 use flotilla_api::http::MayBeStale;
 use schemars::{JsonSchema, SchemaGenerator};
@@ -16,7 +17,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::BrokerCell;
-use super::input::{RequestInput, RequestSchema};
+use super::input::{RequestInput, RequestSchema, check_names, known_names, to_utf8};
 use super::local_metadata::epoch;
 use super::local_metadata::read_fresh;
 use super::problem::Problem;
@@ -94,12 +95,19 @@ impl RouteTable {
         T: Serialize + JsonSchema + Send + 'static,
         F: Future<Output = Result<ApiResponse<T>, Problem>> + Send + 'static,
     {
+        let known = Arc::new(known_names::<I>());
         let serve = move |State(broker_cell): State<BrokerCell>,
                           mut parts: Parts,
                           body: Result<Bytes, BytesRejection>| async move {
+            let body = body.map(to_utf8);
+            let warning = check_names(&known, &parts, body.as_deref().unwrap_or_default())?;
             let input = I::read(&mut parts, &body).await?;
             let broker = broker_cell.get().ok_or_else(Problem::starting)?;
-            handler(broker.clone(), input).await
+            let mut response = handler(broker.clone(), input).await.into_response();
+            if let Some(warning) = warning {
+                response.headers_mut().insert(header::WARNING, warning);
+            }
+            Ok::<_, Problem>(response)
         };
         let filter = MethodFilter::try_from(method.clone()).expect("a method that is routed");
         let operation = Operation {
