@@ -1,8 +1,29 @@
 //! Tests requests, settings and files as people type and save them: each has the intended effect, or an error that names
 //! the cause.
 
+use std::fs;
+use std::process::Command;
+
 use flotilla_e2e::admin::{EMPTY, all, ask, get, is_problem, queues, steady_three, topics};
+use flotilla_e2e::process;
 use serde_json::json;
+
+/// Runs the program with these variables. Returns whether it succeeded, its standard output and its standard error.
+fn run(arguments: &str, variables: &[(&str, &str)]) -> (bool, String, String) {
+    let mut command = Command::new(process::program().expect("the program"));
+    command.args(arguments.split(' ')).env_remove("RUST_LOG");
+    let output = command.envs(variables.iter().copied()).output().expect("it runs");
+    let text = |bytes| String::from_utf8(bytes).expect("text");
+    (output.status.success(), text(output.stdout), text(output.stderr))
+}
+
+/// Encodes text as Windows PowerShell's `>` does.
+fn utf16(text: &str) -> Vec<u8> {
+    format!("\u{feff}{text}")
+        .encode_utf16()
+        .flat_map(u16::to_le_bytes)
+        .collect()
+}
 
 #[test]
 fn a_mistyped_name_is_rejected_and_other_unknown_names_are_reported() {
@@ -76,4 +97,53 @@ fn a_mistyped_name_is_rejected_and_other_unknown_names_are_reported() {
     assert_eq!(http.put_retrying("/v1/topics/t", &topic).expect("update").0, 200);
     assert_eq!(get(&http, "/v1/topics/t")["queues"], 2);
     assert_eq!(ask(&http, "GET", "/v1/topics/t", "").header("warning"), "");
+}
+
+#[test]
+fn settings_are_read_as_the_type_of_their_key() {
+    let directory = tempfile::tempdir().expect("directory");
+    let file = directory.path().join("broker.toml");
+    let text =
+        "controllers = [\"a:9878;b:9878\"]\r\nadvertise = \"n1:10911\"\r\npolicy.message_bytes_max = 8000000\r\n";
+    fs::write(&file, utf16(text)).expect("write");
+    let variables = [
+        ("FLOTILLA_ZONE", "1"),
+        ("FLOTILLA_MACHINE", "\"2\""),
+        ("FLOTILLA_ZONES", "m1=a,m2=b"),
+        ("FLOTILLA_AUTH_OPEN_METRICS", "True"),
+        ("FLOTILLA_PORTS_HTTP", "81\n"),
+        ("FLOTILLA_POLICY_RETENSION_HOURS", "720"),
+    ];
+    let arguments = format!("broker --print-config --node 007 --config {}", file.display());
+    let (succeeded, out, errors) = run(&arguments, &variables);
+    assert!(succeeded, "{errors}");
+    let printed: String = out.split_whitespace().collect();
+    for part in [
+        r#"node="007""#,
+        r#"advertise="n1""#,
+        r#"zone="1""#,
+        r#"machine="2""#,
+        r#"zones=["m1=a","m2=b",]"#,
+        r#"controllers=["a:9878","b:9878",]"#,
+        "open_metrics=true",
+        "http=81",
+        "message_bytes_max=4194304",
+    ] {
+        assert!(printed.contains(part), "no {part} in {out}");
+    }
+    for warning in ["did you mean FLOTILLA_POLICY_RETENTION_HOURS?", "instead of 8000000"] {
+        assert!(errors.contains(warning), "no {warning} in {errors}");
+    }
+
+    let (succeeded, out, errors) = run("controller --print-config", &[("FLOTILLA_PEERS", "c1=a:1;c2=b:1")]);
+    assert!(succeeded && out.contains(r#""c2=b:1""#), "{out}{errors}");
+    for (name, value, says) in [
+        ("FLOTILLA_PORTS_HTTP", "x", "FLOTILLA_PORTS_HTTP"),
+        ("FLOTILLA_ADVERTISE", "n1:31910", "has a port"),
+        // An empty list would start a cluster of one controller.
+        ("FLOTILLA_PEERS", "", "peers"),
+    ] {
+        let (succeeded, _, errors) = run("controller --print-config", &[(name, value)]);
+        assert!(!succeeded && errors.contains(says), "{name}: {errors}");
+    }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Args;
+use clap::builder::BoolishValueParser;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::timeout;
 use tracing::{error, info};
@@ -16,8 +17,10 @@ use crate::app::controller::{ControllerListeners, ControllerProcess, Options};
 use crate::app::node::{Listeners, Node};
 use crate::app::standalone::{self, Standalone};
 use crate::base::config::controller::ControllerPorts;
-use crate::base::config::load::{Loadable, load_unfinished, to_toml};
-use crate::base::config::{ControllerSettings, Log, Overrides, Ports, Settings, load, node_name_fault};
+use crate::base::config::load::{Loadable, load_unfinished, read_text, to_toml};
+use crate::base::config::{
+    ControllerSettings, Log, Overrides, Ports, Settings, advertise_fault, load, node_name_fault,
+};
 use crate::base::process::open_files;
 use crate::base::process::threads::Threads;
 use crate::base::process::volume::ClaimWatcher;
@@ -52,7 +55,7 @@ pub struct StandaloneArgs {
     #[arg(long, value_name = "HOST", default_value = "")]
     advertise: String,
     /// Require authentication. The initial user is taken from FLOTILLA_USER and FLOTILLA_PASSWORD.
-    #[arg(long, env = "FLOTILLA_AUTH_ENABLED")]
+    #[arg(long, env = "FLOTILLA_AUTH_ENABLED", value_parser = BoolishValueParser::new())]
     auth: bool,
 }
 
@@ -121,7 +124,7 @@ impl SettingFlags {
 
 impl ValidateArgs {
     pub(super) fn run(self) -> anyhow::Result<()> {
-        let text = std::fs::read_to_string(&self.file).with_context(|| self.file.display().to_string())?;
+        let text = read_text(&self.file).with_context(|| self.file.display().to_string())?;
         let (file, none) = (Some(self.file.as_path()), Overrides::default());
         let kind = match is_controller_config(&text) {
             true => load::<ControllerSettings>(file, &none).map(|_| "controller")?,
@@ -197,6 +200,9 @@ impl StandaloneArgs {
         };
         if options.listen.parse::<IpAddr>().is_err() {
             bail!("--listen {}: not an IP address", options.listen);
+        }
+        if let Some(fault) = advertise_fault(&options.advertise) {
+            bail!("--advertise: {fault}");
         }
         if let Some(fault) = options.cluster.as_deref().and_then(node_name_fault) {
             bail!("--cluster: {}", fault.replace("node name", "cluster name"));

@@ -9,6 +9,7 @@ use flotilla_controller::state::limits::{MOVES_IN_FLIGHT_MAX, QUEUES_PER_TOPIC_M
 use serde::{Deserialize, Serialize};
 
 use super::load::Loadable;
+use super::members::{normalize_advertise, split_entries};
 use super::{Audit, Auth, ConfigErrors, Console, ControllerPeer, Tls, node_name_fault, parse_duration};
 pub use crate::deprecated::config_controller::*;
 
@@ -228,9 +229,15 @@ impl ControllerSettings {
 }
 
 impl Loadable for ControllerSettings {
+    fn normalize(&mut self) {
+        split_entries(&mut self.peers);
+        let own_ports = [self.ports.controller, self.ports.http, self.ports.name_server];
+        normalize_advertise(&mut self.advertise, &own_ports);
+    }
+
     fn validate(&self) -> Result<(), ConfigErrors> {
         let mut errors = ConfigErrors::default();
-        errors.check_process(&self.node, &self.data, &self.listen);
+        errors.check_process(&self.node, &self.data, &self.listen, &self.advertise);
         if let Some(fault) = node_name_fault(&self.cluster) {
             errors.push(format!("cluster: {}", fault.replace("node name", "cluster name")));
         }

@@ -2,14 +2,18 @@
 //!
 //! The file's keys are checked against the defaults, so a mistyped key is an error instead of a silently kept default.
 //! All errors are reported at once. An environment variable is named after its key: `ports.name_server` is
-//! `FLOTILLA_PORTS_NAME_SERVER`. Other variables are ignored, because orchestrators set some of their own.
+//! `FLOTILLA_PORTS_NAME_SERVER`. Other variables are ignored, because orchestrators set some of their own; one
+//! that resembles a key gets a warning.
 
 use std::path::Path;
 
-use figment::Figment;
 use figment::providers::{Env, Format, Serialized, Toml};
+use figment::value::{Dict, Map, Value};
+use figment::{Figment, Metadata, Profile, Provider};
+use flotilla_api::text::decode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tracing::warn;
 
 use super::ConfigErrors;
 
@@ -18,6 +22,9 @@ const ENVIRONMENT_PREFIX: &str = "FLOTILLA_";
 
 /// Settings of a process.
 pub trait Loadable: Default + Serialize + DeserializeOwned {
+    /// Rewrites values that have an unambiguous meaning to the form that the process uses. Runs before validation.
+    fn normalize(&mut self) {}
+
     /// Validates the values and returns all errors.
     fn validate(&self) -> Result<(), ConfigErrors>;
 
@@ -63,7 +70,7 @@ fn read<S: Loadable>(
     let mut figment = Figment::from(Serialized::defaults(S::default()));
     let mut faults = ConfigErrors::for_file(file);
     if let Some(path) = file {
-        match std::fs::read_to_string(path) {
+        match read_text(path) {
             Ok(text) => {
                 faults.check_shape(&text, &defaults);
                 figment = figment.merge(Toml::string(&text));
@@ -71,39 +78,100 @@ fn read<S: Loadable>(
             Err(error) => faults.push(format!("failed to read the file: {error}")),
         }
     }
-    let known = keys.clone();
-    figment = figment.merge(Env::prefixed(ENVIRONMENT_PREFIX).filter_map(move |name| {
-        let name = name.as_str().to_ascii_lowercase();
-        let key = known.iter().find(|key| key.replace('.', "_") == name);
-        key.cloned().map(Into::into)
-    }));
-    for (key, value) in &overrides.set {
-        if keys.iter().any(|known| known == key) {
-            // Use the parser for environment values, so that flags and variables have the same syntax.
-            let value: figment::value::Value = value.parse().unwrap_or_else(|never| match never {});
-            figment = figment.merge((key.as_str(), value));
-        } else {
-            faults.push(format!("--set {key}: unknown key"));
+    for (name, text) in Env::prefixed(ENVIRONMENT_PREFIX).iter() {
+        let variable = format!("{ENVIRONMENT_PREFIX}{}", name.as_str().to_ascii_uppercase());
+        if let Some((key, default)) = keys.iter().find(|(key, _)| variable_of(key) == variable) {
+            figment = figment.merge(TextSetting::new(variable, key, &text, default));
+        } else if let Some((key, _)) = keys.iter().find(|(key, _)| is_mistyped(&variable, key)) {
+            warn!(
+                "ignoring the unknown variable {variable}; did you mean {}?",
+                variable_of(key)
+            );
         }
     }
-    if !faults.is_empty() {
-        // The shape is invalid. If the values can still be extracted, validate them too.
-        if let Ok(settings) = figment.extract::<S>() {
-            faults.extend(Some(check(&settings)));
+    for (key, text) in &overrides.set {
+        match keys.iter().find(|(known, _)| known == key) {
+            Some((_, default)) => figment = figment.merge(TextSetting::new(format!("--set {key}"), key, text, default)),
+            None => faults.push(format!("--set {key}: unknown key")),
         }
-        return Err(faults);
     }
     match figment.extract::<S>() {
-        Ok(settings) => {
+        Ok(mut settings) => {
+            settings.normalize();
+            // Also if the shape is invalid, so that all errors are reported at once.
             faults.extend(Some(check(&settings)));
-            if faults.is_empty() { Ok(settings) } else { Err(faults) }
+            if faults.is_empty() {
+                return Ok(settings);
+            }
         }
-        Err(errors) => {
+        Err(errors) if faults.is_empty() => {
             for error in errors {
                 faults.push(error.to_string());
             }
-            Err(faults)
         }
+        // The errors in the shape are more precise.
+        Err(_) => {}
+    }
+    Err(faults)
+}
+
+/// Reads a configuration file in any encoding that [`decode`] accepts.
+pub(crate) fn read_text(path: &Path) -> anyhow::Result<String> {
+    Ok(decode(&std::fs::read(path)?)?)
+}
+
+/// Returns the name of the environment variable that sets a key.
+fn variable_of(key: &str) -> String {
+    format!("{ENVIRONMENT_PREFIX}{}", key.replace('.', "_").to_ascii_uppercase())
+}
+
+/// Returns whether an unknown variable is within a few typing errors of the variable of a key.
+fn is_mistyped(variable: &str, key: &str) -> bool {
+    strsim::osa_distance(variable, &variable_of(key)) <= 1 + key.len() / 10
+}
+
+/// A setting from an environment variable or a flag.
+struct TextSetting {
+    /// The variable or flag, for error messages.
+    source: String,
+    key: String,
+    value: Value,
+}
+
+impl TextSetting {
+    /// Reads the text as a value of the type of the key's default, so that `1` is a name for `zone` and a number for
+    /// `ports.http`. Text that does not fit the type is reported when the settings are extracted.
+    fn new(source: String, key: &str, text: &str, default: &toml::Value) -> Self {
+        let parsed: Value = text.parse().unwrap_or_else(|never| match never {});
+        let text = text.trim();
+        let value = match (default, parsed) {
+            // This removes the quotes of a quoted string.
+            (toml::Value::String(_), parsed @ (Value::String(..) | Value::Char(..))) => parsed,
+            (toml::Value::String(_), _) => Value::from(text),
+            (toml::Value::Array(_), parsed @ Value::Array(..)) => parsed,
+            (toml::Value::Array(_), _) => Value::from(vec![text.to_owned()]),
+            (toml::Value::Boolean(_), parsed) => match text.to_ascii_lowercase().as_str() {
+                "true" | "yes" | "on" | "1" => Value::from(true),
+                "false" | "no" | "off" | "0" => Value::from(false),
+                _ => parsed,
+            },
+            (_, parsed) => parsed,
+        };
+        Self {
+            source,
+            key: key.to_owned(),
+            value,
+        }
+    }
+}
+
+impl Provider for TextSetting {
+    fn metadata(&self) -> Metadata {
+        Metadata::named(self.source.clone()).interpolater(|_: &Profile, keys: &[&str]| keys.join("."))
+    }
+
+    fn data(&self) -> Result<Map<Profile, Dict>, figment::Error> {
+        Serialized::default(&self.key, &self.value).data()
     }
 }
 
@@ -117,9 +185,9 @@ fn default_tree<S: Loadable>() -> toml::Value {
     toml::Value::try_from(S::default()).expect("settings are tables of plain values")
 }
 
-/// Returns every key in dotted form.
-fn keys(defaults: &toml::Value) -> Vec<String> {
-    fn walk(prefix: &str, value: &toml::Value, keys: &mut Vec<String>) {
+/// Returns every key in dotted form, with its default.
+fn keys(defaults: &toml::Value) -> Vec<(String, toml::Value)> {
+    fn walk(prefix: &str, value: &toml::Value, keys: &mut Vec<(String, toml::Value)>) {
         match value {
             toml::Value::Table(table) => {
                 for (key, value) in table {
@@ -131,7 +199,7 @@ fn keys(defaults: &toml::Value) -> Vec<String> {
                     walk(&key, value, keys);
                 }
             }
-            _ => keys.push(prefix.to_owned()),
+            _ => keys.push((prefix.to_owned(), value.clone())),
         }
     }
     let mut found = Vec::new();

@@ -19,6 +19,7 @@ use flotilla_api::names::{is_system_topic, validate_topic};
 use flotilla_raft_store::group::Timing;
 pub use flotilla_store::Flush;
 pub use load::{Overrides, load};
+pub(crate) use members::advertise_fault;
 pub use members::{ControllerPeer, address_fault, node_name_fault};
 use serde::{Deserialize, Serialize};
 pub use validation::ConfigErrors;
@@ -278,7 +279,7 @@ pub struct Policy {
     pub disk_used_percent_max: u64,
     /// What a leader does when disk usage exceeds that limit.
     pub on_disk_pressure: OnDiskPressure,
-    /// Maximum size of a message body. Values above 4 MiB act as 4 MiB.
+    /// Maximum size of a message body. A value above 4 MiB is lowered to 4 MiB, with a warning.
     pub message_bytes_max: usize,
     /// Maximum number of client connections.
     pub connections_max: usize,
@@ -594,6 +595,31 @@ mod tests {
             "http://x/\u{202e}",
         ] {
             assert_eq!(host(wrong), None, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn addresses_are_accepted_if_unambiguous_and_otherwise_explained() {
+        let settings = load("controllers = ['a:1;b:1; ', ' [fd00::5]:1 , fd00::6:1']").unwrap();
+        assert_eq!(settings.controllers, ["a:1", "b:1", "[fd00::5]:1", "fd00::6:1"]);
+        for (given, host) in [
+            ("n1:10911", "n1"),
+            ("[fd00::5]:9876", "fd00::5"),
+            ("[fd00::5]", "fd00::5"),
+            ("fd00::5:9876", "fd00::5:9876"),
+        ] {
+            let settings = load(&format!("{CONTROLLERS}advertise = '{given}'")).unwrap();
+            assert_eq!(settings.advertise, host);
+        }
+        for (line, says) in [
+            ("advertise = 'n1:31910'", "advertise: `n1:31910` has a port"),
+            ("advertise = 'http://n1'", "advertise: `http://n1` is not a host"),
+            ("client_address = 'n1:99999'", "client_address: `n1:99999`"),
+            ("grpc.address = 'a:1;b:1'", "grpc.address: `a:1;b:1`"),
+            ("home_address = 'tcp://a:1'", "home_address: `tcp://a:1`"),
+        ] {
+            let errors = load(&format!("{CONTROLLERS}{line}")).unwrap_err().to_string();
+            assert!(errors.contains(says), "{errors}");
         }
     }
 

@@ -4,10 +4,13 @@ use std::fmt;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use flotilla_api::limits::MESSAGE_BYTES_MAX;
 use flotilla_controller::access::Network;
 use toml::Value;
+use tracing::warn;
 
 use super::load::Loadable;
+use super::members::{advertise_fault, normalize_advertise, optional_address_fault, split_entries};
 use super::{Ports, Settings, address_fault, node_name_fault};
 
 /// All validation errors of a configuration, one per line.
@@ -96,7 +99,7 @@ impl ConfigErrors {
     }
 
     /// Validates the settings that nodes and controllers share.
-    pub(super) fn check_process(&mut self, node: &str, data: &Path, listen: &str) {
+    pub(super) fn check_process(&mut self, node: &str, data: &Path, listen: &str, advertise: &str) {
         if let Some(fault) = node_name_fault(node) {
             self.push(format!("node: {fault}"));
         }
@@ -105,6 +108,9 @@ impl ConfigErrors {
         }
         if listen.parse::<IpAddr>().is_err() {
             self.push(format!("listen: `{listen}` is not an IP address"));
+        }
+        if let Some(fault) = advertise_fault(advertise) {
+            self.push(format!("advertise: {fault}"));
         }
     }
 
@@ -136,13 +142,29 @@ impl ConfigErrors {
 
 /// Minimum log file size: several times the largest entry.
 const LOG_FILE_BYTES_MIN: u64 = 16 << 20;
-/// Upper bound for `policy.message_bytes_max`: a frame holds 16 MiB including its header.
-const MESSAGE_BYTES_MAX: usize = 15 << 20;
+/// Largest `policy.message_bytes_max` that is lowered instead of rejected, because released versions accept it.
+const MESSAGE_BYTES_TOLERATED: usize = 15 << 20;
 
 impl Loadable for Settings {
+    fn normalize(&mut self) {
+        split_entries(&mut self.controllers);
+        split_entries(&mut self.zones);
+        split_entries(&mut self.grpc.trusted_proxies);
+        let ports = self.ports;
+        let own_ports = [ports.remoting, ports.http, ports.grpc, ports.peer, ports.name_server];
+        normalize_advertise(&mut self.advertise, &own_ports);
+        let bytes = self.policy.message_bytes_max;
+        if bytes > MESSAGE_BYTES_MAX && bytes <= MESSAGE_BYTES_TOLERATED {
+            warn!(
+                "policy.message_bytes_max: using {MESSAGE_BYTES_MAX}, the largest supported body size, instead of {bytes}"
+            );
+            self.policy.message_bytes_max = MESSAGE_BYTES_MAX;
+        }
+    }
+
     fn validate(&self) -> Result<(), ConfigErrors> {
         let mut errors = ConfigErrors::default();
-        errors.check_process(&self.node, &self.data, &self.listen);
+        errors.check_process(&self.node, &self.data, &self.listen, &self.advertise);
         self.validate_controllers(&mut errors);
         self.validate_environment(&mut errors);
         self.validate_proxies(&mut errors);
@@ -174,6 +196,14 @@ impl Settings {
             && let Some(fault) = address_fault(&self.home_address)
         {
             errors.push(format!("home_address: {fault}"));
+        }
+        for (name, address) in [
+            ("client_address", &self.client_address),
+            ("grpc.address", &self.grpc.address),
+        ] {
+            if let Some(fault) = optional_address_fault(address) {
+                errors.push(format!("{name}: {fault}"));
+            }
         }
         self.tls.check(errors);
         self.audit.check(errors);
@@ -230,7 +260,7 @@ impl Settings {
         if !(1..=99).contains(&policy.disk_used_percent_max) {
             errors.push("policy.disk_used_percent_max: must be between 1 and 99");
         }
-        if policy.message_bytes_max == 0 || policy.message_bytes_max > MESSAGE_BYTES_MAX {
+        if policy.message_bytes_max == 0 || policy.message_bytes_max > MESSAGE_BYTES_TOLERATED {
             errors.push(format!(
                 "policy.message_bytes_max: must be between 1 and {MESSAGE_BYTES_MAX}"
             ));
