@@ -7,6 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context, bail};
 use flotilla_api::remoting::signature::Signer;
+use flotilla_api::text::{decode, trim_blank_lines};
 
 /// The environment variable with the user name.
 pub const USER: &str = "FLOTILLA_USER";
@@ -38,9 +39,9 @@ impl Credentials {
     }
 
     fn read(file: &Path) -> anyhow::Result<Self> {
-        let text =
-            std::fs::read_to_string(file).with_context(|| format!("{FILE}: failed to read {}", file.display()))?;
-        let parts = text.trim_end_matches(['\r', '\n']).split_once(':');
+        let failed = || format!("{FILE}: failed to read {}", file.display());
+        let text = decode(&std::fs::read(file).with_context(failed)?).with_context(failed)?;
+        let parts = trim_blank_lines(&text).split_once(':');
         let (user, password) =
             parts.with_context(|| format!("{FILE}: {} must contain USER:PASSWORD", file.display()))?;
         Ok(Self {
@@ -81,7 +82,7 @@ mod tests {
     fn a_file_holds_one_user() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("credentials");
-        std::fs::write(&file, "ann:a:b c\n").unwrap();
+        std::fs::write(&file, "\u{feff}\r\nann:a:b c\r\n \r\n").unwrap();
         let read = Credentials::read(&file).unwrap();
         assert_eq!((read.user.as_str(), read.password.as_str()), ("ann", "a:b c"));
         std::fs::write(&file, "secret").unwrap();

@@ -4,8 +4,9 @@
 use std::fs;
 use std::process::Command;
 
-use flotilla_e2e::admin::{EMPTY, all, ask, get, is_problem, queues, steady_three, topics};
-use flotilla_e2e::process;
+use flotilla_e2e::admin::{EMPTY, SOON, all, ask, at, get, is_problem, queues, steady_three, topics};
+use flotilla_e2e::cluster::{ADMINS_PASSWORD, Shape};
+use flotilla_e2e::{process, wait};
 use serde_json::json;
 
 /// Runs the program with these variables. Returns whether it succeeded, its standard output and its standard error.
@@ -146,4 +147,33 @@ fn settings_are_read_as_the_type_of_their_key() {
         let (succeeded, _, errors) = run("controller --print-config", &[(name, value)]);
         assert!(!succeeded && errors.contains(says), "{name}: {errors}");
     }
+}
+
+#[test]
+fn what_an_editor_adds_to_a_file_is_not_part_of_a_password() {
+    let cluster = Shape::of(1).controllers(1).replicas(1).auth().start().expect("cluster");
+    let address = at(cluster.nodes()[0].ports.http);
+    let directory = tempfile::tempdir().expect("directory");
+    let (credentials, password) = (directory.path().join("credentials"), directory.path().join("password"));
+    fs::write(&credentials, format!("\u{feff}admin:{ADMINS_PASSWORD}\r\n \r\n")).expect("write");
+    let admin = ("FLOTILLA_CREDENTIALS", credentials.to_str().expect("text"));
+    let from_file = format!(" --password-file {}", password.display());
+    for (user, content, source) in [
+        ("marked", "\u{feff}s3cret\r\n".as_bytes().to_vec(), from_file.as_str()),
+        ("blank", b"\ns3cret\n \n".to_vec(), from_file.as_str()),
+        ("wide", utf16("s3cret\r\n"), from_file.as_str()),
+        ("variable", Vec::new(), ""),
+    ] {
+        fs::write(&password, content).expect("write");
+        let arguments = format!("admin --http {address} users {user} --put --super true{source}");
+        wait::until("the user is created", SOON, || {
+            let (succeeded, _, errors) = run(&arguments, &[admin, ("FLOTILLA_NEW_PASSWORD", "s3cret\n")]);
+            assert!(succeeded || errors.contains("503"), "{user}: {errors}");
+            Ok(succeeded.then_some(()))
+        })
+        .expect("created");
+        let http = cluster.http(0).signed_in(user, "s3cret");
+        assert_eq!(get(&http, &format!("/v1/users/{user}"))["user"], user);
+    }
+    get(&cluster.http(0).signed_in("variable", "s3cret\n"), "/v1/users");
 }

@@ -7,7 +7,9 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use clap::Args;
 use flotilla_api::http::{CheckQuery, Decision, NewRules, Rule, RuleQuery, TokenRequest, UserSettings};
+use flotilla_api::text::{decode, trim_blank_lines};
 use serde_json::{Value, json};
+use tracing::warn;
 
 use super::admin_client::{AdminClient, path_part, query};
 use super::table::{Column, Tables};
@@ -136,19 +138,23 @@ impl UsersArgs {
 /// Reads the password from a file, standard input or the environment. Arguments are not an option: all local users can
 /// see them.
 fn new_password(file: Option<PathBuf>) -> anyhow::Result<Option<String>> {
-    let text = match file {
+    let bytes = match file {
         None => return Ok(std::env::var(NEW_PASSWORD_VARIABLE).ok()),
         Some(file) if file.as_os_str() == "-" => {
-            let mut text = String::new();
+            let mut bytes = Vec::new();
             io::stdin()
-                .read_to_string(&mut text)
+                .read_to_end(&mut bytes)
                 .context("failed to read password from standard input")?;
-            text
+            bytes
         }
-        Some(file) => fs::read_to_string(&file).with_context(|| file.display().to_string())?,
+        Some(file) => fs::read(&file).with_context(|| file.display().to_string())?,
     };
-    let password = text.trim_end_matches(['\r', '\n']);
+    let text = decode(&bytes).context("failed to read password file")?;
+    let password = trim_blank_lines(&text);
     ensure!(!password.is_empty(), "password file is empty");
+    if password.contains('\n') || password.trim() != password {
+        warn!("the password file has several lines, or spaces around the password; they are part of the password");
+    }
     Ok(Some(password.to_owned()))
 }
 

@@ -7,6 +7,7 @@
 use std::fmt;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
+use std::iter::once;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,6 +16,7 @@ use anyhow::{Context, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use flotilla_api::remoting::signature;
+use flotilla_api::text::{BYTE_ORDER_MARK, decode, trim_blank_lines};
 use flotilla_controller::access::SealedSecret;
 use flotilla_raft_store::blocking;
 use flotilla_raft_store::format::Format;
@@ -55,6 +57,9 @@ struct EncryptionKey {
     key: LessSafeKey,
     /// Derives each user's token key.
     tokens: hmac::Key,
+    /// The same key with a byte order mark added or removed; it only decrypts. Released versions derive a key from its
+    /// text including the mark, so encryption does too, but the mark comes and goes as people edit the file.
+    variant: Option<Box<EncryptionKey>>,
 }
 
 /// A decrypted secret.
@@ -65,6 +70,9 @@ pub struct Secret {
     /// Derived from the cluster's key and the sealed text, so a token reveals nothing about the password and becomes
     /// invalid when a password is set.
     tokens: hmac::Key,
+    /// The secret without a byte order mark and blank lines around it, if it has any, as a Kubernetes secret made from
+    /// a file does. Both forms authenticate: a program that reads the same file sends one, and a person types the other.
+    trimmed: Option<Box<Secret>>,
 }
 
 /// An error in encrypting or decrypting a secret.
@@ -182,7 +190,8 @@ impl KeyRing {
         if known.is_empty() {
             return Err(SecretError::NoKey);
         }
-        let key = known.iter().find(|key| key.id == id);
+        let mut candidates = known.iter().flat_map(|key| once(key).chain(key.variant.as_deref()));
+        let key = candidates.find(|key| key.id == id);
         let key = key.ok_or_else(|| SecretError::UnknownKey(id.to_owned()))?;
         let tokens = hmac::sign(&key.tokens, sealed.0.as_bytes());
         let bytes = BASE64.decode(text).map_err(|_| SecretError::Corrupt)?;
@@ -196,10 +205,13 @@ impl KeyRing {
 
 impl Secret {
     fn new(bytes: &[u8], token_key: &[u8]) -> Self {
+        let trimmed = std::str::from_utf8(bytes).ok().map(trim_blank_lines);
+        let trimmed = trimmed.filter(|text| !text.is_empty() && text.len() < bytes.len());
         Self {
             bytes: bytes.into(),
             key: signature::SigningKey::new(bytes),
             tokens: hmac::Key::new(HMAC_SHA256, token_key),
+            trimmed: trimmed.map(|text| Box::new(Self::new(text.as_bytes(), token_key))),
         }
     }
 
@@ -210,12 +222,17 @@ impl Secret {
 
     /// Verifies a signature over the concatenation of `parts` in constant time.
     pub fn verify_signature(&self, parts: &[&[u8]], signature: &[u8]) -> bool {
-        self.key.signature(parts).ct_eq(signature).into()
+        self.forms()
+            .any(|form| form.key.signature(parts).ct_eq(signature).into())
     }
 
     /// Compares the secret with a password, in constant time if their lengths are equal.
     pub fn matches(&self, password: &[u8]) -> bool {
-        self.bytes.ct_eq(password).into()
+        self.forms().any(|form| form.bytes.ct_eq(password).into())
+    }
+
+    fn forms(&self) -> impl Iterator<Item = &Self> {
+        once(self).chain(self.trimmed.as_deref())
     }
 }
 
@@ -242,12 +259,16 @@ pub fn create_key_file(path: &Path) -> io::Result<()> {
 }
 
 fn read_keys(file: &Path) -> anyhow::Result<Vec<EncryptionKey>> {
-    parse_keys(&fs::read_to_string(file)?)
+    // UTF-8 is taken with its byte order mark: see `EncryptionKey::variant`.
+    parse_keys(&String::from_utf8(fs::read(file)?).or_else(|error| decode(error.as_bytes()))?)
 }
 
 /// Parses whitespace-separated keys.
 fn parse_keys(text: &str) -> anyhow::Result<Vec<EncryptionKey>> {
-    let keys: Vec<&str> = text.split_whitespace().collect();
+    let words = text.split_whitespace();
+    let keys: Vec<&str> = words
+        .filter(|word| !word.trim_start_matches(BYTE_ORDER_MARK).is_empty())
+        .collect();
     if keys.iter().any(|key| key.len() < KEY_CHARACTERS_MIN) {
         bail!("a key must have at least {KEY_CHARACTERS_MIN} random characters");
     }
@@ -258,8 +279,19 @@ fn parse_keys(text: &str) -> anyhow::Result<Vec<EncryptionKey>> {
 }
 
 impl EncryptionKey {
-    /// Derives the keys with HKDF. The text is already random, so no slow password hash is needed.
     fn new(text: &str) -> Self {
+        let variant = match text.strip_prefix(BYTE_ORDER_MARK) {
+            Some(unmarked) => Self::derive(unmarked),
+            None => Self::derive(&format!("{BYTE_ORDER_MARK}{text}")),
+        };
+        Self {
+            variant: Some(Box::new(variant)),
+            ..Self::derive(text)
+        }
+    }
+
+    /// Derives the keys with HKDF. The text is already random, so no slow password hash is needed.
+    fn derive(text: &str) -> Self {
         let made = Salt::new(HKDF_SHA256, b"flotilla secrets").extract(text.as_bytes());
         let mut id = [0; 32];
         let derived = made.expand(&[b"id"], HKDF_SHA256).and_then(|id_of| id_of.fill(&mut id));
@@ -270,6 +302,7 @@ impl EncryptionKey {
             tokens: hmac::Key::from(tokens),
             id: format!("{:08x}", u32::from_be_bytes([id[0], id[1], id[2], id[3]])),
             key: LessSafeKey::new(UnboundKey::from(key)),
+            variant: None,
         }
     }
 }
@@ -318,6 +351,31 @@ mod tests {
         assert!(new.open_secret("u", &again).unwrap().matches(b"password"));
         assert_eq!(both.renew("u", &again).unwrap(), None);
         assert_eq!(keys_of("").seal("u", "p").unwrap_err(), SecretError::NoKey);
+    }
+
+    #[test]
+    fn a_byte_order_mark_does_not_change_what_a_key_decrypts() {
+        let (plain, marked) = (keys_of(OLD), keys_of(&format!("\u{feff}{OLD}\r\n")));
+        // The mark stays at the start of the file when a new key is put first.
+        let rotated = keys_of(&format!("\u{feff}{NEW}\r\n{OLD}\r\n"));
+        let after_blank_line = keys_of(&format!("\u{feff}\r\n{OLD}"));
+        for sealed in [plain.seal("u", "p").unwrap(), marked.seal("u", "p").unwrap()] {
+            for keys in [&plain, &marked, &rotated, &after_blank_line] {
+                assert!(keys.open_secret("u", &sealed).unwrap().matches(b"p"));
+            }
+        }
+        // Version 0.2.0 with the same file has only the key with this id.
+        assert!(marked.seal("u", "p").unwrap().0.starts_with("1:5e280a5b:"));
+    }
+
+    #[test]
+    fn a_password_with_blank_lines_also_matches_without_them() {
+        let secret = Secret::new("\u{feff}sk\r\n \n".as_bytes(), b"tokens");
+        assert!(secret.matches("\u{feff}sk\r\n \n".as_bytes()) && secret.matches(b"sk"));
+        assert!(!secret.matches(b"s") && !secret.matches(b"sk "));
+        let signature = BASE64.decode("vX6jW2Q9g11lvMjNC+gReuZ8fTQ=").unwrap();
+        assert!(secret.verify_signature(&[b"akT"], &signature));
+        assert!(!Secret::new(b"\n", b"tokens").matches(b""));
     }
 
     #[test]
