@@ -4,8 +4,9 @@
 use std::fs;
 use std::process::Command;
 
-use flotilla_e2e::admin::{EMPTY, SOON, all, ask, at, get, is_problem, queues, steady_three, topics};
+use flotilla_e2e::admin::{EMPTY, SOON, all, ask, at, get, is_problem, one, queues, steady_three, topics};
 use flotilla_e2e::cluster::{ADMINS_PASSWORD, Shape};
+use flotilla_e2e::command::{idle, succeeds};
 use flotilla_e2e::{process, wait};
 use serde_json::json;
 
@@ -176,4 +177,23 @@ fn what_an_editor_adds_to_a_file_is_not_part_of_a_password() {
         assert_eq!(get(&http, &format!("/v1/users/{user}"))["user"], user);
     }
     get(&cluster.http(0).signed_in("variable", "s3cret\n"), "/v1/users");
+}
+
+#[test]
+fn produce_sends_every_line_that_is_not_empty() {
+    let cluster = one();
+    cluster.http(0).create_topic("lines", 1).expect("topic");
+    let ports = cluster.nodes()[0].ports;
+    let target = format!(
+        "--server {};{} --topic lines",
+        at(ports.name_server),
+        at(ports.remoting)
+    );
+    let sent = succeeds(&format!("produce {target} --lines"), "\u{feff}one\r\n\r\n two\n\nthree");
+    assert_eq!(sent.lines().count(), 3, "{sent}");
+    let arguments = format!(
+        "consume {target} --group g --from first --format body --count 3 {}",
+        idle(10)
+    );
+    assert_eq!(succeeds(&arguments, ""), "one\n two\nthree\n");
 }

@@ -1,18 +1,20 @@
 //! Implements `flotilla produce`, which sends messages from the command line.
 
-use std::io::Read;
+use std::io::{BufRead, Read};
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use clap::Args;
+use flotilla_api::limits::MESSAGE_BYTES_MAX;
 use flotilla_api::names::AUTO_CREATE_TOPIC;
-use flotilla_api::properties;
 use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::send::{SendMessageHeader, SendMessageResponse};
+use flotilla_api::{properties, text};
 use flotilla_client::remoting::RemotingClient;
 use flotilla_client::trust::Trust;
+use tracing::warn;
 
 use super::run_client;
 use crate::base::process::clock::wall_ms;
@@ -41,7 +43,7 @@ pub struct ProduceArgs {
     /// Message body; `-` reads it from standard input.
     #[arg(long, allow_hyphen_values = true)]
     body: Option<String>,
-    /// Send each line of standard input as a message.
+    /// Send each line of standard input as a message. Empty lines are skipped.
     #[arg(long, conflicts_with = "body")]
     lines: bool,
     /// Number of times to send the body.
@@ -72,11 +74,7 @@ impl ProduceArgs {
     async fn produce(self) -> anyhow::Result<()> {
         let client = super::connect::connect(&self.server, self.trust.file()).await?;
         if self.lines {
-            for line in std::io::stdin().lines() {
-                self.send(&client, Bytes::from(line.context("failed to read standard input")?))
-                    .await?;
-            }
-            return Ok(());
+            return self.send_lines(&client).await;
         }
         let body = match self.body.as_deref() {
             Some("-") => {
@@ -95,6 +93,24 @@ impl ProduceArgs {
             self.send(&client, body.clone()).await?;
         }
         Ok(())
+    }
+
+    async fn send_lines(&self, client: &RemotingClient) -> anyhow::Result<()> {
+        if self.count != 1 {
+            warn!("--count has no effect with --lines; each line is sent once");
+        }
+        let mut number = 0_u64;
+        loop {
+            number += 1;
+            let failed = || format!("line {number} of standard input");
+            let line = read_line(std::io::stdin().lock(), number == 1).with_context(failed)?;
+            match line {
+                None => return Ok(()),
+                // A message cannot have an empty body.
+                Some(body) if body.is_empty() => {}
+                Some(body) => self.send(client, body).await.with_context(failed)?,
+            }
+        }
     }
 
     async fn send(&self, client: &RemotingClient, body: Bytes) -> anyhow::Result<()> {
@@ -144,5 +160,42 @@ impl ProduceArgs {
             stored.message_id, stored.queue, stored.queue_offset
         );
         Ok(())
+    }
+}
+
+/// Reads a line without its line break, and the first one without a byte order mark. Returns `None` at the end of the
+/// input. A body is bytes, so the line need not be UTF-8.
+fn read_line(input: impl BufRead, is_first: bool) -> anyhow::Result<Option<Bytes>> {
+    let mut bytes = Vec::new();
+    if input.take(BODY_BYTES_MAX).read_until(b'\n', &mut bytes)? == 0 {
+        return Ok(None);
+    }
+    let mut line = bytes.as_slice();
+    if is_first {
+        ensure!(!text::is_utf16(line), "the input is UTF-16; convert it to UTF-8");
+        line = text::strip_byte_order_mark(line);
+    }
+    if let Some(content) = line.strip_suffix(b"\n") {
+        line = content.strip_suffix(b"\r").unwrap_or(content);
+    }
+    ensure!(
+        line.len() <= MESSAGE_BYTES_MAX,
+        "longer than the largest message body, {MESSAGE_BYTES_MAX} bytes"
+    );
+    Ok(Some(Bytes::copy_from_slice(line)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_is_any_bytes_up_to_the_size_of_a_body() {
+        let line = read_line(&b"caf\xe9\r\nnext"[..], true).unwrap();
+        assert_eq!(line.unwrap(), &b"caf\xe9"[..]);
+        let error = read_line(&b"\xff\xfea\0\n\0"[..], true).unwrap_err();
+        assert!(error.to_string().contains("UTF-16"), "{error}");
+        let long = vec![b'x'; MESSAGE_BYTES_MAX + 1];
+        assert!(read_line(&long[1..], false).is_ok() && read_line(&long[..], false).is_err());
     }
 }
