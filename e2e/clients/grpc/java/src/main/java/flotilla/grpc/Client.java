@@ -9,10 +9,12 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
+import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
 import org.apache.rocketmq.client.apis.ClientConfiguration;
 import org.apache.rocketmq.client.apis.ClientConfigurationBuilder;
@@ -42,6 +44,7 @@ public final class Client {
     private final List<Closeable> consumers = new CopyOnWriteArrayList<>();
     private final ExecutorService tasks = Executors.newCachedThreadPool();
     private final Set<String> stopped = ConcurrentHashMap.newKeySet();
+    private final Map<String, Semaphore> rounds = new ConcurrentHashMap<>();
     private volatile boolean ending;
 
     private Client(String endpoint, boolean tls) {
@@ -90,6 +93,8 @@ public final class Client {
         try {
             switch (task.verb) {
                 case "send" -> send(task);
+                case "burst" -> burst(task);
+                case "next" -> rounds(task).release();
                 case "push" -> push(task);
                 case "simple" -> simple(task);
                 case "lite" -> lite(task);
@@ -129,6 +134,35 @@ public final class Client {
                     Thread.sleep(100);
                 }
                 return;
+            }
+        }
+        task.tell("done");
+    }
+
+    private Semaphore rounds(Task task) {
+        return rounds.computeIfAbsent(task.name, name -> new Semaphore(0));
+    }
+
+    /** Sends without retries, which would hide a failed call. */
+    private void burst(Task task) throws Exception {
+        String topic = task.words.get("topic");
+        Message message = PROVIDER.newMessageBuilder().setTopic(topic).setBody(new byte[task.number("bytes", 1)]).build();
+        try (Producer producer = PROVIDER.newProducerBuilder().setClientConfiguration(configuration(task))
+            .setTopics(topic).setMaxAttempts(1).build()) {
+            task.tell("ready");
+            for (String count : task.words.get("counts").split(",")) {
+                rounds(task).acquire();
+                CompletableFuture<?>[] sends = new CompletableFuture<?>[Integer.parseInt(count)];
+                for (int number = 0; number < sends.length; number++) {
+                    String name = task.name + "-" + number;
+                    sends[number] = producer.sendAsync(message).handle((receipt, error) -> {
+                        task.tell(error == null ? "sent " + name + " " + receipt.getMessageId()
+                            : "refused " + name + " " + oneLine(error));
+                        return null;
+                    });
+                }
+                task.tell("started " + count);
+                CompletableFuture.allOf(sends).join();
             }
         }
         task.tell("done");
