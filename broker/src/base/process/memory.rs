@@ -19,7 +19,8 @@ const MIB: u64 = 1 << 20;
 pub struct MemoryBudgets {
     /// Responses being built and sent.
     pub responses: usize,
-    /// Long requests of ordinary size. Larger requests get the same amount again.
+    /// Long requests of ordinary size. Larger requests get the same amount again, and so do the first bytes of gRPC
+    /// calls that wait for either budget.
     pub requests: usize,
     /// The block cache of the state stores.
     pub block_cache: usize,

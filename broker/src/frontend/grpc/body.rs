@@ -1,170 +1,185 @@
 //! Reads request bodies within the node's memory budget, like the long frames of remoting clients. A long body is read
-//! only once there is capacity for all of it, and must then arrive within a timeout.
+//! only once there is capacity for all of it. From then on it must arrive within a timeout, and its connection must not
+//! fall silent.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
-use bytes::{Buf, Bytes};
-use flotilla_api::grpc::HEAD_BYTES;
+use bytes::Bytes;
+use flotilla_api::grpc::Code;
 use flotilla_api::limits::FRAME_BYTES_MAX;
-use futures_util::future::BoxFuture;
+use futures_util::FutureExt;
 use http_body::{Body, Frame};
-use parking_lot::Mutex;
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep_until};
 
+use super::error::GrpcError;
 use super::exchange::BoxError;
+use super::receive_window::ReceiveWindow;
 use crate::cluster::clients::incoming::{BudgetPermit, FREE_FRAME_BYTES, RequestBudget, receive_timeout};
-
-/// A call's permit from the budget, released once its response is built.
-pub(super) type PermitSlot = Arc<Mutex<Option<BudgetPermit>>>;
+use crate::frontend::remoting::connection::STALLED_MAX;
 
 /// The body of a call with one request message.
 pub(super) struct BudgetedBody<B> {
     body: B,
-    budget: RequestBudget,
-    permit_slot: PermitSlot,
-    head: Vec<u8>,
-    /// The last frame, held back until there is capacity for the whole message.
-    pending: Option<(Frame<Bytes>, BoxFuture<'static, BudgetPermit>)>,
-    until: Option<(Duration, Pin<Box<Sleep>>)>,
+    /// `None` for a message that needs no permit.
+    timeouts: Option<Timeouts>,
 }
 
 impl<B> BudgetedBody<B> {
-    pub(super) fn new(body: B, budget: RequestBudget, permit_slot: PermitSlot) -> Self {
-        Self {
-            body,
-            budget,
-            permit_slot,
-            head: Vec::new(),
-            pending: None,
-            until: None,
-        }
-    }
-
-    /// Returns the message's length once, as soon as it is known, if it needs a permit.
-    fn long_message_length(&mut self, frame: &Frame<Bytes>) -> Option<usize> {
-        let data = frame.data_ref()?;
-        if self.head.len() == HEAD_BYTES {
-            return None;
-        }
-        let missing = HEAD_BYTES - self.head.len();
-        self.head.extend_from_slice(&data[..missing.min(data.remaining())]);
-        let length = self.head.last_chunk::<4>().filter(|_| self.head.len() == HEAD_BYTES)?;
-        let length = u32::from_be_bytes(*length) as usize;
+    /// Waits until the budget has capacity for a message of `length` bytes. The permit must be held while the message
+    /// is in memory. Fails if too many calls are waiting already.
+    pub(super) async fn admit(
+        body: B,
+        length: usize,
+        budget: RequestBudget,
+        window: Arc<ReceiveWindow>,
+    ) -> Result<(Self, Option<BudgetPermit>), GrpcError> {
         // The decoder rejects an oversized message.
-        (FREE_FRAME_BYTES + 1..=FRAME_BYTES_MAX)
-            .contains(&length)
-            .then_some(length)
+        if !(FREE_FRAME_BYTES + 1..=FRAME_BYTES_MAX).contains(&length) {
+            return Ok((Self { body, timeouts: None }, None));
+        }
+        let mut acquire = pin!(budget.acquire(length));
+        let permit = match acquire.as_mut().now_or_never() {
+            Some(permit) => permit,
+            None => {
+                let _queued = window.try_queue(length).ok_or_else(|| {
+                    let text = "too many large requests are waiting for memory on this node; \
+                        retry later, or send fewer at a time";
+                    GrpcError::new(Code::TooManyRequests, text)
+                })?;
+                acquire.await
+            }
+        };
+        let timeouts = Some(Timeouts::start(length, window));
+        Ok((Self { body, timeouts }, Some(permit)))
     }
 }
 
 impl<B> Body for BudgetedBody<B>
 where
-    B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin,
+    B: Body<Data = Bytes, Error = BoxError> + Unpin,
 {
     type Data = Bytes;
     type Error = BoxError;
 
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let this = self.get_mut();
-        if let Some((_, acquire)) = &mut this.pending {
-            let permit = ready!(acquire.as_mut().poll(context));
-            *this.permit_slot.lock() = Some(permit);
-            let frame = this.pending.take().map(|(frame, _)| Ok(frame));
-            return Poll::Ready(frame);
-        }
-        if let Some((allowed, until)) = &mut this.until
-            && until.as_mut().poll(context).is_ready()
-        {
-            let text = format!(
-                "timed out after {} s waiting for the request message",
-                allowed.as_secs()
-            );
-            return Poll::Ready(Some(Err(text.into())));
-        }
-        let frame = match ready!(Pin::new(&mut this.body).poll_frame(context)) {
-            Some(Ok(frame)) => frame,
-            ended => return Poll::Ready(ended.map(|frame| frame.map_err(Into::into))),
+        let frame = Pin::new(&mut this.body).poll_frame(context);
+        let Some(timeouts) = &mut this.timeouts else {
+            return frame;
         };
-        let Some(length) = this.long_message_length(&frame) else {
-            return Poll::Ready(Some(Ok(frame)));
-        };
-        let allowed = receive_timeout(length);
-        this.until = Some((allowed, Box::pin(sleep(allowed))));
-        this.pending = Some((frame, Box::pin(this.budget.clone().acquire(length))));
-        Pin::new(this).poll_frame(context)
+        if frame.is_pending() {
+            return timeouts.poll_expired(context).map(|error| Some(Err(error)));
+        }
+        *timeouts.window.last_received.lock() = Instant::now();
+        frame
+    }
+}
+
+/// Limits how long a message that has not arrived holds its permit.
+struct Timeouts {
+    /// Silence is measured per connection, because a client may send its calls one after another.
+    window: Arc<ReceiveWindow>,
+    admitted: Instant,
+    deadline: Instant,
+    next_check: Pin<Box<Sleep>>,
+}
+
+impl Timeouts {
+    fn start(length: usize, window: Arc<ReceiveWindow>) -> Self {
+        let admitted = Instant::now();
+        let deadline = admitted + receive_timeout(length);
+        Self {
+            window,
+            admitted,
+            deadline,
+            next_check: Box::pin(sleep_until(deadline.min(admitted + STALLED_MAX))),
+        }
+    }
+
+    fn poll_expired(&mut self, context: &mut Context<'_>) -> Poll<BoxError> {
+        loop {
+            ready!(self.next_check.as_mut().poll(context));
+            let last_received = *self.window.last_received.lock();
+            let expiry = self.deadline.min(last_received + STALLED_MAX);
+            if expiry <= self.next_check.deadline() {
+                let seconds = self.admitted.elapsed().as_secs();
+                return Poll::Ready(format!("timed out after {seconds} s waiting for the request message").into());
+            }
+            self.next_check.as_mut().reset(expiry);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::VecDeque;
     use std::future::poll_fn;
+    use std::time::Duration;
 
-    use futures_util::FutureExt;
+    use tokio::sync::Semaphore;
 
     use super::*;
 
-    struct Frames(VecDeque<Bytes>);
+    /// A body of which nothing arrives.
+    struct Silent;
 
-    impl Body for Frames {
+    impl Body for Silent {
         type Data = Bytes;
         type Error = BoxError;
 
-        fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-            match self.0.pop_front() {
-                Some(frame) => Poll::Ready(Some(Ok(Frame::data(frame)))),
-                None => Poll::Pending,
-            }
+        fn poll_frame(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+            Poll::Pending
         }
     }
 
-    fn measured(length: usize, budget: &RequestBudget) -> (BudgetedBody<Frames>, PermitSlot) {
-        let mut bytes = vec![0];
-        bytes.extend(u32::try_from(length).unwrap().to_be_bytes());
-        // The head in two frames.
-        let frames = [
-            Bytes::copy_from_slice(&bytes[..2]),
-            Bytes::copy_from_slice(&bytes[2..]),
-            Bytes::from_static(b"x"),
-        ];
-        let permit_slot = PermitSlot::default();
-        (
-            BudgetedBody::new(Frames(frames.into()), budget.clone(), permit_slot.clone()),
-            permit_slot,
-        )
+    fn window() -> Arc<ReceiveWindow> {
+        ReceiveWindow::new(Arc::new(Semaphore::new(0)))
     }
 
     #[tokio::test]
     async fn a_long_message_waits_for_room_and_a_short_one_does_not() {
-        let budget = RequestBudget::new(0);
-        let next = |body: &mut BudgetedBody<Frames>| {
-            let frame = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).now_or_never();
-            frame.flatten().map(|frame| frame.is_ok())
-        };
-        let (mut short, permit_slot) = measured(FREE_FRAME_BYTES, &budget);
-        for _ in 0..3 {
-            assert_eq!(next(&mut short), Some(true));
-        }
-        assert!(permit_slot.lock().is_none());
+        let (budget, window) = (RequestBudget::new(0), window());
+        let admit = |length| Box::pin(BudgetedBody::admit(Silent, length, budget.clone(), window.clone()));
+        let (_, first) = admit(FRAME_BYTES_MAX).await.unwrap();
+        assert!(first.is_some());
+        let (mut second, mut third) = (admit(FRAME_BYTES_MAX), admit(FRAME_BYTES_MAX));
+        assert!(second.as_mut().now_or_never().is_none(), "there is room for one");
+        assert!(third.as_mut().now_or_never().is_none());
+        let rejected = admit(FRAME_BYTES_MAX).await.err().map(|error| error.code);
+        assert_eq!(rejected, Some(Code::TooManyRequests));
+        assert!(admit(FREE_FRAME_BYTES).await.unwrap().1.is_none());
 
-        let (mut first, first_held) = measured(FRAME_BYTES_MAX, &budget);
-        let (mut second, _) = measured(FRAME_BYTES_MAX, &budget);
-        for _ in 0..2 {
-            assert_eq!(next(&mut first), Some(true));
+        let released = Instant::now();
+        drop(first);
+        let (body, permit) = second.await.unwrap();
+        assert!(permit.is_some());
+        assert!(
+            body.timeouts.unwrap().deadline >= released + receive_timeout(FRAME_BYTES_MAX),
+            "the wait does not count"
+        );
+    }
+
+    #[tokio::test]
+    async fn a_message_times_out_at_its_deadline_or_when_its_connection_is_silent() {
+        let (now, hour) = (Instant::now(), Duration::from_secs(3_600));
+        let cases = [
+            (now + hour, now + hour, false),
+            (now, now + hour, true),
+            (now + hour, now - STALLED_MAX, true),
+        ];
+        for (deadline, last_received, expires) in cases {
+            let mut timeouts = Timeouts::start(FRAME_BYTES_MAX, window());
+            timeouts.deadline = deadline;
+            timeouts.next_check.as_mut().reset(now);
+            timeouts.next_check.as_mut().await;
+            *timeouts.window.last_received.lock() = last_received;
+            let mut body = BudgetedBody {
+                body: Silent,
+                timeouts: Some(timeouts),
+            };
+            let frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).now_or_never();
+            assert_eq!(frame.flatten().is_some_and(|frame| frame.is_err()), expires);
         }
-        assert!(first_held.lock().is_some());
-        assert_eq!(next(&mut second), Some(true));
-        assert_eq!(next(&mut second), None, "there is room for one");
-        *first_held.lock() = None;
-        assert_eq!(next(&mut second), Some(true));
-        assert_eq!(next(&mut second), Some(true));
-        assert_eq!(next(&mut second), None, "the rest does not come yet");
-        let soon = Duration::from_millis(1);
-        second.until = Some((soon, Box::pin(sleep(soon))));
-        sleep(soon * 5).await;
-        assert_eq!(next(&mut second), Some(false), "nor in time");
     }
 }

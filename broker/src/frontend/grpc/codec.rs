@@ -5,9 +5,13 @@ use std::marker::PhantomData;
 
 use bytes::Bytes;
 use flotilla_api::grpc::HEAD_BYTES;
+use futures_util::stream;
+use http::HeaderValue;
+use http::header::CONTENT_TYPE;
 use prost::Message;
 use tonic::Status;
-use tonic::codec::{self, BufferSettings, DecodeBuf, EncodeBuf};
+use tonic::body::Body;
+use tonic::codec::{self, BufferSettings, DecodeBuf, EncodeBody, EncodeBuf, SingleMessageCompressionOverride};
 
 const BUFFER_BYTES: usize = 512;
 /// Bytes of consecutive messages that are written together.
@@ -18,6 +22,17 @@ pub(super) fn decode_single<M: Message + Default>(bytes: &Bytes) -> Option<M> {
     let (&[flag, ref length @ ..], message) = bytes.split_first_chunk::<HEAD_BYTES>()?;
     let is_whole = flag == 0 && u32::from_be_bytes(*length) as usize == message.len();
     is_whole.then(|| M::decode(bytes.slice(HEAD_BYTES..)).ok())?
+}
+
+/// Builds a response of one message, for a call whose request is not read.
+pub(super) fn single_response<M: Message + 'static>(message: M) -> http::Response<Body> {
+    let messages = stream::iter([Ok::<M, Status>(message)]);
+    let compression = SingleMessageCompressionOverride::Disable;
+    let body = EncodeBody::new_server(Coder::<M>(PhantomData), messages, None, compression, None);
+    let mut response = http::Response::new(Body::new(body));
+    let kind = HeaderValue::from_static("application/grpc");
+    response.headers_mut().insert(CONTENT_TYPE, kind);
+    response
 }
 
 #[derive(Debug)]

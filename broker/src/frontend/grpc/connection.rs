@@ -16,6 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{sleep, timeout};
 
 use super::exchange::{self, BoxError, Exchange, RequestBody};
+use super::receive_window::{CALL_WINDOW, CONNECTION_WINDOW, ReceiveWindow};
 use super::short_sends::ShortSends;
 use super::unsent::{ConnectionCalls, CountedBody, ResponseChunk};
 use super::{GrpcServer, service};
@@ -24,9 +25,6 @@ use crate::cluster::clients::REQUESTS_IN_FLIGHT_MAX;
 use crate::frontend::remoting::STOP_WAIT_MAX;
 use crate::frontend::remoting::connection::IDLE_MAX;
 
-/// Flow control windows, per call and per connection.
-const CALL_WINDOW: u32 = 256 * 1024;
-const CONNECTION_WINDOW: u32 = 1024 * 1024;
 /// Maximum buffered bytes per response.
 const UNSENT_BYTES_MAX: usize = 64 * 1024;
 const HEADER_BYTES_MAX: u32 = 16 * 1024;
@@ -50,6 +48,8 @@ pub(super) async fn serve_connection(
         GrpcConnection {
             http: Box::new(handshake.await??),
             sends: ShortSends::new(server.clone(), client, calls.clone()),
+            window: ReceiveWindow::new(server.queued_budget.clone()),
+            window_size: CONNECTION_WINDOW,
             server,
             client,
             calls,
@@ -84,6 +84,8 @@ fn builder() -> Builder {
     http.max_concurrent_streams(REQUESTS_IN_FLIGHT_MAX as u32)
         .initial_window_size(CALL_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
+        // The default follows the window, so it could shrink below what is in use, which closes the connection.
+        .data_frame_budget(CONNECTION_WINDOW as usize / 2)
         .max_send_buffer_size(UNSENT_BYTES_MAX)
         .max_header_list_size(HEADER_BYTES_MAX);
     http
@@ -110,6 +112,9 @@ async fn keepalive(pings: Option<PingPong>, calls: &ConnectionCalls) -> BoxError
 struct GrpcConnection<S> {
     http: Box<Connection<S, ResponseChunk>>,
     sends: ShortSends,
+    window: Arc<ReceiveWindow>,
+    /// The size of `window` that `http` was last given.
+    window_size: u32,
     server: Arc<GrpcServer>,
     client: SocketAddr,
     calls: Arc<ConnectionCalls>,
@@ -120,6 +125,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GrpcConnection<S> {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         // First, so that the responses are written in this poll.
         self.sends.poll(context);
+        let window_size = self.window.size(context);
+        if std::mem::replace(&mut self.window_size, window_size) != window_size {
+            self.http.set_target_window_size(window_size);
+        }
         while let Poll::Ready(accepted) = self.http.poll_accept(context) {
             let Some((request, respond)) = accepted.transpose()? else {
                 return Poll::Ready(Ok(()));
@@ -141,6 +150,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GrpcConnection<S> {
         let response = Box::pin(service::dispatch(
             self.server.clone(),
             call.clone(),
+            self.window.clone(),
             self.client,
             request,
         ));

@@ -5,6 +5,7 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes};
+use flotilla_api::grpc::HEAD_BYTES;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
 use http::header::CONTENT_TYPE;
@@ -27,7 +28,7 @@ pub(super) struct Exchange {
 #[derive(Debug)]
 pub(super) struct RequestBody {
     stream: RecvStream,
-    /// Taken from the stream by [`Self::peek`], and read first.
+    /// Taken from the stream by [`Self::peek`] or [`Self::message_length`], and read first.
     peeked: Option<Result<Bytes, h2::Error>>,
 }
 
@@ -53,6 +54,25 @@ impl RequestBody {
         };
         let whole = self.peeked.as_ref()?.as_ref().ok();
         whole.filter(|_| self.stream.is_end_stream())
+    }
+
+    /// Waits for the length of the first message, without consuming it. Returns `None` if the body ends or fails first.
+    pub(super) async fn message_length(&mut self) -> Option<usize> {
+        let mut start = Bytes::new();
+        while start.len() < HEAD_BYTES {
+            match poll_fn(|context| self.poll_data(context)).await {
+                Some(Ok(data)) if start.is_empty() => start = data,
+                Some(Ok(data)) => start = [start, data].concat().into(),
+                Some(Err(error)) => {
+                    self.peeked = Some(Err(error));
+                    return None;
+                }
+                None => break,
+            }
+        }
+        let head = start.first_chunk::<HEAD_BYTES>().copied();
+        self.peeked = Some(Ok(start));
+        head.map(|[_, length @ ..]| u32::from_be_bytes(length) as usize)
     }
 
     fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, h2::Error>>> {
@@ -235,6 +255,31 @@ mod tests {
                 read.extend(data.unwrap());
             }
             assert_eq!(read, b"whole", "{frames:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_length_of_a_message_is_found_across_frames_and_takes_nothing_away() {
+        let cases: [(&[&'static str], Option<usize>); 4] = [
+            (&["\0\0\0\x01\x02rest"], Some(258)),
+            (&["\0\0", "\0\x01", "\x02re", "st"], Some(258)),
+            (&["\0\0", "\0"], None),
+            (&[""], None),
+        ];
+        for (frames, length) in cases {
+            let (mut body, _, _open) = call(|stream| {
+                for (number, frame) in frames.iter().enumerate() {
+                    let is_last = number + 1 == frames.len();
+                    stream.send_data(Bytes::from(*frame), is_last).unwrap();
+                }
+            })
+            .await;
+            assert_eq!(body.message_length().await, length, "{frames:?}");
+            let mut read = Vec::new();
+            while let Some(data) = poll_fn(|context| body.poll_data(context)).await {
+                read.extend(data.unwrap());
+            }
+            assert_eq!(read, frames.concat().into_bytes());
         }
     }
 

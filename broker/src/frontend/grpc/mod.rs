@@ -10,7 +10,7 @@
 //! | `service` | dispatch of calls to handlers |
 //! | `namespaces` | mapping between a client's names and the cluster's |
 //! | `admission` | authentication and authorization |
-//! | `exchange`, `codec`, `body`, `unsent` | request and response bytes |
+//! | `exchange`, `codec`, `body`, `receive_window`, `unsent` | request and response bytes |
 //! | `caller`, `error`, `names`, `filter`, `message` | conversion between the two protocols |
 //! | `telemetry`, `settings`, `known_clients`, `client_commands` | the telemetry stream of each client |
 //! | `presence` | heartbeats and membership |
@@ -38,6 +38,7 @@ mod presence;
 mod proxy;
 mod recall;
 mod receive;
+mod receive_window;
 mod renewal;
 mod routes;
 mod send;
@@ -77,6 +78,8 @@ struct GrpcServer {
     /// Budget for decompressed request bodies. Separate from `request_budget`, of which their requests already hold a
     /// part.
     decompressed_budget: RequestBudget,
+    /// Budget, in bytes, for what clients have already sent of calls that wait for `request_budget`.
+    queued_budget: Arc<Semaphore>,
     /// True once clients should reconnect to another node.
     leaving: watch::Receiver<bool>,
     /// True once the port is closed.

@@ -5,9 +5,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use flotilla_api::grpc::{
-    Code, PullMessageRequest, PullMessageResponse, QueryAssignmentRequest, QueryAssignmentResponse, QueryRouteRequest,
-    QueryRouteResponse, ReceiveMessageRequest, ReceiveMessageResponse, SERVICE, SyncLiteSubscriptionRequest,
-    SyncLiteSubscriptionResponse, TelemetryCommand, pull_message_response, receive_message_response,
+    Code, HeartbeatResponse, PullMessageRequest, PullMessageResponse, QueryAssignmentRequest, QueryAssignmentResponse,
+    QueryRouteRequest, QueryRouteResponse, ReceiveMessageRequest, ReceiveMessageResponse, SERVICE,
+    SyncLiteSubscriptionRequest, SyncLiteSubscriptionResponse, TelemetryCommand, pull_message_response,
+    receive_message_response,
 };
 use flotilla_api::limits::FRAME_BYTES_MAX;
 use futures_util::future::BoxFuture;
@@ -17,14 +18,15 @@ use tonic::body::Body;
 use tonic::server::{Grpc, ServerStreamingService, StreamingService, UnaryService};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::body::{BudgetedBody, PermitSlot};
+use super::body::BudgetedBody;
 use super::caller::GrpcCaller;
-use super::codec::Codec;
+use super::codec::{self, Codec};
 use super::delivery::Delivery;
 use super::error::{GrpcError, GrpcResponse};
 use super::exchange::RequestBody;
 use super::namespaces::{self, Namespaced};
 use super::offsets::PullStream;
+use super::receive_window::ReceiveWindow;
 use super::unsent::ActiveCall;
 use super::{
     CallContext, GrpcServer, acknowledge, offsets, presence, recall, receive, routes, send, telemetry, transaction,
@@ -60,26 +62,29 @@ const METHODS: [&str; 17] = [
 pub(super) async fn dispatch(
     server: Arc<GrpcServer>,
     active: Arc<ActiveCall>,
+    window: Arc<ReceiveWindow>,
     address: SocketAddr,
     request: http::Request<RequestBody>,
 ) -> http::Response<Body> {
     let call = CallContext::new(server, active, address, request.headers());
     let uri = request.uri().clone();
     let name = uri.path().strip_prefix(SERVICE).unwrap_or_default();
-    if METHODS.contains(&name) {
-        call.server
-            .broker
-            .metrics
-            .grpc_requests
-            .with_label_values(&[name])
-            .inc();
+    if !METHODS.contains(&name) {
+        return unknown_method(uri.path());
     }
+    let metrics = &call.server.broker.metrics;
+    metrics.grpc_requests.with_label_values(&[name]).inc();
     if name == "Telemetry" {
         return telemetry(call, request).await;
     }
-    let permit_slot = PermitSlot::default();
+    let (head, mut body) = request.into_parts();
+    // The decoder rejects a body without a length.
+    let length = body.message_length().await.unwrap_or(0);
     let budget = call.server.broker.clients.request_budget.clone();
-    let request = request.map(|body| BudgetedBody::new(body, budget, permit_slot.clone()));
+    let (request, permit) = match BudgetedBody::admit(body, length, budget, window).await {
+        Ok((body, permit)) => (http::Request::from_parts(head, body), permit),
+        Err(error) => return reject_unread(&call, error),
+    };
     let response = match name {
         "SendMessage" => unary(call, request, send::send).await,
         "AckMessage" => unary(call, request, acknowledge::acknowledge).await,
@@ -97,11 +102,22 @@ pub(super) async fn dispatch(
         "GetOffset" => unary(call, request, offsets::get).await,
         "QueryOffset" => unary(call, request, offsets::query).await,
         "SyncLiteSubscription" => unary(call, request, no_lite_topics).await,
-        _ => Status::unimplemented(format!("unknown method {}", uri.path())).into_http(),
+        _ => unknown_method(uri.path()),
     };
     // The request may have been in memory until now.
-    drop(permit_slot);
+    drop(permit);
     response
+}
+
+fn unknown_method(path: &str) -> http::Response<Body> {
+    Status::unimplemented(format!("unknown method {path}")).into_http()
+}
+
+/// Rejects a call of any method without decoding it. Every response type has its status in field 1.
+fn reject_unread(call: &CallContext, error: GrpcError) -> http::Response<Body> {
+    let response = HeartbeatResponse::refused(error.status(&call.caller));
+    count_response(&call.server.broker.metrics, response.code());
+    codec::single_response(response)
 }
 
 async fn query_route(call: CallContext, request: QueryRouteRequest) -> Result<QueryRouteResponse, GrpcError> {

@@ -291,6 +291,7 @@ async fn run_connection(
             share = async { pending_permit.as_mut().expect("only polled while there is one").await }, if pending_permit.is_some() => {
                 pending_permit = None;
                 last_read = Instant::now();
+                frame_started = None;
                 input.set_permit(share);
                 received = true;
             }
