@@ -16,6 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{sleep, timeout};
 
 use super::exchange::{self, BoxError, Exchange, RequestBody};
+use super::paced::{CANCELLED_PER_STEP_MAX, PacedStream, ReadStep};
 use super::receive_window::{CALL_WINDOW, CONNECTION_WINDOW, ReceiveWindow};
 use super::short_sends::ShortSends;
 use super::unsent::{ConnectionCalls, CountedBody, ResponseChunk};
@@ -23,7 +24,7 @@ use super::{GrpcServer, service};
 use crate::base::process::tasks::stopped;
 use crate::cluster::clients::REQUESTS_IN_FLIGHT_MAX;
 use crate::frontend::remoting::STOP_WAIT_MAX;
-use crate::frontend::remoting::connection::IDLE_MAX;
+use crate::frontend::remoting::connection::{IDLE_MAX, STALLED_MAX};
 
 /// Maximum buffered bytes per response.
 const UNSENT_BYTES_MAX: usize = 64 * 1024;
@@ -42,11 +43,17 @@ pub(super) async fn serve_connection(
 ) -> Result<(), BoxError> {
     let mut port_closed = server.closed.clone();
     let mut served = {
+        let step = ReadStep::default();
+        let stream = PacedStream {
+            stream,
+            step: step.clone(),
+        };
         // Boxed, so that a long-lived connection does not keep the handshake's state.
         let handshake = Box::pin(timeout(PREFACE_WAIT_MAX, builder().handshake(stream)));
         let calls = ConnectionCalls::new();
         GrpcConnection {
             http: Box::new(handshake.await??),
+            step,
             sends: ShortSends::new(server.clone(), client, calls.clone()),
             window: ReceiveWindow::new(server.queued_budget.clone()),
             window_size: CONNECTION_WINDOW,
@@ -82,6 +89,10 @@ pub(super) async fn serve_connection(
 fn builder() -> Builder {
     let mut http = Builder::new();
     http.max_concurrent_streams(REQUESTS_IN_FLIGHT_MAX as u32)
+        .max_pending_accept_reset_streams(CANCELLED_PER_STEP_MAX)
+        // Late frames of a rejected call are ignored for this long. After that they count as errors, of which `h2` allows
+        // a fixed number in the life of a connection.
+        .reset_stream_duration(STALLED_MAX)
         .initial_window_size(CALL_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         // The default follows the window, so it could shrink below what is in use, which closes the connection.
@@ -110,7 +121,8 @@ async fn keepalive(pings: Option<PingPong>, calls: &ConnectionCalls) -> BoxError
 }
 
 struct GrpcConnection<S> {
-    http: Box<Connection<S, ResponseChunk>>,
+    http: Box<Connection<PacedStream<S>, ResponseChunk>>,
+    step: ReadStep,
     sends: ShortSends,
     window: Arc<ReceiveWindow>,
     /// The size of `window` that `http` was last given.
@@ -129,19 +141,32 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GrpcConnection<S> {
         if std::mem::replace(&mut self.window_size, window_size) != window_size {
             self.http.set_target_window_size(window_size);
         }
-        while let Poll::Ready(accepted) = self.http.poll_accept(context) {
-            let Some((request, respond)) = accepted.transpose()? else {
-                return Poll::Ready(Ok(()));
-            };
-            let request = request.map(RequestBody::new);
-            if let Some(other) = self.sends.try_accept(Exchange { request, respond }) {
-                self.spawn(other);
+        loop {
+            match self.http.poll_accept(context) {
+                Poll::Ready(Some(accepted)) => {
+                    let (request, respond) = accepted?;
+                    let request = request.map(RequestBody::new);
+                    self.start(Exchange { request, respond });
+                }
+                Poll::Ready(None) => return Poll::Ready(Ok(())),
+                Poll::Pending if self.step.restart() => {}
+                Poll::Pending => break,
             }
         }
         if self.sends.dispatch() {
             self.sends.poll(context);
         }
         Poll::Pending
+    }
+
+    fn start(&mut self, mut exchange: Exchange) {
+        // Its client has reported a failure or retried it, so a send must not be stored too.
+        if exchange.is_cancelled() {
+            return;
+        }
+        if let Some(other) = self.sends.try_accept(exchange) {
+            self.spawn(other);
+        }
     }
 
     fn spawn(&self, Exchange { request, respond }: Exchange) {

@@ -24,6 +24,14 @@ pub(super) struct Exchange {
     pub(super) respond: SendResponse<ResponseChunk>,
 }
 
+impl Exchange {
+    /// Returns true if the client has already reset the call.
+    pub(super) fn is_cancelled(&mut self) -> bool {
+        let mut noop_context = Context::from_waker(std::task::Waker::noop());
+        self.respond.poll_reset(&mut noop_context).is_ready()
+    }
+}
+
 /// The body of a request. Reading it releases flow control capacity to the client.
 #[derive(Debug)]
 pub(super) struct RequestBody {

@@ -5,7 +5,7 @@
 //!
 //! | file | responsibility |
 //! |---|---|
-//! | `listener`, `proxy`, `connection` | connections |
+//! | `listener`, `proxy`, `connection`, `paced` | connections |
 //! | `short_sends` | sends that the connection's task serves in bundles |
 //! | `service` | dispatch of calls to handlers |
 //! | `namespaces` | mapping between a client's names and the cluster's |
@@ -34,6 +34,7 @@ mod message;
 mod names;
 mod namespaces;
 mod offsets;
+mod paced;
 mod presence;
 mod proxy;
 mod recall;
