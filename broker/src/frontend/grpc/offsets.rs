@@ -171,6 +171,11 @@ impl PullStream {
         }
     }
 
+    /// Returns its status code.
+    pub(super) fn code(&self) -> i32 {
+        self.status.as_ref().map_or(0, |status| status.code)
+    }
+
     /// Converts the result into its response stream.
     pub(super) fn stream(self) -> BoxStream<'static, Result<PullMessageResponse, Status>> {
         let next = |mut pulled: Self| async move {

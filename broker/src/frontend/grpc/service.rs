@@ -280,6 +280,7 @@ impl ServerStreamingService<PullMessageRequest> for PullHandler {
                 Err(error) => Err(error),
             };
             let pulled = pulled.unwrap_or_else(|error| PullStream::refused(error.status(&caller)));
+            count_response(&call.server.broker.metrics, pulled.code());
             let responses = pulled.stream().map_ok(move |mut response| {
                 if let Some(pull_message_response::Content::Message(message)) = &mut response.content {
                     namespaces::restore_message(&namespace, message);
