@@ -4,6 +4,7 @@
 mod consuming;
 mod frames;
 mod long_running;
+mod overload;
 mod telemetry;
 mod wire;
 

@@ -21,6 +21,7 @@ mod failover;
 mod full_disk;
 mod full_restart;
 mod graceful_shutdown;
+mod grpc_bursts;
 mod grpc_calls;
 mod grpc_clients;
 mod grpc_namespaces;
