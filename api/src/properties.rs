@@ -48,6 +48,8 @@ names! {
     UNIQUE_KEY = "UNIQ_KEY";
     /// Ordering key.
     SHARDING_KEY = "__SHARDINGKEY";
+    /// Priority, from 0. Higher values are consumed first.
+    PRIORITY = "_SYS_MSG_PRIORITY_";
     /// Number of messages in an inner batch.
     INNER_NUM = "INNER_NUM";
     /// First offset of an inner batch.
@@ -273,6 +275,18 @@ pub fn keys(properties: &str) -> impl Iterator<Item = &str> {
     get(properties, UNIQUE_KEY).into_iter().chain(listed)
 }
 
+/// Returns the priority of a message. As in RocketMQ, half messages, delayed messages and those with an ordering key
+/// have none, and neither do those whose value is negative or not a number.
+pub fn priority(properties: &str) -> Option<u32> {
+    let priority = get(properties, PRIORITY)?.parse::<i32>().ok()?;
+    let is_other_type = iter(properties).any(|(name, value)| match name {
+        TRANSACTION_PREPARED => value.eq_ignore_ascii_case("true"),
+        DELAY | TIMER_DELAY_SEC | TIMER_DELAY_MS | TIMER_DELIVER_MS | SHARDING_KEY => true,
+        _ => false,
+    });
+    u32::try_from(priority).ok().filter(|_| !is_other_type)
+}
+
 /// Returns whether a name or value can be encoded: it is not empty and contains no separator.
 pub fn writable(text: &str) -> bool {
     let separator = memchr::memchr2(NAME_VALUE_SEPARATOR as u8, PAIR_SEPARATOR as u8, text.as_bytes());
@@ -317,6 +331,20 @@ mod tests {
             "the key \"a b\" contains whitespace, which separates keys"
         );
         assert!(check_key("").is_err() && check_key("a\u{2}").is_err());
+    }
+
+    #[test]
+    fn only_plain_messages_have_a_priority() {
+        let of = |value: &str, other: (&str, &str)| priority(&encode([(PRIORITY, value), other]));
+        assert_eq!(of("0", (TAGS, "t")), Some(0));
+        assert_eq!(of("9", (TRANSACTION_PREPARED, "false")), Some(9));
+        for invalid in ["", "-1", "high", "2147483648"] {
+            assert_eq!(of(invalid, (TAGS, "t")), None, "{invalid:?}");
+        }
+        for name in [DELAY, TIMER_DELAY_SEC, TIMER_DELAY_MS, TIMER_DELIVER_MS, SHARDING_KEY] {
+            assert_eq!(of("9", (name, "1")), None, "{name}");
+        }
+        assert_eq!(of("9", (TRANSACTION_PREPARED, "true")), None);
     }
 
     #[test]

@@ -80,6 +80,11 @@ impl TopicConfig {
         self.kind == TopicKind::Unspecified && named.is_some_and(|name| name.eq_ignore_ascii_case("PRIORITY"))
     }
 
+    /// Returns the queue for messages of a priority: the one with that number, or the last.
+    pub fn queue_of_priority(&self, priority: u32) -> u32 {
+        priority.min(self.queues.saturating_sub(1))
+    }
+
     /// Creates a readable and writable topic of the normal type.
     pub fn new(name: impl Into<String>, queues: u32) -> Self {
         Self {

@@ -15,8 +15,6 @@ use crate::cluster::clients::message_body::plain_body;
 
 /// The property that holds the trace context.
 pub(super) const TRACE_CONTEXT: &str = "TRACE_CONTEXT";
-/// The property that holds the priority. Higher values are consumed first.
-pub(super) const PRIORITY: &str = "_SYS_MSG_PRIORITY_";
 
 /// Typical size of a message's id, tag, key and host properties.
 const USUAL_PROPERTIES_BYTES: usize = 160;
@@ -35,7 +33,7 @@ const OWN_FIELDS: [&str; 14] = [
     properties::INNER_NUM,
     properties::INNER_BASE,
     TRACE_CONTEXT,
-    PRIORITY,
+    properties::PRIORITY,
     "__LITE_TOPIC",
 ];
 
@@ -91,7 +89,7 @@ pub(super) fn from_record(record: &Bytes) -> Result<Message, MessageError> {
             properties::KEYS => system.keys = value.split_whitespace().map(str::to_owned).collect(),
             properties::SHARDING_KEY => system.message_group = Some(value.to_owned()),
             TRACE_CONTEXT => system.trace_context = Some(value.to_owned()),
-            PRIORITY => system.priority = value.parse().ok(),
+            properties::PRIORITY => system.priority = value.parse().ok(),
             properties::BORN_HOST => value.clone_into(&mut system.born_host),
             properties::TRANSACTION_PREPARED => is_transaction = value.eq_ignore_ascii_case("true"),
             properties::DELAY | properties::TIMER_DELAY_SEC | properties::TIMER_DELAY_MS => is_delayed = true,
@@ -184,7 +182,7 @@ pub(super) fn stored_properties(message: &Message, system: &SystemProperties, to
         put(properties::TIMER_DELIVER_MS, &super::names::time_ms(*due).to_string());
     }
     if let Some(priority) = system.priority {
-        put(PRIORITY, &priority.to_string());
+        put(properties::PRIORITY, &priority.to_string());
     }
     if !system.born_host.is_empty() {
         put(properties::BORN_HOST, &system.born_host);

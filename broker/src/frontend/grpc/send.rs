@@ -145,7 +145,6 @@ async fn send_batch(
     let of_all = stored_properties(&messages[0], first, name, false);
     let body = body.freeze();
     let batch = NewMessage {
-        queue: priority_queue(topic, first),
         is_batch: true,
         ..NewMessage::new(
             MessageSource::Producer(name),
@@ -214,7 +213,7 @@ impl SingleSend {
         let system = message.system_properties.take().unwrap_or_default();
         let is_half = system.message_type() == MessageType::Transaction;
         let outgoing = OutgoingMessage {
-            queue: priority_queue(&topic, &system),
+            queue: None,
             sys_flag: if is_half { SYS_TRANSACTION_PREPARED } else { 0 },
             born_timestamp: system
                 .born_timestamp
@@ -267,14 +266,6 @@ fn kind_of(message: &Message) -> MessageType {
     let system = system(message);
     let is_half = system.message_type() == MessageType::Transaction;
     kind(is_half, system.delivery_timestamp.is_some(), &system)
-}
-
-/// Returns the queue that a priority selects. A message group takes precedence, and is left to the send path.
-fn priority_queue(topic: &Topic, system: &SystemProperties) -> Option<u32> {
-    let has_group = system.message_group.as_deref().is_some_and(|group| !group.is_empty());
-    // A duplicate has the same priority, so it is still deduplicated in the same queue.
-    let priority = system.priority.filter(|_| !has_group)?;
-    Some(priority.unsigned_abs().min(topic.config.queues.max(1) - 1))
 }
 
 /// Decompresses gzip bodies, which consumers of other protocols could not read. The returned permit covers the

@@ -229,7 +229,11 @@ pub async fn handle_acks(
 }
 
 /// Dispatches a request. All handlers but that of plain sends are boxed, to keep this frequently moved future small.
-async fn dispatch(broker: &Arc<Broker>, request: RemotingCommand, origin: &Origin) -> Result<RemotingCommand, Failure> {
+async fn dispatch(
+    broker: &Arc<Broker>,
+    mut request: RemotingCommand,
+    origin: &Origin,
+) -> Result<RemotingCommand, Failure> {
     match request.code {
         request::SEND_MESSAGE | request::SEND_MESSAGE_V2 | request::SEND_BATCH_MESSAGE => {
             if is_continuation(&request) {
@@ -237,6 +241,7 @@ async fn dispatch(broker: &Arc<Broker>, request: RemotingCommand, origin: &Origi
                     "parts of a batch are internal and must not be sent by clients",
                 ));
             }
+            send_queue::apply_priority(&broker.directory, &mut request);
             if send_batch::needs_parts(&request) {
                 return Box::pin(send_batch::store_in_parts(broker, request, origin)).await;
             }

@@ -7,10 +7,10 @@
 use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 
-use flotilla_api::names;
 use flotilla_api::remoting::codes::request as codes;
 use flotilla_api::remoting::frame::{Envelope, RemotingCommand};
 use flotilla_api::remoting::headers::send::{SendFields, SendMessageHeader};
+use flotilla_api::{names, properties};
 use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::Topic;
 use tokio::time::Instant;
@@ -104,12 +104,12 @@ impl<T> Bundler<T> {
         broker: &Broker,
         lanes: Option<&Lanes>,
         envelope: Envelope,
-        message: AddressedMessage<'_>,
+        mut message: AddressedMessage<'_>,
         context: T,
     ) -> Result<(), T> {
         self.expected = self.expected.saturating_sub(1);
         self.in_flight += 1;
-        let Some(index) = self.bundle_index(broker, &message) else {
+        let Some(index) = self.bundle_index(broker, &mut message) else {
             return Err(context);
         };
         let Bundle {
@@ -145,8 +145,9 @@ impl<T> Bundler<T> {
         Ok(())
     }
 
-    /// Returns the index of the bundle for a message's queue, creating the bundle if needed.
-    fn bundle_index(&mut self, broker: &Broker, message: &AddressedMessage<'_>) -> Option<usize> {
+    /// Returns the index of the bundle for a message's queue, creating the bundle if needed. A message with a
+    /// priority is first readdressed to the queue of that priority.
+    fn bundle_index(&mut self, broker: &Broker, message: &mut AddressedMessage<'_>) -> Option<usize> {
         if message.producer_group == names::CLIENT_INNER_PRODUCER {
             return None;
         }
@@ -154,7 +155,11 @@ impl<T> Bundler<T> {
             let is_retry = names::group_of_retry_topic(message.topic).is_some();
             self.topic = broker.directory.topic(message.topic).filter(|_| !is_retry);
         }
-        let group = broker.directory.owner_of_queue(self.topic.as_ref()?, message.queue)?;
+        let topic = self.topic.as_ref()?;
+        if let Some(priority) = properties::priority(message.properties) {
+            message.queue = topic.config.queue_of_priority(priority);
+        }
+        let group = broker.directory.owner_of_queue(topic, message.queue)?;
         if let Some(known) = self.bundles.iter().position(|bundle| bundle.target.raft_group == group) {
             return Some(known);
         }

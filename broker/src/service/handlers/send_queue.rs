@@ -20,7 +20,7 @@ use tokio::time::timeout_at;
 use super::retry_send;
 use crate::base::error::Failure;
 use crate::cluster::clients::lanes::{LaneError, LaneTicket};
-use crate::cluster::context::{Broker, Leaderships, Origin, RoutingKey, topic_changes};
+use crate::cluster::context::{Broker, Directory, Leaderships, Origin, RoutingKey, topic_changes};
 use crate::service::forward;
 use crate::service::leader::pop::queue_growth;
 use crate::service::leader::send::KEY_HASH;
@@ -30,6 +30,18 @@ use crate::service::leader::send_check::{check_name, check_writable};
 const QUEUES_PROBED_MAX: usize = 64;
 /// How long a send waits for newer metadata after its ordering key has moved. Leaves the client time to try another node.
 const CATCH_UP_MAX: Duration = Duration::from_millis(1_500);
+
+/// Replaces the queue that a remoting producer chose with that of the message's priority, if it has one. If the topic
+/// is not known here yet, leaves the choice to [`select`].
+pub fn apply_priority(directory: &Directory, request: &mut RemotingCommand) {
+    let fields = SendFields::of(request.code);
+    let Some(priority) = request.fields.get(fields.properties).and_then(properties::priority) else {
+        return;
+    };
+    let topic = request.fields.get(fields.topic).and_then(|name| directory.topic(name));
+    let queue = topic.map_or(-1, |topic| i64::from(topic.config.queue_of_priority(priority)));
+    request.fields.set(fields.queue, queue);
+}
 
 /// Handles a send to a retry topic, or one that names no queue known here: selects a queue and forwards the message to
 /// its owner. Creates the topic if that is allowed.
@@ -176,10 +188,15 @@ pub enum Selection {
     OrderingKey(i32),
 }
 
-/// Selects by ordering key, else by unique key if the topic deduplicates, else the next queue in turn that has a leader.
+/// Selects by ordering key, else by priority, else by unique key if the topic deduplicates, else the next queue in turn
+/// that has a leader.
 pub fn select(broker: &Broker, topic: &Topic, properties: &str) -> Selection {
     if let Some(key) = properties::get(properties, properties::SHARDING_KEY) {
         return Selection::OrderingKey(java_string_hash(key));
+    }
+    // A duplicate has the same priority, so it is still deduplicated in the same queue.
+    if let Some(priority) = properties::priority(properties) {
+        return Selection::Queue(topic.config.queue_of_priority(priority));
     }
     if topic.config.attributes.unique_keys() > 0
         && let Some(key) = properties::get(properties, properties::UNIQUE_KEY)
