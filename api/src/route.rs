@@ -72,7 +72,7 @@ impl RouteRoles {
     pub fn new<'a>(members: impl IntoIterator<Item = &'a str>, live: Vec<Endpoint>) -> Self {
         let mut members: Vec<&str> = members.into_iter().collect();
         members.sort_unstable();
-        members.truncate((members.len() / 2).min(ROUTE_SEND_ENDPOINTS_MAX));
+        members.truncate(Self::first_home_index(members.len()));
         let (mut send_endpoints, mut homes): (Vec<_>, Vec<_>) = live
             .into_iter()
             .partition(|endpoint| members.contains(&endpoint.node.as_str()));
@@ -85,6 +85,11 @@ impl RouteRoles {
             homes,
             doors: send_endpoints,
         }
+    }
+
+    /// Returns the index, among this many members sorted by name, of the first home node while all are live.
+    pub fn first_home_index(members: usize) -> usize {
+        (members / 2).min(ROUTE_SEND_ENDPOINTS_MAX)
     }
 
     /// Returns every live node once, in an order that is the same for all clients; tools use this list. The first home

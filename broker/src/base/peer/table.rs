@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use flotilla_api::route::RouteRoles;
 use flotilla_controller::features::BinaryVersion;
 use flotilla_raft_store::identity::GroupIdentity;
 use flotilla_raft_store::transport::Purpose;
@@ -264,6 +265,16 @@ impl Peers {
     /// Returns a node's remoting address, if known.
     pub fn remoting_address(&self, name: &str) -> Option<SocketAddr> {
         self.get(name)?.seen.read().as_ref()?.0.remoting
+    }
+
+    /// Returns the remoting address of the node at [`RouteRoles::first_home_index`], if it is routable.
+    pub fn first_home_address(&self) -> Option<SocketAddr> {
+        let nodes = self.nodes.read();
+        let (name, node) = nodes.iter().nth(RouteRoles::first_home_index(nodes.len()))?;
+        let seen = node.seen.read();
+        let (info, at) = seen.as_ref()?;
+        let live = *name == self.local || at.elapsed() < LIVENESS_TIMEOUT;
+        info.remoting.filter(|_| live && info.ready && !info.leaving)
     }
 
     /// Returns the gRPC addresses of the routable nodes ([`NodeView::routable`]), by name.

@@ -27,7 +27,7 @@ pub struct Origin {
 pub struct Hosts {
     /// Not for permission checks: it cannot hold an IPv6 address.
     pub client: SocketAddrV4,
-    /// The advertised address of the node that received the request from the client.
+    /// The address in the message's id, to which clients send lookups by that id.
     pub store_host: SocketAddrV4,
 }
 
@@ -36,7 +36,7 @@ impl Hosts {
     pub fn of(broker: &Broker, client: SocketAddr) -> Self {
         Self {
             client: ipv4(client),
-            store_host: store_host(broker),
+            store_host: message_id_address(broker),
         }
     }
 }
@@ -54,11 +54,7 @@ impl Origin {
 
     /// Returns the origin of a request that this node makes itself, or for an HTTP caller.
     pub fn local(broker: &Broker) -> Self {
-        let store_host = store_host(broker);
-        Self::without_connection(Hosts {
-            client: store_host,
-            store_host,
-        })
+        Self::without_connection(Hosts::of(broker, store_host(broker).into()))
     }
 
     /// Returns the origin of a request that is not ordered with others.
@@ -77,7 +73,15 @@ impl Origin {
     }
 }
 
-/// Returns the address that this process puts in messages and message ids. A controller uses a node's address.
+/// Returns the address for the ids of new messages. RocketMQ's tools report a message as consumed only if that is the
+/// address of the broker that has its queue, so all nodes use the one that tools see for `<cluster>-all`. While that
+/// node is down they use their own, so that new ids can be looked up.
+fn message_id_address(broker: &Broker) -> SocketAddrV4 {
+    let first_home = broker.peers.first_home_address();
+    first_home.map_or_else(|| store_host(broker), ipv4)
+}
+
+/// Returns this node's address for remoting clients. A controller uses a node's address.
 pub fn store_host(broker: &Broker) -> SocketAddrV4 {
     let own = broker.peers.remoting_address(&broker.node);
     let any = || broker.peers.nodes().iter().find_map(NodeView::routable);

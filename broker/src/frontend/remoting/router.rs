@@ -296,7 +296,7 @@ async fn dispatch_other(
         request::SEND_REPLY_MESSAGE | request::SEND_REPLY_MESSAGE_V2 => reply::reply(broker, &request, origin).await,
 
         request::QUERY_MESSAGE => message::query(broker, &request, origin).await,
-        request::VIEW_MESSAGE_BY_ID => message::view(broker, &request, origin).await,
+        request::VIEW_MESSAGE_BY_ID => message::route(broker, &request, origin).await,
         request::GET_TOPIC_STATS_INFO => topic_admin::stats(broker, &request, origin).await,
         request::GET_CONSUME_STATS => consumer_stats::consume_stats(broker, &request, origin).await,
 

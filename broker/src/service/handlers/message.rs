@@ -19,21 +19,9 @@ use crate::service::forward::{self, Idempotency};
 use crate::service::handlers::route;
 use crate::service::leader::message::{messages_max, not_found, view_by_id};
 
-/// Handles VIEW_MESSAGE_BY_ID.
-pub async fn view(
-    broker: &Arc<Broker>,
-    request: &RemotingCommand,
-    origin: &Origin,
-) -> Result<RemotingCommand, Failure> {
-    let mut found = route(broker, request, origin).await?;
-    if found.code == response::SUCCESS {
-        found.body = patch_store_host(broker, found.body);
-    }
-    Ok(found)
-}
-
 /// Sets the store host of the messages to the address under which tools know all queues. A tool reports a message as
 /// consumed only if the consumer offset is past it and the address of the queue's broker equals the store host.
+/// The two differ for messages that were stored while another node had that role.
 fn patch_store_host(broker: &Broker, messages: Bytes) -> Bytes {
     let Some(address) = route::queues_address(broker) else {
         return messages;
@@ -54,8 +42,8 @@ fn message_ranges(body: &[u8]) -> impl Iterator<Item = (Range<usize>, wire::Mess
     })
 }
 
-/// Reads the message at a position from the local replica, or else from the leader: the local replica may apply a
-/// message shortly after the leader has acknowledged it.
+/// Handles VIEW_MESSAGE_BY_ID. Reads the message from the local replica, or else from the leader: the local replica may
+/// apply a message shortly after the leader has acknowledged it. The store host stays, because it is part of the id.
 pub async fn route(
     broker: &Arc<Broker>,
     request: &RemotingCommand,
