@@ -39,6 +39,8 @@ pub const ROUTE_SEND_ENDPOINTS_MAX: usize = 3;
 pub const SUSPEND_MILLIS_MAX: i64 = 20_000;
 /// Maximum number of messages returned by a key query.
 pub const QUERY_MESSAGES_MAX: usize = 64;
+/// Maximum number of queue index entries that a query by tag examines in each Raft group.
+pub const TAG_QUERY_SCANNED_MAX: usize = 1_000_000;
 /// Maximum length of an SQL92 expression; enough for any realistic list of names.
 pub const FILTER_BYTES_MAX: usize = 16 * 1024;
 /// Maximum number of operators and operands in an SQL92 expression. Bounds the evaluation cost per message.

@@ -28,6 +28,10 @@ pub fn table() -> String {
                 ),
                 ("Indexed keys per message", count(group::KEYS_PER_MESSAGE_MAX)),
                 ("Messages returned by a key query", count(api::QUERY_MESSAGES_MAX)),
+                (
+                    "Messages searched by a tag query per Raft group",
+                    count(api::TAG_QUERY_SCANNED_MAX),
+                ),
                 ("Topic name", bytes(api::TOPIC_BYTES_MAX)),
                 ("Consumer group name", bytes(api::GROUP_BYTES_MAX)),
                 ("SQL92 filter expression", bytes(api::FILTER_BYTES_MAX)),

@@ -19,6 +19,17 @@ header! {
 }
 
 header! {
+    /// The fields of request 12 that select an index. Clients up to 5.3 do not send them.
+    QueryIndexHeader<'a> {
+        /// `K` for keys, `U` for unique keys or [`TAG_INDEX`].
+        index_type: Option<&'a str> = "indexType",
+    }
+}
+
+/// The index type with which the key of request 12 is a tag.
+pub const TAG_INDEX: &str = "T";
+
+header! {
     /// The response to request 12.
     QueryMessageResponse {
         /// Time of the last index update.

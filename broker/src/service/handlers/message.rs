@@ -1,4 +1,4 @@
-//! Looks up messages by position (VIEW_MESSAGE_BY_ID) and by key (QUERY_MESSAGE).
+//! Looks up messages by position (VIEW_MESSAGE_BY_ID) and by key or tag (QUERY_MESSAGE).
 
 use std::cmp::Reverse;
 use std::ops::Range;
@@ -75,8 +75,8 @@ pub async fn route(
     .await
 }
 
-/// Handles QUERY_MESSAGE: the messages of a topic with a key, newest first. Tools concatenate the results of all
-/// brokers.
+/// Handles QUERY_MESSAGE: the messages of a topic with a key or a tag, newest first. Tools concatenate the results of
+/// all brokers.
 pub async fn query(
     broker: &Arc<Broker>,
     request: &RemotingCommand,

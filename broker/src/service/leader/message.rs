@@ -1,4 +1,4 @@
-//! Looks up messages in a Raft group by position and by key.
+//! Looks up messages in a Raft group by position, key and tag.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -10,10 +10,11 @@ use flotilla_api::positions::Position;
 use flotilla_api::properties;
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::query::{QueryMessageHeader, ViewMessageHeader};
+use flotilla_api::remoting::headers::query::{QueryIndexHeader, QueryMessageHeader, TAG_INDEX, ViewMessageHeader};
 use flotilla_raft_store::blocking;
 use flotilla_store::machine::{FoundByKey, LocatedMessage};
 
+use super::tag_query;
 use crate::base::error::Failure;
 use crate::cluster::context::Broker;
 use crate::cluster::replica::Replica;
@@ -98,11 +99,17 @@ pub fn messages_max(header: &QueryMessageHeader<'_>) -> usize {
     }
 }
 
-/// Serves QUERY_MESSAGE: the messages of a topic with a key. The body is empty if there are none.
+/// Serves QUERY_MESSAGE: the messages of a topic with a key or a tag. The body is empty if there are none.
 pub async fn query(broker: &Broker, replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
     let header = QueryMessageHeader::decode(&request.fields)?;
     let stored = header.begin_timestamp..=header.end_timestamp;
     replica.group.read_index().await?;
+    if header.unique_key != Some(true) && QueryIndexHeader::decode(&request.fields)?.index_type == Some(TAG_INDEX) {
+        let _reading = broker.clients.response_budget.begin_read(None, || false).await?;
+        let found = tag_query::find(replica, header.topic, header.key, stored, messages_max(&header)).await;
+        let body = found.map_err(|error| Failure::storage(&error))?;
+        return Ok(RemotingCommand::response(request, response::SUCCESS).with_body(body.freeze()));
+    }
     let found = find_by_key(replica, header.topic, header.key, stored, messages_max(&header)).await?;
     let _reading = broker.clients.response_budget.begin_read(None, || false).await?;
     let mut body = BytesMut::new();
