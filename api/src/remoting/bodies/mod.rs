@@ -35,8 +35,8 @@ pub use status::{
 };
 pub use table::{BrokerStats, BrokerStatsItem, DataVersion, KvTable, TopicList};
 pub use topic::{
-    GroupRetryPolicy, SubscriptionGroupConfig, SubscriptionGroupList, SubscriptionGroupTable, TopicConfig,
-    TopicConfigList, TopicConfigTable,
+    DeleteGroupList, GroupRetryPolicy, SubscriptionGroupConfig, SubscriptionGroupList, SubscriptionGroupTable,
+    TopicConfig, TopicConfigList, TopicConfigTable,
 };
 
 /// A body that failed to deserialize.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::json_body;
 use super::tolerant::or_default;
 
-/// The response to requests 206, 224, 304, 305 and 343.
+/// The response to requests 206, 224, 304, 305 and 343; also request 5002.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct TopicList {

@@ -166,6 +166,18 @@ pub struct SubscriptionGroupList {
     pub groups: Vec<SubscriptionGroupConfig>,
 }
 
+/// Request 5003.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct DeleteGroupList {
+    /// Whether to delete their consumer offsets too.
+    #[serde(deserialize_with = "or_default")]
+    pub clean_offset: bool,
+    /// Consumer groups to delete.
+    #[serde(rename = "groupNameList", deserialize_with = "or_default")]
+    pub groups: Vec<String>,
+}
+
 /// The response to request 201.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -181,6 +193,7 @@ pub struct SubscriptionGroupTable {
 }
 
 json_body!(
+    DeleteGroupList,
     TopicConfig,
     TopicConfigList,
     TopicConfigTable,

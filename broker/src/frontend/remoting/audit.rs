@@ -1,7 +1,7 @@
 //! Builds audit log entries for changes made over the remoting protocol.
 
 use flotilla_api::remoting::bodies::{
-    AclInfo, SubscriptionGroupConfig, SubscriptionGroupList, TopicConfigList, UserInfo,
+    AclInfo, DeleteGroupList, SubscriptionGroupConfig, SubscriptionGroupList, TopicConfigList, TopicList, UserInfo,
 };
 use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
@@ -35,6 +35,8 @@ pub const fn is_change(code: i32) -> bool {
             | codes::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP
             | codes::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST
             | codes::DELETE_SUBSCRIPTIONGROUP
+            | codes::DELETE_TOPIC_IN_BROKER_LIST
+            | codes::DELETE_SUBSCRIPTION_GROUP_LIST
             | codes::SET_MESSAGE_REQUEST_MODE
             | codes::INVOKE_BROKER_TO_RESET_OFFSET
             | codes::CLONE_GROUP_OFFSET
@@ -88,6 +90,8 @@ fn target_names(request: &RemotingCommand) -> String {
         codes::UPDATE_AND_CREATE_TOPIC_LIST => TopicConfigList::from_bytes(&request.body)
             .map(|list| list.topics.into_iter().map(|config| config.topic_name).collect())
             .unwrap_or_default(),
+        codes::DELETE_TOPIC_IN_BROKER_LIST => TopicList::from_bytes(&request.body).unwrap_or_default().topics,
+        codes::DELETE_SUBSCRIPTION_GROUP_LIST => DeleteGroupList::from_bytes(&request.body).unwrap_or_default().groups,
         _ => {
             let given = TARGET_FIELDS.iter().filter_map(|name| request.fields.get(name));
             given.map(str::to_owned).collect()
@@ -146,6 +150,14 @@ mod tests {
         let reset = RemotingCommand::request(codes::INVOKE_BROKER_TO_RESET_OFFSET);
         let reset = reset.with_field("topic", "orders").with_field("group", "billing");
         assert_eq!(target_names(&reset), "orders billing");
+        for code in [
+            codes::DELETE_TOPIC_IN_BROKER_LIST,
+            codes::DELETE_SUBSCRIPTION_GROUP_LIST,
+        ] {
+            let body = r#"{"topicList":["a","b"],"groupNameList":["a","b"]}"#;
+            assert!(is_change(code));
+            assert_eq!(target_names(&RemotingCommand::request(code).with_body(body)), "a b");
+        }
         let put = RemotingCommand::request(codes::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP);
         assert_eq!(target_names(&put.with_body(r#"{"groupName":"billing"}"#)), "billing");
     }

@@ -354,6 +354,8 @@ async fn dispatch_admin(
         request::GET_ALL_PRODUCER_INFO => consumer_stats::all_producers(broker, &request),
         request::UPDATE_AND_CREATE_TOPIC_LIST => topic_admin::put_list(broker, &request).await,
         request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST => group_admin::put_list(broker, &request).await,
+        request::DELETE_TOPIC_IN_BROKER_LIST => topic_admin::delete_list(broker, &request).await,
+        request::DELETE_SUBSCRIPTION_GROUP_LIST => group_admin::delete_list(broker, &request, origin).await,
         request::GET_TOPICS_BY_CLUSTER => topic_admin::topics_of_cluster(broker, &request),
         request::GET_UNIT_TOPIC_LIST
         | request::GET_HAS_UNIT_SUB_TOPIC_LIST

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_api::remoting::bodies::{self, GroupRetryPolicy, SubscriptionGroupList, SubscriptionGroupTable};
-use flotilla_api::remoting::codes::response;
+use flotilla_api::remoting::bodies::{
+    self, DeleteGroupList, GroupRetryPolicy, SubscriptionGroupList, SubscriptionGroupTable,
+};
+use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::admin::{DeleteGroupHeader, GroupPageHeader, GroupPageResponse};
 use flotilla_api::remoting::headers::consumer::GroupHeader;
@@ -81,6 +83,33 @@ pub async fn delete(
         Ok(reply) => drop(topic_changes::wait_for_epoch(broker, reply.epoch()).await),
         Err(ControllerError::Refused(Refusal::GroupNotExist)) => {}
         Err(error) => return Err(error.into()),
+    }
+    Ok(RemotingCommand::response(request, response::SUCCESS))
+}
+
+/// Handles DELETE_SUBSCRIPTION_GROUP_LIST. Checks all names first, then deletes in order and stops at the first failure.
+pub async fn delete_list(
+    broker: &Arc<Broker>,
+    request: &RemotingCommand,
+    origin: &Origin,
+) -> Result<RemotingCommand, Failure> {
+    let list = DeleteGroupList::from_bytes(&request.body)?;
+    if list.groups.is_empty() {
+        return Err(Failure::invalid(
+            "groupNameList is empty; name at least one consumer group",
+        ));
+    }
+    for group in &list.groups {
+        check_group(group)?;
+    }
+    for group in &list.groups {
+        let header = DeleteGroupHeader {
+            consumer_group: group,
+            clean_offset: Some(list.clean_offset),
+        };
+        let mut single = RemotingCommand::request(codes::DELETE_SUBSCRIPTIONGROUP);
+        header.encode(&mut single.fields);
+        delete(broker, &single, origin).await?;
     }
     Ok(RemotingCommand::response(request, response::SUCCESS))
 }

@@ -174,10 +174,28 @@ fn change_attribute(config: &mut TopicConfig, change: &str) -> Result<(), Failur
 pub async fn delete(broker: &Arc<Broker>, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
     let topic = TopicHeader::decode(&request.fields)?.topic;
     check_user_topic(topic)?;
+    delete_if_present(broker, topic).await?;
+    Ok(RemotingCommand::response(request, response::SUCCESS))
+}
+
+/// Handles DELETE_TOPIC_IN_BROKER_LIST. Checks all names first, then deletes in order and stops at the first failure.
+pub async fn delete_list(broker: &Arc<Broker>, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
+    let topics = TopicList::from_bytes(&request.body)?.topics;
+    if topics.is_empty() {
+        return Err(Failure::invalid("topicList is empty; name at least one topic"));
+    }
+    for topic in &topics {
+        check_user_topic(topic)?;
+    }
+    for topic in &topics {
+        delete_if_present(broker, topic).await?;
+    }
+    Ok(RemotingCommand::response(request, response::SUCCESS))
+}
+
+async fn delete_if_present(broker: &Arc<Broker>, topic: &str) -> Result<(), Failure> {
     match topic_changes::delete(broker, topic).await {
-        Ok(_) | Err(ControllerError::Refused(Refusal::TopicNotExist)) => {
-            Ok(RemotingCommand::response(request, response::SUCCESS))
-        }
+        Ok(_) | Err(ControllerError::Refused(Refusal::TopicNotExist)) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }

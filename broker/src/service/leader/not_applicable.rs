@@ -20,6 +20,13 @@ const PERMISSION: &str =
     "queues belong to no broker: to keep work off a node use POST /v1/nodes/{node}/evacuate or drain its groups";
 const POP_RECORDS: &str = "POP records are stored with their queues, not in a separate store";
 const ENGINE: &str = "the storage engine has no such files";
+const GROUP_FORBIDDEN: &str = "consumer groups have no read flag per topic: stop a group with updateSubGroup -s false, or deny Sub on the topic with createAcl";
+const TIMERS: &str = "delayed messages wait in the log of their Raft group, without timer engines or schedule queues";
+const HALF_MESSAGES: &str =
+    "undecided transactions stay with their topic and are not moved to a system topic to resume them from";
+const CORRECTION_OFFSETS: &str =
+    "offsets are not compared across consumer groups: read them with consumerProgress or GET /v1/consumer-groups";
+const LITE_TOPICS: &str = "there are no lite topics: use a topic with tags or ordering keys";
 
 /// Returns why a request does not apply to Flotilla, or `None` if it does or is unknown.
 fn reason(code: i32) -> Option<&'static str> {
@@ -46,6 +53,11 @@ fn reason(code: i32) -> Option<&'static str> {
         request::WIPE_WRITE_PERM_OF_BROKER | request::ADD_WRITE_PERM_OF_BROKER => PERMISSION,
         354 | 355 => ENGINE,
         200_056 => POP_RECORDS,
+        request::UPDATE_AND_GET_GROUP_FORBIDDEN => GROUP_FORBIDDEN,
+        request::GET_ALL_DELAY_OFFSET | 60 | 61 | 5001 => TIMERS,
+        request::RESUME_CHECK_HALF_MESSAGE => HALF_MESSAGES,
+        request::QUERY_CORRECTION_OFFSET => CORRECTION_OFFSETS,
+        200_070..=200_079 => LITE_TOPICS,
         _ => return None,
     })
 }
@@ -73,6 +85,13 @@ mod tests {
                 remark.starts_with(&format!(" request type {code} not supported: not applicable, ")),
                 "{remark}"
             );
+        }
+    }
+
+    #[test]
+    fn the_remaining_requests_of_a_5_5_broker_have_a_reason() {
+        for code in [45, 60, 61, 308, 323, 353, 5001, 200_070, 200_079] {
+            assert!(reason(code).is_some(), "{code}");
         }
     }
 

@@ -3,8 +3,8 @@
 //! Fields are read as the handlers read them: the last of several fields with the same name wins.
 
 use flotilla_api::remoting::bodies::{
-    BatchAckRequest, CheckClientRequest, HeartbeatData, LockBatchRequest, QueryAssignment, SetRequestMode,
-    SubscriptionGroupConfig, SubscriptionGroupList, TopicConfigList,
+    BatchAckRequest, CheckClientRequest, DeleteGroupList, HeartbeatData, LockBatchRequest, QueryAssignment,
+    SetRequestMode, SubscriptionGroupConfig, SubscriptionGroupList, TopicConfigList, TopicList,
 };
 use flotilla_api::remoting::codes::request as codes;
 use flotilla_api::remoting::frame::RemotingCommand;
@@ -97,6 +97,11 @@ pub fn check(request: &RemotingCommand, may: &mut PermissionCheck<'_>) -> Result
         codes::DELETE_TOPIC_IN_BROKER | codes::DELETE_TOPIC_IN_NAMESRV => {
             may(&[Action::Delete], topic(field("topic")))?;
         }
+        codes::DELETE_TOPIC_IN_BROKER_LIST => {
+            for name in TopicList::from_bytes(&request.body)?.topics {
+                may(&[Action::Delete], topic(&name))?;
+            }
+        }
         codes::GET_TOPIC_CONFIG | codes::GET_TOPIC_STATS_INFO | codes::QUERY_TOPIC_CONSUME_BY_WHO => {
             may(&[Action::Get], topic(field("topic")))?;
         }
@@ -116,6 +121,11 @@ pub fn check(request: &RemotingCommand, may: &mut PermissionCheck<'_>) -> Result
             }
         }
         codes::DELETE_SUBSCRIPTIONGROUP => may(&[Action::Delete], Resource::Group(field("groupName")))?,
+        codes::DELETE_SUBSCRIPTION_GROUP_LIST => {
+            for name in DeleteGroupList::from_bytes(&request.body)?.groups {
+                may(&[Action::Delete], Resource::Group(&name))?;
+            }
+        }
         codes::SET_MESSAGE_REQUEST_MODE => {
             let mode = SetRequestMode::from_bytes(&request.body)?;
             may(&[Action::Update], Resource::Group(&mode.consumer_group))?;
@@ -220,6 +230,16 @@ mod tests {
         let body = r#"{"clientID":"c","consumerDataSet":[{"groupName":"g","subscriptionDataSet":[{"topic":"t"}]}],"producerDataSet":[{"groupName":"p"}]}"#;
         let heartbeat = RemotingCommand::request(codes::HEART_BEAT).with_body(body);
         assert_eq!(needs(&heartbeat), ["[Sub] Group(\"g\")", "[Sub] Topic(\"t\")"]);
+    }
+
+    #[test]
+    fn deleting_a_list_needs_each_name() {
+        let topics =
+            RemotingCommand::request(codes::DELETE_TOPIC_IN_BROKER_LIST).with_body(r#"{"topicList":["a","b"]}"#);
+        assert_eq!(needs(&topics), ["[Delete] Topic(\"a\")", "[Delete] Topic(\"b\")"]);
+        let groups =
+            RemotingCommand::request(codes::DELETE_SUBSCRIPTION_GROUP_LIST).with_body(r#"{"groupNameList":["a","b"]}"#);
+        assert_eq!(needs(&groups), ["[Delete] Group(\"a\")", "[Delete] Group(\"b\")"]);
     }
 
     #[test]
