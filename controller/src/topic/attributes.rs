@@ -21,8 +21,8 @@ pub const CLIENT_MESSAGES: &str = "limit.client.messages";
 /// Limit on body bytes per second for each client.
 pub const CLIENT_BYTES: &str = "limit.client.bytes";
 
-/// RocketMQ's retention attribute for its tiered store; -1 means unset.
-const RESERVE_TIME: &str = "reserve.time";
+/// RocketMQ's attribute for a topic's retention time in hours; -1 and 0 select the default.
+pub const RESERVE_TIME: &str = "reserve.time";
 /// RocketMQ's cleanup policy. Only `DELETE` is accepted: a topic that is assumed to be compacted would lose the last
 /// message of old keys.
 const CLEANUP_POLICY: &str = "cleanup.policy";
@@ -133,8 +133,10 @@ impl From<Attributes> for BTreeMap<String, String> {
 pub fn attribute_error(name: &str, value: &str) -> Option<String> {
     match name {
         _ if NUMERIC_ATTRIBUTES.contains(&name) => {}
-        RESERVE_TIME if value != "-1" => {
-            return Some(format!("{name}: not supported; set the topic's retention instead"));
+        RESERVE_TIME if !value.parse::<i64>().is_ok_and(|hours| hours >= -1) => {
+            return Some(format!(
+                "{name}: {value:?} is not a number of hours, or -1 for the default retention"
+            ));
         }
         CLEANUP_POLICY if value != "DELETE" => return Some(format!("{name}: only DELETE is supported")),
         _ => return None,
@@ -175,7 +177,10 @@ mod tests {
         assert_eq!(attribute_error("anything.else", "any text"), None);
         assert_eq!(attribute_error("reserve.time", "-1"), None);
         assert_eq!(attribute_error("cleanup.policy", "DELETE"), None);
-        assert!(attribute_error("reserve.time", "60").is_some());
+        assert_eq!(attribute_error("reserve.time", "60"), None);
+        for invalid in ["-2", "3d", "1.5", ""] {
+            assert!(attribute_error("reserve.time", invalid).is_some(), "{invalid:?}");
+        }
         assert!(attribute_error("cleanup.policy", "COMPACTION").is_some());
     }
 

@@ -10,6 +10,7 @@ use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::topic::{CreateTopicHeader, TopicHeader, TopicPageHeader, TopicPageResponse};
 use flotilla_controller::feed::Feed;
 use flotilla_controller::state::Refusal;
+use flotilla_controller::topic::attributes::RESERVE_TIME;
 use flotilla_controller::topic::{MESSAGE_TYPE, PERM_READ, PERM_WRITE, TopicConfig, TopicKind, attribute_error};
 
 use super::{aggregate, offset};
@@ -18,6 +19,8 @@ use crate::base::peer::controllers::ControllerError;
 use crate::cluster::context::{Broker, Directory, Origin, topic_changes};
 use crate::service::handlers::route;
 use crate::service::leader::topic_stats::StatsPart;
+
+const HOUR_MS: u64 = 3_600_000;
 
 /// Converts a topic's configuration to its remoting form.
 fn to_wire(topic: TopicConfig) -> bodies::TopicConfig {
@@ -30,6 +33,13 @@ fn to_wire(topic: TopicConfig) -> bodies::TopicConfig {
         .and_then(|name| attribute_only_type(name))
         .unwrap_or(kind_name(topic.kind));
     attributes.insert(MESSAGE_TYPE.to_owned(), name.to_owned());
+    // Likewise the retention decides. It is not rounded to hours, because tools write back the attributes they read.
+    let was_set = attributes.remove(RESERVE_TIME).is_some();
+    let hours = match topic.retention_ms.filter(|ms| *ms > 0) {
+        Some(ms) => ms.is_multiple_of(HOUR_MS).then(|| (ms / HOUR_MS).to_string()),
+        None => was_set.then(|| "-1".to_owned()),
+    };
+    attributes.extend(hours.map(|hours| (RESERVE_TIME.to_owned(), hours)));
     bodies::TopicConfig {
         attributes,
         order: topic.order,
@@ -159,12 +169,20 @@ fn change_attribute(config: &mut TopicConfig, change: &str) -> Result<(), Failur
         if let Some(fault) = attribute_error(key, value) {
             return Err(Failure::invalid(fault));
         }
+        if key == RESERVE_TIME {
+            let hours = value.parse::<u64>().ok().filter(|hours| *hours > 0);
+            config.retention_ms = hours.map(|hours| hours.min(u64::MAX / HOUR_MS) * HOUR_MS);
+        }
         config.attributes.insert(key, value);
         return Ok(());
     }
     let key = change.strip_prefix('-').ok_or_else(wrong)?;
     if key == MESSAGE_TYPE && config.kind != TopicKind::Normal {
         config.set_kind(TopicKind::Normal);
+        return Ok(());
+    }
+    if key == RESERVE_TIME && config.retention_ms.take().is_some() {
+        config.attributes.remove(key);
         return Ok(());
     }
     config.attributes.remove(key).map(drop).ok_or_else(wrong)
@@ -381,6 +399,32 @@ mod tests {
             name(&updated_config(Some(config), &header(Some("-message.type"))).unwrap()),
             "NORMAL"
         );
+    }
+
+    #[test]
+    fn reserve_time_is_the_retention_in_hours_whichever_interface_set_it() {
+        let change = |config: &TopicConfig, change: &str| updated_config(Some(config.clone()), &header(Some(change)));
+        let shown = |config: &TopicConfig| to_wire(config.clone()).attributes.remove(RESERVE_TIME);
+        let unset = TopicConfig::new("T", 1);
+        assert_eq!(shown(&unset), None);
+        assert!(change(&unset, "-reserve.time").is_err());
+        let mut config = change(&unset, "+reserve.time=48").unwrap();
+        assert_eq!(config.retention_ms, Some(48 * HOUR_MS));
+        assert_eq!(shown(&config).as_deref(), Some("48"));
+        assert_eq!(change(&config, "").unwrap().retention_ms, Some(48 * HOUR_MS));
+        for default in ["+reserve.time=-1", "+reserve.time=0", "-reserve.time"] {
+            assert_eq!(change(&config, default).unwrap().retention_ms, None, "{default}");
+        }
+        let forever = change(&config, "+reserve.time=9223372036854775807").unwrap();
+        assert!(forever.retention_ms > Some(u64::MAX - HOUR_MS));
+        for (set_over_http, hours) in [
+            (Some(HOUR_MS), Some("1")),
+            (Some(HOUR_MS / 2), None),
+            (None, Some("-1")),
+        ] {
+            config.retention_ms = set_over_http;
+            assert_eq!(shown(&config).as_deref(), hours);
+        }
     }
 
     #[test]

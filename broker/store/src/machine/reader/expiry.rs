@@ -135,7 +135,10 @@ impl StateReader {
             let topics = memory.state.topics.iter().filter_map(|topic| {
                 let retention_ms = topic.config.kept_for_ms(default_retention_ms);
                 let step = i64::try_from(retention_ms / EXPIRY_STEPS).unwrap_or(i64::MAX).max(1);
-                let since = now_ms.saturating_sub_unsigned(retention_ms).div_euclid(step) * step;
+                let since = now_ms
+                    .saturating_sub_unsigned(retention_ms)
+                    .div_euclid(step)
+                    .saturating_mul(step);
                 let segments: Vec<RetentionView> = RetentionView::all_of(&memory, topic, since).collect();
                 let is_all_retained = segments.iter().all(|segment| segment.is_fully_retained);
                 (!is_all_retained).then(|| (topic.name.clone(), topic.uid, segments))
