@@ -90,6 +90,9 @@ pub struct Network {
     bits: u8,
 }
 
+/// Characters that separate the resources in a list. No topic or consumer group has one in its name.
+pub const RESOURCE_SEPARATORS: [char; 2] = [',', ';'];
+
 /// Prefixes of the topics that belong to a consumer group.
 const GROUP_TOPIC_PREFIXES: [&str; 2] = ["%RETRY%", "%DLQ%"];
 
@@ -137,6 +140,12 @@ impl Rule {
         if actions.is_empty() {
             return Err(RuleParseError(format!(
                 "the rule for {} has no actions",
+                truncated(resource)
+            )));
+        }
+        if resource.contains(RESOURCE_SEPARATORS) {
+            return Err(RuleParseError(format!(
+                "a rule for `{}` would never match: a rule has one resource; add a rule for each",
                 truncated(resource)
             )));
         }
@@ -452,6 +461,8 @@ mod tests {
             ("Topic:%RETRY%billing", "`Group:billing`"),
             ("Topic:%DLQ%bill*", "`Group:bill*`"),
             ("Topic:%DLQ%*", "`Group:*`"),
+            ("Topic:a,Topic:b", "a rule for each"),
+            ("Topic:a;b", "a rule for each"),
         ] {
             let invalid = new(resource, &["Sub"]).unwrap_err().to_string();
             assert!(invalid.contains(instead), "{invalid}");

@@ -102,7 +102,7 @@ pub struct RuleQuery {
     /// Resource of the rule to delete, exactly as written in the rule. If omitted, all rules are deleted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resource: Option<String>,
-    /// Selects the default rule, which applies only when no other rule matches.
+    /// Selects the default rule, which applies only when no other rule matches. Requires `resource`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub default: bool,
 }

@@ -3,6 +3,7 @@
 //! a node that leads none of the topic's queues. No secret appears in any output of the processes.
 
 mod calls;
+mod changes;
 mod client_ids;
 mod rules;
 mod tools;

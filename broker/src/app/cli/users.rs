@@ -1,17 +1,19 @@
 //! Implements the `flotilla admin` commands for users, ACL rules and tokens.
 
+use std::collections::HashSet;
 use std::fs;
 use std::io::{self, Read};
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use flotilla_api::http::{CheckQuery, Decision, NewRules, Rule, RuleQuery, TokenRequest, UserSettings};
+use flotilla_api::http::{CheckQuery, Decision, NewRules, Rule, RuleQuery, TokenRequest, UserRules, UserSettings};
 use flotilla_api::text::{decode, trim_blank_lines};
+use flotilla_controller::access::{Network, Pattern};
 use serde_json::{Value, json};
 use tracing::warn;
 
-use super::admin_client::{AdminClient, path_part, query};
+use super::admin_client::{AdminClient, parse, path_part, query};
 use super::table::{Column, Tables};
 
 /// Environment variable that holds the password to set.
@@ -33,8 +35,10 @@ pub(super) const RULES: &[Column] = &[
 const USER_RULES: &[Column] = &[
     ("user", "user"),
     ("resource", "resource"),
+    ("decision", "decision"),
     ("actions", "actions"),
     ("sources", "sources"),
+    ("default", "default"),
 ];
 pub(super) const DECISION: &[Column] = &[("allowed", "allowed"), ("reason", "reason"), ("rule", "rule.resource")];
 pub(super) const RENEWED: &[Column] = &[("renewed", "renewed"), ("unreadable", "unreadable")];
@@ -82,14 +86,15 @@ pub(super) struct AclsArgs {
     /// Delete the rule for the resource given with --on, or all rules of the user.
     #[arg(long, requires = "user", group = "what")]
     delete: bool,
-    /// Resource, such as Topic:orders, Topic:orders-*, Group:* or Cluster:*.
+    /// One resource, such as Topic:orders, Topic:orders-*, Group:* or Cluster:*.
     #[arg(long, value_name = "RESOURCE", requires = "what")]
     on: Option<String>,
-    /// Source addresses and networks that the rule applies to.
-    #[arg(long, value_name = "SOURCES", value_delimiter = ',', requires = "what")]
+    /// Source addresses and networks that the rule applies to. With --check, the address of the client. With --delete,
+    /// the rule is deleted only if these are its sources.
+    #[arg(long, value_name = "SOURCES", value_delimiter = ',', requires = "on")]
     from: Vec<String>,
     /// Make this a default rule, which applies only if no other rule matches.
-    #[arg(long, requires = "what")]
+    #[arg(long, requires = "on", conflicts_with = "check")]
     default: bool,
 }
 
@@ -169,6 +174,9 @@ impl AclsArgs {
         let path = format!("/v1/acls/{}", path_part(user));
         let resource = self.on.clone().unwrap_or_default();
         if self.delete {
+            if !self.from.is_empty() {
+                self.check_sources(&resource, &parse(&client.get(&path)?)?)?;
+            }
             let which = RuleQuery {
                 resource: self.on,
                 default: self.default,
@@ -176,6 +184,7 @@ impl AclsArgs {
             return Ok((client.delete(&format!("{path}?{}", query(&which)?))?, &[]));
         }
         if let Some(action) = self.check {
+            ensure!(self.from.len() <= 1, "--check takes one address in --from");
             let check = CheckQuery {
                 action,
                 resource,
@@ -198,6 +207,25 @@ impl AclsArgs {
         };
         let response = client.post(&path, &NewRules { rules: vec![rule] })?;
         Ok((response, &[("rules", RULES)]))
+    }
+
+    /// Fails if the rule to delete has other sources than `--from`. A user has one rule per resource, so the deletion
+    /// would affect the other sources too.
+    fn check_sources(&self, resource: &str, present: &UserRules) -> anyhow::Result<()> {
+        let networks = |sources: &[String]| {
+            let networks = sources.iter().map(|source| source.parse::<Network>());
+            networks.collect::<Result<HashSet<_>, _>>()
+        };
+        let resource = resource.parse::<Pattern>()?.to_string();
+        let mut rules = present.rules.iter();
+        if let Some(rule) = rules.find(|rule| rule.resource == resource && rule.default == self.default) {
+            ensure!(
+                networks(&rule.sources)? == networks(&self.from)?,
+                "nothing was deleted: the rule for {resource} has other sources than --from; omit --from to delete it, \
+                 or use --allow or --deny to replace it"
+            );
+        }
+        Ok(())
     }
 }
 

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use flotilla_controller::features::Feature;
 use flotilla_controller::feed::Feed;
 use flotilla_controller::metadata::Topic;
+use flotilla_controller::protocol::Request;
 use flotilla_controller::state::{Command as ControllerCommand, Refusal, Reply as ControllerReply};
 use flotilla_controller::topic::TopicConfig;
 use flotilla_raft_store::leadership::Leadership;
@@ -241,6 +242,27 @@ pub async fn wait_for_propagation(broker: &Broker, epoch: u64) {
         }
     });
     join_all(others).await;
+}
+
+/// Waits briefly until every controller has reached `epoch`. A follower applies a change after its leader has responded.
+pub async fn wait_for_controllers(broker: &Broker, epoch: u64) {
+    let (cluster, controllers) = broker
+        .metadata
+        .read(|metadata| (metadata.cluster.id.clone(), metadata.controllers.clone()));
+    // A controller responds once it has anything newer than the given epoch.
+    let request = &Request::Watch {
+        epoch: epoch.saturating_sub(1),
+        cluster,
+        wait_ms: u64::try_from(PROPAGATION_TIMEOUT.as_millis()).unwrap_or(u64::MAX),
+        at_leader: false,
+    };
+    let deadline = Instant::now() + PROPAGATION_TIMEOUT;
+    let confirmations = controllers.into_iter().map(|(name, controller)| async move {
+        if let Err(error) = broker.controllers.send_to(&controller.address, request, deadline).await {
+            debug!(controller = name, %error, epoch, "controller has not confirmed a metadata change yet");
+        }
+    });
+    join_all(confirmations).await;
 }
 
 /// Waits until the leader of `raft_group` has opened or removed its queues of a topic, as of `version` or later.

@@ -164,6 +164,9 @@ fn parse_rule(new: &Rule) -> Result<access::Rule, Problem> {
 
 /// `DELETE /v1/acls/{user}`.
 pub async fn delete_rules(broker: &Arc<Broker>, name: String, which: RuleQuery) -> Result<ApiResponse<()>, Problem> {
+    if which.default && which.resource.is_none() {
+        return Err(Problem::malformed("default requires resource; omit both to delete all rules").refused());
+    }
     let resource = which.resource.map(|resource| resource.parse()).transpose();
     let command = Command::DeleteRules {
         user: name,

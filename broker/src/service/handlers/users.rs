@@ -3,13 +3,15 @@
 //! Tools send each change to every broker, and all nodes share the same metadata, so a change that is already in effect
 //! succeeds.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flotilla_api::remoting::bodies::{self, AclInfo, PolicyEntryInfo, PolicyInfo, UserInfo};
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::access::{AclListHeader, SubjectHeader, UserHeader, UserListHeader};
-use flotilla_controller::access::{Pattern, Rule, User, user_name_error};
+use flotilla_controller::access::{Pattern, RESOURCE_SEPARATORS, Rule, User, user_name_error};
+use flotilla_controller::state::limits::RULES_PER_USER_MAX;
 use flotilla_controller::state::{Command, Refusal};
 
 use crate::base::error::Failure;
@@ -64,12 +66,21 @@ pub async fn change(broker: &Arc<Broker>, name: &str, change: UserChange) -> Res
     propose(broker, command).await
 }
 
-/// Proposes a change of users to the controllers, and waits until the live nodes have applied it.
+/// Proposes a change of users to the controllers, and waits until it is in effect.
 pub async fn propose(broker: &Arc<Broker>, command: Command) -> Result<u64, UserChangeError> {
     let epoch = broker.controllers.propose(command).await?.epoch();
-    topic_changes::wait_for_epoch(broker, epoch).await;
-    topic_changes::wait_for_propagation(broker, epoch).await;
+    wait_until_in_effect(broker, epoch).await;
     Ok(epoch)
+}
+
+/// Waits until the live nodes and the controllers have reached `epoch`. Each of them authorizes requests with its own
+/// copy of the metadata.
+async fn wait_until_in_effect(broker: &Broker, epoch: u64) {
+    topic_changes::wait_for_epoch(broker, epoch).await;
+    tokio::join!(
+        topic_changes::wait_for_propagation(broker, epoch),
+        topic_changes::wait_for_controllers(broker, epoch)
+    );
 }
 
 /// Handles AUTH_CREATE_USER.
@@ -106,11 +117,12 @@ pub async fn update_user(broker: &Arc<Broker>, request: &RemotingCommand) -> Res
 /// Handles AUTH_DELETE_USER.
 pub async fn delete_user(broker: &Arc<Broker>, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
     let name = UserHeader::decode(&request.fields)?.username.to_owned();
-    ignore_refusal(
-        propose(broker, Command::DeleteUser { name }).await,
-        &Refusal::UserNotExist,
-    )?;
-    Ok(RemotingCommand::response(request, response::SUCCESS))
+    match propose(broker, Command::DeleteUser { name }).await {
+        Ok(_) | Err(UserChangeError::NoController(ControllerError::Refused(Refusal::UserNotExist))) => {
+            Ok(RemotingCommand::response(request, response::SUCCESS))
+        }
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Handles AUTH_GET_USER. The password is never returned. A missing user yields a response without a body, as tools
@@ -158,20 +170,50 @@ pub async fn put_acl(broker: &Arc<Broker>, request: &RemotingCommand) -> Result<
     Ok(RemotingCommand::response(request, response::SUCCESS))
 }
 
-/// Handles AUTH_DELETE_ACL.
+/// Handles AUTH_DELETE_ACL. `mqadmin` splits a list of resources when it creates rules, but not when it deletes them.
 pub async fn delete_acl(broker: &Arc<Broker>, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
     let header = SubjectHeader::decode(&request.fields)?;
-    let resource = header.resource.filter(|resource| !resource.is_empty());
-    let command = Command::DeleteRules {
-        user: user_of(header.subject)?.to_owned(),
-        resource: resource
-            .map(str::parse::<Pattern>)
-            .transpose()
-            .map_err(Failure::invalid)?,
-        is_default: is_default(header.policy_type)?,
+    let (name, is_default) = (user_of(header.subject)?, is_default(header.policy_type)?);
+    let resources: Vec<Option<Pattern>> = match header.resource.filter(|list| !list.is_empty()) {
+        Some(list) => listed_resources(list)?.into_iter().map(Some).collect(),
+        None => vec![None],
     };
-    ignore_refusal(propose(broker, command).await, &Refusal::RuleNotExist)?;
+    let mut newest = None;
+    for resource in resources {
+        let command = Command::DeleteRules {
+            user: name.to_owned(),
+            resource,
+            is_default,
+        };
+        match broker.controllers.propose(command).await {
+            Ok(reply) => newest = Some(reply.epoch()),
+            Err(ControllerError::Refused(Refusal::RuleNotExist)) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    if let Some(epoch) = newest {
+        wait_until_in_effect(broker, epoch).await;
+    }
     Ok(RemotingCommand::response(request, response::SUCCESS))
+}
+
+/// Parses a list of resources. The result includes the unsplit list if it is a valid resource, because earlier releases
+/// stored rules with such a resource.
+fn listed_resources(list: &str) -> Result<BTreeSet<Pattern>, Failure> {
+    let parts = list.split(RESOURCE_SEPARATORS).map(str::trim);
+    let parts: Vec<&str> = parts
+        .filter(|part| !part.is_empty())
+        .take(RULES_PER_USER_MAX + 1)
+        .collect();
+    if parts.is_empty() || parts.len() > RULES_PER_USER_MAX {
+        let remark = format!("resource: expected 1 to {RULES_PER_USER_MAX} resources, separated by commas");
+        return Err(Failure::invalid(remark));
+    }
+    let mut resources: BTreeSet<Pattern> = list.parse::<Pattern>().into_iter().collect();
+    for part in parts {
+        resources.insert(part.parse::<Pattern>().map_err(Failure::invalid)?);
+    }
+    Ok(resources)
 }
 
 /// Handles AUTH_GET_ACL. A user without rules yields a response without a body, as in [`get_user`].
@@ -294,17 +336,6 @@ fn acl_info(name: &str, user: &User, part: &str) -> Option<AclInfo> {
     })
 }
 
-/// Treats the refusal `done`, which means that the change is already in effect, as success.
-fn ignore_refusal(outcome: Result<u64, UserChangeError>, done: &Refusal) -> Result<(), Failure> {
-    match outcome {
-        Err(UserChangeError::NoController(ControllerError::Refused(refusal))) if refusal == *done => Ok(()),
-        outcome => {
-            outcome?;
-            Ok(())
-        }
-    }
-}
-
 impl From<SecretError> for UserChangeError {
     fn from(why: SecretError) -> Self {
         match why {
@@ -356,6 +387,21 @@ mod tests {
             std::str::from_utf8(&user_info("u", &user).to_bytes()).unwrap(),
             r#"{"userStatus":"enable","userType":"Normal","username":"u"}"#
         );
+    }
+
+    #[test]
+    fn a_list_of_resources_is_split() {
+        let listed = |list: &str| -> Vec<String> {
+            let resources = listed_resources(list).unwrap();
+            resources.iter().map(ToString::to_string).collect()
+        };
+        assert_eq!(listed("Topic:a"), ["Topic:a"]);
+        assert_eq!(listed("Topic:a*, Group:b;"), ["Topic:a*", "Group:b"]);
+        assert_eq!(listed("Topic:a,Topic:b"), ["Topic:a", "Topic:a,Topic:b", "Topic:b"]);
+        for list in [",", "Topic:a,b", "Topic:a,".repeat(RULES_PER_USER_MAX + 1).as_str()] {
+            let (code, _) = listed_resources(list).unwrap_err().code_and_remark();
+            assert_eq!(code, response::INVALID_PARAMETER);
+        }
     }
 
     #[test]
