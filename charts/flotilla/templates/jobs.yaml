@@ -34,6 +34,10 @@ at run time.
 {{- end }}
 {{- if and $replaces (gt $wait 0) }}
 {{- $arguments := list "admin" "whole" "--wait" (printf "%ds" $wait) }}
+{{- /* Images before 0.3.0 lack the flag and always accept a missing cluster. */}}
+{{- if not (or $nodes (regexMatch "^v?0\\.[12]\\." (toString .Values.image.tag))) }}
+{{- $arguments = append $arguments "--if-any" }}
+{{- end }}
 {{- /* Allows time for the image pull in addition to the wait. */}}
 {{- $jobs = prepend $jobs (dict "name" "upgrade-check" "hooks" "pre-upgrade" "weight" "-1" "arguments" $arguments "seconds" (add $wait 120)) }}
 {{- end }}

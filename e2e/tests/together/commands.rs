@@ -1,9 +1,11 @@
 //! Tests the `flotilla` commands: their output, exit codes and effects on a cluster.
 
-use flotilla_e2e::admin::{GROUP, SOON, all, at, found, get, owner, send, steady_three};
+use std::process::Command;
+
+use flotilla_e2e::admin::{GROUP, SOON, all, at, found, get, one, owner, send, steady_three};
 use flotilla_e2e::cluster::Cluster;
-use flotilla_e2e::command::{fails, idle, succeeds};
-use flotilla_e2e::wait;
+use flotilla_e2e::command::{fails, idle, succeeds, succeeds_with_progress};
+use flotilla_e2e::{moves, process, wait};
 use serde_json::{Value, json};
 
 /// The metrics of the node that leads queue 0 show how far the consumer group is from its end, and those of no other, so
@@ -168,4 +170,77 @@ fn a_cluster_is_looked_at_and_changed_from_a_shell() {
     fails(&format!("{admin} transfer-leader n9"), 1, &["404", "n9", "refused"]);
     fails(&format!("{admin} topics --queues 2"), 2, &["--put"]);
     fails("admin --http 127.0.0.1:1 topics", 1, &["127.0.0.1:1"]);
+}
+
+#[test]
+fn a_topic_keeps_the_settings_that_a_command_does_not_name() {
+    let cluster = one();
+    let http = cluster.http(0);
+    let admin = format!("admin --http {}", at(cluster.nodes()[0].ports.http));
+    let settings = json!({ "retention": { "time": "1h", "bytes": 1_000_000 }, "limits": { "messages": 5 } });
+    let (_, mut expected) = http.put_retrying("/v1/topics/t", &settings).expect("topic");
+    succeeds(&format!("{admin} topics t --put --retention 40d"), "");
+    expected["retention"] = json!({ "time": "40d", "bytes": 1_000_000 });
+    assert_eq!(get(&http, "/v1/topics/t"), expected);
+}
+
+#[test]
+fn options_that_would_be_ignored_are_refused() {
+    let cluster = one();
+    let http = cluster.http(0);
+    http.create_topic("t", 1).expect("topic");
+    let admin = format!("admin --http {}", at(cluster.nodes()[0].ports.http));
+    for (arguments, code, says) in [
+        ("topics t --delete --retention 1h", 2, "--retention"),
+        ("topics t --delete --queues 1", 2, "--queues"),
+        ("topics t --delete --groups g1", 2, "--groups"),
+        ("topics t --delete --type fifo", 2, "--type"),
+        ("users ann --delete --super true", 2, "--super"),
+        ("users --renew-secrets --delete", 2, "--delete"),
+        ("users ann --put", 1, "nothing to set"),
+        ("members g1 --remove n1 --replaces n2", 2, "--replaces"),
+        ("messages --topic t --key k --queue 0", 2, "--queue"),
+        ("messages --topic t --id A --key k", 2, "--key"),
+        ("scale mistyped 1", 1, "no node is named mistyped-0"),
+    ] {
+        fails(&format!("{admin} {arguments}"), code, &[says]);
+    }
+    get(&http, "/v1/topics/t");
+}
+
+#[test]
+fn a_cluster_that_does_not_respond_is_not_whole() {
+    let mut cluster = one();
+    let whole = format!("admin --http {} whole", at(cluster.nodes()[0].ports.http));
+    succeeds_with_progress(&format!("{whole} --wait 2m"), "");
+    cluster.kill(0).expect("kill");
+    fails(&whole, 1, &["/v1/cluster failed"]);
+}
+
+#[test]
+fn waiting_for_moves_prints_how_they_ended() {
+    let cluster = one();
+    moves::topic_in(&cluster.http(0), "t", 2, "g2").expect("topic");
+    let admin = format!("admin --http {} -o json", at(cluster.nodes()[0].ports.http));
+    for command in ["rebalance --wait", "drain g1 --wait"] {
+        let (out, _) = succeeds_with_progress(&format!("{admin} {command}"), "");
+        let shown: Value = serde_json::from_str(&out).expect("JSON");
+        let mut moves = shown["moves"].as_array().expect("moves").iter();
+        let moved = moves.find(|one| one["topic"] == "t").expect("a queue moved");
+        assert_eq!(moved["state"], "done", "{command}: {out}");
+    }
+}
+
+#[test]
+fn a_reader_that_has_exited_is_no_error() {
+    let cluster = one();
+    let http = at(cluster.nodes()[0].ports.http);
+    for format in ["json", "table"] {
+        let (reader, writer) = std::io::pipe().expect("a pipe");
+        drop(reader);
+        let mut command = Command::new(process::program().expect("the program"));
+        command.args(["admin", "--http", http.as_str(), "cluster", "-o", format]);
+        let output = command.stdout(writer).output().expect("the program ends");
+        assert!(output.status.success(), "{output:?}");
+    }
 }

@@ -2,7 +2,9 @@
 
 use anyhow::Context;
 use clap::{Args, Subcommand, ValueEnum};
-use flotilla_api::http::{ConsumerGroup, Items, LeaderChange, MessageQuery, Retention, TopicSettings, TopicType};
+use flotilla_api::http::{
+    ConsumerGroup, Items, LeaderChange, MessageQuery, Retention, Topic, TopicSettings, TopicType,
+};
 use flotilla_client::trust::Trust;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -11,7 +13,9 @@ use super::admin_client::{AdminClient, parse, path_part, query};
 use super::dead_letters::{DEAD_LETTERS, DeadLetterSelection, NEXT, RESENT};
 use super::moves::{self, MOVES, PLAN, QueueChange};
 use super::nodes;
+use super::outcome::{self, OutcomeCheck};
 use super::scale::ScaleArgs;
+use super::stdout;
 use super::table::{self, Column, Tables};
 use super::upgrade;
 use super::users::{AclsArgs, TokenArgs, UsersArgs};
@@ -89,7 +93,7 @@ enum AdminCommand {
         /// Print the planned moves and their reasons without starting them.
         #[arg(long)]
         dry_run: bool,
-        /// Wait for the moves to finish, and print progress.
+        /// Wait for the moves to finish, and print progress. Fails if a planned move was cancelled or not started.
         #[arg(long, conflicts_with = "dry_run")]
         wait: bool,
     },
@@ -135,7 +139,7 @@ enum AdminCommand {
         #[arg(long, value_name = "NODE", conflicts_with = "remove")]
         add: Option<String>,
         /// Remove the replica on this node once the new replica is a voter.
-        #[arg(long, value_name = "NODE", requires = "add")]
+        #[arg(long, value_name = "NODE", requires = "add", conflicts_with = "remove")]
         replaces: Option<String>,
         /// Remove the replica on this node.
         #[arg(long, value_name = "NODE")]
@@ -153,7 +157,7 @@ enum AdminCommand {
     Token(TokenArgs),
     /// Look up stored messages.
     Messages(MessageSelection),
-    /// Compare the state digests of all live replicas at the same log index.
+    /// Compare the state digests of all live replicas at the same log index. Fails if they differ.
     Digest {
         /// Raft group to check.
         #[arg(default_value = "g1")]
@@ -175,7 +179,8 @@ struct TopicChange {
     #[arg(long, requires = "topic", conflicts_with = "delete")]
     put: bool,
     /// Delete the topic.
-    #[arg(long, requires = "topic")]
+    // clap does not enforce `requires = "put"` once an option that conflicts with --put is present.
+    #[arg(long, requires = "topic", conflicts_with_all = ["queues", "kind", "retention", "groups"])]
     delete: bool,
     /// Number of queues; requires --put.
     #[arg(long, requires = "put")]
@@ -183,7 +188,7 @@ struct TopicChange {
     /// Topic type: normal, fifo, delay or transaction; requires --put.
     #[arg(long = "type", value_name = "TYPE", requires = "put")]
     kind: Option<String>,
-    /// Retention time, such as 72h; requires --put.
+    /// Retention time, such as 72h; requires --put. The size limit of the topic is kept.
     #[arg(long, value_name = "TIME", requires = "put")]
     retention: Option<String>,
     /// Pin the queues to these Raft groups, such as g1,g2, or unpin them with `any`; requires --put.
@@ -203,15 +208,15 @@ struct MessageSelection {
     #[arg(long)]
     offset: Option<i64>,
     /// Message key.
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["queue", "offset"])]
     key: Option<String>,
     /// Message ID.
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["queue", "offset", "key"])]
     id: Option<String>,
     /// Earliest store time, in milliseconds since the Unix epoch.
     #[arg(long)]
     since: Option<i64>,
-    /// Maximum number of messages.
+    /// Maximum number of messages, up to 100.
     #[arg(long)]
     max: Option<usize>,
 }
@@ -306,26 +311,53 @@ const MESSAGES: &[Column] = &[
 impl AdminArgs {
     pub(super) fn run(self) -> anyhow::Result<()> {
         let client = AdminClient::new(&self.http, self.trust.file())?;
-        let (response, columns) = self.command.execute(&client)?;
-        if self.output == Output::Json {
-            println!("{}", serde_json::to_string_pretty(&response)?);
-            return Ok(());
+        let check = self.command.outcome_check();
+        let (response, tables) = self.command.execute(&client)?;
+        match self.output {
+            Output::Json => stdout::print(&format!("{response:#}\n"))?,
+            Output::Table => print_tables(&response, tables)?,
         }
-        // Print the token without a heading, so that scripts can use the line as is.
-        if let Some(token) = response["token"].as_str() {
-            println!("{token}");
-        }
-        if response["stale"] == true {
-            eprintln!("no leader is reachable; showing one node's copy, which may be stale");
-        }
-        for (key, columns) in columns {
-            table::print(&rows(&response, key), columns);
-        }
-        Ok(())
+        check(&response)
     }
 }
 
+/// Prints the tables of a response, and on standard error the caveats that they do not show.
+fn print_tables(response: &Value, tables: Tables) -> anyhow::Result<()> {
+    // Print the token without a heading, so that scripts can use the line as is.
+    if let Some(token) = response["token"].as_str() {
+        stdout::print(&format!("{token}\n"))?;
+    }
+    if response["stale"] == true {
+        eprintln!("no leader is reachable; showing one node's copy, which may be stale");
+    }
+    if response["truncated"] == true {
+        eprintln!("the list is incomplete: there are more results than one response holds");
+    }
+    if let Some(pinned) = response["pinned"].as_u64() {
+        eprintln!("{pinned} queues stay in the Raft group, because they are pinned to no other open group");
+    }
+    for (key, columns) in tables {
+        stdout::print(&table::render(&rows(response, key), columns))?;
+    }
+    Ok(())
+}
+
 impl AdminCommand {
+    /// Returns the check that decides the exit status once the response is printed.
+    fn outcome_check(&self) -> OutcomeCheck {
+        match self {
+            Self::Digest { .. } => outcome::digests_equal,
+            Self::DeadLetters(selection) if selection.resends() => outcome::all_resent,
+            Self::Users(users) if users.renews_secrets() => outcome::all_renewed,
+            Self::Rebalance { wait: true, .. } => outcome::rebalance_done,
+            Self::Queues {
+                change: Some(QueueChange::Move { wait: Some(_), .. }),
+                ..
+            } => outcome::move_done,
+            _ => |_| Ok(()),
+        }
+    }
+
     /// Runs the command. Returns the response and the tables to print from it; an empty key selects the whole document.
     fn execute(self, client: &AdminClient) -> anyhow::Result<(Value, Tables)> {
         Ok(match self {
@@ -364,10 +396,11 @@ impl AdminCommand {
                         retention,
                         groups,
                         ..
-                    } => (
-                        client.put(&path, &topic_settings(queues, kind, retention, groups)?)?,
-                        &[("", TOPICS)],
-                    ),
+                    } => {
+                        let retention = retention.map(|time| retention_with_time(client, &path, time));
+                        let settings = topic_settings(queues, kind, retention.transpose()?, groups)?;
+                        (client.put(&path, &settings)?, &[("", TOPICS)])
+                    }
                     TopicChange { .. } => (client.get(&path)?, &[("", TOPICS)]),
                 }
             }
@@ -472,20 +505,29 @@ const MEMBER_CLIENTS: &[Column] = &[
     ("version", "version"),
 ];
 
+/// Returns the retention policy of the topic at `path` with a new time. A request replaces the whole policy, so it must
+/// repeat the size limit.
+fn retention_with_time(client: &AdminClient, path: &str, time: String) -> anyhow::Result<Retention> {
+    let present = client.get_if_exists(path);
+    let present = present.context("--retention: failed to read the size limit of the topic, which must be kept")?;
+    let present = present.as_ref().map(parse::<Topic>).transpose()?;
+    Ok(Retention {
+        time: Some(time),
+        bytes: present.and_then(|topic| topic.retention.bytes),
+    })
+}
+
 fn topic_settings(
     queues: Option<u32>,
     kind: Option<String>,
-    retention: Option<String>,
+    retention: Option<Retention>,
     groups: Option<Vec<String>>,
 ) -> anyhow::Result<TopicSettings> {
     let kind = kind.map(|kind| TopicType::deserialize(Value::from(kind)));
     Ok(TopicSettings {
         queues,
         kind: kind.transpose().context("--type")?,
-        retention: retention.map(|time| Retention {
-            time: Some(time),
-            ..Retention::default()
-        }),
+        retention,
         groups: groups.map(|groups| if groups == ["any"] { Vec::new() } else { groups }),
         ..TopicSettings::default()
     })

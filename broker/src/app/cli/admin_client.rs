@@ -63,6 +63,14 @@ impl AdminClient {
         self.read_response(path, self.with_authorization(self.agent.get(self.url(path))).call())
     }
 
+    /// Sends a `GET` request. Returns `None` if the resource does not exist.
+    pub fn get_if_exists(&self, path: &str) -> anyhow::Result<Option<Value>> {
+        match self.with_authorization(self.agent.get(self.url(path))).call() {
+            Ok(response) if response.status() == ureq::http::StatusCode::NOT_FOUND => Ok(None),
+            response => self.read_response(path, response).map(Some),
+        }
+    }
+
     /// Sends a `PUT` request with a JSON body.
     pub fn put(&self, path: &str, body: &impl Serialize) -> anyhow::Result<Value> {
         self.read_response(

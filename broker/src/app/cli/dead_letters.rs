@@ -18,10 +18,11 @@ pub struct DeadLetterSelection {
     /// Queue offset in the dead-letter topic.
     #[arg(long)]
     offset: Option<i64>,
-    /// Maximum number of messages.
+    /// Maximum number of messages, up to 100.
     #[arg(long)]
     max: Option<usize>,
-    /// Resend to the original topic: the message at --offset, or up to --max messages starting there.
+    /// Resend to the original topic: the message at --offset, or up to --max messages starting there. Fails if any
+    /// of them is not resent.
     #[arg(long)]
     resend: bool,
 }

@@ -1,5 +1,6 @@
 //! Implements the `flotilla admin` commands that move queues between Raft groups.
 
+use std::collections::HashMap;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -61,7 +62,7 @@ pub(super) enum QueueChange {
         queue: u32,
         /// Destination Raft group.
         group: String,
-        /// How long to wait for the move to finish, such as 10s; at most one minute.
+        /// How long to wait for the move to finish, such as 10s; at most one minute. Fails if it takes longer.
         #[arg(long, value_name = "TIME")]
         wait: Option<String>,
     },
@@ -118,32 +119,41 @@ pub(super) fn moves(client: &AdminClient, id: Option<u64>) -> anyhow::Result<Val
 
 /// Starts a rebalance. With `wait`, blocks until its moves have ended.
 pub(super) fn rebalance(client: &AdminClient, dry_run: bool, wait: bool) -> anyhow::Result<Value> {
-    let started = client.post("/v1/rebalance", &RebalanceRequest { dry_run })?;
+    let mut started = client.post("/v1/rebalance", &RebalanceRequest { dry_run })?;
     if wait {
         let mut progress = ProgressPrinter::default();
-        let started: Moves = parse(&started)?;
-        while progress.remains(count_unfinished(client, &started)?, "moves in progress") {
+        while progress.remains(refresh_moves(client, &mut started)?, "moves in progress") {
             sleep(POLL_INTERVAL);
         }
     }
     Ok(started)
 }
 
-/// Counts the moves in `started` that have not ended.
-fn count_unfinished(client: &AdminClient, started: &Moves) -> anyhow::Result<u64> {
+/// Updates the moves in the response `started` to their current state. Returns how many have not ended.
+fn refresh_moves(client: &AdminClient, started: &mut Value) -> anyhow::Result<u64> {
     let all: Moves = parse(&client.get("/v1/moves")?)?;
-    let has_ended = |known: &Move| matches!(known.state, Some(MoveState::Done | MoveState::Cancelled));
-    let was_started = |known: &Move| started.moves.iter().any(|one| one.id == known.id);
-    let going = all.moves.iter().filter(|known| !has_ended(known) && was_started(known));
-    Ok(going.count() as u64)
+    let mut current: HashMap<Option<u64>, Move> = all.moves.into_iter().map(|one| (one.id, one)).collect();
+    let is_running = |one: &Move| !matches!(one.state, None | Some(MoveState::Done | MoveState::Cancelled));
+    let mut moves: Vec<Move> = parse(&started["moves"])?;
+    for one in &mut moves {
+        match current.remove(&one.id) {
+            Some(now) => *one = now,
+            // It ended and has already left the move history, so its result is unknown.
+            None if is_running(one) => one.state = None,
+            None => {}
+        }
+    }
+    started["moves"] = serde_json::to_value(&moves)?;
+    Ok(moves.into_iter().filter(is_running).count() as u64)
 }
 
 /// Starts to drain a Raft group. With `wait`, blocks until it has no open queues.
 pub(super) fn drain(client: &AdminClient, group: &str, wait: bool) -> anyhow::Result<Value> {
     let group = format!("/v1/groups/{}", path_part(group));
-    let started = request_drain(client, &group)?;
+    let mut started = request_drain(client, &group)?;
     if wait {
         await_drained(client, &group)?;
+        refresh_moves(client, &mut started)?;
     }
     Ok(started)
 }

@@ -113,16 +113,33 @@ impl ScaleArgs {
         Ok(Ok(plan))
     }
 
+    /// Returns the node's number, or `None` if it is not in the set.
+    fn number(&self, node: &Node) -> Option<usize> {
+        node.node.strip_prefix(&self.name)?.strip_prefix('-')?.parse().ok()
+    }
+
     /// Returns true if the node's number is beyond the target size.
     fn is_surplus(&self, node: &Node) -> bool {
-        let number = node.node.strip_prefix(&self.name);
-        let number = number.and_then(|rest| rest.strip_prefix('-')?.parse::<usize>().ok());
-        number.is_some_and(|number| number >= self.nodes)
+        self.number(node).is_some_and(|number| number >= self.nodes)
     }
 
     fn plan(&self, nodes: &[Node], groups: &[RaftGroup]) -> anyhow::Result<ScalePlan> {
+        // With a mistyped name there would be nothing to do, and the caller would stop nodes that still have replicas.
+        // An empty set is expected only as the result of scaling to zero.
+        if let Some(other) = nodes.first()
+            && self.nodes > 0
+            && nodes.iter().all(|node| self.number(node).is_none())
+        {
+            bail!(
+                "no node is named {0}-0, {0}-1 and so on; the cluster has nodes such as {1}",
+                self.name,
+                other.node
+            );
+        }
         let (surplus, staying): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| self.is_surplus(node));
-        let reopened = staying.iter().filter(|node| node.evacuating);
+        let reopened = staying
+            .iter()
+            .filter(|node| node.evacuating && self.number(node).is_some());
         let mut steps: Vec<ScaleStep> = reopened.map(|node| ScaleStep::Reopen(node.node.clone())).collect();
         if self.forget {
             if let Some(node) = surplus.iter().find(|node| !node.replicas.is_empty()) {
@@ -201,7 +218,7 @@ mod tests {
             node("mq-node-1", true, false, &["g1"]),
             node("mq-node-2", true, false, &["g1"]),
             node("mq-node-10", true, true, &["g2"]),
-            node("elsewhere", true, false, &[]),
+            node("elsewhere", true, true, &[]),
         ];
         let plan = scale(2, false).plan(&nodes, &[group(3)]).unwrap();
         let steps = vec![
@@ -210,6 +227,15 @@ mod tests {
         ];
         assert_eq!(plan, ScalePlan { steps, remaining: 2 });
         assert_eq!(scale(11, false).plan(&nodes[1..3], &[]).unwrap(), ScalePlan::default());
+    }
+
+    #[test]
+    fn a_name_that_no_node_has_is_refused() {
+        let nodes = [node("other-node-3", true, false, &["g1"])];
+        let refused = scale(3, false).plan(&nodes, &[]).unwrap_err();
+        assert!(refused.to_string().contains("other-node-3"), "{refused}");
+        assert_eq!(scale(0, true).plan(&nodes, &[]).unwrap(), ScalePlan::default());
+        assert_eq!(scale(3, false).plan(&[], &[]).unwrap(), ScalePlan::default());
     }
 
     #[test]

@@ -130,7 +130,7 @@ impl ValidateArgs {
             true => load::<ControllerSettings>(file, &none).map(|_| "controller")?,
             false => load::<Settings>(file, &none).map(|_| "node")?,
         };
-        println!("{}: valid for a {kind}", self.file.display());
+        super::stdout::print(&format!("{}: valid for a {kind}\n", self.file.display()))?;
         Ok(())
     }
 }
@@ -161,7 +161,7 @@ impl ServerArgs {
     ) -> anyhow::Result<()> {
         let (file, overrides) = (self.config.as_deref(), self.flags.overrides());
         if self.print_config {
-            print!("{}", to_toml(&load_unfinished::<S>(file, &overrides)?));
+            super::stdout::print(&to_toml(&load_unfinished::<S>(file, &overrides)?))?;
             return Ok(());
         }
         let settings: S = load(file, &overrides)?;

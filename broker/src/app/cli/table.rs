@@ -5,12 +5,8 @@ use serde_json::Value;
 /// A column: its heading and the dotted path of its value in an item.
 pub type Column = (&'static str, &'static str);
 
-/// Prints items as a table.
-pub fn print(items: &[Value], columns: &[Column]) {
-    print!("{}", render(items, columns));
-}
-
-fn render(items: &[Value], columns: &[Column]) -> String {
+/// Renders items as a table.
+pub fn render(items: &[Value], columns: &[Column]) -> String {
     let heading: Vec<String> = columns.iter().map(|(name, _)| name.to_uppercase()).collect();
     let mut rows = vec![heading];
     rows.extend(

@@ -53,7 +53,7 @@ pub(super) struct UsersArgs {
     #[arg(long, requires = "user", conflicts_with = "delete")]
     put: bool,
     /// Delete the user and its ACL rules.
-    #[arg(long, requires = "user")]
+    #[arg(long, requires = "user", conflicts_with_all = ["password_file", "is_super", "enabled"])]
     delete: bool,
     /// File that contains the password, or `-` for standard input; requires --put.
     #[arg(long, value_name = "FILE", requires = "put")]
@@ -64,8 +64,9 @@ pub(super) struct UsersArgs {
     /// Whether the user can authenticate; requires --put.
     #[arg(long, value_name = "BOOL", requires = "put")]
     enabled: Option<bool>,
-    /// Re-encrypt the secrets of all users with the first key, so that the other keys can be removed.
-    #[arg(long, conflicts_with = "user")]
+    /// Re-encrypt the secrets of all users with the first key, so that the other keys can be removed. Fails if a
+    /// secret cannot be decrypted.
+    #[arg(long, conflicts_with_all = ["user", "put", "delete", "password_file", "is_super", "enabled"])]
     renew_secrets: bool,
 }
 
@@ -114,6 +115,11 @@ impl TokenArgs {
 }
 
 impl UsersArgs {
+    /// Returns true if `--renew-secrets` was given.
+    pub fn renews_secrets(&self) -> bool {
+        self.renew_secrets
+    }
+
     /// Runs the command. Returns the response and the tables to print from it.
     pub fn execute(self, client: &AdminClient) -> anyhow::Result<(Value, Tables)> {
         if self.renew_secrets {
@@ -132,6 +138,10 @@ impl UsersArgs {
                 is_super: self.is_super,
                 enabled: self.enabled,
             };
+            ensure!(
+                settings != UserSettings::default(),
+                "nothing to set: give a password in {NEW_PASSWORD_VARIABLE} or --password-file, or use --super or --enabled"
+            );
             client.put(&path, &settings)?
         } else {
             client.get(&path)?

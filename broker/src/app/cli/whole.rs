@@ -14,18 +14,21 @@ use crate::base::config::parse_duration;
 
 /// Interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The cluster is assumed not to exist if it has been unreachable for this long since the start.
+/// With `--if-any`, the cluster is assumed not to exist if it has been unreachable for this long since the start.
 const ABSENT_AFTER: Duration = Duration::from_secs(15);
 /// Maximum lag of a healthy replica, in bytes. Allows for a brief burst of writes.
 const LAG_BYTES_MAX: u64 = 16 << 20;
 
 /// Check that every controller responds and every Raft group has a leader and all its replicas. Prints the problems and
-/// fails if any remain after --wait. Succeeds if no node responds at all within 15 seconds.
+/// fails if any remain after --wait.
 #[derive(Debug, Args)]
 pub struct WholeArgs {
     /// How long to wait for the cluster to become healthy, such as `2m`.
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = duration)]
     wait: Duration,
+    /// Succeed if no node responds within 15 seconds, as when the cluster does not exist yet.
+    #[arg(long)]
+    if_any: bool,
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
@@ -40,8 +43,8 @@ impl WholeArgs {
     }
 
     fn run_with_clock(self, client: &AdminClient, mut elapsed: impl FnMut() -> Duration) -> anyhow::Result<Value> {
-        // Once any request was answered the cluster exists, even if it is unreachable now.
-        let mut cluster_exists = false;
+        // Only `--if-any` allows for a missing cluster, and only until any request was answered.
+        let mut cluster_exists = !self.if_any;
         let mut reported = Vec::new();
         loop {
             match client.get("/v1/cluster") {
@@ -139,8 +142,18 @@ mod tests {
             }
             None => ABSENT_AFTER,
         };
-        let outcome = WholeArgs { wait }.run_with_clock(&client, elapsed);
+        let outcome = WholeArgs { wait, if_any: true }.run_with_clock(&client, elapsed);
         assert!(is_unreachable(&outcome.unwrap_err()));
+    }
+
+    #[test]
+    fn no_response_is_a_failure_unless_the_cluster_may_be_missing() {
+        let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let client = AdminClient::new(&closed.to_string(), None).unwrap();
+        let wait = Duration::ZERO;
+        let run = |if_any| WholeArgs { wait, if_any }.run_with_clock(&client, || ABSENT_AFTER);
+        assert!(is_unreachable(&run(false).unwrap_err()));
+        assert_eq!(run(true).unwrap(), Value::Null);
     }
 
     fn cluster(member: Value) -> Cluster {
