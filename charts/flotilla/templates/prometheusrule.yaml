@@ -84,6 +84,12 @@ spec:
           labels: { severity: warning }
           annotations:
             summary: {{ `Consumer group {{ $labels.consumer_group }} is {{ $value | humanize }} messages behind on topic {{ $labels.topic }}` | quote }}
+        - alert: FlotillaConsumerLagIncomplete
+          expr: flotilla_consumer_lag_omitted_series{ {{- $of -}} } > 0
+          for: 15m
+          labels: { severity: warning }
+          annotations:
+            summary: {{ `{{ $labels.pod }} omits {{ $value | humanize }} series of consumer lag, so sums may be too low` | quote }}
         - alert: FlotillaCertificateEnds
           expr: flotilla_certificate_end_timestamp_seconds{ {{- $of -}} } - time() < 14 * 86400
           labels: { severity: warning }

@@ -11,6 +11,7 @@ mod console;
 mod console_actions;
 mod console_pages;
 mod console_scale;
+mod consumer_lag;
 mod controllers;
 mod controllers_gone;
 mod coordinator_slots;

@@ -1,5 +1,8 @@
 //! Serves `/metrics`: the registered counters, and gauges that are sampled at scrape time.
 
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
 use flotilla_api::http::Rate;
 use flotilla_controller::{coordinator_slots, features};
 use flotilla_raft_store::group::GroupStatus;
@@ -259,32 +262,41 @@ fn cluster(broker: &Broker) -> Vec<MetricFamily> {
     gauges.flatten().collect()
 }
 
-/// Reports lag only for the queues that this node leads, so that the series can be summed over the cluster. Consumer
-/// groups are added in name order until the series limit is reached.
+/// Reports lag only for the queues that this node leads, so that the series can be summed over the cluster. At the series
+/// limit the smallest lags are omitted, so that alerts and autoscalers still see the consumer groups that are behind.
 fn consumer_lag(broker: &Broker) -> Vec<MetricFamily> {
     let opts = Opts::new(
         "flotilla_consumer_lag",
         "messages that a consumer group has not consumed yet",
     );
-    let Ok(gauges) = IntGaugeVec::new(opts, &["consumer_group", "topic", "queue"]) else {
+    let gauges = IntGaugeVec::new(opts, &["consumer_group", "topic", "queue"]);
+    let omitted = IntGauge::new(
+        "flotilla_consumer_lag_omitted_series",
+        "series of consumer lag that this node omits because of the series limit; those with the least lag are omitted",
+    );
+    let (Ok(gauges), Ok(omitted)) = (gauges, omitted) else {
         return Vec::new();
     };
     let names: Vec<String> = broker
         .metadata
         .read(|metadata| metadata.subscription_groups.keys().cloned().collect());
     let led = broker.replicas.leading();
-    let mut series = 0;
-    for name in names {
-        let topics = lags::topics_of(broker, &name);
-        for queue in led.iter().flat_map(|replica| lags::of_replica(replica, &name, &topics)) {
-            if series == LABELLED_SERIES_MAX {
-                return gauges.collect();
+    // The top of the heap is the smallest lag. Names break ties, so that every scrape omits the same series.
+    let mut kept = BinaryHeap::new();
+    for name in &names {
+        let topics = lags::topics_of(broker, name);
+        for queue in led.iter().flat_map(|replica| lags::of_replica(replica, name, &topics)) {
+            kept.push((Reverse(queue.messages()), name, queue.topic, queue.queue));
+            if kept.len() > LABELLED_SERIES_MAX {
+                kept.pop();
+                omitted.inc();
             }
-            gauges
-                .with_label_values(&[name.as_str(), &queue.topic, &queue.queue.to_string()])
-                .set(queue.messages());
-            series += 1;
         }
     }
-    gauges.collect()
+    for (Reverse(messages), name, topic, queue) in kept {
+        gauges
+            .with_label_values(&[name.as_str(), &topic, &queue.to_string()])
+            .set(messages);
+    }
+    gauges.collect().into_iter().chain(omitted.collect()).collect()
 }

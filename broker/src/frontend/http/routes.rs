@@ -642,6 +642,9 @@ async fn readyz(State(broker_cell): State<BrokerCell>) -> Response {
 }
 
 async fn scrape(State(broker_cell): State<BrokerCell>) -> Result<Response, Problem> {
-    let text = metrics::render(broker_cell.get().ok_or_else(Problem::starting)?)?;
+    let broker = broker_cell.get().ok_or_else(Problem::starting)?.clone();
+    // On a blocking thread, because it visits every queue of every consumer group.
+    let rendered = flotilla_raft_store::blocking::spawn(move || metrics::render(&broker)).await;
+    let text = rendered.map_err(|error| Problem::unavailable(format!("failed to collect metrics: {error}")))??;
     Ok(([(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)], text).into_response())
 }

@@ -19,13 +19,18 @@ use crate::service::forward::{self, Idempotency};
 use crate::service::handlers::route;
 use crate::service::leader::members::connection_list;
 
-/// Handles GET_CONSUME_STATS: a consumer group's lag in each queue, and its consumption rate.
+/// Handles GET_CONSUME_STATS: a consumer group's lag in each queue, and its consumption rate. Autoscalers add up the lag
+/// that all brokers report, so only one node of a route reports it.
 pub async fn consume_stats(
     broker: &Arc<Broker>,
     request: &RemotingCommand,
     origin: &Origin,
 ) -> Result<RemotingCommand, Failure> {
     let header = ConsumeStatsHeader::decode(&request.fields)?;
+    let response = RemotingCommand::response(request, response::SUCCESS);
+    if !route::reports_totals(broker) {
+        return Ok(response.with_body(ConsumeStats::default().to_bytes()));
+    }
     let group = header.consumer_group;
     let listed = header.topic_list.unwrap_or_default().split(';').map(str::to_owned);
     let mut topics: Vec<String> = listed.filter(|topic| !topic.is_empty()).collect();
@@ -46,13 +51,11 @@ pub async fn consume_stats(
         offsets: parts.into_iter().flatten().collect(),
         ..ConsumeStats::default()
     };
-    if route::reports_totals(broker) {
-        for topic in &topics {
-            let got = broker_stats::cluster_stats(broker, "GROUP_GET_NUMS", &format!("{topic}@{group}")).await;
-            stats.consume_tps += got.map_or(0.0, |got| got.minute.tps);
-        }
+    for topic in &topics {
+        let got = broker_stats::cluster_stats(broker, "GROUP_GET_NUMS", &format!("{topic}@{group}")).await;
+        stats.consume_tps += got.map_or(0.0, |got| got.minute.tps);
     }
-    Ok(RemotingCommand::response(request, response::SUCCESS).with_body(stats.to_bytes()))
+    Ok(response.with_body(stats.to_bytes()))
 }
 
 /// Handles GET_CONSUMER_CONNECTION_LIST. If this node does not see the consumer group online, its coordinator is

@@ -51,7 +51,8 @@ fn page(commands: &[String], mut rows: Vec<Row>) -> String {
         describes. *Not applicable*: it is rejected with that reason and changes nothing.\n\n\
         All queues belong to the broker `<cluster>-all`, so use that name where a command takes a broker name. Nodes \
         also appear as brokers under their own names. Any node reports topics and consumer groups for the whole \
-        cluster, and broker statistics for itself.\n\n\
+        cluster, and broker statistics for itself. Only one broker of a route reports \
+        [consumer lag](metrics.md#consumer-lag).\n\n\
         <!-- Generated and checked by e2e/tests/together/mqadmin. Set {WRITE}=1 to regenerate it. -->\n\n\
         | Command | Support | Note | Tested with |\n|---|---|---|---|\n"
     );
