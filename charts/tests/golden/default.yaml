@@ -647,7 +647,7 @@ spec:
           name: scale
           image: "flotilla:0.3.0"
           imagePullPolicy: IfNotPresent
-          args: ["admin","whole","--wait","120s"]
+          args: ["admin","whole","--wait","120s","--if-any"]
           env:
             - { name: FLOTILLA_HTTP, value: "mq-flotilla.messaging.svc.cluster.local:9880" }
           securityContext:
