@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use clap::Args;
 use flotilla_api::names::AUTO_CREATE_TOPIC;
-use flotilla_api::remoting::bodies::{ClusterInfo, TopicRouteData};
+use flotilla_api::remoting::bodies::{ClusterInfo, TopicRouteData, with_quoted_keys};
 use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::topic::CreateTopicHeader;
@@ -205,31 +205,6 @@ fn wait_for_route(caller: &mut RemotingClient, topic: &str, queues: u32) -> anyh
     }
 }
 
-/// Quotes the numeric keys that Apache RocketMQ leaves unquoted in this response: `{0:"a"}` becomes `{"0":"a"}`.
-fn with_quoted_keys(body: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(body.len() + 16);
-    let (mut at, mut in_text) = (0, false);
-    while at < body.len() {
-        let byte = body[at];
-        if byte == b'"' && (at == 0 || body[at - 1] != b'\\') {
-            in_text = !in_text;
-        }
-        out.push(byte);
-        at += 1;
-        if in_text || (byte != b'{' && byte != b',') {
-            continue;
-        }
-        let digits = body[at..].iter().take_while(|b| b.is_ascii_digit()).count();
-        if digits > 0 && body.get(at + digits) == Some(&b':') {
-            out.push(b'"');
-            out.extend_from_slice(&body[at..at + digits]);
-            out.push(b'"');
-            at += digits;
-        }
-    }
-    out
-}
-
 /// Resolves a host and port to its first address.
 pub(crate) fn resolve(text: &str) -> anyhow::Result<SocketAddr> {
     let mut addresses = text
@@ -245,15 +220,6 @@ mod tests {
     use flotilla_api::route::{Endpoint, RouteView};
 
     use super::*;
-
-    #[test]
-    fn bare_numeric_keys_are_quoted() {
-        let body =
-            br#"{"brokerAddrTable":{"a":{"brokerAddrs":{0:"127.0.0.1:1",10:"x,1:"},"brokerName":"a"}},"n":[1,2]}"#;
-        let expected =
-            br#"{"brokerAddrTable":{"a":{"brokerAddrs":{"0":"127.0.0.1:1","10":"x,1:"},"brokerName":"a"}},"n":[1,2]}"#;
-        assert_eq!(with_quoted_keys(body), expected);
-    }
 
     #[test]
     fn sends_use_all_writable_nodes_and_reads_use_the_home_node() {

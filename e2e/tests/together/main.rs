@@ -37,6 +37,7 @@ mod mixed_consumers;
 mod mixed_traffic;
 mod moves_api;
 mod mqadmin;
+mod name_server;
 mod node_without_replica;
 mod official_client;
 mod one_way;

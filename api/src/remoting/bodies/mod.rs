@@ -22,6 +22,7 @@ pub use client::{
     GroupList, HeartbeatData, MessageModel, ProducerConnection, ProducerData, ProducerInfo, ProducerTable,
     SubscriptionData,
 };
+pub use fastjson::with_quoted_keys;
 pub use offsets::{
     ConsumeStats, ConsumerOffsets, LockBatchRequest, LockBatchResponse, MessageQueue, OffsetWrapper, ResetOffsets,
     TopicOffset, TopicStatsTable,

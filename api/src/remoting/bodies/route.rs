@@ -2,13 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::json_body;
 use super::tolerant::or_default;
+use super::{fastjson, json_body};
+use crate::remoting::frame::RemotingCommand;
 
-/// The response to request 105. Serialized without whitespace and with quoted numbers as keys, which every client can
-/// parse.
+/// The protocol version of RocketMQ 4.9.4, from which on the official name server writes routes as standard JSON.
+const STANDARD_JSON_VERSION: i32 = 401;
+
+/// The response to request 105. Serialized without whitespace, because the Go client splits the text at `,` and `:`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct TopicRouteData {
@@ -71,3 +75,27 @@ pub struct ClusterInfo {
 }
 
 json_body!(TopicRouteData, ClusterInfo);
+
+impl TopicRouteData {
+    /// Serializes the body in the JSON dialect that the sender of `request` reads.
+    pub fn to_bytes_for(&self, request: &RemotingCommand) -> Bytes {
+        in_dialect_of(request, self)
+    }
+}
+
+impl ClusterInfo {
+    /// Serializes the body in the JSON dialect that the sender of `request` reads.
+    pub fn to_bytes_for(&self, request: &RemotingCommand) -> Bytes {
+        in_dialect_of(request, self)
+    }
+}
+
+/// Clients with an older version get unquoted broker ids, `{0:"host"}`, unless they ask for standard JSON.
+/// lua-resty-rocketmq, which APISIX uses, finds no address under the key `"0"`.
+fn in_dialect_of(request: &RemotingCommand, body: &impl Serialize) -> Bytes {
+    if request.version >= STANDARD_JSON_VERSION || request.fields.bool("acceptStandardJsonOnly") == Some(true) {
+        super::to_bytes(body)
+    } else {
+        fastjson::with_unquoted_keys(body)
+    }
+}

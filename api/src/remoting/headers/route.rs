@@ -6,7 +6,7 @@ header! {
     /// Request 105.
     RouteHeader<'a> {
         topic: &'a str = "topic",
-        /// Whether the client accepts only standard JSON. Routes are always sent as standard JSON.
+        /// Whether the client accepts only standard JSON, whatever its version.
         accept_standard_json_only: Option<bool> = "acceptStandardJsonOnly",
     }
 }

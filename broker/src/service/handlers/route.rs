@@ -203,7 +203,7 @@ pub async fn topic_route(
     let is_template = topic == broker.cluster || topic == broker.queue_name();
     if known.is_none() && is_template || topic == AUTO_CREATE_TOPIC && broker.directory.policy().auto_create_topics {
         let template = presentation(broker, origin, None)?.template_route(&client);
-        return Ok(response.with_body(template.to_bytes()));
+        return Ok(response.with_body(template.to_bytes_for(request)));
     }
     let (queues, perm) = match known {
         Some(known) => known,
@@ -221,7 +221,7 @@ pub async fn topic_route(
         },
     };
     let route = presentation(broker, origin, Some(topic))?.topic_route(&client, queues, perm);
-    Ok(response.with_body(route.to_bytes()))
+    Ok(response.with_body(route.to_bytes_for(request)))
 }
 
 /// Creates the trace topic on demand: a client that requests its route is tracing, and would drop its traces without
@@ -241,7 +241,7 @@ async fn ensure_trace_topic(broker: &Arc<Broker>) -> Result<(u32, u8), Failure> 
 
 /// Handles GET_BROKER_CLUSTER_INFO: every broker name that a route may contain, and every node.
 pub fn cluster_info(broker: &Broker, request: &RemotingCommand, origin: &Origin) -> Result<RemotingCommand, Failure> {
-    let body = members(broker, origin)?.cluster_info().to_bytes();
+    let body = members(broker, origin)?.cluster_info().to_bytes_for(request);
     Ok(RemotingCommand::response(request, response::SUCCESS).with_body(body))
 }
 
