@@ -10,7 +10,9 @@ use flotilla_api::batch;
 use flotilla_api::message::{self, MessageParts};
 use flotilla_api::message_id;
 use flotilla_api::properties;
-use flotilla_api::remoting::bodies::{HeartbeatData, LockBatchRequest, TopicConfig, TopicRouteData};
+use flotilla_api::remoting::bodies::{
+    HeartbeatData, LockBatchRequest, StaticTopicMapping, TopicConfig, TopicRouteData,
+};
 use flotilla_api::remoting::frame::{HeaderEncoding, RemotingCommand, decode};
 use flotilla_api::remoting::headers::pull::PullMessageHeader;
 use flotilla_api::remoting::headers::send::SendMessageHeader;
@@ -219,6 +221,7 @@ fn bodies() {
         let _ = HeartbeatData::from_bytes(input);
         let _ = LockBatchRequest::from_bytes(input);
         let _ = TopicRouteData::from_bytes(input);
+        let _ = StaticTopicMapping::from_bytes(input);
         let _ = TopicConfig::from_bytes(input);
     });
 }

@@ -63,6 +63,8 @@ pub enum Feature {
     GrpcNamespaces,
     /// Nodes fetch records of each other's state stores to repair their own.
     StateRepair,
+    /// The controller command for the name servers' key-value configuration, and the resulting metadata change.
+    KvConfig,
 }
 
 impl Feature {
@@ -87,6 +89,7 @@ impl Feature {
             Self::ClientAddress
             | Self::MixedConsumers
             | Self::OrderedGrowth
+            | Self::KvConfig
             | Self::GrpcNamespaces
             | Self::StateRepair => 3,
         }
@@ -160,6 +163,8 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     (COMMANDS, "put_rules", Feature::Users),
     (COMMANDS, "delete_rules", Feature::Users),
     (CHANGES, "user", Feature::Users),
+    (COMMANDS, "set_kv_config", Feature::KvConfig),
+    (CHANGES, "kv_config", Feature::KvConfig),
 ];
 
 /// The version and supported feature levels that a process reports to its peers.

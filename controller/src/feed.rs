@@ -25,6 +25,8 @@ pub const CHANGES_MAX: usize = 16_384;
 const QUEUES_PER_WEIGHT: usize = 16;
 /// Number of rules of a changed user that count as one additional change.
 const RULES_PER_WEIGHT: usize = 4;
+/// Number of bytes of a changed key-value entry that count as one additional change.
+const BYTES_PER_WEIGHT: usize = 512;
 
 #[derive(Debug)]
 pub struct Feed {
@@ -242,6 +244,7 @@ fn weight(changes: &[Change]) -> usize {
     let more = |change: &Change| match change {
         Change::Topic(_, Some(topic)) => topic.queues.len() / QUEUES_PER_WEIGHT,
         Change::User(_, Some(user)) => user.rules.len() / RULES_PER_WEIGHT,
+        Change::KvConfig(_, _, Some(value)) => value.len() / BYTES_PER_WEIGHT,
         _ => 0,
     };
     changes.iter().map(|change| 1 + more(change)).sum::<usize>().max(1)

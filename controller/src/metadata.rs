@@ -1,5 +1,5 @@
-//! Defines the cluster metadata that every process has: nodes, Raft groups, topics, queue moves, subscription groups
-//! and users.
+//! Defines the cluster metadata that every process has: nodes, Raft groups, topics, queue moves, subscription groups,
+//! users and the name servers' key-value configuration.
 //!
 //! The controller's replicated state contains one [`Metadata`]. Each node keeps a copy, in memory and on disk, and
 //! updates it with the subsequent [`Change`]s. Both are modified only by [`Metadata::apply`].
@@ -46,6 +46,9 @@ pub struct Metadata {
     /// Users by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub users: BTreeMap<String, Arc<User>>,
+    /// The name servers' key-value configuration, by namespace and key. Only tools read it. No namespace is empty.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub kv_config: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 /// Cluster-wide identity and settings.
@@ -198,6 +201,8 @@ pub enum Change {
     Move(u64, Option<QueueMove>),
     /// A user with its rules.
     User(String, Option<Arc<User>>),
+    /// A value of the key-value configuration, by namespace and key.
+    KvConfig(String, String, Option<String>),
 }
 
 /// An update that brings a copy of the metadata up to date.
@@ -246,9 +251,21 @@ impl Metadata {
                 Change::SubscriptionGroup(name, group) => set(&mut self.subscription_groups, name, group),
                 Change::Move(id, queue_move) => set(&mut self.moves, id, queue_move),
                 Change::User(name, user) => set(&mut self.users, name, user),
+                Change::KvConfig(namespace, key, value) => {
+                    let mut entries = self.kv_config.remove(&namespace).unwrap_or_default();
+                    set(&mut entries, key, value);
+                    if !entries.is_empty() {
+                        self.kv_config.insert(namespace, entries);
+                    }
+                }
             }
         }
         self.epoch = epoch;
+    }
+
+    /// Returns a value of the key-value configuration.
+    pub fn kv_value(&self, namespace: &str, key: &str) -> Option<&str> {
+        self.kv_config.get(namespace)?.get(key).map(String::as_str)
     }
 
     /// Returns the number of the Raft group called `name`.

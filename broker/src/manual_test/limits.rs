@@ -74,6 +74,16 @@ pub fn table() -> String {
                 ("Users", count(cluster::USERS_MAX)),
                 ("ACL rules per user", count(cluster::RULES_PER_USER_MAX)),
                 ("ACL rules in total", count(cluster::RULES_MAX)),
+                ("Key-value configuration: entries", count(cluster::KV_ENTRIES_MAX)),
+                (
+                    "Key-value configuration: namespace or key",
+                    bytes(cluster::NAME_BYTES_MAX),
+                ),
+                ("Key-value configuration: one value", bytes(cluster::TEXT_BYTES_MAX)),
+                (
+                    "Key-value configuration: all keys and values",
+                    bytes(cluster::KV_BYTES_MAX),
+                ),
             ],
         ),
         (

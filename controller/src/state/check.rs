@@ -29,7 +29,7 @@ impl State {
                 Change::Move(id, _) => self.check_move(*id)?,
                 Change::Controller(..) => self.check_controllers()?,
                 Change::User(name, _) => self.check_user(name)?,
-                Change::Cluster(_) | Change::Node(..) | Change::SubscriptionGroup(..) => {}
+                Change::Cluster(_) | Change::Node(..) | Change::SubscriptionGroup(..) | Change::KvConfig(..) => {}
             }
         }
         Ok(())

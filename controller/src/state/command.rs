@@ -230,6 +230,13 @@ pub enum Command {
         /// Selects the default rule, which applies only when no other rule matches.
         is_default: bool,
     },
+    /// Sets or removes an entry of the name servers' key-value configuration.
+    SetKvConfig {
+        namespace: String,
+        key: String,
+        /// `None` removes the entry, if it exists.
+        value: Option<String>,
+    },
 }
 
 /// An error from decoding a command.
@@ -281,6 +288,7 @@ impl Command {
             | Self::DeleteUser { .. }
             | Self::PutRules { .. }
             | Self::DeleteRules { .. } => Some(Feature::Users),
+            Self::SetKvConfig { .. } => Some(Feature::KvConfig),
             Self::Found { .. }
             | Self::SetPolicy { .. }
             | Self::PutController { .. }
@@ -358,6 +366,9 @@ impl Command {
             Self::DeleteUser { name } => is_valid_name(name),
             Self::PutRules { user, rules, .. } => is_valid_name(user) && are_valid_rules(rules),
             Self::DeleteRules { user, .. } => is_valid_name(user),
+            Self::SetKvConfig { namespace, key, value } => {
+                is_valid_name(namespace) && is_valid_name(key) && value.as_deref().is_none_or(is_valid_text)
+            }
         }
     }
 }
@@ -519,6 +530,11 @@ mod tests {
                 user: "u".to_owned(),
                 resource: Some(Pattern::Everything),
                 is_default: true,
+            },
+            Command::SetKvConfig {
+                namespace: "n".to_owned(),
+                key: "k".to_owned(),
+                value: Some("v".to_owned()),
             },
         ]
     }

@@ -28,6 +28,7 @@ pub mod limits;
 pub mod reply;
 
 mod check;
+mod kv_config;
 mod move_index;
 mod moves;
 mod nodes;
@@ -228,6 +229,7 @@ impl State {
                 resource,
                 is_default,
             } => self.delete_rules(user, resource.map(|resource| (resource, is_default)), changes)?,
+            Command::SetKvConfig { namespace, key, value } => self.set_kv_config(namespace, key, value, changes)?,
         }
         Ok(self.done())
     }

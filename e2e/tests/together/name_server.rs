@@ -1,8 +1,10 @@
 //! Checks the requests that APISIX, rocketmq-streams and the MQTT proxy send before their first message.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
-use flotilla_api::remoting::bodies::{TopicRouteData, with_quoted_keys};
+use flotilla_api::remoting::bodies::{KvTable, TopicRouteData, with_quoted_keys};
 use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::{Client, expect};
@@ -79,6 +81,126 @@ fn clients_before_4_9_4_get_unquoted_broker_ids() -> Result<()> {
         let address = broker.addresses.get(&0).context("no address with id 0")?;
         let mut producer = Client::stall_tolerant(address.parse()?)?;
         assert_eq!(producer.send("apisix-logs", 3, "[{}]")?, offset);
+    }
+    Ok(())
+}
+
+/// Builds the request of `mqadmin updateStaticTopic` for a broker that gets `share` of the `total` queues.
+fn static_topic(topic: &str, share: i32, total: i32) -> RemotingCommand {
+    let item =
+        |queue: i32| format!(r#"{queue}:[{{"bname":"n1","endOffset":-1,"gen":0,"logicOffset":0,"queueId":{queue}}}]"#);
+    let hosted = (0..share).map(item).collect::<Vec<_>>().join(",");
+    let body = format!(
+        r#"{{"bname":"n1","currIdMap":{{}},"dirty":false,"epoch":1700000000000,"hostedQueues":{{{hosted}}},"scope":"__global__","topic":"{topic}","totalQueues":{total}}}"#
+    );
+    RemotingCommand::request(request::UPDATE_AND_CREATE_STATIC_TOPIC)
+        .with_field("topic", topic)
+        .with_field("readQueueNums", share)
+        .with_field("writeQueueNums", share)
+        .with_field("perm", 6)
+        .with_field("force", false)
+        .with_body(body)
+}
+
+fn route(port: u16, topic: &str) -> Result<TopicRouteData> {
+    let request = RemotingCommand::request(request::GET_ROUTEINFO_BY_TOPIC).with_field("topic", topic);
+    Ok(TopicRouteData::from_bytes(&call(port, request)?)?)
+}
+
+#[test]
+fn a_static_topic_gets_the_total_number_of_queues() -> Result<()> {
+    let cluster = Cluster::steady(3)?;
+    let queues = |port: u16| -> Result<u32> {
+        let route = route(port, "shuffle")?;
+        Ok(route.queues.iter().map(|queues| queues.read_queues).sum())
+    };
+    for (node, share) in cluster.nodes().iter().zip([0, 5, 3]) {
+        call(node.ports.remoting, static_topic("shuffle", share, 8))?;
+        assert_eq!(queues(node.ports.name_server)?, 8);
+    }
+    let ports = cluster.nodes()[0].ports;
+    let mut client = cluster.client(0)?;
+    assert_eq!(client.send("shuffle", 7, "first")?, 0);
+    call(ports.remoting, static_topic("shuffle", 4, 12))?;
+    assert_eq!(client.send("shuffle", 7, "second")?, 1);
+
+    let invalid = [
+        static_topic("shuffle", 2, 6),
+        static_topic("empty", 0, 0),
+        static_topic("huge", 1, i32::MAX),
+        static_topic("SCHEDULE_TOPIC_XXXX", 1, 1),
+    ];
+    for request in invalid {
+        expect(&client.call_idempotent(request)?, &[response::INVALID_PARAMETER])?;
+    }
+    assert_eq!(queues(ports.name_server)?, 12);
+    Ok(())
+}
+
+fn entry(code: i32, namespace: &str, key: &str) -> RemotingCommand {
+    let request = RemotingCommand::request(code);
+    request.with_field("namespace", namespace).with_field("key", key)
+}
+
+fn put(namespace: &str, key: &str, value: &str) -> RemotingCommand {
+    entry(request::PUT_KV_CONFIG, namespace, key).with_field("value", value)
+}
+
+fn get(port: u16, namespace: &str, key: &str) -> Result<Option<String>> {
+    let response = Client::connect(port)?.call(entry(request::GET_KV_CONFIG, namespace, key))?;
+    expect(&response, &[response::SUCCESS, response::QUERY_NOT_FOUND])?;
+    Ok(response.fields.get("value").map(str::to_owned))
+}
+
+fn list(namespace: &str) -> RemotingCommand {
+    RemotingCommand::request(request::GET_KVLIST_BY_NAMESPACE).with_field("namespace", namespace)
+}
+
+#[test]
+fn all_name_servers_share_a_durable_key_value_configuration() -> Result<()> {
+    const WILDCARDS: &str = "cars/+/\"é\",cars/#";
+    const ORDER: &str = "ORDER_TOPIC_CONFIG";
+    let mut cluster = Cluster::steady(3)?;
+    cluster.http(0).create_topic("cars", 4)?;
+    let ports = name_servers(&cluster);
+    let (node, controller) = (ports[0], ports[ports.len() - 1]);
+    assert_eq!(get(node, "LMQ", "cars")?, None);
+    call(node, put("LMQ", "cars", "replaced"))?;
+    for port in &ports {
+        call(*port, put("LMQ", "cars", WILDCARDS))?;
+    }
+    call(controller, put("LMQ", "ALL_FIRST_TOPICS", "cars"))?;
+    call(node, put(ORDER, "cars", "elsewhere:2"))?;
+    for port in &ports {
+        assert_eq!(get(*port, "LMQ", "cars")?.as_deref(), Some(WILDCARDS));
+        assert_eq!(get(*port, ORDER, "cars")?.as_deref(), Some("elsewhere:2"));
+        assert_eq!(route(*port, "cars")?.order_topic_conf, None);
+    }
+
+    let too_long = "x".repeat(16 * 1024 + 1);
+    for request in [
+        put("", "k", "v"),
+        put("n", &too_long[..256], "v"),
+        put("n", "k", &too_long),
+    ] {
+        expect(&Client::connect(node)?.call(request)?, &[response::INVALID_PARAMETER])?;
+    }
+    for port in &ports {
+        call(*port, entry(request::DELETE_KV_CONFIG, ORDER, "cars"))?;
+        assert_eq!(get(*port, ORDER, "cars")?, None);
+    }
+
+    cluster.await_copies_on_disk()?;
+    cluster.kill_everything()?;
+    cluster.launch_all()?;
+    let expected = [("ALL_FIRST_TOPICS", "cars"), ("cars", WILDCARDS)];
+    let expected = BTreeMap::from(expected.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    for port in &ports {
+        assert_eq!(KvTable::from_bytes(&call(*port, list("LMQ"))?)?.table, expected);
+        expect(
+            &Client::connect(*port)?.call(list(ORDER))?,
+            &[response::QUERY_NOT_FOUND],
+        )?;
     }
     Ok(())
 }

@@ -36,8 +36,8 @@ pub use status::{
 };
 pub use table::{BrokerStats, BrokerStatsItem, DataVersion, KvTable, TopicList};
 pub use topic::{
-    DeleteGroupList, GroupRetryPolicy, SubscriptionGroupConfig, SubscriptionGroupList, SubscriptionGroupTable,
-    TopicConfig, TopicConfigList, TopicConfigTable,
+    DeleteGroupList, GroupRetryPolicy, StaticTopicMapping, SubscriptionGroupConfig, SubscriptionGroupList,
+    SubscriptionGroupTable, TopicConfig, TopicConfigList, TopicConfigTable,
 };
 
 /// A body that failed to deserialize.

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::json_body;
 use super::table::DataVersion;
 use super::tolerant::or_default;
+use super::{BodyError, json_body, with_quoted_keys};
 
 /// A topic as tools see it; the response to request 351.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,21 +57,36 @@ pub struct TopicConfigList {
     pub topics: Vec<TopicConfig>,
 }
 
+/// Request 513, without the assignment of queues to brokers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct StaticTopicMapping {
+    /// Number of queues on all brokers together.
+    pub total_queues: i32,
+}
+
+impl StaticTopicMapping {
+    /// Deserializes a body, in which tools use unquoted queue numbers as keys.
+    pub fn from_bytes(body: &[u8]) -> Result<Self, BodyError> {
+        super::from_bytes(&with_quoted_keys(body))
+    }
+}
+
 /// The response to request 21.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct TopicConfigTable {
     /// Version of the topics.
     pub data_version: DataVersion,
-    /// Version of the static topics, which are not supported.
+    /// Version of the mappings of static topics.
     pub mapping_data_version: DataVersion,
     /// Configurations by topic.
     #[serde(rename = "topicConfigTable", deserialize_with = "or_default")]
     pub topics: BTreeMap<String, TopicConfig>,
-    /// Static topics; always empty.
+    /// Mappings of static topics; always empty.
     #[serde(deserialize_with = "or_default")]
     pub topic_queue_mapping_detail_map: BTreeMap<String, serde_json::Value>,
-    /// Static topics; always empty.
+    /// Mappings of static topics; always empty.
     #[serde(deserialize_with = "or_default")]
     pub topic_queue_mapping_info_map: BTreeMap<String, serde_json::Value>,
 }

@@ -1,9 +1,9 @@
-//! Headers for topic administration: requests 17, 21, 202, 215, 300, 351.
+//! Headers for topic administration: requests 17, 21, 202, 215, 300, 351, 513.
 
 use super::header;
 
 header! {
-    /// Request 17.
+    /// Requests 17 and 513.
     CreateTopicHeader<'a> {
         topic: &'a str = "topic",
         /// Template; unused.

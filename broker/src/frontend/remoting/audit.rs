@@ -31,7 +31,10 @@ pub const fn is_change(code: i32) -> bool {
         code,
         codes::UPDATE_AND_CREATE_TOPIC
             | codes::UPDATE_AND_CREATE_TOPIC_LIST
+            | codes::UPDATE_AND_CREATE_STATIC_TOPIC
             | codes::DELETE_TOPIC_IN_BROKER
+            | codes::PUT_KV_CONFIG
+            | codes::DELETE_KV_CONFIG
             | codes::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP
             | codes::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST
             | codes::DELETE_SUBSCRIPTIONGROUP
@@ -92,6 +95,11 @@ fn target_names(request: &RemotingCommand) -> String {
             .unwrap_or_default(),
         codes::DELETE_TOPIC_IN_BROKER_LIST => TopicList::from_bytes(&request.body).unwrap_or_default().topics,
         codes::DELETE_SUBSCRIPTION_GROUP_LIST => DeleteGroupList::from_bytes(&request.body).unwrap_or_default().groups,
+        codes::PUT_KV_CONFIG | codes::DELETE_KV_CONFIG => ["namespace", "key"]
+            .iter()
+            .filter_map(|name| request.fields.get(name))
+            .map(str::to_owned)
+            .collect(),
         _ => {
             let given = TARGET_FIELDS.iter().filter_map(|name| request.fields.get(name));
             given.map(str::to_owned).collect()
@@ -150,6 +158,11 @@ mod tests {
         let reset = RemotingCommand::request(codes::INVOKE_BROKER_TO_RESET_OFFSET);
         let reset = reset.with_field("topic", "orders").with_field("group", "billing");
         assert_eq!(target_names(&reset), "orders billing");
+        let entry = RemotingCommand::request(codes::PUT_KV_CONFIG).with_field("namespace", "LMQ");
+        assert_eq!(
+            target_names(&entry.with_field("key", "k").with_field("value", "v")),
+            "LMQ k"
+        );
         for code in [
             codes::DELETE_TOPIC_IN_BROKER_LIST,
             codes::DELETE_SUBSCRIPTION_GROUP_LIST,

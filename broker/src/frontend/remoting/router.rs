@@ -23,9 +23,9 @@ use crate::service::forward::bundle::{Bundle, Bundler, CompletedSend, UnbundledS
 use crate::service::forward::{self, Idempotency};
 use crate::service::handlers::{
     broker_stats, client_config, client_info, cluster_admin, consumer_list, consumer_offset, consumer_stats,
-    end_transaction, group_admin, heartbeat, lock, message, offset, offset_commit, pop, produce, progress, pull,
-    queue_view, recall, reply, reset_offset, route, runtime_info, send_back, send_batch, send_queue, settings_view,
-    topic_admin, users,
+    end_transaction, group_admin, heartbeat, kv_config, lock, message, offset, offset_commit, pop, produce, progress,
+    pull, queue_view, recall, reply, reset_offset, route, runtime_info, send_back, send_batch, send_queue,
+    settings_view, topic_admin, users,
 };
 use crate::service::leader::not_applicable;
 use crate::service::leader::send::is_continuation;
@@ -305,7 +305,6 @@ async fn dispatch_other(
         request::GET_ALL_TOPIC_LIST_FROM_NAMESERVER => topic_admin::all_topics(&broker.metadata, &request),
         request::GET_SYSTEM_TOPIC_LIST_FROM_NS => route::system_topics_of_cluster(broker, &request, origin),
         request::GET_SYSTEM_TOPIC_LIST_FROM_BROKER => topic_admin::system_topics(broker, &request),
-        request::GET_KV_CONFIG | request::GET_KVLIST_BY_NAMESPACE => cluster_admin::no_kv_config(&request),
         request::DELETE_TOPIC_IN_NAMESRV => cluster_admin::no_op(&request),
 
         request::GET_TOPIC_CONFIG => topic_admin::topic_config(broker, &request).await,
@@ -360,6 +359,11 @@ async fn dispatch_admin(
         request::GET_UNIT_TOPIC_LIST
         | request::GET_HAS_UNIT_SUB_TOPIC_LIST
         | request::GET_HAS_UNIT_SUB_UNUNIT_TOPIC_LIST => topic_admin::no_unit_topics(&request),
+        request::UPDATE_AND_CREATE_STATIC_TOPIC => topic_admin::put_static(broker, &request).await,
+        request::PUT_KV_CONFIG => kv_config::put(broker, &request).await,
+        request::GET_KV_CONFIG => kv_config::get(broker, &request).await,
+        request::DELETE_KV_CONFIG => kv_config::delete(broker, &request).await,
+        request::GET_KVLIST_BY_NAMESPACE => kv_config::list(broker, &request).await,
         request::AUTH_CREATE_USER => users::create_user(broker, &request).await,
         request::AUTH_UPDATE_USER => users::update_user(broker, &request).await,
         request::AUTH_DELETE_USER => users::delete_user(broker, &request).await,
@@ -372,10 +376,9 @@ async fn dispatch_admin(
         request::GET_BROKER_CONFIG => settings_view::broker_config(broker, &request),
         request::GET_NAMESRV_CONFIG => settings_view::name_server_config(broker, &request),
         // Topics and offsets are removed with their owners, and retention runs continuously.
-        request::DELETE_KV_CONFIG
-        | request::CLEAN_EXPIRED_CONSUMEQUEUE
-        | request::CLEAN_UNUSED_TOPIC
-        | request::DELETE_EXPIRED_COMMITLOG => cluster_admin::no_op(&request),
+        request::CLEAN_EXPIRED_CONSUMEQUEUE | request::CLEAN_UNUSED_TOPIC | request::DELETE_EXPIRED_COMMITLOG => {
+            cluster_admin::no_op(&request)
+        }
         code => Err(not_applicable::failure(code)),
     }
 }

@@ -15,6 +15,7 @@ pub mod consumer_stats;
 pub mod end_transaction;
 pub mod group_admin;
 pub mod heartbeat;
+pub mod kv_config;
 pub mod lock;
 mod long_topic;
 pub mod message;

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_api::names;
-use flotilla_api::remoting::bodies::{self, TopicConfigList, TopicConfigTable, TopicList, TopicStatsTable};
+use flotilla_api::remoting::bodies::{
+    self, StaticTopicMapping, TopicConfigList, TopicConfigTable, TopicList, TopicStatsTable,
+};
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::topic::{CreateTopicHeader, TopicHeader, TopicPageHeader, TopicPageResponse};
@@ -81,6 +83,23 @@ fn parse_kind(name: &str) -> Result<TopicKind, Failure> {
 /// Handles UPDATE_AND_CREATE_TOPIC. Tools send it to every broker; the repetitions change nothing.
 pub async fn put(broker: &Arc<Broker>, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
     let header = CreateTopicHeader::decode(&request.fields)?;
+    check_user_topic(header.topic)?;
+    topic_changes::change(broker, header.topic, None, |existing| updated_config(existing, &header)).await?;
+    Ok(RemotingCommand::response(request, response::SUCCESS))
+}
+
+/// Handles UPDATE_AND_CREATE_STATIC_TOPIC like [`put`], because every queue keeps its number and offsets when it moves.
+/// The header counts only one broker's share of the queues, which may be 0; the body has the total.
+///
+/// The mapping of queues to brokers is neither stored nor reported. With it, Java clients would switch to code paths
+/// that break orderly consumers and transactions, and tools would report statistics under another broker name.
+pub async fn put_static(broker: &Arc<Broker>, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
+    let queues = StaticTopicMapping::from_bytes(&request.body)?.total_queues;
+    let header = CreateTopicHeader {
+        read_queues: queues,
+        write_queues: queues,
+        ..CreateTopicHeader::decode(&request.fields)?
+    };
     check_user_topic(header.topic)?;
     topic_changes::change(broker, header.topic, None, |existing| updated_config(existing, &header)).await?;
     Ok(RemotingCommand::response(request, response::SUCCESS))

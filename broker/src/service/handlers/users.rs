@@ -75,7 +75,7 @@ pub async fn propose(broker: &Arc<Broker>, command: Command) -> Result<u64, User
 
 /// Waits until the live nodes and the controllers have reached `epoch`. Each of them authorizes requests with its own
 /// copy of the metadata.
-async fn wait_until_in_effect(broker: &Broker, epoch: u64) {
+pub(super) async fn wait_until_in_effect(broker: &Broker, epoch: u64) {
     topic_changes::wait_for_epoch(broker, epoch).await;
     tokio::join!(
         topic_changes::wait_for_propagation(broker, epoch),

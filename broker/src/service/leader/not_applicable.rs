@@ -12,10 +12,7 @@ const REGISTRATION: &str = "brokers do not register: routes are built from the l
 const OLD_ACCESS_CONTROL: &str =
     "users and their rules are those of ACL 2.0: see createUser and createAcl of mqadmin, or `flotilla admin users`";
 const COLD_DATA: &str = "reading old messages is not throttled by consumer group";
-const STATIC_TOPICS: &str =
-    "queues keep their numbers and offsets wherever they move: every topic is what a static topic is meant to be";
 const SETTINGS: &str = "a process reads its settings from its configuration file when it starts";
-const KV_CONFIG: &str = "name servers keep no key-value configuration; the order of queues needs none";
 const PERMISSION: &str =
     "queues belong to no broker: to keep work off a node use POST /v1/nodes/{node}/evacuate or drain its groups";
 const POP_RECORDS: &str = "POP records are stored with their queues, not in a separate store";
@@ -47,9 +44,7 @@ fn reason(code: i32) -> Option<&'static str> {
         | request::REGISTER_TOPIC_IN_NAMESRV => REGISTRATION,
         50..=54 => OLD_ACCESS_CONTROL,
         2001..=2004 => COLD_DATA,
-        request::UPDATE_AND_CREATE_STATIC_TOPIC => STATIC_TOPICS,
         request::UPDATE_BROKER_CONFIG | request::UPDATE_NAMESRV_CONFIG => SETTINGS,
-        request::PUT_KV_CONFIG => KV_CONFIG,
         request::WIPE_WRITE_PERM_OF_BROKER | request::ADD_WRITE_PERM_OF_BROKER => PERMISSION,
         354 | 355 => ENGINE,
         200_056 => POP_RECORDS,
@@ -78,7 +73,7 @@ mod tests {
 
     #[test]
     fn what_makes_no_sense_here_is_told_with_its_reason() {
-        for code in [25, 50, 100, 103, 205, 513, 907, 1005, 1007, 2003] {
+        for code in [25, 50, 103, 205, 907, 1005, 1007, 2003] {
             let (rc, remark) = failure(code).code_and_remark();
             assert_eq!(rc, 3);
             assert!(

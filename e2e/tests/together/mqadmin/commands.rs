@@ -142,12 +142,19 @@ const RUNTIME_INFORMATION: &[&str] = &[
 pub const COMMANDS: &[Command] = &[
     same(
         "updateTopic",
-        "the larger of the two queue numbers is taken, for reading and writing; the number only grows; `-o true` fails after the topic is created, as `updateKvConfig` does",
-        &[call(
-            "-c {cluster} -t Made -r 3 -w 3",
-            &["create topic to {broker} success"],
-            DONE,
-        )],
+        "the larger of the two queue numbers is taken, for reading and writing; the number only grows",
+        &[
+            call(
+                "-c {cluster} -t Made -r 3 -w 3",
+                &["create topic to {broker} success"],
+                DONE,
+            ),
+            call(
+                "-c {cluster} -t Ordered -r 2 -w 2 -o true",
+                &["set cluster orderConf"],
+                DONE,
+            ),
+        ],
     ),
     same(
         "updateTopicList",
@@ -374,19 +381,17 @@ pub const COMMANDS: &[Command] = &[
         &[call("-g Shop -t Orders", &["scene-producer"], DONE)],
     ),
     same("producer", "", &[call("-b {broker}", &["Shop"], DONE)]),
-    none("updateKvConfig", "", &[call("-s ns -k k -v v", &[], FAILED)]),
-    differs(
-        "deleteKvConfig",
-        "name servers keep no key-value configuration, so there is nothing to delete: it always succeeds",
-        &[call("-s ns -k k", &["success"], DONE)],
-    ),
-    differs(
+    same("updateKvConfig", "", &[call("-s ns -k k -v v", &["success"], DONE)]),
+    same("deleteKvConfig", "", &[call("-s ns -k k", &["success"], DONE)]),
+    same(
         "updateOrderConf",
-        "`get` finds nothing and `put` is refused: the queues of a topic are numbered once for the whole cluster, and need no such list",
+        "routes do not use the entry, as in RocketMQ without `orderMessageEnable`",
         &[
-            call("-t Orders -m get", &["No config item"], FAILED),
-            call("-t Orders -m put -v b:4", &[], FAILED),
+            call("-t Ordered -m get", &["{cluster}-all:2"], DONE),
+            call("-t Orders -m put -v b:4", &["success"], DONE),
+            call("-t Orders -m get", &["orderConf=[b:4]"], DONE),
             call("-t Orders -m delete", &["success"], DONE),
+            call("-t Orders -m get", &["No config item"], FAILED),
         ],
     ),
     none("wipeWritePerm", "", &[call("-b n1", &[], DONE)]),
@@ -491,14 +496,21 @@ pub const COMMANDS: &[Command] = &[
         "",
         &[call("-b {broker} -m 0", &[], FAILED)],
     ),
-    none(
+    differs(
         "updateStaticTopic",
-        "",
-        &[call("-c {cluster} -t Static -qn 2", &[], FAILED)],
+        "creates an ordinary topic with that many queues, which keep their numbers and offsets wherever they move; fails for an existing topic, so add queues with `updateTopic`",
+        &[
+            call("-c {cluster} -t Static -qn 2", &["The new mapping data"], DONE),
+            call(
+                "-c {cluster} -t Static -qn 4",
+                &["Mapping info should not be null"],
+                FAILED,
+            ),
+        ],
     ),
     none(
         "remappingStaticTopic",
-        "there is no static topic to remap; a queue is moved with `flotilla admin` or POST /v1/topics/{topic}/queues/{n}/move",
+        "queues are not mapped to brokers; a queue is moved with `flotilla admin` or POST /v1/topics/{topic}/queues/{n}/move",
         &[call(
             "-c {cluster} -t Orders",
             &["Mapping info should not be null"],

@@ -88,7 +88,13 @@ pub fn check(request: &RemotingCommand, may: &mut PermissionCheck<'_>) -> Result
         // Older clients do not name the topic, and others may name any: see `frontend/remoting/admission.rs`.
         codes::VIEW_MESSAGE_BY_ID => given("topic").map_or(Ok(()), |name| may(READ, topic(name)))?,
 
-        codes::UPDATE_AND_CREATE_TOPIC => may(&[Action::Create], topic(field("topic")))?,
+        codes::UPDATE_AND_CREATE_TOPIC | codes::UPDATE_AND_CREATE_STATIC_TOPIC => {
+            may(&[Action::Create], topic(field("topic")))?;
+        }
+        // `mqadmin updateTopic -o true` writes this entry as part of creating the topic.
+        codes::PUT_KV_CONFIG if field("namespace") == "ORDER_TOPIC_CONFIG" => {
+            may(&[Action::Create], topic(field("key")))?;
+        }
         codes::UPDATE_AND_CREATE_TOPIC_LIST => {
             for config in TopicConfigList::from_bytes(&request.body)?.topics {
                 may(&[Action::Create], topic(&config.topic_name))?;
@@ -189,7 +195,8 @@ pub fn check(request: &RemotingCommand, may: &mut PermissionCheck<'_>) -> Result
         | codes::AUTH_LIST_USER
         | codes::AUTH_GET_ACL
         | codes::AUTH_LIST_ACL => may(&[Action::Get], Resource::Cluster)?,
-        codes::DELETE_KV_CONFIG
+        codes::PUT_KV_CONFIG
+        | codes::DELETE_KV_CONFIG
         | codes::CLEAN_EXPIRED_CONSUMEQUEUE
         | codes::CLEAN_UNUSED_TOPIC
         | codes::DELETE_EXPIRED_COMMITLOG => may(&[Action::Update], Resource::Cluster)?,
@@ -250,6 +257,18 @@ mod tests {
     }
 
     #[test]
+    fn static_and_ordered_topics_need_only_the_permission_to_create_them() {
+        let create = RemotingCommand::request(codes::UPDATE_AND_CREATE_STATIC_TOPIC).with_field("topic", "t");
+        assert_eq!(needs(&create), ["[Create] Topic(\"t\")"]);
+        let put = |namespace: &str| {
+            let request = RemotingCommand::request(codes::PUT_KV_CONFIG);
+            request.with_field("namespace", namespace).with_field("key", "t")
+        };
+        assert_eq!(needs(&put("ORDER_TOPIC_CONFIG")), ["[Create] Topic(\"t\")"]);
+        assert_eq!(needs(&put("LMQ")), ["[Update] Cluster"]);
+    }
+
+    #[test]
     fn what_has_no_rule_takes_a_super_user() {
         assert_eq!(needs(&RemotingCommand::request(9_999)), ["[] Cluster"]);
     }
@@ -273,7 +292,6 @@ mod tests {
             "CHECK_TRANSACTION_STATE",
             "NOTIFY_CONSUMER_IDS_CHANGED",
             "GET_ALL_DELAY_OFFSET",
-            "PUT_KV_CONFIG",
             "REGISTER_BROKER",
             "UNREGISTER_BROKER",
             "WIPE_WRITE_PERM_OF_BROKER",
@@ -287,7 +305,6 @@ mod tests {
             "PUSH_REPLY_MESSAGE_TO_CLIENT",
             "ADD_WRITE_PERM_OF_BROKER",
             "UPDATE_AND_GET_GROUP_FORBIDDEN",
-            "UPDATE_AND_CREATE_STATIC_TOPIC",
             "GET_BROKER_MEMBER_GROUP",
             "BROKER_HEARTBEAT",
             "GET_BROKER_HA_STATUS",
