@@ -1,11 +1,11 @@
 //! Handles SendMessage: applies the official proxy's checks, then stores the messages.
 
 use std::borrow::Cow;
-use std::io::Read;
+use std::io::{self, Read};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use flate2::read::MultiGzDecoder;
+use flate2::read::{MultiGzDecoder, ZlibDecoder};
 use flotilla_api::batch;
 use flotilla_api::grpc::{
     Code, Encoding, Message, MessageType, SendMessageRequest, SendMessageResponse, SendResultEntry, SystemProperties,
@@ -268,31 +268,37 @@ fn kind_of(message: &Message) -> MessageType {
     kind(is_half, system.delivery_timestamp.is_some(), &system)
 }
 
-/// Decompresses gzip bodies, which consumers of other protocols could not read. The returned permit covers the
+/// Decompresses bodies labelled GZIP, which consumers of other protocols could not read. The returned permit covers the
 /// decompressed bytes and must be held until they are stored.
 async fn decompress(server: &GrpcServer, messages: &mut [Message]) -> Result<Option<BudgetPermit>, GrpcError> {
     let is_compressed = |message: &&mut Message| system(message).body_encoding() == Encoding::Gzip;
     let compressed: Vec<_> = messages.iter_mut().filter(is_compressed).collect();
-    let lengths = compressed.iter().map(|message| decompressed_length(&message.body));
-    let lengths = lengths.collect::<Result<Vec<usize>, _>>()?;
+    let bodies: Vec<Bytes> = compressed.iter().map(|message| message.body.clone()).collect();
+    let bytes_max = body_bytes_max(&server.broker.settings);
+    let lengths = if bodies.iter().all(|body| body.starts_with(&GZIP_MAGIC)) {
+        decompressed_lengths(&bodies, bytes_max)?
+    } else {
+        let bodies = bodies.clone();
+        let measured = blocking::spawn(move || decompressed_lengths(&bodies, bytes_max)).await;
+        measured.map_err(|error| Failure::Unavailable(error.to_string()))??
+    };
     let bytes = lengths.iter().sum();
     // Check the total too, because a batch is stored as a unit.
     for length in lengths.iter().chain((!compressed.is_empty()).then_some(&bytes)) {
-        check_body(*length, body_bytes_max(&server.broker.settings))?;
+        check_body(*length, bytes_max)?;
     }
     if bytes <= FREE_FRAME_BYTES {
         for (message, length) in compressed.into_iter().zip(lengths) {
-            message.body = gunzip(&message.body, length)?;
+            message.body = inflate(&message.body, length)?;
         }
         return Ok(None);
     }
     let permit = server.decompressed_budget.clone().acquire(bytes).await;
-    let bodies: Vec<Bytes> = compressed.iter().map(|message| message.body.clone()).collect();
     // Decompression is CPU-bound.
     let plain = blocking::spawn(move || {
         let bodies = bodies.iter().zip(lengths);
         bodies
-            .map(|(body, length)| gunzip(body, length))
+            .map(|(body, length)| inflate(body, length))
             .collect::<Result<Vec<_>, _>>()
     });
     let plain = plain.await.map_err(|error| Failure::Unavailable(error.to_string()))??;
@@ -302,20 +308,37 @@ async fn decompress(server: &GrpcServer, messages: &mut [Message]) -> Result<Opt
     Ok(Some(permit))
 }
 
-/// Returns the decompressed size from a body's gzip trailer.
-fn decompressed_length(compressed: &[u8]) -> Result<usize, GrpcError> {
-    let length = compressed.last_chunk().filter(|_| compressed.starts_with(&GZIP_MAGIC));
-    let length = length.map(|length| u32::from_le_bytes(*length) as usize);
-    length.ok_or_else(|| GrpcError::new(Code::MessageCorrupted, "the body is not valid gzip"))
+/// Returns the decompressed size of each body. Gzip has it in its trailer. Zlib, which the C++ client labels GZIP, must be
+/// decompressed to find out; that stops once the total exceeds `bytes_max`.
+fn decompressed_lengths(bodies: &[Bytes], bytes_max: usize) -> Result<Vec<usize>, GrpcError> {
+    let mut bytes_left = bytes_max;
+    let lengths = bodies.iter().map(|body| -> Result<usize, GrpcError> {
+        let length = match body.last_chunk::<4>().filter(|_| body.starts_with(&GZIP_MAGIC)) {
+            Some(trailer) => u32::from_le_bytes(*trailer) as usize,
+            None => {
+                let mut plain = ZlibDecoder::new(&body[..]).take(bytes_left as u64 + 1);
+                io::copy(&mut plain, &mut io::sink()).map_err(not_compressed)? as usize
+            }
+        };
+        bytes_left = bytes_left.saturating_sub(length);
+        Ok(length)
+    });
+    lengths.collect()
 }
 
-fn gunzip(compressed: &[u8], length: usize) -> Result<Bytes, GrpcError> {
+fn not_compressed(error: io::Error) -> GrpcError {
+    let text = format!("the body is labelled GZIP, but is not valid gzip or zlib: {error}");
+    GrpcError::new(Code::MessageCorrupted, text)
+}
+
+fn inflate(compressed: &[u8], length: usize) -> Result<Bytes, GrpcError> {
     let corrupted = |text: String| GrpcError::new(Code::MessageCorrupted, text);
-    let mut plain = Vec::with_capacity(length);
-    let decompressed = MultiGzDecoder::new(compressed)
-        .take(length as u64 + 1)
-        .read_to_end(&mut plain);
-    decompressed.map_err(|error| corrupted(format!("the body is not valid gzip: {error}")))?;
+    let (mut plain, limit) = (Vec::with_capacity(length), length as u64 + 1);
+    let decompressed = match compressed.starts_with(&GZIP_MAGIC) {
+        true => MultiGzDecoder::new(compressed).take(limit).read_to_end(&mut plain),
+        false => ZlibDecoder::new(compressed).take(limit).read_to_end(&mut plain),
+    };
+    decompressed.map_err(not_compressed)?;
     match plain.len() == length {
         true => Ok(plain.into()),
         false => Err(corrupted(
@@ -394,10 +417,12 @@ fn check_properties(message: &Message, system: &SystemProperties) -> Result<(), 
             format!("the tag {tag:?} is blank, or contains | or control characters"),
         );
     }
-    if let Some(key) = system.keys.iter().find(|key| key.trim().is_empty() || has_control(key)) {
+    // Keys are stored as one space-separated property, so a key with a space could not be looked up.
+    let is_illegal = |key: &&String| key.is_empty() || key.contains(char::is_whitespace) || has_control(key);
+    if let Some(key) = system.keys.iter().find(is_illegal) {
         return refused(
             Code::IllegalMessageKey,
-            format!("the key {key:?} is blank or contains control characters"),
+            format!("the key {key:?} is empty, or contains whitespace or control characters"),
         );
     }
     let texts = own.iter().flat_map(|(name, value)| [name, value]);
@@ -473,15 +498,33 @@ mod tests {
         );
     }
 
+    fn decompressed(body: &[u8]) -> Result<Bytes, Code> {
+        let lengths = decompressed_lengths(&[Bytes::copy_from_slice(body)], 1_000);
+        let decompressed = lengths.and_then(|lengths| inflate(body, lengths[0]));
+        decompressed.map_err(|error| error.code)
+    }
+
+    #[test]
+    fn zlib_bodies_are_decompressed_up_to_the_limit() {
+        let mut encoder = flate2::write::ZlibEncoder::new(Vec::new(), flate2::Compression::fast());
+        encoder.write_all(&[b'x'; 600]).unwrap();
+        let compressed = Bytes::from(encoder.finish().unwrap());
+        assert_eq!(decompressed(&compressed), Ok(Bytes::from(vec![b'x'; 600])));
+        for length in 0..compressed.len() {
+            assert_eq!(
+                decompressed(&compressed[..length]),
+                Err(Code::MessageCorrupted),
+                "{length}"
+            );
+        }
+        assert_eq!(decompressed_lengths(&vec![compressed; 3], 1_000), Ok(vec![600, 401, 1]));
+    }
+
     #[test]
     fn a_body_decompresses_to_what_it_says_and_no_further() {
         let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         encoder.write_all(&[b'x'; 100]).unwrap();
         let compressed = encoder.finish().unwrap();
-        let decompressed = |body: &[u8]| {
-            let decompressed = decompressed_length(body).and_then(|length| gunzip(body, length));
-            decompressed.map_err(|error| error.code)
-        };
         assert_eq!(decompressed(&compressed), Ok(Bytes::from(vec![b'x'; 100])));
         for length in [99_u32, 101] {
             let mut lies = compressed.clone();
