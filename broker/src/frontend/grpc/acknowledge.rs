@@ -21,10 +21,11 @@ use tracing::debug;
 
 use super::error::{GrpcError, combined_status, ok};
 use super::names::{self, millis};
-use super::{CallContext, GrpcServer};
+use super::{CallContext, GrpcServer, backoff};
 use crate::base::error::Failure;
 use crate::cluster::context::Origin;
 use crate::service::handlers::pop::{self, PoppedMessage};
+use crate::service::handlers::retry_policy::delays;
 use crate::service::leader::pop::dead_letter_now;
 
 /// Maximum entries per call. No client has this many unacknowledged messages.
@@ -185,6 +186,14 @@ pub(super) async fn change_invisible_duration(
     let text = "the invisible duration must be between 0 and 12 hours";
     let invisible_ms = invisible_ms.ok_or_else(|| GrpcError::new(Code::IllegalInvisibleTime, text))?;
     let (handle, offset) = parse_unexpired(&request.receipt_handle, call.server.broker.clock.now_ms())?;
+    let returned = PopAck {
+        group: group.clone(),
+        topic: topic.clone(),
+        queue: handle.queue,
+        pop_time: handle.pop_time,
+        offsets: vec![offset],
+    };
+    let invisible_ms = nodejs_retry_delay_ms(&call, &returned).unwrap_or(invisible_ms);
     let location = MessageLocation {
         group: &group,
         topic: &topic,
@@ -200,17 +209,23 @@ pub(super) async fn change_invisible_duration(
     )
     .await?;
     // The client has set the redelivery time, so stop renewing the message.
-    call.server.unacked.forget(&PopAck {
-        group: group.clone(),
-        topic: topic.clone(),
-        queue: handle.queue,
-        pop_time: handle.pop_time,
-        offsets: vec![offset],
-    });
+    call.server.unacked.forget(&returned);
     Ok(ChangeInvisibleDurationResponse {
         status: Some(ok()),
         receipt_handle,
     })
+}
+
+/// Returns the consumer group's retry delay if a Node.js push consumer is returning this message. That client can only
+/// approximate a list of delays.
+fn nodejs_retry_delay_ms(call: &CallContext, returned: &PopAck) -> Option<i64> {
+    if !call.caller.is_nodejs {
+        return None;
+    }
+    let retries = call.server.unacked.retries_of(returned)?;
+    let config = call.server.broker.directory.subscription_group(&returned.group);
+    let policy = config.as_ref().and_then(|config| config.retry_policy.as_deref());
+    backoff::delay_ms(&delays(policy), retries)
 }
 
 /// Identifies a message in flight.

@@ -23,6 +23,8 @@ pub(super) struct GrpcCaller {
     pub(super) address: SocketAddr,
     /// When the client times out.
     pub(super) deadline: Option<Instant>,
+    /// Node.js clients name HTTP as their language.
+    pub(super) is_nodejs: bool,
     knows_new_codes: bool,
 }
 
@@ -52,6 +54,7 @@ impl GrpcCaller {
             address,
             // Some clients request decades, which counts as no deadline.
             deadline: timeout.and_then(|timeout| Instant::now().checked_add(timeout)),
+            is_nodejs: matches!(language_name, "HTTP" | "NODE_JS"),
             knows_new_codes: (language_name, version) != CRASHES_ON_UNKNOWN_CODE,
         }
     }

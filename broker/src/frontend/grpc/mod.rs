@@ -12,13 +12,14 @@
 //! | `admission` | authentication and authorization |
 //! | `exchange`, `codec`, `body`, `receive_window`, `unsent` | request and response bytes |
 //! | `caller`, `error`, `names`, `filter`, `message` | conversion between the two protocols |
-//! | `telemetry`, `settings`, `known_clients`, `client_commands` | the telemetry stream of each client |
+//! | `telemetry`, `settings`, `backoff`, `known_clients`, `client_commands` | the telemetry stream of each client |
 //! | `presence` | heartbeats and membership |
 //! | `delivery`, `unacked`, `renewal` | message delivery, and unacknowledged messages of push consumers |
 //! | `routes`, `send`, `transaction`, `recall`, `receive`, `acknowledge`, `offsets` | handlers |
 
 mod acknowledge;
 mod admission;
+mod backoff;
 mod body;
 mod caller;
 mod client_commands;

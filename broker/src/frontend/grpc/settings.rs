@@ -2,14 +2,13 @@
 //!
 //! Most of these values are required: without them clients fail at startup or later, each on different fields.
 
-use flotilla_api::grpc::{
-    ClientType, CustomizedBackoff, ExponentialBackoff, Language, Metric, RetryPolicy, Settings, retry_policy, settings,
-};
+use flotilla_api::grpc::{ClientType, Language, Metric, RetryPolicy, Settings, settings};
 use flotilla_api::limits::POP_MESSAGES_MAX;
 
+use super::backoff::BackoffSupport;
 use super::names::duration;
 use crate::cluster::context::Broker;
-use crate::service::handlers::retry_policy::{RetrySchedule, delays};
+use crate::service::handlers::retry_policy::delays;
 use crate::service::leader::send_check::body_bytes_max;
 
 /// Attempts that a producer makes to send a message.
@@ -26,16 +25,16 @@ const LITE_TOPIC_BYTES_MAX: i32 = 64;
 /// Merges the server's values into a client's settings.
 pub(super) fn for_client(broker: &Broker, mut client_settings: Settings) -> Settings {
     let kind = client_settings.client_type();
-    let agent = client_settings.user_agent.as_ref();
-    let counts_in_ms =
-        agent.is_some_and(|agent| agent.language() == Language::NodeJs && agent.version.starts_with("1.0."));
+    let support = BackoffSupport::of(client_settings.user_agent.as_ref());
     client_settings.metric = Some(Metric::default());
     match &mut client_settings.pub_sub {
         Some(settings::PubSub::Publishing(publishing)) => {
             publishing.max_body_size = i32::try_from(body_bytes_max(&broker.settings)).unwrap_or(i32::MAX);
             publishing.validate_message_type = true;
-            client_settings.backoff_policy =
-                Some(exponential(SEND_ATTEMPTS, SEND_BACKOFF_MS, SEND_BACKOFF_MS_MAX, 2.0));
+            client_settings.backoff_policy = Some(RetryPolicy {
+                max_attempts: SEND_ATTEMPTS,
+                strategy: Some(support.exponential(SEND_BACKOFF_MS, SEND_BACKOFF_MS_MAX, 2.0)),
+            });
         }
         Some(settings::PubSub::Subscription(subscription)) => {
             let group = subscription.group.as_ref().map(|group| group.name.as_str());
@@ -49,24 +48,9 @@ pub(super) fn for_client(broker: &Broker, mut client_settings: Settings) -> Sett
                 subscription.lite_subscription_quota = Some(LITE_SUBSCRIPTIONS_MAX);
                 subscription.max_lite_topic_size = Some(LITE_TOPIC_BYTES_MAX);
             }
-            let attempts = retries.max(0).saturating_add(1);
-            client_settings.backoff_policy = Some(match (counts_in_ms, delays(policy)) {
-                // This client reads seconds as milliseconds, and does not support a list of delays.
-                (true, _) => exponential(attempts, 1_000 * 1_000, 60_000 * 1_000, 2.0),
-                (false, RetrySchedule::Listed(delays)) => RetryPolicy {
-                    max_attempts: attempts,
-                    strategy: Some(retry_policy::Strategy::CustomizedBackoff(CustomizedBackoff {
-                        next: delays.into_iter().map(duration).collect(),
-                    })),
-                },
-                (
-                    false,
-                    RetrySchedule::Exponential {
-                        initial_ms,
-                        max_ms,
-                        multiplier,
-                    },
-                ) => exponential(attempts, initial_ms, max_ms, multiplier as f32),
+            client_settings.backoff_policy = Some(RetryPolicy {
+                max_attempts: retries.max(0).saturating_add(1),
+                strategy: Some(support.strategy(&delays(policy))),
             });
         }
         None => {}
@@ -79,15 +63,4 @@ pub(super) fn for_client(broker: &Broker, mut client_settings: Settings) -> Sett
 pub(super) fn needs_resend(client_settings: &Settings) -> bool {
     let agent = client_settings.user_agent.as_ref();
     agent.is_some_and(|agent| agent.language() == Language::NodeJs)
-}
-
-fn exponential(attempts: i32, initial_ms: u64, max_ms: u64, multiplier: f32) -> RetryPolicy {
-    RetryPolicy {
-        max_attempts: attempts,
-        strategy: Some(retry_policy::Strategy::ExponentialBackoff(ExponentialBackoff {
-            initial: Some(duration(initial_ms)),
-            max: Some(duration(max_ms)),
-            multiplier,
-        })),
-    }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_api::message::view;
 use flotilla_state::PopAck;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -63,6 +64,8 @@ impl PopInfo {
 struct UnackedMessage {
     holder: Holder,
     pop: PopInfo,
+    /// Deliveries before this one.
+    retries: i32,
     since: Instant,
     until: Instant,
 }
@@ -109,6 +112,7 @@ impl UnackedMessages {
                 invisible_ms: received.invisible_ms,
                 ordered: received.ordered,
             },
+            retries: view(&received.record).map_or(0, |stored| stored.reconsume_times),
             since: now,
             until: now + Duration::from_millis(received.invisible_ms.unsigned_abs()),
         };
@@ -122,6 +126,14 @@ impl UnackedMessages {
         let of_client = table.by_client.get(client_id).map_or(0, HashSet::len);
         all >= FAIR_SHARE_THRESHOLD
             && (of_client * table.by_client.len() >= FAIR_SHARE_THRESHOLD || all >= HELD_MESSAGES_MAX)
+    }
+
+    /// Returns how often a message was retried, if an unordered push consumer holds it.
+    pub(super) fn retries_of(&self, ack: &PopAck) -> Option<usize> {
+        let table = self.0.lock();
+        let message = table.held.get(&key_of(ack))?;
+        let is_match = message.pop.pop_time == ack.pop_time && !message.pop.ordered;
+        usize::try_from(message.retries).ok().filter(|_| is_match)
     }
 
     /// Removes a message that its client acknowledged or returned.
