@@ -119,6 +119,11 @@ impl Pods {
         arguments.push(format!("--advertise={}", domain_name(set, number)));
         if set == "node" {
             arguments.push(format!("--set=client_address={}", host.address));
+            arguments.push(format!(
+                "--set=grpc.address={}:{}",
+                domain_name(set, number),
+                PORTS.grpc
+            ));
             arguments.push(format!("--set=home_address={NAME}.{DOMAIN}:{}", PORTS.remoting));
         }
         let mut process = Process::new(&name, host, ports, arguments, volume);

@@ -74,8 +74,9 @@ spec:
     {{- . | trim | nindent 4 }}
     {{- end }}
 {{- end }}
-{{- /* Peers reach this node by its stable DNS name. Clients get IP addresses: the pod's, which is current even while DNS
-is stale, and the Service's, which any ready node serves. */}}
+{{- /* Peers reach this node by its stable DNS name. Remoting clients get IP addresses: the pod's, which is current even
+while DNS is stale, and the Service's, which any ready node serves. gRPC clients get the DNS name, because some never
+learn a new address, unless the Service is exposed to clients that cannot resolve it. */}}
 {{- define "flotilla.nodeEnvironment" }}
 - name: FLOTILLA_NODE
   valueFrom: { fieldRef: { fieldPath: metadata.name } }
@@ -87,6 +88,10 @@ is stale, and the Service's, which any ready node serves. */}}
   valueFrom: { fieldRef: { fieldPath: status.podIP } }
 - name: FLOTILLA_HOME_ADDRESS
   value: {{ include "flotilla.name" $ }}.{{ $.Release.Namespace }}.svc.{{ $.Values.clusterDomain }}:10911
+{{- if eq $.Values.service.type "ClusterIP" }}
+- name: FLOTILLA_GRPC_ADDRESS
+  value: $(FLOTILLA_NODE).{{ include "flotilla.domain" (list $ "node") }}:8081
+{{- end }}
 {{- else }}
 - name: POD_NAME
   valueFrom: { fieldRef: { fieldPath: metadata.name } }

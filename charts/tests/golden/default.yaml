@@ -377,7 +377,7 @@ metadata:
     helm.sh/chart: flotilla-0.3.0
   annotations:
     # Lets an upgrade detect whether it replaces pods.
-    checksum/pods: 5aecee20ec7b18cd0a4b83aace34bab42d600834303c91595972c0225ca8b780
+    checksum/pods: 0f63212cbe897c0597585766063bc40dbf50d7a157890ba4c443c430c474ced6
 spec:
   serviceName: mq-flotilla-node
   replicas: 3
@@ -457,6 +457,8 @@ spec:
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
             - name: FLOTILLA_HOME_ADDRESS
               value: mq-flotilla.messaging.svc.cluster.local:10911
+            - name: FLOTILLA_GRPC_ADDRESS
+              value: $(FLOTILLA_NODE).mq-flotilla-node.messaging.svc.cluster.local:8081
             - name: ZONE
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
             # Quoted, because a zone name can be numeric.

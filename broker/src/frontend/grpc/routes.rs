@@ -4,6 +4,8 @@
 //! stay the same while they are alive, so that the client keeps its connections, and there are several, so that it can
 //! fail over. Each queue is listed at one of them, and the first queue at all of them, because Node.js clients use only
 //! that queue.
+//!
+//! A node's address can change, as a pod's does at every restart, and not every client notices: see [`nodes`].
 
 use std::sync::Arc;
 
@@ -11,6 +13,7 @@ use flotilla_api::grpc::{
     Address, AddressScheme, Assignment, Broker as Named, Code, Endpoints, MessageQueue, MessageType, Permission,
     QueryAssignmentRequest, QueryAssignmentResponse, QueryRouteRequest, QueryRouteResponse,
 };
+use flotilla_api::remoting::language;
 use flotilla_api::route::chosen;
 use flotilla_controller::metadata::Topic;
 use flotilla_controller::topic::{PERM_READ, PERM_WRITE, TopicConfig, TopicKind};
@@ -22,6 +25,9 @@ use crate::cluster::context::topic_changes;
 
 /// Maximum nodes in a route. A client tries no more than three.
 const NODES_MAX: usize = 3;
+/// Limits of an access point that is repeated for each queue of a route.
+const ACCESS_POINT_ADDRESSES_MAX: usize = 8;
+const HOST_BYTES_MAX: usize = 255;
 /// Stands for all queues.
 const ALL_QUEUES: i32 = -1;
 
@@ -29,7 +35,7 @@ const ALL_QUEUES: i32 = -1;
 pub(super) async fn query(call: CallContext, request: QueryRouteRequest) -> Result<QueryRouteResponse, GrpcError> {
     let topic = existing_topic(&call, names::topic(request.topic)?).await?;
     presence::route_queried(&call, &topic.config.name).await;
-    let nodes = nodes(&call)?;
+    let nodes = nodes(&call, request.endpoints)?;
     let (permission, accepted) = (permission(topic.config.perm), accepted_types(&topic.config));
     let accepted: Vec<i32> = accepted.iter().copied().map(i32::from).collect();
     let queues = queue_placements(topic.config.queues, nodes.len()).map(|(queue, node)| MessageQueue {
@@ -60,7 +66,7 @@ pub(super) async fn assignment(
             format!("topic {} is not readable", topic.config.name),
         ));
     }
-    let nodes = nodes(&call)?;
+    let nodes = nodes(&call, request.endpoints)?;
     let config = call.server.broker.directory.subscription_group(&group);
     let ordered = config.is_some_and(|config| config.consume_message_orderly);
     let placements: Vec<(i32, usize)> = match ordered {
@@ -96,18 +102,28 @@ fn queue_placements(queues: u32, nodes: usize) -> impl Iterator<Item = (u32, usi
 }
 
 /// Returns the nodes to list for this client, or this node if no other is known.
-fn nodes(call: &CallContext) -> Result<Vec<Named>, GrpcError> {
+fn nodes(call: &CallContext, access_point: Option<Endpoints>) -> Result<Vec<Named>, GrpcError> {
     let broker = &call.server.broker;
+    // C++ producers and Rust clients keep their first route forever. Behind a load balancer, only the address that they
+    // connected to outlives the nodes.
+    let keeps_route = matches!(call.caller.language, language::CPP | language::RUST);
+    let is_balanced = !broker.settings.home_address.is_empty();
+    let access_point = access_point.filter(|given| keeps_route && is_balanced && is_listable(given));
     let mut addresses = broker.peers.grpc_addresses();
     if addresses.is_empty() {
         addresses.extend(broker.peers.own_grpc_address().map(|own| (broker.node.clone(), own)));
     }
     let chosen = chosen(&call.caller.client_id, addresses.keys().map(String::as_str), NODES_MAX);
     let named = chosen.into_iter().filter_map(|name| {
+        let address = &addresses[name];
         Some(Named {
-            name: name.to_owned(),
+            // A Node.js push consumer keeps polling the old address unless the name changes too.
+            name: match call.caller.is_nodejs {
+                true => format!("{name}@{address}"),
+                false => name.to_owned(),
+            },
             id: 0,
-            endpoints: Some(endpoints(&addresses[name])?),
+            endpoints: Some(access_point.clone().or_else(|| endpoints(address))?),
         })
     });
     let named: Vec<Named> = named.collect();
@@ -115,6 +131,12 @@ fn nodes(call: &CallContext) -> Result<Vec<Named>, GrpcError> {
         true => Err(GrpcError::new(Code::TooManyRequests, "no node is ready; retry later")),
         false => Ok(named),
     }
+}
+
+fn is_listable(access_point: &Endpoints) -> bool {
+    let is_valid = |address: &Address| (1..=HOST_BYTES_MAX).contains(&address.host.len());
+    let addresses = &access_point.addresses;
+    (1..=ACCESS_POINT_ADDRESSES_MAX).contains(&addresses.len()) && addresses.iter().all(is_valid)
 }
 
 fn endpoints(address: &str) -> Option<Endpoints> {
