@@ -48,6 +48,18 @@ pub(super) fn to_command(request: &RemotingCommand) -> Result<TelemetryCommand, 
     })
 }
 
+/// Returns the response to give on behalf of a client that has no telemetry stream, unless none is expected.
+pub(super) fn respond_without_stream(request: &RemotingCommand) -> Option<RemotingCommand> {
+    match to_command(request) {
+        Err(response) => response.map(|response| *response),
+        Ok(_) if request.is_one_way() => None,
+        Ok(_) => {
+            let response = new_response(request.opaque, response::SYSTEM_ERROR);
+            Some(response.with_remark("the client has no telemetry stream to this node"))
+        }
+    }
+}
+
 fn recover_transaction_command(request: &RemotingCommand) -> Option<RecoverOrphanedTransactionCommand> {
     let header = CheckTransactionHeader::decode(&request.fields).ok()?;
     let half = HalfMessage {

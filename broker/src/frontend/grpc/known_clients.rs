@@ -18,13 +18,15 @@ use tokio::time::{Instant, timeout};
 
 use crate::cluster::clients::connection_table::Connection;
 
+/// Default for clients that do not report their request timeout.
+pub(super) const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a call waits for its client's settings to arrive on a stream.
 const SETTINGS_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How long after its last call a client without a stream is remembered, and how many such clients are.
 const DEPARTED_TTL: Duration = Duration::from_secs(120);
 const DEPARTED_MAX: usize = 1_024;
 
-/// A client that has sent its settings.
+/// A client that has sent its settings, or a consumer that only sends heartbeats (`streamless.rs`).
 #[derive(Clone, Debug)]
 pub(super) struct GrpcClient {
     /// `None` if authentication is disabled.

@@ -18,6 +18,7 @@ use super::delivery::DECOMPRESSIONS_MAX;
 use super::known_clients::KnownClients;
 use super::namespaces::NamespaceWarnings;
 use super::renewal;
+use super::streamless::StreamlessClients;
 use super::unacked::UnackedMessages;
 use super::unsent::UnsentResponses;
 use super::{GrpcServer, proxy};
@@ -50,6 +51,7 @@ pub async fn serve_grpc(
     let server = Arc::new(GrpcServer {
         broker,
         known_clients: KnownClients::default(),
+        streamless: StreamlessClients::default(),
         unacked: UnackedMessages::default(),
         warned: NamespaceWarnings::default(),
         unsent: unsent.clone(),

@@ -13,7 +13,7 @@
 //! | `exchange`, `codec`, `body`, `receive_window`, `unsent` | request and response bytes |
 //! | `caller`, `error`, `names`, `filter`, `message` | conversion between the two protocols |
 //! | `telemetry`, `settings`, `backoff`, `known_clients`, `client_commands` | the telemetry stream of each client |
-//! | `presence` | heartbeats and membership |
+//! | `presence`, `streamless` | heartbeats and membership |
 //! | `delivery`, `unacked`, `renewal` | message delivery, and unacknowledged messages of push consumers |
 //! | `routes`, `send`, `transaction`, `recall`, `receive`, `acknowledge`, `offsets` | handlers |
 
@@ -47,6 +47,7 @@ mod send;
 mod service;
 mod settings;
 mod short_sends;
+mod streamless;
 mod telemetry;
 mod transaction;
 mod unacked;
@@ -60,6 +61,7 @@ use caller::GrpcCaller;
 use known_clients::KnownClients;
 pub use listener::serve_grpc;
 use namespaces::NamespaceWarnings;
+use streamless::StreamlessClients;
 use tokio::sync::{Semaphore, watch};
 use unacked::UnackedMessages;
 use unsent::{ActiveCall, UnsentResponses};
@@ -72,6 +74,7 @@ use crate::cluster::context::{Broker, Hosts, Origin};
 struct GrpcServer {
     broker: Arc<Broker>,
     known_clients: KnownClients,
+    streamless: StreamlessClients,
     unacked: UnackedMessages,
     warned: NamespaceWarnings,
     unsent: Arc<UnsentResponses>,

@@ -1,13 +1,14 @@
 //! Handles Heartbeat and NotifyClientTermination. gRPC and remoting clients share the same consumer group membership.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_api::grpc::{
-    Code, HeartbeatRequest, HeartbeatResponse, NotifyClientTerminationRequest, NotifyClientTerminationResponse,
-    QueryAssignmentRequest,
+    ClientType, Code, HeartbeatRequest, HeartbeatResponse, NotifyClientTerminationRequest,
+    NotifyClientTerminationResponse, QueryAssignmentRequest,
 };
-use flotilla_api::remoting::bodies::HeartbeatData;
+use flotilla_api::remoting::bodies::{ConsumeFromWhere, ConsumeType, ConsumerData, HeartbeatData, MessageModel};
 use flotilla_api::remoting::codes::request as codes;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::consumer::UnregisterClientHeader;
@@ -16,7 +17,7 @@ use tokio::time::timeout;
 use super::caller::GrpcCaller;
 use super::error::{GrpcError, ok};
 use super::known_clients::GrpcClient;
-use super::{CallContext, GrpcServer, names, namespaces, renewal};
+use super::{CallContext, GrpcServer, names, namespaces, renewal, streamless};
 use crate::cluster::access::permissions::grpc::GroupMembership;
 use crate::cluster::clients::connection_table::Connection;
 use crate::cluster::context::Origin;
@@ -98,18 +99,49 @@ async fn announce(
     GrpcError::check_response(&members::heartbeat(&server.broker, &request, &origin).await?)
 }
 
-/// Handles Heartbeat.
-pub(super) async fn heartbeat(call: CallContext, _request: HeartbeatRequest) -> Result<HeartbeatResponse, GrpcError> {
-    let CallContext { server, caller, .. } = &call;
-    // Its membership is kept by the node that has its stream.
-    if server.known_clients.get(&caller.client_id).is_none() && server.known_clients.is_remembered(&caller.client_id) {
-        return Ok(HeartbeatResponse { status: Some(ok()) });
+/// Describes a gRPC consumer as a remoting heartbeat does, without its subscriptions.
+pub(super) fn consumer(kind: ClientType, group_name: String) -> ConsumerData {
+    ConsumerData {
+        consume_from_where: ConsumeFromWhere::LastOffset,
+        consume_type: match kind {
+            ClientType::SimpleConsumer | ClientType::LiteSimpleConsumer => ConsumeType::Actively,
+            _ => ConsumeType::Passively,
+        },
+        group_name,
+        message_model: MessageModel::Clustering,
+        subscriptions: Vec::new(),
+        unit_mode: false,
     }
-    let client = server
-        .known_clients
-        .wait_for(&caller.client_id)
-        .await
-        .ok_or_else(unknown_client)?;
+}
+
+/// Handles Heartbeat.
+pub(super) async fn heartbeat(call: CallContext, request: HeartbeatRequest) -> Result<HeartbeatResponse, GrpcError> {
+    let CallContext { server, caller, .. } = &call;
+    let client_id = caller.client_id.as_str();
+    let mut client = server.known_clients.get(client_id);
+    let has_no_stream = client.is_none()
+        && (server.known_clients.is_remembered(client_id) || server.streamless.get(client_id).is_some());
+    if client.is_none() && !has_no_stream {
+        client = server.known_clients.wait_for(client_id).await;
+    }
+    let client = match (client, request.client_type()) {
+        (Some(client), _) => client,
+        (None, ClientType::Unspecified) if !has_no_stream => return Err(unknown_client()),
+        // A producer avoids a node after a failed send until a heartbeat succeeds there.
+        (None, ClientType::Unspecified | ClientType::Producer) => return Ok(HeartbeatResponse { status: Some(ok()) }),
+        (None, kind) => {
+            // A consumer of both namespaced and plain topics is in two consumer groups, and names only one.
+            let mut groups = permitted_groups(&call);
+            groups.insert(names::group(request.group)?);
+            let data = HeartbeatData {
+                client_id: client_id.to_owned(),
+                consumers: groups.into_iter().map(|group| consumer(kind, group)).collect(),
+                without_subscriptions: true,
+                ..HeartbeatData::default()
+            };
+            streamless::record_heartbeat(&call, data)?
+        }
+    };
     check_owner(&call, &client)?;
     announce(server, caller, &client.heartbeat, &client.stream).await?;
     Ok(HeartbeatResponse { status: Some(ok()) })
@@ -121,7 +153,8 @@ pub(super) async fn terminate(
     _request: NotifyClientTerminationRequest,
 ) -> Result<NotifyClientTerminationResponse, GrpcError> {
     let CallContext { server, caller, .. } = &call;
-    let Some(client) = server.known_clients.get(&caller.client_id) else {
+    let client = server.known_clients.get(&caller.client_id);
+    let Some(client) = client.or_else(|| server.streamless.get(&caller.client_id)) else {
         // Its membership ended with its last stream.
         release(&call).await;
         let status = server.known_clients.is_remembered(&caller.client_id).then(ok);
@@ -155,13 +188,17 @@ pub(super) async fn terminate(
     Ok(NotifyClientTerminationResponse { status: Some(ok()) })
 }
 
-/// Releases the client's unacknowledged messages. Any caller can claim the id of a client that has no stream here, so
-/// this is limited to the consumer groups that the caller has permission for.
+/// Releases the client's unacknowledged messages.
 async fn release(call: &CallContext) {
-    let client_id = &call.caller.client_id;
-    let mut groups = call.server.unacked.groups_of(client_id);
+    renewal::release(&call.server, &call.caller.client_id, &permitted_groups(call)).await;
+}
+
+/// Returns the consumer groups in which the client has unacknowledged messages. Any caller can claim the id of a client
+/// that has no stream here, so this is limited to those that the caller has permission for.
+fn permitted_groups(call: &CallContext) -> HashSet<String> {
+    let mut groups = call.server.unacked.groups_of(&call.caller.client_id);
     groups.retain(|group| call.authorize(&GroupMembership(group)).is_ok());
-    renewal::release(&call.server, client_id, &groups).await;
+    groups
 }
 
 /// Checks that the client id belongs to the calling user. Permissions cover only the resources in a request, not the id

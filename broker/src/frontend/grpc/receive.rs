@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::delivery::Delivery;
 use super::error::GrpcError;
+use super::known_clients::DEFAULT_REQUEST_TIMEOUT;
 use super::names::{self, millis};
 use super::renewal::{self, RENEWAL_MS};
 use super::settings::POLLING_MS_MAX;
@@ -35,7 +36,7 @@ pub(super) async fn receive(call: CallContext, request: ReceiveMessageRequest) -
     let client = call.server.known_clients.get(&call.caller.client_id);
     let request_timeout = client
         .as_ref()
-        .map_or(Duration::from_secs(3), |client| client.request_timeout);
+        .map_or(DEFAULT_REQUEST_TIMEOUT, |client| client.request_timeout);
     let requested = request.long_polling_timeout.and_then(millis);
     let requested = requested.map(|ms| Duration::from_millis(ms.unsigned_abs()));
     let wait = poll_duration(requested, call.caller.time_left(), request_timeout)?;

@@ -24,8 +24,8 @@ use crate::service::members::membership;
 /// The invisible time that each renewal grants.
 pub(super) const RENEWAL_MS: i64 = 60_000;
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// Grace period for a client without a stream here, which may reconnect or be on another node.
-const ABSENT_MAX: Duration = Duration::from_secs(10);
+/// Grace period for a client without a stream here. It may reconnect, or send its next heartbeat within 10 s.
+const ABSENT_MAX: Duration = Duration::from_secs(15);
 /// Redelivery delay for the messages of a departed client.
 const REDELIVERY_DELAY_MS: i64 = 1_000;
 const CONCURRENCY_MAX: usize = 64;

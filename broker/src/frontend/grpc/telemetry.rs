@@ -6,12 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_api::grpc::{
-    ClientType, ReconnectEndpointsCommand, Settings, TelemetryCommand, settings, telemetry_command,
-};
-use flotilla_api::remoting::bodies::{
-    ConsumeFromWhere, ConsumeType, ConsumerData, HeartbeatData, MessageModel, ProducerData, SubscriptionData,
-};
+use flotilla_api::grpc::{ReconnectEndpointsCommand, Settings, TelemetryCommand, settings, telemetry_command};
+use flotilla_api::remoting::bodies::{ConsumerData, HeartbeatData, ProducerData, SubscriptionData};
 use flotilla_api::remoting::frame::RemotingCommand;
 use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::stream::{self, Stream};
@@ -22,6 +18,7 @@ use tracing::debug;
 
 use super::caller::GrpcCaller;
 use super::error::{GrpcError, ok};
+use super::known_clients::DEFAULT_REQUEST_TIMEOUT;
 use super::namespaces::{self, ResolvedSettings};
 use super::{CallContext, GrpcServer, client_commands, filter, names, presence, settings as merged};
 use crate::base::process::tasks::stopped;
@@ -30,8 +27,6 @@ use crate::service::members::membership;
 
 /// Delay before the settings are sent again to a client that may have missed them.
 const RESEND_DELAY: Duration = Duration::from_secs(1);
-/// Default for clients that do not report their request timeout.
-const REQUEST_TIMEOUT_MS: i64 = 3_000;
 
 /// The state of one telemetry stream.
 struct TelemetryStream {
@@ -205,8 +200,7 @@ impl TelemetryStream {
         let request_timeout = resolved
             .request_timeout
             .and_then(names::millis)
-            .unwrap_or(REQUEST_TIMEOUT_MS);
-        let request_timeout = Duration::from_millis(request_timeout.unsigned_abs());
+            .map_or(DEFAULT_REQUEST_TIMEOUT, |ms| Duration::from_millis(ms.unsigned_abs()));
         if !self
             .server
             .known_clients
@@ -299,16 +293,10 @@ fn heartbeat(server: &GrpcServer, caller: &GrpcCaller, resolved: &Settings) -> R
                     ..SubscriptionData::default()
                 })
             });
+            let consumer = presence::consumer(resolved.client_type(), names::group(subscription.group.clone())?);
             data.consumers.push(ConsumerData {
-                consume_from_where: ConsumeFromWhere::LastOffset,
-                consume_type: match resolved.client_type() {
-                    ClientType::SimpleConsumer | ClientType::LiteSimpleConsumer => ConsumeType::Actively,
-                    _ => ConsumeType::Passively,
-                },
-                group_name: names::group(subscription.group.clone())?,
-                message_model: MessageModel::Clustering,
                 subscriptions: subscriptions.collect::<Result<_, GrpcError>>()?,
-                unit_mode: false,
+                ..consumer
             });
         }
         None => {

@@ -18,8 +18,8 @@ use super::{ANN, BOB, signer};
 
 /// Has one message.
 const HELD: &str = "guarded-held";
-/// After so long a node releases the messages of a client that has no stream.
-const ABSENT_SECONDS: u64 = 10;
+/// After so long a node releases the messages of a client that has no stream and sends no heartbeats.
+const ABSENT_SECONDS: u64 = 15;
 const GOODBYE: &str = "NotifyClientTermination";
 
 async fn caller(address: SocketAddr, client_id: &str, user: (&str, &str)) -> Result<Caller> {
