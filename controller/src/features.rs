@@ -65,6 +65,8 @@ pub enum Feature {
     StateRepair,
     /// The controller command for the name servers' key-value configuration, and the resulting metadata change.
     KvConfig,
+    /// Nodes tell each other why a gRPC client's settings were refused.
+    RefusedSettings,
 }
 
 impl Feature {
@@ -91,6 +93,7 @@ impl Feature {
             | Self::OrderedGrowth
             | Self::KvConfig
             | Self::GrpcNamespaces
+            | Self::RefusedSettings
             | Self::StateRepair => 3,
         }
     }
@@ -133,6 +136,7 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     (CALLS, "23", Feature::History),
     (CALLS, "24", Feature::SendsTogether),
     (CALLS, "26", Feature::StateRepair),
+    (CALLS, "27", Feature::RefusedSettings),
     (
         "fields that nodes add to a request",
         "keepsHandle",

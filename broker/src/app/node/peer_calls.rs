@@ -1,6 +1,7 @@
 //! Dispatches calls from other nodes, including forwarded client requests.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 
@@ -35,6 +36,13 @@ pub async fn serve(broker: &Arc<Broker>, call: Bytes) -> Bytes {
         } => encode_optional_flag(membership::announced_locally(broker, client_id, consumer_group)),
         PeerCall::MembersChanged { consumer_group } => {
             membership::notify_consumers(&broker.clients.connections, consumer_group);
+            Bytes::new()
+        }
+        PeerCall::SettingsRefused { client, code, reason } => {
+            broker
+                .clients
+                .refused_settings
+                .record(client, code, reason, Instant::now());
             Bytes::new()
         }
         PeerCall::HasEpoch(epoch) => {

@@ -14,6 +14,7 @@ pub mod pending_commits;
 pub mod pending_responses;
 pub mod pop_turns;
 pub mod pop_waits;
+pub mod refused_settings;
 pub mod response_budget;
 pub mod resubscriptions;
 pub mod round_robin;
@@ -46,6 +47,8 @@ pub struct Clients {
     pub filters: filters::CompiledFilters,
     /// Offset resets that this node has reported to consumers.
     pub notified_resets: notified_resets::NotifiedResets,
+    /// Why the settings of gRPC clients were refused.
+    pub refused_settings: refused_settings::RefusedSettings,
     /// Selects queues for messages that name none.
     pub round_robin: round_robin::RoundRobin,
     /// Enforces the send rate limits of topics.
@@ -72,6 +75,7 @@ impl Clients {
             pop_turns: pop_turns::PopTurns::default(),
             filters: filters::CompiledFilters::default(),
             notified_resets: notified_resets::NotifiedResets::default(),
+            refused_settings: refused_settings::RefusedSettings::default(),
             round_robin: round_robin::RoundRobin::default(),
             send_limiter: send_limits::SendLimiter::default(),
             request_budget: incoming::RequestBudget::new(memory::budgets().requests),

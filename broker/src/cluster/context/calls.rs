@@ -41,6 +41,8 @@ pub enum PeerCall<'a> {
     },
     /// Notifies the node that the members of a consumer group changed.
     MembersChanged { consumer_group: &'a str },
+    /// Notifies the node that a gRPC client's settings were refused. Requires `Feature::RefusedSettings`.
+    SettingsRefused { client: u64, code: i32, reason: &'a str },
     /// Waits until the node's metadata has reached this epoch.
     HasEpoch(u64),
     /// Waits until the leader of a Raft group has applied `version` of a topic, or a later one.
@@ -135,6 +137,7 @@ mod kind {
     pub const SENDS: u8 = 24;
     pub const PULLED_QUEUES: u8 = 25;
     pub const STATE_PAGE: u8 = 26;
+    pub const SETTINGS_REFUSED: u8 = 27;
 }
 
 /// The kinds that [`PeerCall::decode`] reads. A test compares them with `docs/formats.md`, so a new call cannot work
@@ -156,6 +159,7 @@ pub const KINDS: &[u8] = &[
     kind::SENDS,
     kind::PULLED_QUEUES,
     kind::STATE_PAGE,
+    kind::SETTINGS_REFUSED,
 ];
 
 /// [`HistoryScope`] as a byte.
@@ -216,6 +220,12 @@ impl<'a> PeerCall<'a> {
             Self::MembersChanged { consumer_group } => {
                 out.put_u8(kind::MEMBERS_CHANGED);
                 out.put_slice(consumer_group.as_bytes());
+            }
+            Self::SettingsRefused { client, code, reason } => {
+                out.put_u8(kind::SETTINGS_REFUSED);
+                out.put_u64(*client);
+                out.put_i32(*code);
+                out.put_slice(reason.as_bytes());
             }
             Self::HasEpoch(epoch) => {
                 out.put_u8(kind::HAS_EPOCH);
@@ -305,6 +315,11 @@ impl<'a> PeerCall<'a> {
             },
             kind::MEMBERS_CHANGED => Self::MembersChanged {
                 consumer_group: text(rest)?,
+            },
+            kind::SETTINGS_REFUSED => Self::SettingsRefused {
+                client: rest.try_get_u64().ok()?,
+                code: rest.try_get_i32().ok()?,
+                reason: text(rest)?,
             },
             kind::HAS_EPOCH => Self::HasEpoch(rest.try_get_u64().ok()?),
             kind::HAS_TOPIC => Self::HasTopic {

@@ -13,7 +13,7 @@ use crate::base::error::Failure;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct GrpcError {
     pub(super) code: Code,
-    text: String,
+    pub(super) text: String,
 }
 
 impl GrpcError {

@@ -12,7 +12,7 @@
 //! | `admission` | authentication and authorization |
 //! | `exchange`, `codec`, `body`, `receive_window`, `unsent` | request and response bytes |
 //! | `caller`, `error`, `names`, `filter`, `message` | conversion between the two protocols |
-//! | `telemetry`, `settings`, `backoff`, `known_clients`, `client_commands` | the telemetry stream of each client |
+//! | `telemetry`, `settings`, `backoff`, `refusals`, `known_clients`, `client_commands` | the telemetry stream of each client |
 //! | `presence`, `streamless` | heartbeats and membership |
 //! | `delivery`, `unacked`, `renewal` | message delivery, and unacknowledged messages of push consumers |
 //! | `routes`, `send`, `transaction`, `recall`, `receive`, `acknowledge`, `offsets` | handlers |
@@ -41,6 +41,7 @@ mod proxy;
 mod recall;
 mod receive;
 mod receive_window;
+mod refusals;
 mod renewal;
 mod routes;
 mod send;

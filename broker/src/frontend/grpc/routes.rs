@@ -19,7 +19,7 @@ use flotilla_controller::metadata::Topic;
 use flotilla_controller::topic::{PERM_READ, PERM_WRITE, TopicConfig, TopicKind};
 
 use super::error::{GrpcError, ok};
-use super::{CallContext, names, presence};
+use super::{CallContext, names, presence, refusals};
 use crate::base::error::Failure;
 use crate::cluster::context::topic_changes;
 
@@ -33,6 +33,7 @@ const ALL_QUEUES: i32 = -1;
 
 /// Handles QueryRoute.
 pub(super) async fn query(call: CallContext, request: QueryRouteRequest) -> Result<QueryRouteResponse, GrpcError> {
+    refusals::check(&call)?;
     let topic = existing_topic(&call, names::topic(request.topic)?).await?;
     presence::route_queried(&call, &topic.config.name).await;
     let nodes = nodes(&call, request.endpoints)?;

@@ -20,7 +20,7 @@ use super::caller::GrpcCaller;
 use super::error::{GrpcError, ok};
 use super::known_clients::DEFAULT_REQUEST_TIMEOUT;
 use super::namespaces::{self, ResolvedSettings};
-use super::{CallContext, GrpcServer, client_commands, filter, names, presence, settings as merged};
+use super::{CallContext, GrpcServer, client_commands, filter, names, presence, refusals, settings as merged};
 use crate::base::process::tasks::stopped;
 use crate::cluster::clients::connection_table::Connection;
 use crate::service::members::membership;
@@ -86,14 +86,17 @@ pub(super) fn telemetry(
     };
     Ok(stream::unfold(state, |mut state| async move {
         let next = state.next().await?;
-        state.is_finished = next.is_err();
+        let next = match next {
+            Ok(command) => Ok(command),
+            Err(error) => state.refuse(error).await,
+        };
         Some((next, state))
     }))
 }
 
 impl TelemetryStream {
     /// Returns the next command for the client, or `None` when the stream ends.
-    async fn next(&mut self) -> Option<Result<TelemetryCommand, Status>> {
+    async fn next(&mut self) -> Option<Result<TelemetryCommand, GrpcError>> {
         while !self.is_finished {
             let resend = self.resend.as_ref().map(|(at, _)| *at);
             tokio::select! {
@@ -113,7 +116,7 @@ impl TelemetryStream {
                 }
                 Ok(()) = self.access_changes.changed() => {
                     if let Some(fault) = self.settings.iter().find_map(|settings| self.call.authorize(settings).err()) {
-                        return Some(Err(self.to_status(fault)));
+                        return Some(Err(fault));
                     }
                 }
                 () = stopped(&mut self.closed) => return None,
@@ -128,7 +131,7 @@ impl TelemetryStream {
                     Ok(Some(command)) => match self.handle_command(command) {
                         Ok(Some(answer)) => return Some(Ok(answer)),
                         Ok(None) => {}
-                        Err(fault) => return Some(Err(self.to_status(fault))),
+                        Err(fault) => return Some(Err(fault)),
                     },
                     Ok(None) => return None,
                     Err(error) => {
@@ -153,9 +156,19 @@ impl TelemetryStream {
         command
     }
 
-    /// Returns the status that ends the stream because of a rejected request.
-    fn to_status(&self, error: GrpcError) -> Status {
-        Status::invalid_argument(error.status(&self.caller).message)
+    /// Ends the stream because of a rejected request, in the way that shows the reason to this client's application.
+    async fn refuse(&mut self, error: GrpcError) -> Result<TelemetryCommand, Status> {
+        self.is_finished = true;
+        refusals::record(&self.call, &error).await;
+        let status = error.status(&self.caller);
+        match self.caller.is_nodejs {
+            // Node.js only logs a stream error, and its startup then waits forever.
+            true => Ok(TelemetryCommand {
+                status: Some(status),
+                command: None,
+            }),
+            false => Err(Status::invalid_argument(status.message)),
+        }
     }
 
     fn handle_command(&mut self, command: TelemetryCommand) -> Result<Option<TelemetryCommand>, GrpcError> {
