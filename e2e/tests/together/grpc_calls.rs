@@ -5,6 +5,7 @@ mod consuming;
 mod frames;
 mod long_running;
 mod overload;
+mod quirks;
 mod telemetry;
 mod wire;
 

@@ -27,6 +27,7 @@ mod grpc_calls;
 mod grpc_clients;
 mod grpc_namespaces;
 mod grpc_quick_starts;
+mod grpc_quirks;
 mod half_messages;
 mod invalid_requests;
 mod kill_under_load;

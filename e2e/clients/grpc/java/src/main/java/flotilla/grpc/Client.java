@@ -102,7 +102,12 @@ public final class Client {
                 default -> throw new IllegalArgumentException(task.verb);
             }
         } catch (Throwable error) {
-            task.tell("error " + oneLine(error));
+            // A failed start says why only in its innermost cause.
+            Throwable cause = error;
+            while (cause.getCause() != null) {
+                cause = cause.getCause();
+            }
+            task.tell("error " + oneLine(error) + " caused by " + oneLine(cause));
         }
     }
 

@@ -1,0 +1,161 @@
+//! Tests what the C++ and C# clients depend on, by making their calls. Neither is installed for the tests.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use flotilla_api::grpc::{
+    Address, AddressScheme, ClientType, Code, Encoding, Endpoints, HeartbeatRequest, NotifyClientTerminationRequest,
+    QueryRouteRequest, QueryRouteResponse, ReceiveMessageRequest,
+};
+use flotilla_bench::caller::Caller;
+use flotilla_e2e::cluster::Cluster;
+use flotilla_e2e::{time_bound, wait};
+
+use super::telemetry::renewed;
+use super::wire::{Wire, framed};
+use super::{GROUP, TIMEOUT, TOPIC, address, expect, message, named, next, receive, run, seconds, some, take};
+
+/// "hello", compressed with zlib.
+const ZLIB_HELLO: [u8; 13] = [120, 156, 203, 72, 205, 201, 201, 7, 0, 6, 44, 2, 21];
+
+fn start(nodes: usize) -> Result<Cluster> {
+    let cluster = Cluster::steady(nodes)?;
+    cluster.http(0).create_topic(TOPIC, 1)?;
+    cluster.client(0)?.set_consumer_offset(GROUP, TOPIC, 0, 0)?;
+    Ok(cluster)
+}
+
+#[test]
+fn a_zlib_body_labelled_gzip_is_delivered_decompressed() -> Result<()> {
+    let cluster = start(1)?;
+    let labelled = |body: &[u8]| {
+        message(TOPIC, body.to_vec(), |system| {
+            system.body_encoding = Encoding::Gzip.into()
+        })
+    };
+    run(async {
+        let caller = Caller::connect(address(&cluster, 0), "cpp".to_owned()).await?;
+        expect(
+            &caller,
+            "SendMessage",
+            &labelled(&ZLIB_HELLO[..10]),
+            Code::MessageCorrupted,
+        )
+        .await?;
+        expect(&caller, "SendMessage", &labelled(&ZLIB_HELLO[..]), Code::Ok).await?;
+        let received = next(&caller, TOPIC).await?;
+        ensure!(received.body == "hello", "{received:?}");
+        Ok(())
+    })
+}
+
+fn endpoints(scheme: AddressScheme, host: &str, port: u16) -> Endpoints {
+    Endpoints {
+        scheme: scheme.into(),
+        addresses: vec![Address {
+            host: host.to_owned(),
+            port: port.into(),
+        }],
+    }
+}
+
+/// Returns the endpoints of the first queue in the route for a client in this language.
+async fn routed(cluster: &Cluster, language: &'static str, access_point: &Endpoints) -> Result<Endpoints> {
+    let wire = Wire::connect(address(cluster, 0), language).await?;
+    let request = framed(&QueryRouteRequest {
+        topic: named(TOPIC),
+        endpoints: Some(access_point.clone()),
+    });
+    let mut responses = wire.ask("QueryRoute", &[("x-mq-language", language)], request).await?;
+    let route = responses.next::<QueryRouteResponse>().await?.context("no response")?;
+    let broker = route.message_queues.first().and_then(|queue| queue.broker.clone());
+    broker
+        .and_then(|broker| broker.endpoints)
+        .with_context(|| format!("{route:?}"))
+}
+
+#[test]
+fn behind_a_load_balancer_clients_that_keep_their_first_route_get_the_address_they_used() -> Result<()> {
+    let mut cluster = start(1)?;
+    let own = endpoints(AddressScheme::IPv4, "127.0.0.1", address(&cluster, 0).port());
+    let used = endpoints(AddressScheme::DomainName, "mq.example.com", 8081);
+    let expect_route = |cluster: &Cluster, language: &'static str, given: &Endpoints, expected: &Endpoints| {
+        run(async {
+            let listed = routed(cluster, language, given).await?;
+            ensure!(listed == *expected, "{language}: {listed:?}");
+            Ok(())
+        })
+    };
+    expect_route(&cluster, "CPP", &used, &own)?;
+    cluster.terminate(0)?;
+    let home = ("FLOTILLA_HOME_ADDRESS", cluster.remoting(0).to_string());
+    cluster.nodes_mut()[0].set_environment([home]);
+    cluster.launch(0)?;
+    cluster.await_whole()?;
+    expect_route(&cluster, "CPP", &used, &used)?;
+    expect_route(&cluster, "RUST", &used, &used)?;
+    expect_route(&cluster, "JAVA", &used, &own)?;
+    expect_route(&cluster, "CPP", &Endpoints::default(), &own)
+}
+
+fn members(cluster: &Cluster) -> Result<usize> {
+    let group = cluster.http(0).get_ok(&format!("/v1/consumer-groups/{GROUP}"))?;
+    Ok(group["members"].as_array().context("no members")?.len())
+}
+
+async fn heartbeat(caller: &Caller, kind: ClientType) -> Result<()> {
+    let request = HeartbeatRequest {
+        group: named(GROUP).filter(|_| kind != ClientType::Producer),
+        client_type: kind.into(),
+    };
+    expect(caller, "Heartbeat", &request, Code::Ok).await
+}
+
+async fn lives_by_heartbeats(cluster: &Cluster) -> Result<()> {
+    // Without heartbeats, a node releases the message after 15 to 25 s.
+    const HELD: Duration = Duration::from_secs(30);
+    const STALL: Duration = Duration::from_secs(15);
+    let connect = |node: usize, client_id: &str| Caller::connect(address(cluster, node), client_id.to_owned());
+    let other = connect(0, "other").await?;
+    heartbeat(&other, ClientType::Producer).await?;
+    // The heartbeats reach another node than the one that delivered the message.
+    let (receiving, beating) = (connect(1, "csharp").await?, connect(2, "csharp").await?);
+    expect(&other, "SendMessage", &message(TOPIC, "slow", |_| ()), Code::Ok).await?;
+    some(&receiving, &renewed(TOPIC)).await?;
+    let poll = ReceiveMessageRequest {
+        long_polling_timeout: seconds(2),
+        ..receive(TOPIC)
+    };
+    let (begin, mut slowest) = (Instant::now(), Duration::ZERO);
+    while begin.elapsed() < HELD {
+        let round = Instant::now();
+        heartbeat(&beating, ClientType::PushConsumer).await?;
+        let redelivered = take(&other, &poll).await?;
+        slowest = slowest.max(round.elapsed());
+        if !redelivered.is_empty() {
+            ensure!(slowest >= STALL, "redelivered after {:?}", begin.elapsed());
+            time_bound!(slowest < STALL, "a heartbeat was {slowest:?} late");
+            return Ok(());
+        }
+    }
+    ensure!(members(cluster)? == 1, "the consumer is not a member");
+    // The heartbeats stop.
+    let redelivered = next(&other, TOPIC).await?;
+    ensure!(redelivered.body == "slow", "{redelivered:?}");
+    Ok(())
+}
+
+#[test]
+fn a_consumer_without_a_stream_is_alive_while_it_sends_heartbeats() -> Result<()> {
+    let cluster = start(3)?;
+    let await_empty = || wait::until("no members", TIMEOUT, || Ok((members(&cluster)? == 0).then_some(())));
+    run(lives_by_heartbeats(&cluster))?;
+    await_empty()?;
+    run(async {
+        let caller = Caller::connect(address(&cluster, 0), "leaving".to_owned()).await?;
+        heartbeat(&caller, ClientType::SimpleConsumer).await?;
+        let termination = NotifyClientTerminationRequest { group: named(GROUP) };
+        expect(&caller, "NotifyClientTermination", &termination, Code::Ok).await
+    })?;
+    await_empty()
+}
