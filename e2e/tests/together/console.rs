@@ -29,8 +29,21 @@ fn page(http: &Http, path: &str, status: u16) -> Answer {
     answer
 }
 
-/// Addresses that a page leads to, or is made of.
-fn links(page: &str) -> BTreeSet<String> {
+/// Resolves a URL on the page at `path`. It must be relative and stay below the root, or a proxy's prefix would be lost.
+fn resolve(path: &str, url: &str) -> String {
+    assert!(url.starts_with('.'), "{path}: {url} is not relative");
+    let path = path.split('?').next().expect("a path");
+    let mut directory = &path[..path.rfind('/').expect("a slash")];
+    let mut url = url.trim_start_matches("./");
+    while let Some(rest) = url.strip_prefix("../") {
+        directory = &directory[..directory.rfind('/').expect("a URL below the root")];
+        url = rest;
+    }
+    format!("{directory}/{url}")
+}
+
+/// Addresses that the page at `path` leads to, or is made of.
+fn links(path: &str, page: &str) -> BTreeSet<String> {
     let links = ["href=\"", "src=\"", "action=\""]
         .into_iter()
         .flat_map(|name| page.split(name).skip(1));
@@ -40,7 +53,8 @@ fn links(page: &str) -> BTreeSet<String> {
             .expect("the end of an address")
             .replace("&amp;", "&")
     });
-    links.filter(|link| !link.starts_with('#')).collect()
+    let links = links.filter(|link| !link.starts_with('#'));
+    links.map(|link| resolve(path, &link)).collect()
 }
 
 #[test]
@@ -79,12 +93,11 @@ fn every_link_leads_to_a_page_and_what_users_typed_is_text_on_all_of_them() {
     let mut known = BTreeSet::from(["/".to_owned()]);
     let mut open = Vec::from_iter(known.clone());
     while let Some(path) = open.pop() {
-        assert!(path.starts_with('/') && !path.starts_with("//"), "{path} leads away");
         if !(path == "/" || path.starts_with("/console/")) || path.contains('.') {
             assert_eq!(ask(&http, "GET", &path, "").status, 200, "{path}");
             continue;
         }
-        let new: Vec<String> = links(&page(&http, &path, 200).text)
+        let new: Vec<String> = links(&path, &page(&http, &path, 200).text)
             .difference(&known)
             .cloned()
             .collect();
@@ -183,7 +196,7 @@ fn what_is_missing_has_a_page_that_says_so_and_the_api_stays_as_it_is() {
     ] {
         let page = page(&http, path, 404).text;
         assert!(
-            page.contains("href=\"/console/topics\"") && page.contains("role=\"alert\""),
+            links(path, &page).contains("/console/topics") && page.contains("role=\"alert\""),
             "{path}: {page}"
         );
     }
@@ -231,7 +244,7 @@ impl Browser {
         let location = answer
             .headers()
             .get("location")
-            .map(|to| to.to_str().expect("an address").to_owned());
+            .map(|to| resolve(path, to.to_str().expect("an address")));
         let page = answer.body_mut().read_to_string().expect("a page");
         (answer.status().as_u16(), location.unwrap_or_default(), page)
     }
@@ -407,4 +420,35 @@ fn forms_of_other_sites_and_wrong_ones_change_nothing() {
         &[form_fields[0], form_fields[1], form_fields[2], ("queues", "5")],
     );
     assert_eq!((status, queues(&http, "orders").len()), (409, 1));
+}
+
+/// Sends what nginx forwards with `proxy_set_header Host $host` for a browser at `http://mq.example:8080`.
+#[test]
+fn forms_work_behind_a_proxy_that_drops_the_port() {
+    let cluster = steady_three();
+    let browser = Browser::at(cluster.nodes()[0].ports.http);
+    let url = |node: usize, path: &str| format!("http://{}{path}", at(cluster.nodes()[node].ports.http));
+    let path = "/console/create-topic";
+    let form = browser.agent.get(url(0, path)).header("host", "mq.example");
+    let mut form = form.header("cookie", &browser.cookie).call().expect("a form");
+    let cookie = form.headers()["set-cookie"].to_str().expect("a cookie");
+    assert!(!cookie.contains("Path"), "{cookie} does not apply under a prefix");
+    let form = form.body_mut().read_to_string().expect("a page");
+    let token = form.split("name=\"token\" value=\"").nth(1).expect("a token");
+    let token = token.split('"').next().expect("its end");
+    // A load balancer may pass the submission to another node.
+    let post = |origin: &str, path: &str, token: &str| {
+        let request = browser.agent.post(url(1, path)).header("host", "mq.example");
+        let request = request.header("origin", origin).header("cookie", &browser.cookie);
+        let fields = [("topic", "orders"), ("button", "confirm"), ("token", token)];
+        request.send_form(fields).expect("an answer").status().as_u16()
+    };
+    // A server on another port of the host receives the cookie, but cannot read the form.
+    let from_cookie = browser.cookie.split('=').nth(1).expect("a token");
+    assert_eq!(post("http://mq.example:9999", path, from_cookie), 403);
+    assert_eq!(post("http://mq.example:9999", "/v1/rebalance", token), 403);
+    assert_eq!(post("http://elsewhere:8080", path, token), 403);
+    assert_eq!(topics(&cluster.http(1)), [""; 0]);
+    assert_eq!(post("http://mq.example:8080", path, token), 303);
+    assert_eq!(topics(&cluster.http(1)), ["orders"]);
 }

@@ -157,7 +157,7 @@ impl Way {
     fn carry_out(self, browser: &Browser, node: &str, deed: &Deed<'_>) {
         let named = |text: &str| text.replace("WAY", self.name());
         browser.open(&format!("{node}{}", named(deed.from))).expect(deed.from);
-        self.push(browser, &format!("a[href^='{}']", deed.form));
+        self.push(browser, &format!("a[href*='{}']", deed.form));
         browser.await_text("Preview").expect(deed.form);
         for (name, value) in deed.fields {
             self.fill_in(browser, name, &named(value));

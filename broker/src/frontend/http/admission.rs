@@ -22,6 +22,7 @@ use schemars::SchemaGenerator;
 use super::BrokerCell;
 use super::input::{RequestInput, RequestSchema};
 use super::limits::ClientAddress;
+use super::origin::{PROXY_ADVICE, Sender, sender};
 use super::problem::Problem;
 use crate::cluster::access::permissions::{PermissionCheck, http as needs};
 use crate::cluster::access::{Access, AccessDenied, Action, AuthenticatedUser, BearerToken, Resource};
@@ -29,7 +30,6 @@ use crate::cluster::context::Broker;
 
 /// Makes a browser prompt for a password.
 const CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"Flotilla\", charset=\"UTF-8\"");
-const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// Renders a rejection as a console page.
 pub type ErrorPageRenderer = fn(Problem) -> Response;
@@ -44,9 +44,8 @@ pub async fn admit(
     let path = parts.extensions.get::<MatchedPath>().cloned();
     let path = path.as_ref().map_or("", MatchedPath::as_str);
     let is_read = matches!(parts.method, Method::GET | Method::HEAD | Method::OPTIONS);
-    if !is_read && is_cross_site(&parts.headers) {
-        let detail =
-            "Cross-site request rejected. If there is a proxy in between, it must forward the Host header unchanged.";
+    if !is_read && is_cross_site(path, &parts.headers) {
+        let detail = format!("Cross-site request rejected. {PROXY_ADVICE}");
         return rejection_response(
             path,
             &Problem::new(StatusCode::FORBIDDEN, detail).refused(),
@@ -262,17 +261,13 @@ fn header_text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
     headers.get(name).and_then(|value| value.to_str().ok())
 }
 
-/// Returns whether the `Origin` header, which only browsers send, matches the `Host` header.
-pub fn is_same_origin(headers: &HeaderMap) -> bool {
-    let from = header_text(headers, header::ORIGIN).and_then(|origin| origin.split_once("://"));
-    from.is_some_and(|(_, from)| header_text(headers, header::HOST).is_some_and(|host| host.eq_ignore_ascii_case(from)))
-}
-
-/// Returns whether a page of another site sent the request. Clients other than browsers send neither header.
-fn is_cross_site(headers: &HeaderMap) -> bool {
-    match headers.get(SEC_FETCH_SITE) {
-        Some(site) => site != "same-origin" && site != "none",
-        None => headers.contains_key(header::ORIGIN) && !is_same_origin(headers),
+/// Returns whether a page of another site may have sent the request.
+fn is_cross_site(path: &str, headers: &HeaderMap) -> bool {
+    match sender(headers) {
+        Sender::NoPage | Sender::SameOrigin => false,
+        // A console form proves its origin with a signed token; an API request has none.
+        Sender::SameHost => !path.starts_with("/console/"),
+        Sender::OtherOrigin => true,
     }
 }
 
@@ -302,38 +297,5 @@ mod tests {
             "PUT /v1/users/{user}",
         ];
         assert_eq!(found, only_super);
-    }
-
-    #[test]
-    fn only_pages_of_other_sites_are_foreign() {
-        let foreign = |site: &str, origin: &str| {
-            let told = [
-                (header::HOST, "n1:9880"),
-                (SEC_FETCH_SITE, site),
-                (header::ORIGIN, origin),
-            ];
-            let told = told.into_iter().filter(|(_, value)| !value.is_empty());
-            is_cross_site(&told.map(|(name, value)| (name, value.parse().unwrap())).collect())
-        };
-        for (site, origin) in [
-            ("", ""),
-            ("none", ""),
-            ("same-origin", "http://n1:9880"),
-            // Behind a proxy that has another name.
-            ("same-origin", "https://broker.example"),
-            ("", "http://N1:9880"),
-        ] {
-            assert!(!foreign(site, origin), "{site} {origin}");
-        }
-        for (site, origin) in [
-            ("cross-site", "http://evil"),
-            ("cross-site", ""),
-            ("same-site", "http://n1:8000"),
-            ("", "http://n1:8000"),
-            ("", "http://evil"),
-            ("", "null"),
-        ] {
-            assert!(foreign(site, origin), "{site} {origin}");
-        }
     }
 }

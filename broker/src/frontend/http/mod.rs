@@ -30,6 +30,7 @@ mod moves;
 mod nodes;
 mod offset_reset;
 mod openapi;
+mod origin;
 mod pop;
 mod problem;
 mod raft_groups;

@@ -54,6 +54,7 @@ pub fn router(broker_cell: BrokerCell) -> Router {
             admission::admit,
         ))
         .layer(middleware::from_fn_with_state(broker_cell.clone(), audit::record))
+        .layer(middleware::from_fn(console::make_urls_relative))
         .with_state(broker_cell)
 }
 

@@ -26,6 +26,7 @@ mod node;
 mod nodes;
 mod overview;
 mod placement;
+mod relative_urls;
 mod segment_bar;
 mod settings;
 mod text;
@@ -43,6 +44,7 @@ use axum::http::request::Parts;
 use axum::response::{Redirect, Response};
 use axum::routing::{MethodRouter, get};
 use layout::Page;
+pub use relative_urls::make_urls_relative;
 
 use super::BrokerCell;
 use super::input::RequestInput;

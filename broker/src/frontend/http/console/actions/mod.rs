@@ -192,7 +192,11 @@ async fn show<A: FormAction>(State(broker_cell): State<BrokerCell>, headers: Hea
     let page = filled.and_then(|Query(fields)| {
         let action: A = parse_fields(fields)?;
         let broker = broker_cell.get().ok_or_else(Problem::starting)?;
-        let body = form(&action, broker, &token);
+        let body = form(
+            &action,
+            broker,
+            &csrf::field_value(&headers, &token, broker.peers.cluster()),
+        );
         Ok(ReadResult::fresh(page::<A>(StatusCode::OK, body)))
     });
     respond(&broker_cell, &token, page)
@@ -261,8 +265,11 @@ async fn handle_submission<A: FormAction>(
     let Submission { headers, token, form } = submission;
     let Form(mut fields) =
         form.map_err(|rejection| Problem::new(rejection.status(), rejection.body_text()).refused())?;
-    csrf::check(headers, fields.remove(csrf::FIELD).as_deref())?;
     let broker = broker_cell.get().ok_or_else(Problem::starting)?;
+    let cluster_id = broker.peers.cluster();
+    csrf::check(headers, fields.remove(csrf::FIELD).as_deref(), cluster_id)?;
+    let token = csrf::field_value(headers, token, cluster_id);
+    let token = token.as_str();
     let button = fields.remove("button").unwrap_or_default();
     let seen = fields.remove(DIGEST_FIELD).unwrap_or_default();
     if button != "confirm" {
