@@ -2,4 +2,5 @@
 
 pub mod credentials;
 pub mod remoting;
+pub mod tls;
 pub mod trust;

@@ -5,6 +5,7 @@ mod access;
 mod admin_api;
 mod bad_frames;
 mod both_client_versions;
+mod certificates;
 mod client_calls;
 mod commands;
 mod console;

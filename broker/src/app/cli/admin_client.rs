@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use flotilla_api::http::{Outcome, Problem};
@@ -34,26 +34,27 @@ impl AdminClient {
     /// Creates a client for `address`, which is `host:port` or a URL. `trusted`, a PEM file of trusted certificates,
     /// makes `https://` the default scheme.
     pub fn new(address: &str, trusted: Option<&Path>) -> anyhow::Result<Self> {
-        let mut config = Agent::config_builder()
+        let config = Agent::config_builder()
             .http_status_as_error(false)
-            .timeout_global(Some(RESPONSE_TIMEOUT));
+            .timeout_global(Some(RESPONSE_TIMEOUT))
+            .build();
         let base = match trusted {
             _ if address.contains("://") => address.to_owned(),
             None => format!("http://{address}"),
             Some(_) => format!("https://{address}"),
         };
-        match trusted {
-            Some(trusted) => config = config.tls_config(tls::client::http_config(trusted)?),
-            None => ensure!(
-                !base.starts_with("https:"),
-                "{base}: HTTPS requires --trust with a file of trusted certificates"
-            ),
-        }
+        let agent = match trusted {
+            Some(trusted) => tls::client::http_agent(config, trusted)?,
+            None if base.starts_with("https:") => {
+                bail!("{base}: HTTPS requires --trust with a file of trusted certificates")
+            }
+            None => Agent::new_with_config(config),
+        };
         let user = Credentials::given()?;
         let user = user.map(|Credentials { user, password }| BASE64.encode(format!("{user}:{password}")));
         Ok(Self {
             authorization: user.map(|user| format!("Basic {user}")),
-            agent: config.build().into(),
+            agent,
             base: base.trim_end_matches('/').to_owned(),
         })
     }

@@ -1,5 +1,6 @@
 //! Tests connections between processes with TLS, without it, and with another cluster's certificate.
 
+use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,6 +10,8 @@ use flotilla_raft_store::identity::GroupIdentity;
 use flotilla_raft_store::transport::Purpose;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+use rcgen::{BasicConstraints, CertificateParams, IsCa, date_time_ymd};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
@@ -115,6 +118,8 @@ async fn a_certificate_of_another_cluster_is_refused_and_a_new_one_drops_nobody(
         peer_authority: admit(&ours, "n3").peer_authority,
         ..foreign.clone()
     };
+    let both = [&deceived, &foreign].map(|tls| fs::read(&tls.peer_authority).unwrap());
+    fs::write(&deceived.peer_authority, both.concat()).unwrap();
     let error = ask(&Arc::default(), &deceived, &address, request.clone()).await;
     let error = error.unwrap_err().to_string();
     assert!(error.contains("alert"), "{error}");
@@ -157,5 +162,62 @@ async fn a_clock_that_is_behind_the_own_certificate_keeps_nobody_out() {
     for (year, is_valid) in [(2200, true), (2300, false)] {
         let response = ask(&Arc::default(), &admit(year), &address, request.clone()).await;
         assert_eq!(response.is_ok(), is_valid, "{year}: {response:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_certificate_that_peers_would_reject_is_not_loaded() {
+    type Change = fn(&mut CertificateParams);
+    let directory = tempfile::tempdir().unwrap();
+    let (own, authority) = (directory.path().join("n2"), Authority::new());
+    let other = authority.admit(&directory.path().join("n1"), TlsMode::Enforcing);
+    let settings = authority.admit(&own, TlsMode::Enforcing);
+    let (address, tls, _stop) = listen(&settings).await;
+    let open = |settings: &Tls| PeerTls::open(settings, Arc::new(Metrics::new()));
+    let is_rejected = |cause: &str| {
+        for error in [tls.reload().unwrap_err(), open(&settings).unwrap_err()] {
+            let error = error.to_string();
+            assert!(error.contains(cause) && error.contains("peer.crt"), "{error}");
+        }
+        let permissive = Tls {
+            peers: TlsMode::Permissive,
+            ..settings.clone()
+        };
+        open(&permissive).unwrap();
+    };
+    let cases: [(Change, &str); 4] = [
+        (|made| made.extended_key_usages = vec![ServerAuth], "lacks clientAuth"),
+        (|made| made.extended_key_usages = vec![ClientAuth], "lacks serverAuth"),
+        (|made| made.not_after = date_time_ymd(2001, 1, 1), "expired at 2001"),
+        (|made| made.is_ca = IsCa::Ca(BasicConstraints::Unconstrained), "CA:TRUE"),
+    ];
+    for (change, cause) in cases {
+        authority.admit_with(&own, TlsMode::Enforcing, change);
+        is_rejected(cause);
+    }
+    Authority::new().admit(&own, TlsMode::Enforcing);
+    fs::copy(&other.peer_authority, &settings.peer_authority).unwrap();
+    is_rejected("no authority in");
+    ask(&Arc::default(), &other, &address, Bytes::new()).await.unwrap();
+
+    authority.admit_with(&own, TlsMode::Enforcing, |made| {
+        made.extended_key_usages = vec![ServerAuth, ClientAuth];
+    });
+    tls.reload().unwrap();
+}
+
+#[tokio::test]
+async fn a_renewal_from_the_future_waits_and_keeps_nobody_out() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut authority = Authority::new();
+    let admit = |authority: &Authority, name: &str| authority.admit(&directory.path().join(name), TlsMode::Enforcing);
+    let (address, tls, _stop) = listen(&admit(&authority, "n2")).await;
+    let not_renewed = admit(&authority, "n1");
+    authority.year = 2200;
+    admit(&authority, "n2");
+    let error = tls.reload().unwrap_err().to_string();
+    assert!(error.contains("not valid before 2200"), "{error}");
+    for peer in [not_renewed, admit(&authority, "n3")] {
+        ask(&Arc::default(), &peer, &address, Bytes::new()).await.unwrap();
     }
 }

@@ -30,10 +30,16 @@ impl Authority {
 
     /// Writes a new certificate for a process into this directory, with this authority as its trust root.
     pub fn admit(&self, directory: &Path, peers: TlsMode) -> Tls {
+        self.admit_with(directory, peers, |_| {})
+    }
+
+    /// Like [`Self::admit`], with changes to the certificate.
+    pub fn admit_with(&self, directory: &Path, peers: TlsMode, change: fn(&mut CertificateParams)) -> Tls {
         fs::create_dir_all(directory).unwrap();
         let key = KeyPair::generate().unwrap();
         let mut parameters = CertificateParams::new(["any".to_owned()]).unwrap();
         parameters.not_before = date_time_ymd(self.year, 1, 1);
+        change(&mut parameters);
         let certificate = parameters.signed_by(&key, &self.issuer).unwrap();
         let put = |name: &str, text: String| {
             let path = directory.join(name);

@@ -8,20 +8,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, net};
 
+use flotilla_client::tls::files::invalid_file;
+use flotilla_client::tls::provider;
+use flotilla_client::tls::x509::Certificate;
 use flotilla_raft_store::blocking;
 use parking_lot::RwLock;
-use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
+use rcgen::{CertificateParams, DistinguishedName, DnType};
 use tokio::sync::watch;
 use tokio_rustls::rustls::ServerConfig;
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
-use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
 use tracing::{info, warn};
-use yasna::tags::TAG_UTCTIME;
-use yasna::{ASN1Result, BERReader, Tag};
 
+use super::key_pair::KeyPair;
 use crate::base::config::Settings;
 use crate::base::process::clock::wall_ms;
 use crate::base::process::metrics::Metrics;
@@ -37,7 +36,7 @@ const SELF_SIGNED_FILE: &str = "certificate.pem";
 pub struct ServerCertificate {
     certificate: PathBuf,
     key: PathBuf,
-    current: RwLock<Arc<CertifiedKey>>,
+    current: RwLock<KeyPair>,
     metrics: Arc<Metrics>,
 }
 
@@ -53,15 +52,14 @@ impl ServerCertificate {
                 (own.clone(), own)
             }
         };
-        let (current, end) = read(&certificate, &key)?;
-        let opened = Self {
+        let current = KeyPair::read(&certificate, &key)?;
+        report(&certificate, &current.certificate, &metrics);
+        Ok(Self {
             certificate,
             key,
             current: RwLock::new(current),
             metrics,
-        };
-        opened.report_expiry(end);
-        Ok(opened)
+        })
     }
 
     /// Returns a server configuration that always presents the current certificate.
@@ -82,28 +80,42 @@ impl ServerCertificate {
         watch_files("clients", move || self.reload(), stop).await;
     }
 
+    /// Loads the files if they have changed. A certificate that clients accept is never replaced by one that they reject.
     fn reload(&self) -> io::Result<()> {
-        if read_chain(&self.certificate)? == self.current.read().cert {
+        let found = KeyPair::read(&self.certificate, &self.key)?;
+        if found.certified.cert == self.current.read().certified.cert {
             return Ok(());
         }
-        let (current, end) = read(&self.certificate, &self.key)?;
+        let is_working = fault(&self.current.read().certificate).is_none();
+        if is_working && let Some(reason) = fault(&found.certificate) {
+            return Err(invalid_file(&self.certificate, reason));
+        }
         info!(certificate = %self.certificate.display(), "reloaded client TLS certificate");
-        *self.current.write() = current;
-        self.report_expiry(end);
+        report(&self.certificate, &found.certificate, &self.metrics);
+        *self.current.write() = found;
         Ok(())
     }
+}
 
-    fn report_expiry(&self, end: i64) {
-        self.metrics.set_certificate_expiry("clients", end);
-        if end.saturating_mul(1_000) < wall_ms() {
-            warn!(certificate = %self.certificate.display(), "client TLS certificate has expired and most clients will reject it; renew it");
-        }
+/// Says why clients that verify this certificate would reject it now.
+fn fault(certificate: &Certificate) -> Option<String> {
+    match certificate.excludes_servers {
+        true => Some("the certificate's extended key usage lacks serverAuth; reissue it with that usage".to_owned()),
+        false => certificate.validity_fault(wall_ms() / 1_000),
+    }
+}
+
+/// Exports the expiry of a newly loaded certificate, and warns if it has a fault.
+fn report(path: &Path, certificate: &Certificate, metrics: &Metrics) {
+    metrics.set_certificate_expiry("clients", certificate.end);
+    if let Some(reason) = fault(certificate) {
+        warn!(certificate = %path.display(), reason, "clients that verify the TLS certificate will reject it");
     }
 }
 
 impl ResolvesServerCert for ServerCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.current.read().clone())
+        Some(self.current.read().certified.clone())
     }
 }
 
@@ -136,73 +148,6 @@ pub(super) async fn watch_files(
     }
 }
 
-#[expect(
-    deprecated,
-    reason = "the other provider takes minutes to compile, and no client needs it yet"
-)]
-pub(super) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
-}
-
-pub(super) fn invalid_file(path: &Path, what: impl std::fmt::Display) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("{}: {what}", path.display()))
-}
-
-/// Reads a certificate chain from a PEM file.
-pub(super) fn read_chain(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
-    let chain = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let chain = chain.map_err(|error| invalid_file(path, error))?;
-    if chain.is_empty() {
-        return Err(invalid_file(path, "no certificate in PEM format found"));
-    }
-    Ok(chain)
-}
-
-/// Returns a certificate's validity period, in seconds since the Unix epoch. It is the fifth field (RFC 5280, 4.1).
-pub(super) fn validity_period(certificate: &[u8]) -> ASN1Result<(i64, i64)> {
-    yasna::parse_der(certificate, |certificate| {
-        certificate.read_sequence(|parts| {
-            let span = parts.next().read_sequence(|fields| {
-                fields.read_optional(|version| version.read_tagged(Tag::context(0), |version| version.read_der()))?;
-                for _ in ["serial number", "algorithm", "issuer"] {
-                    fields.next().read_der()?;
-                }
-                let span = fields
-                    .next()
-                    .read_sequence(|times| Ok((read_time(times.next())?, read_time(times.next())?)))?;
-                while fields.read_optional(|rest| rest.read_der())?.is_some() {}
-                Ok(span)
-            })?;
-            while parts.read_optional(|rest| rest.read_der())?.is_some() {}
-            Ok(span)
-        })
-    })
-}
-
-fn read_time(time: BERReader<'_, '_>) -> ASN1Result<i64> {
-    match time.lookahead_tag()? {
-        TAG_UTCTIME => Ok(time.read_utctime()?.datetime().unix_timestamp()),
-        _ => Ok(time.read_generalized_time()?.datetime().unix_timestamp()),
-    }
-}
-
-/// Reads a certificate and its key. Also returns the expiry time.
-pub(super) fn read(certificate: &Path, key: &Path) -> io::Result<(Arc<CertifiedKey>, i64)> {
-    let chain = read_chain(certificate)?;
-    let (_, end) = validity_period(&chain[0]).map_err(|error| invalid_file(certificate, error))?;
-    let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| match error {
-        pem::Error::NoItemsFound => invalid_file(
-            key,
-            "no private key in PEM format found, or the key is protected by a password",
-        ),
-        other => invalid_file(key, other),
-    })?;
-    let certified = CertifiedKey::from_der(chain, secret, &provider());
-    let certified =
-        certified.map_err(|error| invalid_file(key, format!("not the key of {}: {error}", certificate.display())))?;
-    Ok((Arc::new(certified), end))
-}
-
 /// Returns the names under which clients may reach this node.
 fn names(settings: &Settings) -> Vec<String> {
     let mut names = vec!["localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()];
@@ -231,14 +176,14 @@ fn ensure_self_signed(path: &Path, node: &str, names: &[String]) -> io::Result<(
     let is_name = |name: &&String| name.parse::<net::IpAddr>().is_err();
     let host_names: Vec<&str> = names.iter().filter(is_name).map(String::as_str).collect();
     let first_line = format!("for {}\n", host_names.join(" "));
-    if fs::read_to_string(path).is_ok_and(|text| text.starts_with(&first_line)) && read(path, path).is_ok() {
+    if fs::read_to_string(path).is_ok_and(|text| text.starts_with(&first_line)) && KeyPair::read(path, path).is_ok() {
         return Ok(());
     }
     let mut params = CertificateParams::new(names).map_err(io::Error::other)?;
     // Clients may trust several nodes' certificates, and some look them up by the name of their subject.
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, node);
-    let key = KeyPair::generate().map_err(io::Error::other)?;
+    let key = rcgen::KeyPair::generate().map_err(io::Error::other)?;
     let certificate = params.self_signed(&key).map_err(io::Error::other)?;
     let text = first_line + &certificate.pem() + &key.serialize_pem();
     let temporary = path.with_extension("new");
@@ -322,20 +267,22 @@ mod tests {
             parameters + &pem("EC PRIVATE KEY", &sec1(&pkcs8)),
         ] {
             fs::write(&key, text).unwrap();
-            let (_, end) = read(&certificate, &key).unwrap();
+            let end = KeyPair::read(&certificate, &key).unwrap().certificate.end;
             assert_eq!(end, 67_090_118_400, "rcgen's end of the year 4095");
         }
         let pkcs1 = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/base/tls/rsa_for_tests.pem");
-        read(&pkcs1, &pkcs1).unwrap();
+        KeyPair::read(&pkcs1, &pkcs1).unwrap();
 
-        let error = read(&certificate, &pkcs1).unwrap_err().to_string();
+        let error = KeyPair::read(&certificate, &pkcs1).unwrap_err().to_string();
         assert!(error.contains("not the key of") && error.contains("tls.crt"), "{error}");
         fs::write(&key, pem("ENCRYPTED PRIVATE KEY", &pkcs8)).unwrap();
-        let error = read(&certificate, &key).unwrap_err().to_string();
+        let error = KeyPair::read(&certificate, &key).unwrap_err().to_string();
         assert!(error.contains("password"), "{error}");
-        let error = read(&key, &pkcs1).unwrap_err().to_string();
+        let error = KeyPair::read(&key, &pkcs1).unwrap_err().to_string();
         assert!(error.contains("no certificate"), "{error}");
-        let error = read(&directory.path().join("none.pem"), &key).unwrap_err().to_string();
+        let error = KeyPair::read(&directory.path().join("none.pem"), &key)
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("none.pem"), "{error}");
     }
 
@@ -350,7 +297,7 @@ mod tests {
         fs::write(&settings.tls.certificate, first.cert.pem()).unwrap();
         fs::write(&settings.tls.key, first.signing_key.serialize_pem()).unwrap();
         let certificate = ServerCertificate::open(&settings, Arc::new(Metrics::new())).unwrap();
-        let shown = || certificate.current.read().cert[0].clone();
+        let shown = || certificate.current.read().certified.cert[0].clone();
 
         fs::write(&settings.tls.certificate, second.cert.pem()).unwrap();
         certificate.reload().unwrap_err();
@@ -358,5 +305,39 @@ mod tests {
         fs::write(&settings.tls.key, second.signing_key.serialize_pem()).unwrap();
         certificate.reload().unwrap();
         assert_eq!(shown(), *second.cert.der());
+    }
+
+    #[test]
+    fn a_working_certificate_is_not_replaced_by_one_that_clients_reject() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut settings = settings(directory.path());
+        let file = directory.path().join("tls.pem");
+        (settings.tls.certificate, settings.tls.key) = (file.clone(), file.clone());
+        let write = |start: i32, end: i32, usage: rcgen::ExtendedKeyUsagePurpose| {
+            let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
+            params.not_before = rcgen::date_time_ymd(start, 1, 1);
+            params.not_after = rcgen::date_time_ymd(end, 1, 1);
+            params.extended_key_usages = vec![usage];
+            let key = rcgen::KeyPair::generate().unwrap();
+            let made = params.self_signed(&key).unwrap();
+            fs::write(&file, made.pem() + key.serialize_pem().as_str()).unwrap();
+            made.der().clone()
+        };
+        use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+        // A process starts with an expired certificate, because many clients verify nothing.
+        write(2000, 2001, ServerAuth);
+        let certificate = ServerCertificate::open(&settings, Arc::new(Metrics::new())).unwrap();
+        let working = write(2000, 3000, ServerAuth);
+        certificate.reload().unwrap();
+        for (start, end, usage, cause) in [
+            (2000, 2001, ServerAuth, "expired at 2001-01-01 00:00:00 UTC"),
+            (2900, 3000, ServerAuth, "not valid before 2900-01-01"),
+            (2000, 3000, ClientAuth, "lacks serverAuth"),
+        ] {
+            write(start, end, usage);
+            let error = certificate.reload().unwrap_err().to_string();
+            assert!(error.contains(cause), "{error}");
+            assert_eq!(certificate.current.read().certified.cert[0], working);
+        }
     }
 }

@@ -11,6 +11,7 @@ pub mod authority_for_test;
 mod certificate;
 pub mod client;
 mod halves;
+mod key_pair;
 pub mod peers;
 mod session;
 

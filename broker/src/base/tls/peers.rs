@@ -4,14 +4,21 @@
 //!
 //! In permissive mode a process dials with TLS and falls back to plaintext, so that a running cluster can enable TLS
 //! one process at a time.
+//!
+//! Connections are long-lived, so a bad certificate would go unnoticed until the next election. A process therefore
+//! verifies its own certificate whenever it loads it, as its peers will.
 
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
+use flotilla_client::tls::files::{invalid_file, read_certificates};
+use flotilla_client::tls::provider;
+use flotilla_client::tls::x509::Certificate;
 use parking_lot::{Mutex, RwLock};
 use socket2::SockRef;
 use tokio::net::TcpStream;
@@ -22,19 +29,24 @@ use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVe
 use tokio_rustls::rustls::client::verify_server_cert_signed_by_trust_anchor;
 use tokio_rustls::rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::rustls::time_provider::TimeProvider;
 use tokio_rustls::rustls::version::TLS13;
-use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig, SignatureScheme};
+use tokio_rustls::rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig, SignatureScheme,
+};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tokio_util::either::Either;
 use tracing::{info, warn};
 
-use super::certificate::{invalid_file, provider, read, read_chain, validity_period, watch_files};
+use super::certificate::watch_files;
 use super::halves::TlsHalf;
+use super::key_pair::KeyPair;
 use super::{HANDSHAKE, refuse};
 use crate::base::config::{Tls, TlsMode};
+use crate::base::process::clock::wall_ms;
 use crate::base::process::metrics::Metrics;
 use crate::base::process::tasks::TaskGroup;
 use crate::base::process::timeouts::relaxed_in_unit_tests;
@@ -81,8 +93,13 @@ struct CertificateFiles {
 
 /// The loaded contents of the files. Existing connections keep the version that they started with.
 struct PeerIdentity {
-    certificate: Vec<CertificateDer<'static>>,
+    own: KeyPair,
     authority: Vec<CertificateDer<'static>>,
+    /// With several authorities, as during a rotation, the latest expiry.
+    authority_end: i64,
+    clock: Arc<NotBefore>,
+    /// Why peers with the same authority would reject this process.
+    fault: Option<String>,
     acceptor: TlsAcceptor,
     connector: TlsConnector,
 }
@@ -93,29 +110,32 @@ impl std::fmt::Debug for PeerIdentity {
     }
 }
 
+impl PeerIdentity {
+    fn report_expiry(&self, metrics: &Metrics) {
+        metrics.set_certificate_expiry("peers", self.own.certificate.end);
+        metrics.set_certificate_expiry("authority", self.authority_end);
+    }
+}
+
 impl CertificateFiles {
-    fn read(&self, metrics: &Metrics) -> io::Result<PeerIdentity> {
-        let (presented, end) = read(&self.certificate, &self.key)?;
-        let authority = read_chain(&self.authority)?;
-        let mut ends = Vec::new();
+    fn read(&self) -> io::Result<PeerIdentity> {
+        let own = KeyPair::read(&self.certificate, &self.key)?;
+        let authority = read_certificates(&self.authority)?;
+        let mut authority_end: i64 = 0;
         let mut roots = RootCertStore::empty();
         for one in &authority {
-            ends.push(
-                validity_period(one)
-                    .map_err(|error| invalid_file(&self.authority, error))?
-                    .1,
-            );
+            let parsed = Certificate::parse(one).map_err(|error| invalid_file(&self.authority, error))?;
+            authority_end = authority_end.max(parsed.end);
             roots
                 .add(one.clone())
                 .map_err(|error| invalid_file(&self.authority, error))?;
         }
         let roots = Arc::new(roots);
-        let certificate = presented.cert.clone();
-        let (start, _) = validity_period(&certificate[0]).map_err(|error| invalid_file(&self.certificate, error))?;
-        let clock = Arc::new(NotBefore(start));
-        let presented = Arc::new(SingleCertAndKey::from(presented));
+        let clock = Arc::new(NotBefore(AtomicI64::new(own.certificate.start)));
+        let presented = Arc::new(SingleCertAndKey::from(own.certified.clone()));
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider());
         let verifier = verifier.build().map_err(|error| invalid_file(&self.authority, error))?;
+        let fault = self.fault(&own, &roots, verifier.as_ref(), clock.now());
         let server = ServerConfig::builder_with_details(provider(), clock.clone()).with_protocol_versions(&[&TLS13]);
         let mut server = server
             .map_err(io::Error::other)?
@@ -123,7 +143,7 @@ impl CertificateFiles {
             .with_cert_resolver(presented.clone());
         // Connections are long-lived, so disable resumption: a reconnecting peer presents its certificate again.
         server.send_tls13_tickets = 0;
-        let client = ClientConfig::builder_with_details(provider(), clock).with_protocol_versions(&[&TLS13]);
+        let client = ClientConfig::builder_with_details(provider(), clock.clone()).with_protocol_versions(&[&TLS13]);
         let mut client = client
             .map_err(io::Error::other)?
             .dangerous()
@@ -131,29 +151,99 @@ impl CertificateFiles {
             .with_client_cert_resolver(presented);
         client.resumption = Resumption::disabled();
         client.enable_sni = false;
-        let identity = PeerIdentity {
-            certificate,
+        Ok(PeerIdentity {
+            own,
             authority,
+            authority_end,
+            clock,
+            fault,
             acceptor: Arc::new(server).into(),
             connector: Arc::new(client).into(),
+        })
+    }
+
+    /// Verifies this process's certificate as a server's and as a client's, and says why either fails.
+    fn fault(
+        &self,
+        own: &KeyPair,
+        roots: &RootCertStore,
+        clients: &dyn ClientCertVerifier,
+        now: UnixTime,
+    ) -> Option<String> {
+        let (presented, intermediates) = own.certified.cert.split_first()?;
+        let as_server = verify_server(presented, intermediates, roots, now);
+        let as_client = clients.verify_client_cert(presented, intermediates, now);
+        let (usage, error) = match (as_server, as_client) {
+            (Err(error), _) => ("serverAuth", error),
+            (_, Err(error)) => ("clientAuth", error),
+            _ => return None,
         };
-        // With several authorities, as during a rotation, the latest expiry counts.
-        metrics.set_certificate_expiry("peers", end);
-        metrics.set_certificate_expiry("authority", ends.into_iter().max().unwrap_or_default());
-        Ok(identity)
+        if let Some(fault) = own
+            .certificate
+            .validity_fault(now.as_secs().try_into().unwrap_or(i64::MAX))
+        {
+            return Some(fault);
+        }
+        let authority = self.authority.display();
+        let cause = match error {
+            _ if own.certificate.is_version_1 => "peers do not accept an X.509 version 1 certificate".to_owned(),
+            _ if own.certificate.is_authority => "peers do not accept a certificate that says CA:TRUE".to_owned(),
+            Error::InvalidCertificate(CertificateError::InvalidPurposeContext { .. }) => {
+                format!("the extended key usage of the certificate or its issuer lacks {usage}")
+            }
+            Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
+                return Some(format!(
+                    "no authority in {authority} signed the certificate; add its CA to that file on every process, and \
+                     append any intermediate certificates to this file"
+                ));
+            }
+            Error::InvalidCertificate(
+                CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+                | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+            ) => {
+                return Some(
+                    "the certificate's signature is of an unsupported type, such as SHA-1 or P-521; reissue it from a CA \
+                     with an RSA, P-256, P-384 or Ed25519 key, using SHA-256"
+                        .to_owned(),
+                );
+            }
+            other => format!("the certificate's chain fails verification against {authority} ({other})"),
+        };
+        Some(format!(
+            "{cause}; reissue it with `openssl req -x509 -key {} -subj /CN=flotilla -days 365 -CA ca.crt -CAkey ca.key \
+             -addext basicConstraints=critical,CA:FALSE -addext extendedKeyUsage=serverAuth,clientAuth -out peer.crt`",
+            self.key.display()
+        ))
     }
 }
 
 /// A time source that never precedes the start of this process's certificate, given in seconds since the Unix epoch. A
 /// clock that is behind would otherwise reject every peer with a new certificate.
 #[derive(Debug)]
-struct NotBefore(i64);
+struct NotBefore(AtomicI64);
+
+impl NotBefore {
+    fn now(&self) -> UnixTime {
+        let start = Duration::from_secs(self.0.load(Ordering::Relaxed).try_into().unwrap_or_default());
+        UnixTime::now().max(UnixTime::since_unix_epoch(start))
+    }
+}
 
 impl TimeProvider for NotBefore {
     fn current_time(&self) -> Option<UnixTime> {
-        let start = Duration::from_secs(self.0.try_into().unwrap_or_default());
-        Some(UnixTime::now().max(UnixTime::since_unix_epoch(start)))
+        Some(self.now())
     }
+}
+
+fn verify_server(
+    presented: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+    roots: &RootCertStore,
+    now: UnixTime,
+) -> Result<(), Error> {
+    let presented = ParsedCertificate::try_from(presented)?;
+    let known = provider().signature_verification_algorithms;
+    verify_server_cert_signed_by_trust_anchor(&presented, roots, intermediates, now, known.all)
 }
 
 /// Accepts any certificate signed by the cluster's authority, regardless of its names.
@@ -169,9 +259,7 @@ impl ServerCertVerifier for ClusterCaVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let presented = ParsedCertificate::try_from(presented)?;
-        let known = provider().signature_verification_algorithms;
-        verify_server_cert_signed_by_trust_anchor(&presented, &self.0, intermediates, now, known.all)?;
+        verify_server(presented, intermediates, &self.0, now)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -228,8 +316,21 @@ impl PeerTls {
         };
         let current = match settings.peers {
             TlsMode::Disabled => None,
-            TlsMode::Permissive | TlsMode::Enforcing => Some(Arc::new(files.read(&metrics)?)),
+            TlsMode::Permissive | TlsMode::Enforcing => Some(Arc::new(files.read()?)),
         };
+        if let Some(identity) = &current {
+            identity.report_expiry(&metrics);
+            match &identity.fault {
+                Some(reason) if settings.peers == TlsMode::Enforcing => {
+                    return Err(invalid_file(&files.certificate, reason));
+                }
+                // The process can still work, because it falls back to plaintext.
+                Some(reason) => {
+                    warn!(certificate = %files.certificate.display(), %reason, "peers will reject the peer TLS certificate");
+                }
+                None => {}
+            }
+        }
         Ok(Arc::new(Self {
             mode: settings.peers,
             files,
@@ -253,14 +354,29 @@ impl PeerTls {
         }
     }
 
-    /// Reloads the files if they have changed.
+    /// Reloads the files if they have changed. Keeps the previous ones if peers would reject the new certificate.
     pub fn reload(&self) -> io::Result<()> {
-        let found = (read_chain(&self.files.certificate)?, read_chain(&self.files.authority)?);
-        let known = self.current.read().clone();
-        if known.is_some_and(|known| (&known.certificate, &known.authority) == (&found.0, &found.1)) {
+        let Some(known) = self.identity() else {
+            return Ok(());
+        };
+        let read = self.files.read()?;
+        if read.own.certified.cert == known.own.certified.cert && read.authority == known.authority {
             return Ok(());
         }
-        let read = self.files.read(&self.metrics)?;
+        if let Some(reason) = &read.fault {
+            return Err(invalid_file(&self.files.certificate, reason));
+        }
+        let (previous, next, now) = (&known.own.certificate, &read.own.certificate, wall_ms() / 1_000);
+        let is_working = known.fault.is_none() && previous.validity_fault(now).is_none();
+        if is_working && let Some(reason) = next.validity_fault(now) {
+            // A later poll loads it once it is valid. If this machine's clock is merely behind, peers already present
+            // certificates that are as new.
+            if next.start < previous.end {
+                known.clock.0.fetch_max(next.start, Ordering::Relaxed);
+            }
+            return Err(invalid_file(&self.files.certificate, reason));
+        }
+        read.report_expiry(&self.metrics);
         info!(certificate = %self.files.certificate.display(), "reloaded peer TLS certificate");
         *self.current.write() = Some(Arc::new(read));
         Ok(())

@@ -1,0 +1,218 @@
+//! Tests certificates as people make them with `openssl`, and the renewal of peer certificates on a running cluster.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use flotilla_e2e::admin::send;
+use flotilla_e2e::cluster::{Cluster, Shape};
+use flotilla_e2e::command::{fails, succeeds};
+use flotilla_e2e::wait;
+use serde_json::json;
+
+const NOTICED_WITHIN: Duration = Duration::from_secs(30);
+const P256: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
+
+/// Runs shell commands in a directory.
+fn shell(directory: &Path, script: &str) -> Result<()> {
+    let output = Command::new("sh")
+        .args(["-ec", script])
+        .current_dir(directory)
+        .output()?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{script}: {errors}");
+    Ok(())
+}
+
+/// Makes a CA and an X.509 version 1 certificate for `localhost`, as RocketMQ's TLS guide does. Returns their directory.
+fn follow_guide(cluster: &Cluster) -> Result<PathBuf> {
+    let directory = cluster.folder().join("certificates");
+    fs::create_dir(&directory)?;
+    shell(
+        &directory,
+        "openssl req -newkey rsa:2048 -nodes -subj /CN=ca -x509 -keyout ca.key -out ca.crt
+         openssl req -newkey rsa:2048 -nodes -subj /CN=localhost -keyout v1.key -out v1.csr
+         openssl x509 -req -in v1.csr -CA ca.crt -CAkey ca.key -CAcreateserial -out v1.crt",
+    )?;
+    Ok(directory)
+}
+
+fn log(data: &Path) -> Result<String> {
+    Ok(fs::read_to_string(data.with_extension("log"))?)
+}
+
+/// Restarts the first node with these files for clients. If it exits, the error is its last line.
+fn serve(cluster: &mut Cluster, directory: &Path, certificate: &str, key: &str) -> Result<()> {
+    let file = |name: &str| directory.join(name).display().to_string();
+    let node = &mut cluster.nodes_mut()[0];
+    if node.is_running() {
+        node.kill()?;
+    }
+    node.set_environment([
+        ("FLOTILLA_TLS_CERTIFICATE", file(certificate)),
+        ("FLOTILLA_TLS_KEY", file(key)),
+    ]);
+    node.launch()?;
+    let started = node.await_ready();
+    node.bury()?;
+    let log = log(node.data())?;
+    started.context(log.lines().last().unwrap_or_default().to_owned())
+}
+
+/// Returns an HTTP and a remoting command that trust `file`.
+fn commands(cluster: &Cluster, host: &str, file: &Path) -> [String; 2] {
+    let (ports, file) = (cluster.nodes()[0].ports, file.display());
+    [
+        format!("admin --http {host}:{} --trust {file} topics", ports.http),
+        format!(
+            "produce --server {host}:{} --trust {file} --topic t --body x",
+            ports.remoting
+        ),
+    ]
+}
+
+#[test]
+fn usual_certificates_are_served_and_trusted() -> Result<()> {
+    let mut cluster = Shape::of(1).start()?;
+    cluster.http(0).create_topic("t", 1)?;
+    let directory = follow_guide(&cluster)?;
+    shell(
+        &directory,
+        &format!(
+            r"openssl req -x509 {P256} -subj /CN=flotilla -keyout plain.key -out plain.crt
+              openssl req -x509 {P256} -subj /CN=x -addext subjectAltName=IP:127.0.0.1 -keyout named.key -out named.crt
+              openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=ca -keyout other.key -out other.crt
+              openssl x509 -in plain.crt -outform DER -out plain.cer
+              openssl pkey -in plain.key -outform DER -out plain.der
+              cat ca.crt v1.crt >reversed.crt
+              for file in v1.crt v1.key ca.crt; do printf '\357\273\277' | cat - $file >marked-$file; done"
+        ),
+    )?;
+    for (certificate, key, trusted, host, wrong_host) in [
+        ("v1.crt", "v1.key", "ca.crt", "localhost", Some("127.0.0.1")),
+        ("marked-v1.crt", "marked-v1.key", "marked-ca.crt", "localhost", None),
+        ("reversed.crt", "v1.key", "v1.crt", "127.0.0.1", None),
+        ("plain.crt", "plain.key", "plain.crt", "127.0.0.1", None),
+        ("plain.cer", "plain.der", "plain.cer", "localhost", None),
+        ("named.crt", "named.key", "named.crt", "127.0.0.1", Some("localhost")),
+    ] {
+        serve(&mut cluster, &directory, certificate, key)?;
+        for command in commands(&cluster, host, &directory.join(trusted)) {
+            succeeds(&command, "");
+        }
+        // This CA has the name of the right one, and another key.
+        for command in commands(&cluster, host, &directory.join("other.crt")) {
+            fails(&command, 1, &["not in the --trust file"]);
+        }
+        if let Some(host) = wrong_host {
+            for command in commands(&cluster, host, &directory.join(trusted)) {
+                fails(&command, 1, &["certificate", "name"]);
+            }
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn errors_name_the_cause_and_a_command_that_converts_the_file() -> Result<()> {
+    let mut cluster = Shape::of(1).start()?;
+    let directory = follow_guide(&cluster)?;
+    shell(
+        &directory,
+        &format!(
+            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-521 -nodes -subj /CN=x -keyout 521.key -out 521.crt
+             openssl req -x509 -newkey rsa:1024 -nodes -subj /CN=x -keyout short.key -out short.crt
+             openssl req -x509 {P256} -subj /CN=x -keyout ec.key -out ec.crt
+             openssl ec -in ec.key -no_public -out private-only.key
+             openssl ec -in ec.key -param_enc explicit -out explicit.key
+             openssl rsa -in v1.key -traditional -aes128 -passout pass:secret -out old.key
+             openssl pkcs8 -topk8 -in v1.key -passout pass:secret -out new.key
+             openssl pkcs12 -export -in v1.crt -inkey v1.key -passout pass:secret -out store.p12
+             openssl crl2pkcs7 -nocrl -certfile v1.crt -outform DER -out bundle.p7b"
+        ),
+    )?;
+    for (certificate, key, cause) in [
+        ("521.crt", "521.key", "P-521 keys are not supported"),
+        ("short.crt", "short.key", "must have 2048, 3072 or 4096 bits"),
+        ("v1.csr", "v1.key", "CERTIFICATE REQUEST"),
+        ("v1.crt", "ca.key", "not the key of"),
+    ] {
+        let error = serve(&mut cluster, &directory, certificate, key).err().context(cause)?;
+        ensure!(error.to_string().contains(cause), "{error}");
+    }
+    let password = "-passin pass:secret";
+    for (given, cause, input, converted) in [
+        (("v1.crt", "old.key"), "password", password, ("v1.crt", "plain.key")),
+        (("v1.crt", "new.key"), "password", password, ("v1.crt", "plain.key")),
+        (("store.p12", "store.p12"), "PKCS#12", password, ("tls.pem", "tls.pem")),
+        (("bundle.p7b", "v1.key"), "PKCS#7", "", ("tls.crt", "v1.key")),
+        (("ec.crt", "private-only.key"), "public key", "", ("ec.crt", "tls.key")),
+        (("ec.crt", "explicit.key"), "its curve", "", ("ec.crt", "tls.key")),
+    ] {
+        let error = serve(&mut cluster, &directory, given.0, given.1).err().context(cause)?;
+        let error = error.to_string();
+        ensure!(error.contains(cause), "{error}");
+        let command = error.split('`').nth(1).context("no command")?;
+        shell(&directory, &format!("{command} {input}"))?;
+        serve(&mut cluster, &directory, converted.0, converted.1)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_leader_is_elected_after_a_renewal_without_client_auth() -> Result<()> {
+    let mut cluster = Shape::of(3).controllers(1).start()?;
+    cluster.http(0).create_topic("t", 1)?;
+    let directory = follow_guide(&cluster)?;
+    let issue = |usage: &str| {
+        format!(
+            "openssl req -x509 -key v1.key -subj /CN=n -CA ca.crt -CAkey ca.key -out new.crt \
+             -addext basicConstraints=CA:FALSE -addext extendedKeyUsage={usage}; mv new.crt peer.crt"
+        )
+    };
+    shell(&directory, &issue("serverAuth,clientAuth"))?;
+    let file = |name: &str| directory.join(name).display().to_string();
+    let environment = [
+        ("FLOTILLA_TLS_PEERS", "enforcing".to_owned()),
+        ("FLOTILLA_TLS_PEER_CERTIFICATE", file("peer.crt")),
+        ("FLOTILLA_TLS_PEER_KEY", file("v1.key")),
+        ("FLOTILLA_TLS_PEER_AUTHORITY", file("ca.crt")),
+    ];
+    cluster.kill_everything()?;
+    cluster.controllers_mut()[0].set_environment(environment.clone());
+    for node in cluster.nodes_mut() {
+        node.set_environment(environment.clone());
+    }
+    cluster.launch_all()?;
+
+    shell(&directory, &issue("serverAuth"))?;
+    for node in cluster.nodes() {
+        wait::until("the node reads the new file", NOTICED_WITHIN, || {
+            let log = log(node.data())?;
+            Ok((log.contains("lacks clientAuth") || log.contains("reloaded peer")).then_some(()))
+        })?;
+    }
+    let leader = cluster.queue_leader("t", 0)?;
+    cluster.kill(leader)?;
+    let survivor = (leader + 1) % 3;
+    let http = cluster.http(survivor);
+    wait::until("a new leader accepts a send", NOTICED_WITHIN, || {
+        let (status, _) = http.post("/v1/topics/t/messages", &json!({ "body": "x" }))?;
+        Ok((status < 300).then_some(()))
+    })?;
+
+    // The killed node has no earlier certificate to keep. It starts once the command in its error has run.
+    let node = &mut cluster.nodes_mut()[leader];
+    node.launch()?;
+    ensure!(node.await_ready().is_err(), "it started without clientAuth");
+    node.bury()?;
+    let log = log(node.data())?;
+    let error = log.lines().last().unwrap_or_default();
+    ensure!(error.contains("lacks clientAuth"), "{error}");
+    shell(&directory, error.split('`').nth(1).context("no command")?)?;
+    cluster.launch_all()?;
+    send(&cluster.http(leader), "t", json!({ "body": "y" }));
+    Ok(())
+}
