@@ -5,7 +5,7 @@
 use anyhow::{Result, bail};
 use flotilla_e2e::browser::accessibility::Checker;
 use flotilla_e2e::grpc_clients::{Language, Program};
-use flotilla_e2e::java::{Java, VERSIONS};
+use flotilla_e2e::java::{Java, MQADMIN_VERSION, NEWEST_VERSION, VERSIONS};
 use flotilla_e2e::packages;
 use flotilla_e2e::signed_clients::SignedClients;
 
@@ -20,7 +20,9 @@ fn main() -> Result<()> {
     }
     Program::install(Language::Java)?;
     if !gate_only {
-        Java::mqadmin()?;
+        Java::build(NEWEST_VERSION)?;
+        Java::mqadmin(MQADMIN_VERSION)?;
+        Java::mqadmin(NEWEST_VERSION)?;
         Program::all()?;
         SignedClients::build_go()?;
         Checker::install()?;

@@ -20,7 +20,9 @@ use crate::wait;
 
 /// The client versions that must work.
 pub const VERSIONS: [&str; 2] = ["4.9.8", "5.3.3"];
-/// The version of `rocketmq-tools`.
+/// The newest version of the client and of `rocketmq-tools`. Each runs its own suite once, and no fault test.
+pub const NEWEST_VERSION: &str = "5.5.1";
+/// The version of `rocketmq-tools` that other tests use.
 pub const MQADMIN_VERSION: &str = "5.3.3";
 
 /// Clients and Maven live for seconds: the second compiler costs more than it brings.
@@ -63,8 +65,8 @@ impl Java {
     }
 
     /// Compiles the program that runs commands of mqadmin.
-    pub fn mqadmin() -> Result<Self> {
-        Self::compile("mqadmin", "flotilla.mqadmin", MQADMIN_VERSION)
+    pub fn mqadmin(version: &str) -> Result<Self> {
+        Self::compile("mqadmin", "flotilla.mqadmin", version)
     }
 
     /// Compiles the program on the gRPC client; see [`grpc_clients`](crate::grpc_clients).

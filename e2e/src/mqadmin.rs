@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 
 use crate::client_process::Dialogue;
-use crate::java::Java;
+use crate::java::{Java, MQADMIN_VERSION};
 use crate::timing;
 
 /// How long a command may take that ends by itself.
@@ -62,6 +62,11 @@ pub struct Mqadmin {
 impl Mqadmin {
     /// Starts the program and its clients, which write their logs below `home`.
     pub fn start(home: &Path, name_servers: &str, cluster: &str) -> Result<Self> {
+        Self::start_version(MQADMIN_VERSION, home, name_servers, cluster)
+    }
+
+    /// Like [`Self::start`], with this version of the tool.
+    pub fn start_version(version: &str, home: &Path, name_servers: &str, cluster: &str) -> Result<Self> {
         let properties = [
             ("namesrv", name_servers.to_owned()),
             ("cluster", cluster.to_owned()),
@@ -69,7 +74,7 @@ impl Mqadmin {
             // The tool writes its logs like any client.
             ("rocketmq.client.logRoot", home.display().to_string()),
         ];
-        let mut command = Java::mqadmin()?.command("Driver", home, &properties)?;
+        let mut command = Java::mqadmin(version)?.command("Driver", home, &properties)?;
         command.env("ROCKETMQ_HOME", home).current_dir(home);
         let program = Dialogue::spawn(&mut command, &home.join("stderr"))?;
         let scene = read_scene(&program).context("start the clients of mqadmin")?;

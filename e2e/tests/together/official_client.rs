@@ -1,6 +1,7 @@
 //! Unmodified Java clients of both versions, with both header encodings, behave as they do against RocketMQ: every case
 //! of `e2e/clients/java` passes on a standalone cluster and on three nodes. The short form runs the newer version with JSON on
-//! the standalone cluster, and both versions with the binary encoding on three nodes.
+//! the standalone cluster, and both versions with the binary encoding on three nodes. The newest client runs once, with
+//! JSON on three nodes.
 //!
 //! Each failing case prints one line; `e2e/clients/java/src/main/java/flotilla/e2e/Matrix.java` lists the cases.
 
@@ -9,7 +10,7 @@ use flotilla_api::remoting::bodies::ClusterInfo;
 use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::cluster::{CLUSTER_NAME, Cluster};
-use flotilla_e2e::java::{Encoding, Java, VERSIONS};
+use flotilla_e2e::java::{Encoding, Java, NEWEST_VERSION, VERSIONS};
 use flotilla_e2e::progress;
 use flotilla_e2e::settings::sized;
 
@@ -36,6 +37,7 @@ fn run_matrix(
             let mut properties = vec![
                 ("namesrv", cluster.name_servers()),
                 ("http", format!("127.0.0.1:{}", cluster.nodes()[0].ports.http)),
+                ("newest.client", (java.version == NEWEST_VERSION).to_string()),
                 ("auto.create", creates_topics.to_string()),
                 (
                     "template.topic",
@@ -95,4 +97,10 @@ fn three_processes_serve_every_official_java_client() {
     let cluster = Cluster::steady(3).expect("three nodes start");
     let encodings: &[Encoding] = sized(&[Encoding::Binary], &Encoding::ALL);
     run_matrix(&cluster, &VERSIONS, encodings, false, &[]).expect("every case passes");
+}
+
+#[test]
+fn three_processes_serve_the_newest_official_java_client() {
+    let cluster = Cluster::steady(3).expect("three nodes start");
+    run_matrix(&cluster, &[NEWEST_VERSION], &[Encoding::Json], false, &[]).expect("every case passes");
 }

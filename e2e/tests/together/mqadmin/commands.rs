@@ -24,6 +24,8 @@ pub struct Call {
     pub end: &'static [End],
     /// When it is interrupted, if it does not end by itself.
     pub seconds: Option<u64>,
+    /// Whether only the newest version of the tool has this command or option.
+    pub needs_newest: bool,
 }
 
 /// A command of the tool.
@@ -50,12 +52,20 @@ const fn call(words: &'static str, prints: &'static [&'static str], end: &'stati
         prints,
         end,
         seconds: None,
+        needs_newest: false,
     }
 }
 
 const fn within(seconds: u64, call: Call) -> Call {
     Call {
         seconds: Some(seconds),
+        ..call
+    }
+}
+
+const fn newest(call: Call) -> Call {
+    Call {
+        needs_newest: true,
         ..call
     }
 }
@@ -89,6 +99,9 @@ const fn none(name: &'static str, note: &'static str, calls: &'static [Call]) ->
 
 /// Of users.
 const NO_PASSWORDS: &str = "passwords are never returned";
+
+/// Of commands for lite topics, most of which do not print the reason that they get.
+const NO_LITE_TOPICS: &str = "there are no lite topics, and the tool prints only `error`";
 
 /// What the official exporter reads: without one of them it shows nothing of a broker.
 const RUNTIME_INFORMATION: &[&str] = &[
@@ -246,19 +259,26 @@ pub const COMMANDS: &[Command] = &[
         "",
         &[call("-g MadeGroup", &["retryMaxTimes", "5"], DONE)],
     ),
-    same(
+    differs(
         "queryMsgById",
-        "",
+        "tracks a message as consumed only if `<cluster>-all` was the same node when it was sent; `queryMsgByUniqueKey` always does",
         &[
             call(
                 "-t Orders -i {id}",
-                &["order-39", "{offset}", "trackType=CONSUMED,"],
+                &["order-39", "{id}", "{offset}", "trackType=CONSUMED,"],
                 DONE,
             ),
             call("-t Orders -i {id} -g Billing -d {consumer}", &["CR_SUCCESS"], DONE),
         ],
     ),
-    same("queryMsgByKey", "", &[call("-t Orders -k order-39", &["{key}"], DONE)]),
+    same(
+        "queryMsgByKey",
+        "",
+        &[
+            call("-t Orders -k order-39", &["{key}"], DONE),
+            newest(call("-t Orders -k paid -p T", &["{key}"], DONE)),
+        ],
+    ),
     same(
         "queryMsgByUniqueKey",
         "",
@@ -453,6 +473,37 @@ pub const COMMANDS: &[Command] = &[
         &[call("-c {cluster} -n {namesrv} -t Orders", &[], FAILED)],
     ),
     none("exportPopRecord", "", &[call("-c {cluster} -d true", &[], DONE)]),
+    none(
+        "switchTimerEngine",
+        "",
+        &[newest(call("-b {broker} -e R", &[], FAILED))],
+    ),
+    none("getBrokerLiteInfo", "", &[newest(call("-b {broker}", &[], FAILED))]),
+    none(
+        "getParentTopicInfo",
+        NO_LITE_TOPICS,
+        &[newest(call("-p Orders", &["error"], DONE))],
+    ),
+    none(
+        "getLiteTopicInfo",
+        NO_LITE_TOPICS,
+        &[newest(call("-p Orders -l a", &["error"], DONE))],
+    ),
+    none(
+        "getLiteClientInfo",
+        NO_LITE_TOPICS,
+        &[newest(call("-p Orders -g Billing -c {consumer}", &["error"], DONE))],
+    ),
+    none(
+        "getLiteGroupInfo",
+        NO_LITE_TOPICS,
+        &[newest(call("-p Orders -g Billing", &["error"], DONE))],
+    ),
+    none(
+        "triggerLiteDispatch",
+        NO_LITE_TOPICS,
+        &[newest(call("-p Orders -g Billing", &["error"], DONE))],
+    ),
     none("haStatus", "", &[call("-c {cluster}", &[], FAILED)]),
     none("getBrokerEpoch", "", &[call("-c {cluster}", &[], FAILED)]),
     none("getSyncStateSet", "", &[call("-a {broker} -b n1", &[], FAILED)]),

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use flotilla_e2e::java::MQADMIN_VERSION;
+use flotilla_e2e::java::{MQADMIN_VERSION, NEWEST_VERSION};
 
 use super::commands::{Command, Meaning};
 
@@ -46,8 +46,9 @@ fn page(commands: &[String], mut rows: Vec<Row>) -> String {
     rows.sort_by_key(|(name, _)| place(name));
     let mut page = format!(
         "# mqadmin\n\n\
-        This page lists every command of `mqadmin` {MQADMIN_VERSION}, as run against a cluster of three nodes with \
-        producers and consumers. *Same*: the command behaves as on RocketMQ. *Differs*: it works as the note \
+        This page lists every command of `mqadmin` {NEWEST_VERSION}, as run against a cluster of three nodes with \
+        producers and consumers. Version {MQADMIN_VERSION} is tested too. \
+        *Same*: the command behaves as on RocketMQ. *Differs*: it works as the note \
         describes. *Not applicable*: it is rejected with that reason and changes nothing.\n\n\
         All queues belong to the broker `<cluster>-all`, so use that name where a command takes a broker name. Nodes \
         also appear as brokers under their own names. Any node reports topics and consumer groups for the whole \

@@ -1,8 +1,8 @@
 //! Checks that every command of the official administration tool behaves as `docs/mqadmin.md` describes: supported
 //! commands work, inapplicable ones return the documented reason, and no command is missing.
 //!
-//! The page is generated from the declarations in `commands.rs` and the observed results. With `FLOTILLA_WRITE_DOCS=1`,
-//! it is rewritten instead of compared.
+//! The page is generated from the declarations in `commands.rs` and the results of the newest version. With
+//! `FLOTILLA_WRITE_DOCS=1`, it is rewritten instead of compared.
 
 mod commands;
 mod document;
@@ -18,6 +18,7 @@ use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::Client;
 use flotilla_e2e::cluster::{CLUSTER_NAME, Cluster};
+use flotilla_e2e::java::{MQADMIN_VERSION, NEWEST_VERSION};
 use flotilla_e2e::mqadmin::{End, Mqadmin, Run};
 use flotilla_e2e::progress;
 
@@ -146,20 +147,33 @@ fn reason(run: &Run) -> Option<String> {
     Some(reason.trim().to_owned())
 }
 
-fn run_all() -> Result<()> {
+/// The attribute `reserve.time` sets the retention time in hours, and -1 restores the default.
+fn check_retention(tool: &mut Mqadmin, cluster: &Cluster) -> Result<()> {
+    for (change, wanted) in [("+reserve.time=48", Some("2d")), ("+reserve.time=-1", None)] {
+        let words = ["updateTopic", "-c", CLUSTER_NAME, "-t", "Kept", "-a", change];
+        let run = tool.run(None, &words.map(str::to_owned))?;
+        ensure!(run.end == End::Done, "{change}: {}", run.printed);
+        let topic = cluster.http(0).get_ok("/v1/topics/Kept")?;
+        ensure!(topic["retention"]["time"].as_str() == wanted, "after {change}: {topic}");
+    }
+    Ok(())
+}
+
+fn run_all(version: &str) -> Result<()> {
+    let is_newest = version == NEWEST_VERSION;
     let cluster = Cluster::steady(3)?;
     let home: PathBuf = cluster.folder().join("mqadmin");
     fs::create_dir_all(&home)?;
     for (name, text) in FILES {
         fs::write(home.join(name), text)?;
     }
-    let mut tool = Mqadmin::start(&home, &cluster.name_servers(), CLUSTER_NAME)?;
+    let mut tool = Mqadmin::start_version(version, &home, &cluster.name_servers(), CLUSTER_NAME)?;
     check_figures(&cluster)?;
     check_names(&cluster)?;
     let mut rows = Vec::new();
     for command in COMMANDS {
         let mut reasons = Vec::new();
-        for call in command.calls {
+        for call in command.calls.iter().filter(|call| is_newest || !call.needs_newest) {
             let mut words = vec![command.name.to_owned()];
             let given = call.words.split(' ').filter(|word| !word.is_empty());
             words.extend(given.map(|word| filled_in(word, &tool, &cluster, &home)));
@@ -179,8 +193,11 @@ fn run_all() -> Result<()> {
             check(command, call, &run, |word| filled_in(word, &tool, &cluster, &home))?;
             reasons.extend(reason(&run));
         }
-        rows.push(document::row(command, &reasons)?);
+        if is_newest || command.calls.iter().any(|call| !call.needs_newest) {
+            rows.push(document::row(command, &reasons)?);
+        }
     }
+    check_retention(&mut tool, &cluster)?;
     let missing: Vec<&String> = tool
         .commands
         .iter()
@@ -190,10 +207,18 @@ fn run_all() -> Result<()> {
     for (number, node) in cluster.nodes().iter().enumerate() {
         ensure!(cluster.is_running(number), "{} ended", node.name);
     }
-    document::compare(&tool.commands, rows).context("docs/mqadmin.md")
+    if is_newest {
+        document::compare(&tool.commands, rows).context("docs/mqadmin.md")?;
+    }
+    Ok(())
 }
 
 #[test]
 fn every_command_of_mqadmin_does_what_the_table_says() {
-    run_all().expect("every command as documented");
+    run_all(MQADMIN_VERSION).expect("every command as documented");
+}
+
+#[test]
+fn every_command_of_the_newest_mqadmin_does_what_the_table_says() {
+    run_all(NEWEST_VERSION).expect("every command as documented");
 }

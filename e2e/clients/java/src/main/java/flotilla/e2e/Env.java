@@ -33,6 +33,8 @@ final class Env implements AutoCloseable {
     final String templateTopic = System.getProperty("template.topic", "TBW102");
     /** Whether the cluster makes topics on the first send. */
     final boolean autoCreates = Boolean.getBoolean("auto.create");
+    /** Whether the client has the calls that 5.5 added. */
+    final boolean isNewestClient = Boolean.getBoolean("newest.client");
 
     /** Several programs may start in the same millisecond. */
     private final String run = Long.toString(System.currentTimeMillis(), 36)

@@ -6,6 +6,7 @@ import org.apache.rocketmq.client.exception.MQClientException;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.SendResult;
 import org.apache.rocketmq.common.message.Message;
+import org.apache.rocketmq.common.message.MessageClientExt;
 import org.apache.rocketmq.common.message.MessageExt;
 
 /** Finding one message again: by offset id, by unique id, by key. */
@@ -33,6 +34,7 @@ final class LookupCases {
             SendResult result = producer.send(keyed(topic, i));
             MessageExt found = producer.viewMessage(topic, result.getOffsetMsgId());
             Expect.equal("find " + i, Inbox.body(found), "body by offset id");
+            Expect.equal(result.getOffsetMsgId(), ((MessageClientExt) found).getOffsetMsgId(), "offset id of what was found");
             Expect.equal(result.getQueueOffset(), found.getQueueOffset(), "queue offset by offset id");
             Expect.equal(result.getMessageQueue().getQueueId(), found.getQueueId(), "queue by offset id");
         }

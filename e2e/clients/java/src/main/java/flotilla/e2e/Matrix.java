@@ -13,7 +13,7 @@ import java.util.regex.Pattern;
  * {@code FAIL name: why}. Exits with the number of failures, at most 100.
  *
  * <p>Properties: {@code namesrv}, {@code http}, {@code auto.create}, {@code
- * template.topic}, {@code cases} (a regular expression), {@code threads}.
+ * template.topic}, {@code newest.client}, {@code cases} (a regular expression), {@code threads}.
  */
 public final class Matrix {
     interface Body {
@@ -50,12 +50,14 @@ public final class Matrix {
             PullCases.register(matrix);
             LookupCases.register(matrix);
             DelayCases.register(matrix);
-            TransactionCases.register(matrix);
+            TransactionCases.register(matrix, env);
             TraceCases.register(matrix);
             FilterCases.register(matrix);
             RetryCases.register(matrix);
             RequestReplyCases.register(matrix);
             ToolCases.register(matrix);
+            NewestToolCases.register(matrix, env);
+            PriorityCases.register(matrix, env);
             NameCases.register(matrix);
             NamespaceCases.register(matrix);
             TopicSettingCases.register(matrix, env);

@@ -29,6 +29,8 @@ final class RetryCases {
     /** The longest topic that a client takes, and the longest group whose retry topic has a name. */
     private static final int TOPIC_LENGTH_MAX = 127;
     private static final int GROUP_LENGTH_MAX = 255 - "%RETRY%".length();
+    /** The longest group that client 5.5 takes. */
+    private static final int NEWEST_GROUP_LENGTH_MAX = 120;
 
     private RetryCases() {
     }
@@ -239,7 +241,7 @@ final class RetryCases {
     /** What is taken can be consumed again and buried, whatever the server adds to it on the way. */
     private static void longest(World world) throws Exception {
         String topic = longName(world.env.unique("longest"), TOPIC_LENGTH_MAX);
-        String group = longName(world.group(), GROUP_LENGTH_MAX);
+        String group = longName(world.group(), world.env.isNewestClient ? NEWEST_GROUP_LENGTH_MAX : GROUP_LENGTH_MAX);
         world.env.createTopic(topic, 1);
         DefaultMQProducer producer = world.producer();
         int length = 32_767;

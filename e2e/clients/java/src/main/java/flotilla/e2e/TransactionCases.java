@@ -19,11 +19,14 @@ final class TransactionCases {
     private TransactionCases() {
     }
 
-    static void register(Matrix matrix) {
+    static void register(Matrix matrix, Env env) {
         matrix.add("a_commit_delivers_once_and_a_roll_back_never", TransactionCases::decided);
         matrix.add("an_undecided_transaction_is_asked_about", TransactionCases::asked);
         matrix.add("another_producer_of_the_group_answers", TransactionCases::answeredByAnother);
-        matrix.add("a_committed_message_keeps_its_delay", TransactionCases::delayed);
+        // Client 5.5 refuses to send a delayed half message.
+        if (!env.isNewestClient) {
+            matrix.add("a_committed_message_keeps_its_delay", TransactionCases::delayed);
+        }
     }
 
     /** Decides by the tag: commit, rollback, or anything else for later. */
