@@ -460,7 +460,8 @@ pub const COMMANDS: &[Command] = &[
     none(
         "rocksDBConfigToJson",
         "it reads files of RocketMQ on the machine it runs on, and does not contact a cluster",
-        &[call("-t topics -p {home}", &[], FAILED)],
+        // Without the files, 5.3.3 throws, and 5.5.1 prints an error and returns.
+        &[call("-t topics -p {home}", &[], &[End::Failed, End::Done])],
     ),
     none(
         "dumpCompactionLog",

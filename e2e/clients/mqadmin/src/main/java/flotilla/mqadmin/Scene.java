@@ -2,8 +2,6 @@ package flotilla.mqadmin;
 
 import java.nio.charset.StandardCharsets;
 import java.util.Collections;
-import java.util.Set;
-import java.util.concurrent.ConcurrentHashMap;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
@@ -29,7 +27,6 @@ final class Scene implements AutoCloseable {
     private final DefaultMQProducer producer = new DefaultMQProducer(PRODUCERS, true, null);
     private final DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(CONSUMERS);
     private final DefaultMQPushConsumer broadcasting = new DefaultMQPushConsumer("Watching");
-    private final Set<String> consumed = Collections.newSetFromMap(new ConcurrentHashMap<>());
     private final String described;
 
     Scene(String namesrv, String cluster) throws Exception {
@@ -46,10 +43,8 @@ final class Scene implements AutoCloseable {
         consumer.setMqClientApiTimeout(TIMEOUT_MS);
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.subscribe(TOPIC, "*");
-        consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
-            messages.forEach(message -> consumed.add(message.getMsgId()));
-            return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
-        });
+        consumer.registerMessageListener(
+            (MessageListenerConcurrently) (messages, context) -> ConsumeConcurrentlyStatus.CONSUME_SUCCESS);
         consumer.start();
         broadcasting.setNamesrvAddr(namesrv);
         broadcasting.setInstanceName("scene-broadcasting");
@@ -70,17 +65,23 @@ final class Scene implements AutoCloseable {
             last = producer.send(new Message(TOPIC, "paid", "order-" + number, body));
         }
         long deadline = System.currentTimeMillis() + Math.max(60_000, TIMEOUT_MS);
-        while (consumed.size() < MESSAGES && System.currentTimeMillis() < deadline) {
+        while (consumed() < MESSAGES && System.currentTimeMillis() < deadline) {
             Thread.sleep(50);
         }
-        if (consumed.size() < MESSAGES) {
-            throw new IllegalStateException("consumed " + consumed.size() + " of " + MESSAGES);
+        if (consumed() < MESSAGES) {
+            throw new IllegalStateException("consumed " + consumed() + " of " + MESSAGES);
         }
         // The offsets of what was consumed are stored every five seconds.
         consumer.getDefaultMQPushConsumerImpl().persistConsumerOffset();
         described = String.join("\t", last.getMsgId(), last.getOffsetMsgId(),
             Integer.toString(last.getMessageQueue().getQueueId()), Long.toString(last.getQueueOffset()),
             consumer.getDefaultMQPushConsumerImpl().getmQClientFactory().getClientId());
+    }
+
+    /** Counts by the consumer's offsets, which advance only after its listener has returned. */
+    private long consumed() {
+        var offsets = consumer.getDefaultMQPushConsumerImpl().getOffsetStore().cloneOffsetTable(TOPIC);
+        return offsets.values().stream().mapToLong(Long::longValue).sum();
     }
 
     /** Unique key, offset message id, queue and queue offset of the last message; the consumer's client id. */
