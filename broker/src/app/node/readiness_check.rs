@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use crate::base::process::dns;
-use crate::base::process::readiness::{GroupObservation, Readiness};
+use crate::base::process::readiness::{ALL_GROUPS, GroupObservation, Readiness};
 use crate::base::process::tasks::stopped;
 use crate::cluster::context::Broker;
 
@@ -54,7 +54,7 @@ fn all_group_health(broker: &Broker) -> Vec<GroupObservation> {
     }
     let nodes = broker.peers.nodes();
     vec![GroupObservation {
-        group: "none of the Raft groups".to_owned(),
+        group: ALL_GROUPS.to_owned(),
         has_leader: groups
             .keys()
             .any(|number| broker.leaderships.of(*number).leader.is_some()),

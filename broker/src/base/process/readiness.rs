@@ -21,6 +21,9 @@ const ELECTION_MAX: Duration = Duration::from_secs(5);
 /// How long a Raft group must be leaderless before an exception applies.
 const EXCEPTION_AFTER: Duration = Duration::from_secs(10);
 
+/// The name under which a node without replicas observes all Raft groups together. It needs a leader of any of them.
+pub const ALL_GROUPS: &str = "all Raft groups";
+
 /// The observed state of a Raft group that this process has a replica of.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupObservation {
@@ -99,6 +102,9 @@ impl Readiness {
                 return None;
             }
             return Some(match observation.quorum_responds {
+                _ if group == ALL_GROUPS => {
+                    "this node has no replicas and knows no leader of any Raft group".to_owned()
+                }
                 true => format!("{group} has no leader"),
                 false => format!("{group} has no leader, and no quorum of its members is reachable"),
             });
@@ -155,6 +161,15 @@ mod tests {
         seconds
             .map(|second| readiness.check(observations, at(second)).is_none())
             .collect()
+    }
+
+    #[test]
+    fn a_node_without_replicas_reports_that_it_knows_no_leader() {
+        let now = Instant::now();
+        let reason = Readiness::new(now).check(&[cut_off(ALL_GROUPS)], now);
+        let expected = "this node has no replicas and knows no leader of any Raft group";
+        assert_eq!(reason.as_deref(), Some(expected));
+        assert_eq!(Readiness::new(now).check(&[whole(ALL_GROUPS)], now), None);
     }
 
     #[test]
