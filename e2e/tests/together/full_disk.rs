@@ -1,12 +1,12 @@
 //! When a disk fills up, sends are rejected with a clear code before anything fails. All acknowledged messages stay
 //! readable, even after a restart, and sends resume once space is free. Space is reclaimed when one topic's messages
-//! expire, even if another topic still retains its own.
+//! expire, even if another topic still retains its own, and also on a disk that is smaller than `log.file_bytes`.
 //!
-//! The test uses a small in-memory disk, which requires root; it is skipped otherwise.
+//! The tests use small in-memory disks, which require root; they are skipped otherwise.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -44,6 +44,9 @@ const KEPT_MESSAGES: u32 = 3 * SENDERS;
 /// A log file.
 const FREED_BYTES_MIN: u64 = 32 << 20;
 const FREED_WITHIN: Duration = Duration::from_secs(60);
+/// Nodes reject sends with less free space than this, and delete messages with less than twice as much.
+const RESERVE_BYTES: u64 = 64 << 20;
+const DELETE_POLICY: &str = "on_disk_pressure = \"delete\"\n";
 
 /// A disk, or the reason why this cannot be tested here.
 fn disk() -> Option<SmallDisk> {
@@ -184,6 +187,10 @@ fn room_comes_back(cluster: &Cluster, disk: &SmallDisk) -> Result<()> {
         Ok((disk.free_bytes()? >= before + FREED_BYTES_MIN).then_some(()))
     })?;
     progress::line(format!("room came back after {:?}", begin.elapsed()));
+    kept_is_archived(cluster)
+}
+
+fn kept_is_archived(cluster: &Cluster) -> Result<()> {
     let server = format!("127.0.0.1:{}", cluster.nodes()[0].ports.remoting);
     let consumed = command::succeeds(
         &format!(
@@ -235,4 +242,177 @@ fn a_full_disk_refuses_sends_and_nothing_else() {
     all_is_there(&cluster, 0, &sent).expect("all there at the end");
     room_comes_back(&cluster, &disk).expect("room comes back");
     println!("figure: D7 sends refused by a full disk: {refused}");
+}
+
+/// Starts a cluster with the default `log.file_bytes`, which exceeds the disk, and these lines in `[policy]`. The first
+/// nodes have their data on `disks`.
+fn start_with_large_files(nodes: usize, disks: &[SmallDisk], policy: &str) -> Result<Cluster> {
+    let mut cluster = Cluster::steady(nodes)?;
+    cluster.http(0).create_topic(TOPIC, SENDERS)?;
+    cluster.kill_all()?;
+    for node in 0..nodes {
+        let config = cluster.folder().join(format!("{}.toml", cluster.nodes()[node].name));
+        let settings = fs::read_to_string(&config)?;
+        let lines = settings.lines().filter(|line| !line.starts_with("file_bytes"));
+        fs::write(&config, format!("{}\n{policy}", lines.collect::<Vec<_>>().join("\n")))?;
+        if let Some(disk) = disks.get(node) {
+            disk.take_over(&cluster, node)?;
+        }
+        cluster.launch(node)?;
+    }
+    cluster.await_whole()?;
+    cluster.await_preferred_leaders()?;
+    Ok(cluster)
+}
+
+fn delete_topic(cluster: &Cluster) -> Result<()> {
+    wait::until("the topic is deleted", GOES_ON_WITHIN, || {
+        let answer = cluster
+            .http(0)
+            .request("DELETE", &format!("/v1/topics/{TOPIC}"), None)?;
+        Ok(matches!(answer.status, 200 | 204 | 404).then_some(()))
+    })
+}
+
+fn await_free_bytes(disk: &SmallDisk, bytes: u64) -> Result<()> {
+    wait::until("space is freed", FREED_WITHIN, || {
+        let free = disk.free_bytes()?;
+        ensure!(free >= bytes, "only {} are free", mib(free));
+        Ok(Some(()))
+    })
+}
+
+fn await_sends_to_kept(cluster: &Cluster) -> Result<()> {
+    for queue in 0..SENDERS {
+        wait::until("sends resume", GOES_ON_WITHIN, || {
+            cluster.client(0)?.send(KEPT, queue, "again").map(Some)
+        })?;
+    }
+    Ok(())
+}
+
+/// Sends `bytes` in all to the queues in turn, repeating sends that a full disk rejects. Returns the least free space
+/// that `disk` had.
+fn send_bytes(cluster: &Cluster, disk: &SmallDisk, bytes: u64) -> Result<u64> {
+    let mut client = cluster.client(0)?;
+    let mut least_free = u64::MAX;
+    for queue in (0..SENDERS).cycle().take(usize::try_from(bytes)? / BODY_BYTES) {
+        let body = body(queue, client.max_offset(TOPIC, queue)?);
+        wait::until("the send is accepted", GOES_ON_WITHIN, || {
+            least_free = least_free.min(disk.free_bytes()?);
+            match client.send(TOPIC, queue, &body) {
+                Err(error) if is_refusal(&error) => Ok(None),
+                sent => Ok(Some(sent)),
+            }
+        })??;
+    }
+    Ok(least_free)
+}
+
+/// Checks that every queue has lost its oldest messages, and that its newest one is intact.
+fn only_the_oldest_are_gone(cluster: &Cluster) -> Result<()> {
+    let mut client = cluster.client(0)?;
+    for queue in 0..SENDERS {
+        let (first, end) = (client.min_offset(TOPIC, queue)?, client.max_offset(TOPIC, queue)?);
+        ensure!(0 < first && first < end, "queue {queue} has {first}..{end}");
+        let newest = wait::until("the newest message is read", GOES_ON_WITHIN, || {
+            Ok(client.pull(TOPIC, queue, end - 1)?.pop())
+        })?;
+        ensure!(
+            newest == (end - 1, body(queue, end - 1)),
+            "queue {queue}: wrong message"
+        );
+    }
+    Ok(())
+}
+
+/// Returns the size of the largest file in or below `path`.
+fn largest_file_bytes(path: &Path) -> Result<u64> {
+    if !path.is_dir() {
+        return Ok(path.metadata()?.len());
+    }
+    let mut largest = 0;
+    for entry in fs::read_dir(path)? {
+        largest = largest.max(largest_file_bytes(&entry?.path())?);
+    }
+    Ok(largest)
+}
+
+#[test]
+fn deleting_a_topic_frees_disks_that_are_smaller_than_a_log_file() {
+    let disks: Option<Vec<SmallDisk>> = (0..3).map(|_| disk()).collect();
+    let Some(disks) = disks else { return };
+    let cluster = start_with_large_files(3, &disks, "").expect("start");
+    store_kept(&cluster).expect("kept messages");
+    fill_up(&cluster);
+    delete_topic(&cluster).expect("delete");
+    for disk in &disks {
+        await_free_bytes(disk, DISK_BYTES - RESERVE_BYTES).expect("freed");
+    }
+    kept_is_archived(&cluster).expect("the other topic stays");
+    await_sends_to_kept(&cluster).expect("sends resume");
+}
+
+/// The active files grew while there was space, nothing is written any more, and the full node leads only one of the
+/// three Raft groups.
+#[test]
+fn a_disk_that_fills_up_suddenly_gets_the_space_of_idle_active_files_back() {
+    const SENT_BYTES: u64 = 120 << 20;
+    let Some(disk) = disk() else { return };
+    let mut cluster = start_with_large_files(3, &[], "").expect("start");
+    store_kept(&cluster).expect("kept messages");
+    send_bytes(&cluster, &disk, SENT_BYTES).expect("send");
+    delete_topic(&cluster).expect("delete");
+    cluster.kill(0).expect("kill");
+    disk.take_over(&cluster, 0).expect("move the data");
+    let ballast = disk.free_bytes().expect("free") - RESERVE_BYTES * 3 / 4;
+    let ballast = vec![7; usize::try_from(ballast).expect("size")];
+    fs::write(disk.path().join("ballast"), ballast).expect("ballast");
+    cluster.launch(0).expect("start");
+    cluster.await_whole().expect("whole");
+
+    wait::until("every Raft group's large file is gone", 2 * FREED_WITHIN, || {
+        let largest = largest_file_bytes(&disk.path().join("groups"))?;
+        ensure!(largest < FREED_BYTES_MIN, "a file has {}", mib(largest));
+        Ok(Some(()))
+    })
+    .expect("freed");
+    await_free_bytes(&disk, SENT_BYTES).expect("freed");
+    kept_is_archived(&cluster).expect("the other topic stays");
+
+    cluster.kill_all().expect("kill");
+    cluster.launch_all().expect("start");
+    cluster.await_whole().expect("starts with the short files");
+    await_sends_to_kept(&cluster).expect("sends resume");
+    cluster.await_alike(FREED_WITHIN).expect("the replicas agree");
+}
+
+#[test]
+fn deletion_under_pressure_never_lets_the_disk_run_out() {
+    let Some(disk) = disk() else { return };
+    let cluster = start_with_large_files(1, std::slice::from_ref(&disk), DELETE_POLICY).expect("start");
+    let least_free = send_bytes(&cluster, &disk, 2 * DISK_BYTES).expect("send");
+    progress::line(format!("at least {} were free", mib(least_free)));
+    assert!(least_free >= FREE_BYTES_MIN, "{} were left", mib(least_free));
+    only_the_oldest_are_gone(&cluster).expect("the newest stay");
+    await_free_bytes(&disk, 2 * RESERVE_BYTES).expect("freed");
+    let used = DISK_BYTES - disk.free_bytes().expect("free");
+    assert!(
+        used >= RESERVE_BYTES,
+        "more was deleted than necessary: {} remain",
+        mib(used)
+    );
+}
+
+#[test]
+fn leaders_delete_for_a_follower_whose_disk_is_short_of_space() {
+    let Some(disk) = disk() else { return };
+    let cluster = start_with_large_files(3, std::slice::from_ref(&disk), DELETE_POLICY).expect("start");
+    // Leaders do not reject sends for a follower's sake, so each burst fits into its free space.
+    for _ in 0..6 {
+        send_bytes(&cluster, &disk, RESERVE_BYTES).expect("send");
+        await_free_bytes(&disk, 2 * RESERVE_BYTES).expect("freed");
+    }
+    only_the_oldest_are_gone(&cluster).expect("the newest stay");
+    cluster.await_alike(FREED_WITHIN).expect("the replicas agree");
 }

@@ -181,7 +181,7 @@ impl Node {
         ));
         spawn_common(&mut tasks, &broker, appeared, &stop_all);
         tasks.spawn(metadata_copy::follow(broker.clone(), stop()));
-        tasks.spawn(crate::tasks::retention::log_retention::watch_disk(
+        tasks.spawn(crate::tasks::retention::disk_pressure::watch_disk(
             broker.clone(),
             stop(),
         ));

@@ -248,7 +248,7 @@ impl Console {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Log {
-    /// Size of one log file in bytes.
+    /// Maximum size of one log file in bytes. Files are smaller if free disk space or `policy.retention_bytes` is small.
     pub file_bytes: u64,
     /// When a send is acknowledged.
     pub flush: Flush,
@@ -263,7 +263,7 @@ pub enum OnDiskPressure {
     /// Rejects new messages until space is free.
     #[default]
     Refuse,
-    /// Accepts new messages and deletes the oldest ones before they expire.
+    /// Deletes the oldest messages before they expire, and accepts new ones while 64 MiB are free.
     Delete,
 }
 

@@ -94,6 +94,9 @@ pub struct ReplicaInfo {
     pub closed: Option<String>,
     /// Its last digest.
     pub digest: Option<DigestInfo>,
+    /// Set while its disk is short of space: the log index up to which it has freed the space of trimmed messages.
+    #[serde(default)]
+    pub disk_pressure_at: Option<u64>,
 }
 
 /// The digest a replica computed at a digest point.

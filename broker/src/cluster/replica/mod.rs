@@ -59,6 +59,8 @@ pub struct Replica {
     /// Signalled when the set of waiting messages or the leadership changes.
     pub waiting: Arc<watch::Sender<()>>,
     pub entry_cache: EntryCache,
+    /// See [`ReplicaInfo::disk_pressure_at`].
+    pub disk_pressure_at: Mutex<Option<u64>>,
     /// Whether this replica has caught up with the others, apart from a small lag.
     caught_up: AtomicBool,
     /// A log index that another replica had committed and this one had not applied, and when that was noticed.
@@ -105,6 +107,7 @@ impl Replica {
             pop_acks: PopAcks::default(),
             waiting,
             entry_cache: EntryCache::new(memory::budgets().entry_cache),
+            disk_pressure_at: Mutex::default(),
             caught_up,
             missing_entry: Mutex::default(),
         }
@@ -177,6 +180,7 @@ impl Replica {
             log_offset_end: status.log_offsets.1,
             closed: status.closed,
             digest: self.last_digest(),
+            disk_pressure_at: *self.disk_pressure_at.lock(),
         }
     }
 

@@ -24,6 +24,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const SWEEP_BATCH_KEYS: usize = 10_000;
 /// Bytes rewritten before the checkpoints are renewed.
 const REWRITTEN_MAX: u64 = 1 << 30;
+/// Minimum reclaimable space that justifies a compaction while the disk is short of space.
+const PRESSURE_RECLAIMABLE_BYTES_MIN: u64 = 1 << 20;
 
 /// Sweeps and compacts the archive until `stop`.
 pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Receiver<bool>) {
@@ -58,7 +60,13 @@ async fn sweep_and_compact(data: &Path, replica: &Replica, progress: &mut Compac
         let swept = blocking::spawn(move || state.sweep_archive(&from, SWEEP_BATCH_KEYS)).await;
         (progress.keys_to, removed) = swept.map_err(io::Error::other)??;
     }
-    if archive_usage(replica).await?.should_compact(&progress.usage) && reclaim(data, replica).await? {
+    let usage = archive_usage(replica).await?;
+    let is_under_pressure = replica.disk_pressure_at.lock().is_some();
+    let is_due = match is_under_pressure {
+        true => usage.would_reclaim(PRESSURE_RECLAIMABLE_BYTES_MIN, &progress.usage),
+        false => usage.should_compact(&progress.usage),
+    };
+    if is_due && reclaim(data, replica).await? {
         progress.usage = archive_usage(replica).await?;
     }
     Ok(())
@@ -80,8 +88,9 @@ pub async fn reclaim(data: &Path, replica: &Replica) -> io::Result<bool> {
         let Some(part) = part.map_err(io::Error::other)?? else {
             return renew_checkpoints(replica).await.map(|()| true);
         };
-        // A file is merged with the files that it overlaps.
-        let has_space = || DiskUsage::of(data).is_none_or(|level| level.has_space_for(part.bytes.saturating_mul(2)));
+        // A file is merged with the files that it overlaps, and only live messages are written again.
+        let written = part.bytes.min(replica.state.archive_bytes()).saturating_mul(2);
+        let has_space = || DiskUsage::of(data).is_none_or(|level| level.has_space_for(written));
         if rewritten >= REWRITTEN_MAX || !has_space() {
             renew_checkpoints(replica).await?;
             rewritten = 0;

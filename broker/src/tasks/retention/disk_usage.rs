@@ -2,9 +2,14 @@
 
 use std::path::Path;
 
+use crate::base::config::{OnDiskPressure, Policy};
+
 /// Sends are rejected below this much free space, regardless of the percentage: in-flight requests, log preallocation
 /// and data other than messages still need space.
 const FREE_BYTES_MIN: u64 = 64 << 20;
+/// [`OnDiskPressure::Delete`] starts deleting below this much free space, so that space is free again before sends have
+/// to be rejected.
+const DELETE_BELOW_BYTES: u64 = 2 * FREE_BYTES_MIN;
 
 /// Usage of a file system.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +46,21 @@ impl DiskUsage {
     pub fn is_full(self, used_percent_max: u64) -> bool {
         self.used_percent > used_percent_max || self.free_bytes < FREE_BYTES_MIN
     }
+
+    /// Returns true if space must be freed as soon as possible.
+    pub fn is_under_pressure(self, policy: &Policy) -> bool {
+        let deletes = policy.on_disk_pressure == OnDiskPressure::Delete && self.free_bytes < DELETE_BELOW_BYTES;
+        deletes || self.is_full(policy.disk_used_percent_max)
+    }
+
+    /// Returns true if sends must be rejected. Deletion can be slower than the producers, and a replica whose disk has
+    /// no space at all closes.
+    pub fn rejects_sends(self, policy: &Policy) -> bool {
+        match policy.on_disk_pressure {
+            OnDiskPressure::Refuse => self.is_full(policy.disk_used_percent_max),
+            OnDiskPressure::Delete => self.free_bytes < FREE_BYTES_MIN,
+        }
+    }
 }
 
 /// Like [`DiskUsage::has_space_for`], for a disk with `free_bytes` free.
@@ -51,6 +71,28 @@ pub fn has_space_for(free_bytes: u64, bytes: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn deletion_starts_before_sends_are_rejected() {
+        let decide = |on_disk_pressure, used_percent, free_mib: u64| {
+            let policy = Policy {
+                on_disk_pressure,
+                ..Policy::default()
+            };
+            let level = DiskUsage {
+                used_percent,
+                free_bytes: free_mib << 20,
+            };
+            (level.is_under_pressure(&policy), level.rejects_sends(&policy))
+        };
+        assert_eq!(decide(OnDiskPressure::Refuse, 50, 127), (false, false));
+        assert_eq!(decide(OnDiskPressure::Refuse, 50, 63), (true, true));
+        assert_eq!(decide(OnDiskPressure::Refuse, 96, 4096), (true, true));
+        assert_eq!(decide(OnDiskPressure::Delete, 50, 128), (false, false));
+        assert_eq!(decide(OnDiskPressure::Delete, 50, 127), (true, false));
+        assert_eq!(decide(OnDiskPressure::Delete, 50, 63), (true, true));
+        assert_eq!(decide(OnDiskPressure::Delete, 96, 4096), (true, false));
+    }
 
     #[test]
     fn a_disk_is_full_by_its_share_or_by_what_is_left() {

@@ -20,7 +20,8 @@ use flotilla_store::machine::{LocatedMessage, UnarchivedMessages};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::disk_usage::{DiskUsage, has_space_for};
+use super::disk_pressure;
+use super::disk_usage::has_space_for;
 use super::log_retention::expiry_cutoff_ms;
 use crate::base::process::tasks::stopped;
 use crate::cluster::context::Broker;
@@ -34,9 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const SPACE_AMPLIFICATION_MAX: u64 = 2;
 /// Number of messages sampled to estimate the total size.
 const SAMPLES_MAX: u64 = 256;
-/// Maximum waiting messages from which samples are drawn.
-const WAITING_LISTED_MAX: usize = 16 * 1024;
-/// Interval between scans of the files that follow a mostly live oldest file.
+/// Interval between scans of the files that follow a mostly live oldest file, unless a disk is short of space.
 const PREFIX_SCAN_INTERVAL: Duration = Duration::from_secs(600);
 /// Maximum messages in one entry.
 const MESSAGES_MAX: usize = 256;
@@ -109,7 +108,7 @@ async fn reclaim_oldest(broker: &Broker, replica: &Arc<Replica>, cache: &mut Sca
         Some(measured) => measured,
         None => {
             let all = live_ranges_up_to(replica, last).await?;
-            let bytes = estimate_bytes(replica, &all).await? + waiting_bytes(replica, last, waiting).await?;
+            let bytes = estimate_bytes(replica, &all).await? + carry::estimate_bytes(replica, last, waiting).await?;
             left = Some(all);
             let is_worth_it = is_sparse(bytes, &files[..1]);
             LiveEstimate {
@@ -119,11 +118,11 @@ async fn reclaim_oldest(broker: &Broker, replica: &Arc<Replica>, cache: &mut Sca
             }
         }
     };
-    if !measured.is_worth_it
-        && cache
-            .prefix_scanned_at
-            .is_none_or(|at| at.elapsed() >= PREFIX_SCAN_INTERVAL)
-    {
+    let interval = match disk_pressure::reported(broker, replica) {
+        Some(_) => POLL_INTERVAL,
+        None => PREFIX_SCAN_INTERVAL,
+    };
+    if !measured.is_worth_it && cache.prefix_scanned_at.is_none_or(|at| at.elapsed() >= interval) {
         cache.prefix_scanned_at = Some(Instant::now());
         measured.is_worth_it = has_sparse_prefix(replica, &files, expiry_ms).await?;
     }
@@ -133,7 +132,7 @@ async fn reclaim_oldest(broker: &Broker, replica: &Arc<Replica>, cache: &mut Sca
     let Some(_alone) = is_worth_it.then(|| broker.replicas.archiving.try_lock().ok()).flatten() else {
         return Ok(false);
     };
-    let full = node_without_space(free_bytes(broker, replica), bytes.saturating_mul(3));
+    let full = node_without_space(disk_pressure::free_bytes(broker, replica), bytes.saturating_mul(3));
     if cache.full != full {
         if let Some(node) = &full {
             warn!(
@@ -171,18 +170,6 @@ async fn reclaim_oldest(broker: &Broker, replica: &Arc<Replica>, cache: &mut Sca
     Ok(freed)
 }
 
-/// Returns the free disk space of each live node with a replica. Omits nodes that do not report it.
-fn free_bytes(broker: &Broker, replica: &Replica) -> Vec<(String, u64)> {
-    let members = replica.group.status().members.into_iter();
-    let others = members.filter_map(|member| broker.peers.node(&member.node));
-    let others = others.filter_map(|node| {
-        let info = node.info.filter(|_| node.live && !node.is_local)?;
-        Some((node.name, info.free_bytes?))
-    });
-    let here = DiskUsage::of(&broker.settings.data).map(|level| (broker.node.clone(), level.free_bytes()));
-    here.into_iter().chain(others).collect()
-}
-
 /// Returns the first node without free space for `bytes`. Every replica has to write them.
 fn node_without_space(free_bytes: Vec<(String, u64)>, bytes: u64) -> Option<String> {
     let mut nodes = free_bytes.into_iter().filter(|_| bytes > 0);
@@ -212,7 +199,7 @@ async fn has_sparse_prefix(replica: &Arc<Replica>, files: &[LogFileInfo], expiry
         let last = files[count - 1].last_index;
         let waiting = count_waiting(replica, last, expiry_ms).await?;
         let left = live_ranges_up_to(replica, last).await?;
-        let bytes = estimate_bytes(replica, &left).await? + waiting_bytes(replica, last, waiting).await?;
+        let bytes = estimate_bytes(replica, &left).await? + carry::estimate_bytes(replica, last, waiting).await?;
         if is_sparse(bytes, files) {
             return Ok(true);
         }
@@ -276,21 +263,6 @@ async fn estimate_bytes(replica: &Arc<Replica>, left: &[UnarchivedMessages]) -> 
     }
     let all = u128::from(bytes) * u128::from(count_messages(left)) / (samples.len() as u128).max(1);
     Ok(u64::try_from(all).unwrap_or(u64::MAX))
-}
-
-/// Estimates the total size of the `count` waiting messages in entries up to `log_index`.
-async fn waiting_bytes(replica: &Replica, log_index: u64, count: usize) -> io::Result<u64> {
-    let mut reader = EntryReader::new(replica);
-    let waiting = replica.state.waiting_up_to(log_index, WAITING_LISTED_MAX);
-    let step = waiting.len().div_ceil(SAMPLES_MAX as usize).max(1);
-    let (mut bytes, mut measured) = (0, 0);
-    for waiting in waiting.iter().step_by(step) {
-        let location = waiting.message.place;
-        let frame = reader.frame(location.log_index(), location.slot()).await?;
-        bytes += frame.map_or(0, |frame| frame.len() as u64);
-        measured += 1;
-    }
-    Ok(bytes.saturating_mul(count as u64) / measured.max(1))
 }
 
 async fn locate(

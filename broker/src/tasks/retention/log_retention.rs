@@ -4,143 +4,244 @@
 //! replica then deletes the log files that it no longer needs. Files left by a crash in between are deleted in the next
 //! round.
 //!
-//! A size limit is converted to a log index by linear interpolation. Entries vary in size, so this repeats until the
-//! log fits.
+//! A replica that is still short of disk space after that reports the trim point that it has reached. With
+//! `on_disk_pressure = "delete"`, the leader trims one more step only on a report of its own trim point. A replica that
+//! lags or is closed therefore never causes more deletion than necessary.
 
-use std::path::Path;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_controller::features::Feature;
 use flotilla_raft_store::blocking;
 use flotilla_state::{Command, Reply};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::archive_compaction;
-use super::disk_usage::DiskUsage;
+use super::disk_usage::{DiskUsage, has_space_for};
+use super::log_extent::{LogExtent, expendable_files};
+use super::{archive_compaction, disk_pressure};
 use crate::base::config::OnDiskPressure;
-use crate::base::config::Settings;
+use crate::base::process::tasks::stopped;
 use crate::cluster::context::Broker;
 use crate::cluster::replica::{Replica, propose};
 use crate::tasks::waiting::carry;
 
-/// Interval between checks for deletable files.
-const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// Interval between disk usage checks. The writes of a fast disk in this time fit into `FREE_BYTES_MIN` and the
-/// reserved percentage.
-const DISK_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The leader decides once a minute.
-const POLLS_PER_DECISION: u64 = 6;
+/// Pause between rounds, and the shorter one under disk pressure or with less than [`LOW_FREE_BYTES`] free.
+const ROUND_PAUSE: Duration = Duration::from_secs(1);
+const URGENT_ROUND_PAUSE: Duration = Duration::from_millis(100);
+const LOW_FREE_BYTES: u64 = 1 << 30;
+/// Interval between checks for deletable files, unless the disk is short of space.
+const REMOVE_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval between the leader's decisions by time and by size.
+const DECISION_INTERVAL: Duration = Duration::from_secs(60);
+/// Interval between the entries that free the log under disk pressure. They take space themselves.
+const FREE_INTERVAL: Duration = Duration::from_secs(30);
+/// Backoff after a deletion under disk pressure that failed or freed little.
+const DELETE_BACKOFF: Duration = Duration::from_secs(10);
 /// Minimum number of entries worth trimming if they contain no messages.
 const TRIM_ENTRIES_MIN: u64 = 64;
-/// Percentage of the log that is trimmed in one step under disk pressure.
-const PRESSURE_STEP_PERCENT: u64 = 10;
-
-/// Monitors disk usage until `stop`.
-pub async fn watch_disk(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
-    let mut ticks = tokio::time::interval(DISK_POLL_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            _ = ticks.tick() => check_disk(&broker),
-            _ = stop.wait_for(|stop| *stop) => return,
-        }
-    }
-}
 
 /// Enforces retention for one replica until `stop`.
 pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Receiver<bool>) {
-    let mut removed_to = 0;
-    let mut polls = 0_u64;
-    let mut reclaimed_to = 0;
-    let mut ticks = tokio::time::interval(POLL_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            _ = ticks.tick() => {}
-            _ = stop.wait_for(|stop| *stop) => return,
-        }
-        if polls.is_multiple_of(POLLS_PER_DECISION) {
-            let used_percent = tokio::select! {
-                used_percent = pressure_percent(&broker.settings, &replica, removed_to, &mut reclaimed_to) => used_percent,
-                _ = stop.wait_for(|stop| *stop) => return,
-            };
-            if replica.group.is_leader() {
-                propose_trim(&broker, &replica, used_percent).await;
-            }
-        }
-        polls += 1;
-        let freed = replica.state.freed();
-        // Checked after `freed` was read: a repair that starts later copies a state that is at least as far.
-        if freed > removed_to && !replica.state.is_being_repaired() {
-            match remove(&replica, freed).await {
-                Ok(bytes) => {
-                    removed_to = freed;
-                    info!(group = replica.name, log_index = freed, bytes, "removed log files");
-                }
-                Err(error) => warn!(group = replica.name, %error, "failed to remove log files; retrying"),
-            }
-        }
-    }
-}
-
-/// Returns the disk usage that drives deletion under disk pressure. Returns 0 if that is disabled, or until the space
-/// of expired messages has been reclaimed; otherwise more would be deleted than necessary.
-async fn pressure_percent(settings: &Settings, replica: &Replica, removed_to: u64, reclaimed_to: &mut u64) -> u64 {
-    let (policy, data) = (&settings.policy, &settings.data);
-    if policy.on_disk_pressure != OnDiskPressure::Delete || used_percent(data) <= policy.disk_used_percent_max {
-        return 0;
-    }
-    if replica.state.freed() > removed_to {
-        return 0;
-    }
-    let trimmed = replica.state.trimmed();
-    if trimmed > *reclaimed_to {
-        match archive_compaction::reclaim(data, replica).await {
-            Ok(true) => *reclaimed_to = trimmed,
-            Ok(false) => {
-                warn!(
-                    group = replica.name,
-                    "failed to reclaim the space of expired messages: too little free disk space to compact the archive"
-                );
-                return 0;
-            }
-            Err(error) => {
-                warn!(group = replica.name, %error, "failed to reclaim the space of expired messages");
-                return 0;
-            }
-        }
-    }
-    used_percent(data)
-}
-
-/// Deletes the log files that end at or before `freed`. Their archived messages must be durable first, regardless of
-/// any snapshot.
-async fn remove(replica: &Replica, freed: u64) -> std::io::Result<u64> {
-    if freed > replica.state.trimmed() {
-        replica.group.flush_state().await?;
-    }
-    replica.group.trim(freed).await
-}
-
-fn check_disk(broker: &Broker) {
-    let policy = &broker.settings.policy;
-    let Some(level) = DiskUsage::of(&broker.settings.data) else {
-        return;
+    // Without waiting for `watch_disk`, because prefilling would take space that a full disk lacks.
+    let file_bytes = disk_pressure::log_file_bytes(&broker, &replica);
+    replica.group.limit_log_file_bytes(file_bytes);
+    let now = Instant::now();
+    let mut retention = LogRetention {
+        broker,
+        replica,
+        removed_to: 0,
+        compacted_to: 0,
+        remove_at: now,
+        decide_at: now,
+        free_at: now,
+        delete_at: now,
     };
-    let used = level.used_percent;
-    let full = policy.on_disk_pressure == OnDiskPressure::Refuse && level.is_full(policy.disk_used_percent_max);
-    if broker.condition.set_disk_full(full) != full {
-        let change = match full {
-            true => "disk is full; rejecting sends until space is freed",
-            false => "disk has free space again; accepting sends",
+    loop {
+        let round = async { tokio::time::sleep(retention.round().await).await };
+        tokio::select! {
+            () = round => {}
+            () = stopped(&mut stop) => return,
+        }
+    }
+}
+
+/// The progress of one replica's retention.
+struct LogRetention {
+    broker: Arc<Broker>,
+    replica: Arc<Replica>,
+    /// The log is purged up to this index.
+    removed_to: u64,
+    /// The trim point at the last compaction of the archive.
+    compacted_to: u64,
+    /// When each kind of work is next due.
+    remove_at: Instant,
+    decide_at: Instant,
+    free_at: Instant,
+    delete_at: Instant,
+}
+
+/// Returns true if `at` has passed, and then moves it `interval` into the future.
+fn is_due(at: &mut Instant, interval: Duration) -> bool {
+    let now = Instant::now();
+    let due = now >= *at;
+    if due {
+        *at = now + interval;
+    }
+    due
+}
+
+impl LogRetention {
+    /// Does the work that is due. Returns the pause before the next round.
+    async fn round(&mut self) -> Duration {
+        let (broker, replica) = (self.broker.clone(), self.replica.clone());
+        if is_due(&mut self.decide_at, DECISION_INTERVAL)
+            && replica.group.is_leader()
+            && let Err(error) = expire(&broker, &replica).await
+        {
+            warn!(group = replica.name, %error, "failed to trim log");
+        }
+        if let Err(error) = self.remove_files().await {
+            warn!(group = replica.name, %error, "failed to remove log files; retrying");
+            return ROUND_PAUSE;
+        }
+        if let Err(error) = self.report_pressure().await {
+            warn!(group = replica.name, %error, "failed to reclaim the space of expired messages");
+            self.delete_at = Instant::now() + DELETE_BACKOFF;
+        }
+        let pressure_at = disk_pressure::reported(&broker, &replica);
+        if let Some(pressure_at) = pressure_at
+            && replica.group.is_leader()
+            && let Err(error) = self.relieve_pressure(pressure_at).await
+        {
+            warn!(group = replica.name, %error, "failed to free disk space");
+            self.delete_at = Instant::now() + DELETE_BACKOFF;
+        }
+        let is_low = DiskUsage::of(&broker.settings.data).is_some_and(|level| level.free_bytes < LOW_FREE_BYTES);
+        match is_low || pressure_at.is_some() {
+            true => URGENT_ROUND_PAUSE,
+            false => ROUND_PAUSE,
+        }
+    }
+
+    fn is_under_pressure(&self) -> bool {
+        let settings = &self.broker.settings;
+        DiskUsage::of(&settings.data).is_some_and(|level| level.is_under_pressure(&settings.policy))
+    }
+
+    fn deletes(&self) -> bool {
+        self.broker.settings.policy.on_disk_pressure == OnDiskPressure::Delete
+    }
+
+    /// Returns the last index of the newest closed file that ends at or before `freed`.
+    fn unneeded_file_end(&self, freed: u64) -> Option<u64> {
+        let files = self.replica.group.log_files();
+        let mut closed_ends = files.iter().rev().skip(1).map(|file| file.last_index);
+        closed_ends.find(|end| *end <= freed)
+    }
+
+    /// Deletes the log files that the state no longer needs.
+    async fn remove_files(&mut self) -> io::Result<()> {
+        let is_regular = is_due(&mut self.remove_at, REMOVE_INTERVAL);
+        if !is_regular && !self.is_under_pressure() {
+            return Ok(());
+        }
+        let replica = &self.replica;
+        let freed = replica.state.freed();
+        let upto = match is_regular && freed > self.removed_to {
+            true => Some(freed),
+            // A file can be closed after it was freed. Purging beyond it would cost a lagging follower a snapshot.
+            false => self.unneeded_file_end(freed),
         };
-        warn!(
-            used_percent = used,
-            free_bytes = level.free_bytes,
-            refusing = full,
-            "{change}"
+        // Checked after `freed` was read: a repair that starts later copies a state that is at least as far.
+        let Some(upto) = upto.filter(|_| !replica.state.is_being_repaired()) else {
+            return Ok(());
+        };
+        // Archived messages must be durable first, regardless of any snapshot.
+        if upto > replica.state.trimmed() {
+            replica.group.flush_state().await?;
+        }
+        let bytes = replica.group.trim(upto).await?;
+        self.removed_to = self.removed_to.max(upto);
+        info!(group = replica.name, log_index = upto, bytes, "removed log files");
+        Ok(())
+    }
+
+    /// Updates [`Replica::disk_pressure_at`]. It advances only once the space of all trimmed messages is free.
+    async fn report_pressure(&mut self) -> io::Result<()> {
+        let replica = self.replica.clone();
+        if !self.is_under_pressure() {
+            *replica.disk_pressure_at.lock() = None;
+            return Ok(());
+        }
+        let trimmed = replica.state.trimmed();
+        if self.unneeded_file_end(replica.state.freed()).is_some() {
+            return Ok(());
+        }
+        if self.deletes() && trimmed > self.compacted_to {
+            if Instant::now() < self.delete_at {
+                return Ok(());
+            }
+            if !archive_compaction::reclaim(&self.broker.settings.data, &replica).await? {
+                return Err(io::Error::other("too little free disk space to compact the archive"));
+            }
+            self.compacted_to = trimmed;
+        }
+        *replica.disk_pressure_at.lock() = self.is_under_pressure().then_some(trimmed);
+        Ok(())
+    }
+
+    /// Frees space as the leader. Some replica is short of space although it has freed everything up to `pressure_at`.
+    async fn relieve_pressure(&mut self, pressure_at: u64) -> io::Result<()> {
+        let replica = self.replica.clone();
+        if is_due(&mut self.free_at, FREE_INTERVAL) {
+            // A log rolls only on an append, and a full disk may see none. This entry closes an oversized active file on
+            // every replica, wherever that file began. Apply keeps the part of the log that holds retained messages.
+            let log = extent_of(&replica);
+            let command = match self.broker.directory.allows(Feature::Archive) {
+                true => Command::FreeLog { log_index: log.applied },
+                false => Command::Trim { log_index: log.trimmed },
+            };
+            return submit(&replica, &command).await;
+        }
+        if self.deletes() && pressure_at >= replica.state.trimmed() && Instant::now() >= self.delete_at {
+            self.delete_oldest().await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the oldest messages before they expire.
+    async fn delete_oldest(&mut self) -> io::Result<()> {
+        let (broker, replica) = (&self.broker, &self.replica);
+        let (log, end_offset) = (extent_of(replica), replica.group.status().log_offsets.1);
+        let (file_bytes, is_full) = (
+            disk_pressure::log_file_bytes(broker, replica),
+            broker.condition.is_disk_full(),
         );
+        let mut file_ends = expendable_files(&replica.group.log_files(), end_offset, file_bytes, is_full);
+        file_ends.retain(|end| (log.freed + 1..=log.applied).contains(end));
+        let Some(point) = log.by_disk(&file_ends) else {
+            return Ok(());
+        };
+        let (clock, retention_ms) = (&replica.clock, broker.settings.policy.retention_ms());
+        let ended_ms = expiry_cutoff_ms(clock.allows_expiry(), clock.now_ms(), retention_ms);
+        let state = replica.state.clone();
+        let waiting = blocking::spawn(move || state.waiting_count_up_to(point, ended_ms)).await;
+        let carried = carry::estimate_bytes(replica, point, waiting.map_err(io::Error::other)?).await?;
+        let batch = carried.min(carry::BYTES_MAX as u64);
+        let nodes = disk_pressure::free_bytes(broker, replica);
+        if let Some((node, _)) = nodes.iter().find(|(_, free)| batch > 0 && !has_space_for(*free, batch)) {
+            return Err(io::Error::other(format!(
+                "{node} lacks the disk space to copy delayed and half messages forward; free up space on that node"
+            )));
+        }
+        // Waiting messages are never deleted, so a log that is full of them would be copied in circles.
+        if carried > log.step_bytes() / 2 {
+            self.delete_at = Instant::now() + DELETE_BACKOFF;
+        }
+        trim(replica, point, ended_ms).await
     }
 }
 
@@ -152,12 +253,23 @@ pub fn expiry_cutoff_ms(is_clock_trusted: bool, now_ms: i64, retention_ms: u64) 
     }
 }
 
-async fn propose_trim(broker: &Arc<Broker>, replica: &Arc<Replica>, used_percent: u64) {
-    let (settings, reader) = (broker.settings.clone(), replica.clone());
+fn extent_of(replica: &Replica) -> LogExtent {
+    let status = replica.group.status();
+    LogExtent {
+        trimmed: replica.state.trimmed(),
+        archived_after: replica.state.archived_after(),
+        freed: replica.state.freed(),
+        applied: status.applied.map_or(0, |id| id.index),
+        archive_bytes: replica.state.archive_bytes(),
+        bytes: status.log_bytes,
+    }
+}
+
+/// Trims the messages beyond the limits of time and size.
+async fn expire(broker: &Broker, replica: &Arc<Replica>) -> io::Result<()> {
+    let (policy, reader) = (broker.settings.policy, replica.clone());
     // This reads the index of every queue, so keep it off the threads that serve clients.
     let point = blocking::spawn(move || {
-        let policy = &settings.policy;
-        let status = reader.group.status();
         let tells_age = reader.clock.allows_expiry();
         let now_ms = reader.clock.now_ms();
         let ended_ms = expiry_cutoff_ms(tells_age, now_ms, policy.retention_ms());
@@ -171,146 +283,43 @@ async fn propose_trim(broker: &Arc<Broker>, replica: &Arc<Replica>, used_percent
         let waits_from = reader.state.waiting_position_since(ended_ms);
         let by_time =
             by_time.map(|point| waits_from.map_or(point, |place| point.min(place.log_index().saturating_sub(1))));
-        let log = LogExtent {
-            trimmed: reader.state.trimmed(),
-            archived_after: reader.state.archived_after(),
-            freed: reader.state.freed(),
-            applied: status.applied.map_or(0, |id| id.index),
-            archive_bytes: reader.state.archive_bytes(),
-            bytes: status.log_bytes,
-        };
+        let log = extent_of(&reader);
         let by_bytes = log.by_bytes(policy.retention_bytes);
-        let by_disk = match used_percent > policy.disk_used_percent_max {
-            true => log.by_disk(settings.log.file_bytes),
-            false => None,
-        };
         // A half message that has expired is rolled back before it is trimmed.
         let is_undecided = reader.state.waiting_count().1 > 0;
-        let worth_it = if forgets || is_undecided { 1 } else { TRIM_ENTRIES_MIN };
-        let point = by_time.max(by_bytes).max(by_disk);
-        let point = point.filter(|point| *point >= log.trimmed + worth_it);
-        Ok::<_, std::io::Error>((point, log.trimmed, ended_ms))
+        // A few entries can hold many bytes.
+        let is_short_of_space = by_bytes.is_some() || reader.disk_pressure_at.lock().is_some();
+        let worth_it = match forgets || is_undecided || is_short_of_space {
+            true => 1,
+            false => TRIM_ENTRIES_MIN,
+        };
+        let point = by_time.max(by_bytes).filter(|point| *point >= log.trimmed + worth_it);
+        Ok::<_, io::Error>((point, ended_ms))
     });
-    let (point, trimmed, ended_ms) = match point.await {
-        Ok(Ok((Some(point), trimmed, ended_ms))) => (point, trimmed, ended_ms),
-        Ok(Ok(_)) => return,
-        Ok(Err(error)) => return warn!(%error, "failed to compute retention trim point"),
-        Err(error) => return warn!(%error, "failed to compute retention trim point"),
-    };
+    match point.await.map_err(io::Error::other)?? {
+        (Some(point), ended_ms) => trim(replica, point, ended_ms).await,
+        (None, _) => Ok(()),
+    }
+}
+
+/// Removes the messages up to `point` on all replicas, after carrying the waiting ones forward.
+async fn trim(replica: &Arc<Replica>, point: u64, ended_ms: i64) -> io::Result<()> {
+    let from = replica.state.trimmed();
     loop {
         // Trim after each batch, so that carried messages take at most one batch of extra space.
-        let all = match carry::forward(replica, point, ended_ms, 0).await {
-            Ok(all) => all,
-            Err(error) => return warn!(%error, "failed to carry waiting messages forward"),
-        };
-        let trim = Command::Trim { log_index: point };
-        match propose::reply(replica, &trim).await {
-            Ok(Reply::Refused(refusal)) => return warn!(log_index = point, %refusal, "log trim was rejected"),
-            Ok(_) => {}
-            Err(error) => return warn!(?error, "failed to trim log"),
-        }
+        let all = carry::forward(replica, point, ended_ms, 0).await?;
+        submit(replica, &Command::Trim { log_index: point }).await?;
         if all {
-            return info!(from = trimmed, to = point, "expired the oldest messages");
+            info!(group = replica.name, from, to = point, "expired the oldest messages");
+            return Ok(());
         }
     }
 }
 
-/// Extent of the retained data. Messages up to `trimmed` have expired, messages after `archived_after` and up to
-/// `freed` are in the archive, and the rest are in the log.
-#[derive(Clone, Copy, Debug)]
-struct LogExtent {
-    trimmed: u64,
-    archived_after: u64,
-    freed: u64,
-    applied: u64,
-    archive_bytes: u64,
-    bytes: u64,
-}
-
-impl LogExtent {
-    fn by_bytes(self, bytes_max: u64) -> Option<u64> {
-        if bytes_max == 0 || self.all_bytes() <= bytes_max {
-            return None;
-        }
-        self.index_after_bytes(self.all_bytes() - bytes_max)
-    }
-
-    /// Returns the trim point under disk pressure.
-    fn by_disk(self, file_bytes: u64) -> Option<u64> {
-        let point = self.index_after_bytes(self.all_bytes() / 100 * PRESSURE_STEP_PERCENT)?;
-        // The active file always stays, so without a second file only the archive can yield space.
-        match self.bytes > 2 * file_bytes {
-            true => Some(point),
-            false => Some(point.min(self.freed)).filter(|_| self.archive_bytes > 0),
-        }
-    }
-
-    fn all_bytes(self) -> u64 {
-        self.archive_bytes + self.bytes
-    }
-
-    /// Estimates the log index up to which the data amounts to `bytes`.
-    fn index_after_bytes(self, bytes: u64) -> Option<u64> {
-        let (from, to, part, whole) = match bytes.checked_sub(self.archive_bytes) {
-            None | Some(0) => (self.archived_after, self.freed, bytes, self.archive_bytes),
-            Some(of_log) => (self.freed, self.applied, of_log, self.bytes),
-        };
-        let entries = to.checked_sub(from)?;
-        let share = u128::from(entries) * u128::from(part) / u128::from(whole.max(1));
-        u64::try_from(share).ok().map(|share| from + share)
-    }
-}
-
-/// Returns the disk usage in percent, or 0 if it cannot be measured.
-fn used_percent(directory: &Path) -> u64 {
-    DiskUsage::of(directory).map_or(0, |level| level.used_percent)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const LOG: LogExtent = LogExtent {
-        trimmed: 1000,
-        archived_after: 1000,
-        freed: 1000,
-        applied: 3000,
-        archive_bytes: 0,
-        bytes: 400,
-    };
-
-    #[test]
-    fn bytes_over_the_limit_go_in_proportion() {
-        assert_eq!(LOG.by_bytes(0), None);
-        assert_eq!(LOG.by_bytes(400), None);
-        assert_eq!(LOG.by_bytes(300), Some(1500));
-    }
-
-    #[test]
-    fn what_is_in_the_archive_is_older_and_goes_first() {
-        let log = LogExtent {
-            trimmed: 3,
-            archived_after: 200,
-            archive_bytes: 80,
-            ..LOG
-        };
-        assert_eq!(log.by_bytes(480), None);
-        assert_eq!(log.by_bytes(440), Some(600));
-        assert_eq!(log.by_bytes(400), Some(1000));
-        assert_eq!(log.by_bytes(300), Some(1500));
-    }
-
-    #[test]
-    fn a_full_disk_costs_a_tenth_of_the_log() {
-        assert_eq!(LOG.by_disk(199), Some(1200));
-        assert_eq!(LOG.by_disk(200), None, "its files stay");
-        let archived = |archive_bytes| LogExtent {
-            archived_after: 200,
-            archive_bytes,
-            ..LOG
-        };
-        assert_eq!(archived(1600).by_disk(200), Some(300));
-        assert_eq!(archived(100).by_disk(200), Some(600));
-        assert_eq!(archived(20).by_disk(200), Some(1000), "and no message of the log");
+async fn submit(replica: &Arc<Replica>, command: &Command) -> io::Result<()> {
+    match propose::reply(replica, command).await {
+        Ok(Reply::Refused(refusal)) => Err(io::Error::other(format!("{command:?} was rejected: {refusal}"))),
+        Ok(_) => Ok(()),
+        Err(error) => Err(io::Error::other(format!("{error:?}"))),
     }
 }

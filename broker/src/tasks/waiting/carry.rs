@@ -18,7 +18,10 @@ const MESSAGES_MAX: usize = 256;
 /// Bytes in one entry, unless a single message is larger.
 const ENTRY_BYTES_MAX: usize = 1024 * 1024;
 /// Bytes copied forward before the log is trimmed again.
-const BYTES_MAX: usize = 64 * 1024 * 1024;
+pub const BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Number of messages sampled to estimate the total size, and the maximum from which they are drawn.
+const SAMPLES_MAX: usize = 256;
+const LISTED_MAX: usize = 16 * 1024;
 
 /// Copies forward a bounded amount of the waiting messages in entries up to and including `log_index`. Returns true if
 /// none remain there. Undecided half messages stored at or before `expiry_ms` are dropped. To leave disk bandwidth for
@@ -42,6 +45,21 @@ pub async fn forward(replica: &Replica, log_index: u64, expiry_ms: i64, throttle
         tokio::time::sleep(started.elapsed() * throttle).await;
     }
     Ok(false)
+}
+
+/// Estimates the total size of the `count` waiting messages in entries up to `log_index`.
+pub async fn estimate_bytes(replica: &Replica, log_index: u64, count: usize) -> io::Result<u64> {
+    let mut reader = EntryReader::new(replica);
+    let waiting = replica.state.waiting_up_to(log_index, LISTED_MAX);
+    let step = waiting.len().div_ceil(SAMPLES_MAX).max(1);
+    let (mut bytes, mut measured) = (0, 0);
+    for waiting in waiting.iter().step_by(step) {
+        let location = waiting.message.place;
+        let frame = reader.frame(location.log_index(), location.slot()).await?;
+        bytes += frame.map_or(0, |frame| frame.len() as u64);
+        measured += 1;
+    }
+    Ok(bytes.saturating_mul(count as u64) / measured.max(1))
 }
 
 async fn frames(replica: &Replica, batch: &[WaitingMessage], expiry_ms: i64) -> io::Result<Vec<Bytes>> {

@@ -42,7 +42,12 @@ impl ArchiveUsage {
     /// Returns whether a compaction would reclaim significant space. Both sizes are estimates, so they must also have
     /// changed since the `last` compaction.
     pub fn should_compact(self, last: &Self) -> bool {
-        let allowed = self.live_bytes + self.live_bytes / 4 + RECLAIMABLE_BYTES_MIN;
+        self.would_reclaim(RECLAIMABLE_BYTES_MIN, last)
+    }
+
+    /// Like [`Self::should_compact`], where `bytes_min` bytes are significant.
+    pub fn would_reclaim(self, bytes_min: u64, last: &Self) -> bool {
+        let allowed = self.live_bytes + self.live_bytes / 4 + bytes_min;
         let changed = self.disk_bytes > last.disk_bytes + last.disk_bytes / 4
             || self.live_bytes < last.live_bytes - last.live_bytes / 4;
         self.disk_bytes > allowed && changed
