@@ -155,11 +155,10 @@ impl ProduceArgs {
             .await
             .context("failed to send message")?;
         let stored = SendMessageResponse::decode(&response.fields).context("failed to decode send response")?;
-        println!(
-            "{} queue {} offset {}",
+        super::stdout::print(&format!(
+            "{} queue {} offset {}\n",
             stored.message_id, stored.queue, stored.queue_offset
-        );
-        Ok(())
+        ))
     }
 }
 
