@@ -653,9 +653,9 @@ pub const COMMANDS: &[Command] = &[
     ),
     same(
         "deleteAcl",
-        "",
+        "`-r` also takes a comma-separated list, as in `createAcl`",
         &[call(
-            "-c {cluster} -s User:app -r Topic:*",
+            "-c {cluster} -s User:app -r Topic:*,Group:Billing",
             &["delete acl to", "success"],
             DONE,
         )],
