@@ -1,14 +1,14 @@
 //! A graceful shutdown gives clients time to refresh their routes, including clients that know the node but have not
 //! used it yet. Remaining connections are reset, so that a request that races with the close fails immediately.
 
-use std::io::{ErrorKind, Read as _};
+use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use flotilla_e2e::cluster::{Cluster, Shape};
-use flotilla_e2e::time_bound;
+use flotilla_e2e::{time_bound, timing};
 
 /// What the node is told to wait for clients at most.
 const TIMEOUT: Duration = Duration::from_secs(8);
@@ -66,4 +66,25 @@ fn a_node_waits_for_clients_of_other_nodes() {
         without < TIMEOUT,
         "it took {without:?} to stop, and there was no client"
     );
+}
+
+/// After an orderly close, Java client 4.9.8 waits 30 s for the pulls that it has sent.
+#[test]
+fn a_killed_node_resets_its_connections() -> Result<()> {
+    let mut cluster = Shape::of(1).controllers(1).replicas(1).start()?;
+    let mut stream = TcpStream::connect(cluster.remoting(0))?;
+    stream.set_read_timeout(Some(timing::timeout(TIMEOUT)))?;
+    // Wait for a response: the kernel resets a connection that is not yet accepted, or has unread bytes, anyway.
+    let header = br#"{"code":106,"flag":0,"language":"JAVA","opaque":1,"version":0}"#;
+    let length = u32::try_from(header.len())?;
+    let request = [&(length + 4).to_be_bytes()[..], &length.to_be_bytes()[..], &header[..]].concat();
+    stream.write_all(&request)?;
+    stream.read_exact(&mut [0])?;
+    cluster.kill(0)?;
+    let end = stream.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
+    ensure!(
+        end == Err(ErrorKind::ConnectionReset),
+        "the connection ended with {end:?}"
+    );
+    Ok(())
 }

@@ -43,7 +43,7 @@ pub struct Settings {
     /// node at a different address than other nodes do. Empty: use those two.
     pub client_address: String,
     /// `host:port` that always leads to a live node, such as a load balancer or a Kubernetes service. It is advertised
-    /// instead of this node, so clients reconnect immediately when the node dies. Empty: none.
+    /// instead of this node, so clients reconnect without a route refresh when the node dies. Empty: none.
     pub home_address: String,
     /// Failure zone, used for replica placement.
     pub zone: String,
