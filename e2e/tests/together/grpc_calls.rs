@@ -294,11 +294,7 @@ async fn keeps_limits(caller: &Caller) -> Result<()> {
         ("a key", key("a"), Code::Ok),
         ("a blank key", key(" "), Code::IllegalMessageKey),
         ("a space in a key", key("a b"), Code::IllegalMessageKey),
-        (
-            "an ideographic space in a key",
-            key("a\u{3000}b"),
-            Code::IllegalMessageKey,
-        ),
+        ("an ideographic space in a key", key("a\u{3000}b"), Code::Ok),
         ("a bell in a key", key("a\u{7}"), Code::IllegalMessageKey),
         ("a long key", key(&too_long), Code::MessagePropertiesTooLarge),
         ("a group of 63 bytes", group(&"g".repeat(63)), Code::Ok),

@@ -86,7 +86,11 @@ pub(super) fn from_record(record: &Bytes) -> Result<Message, MessageError> {
         match name {
             properties::UNIQUE_KEY => value.clone_into(&mut system.message_id),
             properties::TAGS => system.tag = Some(value.to_owned()),
-            properties::KEYS => system.keys = value.split_whitespace().map(str::to_owned).collect(),
+            properties::KEYS => {
+                // Split as the key index does: other whitespace is part of a key.
+                let keys = value.split(' ').filter(|key| !key.is_empty());
+                system.keys = keys.map(str::to_owned).collect();
+            }
             properties::SHARDING_KEY => system.message_group = Some(value.to_owned()),
             TRACE_CONTEXT => system.trace_context = Some(value.to_owned()),
             properties::PRIORITY => system.priority = value.parse().ok(),

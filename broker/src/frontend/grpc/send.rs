@@ -418,11 +418,11 @@ fn check_properties(message: &Message, system: &SystemProperties) -> Result<(), 
         );
     }
     // Keys are stored as one space-separated property, so a key with a space could not be looked up.
-    let is_illegal = |key: &&String| key.is_empty() || key.contains(char::is_whitespace) || has_control(key);
+    let is_illegal = |key: &&String| key.trim().is_empty() || key.contains(' ') || has_control(key);
     if let Some(key) = system.keys.iter().find(is_illegal) {
         return refused(
             Code::IllegalMessageKey,
-            format!("the key {key:?} is empty, or contains whitespace or control characters"),
+            format!("the key {key:?} is blank, or contains spaces or control characters"),
         );
     }
     let texts = own.iter().flat_map(|(name, value)| [name, value]);

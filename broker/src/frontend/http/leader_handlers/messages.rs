@@ -132,7 +132,12 @@ pub fn to_api_message(group: String, stored: wire::StoredMessage, decompressor: 
         body_base64: BASE64.encode(body),
         tag: properties::get(&stored.properties, properties::TAGS).map(str::to_owned),
         keys: properties::get(&stored.properties, properties::KEYS)
-            .map(|keys| keys.split_whitespace().map(str::to_owned).collect())
+            .map(|keys| {
+                keys.split(' ')
+                    .filter(|key| !key.is_empty())
+                    .map(str::to_owned)
+                    .collect()
+            })
             .unwrap_or_default(),
         properties: properties::decode(&stored.properties),
         born_at: stored.born_timestamp,

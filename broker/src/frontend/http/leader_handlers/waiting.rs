@@ -54,7 +54,8 @@ async fn read_message(
     let position = Position::new(replica.number, id.log_index(), id.slot());
     let property = |name| properties::get(message.properties, name);
     let text = |name| property(name).map(str::to_owned);
-    let keys = property(properties::KEYS).into_iter().flat_map(str::split_whitespace);
+    let keys = property(properties::KEYS).unwrap_or_default();
+    let keys = keys.split(' ').filter(|key| !key.is_empty());
     Ok(position.map(|position| WaitingMessage {
         message_id: message_id::encode(message.store_host, position.as_i64()),
         unique_key: text(properties::UNIQUE_KEY),
