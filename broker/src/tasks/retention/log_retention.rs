@@ -58,6 +58,7 @@ pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Re
         decide_at: now,
         free_at: now,
         delete_at: now,
+        last_deletion: None,
     };
     loop {
         let round = async { tokio::time::sleep(retention.round().await).await };
@@ -81,6 +82,14 @@ struct LogRetention {
     decide_at: Instant,
     free_at: Instant,
     delete_at: Instant,
+    /// When messages were last deleted early, and the free space of the fullest disk before that.
+    last_deletion: Option<(Instant, u64)>,
+}
+
+/// Returns true if messages may be deleted early again, `elapsed` after the last time. Deletion waits while it can: another
+/// program may fill the disk only briefly, and some file systems report freed space late.
+fn may_delete_again(elapsed: Duration, free_bytes_before: u64, free_bytes: u64) -> bool {
+    elapsed >= DECISION_INTERVAL || free_bytes < LOW_FREE_BYTES.max(free_bytes_before / 2)
 }
 
 /// Returns true if `at` has passed, and then moves it `interval` into the future.
@@ -215,6 +224,13 @@ impl LogRetention {
     /// Deletes the oldest messages before they expire.
     async fn delete_oldest(&mut self) -> io::Result<()> {
         let (broker, replica) = (&self.broker, &self.replica);
+        let nodes = disk_pressure::free_bytes(broker, replica);
+        let least_free = nodes.iter().map(|(_, free)| *free).min().unwrap_or(u64::MAX);
+        if let Some((at, free_before)) = self.last_deletion
+            && !may_delete_again(at.elapsed(), free_before, least_free)
+        {
+            return Ok(());
+        }
         let (log, end_offset) = (extent_of(replica), replica.group.status().log_offsets.1);
         let (file_bytes, is_full) = (
             disk_pressure::log_file_bytes(broker, replica),
@@ -231,7 +247,6 @@ impl LogRetention {
         let waiting = blocking::spawn(move || state.waiting_count_up_to(point, ended_ms)).await;
         let carried = carry::estimate_bytes(replica, point, waiting.map_err(io::Error::other)?).await?;
         let batch = carried.min(carry::BYTES_MAX as u64);
-        let nodes = disk_pressure::free_bytes(broker, replica);
         if let Some((node, _)) = nodes.iter().find(|(_, free)| batch > 0 && !has_space_for(*free, batch)) {
             return Err(io::Error::other(format!(
                 "{node} lacks the disk space to copy delayed and half messages forward; free up space on that node"
@@ -241,6 +256,7 @@ impl LogRetention {
         if carried > log.step_bytes() / 2 {
             self.delete_at = Instant::now() + DELETE_BACKOFF;
         }
+        self.last_deletion = Some((Instant::now(), least_free));
         trim(replica, point, ended_ms).await
     }
 }
@@ -321,5 +337,22 @@ async fn submit(replica: &Arc<Replica>, command: &Command) -> io::Result<()> {
         Ok(Reply::Refused(refusal)) => Err(io::Error::other(format!("{command:?} was rejected: {refusal}"))),
         Ok(_) => Ok(()),
         Err(error) => Err(io::Error::other(format!("{error:?}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn early_deletion_repeats_at_once_only_if_space_is_running_out() {
+        let after = |seconds, before_mib: u64, mib: u64| {
+            may_delete_again(Duration::from_secs(seconds), before_mib << 20, mib << 20)
+        };
+        assert!(!after(59, 50_000, 25_000));
+        assert!(after(60, 50_000, 50_000));
+        assert!(after(0, 50_000, 24_999));
+        assert!(!after(0, 1_024, 1_024));
+        assert!(after(0, 100, 1_023));
     }
 }
