@@ -83,6 +83,9 @@ fn usual_certificates_are_served_and_trusted() -> Result<()> {
         &format!(
             r"openssl req -x509 {P256} -subj /CN=flotilla -keyout plain.key -out plain.crt
               openssl req -x509 {P256} -subj /CN=x -addext subjectAltName=IP:127.0.0.1 -keyout named.key -out named.crt
+              uuid=2.25.329800735698586629295641978511506172918
+              openssl req -x509 -key plain.key -subj /CN=x -addext $uuid=ASN1:NULL \
+                -addext extendedKeyUsage=$uuid,serverAuth -out uuid.crt
               openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=ca -keyout other.key -out other.crt
               openssl x509 -in plain.crt -outform DER -out plain.cer
               openssl pkey -in plain.key -outform DER -out plain.der
@@ -95,6 +98,7 @@ fn usual_certificates_are_served_and_trusted() -> Result<()> {
         ("marked-v1.crt", "marked-v1.key", "marked-ca.crt", "localhost", None),
         ("reversed.crt", "v1.key", "v1.crt", "127.0.0.1", None),
         ("plain.crt", "plain.key", "plain.crt", "127.0.0.1", None),
+        ("uuid.crt", "plain.key", "uuid.crt", "127.0.0.1", None),
         ("plain.cer", "plain.der", "plain.cer", "localhost", None),
         ("named.crt", "named.key", "named.crt", "127.0.0.1", Some("localhost")),
     ] {

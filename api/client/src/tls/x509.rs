@@ -6,13 +6,15 @@ use tokio_rustls::rustls::pki_types::SignatureVerificationAlgorithm;
 use yasna::tags::TAG_UTCTIME;
 use yasna::{ASN1Result, BERReader, Tag};
 
-const COMMON_NAME: &[u64] = &[2, 5, 4, 3];
-const ALTERNATIVE_NAMES: &[u64] = &[2, 5, 29, 17];
-const BASIC_CONSTRAINTS: &[u64] = &[2, 5, 29, 19];
-const NAME_CONSTRAINTS: &[u64] = &[2, 5, 29, 30];
-const EXTENDED_KEY_USAGE: &[u64] = &[2, 5, 29, 37];
-const SERVER_AUTH: &[u64] = &[1, 3, 6, 1, 5, 5, 7, 3, 1];
-const ANY_USAGE: &[u64] = &[2, 5, 29, 37, 0];
+/// Object identifiers are compared in DER, because yasna cannot decode those made from a UUID (2.25.N). The first byte
+/// holds two numbers: 0x55 is 2.5, and 0x2b is 1.3.
+const COMMON_NAME: &[u8] = &[0x55, 4, 3];
+const ALTERNATIVE_NAMES: &[u8] = &[0x55, 29, 17];
+const BASIC_CONSTRAINTS: &[u8] = &[0x55, 29, 19];
+const NAME_CONSTRAINTS: &[u8] = &[0x55, 29, 30];
+const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 29, 37];
+const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
+const ANY_USAGE: &[u8] = &[0x55, 29, 37, 0];
 /// First byte of the field that holds the extensions.
 const EXTENSIONS_TAG: u8 = 0xa3;
 
@@ -86,11 +88,11 @@ impl Certificate {
 
     fn read_extension(&mut self, extension: BERReader<'_, '_>) -> ASN1Result<()> {
         let (id, value) = extension.read_sequence(|fields| {
-            let id = fields.next().read_oid()?;
+            let id = read_contents(fields.next())?;
             fields.read_optional(|critical| critical.read_bool())?;
             Ok((id, fields.next().read_bytes()?))
         })?;
-        match id.components().as_slice() {
+        match id.as_slice() {
             ALTERNATIVE_NAMES => self.has_alternative_names = true,
             NAME_CONSTRAINTS => self.has_name_constraints = true,
             BASIC_CONSTRAINTS => yasna::parse_ber(&value, |constraints| {
@@ -101,10 +103,10 @@ impl Certificate {
                 })
             })?,
             EXTENDED_KEY_USAGE => {
-                let usages = yasna::parse_ber(&value, |list| list.collect_sequence_of(|usage| usage.read_oid()))?;
+                let usages = yasna::parse_ber(&value, |list| list.collect_sequence_of(read_contents))?;
                 self.excludes_servers = !usages
                     .iter()
-                    .any(|usage| matches!(usage.components().as_slice(), SERVER_AUTH | ANY_USAGE));
+                    .any(|usage| matches!(usage.as_slice(), SERVER_AUTH | ANY_USAGE));
             }
             _ => {}
         }
@@ -156,8 +158,8 @@ fn common_name(name: &[u8]) -> ASN1Result<String> {
         name.read_sequence_of(|set| {
             set.read_set_of(|attribute| {
                 attribute.read_sequence(|fields| {
-                    let (id, value) = (fields.next().read_oid()?, read_contents(fields.next())?);
-                    if id.components().as_slice() == COMMON_NAME {
+                    let (id, value) = (read_contents(fields.next())?, read_contents(fields.next())?);
+                    if id.as_slice() == COMMON_NAME {
                         found = String::from_utf8_lossy(&value).into_owned();
                     }
                     Ok(())
