@@ -213,11 +213,23 @@ async fn a_renewal_from_the_future_waits_and_keeps_nobody_out() {
     let admit = |authority: &Authority, name: &str| authority.admit(&directory.path().join(name), TlsMode::Enforcing);
     let (address, tls, _stop) = listen(&admit(&authority, "n2")).await;
     let not_renewed = admit(&authority, "n1");
+    let own = directory.path().join("n2");
+    let original = ["peer.crt", "peer.key"].map(|name| (own.join(name), fs::read(own.join(name)).unwrap()));
     authority.year = 2200;
     admit(&authority, "n2");
     let error = tls.reload().unwrap_err().to_string();
     assert!(error.contains("not valid before 2200"), "{error}");
-    for peer in [not_renewed, admit(&authority, "n3")] {
-        ask(&Arc::default(), &peer, &address, Bytes::new()).await.unwrap();
+    let renewed = admit(&authority, "n3");
+    for peer in [&not_renewed, &renewed] {
+        ask(&Arc::default(), peer, &address, Bytes::new()).await.unwrap();
     }
+
+    // Once the renewal is withdrawn, certificates are verified at the real time again.
+    for (path, bytes) in original {
+        fs::write(path, bytes).unwrap();
+    }
+    tls.reload().unwrap();
+    ask(&Arc::default(), &renewed, &address, Bytes::new())
+        .await
+        .unwrap_err();
 }

@@ -361,6 +361,8 @@ impl PeerTls {
         };
         let read = self.files.read()?;
         if read.own.certified.cert == known.own.certified.cert && read.authority == known.authority {
+            // A renewal that was not valid yet may have been withdrawn.
+            known.clock.0.store(known.own.certificate.start, Ordering::Relaxed);
             return Ok(());
         }
         if let Some(reason) = &read.fault {
