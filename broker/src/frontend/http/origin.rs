@@ -33,7 +33,13 @@ pub fn sender(headers: &HeaderMap) -> Sender {
         (None, None) => Sender::NoPage,
         (None, Some(origin)) => {
             let origin = origin.to_str().unwrap_or_default();
-            let senders = hosts(headers).map(|host| compare(origin, host));
+            let [direct, forwarded] = hosts(headers);
+            let forwarded = forwarded.map(|host| match split_port(host).1 {
+                Some(_) => compare(origin, host),
+                // The proxy may have dropped the port, so a page at the default port may be another server's.
+                None => compare(origin, host).max(Sender::SameHost),
+            });
+            let senders = direct.map(|host| compare(origin, host)).into_iter().chain(forwarded);
             senders.min().unwrap_or(Sender::OtherOrigin)
         }
     }
@@ -41,16 +47,15 @@ pub fn sender(headers: &HeaderMap) -> Sender {
 
 /// Returns true if forms on the requested page may be classified as [`Sender::SameHost`].
 pub fn is_port_unknown(headers: &HeaderMap) -> bool {
-    !headers.contains_key(SEC_FETCH_SITE) && hosts(headers).any(|host| split_port(host).1.is_none())
+    let mut hosts = hosts(headers).into_iter().flatten();
+    !headers.contains_key(SEC_FETCH_SITE) && hosts.any(|host| split_port(host).1.is_none())
 }
 
-/// Returns the hosts that the browser may have addressed. Each proxy appends to `X-Forwarded-Host`, so only its first
-/// entry counts.
-fn hosts(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+/// Returns `Host` and `X-Forwarded-Host`, either of which the browser may have addressed. Each proxy appends to the
+/// latter, so only its first entry counts.
+fn hosts(headers: &HeaderMap) -> [Option<&str>; 2] {
     let values = [headers.get(header::HOST), headers.get(X_FORWARDED_HOST)];
-    values
-        .into_iter()
-        .filter_map(|value| value?.to_str().ok()?.split(',').next())
+    values.map(|value| value?.to_str().ok()?.split(',').next())
 }
 
 fn compare(origin: &str, host: &str) -> Sender {
@@ -94,6 +99,7 @@ mod tests {
             ("n1:9880", "mq:8080, inner", "", "http://mq:8080", SameOrigin),
             ("mq:80", "", "", "http://mq", SameOrigin),
             ("mq:8080", "mq", "", "http://mq:8080", SameOrigin),
+            ("mq:8080", "mq", "", "http://mq", SameHost),
             ("mq", "", "", "http://mq:8080", SameHost),
             ("[::1]", "", "", "http://[::1]:8080", SameHost),
             ("mq", "", "same-site", "http://mq:8080", OtherOrigin),
