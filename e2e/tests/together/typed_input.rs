@@ -151,6 +151,16 @@ fn settings_are_read_as_the_type_of_their_key() {
 }
 
 #[test]
+fn standalone_names_the_settings_that_it_ignores() {
+    let variables = [("FLOTILLA_TLS_MODE", "enforcing"), ("FLOTILLA_AUTH_ENABLED", "true")];
+    // The invalid flag ends the process before it listens.
+    let (succeeded, _, errors) = run("standalone --groups 0", &variables);
+    assert!(!succeeded, "{errors}");
+    assert_eq!(errors.matches("ignoring FLOTILLA_TLS_MODE").count(), 1, "{errors}");
+    assert!(!errors.contains("FLOTILLA_AUTH_ENABLED"), "{errors}");
+}
+
+#[test]
 fn what_an_editor_adds_to_a_file_is_not_part_of_a_password() {
     let cluster = Shape::of(1).controllers(1).replicas(1).auth().start().expect("cluster");
     let address = at(cluster.nodes()[0].ports.http);

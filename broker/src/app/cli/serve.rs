@@ -1,5 +1,6 @@
 //! Implements `flotilla standalone`, `controller`, `broker` and `validate`.
 
+use std::collections::BTreeSet;
 use std::future::pending;
 use std::io::Write;
 use std::net::IpAddr;
@@ -11,13 +12,13 @@ use clap::Args;
 use clap::builder::BoolishValueParser;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::timeout;
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 use crate::app::controller::{ControllerListeners, ControllerProcess, Options};
 use crate::app::node::{Listeners, Node};
 use crate::app::standalone::{self, Standalone};
 use crate::base::config::controller::ControllerPorts;
-use crate::base::config::load::{Loadable, load_unfinished, read_text, to_toml};
+use crate::base::config::load::{Loadable, load_unfinished, read_text, to_toml, variables_set};
 use crate::base::config::{
     ControllerSettings, Log, Overrides, Ports, Settings, advertise_fault, load, node_name_fault,
 };
@@ -27,6 +28,8 @@ use crate::base::process::volume::ClaimWatcher;
 
 /// Time limit for leadership transfers and closing during shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
+/// The only setting that `standalone` reads from the environment.
+const AUTH_VARIABLE: &str = "FLOTILLA_AUTH_ENABLED";
 
 /// Run a complete cluster in one process.
 #[derive(Debug, Args)]
@@ -55,7 +58,7 @@ pub struct StandaloneArgs {
     #[arg(long, value_name = "HOST", default_value = "")]
     advertise: String,
     /// Require authentication. The initial user is taken from FLOTILLA_USER and FLOTILLA_PASSWORD.
-    #[arg(long, env = "FLOTILLA_AUTH_ENABLED", value_parser = BoolishValueParser::new())]
+    #[arg(long, env = AUTH_VARIABLE, value_parser = BoolishValueParser::new())]
     auth: bool,
 }
 
@@ -171,6 +174,7 @@ impl ServerArgs {
 
 impl StandaloneArgs {
     pub(super) fn run(self) -> anyhow::Result<()> {
+        warn_about_ignored_variables();
         if !(1..=standalone::GROUPS_MAX).contains(&self.groups) {
             bail!(
                 "--groups {}: must be between 1 and {}",
@@ -208,6 +212,19 @@ impl StandaloneArgs {
             bail!("--cluster: {}", fault.replace("node name", "cluster name"));
         }
         run_on(Threads::for_nodes, run_standalone(options))
+    }
+}
+
+/// Warns about settings in the environment, such as `FLOTILLA_TLS_MODE`, that `standalone` does not apply.
+fn warn_about_ignored_variables() {
+    let mut variables: BTreeSet<String> = variables_set::<Settings>().into_iter().collect();
+    variables.extend(variables_set::<ControllerSettings>());
+    variables.remove(AUTH_VARIABLE);
+    for variable in variables {
+        warn!(
+            "ignoring {variable}: standalone is configured only by its flags; run `flotilla controller` and `flotilla \
+             broker` to use this setting"
+        );
     }
 }
 

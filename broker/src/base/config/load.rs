@@ -120,6 +120,13 @@ pub(crate) fn read_text(path: &Path) -> anyhow::Result<String> {
     Ok(decode(&std::fs::read(path)?)?)
 }
 
+/// Returns the names of the environment variables that are set and belong to a key of `S`.
+pub(crate) fn variables_set<S: Loadable>() -> Vec<String> {
+    let keys = keys(&default_tree::<S>());
+    let variables = keys.iter().map(|(key, _)| variable_of(key));
+    variables.filter(|name| std::env::var_os(name).is_some()).collect()
+}
+
 /// Returns the name of the environment variable that sets a key.
 fn variable_of(key: &str) -> String {
     format!("{ENVIRONMENT_PREFIX}{}", key.replace('.', "_").to_ascii_uppercase())
