@@ -189,10 +189,12 @@ fn request(code: i32) -> RemotingCommand {
         "consumerGroup": GROUP,
         "groupConfigList": [{ "groupName": GROUP }],
         "groupName": GROUP,
+        "groupNameList": [GROUP],
         "mqSet": [{ "brokerName": "b", "queueId": 0, "topic": TOPIC }],
         "subscriptionData": { "topic": TOPIC },
         "topic": TOPIC,
         "topicConfigList": [{ "topicName": TOPIC }],
+        "topicList": [TOPIC],
     });
     request.with_body(body.to_string())
 }
