@@ -2,7 +2,7 @@
 //! and during a leadership transfer. Connections with few sends in flight share their calls to the leader, and each
 //! keeps its own order, responses and address.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::net::TcpStream;
 use std::time::Duration;
@@ -175,20 +175,23 @@ fn sends_that_shared_a_call_are_stored_once_and_as_their_own_when_the_leader_is_
     assert!(others.iter().map(again).sum::<f64>() > 0.0, "no send met the kill");
 
     let mut client = cluster.client(others[0]).expect("a client");
-    let (mut names, mut offset) = (BTreeMap::new(), 0);
+    let (mut hosts, mut offset) = (BTreeMap::new(), 0);
     while offset < client.max_offset(TOPIC, 0).expect("the end") {
         let pulled = client
             .call_idempotent(pull_request(TOPIC, 0, offset, SERVED))
             .expect("a pull");
         assert_eq!(pulled.code, 0, "{pulled:?}");
         for stored in message::records(&pulled.body).map(|record| record.expect("a message")) {
-            let name = stored.body.split(|byte| *byte == b' ').next().map(<[u8]>::to_vec);
-            let host = (stored.born_host, stored.store_host);
-            assert_eq!(*names.entry(host).or_insert(name.clone()), name, "sent from {host:?}");
+            let name = stored.body.split(|byte| *byte == b' ').next().expect("a name");
+            let name = String::from_utf8_lossy(name).into_owned();
+            let first_host = *hosts.entry(name.clone()).or_insert(stored.born_host);
+            assert_eq!(stored.born_host, first_host, "sent by {name}");
             offset += 1;
         }
     }
-    assert_eq!(names.len(), others.len() * NARROW);
+    // Connections to different nodes can have the same port. A name begins with its node.
+    let connections = hosts.iter().map(|(name, host)| (name.split('.').next(), host));
+    assert_eq!(connections.collect::<BTreeSet<_>>().len(), others.len() * NARROW);
 }
 
 /// Has the next node lead.
