@@ -32,6 +32,15 @@ pub async fn put(broker: &Arc<Broker>, request: &RemotingCommand) -> Result<Remo
             header.value.len()
         )));
     }
+    // Controllers of earlier releases cannot decode the command, and would seem unreachable.
+    let allowed = |metadata: &Metadata| metadata.cluster.allows(Feature::KvConfig).then_some(());
+    if confirmed(broker, allowed).await.is_none() {
+        let remark = format!(
+            "the key-value configuration requires feature level {}; finish the upgrade first",
+            Feature::KvConfig.level()
+        );
+        return Err(Failure::with_code(response::SYSTEM_ERROR, remark));
+    }
     set(broker, header.namespace, header.key, Some(header.value)).await?;
     Ok(RemotingCommand::response(request, response::SUCCESS))
 }
