@@ -255,6 +255,13 @@ def make_jobs(options, installed):
         arguments = [jobs[name]["spec"]["template"]["spec"]["containers"][0]["args"] for name in jobs if before in name]
         if any("--if-any" in given for given in arguments):
             faults.append(f"an upgrade with {changes}: nodes are not emptied if nobody answers")
+    nodes = ("StatefulSet", "mq-flotilla-node")
+    for ready in (0, 3):
+        running = {**installed, nodes: {**installed[nodes], "status": {"readyReplicas": ready}}}
+        jobs = upgrade(options, running, ["--set", "controller.resources.limits.memory=512Mi"])
+        given = jobs[check]["spec"]["template"]["spec"]["containers"][0]["args"]
+        if ("--if-any" in given) != (ready == 0):
+            faults.append(f"with {ready} ready nodes, the upgrade check runs {given}")
     return faults
 
 

@@ -34,8 +34,8 @@ at run time.
 {{- end }}
 {{- if and $replaces (gt $wait 0) }}
 {{- $arguments := list "admin" "whole" "--wait" (printf "%ds" $wait) }}
-{{- /* Images before 0.3.0 lack the flag and always accept a missing cluster. */}}
-{{- if not (or $nodes (regexMatch "^v?0\\.[12]\\." (toString .Values.image.tag))) }}
+{{- /* Without a ready node there is no quorum to protect. Images before 0.3.0 lack the flag and always accept that. */}}
+{{- if not (or (dig "status" "readyReplicas" 0 $nodes) (regexMatch "^v?0\\.[12]\\." (toString .Values.image.tag))) }}
 {{- $arguments = append $arguments "--if-any" }}
 {{- end }}
 {{- /* Allows time for the image pull in addition to the wait. */}}
