@@ -56,6 +56,25 @@ fn the_consume_statistics_of_all_brokers_add_up_to_the_lag() -> Result<()> {
     Ok(())
 }
 
+/// Routes list several brokers here, as they do while a node shuts down.
+#[test]
+fn a_node_behind_a_home_address_always_reports_the_lag() -> Result<()> {
+    let mut cluster = steady_three();
+    cluster.http(0).create_topic("t", 4)?;
+    cluster.client(0)?.fill("t", 4, "readers", 16, "message")?;
+    let home = cluster.remoting(2).to_string();
+    cluster.terminate(2)?;
+    cluster.nodes_mut()[2].set_environment([("FLOTILLA_HOME_ADDRESS", home.clone())]);
+    cluster.launch(2)?;
+    cluster.await_whole()?;
+    let cached = BrokerData {
+        addresses: [(0, home)].into(),
+        ..BrokerData::default()
+    };
+    assert_eq!(total_lag([&cached])?, 32);
+    Ok(())
+}
+
 #[test]
 fn the_series_limit_omits_the_least_lag_and_counts_it() -> Result<()> {
     let cluster = one();

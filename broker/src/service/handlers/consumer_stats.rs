@@ -28,7 +28,7 @@ pub async fn consume_stats(
 ) -> Result<RemotingCommand, Failure> {
     let header = ConsumeStatsHeader::decode(&request.fields)?;
     let response = RemotingCommand::response(request, response::SUCCESS);
-    if !route::reports_totals(broker) {
+    if !route::reports_lag(broker) {
         return Ok(response.with_body(ConsumeStats::default().to_bytes()));
     }
     let group = header.consumer_group;
@@ -51,9 +51,11 @@ pub async fn consume_stats(
         offsets: parts.into_iter().flatten().collect(),
         ..ConsumeStats::default()
     };
-    for topic in &topics {
-        let got = broker_stats::cluster_stats(broker, "GROUP_GET_NUMS", &format!("{topic}@{group}")).await;
-        stats.consume_tps += got.map_or(0.0, |got| got.minute.tps);
+    if route::reports_totals(broker) {
+        for topic in &topics {
+            let got = broker_stats::cluster_stats(broker, "GROUP_GET_NUMS", &format!("{topic}@{group}")).await;
+            stats.consume_tps += got.map_or(0.0, |got| got.minute.tps);
+        }
     }
     Ok(response.with_body(stats.to_bytes()))
 }

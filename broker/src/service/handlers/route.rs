@@ -129,6 +129,14 @@ pub fn reports_totals(broker: &Broker) -> bool {
         || first_endpoint.is_none_or(|first_endpoint| first_endpoint.node == broker.node)
 }
 
+/// Returns whether this node reports consumer lag. A node with a home address does so even while routes list several
+/// brokers, as during a rolling restart: an autoscaler with a cached route queries only that address, and would see no lag.
+pub fn reports_lag(broker: &Broker) -> bool {
+    let nodes = broker.peers.nodes();
+    let own = nodes.iter().find(|node| node.is_local).and_then(live_info);
+    own.is_some_and(|info| info.home.is_some()) || reports_totals(broker)
+}
+
 /// Returns the connection's home node: the previous choice, or else the node that leads the most queues of the topic,
 /// with ties broken by rendezvous hashing.
 fn home(broker: &Broker, origin: &Origin, topic: Option<&str>, endpoints: &[Endpoint]) -> Endpoint {
