@@ -106,7 +106,7 @@ pub fn table() -> String {
                     count(policy.parked_pulls_max),
                 ),
                 (
-                    "In-flight requests per connection, excluding long polls",
+                    "In-flight requests per connection; over remoting, excluding long polls",
                     count(source::number(&source, "REQUESTS_IN_FLIGHT_MAX")),
                 ),
                 (

@@ -19,9 +19,10 @@ const MIB: u64 = 1 << 20;
 pub struct MemoryBudgets {
     /// Responses being built and sent.
     pub responses: usize,
-    /// Long requests of ordinary size. Larger requests get the same amount again, and so do the first bytes of gRPC
-    /// calls that wait for either budget.
+    /// Long requests of ordinary size. Larger requests get the same amount again.
     pub requests: usize,
+    /// The first bytes of gRPC calls that wait for the request budget.
+    pub queued_calls: usize,
     /// The block cache of the state stores.
     pub block_cache: usize,
     /// The memtables of the state stores.
@@ -43,6 +44,7 @@ impl MemoryBudgets {
         Self {
             responses: share(5, 32, 512),
             requests: share(16, 16, 128),
+            queued_calls: share(40, 4, 128),
             block_cache: share(10, 16, 1024),
             // Memtables fill up even at a low write rate, so keep them small when memory is scarce.
             memtables: share(16, 16, 1024),
@@ -144,7 +146,8 @@ mod tests {
             let stores = budgets.block_cache + budgets.memtables;
             let replica = budgets.log_tail + 2 * SLAB_BYTES + budgets.entry_cache + budgets.due_soon;
             // A node has three replicas by default.
-            let sum = budgets.responses + 2 * budgets.requests + stores + 3 * replica + EMPTY_MAX * SLAB_BYTES;
+            let requests = 2 * budgets.requests + budgets.queued_calls;
+            let sum = budgets.responses + requests + stores + 3 * replica + EMPTY_MAX * SLAB_BYTES;
             assert!(sum as u64 <= limit * 2 / 3, "{sum} of {limit}");
         }
     }

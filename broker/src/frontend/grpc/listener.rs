@@ -57,7 +57,7 @@ pub async fn serve_grpc(
         unsent: unsent.clone(),
         decompression_slots: Semaphore::new(DECOMPRESSIONS_MAX),
         decompressed_budget: RequestBudget::new(budgets().requests / DECOMPRESSED_BUDGET_DIVISOR),
-        queued_budget: Arc::new(Semaphore::new(budgets().requests)),
+        queued_budget: Arc::new(Semaphore::new(budgets().queued_calls)),
         leaving,
         closed: closed.clone(),
     });
