@@ -40,6 +40,8 @@ const DECISION_INTERVAL: Duration = Duration::from_secs(60);
 const FREE_INTERVAL: Duration = Duration::from_secs(30);
 /// Backoff after a deletion under disk pressure that failed or freed little.
 const DELETE_BACKOFF: Duration = Duration::from_secs(10);
+/// How long the space of deleted files may take to become free. They are closed in the background.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum number of entries worth trimming if they contain no messages.
 const TRIM_ENTRIES_MIN: u64 = 64;
 
@@ -54,6 +56,7 @@ pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Re
         replica,
         removed_to: 0,
         compacted_to: 0,
+        release: None,
         remove_at: now,
         decide_at: now,
         free_at: now,
@@ -77,6 +80,8 @@ struct LogRetention {
     removed_to: u64,
     /// The trim point at the last compaction of the archive.
     compacted_to: u64,
+    /// After files were deleted: the [`Self::log_capacity`] that shows that their space is free, and a deadline.
+    release: Option<(u64, Instant)>,
     /// When each kind of work is next due.
     remove_at: Instant,
     decide_at: Instant,
@@ -140,6 +145,14 @@ impl LogRetention {
         DiskUsage::of(&settings.data).is_some_and(|level| level.is_under_pressure(&settings.policy))
     }
 
+    /// Returns the free space plus the size of this node's logs. Appends do not change it, but it is lower while deleted
+    /// files still take space.
+    fn log_capacity(&self) -> u64 {
+        let replicas = self.broker.replicas.all();
+        let logs: u64 = replicas.iter().map(|replica| replica.group.status().log_bytes).sum();
+        logs + DiskUsage::of(&self.broker.settings.data).map_or(0, |level| level.free_bytes)
+    }
+
     fn deletes(&self) -> bool {
         self.broker.settings.policy.on_disk_pressure == OnDiskPressure::Delete
     }
@@ -172,7 +185,11 @@ impl LogRetention {
         if upto > replica.state.trimmed() {
             replica.group.flush_state().await?;
         }
+        let capacity = self.log_capacity();
         let bytes = replica.group.trim(upto).await?;
+        if bytes > 0 {
+            self.release = Some((capacity.saturating_sub(bytes / 4), Instant::now() + RELEASE_TIMEOUT));
+        }
         self.removed_to = self.removed_to.max(upto);
         info!(group = replica.name, log_index = upto, bytes, "removed log files");
         Ok(())
@@ -186,7 +203,10 @@ impl LogRetention {
             return Ok(());
         }
         let trimmed = replica.state.trimmed();
-        if self.unneeded_file_end(replica.state.freed()).is_some() {
+        let is_releasing = self
+            .release
+            .is_some_and(|(capacity, deadline)| Instant::now() < deadline && self.log_capacity() < capacity);
+        if is_releasing || self.unneeded_file_end(replica.state.freed()).is_some() {
             return Ok(());
         }
         if self.deletes() && trimmed > self.compacted_to {
