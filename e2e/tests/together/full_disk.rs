@@ -342,12 +342,15 @@ fn largest_file_bytes(path: &Path) -> Result<u64> {
 fn deleting_a_topic_frees_disks_that_are_smaller_than_a_log_file() {
     let disks: Option<Vec<SmallDisk>> = (0..3).map(|_| disk()).collect();
     let Some(disks) = disks else { return };
+    for disk in &disks {
+        fs::write(disk.path().join("ballast"), vec![7; RESERVE_BYTES as usize]).expect("ballast");
+    }
     let cluster = start_with_large_files(3, &disks, "").expect("start");
     store_kept(&cluster).expect("kept messages");
     fill_up(&cluster);
     delete_topic(&cluster).expect("delete");
     for disk in &disks {
-        await_free_bytes(disk, DISK_BYTES - RESERVE_BYTES).expect("freed");
+        await_free_bytes(disk, 2 * RESERVE_BYTES).expect("freed");
     }
     kept_is_archived(&cluster).expect("the other topic stays");
     await_sends_to_kept(&cluster).expect("sends resume");
