@@ -88,7 +88,7 @@ learn a new address, unless the Service is exposed to clients that cannot resolv
   valueFrom: { fieldRef: { fieldPath: status.podIP } }
 - name: FLOTILLA_HOME_ADDRESS
   value: {{ include "flotilla.name" $ }}.{{ $.Release.Namespace }}.svc.{{ $.Values.clusterDomain }}:10911
-{{- if eq $.Values.service.type "ClusterIP" }}
+{{- if and $.Values.service.podNames (eq $.Values.service.type "ClusterIP") }}
 - name: FLOTILLA_GRPC_ADDRESS
   value: $(FLOTILLA_NODE).{{ include "flotilla.domain" (list $ "node") }}:8081
 {{- end }}

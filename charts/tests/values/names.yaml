@@ -3,3 +3,4 @@ cluster: orders
 fullnameOverride: orders-mq
 clusterDomain: k8s.example.net
 networkPolicy: { enabled: false }
+service: { podNames: false }
