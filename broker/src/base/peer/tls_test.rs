@@ -195,9 +195,20 @@ async fn a_certificate_that_peers_would_reject_is_not_loaded() {
         authority.admit_with(&own, TlsMode::Enforcing, change);
         is_rejected(cause);
     }
-    Authority::new().admit(&own, TlsMode::Enforcing);
-    fs::copy(&other.peer_authority, &settings.peer_authority).unwrap();
-    is_rejected("no authority in");
+    let admit_foreign = || {
+        Authority::new().admit(&own, TlsMode::Enforcing);
+        fs::copy(&other.peer_authority, &settings.peer_authority).unwrap();
+    };
+    admit_foreign();
+    let error = tls.reload().unwrap_err().to_string();
+    assert!(
+        error.contains("no authority in") && error.contains("peer.crt"),
+        "{error}"
+    );
+    // As in 0.2.0, a process starts and renews with a certificate that only its peers' authority files cover.
+    let foreign = open(&settings).unwrap();
+    admit_foreign();
+    foreign.reload().unwrap();
     ask(&Arc::default(), &other, &address, Bytes::new()).await.unwrap();
 
     authority.admit_with(&own, TlsMode::Enforcing, |made| {

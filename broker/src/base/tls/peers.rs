@@ -99,9 +99,22 @@ struct PeerIdentity {
     authority_end: i64,
     clock: Arc<NotBefore>,
     /// Why peers with the same authority would reject this process.
-    fault: Option<String>,
+    fault: Option<CertificateFault>,
     acceptor: TlsAcceptor,
     connector: TlsConnector,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum CertificateFault {
+    /// Peers with another authority file may still accept the certificate.
+    #[error(
+        "no authority in {} signed the certificate; add its CA to that file on every process, and append any \
+         intermediate certificates to this file",
+        .0.display()
+    )]
+    UnknownIssuer(PathBuf),
+    #[error("{0}")]
+    Invalid(String),
 }
 
 impl std::fmt::Debug for PeerIdentity {
@@ -169,7 +182,7 @@ impl CertificateFiles {
         roots: &RootCertStore,
         clients: &dyn ClientCertVerifier,
         now: UnixTime,
-    ) -> Option<String> {
+    ) -> Option<CertificateFault> {
         let (presented, intermediates) = own.certified.cert.split_first()?;
         let as_server = verify_server(presented, intermediates, roots, now);
         let as_client = clients.verify_client_cert(presented, intermediates, now);
@@ -182,7 +195,7 @@ impl CertificateFiles {
             .certificate
             .validity_fault(now.as_secs().try_into().unwrap_or(i64::MAX))
         {
-            return Some(fault);
+            return Some(CertificateFault::Invalid(fault));
         }
         let authority = self.authority.display();
         let cause = match error {
@@ -192,28 +205,25 @@ impl CertificateFiles {
                 format!("the extended key usage of the certificate or its issuer lacks {usage}")
             }
             Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
-                return Some(format!(
-                    "no authority in {authority} signed the certificate; add its CA to that file on every process, and \
-                     append any intermediate certificates to this file"
-                ));
+                return Some(CertificateFault::UnknownIssuer(self.authority.clone()));
             }
             Error::InvalidCertificate(
                 CertificateError::UnsupportedSignatureAlgorithmContext { .. }
                 | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
             ) => {
-                return Some(
+                return Some(CertificateFault::Invalid(
                     "the certificate's signature is of an unsupported type, such as SHA-1 or P-521; reissue it from a CA \
                      with an RSA, P-256, P-384 or Ed25519 key, using SHA-256"
                         .to_owned(),
-                );
+                ));
             }
             other => format!("the certificate's chain fails verification against {authority} ({other})"),
         };
-        Some(format!(
+        Some(CertificateFault::Invalid(format!(
             "{cause}; reissue it with `openssl req -x509 -key {} -subj /CN=flotilla -days 365 -CA ca.crt -CAkey ca.key \
              -addext basicConstraints=critical,CA:FALSE -addext extendedKeyUsage=serverAuth,clientAuth -out peer.crt`",
             self.key.display()
-        ))
+        )))
     }
 }
 
@@ -321,12 +331,12 @@ impl PeerTls {
         if let Some(identity) = &current {
             identity.report_expiry(&metrics);
             match &identity.fault {
-                Some(reason) if settings.peers == TlsMode::Enforcing => {
+                Some(reason @ CertificateFault::Invalid(_)) if settings.peers == TlsMode::Enforcing => {
                     return Err(invalid_file(&files.certificate, reason));
                 }
-                // The process can still work, because it falls back to plaintext.
+                // The process can still work: it falls back to plaintext, or its peers trust another authority.
                 Some(reason) => {
-                    warn!(certificate = %files.certificate.display(), %reason, "peers will reject the peer TLS certificate");
+                    warn!(certificate = %files.certificate.display(), %reason, "peers may reject the peer TLS certificate");
                 }
                 None => {}
             }
@@ -365,7 +375,11 @@ impl PeerTls {
             known.clock.0.store(known.own.certificate.start, Ordering::Relaxed);
             return Ok(());
         }
-        if let Some(reason) = &read.fault {
+        // A process whose authority file has never covered its own certificate must still load renewals.
+        let is_foreign = |identity: &PeerIdentity| matches!(identity.fault, Some(CertificateFault::UnknownIssuer(_)));
+        if let Some(reason) = &read.fault
+            && !(is_foreign(&known) && is_foreign(&read))
+        {
             return Err(invalid_file(&self.files.certificate, reason));
         }
         let (previous, next, now) = (&known.own.certificate, &read.own.certificate, wall_ms() / 1_000);
