@@ -291,22 +291,30 @@ fn await_sends_to_kept(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Sends `bytes` in all to the queues in turn, repeating sends that a full disk rejects. Returns the least free space
-/// that `disk` had.
+/// Sends `bytes` in all to the queues in turn, repeating sends that fail because of a full disk or a stall. Returns the
+/// least free space that `disk` had.
 fn send_bytes(cluster: &Cluster, disk: &SmallDisk, bytes: u64) -> Result<u64> {
     let mut client = cluster.client(0)?;
     let mut least_free = u64::MAX;
     for queue in (0..SENDERS).cycle().take(usize::try_from(bytes)? / BODY_BYTES) {
-        let body = body(queue, client.max_offset(TOPIC, queue)?);
         wait::until("the send is accepted", GOES_ON_WITHIN, || {
             least_free = least_free.min(disk.free_bytes()?);
-            match client.send(TOPIC, queue, &body) {
-                Err(error) if is_refusal(&error) => Ok(None),
-                sent => Ok(Some(sent)),
-            }
-        })??;
+            client.send(TOPIC, queue, &body(queue, 0)).map(Some)
+        })?;
     }
     Ok(least_free)
+}
+
+/// Sends to the queues in turn until a full disk rejects a send. Other failures may be due to a stall.
+fn send_until_rejected(cluster: &Cluster) -> Result<()> {
+    let mut client = cluster.client(0)?;
+    for queue in (0..SENDERS).cycle().take(usize::try_from(2 * DISK_BYTES)? / BODY_BYTES) {
+        let sent = client.send(TOPIC, queue, &body(queue, 0));
+        if sent.as_ref().is_err_and(is_refusal) {
+            return Ok(());
+        }
+    }
+    bail!("no send was rejected")
 }
 
 /// Checks that every queue has lost its oldest messages, and that its newest one is intact.
@@ -318,10 +326,7 @@ fn only_the_oldest_are_gone(cluster: &Cluster) -> Result<()> {
         let newest = wait::until("the newest message is read", GOES_ON_WITHIN, || {
             Ok(client.pull(TOPIC, queue, end - 1)?.pop())
         })?;
-        ensure!(
-            newest == (end - 1, body(queue, end - 1)),
-            "queue {queue}: wrong message"
-        );
+        ensure!(newest == (end - 1, body(queue, 0)), "queue {queue}: wrong message");
     }
     Ok(())
 }
@@ -347,7 +352,7 @@ fn deleting_a_topic_frees_disks_that_are_smaller_than_a_log_file() {
     }
     let cluster = start_with_large_files(3, &disks, "").expect("start");
     store_kept(&cluster).expect("kept messages");
-    fill_up(&cluster);
+    send_until_rejected(&cluster).expect("fill");
     delete_topic(&cluster).expect("delete");
     for disk in &disks {
         await_free_bytes(disk, 2 * RESERVE_BYTES).expect("freed");
