@@ -5,7 +5,6 @@ use std::time::Duration;
 use super::cluster::LocalCluster;
 use super::row::{Goal, MatrixRow};
 use super::traffic;
-use crate::consume::{self, ConsumeArgs};
 use crate::send;
 
 const TOPIC: &str = "cold";
@@ -33,16 +32,7 @@ pub(super) fn catch_up(cluster: &LocalCluster, mib: u64, seconds: f64) -> anyhow
     while rates.is_empty() || !sender.is_finished() {
         cluster.evict_page_cache()?;
         let read = cluster.bytes_read()?;
-        let pass = consume::run(&ConsumeArgs {
-            target: cluster.target(TOPIC, 0),
-            consumers: 4,
-            group: "flotilla_bench_cold".to_owned(),
-            from_start: true,
-            stop_at_end: true,
-            pull_batch: 32,
-            filter: None,
-            run: traffic::unmeasured(PASS_MAX),
-        })?;
+        let pass = traffic::read_backlog(cluster, TOPIC, "flotilla_bench_cold", 4, PASS_MAX)?;
         let read = cluster.bytes_read()? - read;
         anyhow::ensure!(
             pass.messages >= messages,

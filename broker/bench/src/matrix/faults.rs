@@ -113,6 +113,12 @@ pub(super) fn killed_controller(cluster: &mut LocalCluster, trials: usize) -> an
 /// acknowledgement.
 pub(super) fn clean_restart(cluster: &mut LocalCluster, mib: u64) -> anyhow::Result<MatrixRow> {
     fill(cluster, mib)?;
+    let taken = restart_seconds(cluster)?;
+    Ok(MatrixRow::new("R1", "s", Goal::AtMost(1.0), vec![taken]))
+}
+
+/// Shuts down all nodes gracefully and starts them again. Returns the time from the start to the first acknowledged send.
+pub(super) fn restart_seconds(cluster: &mut LocalCluster) -> anyhow::Result<f64> {
     for index in 0..3 {
         cluster.terminate(index)?;
     }
@@ -121,7 +127,7 @@ pub(super) fn clean_restart(cluster: &mut LocalCluster, mib: u64) -> anyhow::Res
     cluster.wait_for_ack()?;
     let taken = start.elapsed().as_secs_f64();
     cluster.wait_until_caught_up()?;
-    Ok(MatrixRow::new("R1", "s", Goal::AtMost(1.0), vec![taken]))
+    Ok(taken)
 }
 
 /// Injects `fault` while sending one message at a time through a surviving node. Returns the longest gap between

@@ -1,6 +1,6 @@
 //! Row N1: what a million light queues cost, compared with the same messages in one.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_api::properties;
@@ -41,7 +41,7 @@ pub(super) fn many_names(
         memory.push(many_mib - one_mib);
     }
     for _ in 0..runs.max(1) {
-        let (one_s, many_s) = (restart_seconds(one)?, restart_seconds(many)?);
+        let (one_s, many_s) = (faults::restart_seconds(one)?, faults::restart_seconds(many)?);
         eprintln!("  a restart takes {one_s:.2} s with one name, {many_s:.2} s with {names}");
         restarts.push(many_s / one_s);
     }
@@ -89,17 +89,4 @@ fn send_request(name: u64) -> RemotingCommand {
     }
     .encode(&mut command.fields, true);
     command
-}
-
-/// Returns the time from the start of all nodes to the first acknowledged send.
-fn restart_seconds(cluster: &mut LocalCluster) -> anyhow::Result<f64> {
-    for index in 0..3 {
-        cluster.terminate(index)?;
-    }
-    let start = Instant::now();
-    cluster.start_missing()?;
-    cluster.wait_for_ack()?;
-    let taken = start.elapsed().as_secs_f64();
-    cluster.wait_until_caught_up()?;
-    Ok(taken)
 }

@@ -7,7 +7,6 @@ use anyhow::Context;
 use super::cluster::LocalCluster;
 use super::row::{Goal, MatrixRow};
 use super::traffic;
-use crate::consume::{self, ConsumeArgs};
 use crate::cpu::{CpuTimes, peak_resident_bytes};
 use crate::{SendArgs, send};
 
@@ -36,16 +35,7 @@ pub(super) fn mirror(
 ) -> anyhow::Result<Vec<MatrixRow>> {
     let small = copy(source, target, "small", 10, mib / 4)?;
     let large = copy(source, target, "large", 10, mib)?;
-    let read = consume::run(&ConsumeArgs {
-        target: source.target("large", 0),
-        consumers: 1,
-        group: "flotilla_bench_link".to_owned(),
-        from_start: true,
-        stop_at_end: true,
-        pull_batch: 32,
-        filter: None,
-        run: traffic::unmeasured(PASS_MAX),
-    })?;
+    let read = traffic::read_backlog(source, "large", "flotilla_bench_link", 1, PASS_MAX)?;
     let lags = lags_ms(source, target, "large", seconds)?;
     let wide = copy(source, target, "wide", 1_000, mib)?;
     eprintln!("  one consumer reads {:.0} messages/s", read.messages_per_second);

@@ -6,7 +6,6 @@ use super::cluster::tiering::EMPTY_LOG_MIB_MAX;
 use super::cluster::{LocalCluster, NODES};
 use super::row::{Goal, MatrixRow};
 use super::traffic;
-use crate::consume::{self, ConsumeArgs};
 use crate::{SendArgs, send};
 
 const TIERED: &str = "tiered";
@@ -66,16 +65,7 @@ fn passes(
     while rates.is_empty() || !sender.is_finished() {
         cluster.evict_page_cache()?;
         let before = fetched()?;
-        let pass = consume::run(&ConsumeArgs {
-            target: cluster.target(topic, 0),
-            consumers: 4,
-            group: "flotilla_bench_replay".to_owned(),
-            from_start: true,
-            stop_at_end: true,
-            pull_batch: 32,
-            filter: None,
-            run: traffic::unmeasured(PASS_MAX),
-        })?;
+        let pass = traffic::read_backlog(cluster, topic, "flotilla_bench_replay", 4, PASS_MAX)?;
         anyhow::ensure!(
             pass.messages >= messages && pass.offset_faults.unwrap_or(0) == 0,
             "received {} of {messages} messages, with {:?} offset faults",

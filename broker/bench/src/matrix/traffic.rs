@@ -220,6 +220,26 @@ pub(super) fn fill(cluster: &LocalCluster, topic: &str, size: usize, mib: u64) -
     Ok((sending, messages))
 }
 
+/// Reads a topic from its first message to its end, for at most `seconds_max`.
+pub(super) fn read_backlog(
+    cluster: &LocalCluster,
+    topic: &str,
+    group: &str,
+    consumers: usize,
+    seconds_max: f64,
+) -> anyhow::Result<BenchReport> {
+    consume::run(&ConsumeArgs {
+        target: cluster.target(topic, 0),
+        consumers,
+        group: group.to_owned(),
+        from_start: true,
+        stop_at_end: true,
+        pull_batch: 32,
+        filter: None,
+        run: unmeasured(seconds_max),
+    })
+}
+
 /// Returns the workload of row T3.
 pub(super) fn full_load(cluster: &LocalCluster, seconds: f64) -> SendArgs {
     send_args(cluster, &closed(4, 512, 128, 1, Goal::AtLeast(0.0)), seconds)
