@@ -60,14 +60,7 @@ impl BackupTask {
         if !self.settings.backup.enabled {
             return;
         }
-        loop {
-            let seen = self.authority.group.leadership();
-            tokio::select! {
-                biased;
-                () = stopped(&mut stop) => return,
-                _ = self.authority.group.leadership_changed(&seen) => {}
-                () = self.lead(), if seen.is_leader => {}
-            }
+        while run_if_leader(&self.authority, &mut stop, self.lead()).await {
             self.control.reset();
         }
     }
@@ -164,6 +157,21 @@ impl BackupTask {
             }
             let _ = timeout_at(wake, self.control.requested()).await;
         }
+    }
+}
+
+/// Waits until the leadership changes, and meanwhile runs `lead` if this controller leads. Returns false at `stop`.
+async fn run_if_leader(
+    authority: &Authority,
+    stop: &mut watch::Receiver<bool>,
+    lead: impl Future<Output = ()>,
+) -> bool {
+    let seen = authority.group.leadership();
+    tokio::select! {
+        biased;
+        () = stopped(stop) => false,
+        _ = authority.group.leadership_changed(&seen) => true,
+        () = lead, if seen.is_leader => true,
     }
 }
 

@@ -23,11 +23,10 @@ use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
 
 use super::leaders::Leaders;
-use super::{Authority, SWEEP_INTERVAL_MAX};
+use super::{Authority, SWEEP_INTERVAL_MAX, run_if_leader};
 use crate::base::backup::{BackupReader, new_name, point_id};
 use crate::base::config::ControllerSettings;
 use crate::base::peer::Peers;
-use crate::base::process::tasks::stopped;
 use crate::base::storage::{Bucket, ObjectInfo, TIERED_DIRECTORY, adoption};
 use crate::base::tls::peers::PeerTls;
 use crate::cluster::replica::tiers::name::ObjectName;
@@ -110,15 +109,7 @@ fn is_group_gone(metadata: &Metadata, name: &ObjectName<'_>) -> bool {
 impl TieredSweeper {
     /// Sweeps whenever this controller leads, until `stop`.
     pub async fn run(self, mut stop: watch::Receiver<bool>) {
-        loop {
-            let seen = self.authority.group.leadership();
-            tokio::select! {
-                biased;
-                () = stopped(&mut stop) => return,
-                _ = self.authority.group.leadership_changed(&seen) => {}
-                () = self.lead(), if seen.is_leader => {}
-            }
-        }
+        while run_if_leader(&self.authority, &mut stop, self.lead()).await {}
     }
 
     /// Never returns.
