@@ -298,6 +298,8 @@ fn no_send_fails_while_the_bucket_is_down_and_a_deleted_topic_leaves_no_object()
         if sent.len() == 20 {
             moves::complete(&http, TOPIC, 0, target, LIMIT)?;
         }
+        // Spreads a few hundred sends over the outage. Unpaced, the backlog to upload and compare below would grow with
+        // the speed of the machine.
         std::thread::sleep(Duration::from_millis(50));
     }
     cluster.kill(0)?;

@@ -142,6 +142,8 @@ impl DrainingQueue {
             true => forwarded_end,
             false => forwarded_end.max(pulled.max),
         };
+        // Polls for at most `HOLD_MAX`. Only `ParkedPulls` and `PopWaits` report an append to this queue, and consumers
+        // can fill both tables, which would block the promotion. The interval is short because sends are held meanwhile.
         while self.state()?.max_offset < end {
             sleep(Duration::from_millis(2)).await;
         }

@@ -107,6 +107,7 @@ async fn check_queue(
     let source_end = round.source.max_offset(topic, source_queue).await?;
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     let mut end = max_offset(broker, topic, queue).await?;
+    // Polls, because the queue's leader may be another node, and this one may have no replica that sees the appends.
     while end < source_end && Instant::now() < deadline {
         sleep(Duration::from_millis(50)).await;
         end = max_offset(broker, topic, queue).await?;
@@ -164,6 +165,7 @@ pub async fn start(broker: &Arc<Broker>, link: &Link, topics: &BTreeSet<String>,
         .map(|topic| topic.queues.len())
         .sum();
     let deadline = Instant::now() + PROMOTION_TIMEOUT;
+    // Polls, because each leader records a promotion in its own Raft group and notifies no other node.
     while Instant::now() < deadline {
         let promoted = report(broker, &link.name).await.unwrap_or_default().promoted;
         if promoted.iter().filter(|queue| topics.contains(&queue.topic)).count() >= queues {
