@@ -1,31 +1,33 @@
 //! Implements `flotilla admin`, which inspects and manages a running cluster through the HTTP API of any node.
 
-use anyhow::Context;
 use clap::{Args, Subcommand};
-use flotilla_api::http::{
-    ConsumerGroup, Items, LeaderChange, MessageQuery, Retention, Topic, TopicSettings, TopicType,
-};
+use flotilla_api::http::{ConsumerGroup, Items, LeaderChange, MessageQuery, TopicSettings};
 use flotilla_client::trust::Trust;
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::admin_client::{AdminClient, parse, path_part, query};
 use super::backups::AdminBackupsArgs;
+use super::columns::{
+    CONSUMER_GROUPS, CONSUMER_QUEUES, CONTROLLERS, GROUPS, MEMBER_CLIENTS, MEMBERS, MESSAGES, MOVED, NODES, PINNED,
+    QUEUES, TOPICS,
+};
 use super::consumer_groups::ConsumerGroupChange;
 use super::dead_letters::{DEAD_LETTERS, DeadLetterSelection, NEXT, RESENT};
 use super::declared::{self, ApplyArgs};
-use super::keys::{CompactionOptions, KeysArgs};
+use super::keys::KeysArgs;
 use super::light_queues::LightQueuesArgs;
 use super::links::LinksArgs;
 use super::moves::{self, MOVES, PLAN, QueueChange};
 use super::nodes;
 use super::outcome::{self, OutcomeCheck};
 use super::recover::{self, RecoverArgs};
+use super::response::print_tables;
 use super::restore::{self, RestoreArgs};
 use super::scale::ScaleArgs;
 use super::stdout;
 use super::storage;
-use super::table::{self, Column, Output, Tables};
+use super::table::{Output, Tables};
+use super::topics::{TopicChange, changed_retention, topic_settings};
 use super::upgrade;
 use super::users::{AclsArgs, TokenArgs, UsersArgs};
 use super::whole::WholeArgs;
@@ -197,34 +199,6 @@ enum AdminCommand {
 }
 
 #[derive(Debug, Args)]
-struct TopicChange {
-    /// Create or update the topic.
-    #[arg(long, requires = "topic", conflicts_with = "delete")]
-    put: bool,
-    /// Delete the topic.
-    // clap does not enforce `requires = "put"` once an option that conflicts with --put is present.
-    #[arg(long, requires = "topic", conflicts_with_all = ["queues", "kind", "retention", "local_retention", "groups"])]
-    delete: bool,
-    /// Number of queues; requires --put.
-    #[arg(long, requires = "put")]
-    queues: Option<u32>,
-    /// Topic type: normal, fifo, delay, transaction or lite; requires --put.
-    #[arg(long = "type", value_name = "TYPE", requires = "put")]
-    kind: Option<String>,
-    /// Retention time, such as 72h; requires --put. The size limit of the topic is kept.
-    #[arg(long, value_name = "TIME", requires = "put")]
-    retention: Option<String>,
-    /// Move messages to the bucket at this age, such as 24h, or stop doing so with `off`; requires --put.
-    #[arg(long, value_name = "TIME", requires = "put")]
-    local_retention: Option<String>,
-    /// Pin the queues to these Raft groups, such as g1,g2, or unpin them with `any`; requires --put.
-    #[arg(long, value_name = "GROUPS", requires = "put", value_delimiter = ',')]
-    groups: Option<Vec<String>>,
-    #[command(flatten)]
-    compaction: CompactionOptions,
-}
-
-#[derive(Debug, Args)]
 struct MessageSelection {
     /// Topic name.
     #[arg(long)]
@@ -249,96 +223,6 @@ struct MessageSelection {
     max: Option<usize>,
 }
 
-const NODES: &[Column] = &[
-    ("node", "node"),
-    ("alive", "alive"),
-    ("ready", "ready"),
-    ("evacuated", "evacuated"),
-    ("to copy", "remaining_bytes"),
-    ("remoting", "address"),
-    ("http", "http"),
-    ("name server", "name_server"),
-    ("peer", "peer"),
-    ("version", "version"),
-];
-const CONTROLLERS: &[Column] = &[
-    ("controller", "node"),
-    ("alive", "alive"),
-    ("address", "address"),
-    ("leader", "leader"),
-    ("version", "version"),
-];
-const GROUPS: &[Column] = &[
-    ("group", "name"),
-    ("leader", "leader"),
-    ("term", "term"),
-    ("open queues", "open_queues"),
-    ("slots", "coordinator_slots"),
-    ("messages/s", "rate.messages"),
-    ("bytes/s", "rate.bytes"),
-    ("draining", "draining"),
-    ("kept segments", "kept_segments"),
-    ("committed", "committed_index"),
-    ("applied", "applied_index"),
-    ("log bytes", "commitlog.bytes"),
-];
-const MEMBERS: &[Column] = &[
-    ("node", "node"),
-    ("replica", "replica"),
-    ("role", "role"),
-    ("alive", "alive"),
-    ("leaving", "leaving"),
-    ("matched", "matched_index"),
-    ("lag bytes", "lag_bytes"),
-    ("digest at", "digest.index"),
-    ("digest", "digest.value"),
-];
-const TOPICS: &[Column] = &[
-    ("topic", "topic"),
-    ("queues", "queues"),
-    ("type", "type"),
-    ("retention", "retention.time"),
-    ("groups", "groups"),
-    ("local retention", "retention.local"),
-    ("compaction lag", "compaction.lag"),
-];
-const MOVED: Tables = &[("", MOVES)];
-const PINNED: Tables = &[(
-    "",
-    &[("topic", "topic"), ("bound to", "pinned"), ("queues", "pinned_queues")],
-)];
-const QUEUES: &[Column] = &[
-    ("queue", "queue"),
-    ("group", "group"),
-    ("leader", "leader"),
-    ("min", "min_offset"),
-    ("max", "max_offset"),
-    ("messages/s", "rate.messages"),
-    ("bytes/s", "rate.bytes"),
-    ("local from", "local_offset"),
-];
-const CONSUMER_GROUPS: &[Column] = &[
-    ("consumer group", "name"),
-    ("members", "members_online"),
-    ("lag", "lag"),
-];
-const CONSUMER_QUEUES: &[Column] = &[
-    ("topic", "topic"),
-    ("queue", "queue"),
-    ("consumer offset", "consumer_offset"),
-    ("max", "max_offset"),
-    ("lag", "lag"),
-];
-const MESSAGES: &[Column] = &[
-    ("queue", "queue"),
-    ("offset", "offset"),
-    ("message id", "message_id"),
-    ("tag", "tag"),
-    ("keys", "keys"),
-    ("stored at", "stored_at"),
-    ("body (base64)", "body_base64"),
-];
-
 impl AdminArgs {
     pub(super) fn run(self) -> anyhow::Result<()> {
         let client = AdminClient::new(&self.http, self.trust.file())?;
@@ -356,34 +240,6 @@ impl AdminArgs {
         }
         check(&response)
     }
-}
-
-/// Prints the tables of a response, and on standard error the caveats that they do not show.
-fn print_tables(response: &Value, tables: Tables) -> anyhow::Result<()> {
-    // Print the token without a heading, so that scripts can use the line as is.
-    if let Some(token) = response["token"].as_str() {
-        stdout::print(&format!("{token}\n"))?;
-    }
-    if response["stale"] == true {
-        eprintln!("no leader is reachable; showing one node's copy, which may be stale");
-    }
-    for problem in response["problems"].as_array().into_iter().flatten() {
-        eprintln!("{}", problem.as_str().unwrap_or_default());
-    }
-    let mut groups = response["items"].as_array().into_iter().flatten().chain([response]);
-    if groups.any(|group| group["quorum_lost"] == true) {
-        eprintln!("quorum lost: start the nodes that are down, or run `flotilla admin recover` if their data is lost");
-    }
-    if response["truncated"] == true {
-        eprintln!("the list is incomplete: there are more results than one response holds");
-    }
-    if let Some(pinned) = response["pinned"].as_u64() {
-        eprintln!("{pinned} queues stay in the Raft group, because they are pinned to no other open group");
-    }
-    for (key, columns) in tables {
-        stdout::print(&table::render(&rows(response, key), columns))?;
-    }
-    Ok(())
 }
 
 impl AdminCommand {
@@ -565,51 +421,6 @@ impl AdminCommand {
     }
 }
 
-const MEMBER_CLIENTS: &[Column] = &[
-    ("client", "client_id"),
-    ("node", "node"),
-    ("language", "language"),
-    ("version", "version"),
-];
-
-/// Returns the retention policy of the topic at `path` with new times, unless there are none. A request replaces the whole
-/// policy, so it must repeat the rest.
-fn changed_retention(
-    client: &AdminClient,
-    path: &str,
-    time: Option<String>,
-    local: Option<String>,
-) -> anyhow::Result<Option<Retention>> {
-    if time.is_none() && local.is_none() {
-        return Ok(None);
-    }
-    let present = client.get_if_exists(path);
-    let present = present.context("--retention: failed to read the size limit of the topic, which must be kept")?;
-    let present = present.as_ref().map(parse::<Topic>).transpose()?;
-    let present = present.map(|topic| topic.retention).unwrap_or_default();
-    Ok(Some(Retention {
-        time: time.or(present.time),
-        bytes: present.bytes,
-        local: local.or(present.local).filter(|local| local != "off"),
-    }))
-}
-
-fn topic_settings(
-    queues: Option<u32>,
-    kind: Option<String>,
-    retention: Option<Retention>,
-    groups: Option<Vec<String>>,
-) -> anyhow::Result<TopicSettings> {
-    let kind = kind.map(|kind| TopicType::deserialize(Value::from(kind)));
-    Ok(TopicSettings {
-        queues,
-        kind: kind.transpose().context("--type")?,
-        retention,
-        groups: groups.map(|groups| if groups == ["any"] { Vec::new() } else { groups }),
-        ..TopicSettings::default()
-    })
-}
-
 /// Adds the derived columns, total lag and member count, to each consumer group.
 fn add_group_totals(response: &mut Value) -> anyhow::Result<()> {
     let groups: Items<ConsumerGroup> = parse(response)?;
@@ -619,17 +430,6 @@ fn add_group_totals(response: &mut Value) -> anyhow::Result<()> {
         shown["members_online"] = group.members.len().into();
     }
     Ok(())
-}
-
-fn rows(response: &Value, key: &str) -> Vec<Value> {
-    match key {
-        "" => vec![response.clone()],
-        key => match &response[key] {
-            Value::Array(items) => items.clone(),
-            Value::Null => Vec::new(),
-            one => vec![one.clone()],
-        },
-    }
 }
 
 impl MessageSelection {
@@ -642,67 +442,6 @@ impl MessageSelection {
             id: self.id,
             since: self.since,
             max: self.max,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::users;
-    use super::*;
-
-    /// Whether a schema has the field that a column shows.
-    fn has(document: &Value, schema: &Value, path: &str) -> bool {
-        if let Some(name) = schema["$ref"].as_str() {
-            return has(document, document.pointer(&name[1..]).unwrap(), path);
-        }
-        if let Some(choices) = schema["oneOf"].as_array() {
-            return choices.iter().any(|choice| has(document, choice, path));
-        }
-        let (name, rest) = path.split_once('.').unwrap_or((path, ""));
-        let fields = schema.get("properties").unwrap_or(schema);
-        match &fields[name] {
-            Value::Null => false,
-            field => rest.is_empty() || has(document, field, rest),
-        }
-    }
-
-    #[test]
-    fn columns_show_fields_of_the_api() {
-        let document = crate::frontend::http::openapi();
-        let schemas = &document["components"]["schemas"];
-        for (shown, columns) in [
-            (&schemas["Node"], NODES),
-            (&schemas["Node"]["properties"]["replicas"]["items"], nodes::REPLICAS),
-            (&schemas["Cluster"]["properties"]["controllers"]["items"], CONTROLLERS),
-            (&schemas["RaftGroup"], GROUPS),
-            (&schemas["Member"], MEMBERS),
-            (&schemas["Topic"], TOPICS),
-            (&schemas["Topic"], PINNED[0].1),
-            (&schemas["Queues"]["properties"]["queues"]["items"], QUEUES),
-            (&schemas["Move"], MOVES),
-            (&schemas["PlannedGroup"], PLAN[0].1),
-            (&schemas["Move"], PLAN[1].1),
-            (
-                &schemas["ConsumerGroup"]["properties"]["members"]["items"],
-                MEMBER_CLIENTS,
-            ),
-            (
-                &schemas["ConsumerGroup"]["properties"]["queues"]["items"],
-                CONSUMER_QUEUES,
-            ),
-            (&schemas["DeadLetter"], DEAD_LETTERS),
-            (&schemas["ResentDeadLetter"], RESENT),
-            (&schemas["DeadLetters"]["properties"]["next"], NEXT),
-            (&schemas["Message"], MESSAGES),
-            (&schemas["User"], users::USERS),
-            (&schemas["Rule"], users::RULES),
-            (&schemas["CheckAnswer"], users::DECISION),
-            (&schemas["RenewedSecrets"], users::RENEWED),
-        ] {
-            for (heading, path) in columns {
-                assert!(has(&document, shown, path), "{heading}: no {path} in {shown}");
-            }
         }
     }
 }

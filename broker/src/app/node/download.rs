@@ -26,7 +26,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::{error, info, warn};
 
-use super::replica_manager::{GROUPS, STATE, config_of};
+use super::replica_opening::{GROUPS, STATE, config_of};
 use crate::base::backup::{BackupError, BackupReader, CheckpointFile, CheckpointRef, FilePart, GroupBackup};
 use crate::base::peer::DownloadInfo;
 use crate::base::process::tasks::stopped;

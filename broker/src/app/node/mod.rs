@@ -10,6 +10,7 @@
 
 mod address;
 mod advertiser;
+mod assigned_replicas;
 mod audit;
 mod download;
 mod early_withdrawal;
@@ -22,6 +23,8 @@ mod peer_calls;
 mod peer_handler;
 mod readiness_check;
 mod replica_manager;
+mod replica_opening;
+mod running_replica;
 mod safe_stop;
 
 use std::sync::{Arc, OnceLock};

@@ -28,56 +28,29 @@ use anyhow::Context;
 use flotilla_controller::metadata::RaftGroup;
 use flotilla_controller::recovery::{GroupRecovery, RecoverySource, RecoveryStep};
 use flotilla_raft_store::blocking;
-use flotilla_raft_store::disk::files::FileDisk;
 use flotilla_raft_store::format;
-use flotilla_raft_store::group::{Group, GroupConfig};
-use flotilla_raft_store::identity::GroupIdentity;
 use flotilla_raft_store::invariant::is_violation;
-use flotilla_raft_store::state_machine::StateMachine;
-use flotilla_store::machine::{Machine, MachineSettings};
 use futures_util::future::join_all;
 use tokio::sync::watch;
-use tokio::time::timeout;
 use tracing::{error, info, warn};
 
-use super::events::NodeEvents;
-use crate::base::config::Flush;
-use crate::base::peer::PeerTransport;
+use super::assigned_replicas::{AssignedReplicas, assigned_replicas, without_replica_here};
+use super::replica_opening::{GROUPS, STATE, bootstrap_group, config_of, disk_and_transport, open};
+use super::running_replica::RunningReplica;
+use crate::base::process::fail_point;
 use crate::base::process::tasks::{TaskGroup, stopped};
-use crate::base::process::threads::RaftThread;
 use crate::base::process::volume::{OpenedReplica, Volume, VolumeError, remove_group};
-use crate::base::process::{fail_point, memory};
 use crate::cluster::context::{Broker, topic_changes};
-use crate::cluster::replica::load_meter::LoadMeter;
-use crate::cluster::replica::{MachineHandles, NodeHandles, Replica, StoppedReplica};
-use crate::tasks::compaction;
-use crate::tasks::leadership::group_reconciler;
-use crate::tasks::repair::recovery::{self, CorruptReplica, RecoveryAction};
-use crate::tasks::repair::scrub;
+use crate::cluster::replica::{Replica, StoppedReplica};
+use crate::tasks::repair::recovery::{self, RecoveryAction};
 use crate::tasks::repair::state_repair::{self, StateRepairs};
 use crate::tasks::retention::disk_usage::DiskUsage;
-use crate::tasks::retention::log_retention;
-use crate::tasks::retention::{archive_compaction, future_timestamps, log_reclaim, tiering, topic_retention};
-use crate::tasks::{queue_moves, waiting};
 
 /// Backoff before reopening a replica that failed to open or closed itself.
 const REOPEN_BACKOFF: Duration = Duration::from_secs(5);
 /// Backoff before re-creating a replica again after an invariant violation, because the others may send the same bad
 /// data.
 const RECREATE_BACKOFF: Duration = Duration::from_secs(3600);
-/// Timeout for closing a replica.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the bootstrap replica waits for the others before the first election, and how often it polls them.
-const FIRST_ELECTION_WAIT_MAX: Duration = Duration::from_secs(3);
-const FIRST_ELECTION_POLL: Duration = Duration::from_millis(5);
-
-/// Directory in the volume with one subdirectory per Raft group.
-pub(super) const GROUPS: &str = "groups";
-/// Directory of a Raft group that holds its state.
-pub(super) const STATE: &str = "state";
-
-/// The replicas assigned to this node: the group and the replica id, by Raft group number.
-type AssignedReplicas = BTreeMap<u16, (RaftGroup, u64)>;
 
 #[derive(Debug)]
 pub struct ReplicaManager {
@@ -107,67 +80,6 @@ struct ViolationRecord {
     id: u64,
     /// The last log index when the replica was reopened. Once it has applied a later entry, it counts as recovered.
     log_index: u64,
-}
-
-#[derive(Debug)]
-struct RunningReplica {
-    replica: Arc<Replica>,
-    /// Whether it is hidden from requests, because its Raft group is being recovered.
-    is_hidden: bool,
-    stop: watch::Sender<bool>,
-    tasks: TaskGroup,
-}
-
-impl RunningReplica {
-    /// Returns the reason why the replica cannot continue, if any.
-    fn closed(&self) -> Option<String> {
-        let broken = self.tasks.has_panicked().then(|| "a replica task panicked".to_owned());
-        self.replica.group.status().closed.or(broken)
-    }
-
-    /// Lets requests reach the replica, and starts its background tasks.
-    fn serve(&mut self, broker: &Arc<Broker>) {
-        self.is_hidden = false;
-        let (replica, stop, tasks) = (&self.replica, &self.stop, &mut self.tasks);
-        broker.replicas.insert(replica.clone());
-        tasks.spawn(topic_changes::reconcile_assignments(
-            broker.clone(),
-            replica.clone(),
-            stop.subscribe(),
-        ));
-        tasks.spawn(queue_moves::run(broker.clone(), replica.clone(), stop.subscribe()));
-        tasks.spawn(waiting::run(broker.clone(), replica.clone(), stop.subscribe()));
-        tasks.spawn(log_retention::run(broker.clone(), replica.clone(), stop.subscribe()));
-        tasks.spawn(topic_retention::run(broker.clone(), replica.clone(), stop.subscribe()));
-        tasks.spawn(tiering::run(broker.clone(), replica.clone(), stop.subscribe()));
-        tasks.spawn(compaction::run(broker.clone(), replica.clone(), stop.subscribe()));
-        tasks.spawn(log_reclaim::run(broker.clone(), replica.clone(), stop.subscribe()));
-        tasks.spawn(archive_compaction::run(
-            broker.clone(),
-            replica.clone(),
-            stop.subscribe(),
-        ));
-        tasks.spawn(future_timestamps::run(
-            broker.clone(),
-            replica.clone(),
-            stop.subscribe(),
-        ));
-        tasks.spawn(group_reconciler::run(broker.clone(), replica.clone(), stop.subscribe()));
-        tasks.spawn(scrub::run(broker.clone(), replica.clone(), stop.subscribe()));
-    }
-
-    async fn close(mut self, broker: &Broker) {
-        broker.replicas.remove(self.replica.number);
-        // A long poll would keep the state store locked until its timeout, and the replica could not be reopened.
-        broker.clients.parked.wake_all();
-        broker.clients.pop_waits.wake_all();
-        broker.clients.light_sessions.end_group(self.replica.number);
-        self.stop.send_replace(true);
-        if timeout(CLOSE_TIMEOUT, self.replica.group.shutdown()).await.is_err() {
-            warn!(group = self.replica.name, "timed out closing replica");
-        }
-        self.tasks.abort().await;
-    }
 }
 
 impl ReplicaManager {
@@ -564,178 +476,4 @@ fn is_caused_by_violation(error: &anyhow::Error) -> bool {
 fn is_caused_by(error: &anyhow::Error, kind: fn(&io::Error) -> bool) -> bool {
     let mut causes = error.chain();
     causes.any(|cause| cause.downcast_ref::<io::Error>().is_some_and(kind))
-}
-
-/// Returns the Raft groups in `names` that have no replica on this node, or `None` if the node is not registered with
-/// this volume.
-fn without_replica_here(broker: &Broker, volume: &str, names: &[String]) -> Option<Vec<String>> {
-    broker.metadata.read(|metadata| {
-        let here = metadata.nodes.get(&broker.node);
-        here.filter(|node| node.volume == volume)?;
-        let removed = names.iter().filter(|name| {
-            let group = metadata.groups.values().find(|group| group.name == **name);
-            match group {
-                Some(group) => group.on(&broker.node).is_none(),
-                None => metadata
-                    .ended_groups
-                    .iter()
-                    .any(|number| RaftGroup::name_of(*number) == **name),
-            }
-        });
-        Some(removed.cloned().collect())
-    })
-}
-
-/// Returns the replicas assigned to this node. They belong to a volume, so there are none if another volume now has the
-/// node's name. The second map has those that a recovery forces, from the same epoch: opening such a replica as an
-/// ordinary one would set the survivor's data aside.
-fn assigned_replicas(broker: &Broker, volume: &str) -> (AssignedReplicas, BTreeMap<u16, GroupRecovery>) {
-    broker.metadata.read(|metadata| {
-        if metadata
-            .nodes
-            .get(&broker.node)
-            .is_none_or(|node| node.volume != volume)
-        {
-            return Default::default();
-        }
-        let here = metadata.groups.iter().filter_map(|(number, group)| {
-            let replica = group.members.iter().find(|replica| replica.node == broker.node)?;
-            Some((*number, (group.clone(), replica.id)))
-        });
-        let here: AssignedReplicas = here.collect();
-        let forced = metadata
-            .recovering_groups()
-            .filter(|(number, forced)| here.get(number).is_some_and(|(_, id)| *id == forced.replica))
-            .map(|(number, forced)| (number, forced.clone()))
-            .collect();
-        (here, forced)
-    })
-}
-
-pub(super) fn config_of(broker: &Broker, number: u16, group: &RaftGroup, id: u64, directory: &Path) -> GroupConfig {
-    let settings = &broker.settings;
-    GroupConfig {
-        identity: GroupIdentity {
-            cluster: broker.peers.cluster(),
-            group: u32::from(number),
-            creation: group.creation,
-        },
-        replica: id,
-        node: settings.node.clone(),
-        folder: directory.to_owned(),
-        timing: settings.timing(),
-        log_file_bytes: settings.log.file_bytes,
-        log_tail_bytes: memory::budgets().log_tail,
-        flush_sync: settings.log.flush == Flush::Sync,
-    }
-}
-
-/// Creates a replica's disk and its transport to the other replicas.
-fn disk_and_transport(broker: &Broker, identity: GroupIdentity) -> (FileDisk, PeerTransport) {
-    let flushes = broker.metrics.flush_seconds.clone();
-    let syncs = (broker.settings.log.flush == Flush::Sync).then(|| broker.replicas.syncs.clone());
-    let disk = FileDisk::observed(move |took| {
-        flushes.observe(took.as_secs_f64());
-        if let Some(syncs) = &syncs {
-            syncs.add(took);
-        }
-    });
-    let disk = disk.with_standby(RaftThread::of(identity).standby());
-    (disk, PeerTransport::new(broker.peers.clone(), identity))
-}
-
-/// Opens a replica. The inner error reports corrupt files, the outer error any other failure.
-async fn open(
-    broker: &Arc<Broker>,
-    number: u16,
-    group: &RaftGroup,
-    id: u64,
-    directory: &Path,
-    forced: Option<&GroupRecovery>,
-) -> anyhow::Result<Result<Replica, CorruptReplica>> {
-    let config = config_of(broker, number, group, id, directory);
-    let identity = config.identity;
-    let load = Arc::new(LoadMeter::default());
-    let waiting = Arc::new(watch::Sender::new(()));
-    let events = Arc::new(NodeEvents {
-        group: (number, group.name.clone()),
-        broker: Arc::downgrade(broker),
-        parked: broker.clients.parked.clone(),
-        pop_waits: broker.clients.pop_waits.clone(),
-        light_sessions: broker.clients.light_sessions.clone(),
-        connections: broker.clients.connections.clone(),
-        load: load.clone(),
-        waiting: waiting.clone(),
-        counters: broker.clients.traffic.clone(),
-        apply_seconds: broker.metrics.apply_seconds.clone(),
-        runtime: tokio::runtime::Handle::current(),
-    });
-    let state_directory = directory.join(STATE);
-    let mut settings = MachineSettings::default();
-    if !config.flush_sync {
-        // Applied entries may not be on disk yet, and a power loss during a flush would leave the state ahead of its log.
-        settings.replay_bytes = usize::MAX;
-    }
-    flotilla_store::kv::limit_memory(memory::budgets().block_cache, memory::budgets().memtables);
-    let (mut machine, state) = blocking::spawn(move || Machine::open(&state_directory, settings, events))
-        .await
-        .context("failed to open state store")?
-        .context("failed to open state store")?;
-    let applied = machine.applied();
-    let (disk, transport) = disk_and_transport(broker, identity);
-    let (others, above_term) = (
-        recovery::other_replicas(group, id),
-        forced.map(|forced| forced.above_term),
-    );
-    let opening = async move {
-        if let Some(term) = above_term {
-            config.force_membership(disk.clone(), &mut machine, term).await?;
-            fail_point::reached(fail_point::RECOVERY_FORCED);
-        }
-        Group::open_among(config, disk, transport, machine, others).await
-    };
-    let opened = match RaftThread::of(identity).run(opening).await {
-        Err(reason) if recovery::is_corruption(&reason) => return Ok(Err(CorruptReplica { applied, reason })),
-        opened => opened.context("failed to open log")?,
-    };
-    let handles = MachineHandles { state, load, waiting };
-    let (name, clock, blocks) = (group.name.clone(), broker.clock.clone(), broker.blocks.clone());
-    let node = NodeHandles { clock, blocks };
-    Ok(Ok(Replica::new(number, name, identity, id, opened, handles, node)))
-}
-
-/// Bootstraps the Raft group with the members listed in the metadata.
-async fn bootstrap_group(broker: Arc<Broker>, replica: Arc<Replica>) {
-    let members: Vec<(u64, String)> = broker.metadata.read(|metadata| {
-        let group = metadata.groups.get(&replica.number);
-        let members = group.into_iter().flat_map(|group| &group.members);
-        members.map(|member| (member.id, member.node.clone())).collect()
-    });
-    wait_for_quorum(&broker, replica.number, &members).await;
-    match replica.group.initialize(members).await {
-        Ok(()) => info!(group = replica.name, "bootstrapped Raft group"),
-        Err(error) => error!(group = replica.name, %error, "failed to bootstrap Raft group"),
-    }
-}
-
-/// Waits briefly until a quorum of replicas is open, because a premature first election costs an election timeout.
-async fn wait_for_quorum(broker: &Broker, raft_group: u16, members: &[(u64, String)]) {
-    let deadline = Instant::now() + FIRST_ELECTION_WAIT_MAX;
-    let others: Vec<&String> = members
-        .iter()
-        .map(|(_, node)| node)
-        .filter(|node| **node != broker.node)
-        .collect();
-    while Instant::now() < deadline {
-        let requests = others.iter().map(|node| broker.peers.fetch_info(node, deadline));
-        let responses = futures_util::future::join_all(requests).await;
-        let opened = responses
-            .iter()
-            .flatten()
-            .filter(|info| info.replicas.contains_key(&raft_group));
-        if opened.count() >= others.len().div_ceil(2) {
-            return;
-        }
-        tokio::time::sleep(FIRST_ELECTION_POLL).await;
-    }
 }

@@ -1,0 +1,45 @@
+//! Prints a response of the HTTP API for `flotilla admin`.
+
+use serde_json::Value;
+
+use super::stdout;
+use super::table::{self, Tables};
+
+/// Prints the tables of a response, and on standard error the caveats that they do not show.
+pub(super) fn print_tables(response: &Value, tables: Tables) -> anyhow::Result<()> {
+    // Print the token without a heading, so that scripts can use the line as is.
+    if let Some(token) = response["token"].as_str() {
+        stdout::print(&format!("{token}\n"))?;
+    }
+    if response["stale"] == true {
+        eprintln!("no leader is reachable; showing one node's copy, which may be stale");
+    }
+    for problem in response["problems"].as_array().into_iter().flatten() {
+        eprintln!("{}", problem.as_str().unwrap_or_default());
+    }
+    let mut groups = response["items"].as_array().into_iter().flatten().chain([response]);
+    if groups.any(|group| group["quorum_lost"] == true) {
+        eprintln!("quorum lost: start the nodes that are down, or run `flotilla admin recover` if their data is lost");
+    }
+    if response["truncated"] == true {
+        eprintln!("the list is incomplete: there are more results than one response holds");
+    }
+    if let Some(pinned) = response["pinned"].as_u64() {
+        eprintln!("{pinned} queues stay in the Raft group, because they are pinned to no other open group");
+    }
+    for (key, columns) in tables {
+        stdout::print(&table::render(&rows(response, key), columns))?;
+    }
+    Ok(())
+}
+
+fn rows(response: &Value, key: &str) -> Vec<Value> {
+    match key {
+        "" => vec![response.clone()],
+        key => match &response[key] {
+            Value::Array(items) => items.clone(),
+            Value::Null => Vec::new(),
+            one => vec![one.clone()],
+        },
+    }
+}

@@ -1,0 +1,82 @@
+//! Starts the background tasks of an open replica, and stops them when it closes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tracing::warn;
+
+use crate::base::process::tasks::TaskGroup;
+use crate::cluster::context::{Broker, topic_changes};
+use crate::cluster::replica::Replica;
+use crate::tasks::leadership::group_reconciler;
+use crate::tasks::repair::scrub;
+use crate::tasks::retention::{
+    archive_compaction, future_timestamps, log_reclaim, log_retention, tiering, topic_retention,
+};
+use crate::tasks::{compaction, queue_moves, waiting};
+
+/// Timeout for closing a replica.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+pub(super) struct RunningReplica {
+    pub(super) replica: Arc<Replica>,
+    /// Whether it is hidden from requests, because its Raft group is being recovered.
+    pub(super) is_hidden: bool,
+    pub(super) stop: watch::Sender<bool>,
+    pub(super) tasks: TaskGroup,
+}
+
+impl RunningReplica {
+    /// Returns the reason why the replica cannot continue, if any.
+    pub(super) fn closed(&self) -> Option<String> {
+        let broken = self.tasks.has_panicked().then(|| "a replica task panicked".to_owned());
+        self.replica.group.status().closed.or(broken)
+    }
+
+    /// Lets requests reach the replica, and starts its background tasks.
+    pub(super) fn serve(&mut self, broker: &Arc<Broker>) {
+        self.is_hidden = false;
+        let (replica, stop, tasks) = (&self.replica, &self.stop, &mut self.tasks);
+        broker.replicas.insert(replica.clone());
+        tasks.spawn(topic_changes::reconcile_assignments(
+            broker.clone(),
+            replica.clone(),
+            stop.subscribe(),
+        ));
+        tasks.spawn(queue_moves::run(broker.clone(), replica.clone(), stop.subscribe()));
+        tasks.spawn(waiting::run(broker.clone(), replica.clone(), stop.subscribe()));
+        tasks.spawn(log_retention::run(broker.clone(), replica.clone(), stop.subscribe()));
+        tasks.spawn(topic_retention::run(broker.clone(), replica.clone(), stop.subscribe()));
+        tasks.spawn(tiering::run(broker.clone(), replica.clone(), stop.subscribe()));
+        tasks.spawn(compaction::run(broker.clone(), replica.clone(), stop.subscribe()));
+        tasks.spawn(log_reclaim::run(broker.clone(), replica.clone(), stop.subscribe()));
+        tasks.spawn(archive_compaction::run(
+            broker.clone(),
+            replica.clone(),
+            stop.subscribe(),
+        ));
+        tasks.spawn(future_timestamps::run(
+            broker.clone(),
+            replica.clone(),
+            stop.subscribe(),
+        ));
+        tasks.spawn(group_reconciler::run(broker.clone(), replica.clone(), stop.subscribe()));
+        tasks.spawn(scrub::run(broker.clone(), replica.clone(), stop.subscribe()));
+    }
+
+    pub(super) async fn close(mut self, broker: &Broker) {
+        broker.replicas.remove(self.replica.number);
+        // A long poll would keep the state store locked until its timeout, and the replica could not be reopened.
+        broker.clients.parked.wake_all();
+        broker.clients.pop_waits.wake_all();
+        broker.clients.light_sessions.end_group(self.replica.number);
+        self.stop.send_replace(true);
+        if timeout(CLOSE_TIMEOUT, self.replica.group.shutdown()).await.is_err() {
+            warn!(group = self.replica.name, "timed out closing replica");
+        }
+        self.tasks.abort().await;
+    }
+}
