@@ -76,6 +76,10 @@ const LEVEL0_TABLES_MAX: u64 = 12;
 const BUFFER_RECORDS_MAX: usize = 128;
 const BUFFER_BYTES_MAX: usize = 128 << 10;
 
+/// Deleted and overwritten records that one move of a cursor in [`ReadScope::Memory`] may pass. A longer run, which
+/// retention or compaction can leave, would keep a runtime worker from its sockets.
+const SKIPPED_RECORDS_MAX: u64 = 1_024;
+
 /// A thread that holds the write buffer lock for longer than this is assumed to be waiting for the disk.
 const DRAIN_LOCK_TIMEOUT: Duration = Duration::from_millis(2);
 
@@ -495,6 +499,7 @@ impl Kv {
         let mut options = bounded(from, to);
         if scope == ReadScope::Memory {
             options.set_read_tier(ReadTier::BlockCache);
+            options.set_max_skippable_internal_keys(SKIPPED_RECORDS_MAX);
         }
         let drained = match scope {
             ReadScope::Memory => self.try_drain_buffer(),

@@ -109,6 +109,18 @@ pub fn locate_in_batch(batch: &IndexBatch, log_index: u64, from: i64, max: usize
     }
 }
 
+/// Locates a message that compaction has given a record of its own. Unlike a cursor, passes no deletion markers.
+pub fn locate_single(kv: &Kv, queue: QueueId, queue_offset: i64) -> io::Result<Option<LocatedMessage>> {
+    let key = index_key(queue, queue_offset);
+    let Some(value) = kv.get(&key)? else {
+        return Ok(None);
+    };
+    QUEUE_BATCH.check_first_byte(value.first().copied().unwrap_or_default())?;
+    let batch = IndexRecord::decode(&key, &value)?;
+    let first = batch.messages.first();
+    Ok(first.map(|message| batch.located(queue, queue_offset, *message)))
+}
+
 /// Returns the queue offset after the last message of an index record.
 pub fn end_offset(key: &[u8], value: &[u8]) -> io::Result<i64> {
     IndexRecord::decode(key, value).map(|batch| batch.end_offset())
@@ -157,6 +169,17 @@ impl<'a> IndexRecord<'a> {
         match &self.tiered {
             Some(record) => record.block.offsets().end,
             None => self.first_offset + self.messages.len() as i64,
+        }
+    }
+
+    fn located(&self, queue: QueueId, queue_offset: i64, message: [u8; MESSAGE_BYTES]) -> LocatedMessage {
+        LocatedMessage {
+            queue,
+            queue_offset,
+            log_index: self.log_index,
+            slot: u16::from_be_bytes([message[0], message[1]]),
+            store_time: self.store_time,
+            tag_hash: i32::from_be_bytes([message[2], message[3], message[4], message[5]]),
         }
     }
 
@@ -228,14 +251,7 @@ impl<'a> QueueIndex<'a> {
             let skip = usize::try_from(from - batch.first_offset).unwrap_or(0);
             let offsets = batch.first_offset + skip as i64..;
             for (message, queue_offset) in batch.messages.iter().skip(skip).zip(offsets).take(max - out.len()) {
-                out.push(LocatedMessage {
-                    queue: self.queue,
-                    queue_offset,
-                    log_index: batch.log_index,
-                    slot: u16::from_be_bytes([message[0], message[1]]),
-                    store_time: batch.store_time,
-                    tag_hash: i32::from_be_bytes([message[2], message[3], message[4], message[5]]),
-                });
+                out.push(batch.located(self.queue, queue_offset, *message));
             }
             // In a compacted queue, a needless step can pass the deletion markers of many removed messages.
             is_valid = out.len() < max && self.cursor.step()?;
@@ -246,20 +262,15 @@ impl<'a> QueueIndex<'a> {
     /// Returns up to `max` blocks in order, starting with the one that holds the offset `from`, or the next one.
     pub fn blocks(&mut self, from: i64, max: usize) -> io::Result<Vec<BlockRecord>> {
         let mut blocks = Vec::new();
-        let mut is_valid = self.seek_batch(from)?;
-        while is_valid && blocks.len() < max {
+        let mut is_valid = max > 0 && self.seek_batch(from)?;
+        while is_valid {
             let Some(record) = self.batch()?.and_then(|batch| batch.tiered) else {
                 break;
             };
             blocks.push(*record);
-            is_valid = self.cursor.step()?;
+            is_valid = blocks.len() < max && self.cursor.step()?;
         }
         Ok(blocks)
-    }
-
-    /// Returns whether the index has a message at this offset.
-    pub fn contains(&mut self, offset: i64) -> io::Result<bool> {
-        Ok(self.seek_batch(offset)? && self.batch()?.is_some_and(|batch| batch.first_offset <= offset))
     }
 
     /// Returns the offset of the last message at or before `offset`.
@@ -320,17 +331,19 @@ impl<'a> QueueIndex<'a> {
         let mut found = None;
         while from < to {
             let middle = from + (to - from) / 2;
-            let batch = match self.seek_batch(middle)? {
+            // Excluding the whole gap keeps later probes from passing its deletion markers again.
+            let (is_valid, gap_start) = self.seek_across_gap(middle)?;
+            let batch = match is_valid {
                 true => self.batch()?.filter(|batch| batch.first_offset < to),
                 false => None,
             };
             match batch {
                 // The upper half is a gap, or was trimmed concurrently.
-                None => to = middle,
+                None => to = gap_start,
                 Some(batch) if before(&batch) => from = batch.end_offset(),
                 Some(batch) => {
                     found = Some(batch.start());
-                    to = batch.first_offset.min(middle);
+                    to = batch.first_offset.min(gap_start);
                 }
             }
         }
@@ -339,11 +352,19 @@ impl<'a> QueueIndex<'a> {
 
     /// Seeks to the batch that contains `offset`, or to the next one.
     fn seek_batch(&mut self, offset: i64) -> io::Result<bool> {
+        self.seek_across_gap(offset).map(|(is_valid, _)| is_valid)
+    }
+
+    /// Like [`Self::seek_batch`]. Also returns the start of the gap that contains `offset`, or else `offset`.
+    fn seek_across_gap(&mut self, offset: i64) -> io::Result<(bool, i64)> {
         if !self.cursor.seek_back(&index_key(self.queue, offset.max(0)))? {
-            return self.cursor.seek_to_first();
+            return Ok((self.cursor.seek_to_first()?, offset.min(0)));
         }
-        let is_before = self.batch()?.is_some_and(|batch| batch.end_offset() <= offset);
-        if is_before { self.cursor.step() } else { Ok(true) }
+        let end = self.batch()?.map(|batch| batch.end_offset());
+        match end.filter(|end| *end <= offset) {
+            Some(end) => Ok((self.cursor.step()?, end)),
+            None => Ok((true, offset)),
+        }
     }
 
     fn batch(&self) -> io::Result<Option<IndexRecord<'_>>> {

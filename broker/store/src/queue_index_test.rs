@@ -56,6 +56,26 @@ fn queues_do_not_see_each_other() {
     assert_eq!([located(0), located(1), located(2), located(3)], [0, 1, 0, 1]);
 }
 
+#[test]
+fn a_long_run_of_deletion_markers_is_left_to_a_blocking_thread() {
+    let directory = tempfile::tempdir().unwrap();
+    let kv = Kv::open(directory.path(), &settings()).unwrap();
+    let (queue, mut out) = (QueueId::new(1, 1), WriteBatch::default());
+    for offset in 0..2_000 {
+        out.delete(index_key(queue, offset));
+    }
+    put(&mut out, 1, &batch(queue, 2_000, 1, &[(0, 0)]));
+    kv.write(out).unwrap();
+    let located = |from: i64, scope: ReadScope| {
+        let mut found = Vec::new();
+        let result = QueueIndex::with_scope(&kv, queue, scope).locate(from, 1, &mut found);
+        result.map(|()| found.len()).map_err(|error| error.kind())
+    };
+    assert_eq!(located(0, ReadScope::Memory), Err(io::ErrorKind::WouldBlock));
+    assert_eq!(located(0, ReadScope::Disk), Ok(1));
+    assert_eq!(located(2_000, ReadScope::Memory), Ok(1));
+}
+
 /// One message: store time, log index, slot, tag hash.
 type Message = (i64, u64, u16, i32);
 

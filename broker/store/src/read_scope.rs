@@ -7,7 +7,7 @@ use flotilla_raft_store::blocking;
 /// Whether a read may access the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadScope {
-    /// Memory only. Fails with `WouldBlock` if it needs the disk.
+    /// Memory only. Fails with `WouldBlock` if it needs the disk, or must pass many deleted records.
     Memory,
     /// Memory and disk.
     Disk,

@@ -9,6 +9,7 @@ mod pass;
 mod plan;
 mod source;
 
+use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,12 +37,16 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum interval between warnings.
 const WARN_INTERVAL: Duration = Duration::from_secs(30);
 
+/// The offset before which this leader has removed all tombstones, by topic uid, queue and generation. Without it, every
+/// search for expired tombstones would pass the RocksDB deletion markers of all earlier ones.
+type TombstoneStarts = HashMap<(u64, u32, u32), i64>;
+
 /// Compacts this replica's queues while it leads, until `stop`.
 pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Receiver<bool>) {
-    let mut warn_at = Instant::now();
+    let (mut warn_at, mut starts) = (Instant::now(), TombstoneStarts::new());
     loop {
         let round = async {
-            if !round(&broker, &replica, &mut warn_at).await {
+            if !round(&broker, &replica, &mut warn_at, &mut starts).await {
                 sleep(POLL_INTERVAL).await;
             }
         };
@@ -53,19 +58,25 @@ pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Re
 }
 
 /// Takes one step for each segment. Returns true if any of them may have more to do at once.
-async fn round(broker: &Arc<Broker>, replica: &Replica, warn_at: &mut Instant) -> bool {
+async fn round(broker: &Arc<Broker>, replica: &Replica, warn_at: &mut Instant, starts: &mut TombstoneStarts) -> bool {
+    // Only the segments that this round visits keep their entries.
+    let known = std::mem::take(starts);
     if !replica.group.is_leader() || !replica.clock.allows_expiry() || broker.directory.suspends_retention() {
         return false;
     }
     let mut has_more = false;
     for segment in replica.state.compacted_segments() {
         let started = Instant::now();
-        match take_step(broker, replica, &segment).await {
+        let id = (segment.step.uid, segment.step.queue, segment.step.generation);
+        let mut tombstones_from = known.get(&id).copied().unwrap_or_default();
+        let taken = take_step(broker, replica, &segment, &mut tombstones_from).await;
+        starts.insert(id, tombstones_from);
+        match taken {
             Ok(false) => {}
             Ok(true) => {
                 has_more = true;
-                // Leaves half of the time to other users of the disk.
-                sleep(started.elapsed()).await;
+                // Leaves a fifth of the time to other users of the disk. A step also waits for each of its log entries.
+                sleep(started.elapsed() / 4).await;
             }
             Err(_) if !replica.group.is_leader() => return false,
             Err(error) => {
@@ -82,7 +93,12 @@ async fn round(broker: &Arc<Broker>, replica: &Replica, warn_at: &mut Instant) -
 }
 
 /// Returns true if the segment may have more to do at once.
-async fn take_step(broker: &Arc<Broker>, replica: &Replica, segment: &CompactedSegment) -> io::Result<bool> {
+async fn take_step(
+    broker: &Arc<Broker>,
+    replica: &Replica,
+    segment: &CompactedSegment,
+    tombstones_from: &mut i64,
+) -> io::Result<bool> {
     let step = &segment.step;
     let topic = broker.directory.topic(&step.topic).filter(|topic| topic.id == step.uid);
     let listed = topic.as_ref().and_then(|topic| topic.queues.get(step.queue as usize));
@@ -138,7 +154,7 @@ async fn take_step(broker: &Arc<Broker>, replica: &Replica, segment: &CompactedS
         }
         Step::Compact { removes_tombstones } => {
             let has_tombstones = removes_tombstones && segment.progress.tombstones > 0;
-            if has_tombstones && pass::remove_tombstones(replica, segment).await? {
+            if has_tombstones && pass::remove_tombstones(replica, segment, tombstones_from).await? {
                 return Ok(true);
             }
             let offsets = segment.compacted_to..segment.bounds.max_offset;

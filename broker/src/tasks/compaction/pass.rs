@@ -56,19 +56,25 @@ pub async fn archive(replica: &Replica, segment: &CompactedSegment, input: PassI
     Ok(true)
 }
 
-/// Removes some of the tombstones whose time is over. Returns false if there are none.
-pub async fn remove_tombstones(replica: &Replica, segment: &CompactedSegment) -> io::Result<bool> {
-    let now_ms = replica.clock.now_ms();
+/// Removes some of the tombstones whose time is over. Returns false if there are none. Searches from the offset
+/// `from` on, and advances it past the removed ones.
+pub async fn remove_tombstones(replica: &Replica, segment: &CompactedSegment, from: &mut i64) -> io::Result<bool> {
+    let (first, now_ms) = (*from, replica.clock.now_ms());
     let expired = with_stored(replica, segment, move |state, segment| {
         let cutoff_ms = now_ms.saturating_sub_unsigned(segment.settings.tombstones_ms);
-        let expired = state.expired_tombstones(segment, cutoff_ms, COMPACTED_PER_COMMAND_MAX, PASS_BYTES_MAX)?;
+        let expired = state.expired_tombstones(segment, first, cutoff_ms, COMPACTED_PER_COMMAND_MAX, PASS_BYTES_MAX)?;
         let removed = expired.iter().map(|tombstone| removal(segment, tombstone));
         removed.collect::<io::Result<Vec<_>>>()
     });
     let Some(removed) = expired.await?.filter(|removed| !removed.is_empty()) else {
         return Ok(false);
     };
-    propose_alone(replica, segment, CompactAction::Expire, removed).await
+    let next = removed.last().map_or(first, |last| last.queue_offset + 1);
+    let is_done = propose_alone(replica, segment, CompactAction::Expire, removed).await?;
+    if is_done {
+        *from = next;
+    }
+    Ok(is_done)
 }
 
 /// Proposes a command without survivors. Returns false if the segment has changed since its snapshot was taken.

@@ -232,15 +232,20 @@ impl KeyIndex {
     /// Returns up to `max` archived messages with keys of this hash, newest entry first.
     pub fn find_archived(kv: &Kv, hash: u64, max: usize) -> io::Result<Vec<KeyHit>> {
         let mut hits = Vec::new();
-        let times = StoreTimes {
-            oldest: i64::MIN,
-            newest: i64::MAX,
-        };
-        archived::find(kv, hash, times, |hit| {
+        Self::search_archived(kv, hash, |hit| {
             hits.push(hit);
             Ok(hits.len() < max)
         })?;
         Ok(hits)
+    }
+
+    /// Calls `found` for archived messages with keys of this hash, newest entry first, until it returns false.
+    pub fn search_archived(kv: &Kv, hash: u64, found: impl FnMut(KeyHit) -> io::Result<bool>) -> io::Result<()> {
+        let times = StoreTimes {
+            oldest: i64::MIN,
+            newest: i64::MAX,
+        };
+        archived::find(kv, hash, times, found)
     }
 
     /// Scans up to `max` keys of archived messages starting at `from`, and deletes those of removed messages. Returns

@@ -492,6 +492,9 @@ impl StateReader {
 
     /// Locates the message of a hit. Returns `None` if it was removed or is tiered.
     fn locate_hit(&self, kv: &Kv, hit: KeyHit) -> io::Result<Option<FoundByKey>> {
+        if self.is_compacted_away(kv, hit.queue, hit.queue_offset)? {
+            return Ok(None);
+        }
         let Some(view) = self.view_by_id(hit.queue, hit.queue_offset) else {
             return Ok(None);
         };

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use flotilla_raft_store::blocking;
 use flotilla_raft_store::frames::FRAMES_MAX;
 use flotilla_state::formats::ARCHIVED;
 use flotilla_state::records::{ARCHIVE, KeyBuilder, QueueId, after_prefix};
@@ -15,7 +16,7 @@ use flotilla_state::topics::archive::{index_key, message_key, position_hash};
 
 use super::{SegmentView, StateReader, unless_tiered};
 use crate::key_index::{KeyHit, KeyIndex};
-use crate::queue_index::{LocatedMessage, QueueIndex};
+use crate::queue_index::LocatedMessage;
 use crate::read_scope::{self, ReadScope};
 
 /// Minimum reclaimable space that justifies a compaction.
@@ -181,11 +182,12 @@ impl StateReader {
 
     /// Like [`StateReader::is_retained`], but false for a message that compaction has removed. May read the disk.
     pub fn is_readable(&self, queue: QueueId, queue_offset: i64) -> io::Result<bool> {
-        if !self.is_compacted(queue) {
-            return Ok(self.is_retained(queue, queue_offset));
+        let is_retained = self.is_retained(queue, queue_offset);
+        if !is_retained || !self.is_compacted(queue) {
+            return Ok(is_retained);
         }
         let kv = self.shared.kv()?;
-        read_scope::read_in_place(|scope| QueueIndex::with_scope(&kv, queue, scope).contains(queue_offset))
+        blocking::in_place(|| self.is_compacted_away(&kv, queue, queue_offset)).map(|is_removed| !is_removed)
     }
 
     pub(super) fn is_compacted(&self, queue: QueueId) -> bool {

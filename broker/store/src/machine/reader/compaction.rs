@@ -17,7 +17,7 @@ use flotilla_state::{MoveStep, Topic, compacted_keys, key_hash};
 use super::{SegmentBounds, StateReader};
 use crate::key_index::{KeyIndex, StoreTimes};
 use crate::kv::Kv;
-use crate::queue_index::{LocatedMessage, QueueIndex};
+use crate::queue_index::{LocatedMessage, QueueIndex, locate_single};
 
 /// Maximum number of archived messages with the hash of one key that a lookup examines. There is normally one.
 const SAME_HASH_MAX: usize = 1_024;
@@ -120,10 +120,23 @@ impl StateReader {
 
     /// Returns the progress of a segment's compaction as the store has it. Reads the disk, like all functions below.
     pub fn stored_progress(&self, segment: SegmentId) -> io::Result<CompactionProgress> {
-        match self.shared.kv()?.get(&CompactionProgress::key(segment))? {
-            Some(value) => CompactionProgress::decode(&value).map_err(|_| corrupt("compaction")),
-            None => Ok(CompactionProgress::default()),
-        }
+        let kv = self.shared.kv()?;
+        progress_in(&kv, segment)
+    }
+
+    /// Returns whether compaction has removed a message. Ask this before seeking to an offset that may be removed: the
+    /// cursor would pass the deletion markers of all its removed neighbors.
+    pub(super) fn is_compacted_away(&self, kv: &Kv, queue: QueueId, queue_offset: i64) -> io::Result<bool> {
+        let generation = self.with(|state| {
+            let topic = state.topics.by_id(queue.topic());
+            let topic = topic.filter(|topic| topic.config.is_compacted())?;
+            Some(topic.segment_at(queue.queue(), queue_offset)?.generation)
+        });
+        let Some(generation) = generation else {
+            return Ok(false);
+        };
+        let is_passed = queue_offset < progress_in(kv, SegmentId { queue, generation })?.next;
+        Ok(is_passed && locate_single(kv, queue, queue_offset)?.is_none())
     }
 
     /// Returns up to `max` offsets of uncompacted messages before `before` that may have this key, newest first.
@@ -176,36 +189,37 @@ impl StateReader {
         let (kv, queue) = (self.shared.kv()?, segment.id.queue);
         let hash = compacted_keys::archive_hash(&segment.step.topic, queue.queue(), key);
         for _ in 0..LOOKUP_ATTEMPTS {
-            let mut was_replaced = false;
-            for hit in KeyIndex::find_archived(&kv, hash, SAME_HASH_MAX)? {
-                if hit.queue != queue || !offsets.contains(&hit.queue_offset) {
-                    continue;
-                }
-                match archived_message(&kv, queue, hit.queue_offset)? {
-                    Some(found) if key_of(&found.message) == Some(key) => return Ok(Some(found)),
-                    Some(_) => {}
+            let (mut found, mut was_replaced, mut examined) = (None, false, 0);
+            // Stops at the message, because each earlier value of the key has left a deletion marker behind it.
+            KeyIndex::search_archived(&kv, hash, |hit| {
+                if hit.queue == queue && offsets.contains(&hit.queue_offset) {
+                    let archived = archived_message(&kv, queue, hit.queue_offset)?;
                     // Or the hit is left from a segment that was here before.
-                    None => was_replaced = true,
+                    was_replaced |= archived.is_none();
+                    found = archived.filter(|archived| key_of(&archived.message) == Some(key));
                 }
-            }
-            if !was_replaced {
-                break;
+                examined += 1;
+                Ok(found.is_none() && examined < SAME_HASH_MAX)
+            })?;
+            if found.is_some() || !was_replaced {
+                return Ok(found);
             }
         }
         Ok(None)
     }
 
-    /// Returns up to `max` tombstones of a segment that were archived at or before `cutoff_ms`, oldest first. Omits the
-    /// segment's last message, which stays so that readers reach the end.
+    /// Returns up to `max` tombstones of a segment, from the offset `from` on, that were archived at or before
+    /// `cutoff_ms`, oldest first. Omits the segment's last message, which stays so that readers reach the end.
     pub fn expired_tombstones(
         &self,
         segment: &CompactedSegment,
+        from: i64,
         cutoff_ms: i64,
         max: usize,
         bytes_max: usize,
     ) -> io::Result<Vec<ArchivedMessage>> {
         let (kv, queue) = (self.shared.kv()?, segment.id.queue);
-        let from = tombstone_key(queue, segment.bounds.start);
+        let from = tombstone_key(queue, from.max(segment.bounds.start).min(segment.compacted_to));
         let mut cursor = kv.cursor(from, tombstone_key(queue, segment.compacted_to));
         let (mut expired, mut bytes) = (Vec::new(), 0);
         let mut is_valid = cursor.seek_to_first()?;
@@ -236,15 +250,19 @@ impl StateReader {
     }
 }
 
+fn progress_in(kv: &Kv, segment: SegmentId) -> io::Result<CompactionProgress> {
+    match kv.get(&CompactionProgress::key(segment))? {
+        Some(value) => CompactionProgress::decode(&value).map_err(|_| corrupt("compaction")),
+        None => Ok(CompactionProgress::default()),
+    }
+}
+
 /// Reads a message that compaction has archived, unless it has removed it since.
 fn archived_message(kv: &Kv, queue: QueueId, queue_offset: i64) -> io::Result<Option<ArchivedMessage>> {
-    // First, because a cursor that misses is slow among removed messages.
     let Some(value) = kv.get(&message_key(queue, queue_offset))? else {
         return Ok(None);
     };
-    let mut located = Vec::new();
-    QueueIndex::new(kv, queue).locate(queue_offset, 1, &mut located)?;
-    let Some(located) = located.pop().filter(|located| located.queue_offset == queue_offset) else {
+    let Some(located) = locate_single(kv, queue, queue_offset)? else {
         return Ok(None);
     };
     let (version, message) = value.split_first().ok_or_else(|| corrupt("archived message"))?;

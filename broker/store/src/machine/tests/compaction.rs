@@ -7,6 +7,7 @@ use flotilla_state::message_frame::Survivor;
 use flotilla_state::records::{ARCHIVE, ARCHIVE_KEY, COMPACTION, QUEUE_INDEX, TOMBSTONE};
 use flotilla_state::topics::compaction::{Compact, CompactAction, RemovedMessage};
 use flotilla_state::{FrameHead, MoveStep, compacted_keys};
+use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 
 use super::*;
 
@@ -126,7 +127,9 @@ impl Node {
     }
 
     fn expired(&self, cutoff_ms: i64) -> Vec<i64> {
-        let found = self.reader.expired_tombstones(&self.segment(), cutoff_ms, 9, 1 << 20);
+        let found = self
+            .reader
+            .expired_tombstones(&self.segment(), 0, cutoff_ms, 9, 1 << 20);
         found.unwrap().iter().map(|found| found.located.queue_offset).collect()
     }
 
@@ -168,6 +171,8 @@ fn superseded_messages_go_with_all_their_records() {
     );
     assert_eq!(node.expired(99), [0_i64; 0]);
     assert_eq!(node.expired(100), [3], "the last message stays");
+    let from = |offset: i64| node.reader.expired_tombstones(&node.segment(), offset, 100, 9, 1 << 20);
+    assert_eq!([3, 4].map(|offset| from(offset).unwrap().len()), [1, 0]);
     node.all_done(&log[4]);
     node.all_done(&log[5]);
     assert_eq!((node.readable(), node.archived_key(0..5, "b")), (vec![2, 4], None));
@@ -217,6 +222,45 @@ fn a_search_by_time_returns_no_removed_offset() {
     let found = |time: i64, upper: bool| node.reader.offset_by_time("C", 0, 1, time, upper).unwrap();
     assert_eq!([found(5, false), found(15, false)], [2, 5]);
     assert_eq!([found(5, true), found(15, true), found(20, true)], [0, 2, 5]);
+}
+
+/// Returns the number of RocksDB deletion markers that cursors pass during `read`.
+fn markers_passed(read: impl FnOnce()) -> u64 {
+    set_perf_stats(PerfStatsLevel::EnableCount);
+    let mut context = PerfContext::default();
+    context.reset();
+    read();
+    context.metric(PerfMetric::InternalDeleteSkippedCount)
+}
+
+#[test]
+fn lookups_do_not_scan_the_deletion_markers_of_earlier_values() {
+    let root = tempfile::tempdir().unwrap();
+    let mut node = Node::open(root.path().join("n"));
+    node.apply(&[assign_compacted(0)]);
+    node.apply(&vec![message("C", 0, 10, "a"); 100]);
+    node.all_done(&[advance(0, 1, Vec::new()), survivor(0, (2, 0), "a", false)]);
+    for slot in 1..100_u16 {
+        let offset = i64::from(slot);
+        let replaced = removed(offset - 1, (2, slot - 1), "a", false);
+        node.all_done(&[
+            advance(u64::from(slot) + 2, offset + 1, replaced),
+            survivor(offset, (2, slot), "a", false),
+        ]);
+    }
+    let (reader, queue) = (&node.reader, node.segment().id.queue);
+    let pull = markers_passed(|| assert_eq!(node.readable(), [99]));
+    assert!(pull >= 99, "a pull from offset 0 passed only {pull} markers");
+    let lookups = markers_passed(|| {
+        assert_eq!(node.archived_key(0..100, "a"), Some(99));
+        assert_eq!(reader.find_by_key("C", "a", 0, i64::MAX, 9).unwrap().len(), 1);
+        assert!(!reader.is_readable(queue, 50).unwrap());
+        assert!(reader.is_readable(queue, 99).unwrap());
+    });
+    assert!(lookups < 10, "the lookups passed {lookups} markers");
+    // Once in each direction. Backwards, RocksDB counts both markers of an offset.
+    let search = markers_passed(|| assert_eq!(reader.offset_by_time("C", 0, 1, 5, false).unwrap(), 99));
+    assert!(search < 400, "the search by time passed {search} markers");
 }
 
 #[test]
