@@ -76,6 +76,10 @@ const LEVEL0_TABLES_MAX: u64 = 12;
 const BUFFER_RECORDS_MAX: usize = 128;
 const BUFFER_BYTES_MAX: usize = 128 << 10;
 
+/// One in this many uncached reads fills the block cache anyway. Otherwise each of them could read the whole index and
+/// filter of a table again. A prime, so that every read of a repeating sequence gets its turn.
+const UNCACHED_FILL_PERIOD: u64 = 1_021;
+
 /// Deleted and overwritten records that one move of a cursor in [`ReadScope::Memory`] may pass. A longer run, which
 /// retention or compaction can leave, would keep a runtime worker from its sockets.
 const SKIPPED_RECORDS_MAX: u64 = 1_024;
@@ -177,6 +181,7 @@ pub struct Kv {
     stall: StallMonitor,
     /// Stays locked until RocksDB has accepted the buffered batch.
     buffer: Mutex<WriteBuffer>,
+    uncached_reads: AtomicU64,
 }
 
 /// Writes that have not yet been passed to RocksDB.
@@ -279,6 +284,7 @@ impl Kv {
                 immutable_memtables_max: u64::try_from(settings.memtables_max - 1).unwrap_or(1).max(1),
             },
             buffer: Mutex::default(),
+            uncached_reads: AtomicU64::new(0),
         }
     }
 
@@ -487,6 +493,29 @@ impl Kv {
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         self.drain_buffer()?;
         self.db.get(key).map_err(|error| self.health.error(error))
+    }
+
+    /// Like [`Kv::get`], for reads that are spread over a whole archive. They would fill the block cache with blocks that
+    /// are rarely read again, so that memory would grow with the number of keys.
+    pub fn get_uncached(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        self.drain_buffer()?;
+        let options = self.uncached(ReadOptions::default());
+        self.db.get_opt(key, &options).map_err(|error| self.health.error(error))
+    }
+
+    /// Like [`Kv::cursor`], for the same reads as [`Kv::get_uncached`].
+    pub fn cursor_uncached(&self, from: Vec<u8>, to: Vec<u8>) -> Cursor<'_> {
+        Cursor {
+            failure: self.drain_buffer().err(),
+            raw: self.db.raw_iterator_opt(self.uncached(bounded(from, to))),
+            health: &self.health,
+        }
+    }
+
+    fn uncached(&self, mut options: ReadOptions) -> ReadOptions {
+        let number = self.uncached_reads.fetch_add(1, Ordering::Relaxed);
+        options.fill_cache(number.is_multiple_of(UNCACHED_FILL_PERIOD));
+        options
     }
 
     /// Returns a cursor over the current keys in `from..to`.

@@ -112,7 +112,7 @@ pub fn locate_in_batch(batch: &IndexBatch, log_index: u64, from: i64, max: usize
 /// Locates a message that compaction has given a record of its own. Unlike a cursor, passes no deletion markers.
 pub fn locate_single(kv: &Kv, queue: QueueId, queue_offset: i64) -> io::Result<Option<LocatedMessage>> {
     let key = index_key(queue, queue_offset);
-    let Some(value) = kv.get(&key)? else {
+    let Some(value) = kv.get_uncached(&key)? else {
         return Ok(None);
     };
     QUEUE_BATCH.check_first_byte(value.first().copied().unwrap_or_default())?;

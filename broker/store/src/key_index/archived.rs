@@ -21,7 +21,7 @@ pub(super) fn find(
     mut found: impl FnMut(KeyHit) -> io::Result<bool>,
 ) -> io::Result<()> {
     let from = KeyBuilder::new(ARCHIVE_KEY).u64(hash).finish();
-    let mut cursor = kv.cursor(from.clone(), after_prefix(from));
+    let mut cursor = kv.cursor_uncached(from.clone(), after_prefix(from));
     let mut is_valid = cursor.seek_to_last()?;
     while is_valid {
         let Some((hit, store_time)) = decode_hit(&cursor)? else {

@@ -339,7 +339,7 @@ impl StateReader {
         let kv = self.shared.kv()?;
         let is_gone = |KeyHit { queue, queue_offset }: KeyHit| match self.is_compacted(queue) {
             // Not with a cursor: for a removed message, it would pass the deletion markers of all its removed neighbours.
-            true => matches!(kv.get(&index_key(queue, queue_offset)), Ok(None)),
+            true => matches!(kv.get_uncached(&index_key(queue, queue_offset)), Ok(None)),
             false => !self.is_retained(queue, queue_offset) || self.is_tiered(queue, queue_offset),
         };
         self.shared.keys().sweep_archived(&kv, from, max, is_gone)

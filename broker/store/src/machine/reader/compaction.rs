@@ -259,7 +259,7 @@ fn progress_in(kv: &Kv, segment: SegmentId) -> io::Result<CompactionProgress> {
 
 /// Reads a message that compaction has archived, unless it has removed it since.
 fn archived_message(kv: &Kv, queue: QueueId, queue_offset: i64) -> io::Result<Option<ArchivedMessage>> {
-    let Some(value) = kv.get(&message_key(queue, queue_offset))? else {
+    let Some(value) = kv.get_uncached(&message_key(queue, queue_offset))? else {
         return Ok(None);
     };
     let Some(located) = locate_single(kv, queue, queue_offset)? else {
