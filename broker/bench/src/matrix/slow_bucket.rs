@@ -1,21 +1,23 @@
 //! Serves a bucket on loopback with the part of S3 that nodes use, and delays every request as a remote service would.
 //!
-//! Each object is a file, named as the object with `~` for `/`. Signatures are not checked.
+//! Objects are kept in memory: on the nodes' disk, their reads would delay the log's fsyncs. Signatures are not checked.
 
-use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
+use std::collections::BTreeMap;
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
 
 pub(super) const BUCKET: &str = "bench";
 /// Nothing that the rows measure depends on the times of objects.
 const MODIFIED: &str = "2020-01-01T00:00:00.000Z";
 
 struct Shared {
-    directory: PathBuf,
+    objects: Mutex<BTreeMap<String, Bytes>>,
     delay: Duration,
     range_bytes: AtomicU64,
     is_stopped: AtomicBool,
@@ -28,11 +30,10 @@ pub(super) struct SlowBucket {
 }
 
 impl SlowBucket {
-    pub(super) fn start(directory: PathBuf, delay: Duration) -> io::Result<Self> {
-        fs::create_dir_all(&directory)?;
+    pub(super) fn start(delay: Duration) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let shared = Arc::new(Shared {
-            directory,
+            objects: Mutex::default(),
             delay,
             range_bytes: AtomicU64::new(0),
             is_stopped: AtomicBool::new(false),
@@ -70,9 +71,9 @@ impl Drop for SlowBucket {
 struct Request {
     method: String,
     target: String,
-    length: u64,
+    length: usize,
     /// The first and the last byte.
-    range: Option<(u64, u64)>,
+    range: Option<(usize, usize)>,
 }
 
 /// Reads the head of a request. Returns `None` at the end of the connection.
@@ -99,36 +100,36 @@ fn read_request(from: &mut impl BufRead) -> io::Result<Option<Request>> {
     Ok(None)
 }
 
-fn respond(mut to: &TcpStream, status: &str, headers: &str, length: u64, mut body: impl Read) -> io::Result<()> {
+fn respond(mut to: &TcpStream, status: &str, headers: &str, body: &[u8]) -> io::Result<()> {
+    let length = body.len();
     let head = format!("HTTP/1.1 {status}\r\nETag: \"0\"\r\n{headers}Content-Length: {length}\r\n\r\n");
     to.write_all(head.as_bytes())?;
-    io::copy(&mut body, &mut to).map(drop)
+    to.write_all(body)
 }
 
 impl Shared {
     fn serve(&self, stream: &TcpStream) -> io::Result<()> {
         stream.set_nodelay(true)?;
         let mut from = BufReader::with_capacity(256 << 10, stream);
-        let text = |status: &str, body: &str| respond(stream, status, "", body.len() as u64, body.as_bytes());
+        let text = |status: &str, body: &str| respond(stream, status, "", body.as_bytes());
         while let Some(request) = read_request(&mut from)? {
             std::thread::sleep(self.delay);
             let target = request.target.replace("%2F", "/");
             let (path, query) = target.split_once('?').unwrap_or((target.as_str(), ""));
-            let name = path.splitn(3, '/').nth(2).unwrap_or_default().replace('/', "~");
-            let file = self.directory.join(format!("~{name}"));
-            match request.method.as_str() {
-                "GET" if name.is_empty() => text("200 OK", &self.list(query)?)?,
-                "GET" | "DELETE" if !file.exists() => text("404 Not Found", "<Error><Code>NoSuchKey</Code></Error>")?,
-                "GET" => self.get(stream, File::open(file)?, request.range)?,
-                "DELETE" => fs::remove_file(file).and_then(|()| text("204 No Content", ""))?,
-                "PUT" => {
-                    let partial = self.directory.join(format!("partial-{}", stream.peer_addr()?.port()));
-                    let mut out = io::BufWriter::with_capacity(1 << 20, File::create(&partial)?);
-                    if io::copy(&mut from.by_ref().take(request.length), &mut out)? < request.length {
-                        return Ok(());
-                    }
-                    out.flush()?;
-                    fs::rename(partial, file)?;
+            let name = path.splitn(3, '/').nth(2).unwrap_or_default();
+            let object = self.objects.lock().get(name).cloned();
+            match (request.method.as_str(), object) {
+                ("GET", _) if name.is_empty() => text("200 OK", &self.list(query))?,
+                ("GET" | "DELETE", None) => text("404 Not Found", "<Error><Code>NoSuchKey</Code></Error>")?,
+                ("GET", Some(object)) => self.get(stream, &object, request.range)?,
+                ("DELETE", Some(_)) => {
+                    self.objects.lock().remove(name);
+                    text("204 No Content", "")?;
+                }
+                ("PUT", _) => {
+                    let mut body = vec![0; request.length];
+                    from.read_exact(&mut body)?;
+                    self.objects.lock().insert(name.to_owned(), body.into());
                     text("200 OK", "")?;
                 }
                 _ => return text("501 Not Implemented", ""),
@@ -137,39 +138,28 @@ impl Shared {
         Ok(())
     }
 
-    fn get(&self, stream: &TcpStream, mut file: File, range: Option<(u64, u64)>) -> io::Result<()> {
-        let size = file.metadata()?.len();
+    fn get(&self, stream: &TcpStream, object: &[u8], range: Option<(usize, usize)>) -> io::Result<()> {
         let Some((first, last)) = range else {
-            return respond(stream, "200 OK", "", size, file);
+            return respond(stream, "200 OK", "", object);
         };
-        let length = (last + 1).min(size).saturating_sub(first);
-        self.range_bytes.fetch_add(length, Ordering::Relaxed);
-        file.seek(SeekFrom::Start(first))?;
-        let mut bytes = vec![0; length as usize];
-        file.read_exact(&mut bytes)?;
-        let header = format!(
-            "Content-Range: bytes {first}-{}/{size}\r\n",
-            (first + length).saturating_sub(1)
-        );
-        respond(stream, "206 Partial Content", &header, length, bytes.as_slice())
+        let (size, end) = (object.len(), object.len().min(last + 1));
+        let bytes = object.get(first..end).unwrap_or_default();
+        self.range_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        let header = format!("Content-Range: bytes {first}-{}/{size}\r\n", end.saturating_sub(1));
+        respond(stream, "206 Partial Content", &header, bytes)
     }
 
-    fn list(&self, query: &str) -> io::Result<String> {
+    fn list(&self, query: &str) -> String {
         let prefix = query.split('&').find_map(|pair| pair.strip_prefix("prefix="));
         let mut contents = String::new();
-        for entry in fs::read_dir(&self.directory)? {
-            let entry = entry?;
-            let name = entry.file_name().to_string_lossy().replace('~', "/");
-            if let Some(key) = name
-                .strip_prefix('/')
-                .filter(|key| key.starts_with(prefix.unwrap_or_default()))
-            {
-                let size = entry.metadata()?.len();
+        for (key, object) in self.objects.lock().iter() {
+            if key.starts_with(prefix.unwrap_or_default()) {
+                let size = object.len();
                 contents += &format!(
                     "<Contents><Key>{key}</Key><Size>{size}</Size><LastModified>{MODIFIED}</LastModified></Contents>"
                 );
             }
         }
-        Ok(format!("<ListBucketResult>{contents}</ListBucketResult>"))
+        format!("<ListBucketResult>{contents}</ListBucketResult>")
     }
 }

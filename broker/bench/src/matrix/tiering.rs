@@ -35,11 +35,12 @@ pub(super) fn replay(
     let sending = traffic::steady(cluster, SEND_RATE, seconds.max(5.0));
     let (mut rates, mut latencies) = (Vec::new(), Vec::new());
     for _ in 0..runs.max(1) {
-        let (local, _) = passes(cluster, LOCAL, local_messages, &sending, || cluster.bytes_read())?;
+        let (local, local_p99) = passes(cluster, LOCAL, local_messages, &sending, || cluster.bytes_read())?;
         let quiet_p99 = send(&sending)?.latency_ms.p99;
         let (tiered, p99) = passes(cluster, TIERED, tiered_messages, &sending, || Ok(bucket.range_bytes()))?;
         eprintln!(
-            "  {local:.0} messages/s from disk, {tiered:.0} from the bucket; send p99 {quiet_p99:.2} ms before, {p99:.2} ms during"
+            "  {local:.0} messages/s from disk, {tiered:.0} from the bucket; send p99 {quiet_p99:.2} ms without a replay, \
+             {local_p99:.2} ms during that from disk, {p99:.2} ms during that from the bucket"
         );
         rates.push(tiered / local);
         latencies.push(p99 / quiet_p99.max(f64::MIN_POSITIVE));

@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 impl LocalCluster {
     /// Starts a bucket that answers after `delay`, and restarts all processes to use it.
     pub(in crate::matrix) fn use_bucket(&mut self, delay: Duration) -> anyhow::Result<SlowBucket> {
-        let bucket = SlowBucket::start(self.directory.join("objects"), delay)?;
+        let bucket = SlowBucket::start(delay)?;
         let storage = format!(
             "\n[storage]\nurl = \"s3://{BUCKET}\"\nendpoint = \"http://{}\"\nobject_bytes_min = 1\n",
             bucket.address
