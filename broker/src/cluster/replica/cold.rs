@@ -79,7 +79,11 @@ impl Replica {
             return Ok(Vec::new());
         };
         let (queue, block) = (QueueId::new(id, record.block.queue), record.block);
-        let ahead = self.state.blocks(queue, block.offsets().end, READ_AHEAD_BLOCKS).await?;
+        // A pull ends with its block, so every consumer passes here once per block.
+        let ahead = match from <= block.first_offset {
+            true => self.state.blocks(queue, block.offsets().end, READ_AHEAD_BLOCKS).await?,
+            false => Vec::new(),
+        };
         let part = self.blocks.block(record, &ahead).await?;
         let loaded = LoadedBlock { queue, block, part };
         let located = loaded.messages(from).map(|(located, _)| located);
