@@ -17,8 +17,8 @@ use flotilla_store::machine::{FoundByKey, LocatedMessage, ObjectQuery, StateRead
 use flotilla_store::queue_index::InBucket;
 use futures_util::future::try_join_all;
 
-use crate::cluster::replica::Replica;
 use crate::cluster::replica::tiers::object::{self, Part};
+use crate::cluster::replica::{Replica, copy_throttle};
 
 /// Blocks that are downloaded ahead of a consumer.
 const READ_AHEAD_BLOCKS: usize = 8;
@@ -78,6 +78,7 @@ impl Replica {
         let Some(id) = self.state.with(|state| state.topics.id(topic)) else {
             return Ok(Vec::new());
         };
+        copy_throttle::acquire_round().await;
         let (queue, block) = (QueueId::new(id, record.block.queue), record.block);
         // A pull ends with its block, so every consumer passes here once per block.
         let ahead = match from <= block.first_offset {

@@ -1,4 +1,4 @@
-//! Throttles the copying of large messages into responses.
+//! Throttles the copying of large or tiered messages into responses.
 //!
 //! Otherwise a hundred consumers of large messages could keep a worker from polling its sockets for half a second.
 //! Waiters are deliberately not queued: a connection whose client does not read leaves its requests unpolled, and would
@@ -36,6 +36,12 @@ pub async fn acquire(bytes: usize) {
             ROUND.set((round + 1, 0));
         }
     }
+}
+
+/// Waits for a round, and takes the rest of it. A replay from the block cache never waits for the disk, so without this
+/// each step of a send would wait for the pulls of all its consumers.
+pub async fn acquire_round() {
+    acquire(ROUND_BYTES).await;
 }
 
 #[cfg(test)]
