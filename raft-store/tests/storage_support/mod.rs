@@ -9,6 +9,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_raft_store::commit_log::{
@@ -61,11 +62,16 @@ impl Driver {
 
     /// A disk whose writers are tasks of this driver.
     pub fn disk(&self) -> SimulatedDisk {
+        self.disk_with_latency(Duration::ZERO)
+    }
+
+    /// Like [`Driver::disk`]. With any latency, each call takes a round, so the calls of different tasks overlap.
+    pub fn disk_with_latency(&self, latency: Duration) -> SimulatedDisk {
         let spawned = self.spawned.clone();
         SimulatedDisk::with_hooks(
             Arc::new(move |task| spawned.lock().push(task)),
             Arc::new(|_| Box::pin(wait_a_round())),
-            Arc::new(|_, _| std::time::Duration::ZERO),
+            Arc::new(move |_, _| latency),
         )
     }
 
