@@ -103,7 +103,7 @@ struct Ranges {
     zeroed: u64,
     /// The end of the range being zeroed.
     filling: Option<u64>,
-    /// Prefilling is suspended: the disk is nearly full, or the writer is about to truncate the file.
+    /// Prefilling is suspended: the disk is nearly full, or the writer is about to truncate or close the file.
     suspended: bool,
 }
 
@@ -157,7 +157,7 @@ impl FileSpace {
         }
     }
 
-    /// Suspends prefilling until [`FileSpace::set`], so that the writer can change the file's length.
+    /// Suspends prefilling until [`FileSpace::set`], and waits for the step in flight.
     pub async fn hold(&self) {
         loop {
             {
