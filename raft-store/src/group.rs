@@ -122,6 +122,11 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
         self.shared.log.damage()
     }
 
+    /// Returns the bytes of zeros written ahead of the log's end since it was opened.
+    pub fn log_zeroed_bytes(&self) -> u64 {
+        self.shared.log.zeroed_bytes()
+    }
+
     /// Proposes `frames` in one entry, in order, and waits until it is applied locally. Frames of several callers share
     /// an entry. Dropping the future does not cancel the proposal.
     pub async fn propose(&self, frames: Vec<Bytes>) -> Result<Proposed<S::Reply>, ProposeError> {

@@ -442,6 +442,11 @@ impl<D: Disk> CommitLog<D> {
             .sum()
     }
 
+    /// Returns the bytes of zeros written ahead of the log's end since it was opened.
+    pub fn zeroed_bytes(&self) -> u64 {
+        self.shared().zeroed_bytes.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// Returns the log files, oldest first.
     pub fn files(&self) -> Vec<LogFileInfo> {
         let info = |entry: &state::FileEntry<D>| LogFileInfo {

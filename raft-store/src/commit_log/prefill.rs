@@ -303,6 +303,7 @@ async fn zero<D: Disk>(shared: &LogShared<D>, file: &D::File, from: u64, to: u64
     if space.is_ok_and(|space| space.free < FREE_WINDOWS_MIN * shared.disk.zero_ahead()) {
         return Err(io::ErrorKind::StorageFull.into());
     }
+    shared.zeroed_bytes.fetch_add(to - from, Ordering::Relaxed);
     match shared.options.sync {
         true => file.zero_for_appends(from..to).await,
         // Partial page writes need the page in the cache.

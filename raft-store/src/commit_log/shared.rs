@@ -134,6 +134,8 @@ pub(super) struct LogShared<D: Disk> {
     /// Wakes the prefill task.
     pub fill: Notify,
     pub average_append: AverageAppend,
+    /// The zeros that the prefill task has written.
+    pub zeroed_bytes: AtomicU64,
     pub corruption: CorruptionStats,
     /// The source of replacements for corrupt records.
     pub source: OnceLock<Arc<dyn RecordSource>>,
@@ -159,6 +161,7 @@ impl<D: Disk> LogShared<D> {
             wake: Notify::new(),
             fill: Notify::new(),
             average_append: AverageAppend::default(),
+            zeroed_bytes: AtomicU64::new(0),
             corruption: CorruptionStats::default(),
             source: OnceLock::new(),
             temporaries: AtomicU64::new(0),

@@ -117,6 +117,11 @@ const REPLICA_GAUGES: &[ReplicaGauge] = &[
         |_, status| status.log_bytes,
     ),
     (
+        "flotilla_commitlog_zeroed_bytes",
+        "zeros written ahead of the end of the log since the replica was opened",
+        |replica, _| replica.group.log_zeroed_bytes(),
+    ),
+    (
         "flotilla_archive_bytes",
         "bytes of messages archived from reclaimed log files",
         |replica, _| replica.state.archive_bytes(),
