@@ -100,3 +100,23 @@ fn a_crash_at_every_call_loses_nothing_while_appends_change_in_size() {
     }
     figure("D4", "crashes while appends change in size", calls * seeds);
 }
+
+#[test]
+fn only_small_appends_get_zeros_even_in_the_first_file() {
+    let (mut driver, mut model) = (Driver::new(), Model::default());
+    let disk = slow_disk(&driver);
+    let log = driver.run(open(&disk, 64 << 20, None)).unwrap();
+    let mut zeros_for = |count: u64, length: usize| {
+        let before = log.zeroed_bytes();
+        driver.run(model.append(&log, 1, count, length)).unwrap();
+        driver.settle();
+        log.zeroed_bytes() - before
+    };
+    // An entry of about 60 short messages.
+    let loaded = 24_000;
+    assert!(zeros_for(1, SMALL) > 0);
+    zeros_for(64, loaded);
+    assert_eq!(zeros_for(64, loaded), 0);
+    assert_eq!(zeros_for(4, SMALL), 0, "a short lull");
+    assert!(zeros_for(64, SMALL) > 0);
+}

@@ -7,7 +7,7 @@
 //! An append queues on the disk behind a step in flight. Steps are therefore small while appends are small, and run one
 //! at a time as the writer uses up the zeros. Only a new file gets its first zeros all at once.
 //!
-//! Prefilling pauses while appends are large: writing their bytes twice would cost more than the metadata does.
+//! No zeros are written while appends are large: writing their bytes twice would cost more than the metadata does.
 //!
 //! Prefilling is only an optimization. It stops when the disk is nearly full, without failing the log.
 
@@ -33,10 +33,13 @@ const APPENDS_PER_STEP: u64 = 32;
 /// would otherwise take a window when it opens.
 const FREE_WINDOWS_MIN: u64 = 16;
 
-/// The average append size at which prefilling pauses.
-const LARGE_APPEND_BYTES: u64 = 128 << 10;
+/// The average append size from which no zeros are written: about the size of the metadata that an append then writes.
+const LARGE_APPEND_BYTES: u64 = 16 << 10;
+/// The average covers about this many appends. Each dip below [`LARGE_APPEND_BYTES`] costs a window of zeros, so a few
+/// small appends must not cause one.
+const AVERAGED_APPENDS: u64 = 32;
 
-/// A moving average of the size of about the last eight appends.
+/// A moving average of the size of appends.
 #[derive(Debug, Default)]
 pub(super) struct AverageAppend(AtomicU64);
 
@@ -46,7 +49,8 @@ impl AverageAppend {
         // Cap the sample, so that one huge append among small ones has little effect.
         let bytes = bytes.min(4 * LARGE_APPEND_BYTES);
         let average = self.0.load(Ordering::Relaxed);
-        self.0.store((7 * average + bytes) / 8, Ordering::Relaxed);
+        let sum = (AVERAGED_APPENDS - 1) * average + bytes;
+        self.0.store(sum / AVERAGED_APPENDS, Ordering::Relaxed);
     }
 
     fn is_large(&self) -> bool {
@@ -361,8 +365,8 @@ mod tests {
         let average = AverageAppend::default();
         average.record(16 << 20);
         assert!(!average.is_large());
-        (0..8).for_each(|_| average.record(2 * LARGE_APPEND_BYTES));
-        average.record(100);
+        (0..100).for_each(|_| average.record(3 * LARGE_APPEND_BYTES / 2));
+        (0..8).for_each(|_| average.record(100));
         assert!(average.is_large());
         (0..8).for_each(|_| average.record(100));
         assert!(!average.is_large());
