@@ -35,7 +35,7 @@ pub trait Disk: Clone + Send + Sync + 'static {
         async {}
     }
 
-    /// Returns how far ahead of the writer a log file is filled with zeros, so that an fsync writes no metadata.
+    /// Returns how far at most a log file is prefilled ahead of the writer. 0 disables prefilling.
     fn zero_ahead(&self) -> u64 {
         16 << 20
     }

@@ -120,3 +120,14 @@ fn only_small_appends_get_zeros_even_in_the_first_file() {
     assert_eq!(zeros_for(4, SMALL), 0, "a short lull");
     assert!(zeros_for(64, SMALL) > 0);
 }
+
+#[test]
+fn a_new_log_gets_few_zeros() {
+    let mut driver = Driver::new();
+    let disk = driver.disk().with_zero_ahead(16 << 20);
+    let log = driver.run(open(&disk, 64 << 20, None)).unwrap();
+    driver.run(Model::default().append(&log, 1, 1, SMALL)).unwrap();
+    driver.settle();
+    let zeroed = log.zeroed_bytes();
+    assert!((512 << 10..=1 << 20).contains(&zeroed), "{zeroed}");
+}

@@ -26,11 +26,13 @@ use crate::disk::{Disk, DiskFile, write_zeros};
 /// The minimum and maximum size of a step.
 const STEP_BYTES_MIN: u64 = 128 << 10;
 const STEP_BYTES_MAX: u64 = 1 << 20;
+/// How far the zeros stay ahead of small appends. They are wasted if the appends become large.
+const ZEROS_AHEAD_BYTES: u64 = 1 << 20;
 /// A step covers about this many appends.
 const APPENDS_PER_STEP: u64 = 32;
 
-/// Prefilling leaves this many windows of disk space free. Reclaiming space needs some of it, and every log on the disk
-/// would otherwise take a window when it opens.
+/// Prefilling leaves this many times [`Disk::zero_ahead`] free on the disk. Reclaiming space needs some of it, and every
+/// log on the disk would otherwise take a window when it opens.
 const FREE_WINDOWS_MIN: u64 = 16;
 
 /// The average append size from which no zeros are written: about the size of the metadata that an append then writes.
@@ -72,12 +74,12 @@ struct PrefillWindow {
 
 impl PrefillWindow {
     fn of<D: Disk>(shared: &LogShared<D>) -> Self {
-        let step = match shared.options.sync {
-            true => shared.average_append.step_bytes(),
+        let limit = shared.disk.zero_ahead();
+        let (bytes, step) = match shared.options.sync {
+            true => (limit.min(ZEROS_AHEAD_BYTES), shared.average_append.step_bytes()),
             // No append waits for the disk.
-            false => STEP_BYTES_MAX,
+            false => (limit, STEP_BYTES_MAX),
         };
-        let bytes = shared.disk.zero_ahead();
         Self {
             bytes,
             step: step.min(bytes / 2),
@@ -272,12 +274,13 @@ async fn fill_step<D: Disk>(shared: &LogShared<D>, file: &LogFile<D>, from: u64,
 
 async fn prepare<D: Disk>(shared: &LogShared<D>, directory: PathBuf) -> io::Result<()> {
     let path = directory.join(format!("prepared-{}.tmp", shared.next_temporary()));
-    let goal = shared.disk.zero_ahead().min(shared.file_bytes());
+    let window = PrefillWindow::of(shared);
+    let goal = window.bytes.min(shared.file_bytes());
     let outcome = async {
         let file = shared.disk.create(&path).await?;
         let mut zeroed = 0;
         while zeroed < goal {
-            let to = (zeroed + PrefillWindow::of(shared).step).min(goal);
+            let to = (zeroed + window.step).min(goal);
             zero(shared, &file, zeroed, to).await?;
             zeroed = to;
         }
