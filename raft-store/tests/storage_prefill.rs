@@ -6,7 +6,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_raft_store::commit_log::{CommitLog, OpenError, Record, RecordKind};
+use flotilla_raft_store::commit_log::{CommitLog, LogOptions, OpenError, Record, RecordKind};
 use flotilla_raft_store::log_id::LogId;
 use flotilla_virtual_disk::SimulatedDisk;
 use storage_support::*;
@@ -130,4 +130,21 @@ fn a_new_log_gets_few_zeros() {
     driver.settle();
     let zeroed = log.zeroed_bytes();
     assert!((512 << 10..=1 << 20).contains(&zeroed), "{zeroed}");
+}
+
+#[test]
+fn async_flush_gets_no_zeros() {
+    let mut driver = Driver::new();
+    let disk = slow_disk(&driver);
+    let options = LogOptions {
+        sync: false,
+        ..options(FILE_BYTES)
+    };
+    driver.run(async {
+        let log = CommitLog::open(disk, &directory(), IDENTITY, options, None).await;
+        let log = log.unwrap();
+        Model::default().append(&log, 1, 20, SMALL).await.unwrap();
+        log.close().await;
+        assert_eq!(log.zeroed_bytes(), 0);
+    });
 }

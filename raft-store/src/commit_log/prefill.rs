@@ -9,7 +9,8 @@
 //!
 //! No zeros are written while appends are large: writing their bytes twice would cost more than the metadata does.
 //!
-//! Prefilling is only an optimization. It stops when the disk is nearly full, without failing the log.
+//! Prefilling is only an optimization. It stops when the disk is nearly full, without failing the log. With async
+//! flush no append waits for an fsync, so the task does not run.
 
 use std::io;
 use std::path::PathBuf;
@@ -21,7 +22,7 @@ use tokio::sync::Notify;
 
 use super::file::LogFile;
 use super::shared::LogShared;
-use crate::disk::{Disk, DiskFile, write_zeros};
+use crate::disk::{Disk, DiskFile};
 
 /// The minimum and maximum size of a step.
 const STEP_BYTES_MIN: u64 = 128 << 10;
@@ -75,11 +76,7 @@ struct PrefillWindow {
 impl PrefillWindow {
     fn of<D: Disk>(shared: &LogShared<D>) -> Self {
         let limit = shared.disk.zero_ahead();
-        let (bytes, step) = match shared.options.sync {
-            true => (limit.min(ZEROS_AHEAD_BYTES), shared.average_append.step_bytes()),
-            // No append waits for the disk.
-            false => (limit, STEP_BYTES_MAX),
-        };
+        let (bytes, step) = (limit.min(ZEROS_AHEAD_BYTES), shared.average_append.step_bytes());
         Self {
             bytes,
             step: step.min(bytes / 2),
@@ -311,11 +308,7 @@ async fn zero<D: Disk>(shared: &LogShared<D>, file: &D::File, from: u64, to: u64
         return Err(io::ErrorKind::StorageFull.into());
     }
     shared.zeroed_bytes.fetch_add(to - from, Ordering::Relaxed);
-    match shared.options.sync {
-        true => file.zero_for_appends(from..to).await,
-        // Partial page writes need the page in the cache.
-        false => write_zeros(file, from..to).await,
-    }
+    file.zero_for_appends(from..to).await
 }
 
 fn is_full(error: &io::Error) -> bool {

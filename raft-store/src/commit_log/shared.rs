@@ -239,7 +239,7 @@ impl<D: Disk> LogShared<D> {
     fn start(self: &Arc<Self>, idle: IdleWriter<D>) {
         let writer = LogWriter::new(self.clone(), idle);
         self.disk.spawn_writer(writer::run(writer));
-        if self.disk.zero_ahead() > 0 {
+        if self.options.sync && self.disk.zero_ahead() > 0 {
             self.disk.spawn_writer(prefill::run(self.clone()));
         }
         if !self.options.sync {
