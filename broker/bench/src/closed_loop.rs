@@ -8,6 +8,7 @@ use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -54,7 +55,7 @@ pub(crate) async fn drive<W: ClientProtocol>(
     addresses: &[SocketAddr],
     wire: impl Fn(usize, SocketAddr) -> W,
 ) -> anyhow::Result<BenchReport> {
-    let report = BenchReport {
+    let mut report = BenchReport {
         mode: "send-closed".to_owned(),
         topic: args.target.topic.clone(),
         connections: args.connections,
@@ -76,6 +77,7 @@ pub(crate) async fn drive<W: ClientProtocol>(
     join_all((0..args.connections).map(|number| driver.keep_connected(number, &wire))).await;
     let watched = watcher.join();
     let (cpu, seconds) = watched.map_err(|_| anyhow::anyhow!("progress thread panicked"))?;
+    report.messages_with_warmup = driver.progress.messages.load(Ordering::Relaxed);
     Ok(report.with_measurements(&driver.sample.into_inner(), &cpu, seconds))
 }
 

@@ -18,6 +18,7 @@ mod consume;
 mod cpu;
 mod credentials;
 mod deprecated;
+pub mod device;
 mod failover;
 mod frame_scan;
 mod grpc;

@@ -48,7 +48,7 @@ pub(crate) fn run(args: &SendArgs, rate: u64) -> anyhow::Result<BenchReport> {
     let target = BenchTarget::discover(&args.target)?;
     let templates = SendTemplate::for_queues(args, &target.topic, target.write_queues)?;
     let messages_per_request = templates[0].messages;
-    let report = BenchReport {
+    let mut report = BenchReport {
         mode: "send-open".to_owned(),
         topic: target.topic.clone(),
         connections: args.connections,
@@ -102,6 +102,7 @@ pub(crate) fn run(args: &SendArgs, rate: u64) -> anyhow::Result<BenchReport> {
         sample.merge(&reader.join().map_err(|_| anyhow::anyhow!("reader thread panicked"))?);
     }
     sample.record_errors(TIMED_OUT, sent.saturating_sub(shared.completed.load(Ordering::Relaxed)));
+    report.messages_with_warmup = shared.progress.messages.load(Ordering::Relaxed);
     Ok(report.with_measurements(&sample, &cpu, seconds))
 }
 

@@ -4,6 +4,8 @@
 //! Messages are deduplicated, so that a redelivery cannot hide a lost message. If a pop response is lost, its messages
 //! become visible again within the run.
 
+mod grpc;
+
 use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -43,6 +45,43 @@ struct PopState {
     redeliveries: AtomicU64,
 }
 
+impl PopState {
+    fn new(args: &ConsumeArgs, messages: Option<u64>) -> Self {
+        Self {
+            args: args.clone(),
+            topic: args.target.topic.clone(),
+            span: MeasurementSpan::of(&args.run),
+            progress: RunProgress::default(),
+            wanted: messages.unwrap_or(u64::MAX),
+            popped: Mutex::default(),
+            redeliveries: AtomicU64::new(0),
+        }
+    }
+
+    fn is_over(&self) -> bool {
+        Instant::now() >= self.span.end || self.progress.done.load(Ordering::Relaxed)
+    }
+
+    fn finish(&self) {
+        self.progress.done.store(true, Ordering::Relaxed);
+    }
+
+    /// Counts popped messages, even if their acknowledgements fail later. Returns whether all wanted ones have arrived.
+    fn record_popped(&self, positions: Vec<(u32, i64)>, sample: Option<&mut Sample>) -> bool {
+        let received = positions.len() as u64;
+        let mut popped = self.popped.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = popped.len();
+        popped.extend(positions);
+        let new = (popped.len() - before) as u64;
+        if let Some(sample) = sample {
+            sample.messages += new;
+        }
+        self.redeliveries.fetch_add(received - new, Ordering::Relaxed);
+        self.progress.add(new, 0);
+        popped.len() as u64 >= self.wanted
+    }
+}
+
 /// Runs the benchmark and returns its report. Latency is per pop, and `offset_faults` counts redeliveries. With
 /// `messages`, the run ends after that many distinct messages.
 pub(crate) fn run(args: &ConsumeArgs, messages: Option<u64>) -> anyhow::Result<BenchReport> {
@@ -52,30 +91,39 @@ pub(crate) fn run(args: &ConsumeArgs, messages: Option<u64>) -> anyhow::Result<B
         .first()
         .context("the topic has no readable queue")?
         .address;
-    let shared = Arc::new(PopState {
-        args: args.clone(),
-        topic: target.topic.clone(),
-        span: MeasurementSpan::of(&args.run),
-        progress: RunProgress::default(),
-        wanted: messages.unwrap_or(u64::MAX),
-        popped: Mutex::default(),
-        redeliveries: AtomicU64::new(0),
-    });
+    run_consumers(args, messages, move |_, shared| Ok(consume(address, shared)))
+}
+
+/// Like [`run`], over gRPC. A new consumer group starts at the first message only if the topic has lost none to
+/// retention.
+pub(crate) fn run_grpc(args: &ConsumeArgs, address: SocketAddr, messages: Option<u64>) -> anyhow::Result<BenchReport> {
+    run_consumers(args, messages, move |number, shared| {
+        grpc::consume(address, number, shared)
+    })
+}
+
+/// Runs `consumer` in one thread per connection.
+fn run_consumers(
+    args: &ConsumeArgs,
+    messages: Option<u64>,
+    consumer: impl Fn(usize, &PopState) -> anyhow::Result<Sample> + Copy + Send + 'static,
+) -> anyhow::Result<BenchReport> {
+    let shared = Arc::new(PopState::new(args, messages));
     let mut threads = Vec::new();
-    for _ in 0..args.consumers.max(1) {
+    for number in 0..args.consumers.max(1) {
         let shared = Arc::clone(&shared);
         let thread = std::thread::Builder::new().name("bench-pop".to_owned());
-        threads.push(thread.spawn(move || consume(address, &shared))?);
+        threads.push(thread.spawn(move || consumer(number, &shared))?);
     }
     let (cpu, seconds) = monitor_run(&args.run, shared.span, &shared.progress);
     let mut sample = Sample::new();
     for thread in threads {
-        let popped = thread.join().map_err(|_| anyhow::anyhow!("pop thread panicked"))?;
+        let popped = thread.join().map_err(|_| anyhow::anyhow!("pop thread panicked"))??;
         sample.merge(&popped);
     }
     let report = BenchReport {
         mode: "pop".to_owned(),
-        topic: target.topic,
+        topic: shared.topic.clone(),
         connections: args.consumers,
         window: 1,
         batch: args.pull_batch.max(1) as usize,
@@ -88,9 +136,8 @@ pub(crate) fn run(args: &ConsumeArgs, messages: Option<u64>) -> anyhow::Result<B
 
 fn consume(address: SocketAddr, shared: &PopState) -> Sample {
     let mut sample = Sample::new();
-    let is_over = || Instant::now() >= shared.span.end || shared.progress.done.load(Ordering::Relaxed);
     let mut caller = None;
-    while !is_over() {
+    while !shared.is_over() {
         let connected = match caller.take() {
             Some(connected) => Ok(connected),
             None => RemotingClient::connect(address, CALL_TIMEOUT),
@@ -146,7 +193,7 @@ fn pop(caller: &mut RemotingClient, shared: &PopState, sample: &mut Sample) -> s
         return Ok(());
     }
     let popped = PopMessageResponse::decode(&response.fields).map_err(std::io::Error::other)?;
-    let (mut acks_sent, mut positions) = (0, Vec::new());
+    let mut positions = Vec::new();
     for read in message::records(&response.body) {
         let read = read.map_err(std::io::Error::other)?;
         // A minimal receipt handle: the message's queue and offset, and its pop time.
@@ -168,34 +215,21 @@ fn pop(caller: &mut RemotingClient, shared: &PopState, sample: &mut Sample) -> s
         }
         .encode(&mut command.fields);
         caller.send(command)?;
-        acks_sent += 1;
         positions.push((read.queue, read.queue_offset));
         if counts {
             sample.bytes += read.body.len() as u64;
         }
     }
-    // Count the messages as received even if their acknowledgements fail.
-    let (new, all) = {
-        let mut popped = shared.popped.lock().unwrap_or_else(PoisonError::into_inner);
-        let new = positions
-            .into_iter()
-            .filter(|position| popped.insert(*position))
-            .count();
-        (new as u64, popped.len() as u64)
-    };
-    if counts {
-        sample.messages += new;
-    }
-    shared.redeliveries.fetch_add(acks_sent - new, Ordering::Relaxed);
-    shared.progress.add(new, 0);
+    let acks_sent = positions.len();
+    let is_last = shared.record_popped(positions, counts.then_some(&mut *sample));
     for _ in 0..acks_sent {
         let response = caller.receive(CALL_TIMEOUT)?;
         if counts && response.code != response::SUCCESS {
             sample.record_errors(response.code, 1);
         }
     }
-    if all >= shared.wanted {
-        shared.progress.done.store(true, Ordering::Relaxed);
+    if is_last {
+        shared.finish();
     }
     Ok(())
 }

@@ -32,6 +32,9 @@ pub(crate) struct BenchReport {
     pub(crate) seconds: f64,
     /// Messages acknowledged or received during the measurement.
     pub(crate) messages: u64,
+    /// Messages acknowledged since the start of the warm-up; sends only.
+    #[serde(skip)]
+    pub(crate) messages_with_warmup: u64,
     /// Throughput in messages per second.
     pub(crate) messages_per_second: f64,
     /// Body megabytes (10^6) per second.

@@ -6,6 +6,7 @@
 
 mod backup;
 mod compaction;
+mod groups;
 mod light_queues;
 mod links;
 pub(super) mod tiering;
@@ -16,6 +17,7 @@ use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -149,14 +151,10 @@ impl LocalCluster {
             Some(program) => program.to_path_buf(),
             None => std::env::current_exe().context("failed to locate the current executable")?,
         };
-        let name = format!(
-            "flotilla-bench-{}-{}-{}-{}{}",
-            std::process::id(),
-            setup.flush.as_str(),
-            setup.groups,
-            setup.controllers,
-            if setup.backup { "-backup" } else { "" }
-        );
+        // Numbered, because `--folder` keeps the data of earlier clusters.
+        static STARTED: AtomicU32 = AtomicU32::new(0);
+        let number = STARTED.fetch_add(1, Ordering::Relaxed);
+        let name = format!("flotilla-bench-{}-{number}", std::process::id());
         let parent = directory.map_or_else(std::env::temp_dir, Path::to_path_buf);
         let directory_given = directory.is_some();
         let directory = parent.join(name);

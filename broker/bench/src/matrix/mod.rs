@@ -10,6 +10,7 @@ mod cluster;
 mod cold_reads;
 mod compaction;
 mod consumer_groups;
+mod cost;
 mod elections;
 mod faults;
 mod light_queues;
@@ -110,8 +111,9 @@ const BACKED_UP: ClusterSetup = ClusterSetup {
     ..ONE_GROUP
 };
 
-/// The rows to run on each cluster. Most clusters have one Raft group, so that a row measures one log. All nodes share
-/// this machine, so several groups show their overhead rather than the benefit of more machines.
+/// The rows to run on each cluster, except those of [`cost`]. Most clusters have one Raft group, so that a row measures
+/// one log. All nodes share this machine, so several groups show their overhead rather than the benefit of more
+/// machines.
 const CLUSTERS: &[(ClusterSetup, &[&str])] = &[
     (
         ONE_GROUP,
@@ -158,9 +160,29 @@ const CLUSTERS: &[(ClusterSetup, &[&str])] = &[
     ),
 ];
 
+/// Returns all clusters with their rows. A cost row has a cluster of its own, so that it inherits no memory and no
+/// background work from another row.
+fn clusters() -> impl Iterator<Item = (ClusterSetup, Vec<&'static str>)> {
+    let own = cost::ROWS.iter().map(|row| {
+        let groups = row.groups;
+        (ClusterSetup { groups, ..ONE_GROUP }, vec![row.id])
+    });
+    own.chain(CLUSTERS.iter().map(|(setup, rows)| (*setup, rows.to_vec())))
+}
+
 /// Returns the ids of all rows.
 fn rows() -> impl Iterator<Item = &'static str> {
-    CLUSTERS.iter().flat_map(|(_, rows)| rows.iter().copied())
+    clusters().flat_map(|(_, rows)| rows)
+}
+
+/// Returns the clusters that have any of the selected rows, with only those rows.
+fn selected(args: &MatrixArgs) -> Vec<(ClusterSetup, Vec<&'static str>)> {
+    let selected = clusters().filter_map(|(mut setup, mut rows)| {
+        setup.backup |= args.backup;
+        rows.retain(|row| args.rows.is_empty() || args.rows.iter().any(|wanted| wanted == row));
+        (!rows.is_empty()).then_some((setup, rows))
+    });
+    selected.collect()
 }
 
 /// Runs the selected rows and writes the results.
@@ -186,19 +208,8 @@ pub(crate) fn run(args: &MatrixArgs) -> anyhow::Result<()> {
         bare,
         rows: Vec::new(),
     };
-    for (setup, rows) in CLUSTERS {
-        let rows: Vec<&str> = rows
-            .iter()
-            .copied()
-            .filter(|row| args.rows.is_empty() || args.rows.iter().any(|w| w == row))
-            .collect();
-        if !rows.is_empty() {
-            let setup = ClusterSetup {
-                backup: setup.backup || args.backup,
-                ..*setup
-            };
-            run_on_one_cluster(args, setup, &rows, &mut matrix)?;
-        }
+    for (setup, rows) in selected(args) {
+        run_on_one_cluster(args, setup, &rows, &mut matrix)?;
     }
     print!("{}", row::table(&matrix.rows));
     Ok(())
@@ -217,6 +228,7 @@ fn run_on_one_cluster(
         setup.controllers
     );
     let (mut cluster, first_ack) = LocalCluster::start(args.program.as_deref(), args.folder.as_deref(), setup)?;
+    let second_cluster = || LocalCluster::start(args.program.as_deref(), args.folder.as_deref(), ONE_GROUP);
     for name in rows {
         let one_log = matrix.rows.iter().find(|row| row.id == "T2").map(|row| row.value);
         eprintln!("row {name}");
@@ -243,43 +255,19 @@ fn run_on_one_cluster(
             "Q2" => consumer_groups::commits(&cluster, args.seconds),
             "S1" => moves::move_every_queue(&cluster, args.restart_mib, args.seconds),
             "R3" => rejoin::empty_follower(&mut cluster, args.restart_mib, args.seconds),
-            "B1" => LocalCluster::start(args.program.as_deref(), args.folder.as_deref(), ONE_GROUP)
-                .and_then(|(plain, _)| backup::overhead(&cluster, &plain, args.seconds, args.runs)),
+            "B1" => second_cluster().and_then(|(plain, _)| backup::overhead(&cluster, &plain, args.seconds, args.runs)),
             "B2" => backup::restore(&mut cluster, args.restart_mib),
             "K1" => compaction::sends(&cluster, args.seconds, args.runs),
             "O1" => tiering::replay(&mut cluster, args.restart_mib, args.seconds, args.runs),
             "O2" => tiering::replace_node(&mut cluster, args.restart_mib, args.runs),
-            // Another number of controllers gives the second cluster a directory of its own.
-            "M1" => LocalCluster::start(
-                args.program.as_deref(),
-                args.folder.as_deref(),
-                ClusterSetup {
-                    controllers: 3,
-                    ..ONE_GROUP
-                },
-            )
-            .and_then(|(target, _)| links::mirror(&cluster, &target, args.restart_mib, args.seconds)),
-            "K2" => LocalCluster::start(
-                args.program.as_deref(),
-                args.folder.as_deref(),
-                ClusterSetup {
-                    controllers: 3,
-                    ..ONE_GROUP
-                },
-            )
-            .and_then(|(many, _)| compaction::growth(&cluster, &many, args.runs)),
-            "N1" => LocalCluster::start(
-                args.program.as_deref(),
-                args.folder.as_deref(),
-                ClusterSetup {
-                    controllers: 3,
-                    ..ONE_GROUP
-                },
-            )
-            .and_then(|(mut one, _)| {
+            "M1" => second_cluster()
+                .and_then(|(target, _)| links::mirror(&cluster, &target, args.restart_mib, args.seconds)),
+            "K2" => second_cluster().and_then(|(many, _)| compaction::growth(&cluster, &many, args.runs)),
+            "N1" => second_cluster().and_then(|(mut one, _)| {
                 light_queues::many_names(&mut one, &mut cluster, args.names, args.runs, args.trials)
             }),
             "R2" => faults::crash_restart(&mut cluster, args.restart_mib).map(|row| vec![row]),
+            id if id.starts_with('G') => cost::run_row(id, &cluster, args.seconds, args.runs).map(|row| vec![row]),
             _ => traffic::run_row(name, &cluster, args.seconds, args.runs, one_log).and_then(|row| {
                 let bare = traffic::baseline_load(name).map(|load| BaselineRun::measure(&args.directory(), load));
                 let bare = bare.transpose()?;

@@ -4,6 +4,7 @@ use super::cluster::LocalCluster;
 use super::row::{Goal, MatrixRow, median_index};
 use super::traffic;
 use crate::consume::{self, ConsumeArgs};
+use crate::report::BenchReport;
 use crate::{RunArgs, pop};
 
 const TOPIC: &str = "pops";
@@ -15,25 +16,11 @@ const PASS_MAX: f64 = 120.0;
 /// Measures the messages popped and acknowledged per second, and the ratio to the pull rate. Each popped message costs
 /// two quorum writes; a pulled message costs none.
 pub(super) fn compare_with_pull(cluster: &LocalCluster, runs: usize) -> anyhow::Result<Vec<MatrixRow>> {
-    traffic::fill(cluster, TOPIC, BODY_BYTES, BACKLOG_MIB)?;
-    cluster.wait_until_caught_up()?;
+    fill(cluster)?;
     let (mut popped, mut shares, mut cpu) = (Vec::new(), Vec::new(), Vec::new());
     for run in 0..runs.max(1) {
-        let consuming = |group: &str| ConsumeArgs {
-            target: cluster.target(TOPIC, 0),
-            consumers: 4,
-            group: format!("flotilla_bench_{group}_{run}"),
-            from_start: true,
-            stop_at_end: true,
-            pull_batch: 32,
-            filter: None,
-            run: RunArgs {
-                pids: cluster.pids(),
-                ..traffic::unmeasured(PASS_MAX)
-            },
-        };
-        let pull = consume::run(&consuming("pull"))?;
-        let pop = pop::run(&consuming("pop"), Some(pull.messages))?;
+        let pull = pull(cluster, run)?;
+        let pop = pop::run(&consuming(cluster, "pop", run), Some(pull.messages))?;
         anyhow::ensure!(
             pop.messages == pull.messages,
             "{} messages were pulled, {} popped in {:.0} s; errors by code: {:?}",
@@ -61,4 +48,32 @@ pub(super) fn compare_with_pull(cluster: &LocalCluster, runs: usize) -> anyhow::
         },
         MatrixRow::new("P1p", "of pulled", Goal::AtLeast(0.1), shares),
     ])
+}
+
+/// Writes the backlog.
+pub(super) fn fill(cluster: &LocalCluster) -> anyhow::Result<()> {
+    traffic::fill(cluster, TOPIC, BODY_BYTES, BACKLOG_MIB)?;
+    cluster.wait_until_caught_up()
+}
+
+/// Pulls the whole backlog, which also counts it.
+pub(super) fn pull(cluster: &LocalCluster, run: usize) -> anyhow::Result<BenchReport> {
+    consume::run(&consuming(cluster, "pull", run))
+}
+
+/// Returns the options of one pass over the backlog, with a consumer group of its own.
+pub(super) fn consuming(cluster: &LocalCluster, group: &str, run: usize) -> ConsumeArgs {
+    ConsumeArgs {
+        target: cluster.target(TOPIC, 0),
+        consumers: 4,
+        group: format!("flotilla_bench_{group}_{run}"),
+        from_start: true,
+        stop_at_end: true,
+        pull_batch: 32,
+        filter: None,
+        run: RunArgs {
+            pids: cluster.pids(),
+            ..traffic::unmeasured(PASS_MAX)
+        },
+    }
 }

@@ -1,5 +1,7 @@
 //! One row of the benchmark matrix: a measurement and its goal.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 
 use super::baseline::BaselineRun;
@@ -40,6 +42,9 @@ pub(super) struct MatrixRow {
     /// The nodes' part of that CPU time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) nodes_us_per_message: Option<f64>,
+    /// Further measures of the median run. Lower is better, unless the name starts with `messages_`.
+    #[serde(flatten)]
+    pub(super) details: BTreeMap<&'static str, f64>,
     /// The same load without a broker, measured right after the row. A slow disk affects this value, too.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) bare: Option<BaselineRun>,
@@ -71,6 +76,7 @@ impl MatrixRow {
             p99_ms: None,
             cpu_us_per_message: None,
             nodes_us_per_message: None,
+            details: BTreeMap::new(),
             bare: None,
             errors: 0,
             met,
@@ -128,6 +134,10 @@ pub(super) fn table(rows: &[MatrixRow]) -> String {
             cell(row.bare.map(|bare| bare.p99_ms)),
             cell(row.bare.map(|bare| bare.cpu_us_per_frame))
         );
+        let details = row.details.iter().map(|(name, value)| format!("  {name} {value:.2}"));
+        if !row.details.is_empty() {
+            text += &format!("    {}\n", details.collect::<Vec<_>>().concat());
+        }
     }
     text
 }

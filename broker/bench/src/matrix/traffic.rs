@@ -141,30 +141,35 @@ pub(super) fn run_row(
     })
 }
 
-/// Runs four tailing consumers during the sends. Returns the consume report, with end-to-end latency, and the ratio of
-/// consume rate to send rate.
+/// Returns the consume report, with end-to-end latency, and the ratio of consume rate to send rate.
 fn consume_while_sending(
     cluster: &LocalCluster,
     workload: &Workload,
     seconds: f64,
     filter: Option<&str>,
 ) -> anyhow::Result<(BenchReport, f64)> {
-    // Measure both over the same interval, or a varying rate would show up as a difference.
-    let run = run_args(cluster, seconds, 2.0);
-    let sending = SendArgs {
-        tags: Some(TAG.to_owned()),
-        run: run.clone(),
-        ..send_args(cluster, workload, seconds)
-    };
+    let (sent, consumed) = send_and_consume(send_args(cluster, workload, seconds), filter)?;
+    let share = consumed.messages_per_second / sent.messages_per_second.max(1.0);
+    Ok((consumed, share))
+}
+
+/// Runs four tailing consumers during the sends. Returns the send report and the consume report.
+pub(super) fn send_and_consume(
+    mut sending: SendArgs,
+    filter: Option<&str>,
+) -> anyhow::Result<(BenchReport, BenchReport)> {
+    sending.tags = Some(TAG.to_owned());
+    sending.run.warmup = 2.0;
     let consuming = ConsumeArgs {
-        target: cluster.target("bench", 0),
+        target: sending.target.clone(),
         consumers: 4,
         group: "flotilla_bench_consumer".to_owned(),
         from_start: false,
         stop_at_end: false,
         pull_batch: 32,
         filter: filter.map(str::to_owned),
-        run,
+        // Measure both over the same interval, or a varying rate would show up as a difference.
+        run: sending.run.clone(),
     };
     let sender = std::thread::Builder::new()
         .name("bench-c1".to_owned())
@@ -179,8 +184,7 @@ fn consume_while_sending(
         "  acknowledged after p50 {:.3} ms  p99 {:.3} ms",
         sent.latency_ms.p50, sent.latency_ms.p99
     );
-    let share = consumed.messages_per_second / sent.messages_per_second.max(1.0);
-    Ok((consumed, share))
+    Ok((sent, consumed))
 }
 
 /// Returns the workload of row T2 for another topic.
@@ -302,7 +306,7 @@ mod tests {
     #[test]
     fn every_traffic_row_has_a_shape() {
         for name in super::super::rows() {
-            let other = name.starts_with(['B', 'D', 'E', 'F', 'I', 'K', 'M', 'N', 'O', 'P', 'R', 'Q'])
+            let other = name.starts_with(['B', 'D', 'E', 'F', 'G', 'I', 'K', 'M', 'N', 'O', 'P', 'R', 'Q'])
                 || ["C2", "S1"].contains(&name);
             assert_eq!(workload(name).is_none(), other, "{name}");
         }

@@ -1,0 +1,50 @@
+//! Observes all Raft groups of a benchmark cluster.
+
+use std::time::Instant;
+
+use anyhow::Context;
+use flotilla_api::http::{RaftGroup, Role};
+
+use super::{COPY_POLL_INTERVAL, LocalCluster, NODES, START_TIMEOUT, http_get};
+use crate::device;
+
+impl LocalCluster {
+    fn group_status(&self, number: usize) -> anyhow::Result<RaftGroup> {
+        let body = http_get(self.nodes[0].http, &format!("/v1/groups/g{number}"))?;
+        Ok(serde_json::from_slice(&body)?)
+    }
+
+    /// Waits until each of `groups` Raft groups has all its voters and its preferred leader. Until then, a leadership
+    /// transfer could disturb a run, and the share of forwarded requests would differ between runs.
+    pub(in crate::matrix) fn wait_until_balanced(&self, groups: usize) -> anyhow::Result<()> {
+        let is_balanced = |group: RaftGroup| {
+            let voters = group.members.iter().filter(|member| member.role != Role::Learner);
+            voters.count() == NODES && group.leader.is_some() && group.leader == group.preferred_leader
+        };
+        let deadline = Instant::now() + START_TIMEOUT;
+        for number in 1..=groups {
+            while !self.group_status(number).is_ok_and(is_balanced) {
+                anyhow::ensure!(
+                    Instant::now() < deadline,
+                    "timed out waiting for the preferred leader of Raft group g{number}"
+                );
+                std::thread::sleep(COPY_POLL_INTERVAL);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the number of entries that `groups` Raft groups have committed in total.
+    pub(in crate::matrix) fn committed_entries(&self, groups: usize) -> anyhow::Result<u64> {
+        let committed = (1..=groups).map(|number| {
+            let index = self.group_status(number)?.committed_index;
+            index.with_context(|| format!("Raft group g{number} reports no committed index"))
+        });
+        committed.sum()
+    }
+
+    /// See [`device::bytes_written`].
+    pub(in crate::matrix) fn device_bytes(&self) -> anyhow::Result<Option<u64>> {
+        device::bytes_written(&self.directory)
+    }
+}
