@@ -27,8 +27,10 @@ SOAK_ARGS ?=
 # Time per target, and the targets, of `make fuzz`.
 FUZZ_SECONDS ?= 60
 FUZZ_TARGETS ?= remoting_frame remoting_header stored_message sql_filter broker_command peer_hello controller_command
-# Extra arguments for `make bench`, for example BENCH_ARGS="--rows T1,F1".
+# Extra arguments for the benchmark targets, for example BENCH_ARGS="--rows T1,F1".
 BENCH_ARGS ?=
+# Runs of each build or system in a comparison.
+BENCH_RUNS ?= 5
 
 # The image that `make image-tar` builds and `make e2e-k8s` installs.
 IMAGE ?= flotilla:0.3.0
@@ -47,11 +49,12 @@ PROGRAMS := --workspace --bins --test gate
 # Builds the release that the upgrade tests start from, unless FLOTILLA_RELEASES provides it.
 PREVIOUS_RELEASE := $(shell sed -n 's/^pub const PREVIOUS: .*"\(.*\)";/\1/p' e2e/src/released.rs)
 BUILD_PREVIOUS := $(if $(FLOTILLA_RELEASES),,.ci/build-release $(PREVIOUS_RELEASE))
+PREVIOUS_BIN := $(CARGO_TARGET_DIR)/releases/$(PREVIOUS_RELEASE)/flotilla
 
 # `make install` installs into PREFIX/bin.
 PREFIX ?= /usr/local
 
-.PHONY: help run build install dist first-message fmt fmt-check lint doc test test-programs test-build test-all unit e2e chart chart-golden image-tar e2e-k8s client-view controllers-gone mixed sim sim-group planted storage nemesis soak fuzz bench verify
+.PHONY: help run build install dist first-message fmt fmt-check lint doc test test-programs test-build test-all unit e2e chart chart-golden image-tar e2e-k8s client-view controllers-gone mixed sim sim-group planted storage nemesis soak fuzz bench bench-release verify
 
 help: ## list the targets
 	@grep -E '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /\1|/' | awk -F'|' '{printf "  make %-16s %s\n", $$1, $$2}'
@@ -186,6 +189,16 @@ fuzz: ## fuzz the decoders, installing nightly Rust and cargo-fuzz if missing: m
 bench: build ## run the benchmarks and write target/bench/<time>.json
 	@mkdir -p target/bench
 	$(BIN)/flotilla bench matrix --out target/bench/$$(date -u +%Y-%m-%dT%H-%M-%SZ).json $(BENCH_ARGS)
+
+bench-release: build ## compare the cost of a message with the previous release, in alternating runs
+	@mkdir -p target/bench $(dir $(PREVIOUS_BIN))
+ifeq ($(FLOTILLA_RELEASES),)
+	@$(BUILD_PREVIOUS)
+else
+	@.ci/install bench-release
+	zstd -dqf -o $(PREVIOUS_BIN) $(FLOTILLA_RELEASES)/$(PREVIOUS_RELEASE)/flotilla.zst && chmod 755 $(PREVIOUS_BIN)
+endif
+	$(BIN)/flotilla bench matrix --against $(PREVIOUS_BIN) --runs $(BENCH_RUNS) --out target/bench/release.json $(BENCH_ARGS)
 
 verify: ## run the CI checks and build the documentation and the release binary; changes no source file
 	$(MAKE) fmt-check lint doc test build

@@ -9,6 +9,7 @@ mod baseline;
 mod cluster;
 mod cold_reads;
 mod compaction;
+mod comparison;
 mod consumer_groups;
 mod cost;
 mod elections;
@@ -27,12 +28,13 @@ mod tiering;
 mod timers;
 mod traffic;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use baseline::{Baseline, BaselineRun};
 use clap::Args;
 use cluster::{ClusterSetup, FlushMode, LocalCluster};
+use comparison::Comparison;
 use machine::MachineInfo;
 use row::MatrixRow;
 use security::SecurityArgs;
@@ -71,8 +73,12 @@ pub(crate) struct MatrixArgs {
     /// Binary to run the nodes with, for comparing builds (default: this binary).
     #[arg(long)]
     program: Option<PathBuf>,
+    /// Compare with another binary in alternating runs, and report the ratios (default rows: G1 to G7 and their
+    /// variants).
+    #[arg(long, value_name = "PROGRAM")]
+    against: Option<PathBuf>,
     /// Directory for the nodes' data (default: a temporary directory that is removed afterwards).
-    #[arg(long)]
+    #[arg(long, conflicts_with = "against")]
     folder: Option<PathBuf>,
     /// Back up every cluster to a directory beside its data, with a restore point each second.
     #[arg(long)]
@@ -87,7 +93,7 @@ impl MatrixArgs {
     }
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Clone, Serialize)]
 struct MatrixReport {
     /// The measured commit, if run in a working copy.
     commit: String,
@@ -97,6 +103,9 @@ struct MatrixReport {
     bare: Baseline,
     /// The results.
     rows: Vec<MatrixRow>,
+    /// The results of `--against`. `rows` then has each run of the measured binary.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    comparison: Option<Comparison>,
 }
 
 const ONE_GROUP: ClusterSetup = ClusterSetup {
@@ -179,7 +188,10 @@ fn rows() -> impl Iterator<Item = &'static str> {
 fn selected(args: &MatrixArgs) -> Vec<(ClusterSetup, Vec<&'static str>)> {
     let selected = clusters().filter_map(|(mut setup, mut rows)| {
         setup.backup |= args.backup;
-        rows.retain(|row| args.rows.is_empty() || args.rows.iter().any(|wanted| wanted == row));
+        rows.retain(|row| match args.rows.is_empty() {
+            true => args.against.is_none() || row.starts_with('G'),
+            false => args.rows.iter().any(|wanted| wanted == row),
+        });
         (!rows.is_empty()).then_some((setup, rows))
     });
     selected.collect()
@@ -207,11 +219,43 @@ pub(crate) fn run(args: &MatrixArgs) -> anyhow::Result<()> {
         machine: MachineInfo::read(),
         bare,
         rows: Vec::new(),
+        comparison: None,
     };
+    if let Some(other) = &args.against {
+        return alternate(args, other, matrix);
+    }
     for (setup, rows) in selected(args) {
         run_on_one_cluster(args, setup, &rows, &mut matrix)?;
     }
     print!("{}", row::table(&matrix.rows));
+    Ok(())
+}
+
+/// Runs every cluster once with each binary per round, so that only one cluster runs at a time.
+fn alternate(args: &MatrixArgs, other: &Path, matrix: MatrixReport) -> anyhow::Result<()> {
+    let programs = [args.program.clone(), Some(other.to_path_buf())];
+    let mut reports = [matrix.clone(), matrix];
+    let mut comparison = Comparison::default();
+    for round in 0..args.runs.max(1) {
+        for (setup, rows) in selected(args) {
+            let known = [reports[0].rows.len(), reports[1].rows.len()];
+            // The binaries take turns in going first, in case a run slows down the next one.
+            for side in [round % 2, 1 - round % 2] {
+                eprintln!("round {}, {} binary", round + 1, ["measured", "other"][side]);
+                let once = MatrixArgs {
+                    program: programs[side].clone(),
+                    runs: 1,
+                    out: None,
+                    ..args.clone()
+                };
+                run_on_one_cluster(&once, setup, &rows, &mut reports[side])?;
+            }
+            comparison.add(&reports[0].rows[known[0]..], &reports[1].rows[known[1]..]);
+            reports[0].comparison = Some(comparison.clone());
+            write(args, &reports[0])?;
+        }
+    }
+    print!("{}", comparison.table());
     Ok(())
 }
 
@@ -230,7 +274,7 @@ fn run_on_one_cluster(
     let (mut cluster, first_ack) = LocalCluster::start(args.program.as_deref(), args.folder.as_deref(), setup)?;
     let second_cluster = || LocalCluster::start(args.program.as_deref(), args.folder.as_deref(), ONE_GROUP);
     for name in rows {
-        let one_log = matrix.rows.iter().find(|row| row.id == "T2").map(|row| row.value);
+        let one_log = matrix.rows.iter().rfind(|row| row.id == "T2").map(|row| row.value);
         eprintln!("row {name}");
         let measured = match *name {
             "I1" => faults::idle(&mut cluster, args.seconds),
