@@ -54,7 +54,7 @@ PREVIOUS_BIN := $(CARGO_TARGET_DIR)/releases/$(PREVIOUS_RELEASE)/flotilla
 # `make install` installs into PREFIX/bin.
 PREFIX ?= /usr/local
 
-.PHONY: help run build install dist first-message fmt fmt-check lint doc test test-programs test-build test-all unit e2e chart chart-golden image-tar e2e-k8s client-view controllers-gone mixed sim sim-group planted storage nemesis soak fuzz bench bench-release verify
+.PHONY: help run build install dist first-message fmt fmt-check lint doc test test-programs test-build test-all unit e2e chart chart-golden image-tar e2e-k8s client-view controllers-gone mixed sim sim-group planted storage nemesis soak fuzz bench bench-release bench-peers verify
 
 help: ## list the targets
 	@grep -E '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /\1|/' | awk -F'|' '{printf "  make %-16s %s\n", $$1, $$2}'
@@ -199,6 +199,11 @@ else
 	zstd -dqf -o $(PREVIOUS_BIN) $(FLOTILLA_RELEASES)/$(PREVIOUS_RELEASE)/flotilla.zst && chmod 755 $(PREVIOUS_BIN)
 endif
 	$(BIN)/flotilla bench matrix --against $(PREVIOUS_BIN) --runs $(BENCH_RUNS) --out target/bench/release.json $(BENCH_ARGS)
+
+bench-peers: build ## compare with Kafka and RocketMQ, and write target/bench/peers.md and peers.svg; BENCH_ARGS=--docs updates the manual
+	@.ci/install test
+	$(CARGO) build --locked $(PROGRAMS) --example bench_peers
+	FLOTILLA_BIN=$(BIN)/flotilla $(TEST_BIN)/examples/bench_peers --runs $(BENCH_RUNS) $(BENCH_ARGS)
 
 verify: ## run the CI checks and build the documentation and the release binary; changes no source file
 	$(MAKE) fmt-check lint doc test build

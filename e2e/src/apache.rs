@@ -1,4 +1,5 @@
-//! Runs Apache RocketMQ's own name server, brokers and proxy from Maven Central, as the source of links.
+//! Runs Apache RocketMQ's own name server, brokers and proxy from Maven Central, as the source of links and for
+//! benchmarks.
 //!
 //! All addresses are on loopback, and `bindAddress` makes the name server and the brokers listen only there. No setting does
 //! that for a broker's replication port, for the proxy, or in RocketMQ 4: those listen on all interfaces.
@@ -39,12 +40,19 @@ const STARTED_WITHIN: Duration = Duration::from_secs(180);
 /// The store unmaps its files through classes that Java 17 hides.
 const OPENS: &str = "--add-opens=java.base/java.nio=ALL-UNNAMED --add-opens=java.base/sun.nio.ch=ALL-UNNAMED \
                      --add-opens=java.base/jdk.internal.ref=ALL-UNNAMED --add-opens=java.base/java.lang=ALL-UNNAMED";
-/// Small files, short delays, and no request that fails only because the machine stalls.
+/// Loopback only, and no request that fails only because the machine stalls.
 const BROKER_SETTINGS: &str = "\
 brokerIP1=127.0.0.1
 brokerIP2=127.0.0.1
 bindAddress=127.0.0.1
 autoCreateTopicEnable=false
+brokerFastFailureEnable=false
+osPageCacheBusyTimeOutMills=120000
+";
+/// DLedger otherwise replicates one message per request.
+const BENCHMARK_SETTINGS: &str = "enableBatchPush=true\n";
+/// Small files and short delays.
+const TEST_SETTINGS: &str = "\
 mappedFileSizeCommitLog=67108864
 mappedFileSizeConsumeQueue=600000
 mappedFileSizeTimerLog=8388608
@@ -53,8 +61,6 @@ maxIndexNum=400000
 messageDelayLevel=1s 2s 3s 4s 5s 6s 7s 8s 9s 10s 11s 12s 13s 14s 15s 16s 17s 18s
 transactionCheckInterval=1000
 flushConsumerOffsetInterval=200
-brokerFastFailureEnable=false
-osPageCacheBusyTimeOutMills=120000
 ";
 
 /// A version of RocketMQ, and how its brokers are replicated.
@@ -203,17 +209,28 @@ impl ApacheCluster {
 
     fn start_with(masters: usize, has_users: bool) -> Result<Self> {
         let edition = Edition::of_run();
+        let version = if edition == Edition::Old {
+            OLD_VERSION
+        } else {
+            NEWEST_VERSION
+        };
+        Self::launch(edition, Java::apache(version)?, TEST_SETTINGS, masters, has_users)
+    }
+
+    /// Starts one broker name with three DLedger members, and RocketMQ's default file sizes and flushing.
+    pub(crate) fn start_for_benchmark(java: Java) -> Result<Self> {
+        Self::launch(Edition::DLedger, java.for_benchmark(), BENCHMARK_SETTINGS, 1, false)
+    }
+
+    /// `tuning` is added to the settings of every broker.
+    fn launch(edition: Edition, java: Java, tuning: &str, masters: usize, has_users: bool) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("flotilla-apache-").tempdir()?;
         let mut ports = Reserved::default();
         let (own, home) = (ports.node()?, directory.path().join("name-server"));
         let settings = format!("listenPort={}\nbindAddress=127.0.0.1\n", own.name_server);
         let mut cluster = Self {
             edition,
-            java: Java::apache(if edition == Edition::Old {
-                OLD_VERSION
-            } else {
-                NEWEST_VERSION
-            })?,
+            java,
             has_users,
             proxy: None,
             brokers: Vec::new(),
@@ -225,7 +242,7 @@ impl ApacheCluster {
         // A broker that finds no name server registers again only after 30 s.
         cluster.name_server.await_line("boot success")?;
         for master in 0..masters {
-            let mut members = cluster.configure_members(master)?;
+            let mut members = cluster.configure_members(master, tuning)?;
             for member in &mut members {
                 member.launch(&cluster.java)?;
             }
@@ -237,7 +254,7 @@ impl ApacheCluster {
         Ok(cluster)
     }
 
-    fn configure_members(&mut self, master: usize) -> Result<Vec<Server>> {
+    fn configure_members(&mut self, master: usize, tuning: &str) -> Result<Vec<Server>> {
         let (name, count) = (
             broker_name(master),
             if self.edition == Edition::DLedger { 3 } else { 1 },
@@ -251,7 +268,8 @@ impl ApacheCluster {
         for (member, ports) in ports.into_iter().enumerate() {
             let home = self.folder().join(format!("{name}-{member}"));
             let mut settings = format!(
-                "{BROKER_SETTINGS}brokerClusterName={CLUSTER}\nbrokerName={name}\nnamesrvAddr={}\nlistenPort={}\nhaListenPort={}\n",
+                "{BROKER_SETTINGS}{tuning}brokerClusterName={CLUSTER}\nbrokerName={name}\n\
+                 namesrvAddr={}\nlistenPort={}\nhaListenPort={}\n",
                 self.name_server(),
                 ports.remoting,
                 ports.peer
@@ -278,6 +296,14 @@ impl ApacheCluster {
     /// Returns the number of broker names.
     pub fn masters(&self) -> usize {
         self.brokers.len()
+    }
+
+    /// Returns the process ids of the running brokers.
+    pub(crate) fn broker_pids(&self) -> Vec<u32> {
+        let members = self.brokers.iter().flatten();
+        members
+            .filter_map(|member| member.process.as_ref().map(Child::id))
+            .collect()
     }
 
     /// Returns a directory that is removed with the cluster.

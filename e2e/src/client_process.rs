@@ -51,6 +51,10 @@ impl ClientProcess {
         writeln!(input, "{line}").with_context(|| format!("tell {line:?}: {}", self.errors()))
     }
 
+    pub fn id(&self) -> u32 {
+        self.process.id()
+    }
+
     pub fn close_input(&self) {
         drop(self.input.lock().take());
     }
@@ -73,7 +77,7 @@ impl ClientProcess {
     }
 
     /// The beginning of what the program wrote to its standard error.
-    fn errors(&self) -> String {
+    pub(crate) fn errors(&self) -> String {
         let errors = fs::read_to_string(&self.errors).unwrap_or_default();
         errors.lines().take(TRACE_LINES_MAX).collect::<Vec<_>>().join("\n")
     }

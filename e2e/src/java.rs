@@ -27,6 +27,10 @@ pub const MQADMIN_VERSION: &str = "5.3.3";
 
 /// Clients and Maven live for seconds: the second compiler costs more than it brings.
 const FIRST_COMPILER_ONLY: &str = "-XX:TieredStopAtLevel=1";
+/// Tests run many small JVMs.
+const TEST_MEMORY: &[&str] = &["-Xmx512m", "-XX:+UseSerialGC"];
+/// The heap and the collector of Kafka's start script. RocketMQ's script selects the same collector.
+const PRODUCTION_MEMORY: &[&str] = &["-Xms1g", "-Xmx1g", "-XX:+UseG1GC"];
 
 /// The programs compiled against one client version.
 #[derive(Clone, Debug)]
@@ -36,6 +40,7 @@ pub struct Java {
     build: PathBuf,
     package: &'static str,
     optimizes: bool,
+    memory: &'static [&'static str],
 }
 
 /// The client's header encoding.
@@ -82,6 +87,23 @@ impl Java {
         self
     }
 
+    /// Installs Apache Kafka's servers, and compiles the load generator for them; see [`peers`](crate::peers).
+    pub(crate) fn kafka(version: &str) -> Result<Self> {
+        Self::compile("kafka", "flotilla.kafka", version).map(Self::for_benchmark)
+    }
+
+    /// Runs programs with the compilers, the heap and the garbage collector of a production server.
+    pub(crate) fn for_benchmark(mut self) -> Self {
+        self.memory = PRODUCTION_MEMORY;
+        self.optimizing()
+    }
+
+    /// Runs main classes of another package on the same class path.
+    pub(crate) fn in_package(mut self, package: &'static str) -> Self {
+        self.package = package;
+        self
+    }
+
     /// Compiles the program on the gRPC client; see [`grpc_clients`](crate::grpc_clients).
     pub(crate) fn grpc(version: &str) -> Result<Self> {
         Self::compile("grpc/java", "flotilla.grpc", version)
@@ -94,6 +116,7 @@ impl Java {
             build: build.clone(),
             package,
             optimizes: false,
+            memory: TEST_MEMORY,
         };
         fs::create_dir_all(&build)?;
         // Two tests may get here at once.
@@ -145,7 +168,7 @@ impl Java {
         let mut command = Command::new("java");
         // The clients write logs and the offsets of broadcasting consumers below the home directory.
         command
-            .args(["-Xmx512m", "-XX:+UseSerialGC"])
+            .args(self.memory)
             .args((!self.optimizes).then_some(FIRST_COMPILER_ONLY))
             .arg(format!("-Duser.home={}", home.display()));
         for (name, value) in properties {

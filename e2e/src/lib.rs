@@ -47,6 +47,7 @@
 //! | [`slow_disk`] | throttles the disk writes of a process |
 //! | [`small_disk`] | a disk that can be filled up |
 //! | [`soak`] | runs the long forms of the tests and accumulates their results |
+//! | [`peers`] | benchmarks Flotilla beside Kafka and RocketMQ |
 //! | [`samples`] | statistics of repeated measurements |
 //! | [`progress`] | output that bypasses the test harness's capture |
 //!
@@ -86,6 +87,7 @@ pub mod moves;
 pub mod mqadmin;
 pub mod network;
 pub mod packages;
+pub mod peers;
 pub mod pipeline;
 pub mod pods;
 pub mod pop;
