@@ -12,6 +12,7 @@ mod status;
 mod trimming;
 
 use std::io;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -138,7 +139,12 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
         self.propose_at(EntryPosition::Any, callers, frames).await
     }
 
-    /// Like [`Group::propose`], but places `frames` at the start of their entry.
+    /// Like [`Group::propose`], but does not wait for a turn.
+    pub async fn propose_urgent(&self, frames: Vec<Bytes>) -> Result<Proposed<S::Reply>, ProposeError> {
+        self.propose_at(EntryPosition::Urgent, 1, frames).await
+    }
+
+    /// Like [`Group::propose_urgent`], but places `frames` at the start of their entry.
     pub async fn propose_first(&self, frames: Vec<Bytes>) -> Result<Proposed<S::Reply>, ProposeError> {
         self.propose_at(EntryPosition::First, 1, frames).await
     }
@@ -153,6 +159,17 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
             return Err(ProposeError::NotLeader { leader: None });
         }
         self.shared.accumulator.propose(position, callers, frames).await
+    }
+
+    /// Makes concurrent proposals wait for the next *turn*, so that more of them share an entry. Turns are `interval`
+    /// apart, and one was `phase` ago. An interval of zero ends them. A lone caller and a large batch never wait.
+    pub fn set_turns(&self, interval: Duration, phase: Duration) {
+        self.shared.accumulator.turns.set(interval, phase);
+    }
+
+    /// Returns the number of frames that were proposed to this replica since it was opened.
+    pub fn proposed_frames(&self) -> u64 {
+        self.shared.accumulator.proposed_frames.load(Ordering::Relaxed)
     }
 
     /// Runs a ReadIndex round, shared by all waiting callers. On return, the local state reflects every write that was

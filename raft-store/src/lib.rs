@@ -44,6 +44,7 @@ mod network;
 mod read_index;
 mod snapshot;
 mod timing;
+mod turns;
 mod type_config;
 
 #[doc(hidden)]

@@ -3,7 +3,8 @@
 //! An entry costs about forty thread wake-ups across three nodes regardless of its size, as much as about two hundred
 //! messages. It is therefore worth including messages that will arrive soon. A small batch waits for the entry in
 //! flight. After an entry completes, the next one lingers for its callers, which usually send again together, as long
-//! as that pays off. A lone message never waits.
+//! as that pays off. While the group has turns ([`crate::turns`]) and its proposals overlap, a batch waits for its turn
+//! instead. A lone caller never waits.
 
 use std::time::Duration;
 
@@ -24,6 +25,8 @@ const LINGER_FRAMES_MIN: usize = 16;
 const LINGER_MAX: Duration = Duration::from_millis(2);
 /// The maximum number of large entries that skip lingering before it is tried again.
 const PAUSE_ENTRIES_MAX: u32 = 511;
+/// After this many consecutive proposals that overlapped no other, the caller is alone and does not wait for turns.
+const ALONE_AFTER: u32 = 4;
 
 /// A number of callers and their frames.
 #[derive(Clone, Copy, Debug, Default)]
@@ -39,6 +42,8 @@ pub(super) struct PendingBatch {
     pub bytes: usize,
     /// The batch fills an entry.
     pub is_full: bool,
+    /// The first turn after the batch was begun, unless there are no turns or the batch is urgent.
+    pub turn_at: Option<Duration>,
 }
 
 /// When to propose.
@@ -65,6 +70,8 @@ pub(super) struct BatchPacer {
     /// The number of large entries that still skip lingering, and the length of the last such backoff.
     skips: u32,
     pause: u32,
+    /// The number of proposals without overlap until the caller counts as alone.
+    alone_in: u32,
 }
 
 impl BatchPacer {
@@ -75,12 +82,16 @@ impl BatchPacer {
             rest => ProposeAt::After(rest),
         };
         let is_large = waiting.size.frames >= EAGER_FRAMES || waiting.bytes >= EAGER_BYTES;
+        let turn_at = waiting.turn_at.filter(|_| self.alone_in > 0);
         match in_flight {
             ENTRIES_IN_FLIGHT_MAX.. => ProposeAt::Later,
             _ if waiting.is_full => ProposeAt::Now,
             ..ENTRIES_IN_FLIGHT if is_large => ProposeAt::Now,
-            0 if self.should_linger() && !self.callers_returned(waiting.size) => at(self.ended_at + LINGER_MAX),
-            0 => ProposeAt::Now,
+            0 => match turn_at {
+                Some(turn_at) => at(turn_at),
+                None if self.should_linger() && !self.callers_returned(waiting.size) => at(self.ended_at + LINGER_MAX),
+                None => ProposeAt::Now,
+            },
             _ => at(self.proposed_at + LATE),
         }
     }
@@ -95,6 +106,14 @@ impl BatchPacer {
         let most = |now: usize, then: usize, answered: usize| 4 * now.saturating_sub(then) >= 3 * answered;
         most(waiting.callers, self.pending_at_end.callers, self.last.callers)
             || most(waiting.frames, self.pending_at_end.frames, self.last.frames)
+    }
+
+    /// Records a new proposal. It `overlaps` if an earlier one has no response yet.
+    pub fn record_arrival(&mut self, overlaps: bool) {
+        self.alone_in = match overlaps {
+            true => ALONE_AFTER,
+            false => self.alone_in.saturating_sub(1),
+        };
     }
 
     /// Records that an entry was proposed while `in_flight` others were in flight.
@@ -148,6 +167,7 @@ mod tests {
             },
             bytes: frames * 300,
             is_full: false,
+            turn_at: None,
         }
     }
 
@@ -207,6 +227,28 @@ mod tests {
             pace.next_proposal(waiting(1_000), 2, MOMENT),
             ProposeAt::After(LATE - MOMENT)
         );
+    }
+
+    #[test]
+    fn only_a_small_batch_of_concurrent_callers_waits_for_its_turn() {
+        let turn = 10 * MOMENT;
+        let batch = |frames| PendingBatch {
+            turn_at: Some(turn),
+            ..waiting(frames)
+        };
+        let mut pace = after(1, 0);
+        pace.record_arrival(false);
+        assert_eq!(pace.next_proposal(batch(1), 0, MOMENT), ProposeAt::Now);
+        pace.record_arrival(true);
+        assert_eq!(pace.next_proposal(batch(1), 0, MOMENT), ProposeAt::After(turn - MOMENT));
+        assert_eq!(pace.next_proposal(batch(1), 0, turn), ProposeAt::Now);
+        assert_eq!(pace.next_proposal(batch(1), 1, turn), ProposeAt::After(LATE - turn));
+        assert_eq!(pace.next_proposal(batch(EAGER_FRAMES), 0, MOMENT), ProposeAt::Now);
+        assert_eq!(pace.next_proposal(waiting(1), 0, MOMENT), ProposeAt::Now);
+        for _ in 0..ALONE_AFTER {
+            pace.record_arrival(false);
+        }
+        assert_eq!(pace.next_proposal(batch(1), 0, MOMENT), ProposeAt::Now);
     }
 
     #[test]

@@ -33,6 +33,7 @@ use crate::network::records::PeerRecordSource;
 use crate::read_index::ReadIndex;
 use crate::state_machine::StateMachine;
 use crate::transport::Transport;
+use crate::turns::Turns;
 use crate::type_config::engine_config;
 
 /// Watches the engine's vote, role and membership.
@@ -201,6 +202,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
         log.borrow_from(Arc::new(source));
         let applier = Applier::new(state, log.clone(), disk.clone(), snapshots, config.identity);
         let stopped = applier.stopped();
+        let turns = Arc::new(Turns::<Rt::Instant>::default());
         let followers = Arc::new(Followers::default());
         let quiet = Arc::new(HeartbeatGate::new(config.timing));
         let network = RaftClientFactory::new(
@@ -241,7 +243,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
             quiet,
             2 * config.timing.election_max,
         );
-        let accumulator = Accumulator::new(raft.clone(), names.clone());
+        let accumulator = Accumulator::new(raft.clone(), names.clone(), turns);
         let read_index = ReadIndex::start(raft.clone(), names);
         let flushed_mark = FlushedMark::start::<Rt, D>(log.clone());
         let shared = GroupShared {

@@ -4,6 +4,7 @@
 
 mod async_flush;
 mod elections;
+mod turns;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
