@@ -9,7 +9,7 @@
 //! | `base` | `process` (clock, memory, metrics, data directory), `config`, `storage` (the bucket), `backup` (its objects), `tls`, `peer` (RPC between processes), `error` |
 //! | `cluster` | `replica`, `clients` (connections, long polls), `access` (authentication, permissions), `context` (metadata, leaders) |
 //! | `service` | `leader` (served by a Raft group's leader), `forward`, `members` (clients of other nodes), `handlers` (served by any node) |
-//! | `tasks` | background tasks: `backup`, `queue_moves`, `recovery`, `waiting`, `retention`, `repair`, `leadership` |
+//! | `tasks` | background tasks: `backup`, `queue_moves`, `recovery`, `waiting`, `retention`, `repair`, `leadership`, `pacing` |
 //! | `frontend` | `remoting`, `grpc`, `http` (admin API, metrics, console) |
 //! | `app` | `node`, `controller`, `standalone`, `cli` |
 

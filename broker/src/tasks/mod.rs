@@ -6,6 +6,7 @@ pub mod cutover;
 pub mod leadership;
 pub mod light_queues;
 pub mod links;
+pub mod pacing;
 pub mod queue_moves;
 pub mod recovery;
 pub mod repair;

@@ -196,6 +196,9 @@ impl Node {
             stop(),
         ));
         tasks.spawn(crate::tasks::leadership::slow_disk::watch(broker.clone(), stop()));
+        if broker.settings.log.pacing {
+            tasks.spawn(crate::tasks::pacing::run(broker.clone(), stop()));
+        }
         tasks.spawn(history::run(broker.clone(), stop()));
         tasks.spawn(download::run(broker.clone(), stop()));
         tasks.spawn(crate::tasks::links::run(broker.clone(), stop()));

@@ -265,6 +265,8 @@ pub struct Log {
     pub flush: Flush,
     /// Time allowed for one scrub of all stored data for corruption; 0 disables scrubbing.
     pub scrub_seconds: u64,
+    /// Whether a node with several busy Raft groups may delay concurrent sends by a few milliseconds to save CPU time.
+    pub pacing: bool,
 }
 
 /// What a leader does when its disk is nearly full.
@@ -369,6 +371,7 @@ impl Default for Log {
             file_bytes: 1 << 30,
             flush: Flush::Sync,
             scrub_seconds: 7 * 24 * 3600,
+            pacing: true,
         }
     }
 }

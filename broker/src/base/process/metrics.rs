@@ -57,6 +57,8 @@ pub struct Metrics {
     pub flush_seconds: Histogram,
     /// Time to apply an entry.
     pub apply_seconds: Histogram,
+    /// The interval between the turns of this node's leaders.
+    pub pacing_turn_seconds: Gauge,
     /// Time from forwarding a request to its response.
     pub forward_seconds: Histogram,
     /// Forwarded requests that were retried because the leader was unknown or failed.
@@ -180,6 +182,13 @@ impl Metrics {
             pull_seconds: seconds("flotilla_pull_seconds", "time from decoding a pull to its response"),
             flush_seconds: seconds("flotilla_flush_seconds", "time to fsync a log file"),
             apply_seconds: seconds("flotilla_apply_seconds", "time to apply a log entry"),
+            pacing_turn_seconds: register(
+                &registry,
+                Gauge::new(
+                    "flotilla_pacing_turn_seconds",
+                    "interval at which the leaders on this node propose concurrent sends; 0 while they do not wait",
+                ),
+            ),
             forward_seconds: seconds(
                 "flotilla_forward_seconds",
                 "time from forwarding a request to its response",

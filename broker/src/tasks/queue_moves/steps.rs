@@ -25,7 +25,8 @@ const RELAY_DELAY: Duration = Duration::from_millis(200);
 
 /// Proposes a step in a group that this node leads. A rejection by the state machine is final ([`Failure::Final`]).
 pub async fn propose_locally(replica: &Replica, step: &Command) -> Result<Reply, Failure> {
-    let proposed = replica.group.propose(vec![step.encode()]).await;
+    // A queue accepts no writes between two steps of its move.
+    let proposed = replica.group.propose_urgent(vec![step.encode()]).await;
     let proposed = proposed.map_err(|error| match Failure::from(error) {
         // Only the state machine can reject a step for good.
         Failure::Final { remark, .. } => Failure::Unknown(remark),
