@@ -38,6 +38,11 @@ impl<I: Instant> Turns<I> {
         });
     }
 
+    /// Returns the time between turns, or zero if there are none.
+    pub fn interval(&self) -> Duration {
+        self.0.lock().map_or(Duration::ZERO, |schedule| schedule.interval)
+    }
+
     /// Returns the time until the next turn, which is at most one interval.
     pub fn until_next(&self) -> Option<Duration> {
         let schedule = (*self.0.lock())?;

@@ -203,7 +203,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
         let applier = Applier::new(state, log.clone(), disk.clone(), snapshots, config.identity);
         let stopped = applier.stopped();
         let turns = Arc::new(Turns::<Rt::Instant>::default());
-        let followers = Arc::new(Followers::default());
+        let followers = Arc::new(Followers::<Rt, S::Reply>::new(turns.clone()));
         let quiet = Arc::new(HeartbeatGate::new(config.timing));
         let network = RaftClientFactory::new(
             transport.clone(),

@@ -15,7 +15,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
 use openraft::{AsyncRuntime, Instant};
 
-use crate::network::{codec, trailing};
+use crate::network::codec;
 use crate::type_config::{EngineLogId, Types};
 
 /// How long a commit waits for the next entry, if entries arrive at least this often and the follower may not trail.
@@ -47,15 +47,15 @@ impl<Rt: AsyncRuntime> Default for CommitNotifier<Rt> {
 
 impl<Rt: AsyncRuntime> CommitNotifier<Rt> {
     /// Returns the next request to send. An empty request is skipped if entries follow soon, because they carry the
-    /// commit index too.
+    /// commit index too. `trailing_interval` returns `None` if the follower may not trail.
     pub async fn next<R: Send + Sync + 'static>(
         &mut self,
         input: &mut Peekable<impl Stream<Item = AppendEntriesRequest<Types<Rt, R>>> + Unpin + Send>,
-        may_trail: impl Fn() -> bool,
+        trailing_interval: impl Fn() -> Option<Duration>,
     ) -> Option<AppendEntriesRequest<Types<Rt, R>>> {
         let mut request = input.next().await?;
-        let may_trail = may_trail();
-        let linger = if may_trail { trailing::INTERVAL } else { COMMIT_LINGER };
+        let trailing_interval = trailing_interval();
+        let (may_trail, linger) = (trailing_interval.is_some(), trailing_interval.unwrap_or(COMMIT_LINGER));
         if request.entries.is_empty() && self.gap < linger {
             let until = Rt::Instant::now() + linger;
             while request.entries.is_empty()
@@ -73,7 +73,7 @@ impl<Rt: AsyncRuntime> CommitNotifier<Rt> {
         self.held_bytes += codec::payload_bytes(&request.entries);
         let may_hold = may_trail && last > request.leader_commit && self.held_bytes <= HELD_BYTES_MAX;
         match self.notified {
-            Some((notified, at)) if may_hold && now - at < trailing::INTERVAL => request.leader_commit = notified,
+            Some((notified, at)) if may_hold && now - at < linger => request.leader_commit = notified,
             _ => (self.notified, self.held_bytes) = (Some((request.leader_commit, now)), 0),
         }
         Some(request)

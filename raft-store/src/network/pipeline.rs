@@ -21,6 +21,7 @@ use crate::network::commits::CommitNotifier;
 use crate::network::trailing::{self, ReplicationMode, TrailingTracker};
 use crate::network::version;
 use crate::transport::{FrameReceiver, FrameSender, Transport};
+use crate::turns::Turns;
 use crate::type_config::Types;
 
 /// Most append requests in flight to one follower; the receiver holds at most 64.
@@ -40,18 +41,18 @@ pub struct Followers<Rt: AsyncRuntime, R: Send + Sync + 'static> {
     pub committed: OnceLock<CommitProgress<Types<Rt, R>>>,
     /// Only one follower pauses at a time: otherwise each could rely on the other for the quorum.
     pause: Arc<Semaphore>,
-}
-
-impl<Rt: AsyncRuntime, R: Send + Sync + 'static> Default for Followers<Rt, R> {
-    fn default() -> Self {
-        Self {
-            committed: OnceLock::new(),
-            pause: Arc::new(Semaphore::new(1)),
-        }
-    }
+    turns: Arc<Turns<Rt::Instant>>,
 }
 
 impl<Rt: AsyncRuntime, R: Send + Sync + 'static> Followers<Rt, R> {
+    pub fn new(turns: Arc<Turns<Rt::Instant>>) -> Self {
+        Self {
+            committed: OnceLock::new(),
+            pause: Arc::new(Semaphore::new(1)),
+            turns,
+        }
+    }
+
     /// Waits until no follower is paused, and prevents pauses until the result is dropped.
     pub async fn without_pauses(&self) -> impl Send + '_ {
         self.pause.acquire().await
@@ -78,9 +79,10 @@ pub(super) fn start<Rt: AsyncRuntime, T: Transport, R: Send + Sync + 'static>(
     let (sender_tx, sender_back) = oneshot::channel();
     let (cancel, cancelled) = oneshot::channel();
     let mode = watch::Sender::new(ReplicationMode::Prompt);
-    let pause = TrailingPause {
+    let pause = TrailingPause::<Rt> {
         mode: mode.subscribe(),
-        turn: followers.pause.clone(),
+        permit: followers.pause.clone(),
+        turns: followers.turns.clone(),
     };
     drop(Rt::spawn(send_requests(
         input, sender, pause, sent_tx, sender_tx, cancelled,
@@ -137,7 +139,7 @@ struct InFlightRequest {
 async fn send_requests<Rt: AsyncRuntime, R: Send + Sync + 'static, F: FrameSender>(
     mut input: Peekable<impl Stream<Item = AppendEntriesRequest<Types<Rt, R>>> + Unpin + Send>,
     mut sender: F,
-    mut pause: TrailingPause,
+    mut pause: TrailingPause<Rt>,
     sent: mpsc::Sender<InFlightRequest>,
     sender_back: oneshot::Sender<F>,
     cancelled: oneshot::Receiver<()>,
@@ -145,7 +147,7 @@ async fn send_requests<Rt: AsyncRuntime, R: Send + Sync + 'static, F: FrameSende
     let window = Arc::new(Semaphore::new(WINDOW_KIB as usize));
     let mut commits = CommitNotifier::<Rt>::default();
     let sending = async {
-        while let Some(request) = commits.next(&mut input, || pause.may_trail()).await {
+        while let Some(request) = commits.next(&mut input, || pause.interval()).await {
             let kib = u32::try_from(codec::payload_bytes(&request.entries) / 1024 + 1)
                 .unwrap_or(u32::MAX)
                 .min(WINDOW_KIB);
@@ -164,7 +166,7 @@ async fn send_requests<Rt: AsyncRuntime, R: Send + Sync + 'static, F: FrameSende
                 return;
             }
             if is_caught_up {
-                pause.wait::<Rt>().await;
+                pause.wait().await;
             }
         }
         // If the response stream is gone, the connection closes with it.
@@ -174,21 +176,25 @@ async fn send_requests<Rt: AsyncRuntime, R: Send + Sync + 'static, F: FrameSende
 }
 
 /// The pause after a request to a trailing follower.
-struct TrailingPause {
+struct TrailingPause<Rt: AsyncRuntime> {
     mode: watch::Receiver<ReplicationMode>,
-    turn: Arc<Semaphore>,
+    permit: Arc<Semaphore>,
+    turns: Arc<Turns<Rt::Instant>>,
 }
 
-impl TrailingPause {
-    fn may_trail(&self) -> bool {
-        *self.mode.borrow() != ReplicationMode::Prompt
+impl<Rt: AsyncRuntime> TrailingPause<Rt> {
+    /// Returns the length of a pause, or `None` if the follower may not trail.
+    fn interval(&self) -> Option<Duration> {
+        let may_trail = *self.mode.borrow() != ReplicationMode::Prompt;
+        may_trail.then(|| trailing::interval(self.turns.interval()))
     }
 
     /// Pauses if the follower trails. Ends early when it stops trailing.
-    async fn wait<Rt: AsyncRuntime>(&mut self) {
+    async fn wait(&mut self) {
         let trails = *self.mode.borrow_and_update() == ReplicationMode::Trails;
-        if trails && let Ok(_turn) = self.turn.try_acquire() {
-            let _ = Rt::timeout(trailing::INTERVAL, self.mode.changed()).await;
+        if trails && let Ok(_permit) = self.permit.try_acquire() {
+            let interval = trailing::interval(self.turns.interval());
+            let _ = Rt::timeout(interval, self.mode.changed()).await;
         }
     }
 }

@@ -82,3 +82,18 @@ fn an_urgent_proposal_takes_the_waiting_ones_with_it() {
         assert_eq!(leader.image().frames.len(), 9);
     });
 }
+
+#[test]
+fn a_follower_trails_by_several_turns_and_catches_up_soon() {
+    SimRuntime::with_seed(1).block_on(async {
+        let (_network, nodes, leader) = founded(1, true).await;
+        let syncs_before: Vec<u64> = nodes.iter().map(Node::syncs).collect();
+        group(&nodes[leader]).set_turns(TURN, Duration::ZERO);
+        write_steadily(&nodes[leader], 8_000).await;
+        let syncs: Vec<u64> = (0..3).map(|place| nodes[place].syncs() - syncs_before[place]).collect();
+        let of_followers = syncs.iter().sum::<u64>() - syncs[leader];
+        assert!(5 * of_followers < 9 * syncs[leader], "{syncs:?}, leader {leader}");
+        SimRuntime::sleep(Duration::from_millis(100)).await;
+        assert!(nodes.iter().all(|node| node.image().frames.len() == 8_000));
+    });
+}
