@@ -19,7 +19,7 @@ const ENTRIES_IN_FLIGHT_MAX: usize = 8;
 /// An entry in flight for this long may never reach a quorum. The next batch is proposed anyway: a leader that has lost
 /// its lease rejects it, so its callers get a definite failure.
 const LATE: Duration = Duration::from_millis(100);
-/// The next batch lingers only after an entry with at least this many frames.
+/// The next batch lingers only after an entry with at least this many frames or callers.
 const LINGER_FRAMES_MIN: usize = 16;
 /// The longest time to linger until three quarters of the callers have returned.
 const LINGER_MAX: Duration = Duration::from_millis(2);
@@ -33,6 +33,13 @@ const ALONE_AFTER: u32 = 4;
 pub(super) struct BatchSize {
     pub callers: usize,
     pub frames: usize,
+}
+
+impl BatchSize {
+    /// One frame can stand for many callers, such as the acknowledgements of a pop.
+    fn is_worth_lingering(self) -> bool {
+        self.frames.max(self.callers) >= LINGER_FRAMES_MIN
+    }
 }
 
 /// The batch that has not been proposed yet.
@@ -97,7 +104,7 @@ impl BatchPacer {
     }
 
     fn should_linger(&self) -> bool {
-        self.last.frames >= LINGER_FRAMES_MIN && self.skips == 0
+        self.last.is_worth_lingering() && self.skips == 0
     }
 
     /// Returns whether most callers have returned, counted by callers or by frames: the number of frames per caller may
@@ -123,7 +130,7 @@ impl BatchPacer {
         self.linger_arrivals = (in_flight == 0 && self.should_linger()).then_some((came, waited));
         // Count only entries that would have lingered. Otherwise every backlog after a stall would trigger the next
         // attempt.
-        if self.last.frames >= LINGER_FRAMES_MIN {
+        if self.last.is_worth_lingering() {
             self.skips = self.skips.saturating_sub(1);
         }
         (self.proposed_at, self.last) = (now, entry);
@@ -207,6 +214,24 @@ mod tests {
             after(1_000, 0).next_proposal(waiting(EAGER_FRAMES), 0, MOMENT),
             ProposeAt::Now
         );
+    }
+
+    #[test]
+    fn frames_that_stand_for_many_callers_are_waited_for() {
+        let batch = |frames| PendingBatch {
+            size: BatchSize {
+                callers: 32 * frames,
+                frames,
+            },
+            ..waiting(frames)
+        };
+        let mut pace = BatchPacer::default();
+        pace.record_proposed(batch(4).size, 0, Duration::ZERO);
+        assert_eq!(
+            pace.next_proposal(batch(2), 0, MOMENT),
+            ProposeAt::After(LINGER_MAX - MOMENT)
+        );
+        assert_eq!(pace.next_proposal(batch(3), 0, MOMENT), ProposeAt::Now);
     }
 
     #[test]
