@@ -39,6 +39,8 @@ pub struct Metrics {
     pub forwarded: IntCounter,
     /// Requests that other nodes forwarded to this node.
     pub forwarded_in: IntCounter,
+    /// Bundles of acknowledgements, by whether they were complete or timed out.
+    pub ack_bundles: IntCounterVec,
     /// Open client connections.
     pub connections: IntGauge,
     /// Connections rejected at the connection limit.
@@ -160,6 +162,11 @@ impl Metrics {
                 "requests forwarded to a leader on another node",
             ),
             forwarded_in: counter("flotilla_forwarded_in_total", "requests forwarded to this node"),
+            ack_bundles: counters(
+                "flotilla_ack_bundles_total",
+                "bundles of acknowledgements of one pop, which were complete or timed out waiting for the rest",
+                "outcome",
+            ),
             connections: gauge("flotilla_connections", "open client connections"),
             connections_refused: counter(
                 "flotilla_connections_refused_total",

@@ -1,6 +1,7 @@
 //! Holds the node-local state of connected clients: connections, long polls, memory budgets, rate limits and
 //! statistics.
 
+pub mod ack_bundles;
 pub mod connection_table;
 pub mod filters;
 pub mod incoming;
@@ -41,6 +42,8 @@ pub struct Clients {
     pub parked: Arc<long_poll::ParkedPulls>,
     /// Pops waiting for a message.
     pub pop_waits: Arc<pop_waits::PopWaits>,
+    /// Acknowledgements that wait for the others of their pop.
+    pub ack_bundles: ack_bundles::AckBundles,
     /// The subscribers to light queues at this node's leaders.
     pub light_sessions: Arc<light::LightSessions>,
     /// The light queues that this node's clients subscribe to.
@@ -76,6 +79,7 @@ impl Clients {
             connections: Arc::new(connection_table::ConnectionTable::new(connections_max)),
             parked: Arc::new(long_poll::ParkedPulls::new(policy.parked_pulls_max)),
             pop_waits: Arc::new(pop_waits::PopWaits::new(policy.parked_pulls_max)),
+            ack_bundles: ack_bundles::AckBundles::default(),
             light_sessions: Arc::default(),
             light_sets: light::ClientSets::default(),
             pending_commits: Arc::default(),

@@ -48,9 +48,8 @@ pub(super) async fn acknowledge(
             format!("more than {ENTRIES_MAX} entries"),
         ));
     }
-    let origin = call.origin();
     let entries = request.entries.into_iter().map(|entry| async {
-        let outcome = acknowledge_one(&call.server, &group, &topic, &entry, &origin).await;
+        let outcome = acknowledge_one(&call.server, &group, &topic, &entry).await;
         AckMessageResultEntry {
             status: Some(outcome.map_or_else(|error| error.status(&call.caller), |()| ok())),
             message_id: entry.message_id,
@@ -70,7 +69,6 @@ async fn acknowledge_one(
     group: &str,
     topic: &str,
     entry: &AckMessageEntry,
-    origin: &Origin,
 ) -> Result<(), GrpcError> {
     let (handle, offset) = parse_unexpired(&entry.receipt_handle, server.broker.clock.now_ms())?;
     let ack = PopAck {
@@ -80,7 +78,7 @@ async fn acknowledge_one(
         pop_time: handle.pop_time,
         offsets: vec![offset],
     };
-    pop::acknowledge(&server.broker, &ack, origin).await?;
+    pop::acknowledge(&server.broker, ack.clone()).await?;
     server.unacked.forget(&ack);
     Ok(())
 }

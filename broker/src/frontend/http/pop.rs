@@ -168,8 +168,7 @@ pub async fn acknowledge(
         })
     });
     let acks = acks.collect::<Result<Vec<_>, Problem>>()?;
-    let origin = Origin::local(broker);
-    let acknowledged = join_all(acks.iter().map(|ack| pop::acknowledge(broker, ack, &origin))).await;
+    let acknowledged = join_all(acks.iter().map(|ack| pop::acknowledge(broker, ack.clone()))).await;
     for outcome in acknowledged {
         outcome.map_err(problem)?;
     }

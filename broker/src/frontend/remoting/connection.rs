@@ -181,7 +181,7 @@ async fn run_connection(
     let mut frame_started: Option<Instant> = None;
     let mut unsent = WriteBuffer::new(broker.clients.response_budget.clone());
     let mut responses = Vec::new();
-    let (mut sends, mut acks) = (Vec::new(), Vec::new());
+    let mut sends = Vec::new();
     let mut check = tokio::time::interval(CHECK_INTERVAL);
     let mut last_traffic = Instant::now();
     let mut awaits_first_byte = true;
@@ -211,10 +211,9 @@ async fn run_connection(
                     } else if permit.is_none() && bundle::can_bundle(&request) {
                         sends.push(request);
                     } else if permit.is_none() && request.code == codes::ACK_MESSAGE {
-                        acks.push(request);
+                        in_flight.push_ack(request);
                     } else {
                         in_flight.push_sends(&mut sends);
-                        in_flight.push_acks(&mut acks);
                         in_flight.push(request, permit);
                     }
                 }
@@ -225,7 +224,6 @@ async fn run_connection(
             }
         }
         in_flight.push_sends(&mut sends);
-        in_flight.push_acks(&mut acks);
         if in_flight.is_empty() || stopping.is_some_and(Shutdown::is_over) {
             go_away_responses.drain(..).for_each(|response| unsent.push(response));
         }
@@ -329,7 +327,7 @@ async fn run_connection(
                 if last_traffic.elapsed() > CHECK_INTERVAL {
                     input.shrink_if_empty();
                     unsent.shrink_if_empty();
-                    (responses, sends, acks) = (Vec::new(), Vec::new(), Vec::new());
+                    (responses, sends) = (Vec::new(), Vec::new());
                 }
             }
         }

@@ -1,8 +1,8 @@
 //! Drives the requests in flight on one connection and collects their responses.
 //!
 //! Each request is a future, first polled in arrival order. Sends that arrive together are bundled
-//! ([`crate::service::forward::bundle`]), but never overtake a send that has not started yet. Acknowledgements of one pop that
-//! arrive together are merged into one request.
+//! ([`crate::service::forward::bundle`]), but never overtake a send that has not started yet. Acknowledgements are bundled too
+//! ([`crate::cluster::clients::ack_bundles`]).
 
 use std::future::ready;
 use std::ops::ControlFlow;
@@ -13,8 +13,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::BytesMut;
 use flotilla_api::remoting::codes::{request as codes, response};
-use flotilla_api::remoting::frame::{self, RemotingCommand};
-use flotilla_controller::features::Feature;
+use flotilla_api::remoting::frame::{self, Envelope, RemotingCommand};
 use flotilla_state::PopAck;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -24,7 +23,6 @@ use super::{admission, audit, router};
 use crate::cluster::clients::connection_table::Connection;
 use crate::cluster::clients::incoming::{BudgetPermit, ReadBuffer};
 use crate::cluster::context::{Broker, Origin};
-use crate::cluster::replica::pop_acks;
 use crate::service::forward::bundle::{self, Bundle, Bundler, CompletedSend, UnbundledSend};
 use crate::service::leader::pop::ack::decode_ack;
 use crate::service::leader::send;
@@ -173,25 +171,20 @@ impl InFlightRequests {
         }
     }
 
-    /// Adds ACK_MESSAGE requests that arrived together.
-    pub fn push_acks(&mut self, acks: &mut Vec<RemotingCommand>) {
-        if acks.is_empty() {
-            return;
+    /// Adds an ACK_MESSAGE request. An invalid one takes the general path, which rejects it.
+    pub fn push_ack(&mut self, request: RemotingCommand) {
+        let Ok(ack) = decode_ack(&request) else {
+            return self.push(request, None);
+        };
+        if let Some(request) = self.admit(request) {
+            self.acknowledge(request.envelope(), ack);
         }
-        let may_join = self.broker.directory.allows(Feature::AcksTogether);
-        let mut admitted = Vec::with_capacity(acks.len());
-        for request in acks.drain(..) {
-            match decode_ack(&request) {
-                Ok(ack) if may_join => admitted.extend(self.admit(request).map(|request| (ack, request))),
-                _ => self.push(request, None),
-            }
-        }
-        for (ack, joined) in pop_acks::merge(admitted) {
-            let requests = joined.len();
-            let outlives_client = joined.iter().any(RemotingCommand::is_one_way);
-            let served = serve_acks(self.broker.clone(), ack, joined, self.connection.clone());
-            self.push_boxed(requests, outlives_client, served.boxed());
-        }
+    }
+
+    fn acknowledge(&mut self, envelope: Envelope, ack: PopAck) {
+        let broker = self.broker.clone();
+        let served = async move { Completion::One(router::handle_ack(&broker, envelope, ack).await) };
+        self.push_boxed(1, envelope.is_one_way(), served.boxed());
     }
 
     fn send_all(&mut self, bundler: Bundler<()>) {
@@ -286,24 +279,6 @@ async fn serve_bundle(broker: Arc<Broker>, bundle: Bundle<()>) -> Completion {
     Completion::Bundle {
         responses,
         left,
-        requests,
-    }
-}
-
-async fn serve_acks(
-    broker: Arc<Broker>,
-    ack: PopAck,
-    joined: Vec<RemotingCommand>,
-    connection: Arc<Connection>,
-) -> Completion {
-    let (origin, requests) = (Origin::client(&broker, &connection), joined.len());
-    let mut responses = BytesMut::new();
-    for response in router::handle_acks(&broker, ack, joined, &origin).await {
-        response.encode(&mut responses);
-    }
-    Completion::Bundle {
-        responses,
-        left: Vec::new(),
         requests,
     }
 }

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flotilla_api::remoting::codes::{request, response};
-use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::frame::{Envelope, RemotingCommand};
 use flotilla_state::PopAck;
-use futures_util::future::{OptionFuture, join_all};
+use futures_util::future::OptionFuture;
 use tracing::info;
 
 use crate::base::error::{Failure, catch_panic};
@@ -203,36 +203,14 @@ pub async fn handle_started_send(broker: &Arc<Broker>, sent: UnbundledSend, orig
     finish_request(broker, code, one_way, started, outcome, || prepared)
 }
 
-/// Serves `requests`, which acknowledge the messages of `ack`, with one request to their owner.
-pub async fn handle_acks(
-    broker: &Arc<Broker>,
-    ack: PopAck,
-    requests: Vec<RemotingCommand>,
-    origin: &Origin,
-) -> Vec<RemotingCommand> {
+/// Serves a decoded ACK_MESSAGE. Returns `None` for a one-way request.
+pub async fn handle_ack(broker: &Arc<Broker>, envelope: Envelope, ack: PopAck) -> Option<RemotingCommand> {
     let (code, started) = (request::ACK_MESSAGE, Instant::now());
-    count_requests(broker, code, started, requests.len());
-    let prepared = |request| RemotingCommand::response(request, response::SUCCESS);
-    let outcomes = match catch_panic(code, pop::acknowledge(broker, &ack, origin)).await {
-        Ok(()) => requests.iter().map(|request| Ok(prepared(request))).collect(),
-        // The rejection may apply to only one of them.
-        Err(Failure::Final { .. }) if requests.len() > 1 => {
-            join_all(
-                requests
-                    .iter()
-                    .map(|request| catch_panic(code, pop::ack(broker, request, origin))),
-            )
-            .await
-        }
-        Err(failure) => vec![Err(failure); requests.len()],
-    };
-    let ended = requests.iter().zip(outcomes);
-    let responses = ended.filter_map(|(request, outcome)| {
-        finish_request(broker, code, request.is_one_way(), started, outcome, || {
-            prepared(request)
-        })
-    });
-    responses.collect()
+    count_requests(broker, code, started, 1);
+    let outcome = catch_panic(code, pop::acknowledge(broker, ack)).await;
+    let prepared = || envelope.response(response::SUCCESS);
+    let outcome = outcome.map(|()| prepared());
+    finish_request(broker, code, envelope.is_one_way(), started, outcome, prepared)
 }
 
 /// Dispatches a request. All handlers but that of plain sends are boxed, to keep this frequently moved future small.

@@ -96,7 +96,10 @@ async fn pop_interruptible(
         pop_request.skipped_queues = sharing::pulled_queues(broker, &pop_request.group, &pop_request.topic).await;
         pop_request.put_skipped_queues(&mut request);
         match pop_from_any_owner(broker, &pop_request, first.take(), &request, origin).await {
-            Ok(Some(response)) => return Ok(response),
+            Ok(Some(response)) => {
+                ack::record_pop(broker, &pop_request, &response);
+                return Ok(response);
+            }
             Ok(None) => {}
             Err(failure @ Failure::Final { .. }) => return Err(failure),
             // There is no leader right now. A long poll hides that from the client.

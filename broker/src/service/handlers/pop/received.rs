@@ -137,8 +137,8 @@ pub async fn receive(
         let (matching, others): (Vec<_>, Vec<_>) = popped.into_iter().partition(is_wanted);
         // Like official consumers, acknowledge messages that fail the filter. If that fails, they are redelivered.
         let acks = others
-            .iter()
-            .map(|received| super::acknowledge(broker, &received.ack, origin));
+            .into_iter()
+            .map(|received| super::acknowledge(broker, received.ack));
         join_all(acks).await;
         if !matching.is_empty() {
             return Ok(matching);
