@@ -6,7 +6,6 @@ mod entry_cache;
 pub mod entry_reader;
 pub mod load_meter;
 pub mod offset_commits;
-pub mod pop_acks;
 pub mod propose;
 pub mod quorum;
 pub mod sync_times;
@@ -33,7 +32,6 @@ use crate::base::process::memory;
 use crate::cluster::replica::entry_cache::EntryCache;
 use crate::cluster::replica::load_meter::LoadMeter;
 use crate::cluster::replica::offset_commits::OffsetCommits;
-use crate::cluster::replica::pop_acks::PopAcks;
 use crate::cluster::replica::sync_times::SyncTimes;
 use crate::cluster::replica::tiers::cache::BlockCache;
 use crate::cluster::replica::upload_limits::UploadLimits;
@@ -60,8 +58,6 @@ pub struct Replica {
     pub load: Arc<LoadMeter>,
     /// Consumer offset commits that are waiting to be proposed.
     pub offset_commits: OffsetCommits,
-    /// Pop acknowledgements that are waiting to be proposed.
-    pub pop_acks: PopAcks,
     /// Signalled when the set of waiting messages or the leadership changes.
     pub waiting: Arc<watch::Sender<()>>,
     pub entry_cache: EntryCache,
@@ -119,7 +115,6 @@ impl Replica {
             clock,
             load,
             offset_commits: OffsetCommits::default(),
-            pop_acks: PopAcks::default(),
             waiting,
             entry_cache: EntryCache::new(memory::budgets().entry_cache),
             blocks,

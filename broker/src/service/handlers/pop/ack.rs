@@ -15,9 +15,8 @@ use tokio::time::timeout;
 use crate::base::error::Failure;
 use crate::cluster::clients::ack_bundles::{OpenedBundle, PendingAck};
 use crate::cluster::context::{Broker, Origin, RoutingKey, topic_changes};
-use crate::cluster::replica::pop_acks::OFFSETS_MAX;
 use crate::service::forward::{self, Idempotency};
-use crate::service::leader::pop::ack::{BATCH_ENTRIES_MAX, ack_request, decode_ack, decode_batch};
+use crate::service::leader::pop::ack::{BATCH_ENTRIES_MAX, OFFSETS_MAX, ack_request, decode_ack, decode_batch};
 use crate::service::leader::pop::pop_request::PopRequest;
 
 /// How long a bundle waits for the remaining acknowledgements of its pop.

@@ -4,8 +4,6 @@
 //! acknowledges a message that was redelivered to another member, because it has been processed. Only an ordered pop
 //! requires the newest handle.
 
-use std::sync::Arc;
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use flotilla_api::remoting::bodies::{BatchAck, BatchAckRequest};
@@ -17,10 +15,12 @@ use flotilla_state::limits::POP_ACKS_PER_COMMAND_MAX;
 use flotilla_state::{Command, PopAck, State};
 
 use crate::base::error::{Failure, check_group};
-use crate::cluster::replica::pop_acks::{OFFSETS_MAX, PopAcks};
 use crate::cluster::replica::{Replica, propose};
 use crate::service::leader::{light_scope, offset};
 
+/// Maximum number of messages in one ACK_MESSAGE.
+pub const OFFSETS_MAX: usize = 256;
+const _: () = assert!(OFFSETS_MAX <= POP_ACKS_PER_COMMAND_MAX);
 /// Maximum entries per batch. A client puts only a few queues into one.
 pub const BATCH_ENTRIES_MAX: usize = 1_024;
 /// Maximum length of an entry's encoded bit set: more bits than a consumer group may have messages in flight.
@@ -96,7 +96,7 @@ pub fn check_offset(replica: &Replica, topic: &str, queue: u32, offset: i64) -> 
 }
 
 /// Serves ACK_MESSAGE.
-pub async fn ack(replica: &Arc<Replica>, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
+pub async fn ack(replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
     let mut ack = decode_ack(request)?;
     for offset in [ack.offsets.iter().min(), ack.offsets.iter().max()]
         .into_iter()
@@ -106,7 +106,7 @@ pub async fn ack(replica: &Arc<Replica>, request: &RemotingCommand) -> Result<Re
     }
     replica.state.with(|state| drop_stale_offsets(state, &mut ack));
     if !ack.offsets.is_empty() {
-        PopAcks::acknowledge(replica, ack).await?;
+        propose::one(replica, &Command::PopAck(ack)).await?;
     }
     Ok(RemotingCommand::response(request, response::SUCCESS))
 }
