@@ -9,6 +9,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::codes::response;
 use super::ext_fields::ExtFields;
+use super::headers::pop::AckMessageHeader;
 use super::headers::send::{SendMessageHeader, SendMessageResponse};
 use super::{binary_header, json_header, language};
 use crate::limits::{EXT_FIELDS_MAX, FRAME_BYTES_MAX, FRAME_RESERVE_BYTES_MAX};
@@ -259,12 +260,23 @@ pub struct SendFrame<'a> {
 /// Java client. The unescaped properties are written to `unescaped`. Returns `None` for any other frame, valid or not;
 /// use [`decode`] for those.
 pub fn read_send<'a>(frame: &'a [u8], unescaped: &'a mut String) -> Option<SendFrame<'a>> {
+    let (header, body) = split_json_frame(frame)?;
+    let (envelope, header) = super::json_send::read(header, unescaped)?;
+    Some(SendFrame { envelope, header, body })
+}
+
+/// Like [`read_send`], for an acknowledgement.
+pub fn read_ack(frame: &[u8]) -> Option<(Envelope, AckMessageHeader<'_>)> {
+    super::json_ack::read(split_json_frame(frame)?.0)
+}
+
+/// Returns the header and the body of a complete frame, if the header is JSON.
+#[inline]
+fn split_json_frame(frame: &[u8]) -> Option<(&[u8], &[u8])> {
     let (&[_, _, _, _, 0, high, middle, low], rest) = frame.split_first_chunk()? else {
         return None;
     };
-    let (header, body) = rest.split_at_checked(u32::from_be_bytes([0, high, middle, low]) as usize)?;
-    let (envelope, header) = super::json_send::read(header, unescaped)?;
-    Some(SendFrame { envelope, header, body })
+    rest.split_at_checked(u32::from_be_bytes([0, high, middle, low]) as usize)
 }
 
 /// Decodes one frame without its length field.

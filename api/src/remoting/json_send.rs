@@ -33,23 +33,27 @@ pub(super) fn read<'a>(header: &'a [u8], unescaped: &'a mut String) -> Option<(E
         };
         rest = next;
     }
-    let (flag, rest) = number(rest.strip_prefix(r#""},"flag":"#)?)?;
-    let (opaque, rest) = number(rest.strip_prefix(r#","language":"JAVA","opaque":"#)?)?;
-    let (_version, rest) = number(rest.strip_prefix(r#","serializeTypeCurrentRPC":"JSON","version":"#)?)?;
-    let envelope = Envelope {
-        opaque,
-        flag,
-        ..Envelope::of(codes::SEND_MESSAGE_V2)
-    };
-    if rest != "}" || envelope.is_response() {
-        return None;
-    }
+    let envelope = read_envelope(codes::SEND_MESSAGE_V2, rest)?;
     if let Some(properties) = values[PROPERTIES_INDEX] {
         unescaped.clear();
         unescape_into(properties, unescaped);
         values[PROPERTIES_INDEX] = Some(unescaped);
     }
     Some((envelope, SendMessageHeader::from_values(values, true).ok()?))
+}
+
+/// Decodes the rest of a request's header, from the closing quote of its last field.
+#[inline]
+pub(super) fn read_envelope(code: i32, rest: &str) -> Option<Envelope> {
+    let (flag, rest) = number(rest.strip_prefix(r#""},"flag":"#)?)?;
+    let (opaque, rest) = number(rest.strip_prefix(r#","language":"JAVA","opaque":"#)?)?;
+    let (_version, rest) = number(rest.strip_prefix(r#","serializeTypeCurrentRPC":"JSON","version":"#)?)?;
+    let envelope = Envelope {
+        opaque,
+        flag,
+        ..Envelope::of(code)
+    };
+    (rest == "}" && !envelope.is_response()).then_some(envelope)
 }
 
 /// Returns the length of the value at the start of `rest`. Only the properties may contain escapes.

@@ -7,6 +7,7 @@ pub mod ext_fields;
 pub mod frame;
 pub mod headers;
 pub mod hop;
+mod json_ack;
 mod json_header;
 mod json_send;
 pub mod language;

@@ -249,6 +249,44 @@ fn a_send_that_is_read_in_place_is_the_same_send() {
     }
 }
 
+/// An acknowledgement as the Java client writes it.
+const ACK: &str = r#"{"code":200051,"extFields":{"queueId":"1","offset":"102","bname":"b","topic":"T","consumerGroup":"G","extraInfo":"100 1700000000000 60000 3 0 b 1 102"},"flag":0,"language":"JAVA","opaque":7,"serializeTypeCurrentRPC":"JSON","version":479}"#;
+
+#[test]
+fn an_acknowledgement_that_is_read_in_place_is_the_same_acknowledgement() {
+    let is_read = |header: &str| {
+        let frame = json_frame(header, b"");
+        let Some(ack) = read_ack(&frame) else {
+            return false;
+        };
+        let command = read(frame.clone());
+        let expected = AckMessageHeader::decode(&command.fields).expect("an acknowledgement");
+        assert_eq!(ack, (command.envelope(), expected), "{header}");
+        assert!(!command.is_response());
+        true
+    };
+    assert!(is_read(ACK));
+    let encoded = written(&read(json_frame(ACK, b"")));
+    assert!(read_ack(&encoded).is_some());
+    for (old, new, expected) in [
+        (r#""flag":0"#, r#""flag":2"#, true),
+        (r#""bname":"b""#, r#""topic":"Other""#, true),
+        (r#""flag":0"#, r#""flag":1"#, false),
+        ("200051", "200053", false),
+        ("bname", "lightQueue", false),
+        ("bname", "moreOffsets", false),
+        (r#""topic":"T","#, "", false),
+        (r#""topic":"T""#, r#""topic":"\u0054""#, false),
+    ] {
+        assert_eq!(is_read(&ACK.replace(old, new)), expected, "{new}");
+    }
+    for at in 0..ACK.len() {
+        for piece in ["", "\"", "\\", ",", "}", " ", "1", "-", "b", "ä"] {
+            is_read(&[&ACK[..at], piece, &ACK[at + 1..]].concat());
+        }
+    }
+}
+
 proptest! {
     #[test]
     fn decode_of_encode(

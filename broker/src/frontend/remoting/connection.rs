@@ -195,6 +195,9 @@ async fn run_connection(
             if stopping.is_none() && sends.is_empty() && in_flight.take_sends(&mut input) {
                 frame_started = None;
             }
+            if stopping.is_none() && in_flight.take_acks(&mut input) {
+                frame_started = None;
+            }
             match input
                 .take()
                 .map_err(|error| ConnectionError::Frame(error.to_string()))?

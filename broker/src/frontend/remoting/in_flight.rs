@@ -24,7 +24,7 @@ use crate::cluster::clients::connection_table::Connection;
 use crate::cluster::clients::incoming::{BudgetPermit, ReadBuffer};
 use crate::cluster::context::{Broker, Origin};
 use crate::service::forward::bundle::{self, Bundle, Bundler, CompletedSend, UnbundledSend};
-use crate::service::leader::pop::ack::decode_ack;
+use crate::service::leader::pop::ack::{decode_ack, decode_plain_ack};
 use crate::service::leader::send;
 
 /// Upper estimate of the size of a typical send response.
@@ -116,6 +116,23 @@ impl InFlightRequests {
         });
         bundler.into_iter().for_each(|bundler| self.send_all(bundler));
         took
+    }
+
+    /// Like [`Self::take_sends`], for valid acknowledgements.
+    pub fn take_acks(&mut self, input: &mut ReadBuffer) -> bool {
+        if self.broker.access.is_enabled() {
+            return false;
+        }
+        input.take_in_place(|frame| {
+            let Some((envelope, header)) = frame::read_ack(frame) else {
+                return false;
+            };
+            let Ok(ack) = decode_plain_ack(&header) else {
+                return false;
+            };
+            self.acknowledge(envelope, ack);
+            true
+        })
     }
 
     /// Adds sends that arrived together. Each must satisfy [`bundle::can_bundle`].

@@ -33,23 +33,33 @@ const MORE_OFFSETS: &str = "moreOffsets";
 pub fn decode_ack(request: &RemotingCommand) -> Result<PopAck, Failure> {
     let header = AckMessageHeader::decode(&request.fields)?;
     let group = light_scope::group_of_request(request, header.consumer_group, header.topic)?;
-    let (handle, queue) = parse_handle(header.extra_info, header.queue, header.offset)?;
-    let mut offsets = vec![header.offset];
+    let mut ack = ack_of_group(&header, group)?;
     for more in request.fields.get(MORE_OFFSETS).iter().flat_map(|all| all.split(',')) {
-        let offset = more.parse().ok().filter(|_| offsets.len() < OFFSETS_MAX);
+        let offset = more.parse().ok().filter(|_| ack.offsets.len() < OFFSETS_MAX);
         let invalid = || {
             Failure::invalid(format!(
                 "{MORE_OFFSETS}: expected a list of fewer than {OFFSETS_MAX} numbers"
             ))
         };
-        offsets.push(offset.ok_or_else(invalid)?);
+        ack.offsets.push(offset.ok_or_else(invalid)?);
     }
+    Ok(ack)
+}
+
+/// Like [`decode_ack`], for a request without Flotilla's extensions.
+pub fn decode_plain_ack(header: &AckMessageHeader<'_>) -> Result<PopAck, Failure> {
+    check_group(header.consumer_group)?;
+    ack_of_group(header, header.consumer_group.to_owned())
+}
+
+fn ack_of_group(header: &AckMessageHeader<'_>, group: String) -> Result<PopAck, Failure> {
+    let (handle, queue) = parse_handle(header.extra_info, header.queue, header.offset)?;
     Ok(PopAck {
         group,
         topic: header.topic.to_owned(),
         queue,
         pop_time: handle.pop_time,
-        offsets,
+        offsets: vec![header.offset],
     })
 }
 
