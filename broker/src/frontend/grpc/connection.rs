@@ -1,7 +1,7 @@
 //! Serves the HTTP/2 connection of one gRPC client.
 //!
-//! The connection's task serves short sends itself, so that they can be stored together. Every other call gets its own
-//! task. HTTP/2 limits and flow control bound the calls and their bytes.
+//! The connection's task serves short sends and acknowledgements itself, so that they can be stored together. Every
+//! other call gets its own task. HTTP/2 limits and flow control bound the calls and their bytes.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;

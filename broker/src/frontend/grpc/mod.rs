@@ -6,7 +6,7 @@
 //! | file | responsibility |
 //! |---|---|
 //! | `listener`, `proxy`, `connection`, `paced` | connections |
-//! | `short_sends` | sends that the connection's task serves in bundles |
+//! | `short_sends` | sends and acknowledgements that the connection's task serves |
 //! | `service` | dispatch of calls to handlers |
 //! | `namespaces` | mapping between a client's names and the cluster's |
 //! | `admission` | authentication and authorization |

@@ -2,12 +2,17 @@
 //!
 //! Single messages that arrive in one poll are bundled, like those of remoting clients. They have no lanes, because
 //! gRPC promises no order between concurrent calls.
+//!
+//! Short acknowledgements are served here too, because consumers make one call per message. The node bundles them by pop
+//! ([`crate::cluster::clients::ack_bundles`]).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use flotilla_api::grpc::{SERVICE, SendMessageRequest, SendMessageResponse, framed};
+use flotilla_api::grpc::{
+    AckMessageRequest, AckMessageResponse, SERVICE, SendMessageRequest, SendMessageResponse, framed,
+};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -18,7 +23,7 @@ use super::exchange::{Exchange, reply_immediately, unless_reset};
 use super::namespaces::Namespaced;
 use super::send::{self, OutgoingMessage, SingleSend};
 use super::unsent::{ActiveCall, ConnectionCalls, ResponseChunk};
-use super::{CallContext, GrpcServer, codec, service};
+use super::{CallContext, GrpcServer, acknowledge, codec, service};
 use crate::cluster::clients::REQUESTS_IN_FLIGHT_MAX;
 use crate::cluster::clients::incoming::FREE_FRAME_BYTES;
 use crate::cluster::context::Broker;
@@ -26,6 +31,7 @@ use crate::frontend::remoting::router;
 use crate::service::forward::bundle::{Bundle, Bundler, CompletedSend, UnbundledSend};
 
 const NAME: &str = "SendMessage";
+const ACK_NAME: &str = "AckMessage";
 
 pub(super) struct ShortSends {
     server: Arc<GrpcServer>,
@@ -37,6 +43,8 @@ pub(super) struct ShortSends {
     outstanding: usize,
     /// Number of sends in the last turn, used to size the next bundle.
     last_turn_sends: usize,
+    /// Whether this turn accepted an acknowledgement.
+    has_new_acks: bool,
 }
 
 /// The result of one send, or of a bundle.
@@ -69,14 +77,17 @@ impl ShortSends {
             in_flight: FuturesUnordered::new(),
             outstanding: 0,
             last_turn_sends: 0,
+            has_new_acks: false,
         }
     }
 
-    /// Accepts the call if it is a short send. Otherwise returns it.
+    /// Accepts the call if it is a short send or acknowledgement. Otherwise returns it.
     pub(super) fn try_accept(&mut self, mut exchange: Exchange) -> Option<Exchange> {
-        let has_capacity = self.outstanding < REQUESTS_IN_FLIGHT_MAX;
-        let Some(mut request) = has_capacity.then(|| short_send(&mut exchange)).flatten() else {
+        if self.outstanding >= REQUESTS_IN_FLIGHT_MAX {
             return Some(exchange);
+        }
+        let Some(mut request) = short_request::<SendMessageRequest>(&mut exchange, NAME) else {
+            return self.try_accept_ack(exchange);
         };
         let turn = self.turn.get_or_insert_with(|| SendTurn {
             active: self.calls.begin(&self.server.unsent),
@@ -111,10 +122,25 @@ impl ShortSends {
         None
     }
 
-    /// Dispatches the sends accepted in this turn. Returns false if there were none.
+    fn try_accept_ack(&mut self, mut exchange: Exchange) -> Option<Exchange> {
+        let Some(request) = short_request::<AckMessageRequest>(&mut exchange, ACK_NAME) else {
+            return Some(exchange);
+        };
+        self.outstanding += 1;
+        self.has_new_acks = true;
+        let metrics = &self.server.broker.metrics;
+        metrics.grpc_requests.with_label_values(&[ACK_NAME]).inc();
+        let active = self.calls.begin(&self.server.unsent);
+        let call = CallContext::new(self.server.clone(), active, self.client, exchange.request.headers());
+        self.in_flight.push(serve_ack(call, request, exchange.respond).boxed());
+        None
+    }
+
+    /// Dispatches the sends accepted in this turn. Returns whether there are new calls to [`Self::poll`].
     pub(super) fn dispatch(&mut self) -> bool {
+        let has_new_acks = std::mem::take(&mut self.has_new_acks);
         let Some(turn) = self.turn.take() else {
-            return false;
+            return has_new_acks;
         };
         let broker = &self.server.broker;
         let requests = broker.metrics.grpc_requests.with_label_values(&[NAME]);
@@ -138,10 +164,10 @@ impl ShortSends {
     }
 }
 
-/// Decodes a send that has arrived completely and needs no permit from the budget. Anything unusual is left to tonic.
-fn short_send(exchange: &mut Exchange) -> Option<SendMessageRequest> {
+/// Decodes a call that has arrived completely and needs no permit from the budget. Anything unusual is left to tonic.
+fn short_request<Q: prost::Message + Default>(exchange: &mut Exchange, method: &str) -> Option<Q> {
     let request = &mut exchange.request;
-    if request.uri().path().strip_prefix(SERVICE) != Some(NAME) {
+    if request.uri().path().strip_prefix(SERVICE) != Some(method) {
         return None;
     }
     let body = request.body_mut().peek()?;
@@ -201,12 +227,29 @@ async fn send_alone(
     reply_unless_reset(&call, respond, response).await
 }
 
+async fn serve_ack(
+    call: CallContext,
+    mut request: AckMessageRequest,
+    respond: SendResponse<ResponseChunk>,
+) -> SendsCompleted {
+    request.resolve(&call);
+    let admitted = service::require_client_id(&call.caller).and_then(|()| call.authorize(&request));
+    let response = async {
+        let outcome = match admitted {
+            Ok(_) => acknowledge::acknowledge(call.clone(), request).await,
+            Err(error) => Err(error),
+        };
+        outcome.unwrap_or_else(|error| AckMessageResponse::refused(error.status(&call.caller)))
+    };
+    reply_unless_reset(&call, respond, response).await
+}
+
 /// Responds unless the client cancels first. The client will then retry, so a copy that still waits for a leader must
 /// not be stored too.
-async fn reply_unless_reset(
+async fn reply_unless_reset<A: GrpcResponse>(
     call: &CallContext,
     mut respond: SendResponse<ResponseChunk>,
-    response: impl Future<Output = SendMessageResponse>,
+    response: impl Future<Output = A>,
 ) -> SendsCompleted {
     if let Ok(response) = unless_reset(&mut respond, response).await {
         reply(call, respond, &response);
@@ -217,7 +260,7 @@ async fn reply_unless_reset(
     }
 }
 
-fn reply(call: &CallContext, respond: SendResponse<ResponseChunk>, response: &SendMessageResponse) {
+fn reply(call: &CallContext, respond: SendResponse<ResponseChunk>, response: &impl GrpcResponse) {
     service::count_response(&call.server.broker.metrics, response.code());
     reply_immediately(respond, ResponseChunk::new(framed(response), &call.active));
 }
