@@ -78,10 +78,9 @@ async fn pop_interruptible(
         Box::pin(link_gate::hold(broker, &pop_request.group, &pop_request.topic, limit)).await;
         return Ok(empty_response(&request, response::POLLING_TIMEOUT));
     }
-    // Register before the first attempt, so that no wake-up is missed.
-    let Ok(mut waiter) = PopWaiter::new(broker, &pop_request, until) else {
-        return Ok(empty_response(&request, response::POLLING_FULL));
-    };
+    // Registered only after an empty attempt, because a waiting pop keeps this node's followers from trailing. No
+    // wake-up is missed: a wait begins by checking for messages.
+    let mut registered: Option<PopWaiter> = None;
     let connection = origin.connection.as_ref();
     let consumer_context =
         connection.map(|connection| ConsumerContext::new(broker, connection, &pop_request.group, &pop_request.topic).0);
@@ -106,6 +105,14 @@ async fn pop_interruptible(
             Err(_) if Instant::now() < until => {}
             Err(failure) => return Err(failure),
         }
+        let waiter = match registered.take() {
+            Some(waiter) => Ok(waiter),
+            None => PopWaiter::new(broker, &pop_request, until),
+        };
+        let Ok(waiter) = waiter else {
+            return Ok(empty_response(&request, response::POLLING_FULL));
+        };
+        let waiter = registered.insert(waiter);
         let outdated = OptionFuture::from(
             consumer_context
                 .as_ref()
