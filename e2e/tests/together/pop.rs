@@ -77,6 +77,7 @@ fn bodies(messages: &[Popped]) -> BTreeSet<String> {
 fn messages_are_hidden_come_back_and_are_acknowledged_through_any_node() {
     let cluster = Cluster::steady(3).expect("three nodes start");
     (0..cluster.len()).for_each(|node| acknowledged_together(&cluster, node));
+    concurrent_pops_share_a_backlog(&cluster);
     passes_a_filter(&cluster);
     dies(&cluster);
     refuses(&cluster);
@@ -183,6 +184,28 @@ fn acknowledged_together(cluster: &Cluster, node: usize) {
     let answer = client.call(ack_request(done, &done.handle).with_field("moreOffsets", "6,5"));
     assert_eq!(answer.expect("an answer").code, response::SUCCESS);
     assert_eq!(client.consumer_offset("G", &topic, 2).expect("offset"), Some(8));
+}
+
+/// Pops of one queue that are in flight together get different messages, and leave none out.
+fn concurrent_pops_share_a_backlog(cluster: &Cluster) {
+    let topic = "backlog";
+    cluster.http(0).create_topic(topic, 1).expect("topic");
+    let sent = send(cluster, topic, 1, 200);
+    let ask = PopAsk {
+        max: 4,
+        invisible: Duration::from_secs(3_600),
+        ..PopAsk::new(topic, "Concurrent")
+    };
+    let mut popped: Vec<Popped> = std::thread::scope(|scope| {
+        let consumers: Vec<_> = (0..12).map(|_| scope.spawn(|| pop_all(cluster, &ask))).collect();
+        let consumers = consumers.into_iter();
+        consumers
+            .flat_map(|consumer| consumer.join().expect("consumer"))
+            .collect()
+    });
+    // A pop that competes with others for too long returns empty.
+    popped.extend(pop_all(cluster, &ask));
+    assert_eq!(bodies(&popped), sent);
 }
 
 /// A pop that waits is answered when a message comes, or comes back, and not before.

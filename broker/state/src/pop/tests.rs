@@ -77,6 +77,22 @@ fn pop(bench: &mut Bench, max: usize, now: i64, invisible: i64) -> Vec<i64> {
     offsets
 }
 
+#[test]
+fn a_pipelined_pop_is_accepted_only_behind_its_predecessor() {
+    let mut bench = bench(6);
+    pop(&mut bench, 2, 100, 50);
+    let first = choose(&bench, 2, 101, 50);
+    let second = Pop {
+        basis: PopBasis::Cursor(4),
+        after: 6,
+        fresh: vec![4, 5],
+        ..first.clone()
+    };
+    let replies = [&second, &first, &second].map(|pop| bench.apply(Command::Pop(pop.clone())));
+    assert_eq!(replies, [Reply::Refused(Refusal::PopChanged), Reply::Done, Reply::Done]);
+    assert_eq!(known(&bench).map(PopQueue::len), Some(6));
+}
+
 fn ack(bench: &mut Bench, offsets: &[i64], pop_time: i64) -> Reply {
     let reply = bench.apply(Command::PopAck(PopAck {
         group: GROUP.to_owned(),

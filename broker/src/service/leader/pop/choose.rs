@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use flotilla_api::limits::POP_MESSAGES_MAX;
+use flotilla_api::limits::{POP_MESSAGES_MAX, PULL_BYTES_MAX};
 use flotilla_api::message::{self, patch};
 use flotilla_api::properties;
 use flotilla_api::remoting::codes::request as codes;
@@ -13,12 +13,13 @@ use flotilla_api::remoting::pop_handle::PoppedOffset;
 use flotilla_controller::features::Feature;
 use flotilla_state::limits::{LOCK_LEASE_MS, POP_GONE_PER_COMMAND_MAX, POP_IN_FLIGHT_PER_QUEUE_MAX};
 use flotilla_state::{Gaps, InFlight, Pop, PopBasis, PopQueue, State, light};
-use tokio::sync::{MutexGuard, OwnedSemaphorePermit};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::pop_request::{PopRequest, start_request};
 use super::read::corrupt;
 use super::read::{FreshMessages, QueueReader, SPAN_MAX};
 use crate::base::error::Failure;
+use crate::cluster::clients::pop_turns::{PIPELINED_POPS_MAX, PopTurn};
 use crate::cluster::context::{Broker, Directory};
 use crate::cluster::replica::Replica;
 use crate::cluster::replica::entry_reader::CopyOutcome;
@@ -130,8 +131,10 @@ pub(super) struct PopSelection<'a> {
     pub(super) needs_proposal: bool,
     /// There are new messages, but the in-flight limit of the consumer group, or of all groups, is reached.
     pub(super) is_full: bool,
-    /// Excludes other pops from the queue until it is dropped.
-    pub(super) _turn: Option<MutexGuard<'a, ()>>,
+    /// The next pop may select the messages that remain as soon as this one is proposed.
+    pub(super) may_pipeline: bool,
+    /// Excludes other pops from the queue.
+    pub(super) turn: Option<PopTurn<'a>>,
 }
 
 impl PopSelection<'_> {
@@ -299,19 +302,26 @@ pub(super) async fn choose<'a>(
     replica: &Replica,
     pop_request: &PopRequest,
     queue: u32,
-    turn: Option<MutexGuard<'a, ()>>,
+    turn: Option<PopTurn<'a>>,
     now: i64,
     SelectionLimits {
         messages: max,
         bytes: bytes_max,
     }: SelectionLimits,
 ) -> Result<Option<PopSelection<'a>>, Failure> {
-    let Some(view) = replica
+    let Some(mut view) = replica
         .state
         .with(|state| QueueSnapshot::new(state, pop_request, queue, now))
     else {
         return Ok(None);
     };
+    let is_plain = pop_request.attempt.is_none() && pop_request.retries_of.is_none() && !pop_request.start_only;
+    if let PopBasis::Cursor(applied) = view.basis
+        && let Some(proposed) = turn.as_ref().and_then(PopTurn::proposed_cursor)
+        && is_plain
+    {
+        view.basis = PopBasis::Cursor(applied.max(proposed));
+    }
     let cursor = match view.basis {
         PopBasis::Cursor(cursor) | PopBasis::Stored(cursor) => cursor,
         PopBasis::Nothing => start_offset(broker, pop_request, queue, &view).await?,
@@ -341,7 +351,8 @@ pub(super) async fn choose<'a>(
         rest: 0,
         needs_proposal: false,
         is_full: false,
-        _turn: turn,
+        may_pipeline: false,
+        turn,
     };
     if pop_request.start_only {
         selection.needs_proposal = true;
@@ -473,6 +484,13 @@ pub(super) async fn choose<'a>(
     selection.rest += view.gaps.count(selection.pop.after..view.end);
     let moves = view.basis != PopBasis::Cursor(selection.pop.after);
     selection.needs_proposal = moves || !selection.delivered.is_empty() || !selection.pop.gone.is_empty();
+    // The next pop sees only this one's cursor, so it would select the same redeliveries and overestimate the capacity.
+    selection.may_pipeline = is_plain
+        && matches!(view.basis, PopBasis::Cursor(_))
+        && view.redeliverable.is_empty()
+        && view.capacity.min(view.group_capacity) >= PIPELINED_POPS_MAX * POP_MESSAGES_MAX
+        && selection.body.len() <= PULL_BYTES_MAX
+        && selection.rest > 0;
     let is_something = selection.needs_proposal || !selection.dead.is_empty() || selection.is_full;
     Ok(is_something.then_some(selection))
 }

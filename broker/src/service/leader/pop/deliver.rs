@@ -10,7 +10,7 @@ use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::pop::{PopMessageResponse, REVIVE_QUEUE, REVIVE_QUEUE_ORDERED};
 use flotilla_api::remoting::pop_handle::PopOffsetInfo;
 use flotilla_state::{Command, Refusal, Reply};
-use tokio::sync::MutexGuard;
+use futures_util::future::join;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
@@ -19,6 +19,7 @@ use super::pop_request::PopRequest;
 use super::queue_growth::GrowthGate;
 use super::{dead_letter, empty_response};
 use crate::base::error::Failure;
+use crate::cluster::clients::pop_turns::PopTurn;
 use crate::cluster::clients::traffic::TrafficAmount;
 use crate::cluster::context::Broker;
 use crate::cluster::replica::Replica;
@@ -103,7 +104,7 @@ async fn try_pop(
     broker: &Arc<Broker>,
     replica: &Arc<Replica>,
     pop_request: &PopRequest,
-    waited: Option<(u32, MutexGuard<'_, ()>)>,
+    waited: Option<(u32, PopTurn<'_>)>,
     request: &RemotingCommand,
 ) -> Result<PopAttempt, Failure> {
     let mut now = broker.clock.now_ms();
@@ -190,13 +191,22 @@ fn overloaded(refusal: Refusal) -> Failure {
     Failure::with_code(response::SYSTEM_BUSY, format!("[OVERLOAD]system busy, {refusal}"))
 }
 
+/// Releases the locks of the selections that the next pop may follow.
+fn release_pipelined(selections: &mut [PopSelection<'_>]) {
+    for selection in selections {
+        if let (true, Some(turn)) = (selection.may_pipeline, &mut selection.turn) {
+            turn.release_at(selection.pop.after);
+        }
+    }
+}
+
 /// Proposes the selections and responds with those that were accepted. `is_truncated` means that some queues were not
 /// examined.
 pub(super) async fn propose_selections(
     broker: &Arc<Broker>,
     replica: &Arc<Replica>,
     pop_request: &PopRequest,
-    selections: Vec<PopSelection<'_>>,
+    mut selections: Vec<PopSelection<'_>>,
     is_truncated: bool,
     request: &RemotingCommand,
 ) -> Result<PopAttempt, Failure> {
@@ -205,8 +215,10 @@ pub(super) async fn propose_selections(
         pop.into_iter().chain(selection.claim())
     });
     let frames = pops.map(|pop| Command::Pop(pop).encode()).collect();
-    let proposed = replica.group.propose(frames).await?;
-    let mut replies = proposed.replies.into_iter();
+    // `join` polls in order, and the first poll queues the proposal.
+    let release = async { release_pipelined(&mut selections) };
+    let (proposed, ()) = join(replica.group.propose(frames), release).await;
+    let mut replies = proposed?.replies.into_iter();
     let (mut body, mut delivered, mut rest) = (BytesMut::new(), Vec::new(), 0);
     let (mut pop_time, mut should_retry, mut limit) = (0, is_truncated, None);
     for mut selection in selections {
@@ -220,6 +232,11 @@ pub(super) async fn propose_selections(
             // The claim succeeded, so no other pop has these messages.
             should_retry = true;
             dead_letter::spawn_send(broker, claim, std::mem::take(&mut selection.dead));
+        }
+        if let Some(turn) = &selection.turn
+            && reply != Some(Reply::Done)
+        {
+            turn.break_pipeline();
         }
         match reply {
             Some(Reply::Done) => {}
