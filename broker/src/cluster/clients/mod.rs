@@ -14,6 +14,7 @@ pub mod message_body;
 pub mod notified_resets;
 pub mod pending_commits;
 pub mod pending_responses;
+pub mod pop_target;
 pub mod pop_turns;
 pub mod pop_waits;
 pub mod refused_settings;
@@ -52,6 +53,8 @@ pub struct Clients {
     pub pending_commits: Arc<pending_commits::PendingCommits>,
     /// Serializes pops from one queue.
     pub pop_turns: pop_turns::PopTurns,
+    /// The Raft group that pops try first.
+    pub pop_target: pop_target::PopTarget,
     pub filters: filters::CompiledFilters,
     /// Offset resets that this node has reported to consumers.
     pub notified_resets: notified_resets::NotifiedResets,
@@ -84,6 +87,7 @@ impl Clients {
             light_sets: light::ClientSets::default(),
             pending_commits: Arc::default(),
             pop_turns: pop_turns::PopTurns::default(),
+            pop_target: pop_target::PopTarget::default(),
             filters: filters::CompiledFilters::default(),
             notified_resets: notified_resets::NotifiedResets::default(),
             refused_settings: refused_settings::RefusedSettings::default(),

@@ -131,7 +131,7 @@ async fn pop_interruptible(
     }
 }
 
-/// Tries the owners in turn until one has messages, starting with `first` or a random one.
+/// Tries the owners in turn until one has messages, starting with `first` or the node's current target.
 async fn pop_from_any_owner(
     broker: &Arc<Broker>,
     pop_request: &PopRequest,
@@ -151,10 +151,14 @@ async fn pop_from_any_owner(
             .rev()
             .map(|queue| RoutingKey::Queue(&pop_request.topic, queue))
             .collect(),
-        None => owners(&broker.directory, pop_request, first)
-            .into_iter()
-            .map(RoutingKey::Group)
-            .collect(),
+        None => {
+            let mut raft_groups = owners(&broker.directory, pop_request, first);
+            // Ordered pops would find the queues of the target blocked by each other.
+            if first.is_none() && pop_request.attempt.is_none() {
+                broker.clients.pop_target.prefer(&mut raft_groups, Instant::now());
+            }
+            raft_groups.into_iter().map(RoutingKey::Group).collect()
+        }
     };
     let has_no_leader = |owned: &RoutingKey<'_>| {
         let group = broker.directory.owner(*owned);
