@@ -92,6 +92,8 @@ pub struct Effects {
     pub frames: usize,
     /// Record changes, in the order in which they must be written.
     pub records: Vec<RecordChange>,
+    /// Ascending indexes into `records`: see [`Effects::create_short_lived`].
+    pub short_lived: Vec<usize>,
     /// Offsets to remove from the queue index, before any record is changed.
     pub index_cuts: Vec<(QueueId, Range<i64>)>,
     /// One batch per queue that received messages, or for a mirrored queue one per store time.
@@ -159,6 +161,13 @@ impl Effects {
     /// Queues a record write.
     pub fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
         self.records.push(RecordChange::Put { key, value });
+    }
+
+    /// Like [`Effects::put`], for a record that does not exist yet and is usually deleted soon. The store may then write
+    /// neither the record nor its deletion.
+    pub fn create_short_lived(&mut self, key: Vec<u8>, value: Vec<u8>) {
+        self.short_lived.push(self.records.len());
+        self.put(key, value);
     }
 
     /// Queues a record deletion.

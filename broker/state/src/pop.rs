@@ -168,8 +168,10 @@ impl Pops {
         if has_gone && (held >= POP_IN_FLIGHT_PER_QUEUE_MAX || queue.ordered().is_some()) {
             effects.pop_ready.insert(pop.topic.clone());
         }
-        queue.apply_pop(pop, |offset, message| {
-            effects.put(keys.message(offset), record(message))
+        // `check` has verified that the fresh offsets ascend and are not in flight, so they have no record.
+        queue.apply_pop(pop, |offset, message| match pop.fresh.binary_search(&offset) {
+            Ok(_) => effects.create_short_lived(keys.message(offset), record(message)),
+            Err(_) => effects.put(keys.message(offset), record(message)),
         });
         if before != Some(queue.head()) {
             effects.put(keys.queue(), queue_record(queue));

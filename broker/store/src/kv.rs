@@ -5,7 +5,8 @@
 //! [`Kv::ingest_table`] is exempt from this ordering.
 //!
 //! The writes of several entries are buffered and passed to RocksDB as one batch ([`Kv::write_buffered`]), which keeps
-//! the memtable in the CPU caches. Reads and flushes drain the buffer first.
+//! the memtable in the CPU caches. Reads and flushes drain the buffer first. A record that is created and deleted while it
+//! is in the buffer never reaches RocksDB ([`HeldRecords`]).
 //!
 //! This module pins the table format instead of using RocksDB's default, so that the previous release can read the
 //! tables. A future format will be declared in a file named `format` next to the tables, and this binary then refuses
@@ -16,6 +17,7 @@
 //! corrupt block stops all writes. A store that cannot be repaired is abandoned ([`Kv::abandon`]) and never opened
 //! again.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -83,6 +85,9 @@ const UNCACHED_FILL_PERIOD: u64 = 1_021;
 /// Deleted and overwritten records that one move of a cursor in [`ReadScope::Memory`] may pass. A longer run, which
 /// retention or compaction can leave, would keep a runtime worker from its sockets.
 const SKIPPED_RECORDS_MAX: u64 = 1_024;
+
+/// Number of held records at which the write buffer is drained.
+const HELD_RECORDS_MAX: usize = 512;
 
 /// A thread that holds the write buffer lock for longer than this is assumed to be waiting for the disk.
 const DRAIN_LOCK_TIMEOUT: Duration = Duration::from_millis(2);
@@ -184,10 +189,15 @@ pub struct Kv {
     uncached_reads: AtomicU64,
 }
 
+/// Buffered records that are added to the batch only when it is written. They exist neither in RocksDB nor in the batch,
+/// so removing one from this map deletes it. A writer must remove a key from here before it adds that key to the batch.
+pub(crate) type HeldRecords = BTreeMap<Vec<u8>, Vec<u8>>;
+
 /// Writes that have not yet been passed to RocksDB.
 #[derive(Default)]
 struct WriteBuffer {
     batch: WriteBatch,
+    held: HeldRecords,
     /// Set if a caller panicked after adding only some of its records. All further writes fail.
     is_torn: bool,
 }
@@ -381,13 +391,20 @@ impl Kv {
 
     /// Atomically writes the records that `add` puts into the batch, either now or together with later writes.
     pub fn write_buffered<T>(&self, add: impl FnOnce(&mut WriteBatch) -> T) -> io::Result<T> {
-        let mut buffer = self.lock_buffer();
+        self.write_or_hold(|batch, _| add(batch))
+    }
+
+    /// Like [`Kv::write_buffered`], with access to the held records.
+    pub(crate) fn write_or_hold<T>(&self, add: impl FnOnce(&mut WriteBatch, &mut HeldRecords) -> T) -> io::Result<T> {
+        let mut guard = self.lock_buffer();
+        let buffer = &mut *guard;
         let was_torn = std::mem::replace(&mut buffer.is_torn, true);
-        let added = add(&mut buffer.batch);
+        let added = add(&mut buffer.batch, &mut buffer.held);
         buffer.is_torn = was_torn;
         let batch = &buffer.batch;
-        if was_torn || batch.len() >= BUFFER_RECORDS_MAX || batch.size_in_bytes() >= BUFFER_BYTES_MAX {
-            self.write_out(&mut buffer)?;
+        let is_full = batch.len() >= BUFFER_RECORDS_MAX || batch.size_in_bytes() >= BUFFER_BYTES_MAX;
+        if was_torn || is_full || buffer.held.len() >= HELD_RECORDS_MAX {
+            self.write_out(buffer)?;
         }
         Ok(added)
     }
@@ -397,9 +414,12 @@ impl Kv {
         soon.unwrap_or_else(|| blocking::in_place(|| self.buffer.lock()))
     }
 
-    fn write_out(&self, WriteBuffer { batch, is_torn }: &mut WriteBuffer) -> io::Result<()> {
+    fn write_out(&self, WriteBuffer { batch, held, is_torn }: &mut WriteBuffer) -> io::Result<()> {
         if *is_torn {
             return Err(io::Error::other("write buffer contains a partial entry after a panic"));
+        }
+        for (key, value) in std::mem::take(held) {
+            batch.put(key, value);
         }
         if batch.is_empty() {
             return Ok(());
@@ -417,7 +437,8 @@ impl Kv {
     fn try_drain_buffer(&self) -> io::Result<()> {
         // Other threads usually hold the lock only to see that the buffer is empty, or to add an entry.
         let buffer = self.buffer.try_lock_for(APPEND_LOCK_TIMEOUT);
-        let buffer = buffer.filter(|buffer| buffer.batch.is_empty() || !self.stall.is_stalling.load(Ordering::Relaxed));
+        let is_stalling = self.stall.is_stalling.load(Ordering::Relaxed);
+        let buffer = buffer.filter(|buffer| !is_stalling || (buffer.batch.is_empty() && buffer.held.is_empty()));
         self.write_out(&mut *buffer.ok_or(io::ErrorKind::WouldBlock)?)
     }
 

@@ -284,6 +284,21 @@ fn what_is_gathered_has_a_bound() {
 }
 
 #[test]
+fn held_records_are_bounded_and_visible_to_reads() {
+    let directory = tempfile::tempdir().unwrap();
+    let kv = Kv::open(directory.path(), &KvSettings::default()).unwrap();
+    let hold = |key: &[u8]| kv.write_or_hold(|_, held| held.insert(key.to_vec(), vec![7])).unwrap();
+    hold(b"a");
+    assert_eq!(kv.db.get(b"a").unwrap(), None);
+    assert_eq!(kv.get(b"a").unwrap(), Some(vec![7]));
+    for number in 0..HELD_RECORDS_MAX {
+        assert_eq!(kv.buffer.lock().held.len(), number);
+        hold(&number.to_be_bytes());
+    }
+    assert!(kv.buffer.lock().held.is_empty());
+}
+
+#[test]
 fn a_read_that_must_not_wait_for_the_disk_waits_for_no_write() {
     let directory = tempfile::tempdir().unwrap();
     let kv = Kv::open(directory.path(), &KvSettings::default()).unwrap();

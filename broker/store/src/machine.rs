@@ -64,7 +64,7 @@ use tracing::warn;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::key_index::{KeyIndex, RUN_KEYS, StoreTimes};
-use crate::kv::KvSettings;
+use crate::kv::{HeldRecords, KvSettings};
 use crate::queue_index;
 pub use crate::queue_index::LocatedMessage;
 use crate::read_scope;
@@ -369,11 +369,11 @@ impl StateMachine for Machine {
             false => NumberEncoding::Whole,
         };
         let cuts = self.index_cuts(&effects)?;
-        let fresh = self.shared.kv()?.write_buffered(|out| {
+        let fresh = self.shared.kv()?.write_or_hold(|out, held| {
             let memory = shared.memory.read();
             put_progress(out, &memory);
-            put_records(out, &cuts);
-            put_records(out, &effects.records);
+            put_records(out, held, cuts, &[]);
+            put_records(out, held, std::mem::take(&mut effects.records), &effects.short_lived);
             put_batches(out, &memory, &entry);
             put_names(out, names);
             if !effects.forwarded.is_empty() {
@@ -638,12 +638,28 @@ fn put_progress(out: &mut WriteBatch, memory: &MemoryState) {
     }
 }
 
-fn put_records(out: &mut WriteBatch, changes: &[RecordChange]) {
-    for change in changes {
+/// Adds record changes to the write buffer. `short_lived` holds the indexes of the records to hold back.
+fn put_records(out: &mut WriteBatch, held: &mut HeldRecords, changes: Vec<RecordChange>, short_lived: &[usize]) {
+    for (index, change) in changes.into_iter().enumerate() {
         match change {
-            RecordChange::Put { key, value } => out.put(key, value),
-            RecordChange::Delete { key } => out.delete(key),
-            RecordChange::DeleteRange { from, to } => out.delete_range(from.as_slice(), to.as_slice()),
+            RecordChange::Put { key, value } => {
+                if short_lived.binary_search(&index).is_ok() {
+                    held.insert(key, value);
+                } else {
+                    held.remove(&key);
+                    out.put(key, value);
+                }
+            }
+            RecordChange::Delete { key } => {
+                let was_held = held.remove(&key).is_some();
+                if !was_held {
+                    out.delete(key);
+                }
+            }
+            RecordChange::DeleteRange { from, to } => {
+                held.retain(|key, _| *key < from || *key >= to);
+                out.delete_range(from.as_slice(), to.as_slice());
+            }
         }
     }
 }

@@ -8,6 +8,7 @@ mod gaps;
 mod light;
 mod lookups;
 mod model;
+mod pops;
 mod reopen;
 mod repair;
 mod restore;
