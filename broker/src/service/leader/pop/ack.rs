@@ -116,7 +116,10 @@ pub async fn ack(replica: &Replica, request: &RemotingCommand) -> Result<Remotin
     }
     replica.state.with(|state| drop_stale_offsets(state, &mut ack));
     if !ack.offsets.is_empty() {
-        propose::one(replica, &Command::PopAck(ack)).await?;
+        // Each message had a request of its own.
+        let (callers, frame) = (ack.offsets.len(), Command::PopAck(ack).encode());
+        let proposed = replica.group.propose_for(callers, vec![frame]).await?;
+        propose::outcome(proposed.replies.into_iter().next())?;
     }
     Ok(RemotingCommand::response(request, response::SUCCESS))
 }

@@ -215,9 +215,11 @@ pub(super) async fn propose_selections(
         pop.into_iter().chain(selection.claim())
     });
     let frames = pops.map(|pop| Command::Pop(pop).encode()).collect();
+    // Consumers return with one acknowledgement per message, so the next entry lingers as for that many producers.
+    let callers: usize = selections.iter().map(|selection| selection.delivered.len()).sum();
     // `join` polls in order, and the first poll queues the proposal.
     let release = async { release_pipelined(&mut selections) };
-    let (proposed, ()) = join(replica.group.propose(frames), release).await;
+    let (proposed, ()) = join(replica.group.propose_for(callers.max(1), frames), release).await;
     let mut replies = proposed?.replies.into_iter();
     let (mut body, mut delivered, mut rest) = (BytesMut::new(), Vec::new(), 0);
     let (mut pop_time, mut should_retry, mut limit) = (0, is_truncated, None);
