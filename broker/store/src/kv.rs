@@ -191,7 +191,7 @@ pub struct Kv {
 
 /// Buffered records that are added to the batch only when it is written. They exist neither in RocksDB nor in the batch,
 /// so removing one from this map deletes it. A writer must remove a key from here before it adds that key to the batch.
-pub(crate) type HeldRecords = BTreeMap<Vec<u8>, Vec<u8>>;
+pub type HeldRecords = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// Writes that have not yet been passed to RocksDB.
 #[derive(Default)]
@@ -389,13 +389,8 @@ impl Kv {
         Ok(KvScrubStep { next: None, bytes })
     }
 
-    /// Atomically writes the records that `add` puts into the batch, either now or together with later writes.
-    pub fn write_buffered<T>(&self, add: impl FnOnce(&mut WriteBatch) -> T) -> io::Result<T> {
-        self.write_or_hold(|batch, _| add(batch))
-    }
-
-    /// Like [`Kv::write_buffered`], with access to the held records.
-    pub(crate) fn write_or_hold<T>(&self, add: impl FnOnce(&mut WriteBatch, &mut HeldRecords) -> T) -> io::Result<T> {
+    /// Atomically writes the records that `add` puts into the batch or holds, either now or together with later writes.
+    pub fn write_buffered<T>(&self, add: impl FnOnce(&mut WriteBatch, &mut HeldRecords) -> T) -> io::Result<T> {
         let mut guard = self.lock_buffer();
         let buffer = &mut *guard;
         let was_torn = std::mem::replace(&mut buffer.is_torn, true);

@@ -130,7 +130,7 @@ fn a_damaged_store_is_found_and_not_opened_again_once_given_up() {
 fn the_scrub_finds_damage_behind_the_block_cache() {
     let directory = tempfile::tempdir().unwrap();
     let kv = Kv::open(directory.path(), &KvSettings::default()).unwrap();
-    kv.write_buffered(|batch| batch.put(b"key", [7; 100])).unwrap();
+    kv.write_buffered(|batch, _| batch.put(b"key", [7; 100])).unwrap();
     kv.flush().unwrap();
     assert!(kv.get(b"key").unwrap().is_some());
     assert_eq!(kv.scrub(&[], 1_000).unwrap().bytes, 103);
@@ -242,7 +242,7 @@ fn what_is_gathered_is_there_for_whatever_comes_next() {
     let open = |name: &str| Kv::open(&directory.path().join(name), &KvSettings::default()).unwrap();
     let kv = open("kv");
     let gather = |key: &[u8]| {
-        kv.write_buffered(|batch| batch.put(key, b"")).unwrap();
+        kv.write_buffered(|batch, _| batch.put(key, b"")).unwrap();
         assert_eq!(kv.db.get(key).unwrap(), None, "RocksDB does not have it yet");
     };
     gather(b"a");
@@ -275,10 +275,11 @@ fn what_is_gathered_has_a_bound() {
     let kv = Kv::open(directory.path(), &KvSettings::default()).unwrap();
     for number in 0..BUFFER_RECORDS_MAX {
         assert_eq!(kv.buffer.lock().batch.len(), number);
-        kv.write_buffered(|batch| batch.put(number.to_be_bytes(), b"")).unwrap();
+        kv.write_buffered(|batch, _| batch.put(number.to_be_bytes(), b""))
+            .unwrap();
     }
     assert!(kv.buffer.lock().batch.is_empty());
-    kv.write_buffered(|batch| batch.put(b"a", [0; BUFFER_BYTES_MAX]))
+    kv.write_buffered(|batch, _| batch.put(b"a", [0; BUFFER_BYTES_MAX]))
         .unwrap();
     assert!(kv.buffer.lock().batch.is_empty());
 }
@@ -287,7 +288,7 @@ fn what_is_gathered_has_a_bound() {
 fn held_records_are_bounded_and_visible_to_reads() {
     let directory = tempfile::tempdir().unwrap();
     let kv = Kv::open(directory.path(), &KvSettings::default()).unwrap();
-    let hold = |key: &[u8]| kv.write_or_hold(|_, held| held.insert(key.to_vec(), vec![7])).unwrap();
+    let hold = |key: &[u8]| kv.write_buffered(|_, held| held.insert(key.to_vec(), vec![7])).unwrap();
     hold(b"a");
     assert_eq!(kv.db.get(b"a").unwrap(), None);
     assert_eq!(kv.get(b"a").unwrap(), Some(vec![7]));
@@ -306,7 +307,7 @@ fn a_read_that_must_not_wait_for_the_disk_waits_for_no_write() {
         let mut cursor = kv.cursor_with_scope(b"a".to_vec(), b"b".to_vec(), scope);
         cursor.seek_to_first().map_err(|error| error.kind())
     };
-    kv.write_buffered(|batch| batch.put(b"a", b"")).unwrap();
+    kv.write_buffered(|batch, _| batch.put(b"a", b"")).unwrap();
     let writing = kv.buffer.lock();
     assert_eq!(read(ReadScope::Memory), Err(io::ErrorKind::WouldBlock));
     drop(writing);
@@ -320,12 +321,12 @@ fn a_part_of_an_entry_is_never_written() {
     let directory = tempfile::tempdir().unwrap();
     let open = || Kv::open(directory.path(), &KvSettings::default()).unwrap();
     let kv = open();
-    let half = |batch: &mut WriteBatch| {
+    let half = |batch: &mut WriteBatch, _: &mut HeldRecords| {
         batch.put(b"a", b"");
         panic!("in the middle of an entry");
     };
     assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| kv.write_buffered(half))).is_err());
-    assert!(kv.write_buffered(|batch| batch.put(b"b", b"")).is_err() && kv.flush().is_err());
+    assert!(kv.write_buffered(|batch, _| batch.put(b"b", b"")).is_err() && kv.flush().is_err());
     drop(kv);
     assert_eq!(open().get(b"a").unwrap(), None);
 }

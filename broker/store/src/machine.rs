@@ -369,7 +369,7 @@ impl StateMachine for Machine {
             false => NumberEncoding::Whole,
         };
         let cuts = self.index_cuts(&effects)?;
-        let fresh = self.shared.kv()?.write_or_hold(|out, held| {
+        let fresh = self.shared.kv()?.write_buffered(|out, held| {
             let memory = shared.memory.read();
             put_progress(out, &memory);
             put_records(out, held, cuts, &[]);
