@@ -196,7 +196,7 @@ impl Node {
             stop(),
         ));
         tasks.spawn(crate::tasks::leadership::slow_disk::watch(broker.clone(), stop()));
-        if broker.settings.log.pacing {
+        if broker.settings.policy.pacing {
             tasks.spawn(crate::tasks::pacing::run(broker.clone(), stop()));
         }
         tasks.spawn(history::run(broker.clone(), stop()));

@@ -265,8 +265,6 @@ pub struct Log {
     pub flush: Flush,
     /// Time allowed for one scrub of all stored data for corruption; 0 disables scrubbing.
     pub scrub_seconds: u64,
-    /// Whether a node with several busy Raft groups may delay concurrent sends by a few milliseconds to save CPU time.
-    pub pacing: bool,
 }
 
 /// What a leader does when its disk is nearly full.
@@ -298,6 +296,8 @@ pub struct Policy {
     pub connections_max: usize,
     /// Maximum number of long-polling pulls.
     pub parked_pulls_max: usize,
+    /// Whether a node with several busy Raft groups may delay concurrent sends by a few milliseconds to save CPU time.
+    pub pacing: bool,
     /// How long a stopping node keeps serving after it is removed from routes. Clients refresh their routes every 30 s.
     pub leave_seconds: u64,
     /// How many nodes withdraw from routes ahead of their turn in a rolling restart from the highest number down; 0: none.
@@ -371,7 +371,6 @@ impl Default for Log {
             file_bytes: 1 << 30,
             flush: Flush::Sync,
             scrub_seconds: 7 * 24 * 3600,
-            pacing: true,
         }
     }
 }
@@ -393,6 +392,7 @@ impl Default for Policy {
             message_bytes_max: 4 << 20,
             connections_max: 16_384,
             parked_pulls_max: 100_000,
+            pacing: true,
             leave_seconds: 35,
             leave_ahead: 0,
             stop_wait_seconds: 0,
