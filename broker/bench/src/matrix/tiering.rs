@@ -15,6 +15,9 @@ const BODY_BYTES: usize = 1024;
 const BUCKET_DELAY: Duration = Duration::from_millis(20);
 /// Background sends per second during a replay.
 const SEND_RATE: u64 = 2_000;
+/// A virtual machine returns evicted pages to its host a few seconds later, which can stall every fsync for half a
+/// second. That must not fall into a measurement.
+const EVICTION_DELAY: Duration = Duration::from_secs(10);
 /// Time limit of one pass, in seconds.
 const PASS_MAX: f64 = 600.0;
 
@@ -36,6 +39,8 @@ pub(super) fn replay(
     let (mut rates, mut latencies) = (Vec::new(), Vec::new());
     for _ in 0..runs.max(1) {
         let (local, local_p99) = passes(cluster, LOCAL, local_messages, &sending, || cluster.bytes_read())?;
+        cluster.evict_page_cache()?;
+        std::thread::sleep(EVICTION_DELAY);
         let quiet_p99 = send(&sending)?.latency_ms.p99;
         let (tiered, p99) = passes(cluster, TIERED, tiered_messages, &sending, || Ok(bucket.range_bytes()))?;
         eprintln!(
