@@ -1,4 +1,4 @@
-//! Reads the memory usage and open files of a cluster's process from `/proc`.
+//! Reads the memory usage, CPU time and open files of a cluster's process from `/proc`.
 //!
 //! A process is identified by its command line: every process of a [`Cluster`] is a child of this process, and has an
 //! argument below the cluster's directory.
@@ -6,11 +6,15 @@
 use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::cluster::Cluster;
+
+/// The unit of CPU times in `/proc/<pid>/stat`, which the kernel's ABI fixes.
+const TICK: Duration = Duration::from_millis(10);
 
 /// A handle for inspecting one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,6 +79,15 @@ impl Usage {
     /// Resets [`Usage::peak_bytes`].
     pub fn forget_peak(self) -> Result<()> {
         fs::write(format!("/proc/{}/clear_refs", self.pid), "5").context("reset the peak of the memory")
+    }
+
+    /// Returns its CPU time in user and kernel mode.
+    pub fn cpu_time(self) -> Result<Duration> {
+        let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid))?;
+        // The command's name may contain spaces. `utime` and `stime` are the 12th and 13th field after it.
+        let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
+        let ticks: Result<u32, _> = fields.skip(11).take(2).map(str::parse::<u32>).sum();
+        Ok(TICK * ticks.with_context(|| format!("malformed status {stat}"))?)
     }
 
     /// Returns its number of open files and sockets.
