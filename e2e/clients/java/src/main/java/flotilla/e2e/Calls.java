@@ -97,6 +97,7 @@ public final class Calls {
 
     private void replay(String topic, List<String> answer) throws Exception {
         DefaultLitePullConsumer consumer = direct(new DefaultLitePullConsumer("replay-" + System.nanoTime()));
+        // Not with a seek, which races with the first pulls and can skip their messages: see LitePullCases.
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.start();
         try {
@@ -105,18 +106,15 @@ public final class Calls {
             Map<Integer, Long> ends = new HashMap<>();
             Map<Integer, Long> next = new HashMap<>();
             for (MessageQueue queue : queues) {
-                consumer.seekToBegin(queue);
                 ends.put(queue.getQueueId(), reader.maxOffset(queue));
                 next.put(queue.getQueueId(), 0L);
             }
             Expect.eventually("the consumer reaches " + ends, 45_000, () -> {
                 for (MessageExt message : consumer.poll(100)) {
-                    // A seek can repeat what the first pull has fetched.
-                    if (message.getQueueOffset() >= next.get(message.getQueueId())) {
-                        next.put(message.getQueueId(), message.getQueueOffset() + 1);
-                        answer.add(message.getKeys());
-                        answer.add(message.getUserProperty("TOMBSTONE") == null ? Inbox.body(message) : "");
-                    }
+                    long expected = next.put(message.getQueueId(), message.getQueueOffset() + 1);
+                    Expect.that(message.getQueueOffset() >= expected, "repeated or out of order: " + message);
+                    answer.add(message.getKeys());
+                    answer.add(message.getUserProperty("TOMBSTONE") == null ? Inbox.body(message) : "");
                 }
                 return next.equals(ends);
             });

@@ -2,12 +2,12 @@ package flotilla.e2e;
 
 import java.nio.charset.StandardCharsets;
 import java.util.Base64;
-import java.util.Collection;
 import java.util.HashMap;
 import java.util.Map;
 import org.apache.rocketmq.client.consumer.DefaultLitePullConsumer;
 import org.apache.rocketmq.client.exception.MQBrokerException;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
+import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.common.message.MessageQueue;
@@ -61,12 +61,11 @@ final class CompactionCases {
         Expect.eventually("the first message is superseded", 30_000,
             () -> !world.env.get("/v1/messages?topic=" + topic + "&queue=0&offset=0&max=1").contains("\"offset\":0,"));
 
-        DefaultLitePullConsumer consumer = world.start(world.litePullConsumer(world.group()));
-        Collection<MessageQueue> queues = consumer.fetchMessageQueues(topic);
-        consumer.assign(queues);
-        for (MessageQueue queue : queues) {
-            consumer.seekToBegin(queue);
-        }
+        DefaultLitePullConsumer consumer = world.litePullConsumer(world.group());
+        // Not with a seek, which races with the first pulls and can skip their messages: see LitePullCases.
+        consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
+        world.start(consumer);
+        consumer.assign(consumer.fetchMessageQueues(topic));
         Map<String, String> restored = new HashMap<>();
         Expect.eventually("the consumer has every value", 45_000, () -> {
             for (MessageExt message : consumer.poll(100)) {
