@@ -72,6 +72,7 @@ fn an_urgent_proposal_takes_the_waiting_ones_with_it() {
         group(leader).set_turns(DISTANT_TURN, Duration::ZERO);
         let started = SimInstant::now();
         let urgent = async {
+            // Virtual time: long enough to commit every proposal that does not wait for the distant turn.
             SimRuntime::sleep(Duration::from_secs(1)).await;
             assert!(leader.image().frames.len() < 8, "no proposal waits for its turn");
             let proposed = group(leader).propose_urgent(vec![Bytes::from("urgent")]);
@@ -93,6 +94,7 @@ fn a_follower_trails_by_several_turns_and_catches_up_soon() {
         let syncs: Vec<u64> = (0..3).map(|place| nodes[place].syncs() - syncs_before[place]).collect();
         let of_followers = syncs.iter().sum::<u64>() - syncs[leader];
         assert!(5 * of_followers < 9 * syncs[leader], "{syncs:?}, leader {leader}");
+        // Virtual time: longer than the trailing follower may hold back entries and commits.
         SimRuntime::sleep(Duration::from_millis(100)).await;
         assert!(nodes.iter().all(|node| node.image().frames.len() == 8_000));
     });
