@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flotilla_raft_store::commit_log::{CommitLog, LogOptions, OpenError, Record, RecordKind};
 use flotilla_raft_store::log_id::LogId;
-use flotilla_virtual_disk::SimulatedDisk;
+use flotilla_virtual_disk::{Call, Fault, SimulatedDisk};
 use storage_support::*;
 
 const FILE_BYTES: u64 = 768 << 10;
@@ -99,6 +99,28 @@ fn a_crash_at_every_call_loses_nothing_while_appends_change_in_size() {
         }
     }
     figure("D4", "crashes while appends change in size", calls * seeds);
+}
+
+#[test]
+fn closing_a_failed_log_waits_for_its_zeros() {
+    let mut closes_that_waited = 0;
+    for appends in 1..=16 {
+        let (mut driver, mut model) = (Driver::new(), Model::default());
+        let disk = driver.disk_with_bandwidth().with_zero_ahead(WINDOW_BYTES);
+        driver.run(async {
+            let log = open(&disk, FILE_BYTES, None).await.unwrap();
+            model.append(&log, 1, appends, 9_000).await.unwrap();
+            disk.fail_call(Call::Write, 1, Fault::Error(io::ErrorKind::Other));
+            model.append(&log, 1, 200, SMALL).await.unwrap_err();
+            let before = disk.mutations();
+            log.close().await;
+            closes_that_waited += u32::from(disk.mutations() > before);
+        });
+        let closed = disk.mutations();
+        driver.settle();
+        assert_eq!(disk.mutations(), closed, "wrote after closing, with {appends} appends");
+    }
+    assert!(closes_that_waited > 0, "no failure overlapped a step of zeros");
 }
 
 #[test]

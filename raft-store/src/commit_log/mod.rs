@@ -528,7 +528,7 @@ impl<D: Disk> CommitLog<D> {
         state.failure.as_ref().and_then(shared::LogFailure::violation)
     }
 
-    /// Completes all queued operations and stops the writer. Later writes fail; reads still work.
+    /// Completes all queued operations and waits until no write is in flight. Later writes fail; reads still work.
     pub async fn close(&self) {
         let shared = self.shared();
         let idle = {
@@ -551,5 +551,7 @@ impl<D: Disk> CommitLog<D> {
         if let Err(error) = outcome {
             tracing::debug!(%error, "failed to close the log");
         }
+        // Also after a failure: a write in flight could overwrite records that are appended after the log is reopened.
+        shared.writes_ended().await;
     }
 }

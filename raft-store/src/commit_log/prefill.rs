@@ -106,7 +106,7 @@ struct Ranges {
     zeroed: u64,
     /// The end of the range being zeroed.
     filling: Option<u64>,
-    /// Prefilling is suspended: the disk is nearly full, or the writer is about to truncate or close the file.
+    /// Prefilling is suspended: the disk is nearly full, or the writer is about to truncate or remove the file.
     suspended: bool,
 }
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 
 use super::file::LogFile;
 use super::marker::Marker;
@@ -140,6 +140,8 @@ pub(super) struct LogShared<D: Disk> {
     /// The source of replacements for corrupt records.
     pub source: OnceLock<Arc<dyn RecordSource>>,
     temporaries: AtomicU64,
+    /// Each task that writes to the log's files holds a receiver until it ends.
+    writing_tasks: watch::Sender<()>,
 }
 
 impl<D: Disk> LogShared<D> {
@@ -165,6 +167,7 @@ impl<D: Disk> LogShared<D> {
             corruption: CorruptionStats::default(),
             source: OnceLock::new(),
             temporaries: AtomicU64::new(0),
+            writing_tasks: watch::Sender::new(()),
         }
     }
 
@@ -238,13 +241,26 @@ impl<D: Disk> LogShared<D> {
 
     fn start(self: &Arc<Self>, idle: IdleWriter<D>) {
         let writer = LogWriter::new(self.clone(), idle);
-        self.disk.spawn_writer(writer::run(writer));
+        self.spawn_writing(writer::run(writer));
         if self.options.sync && self.disk.zero_ahead() > 0 {
-            self.disk.spawn_writer(prefill::run(self.clone()));
+            self.spawn_writing(prefill::run(self.clone()));
         }
         if !self.options.sync {
             self.disk.spawn_writer(writer::sync_periodically(self.clone()));
         }
+    }
+
+    fn spawn_writing(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let running = self.writing_tasks.subscribe();
+        self.disk.spawn_writer(async move {
+            task.await;
+            drop(running);
+        });
+    }
+
+    /// Waits until the writer and the prefill task have ended. They end once the log is closing or has failed.
+    pub async fn writes_ended(&self) {
+        self.writing_tasks.closed().await;
     }
 
     /// Closes the log permanently and fails all queued operations and waiters.

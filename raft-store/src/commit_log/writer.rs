@@ -171,10 +171,6 @@ impl<D: Disk> LogWriter<D> {
             }
             WriterAction::Truncate { keep, removed, cut } => self.truncate(keep, removed, cut).await?,
             WriterAction::Close(marker) => {
-                // Zeros in flight could otherwise overwrite records that are appended after the log is reopened.
-                if let Some(file) = &self.current {
-                    file.space.hold().await;
-                }
                 self.sync().await?;
                 self.save_marker(Marker {
                     synced: self.synced,

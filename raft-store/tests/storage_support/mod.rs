@@ -75,6 +75,21 @@ impl Driver {
         )
     }
 
+    /// Like [`Driver::disk`], but a write takes a round per KiB, so that small writes overtake a large one.
+    pub fn disk_with_bandwidth(&self) -> SimulatedDisk {
+        let spawned = self.spawned.clone();
+        let wait = |duration: Duration| async move {
+            for _ in 0..duration.as_millis() {
+                wait_a_round().await;
+            }
+        };
+        SimulatedDisk::with_hooks(
+            Arc::new(move |task| spawned.lock().push(task)),
+            Arc::new(move |duration| Box::pin(wait(duration))),
+            Arc::new(|_, bytes| Duration::from_millis(bytes as u64 >> 10)),
+        )
+    }
+
     pub fn run<T>(&mut self, future: impl Future<Output = T>) -> T {
         let mut future = std::pin::pin!(future);
         let waker = Waker::from(self.woken.clone());
