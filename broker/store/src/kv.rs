@@ -4,10 +4,6 @@
 //! of an earlier write batch. Each batch contains the id of the last applied log entry, and later entries are replayed.
 //! [`Kv::ingest_table`] is exempt from this ordering.
 //!
-//! The writes of several entries are buffered and passed to RocksDB as one batch ([`Kv::write_buffered`]), which keeps
-//! the memtable in the CPU caches. Reads and flushes drain the buffer first. A record that is created and deleted while it
-//! is in the buffer never reaches RocksDB ([`HeldRecords`]).
-//!
 //! This module pins the table format instead of using RocksDB's default, so that the previous release can read the
 //! tables. A future format will be declared in a file named `format` next to the tables, and this binary then refuses
 //! to open the store.
@@ -17,16 +13,16 @@
 //! corrupt block stops all writes. A store that cannot be repaired is abandoned ([`Kv::abandon`]) and never opened
 //! again.
 
-use std::collections::BTreeMap;
+mod write_buffer;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use flotilla_raft_store::blocking;
 use flotilla_raft_store::format::{Format, NewerFormat};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::properties::PropName;
 use rocksdb::{
@@ -34,6 +30,8 @@ use rocksdb::{
     DataBlockIndexType, ErrorKind, FlushOptions, IngestExternalFileOptions, LogLevel, Options, ReadOptions, ReadTier,
     Snapshot, SstFileWriter, WriteBatch, WriteBufferManager, WriteOptions, properties,
 };
+pub use write_buffer::HeldRecords;
+use write_buffer::WriteBuffer;
 
 use crate::read_scope::ReadScope;
 
@@ -74,10 +72,6 @@ const STALL_CHECK_BYTES: u64 = 256 << 10;
 /// Number of level-0 tables at which early flushes are skipped. RocksDB throttles writes at 20.
 const LEVEL0_TABLES_MAX: u64 = 12;
 
-/// Limits of the write buffer in records and bytes: about 0.1 ms of work.
-const BUFFER_RECORDS_MAX: usize = 128;
-const BUFFER_BYTES_MAX: usize = 128 << 10;
-
 /// One in this many uncached reads fills the block cache anyway. Otherwise each of them could read the whole index and
 /// filter of a table again. A prime, so that every read of a repeating sequence gets its turn.
 const UNCACHED_FILL_PERIOD: u64 = 1_021;
@@ -85,15 +79,6 @@ const UNCACHED_FILL_PERIOD: u64 = 1_021;
 /// Deleted and overwritten records that one move of a cursor in [`ReadScope::Memory`] may pass. A longer run, which
 /// retention or compaction can leave, would keep a runtime worker from its sockets.
 const SKIPPED_RECORDS_MAX: u64 = 1_024;
-
-/// Number of held records at which the write buffer is drained.
-const HELD_RECORDS_MAX: usize = 512;
-
-/// A thread that holds the write buffer lock for longer than this is assumed to be waiting for the disk.
-const DRAIN_LOCK_TIMEOUT: Duration = Duration::from_millis(2);
-
-/// A thread that holds the write buffer lock for longer than this is assumed to be draining the buffer.
-const APPEND_LOCK_TIMEOUT: Duration = Duration::from_micros(200);
 
 /// Memory shared by all stores of this process.
 struct SharedBudget {
@@ -187,19 +172,6 @@ pub struct Kv {
     /// Stays locked until RocksDB has accepted the buffered batch.
     buffer: Mutex<WriteBuffer>,
     uncached_reads: AtomicU64,
-}
-
-/// Buffered records that are added to the batch only when it is written. They exist neither in RocksDB nor in the batch,
-/// so removing one from this map deletes it. A writer must remove a key from here before it adds that key to the batch.
-pub type HeldRecords = BTreeMap<Vec<u8>, Vec<u8>>;
-
-/// Writes that have not yet been passed to RocksDB.
-#[derive(Default)]
-struct WriteBuffer {
-    batch: WriteBatch,
-    held: HeldRecords,
-    /// Set if a caller panicked after adding only some of its records. All further writes fail.
-    is_torn: bool,
 }
 
 struct StallMonitor {
@@ -389,59 +361,6 @@ impl Kv {
         Ok(KvScrubStep { next: None, bytes })
     }
 
-    /// Atomically writes the records that `add` puts into the batch or holds, either now or together with later writes.
-    pub fn write_buffered<T>(&self, add: impl FnOnce(&mut WriteBatch, &mut HeldRecords) -> T) -> io::Result<T> {
-        let mut guard = self.lock_buffer();
-        let buffer = &mut *guard;
-        let was_torn = std::mem::replace(&mut buffer.is_torn, true);
-        let added = add(&mut buffer.batch, &mut buffer.held);
-        buffer.is_torn = was_torn;
-        let batch = &buffer.batch;
-        let is_full = batch.len() >= BUFFER_RECORDS_MAX || batch.size_in_bytes() >= BUFFER_BYTES_MAX;
-        if was_torn || is_full || buffer.held.len() >= HELD_RECORDS_MAX {
-            self.write_out(buffer)?;
-        }
-        Ok(added)
-    }
-
-    fn lock_buffer(&self) -> MutexGuard<'_, WriteBuffer> {
-        let soon = self.buffer.try_lock_for(DRAIN_LOCK_TIMEOUT);
-        soon.unwrap_or_else(|| blocking::in_place(|| self.buffer.lock()))
-    }
-
-    fn write_out(&self, WriteBuffer { batch, held, is_torn }: &mut WriteBuffer) -> io::Result<()> {
-        if *is_torn {
-            return Err(io::Error::other("write buffer contains a partial entry after a panic"));
-        }
-        for (key, value) in std::mem::take(held) {
-            batch.put(key, value);
-        }
-        if batch.is_empty() {
-            return Ok(());
-        }
-        // Write a copy: if the write fails, later batches must not be written without this one.
-        self.write_now(WriteBatch::from_data(batch.data()))?;
-        match batch.size_in_bytes() > 2 * BUFFER_BYTES_MAX {
-            true => *batch = WriteBatch::default(),
-            false => batch.clear(),
-        }
-        Ok(())
-    }
-
-    /// Like [`Kv::drain_buffer`], but fails with `WouldBlock` if it might have to wait for the disk.
-    fn try_drain_buffer(&self) -> io::Result<()> {
-        // Other threads usually hold the lock only to see that the buffer is empty, or to add an entry.
-        let buffer = self.buffer.try_lock_for(APPEND_LOCK_TIMEOUT);
-        let is_stalling = self.stall.is_stalling.load(Ordering::Relaxed);
-        let buffer = buffer.filter(|buffer| !is_stalling || (buffer.batch.is_empty() && buffer.held.is_empty()));
-        self.write_out(&mut *buffer.ok_or(io::ErrorKind::WouldBlock)?)
-    }
-
-    /// Passes all buffered writes to RocksDB.
-    fn drain_buffer(&self) -> io::Result<()> {
-        self.write_out(&mut self.lock_buffer())
-    }
-
     /// Writes a batch atomically.
     pub fn write(&self, batch: WriteBatch) -> io::Result<()> {
         self.drain_buffer()?;
@@ -521,11 +440,7 @@ impl Kv {
 
     /// Like [`Kv::cursor`], for the same reads as [`Kv::get_uncached`].
     pub fn cursor_uncached(&self, from: Vec<u8>, to: Vec<u8>) -> Cursor<'_> {
-        Cursor {
-            failure: self.drain_buffer().err(),
-            raw: self.db.raw_iterator_opt(self.uncached(bounded(from, to))),
-            health: &self.health,
-        }
+        self.cursor_with_options(self.uncached(bounded(from, to)), ReadScope::Disk)
     }
 
     fn uncached(&self, mut options: ReadOptions) -> ReadOptions {
@@ -541,7 +456,10 @@ impl Kv {
 
     /// Like [`Kv::cursor`], but `scope` determines whether the cursor may read from disk.
     pub fn cursor_with_scope(&self, from: Vec<u8>, to: Vec<u8>, scope: ReadScope) -> Cursor<'_> {
-        let mut options = bounded(from, to);
+        self.cursor_with_options(bounded(from, to), scope)
+    }
+
+    fn cursor_with_options(&self, mut options: ReadOptions, scope: ReadScope) -> Cursor<'_> {
         if scope == ReadScope::Memory {
             options.set_read_tier(ReadTier::BlockCache);
             options.set_max_skippable_internal_keys(SKIPPED_RECORDS_MAX);

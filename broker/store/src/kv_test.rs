@@ -1,5 +1,6 @@
 //! The store on a real disk, and the format of its files.
 
+use super::write_buffer::{BUFFER_BYTES_MAX, BUFFER_RECORDS_MAX, HELD_RECORDS_MAX};
 use super::*;
 
 /// What RocksDB says that it does with tables and files, where others than these may be unreadable for the RocksDB of the
