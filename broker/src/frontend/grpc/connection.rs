@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use super::exchange::{self, BoxError, Exchange, RequestBody};
 use super::paced::{CANCELLED_PER_STEP_MAX, PacedStream, ReadStep};
 use super::receive_window::{CALL_WINDOW, CONNECTION_WINDOW, ReceiveWindow};
-use super::short_sends::ShortSends;
+use super::short_calls::ShortCalls;
 use super::unsent::{ConnectionCalls, CountedBody, ResponseChunk};
 use super::{GrpcServer, service};
 use crate::base::process::tasks::stopped;
@@ -54,7 +54,7 @@ pub(super) async fn serve_connection(
         GrpcConnection {
             http: Box::new(handshake.await??),
             step,
-            sends: ShortSends::new(server.clone(), client, calls.clone()),
+            short_calls: ShortCalls::new(server.clone(), client, calls.clone()),
             window: ReceiveWindow::new(server.queued_budget.clone()),
             window_size: CONNECTION_WINDOW,
             server,
@@ -123,7 +123,7 @@ async fn keepalive(pings: Option<PingPong>, calls: &ConnectionCalls) -> BoxError
 struct GrpcConnection<S> {
     http: Box<Connection<PacedStream<S>, ResponseChunk>>,
     step: ReadStep,
-    sends: ShortSends,
+    short_calls: ShortCalls,
     window: Arc<ReceiveWindow>,
     /// The size of `window` that `http` was last given.
     window_size: u32,
@@ -136,7 +136,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GrpcConnection<S> {
     /// Ready when the connection has ended.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         // First, so that the responses are written in this poll.
-        self.sends.poll(context);
+        self.short_calls.poll(context);
         let window_size = self.window.size(context);
         if std::mem::replace(&mut self.window_size, window_size) != window_size {
             self.http.set_target_window_size(window_size);
@@ -153,8 +153,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GrpcConnection<S> {
                 Poll::Pending => break,
             }
         }
-        if self.sends.dispatch() {
-            self.sends.poll(context);
+        if self.short_calls.dispatch() {
+            self.short_calls.poll(context);
         }
         Poll::Pending
     }
@@ -164,7 +164,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> GrpcConnection<S> {
         if exchange.is_cancelled() {
             return;
         }
-        if let Some(other) = self.sends.try_accept(exchange) {
+        if let Some(other) = self.short_calls.try_accept(exchange) {
             self.spawn(other);
         }
     }

@@ -6,7 +6,7 @@
 //! | file | responsibility |
 //! |---|---|
 //! | `listener`, `proxy`, `connection`, `paced` | connections |
-//! | `short_sends` | sends and acknowledgements that the connection's task serves |
+//! | `short_calls` | sends and acknowledgements that the connection's task serves |
 //! | `service` | dispatch of calls to handlers |
 //! | `namespaces` | mapping between a client's names and the cluster's |
 //! | `admission` | authentication and authorization |
@@ -48,7 +48,7 @@ mod routes;
 mod send;
 mod service;
 mod settings;
-mod short_sends;
+mod short_calls;
 mod streamless;
 mod telemetry;
 mod transaction;

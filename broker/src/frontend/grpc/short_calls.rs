@@ -33,7 +33,7 @@ use crate::service::forward::bundle::{Bundle, Bundler, CompletedSend, UnbundledS
 const NAME: &str = "SendMessage";
 const ACK_NAME: &str = "AckMessage";
 
-pub(super) struct ShortSends {
+pub(super) struct ShortCalls {
     server: Arc<GrpcServer>,
     client: SocketAddr,
     calls: Arc<ConnectionCalls>,
@@ -67,7 +67,7 @@ struct PendingSend {
     single: SingleSend,
 }
 
-impl ShortSends {
+impl ShortCalls {
     pub(super) fn new(server: Arc<GrpcServer>, client: SocketAddr, calls: Arc<ConnectionCalls>) -> Self {
         Self {
             server,
