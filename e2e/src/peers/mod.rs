@@ -243,7 +243,11 @@ fn measure_jvms(
             send(configuration, load, SETTLE_SECONDS)?;
             let before = device::bytes_written(directory)?;
             let mut run = send(configuration, load, f64::from(arguments.seconds))?;
-            ensure!(run.messages > 0, "{} acknowledged no message: {run:?}", system.name);
+            ensure!(
+                run.messages > 0,
+                "{} acknowledged no message ({run:?}); a cold JVM can take seconds to respond, so raise --warmup or --seconds",
+                system.name
+            );
             let written = before.zip(device::bytes_written(directory)?);
             let copies = run.messages as f64 * REPLICAS as f64;
             run.device_bytes = written.map(|(before, after)| after.saturating_sub(before) as f64 / copies);
