@@ -48,7 +48,7 @@ impl MemoryBudgets {
             block_cache: share(10, 16, 1024),
             // Memtables fill up even at a low write rate, so keep them small when memory is scarce.
             memtables: share(16, 16, 1024),
-            log_tail: share(64, 4, 48),
+            log_tail: share(64, 4, 40),
             entry_cache: share(128, 2, 16),
             due_soon: share(64, 1, 64),
             waiting: share(8, 32, 1 << 20),
