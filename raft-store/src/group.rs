@@ -172,6 +172,11 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
         self.shared.accumulator.proposed_frames.load(Ordering::Relaxed)
     }
 
+    /// Returns the total time that those frames have waited for their response.
+    pub fn frame_wait(&self) -> Duration {
+        Duration::from_micros(self.shared.accumulator.frame_wait_us.load(Ordering::Relaxed))
+    }
+
     /// Runs a ReadIndex round, shared by all waiting callers. On return, the local state reflects every write that was
     /// acknowledged before the call.
     pub async fn read_index(&self) -> Result<(), ReadError> {

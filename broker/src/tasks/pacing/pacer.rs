@@ -15,8 +15,10 @@ const INTERVAL_PER_GROUP_MS: u32 = 4;
 const INTERVAL_MAX_MS: u32 = 16;
 /// With fewer frames per second, a turn would rarely collect two.
 const RATE_MIN: f64 = 200.0;
-/// With fewer frames per second, sends hardly queue and a turn is most of their latency, so it is only half as long.
+/// A load is light below this many frames per second, if a frame waits less than [`LIGHT_WAIT`] without turns. A turn is
+/// then most of a send's latency, so it is only half as long. On a slow or saturated machine, the same rate is not light.
 const LIGHT_RATE: f64 = 2_000.0;
+const LIGHT_WAIT: Duration = Duration::from_millis(2);
 /// The fraction of the unpaced rate below which turns are not worth having.
 const KEPT_MIN: f64 = 0.9;
 /// A rate that is this far above or below [`KEPT_MIN`] gets the strongest verdict.
@@ -31,6 +33,8 @@ const RETRY_FACTOR: u32 = 4;
 pub(super) struct WindowLoad {
     /// The frames that were proposed to its leaders.
     pub frames: u64,
+    /// The total time that frames waited for their response.
+    pub frame_wait: Duration,
     /// Its leaders and followers that applied entries steadily.
     pub busy_groups: u32,
     pub elapsed: Duration,
@@ -44,6 +48,8 @@ pub(super) struct NodePacer {
     is_loaded: bool,
     /// Frames per second in the last window without turns.
     unpaced_rate: f64,
+    /// Whether the load was light in that window.
+    is_light: bool,
     /// The interval as a fraction of its limit.
     level: f64,
     /// Turns are tried again in windows whose number is a multiple of this; in any window if it is 0.
@@ -67,6 +73,7 @@ impl NodePacer {
             *self = Self::default();
         } else if std::mem::replace(&mut self.is_loaded, true) {
             self.unpaced_rate = frames / seconds;
+            self.is_light = self.unpaced_rate < LIGHT_RATE && load.frame_wait < LIGHT_WAIT.mul_f64(frames);
             let retry_windows = self.retry_windows.max(1);
             if self.level <= 0.0 && window.is_multiple_of(retry_windows) {
                 self.level = WEIGHT;
@@ -86,11 +93,7 @@ impl NodePacer {
 
     fn limit_ms(&self, busy_groups: u32) -> f64 {
         let limit = f64::from((INTERVAL_PER_GROUP_MS * busy_groups.saturating_sub(1)).min(INTERVAL_MAX_MS));
-        if self.unpaced_rate < LIGHT_RATE {
-            limit / 2.0
-        } else {
-            limit
-        }
+        if self.is_light { limit / 2.0 } else { limit }
     }
 }
 
@@ -101,9 +104,22 @@ mod tests {
     /// Runs a pacer for some cycles. `frames` returns the frames in a window of 100 ms, given its interval in
     /// milliseconds. Returns the interval of each window.
     fn run(pacer: &mut NodePacer, cycles: u32, busy_groups: u32, frames: impl Fn(u64) -> u64) -> Vec<u64> {
+        run_with_wait(pacer, cycles, busy_groups, 1, frames)
+    }
+
+    /// Like [`run`]. A frame waits `wait_ms`, and half an interval for its turn.
+    fn run_with_wait(
+        pacer: &mut NodePacer,
+        cycles: u32,
+        busy_groups: u32,
+        wait_ms: u64,
+        frames: impl Fn(u64) -> u64,
+    ) -> Vec<u64> {
         let windows = (0..cycles * CYCLE_WINDOWS).map(|window| {
+            let frames = frames(pacer.interval.as_millis() as u64);
             let load = WindowLoad {
-                frames: frames(pacer.interval.as_millis() as u64),
+                frames,
+                frame_wait: (Duration::from_millis(wait_ms) + pacer.interval / 2) * frames as u32,
                 busy_groups,
                 elapsed: Duration::from_millis(100),
             };
@@ -132,6 +148,19 @@ mod tests {
             assert!(4 * intervals[6] >= 3 * limit, "{intervals:?}");
             let (last, others) = intervals[CYCLE_WINDOWS as usize..].split_last().unwrap();
             assert!(*last == 0 && others.iter().all(|ms| *ms == limit), "{intervals:?}");
+        }
+    }
+
+    #[test]
+    fn a_low_rate_gets_long_turns_only_while_frames_are_slow_without_them() {
+        let mut pacer = NodePacer::default();
+        for (wait_ms, limit) in [(1, 4), (3, 8), (1, 4)] {
+            let intervals = run_with_wait(&mut pacer, 2, 3, wait_ms, |_| 70);
+            assert_eq!(
+                intervals[CYCLE_WINDOWS as usize..].iter().max(),
+                Some(&limit),
+                "{wait_ms} ms"
+            );
         }
     }
 
