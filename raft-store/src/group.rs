@@ -172,9 +172,9 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
         self.shared.accumulator.proposed_frames.load(Ordering::Relaxed)
     }
 
-    /// Returns the total time that those frames have waited for their response.
-    pub fn frame_wait(&self) -> Duration {
-        Duration::from_micros(self.shared.accumulator.frame_wait_us.load(Ordering::Relaxed))
+    /// Returns the total time that those frames have waited for their response, if they were proposed without turns.
+    pub fn unpaced_wait(&self) -> Duration {
+        Duration::from_micros(self.shared.accumulator.unpaced_wait_us.load(Ordering::Relaxed))
     }
 
     /// Runs a ReadIndex round, shared by all waiting callers. On return, the local state reflects every write that was

@@ -30,7 +30,7 @@ const BUSY_ENTRIES: u64 = 3;
 struct Progress {
     applied: u64,
     proposed_frames: u64,
-    frame_wait: Duration,
+    unpaced_wait: Duration,
 }
 
 impl Progress {
@@ -38,7 +38,7 @@ impl Progress {
         Self {
             applied: replica.state.applied().map_or(0, |id| id.index),
             proposed_frames: replica.group.proposed_frames(),
-            frame_wait: replica.group.frame_wait(),
+            unpaced_wait: replica.group.unpaced_wait(),
         }
     }
 }
@@ -89,14 +89,14 @@ fn nearest_window(elapsed: Duration) -> u32 {
 fn load_between(before: &BTreeMap<u16, Progress>, after: &BTreeMap<u16, Progress>, elapsed: Duration) -> WindowLoad {
     let mut load = WindowLoad {
         frames: 0,
-        frame_wait: Duration::ZERO,
+        unpaced_wait: Duration::ZERO,
         busy_groups: 0,
         elapsed,
     };
     for (number, now) in after {
         let then = before.get(number).unwrap_or(now);
         load.frames += now.proposed_frames.saturating_sub(then.proposed_frames);
-        load.frame_wait += now.frame_wait.saturating_sub(then.frame_wait);
+        load.unpaced_wait += now.unpaced_wait.saturating_sub(then.unpaced_wait);
         load.busy_groups += u32::from(now.applied >= then.applied + BUSY_ENTRIES);
     }
     load
@@ -117,12 +117,12 @@ mod tests {
         let at = |applied, proposed_frames| Progress {
             applied,
             proposed_frames,
-            frame_wait: Duration::from_millis(2 * proposed_frames),
+            unpaced_wait: Duration::from_millis(2 * proposed_frames),
         };
         let before = BTreeMap::from([(1, at(10, 100)), (2, at(10, 0)), (3, at(10, 900))]);
         let after = BTreeMap::from([(1, at(40, 350)), (2, at(40, 0)), (3, at(11, 0)), (4, at(999, 999))]);
         let load = load_between(&before, &after, Duration::from_millis(100));
         assert_eq!((load.frames, load.busy_groups), (250, 2));
-        assert_eq!(load.frame_wait, Duration::from_millis(500));
+        assert_eq!(load.unpaced_wait, Duration::from_millis(500));
     }
 }

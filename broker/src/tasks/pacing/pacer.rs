@@ -33,8 +33,8 @@ const RETRY_FACTOR: u32 = 4;
 pub(super) struct WindowLoad {
     /// The frames that were proposed to its leaders.
     pub frames: u64,
-    /// The total time that frames waited for their response.
-    pub frame_wait: Duration,
+    /// The total time that frames waited for their response, if they were proposed without turns.
+    pub unpaced_wait: Duration,
     /// Its leaders and followers that applied entries steadily.
     pub busy_groups: u32,
     pub elapsed: Duration,
@@ -73,7 +73,7 @@ impl NodePacer {
             *self = Self::default();
         } else if std::mem::replace(&mut self.is_loaded, true) {
             self.unpaced_rate = frames / seconds;
-            self.is_light = self.unpaced_rate < LIGHT_RATE && load.frame_wait < LIGHT_WAIT.mul_f64(frames);
+            self.is_light = self.unpaced_rate < LIGHT_RATE && load.unpaced_wait < LIGHT_WAIT.mul_f64(frames);
             let retry_windows = self.retry_windows.max(1);
             if self.level <= 0.0 && window.is_multiple_of(retry_windows) {
                 self.level = WEIGHT;
@@ -107,7 +107,7 @@ mod tests {
         run_with_wait(pacer, cycles, busy_groups, 1, frames)
     }
 
-    /// Like [`run`]. A frame waits `wait_ms`, and half an interval for its turn.
+    /// Like [`run`]. Without turns, a frame waits `wait_ms`.
     fn run_with_wait(
         pacer: &mut NodePacer,
         cycles: u32,
@@ -117,9 +117,10 @@ mod tests {
     ) -> Vec<u64> {
         let windows = (0..cycles * CYCLE_WINDOWS).map(|window| {
             let frames = frames(pacer.interval.as_millis() as u64);
+            let unpaced_frames = if pacer.interval.is_zero() { frames } else { 0 };
             let load = WindowLoad {
                 frames,
-                frame_wait: (Duration::from_millis(wait_ms) + pacer.interval / 2) * frames as u32,
+                unpaced_wait: Duration::from_millis(wait_ms * unpaced_frames),
                 busy_groups,
                 elapsed: Duration::from_millis(100),
             };
