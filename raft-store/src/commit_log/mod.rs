@@ -528,7 +528,8 @@ impl<D: Disk> CommitLog<D> {
         state.failure.as_ref().and_then(shared::LogFailure::violation)
     }
 
-    /// Completes all queued operations and waits until no write is in flight. Later writes fail; reads still work.
+    /// Completes all queued operations and waits until the writer and the prefill task have ended. Later writes fail;
+    /// reads still work.
     pub async fn close(&self) {
         let shared = self.shared();
         let idle = {

@@ -140,7 +140,7 @@ pub(super) struct LogShared<D: Disk> {
     /// The source of replacements for corrupt records.
     pub source: OnceLock<Arc<dyn RecordSource>>,
     temporaries: AtomicU64,
-    /// Each task that writes to the log's files holds a receiver until it ends.
+    /// The writer and the prefill task each hold a receiver until they end.
     writing_tasks: watch::Sender<()>,
 }
 

@@ -135,12 +135,23 @@ pub(super) async fn recover_log<D: Disk, S: StateMachine>(
     let snapshots = config.folder.join("snapshot");
     let interrupted = install::interrupted(disk, &snapshots).await?;
     let log = open_log::<D, S>(config, disk, state.applied()).await?;
-    install::recover(disk, &snapshots, interrupted, &log, state).await?;
-    if log.is_async() {
-        blocking::in_place(|| roll_back_to_log(state, &log))?;
-    }
-    check_log_continues(state.applied(), &log)?;
+    let recovered = async {
+        install::recover(disk, &snapshots, interrupted, &log, state).await?;
+        if log.is_async() {
+            blocking::in_place(|| roll_back_to_log(state, &log))?;
+        }
+        check_log_continues(state.applied(), &log)
+    };
+    close_on_error(&log, recovered.await).await?;
     Ok(log)
+}
+
+/// Closes the log if a step of opening the replica has failed, so that none of its writes overlaps the next attempt.
+async fn close_on_error<D: Disk, T>(log: &CommitLog<D>, outcome: io::Result<T>) -> io::Result<T> {
+    if outcome.is_err() {
+        log.close().await;
+    }
+    outcome
 }
 
 /// Returns the source of replacements for corrupt records: the engine's current members, or `others` while the engine
@@ -212,7 +223,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
             followers.clone(),
             quiet.clone(),
         );
-        let raft: Engine<Rt, D, S> = async {
+        let started: io::Result<Engine<Rt, D, S>> = async {
             let store = LogStore::new(log.clone(), S::requires_fsync);
             let raft = Raft::build(config.replica, engine, network, store, applier).await;
             let raft = raft.map_err(|error| error.to_string())?;
@@ -230,7 +241,8 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
             let reason = stop_reason(&stopped, &log);
             let (found, repaired) = log.damage();
             startup_error(error, reason, found, repaired)
-        })?;
+        });
+        let raft = close_on_error(&log, started).await?;
         let names = NodeNames::default();
         // These are set only here.
         let _ = members.set(raft.server_metrics());

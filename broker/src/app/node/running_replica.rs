@@ -74,7 +74,11 @@ impl RunningReplica {
         broker.clients.pop_waits.wake_all();
         broker.clients.light_sessions.end_group(self.replica.number);
         self.stop.send_replace(true);
-        if timeout(CLOSE_TIMEOUT, self.replica.group.shutdown()).await.is_err() {
+        // After a timeout this task keeps the state store locked, so the replica is not reopened while a write to its log
+        // is stalled.
+        let replica = self.replica.clone();
+        let closing = tokio::spawn(async move { replica.group.shutdown().await });
+        if timeout(CLOSE_TIMEOUT, closing).await.is_err() {
             warn!(group = self.replica.name, "timed out closing replica");
         }
         self.tasks.abort().await;
