@@ -158,7 +158,8 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
         if self.shared.leadership.is_alone() {
             return Err(ProposeError::NotLeader { leader: None });
         }
-        self.shared.accumulator.propose(position, callers, frames).await
+        let outcome = self.shared.accumulator.propose(position, callers, frames)?;
+        outcome.await
     }
 
     /// Makes concurrent proposals wait for the next *turn*, so that more of them share an entry. Turns are `interval`
