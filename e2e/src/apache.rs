@@ -49,8 +49,9 @@ autoCreateTopicEnable=false
 brokerFastFailureEnable=false
 osPageCacheBusyTimeOutMills=120000
 ";
-/// DLedger otherwise replicates one message per request.
-const BENCHMARK_SETTINGS: &str = "enableBatchPush=true\n";
+/// DLedger otherwise replicates one message per request. The load has no timers, and the timer wheel is flushed even when
+/// the broker is idle.
+const BENCHMARK_SETTINGS: &str = "enableBatchPush=true\ntimerWheelEnable=false\n";
 /// Small files and short delays.
 const TEST_SETTINGS: &str = "\
 mappedFileSizeCommitLog=67108864

@@ -19,7 +19,7 @@ const TICK: Duration = Duration::from_millis(10);
 /// A handle for inspecting one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Usage {
-    pid: u32,
+    pub(crate) pid: u32,
 }
 
 impl Usage {
@@ -83,11 +83,18 @@ impl Usage {
 
     /// Returns its CPU time in user and kernel mode.
     pub fn cpu_time(self) -> Result<Duration> {
-        let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid))?;
-        // The command's name may contain spaces. `utime` and `stime` are the 12th and 13th field after it.
-        let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
-        let ticks: Result<u32, _> = fields.skip(11).take(2).map(str::parse::<u32>).sum();
-        Ok(TICK * ticks.with_context(|| format!("malformed status {stat}"))?)
+        cpu_time_in(&fs::read_to_string(format!("/proc/{}/stat", self.pid))?)
+    }
+
+    /// Returns the CPU time of its running threads whose names contain `name`.
+    pub fn thread_cpu_time(self, name: &str) -> Result<Duration> {
+        let threads = fs::read_dir(format!("/proc/{}/task", self.pid))?;
+        // A thread may end meanwhile.
+        let stats = threads.filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("stat")).ok());
+        stats
+            .filter(|stat| stat.contains(name))
+            .map(|stat| cpu_time_in(&stat))
+            .sum()
     }
 
     /// Returns its number of open files and sockets.
@@ -105,6 +112,14 @@ impl Usage {
         let number = line.split_whitespace().next().unwrap_or_default();
         number.parse().with_context(|| format!("{field}: {line}"))
     }
+}
+
+/// Parses the `stat` file of a process or thread.
+fn cpu_time_in(stat: &str) -> Result<Duration> {
+    // The command's name may contain spaces. `utime` and `stime` are the 12th and 13th field after it.
+    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
+    let ticks: Result<u32, _> = fields.skip(11).take(2).map(str::parse::<u32>).sum();
+    Ok(TICK * ticks.with_context(|| format!("malformed status {stat}"))?)
 }
 
 /// Formats a byte count in MiB.

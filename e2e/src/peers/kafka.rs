@@ -85,6 +85,10 @@ impl KafkaCluster {
         self.directory.path()
     }
 
+    pub(super) fn pids(&self) -> Vec<u32> {
+        self.servers.iter().map(ClientProcess::id).collect()
+    }
+
     /// Runs a workload on the topic `cached` or `fsynced`.
     pub(super) fn send(&self, topic: &str, load: &Workload, seconds: f64) -> Result<Run> {
         self.load

@@ -1,16 +1,18 @@
 //! Benchmarks Flotilla beside Apache Kafka and Apache RocketMQ, each with three replicas on loopback.
 //!
-//! Every round starts and measures one system after the other. Only one runs at a time, because idle JVMs would take
-//! CPU time from the system that is being measured.
+//! One peer runs at a time. It is warmed up once, which takes minutes, and then its runs alternate with Flotilla's.
 
 mod chart;
 mod kafka;
 mod page;
 mod rocketmq;
+mod warm_up;
 
 use std::fs;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
@@ -26,19 +28,21 @@ use crate::{packages, process, progress};
 const REPLICAS: usize = 3;
 /// Seconds of a workload before each measurement, as in `flotilla bench matrix`.
 const SETTLE_SECONDS: f64 = 1.0;
+/// Seconds in which a pass of the warm-up runs all workloads.
+const PASS_SECONDS: f64 = 20.0;
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs");
 
 /// Benchmarks Flotilla beside Apache Kafka and Apache RocketMQ.
 #[derive(Parser)]
 #[command(name = "bench_peers")]
 pub struct Arguments {
-    /// Number of rounds; the medians are reported.
+    /// Number of runs of each peer; the medians are reported.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     runs: u32,
     /// Duration of each measurement, in seconds.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
-    /// Seconds of load after each start of the JVMs.
+    /// Minimum seconds of load before a peer is measured. The warm-up continues until its JVMs have finished compiling.
     #[arg(long, default_value_t = 60)]
     warmup: u32,
     /// Directory for peers.json, peers.md and peers.svg.
@@ -132,7 +136,7 @@ impl System {
     }
 }
 
-/// Runs all rounds. Writes the results after each, so that an interrupted run keeps them.
+/// Measures all systems and writes the results.
 pub fn run(arguments: &Arguments) -> Result<()> {
     let (kafka_java, rocketmq_java) = (Java::kafka(kafka::VERSION)?, Java::apache(NEWEST_VERSION)?);
     fs::create_dir_all(&arguments.out)?;
@@ -143,32 +147,32 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         System::new(kafka_name("acks=all"), "page cache"),
         System::new(format!("RocketMQ {NEWEST_VERSION}, DLedger"), "page cache"),
     ];
-    for round in 1..=arguments.runs {
-        progress::line(format!("round {round} of {}", arguments.runs));
-        let machine = measure_flotilla(arguments, &mut systems[0])?;
+    let cluster = KafkaCluster::start(&kafka_java)?;
+    let kafka = Peer {
+        systems: 1..3,
+        servers: cluster.pids(),
+        directory: cluster.directory(),
+        send: &|configuration, load, seconds| cluster.send(["fsynced", "cached"][configuration], load, seconds),
+    };
+    kafka.alternate_with_flotilla(arguments, &mut systems)?;
+    drop(cluster);
 
-        let cluster = KafkaCluster::start(&kafka_java)?;
-        measure_jvms(
-            arguments,
-            &mut systems[1..3],
-            cluster.directory(),
-            |system, load, seconds| cluster.send(["fsynced", "cached"][system], load, seconds),
-        )?;
-        drop(cluster);
+    let cluster = ApacheCluster::start_for_benchmark(rocketmq_java)?;
+    rocketmq::create_topic(&cluster)?;
+    let rocketmq = Peer {
+        systems: 3..4,
+        servers: cluster.broker_pids(),
+        directory: cluster.folder(),
+        send: &|_, load, seconds| rocketmq::send(&cluster, load, seconds),
+    };
+    let machine = rocketmq.alternate_with_flotilla(arguments, &mut systems)?;
+    drop(cluster);
 
-        let cluster = ApacheCluster::start_for_benchmark(rocketmq_java.clone())?;
-        rocketmq::create_topic(&cluster)?;
-        measure_jvms(arguments, &mut systems[3..], cluster.folder(), |_, load, seconds| {
-            rocketmq::send(&cluster, load, seconds)
-        })?;
-        drop(cluster);
-
-        let method = format!(
-            "Medians of {round} runs of {} s, after {} s of warm-up for the JVMs, on {machine}.",
-            arguments.seconds, arguments.warmup
-        );
-        write(arguments, &systems, &method)?;
-    }
+    let method = format!(
+        "Medians of {} runs of {} s, and twice as many for Flotilla, on {machine}.",
+        arguments.runs, arguments.seconds
+    );
+    write(arguments, &systems, &method)?;
     print!("{}", fs::read_to_string(arguments.out.join("peers.md"))?);
     Ok(())
 }
@@ -224,37 +228,59 @@ fn measure_flotilla(arguments: &Arguments, system: &mut System) -> Result<String
     Ok(format!("{cores} cores ({})", model.as_str().unwrap_or_default()))
 }
 
-/// Warms a cluster up, then runs each workload once for each of its configurations. `send` gets the index of the
-/// configuration, the workload and a duration in seconds.
-fn measure_jvms(
-    arguments: &Arguments,
-    systems: &mut [System],
-    directory: &Path,
-    send: impl Fn(usize, &Workload, f64) -> Result<Run>,
-) -> Result<()> {
-    let share = f64::from(arguments.warmup) / (systems.len() * WORKLOADS.len()) as f64;
-    for load in &WORKLOADS {
-        for configuration in 0..systems.len() {
-            send(configuration, load, share)?;
+/// A running cluster of JVMs.
+struct Peer<'a> {
+    /// The indexes of its configurations among all systems.
+    systems: Range<usize>,
+    /// The process ids of its servers.
+    servers: Vec<u32>,
+    directory: &'a Path,
+    /// Runs a workload on one of its configurations for some seconds.
+    send: &'a dyn Fn(usize, &Workload, f64) -> Result<Run>,
+}
+
+impl Peer<'_> {
+    /// Warms the peer up and runs all rounds. Returns a description of the machine.
+    fn alternate_with_flotilla(&self, arguments: &Arguments, systems: &mut [System]) -> Result<String> {
+        let configurations = self.systems.len();
+        let seconds = PASS_SECONDS / (configurations * WORKLOADS.len()) as f64;
+        warm_up::run(&self.servers, Duration::from_secs(arguments.warmup.into()), || {
+            for load in &WORKLOADS {
+                for configuration in 0..configurations {
+                    (self.send)(configuration, load, seconds)?;
+                }
+            }
+            Ok(())
+        })?;
+        let mut machine = String::new();
+        for round in 1..=arguments.runs {
+            progress::line(format!("round {round} of {}", arguments.runs));
+            machine = measure_flotilla(arguments, &mut systems[0])?;
+            self.measure(arguments, &mut systems[self.systems.clone()])?;
         }
+        Ok(machine)
     }
-    for (index, load) in WORKLOADS.iter().enumerate() {
-        for (configuration, system) in systems.iter_mut().enumerate() {
-            send(configuration, load, SETTLE_SECONDS)?;
-            let before = device::bytes_written(directory)?;
-            let mut run = send(configuration, load, f64::from(arguments.seconds))?;
-            ensure!(
-                run.messages > 0,
-                "{} acknowledged no message ({run:?}); a cold JVM can take seconds to respond, so raise --warmup or --seconds",
-                system.name
-            );
-            let written = before.zip(device::bytes_written(directory)?);
-            let copies = run.messages as f64 * REPLICAS as f64;
-            run.device_bytes = written.map(|(before, after)| after.saturating_sub(before) as f64 / copies);
-            system.record(index, run);
+
+    /// Runs each workload once for each configuration.
+    fn measure(&self, arguments: &Arguments, systems: &mut [System]) -> Result<()> {
+        for (index, load) in WORKLOADS.iter().enumerate() {
+            for (configuration, system) in systems.iter_mut().enumerate() {
+                (self.send)(configuration, load, SETTLE_SECONDS)?;
+                let before = device::bytes_written(self.directory)?;
+                let mut run = (self.send)(configuration, load, f64::from(arguments.seconds))?;
+                ensure!(
+                    run.messages > 0,
+                    "{} acknowledged no message ({run:?}); raise --seconds",
+                    system.name
+                );
+                let written = before.zip(device::bytes_written(self.directory)?);
+                let copies = run.messages as f64 * REPLICAS as f64;
+                run.device_bytes = written.map(|(before, after)| after.saturating_sub(before) as f64 / copies);
+                system.record(index, run);
+            }
         }
+        Ok(())
     }
-    Ok(())
 }
 
 /// Returns Flotilla and a peer that is twice as fast and cheap only when pipelined.
