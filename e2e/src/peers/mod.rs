@@ -123,7 +123,8 @@ impl System {
     fn median(&self, workload: usize, measure: fn(&Run) -> Option<f64>) -> Option<f64> {
         let mut values: Vec<f64> = self.runs[workload].iter().filter_map(measure).collect();
         values.sort_by(f64::total_cmp);
-        values.get(values.len() / 2).copied()
+        let lower = values.get(values.len().checked_sub(1)? / 2)?;
+        Some(lower.midpoint(values[values.len() / 2]))
     }
 
     fn rate(&self, workload: usize) -> f64 {

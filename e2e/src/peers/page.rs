@@ -115,6 +115,13 @@ mod tests {
     }
 
     #[test]
+    fn the_median_of_an_even_number_of_runs_favors_neither_half() {
+        let [mut own, peer] = sample_systems();
+        own.runs[SINGLE].extend(&peer.runs[SINGLE]);
+        assert_eq!(latency_ms(&own), Some(1.5));
+    }
+
+    #[test]
     fn the_results_name_what_flotilla_loses() {
         let text = results(&sample_systems(), "Method.");
         assert!(text.contains("| Flotilla | quorum fsync | 12,300 (8.00) |"), "{text}");
