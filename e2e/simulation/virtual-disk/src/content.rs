@@ -20,10 +20,14 @@ pub(super) struct Content {
     dirty: BTreeSet<usize>,
     /// The shortest length set since the last sync, if the file was cut.
     cut_to: Option<usize>,
+    /// The number of fsyncs that have started, and the number of the latest one that has completed.
+    syncs_started: u64,
+    sync_completed: u64,
 }
 
 /// What a sync that was started will put on stable storage.
 pub(super) struct SyncStarted {
+    number: u64,
     length: usize,
     sectors: Vec<(usize, Vec<u8>)>,
     cut_to: Option<usize>,
@@ -38,6 +42,8 @@ impl Content {
             synced: bytes,
             dirty: BTreeSet::new(),
             cut_to: None,
+            syncs_started: 0,
+            sync_completed: 0,
         }
     }
 
@@ -86,13 +92,15 @@ impl Content {
         self.written.get(start..end).unwrap_or_default()
     }
 
-    pub fn start_sync(&self) -> SyncStarted {
+    pub fn start_sync(&mut self) -> SyncStarted {
+        self.syncs_started += 1;
         let sectors = self
             .dirty
             .iter()
             .map(|sector| (*sector, self.sector(*sector).to_vec()))
             .collect();
         SyncStarted {
+            number: self.syncs_started,
             length: self.written.len(),
             sectors,
             cut_to: self.cut_to,
@@ -101,6 +109,11 @@ impl Content {
 
     /// Completes an fsync: bytes written before it started are durable; later writes are not.
     pub fn end_sync(&mut self, started: SyncStarted) {
+        // An fsync that was overtaken must not restore older contents.
+        if started.number < self.sync_completed {
+            return;
+        }
+        self.sync_completed = started.number;
         let synced = Arc::make_mut(&mut self.synced);
         if let Some(cut) = started.cut_to {
             synced.truncate(cut);
@@ -192,5 +205,22 @@ impl Content {
             left.resize(self.written.len(), 0);
         }
         Self::of(left)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_overtaken_fsync_loses_nothing() {
+        let mut content = Content::of(Vec::new());
+        content.write(0, &[Bytes::from_static(b"old")]);
+        let first = content.start_sync();
+        content.write(0, &[Bytes::from_static(b"newer")]);
+        let second = content.start_sync();
+        content.end_sync(second);
+        content.end_sync(first);
+        assert_eq!(content.after_power_loss(None).written(), b"newer");
     }
 }
