@@ -503,3 +503,31 @@ fn without_waiting_for_syncs_records_are_synced_soon() {
         assert_eq!(log.last(), last);
     });
 }
+
+#[test]
+fn with_async_flush_a_failed_periodic_fsync_fails_the_log() {
+    // The first fsync runs concurrently with the writer, and the second is the writer's own.
+    for failing in [1, 2] {
+        let mut driver = Driver::new();
+        let disk = driver.disk_with_bandwidth();
+        driver.run(async {
+            let unsynced = flotilla_raft_store::commit_log::LogOptions {
+                sync: false,
+                ..options(FILE_BYTES)
+            };
+            let log = CommitLog::open(disk.clone(), &directory(), IDENTITY, unsynced, None).await;
+            let log = log.unwrap();
+            append(&log, vec![record(1, 1)]).await.unwrap();
+            let before = disk.calls(Call::Sync);
+            disk.fail_call(Call::Sync, failing, Fault::Error(io::ErrorKind::Other));
+            disk.pause(std::time::Duration::from_secs(1)).await;
+            assert_eq!(
+                disk.calls(Call::Sync) - before,
+                failing,
+                "no fsync follows a failed one"
+            );
+            assert!(log.failure().is_some());
+            assert!(append(&log, vec![record(1, 2)]).await.is_err());
+        });
+    }
+}

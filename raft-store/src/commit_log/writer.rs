@@ -483,6 +483,18 @@ pub(super) async fn run<D: Disk>(mut writer: LogWriter<D>) {
 pub(super) async fn sync_periodically<D: Disk>(shared: Arc<LogShared<D>>) {
     loop {
         shared.disk.pause(UNSYNCED_TIME_MAX).await;
+        let written = {
+            let state = shared.state.lock();
+            state
+                .active
+                .clone()
+                .filter(|_| state.unsynced && state.failure.is_none())
+        };
+        if let Some(file) = written
+            && let Err(error) = write_back(&shared.disk, &file).await
+        {
+            shared.fail(&error);
+        }
         {
             let mut state = shared.state.lock();
             if state.writer_ended || state.failure.is_some() {
@@ -494,6 +506,16 @@ pub(super) async fn sync_periodically<D: Disk>(shared: Arc<LogShared<D>>) {
             state.queue.push_back(WriterOp::of(WriterAction::Sync));
         }
         shared.wake.notify_one();
+    }
+}
+
+/// Fsyncs a file while appends continue. They wait for the writer's own fsync, which then has little left to write.
+async fn write_back<D: Disk>(disk: &D, file: &LogFile<D>) -> io::Result<()> {
+    // Linux reports a write error once per open file. Through the writer's handle, this call could hide one from it.
+    match disk.open(&file.path()).await {
+        Ok(handle) => handle.sync().await,
+        // The file was removed meanwhile, or no descriptor is free. The writer's fsync suffices.
+        Err(_) => Ok(()),
     }
 }
 
