@@ -13,6 +13,8 @@
 //! corrupt block stops all writes. A store that cannot be repaired is abandoned ([`Kv::abandon`]) and never opened
 //! again.
 
+mod cursor;
+mod snapshot;
 mod write_buffer;
 
 use std::io;
@@ -20,16 +22,18 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+pub use cursor::Cursor;
 use flotilla_raft_store::blocking;
 use flotilla_raft_store::format::{Format, NewerFormat};
 use parking_lot::Mutex;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::properties::PropName;
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, ChecksumType, DB, DBCompressionType, DBRawIterator,
-    DataBlockIndexType, ErrorKind, FlushOptions, IngestExternalFileOptions, LogLevel, Options, ReadOptions, ReadTier,
-    Snapshot, SstFileWriter, WriteBatch, WriteBufferManager, WriteOptions, properties,
+    BlockBasedIndexType, BlockBasedOptions, Cache, ChecksumType, DB, DBCompressionType, DataBlockIndexType, ErrorKind,
+    FlushOptions, IngestExternalFileOptions, LogLevel, Options, ReadOptions, ReadTier, SstFileWriter, WriteBatch,
+    WriteBufferManager, WriteOptions, properties,
 };
+pub use snapshot::KvSnapshot;
 pub use write_buffer::HeldRecords;
 use write_buffer::WriteBuffer;
 
@@ -564,146 +568,6 @@ pub struct TableWriter<'a> {
 impl TableWriter<'_> {
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         self.writer.put(key, value).map_err(|error| self.health.error(error))
-    }
-}
-
-/// A point-in-time view of a store.
-pub struct KvSnapshot<'a> {
-    snapshot: Snapshot<'a>,
-    kv: &'a Kv,
-}
-
-impl KvSnapshot<'_> {
-    /// Returns the store that this is a snapshot of.
-    pub fn store(&self) -> &Kv {
-        self.kv
-    }
-
-    /// Returns the value for a key.
-    pub fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.snapshot.get(key).map_err(|error| self.kv.health.error(error))
-    }
-
-    /// Returns a cursor over the keys in `from..to` that does not fill the block cache.
-    pub fn scan(&self, from: Vec<u8>, to: Vec<u8>) -> Cursor<'_> {
-        let mut options = bounded(from, to);
-        options.fill_cache(false);
-        Cursor {
-            failure: None,
-            raw: self.snapshot.raw_iterator_opt(options),
-            health: &self.kv.health,
-        }
-    }
-
-    /// Copies all records into a new store in the directory `into`. Removes the directory on failure or cancellation.
-    pub fn copy(&self, into: &Path, is_cancelled: impl Fn() -> bool) -> io::Result<()> {
-        let copied = remove_dir_if_exists(into).and_then(|()| self.write_copy(into, is_cancelled));
-        if copied.is_err() {
-            // Report the original error, not a cleanup error.
-            let _ = remove_dir_if_exists(into);
-        }
-        copied
-    }
-
-    fn write_copy(&self, into: &Path, is_cancelled: impl Fn() -> bool) -> io::Result<()> {
-        let copy = DB::open(&self.kv.options, into).map_err(to_io)?;
-        let write = |batch| copy.write_opt(batch, &self.kv.write_options).map_err(to_io);
-        let mut options = ReadOptions::default();
-        options.fill_cache(false);
-        let mut cursor = Cursor {
-            failure: None,
-            raw: self.snapshot.raw_iterator_opt(options),
-            health: &self.kv.health,
-        };
-        let mut is_valid = cursor.seek_to_first()?;
-        let mut batch = WriteBatch::default();
-        while is_valid {
-            let Some((key, value)) = cursor.item() else { break };
-            batch.put(key, value);
-            if batch.size_in_bytes() >= COPY_BYTES {
-                write(std::mem::take(&mut batch))?;
-                if is_cancelled() {
-                    return Err(io::Error::new(
-                        io::ErrorKind::Interrupted,
-                        "state store copy was cancelled",
-                    ));
-                }
-            }
-            is_valid = cursor.step()?;
-        }
-        write(batch)?;
-        let mut options = FlushOptions::default();
-        options.set_wait(true);
-        copy.flush_opt(&options).map_err(to_io)
-    }
-}
-
-/// A position within a range of keys.
-pub struct Cursor<'a> {
-    /// The error that prevented draining the write buffer, so that the cursor would miss writes.
-    failure: Option<io::Error>,
-    raw: DBRawIterator<'a>,
-    health: &'a StoreHealth,
-}
-
-impl Cursor<'_> {
-    /// Moves to the first key.
-    pub fn seek_to_first(&mut self) -> io::Result<bool> {
-        self.raw.seek_to_first();
-        self.check_position()
-    }
-
-    /// Moves to the last key.
-    pub fn seek_to_last(&mut self) -> io::Result<bool> {
-        self.raw.seek_to_last();
-        self.check_position()
-    }
-
-    /// Moves to the first key at or after `key`.
-    pub fn seek(&mut self, key: &[u8]) -> io::Result<bool> {
-        self.raw.seek(key);
-        self.check_position()
-    }
-
-    /// Moves to the last key at or before `key`.
-    pub fn seek_back(&mut self, key: &[u8]) -> io::Result<bool> {
-        self.raw.seek_for_prev(key);
-        self.check_position()
-    }
-
-    /// Moves to the next key.
-    pub fn step(&mut self) -> io::Result<bool> {
-        self.raw.next();
-        self.check_position()
-    }
-
-    /// Moves to the previous key.
-    pub fn step_back(&mut self) -> io::Result<bool> {
-        self.raw.prev();
-        self.check_position()
-    }
-
-    /// Returns the current key and value, or `None` outside the range.
-    pub fn item(&self) -> Option<(&[u8], &[u8])> {
-        self.raw.item()
-    }
-
-    /// Records that a newer release wrote the current record, and returns the corresponding error.
-    pub fn reject_newer(&self, newer: NewerFormat) -> io::Error {
-        // Only the first one is kept.
-        let _ = self.health.newer_format.set(newer);
-        newer.into()
-    }
-
-    fn check_position(&self) -> io::Result<bool> {
-        if let Some(failure) = &self.failure {
-            return Err(io::Error::new(failure.kind(), failure.to_string()));
-        }
-        if self.raw.valid() {
-            return Ok(true);
-        }
-        self.raw.status().map_err(|error| self.health.error(error))?;
-        Ok(false)
     }
 }
 
