@@ -358,6 +358,11 @@ impl Cluster {
         Ok(())
     }
 
+    /// Ends a condition that [`Cluster::arm`] set.
+    pub fn disarm(&self, condition: &str) -> Result<()> {
+        Ok(std::fs::remove_file(self.nodes[0].fail_points().join(condition))?)
+    }
+
     /// Returns whether a fail point is still armed.
     pub fn is_armed(&self, point: &str) -> bool {
         self.nodes[0].fail_points().join(point).exists()

@@ -247,6 +247,11 @@ impl<P> Process<P> {
         Some(format!("{}: {line}", self.name))
     }
 
+    /// Returns everything that it has logged.
+    pub fn logged(&self) -> Result<String> {
+        Ok(String::from_utf8_lossy(&std::fs::read(&self.log)?).into_owned())
+    }
+
     /// Its log, and the end of it.
     pub(crate) fn log_tail(&self) -> String {
         let text = fs::read_to_string(&self.log).unwrap_or_else(|error| error.to_string());

@@ -519,3 +519,28 @@ fn replicas_and_nodes_are_changed_from_a_shell_and_what_cannot_be_is_refused() {
     let shown = succeeds(&format!("{admin} nodes"), "");
     assert!(shown.contains("n3") && shown.contains("EVACUATED"), "{shown}");
 }
+
+#[test]
+fn a_removed_replica_keeps_its_files_until_its_stalled_shutdown_ends() -> Result<()> {
+    let cluster = Cluster::steady(4)?;
+    let groups = wait::until("the Raft groups are placed", SERVED, || voters(&cluster, 0))?;
+    let name = groups[0].1.last().context("a voter")?;
+    let node = &cluster.nodes()[cluster.place(name).context("the voter is a node")?];
+    let held = groups.iter().filter(|(_, nodes)| nodes.contains(name));
+    let directories: Vec<_> = held.map(|(group, _)| node.data().join("groups").join(group)).collect();
+
+    cluster.arm("replica-shutdown-stalls")?;
+    post(&cluster, 0, &format!("/v1/nodes/{name}/evacuate"), &json!({}))?;
+    wait::until("closing each replica times out", EMPTIED, || {
+        let timeouts = node.logged()?.matches("timed out closing replica").count();
+        Ok((timeouts >= directories.len()).then_some(()))
+    })?;
+    // The node tries to delete them once per second.
+    std::thread::sleep(Duration::from_secs(3));
+    assert!(directories.iter().all(|directory| directory.exists()));
+
+    cluster.disarm("replica-shutdown-stalls")?;
+    wait::until("the replicas are deleted", EMPTIED, || {
+        Ok(directories.iter().all(|directory| !directory.exists()).then_some(()))
+    })
+}

@@ -32,6 +32,7 @@ use flotilla_raft_store::format;
 use flotilla_raft_store::invariant::is_violation;
 use futures_util::future::join_all;
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 use tracing::{error, info, warn};
 
 use super::assigned_replicas::{AssignedReplicas, assigned_replicas, without_replica_here};
@@ -57,6 +58,9 @@ pub struct ReplicaManager {
     broker: Arc<Broker>,
     volume: Volume,
     running: BTreeMap<u16, RunningReplica>,
+    /// The shutdown task of the last closed replica, by Raft group. Until it ends, a stalled write may reach the
+    /// replica's files, so they must not be opened, replaced or deleted.
+    closing: BTreeMap<u16, JoinHandle<()>>,
     failed: BTreeMap<u16, Instant>,
     /// By Raft group.
     stopped: BTreeMap<u16, StoppedReplica>,
@@ -89,6 +93,7 @@ impl ReplicaManager {
             broker,
             volume,
             running: BTreeMap::new(),
+            closing: BTreeMap::new(),
             failed: BTreeMap::new(),
             stopped: BTreeMap::new(),
             violated: BTreeMap::new(),
@@ -176,7 +181,8 @@ impl ReplicaManager {
         for (number, (group, id)) in &wanted {
             let (number, id) = (*number, *id);
             let is_known = self.running.contains_key(&number) || self.failed.contains_key(&number);
-            if is_known || self.stopped.contains_key(&number) || self.repairs.is_running(number) {
+            let is_in_use = self.is_closing(number) || self.repairs.is_running(number);
+            if is_known || is_in_use || self.stopped.contains_key(&number) {
                 continue;
             }
             // The node is about to exit. Its replicas could meanwhile form their old quorum with other banned ones.
@@ -241,7 +247,9 @@ impl ReplicaManager {
         for (number, repaired) in self.repairs.finish(&self.broker).await {
             self.close(number).await;
             self.failed.insert(number, Instant::now());
+            // A dropped copy is made again after the replica has reopened.
             if let Some(repaired) = repaired
+                && !self.is_closing(number)
                 && state_repair::install(&self.broker, number, repaired).await
             {
                 self.failed.remove(&number);
@@ -316,6 +324,7 @@ impl ReplicaManager {
         let Some(removed) = without_replica_here(&self.broker, self.volume.id(), &kept) else {
             return;
         };
+        let mut is_complete = true;
         if !removed.is_empty() {
             if !topic_changes::catch_up(&self.broker).await {
                 return;
@@ -323,7 +332,15 @@ impl ReplicaManager {
             let Some(removed) = without_replica_here(&self.broker, self.volume.id(), &kept) else {
                 return;
             };
+            // The metadata may have dropped a replica that is still running.
+            let closing = self.closing.keys().filter(|number| self.is_closing(**number));
+            let in_use = closing.chain(self.running.keys());
+            let in_use: Vec<String> = in_use.map(|number| self.broker.directory.group_name(*number)).collect();
             for name in removed {
+                if in_use.contains(&name) {
+                    is_complete = false;
+                    continue;
+                }
                 fail_point::reached(fail_point::BEFORE_REPLICA_DELETE);
                 let directory = self.volume.directory().join(GROUPS).join(&name);
                 match blocking::spawn(move || remove_group(&directory)).await {
@@ -333,7 +350,7 @@ impl ReplicaManager {
                 }
             }
         }
-        self.cleaned_for = Some(wanted);
+        self.cleaned_for = is_complete.then_some(wanted);
     }
 
     /// Reconciles until `stop`, then closes all replicas.
@@ -356,9 +373,13 @@ impl ReplicaManager {
         self.repairs.retain(|_, _| false).await;
     }
 
+    fn is_closing(&self, number: u16) -> bool {
+        self.closing.get(&number).is_some_and(|task| !task.is_finished())
+    }
+
     async fn close(&mut self, number: u16) {
         if let Some(running) = self.running.remove(&number) {
-            running.close(&self.broker).await;
+            self.closing.insert(number, running.close(&self.broker).await);
         }
     }
 

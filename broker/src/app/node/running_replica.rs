@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tracing::warn;
 
+use crate::base::process::fail_point;
 use crate::base::process::tasks::TaskGroup;
 use crate::cluster::context::{Broker, topic_changes};
 use crate::cluster::replica::Replica;
@@ -67,20 +69,26 @@ impl RunningReplica {
         tasks.spawn(scrub::run(broker.clone(), replica.clone(), stop.subscribe()));
     }
 
-    pub(super) async fn close(mut self, broker: &Broker) {
+    /// Closes the replica. Returns its shutdown task, which may still write to its files after a timeout.
+    pub(super) async fn close(mut self, broker: &Broker) -> JoinHandle<()> {
         broker.replicas.remove(self.replica.number);
         // A long poll would keep the state store locked until its timeout, and the replica could not be reopened.
         broker.clients.parked.wake_all();
         broker.clients.pop_waits.wake_all();
         broker.clients.light_sessions.end_group(self.replica.number);
         self.stop.send_replace(true);
-        // After a timeout this task keeps the state store locked, so the replica is not reopened while a write to its log
-        // is stalled.
         let replica = self.replica.clone();
-        let closing = tokio::spawn(async move { replica.group.shutdown().await });
-        if timeout(CLOSE_TIMEOUT, closing).await.is_err() {
-            warn!(group = self.replica.name, "timed out closing replica");
+        let mut shutdown = tokio::spawn(async move {
+            fail_point::stall_while(fail_point::REPLICA_SHUTDOWN_STALLS).await;
+            replica.group.shutdown().await;
+        });
+        if timeout(CLOSE_TIMEOUT, &mut shutdown).await.is_err() {
+            warn!(
+                group = self.replica.name,
+                "timed out closing replica; it is not reopened or deleted until its writes end; check the disk"
+            );
         }
         self.tasks.abort().await;
+        shutdown
     }
 }

@@ -69,6 +69,8 @@ pub const BEFORE_MANIFEST: &str = "backup-manifest-next";
 
 /// Not a point, but a condition: see [`is_set`]. Apply does not wake the subscribers of light queues.
 pub const LIGHT_WAKE_UPS_LOST: &str = "light-wake-ups-lost";
+/// A condition too: the shutdown of a replica does not end, as on a stalled disk.
+pub const REPLICA_SHUTDOWN_STALLS: &str = "replica-shutdown-stalls";
 
 const DIRECTORY_VARIABLE: &str = "FLOTILLA_FAIL_POINTS";
 
@@ -82,6 +84,13 @@ pub fn is_set(condition: &str) -> bool {
     cfg!(feature = "fail-points")
         && std::env::var_os(DIRECTORY_VARIABLE)
             .is_some_and(|directory| std::path::Path::new(&directory).join(condition).exists())
+}
+
+/// Waits until a condition is no longer set.
+pub async fn stall_while(condition: &str) {
+    while is_set(condition) {
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    }
 }
 
 /// Does nothing: fail points are disabled in this build.
