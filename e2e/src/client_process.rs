@@ -121,6 +121,10 @@ impl Dialogue {
         Ok(Self { process, lines })
     }
 
+    pub fn id(&self) -> u32 {
+        self.process.id()
+    }
+
     pub fn tell(&self, line: &str) -> Result<()> {
         self.process.tell(line)
     }

@@ -29,6 +29,7 @@ mod pop;
 mod remoting;
 mod remoting_client;
 mod report;
+pub mod statistics;
 mod stream;
 mod target;
 mod template;

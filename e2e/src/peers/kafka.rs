@@ -85,8 +85,10 @@ impl KafkaCluster {
         self.directory.path()
     }
 
+    /// Returns the process ids of the servers and the load generator. A cold producer sends smaller batches.
     pub(super) fn pids(&self) -> Vec<u32> {
-        self.servers.iter().map(ClientProcess::id).collect()
+        let servers = self.servers.iter().map(ClientProcess::id);
+        servers.chain([self.load.id()]).collect()
     }
 
     /// Runs a workload on the topic `cached` or `fsynced`.

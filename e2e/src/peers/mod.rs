@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
-use flotilla_bench::device;
+use flotilla_bench::{device, statistics};
 use kafka::KafkaCluster;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -121,10 +121,8 @@ impl System {
 
     /// Returns the median of a measure, or `None` if no run has it.
     fn median(&self, workload: usize, measure: fn(&Run) -> Option<f64>) -> Option<f64> {
-        let mut values: Vec<f64> = self.runs[workload].iter().filter_map(measure).collect();
-        values.sort_by(f64::total_cmp);
-        let lower = values.get(values.len().checked_sub(1)? / 2)?;
-        Some(lower.midpoint(values[values.len() / 2]))
+        let values: Vec<f64> = self.runs[workload].iter().filter_map(measure).collect();
+        statistics::median(&values)
     }
 
     fn rate(&self, workload: usize) -> f64 {
@@ -151,7 +149,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let cluster = KafkaCluster::start(&kafka_java)?;
     let kafka = Peer {
         systems: 1..3,
-        servers: cluster.pids(),
+        jvms: cluster.pids(),
         directory: cluster.directory(),
         send: &|configuration, load, seconds| cluster.send(["fsynced", "cached"][configuration], load, seconds),
     };
@@ -162,7 +160,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     rocketmq::create_topic(&cluster)?;
     let rocketmq = Peer {
         systems: 3..4,
-        servers: cluster.broker_pids(),
+        jvms: cluster.broker_pids(),
         directory: cluster.folder(),
         send: &|_, load, seconds| rocketmq::send(&cluster, load, seconds),
     };
@@ -233,8 +231,8 @@ fn measure_flotilla(arguments: &Arguments, system: &mut System) -> Result<String
 struct Peer<'a> {
     /// The indexes of its configurations among all systems.
     systems: Range<usize>,
-    /// The process ids of its servers.
-    servers: Vec<u32>,
+    /// The process ids of the JVMs that must warm up.
+    jvms: Vec<u32>,
     directory: &'a Path,
     /// Runs a workload on one of its configurations for some seconds.
     send: &'a dyn Fn(usize, &Workload, f64) -> Result<Run>,
@@ -245,7 +243,7 @@ impl Peer<'_> {
     fn alternate_with_flotilla(&self, arguments: &Arguments, systems: &mut [System]) -> Result<String> {
         let configurations = self.systems.len();
         let seconds = PASS_SECONDS / (configurations * WORKLOADS.len()) as f64;
-        warm_up::run(&self.servers, Duration::from_secs(arguments.warmup.into()), || {
+        warm_up::run(&self.jvms, Duration::from_secs(arguments.warmup.into()), || {
             for load in &WORKLOADS {
                 for configuration in 0..configurations {
                     (self.send)(configuration, load, seconds)?;

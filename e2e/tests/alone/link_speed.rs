@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use flotilla_bench::statistics::median;
 use flotilla_e2e::apache::ApacheCluster;
 use flotilla_e2e::client::{SUCCESS, expect, send_request};
 use flotilla_e2e::cluster::Cluster;
@@ -76,11 +77,6 @@ impl Backlog {
     }
 }
 
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
-}
-
 #[test]
 fn the_mirror_is_at_least_half_as_fast_as_the_official_pull_consumer() -> Result<()> {
     let (source, java) = (ApacheCluster::start(1)?, Java::build(VERSIONS[1])?.optimizing());
@@ -99,7 +95,7 @@ fn the_mirror_is_at_least_half_as_fast_as_the_official_pull_consumer() -> Result
         speeds.push(narrow.messages_per_second / official);
         costs.push(wide.cpu_us_per_message / narrow.cpu_us_per_message);
     }
-    let (speed, cost) = (median(speeds), median(costs));
+    let (speed, cost) = median(&speeds).zip(median(&costs)).expect("at least one run");
     println!("the mirror reached {speed:.2} of the consumer's rate; 1,000 queues cost {cost:.2} of the CPU time of 10");
     // The short form mostly measures how long the link takes to start.
     time_bound!(sized(true, speed >= 0.5), "{speed:.2} of the consumer's rate");

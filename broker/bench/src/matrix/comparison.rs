@@ -4,7 +4,8 @@
 
 use serde::Serialize;
 
-use super::row::{MatrixRow, median_index};
+use super::row::MatrixRow;
+use crate::statistics;
 
 /// A median ratio that is this far from 1, in the wrong direction, is marked as worse.
 const TOLERANCE: f64 = 0.1;
@@ -46,7 +47,7 @@ fn measures(row: &MatrixRow) -> Vec<(&'static str, f64)> {
 }
 
 fn median(values: &[f64]) -> f64 {
-    median_index(values).map_or(f64::NAN, |at| values[at])
+    statistics::median(values).unwrap_or(f64::NAN)
 }
 
 impl Comparison {
