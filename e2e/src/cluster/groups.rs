@@ -72,7 +72,9 @@ impl Cluster {
     pub fn await_preferred_leaders(&self) -> Result<()> {
         let preferred = self.preferred_leaders()?;
         wait::until("leaders are where they should be", SETTLED, || {
-            Ok((self.leaders()? == preferred).then_some(()))
+            let leaders = self.leaders()?;
+            ensure!(leaders == preferred, "the leaders are {leaders:?}, not {preferred:?}");
+            Ok(Some(()))
         })
     }
 
