@@ -8,6 +8,7 @@ pub mod load_meter;
 pub mod offset_commits;
 pub mod propose;
 pub mod quorum;
+pub mod recent_epochs;
 pub mod sync_times;
 pub mod tiers;
 pub mod upload_limits;
@@ -32,6 +33,7 @@ use crate::base::process::memory;
 use crate::cluster::replica::entry_cache::EntryCache;
 use crate::cluster::replica::load_meter::LoadMeter;
 use crate::cluster::replica::offset_commits::OffsetCommits;
+use crate::cluster::replica::recent_epochs::RecentEpochs;
 use crate::cluster::replica::sync_times::SyncTimes;
 use crate::cluster::replica::tiers::cache::BlockCache;
 use crate::cluster::replica::upload_limits::UploadLimits;
@@ -231,6 +233,8 @@ pub struct Replicas {
     pub uploads: UploadLimits,
     /// When a replica on this node last transferred its leadership.
     pub last_transfer: Mutex<Option<Instant>>,
+    /// Tells whether a candidate for leadership has current metadata.
+    pub epochs: Mutex<RecentEpochs>,
     /// The Raft groups that this node downloads for a restore, by number.
     pub downloads: Mutex<BTreeMap<u16, DownloadInfo>>,
     open: RwLock<BTreeMap<u16, Arc<Replica>>>,

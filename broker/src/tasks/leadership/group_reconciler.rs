@@ -45,6 +45,8 @@ pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Re
             () = stopped(&mut stop) => return,
         }
         seen = desired_group(&broker.metadata, &replica);
+        let epoch = broker.metadata.epoch();
+        broker.replicas.epochs.lock().record(Instant::now(), epoch);
         let others = broker.peers.replicas(replica.number).into_iter();
         replica.update_caught_up(others.filter(|(node, _)| *node != broker.node).map(|(_, info)| info));
         if !replica.group.is_leader() {

@@ -25,7 +25,8 @@ pub fn is_caught_up(broker: &Broker, replica: &Replica, node: &str) -> bool {
         return false;
     };
     // A node that is cut off from the controllers would lead with old metadata.
-    if info.epoch < broker.metadata.epoch() {
+    let epoch = broker.metadata.epoch();
+    if info.epoch < broker.replicas.epochs.lock().expected(epoch) {
         return false;
     }
     let last = replica.group.status().last.map_or(0, |id| id.index);
