@@ -28,6 +28,14 @@ impl Instant for SimInstant {
     fn now() -> Self {
         Self(Executor::current().now())
     }
+
+    fn checked_add(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_add(duration).map(Self)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_sub(duration).map(Self)
+    }
 }
 
 impl From<SimInstant> for Duration {
