@@ -33,7 +33,7 @@ BENCH_ARGS ?=
 BENCH_RUNS ?= 5
 
 # The image that `make image-tar` builds and `make e2e-k8s` installs.
-IMAGE ?= flotilla:0.3.0
+IMAGE ?= flotilla:0.4.0
 # The binary in that image. Default: build the release binary.
 K8S_PROGRAM ?=
 # Extra arguments for `make e2e-k8s`, for example K8S_ARGS="--steps killed --values my-storage-class.yaml".
@@ -41,11 +41,12 @@ K8S_ARGS ?=
 CHART_TOOLS := $(CARGO_TARGET_DIR)/chart-tools
 CHART_CHECK := charts/tests/check.py --tools $(CHART_TOOLS) --program $(TEST_BIN)/flotilla
 
-# Only the shipped binary.
-PROGRAM := --package flotilla-broker --bin flotilla
-# All binaries, for tests. Including a test enables the dependency features that tests use; otherwise the tests would
-# compile the broker again.
-PROGRAMS := --workspace --bins --test gate
+# Builds always select the whole workspace: with fewer packages, Cargo picks other features and compiles everything again.
+RELEASE := $(CARGO) build --release --locked --workspace
+# The release binary with fail points, for the long tests. Only the top crate differs from the shipped binary.
+RELEASE_UNDER_TEST := $(RELEASE) --bin flotilla --features flotilla-broker/fail-points
+# The binary that tests run. Naming a test enables the features that tests use, including fail points.
+UNDER_TEST := $(CARGO) build --locked --workspace --bin flotilla
 # Builds the release that the upgrade tests start from, unless FLOTILLA_RELEASES provides it.
 PREVIOUS_RELEASE := $(shell sed -n 's/^pub const PREVIOUS: .*"\(.*\)";/\1/p' e2e/src/released.rs)
 BUILD_PREVIOUS := $(if $(FLOTILLA_RELEASES),,.ci/build-release $(PREVIOUS_RELEASE))
@@ -64,8 +65,10 @@ run: build ## build and start a whole cluster in one process
 
 build: ## install the build dependencies and build the binary
 	@.ci/install build
-	@echo "building; the first time takes about a quarter of an hour on 2 cores"
-	$(CARGO) build --release --locked $(PROGRAM)
+	@echo "building; docs/install.md says how long the first time takes"
+	$(RELEASE) --bin flotilla
+	@if grep -q FLOTILLA_FAIL_POINTS $(BIN)/flotilla; then \
+		echo "$(BIN)/flotilla has fail points: enable that feature only in dev-dependencies" >&2; exit 1; fi
 
 install: build ## install the binary into /usr/local/bin, or elsewhere: make install PREFIX=~/.local
 	@mkdir -p $(DESTDIR)$(PREFIX)/bin
@@ -96,7 +99,8 @@ test: test-build ## run the CI tests: unit, storage, simulator, compatibility, s
 
 test-programs:
 	@.ci/install test
-	$(CARGO) build --locked $(PROGRAMS) --example install_clients
+	$(UNDER_TEST) --test gate --example install_clients
+	-@.ci/reuse-build --offer $(CARGO_TARGET_DIR)
 
 test-build: test-programs ## install and build everything that `make test` needs
 	$(CARGO) build --locked --workspace --exclude flotilla-e2e --test '*'
@@ -110,13 +114,13 @@ test-all: test-build ## also run the client matrix, browser, network partition a
 	@$(BUILD_PREVIOUS)
 	@.ci/test all
 
-unit: ## run the unit tests: make unit FILTER=handlers::
+unit: ## run the unit tests: make unit FILTER=pop::
 	@.ci/install unit
 	@.ci/test unit $(FILTER)
 
 e2e: ## run the integration tests: make e2e TEST=together FILTER=pop::
 	@.ci/install $(if $(filter together alone,$(TEST)),test-all,test)
-	$(CARGO) build --locked $(PROGRAMS)
+	$(if $(filter gate together alone,$(TEST)),$(UNDER_TEST) $(TEST:%=--test %))
 	@.ci/test cargo $(TEST:%=--test %) -- $(FILTER)
 
 chart: test-programs ## check the Helm chart: lint, golden files, Kubernetes schemas and the metrics that alerts use
@@ -138,25 +142,25 @@ client-view controllers-gone mixed nemesis: export FLOTILLA_TIME_BOUNDS := 1
 
 client-view: ## measure failed sends and pauses of official Java clients when a node is killed; takes minutes
 	@.ci/install test-all
-	$(CARGO) build --release --locked $(PROGRAMS)
+	$(RELEASE_UNDER_TEST)
 	$(CARGO) test --release --locked --workspace --test alone -- client_view:: --ignored --nocapture
 
 controllers-gone: ## run clients for ten minutes without controllers while nodes crash and restart
 	@.ci/install test-all
-	$(CARGO) build --release --locked $(PROGRAMS)
+	$(RELEASE_UNDER_TEST)
 	$(CARGO) test --release --locked --workspace --test together -- controllers_gone:: --ignored --nocapture
 
 mixed: ## run all message types for an hour with one random kill per minute: make mixed MIXED_MINUTES=10 MIXED_SEED=1
 	@.ci/install test-all
-	$(CARGO) build --release --locked $(PROGRAMS)
+	$(RELEASE_UNDER_TEST)
 	$(CARGO) test --release --locked --workspace --test together -- mixed_traffic:: --ignored --nocapture
 
 sim: ## simulate whole clusters over many seeds: make sim SEEDS=0..1000
-	$(CARGO) build --release --locked $(PROGRAMS)
+	$(RELEASE) --bin flotilla-sim
 	$(BIN)/flotilla-sim --seeds $(SEEDS)
 
 sim-group: ## simulate single Raft groups, which is faster: make sim-group SEEDS=0..2000
-	$(CARGO) build --release --locked $(PROGRAMS)
+	$(RELEASE) --bin flotilla-sim
 	$(BIN)/flotilla-sim --group --seeds $(SEEDS)
 
 planted: ## check that the simulator finds planted bugs: make planted PLANTED=vote PLANTED_SECONDS=60
@@ -169,12 +173,12 @@ storage: ## test the log exhaustively with torn writes, corruption, crashes and 
 	FLOTILLA_TEST_SIZE=full $(CARGO) test --release --locked --workspace --test 'storage_*' -- --nocapture
 
 nemesis: ## inject all faults at once; needs root: make nemesis NEMESIS_SECONDS=3600 NEMESIS_FAULTS=kills,pauses,cuts,damage,busy
-	$(CARGO) build --release --locked $(PROGRAMS)
+	$(RELEASE_UNDER_TEST)
 	$(CARGO) test --release --locked --workspace --test alone -- nemesis:: --ignored --nocapture
 
 soak: ## run the long fault tests with wall-clock bounds and append the results to target/soak.md; needs root
 	@.ci/install test-all
-	$(CARGO) build --release --locked $(PROGRAMS)
+	$(RELEASE_UNDER_TEST) --bin flotilla-sim --bin flotilla-soak
 	@$(BUILD_PREVIOUS)
 	$(BIN)/flotilla-soak --minutes $(SOAK_MINUTES) $(SOAK_ARGS)
 
@@ -202,7 +206,7 @@ endif
 
 bench-peers: build ## compare with Kafka and RocketMQ, and write target/bench/peers.md and peers.svg; BENCH_ARGS=--docs updates the manual
 	@.ci/install test
-	$(CARGO) build --locked $(PROGRAMS) --example bench_peers
+	$(CARGO) build --locked --workspace --example bench_peers
 	FLOTILLA_BIN=$(BIN)/flotilla $(TEST_BIN)/examples/bench_peers --runs $(BENCH_RUNS) $(BENCH_ARGS)
 
 verify: ## run the CI checks and build the documentation and the release binary; changes no source file

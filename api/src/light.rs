@@ -2,6 +2,9 @@
 
 use crate::limits::{LIGHT_QUEUES_PER_MESSAGE_MAX, LITE_NAME_BYTES_MAX, LMQ_NAME_BYTES_MAX};
 
+/// A Flotilla extension of pulls, acknowledgements, changes of the invisible time and requests for consumer offsets: the
+/// name of the light queue. A send with this field fails unless its topic is a lite topic.
+pub const LIGHT_QUEUE: &str = "lightQueue";
 /// Prefix of a light message queue (LMQ), which clients read like a topic with one queue.
 pub const LMQ_PREFIX: &str = "%LMQ%";
 /// The lite topic that stores the messages of all LMQs.

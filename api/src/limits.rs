@@ -2,6 +2,8 @@
 //!
 //! Limits that exist in RocketMQ have RocketMQ's values. The others state their rationale.
 
+use std::time::Duration;
+
 pub use crate::deprecated::limits::*;
 
 /// Maximum size of a remoting frame, including the length field. The official server's `frameMaxLength`.
@@ -61,3 +63,11 @@ pub const LMQ_NAME_BYTES_MAX: usize = 200;
 pub const LIGHT_QUEUES_PER_MESSAGE_MAX: usize = 32;
 /// Maximum number of light queues that one client subscribes to, unless its consumer group sets another quota.
 pub const LIGHT_SUBSCRIPTIONS_PER_CLIENT_MAX: usize = 2_000;
+/// Maximum time that an HTTP request waits for its queue move to finish.
+pub const MOVE_WAIT_MAX: Duration = Duration::from_secs(60);
+/// How long an HTTP request waits for its restore point. Shorter than the idle timeout of an HTTP connection.
+pub const BACKUP_WAIT_MAX: Duration = Duration::from_secs(50);
+/// How long the check of a link may take.
+pub const LINK_CHECK_TIMEOUT: Duration = Duration::from_secs(50);
+/// Maximum password length.
+pub const PASSWORD_BYTES_MAX: usize = 1_024;

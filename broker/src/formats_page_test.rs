@@ -3,19 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_base::peer::{CallKind, HANDSHAKE_FORMS};
+use flotilla_base::process::volume;
+use flotilla_cluster::access;
+use flotilla_cluster::context::calls;
 use flotilla_controller::features;
 use flotilla_raft_store::format::{self, Format};
 use flotilla_state::formats;
 use flotilla_store::kv;
 
-use crate::base::peer::{CallKind, HANDSHAKE_FORMS};
-use crate::base::process::volume;
-use crate::cluster::access;
-use crate::cluster::context::calls;
-use crate::frontend::http;
-
 /// The highest feature level of each release.
-const LEVELS: [(&str, u32); 3] = [("0.1.0", 1), ("0.2.0", 2), ("0.3.0", 3)];
+const LEVELS: [(&str, u32); 4] = [("0.1.0", 1), ("0.2.0", 2), ("0.3.0", 3), ("0.4.0", 4)];
 
 /// One version or kind on the page.
 struct Item {
@@ -88,11 +86,11 @@ fn the_page_lists_all_formats_with_their_versions() {
         volume::LABEL,
         kv::FORMAT,
         flotilla_controller::machine::STATE_FORMAT,
-        http::HANDLE_FORMAT,
+        flotilla_http::HANDLE_FORMAT,
         access::SECRET_FORMAT,
         access::TOKEN_FORMAT,
-        crate::base::backup::OBJECT_FORMAT,
-        crate::cluster::replica::tiers::object::FORMAT,
+        flotilla_base::backup::OBJECT_FORMAT,
+        flotilla_replica::tiers::object::FORMAT,
     ];
     let commands = formats::FRAMES.iter().map(|(_, format)| *format);
     let records = formats::RECORDS.iter().map(|(_, format)| *format);

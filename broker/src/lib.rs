@@ -1,41 +1,26 @@
-//! The processes of a Flotilla cluster: nodes, controllers and the command line.
+//! The `flotilla` binary: its commands, the controller process and the standalone cluster.
 //!
-//! The crate has six layers. A layer imports only the layers before it, and no modules import each other in a cycle
-//! (`layers_test.rs`). The replicated state machine and its RocksDB store are the crates [`flotilla_state`] and
-//! [`flotilla_store`].
-//!
-//! | layer | modules, in import order |
-//! |---|---|
-//! | `base` | `process` (clock, memory, metrics, data directory), `config`, `storage` (the bucket), `backup` (its objects), `tls`, `peer` (RPC between processes), `error` |
-//! | `cluster` | `replica`, `clients` (connections, long polls), `access` (authentication, permissions), `context` (metadata, leaders) |
-//! | `service` | `leader` (served by a Raft group's leader), `forward`, `members` (clients of other nodes), `handlers` (served by any node) |
-//! | `tasks` | background tasks: `backup`, `queue_moves`, `recovery`, `waiting`, `retention`, `repair`, `leadership`, `pacing` |
-//! | `frontend` | `remoting`, `grpc`, `http` (admin API, metrics, console) |
-//! | `app` | `node`, `controller`, `standalone`, `cli` |
+//! The node and its layers are the crates in the neighbouring directories; `ARCHITECTURE.md` lists them. They are
+//! internal. Programs that embed Flotilla use the names that this crate exports.
 
-mod app;
-mod base;
-mod cluster;
-mod deprecated;
+mod cli;
+mod controller;
 #[cfg(test)]
 mod formats_page_test;
-mod frontend;
-#[cfg(test)]
-mod layers_test;
 #[cfg(test)]
 mod manual_test;
-mod service;
-mod tasks;
+#[cfg(test)]
+mod module_cycles_test;
+mod standalone;
 #[cfg(test)]
 mod vocabulary_test;
 
-pub use app::cli::Cli;
-pub use app::controller::{ControllerListeners, ControllerProcess, Options};
-pub use app::node::{Listeners, Node};
-pub use base::config;
-pub use base::process::clock::wall_ms;
-pub use base::process::open_files;
-pub use base::storage;
-pub use cluster::context::topic_changes::{lacking, settings_of};
+pub use cli::Cli;
+pub use controller::{ControllerListeners, ControllerProcess, Options};
+pub use flotilla_base::process::clock::wall_ms;
+pub use flotilla_base::process::open_files;
+pub use flotilla_base::{config, storage};
+pub use flotilla_cluster::context::topic_changes::{lacking, settings_of};
+pub use flotilla_node::{Listeners, Node};
 pub use flotilla_state as state;
 pub use flotilla_store::machine::{Events, Machine, MachineSettings};

@@ -13,7 +13,7 @@ mod source;
 
 use std::path::PathBuf;
 
-use crate::base::config::{ControllerSettings, Settings};
+use flotilla_base::config::{ControllerSettings, Settings};
 
 /// Returns the root of the repository.
 fn root() -> PathBuf {

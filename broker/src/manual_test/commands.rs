@@ -3,7 +3,7 @@
 use clap::{Arg, Command, CommandFactory};
 
 use super::cell;
-use crate::app::cli::Cli;
+use crate::Cli;
 
 /// Options common to all commands, which the page's introduction describes.
 const GLOBAL_OPTIONS: [&str; 3] = ["help", "version", "log"];

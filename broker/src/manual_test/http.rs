@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flotilla_http::openapi as document;
 use serde_json::{Map, Value};
 
 use super::cell;
-use crate::frontend::http::openapi as document;
 
 const METHODS: [&str; 4] = ["get", "put", "post", "delete"];
 /// The location of request fields in a table that has no location column.

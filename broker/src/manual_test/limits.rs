@@ -1,13 +1,13 @@
 //! Generates the tables of limits that clients and operators can reach.
 
 use flotilla_api::limits as api;
+use flotilla_base::config::Settings;
+use flotilla_cluster::clients::pending_commits::PENDING_COMMITS_MAX;
 use flotilla_controller::state::limits as cluster;
+use flotilla_http::{HTTP_BODY_BYTES_MAX, LABELLED_SERIES_MAX, LIST_ITEMS_MAX};
 use flotilla_state::limits as group;
 
 use super::source;
-use crate::base::config::Settings;
-use crate::cluster::clients::pending_commits::PENDING_COMMITS_MAX;
-use crate::frontend::http::{HTTP_BODY_BYTES_MAX, LABELLED_SERIES_MAX, LIST_ITEMS_MAX};
 
 /// Returns one table of limits per category.
 pub fn table() -> String {
@@ -70,11 +70,11 @@ pub fn table() -> String {
                 ),
                 (
                     "Subscribed names per node",
-                    count(crate::cluster::clients::light::LIGHT_SUBSCRIPTIONS_MAX),
+                    count(flotilla_cluster::clients::light::LIGHT_SUBSCRIPTIONS_MAX),
                 ),
                 (
                     "Unacknowledged batches per Raft group",
-                    count(crate::service::leader::pop::light::LIGHT_BATCHES_IN_FLIGHT_MAX),
+                    count(flotilla_service::leader::pop::light::LIGHT_BATCHES_IN_FLIGHT_MAX),
                 ),
             ],
         ),

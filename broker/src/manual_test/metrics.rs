@@ -28,9 +28,9 @@ fn with_names(source: String) -> String {
         .fold(source, |source, (constant, name)| source.replace(constant, name))
 }
 
-/// Parses one metric. `rest` starts after the `flotilla_` prefix of its name.
+/// Parses one metric. `rest` starts after the `flotilla_` prefix of its name, which log targets have too.
 fn row(rest: &str) -> Option<(&str, String)> {
-    let (name, rest) = rest.split_once('"')?;
+    let (name, rest) = rest.split_once('"').filter(|(name, _)| !name.contains("::"))?;
     let rest = rest.strip_prefix(',')?.trim_start();
     let (help, rest) = rest.strip_prefix('"')?.split_once('"')?;
     let next = rest.strip_prefix(',').unwrap_or_default().trim_start();

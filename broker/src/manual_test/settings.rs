@@ -1,9 +1,9 @@
 //! Generates the configuration reference from the defaults and doc comments of the settings types.
 
+use flotilla_base::config::load::Loadable;
 use toml::Value;
 
 use super::{cell, source};
-use crate::base::config::load::Loadable;
 
 /// Returns a table of all keys of the settings type `name`.
 pub fn table<S: Loadable>(name: &str) -> String {

@@ -1,4 +1,4 @@
-//! Extracts doc comments and constants from the crate's source text.
+//! Extracts doc comments and constants from the broker's source text.
 
 use std::path::Path;
 
@@ -10,12 +10,10 @@ pub struct Item {
     pub meaning: String,
 }
 
-/// Returns the source of the crate, excluding test files.
+/// Returns the source of the crates in `broker`, excluding test files.
 pub fn text() -> String {
     let mut text = String::new();
-    for directory in ["broker/src", "broker/store/src"] {
-        read(&super::root().join(directory), &mut text);
-    }
+    read(&super::root().join("broker"), &mut text);
     text
 }
 
@@ -25,7 +23,7 @@ fn read(directory: &Path, text: &mut String) {
     entries.sort();
     for path in entries {
         let name = path.file_stem().unwrap().to_string_lossy().into_owned();
-        if name.ends_with("test") || name == "tests" {
+        if name.ends_with("test") || ["tests", "bench", "examples"].contains(&name.as_str()) {
             continue;
         }
         if path.is_dir() {

@@ -2,8 +2,9 @@
 //!
 //! A running consumer would overwrite the stored offset with its own. While a reset is pending, pulls from the queue
 //! are therefore redirected to its target, and updates to any other offset are ignored. The first update to the target
-//! completes the reset (`handlers/reset_offset.rs` explains how that works for consumers that only pull). This module
-//! has no clock: readers compare [`Reset::at_ms`] with their own. At the limit, a new reset evicts the overdue ones.
+//! completes the reset (`broker/handlers/src/reset_offset.rs` explains how that works for consumers that only pull).
+//! This module has no clock: readers compare [`Reset::at_ms`] with their own. At the limit, a new reset evicts the
+//! overdue ones.
 
 use std::collections::BTreeMap;
 

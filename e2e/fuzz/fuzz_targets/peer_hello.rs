@@ -9,7 +9,7 @@ use libfuzzer_sys::fuzz_target;
 
 // Only the decoders of it are used here; the crate's own lints read it as part of the broker.
 #[allow(dead_code, missing_docs)]
-#[path = "../../../broker/src/base/peer/handshake.rs"]
+#[path = "../../../broker/base/src/peer/handshake.rs"]
 mod handshake;
 
 fuzz_target!(|input: &[u8]| {

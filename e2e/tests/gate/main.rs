@@ -14,5 +14,6 @@ mod recovery;
 mod released;
 mod remoting;
 mod restore;
+mod shipped_binary;
 mod tiering;
 mod upgrade;

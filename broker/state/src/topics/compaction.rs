@@ -1,6 +1,6 @@
 //! Applies the compaction of a queue, which is archiving with a filter.
 //!
-//! The leader decides which messages remain (`tasks/compaction` in the broker). It proposes a [`Compact`] command,
+//! The leader decides which messages remain (`broker/tasks/src/compaction`). It proposes a [`Compact`] command,
 //! followed in the same entry by one [`Survivor`] frame per message to archive. Apply searches nothing: the command names
 //! the archived messages that the survivors replace. It is valid only if no other command has changed the segment since
 //! the leader read it.

@@ -1,5 +1,5 @@
 //! Models the barrier that cuts all Raft groups and the metadata for a restore point
-//! (`broker/src/app/controller/backup/barrier.rs`, `raft-store/src/group/export.rs`).
+//! (`broker/src/controller/backup/barrier.rs`, `raft-store/src/group/export.rs`).
 //!
 //! Writes form a chain: each is proposed, in any Raft group or to the controllers, only after the previous one has
 //! committed. A retry that is followed by its consumer offset is such a chain, and so are the steps of a queue move.

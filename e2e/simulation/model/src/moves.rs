@@ -1,6 +1,6 @@
 //! Models one queue that moves between Raft groups, using the real state machines of the broker and the controllers.
 //!
-//! The leader that executes a move (`broker/src/tasks/queue_moves.rs`) is modelled with minimal assumptions. It may
+//! The leader that executes a move (`broker/tasks/src/queue_moves.rs`) is modelled with minimal assumptions. It may
 //! take a step whenever it has once received the response that the step needs, however long ago, even if it no longer
 //! leads. It may cancel a move at any time, and its assignments may come from arbitrarily stale metadata. Messages are
 //! appended and trimmed between the steps.

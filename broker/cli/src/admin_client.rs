@@ -1,0 +1,263 @@
+//! HTTP client of `flotilla admin`: sends a request and returns the JSON response.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use flotilla_api::http::{Outcome, Problem};
+use flotilla_base::tls;
+use flotilla_client::credentials::Credentials;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use ureq::http::StatusCode;
+use ureq::{Agent, RequestBuilder};
+
+/// Timeout of a request.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Maximum size of a response body.
+const RESPONSE_BYTES_MAX: u64 = 64 << 20;
+
+/// A response with an error status or an unreadable body.
+#[derive(Debug, thiserror::Error)]
+#[error("{status}: {detail}")]
+pub struct ResponseError {
+    pub status: StatusCode,
+    detail: String,
+}
+
+/// Client for the admin API of one node.
+#[derive(Debug)]
+pub struct AdminClient {
+    agent: Agent,
+    base: String,
+    /// Value of the `Authorization` header, if credentials are configured.
+    authorization: Option<String>,
+}
+
+impl AdminClient {
+    /// Creates a client for `address`, which is `host:port` or a URL. `trusted`, a PEM file of trusted certificates,
+    /// makes `https://` the default scheme.
+    pub fn new(address: &str, trusted: Option<&Path>) -> anyhow::Result<Self> {
+        let config = Agent::config_builder()
+            .user_agent(concat!("flotilla/", env!("CARGO_PKG_VERSION")))
+            .http_status_as_error(false)
+            .timeout_global(Some(RESPONSE_TIMEOUT))
+            .build();
+        let base = match trusted {
+            _ if address.contains("://") => address.to_owned(),
+            None => format!("http://{address}"),
+            Some(_) => format!("https://{address}"),
+        };
+        let agent = match trusted {
+            Some(trusted) => tls::client::http_agent(config, trusted, tls::client::trusted_name())?,
+            None if base.starts_with("https:") => {
+                bail!("{base}: HTTPS requires --trust with a file of trusted certificates")
+            }
+            None => Agent::new_with_config(config),
+        };
+        let user = Credentials::given()?;
+        let user = user.map(|Credentials { user, password }| BASE64.encode(format!("{user}:{password}")));
+        Ok(Self {
+            authorization: user.map(|user| format!("Basic {user}")),
+            agent,
+            base: base.trim_end_matches('/').to_owned(),
+        })
+    }
+
+    /// Sends a `GET` request.
+    pub fn get(&self, path: &str) -> anyhow::Result<Value> {
+        self.read_response(path, self.with_authorization(self.agent.get(self.url(path))).call())
+    }
+
+    /// Sends a `GET` request. Returns `None` if the resource does not exist.
+    pub fn get_if_exists(&self, path: &str) -> anyhow::Result<Option<Value>> {
+        match self.with_authorization(self.agent.get(self.url(path))).call() {
+            Ok(response) if response.status() == StatusCode::NOT_FOUND => Ok(None),
+            response => self.read_response(path, response).map(Some),
+        }
+    }
+
+    /// Sends a `PUT` request with a JSON body.
+    pub fn put(&self, path: &str, body: &impl Serialize) -> anyhow::Result<Value> {
+        self.read_response(
+            path,
+            self.with_authorization(self.agent.put(self.url(path))).send_json(body),
+        )
+    }
+
+    /// Sends a `POST` request with a JSON body.
+    pub fn post(&self, path: &str, body: &impl Serialize) -> anyhow::Result<Value> {
+        self.read_response(
+            path,
+            self.with_authorization(self.agent.post(self.url(path))).send_json(body),
+        )
+    }
+
+    /// Sends a `POST` request that the node may hold for up to `wait` before it responds.
+    pub fn post_and_wait(&self, path: &str, body: &impl Serialize, wait: Duration) -> anyhow::Result<Value> {
+        let request = self.with_authorization(self.agent.post(self.url(path))).config();
+        let request = request.timeout_global(Some(RESPONSE_TIMEOUT + wait)).build();
+        self.read_response(path, request.send_json(body))
+    }
+
+    /// Sends a `DELETE` request.
+    pub fn delete(&self, path: &str) -> anyhow::Result<Value> {
+        self.read_response(path, self.with_authorization(self.agent.delete(self.url(path))).call())
+    }
+
+    fn with_authorization<B>(&self, request: RequestBuilder<B>) -> RequestBuilder<B> {
+        match &self.authorization {
+            Some(user) => request.header("Authorization", user),
+            None => request,
+        }
+    }
+
+    fn url(&self, path: &str) -> String {
+        format!("{}{path}", self.base)
+    }
+
+    fn read_response(
+        &self,
+        path: &str,
+        response: Result<ureq::http::Response<ureq::Body>, ureq::Error>,
+    ) -> anyhow::Result<Value> {
+        let mut response = response.with_context(|| format!("request to {}{path} failed", self.base))?;
+        let status = response.status();
+        let body = response
+            .body_mut()
+            .with_config()
+            .limit(RESPONSE_BYTES_MAX)
+            .read_to_vec()
+            .context("failed to read response")?;
+        let error = |detail: &str| ResponseError {
+            status,
+            detail: detail.to_owned(),
+        };
+        let document = if body.is_empty() {
+            Value::Null
+        } else {
+            serde_json::from_slice(&body).with_context(|| error("response is not valid JSON"))?
+        };
+        if status.is_success() {
+            return Ok(document);
+        }
+        let Ok(problem) = Problem::deserialize(&document) else {
+            return Err(error("response has no error details").into());
+        };
+        let outcome = match problem.outcome {
+            Some(Outcome::Refused) => " (outcome: refused)",
+            Some(Outcome::Unknown) => " (outcome: unknown)",
+            None => "",
+        };
+        Err(error(&(problem.detail.unwrap_or_default() + outcome)).into())
+    }
+}
+
+/// Returns true if the server is unreachable: the connection failed or the request timed out. Any other error shows
+/// that a server exists.
+pub fn is_unreachable(error: &anyhow::Error) -> bool {
+    match error.downcast_ref() {
+        Some(ureq::Error::ConnectionFailed | ureq::Error::HostNotFound | ureq::Error::Timeout(_)) => true,
+        Some(ureq::Error::Io(error)) => {
+            let failed = matches!(
+                error.kind(),
+                ErrorKind::ConnectionRefused
+                    | ErrorKind::HostUnreachable
+                    | ErrorKind::NetworkUnreachable
+                    | ErrorKind::AddrNotAvailable
+                    | ErrorKind::TimedOut
+            );
+            // A failed DNS lookup has no `ErrorKind` of its own.
+            failed || error.to_string().starts_with("failed to lookup address")
+        }
+        _ => false,
+    }
+}
+
+/// Deserializes a response into an API type.
+pub fn parse<T: DeserializeOwned>(response: &Value) -> anyhow::Result<T> {
+    T::deserialize(response).context("unexpected response format")
+}
+
+/// Encodes parameters as a URL query string.
+pub fn query(params: &impl Serialize) -> anyhow::Result<String> {
+    let params = serde_json::to_value(params)?;
+    let parts = params.as_object().into_iter().flatten().map(|(name, value)| {
+        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        format!("{name}={}", path_part(&text))
+    });
+    Ok(parts.collect::<Vec<_>>().join("&"))
+}
+
+/// Percent-encodes a name for use as a path segment.
+pub fn path_part(name: &str) -> String {
+    encode(name, |byte| {
+        byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~')
+    })
+}
+
+fn encode(text: &str, plain: impl Fn(u8) -> bool) -> String {
+    use std::fmt::Write;
+    text.bytes().fold(String::new(), |mut out, byte| {
+        if plain(byte) {
+            out.push(char::from(byte));
+        } else {
+            let _ = write!(out, "%{byte:02X}");
+        }
+        out
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::TcpListener;
+
+    use flotilla_api::http::MessageQuery;
+
+    use super::*;
+
+    #[test]
+    fn only_nobody_is_silent() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let ask = || {
+            AdminClient::new(&address, None)
+                .unwrap()
+                .get("/v1/cluster")
+                .unwrap_err()
+        };
+        let answering = std::thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            let _ = stream.read(&mut [0; 1024]).unwrap();
+            stream
+                .write_all(b"HTTP/1.1 400 Bad Request\r\ncontent-length: 8\r\n\r\nTLS only")
+                .unwrap();
+        });
+        assert!(!is_unreachable(&ask()));
+        answering.join().unwrap();
+        let error = ask();
+        assert!(is_unreachable(&error), "{error:#}");
+    }
+
+    #[test]
+    fn names_are_safe_in_paths() {
+        assert_eq!(path_part("%RETRY%g/1"), "%25RETRY%25g%2F1");
+        assert_eq!(path_part("a-b_c.d"), "a-b_c.d");
+    }
+
+    #[test]
+    fn only_what_is_asked_for_stands_in_a_query() {
+        let params = MessageQuery {
+            topic: Some("a&b".to_owned()),
+            queue: Some(3),
+            ..MessageQuery::default()
+        };
+        assert_eq!(query(&params).unwrap(), "queue=3&topic=a%26b");
+        assert_eq!(query(&MessageQuery::default()).unwrap(), "");
+    }
+}

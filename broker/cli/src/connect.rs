@@ -1,0 +1,50 @@
+//! Opens the remoting connection of `produce` and `consume`.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use flotilla_base::process::dns;
+use flotilla_base::tls;
+use flotilla_client::credentials::Credentials;
+use flotilla_client::remoting::RemotingClient;
+use tokio::time::timeout;
+use tokio_util::either::Either;
+
+/// Timeout for the TCP connection, and again for the TLS handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Connects to a remoting port of any node: the first that responds, if `servers` is a list such as RocketMQ's
+/// `a:9876;b:9876`. Uses TLS if `trusted`, a PEM file of trusted certificates, is given.
+pub async fn connect(servers: &str, trusted: Option<&Path>) -> anyhow::Result<RemotingClient> {
+    let mut failure = anyhow!("--server: expected HOST:PORT");
+    for server in servers
+        .split([';', ','])
+        .map(str::trim)
+        .filter(|server| !server.is_empty())
+    {
+        match connect_to(server, trusted).await {
+            Ok(client) => return Ok(client),
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
+}
+
+async fn connect_to(server: &str, trusted: Option<&Path>) -> anyhow::Result<RemotingClient> {
+    let credentials = Credentials::given()?;
+    let connecting = timeout(CONNECT_TIMEOUT, dns::connect(server)).await;
+    let stream = connecting.context("timed out").and_then(|done| Ok(done?));
+    let stream = stream.with_context(|| format!("failed to connect to {server}"))?;
+    stream.set_nodelay(true)?;
+    let client_id = format!("{}@{}", stream.local_addr()?.ip(), std::process::id());
+    let stream = match trusted {
+        None => Either::Right(stream),
+        Some(trusted) => {
+            let handshake = timeout(CONNECT_TIMEOUT, tls::client::connect(stream, server, trusted)).await;
+            let handshake = handshake.context("timed out").and_then(|done| Ok(done?));
+            Either::Left(handshake.with_context(|| format!("TLS handshake with {server} failed"))?)
+        }
+    };
+    Ok(RemotingClient::new(stream, client_id, credentials.as_ref()))
+}

@@ -1,0 +1,247 @@
+//! Reads the items that a file declares, and collects all of its errors.
+
+use std::collections::BTreeMap;
+
+use flotilla_api::http::Rule;
+use flotilla_api::limits::PASSWORD_BYTES_MAX;
+use flotilla_controller::state::limits::RULES_PER_USER_MAX;
+use serde_json::Value;
+
+use super::fields;
+use super::item::{Declared, FileError, Item, Kind};
+use super::yaml::{self, Content, Node};
+
+/// Returns the password that the field `password_file` or `password_env` refers to, given that field and its value.
+pub type PasswordSource<'a> = &'a dyn Fn(&str, &str) -> Result<String, String>;
+
+/// Returns the valid items with their valid fields, so that these can still be checked against the cluster.
+pub fn read(text: &str, passwords: PasswordSource<'_>) -> (Declared, Vec<FileError>) {
+    let mut reader = Reader {
+        passwords,
+        errors: Vec::new(),
+    };
+    let declared = match yaml::parse(text) {
+        Ok(root) => reader.lists(root),
+        Err(error) => return (Declared::new(), vec![error]),
+    };
+    (declared, reader.errors)
+}
+
+struct Reader<'a> {
+    passwords: PasswordSource<'a>,
+    errors: Vec<FileError>,
+}
+
+impl Reader<'_> {
+    fn error(&mut self, line: u64, text: impl Into<String>) {
+        self.errors.push(FileError::at(line, text));
+    }
+
+    fn lists(&mut self, root: Node) -> Declared {
+        const EXPECTED: &str = "expected the lists topics, consumer_groups and users";
+        let mut declared = Declared::new();
+        let Content::Map(lists) = root.content else {
+            self.error(root.line, EXPECTED);
+            return declared;
+        };
+        for (key, list) in lists {
+            match (Kind::ALL.into_iter().find(|kind| kind.list() == key), list.content) {
+                (Some(kind), Content::List(items)) => drop(declared.insert(kind, self.items(kind, items))),
+                (Some(_), _) => self.error(list.line, format!("{key}: expected a list of items that have a name")),
+                (None, _) => self.error(list.line, format!("unknown key `{key}`; {EXPECTED}")),
+            }
+        }
+        declared
+    }
+
+    fn items(&mut self, kind: Kind, nodes: Vec<Node>) -> BTreeMap<String, Item> {
+        let schema = fields::schema(kind);
+        let mut items: BTreeMap<String, Item> = BTreeMap::new();
+        for mut node in nodes {
+            self.remove_unknown_fields(&mut node, &schema);
+            let Some((name, item)) = self.item(kind, node) else {
+                continue;
+            };
+            match items.get(&name) {
+                Some(first) => self.error(
+                    item.line,
+                    format!("{kind} {name} is already declared on line {}", first.line),
+                ),
+                None => drop(items.insert(name, item)),
+            }
+        }
+        items
+    }
+
+    fn remove_unknown_fields(&mut self, node: &mut Node, schema: &Value) {
+        match (&mut node.content, schema["properties"].as_object()) {
+            (Content::List(items), _) => {
+                for item in items {
+                    self.remove_unknown_fields(item, &schema["items"]);
+                }
+            }
+            (Content::Map(entries), Some(known)) => entries.retain_mut(|(key, value)| {
+                let names = || known.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+                match known.get(key.as_str()) {
+                    Some(schema) => self.remove_unknown_fields(value, schema),
+                    None if key.as_str() == "password" => self.error(
+                        value.line,
+                        "a password does not belong in this file; use password_file or password_env",
+                    ),
+                    None => self.error(
+                        value.line,
+                        format!("unknown field `{key}`; expected one of {}", names()),
+                    ),
+                }
+                known.contains_key(key.as_str())
+            }),
+            _ => {}
+        }
+    }
+
+    fn item(&mut self, kind: Kind, node: Node) -> Option<(String, Item)> {
+        let Content::Map(entries) = node.content else {
+            self.error(node.line, format!("expected a {kind}, such as `- name: orders`"));
+            return None;
+        };
+        let mut item = Item {
+            line: node.line,
+            ..Item::default()
+        };
+        let mut name = None;
+        for (field, node) in entries {
+            let outcome = match (field.as_str(), &node.content) {
+                ("name", Content::Scalar(Value::String(text))) => fields::check_name(kind, text)
+                    .map(|()| name = Some(text.clone()))
+                    .map_err(|reason| format!("name: {reason}")),
+                ("password_file" | "password_env", _) if item.password.is_some() => {
+                    Err("set either password_file or password_env".to_owned())
+                }
+                ("password_file" | "password_env", Content::Scalar(Value::String(text))) => {
+                    self.password(&field, text).map(|found| item.password = Some(found))
+                }
+                ("name" | "password_file" | "password_env", _) => {
+                    Err(format!("{field}: expected text; put a number in quotes"))
+                }
+                ("rules", Content::List(rules)) => {
+                    item.fields.insert(field.clone(), self.rules(rules));
+                    Ok(())
+                }
+                ("rules", _) => Err("rules: expected a list".to_owned()),
+                _ => fields::normalize(kind, &field, node.to_json())
+                    .map(|value| drop(item.fields.insert(field.clone(), value))),
+            };
+            if let Err(text) = outcome {
+                self.error(node.line, text);
+            }
+            item.lines.insert(field, node.line);
+        }
+        if !item.lines.contains_key("name") {
+            self.error(item.line, format!("this {kind} has no name"));
+        }
+        Some((name?, item))
+    }
+
+    fn password(&self, field: &str, reference: &str) -> Result<String, String> {
+        let password = (self.passwords)(field, reference).map_err(|reason| format!("{field}: {reason}"))?;
+        match password.len() {
+            1..=PASSWORD_BYTES_MAX => Ok(password),
+            _ => Err(format!("{field}: a password has 1 to {PASSWORD_BYTES_MAX} bytes")),
+        }
+    }
+
+    fn rules(&mut self, nodes: &[Node]) -> Value {
+        if let Some(excess) = nodes.get(RULES_PER_USER_MAX) {
+            self.error(excess.line, format!("a user has at most {RULES_PER_USER_MAX} rules"));
+        }
+        let mut rules: Vec<Rule> = Vec::new();
+        for node in nodes.iter().take(RULES_PER_USER_MAX) {
+            let has = |new: &Rule| {
+                let mut earlier = rules.iter();
+                earlier.any(|rule| rule.resource == new.resource && rule.default == new.default)
+            };
+            match fields::rule(node.to_json()) {
+                Ok(rule) if has(&rule) => {
+                    self.error(
+                        node.line,
+                        format!("rules: there is already a rule for {}", rule.resource),
+                    );
+                }
+                Ok(rule) => rules.push(rule),
+                Err(reason) => self.error(node.line, format!("rules: {reason}")),
+            }
+        }
+        fields::sorted_rules(rules)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn read_with_password(text: &str) -> (Declared, Vec<FileError>) {
+        read(text, &|_, name| match name {
+            "KNOWN" => Ok("secret".to_owned()),
+            _ => Err("it is not set".to_owned()),
+        })
+    }
+
+    #[test]
+    fn fields_are_normalized_and_omitted_ones_stay_omitted() {
+        let (declared, errors) = read_with_password(
+            "topics:\n- name: off\n  retention: {time: 72h, bytes: 1.073741824e+09}\n  limits: {bytes: 0}\n  type:\nusers:\n",
+        );
+        assert_eq!(errors, []);
+        assert_eq!(
+            json!(declared[&Kind::Topic]["off"].fields),
+            json!({ "retention": { "time": "3d", "bytes": 1 << 30 }, "limits": {} })
+        );
+        assert!(!declared.contains_key(&Kind::User));
+    }
+
+    #[test]
+    fn every_error_is_reported_with_its_line() {
+        let lines = [
+            ("topics:", ""),
+            ("  - name: a", ""),
+            ("    queues: many", "queues: invalid type"),
+            ("    retension:", "unknown field `retension`"),
+            ("      time: 1h", ""),
+            ("    limits:", ""),
+            ("      message: 5", "unknown field `message`"),
+            ("  - name: a", "already declared on line 2"),
+            ("  - queues: 1", "has no name"),
+            ("  - name: '%DLQ%g'", "manages this topic itself"),
+            ("consumer_groups:", ""),
+            (
+                "  - {name: g, retry_policy: {delays: [soon]}}",
+                "`soon` is not a duration",
+            ),
+            ("users:", ""),
+            ("  - name: ann", ""),
+            ("    password: hunter2", "does not belong in this file"),
+            ("    password_env: OTHER", "it is not set"),
+            ("    rules:", ""),
+            ("      - {resource: 'Topic:a', actions: [Pub], decision: allow}", ""),
+            (
+                "      - {resource: 'topic:a', actions: [Sub], decision: allow}",
+                "already a rule",
+            ),
+            (
+                "      - {resource: 'Topic:b', actions: [Fly], decision: allow}",
+                "invalid action",
+            ),
+            ("groups: []", "unknown key `groups`"),
+        ];
+        let (_, mut errors) = read_with_password(&lines.map(|(line, _)| line).join("\r\n"));
+        errors.sort();
+        let expected = lines.iter().zip(1..).filter(|((_, says), _)| !says.is_empty());
+        assert_eq!(errors.len(), expected.clone().count(), "{errors:#?}");
+        for (error, ((_, says), line)) in errors.iter().zip(expected) {
+            assert!(error.line == line && error.text.contains(says), "{line}: {error:?}");
+            assert!(!error.text.contains("hunter2"));
+        }
+    }
+}

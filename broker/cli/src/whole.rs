@@ -1,0 +1,210 @@
+//! Implements `flotilla admin whole`, a health check that runs before each step of a rolling restart to verify that the
+//! cluster can tolerate stopping one process.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::bail;
+use clap::Args;
+use flotilla_api::http::{Cluster, Role};
+use flotilla_base::config::parse_duration;
+use serde_json::Value;
+
+use super::admin_client::{AdminClient, is_unreachable, parse};
+use super::upgrade::check_version;
+
+/// Interval between checks.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// With `--if-any`, the cluster is assumed not to exist if it has been unreachable for this long since the start.
+const ABSENT_AFTER: Duration = Duration::from_secs(15);
+/// Maximum lag of a healthy replica, in bytes. Allows for a brief burst of writes.
+const LAG_BYTES_MAX: u64 = 16 << 20;
+
+/// Check that every controller responds and every Raft group has a leader and all its replicas. Prints the problems and
+/// fails if any remain after --wait.
+#[derive(Debug, Args)]
+pub struct WholeArgs {
+    /// How long to wait for the cluster to become healthy, such as `2m`.
+    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = duration)]
+    wait: Duration,
+    /// Succeed if no node responds within 15 seconds, as when the cluster does not exist yet.
+    #[arg(long)]
+    if_any: bool,
+    /// Fail if this binary's version could not join the cluster, as after a finished upgrade to a newer one.
+    #[arg(long, env = "FLOTILLA_CHECK_VERSION")]
+    check_version: bool,
+}
+
+pub(super) fn duration(text: &str) -> Result<Duration, String> {
+    let parsed = parse_duration(text).map(Duration::from_millis);
+    parsed.ok_or_else(|| "expected a duration such as 30s or 2m".to_owned())
+}
+
+impl WholeArgs {
+    pub(super) fn run(self, client: &AdminClient) -> anyhow::Result<Value> {
+        let begun = Instant::now();
+        self.run_with_clock(client, || begun.elapsed())
+    }
+
+    fn run_with_clock(self, client: &AdminClient, mut elapsed: impl FnMut() -> Duration) -> anyhow::Result<Value> {
+        // Only `--if-any` allows for a missing cluster, and only until any request was answered.
+        let mut cluster_exists = !self.if_any;
+        let mut reported = Vec::new();
+        loop {
+            match client.get("/v1/cluster") {
+                Ok(cluster) => {
+                    cluster_exists = true;
+                    let parsed: Cluster = parse(&cluster)?;
+                    if self.check_version {
+                        check_version(&parsed)?;
+                    }
+                    let missing = missing(&parsed);
+                    if missing.is_empty() {
+                        return Ok(cluster);
+                    }
+                    if elapsed() >= self.wait {
+                        bail!("{}", missing.join("\n"));
+                    }
+                    if missing != reported {
+                        eprintln!("waiting: {}", missing.join("; "));
+                        reported = missing;
+                    }
+                }
+                Err(error) => {
+                    cluster_exists |= !is_unreachable(&error);
+                    if !cluster_exists && elapsed() >= ABSENT_AFTER {
+                        eprintln!("{error:#}; no node responds, so there is no cluster to check");
+                        return Ok(Value::Null);
+                    }
+                    if cluster_exists && elapsed() >= self.wait {
+                        return Err(error);
+                    }
+                    eprintln!("{error:#}; retrying");
+                }
+            }
+            sleep(POLL_INTERVAL);
+        }
+    }
+}
+
+/// Returns one line for each problem of the cluster.
+fn missing(cluster: &Cluster) -> Vec<String> {
+    let mut missing = cluster.problems.clone();
+    let silent = cluster.controllers.iter().filter(|controller| !controller.alive);
+    missing.extend(silent.map(|controller| format!("controller {} is not responding", controller.node)));
+    if cluster.controllers.iter().all(|controller| !controller.leader) {
+        missing.push("the controllers have no leader".to_owned());
+    }
+    for group in &cluster.groups {
+        let name = &group.name;
+        if group.leader.is_none() {
+            missing.push(format!("{name} has no leader"));
+        }
+        for member in group.members.iter().filter(|member| !member.leaving) {
+            let node = &member.node;
+            let lag = member.lag_bytes.unwrap_or_default();
+            if !member.alive {
+                missing.push(format!("{name} lacks its replica on {node}, which is not responding"));
+            } else if let Some(reason) = &member.closed {
+                missing.push(format!("{name} lacks its replica on {node}, which stopped: {reason}"));
+            } else if member.role == Role::Learner || lag > LAG_BYTES_MAX {
+                missing.push(format!(
+                    "{name} lacks its replica on {node}, which is still catching up"
+                ));
+            }
+        }
+    }
+    missing
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::TcpListener;
+
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_cluster_that_falls_silent_is_no_cluster_without_loss() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = AdminClient::new(&listener.local_addr().unwrap().to_string(), None).unwrap();
+        let answering = std::thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            let _ = stream.read(&mut [0; 4096]).unwrap();
+            let body = json!({ "controllers": [], "groups": [] }).to_string();
+            let head = format!(
+                "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
+                body.len()
+            );
+            stream.write_all((head + &body).as_bytes()).unwrap();
+        });
+        let wait = Duration::from_millis(500);
+        // No time has passed at the only response. The port is closed from then on, and every timeout has expired.
+        let mut server = Some(answering);
+        let elapsed = || match server.take() {
+            Some(server) => {
+                server.join().unwrap();
+                Duration::ZERO
+            }
+            None => ABSENT_AFTER,
+        };
+        let outcome = WholeArgs {
+            wait,
+            if_any: true,
+            check_version: false,
+        }
+        .run_with_clock(&client, elapsed);
+        assert!(is_unreachable(&outcome.unwrap_err()));
+    }
+
+    #[test]
+    fn no_response_is_a_failure_unless_the_cluster_may_be_missing() {
+        let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let client = AdminClient::new(&closed.to_string(), None).unwrap();
+        let wait = Duration::ZERO;
+        let run = |if_any| {
+            WholeArgs {
+                wait,
+                if_any,
+                check_version: false,
+            }
+            .run_with_clock(&client, || ABSENT_AFTER)
+        };
+        assert!(is_unreachable(&run(false).unwrap_err()));
+        assert_eq!(run(true).unwrap(), Value::Null);
+    }
+
+    fn cluster(member: Value) -> Cluster {
+        let whole = json!({ "node": "n1", "alive": true, "role": "leader", "lag_bytes": 0, "closed": null });
+        let cluster = json!({
+            "controllers": [{ "node": "c1", "alive": true, "leader": true }],
+            "groups": [{ "name": "g1", "leader": "n1", "members": [whole, member] }],
+        });
+        parse(&cluster).unwrap()
+    }
+
+    #[test]
+    fn what_is_away_is_named() {
+        let member = |alive, role, lag, leaving| {
+            let member = json!({
+                "node": "n2", "alive": alive, "role": role, "lag_bytes": lag, "closed": null, "leaving": leaving,
+            });
+            missing(&cluster(member)).join("\n")
+        };
+        assert_eq!(member(true, "follower", 70_000, false), "");
+        assert_eq!(
+            member(false, "follower", 0, true),
+            "",
+            "another one has taken its place"
+        );
+        assert!(member(false, "follower", 0, false).contains("g1 lacks its replica on n2"));
+        assert!(member(true, "learner", 0, false).contains("still catching up"));
+        assert!(member(true, "follower", 1 << 30, false).contains("still catching up"));
+        let mut broken = cluster(json!({ "node": "n2", "alive": true, "role": "follower", "closed": "disk" }));
+        broken.groups[0].leader = None;
+        (broken.controllers[0].alive, broken.controllers[0].leader) = (false, false);
+        assert_eq!(missing(&broken).len(), 4, "{:?}", missing(&broken));
+    }
+}

@@ -1,0 +1,182 @@
+//! Holds the components of a process that serve requests. Code that needs one component takes only that one.
+
+use std::sync::Arc;
+
+use anyhow::Context;
+use flotilla_api::remoting::bodies::MessageQueue;
+use flotilla_base::config::Settings;
+use flotilla_base::peer::Peers;
+use flotilla_base::peer::controllers::ControllerClient;
+use flotilla_base::process::clock::Clock;
+use flotilla_base::process::health::ProcessHealth;
+use flotilla_base::process::metrics::Metrics;
+use flotilla_base::storage::{Bucket, Usage};
+use flotilla_controller::feed::Feed;
+use flotilla_controller::protocol::cluster_id_bytes;
+use flotilla_replica::tiers::cache::BlockCache;
+use flotilla_replica::{Replica, Replicas};
+
+use super::as_client::AsClient;
+use super::consumer_groups::{GroupCreator, NewGroupReceiver};
+use super::cutover::Cutover;
+use super::directory::{Directory, RoutingKey};
+use super::history::History;
+use super::leaderships::Leaderships;
+use super::pools::Pools;
+use super::pulled_queues::PulledQueues;
+use super::retry_checks::RetryChecks;
+use super::sequences::Sequences;
+use super::topic_changes::LastCatchUp;
+use crate::access::Access;
+use crate::access::audit::AuditLog;
+use crate::clients::Clients;
+use crate::links::Links;
+
+/// The shared state of a process. A controller has one without replicas, and forwards client requests.
+#[derive(Debug)]
+pub struct Broker {
+    /// This process's stable name.
+    pub node: String,
+    /// The cluster's name.
+    pub cluster: String,
+    pub settings: Settings,
+    /// Whether this process is a controller. Its `settings.policy` then holds the built-in defaults, not the nodes' values.
+    pub is_controller: bool,
+    pub condition: ProcessHealth,
+    pub clock: Arc<Clock>,
+    pub metrics: Arc<Metrics>,
+    pub history: History,
+    /// The root of `storage.url`, if that is set. This cluster's objects are in the directory named by its id.
+    pub bucket: Option<Bucket>,
+    pub storage_usage: Usage,
+    /// Tiered messages that were read from the bucket.
+    pub blocks: Arc<BlockCache>,
+
+    pub metadata: Arc<Feed>,
+    pub directory: Directory,
+    pub leaderships: Leaderships,
+    pub replicas: Arc<Replicas>,
+    pub peers: Arc<Peers>,
+    pub controllers: Arc<ControllerClient>,
+    /// Numbers the requests that this process forwards.
+    pub sequences: Sequences,
+    pub pools: Pools,
+    /// Lets this node's leaders send requests to other Raft groups.
+    pub as_client: AsClient,
+
+    pub clients: Clients,
+    pub pulled_queues: PulledQueues,
+    pub retry_checks: RetryChecks,
+    pub cutover: Cutover,
+    pub access: Arc<Access>,
+    pub audit: Arc<AuditLog>,
+    pub links: Links,
+
+    /// Creates the records of new consumer groups.
+    pub(super) consumer_groups: GroupCreator,
+    /// When this process last confirmed that its metadata is current.
+    pub(super) last_catch_up: LastCatchUp,
+}
+
+impl Broker {
+    /// Creates a broker without replicas, and the receiver for its background task that creates consumer groups.
+    pub fn new(
+        settings: Settings,
+        as_client: AsClient,
+        metadata: Arc<Feed>,
+        controllers: Arc<ControllerClient>,
+        metrics: Arc<Metrics>,
+        clock: Arc<Clock>,
+    ) -> anyhow::Result<(Self, NewGroupReceiver)> {
+        let cluster = metadata.read(|metadata| metadata.cluster.clone());
+        let id = cluster_id_bytes(&cluster.id).context("invalid cluster id")?;
+        let (consumer_groups, appeared) = GroupCreator::new();
+        let replicas = Arc::new(Replicas::default());
+        let access = Arc::new(Access::open(&settings.auth, metadata.clone())?);
+        let bucket = Bucket::open(&settings.storage, &metrics);
+        let broker = Self {
+            node: settings.node.clone(),
+            cluster: cluster.name,
+            is_controller: false,
+            condition: ProcessHealth::default(),
+            clock,
+            history: History::default(),
+            blocks: Arc::new(BlockCache::new(bucket.clone(), settings.storage.cache_memory())),
+            bucket,
+            storage_usage: Usage::default(),
+            directory: Directory::new(metadata.clone()),
+            leaderships: Leaderships::new(&settings.node, replicas.clone()),
+            replicas,
+            peers: Peers::new(&settings.node, id, controllers.tls().clone()),
+            controllers,
+            sequences: Sequences::new(),
+            pools: Pools::default(),
+            as_client,
+            clients: Clients::new(&settings),
+            pulled_queues: PulledQueues::default(),
+            retry_checks: RetryChecks::default(),
+            cutover: Cutover::default(),
+            links: Links::new(access.clone()),
+            access,
+            audit: Arc::new(AuditLog::new(&settings, &metrics)),
+            consumer_groups,
+            last_catch_up: LastCatchUp::default(),
+            metadata,
+            metrics,
+            settings,
+        };
+        Ok((broker, appeared))
+    }
+
+    /// Returns the retention of topics without their own. It is a node setting, so a controller does not know it.
+    pub fn default_retention_ms(&self) -> Option<u64> {
+        (!self.is_controller).then(|| self.settings.policy.retention_ms())
+    }
+
+    /// Returns a queue's end offset as far as this node knows. It is at least the start of the open segment.
+    pub fn known_end(&self, topic: &str, queue: u32) -> i64 {
+        let start = self
+            .directory
+            .segments(topic, queue)
+            .last()
+            .map_or(0, |open| open.start);
+        let replica = self.replica_of(RoutingKey::Queue(topic, queue));
+        let bounds = replica.and_then(|replica| replica.state.queue_bounds(topic, queue));
+        bounds.map_or(start, |bounds| bounds.max_offset.max(start))
+    }
+
+    /// Returns the local replica that can serve `key` from its own state. A replica that is still catching up cannot.
+    pub fn replica_of(&self, key: RoutingKey<'_>) -> Option<Arc<Replica>> {
+        self.replicas
+            .get(self.directory.owner(key)?)
+            .filter(|replica| replica.is_caught_up())
+    }
+
+    /// Returns the fraction of a topic's queues that this node leads, from 0 to 1.
+    pub fn share_of_queues(&self, topic: &str) -> f64 {
+        let Some(topic) = self.directory.topic(topic) else {
+            return 0.0;
+        };
+        let led: Vec<u16> = self.replicas.leading().iter().map(|replica| replica.number).collect();
+        let open = topic.queues.iter().zip(0..).filter(|(_, queue)| {
+            let group = self.directory.owner(RoutingKey::Queue(&topic.config.name, *queue));
+            group.is_some_and(|group| led.contains(&group))
+        });
+        open.count() as f64 / topic.queues.len().max(1) as f64
+    }
+
+    /// Returns the constant broker name under which clients see all queues. It contains the cluster name, so that a
+    /// client of two clusters does not confuse their addresses.
+    pub fn queue_name(&self) -> String {
+        format!("{}-all", self.cluster)
+    }
+
+    /// Returns a queue under that broker name.
+    pub fn message_queue(&self, topic: &str, queue: u32) -> MessageQueue {
+        MessageQueue {
+            broker_name: self.queue_name(),
+            queue: i32::try_from(queue).unwrap_or(i32::MAX),
+            topic: topic.to_owned(),
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! Creates a topic.
+
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use flotilla_api::http::{Compaction, Retention, TopicSettings, TopicType};
+use flotilla_api::names::validate_topic;
+use flotilla_base::config::parse_duration;
+use flotilla_cluster::access::permissions::PermissionCheck;
+use flotilla_cluster::access::{self, AccessDenied, Resource};
+use flotilla_cluster::context::Broker;
+use flotilla_http::admission::Principal;
+use flotilla_http::problem::Problem;
+use flotilla_http::topics;
+use maud::{Markup, html};
+use serde::{Deserialize, Serialize};
+
+use super::super::humanize::count;
+use super::super::labels::{retention_time, topic_kind};
+use super::super::links;
+use super::super::page_url;
+use super::super::text::text;
+use super::{FormAction, Preview, choice, field, number};
+
+/// Topic types by form value. The last one is not offered for new topics.
+pub const KINDS: [(&str, TopicType); 6] = [
+    ("normal", TopicType::Normal),
+    ("fifo", TopicType::Fifo),
+    ("delay", TopicType::Delay),
+    ("transaction", TopicType::Transaction),
+    ("lite", TopicType::Lite),
+    ("unspecified", TopicType::Unspecified),
+];
+
+/// Cleanup policies by form value.
+const CLEANUPS: [(&str, &str); 2] = [
+    ("delete", "Delete expired messages"),
+    ("compact", "Keep the latest message of each key (1 queue by default)"),
+];
+
+/// Parses a form value as a topic type; defaults to normal.
+pub fn parse_kind(name: &str) -> TopicType {
+    let named = KINDS.iter().find(|(known, _)| *known == name);
+    named.map_or(TopicType::Normal, |(_, kind)| *kind)
+}
+
+/// Renders the field that selects a topic type.
+pub fn kind_field(chosen: &str, kinds: &[(&str, TopicType)]) -> Markup {
+    let kinds: Vec<_> = kinds.iter().map(|(name, kind)| (*name, topic_kind(*kind))).collect();
+    choice("kind", "Type", chosen, &kinds)
+}
+
+/// Renders the field for the retention time.
+pub fn retention_field(value: &str, broker: &Broker) -> Markup {
+    let default = retention_time(None, broker.default_retention_ms());
+    let hint = format!("For example 72h. Leave empty for {default}.");
+    field("retention", "Retention time", value, &hint)
+}
+
+/// Validates a retention time. Returns `None` if the field is empty.
+pub fn parse_retention(typed: &str) -> Result<Option<String>, Problem> {
+    let time = Some(typed.trim()).filter(|time| !time.is_empty());
+    if let Some(time) = time.filter(|time| parse_duration(time).is_none()) {
+        return Err(Problem::malformed(format!("Retention time: {time} is not a duration such as 72h.")).refused());
+    }
+    Ok(time.map(str::to_owned))
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CreateTopic {
+    topic: String,
+    queues: String,
+    kind: String,
+    retention: String,
+    cleanup: String,
+}
+
+impl CreateTopic {
+    /// Builds the API request. Rejects an existing topic, which the API would modify.
+    fn settings(&self, broker: &Broker) -> Result<TopicSettings, Problem> {
+        let malformed = |detail: String| Problem::malformed(detail).refused();
+        let topic = self.topic.trim();
+        validate_topic(topic).map_err(|error| malformed(format!("Name: {error}")))?;
+        if topics::one(broker, topic).is_ok() {
+            return Err(Problem::new(StatusCode::CONFLICT, format!("Topic {topic} already exists.")).refused());
+        }
+        let time = parse_retention(&self.retention)?;
+        let compaction = (self.cleanup == "compact").then(Compaction::default);
+        let default_queues = match compaction {
+            Some(_) => 1,
+            None => broker.directory.policy().default_queues,
+        };
+        Ok(TopicSettings {
+            queues: Some(number("Queues", &self.queues)?.unwrap_or(default_queues)),
+            compaction,
+            kind: Some(parse_kind(&self.kind)),
+            retention: time.map(|time| Retention {
+                time: Some(time),
+                ..Retention::default()
+            }),
+            ..TopicSettings::default()
+        })
+    }
+}
+
+impl FormAction for CreateTopic {
+    const PATH: &'static str = "/console/create-topic";
+    const AREA: &'static str = links::TOPICS;
+    const TITLE: &'static str = "Create a topic";
+
+    fn fields(&self, broker: &Broker) -> Markup {
+        let queues_hint = format!(
+            "Limits how many consumers can share the topic. Can only be increased. Leave empty for {} (default).",
+            broker.directory.policy().default_queues
+        );
+        html! {
+            (field("topic", "Name", &self.topic, "Letters, digits and % | _ -"))
+            (field("queues", "Queues", &self.queues, &queues_hint))
+            (kind_field(&self.kind, &KINDS[..KINDS.len() - 1]))
+            (choice("cleanup", "Cleanup", &self.cleanup, &CLEANUPS))
+            (retention_field(&self.retention, broker))
+        }
+    }
+
+    fn authorize(&self, may: &mut PermissionCheck<'_>) -> Result<(), AccessDenied> {
+        may(&[access::Action::Create], Resource::Topic(self.topic.trim()))
+    }
+
+    async fn preview(&self, broker: &Arc<Broker>, _: &Principal) -> Result<Preview, Problem> {
+        let settings = self.settings(broker)?;
+        let time = settings.retention.and_then(|retention| retention.time);
+        let kept = match settings.compaction {
+            Some(_) => "latest per key".to_owned(),
+            None => retention_time(time.as_deref(), broker.default_retention_ms()),
+        };
+        Ok(Preview {
+            summary: html! {
+                "Topic " (text(self.topic.trim())) " will be created with " (count(settings.queues.unwrap_or_default()))
+                " queues. Type: " (topic_kind(settings.kind.unwrap_or_default())) ". Retention: "
+                (text(&kept)) "."
+            },
+            details: html! {},
+        })
+    }
+
+    async fn execute(self, broker: &Arc<Broker>, _: &Principal) -> Result<String, Problem> {
+        let settings = self.settings(broker)?;
+        let topic = self.topic.trim();
+        topics::create(broker, topic, &settings).await?;
+        Ok(page_url("topics", topic))
+    }
+}

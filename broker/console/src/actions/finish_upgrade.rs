@@ -1,0 +1,62 @@
+//! Finishes an upgrade by raising the cluster's feature level.
+
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use flotilla_cluster::access::AccessDenied;
+use flotilla_cluster::access::permissions::PermissionCheck;
+use flotilla_cluster::context::Broker;
+use flotilla_http::admission::Principal;
+use flotilla_http::problem::Problem;
+use flotilla_http::{cluster, upgrade};
+use maud::{Markup, html};
+use serde::{Deserialize, Serialize};
+
+use super::super::links;
+use super::{FormAction, Preview, change_cluster};
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FinishUpgrade {}
+
+impl FormAction for FinishUpgrade {
+    const PATH: &'static str = "/console/finish-upgrade";
+    const AREA: &'static str = links::SETTINGS;
+    const TITLE: &'static str = "Finish the upgrade";
+
+    fn fields(&self, _: &Broker) -> Markup {
+        html! { p { "Raises the cluster to the highest feature level that all its processes support." } }
+    }
+
+    fn authorize(&self, may: &mut PermissionCheck<'_>) -> Result<(), AccessDenied> {
+        change_cluster(may)
+    }
+
+    async fn preview(&self, broker: &Arc<Broker>, _: &Principal) -> Result<Preview, Problem> {
+        let cluster = cluster::cluster(broker).await.value;
+        let conflict = |detail: String| Problem::new(StatusCode::CONFLICT, detail).refused();
+        let upgrade = cluster.upgrade;
+        let upgrade = upgrade
+            .ok_or_else(|| conflict("No upgrade is pending: no process supports a higher feature level.".to_owned()))?;
+        let late: Vec<&str> = upgrade.waits_for.iter().map(|late| late.process.as_str()).collect();
+        if !late.is_empty() {
+            let detail = format!(
+                "Feature level {} is waiting for {}.",
+                upgrade.next_level,
+                late.join(", ")
+            );
+            return Err(conflict(detail));
+        }
+        Ok(Preview {
+            summary: html! {
+                "The feature level will be raised from " (cluster.feature_level) " to " (upgrade.next_level) " or higher. Downgrading to an older version is then no longer possible."
+            },
+            details: html! {},
+        })
+    }
+
+    async fn execute(self, broker: &Arc<Broker>, _: &Principal) -> Result<String, Problem> {
+        upgrade::finish(broker).await?;
+        Ok(Self::AREA.to_owned())
+    }
+}

@@ -1,0 +1,380 @@
+//! Implements the console's forms. The first submission shows a preview; the second applies the change through the
+//! functions of the HTTP API. Cross-site submissions are rejected (`csrf.rs`).
+
+mod backup;
+mod change_topic;
+mod create_topic;
+mod csrf;
+mod delete_topic;
+mod evacuate;
+mod finish_upgrade;
+mod form_action;
+mod move_queues;
+mod resend_dead_letters;
+mod reset_offsets;
+mod send_message;
+mod transfer_leadership;
+mod users;
+
+use axum::Router;
+use axum::extract::rejection::FormRejection;
+use axum::extract::{DefaultBodyLimit, Extension, Form, Query, State};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::get;
+pub use backup::{FinishRestore, TakeBackup};
+pub use change_topic::ChangeTopic;
+pub use create_topic::CreateTopic;
+pub use delete_topic::DeleteTopic;
+pub use evacuate::{Evacuate, RemoveNode, ReopenNode};
+pub use finish_upgrade::FinishUpgrade;
+use flotilla_api::http::{Outcome, Topic, TopicType};
+use flotilla_cluster::access::audit::AuditDetail;
+use flotilla_cluster::access::permissions::PermissionCheck;
+use flotilla_cluster::access::{self, AccessDenied, Resource};
+use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_http::BrokerCell;
+use flotilla_http::admission::Principal;
+use flotilla_http::audit::{self, FormStep};
+use flotilla_http::local_metadata::read_fresh;
+use flotilla_http::problem::Problem;
+use flotilla_http::response::ReadResult;
+use form_action::{AnyAction, FormFields, FormRoute};
+pub use form_action::{FormAction, Preview};
+use maud::{Markup, html};
+pub use move_queues::{Drain, MoveQueue, Rebalance, ReopenGroup};
+pub use resend_dead_letters::ResendDeadLetters;
+pub use reset_offsets::ResetOffsets;
+pub use send_message::SendMessage;
+pub use transfer_leadership::TransferLeadership;
+pub use users::{DeleteRule, DeleteUser, PutRule, PutUser};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::encoded;
+use super::layout::{self, Page, problem_body, status_of};
+use super::links;
+
+/// Maximum size of a submitted form. The preview page echoes its fields.
+const FORM_BYTES_MAX: usize = 1 << 20;
+
+/// The confirmation field that holds the digest of the previewed state.
+const DIGEST_FIELD: &str = "seen";
+/// The fields that identify the target of a form.
+const TARGET_FIELDS: [&str; 6] = ["topic", "queue", "group", "node", "user", "resource"];
+
+const FORMS: [FormRoute; 21] = [
+    FormRoute::of::<ResendDeadLetters>(),
+    FormRoute::of::<ResetOffsets>(),
+    FormRoute::of::<SendMessage>(),
+    FormRoute::of::<CreateTopic>(),
+    FormRoute::of::<ChangeTopic>(),
+    FormRoute::of::<DeleteTopic>(),
+    FormRoute::of::<TransferLeadership>(),
+    FormRoute::of::<Evacuate>(),
+    FormRoute::of::<ReopenNode>(),
+    FormRoute::of::<RemoveNode>(),
+    FormRoute::of::<Rebalance>(),
+    FormRoute::of::<MoveQueue>(),
+    FormRoute::of::<Drain>(),
+    FormRoute::of::<ReopenGroup>(),
+    FormRoute::of::<PutUser>(),
+    FormRoute::of::<DeleteUser>(),
+    FormRoute::of::<PutRule>(),
+    FormRoute::of::<DeleteRule>(),
+    FormRoute::of::<FinishUpgrade>(),
+    FormRoute::of::<TakeBackup>(),
+    FormRoute::of::<FinishRestore>(),
+];
+
+/// Returns the routes of all forms.
+pub fn router() -> Router<BrokerCell> {
+    FORMS.into_iter().fold(Router::new(), |router, route| {
+        let served = get(show)
+            .post(submit)
+            .layer((Extension(route), DefaultBodyLimit::max(FORM_BYTES_MAX)));
+        router.route(route.path, served)
+    })
+}
+
+/// Renders a link to a form with some fields prefilled.
+pub fn link<A: FormAction>(text: &str, filled: &[(&str, &str)]) -> Markup {
+    let filled = filled.iter().map(|(name, value)| format!("{name}={}", encoded(value)));
+    let filled: Vec<String> = filled.collect();
+    html! { a.action href=(format!("{}?{}", A::PATH, filled.join("&"))) { (text) } }
+}
+
+/// Renders the action links of a topic.
+pub fn topic_links(topic: &Topic) -> Markup {
+    let name = [("topic", &*topic.topic)];
+    html! {
+        (link::<SendMessage>("Send a message", &name)) " "
+        (links::waiting(&topic.topic)) " "
+        @if topic.kind == TopicType::Lite { (links::light_queues(&topic.topic)) " " }
+        (ChangeTopic::link(topic)) " "
+        (link::<MoveQueue>("Move a queue", &name)) " "
+        (link::<DeleteTopic>("Delete", &name))
+    }
+}
+
+async fn show(
+    Extension(route): Extension<FormRoute>,
+    State(broker_cell): State<BrokerCell>,
+    headers: HeaderMap,
+    uri: Uri,
+) -> Response {
+    let token = csrf::token(&headers);
+    let filled = Query::<FormFields>::try_from_uri(&uri);
+    let filled = filled.map_err(|rejection| Problem::malformed(rejection.body_text()));
+    let page = filled.and_then(|Query(fields)| {
+        let action = (route.parse)(fields)?;
+        let broker = broker_cell.get().ok_or_else(Problem::starting)?;
+        let body = form(
+            route,
+            &*action,
+            broker,
+            &csrf::field_value(&headers, &token, broker.peers.cluster()),
+        );
+        Ok(ReadResult::fresh(page(route, StatusCode::OK, body)))
+    });
+    respond(&broker_cell, &token, page)
+}
+
+async fn submit(
+    Extension(route): Extension<FormRoute>,
+    State(broker_cell): State<BrokerCell>,
+    Extension(principal): Extension<Principal>,
+    Extension(what): Extension<AuditDetail>,
+    headers: HeaderMap,
+    form: Result<Form<FormFields>, FormRejection>,
+) -> Response {
+    let token = csrf::token(&headers);
+    if let Ok(Form(fields)) = &form {
+        what.set(audit::describe_form(route.path, fields));
+    }
+    let step = form.as_ref().ok().map(|Form(fields)| form_step(route, fields));
+    let submission = Submission {
+        headers: &headers,
+        token: &token,
+        form,
+    };
+    let mut response = match handle_submission(route, &broker_cell, &principal, submission).await {
+        Ok(SubmitOutcome::Page(page)) => respond(&broker_cell, &token, Ok(page)),
+        Ok(SubmitOutcome::Done(address)) => Redirect::to(&address).into_response(),
+        Err(problem) => respond(&broker_cell, &token, Err(problem)),
+    };
+    if let Some(step) = step {
+        response.extensions_mut().insert(step);
+    }
+    response
+}
+
+/// Classifies a submission for the audit log.
+fn form_step(route: FormRoute, fields: &FormFields) -> FormStep {
+    if fields.get("button").is_none_or(|button| button != "confirm") {
+        return FormStep::Preview;
+    }
+    let names = fields.iter().filter(|(name, _)| TARGET_FIELDS.contains(&name.as_str()));
+    let names: Vec<String> = names
+        .map(|(name, value)| format!("{name}={}", encoded(value.trim())))
+        .collect();
+    FormStep::Change(format!("{}?{}", route.path, names.join("&")))
+}
+
+/// A submitted form.
+struct Submission<'a> {
+    headers: &'a HeaderMap,
+    /// The CSRF token for the forms in the response.
+    token: &'a str,
+    form: Result<Form<FormFields>, FormRejection>,
+}
+
+/// The result of a submission.
+enum SubmitOutcome {
+    Page(ReadResult<Page>),
+    /// The action was applied; redirect to this URL.
+    Done(String),
+}
+
+async fn handle_submission(
+    route: FormRoute,
+    broker_cell: &BrokerCell,
+    principal: &Principal,
+    submission: Submission<'_>,
+) -> Result<SubmitOutcome, Problem> {
+    let Submission { headers, token, form } = submission;
+    let Form(mut fields) =
+        form.map_err(|rejection| Problem::new(rejection.status(), rejection.body_text()).refused())?;
+    let broker = broker_cell.get().ok_or_else(Problem::starting)?;
+    let cluster_id = broker.peers.cluster();
+    csrf::check(headers, fields.remove(csrf::FIELD).as_deref(), cluster_id)?;
+    let token = csrf::field_value(headers, token, cluster_id);
+    let token = token.as_str();
+    let button = fields.remove("button").unwrap_or_default();
+    let seen = fields.remove(DIGEST_FIELD).unwrap_or_default();
+    if button != "confirm" {
+        fields.remove(route.confirmation_field);
+    }
+    let action = (route.parse)(fields.clone())?;
+    principal.check(|may| action.authorize(may)).map_err(Problem::refused)?;
+    let outcome = match button.as_str() {
+        "change" => {
+            return Ok(SubmitOutcome::Page(ReadResult::fresh(page(
+                route,
+                StatusCode::OK,
+                self::form(route, &*action, broker, token),
+            ))));
+        }
+        "confirm" => {
+            let done = async {
+                topic_changes::catch_up(broker).await;
+                if digest(&action.precondition(broker).await?) != seen {
+                    return Err(Problem::changed());
+                }
+                action.execute(broker, principal).await.map(SubmitOutcome::Done)
+            };
+            match done.await {
+                // Do not offer the form again if the action may have been partly applied.
+                Err(problem) if problem.document.outcome != Some(Outcome::Refused) => return Err(problem),
+                outcome => outcome,
+            }
+        }
+        _ => {
+            let preview = async {
+                fields.insert(DIGEST_FIELD.to_owned(), digest(&action.precondition(broker).await?));
+                action.preview(broker, principal).await.map(ReadResult::fresh)
+            };
+            let preview = read_fresh(broker, preview).await;
+            preview.map(|preview| {
+                let confirm = |preview| {
+                    page(
+                        route,
+                        StatusCode::OK,
+                        confirmation(route, &*action, &preview, &fields, token),
+                    )
+                };
+                SubmitOutcome::Page(preview.map(confirm))
+            })
+        }
+    };
+    // Preserve the user's input.
+    outcome.or_else(|problem| {
+        let body = html! { (problem_body(&problem)) (self::form(route, &*(route.parse)(fields)?, broker, token)) };
+        Ok(SubmitOutcome::Page(ReadResult::fresh(page(
+            route,
+            status_of(&problem),
+            body,
+        ))))
+    })
+}
+
+/// Hashes a precondition. Most forms have none, and get an empty digest.
+fn digest(seen: &str) -> String {
+    match seen {
+        "" => String::new(),
+        seen => format!("{:016x}", xxh3_64(seen.as_bytes())),
+    }
+}
+
+fn page(route: FormRoute, status: StatusCode, body: Markup) -> Page {
+    Page {
+        is_live: false,
+        status,
+        ..Page::live(route.area, route.title, body)
+    }
+}
+
+/// Builds a page response that also sets the CSRF cookie.
+fn respond(broker_cell: &BrokerCell, token: &str, page: Result<ReadResult<Page>, Problem>) -> Response {
+    let mut response = layout::respond(broker_cell.get(), page);
+    let cookie = HeaderValue::try_from(csrf::cookie(token)).expect("letters and digits");
+    response.headers_mut().append(header::SET_COOKIE, cookie);
+    response
+}
+
+fn form(route: FormRoute, action: &dyn AnyAction, broker: &Broker, token: &str) -> Markup {
+    html! {
+        form.action-form method="post" action=(route.path) {
+            input type="hidden" name=(csrf::FIELD) value=(token);
+            (action.fields(broker))
+            button type="submit" { "Preview" }
+        }
+    }
+}
+
+fn confirmation(
+    route: FormRoute,
+    action: &dyn AnyAction,
+    preview: &Preview,
+    fields: &FormFields,
+    token: &str,
+) -> Markup {
+    html! {
+        p.health { (preview.summary) }
+        form.action-form method="post" action=(route.path) {
+            input type="hidden" name=(csrf::FIELD) value=(token);
+            @for (name, value) in fields { input type="hidden" name=(name) value=(value); }
+            (action.confirmation_field())
+            div.buttons {
+                button type="submit" name="button" value="confirm" { (route.title) }
+                button.second type="submit" name="button" value="change" { "Edit" }
+            }
+        }
+        (preview.details)
+    }
+}
+
+/// Checks the permission that the API requires to change nodes and move queues.
+fn change_cluster(may: &mut PermissionCheck<'_>) -> Result<(), AccessDenied> {
+    may(&[access::Action::Update], Resource::Cluster)
+}
+
+/// Renders a single-line text field.
+pub fn field(name: &str, label: &str, value: &str, hint: &str) -> Markup {
+    html! {
+        div {
+            label for=(name) { (label) }
+            input id=(name) name=(name) value=(value) autocomplete="off" spellcheck="false" aria-describedby=(format!("{name}-hint"));
+            small id=(format!("{name}-hint")) { (hint) }
+        }
+    }
+}
+
+/// Renders a select field from pairs of value and label.
+pub fn choice(name: &str, label: &str, value: &str, options: &[(&str, &str)]) -> Markup {
+    html! {
+        div {
+            label for=(name) { (label) }
+            select id=(name) name=(name) {
+                @for (answer, meaning) in options { option value=(answer) selected[*answer == value] { (meaning) } }
+            }
+        }
+    }
+}
+
+/// Parses a number. Returns `None` if the field is empty.
+pub fn number<T: std::str::FromStr>(label: &str, text: &str) -> Result<Option<T>, Problem> {
+    let text = text.trim();
+    let parsed = (!text.is_empty()).then(|| text.parse()).transpose();
+    parsed.map_err(|_| Problem::malformed(format!("{label}: {text} is not a valid number.")).refused())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_cluster::access::permissions;
+
+    #[test]
+    fn every_form_asks_for_rights_and_is_open_to_those_who_have_them() {
+        for form in FORMS {
+            let refused = (form.needs)(&mut |_, _| Err(AccessDenied::Unauthenticated));
+            assert!(refused.is_err(), "{} needs nothing", form.path);
+            for method in ["GET", "POST"] {
+                // What the form itself needs is asked for when it is read.
+                let admitted = permissions::http::check(method, form.path, |_| "", &mut |_, _| {
+                    Err(AccessDenied::Unauthenticated)
+                });
+                assert!(admitted.is_ok(), "{method} {} is for super users only", form.path);
+            }
+        }
+    }
+}

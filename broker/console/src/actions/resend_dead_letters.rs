@@ -1,0 +1,130 @@
+//! Resends dead letters to their original topics.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use flotilla_api::http::DeadLetterResend;
+use flotilla_cluster::access::permissions::{self, PermissionCheck};
+use flotilla_cluster::access::{self, AccessDenied, Resource};
+use flotilla_cluster::context::Broker;
+use flotilla_http::admission::Principal;
+use flotilla_http::dead_letters;
+use flotilla_http::problem::Problem;
+use maud::{Markup, html};
+use serde::{Deserialize, Serialize};
+
+use super::super::humanize::count;
+use super::super::links;
+use super::super::list::table;
+use super::super::text::text;
+use super::{FormAction, Preview, field, number};
+
+/// Maximum number of failed dead letters listed in an error.
+const FAILURES_LISTED_MAX: usize = 5;
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ResendDeadLetters {
+    group: String,
+    queue: String,
+    offset: String,
+    max: String,
+}
+
+impl ResendDeadLetters {
+    fn request(&self) -> Result<DeadLetterResend, Problem> {
+        // A count of 1 means exactly the dead letter at that offset, never a later one.
+        let max = number("Count", &self.max)?.filter(|max| *max != 1);
+        Ok(DeadLetterResend {
+            queue: number("Queue", &self.queue)?,
+            offset: Some(number("Offset", &self.offset)?.unwrap_or_default()),
+            max,
+        })
+    }
+}
+
+impl FormAction for ResendDeadLetters {
+    const PATH: &'static str = "/console/resend-dead-letters";
+    const AREA: &'static str = links::CONSUMERS;
+    const TITLE: &'static str = "Resend dead letters";
+
+    fn fields(&self, _: &Broker) -> Markup {
+        html! {
+            (field("group", "Consumer group", &self.group, ""))
+            (field("queue", "Dead-letter queue", &self.queue, "Leave empty for the first queue."))
+            (field("offset", "Offset", &self.offset, "The offset of the first dead letter."))
+            (field("max", "Count", &self.max, "Up to 100, starting at that offset. Leave empty for one."))
+        }
+    }
+
+    fn authorize(&self, may: &mut PermissionCheck<'_>) -> Result<(), AccessDenied> {
+        may(&[access::Action::Update], Resource::Group(self.group.trim()))
+    }
+
+    async fn preview(&self, broker: &Arc<Broker>, principal: &Principal) -> Result<Preview, Problem> {
+        let group = self.group.trim();
+        let (letters, _) = dead_letters::select(broker, group, self.request()?).await?.value;
+        if letters.is_empty() {
+            return Err(Problem::not_found(format!("{group} has no dead letters at that position.")).refused());
+        }
+        let mut by_topic: BTreeMap<Option<String>, u32> = BTreeMap::new();
+        for letter in &letters {
+            *by_topic.entry(dead_letters::original_topic(letter)).or_default() += 1;
+        }
+        let effect = |topic: &str| match principal.authorize(|may| permissions::publish(topic, may)) {
+            Ok(()) => html! { "delivered to every consumer group of the topic" },
+            Err(denied) => html! { "cannot be sent: " (text(&denied.to_string())) },
+        };
+        let rows = html! {
+            @for (topic, letters) in &by_topic {
+                tr {
+                    @match topic {
+                        Some(topic) => { th scope="row" { (links::topic(topic)) } td.number { (count(*letters)) } td { (effect(topic)) } },
+                        None => { th scope="row" { "–" } td.number { (count(*letters)) } td { "original topic unknown" } },
+                    }
+                }
+            }
+        };
+        Ok(Preview {
+            summary: html! {
+                (letters.len()) " dead letters of " (text(group)) " will be resent to their original topics as new messages. They also remain in the dead-letter queue."
+            },
+            details: table("Topics", &["Topic", "#Messages", ""], &rows),
+        })
+    }
+
+    async fn precondition(&self, broker: &Arc<Broker>) -> Result<String, Problem> {
+        let (letters, _) = dead_letters::select(broker, self.group.trim(), self.request()?)
+            .await?
+            .value;
+        let positions = letters
+            .iter()
+            .map(|letter| format!("{}/{} ", letter.queue, letter.offset));
+        Ok(positions.collect())
+    }
+
+    async fn execute(self, broker: &Arc<Broker>, principal: &Principal) -> Result<String, Problem> {
+        let sent = dead_letters::resend(broker, self.group.trim(), self.request()?, principal).await?;
+        let all = &sent.body.items;
+        let failed = all.iter().filter_map(|letter| Some((letter, letter.problem.as_ref()?)));
+        let reasons: Vec<String> = failed
+            .map(|(letter, problem)| format!("offset {} of queue {}: {problem}", letter.offset, letter.queue))
+            .collect();
+        if !reasons.is_empty() {
+            let (done, named) = (
+                all.len() - reasons.len(),
+                &reasons[..reasons.len().min(FAILURES_LISTED_MAX)],
+            );
+            let detail = format!("Resent {done} of {}. Failed: {}", all.len(), named.join("; "));
+            return Err(Problem::new(StatusCode::CONFLICT, detail));
+        }
+        Ok(match &all[..] {
+            [letter] => links::message_address(letter.message_id.as_deref().unwrap_or_default()),
+            letters => {
+                let topic = letters.iter().find_map(|letter| letter.topic.as_deref());
+                links::newest_address(topic.unwrap_or_default())
+            }
+        })
+    }
+}

@@ -1,0 +1,74 @@
+//! Transfers the leadership of a Raft group to another node.
+
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use flotilla_api::http::Role;
+use flotilla_cluster::access::permissions::PermissionCheck;
+use flotilla_cluster::access::{self, AccessDenied, Resource};
+use flotilla_cluster::context::Broker;
+use flotilla_http::admission::Principal;
+use flotilla_http::problem::Problem;
+use flotilla_http::raft_groups;
+use maud::{Markup, html};
+use serde::{Deserialize, Serialize};
+
+use super::super::links;
+use super::super::page_url;
+use super::super::text::text;
+use super::{FormAction, Preview, field};
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TransferLeadership {
+    group: String,
+    node: String,
+}
+
+impl FormAction for TransferLeadership {
+    const PATH: &'static str = "/console/hand-over";
+    const AREA: &'static str = links::RAFT_GROUPS;
+    const TITLE: &'static str = "Transfer leadership";
+
+    fn fields(&self, _: &Broker) -> Markup {
+        html! {
+            (field("group", "Raft group", &self.group, ""))
+            (field("node", "New leader", &self.node, "A node with a voting replica."))
+        }
+    }
+
+    fn authorize(&self, may: &mut PermissionCheck<'_>) -> Result<(), AccessDenied> {
+        may(&[access::Action::Update], Resource::Cluster)
+    }
+
+    async fn preview(&self, broker: &Arc<Broker>, _: &Principal) -> Result<Preview, Problem> {
+        let node = self.node.trim();
+        let group = raft_groups::group(broker, self.group.trim())
+            .await
+            .map_err(Problem::refused)?
+            .value;
+        let refused = |detail: String| Err(Problem::new(StatusCode::CONFLICT, detail).refused());
+        match group.members.iter().find(|member| member.node == node) {
+            None => return refused(format!("{node} has no replica of {}.", group.name)),
+            Some(member) if member.role == Role::Learner => {
+                return refused(format!("The replica on {node} is a learner and is still catching up."));
+            }
+            Some(member) if !member.alive => return refused(format!("{node} is unreachable.")),
+            Some(_) => {}
+        }
+        Ok(Preview {
+            summary: html! {
+                (text(node)) " will lead " (links::raft_group(&group.name))
+                @if let Some(leader) = group.leader.filter(|leader| leader != node) { " instead of " (text(&leader)) }
+                " and become its preferred leader. No messages are lost; clients may pause briefly."
+            },
+            details: html! {},
+        })
+    }
+
+    async fn execute(self, broker: &Arc<Broker>, _: &Principal) -> Result<String, Problem> {
+        let group = self.group.trim();
+        raft_groups::transfer_leader(broker, group, self.node.trim().to_owned()).await?;
+        Ok(page_url("groups", group))
+    }
+}

@@ -1,0 +1,195 @@
+//! Renders the consumer group pages: lag, members and subscriptions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use flotilla_api::http::{ConsumerGroup, ConsumerGroupPath, ConsumerQueue};
+use flotilla_cluster::context::Broker;
+use flotilla_http::consumer_groups;
+use flotilla_http::input::{PathParams, QueryParams};
+use flotilla_http::problem::Problem;
+use flotilla_http::response::ReadResult;
+use maud::{Markup, html};
+
+use super::actions::{self, ResetOffsets};
+use super::history_charts::TimeRange;
+use super::humanize::{count, span};
+use super::layout::Page;
+use super::links;
+use super::list::{self, ListQuery, ROWS_MAX};
+use super::text::text;
+use super::{history_charts, page_url};
+
+/// Maximum number of members shown.
+const MEMBERS_MAX: usize = 100;
+
+pub async fn list(
+    broker: Arc<Broker>,
+    QueryParams(query): QueryParams<ListQuery>,
+) -> Result<ReadResult<Page>, Problem> {
+    let found = consumer_groups::page(&broker, &query.find, query.from, ROWS_MAX).await;
+    Ok(found.map(|(groups, all)| {
+        let body = html! {
+            p { "The members of a consumer group share the queues of the topics that they consume." }
+            (query.search(links::CONSUMERS, "Consumer group"))
+            (table(&groups))
+            (query.pager(links::CONSUMERS, all))
+        };
+        Page::live(links::CONSUMERS, "Consumer groups", body)
+    }))
+}
+
+/// Returns the total lag of a consumer group, in messages.
+pub fn lag(group: &ConsumerGroup) -> i64 {
+    group.queues.iter().map(|queue| queue.lag).sum()
+}
+
+fn oldest_ms(queues: &[ConsumerQueue]) -> i64 {
+    queues.iter().map(|queue| queue.lag_ms).max().unwrap_or_default()
+}
+
+/// Renders a table of consumer groups with their lag.
+pub fn table(groups: &[ConsumerGroup]) -> Markup {
+    let columns = ["Consumer group", "#Members", "#Lag", "Lag time"];
+    let rows = html! {
+        @for group in groups {
+            tr {
+                th scope="row" { (links::consumer_group(&group.name)) }
+                td.number {
+                    @if group.members.is_empty() && lag(group) > 0 { span.state.weak { "none" } }
+                    @else { (count(group.members.len() as u64)) }
+                }
+                td.number { (count(lag(group))) }
+                td { @if lag(group) > 0 { (span(oldest_ms(&group.queues))) } }
+            }
+        }
+    };
+    list::table("Consumer groups", &columns, &rows)
+}
+
+pub async fn one(
+    broker: Arc<Broker>,
+    (PathParams(ConsumerGroupPath { group: name }), (QueryParams(query), QueryParams(reach))): (
+        PathParams<ConsumerGroupPath>,
+        (QueryParams<ListQuery>, QueryParams<TimeRange>),
+    ),
+) -> Result<ReadResult<Page>, Problem> {
+    let (group, last_hour) = tokio::join!(
+        consumer_groups::one(&broker, &name),
+        history_charts::consumer_group(&broker, &name, reach)
+    );
+    let group = group?;
+    Ok(group.map(|mut group| {
+        let all_lag = lag(&group);
+        let mut by_topic: BTreeMap<&str, (u32, i64)> = BTreeMap::new();
+        for queue in &group.queues {
+            let (queues, lag) = by_topic.entry(&queue.topic).or_default();
+            *queues += 1;
+            *lag += queue.lag;
+        }
+        let shown_topics = html! {
+            @for (topic, (queues, lag)) in by_topic.iter().take(MEMBERS_MAX) {
+                tr {
+                    th scope="row" { (links::topic(topic)) }
+                    td.number { (count(*queues)) }
+                    td.number { (count(*lag)) }
+                    td { (actions::link::<ResetOffsets>("Reset offsets", &[("group", &name), ("topic", topic)])) }
+                }
+            }
+        };
+        let most = group.queues.iter().map(|queue| queue.lag).max().unwrap_or_default();
+        let oldest = oldest_ms(&group.queues);
+        group.queues.sort_by_key(|queue| std::cmp::Reverse(queue.lag));
+        let (queues, all_queues) = query.rows(std::mem::take(&mut group.queues), |queue| &queue.topic);
+        let own = page_url("consumers", &name);
+        let body = html! {
+            p.health.(if all_lag > 0 && group.members.is_empty() { "weak" } else { "well" }) {
+                @if all_lag == 0 { "No lag: all messages in these queues have been consumed." }
+                @else { (count(all_lag)) " messages behind; the oldest has waited " (span(oldest)) "." }
+                @if group.members.is_empty() { " No consumers are connected." }
+            }
+            @if group.subscriptions_differ == Some(true) {
+                p.problem {
+                    "The members have different subscriptions, so some receive messages meant for others. Configure all of them \
+                     with the same subscriptions."
+                }
+            }
+            (last_hour)
+            p { (links::dead_letters(&name)) }
+            h2 { "Topics" }
+            (list::table("Topics", &["Topic", "#Queues", "#Lag", ""], &shown_topics))
+            h2 { "Members" }
+            @if group.members.is_empty() { p.empty { "No members." } } @else { (members(&group)) }
+            @if !group.subscriptions.is_empty() { (subscriptions(&group)) }
+            h2 { "Queues by lag" }
+            (query.search(&own, "Topic"))
+            (list::table("Queues", &["Topic", "#Queue", "#Lag", "", "Lag time", "#Consumer offset", "#End offset"], &html! {
+                @for queue in &queues { (queue_row(queue, most)) }
+            }))
+            (query.pager(&own, all_queues))
+        };
+        Page::live(links::CONSUMERS, format!("Consumer group {name}"), body)
+    }))
+}
+
+fn queue_row(queue: &ConsumerQueue, most: i64) -> Markup {
+    html! {
+        tr {
+            th scope="row" { (links::topic(&queue.topic)) }
+            td.number { (queue.queue) }
+            td.number { (count(queue.lag)) }
+            td { (bar(queue.lag, most)) }
+            td { @if queue.lag > 0 { (span(queue.lag_ms)) } }
+            td.number { (queue.consumer_offset.map_or("–".to_owned(), count)) }
+            td.number { (count(queue.max_offset)) }
+        }
+    }
+}
+
+/// Renders a value as a bar relative to the maximum. It is decorative: the number is in the adjacent cell.
+fn bar(part: i64, most: i64) -> Markup {
+    let width = part.saturating_mul(100).checked_div(most).unwrap_or_default();
+    html! {
+        svg.bar width="100" height="8" aria-hidden="true" {
+            rect.all width="100" height="8" rx="2" {}
+            rect.part width=(width) height="8" rx="2" {}
+        }
+    }
+}
+
+fn subscriptions(group: &ConsumerGroup) -> Markup {
+    let rows = html! {
+        @for wanted in group.subscriptions.iter().take(ROWS_MAX) {
+            tr {
+                th scope="row" { (text(&wanted.topic)) }
+                td { (text(&wanted.expression_type)) }
+                td.typed { (text(&wanted.expression)) }
+            }
+        }
+    };
+    html! {
+        h2 { "Subscriptions" }
+        (list::table("Subscriptions", &["Topic", "Filter type", "Filter"], &rows))
+        @if group.subscriptions.len() > ROWS_MAX {
+            p { "And " (count((group.subscriptions.len() - ROWS_MAX) as u64)) " more." }
+        }
+    }
+}
+
+fn members(group: &ConsumerGroup) -> Markup {
+    let rows = html! {
+        @for member in group.members.iter().take(MEMBERS_MAX) {
+            tr {
+                th scope="row" { (text(&member.client_id)) }
+                td { (text(&member.node)) }
+                td { (text(&member.language)) }
+            }
+        }
+    };
+    html! {
+        (list::table("Members", &["Client", "Node", "Language"], &rows))
+        @if group.members.len() > MEMBERS_MAX {
+            p { "And " (count((group.members.len() - MEMBERS_MAX) as u64)) " more." }
+        }
+    }
+}

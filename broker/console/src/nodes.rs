@@ -1,0 +1,77 @@
+//! Renders the list of nodes and controllers.
+
+use std::sync::Arc;
+
+use flotilla_api::http::{Controller, Node, Role};
+use flotilla_cluster::context::Broker;
+use flotilla_http::cluster;
+use flotilla_http::input::QueryParams;
+use flotilla_http::problem::Problem;
+use flotilla_http::response::ReadResult;
+use maud::{Markup, html};
+
+use super::layout::Page;
+use super::links;
+use super::list::{ListQuery, table};
+use super::node;
+use super::text::text;
+
+pub async fn list(
+    broker: Arc<Broker>,
+    QueryParams(query): QueryParams<ListQuery>,
+) -> Result<ReadResult<Page>, Problem> {
+    let cluster = cluster::cluster(&broker).await;
+    Ok(cluster.map(|cluster| {
+        let (nodes, all) = query.rows(cluster.nodes, |node| &node.node);
+        let columns = ["Node", "State", "#Leaders", "#Replicas", "Zone", "Client address", "HTTP address", "Clock skew", "Version"];
+        let body = html! {
+            (query.search(links::NODES, "Node"))
+            (table("Nodes", &columns, &html! { @for node in &nodes { (row(node)) } }))
+            (query.pager(links::NODES, all))
+            h2 { "Controllers" }
+            p { "Controllers manage the cluster metadata. Messaging works without them; topic changes and queue moves need a quorum." }
+            (table("Controllers", &["Controller", "State", "Address", "Version"], &html! {
+                @for controller in &cluster.controllers { (controller_row(controller)) }
+            }))
+        };
+        Page::live(links::NODES, "Nodes", body)
+    }))
+}
+
+fn row(node: &Node) -> Markup {
+    let leads = node
+        .replicas
+        .iter()
+        .filter(|replica| replica.role == Some(Role::Leader))
+        .count();
+    html! {
+        tr {
+            th scope="row" { (links::node(&node.node)) }
+            td { (node::state(node)) }
+            td.number { (leads) }
+            td.number { (node.replicas.len()) }
+            td { (text(&node.zone)) }
+            td { (text(node.address.as_deref().unwrap_or("–"))) }
+            td { (text(node.http.as_deref().unwrap_or("–"))) }
+            td { (node::clock_skew(node)) }
+            td { (text(node.version.as_deref().unwrap_or("–"))) }
+        }
+    }
+}
+
+fn controller_row(controller: &Controller) -> Markup {
+    let (kind, state) = match controller {
+        Controller { alive: false, .. } => ("weak", "unreachable"),
+        Controller { leader: true, .. } => ("well", "leader"),
+        Controller { voter: true, .. } => ("well", "follower"),
+        _ => ("weak", "not yet a voter"),
+    };
+    html! {
+        tr {
+            th scope="row" { (text(&controller.node)) }
+            td { span.state.(kind) { (state) } }
+            td { (text(&controller.address)) }
+            td { (text(controller.version.as_deref().unwrap_or("–"))) }
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Renders the overview page: cluster health, problems that need attention, key metrics and replica placement.
+
+use std::sync::Arc;
+
+use flotilla_api::http::ConsumerGroup;
+use flotilla_cluster::context::Broker;
+use flotilla_http::input::QueryParams;
+use flotilla_http::problem::Problem;
+use flotilla_http::response::ReadResult;
+use flotilla_http::{cluster, consumer_groups, topics};
+use maud::{Markup, html};
+
+use super::advice::{self, Advice, Severity};
+use super::consumers;
+use super::history_charts::{self, TimeRange};
+use super::humanize::{count, size};
+use super::layout::Page;
+use super::placement;
+use super::text::text;
+
+/// Maximum number of problems shown. A network failure can cause one per replica.
+const ADVICE_MAX: usize = 20;
+/// With more consumer groups than this, lag is shown only on their own pages.
+const CONSUMER_GROUPS_MAX: usize = 50;
+/// Maximum number of lagging consumer groups shown.
+const BACKLOGS_MAX: usize = 5;
+
+pub async fn show(
+    broker: Arc<Broker>,
+    QueryParams(reach): QueryParams<TimeRange>,
+) -> Result<ReadResult<Page>, Problem> {
+    let known = broker.metadata.read(|metadata| metadata.subscription_groups.len());
+    let described = if known > CONSUMER_GROUPS_MAX {
+        0
+    } else {
+        CONSUMER_GROUPS_MAX
+    };
+    let (cluster, consumers, charts) = tokio::join!(
+        cluster::cluster(&broker),
+        consumer_groups::page(&broker, "", 0, described),
+        history_charts::cluster(&broker, reach)
+    );
+    let stale = cluster.stale || consumers.stale;
+    let cluster = cluster.value;
+    let (consumer_groups, all_consumer_groups) = consumers.value;
+    let (_, all_topics) = topics::page(&broker, "", 0, 0);
+    let advice = advice::diagnose(&cluster);
+    let rates = || cluster.groups.iter().filter_map(|group| group.rate);
+    let alive = cluster.nodes.iter().filter(|node| node.alive).count();
+    let log_bytes = cluster.groups.iter().map(|group| group.commitlog.bytes).sum();
+    let waiting: u64 = cluster
+        .groups
+        .iter()
+        .filter_map(|group| group.waiting)
+        .map(|waiting| waiting.messages)
+        .sum();
+    let nodes = match alive == cluster.nodes.len() {
+        true => count(alive as u64),
+        false => format!("{alive} of {}", cluster.nodes.len()),
+    };
+    let figures = [
+        ("/console/nodes", "Nodes", nodes),
+        ("/console/groups", "Raft groups", count(cluster.groups.len() as u64)),
+        ("/console/topics", "Topics", count(all_topics as u64)),
+        (
+            "/console/consumers",
+            "Consumer groups",
+            count(all_consumer_groups as u64),
+        ),
+        (
+            "/console/groups",
+            "Messages in",
+            format!("{}/s", count(rates().map(|rate| rate.messages).sum::<u64>())),
+        ),
+        (
+            "/console/groups",
+            "Bytes in",
+            format!("{}/s", size(rates().map(|rate| rate.bytes).sum())),
+        ),
+        ("/console/groups", "Log size, one replica", size(log_bytes)),
+        ("/console/groups", "Waiting messages", count(waiting)),
+    ];
+    let body = html! {
+        (health(&advice::health(&cluster, &advice), &advice))
+        ul.figures {
+            @for (address, what, figure) in &figures { li { a href=(address) { span { (what) } " " strong { (figure) } } } }
+        }
+        @if all_topics == 0 { (first_steps()) } @else { (charts) }
+        (placement::grid(&cluster.nodes, &cluster.groups))
+        @if all_consumer_groups <= described { (backlogs(consumer_groups)) }
+    };
+    Ok(ReadResult {
+        value: Page::live("/", "Overview", body),
+        stale,
+    })
+}
+
+fn health(sentence: &str, advice: &[Advice]) -> Markup {
+    let kind = |weight| match weight {
+        Severity::Critical => "broken",
+        Severity::Warning => "weak",
+        Severity::Info => "open",
+    };
+    let worst = advice
+        .first()
+        .map(|advice| advice.severity)
+        .filter(|weight| *weight != Severity::Info);
+    html! {
+        p.health.(worst.map_or("well", kind)) { (sentence) }
+        @if !advice.is_empty() {
+            section aria-labelledby="attention" {
+                h2 #attention { "Needs attention" }
+                ul.advice {
+                    @for advice in advice.iter().take(ADVICE_MAX) {
+                        li.(kind(advice.severity)) { strong { (text(&advice.description)) } " " span { (text(&advice.remedy)) } }
+                    }
+                }
+                @if advice.len() > ADVICE_MAX { p { "And " (advice.len() - ADVICE_MAX) " more." } }
+            }
+        }
+    }
+}
+
+fn first_steps() -> Markup {
+    html! {
+        section aria-labelledby="first" {
+            h2 #first { "No topics yet" }
+            p { "Send and consume a first message:" }
+            pre { code {
+                "flotilla produce --topic hello --body world\n"
+                "flotilla consume --topic hello --group readers --from first --count 1"
+            } }
+        }
+    }
+}
+
+/// Renders the consumer groups with the highest lag.
+fn backlogs(mut groups: Vec<ConsumerGroup>) -> Markup {
+    groups.retain(|group| consumers::lag(group) > 0);
+    groups.sort_by_key(|group| std::cmp::Reverse(consumers::lag(group)));
+    groups.truncate(BACKLOGS_MAX);
+    html! {
+        @if !groups.is_empty() {
+            section aria-labelledby="backlog" {
+                h2 #backlog { "Highest consumer lag" }
+                (consumers::table(&groups))
+            }
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Reports the progress, connections and subscriptions of consumer and producer groups to admin tools.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use flotilla_api::names;
+use flotilla_api::remoting::bodies::{
+    Connection, ConsumeStats, GroupList, MessageQueue, OffsetWrapper, ProducerConnection, ProducerInfo, ProducerTable,
+};
+use flotilla_api::remoting::codes::{request as codes, response};
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::headers::consumer::{ConsumeStatsHeader, ConsumerGroupHeader, ProducerGroupHeader};
+use flotilla_api::remoting::language;
+use flotilla_base::error::Failure;
+use flotilla_cluster::context::{Broker, Origin, RoutingKey, coordinators};
+use flotilla_service::forward::{self, Idempotency};
+use flotilla_service::leader::members::connection_list;
+
+use super::{aggregate, broker_stats};
+use crate::route;
+
+/// Handles GET_CONSUME_STATS: a consumer group's lag in each queue, and its consumption rate. Autoscalers add up the lag
+/// that all brokers report, so only one node of a route reports it.
+pub async fn consume_stats(
+    broker: &Arc<Broker>,
+    request: &RemotingCommand,
+    origin: &Origin,
+) -> Result<RemotingCommand, Failure> {
+    let header = ConsumeStatsHeader::decode(&request.fields)?;
+    let response = RemotingCommand::response(request, response::SUCCESS);
+    if !route::reports_lag(broker) {
+        return Ok(response.with_body(ConsumeStats::default().to_bytes()));
+    }
+    let group = header.consumer_group;
+    let listed = header.topic_list.unwrap_or_default().split(';').map(str::to_owned);
+    let mut topics: Vec<String> = listed.filter(|topic| !topic.is_empty()).collect();
+    if topics.is_empty() {
+        topics.extend(header.topic.filter(|topic| !topic.is_empty()).map(str::to_owned));
+    }
+    if topics.is_empty() {
+        topics = consumed_topics(broker, group, origin).await?;
+    }
+    let mut part_request = RemotingCommand::request(request.code);
+    part_request.fields.push("consumerGroup", group);
+    part_request.fields.push("topicList", topics.join(";").as_str());
+    let known = topics.iter().filter_map(|topic| broker.directory.topic(topic));
+    let owners: BTreeSet<u16> = known.flat_map(|topic| topic.groups()).collect();
+    let parts: Vec<Vec<(MessageQueue, OffsetWrapper)>> =
+        aggregate::from_groups(broker, owners.into_iter().collect(), &part_request, origin).await?;
+    let mut stats = ConsumeStats {
+        offsets: parts.into_iter().flatten().collect(),
+        ..ConsumeStats::default()
+    };
+    if route::reports_totals(broker) {
+        for topic in &topics {
+            let got = broker_stats::cluster_stats(broker, "GROUP_GET_NUMS", &format!("{topic}@{group}")).await;
+            stats.consume_tps += got.map_or(0.0, |got| got.minute.tps);
+        }
+    }
+    Ok(response.with_body(stats.to_bytes()))
+}
+
+/// Handles GET_CONSUMER_CONNECTION_LIST. If this node does not see the consumer group online, its coordinator is
+/// queried.
+pub async fn consumer_connections(
+    broker: &Arc<Broker>,
+    request: &RemotingCommand,
+    origin: &Origin,
+) -> Result<RemotingCommand, Failure> {
+    let group = ConsumerGroupHeader::decode(&request.fields)?.consumer_group;
+    let known = coordinators::read_local(broker, group, |replica| {
+        replica.state.consumer_group(group, |known| known.cloned())
+    });
+    match known.flatten() {
+        Some(known) => Ok(connection_list(&broker.clients, request, known)),
+        None => {
+            forward::to_owner(
+                broker,
+                RoutingKey::Members(group),
+                request,
+                origin,
+                Idempotency::Idempotent,
+            )
+            .await
+        }
+    }
+}
+
+/// Handles GET_PRODUCER_CONNECTION_LIST: the producers connected to any node.
+pub async fn producer_connections(broker: &Broker, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
+    let group = ProducerGroupHeader::decode(&request.fields)?.producer_group;
+    let parts: Vec<ProducerConnection> = aggregate::from_nodes(broker, request).await;
+    let mut connections: Vec<Connection> = parts.into_iter().flat_map(|part| part.connections).collect();
+    // A producer is connected to several nodes.
+    connections.sort_by(|one, other| one.client_id.cmp(&other.client_id));
+    connections.dedup_by(|one, other| one.client_id == other.client_id);
+    if connections.is_empty() {
+        return Err(Failure::with_code(
+            response::SYSTEM_ERROR,
+            format!("the producer group[{group}] not exist"),
+        ));
+    }
+    Ok(RemotingCommand::response(request, response::SUCCESS).with_body(ProducerConnection { connections }.to_bytes()))
+}
+
+/// Handles GET_ALL_PRODUCER_INFO: the producers connected to this node, by group.
+pub fn all_producers(broker: &Broker, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
+    let now_ms = broker.clock.now_ms();
+    let mut body = ProducerTable::default();
+    broker.clients.connections.for_each_client(|seen, peer, silent_for| {
+        let silent_ms = i64::try_from(silent_for.as_millis()).unwrap_or_default();
+        for group in &seen.producer_groups {
+            body.data.entry(group.clone()).or_default().push(ProducerInfo {
+                client_id: seen.client_id.clone(),
+                language: language::name(seen.language).to_owned(),
+                last_update_timestamp: now_ms - silent_ms,
+                remote_ip: peer.ip().to_string(),
+                version: seen.version,
+            });
+        }
+    });
+    Ok(RemotingCommand::response(request, response::SUCCESS).with_body(body.to_bytes()))
+}
+
+/// Handles QUERY_TOPIC_CONSUME_BY_WHO: the consumer groups that have offsets in a topic or currently subscribe to it.
+pub async fn groups_of_topic(
+    broker: &Arc<Broker>,
+    request: &RemotingCommand,
+    origin: &Origin,
+) -> Result<RemotingCommand, Failure> {
+    // Offsets are stored with the queues, but members can be in any Raft group.
+    let all = broker.directory.group_numbers();
+    let parts: Vec<Vec<String>> = aggregate::from_groups(broker, all, request, origin).await?;
+    let groups: BTreeSet<String> = parts.into_iter().flatten().collect();
+    let groups = groups.into_iter().filter(|group| !names::is_system_group(group));
+    let body = GroupList {
+        groups: groups.collect(),
+    };
+    Ok(RemotingCommand::response(request, response::SUCCESS).with_body(body.to_bytes()))
+}
+
+/// Returns the sorted topics in which a consumer group has offsets.
+pub async fn consumed_topics(broker: &Arc<Broker>, group: &str, origin: &Origin) -> Result<Vec<String>, Failure> {
+    let mut part_request = RemotingCommand::request(codes::QUERY_TOPICS_BY_CONSUMER);
+    part_request.fields.push("group", group);
+    let all = broker.directory.group_numbers();
+    let parts: Vec<Vec<String>> = aggregate::from_groups(broker, all, &part_request, origin).await?;
+    let topics: BTreeSet<String> = parts.into_iter().flatten().collect();
+    Ok(topics.into_iter().collect())
+}

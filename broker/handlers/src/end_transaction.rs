@@ -1,0 +1,36 @@
+//! Forwards a producer's END_TRANSACTION decision to the Raft group that stores the half message.
+
+use std::sync::Arc;
+
+use flotilla_api::positions::Position;
+use flotilla_api::remoting::codes::response;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::headers::transaction::{COMMIT, EndTransactionHeader, ROLLBACK};
+use flotilla_base::error::Failure;
+use flotilla_cluster::context::{Broker, Origin, RoutingKey};
+use flotilla_service::forward::{self, Idempotency};
+use flotilla_service::leader::end_transaction::not_found;
+
+/// Handles END_TRANSACTION at the ingress node.
+pub async fn route(
+    broker: &Arc<Broker>,
+    request: &RemotingCommand,
+    origin: &Origin,
+) -> Result<RemotingCommand, Failure> {
+    let header = EndTransactionHeader::decode(&request.fields)?;
+    if !matches!(header.outcome, COMMIT | ROLLBACK) {
+        // Still undecided: a later transaction check queries the producer.
+        return Ok(RemotingCommand::response(request, response::SUCCESS));
+    }
+    let group = Position::from_i64(header.position).map(Position::group);
+    let known = |group: &u16| broker.metadata.read(|metadata| metadata.groups.contains_key(group));
+    let group = group.filter(known).ok_or_else(not_found)?;
+    forward::to_owner(
+        broker,
+        RoutingKey::Group(group),
+        request,
+        origin,
+        Idempotency::Idempotent,
+    )
+    .await
+}

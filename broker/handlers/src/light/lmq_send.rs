@@ -1,0 +1,145 @@
+//! Dispatches a message with the property `INNER_MULTI_DISPATCH` to its light message queues (LMQs).
+//!
+//! One copy goes to each queue of the LMQ topic that the names hash to, and only then the message to its own topic: the
+//! MQTT proxy takes that message as its signal to pull. These are separate writes, so after a failure midway some LMQs
+//! have the message, and the outcome is reported as unknown.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use flotilla_api::light::{LIST_SEPARATOR, LMQ_QUEUES, LMQ_TOPIC, dispatched};
+use flotilla_api::remoting::codes::{request as codes, response};
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::headers::send::{SendFields, SendMessageHeader};
+use flotilla_api::{names, properties};
+use flotilla_base::error::Failure;
+use flotilla_cluster::context::new_message::{MessageSource, NewMessage};
+use flotilla_cluster::context::{Broker, Origin, RoutingKey, topic_changes};
+use flotilla_controller::features::Feature;
+use flotilla_controller::metadata::Topic;
+use flotilla_controller::topic::TopicConfig;
+use flotilla_service::forward::{self, Idempotency};
+use flotilla_service::leader::send_check::{MessageLimits, NO_DISPATCH, illegal};
+use flotilla_service::leader::send_kind::{SendKind, check_type, kind_of};
+use flotilla_service::leader::send_properties;
+use futures_util::future::join_all;
+
+use super::queue_of;
+use crate::{produce, send_queue};
+
+/// Returns whether a send must be dispatched.
+pub fn is_dispatched(request: &RemotingCommand) -> bool {
+    let fields = SendFields::of(request.code);
+    let field = |name| request.fields.get(name).unwrap_or_default();
+    properties::dispatch_list(field(fields.topic), field(fields.properties)).is_some()
+}
+
+/// Returns the topic that stores all LMQs, and creates it at its first use.
+pub(super) async fn ensure_topic(broker: &Arc<Broker>) -> Result<Arc<Topic>, Failure> {
+    if let Some(topic) = topic_changes::confirmed_topic(broker, LMQ_TOPIC).await {
+        // An earlier release let a send create this name as an ordinary topic, whose messages are not indexed.
+        let reason = || format!("LMQs need the topic {LMQ_TOPIC}, but that exists and is not a lite topic; delete it");
+        return topic
+            .config
+            .is_lite()
+            .then_some(topic)
+            .ok_or_else(|| Failure::refused(reason()));
+    }
+    let mut config = TopicConfig::new(LMQ_TOPIC, LMQ_QUEUES);
+    config.set_lite();
+    topic_changes::create(broker, config).await?;
+    let topic = broker.directory.topic(LMQ_TOPIC);
+    topic.ok_or_else(|| Failure::no_topic(LMQ_TOPIC))
+}
+
+/// Handles a send for which [`is_dispatched`] is true.
+pub async fn send(broker: &Arc<Broker>, request: RemotingCommand, origin: &Origin) -> Result<RemotingCommand, Failure> {
+    let copies = copies(broker, &request).await?;
+    let mut sends = Vec::with_capacity(copies.len());
+    for (queue, copy) in &copies {
+        let key = RoutingKey::Queue(LMQ_TOPIC, *queue);
+        sends.push(forward::to_owner(broker, key, copy, origin, Idempotency::Deduplicated));
+    }
+    let mut failures = Vec::new();
+    for outcome in join_all(sends).await {
+        failures.extend(outcome.and_then(|response| produce::parse_response(&response)).err());
+    }
+    let partly = |reason: &str| Failure::Unknown(format!("some light queues may have the message: {reason}"));
+    if let Some(failure) = failures.first() {
+        let is_refused = |failure: &Failure| !failure.to_string().starts_with("[UNKNOWN]");
+        return Err(
+            match failures.len() == copies.len() && failures.iter().all(is_refused) {
+                true => failure.clone(),
+                false => partly(&failure.to_string()),
+            },
+        );
+    }
+    match send_queue::to_any_queue(broker, request, origin).await {
+        Ok(response) if response.code == response::SUCCESS => Ok(response),
+        Ok(response) => Err(partly(response.remark.as_deref().unwrap_or_default())),
+        Err(failure) => Err(partly(&failure.to_string())),
+    }
+}
+
+/// Validates a message as far as possible before anything is stored, and builds its copy for each queue.
+async fn copies(broker: &Arc<Broker>, request: &RemotingCommand) -> Result<Vec<(u32, RemotingCommand)>, Failure> {
+    let header = SendMessageHeader::decode(&request.fields, request.code != codes::SEND_MESSAGE)?;
+    let sent = header.properties.unwrap_or_default();
+    let list = properties::dispatch_list(header.topic, sent).unwrap_or_default();
+    let lmq_names = dispatched(list).map_err(illegal)?;
+    if !broker.directory.allows(Feature::LightQueues) {
+        let level = Feature::LightQueues.level();
+        return Err(illegal(format!(
+            "light queues need feature level {level}; finish the upgrade first"
+        )));
+    }
+    if let Some(name) = lmq_names.iter().find(|name| broker.directory.topic(name).is_some()) {
+        return Err(illegal(format!(
+            "consumers of {name} read the topic of that name, not the LMQ; delete the topic or name another LMQ"
+        )));
+    }
+    let reconsume_times = header.reconsume_times.unwrap_or(0);
+    let kind = kind_of(sent, header.sys_flag, reconsume_times, broker.clock.now_ms()).map_err(illegal)?;
+    if header.is_batch() || matches!(kind, SendKind::Half { .. }) {
+        return Err(illegal(NO_DISPATCH));
+    }
+    let stored = send_properties::stored(sent, &broker.cluster);
+    MessageLimits::for_producer(broker, header.producer_group).check(header.sys_flag, &request.body, &stored)?;
+    send_queue::check_destination(broker, request).await?;
+    if let Some(parent) = broker.directory.topic(header.topic) {
+        check_type(parent.config.kind, kind).map_err(illegal)?;
+        if parent.config.is_lite() || names::is_system_topic(header.topic) {
+            return Err(illegal(
+                "a message for a lite topic or a system topic cannot be dispatched to other light queues",
+            ));
+        }
+    }
+    let topic = ensure_topic(broker).await?;
+    let mut lists: BTreeMap<u32, String> = BTreeMap::new();
+    for name in lmq_names {
+        let list = lists.entry(queue_of(&topic, name)).or_default();
+        list.extend((!list.is_empty()).then_some(LIST_SEPARATOR));
+        list.push_str(name);
+    }
+    // Readers fall back to the message's own queue offset only if this property is missing.
+    let mut shared = properties::without(sent, properties::INNER_MULTI_QUEUE_OFFSET);
+    properties::append(&mut shared, properties::LMQ_PARENT_TOPIC, header.topic);
+    let copies = lists.into_iter().map(|(queue, list)| {
+        let mut own = shared.clone();
+        properties::append(&mut own, properties::LITE_TOPIC, &list);
+        let copy = NewMessage {
+            queue: Some(queue),
+            sys_flag: header.sys_flag,
+            flag: header.flag,
+            ..NewMessage::new(
+                MessageSource::Copy,
+                LMQ_TOPIC,
+                &own,
+                &request.body,
+                header.born_timestamp,
+            )
+        };
+        (queue, copy.request())
+    });
+    Ok(copies.collect())
+}

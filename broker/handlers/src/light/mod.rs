@@ -1,0 +1,111 @@
+//! Handles light queues at the ingress node: queries here, and subscriptions, LMQ and `mqadmin` in the submodules.
+//! Receiving is in `pop/light.rs`.
+
+pub(crate) mod lmq;
+pub(crate) mod lmq_send;
+pub mod subscriptions;
+pub(crate) mod tools;
+pub(crate) mod wait;
+
+use std::sync::Arc;
+
+use flotilla_base::error::Failure;
+use flotilla_cluster::context::{Broker, Origin, RoutingKey, topic_changes};
+use flotilla_controller::metadata::Topic;
+use flotilla_service::forward::{self, Idempotency};
+use flotilla_service::leader::light::protocol::{Description, LightAction, decode};
+use flotilla_service::leader::light_scope::not_lite;
+use flotilla_state::light;
+use flotilla_store::machine::{LightExtent, LightLookup, LightQuery};
+use futures_util::future::try_join_all;
+use serde::de::DeserializeOwned;
+
+/// Queues that a listing queries at a time.
+const QUEUES_AT_ONCE: usize = 16;
+
+/// Looks up a topic, and fails unless it is a lite topic.
+pub async fn lite_topic(broker: &Arc<Broker>, name: &str) -> Result<Arc<Topic>, Failure> {
+    let topic = topic_changes::confirmed_topic(broker, name).await;
+    let topic = topic.ok_or_else(|| Failure::no_topic(name))?;
+    match topic.config.is_lite() {
+        true => Ok(topic),
+        false => Err(not_lite(name)),
+    }
+}
+
+/// Executes an idempotent action at the leader that owns `key`.
+async fn call<T: DeserializeOwned>(
+    broker: &Arc<Broker>,
+    topic: &Topic,
+    key: RoutingKey<'_>,
+    action: LightAction,
+) -> Result<T, Failure> {
+    let (request, origin) = (action.request(&topic.config.name), Origin::local(broker));
+    decode(forward::to_owner(broker, key, &request, &origin, Idempotency::Idempotent).await?)
+}
+
+/// Like [`call`], at the owner of a queue.
+async fn call_queue<T: DeserializeOwned>(
+    broker: &Arc<Broker>,
+    topic: &Topic,
+    queue: u32,
+    action: LightAction,
+) -> Result<T, Failure> {
+    call(broker, topic, RoutingKey::Queue(&topic.config.name, queue), action).await
+}
+
+/// Like [`call`], at the owners of all queues.
+async fn call_all<T: DeserializeOwned>(
+    broker: &Arc<Broker>,
+    topic: &Topic,
+    action: LightAction,
+) -> Result<Vec<T>, Failure> {
+    let mut calls = Vec::new();
+    for raft_group in broker.directory.open_groups_of(&topic.config.name) {
+        calls.push(call(broker, topic, RoutingKey::Group(raft_group), action.clone()));
+    }
+    try_join_all(calls).await
+}
+
+/// Returns the queue that stores a light queue.
+pub fn queue_of(topic: &Topic, name: &str) -> u32 {
+    light::queue_of(name, topic.config.queues)
+}
+
+/// Returns the first `max` light queues that have messages, start with `prefix` and sort after `after`.
+pub async fn list(
+    broker: &Arc<Broker>,
+    topic: &Topic,
+    (prefix, after): (&str, &str),
+    max: usize,
+) -> Result<Vec<LightExtent>, Failure> {
+    let queues: Vec<u32> = (0..topic.config.queues).collect();
+    let mut found = Vec::new();
+    for some in queues.chunks(QUEUES_AT_ONCE) {
+        let mut pages = Vec::with_capacity(some.len());
+        for &queue in some {
+            let (prefix, after) = (prefix.to_owned(), after.to_owned());
+            let query = LightQuery::Page { prefix, after, max };
+            let action = LightAction::Index { queue, query };
+            pages.push(call_queue::<Vec<LightExtent>>(broker, topic, queue, action));
+        }
+        found.extend(try_join_all(pages).await?.into_iter().flatten());
+        found.sort_by(|one: &LightExtent, other| one.name.cmp(&other.name));
+        found.truncate(max);
+    }
+    Ok(found)
+}
+
+/// Returns the first and the last offset of a light queue, if it has messages.
+async fn extent(broker: &Arc<Broker>, topic: &Topic, name: &str) -> Result<Option<LightExtent>, Failure> {
+    let (queue, query) = (queue_of(topic, name), LightQuery::Names(vec![LightLookup::of(name)]));
+    let mut found: Vec<LightExtent> = call_queue(broker, topic, queue, LightAction::Index { queue, query }).await?;
+    Ok(found.pop())
+}
+
+/// Returns a light queue with its consumers.
+pub async fn describe(broker: &Arc<Broker>, topic: &Topic, name: &str) -> Result<Description, Failure> {
+    flotilla_api::light::validate(&topic.config.name, name).map_err(Failure::invalid)?;
+    let (queue, name) = (queue_of(topic, name), name.to_owned());
+    call_queue(broker, topic, queue, LightAction::Describe { queue, name }).await
+}

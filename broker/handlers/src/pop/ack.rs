@@ -1,0 +1,147 @@
+//! Routes ACK_MESSAGE and BATCH_ACK_MESSAGE to the owners of the acknowledged queues.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_api::remoting::bodies::BatchAckRequest;
+use flotilla_api::remoting::codes::response;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::headers::pop::PopMessageResponse;
+use flotilla_base::error::Failure;
+use flotilla_cluster::clients::ack_bundles::{OpenedBundle, PendingAck};
+use flotilla_cluster::context::{Broker, Origin, RoutingKey, topic_changes};
+use flotilla_controller::features::Feature;
+use flotilla_service::forward::{self, Idempotency};
+use flotilla_service::leader::pop::ack::{BATCH_ENTRIES_MAX, OFFSETS_MAX, ack_request, decode_ack, decode_batch};
+use flotilla_service::leader::pop::pop_request::PopRequest;
+use flotilla_state::PopAck;
+use futures_util::future::join_all;
+use tokio::time::timeout;
+
+/// How long a bundle waits for the remaining acknowledgements of its pop.
+const BUNDLE_LINGER: Duration = Duration::from_millis(2);
+
+/// Handles ACK_MESSAGE at the ingress node.
+pub async fn ack(broker: &Arc<Broker>, request: &RemotingCommand, origin: &Origin) -> Result<RemotingCommand, Failure> {
+    let acknowledged = decode_ack(request)?;
+    check_queue_exists(broker, &acknowledged.topic, acknowledged.queue).await?;
+    let owned = RoutingKey::Queue(&acknowledged.topic, acknowledged.queue);
+    forward::to_owner(broker, owned, request, origin, Idempotency::Idempotent).await
+}
+
+/// Records a response with messages, so that their acknowledgements wait for each other. The messages of an ordered pop
+/// are acknowledged one after the other.
+pub(super) fn record_pop(broker: &Broker, pop_request: &PopRequest, response: &RemotingCommand) {
+    if let (None, Ok(header)) = (&pop_request.attempt, PopMessageResponse::decode(&response.fields)) {
+        let messages = header.message_offsets.map_or(0, |list| list.split([',', ';']).count());
+        let bundles = &broker.clients.ack_bundles;
+        bundles.record_pop(&pop_request.group, &pop_request.topic, header.pop_time, messages);
+    }
+}
+
+/// Acknowledges messages of one queue at its owner, together with the other messages of their pop.
+pub async fn acknowledge(broker: &Arc<Broker>, ack: PopAck) -> Result<(), Failure> {
+    check_queue_exists(broker, &ack.topic, ack.queue).await?;
+    let (outcome, opened) = broker.clients.ack_bundles.add(ack)?;
+    if let Some(bundle) = opened {
+        // Use a separate task, so that the other acknowledgements do not depend on this caller.
+        tokio::spawn(forward_bundle(broker.clone(), bundle));
+    }
+    let lost = |_| {
+        Err(Failure::Unknown(
+            "forwarding the acknowledgement did not complete".to_owned(),
+        ))
+    };
+    outcome.await.unwrap_or_else(lost)
+}
+
+async fn forward_bundle(broker: Arc<Broker>, OpenedBundle { id, complete }: OpenedBundle) {
+    let outcome = match timeout(BUNDLE_LINGER, complete).await {
+        Ok(_) => "complete",
+        Err(_) => "timed_out",
+    };
+    broker.metrics.ack_bundles.with_label_values(&[outcome]).inc();
+    let queues = broker.clients.ack_bundles.take(id);
+    join_all(queues.into_iter().map(|acks| forward_merged(&broker, acks))).await;
+}
+
+/// Forwards acknowledgements of one pop and queue as one, and responds to each.
+async fn forward_merged(broker: &Arc<Broker>, acks: Vec<PendingAck>) {
+    let mut merged = acks[0].ack.clone();
+    for other in &acks[1..] {
+        merged.offsets.extend_from_slice(&other.ack.offsets);
+    }
+    let outcomes = match forward_ack(broker, &merged).await {
+        // The rejection may apply to only one of them.
+        Err(Failure::Final { .. }) if acks.len() > 1 => {
+            let singly: Vec<_> = acks.iter().map(|pending| forward_ack(broker, &pending.ack)).collect();
+            join_all(singly).await
+        }
+        outcome => vec![outcome; acks.len()],
+    };
+    for (pending, outcome) in acks.into_iter().zip(outcomes) {
+        pending.respond(outcome);
+    }
+}
+
+async fn forward_ack(broker: &Arc<Broker>, ack: &PopAck) -> Result<(), Failure> {
+    let chunk_size = match broker.directory.allows(Feature::AcksTogether) {
+        true => OFFSETS_MAX,
+        false => 1,
+    };
+    let chunks = ack.offsets.chunks(chunk_size);
+    let requests: Vec<_> = chunks.map(|offsets| ack_request(ack, offsets)).collect();
+    let (owned, origin) = (RoutingKey::Queue(&ack.topic, ack.queue), Origin::local(broker));
+    let forwarded: Vec<_> = requests
+        .iter()
+        .map(|request| forward::to_owner(broker, owned, request, &origin, Idempotency::Idempotent))
+        .collect();
+    for response in join_all(forwarded).await {
+        let response = response?;
+        if response.code != response::SUCCESS {
+            return Err(Failure::with_code(response.code, response.remark.unwrap_or_default()));
+        }
+    }
+    Ok(())
+}
+
+/// Rejects an unknown topic or queue with the same errors as RocketMQ.
+pub async fn check_queue_exists(broker: &Arc<Broker>, topic: &str, queue: u32) -> Result<(), Failure> {
+    let known = topic_changes::confirmed_topic(broker, topic).await;
+    let queues = known.ok_or_else(|| Failure::no_topic(topic))?.config.queues;
+    if queue >= queues {
+        let remark = format!("queueId[{queue}] is illegal, topic:[{topic}] queues:[{queues}]");
+        return Err(Failure::with_code(response::MESSAGE_ILLEGAL, remark));
+    }
+    Ok(())
+}
+
+/// Handles BATCH_ACK_MESSAGE at the ingress node, with one request per entry to the owner of its queue.
+pub async fn batch_ack(
+    broker: &Arc<Broker>,
+    request: &RemotingCommand,
+    origin: &Origin,
+) -> Result<RemotingCommand, Failure> {
+    let batch_request = BatchAckRequest::from_bytes(&request.body)?;
+    let mut parts = Vec::with_capacity(batch_request.acks.len().min(BATCH_ENTRIES_MAX));
+    for (entry, ack) in batch_request.acks.into_iter().zip(decode_batch(&request.body)?) {
+        check_queue_exists(broker, &ack.topic, ack.queue).await?;
+        let body = BatchAckRequest {
+            acks: vec![entry],
+            broker_name: batch_request.broker_name.clone(),
+        };
+        parts.push((ack, request.clone().with_body(body.to_bytes())));
+    }
+    let acknowledged = parts.iter().map(|(ack, part)| {
+        let owned = RoutingKey::Queue(&ack.topic, ack.queue);
+        forward::to_owner(broker, owned, part, origin, Idempotency::Idempotent)
+    });
+    let acknowledged: Vec<_> = acknowledged.collect();
+    for response in join_all(acknowledged).await {
+        let response = response?;
+        if response.code != response::SUCCESS {
+            return Ok(response);
+        }
+    }
+    Ok(RemotingCommand::response(request, response::SUCCESS))
+}

@@ -1,0 +1,102 @@
+//! Receives from light queues. The messages are then acknowledged, renewed and dead-lettered like any popped message,
+//! under their scoped group.
+
+use std::sync::Arc;
+
+use flotilla_api::message::peek_properties;
+use flotilla_api::properties;
+use flotilla_api::remoting::codes::response;
+use flotilla_base::error::Failure;
+use flotilla_cluster::context::{Broker, Origin, RoutingKey, consumer_groups};
+use flotilla_controller::metadata::Topic;
+use flotilla_service::forward::{self, Idempotency};
+use flotilla_service::leader::light::protocol::{Consumer, LightAction, PopLimits, Source};
+use flotilla_service::leader::light_scope;
+use flotilla_service::leader::pop::pop_request::PopRequest;
+use flotilla_state::light;
+use rand::seq::SliceRandom;
+use tokio::time::Instant;
+
+use super::received::{PoppedMessage, ReceiveOptions, decode_messages};
+use crate::light::wait::{LightWaiter, Woken};
+use crate::light::{lite_topic, queue_of};
+
+/// Long-polls for messages of light queues, at most `per_name_max` of each and in order. A consumer group without an
+/// offset starts at the first retained message. Returns an empty list on timeout.
+pub async fn receive_light(
+    broker: &Arc<Broker>,
+    options: ReceiveOptions<'_>,
+    source: Source,
+    per_name_max: usize,
+    origin: &Origin,
+) -> Result<Vec<PoppedMessage>, Failure> {
+    PopRequest::any(options.group, options.topic, -1)?.check(broker).await?;
+    let topic = lite_topic(broker, options.topic).await?;
+    if let Some(name) = source.name() {
+        light_scope::scoped_group(options.group, options.topic, name)?;
+    }
+    consumer_groups::ensure_exists(broker, options.group, false).await;
+    let consumer = Consumer {
+        group: options.group.to_owned(),
+        source,
+    };
+    let limits = PopLimits {
+        messages_max: usize::try_from(options.max).unwrap_or(1),
+        per_name_max,
+        invisible_ms: options.invisible_ms,
+        expression_type: options.expression_type.map(str::to_owned),
+        expression: options.expression.to_owned(),
+    };
+    let action = LightAction::Pop {
+        consumer: consumer.clone(),
+        limits,
+    };
+    let request = action.request(options.topic);
+    let mut waiter = LightWaiter::new(broker, &topic, options.until);
+    let mut ready = None;
+    loop {
+        let mut failed = None;
+        for key in places(broker, &topic, &consumer, ready) {
+            let response = forward::to_owner(broker, key, &request, origin, Idempotency::NonIdempotent).await;
+            match response.and_then(|response| decode_messages(&options, response)) {
+                Ok(popped) if popped.is_empty() => {}
+                Ok(popped) => return Ok(popped.into_iter().map(|one| in_scope(one, &consumer)).collect()),
+                Err(Failure::Final { code, remark }) if code != response::SYSTEM_BUSY => {
+                    return Err(Failure::Final { code, remark });
+                }
+                // Other owners may have messages, and a long poll hides an election from the client.
+                Err(failure) => failed = Some(failure),
+            }
+        }
+        if let Some(failure) = failed.filter(|_| Instant::now() >= options.until) {
+            return Err(failure);
+        }
+        match waiter.wait(&consumer).await? {
+            Woken::Ready(raft_group) => ready = raft_group,
+            Woken::TimedOut => return Ok(Vec::new()),
+        }
+    }
+}
+
+/// Returns where to pop, in order. `ready` is the Raft group that reported a message.
+fn places<'a>(broker: &Broker, topic: &'a Topic, consumer: &Consumer, ready: Option<u16>) -> Vec<RoutingKey<'a>> {
+    if let Some(name) = consumer.source.name() {
+        return vec![RoutingKey::Queue(&topic.config.name, queue_of(topic, name))];
+    }
+    let mut owners = ready.map_or_else(|| broker.directory.open_groups_of(&topic.config.name), |one| vec![one]);
+    // A pop would wait for an election, while the long poll that follows covers all Raft groups.
+    owners.retain(|raft_group| broker.leaderships.of(*raft_group).leader.is_some());
+    owners.shuffle(&mut rand::rng());
+    owners.into_iter().map(RoutingKey::Group).collect()
+}
+
+/// Replaces the consumer group in a message's acknowledgement with the scoped group.
+fn in_scope(mut popped: PoppedMessage, consumer: &Consumer) -> PoppedMessage {
+    let stored = peek_properties(&popped.record).unwrap_or_default();
+    let name = consumer
+        .source
+        .name()
+        .or_else(|| properties::get(stored, properties::LITE_TOPIC));
+    popped.ack.group = light::scoped(&consumer.group, name.unwrap_or_default());
+    popped
+}

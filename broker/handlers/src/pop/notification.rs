@@ -1,0 +1,77 @@
+//! Handles NOTIFICATION (whether there are messages to pop) and POLLING_INFO (how many pops are waiting).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_api::remoting::codes::response;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::headers::pop::{NotificationResponse, PollingInfoResponse};
+use flotilla_base::error::Failure;
+use flotilla_cluster::context::{Broker, Origin, RoutingKey};
+use flotilla_service::forward::{self, Idempotency};
+use flotilla_service::leader::pop::notification::notification_response;
+use flotilla_service::leader::pop::pop_request::PopRequest;
+use flotilla_service::members::sharing;
+use futures_util::future::join_all;
+use tokio::time::Instant;
+
+use super::wait::{PopWaiter, WaitOutcome, notification_request};
+
+/// Handles NOTIFICATION at the ingress node.
+pub async fn notification(
+    broker: &Arc<Broker>,
+    request: &RemotingCommand,
+    origin: &Origin,
+) -> Result<RemotingCommand, Failure> {
+    let mut pop_request = PopRequest::from_notification(request, broker.clock.now_ms())?;
+    pop_request.check(broker).await?;
+    pop_request.skipped_queues = sharing::pulled_queues(broker, &pop_request.group, &pop_request.topic).await;
+    let until = pop_request.deadline().unwrap_or_else(Instant::now);
+    let Ok(mut waiter) = PopWaiter::new(broker, &pop_request, until) else {
+        return Ok(notification_response(request, false, true));
+    };
+    let has_message = any_owner_has_message(broker, &pop_request, origin).await
+        || waiter.wait(broker, &pop_request, origin).await != WaitOutcome::TimedOut;
+    Ok(notification_response(request, has_message, false))
+}
+
+/// Returns whether any owner has a message to pop.
+pub(super) async fn any_owner_has_message(broker: &Arc<Broker>, pop_request: &PopRequest, origin: &Origin) -> bool {
+    let probe = notification_request(pop_request, Duration::ZERO);
+    let owners = super::owners(&broker.directory, pop_request, None).into_iter();
+    let probes = owners.map(|group| {
+        let owned = RoutingKey::Group(group);
+        forward::to_owner_with_timeout(
+            broker,
+            owned,
+            &probe,
+            origin,
+            Idempotency::Idempotent,
+            super::PROBE_TIMEOUT,
+        )
+    });
+    let probes: Vec<_> = probes.collect();
+    let responses = join_all(probes).await;
+    let reports_message = |response: RemotingCommand| {
+        let header = NotificationResponse::decode(&response.fields);
+        header.is_ok_and(|header| header.has_message)
+    };
+    responses
+        .into_iter()
+        .any(|response| response.is_ok_and(reports_message))
+}
+
+/// Handles POLLING_INFO: the number of a consumer group's pops that are waiting on this node.
+pub fn polling_info(broker: &Broker, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
+    let pop_request = PopRequest::from_peek(request)?;
+    let waiting = broker
+        .clients
+        .pop_waits
+        .waiting_for(&pop_request.topic, &pop_request.group, pop_request.queue);
+    let mut response = RemotingCommand::response(request, response::SUCCESS);
+    let header = PollingInfoResponse {
+        polling: i32::try_from(waiting).unwrap_or(i32::MAX),
+    };
+    header.encode(&mut response.fields);
+    Ok(response)
+}

@@ -1,0 +1,35 @@
+//! Routes PEEK_MESSAGE, which returns the messages that a pop would get without delivering them.
+
+use std::sync::Arc;
+
+use flotilla_api::remoting::codes::response;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_base::error::Failure;
+use flotilla_cluster::context::{Broker, Origin, RoutingKey};
+use flotilla_service::forward::{self, Idempotency};
+use flotilla_service::leader::pop::empty_response;
+use flotilla_service::leader::pop::pop_request::PopRequest;
+
+/// Handles PEEK_MESSAGE at the ingress node. Tries the owners in turn until one has messages.
+pub async fn peek(
+    broker: &Arc<Broker>,
+    request: &RemotingCommand,
+    origin: &Origin,
+) -> Result<RemotingCommand, Failure> {
+    let pop_request = PopRequest::from_peek(request)?;
+    pop_request.check(broker).await?;
+    for group in super::owners(&broker.directory, &pop_request, None) {
+        let response = forward::to_owner(
+            broker,
+            RoutingKey::Group(group),
+            request,
+            origin,
+            Idempotency::Idempotent,
+        )
+        .await?;
+        if response.code == response::SUCCESS {
+            return Ok(response);
+        }
+    }
+    Ok(empty_response(request, response::PULL_NOT_FOUND))
+}

@@ -1,0 +1,51 @@
+//! Routes RECALL_MESSAGE to the Raft groups that may store the message named by the handle.
+
+use std::sync::Arc;
+
+use flotilla_api::positions::Position;
+use flotilla_api::remoting::codes::response;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_base::error::Failure;
+use flotilla_cluster::context::{Broker, Origin, RoutingKey, topic_changes};
+use flotilla_service::forward::{self, Idempotency};
+use flotilla_service::leader::recall::{decode_handle, illegal, recall_response};
+use futures_util::future::join_all;
+
+/// Handles RECALL_MESSAGE at the ingress node.
+pub async fn route(
+    broker: &Arc<Broker>,
+    request: &RemotingCommand,
+    origin: &Origin,
+) -> Result<RemotingCommand, Failure> {
+    let handle = decode_handle(request)?;
+    if topic_changes::confirmed_topic(broker, &handle.topic).await.is_none() {
+        return Err(Failure::no_topic(&handle.topic));
+    }
+    handle.check_time(broker.clock.now_ms())?;
+    let known: Vec<u16> = broker
+        .metadata
+        .read(|metadata| metadata.groups.keys().copied().collect());
+    // A delayed message stays in the Raft group that accepted it, even if its queue moves.
+    let groups = match handle.position.map(Position::group) {
+        Some(group) if known.contains(&group) => vec![group],
+        Some(_) => return Err(illegal("recall failed, handle is invalid")),
+        None => known,
+    };
+    let requests = groups.into_iter().map(|group| {
+        forward::to_owner(
+            broker,
+            RoutingKey::Group(group),
+            request,
+            origin,
+            Idempotency::Idempotent,
+        )
+    });
+    let mut merged = recall_response(request, &handle);
+    for outcome in join_all(requests).await {
+        let outcome = outcome?;
+        if outcome.code != response::SUCCESS {
+            merged = outcome;
+        }
+    }
+    Ok(merged)
+}

@@ -1,0 +1,336 @@
+//! Handles INVOKE_BROKER_TO_RESET_OFFSET, which resets the offsets of a consumer group, even while it is consuming.
+//!
+//! A clustering group's offsets are reset where they are stored, with the queue. Its consumers, of any version, are
+//! redirected by their next pull and need not be online (`broker/state/src/resets.rs`). A broadcasting group's consumers keep
+//! their own offsets and are notified over their connections (RESET_CONSUMER_CLIENT_OFFSET).
+//!
+//! A reset ends when the queue's consumer has certainly reached the target. When a pull returns the target, most
+//! clients drop the queue, keep committing their old offset for up to 10 s, then commit the target and pull from there;
+//! so a commit of exactly the target ends the reset. Other clients only pull from the target. That also ends it, but
+//! only after the node has redirected them ([`flotilla_cluster::clients::notified_resets`]), because a consumer that
+//! happens to be at the target may still hold earlier messages.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_api::remoting::bodies::{ConsumerConnection, MessageModel, ResetOffsets};
+use flotilla_api::remoting::codes::{request as codes, response};
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::headers::consumer::ResetOffsetHeader;
+use flotilla_api::remoting::headers::offset::QueryConsumerOffsetHeader;
+use flotilla_api::remoting::language;
+use flotilla_base::error::{Failure, check_group};
+use flotilla_cluster::clients::Clients;
+use flotilla_cluster::clients::known_topics::ConsumerGroupQueue;
+use flotilla_cluster::context::{Broker, Origin, RoutingKey, topic_changes};
+use flotilla_service::forward::{self, Idempotency};
+use flotilla_service::leader::offset::offset_request;
+use flotilla_service::leader::pull_result::PullStatus;
+use flotilla_service::leader::reset_offset::IS_NOTICED;
+use flotilla_service::members::client_calls;
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use tokio::time::{Instant, sleep};
+
+use super::{consumer_offset, consumer_stats, offset};
+
+/// Queues queried or reset concurrently.
+const CONCURRENT_QUEUES_MAX: usize = 32;
+/// How long to wait for the local replica to apply the end of a reset, and how often to check.
+const APPLY_TIMEOUT: Duration = Duration::from_millis(500);
+const APPLY_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Handles a reset at the ingress node.
+pub async fn reset(
+    broker: &Arc<Broker>,
+    request: &RemotingCommand,
+    origin: &Origin,
+) -> Result<RemotingCommand, Failure> {
+    let header = ResetOffsetHeader::decode(&request.fields)?;
+    let offsets = execute(broker, &header, origin).await?;
+    let response = RemotingCommand::response(request, response::SUCCESS);
+    Ok(response.with_body(table(broker, header.topic, &offsets).to_bytes()))
+}
+
+/// Executes a reset and returns each queue with its new offset.
+pub async fn execute(
+    broker: &Arc<Broker>,
+    header: &ResetOffsetHeader<'_>,
+    origin: &Origin,
+) -> Result<Vec<(u32, i64)>, Failure> {
+    let (members, targets) = plan(broker, header, origin).await?;
+    match members {
+        Some(members) => {
+            let table = table(broker, header.topic, &targets);
+            notify_members(broker, header, &members, &table).await?;
+        }
+        None => {
+            let resets = stream::iter(targets.clone());
+            let resets = resets.map(|(queue, offset)| reset_at_owner(broker, header, queue, offset, origin));
+            resets.buffered(CONCURRENT_QUEUES_MAX).try_collect::<Vec<()>>().await?;
+        }
+    }
+    Ok(targets)
+}
+
+/// Returns each queue with the offset that a reset would set, without executing it.
+pub async fn targets(
+    broker: &Arc<Broker>,
+    header: &ResetOffsetHeader<'_>,
+    origin: &Origin,
+) -> Result<Vec<(u32, i64)>, Failure> {
+    Ok(plan(broker, header, origin).await?.1)
+}
+
+/// Plans a reset. Returns the members to notify if the group is broadcasting, and each queue with its target offset.
+async fn plan(
+    broker: &Arc<Broker>,
+    header: &ResetOffsetHeader<'_>,
+    origin: &Origin,
+) -> Result<(Option<ConsumerConnection>, Vec<(u32, i64)>), Failure> {
+    check_group(header.consumer_group)?;
+    let topic = topic_changes::confirmed_topic(broker, header.topic).await;
+    let queues = topic.ok_or_else(|| Failure::no_topic(header.topic))?.config.queues;
+    if broker.directory.subscription_group(header.consumer_group).is_none() {
+        let remark = format!("subscription group [{}] not exist", header.consumer_group);
+        return Err(Failure::with_code(response::SUBSCRIPTION_GROUP_NOT_EXIST, remark));
+    }
+    let wanted: Vec<u32> = match header.queue.and_then(|queue| u32::try_from(queue).ok()) {
+        Some(queue) if queue >= queues => {
+            let remark = format!(
+                "queue {queue} does not exist: topic {} has {queues} queues",
+                header.topic
+            );
+            return Err(Failure::invalid(remark));
+        }
+        Some(queue) => vec![queue],
+        None => (0..queues).collect(),
+    };
+    let members = members(broker, header.consumer_group, origin).await?;
+    let broadcasting = members
+        .as_ref()
+        .is_some_and(|members| members.message_model == MessageModel::Broadcasting);
+    let targets = stream::iter(wanted)
+        .map(|queue| target(broker, header, queue, origin, broadcasting))
+        .buffered(CONCURRENT_QUEUES_MAX);
+    Ok((members.filter(|_| broadcasting), targets.try_collect().await?))
+}
+
+fn table(broker: &Broker, topic: &str, offsets: &[(u32, i64)]) -> ResetOffsets {
+    let offsets = offsets.iter();
+    ResetOffsets {
+        offsets: offsets
+            .map(|(queue, offset)| (broker.message_queue(topic, *queue), *offset))
+            .collect(),
+    }
+}
+
+/// Returns the connected consumers, or `None` if there are none.
+pub async fn members(
+    broker: &Arc<Broker>,
+    consumer_group: &str,
+    origin: &Origin,
+) -> Result<Option<ConsumerConnection>, Failure> {
+    let mut query = RemotingCommand::request(codes::GET_CONSUMER_CONNECTION_LIST);
+    query.fields.push("consumerGroup", consumer_group);
+    match consumer_stats::consumer_connections(broker, &query, origin).await {
+        Ok(response) if response.code == response::SUCCESS => Ok(Some(ConsumerConnection::from_bytes(&response.body)?)),
+        Ok(response) if response.code == response::CONSUMER_NOT_ONLINE => Ok(None),
+        Ok(response) => Err(Failure::with_code(response.code, response.remark.unwrap_or_default())),
+        Err(Failure::Final { code, .. }) if code == response::CONSUMER_NOT_ONLINE => Ok(None),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Computes the target offset of a queue. Without `force`, a consumer group only moves backwards.
+async fn target(
+    broker: &Arc<Broker>,
+    header: &ResetOffsetHeader<'_>,
+    queue: u32,
+    origin: &Origin,
+    broadcasting: bool,
+) -> Result<(u32, i64), Failure> {
+    let bound = |code| query_offset(broker, header.topic, queue, code, None, origin);
+    let offset = match header.offset.filter(|offset| *offset >= 0) {
+        Some(offset) => {
+            let (min, max) = (bound(codes::GET_MIN_OFFSET).await?, bound(codes::GET_MAX_OFFSET).await?);
+            if !(min..=max).contains(&offset) {
+                let remark = format!("Target offset {offset} not in consume queue range [{min}-{max}]");
+                return Err(Failure::with_code(response::SYSTEM_ERROR, remark));
+            }
+            return Ok((queue, offset));
+        }
+        None if header.timestamp < 0 => bound(codes::GET_MAX_OFFSET).await?,
+        None => {
+            let code = codes::SEARCH_OFFSET_BY_TIMESTAMP;
+            query_offset(broker, header.topic, queue, code, Some(header.timestamp), origin).await?
+        }
+    };
+    if header.force || broadcasting {
+        return Ok((queue, offset));
+    }
+    let consumer_queue = ConsumerGroupQueue {
+        group: header.consumer_group,
+        topic: header.topic,
+        queue,
+    };
+    let stored = committed_offset(broker, consumer_queue, origin).await?;
+    Ok((queue, stored.map_or(offset, |stored| stored.min(offset))))
+}
+
+async fn query_offset(
+    broker: &Arc<Broker>,
+    topic: &str,
+    queue: u32,
+    code: i32,
+    timestamp: Option<i64>,
+    origin: &Origin,
+) -> Result<i64, Failure> {
+    let mut query = offset_request(code, topic, queue);
+    query.fields.push_some("timestamp", timestamp);
+    let response = offset::route(broker, &query, origin).await?;
+    let remark = || response.remark.clone().unwrap_or_default();
+    let found = response.fields.i64("offset");
+    found.ok_or_else(|| Failure::with_code(response.code.max(response::SYSTEM_ERROR), remark()))
+}
+
+/// Returns the stored consumer offset, or else the start of the queue.
+pub(super) async fn resume_offset(
+    broker: &Arc<Broker>,
+    consumer_queue: ConsumerGroupQueue<'_>,
+    origin: &Origin,
+) -> Result<i64, Failure> {
+    match committed_offset(broker, consumer_queue, origin).await? {
+        Some(stored) => Ok(stored),
+        None => offset::min_offset(broker, consumer_queue.topic, consumer_queue.queue).await,
+    }
+}
+
+/// Returns the stored consumer offset, if there is one.
+pub async fn committed_offset(
+    broker: &Arc<Broker>,
+    consumer_queue: ConsumerGroupQueue<'_>,
+    origin: &Origin,
+) -> Result<Option<i64>, Failure> {
+    let mut query = RemotingCommand::request(codes::QUERY_CONSUMER_OFFSET);
+    let header = QueryConsumerOffsetHeader {
+        consumer_group: consumer_queue.group,
+        topic: consumer_queue.topic,
+        queue: i32::try_from(consumer_queue.queue).unwrap_or(i32::MAX),
+        set_zero_if_not_found: Some(false),
+    };
+    header.encode(&mut query.fields);
+    match consumer_offset::route(broker, &query, origin, Idempotency::Idempotent).await {
+        Ok(response) => Ok(response
+            .fields
+            .i64("offset")
+            .filter(|_| response.code == response::SUCCESS)),
+        Err(Failure::Final { code, .. }) if code == response::QUERY_NOT_FOUND => Ok(None),
+        Err(failure) => Err(failure),
+    }
+}
+
+async fn reset_at_owner(
+    broker: &Arc<Broker>,
+    header: &ResetOffsetHeader<'_>,
+    queue: u32,
+    offset: i64,
+    origin: &Origin,
+) -> Result<(), Failure> {
+    let mut reset_request = RemotingCommand::request(codes::INVOKE_BROKER_TO_RESET_OFFSET);
+    let exact = ResetOffsetHeader {
+        queue: i32::try_from(queue).ok(),
+        offset: Some(offset),
+        ..*header
+    };
+    exact.encode(&mut reset_request.fields);
+    let owned = RoutingKey::Queue(header.topic, queue);
+    // A reset to an exact offset is idempotent.
+    let response = forward::to_owner(broker, owned, &reset_request, origin, Idempotency::Idempotent).await?;
+    match response.code {
+        response::SUCCESS => Ok(()),
+        code => Err(Failure::with_code(code, response.remark.unwrap_or_default())),
+    }
+}
+
+/// Notifies the members of a broadcasting group to reset their own offsets.
+async fn notify_members(
+    broker: &Arc<Broker>,
+    header: &ResetOffsetHeader<'_>,
+    members: &ConsumerConnection,
+    table: &ResetOffsets,
+) -> Result<(), Failure> {
+    let mut is_notified = false;
+    for member in &members.connections {
+        let mut push = RemotingCommand::request(codes::RESET_CONSUMER_CLIENT_OFFSET);
+        header.encode(&mut push.fields);
+        let body = match member.language == language::name(language::CPP) {
+            true => table.to_cpp_bytes(),
+            false => table.to_bytes(),
+        };
+        is_notified |= client_calls::push_to_client(broker, &member.client_id, push.with_body(body)).await;
+    }
+    match is_notified {
+        true => Ok(()),
+        false => {
+            let remark = format!("the consumer group[{}] not online", header.consumer_group);
+            Err(Failure::with_code(response::CONSUMER_NOT_ONLINE, remark))
+        }
+    }
+}
+
+/// Records that a consumer was redirected by a reset, if the pull response says so.
+pub fn record_redirect(clients: &Clients, consumer_group: &str, queue: RoutingKey<'_>, response: &RemotingCommand) {
+    if response.code != response::PULL_OFFSET_MOVED
+        || response.remark.as_deref() != Some(PullStatus::OffsetReset.remark())
+    {
+        return;
+    }
+    if let (RoutingKey::Queue(topic, number), Some(target)) = (queue, response.fields.i64("nextBeginOffset")) {
+        clients.notified_resets.record(consumer_group, topic, number, target);
+    }
+}
+
+/// Ends a reset if a consumer that was redirected now pulls from the target.
+pub async fn end_if_reached(
+    broker: &Arc<Broker>,
+    consumer_group: &str,
+    queue: RoutingKey<'_>,
+    offset: i64,
+    origin: &Origin,
+) {
+    let RoutingKey::Queue(topic, number) = queue else {
+        return;
+    };
+    if let Some(target) = broker
+        .clients
+        .notified_resets
+        .take(consumer_group, topic, number, offset)
+    {
+        // Boxed, because this rare path must not enlarge the future of every pull.
+        Box::pin(end(broker, consumer_group, topic, number, target, origin)).await;
+    }
+}
+
+async fn end(broker: &Arc<Broker>, consumer_group: &str, topic: &str, number: u32, target: i64, origin: &Origin) {
+    let mut update = RemotingCommand::request(codes::UPDATE_CONSUMER_OFFSET);
+    update.fields.push("consumerGroup", consumer_group);
+    update.fields.push("topic", topic);
+    update.fields.push("queueId", i64::from(number));
+    update.fields.push("commitOffset", target);
+    update.fields.push(IS_NOTICED, target);
+    // After a failure the consumer is redirected again, which retries this.
+    let key = RoutingKey::Queue(topic, number);
+    let committed = forward::to_owner(broker, key, &update, origin, Idempotency::NonIdempotent).await;
+    let Some(replica) = broker.replica_of(key) else {
+        return;
+    };
+    let is_pending = || {
+        let reset = replica.state.reset(consumer_group, topic, number);
+        reset.is_some_and(|reset| reset.offset == target)
+    };
+    let deadline = Instant::now() + APPLY_TIMEOUT;
+    while committed.is_ok() && Instant::now() < deadline && is_pending() {
+        // Otherwise the local replica would redirect this pull again.
+        sleep(APPLY_POLL_INTERVAL).await;
+    }
+}

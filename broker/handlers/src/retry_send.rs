@@ -1,0 +1,140 @@
+//! Handles sends to retry topics. Clients make them when a send-back fails, and orderly consumers always do. A message
+//! that has exceeded its retry limit goes to the dead-letter queue instead.
+
+use std::sync::Arc;
+
+use flotilla_api::remoting::codes::{request as codes, response};
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::headers::send::{SendFields, SendMessageHeader};
+use flotilla_api::{names, properties};
+use flotilla_base::error::{Failure, check_group};
+use flotilla_cluster::context::{Broker, coordinators, topic_changes};
+use flotilla_controller::subscription_group::SubscriptionGroupConfig;
+use flotilla_controller::topic::TopicConfig;
+use flotilla_service::leader::send_check::{NO_BATCH_OF_RETRIES, check_readable, illegal};
+
+use super::retry_properties::{FailedMessage, sent_by_client};
+
+/// Queue count of a new dead-letter topic.
+pub(super) const DEAD_LETTER_QUEUES: u32 = 1;
+/// The retry limit sent by clients older than this version (3.4.9) is ignored.
+const VERSION_WITH_LIMIT: i32 = 121;
+/// An orderly consumer that gives up sends a delay level this far above its retry count. For other consumers, which
+/// send the count of the next retry, the difference is one less.
+const ORDERLY_LEVEL_ABOVE_COUNT: i64 = 3;
+
+/// Validates and rewrites a send to a retry topic, redirecting it to the dead-letter queue if it has exceeded the retry
+/// limit. It may be larger than a new message, so it is checked here and forwarded as a copy.
+pub async fn rewrite(broker: &Arc<Broker>, mut request: RemotingCommand) -> Result<RemotingCommand, Failure> {
+    let header = SendMessageHeader::decode(&request.fields, request.code != codes::SEND_MESSAGE)?;
+    let Some(group) = names::group_of_retry_topic(header.topic) else {
+        return Ok(request);
+    };
+    check_group(group)?;
+    let settings = settings(broker, group).await?;
+    let times = header.reconsume_times.unwrap_or_default();
+    let times_max = times_max(&settings, request.version, header.max_reconsume_times);
+    let sent = header.properties.unwrap_or_default();
+    let failed = FailedMessage {
+        topic: header.topic,
+        message_id: "",
+        properties: sent,
+    };
+    if header.is_batch() {
+        return Err(illegal(NO_BATCH_OF_RETRIES));
+    }
+    check_readable(header.sys_flag, &request.body)?;
+    if !failed.copies_fit(&broker.cluster) {
+        let bytes = sent.len();
+        return Err(illegal(format!(
+            "the properties have {bytes} bytes and leave no room for those that a retry or a dead letter adds"
+        )));
+    }
+    let fields = SendFields::of(request.code);
+    if !is_exhausted(times, times_max, sent) {
+        ensure_topic(broker, header.topic, settings.retry_queues.max(1)).await?;
+        let properties = sent_by_client(sent);
+        request.fields.set(fields.producer_group, names::CLIENT_INNER_PRODUCER);
+        request.fields.set(fields.properties, &properties);
+        return Ok(request);
+    }
+    let topic = names::dlq_topic(group);
+    ensure_topic(broker, &topic, DEAD_LETTER_QUEUES).await?;
+    let properties = failed.for_dead_letter();
+    request.fields.set(fields.producer_group, names::CLIENT_INNER_PRODUCER);
+    request.fields.set(fields.topic, &topic);
+    request.fields.set(fields.queue, -1_i64);
+    request.fields.set(fields.properties, &properties);
+    Ok(request)
+}
+
+/// Returns whether a message sent to a retry topic has exhausted its retries. RocketMQ assumes so for every message of
+/// a group that holds queue locks. Here the locks are stored with the queues, so the message's delay level identifies
+/// an orderly consumer instead.
+fn is_exhausted(times: i32, times_max: i32, properties: &str) -> bool {
+    let level = properties::get(properties, properties::DELAY).and_then(|level| level.parse::<i64>().ok());
+    let in_order = level == Some(ORDERLY_LEVEL_ABOVE_COUNT + i64::from(times));
+    times > times_max || (in_order && times >= times_max)
+}
+
+pub(super) fn times_max(settings: &SubscriptionGroupConfig, version: i32, requested: Option<i32>) -> i32 {
+    let requested = requested.filter(|_| version >= VERSION_WITH_LIMIT);
+    requested.unwrap_or(settings.retry_times_max)
+}
+
+/// Returns the settings of a consumer group. A group without a record is rejected if the controllers confirm that it
+/// does not exist, unless it has members: then its record is about to be created.
+pub(super) async fn settings(broker: &Arc<Broker>, group: &str) -> Result<Arc<SubscriptionGroupConfig>, Failure> {
+    if let Some(settings) = broker.directory.subscription_group(group) {
+        return Ok(settings);
+    }
+    let confirmed = topic_changes::catch_up(broker).await;
+    if let Some(settings) = broker.directory.subscription_group(group) {
+        return Ok(settings);
+    }
+    let has_members = || coordinators::read_last_known(broker, group, |known| known.is_some()).unwrap_or(true);
+    if confirmed && !has_members() {
+        let remark = format!("subscription group not exist, {group}");
+        return Err(Failure::with_code(response::SUBSCRIPTION_GROUP_NOT_EXIST, remark));
+    }
+    Ok(Arc::new(SubscriptionGroupConfig::new(group)))
+}
+
+pub(super) async fn ensure_topic(broker: &Arc<Broker>, topic: &str, queues: u32) -> Result<(), Failure> {
+    if topic_changes::confirmed_topic(broker, topic).await.is_none() {
+        topic_changes::create(broker, TopicConfig::new(topic, queues)).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_dies_when_its_consumer_gave_up() {
+        // Concurrent consumers say the count of the next retry, with a level for it.
+        let concurrent = |times: i32| format!("DELAY\u{1}{}\u{2}", times + 2);
+        assert!(!is_exhausted(1, 16, &concurrent(1)));
+        assert!(!is_exhausted(16, 16, &concurrent(16)), "the last retry");
+        assert!(is_exhausted(17, 16, &concurrent(17)));
+        // Consumers in order send nothing before they give up.
+        let in_order = |times: i32| format!("DELAY\u{1}{}\u{2}", times + 3);
+        assert!(is_exhausted(2, 2, &in_order(2)));
+        assert!(is_exhausted(0, 0, &in_order(0)));
+        assert!(!is_exhausted(1, 2, &in_order(1)));
+        assert!(!is_exhausted(2, 2, ""));
+        assert!(!is_exhausted(i32::MAX, i32::MAX, "DELAY\u{1}x\u{2}"));
+    }
+
+    #[test]
+    fn the_consumers_limit_counts_if_its_version_means_it() {
+        let settings = SubscriptionGroupConfig {
+            retry_times_max: 5,
+            ..SubscriptionGroupConfig::new("G")
+        };
+        assert_eq!(times_max(&settings, 479, None), 5);
+        assert_eq!(times_max(&settings, 479, Some(2)), 2);
+        assert_eq!(times_max(&settings, 120, Some(2)), 5);
+    }
+}

@@ -1,0 +1,299 @@
+//! Lists consumer groups with their members and offsets. Members come from the Raft group that has the coordinator
+//! slot, offsets from the Raft groups of the queues.
+//!
+//! While a slot moves, two Raft groups may report it, or neither. Of two reports, the one with the newer segment wins;
+//! a slot that no group reported is queried again. A sealed slot is trusted only if all other groups were queried too
+//! and none has it open.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_api::http::ConsumerGroupSettings;
+use flotilla_api::http::{ConsumerGroup, ConsumerQueue, Items};
+use flotilla_api::remoting::bodies::GroupList;
+use flotilla_api::remoting::codes::request;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_base::api_settings::consumer_group;
+use flotilla_base::error::Failure;
+use flotilla_cluster::context::Directory;
+use flotilla_cluster::context::{Broker, Origin, RoutingKey};
+use flotilla_controller::coordinator_slots::{SLOTS, TOPIC, slot};
+use flotilla_controller::subscription_group::SubscriptionGroupConfig;
+use flotilla_handlers::consumer_stats;
+use flotilla_service::members::subscriptions;
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use super::LIST_ITEMS_MAX;
+use super::execute::read_all;
+use super::leader_handlers::consumers::{ByGroup, CoordinatedGroup, SlotReport};
+use super::leader_request::LeaderRead;
+use super::problem::Problem;
+use super::response::ReadResult;
+
+/// How long to keep querying for a slot that no Raft group reported.
+const SLOTS_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Delay between these queries.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+/// `GET /v1/consumer-groups`.
+pub async fn list(broker: &Arc<Broker>) -> ReadResult<Items<ConsumerGroup>> {
+    let found = page(broker, "", 0, LIST_ITEMS_MAX).await;
+    found.map(|(groups, all)| Items {
+        truncated: all > groups.len(),
+        ..Items::all(groups)
+    })
+}
+
+/// Returns up to `max` consumer groups whose names contain `part`, starting at index `from`, and the total number of
+/// matches. Offsets are fetched only for the returned groups.
+pub async fn page(
+    broker: &Arc<Broker>,
+    part: &str,
+    from: usize,
+    max: usize,
+) -> ReadResult<(Vec<ConsumerGroup>, usize)> {
+    let recorded = broker
+        .metadata
+        .read(|metadata| metadata.subscription_groups.keys().cloned().collect::<Vec<_>>());
+    let mut found = fetch_members(broker, None).await;
+    for name in recorded {
+        found.value.entry(name).or_default();
+    }
+    found.value.retain(|name, _| name.contains(part));
+    let all = found.value.len();
+    found.value = found.value.into_iter().skip(from).take(max).collect();
+    let described = describe(broker, None, found).await;
+    described.map(|groups| (groups, all))
+}
+
+/// Returns up to `max` consumer groups that have consumed or subscribe to a topic, and their total number.
+pub async fn of_topic(
+    broker: &Arc<Broker>,
+    topic: &str,
+    max: usize,
+) -> Result<ReadResult<(Vec<ConsumerGroup>, usize)>, Problem> {
+    let mut command = RemotingCommand::request(request::QUERY_TOPIC_CONSUME_BY_WHO);
+    command.fields.push("topic", topic);
+    let response = consumer_stats::groups_of_topic(broker, &command, &Origin::local(broker)).await?;
+    let mut names = GroupList::from_bytes(&response.body).map_err(Failure::from)?.groups;
+    let all = names.len();
+    names.truncate(max);
+    let mut known = ReadResult::fresh(ByGroup::new());
+    for ReadResult { value, stale } in join_all(names.iter().map(|name| fetch_members(broker, Some(name)))).await {
+        known.value.extend(value);
+        known.stale |= stale;
+    }
+    Ok(describe(broker, names, known).await.map(|groups| (groups, all)))
+}
+
+/// `GET /v1/consumer-groups/{group}`.
+pub async fn one(broker: &Arc<Broker>, consumer_group: &str) -> Result<ReadResult<ConsumerGroup>, Problem> {
+    let coordinated = fetch_members(broker, Some(consumer_group)).await;
+    let recorded = broker
+        .directory
+        .subscription_group(consumer_group)
+        .map(|_| consumer_group.to_owned());
+    let mut described = describe(broker, recorded, coordinated).await;
+    let mut group = described.value.pop().ok_or_else(|| {
+        let detail = format!("consumer group {consumer_group} does not exist");
+        Problem::not_found(detail)
+    })?;
+    group.subscriptions_differ = Some(subscriptions::differ(broker, consumer_group).await);
+    Ok(ReadResult {
+        value: group,
+        stale: described.stale,
+    })
+}
+
+/// Fetches the members and subscriptions of one consumer group, or of all.
+async fn fetch_members(broker: &Arc<Broker>, consumer_group: Option<&str>) -> ReadResult<ByGroup<CoordinatedGroup>> {
+    let part = LeaderRead::Members {
+        consumer_group: consumer_group.map(str::to_owned),
+    };
+    let wanted = match consumer_group {
+        _ if broker.directory.any_topic(TOPIC).is_none() => Vec::new(),
+        Some(name) => vec![slot(name)],
+        None => (0..SLOTS).collect(),
+    };
+    let mut owner = consumer_group.and_then(|name| broker.directory.owner(RoutingKey::Members(name)));
+    let deadline = Instant::now() + SLOTS_WAIT_MAX;
+    loop {
+        let raft_groups = owner.map_or_else(|| broker.directory.group_numbers(), |owner| vec![owner]);
+        let mut stale = false;
+        let mut responses = Vec::new();
+        for (_, found) in read_all(broker, &raft_groups, &part).await {
+            stale |= found.as_ref().is_none_or(|found| found.stale);
+            responses.extend(found.map(|found| found.value));
+        }
+        let (value, complete) = merge_newest(responses, &wanted, owner.is_none());
+        if complete || stale || Instant::now() >= deadline {
+            return ReadResult {
+                value,
+                stale: stale || !complete,
+            };
+        }
+        // The slot is not where the local metadata says, or it is moving.
+        if owner.take().is_none() {
+            sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+/// Merges the responses, using the newest segment of each slot, and returns whether all `wanted` slots are covered.
+/// Unless `all_queried` is set, a sealed slot may be open elsewhere.
+fn merge_newest(responses: Vec<SlotReport>, wanted: &[u32], all_queried: bool) -> (ByGroup<CoordinatedGroup>, bool) {
+    let mut newest: BTreeMap<u32, (u32, bool, usize)> = BTreeMap::new();
+    for (response, index) in responses.iter().zip(0..) {
+        for (slot, (generation, is_open)) in &response.slots {
+            let known = newest.entry(*slot).or_default();
+            *known = (*known).max((*generation, *is_open, index));
+        }
+    }
+    let is_reported = |slot: &u32| newest.get(slot).is_some_and(|(_, is_open, _)| *is_open || all_queried);
+    let complete = wanted.iter().all(is_reported);
+    let mut groups = BTreeMap::new();
+    for (response, index) in responses.into_iter().zip(0..) {
+        let is_newest = |name: &str| newest.get(&slot(name)).is_some_and(|(.., newest)| *newest == index);
+        groups.extend(response.groups.into_iter().filter(|(name, _)| is_newest(name)));
+    }
+    (groups, complete)
+}
+
+/// Fetches the offsets and lag of consumer groups from all Raft groups.
+async fn fetch_progress(broker: &Arc<Broker>, topics: ByGroup<Vec<String>>) -> ReadResult<ByGroup<Vec<ConsumerQueue>>> {
+    let mut table: ByGroup<Vec<ConsumerQueue>> = BTreeMap::new();
+    let mut stale = false;
+    for (_, found) in read_all::<ByGroup<_>>(
+        broker,
+        &broker.directory.group_numbers(),
+        &LeaderRead::Progress { topics },
+    )
+    .await
+    {
+        stale |= found.as_ref().is_none_or(|found| found.stale);
+        for (name, queues) in found.into_iter().flat_map(|found| found.value) {
+            table.entry(name).or_default().extend::<Vec<_>>(queues);
+        }
+    }
+    ReadResult { value: table, stale }
+}
+
+/// Adds the queues without an offset to each topic in which a consumer group has one. Without members a group has no
+/// subscriptions, so its offsets, which may be in other Raft groups, are the only record of what it consumes.
+async fn add_unread_queues(
+    broker: &Arc<Broker>,
+    mut progress: ReadResult<ByGroup<Vec<ConsumerQueue>>>,
+) -> ReadResult<ByGroup<Vec<ConsumerQueue>>> {
+    let mut incomplete: ByGroup<Vec<String>> = BTreeMap::new();
+    for (name, queues) in &progress.value {
+        let mut listed: BTreeMap<&str, u32> = BTreeMap::new();
+        for queue in queues {
+            *listed.entry(queue.topic.as_str()).or_default() += 1;
+        }
+        let lacks_queues = listed.iter().any(|(topic, count)| {
+            let topic = broker.directory.topic(topic);
+            topic.is_some_and(|topic| *count < topic.config.queues)
+        });
+        if lacks_queues {
+            incomplete.insert(name.clone(), listed.into_keys().map(str::to_owned).collect());
+        }
+    }
+    // If a leader is unreachable, its queues are missing too, and a second request would only time out again.
+    if !incomplete.is_empty() && !progress.stale {
+        let complete = fetch_progress(broker, incomplete).await;
+        progress.value.extend(complete.value);
+        progress.stale = complete.stale;
+    }
+    progress
+}
+
+async fn describe(
+    broker: &Arc<Broker>,
+    recorded: impl IntoIterator<Item = String>,
+    mut coordinated: ReadResult<ByGroup<CoordinatedGroup>>,
+) -> ReadResult<Vec<ConsumerGroup>> {
+    for name in recorded {
+        coordinated.value.entry(name).or_default();
+    }
+    let topics = coordinated.value.iter();
+    let topics = topics
+        .map(|(name, known)| (name.clone(), known.topics.clone()))
+        .collect();
+    let progress = fetch_progress(broker, topics).await;
+    let mut progress = add_unread_queues(broker, progress).await;
+    let described = coordinated.value.into_iter().map(|(name, known)| {
+        let mut queues = progress.value.remove(&name).unwrap_or_default();
+        queues.sort_by(|left, right| (&left.topic, left.queue).cmp(&(&right.topic, right.queue)));
+        ConsumerGroup {
+            settings: settings_of(&broker.directory, &name),
+            name,
+            members: known.members,
+            subscriptions: known.subscriptions,
+            lag: (!progress.stale).then(|| queues.iter().map(|queue| queue.lag).sum()),
+            queues,
+            ..ConsumerGroup::default()
+        }
+    });
+    ReadResult {
+        value: described.collect(),
+        stale: coordinated.stale || progress.stale,
+    }
+}
+
+/// Returns the settings of a consumer group. One without a record has the defaults.
+fn settings_of(directory: &Directory, name: &str) -> ConsumerGroupSettings {
+    match directory.subscription_group(name) {
+        Some(config) => consumer_group::to_api(&config),
+        None => consumer_group::to_api(&SubscriptionGroupConfig::new(name)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_api::http::ConsumerMember;
+
+    use super::*;
+
+    /// An answer about the slot of "CG", with one member.
+    fn answer(generation: u32, is_open: bool, client_id: &str) -> SlotReport {
+        let member = ConsumerMember {
+            client_id: client_id.to_owned(),
+            ..ConsumerMember::default()
+        };
+        let group = CoordinatedGroup {
+            members: vec![member],
+            ..CoordinatedGroup::default()
+        };
+        SlotReport {
+            slots: BTreeMap::from([(slot("CG"), (generation, is_open))]),
+            groups: BTreeMap::from([("CG".to_owned(), group)]),
+        }
+    }
+
+    fn told(responses: Vec<SlotReport>, all_asked: bool) -> (Vec<String>, bool) {
+        let (groups, complete) = merge_newest(responses, &[slot("CG")], all_asked);
+        let members = groups.into_values().flat_map(|group| group.members);
+        (members.map(|member| member.client_id).collect(), complete)
+    }
+
+    #[test]
+    fn of_two_answers_the_newer_segments_counts_and_of_none_nothing_is_made_up() {
+        let one = |client: &str, complete| (vec![client.to_owned()], complete);
+        assert_eq!(told(vec![answer(1, true, "a")], false), one("a", true));
+        assert_eq!(
+            told(vec![answer(1, false, "a")], false),
+            one("a", false),
+            "it may be open elsewhere"
+        );
+        assert_eq!(told(vec![answer(1, false, "a")], true), one("a", true));
+        for both in [
+            vec![answer(4, true, "new"), answer(1, false, "old")],
+            vec![answer(1, true, "old"), answer(4, true, "new")],
+        ] {
+            assert_eq!(told(both, true), one("new", true));
+        }
+        assert_eq!(told(vec![SlotReport::default()], true), (Vec::new(), false));
+    }
+}

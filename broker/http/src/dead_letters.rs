@@ -1,0 +1,236 @@
+//! Lists and resends the dead letters of a consumer group.
+//!
+//! Dead letters are the messages of the group's dead-letter topic, ordered by queue and offset. Resending leaves a dead
+//! letter in place and stores a copy as a new message, which every consumer group of the original topic receives.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use axum::http::StatusCode;
+use flotilla_api::http::{
+    DeadLetter, DeadLetterPlace, DeadLetterQuery, DeadLetterResend, DeadLetters, Items, Message, ResentDeadLetter,
+    ResentDeadLetters,
+};
+use flotilla_api::{message_id, names, properties};
+use flotilla_base::error::Failure;
+use flotilla_cluster::access::permissions;
+use flotilla_cluster::context::{Broker, Origin, topic_changes};
+use flotilla_handlers::retry_properties::{resent, topic_of_dead_letter};
+use flotilla_handlers::send_back::{MessageCopy, fetch_message};
+use flotilla_service::forward::FORWARD_TIMEOUT;
+
+use super::admission::Principal;
+use super::execute::read;
+use super::leader_request::LeaderRead;
+use super::local_metadata::epoch;
+use super::problem::Problem;
+use super::response::ApiResponse;
+use super::response::ReadResult;
+
+/// Maximum number of dead letters listed or resent per request.
+const DEAD_LETTERS_MAX: usize = 100;
+/// A search stops once the bodies found reach this size in Base64.
+const BODY_BYTES_MAX: usize = 32 << 20;
+
+/// `GET /v1/consumer-groups/{group}/dead-letters`.
+pub async fn list(
+    broker: &Arc<Broker>,
+    consumer_group: &str,
+    page: DeadLetterQuery,
+) -> Result<ReadResult<DeadLetters>, Problem> {
+    let cursor = start_cursor(page.queue, page.offset);
+    let max = page.max.unwrap_or(DEAD_LETTERS_MAX).clamp(1, DEAD_LETTERS_MAX);
+    let found = find(broker, consumer_group, cursor, max).await?;
+    let items = found.value.0.into_iter().map(|message| DeadLetter {
+        original_topic: original_topic(&message),
+        original_message_id: first_property(
+            &message,
+            &[properties::DLQ_ORIGIN_MESSAGE_ID, properties::ORIGIN_MESSAGE_ID],
+        ),
+        message,
+    });
+    let value = DeadLetters {
+        items: items.collect(),
+        next: found.value.1,
+        stale: false,
+    };
+    Ok(ReadResult {
+        value,
+        stale: found.stale,
+    })
+}
+
+/// `POST /v1/consumer-groups/{group}/dead-letters/resend`.
+pub async fn resend(
+    broker: &Arc<Broker>,
+    consumer_group: &str,
+    selection: DeadLetterResend,
+    principal: &Principal,
+) -> Result<ApiResponse<ResentDeadLetters>, Problem> {
+    topic_changes::catch_up(broker).await;
+    let (letters, next) = select(broker, consumer_group, selection).await?.value;
+    let mut items = Vec::with_capacity(letters.len());
+    for letter in letters {
+        items.push(resend_one(broker, &letter, principal).await);
+    }
+    Ok(ApiResponse::ok(ResentDeadLetters { items, next }, epoch(broker)))
+}
+
+/// Returns the dead letters that [`resend`] would resend, and the cursor of the next page.
+pub async fn select(
+    broker: &Arc<Broker>,
+    consumer_group: &str,
+    selection: DeadLetterResend,
+) -> Result<ReadResult<DeadLetterPage>, Problem> {
+    if selection.offset.is_some_and(i64::is_negative) || selection.max == Some(0) {
+        return Err(Problem::malformed("offset must not be negative, and max must be at least 1").refused());
+    }
+    let cursor = start_cursor(selection.queue, selection.offset);
+    let max = match (selection.offset, selection.max) {
+        (Some(_), None) => 1,
+        (_, max) => max.unwrap_or(DEAD_LETTERS_MAX).clamp(1, DEAD_LETTERS_MAX),
+    };
+    let found = find(broker, consumer_group, cursor, max)
+        .await
+        .map_err(Problem::refused)?;
+    let is_there = |message: &Message| (message.queue, message.offset) == (cursor.queue, cursor.offset);
+    if selection.offset.is_some() && selection.max.is_none() && !found.value.0.first().is_some_and(is_there) {
+        let (queue, offset) = (cursor.queue, cursor.offset);
+        let detail = format!("{consumer_group} has no dead letter at offset {offset} of queue {queue}");
+        return Err(Problem::not_found(detail).refused());
+    }
+    Ok(found)
+}
+
+fn start_cursor(queue: Option<u32>, offset: Option<i64>) -> DeadLetterPlace {
+    DeadLetterPlace {
+        queue: queue.unwrap_or_default(),
+        offset: offset.unwrap_or_default(),
+    }
+}
+
+/// Returns the topic that a dead letter was originally sent to.
+pub fn original_topic(letter: &Message) -> Option<String> {
+    first_property(letter, &[properties::DLQ_ORIGIN_TOPIC, properties::RETRY_TOPIC])
+}
+
+/// Returns the first of the named properties that the message has.
+fn first_property(message: &Message, names: &[&str]) -> Option<String> {
+    names.iter().find_map(|name| message.properties.get(*name)).cloned()
+}
+
+/// A page of dead letters and the cursor of the next page.
+type DeadLetterPage = (Vec<Message>, Option<DeadLetterPlace>);
+
+/// Reads up to `max` dead letters starting at `from`, or fewer if they are large.
+async fn find(
+    broker: &Arc<Broker>,
+    consumer_group: &str,
+    from: DeadLetterPlace,
+    max: usize,
+) -> Result<ReadResult<DeadLetterPage>, Problem> {
+    let name = names::dlq_topic(consumer_group);
+    let Some(topic) = broker.directory.topic(&name) else {
+        if broker.directory.subscription_group(consumer_group).is_none() {
+            let detail = format!("consumer group {consumer_group} does not exist");
+            return Err(Problem::not_found(detail));
+        }
+        return Ok(ReadResult {
+            value: (Vec::new(), None),
+            stale: false,
+        });
+    };
+    let (mut found, mut stale) = (Vec::new(), false);
+    let mut body_bytes = 0;
+    let mut cursor = from;
+    while cursor.queue < topic.config.queues {
+        let segments = broker.directory.segments(&name, cursor.queue);
+        for (at, segment) in segments.iter().enumerate() {
+            let end = segments.get(at + 1).map_or(i64::MAX, |next| next.start);
+            cursor.offset = cursor.offset.max(segment.start);
+            while cursor.offset < end {
+                if found.len() == max || body_bytes >= BODY_BYTES_MAX {
+                    return Ok(ReadResult {
+                        value: (found, Some(cursor)),
+                        stale,
+                    });
+                }
+                let part = LeaderRead::Place {
+                    topic: name.clone(),
+                    queue: cursor.queue,
+                    offset: cursor.offset,
+                    max: Some(max - found.len()),
+                };
+                let here: ReadResult<Items<Message>> = match read(broker, segment.group, &part).await {
+                    Ok(here) => here,
+                    // Retention removed the segment.
+                    Err(problem) if problem.document.status == StatusCode::NOT_FOUND.as_u16() => break,
+                    Err(problem) => return Err(problem),
+                };
+                stale |= here.stale;
+                let items = here.value.items;
+                let Some(last) = items.last() else { break };
+                cursor.offset = last.offset + 1;
+                body_bytes += items.iter().map(|message| message.body_base64.len()).sum::<usize>();
+                found.extend(items);
+            }
+        }
+        cursor = DeadLetterPlace {
+            queue: cursor.queue + 1,
+            offset: 0,
+        };
+    }
+    Ok(ReadResult {
+        value: (found, None),
+        stale,
+    })
+}
+
+/// Resends one dead letter and reports the outcome.
+async fn resend_one(broker: &Arc<Broker>, letter: &Message, principal: &Principal) -> ResentDeadLetter {
+    let topic = original_topic(letter);
+    let (message_id, problem) = match store_copy(broker, letter, principal).await {
+        Ok(message_id) => (Some(message_id), None),
+        Err(failure) => (None, Some(failure.code_and_remark().1)),
+    };
+    ResentDeadLetter {
+        queue: letter.queue,
+        offset: letter.offset,
+        topic,
+        message_id,
+        problem,
+    }
+}
+
+/// Stores an exact copy of a dead letter in its original topic and returns the new id. The topic comes from the message
+/// itself, so the caller needs permission to send to it.
+async fn store_copy(broker: &Arc<Broker>, letter: &Message, principal: &Principal) -> Result<String, Failure> {
+    let origin = Origin::local(broker);
+    let position = message_id::decode(&letter.message_id).map(|(_, position)| position);
+    let position = position.ok_or_else(|| Failure::corrupt(&"the id of a message"))?;
+    let stored = fetch_message(broker, position, &origin).await?;
+    let topic = topic_of_dead_letter(&stored.properties).map(str::to_owned);
+    let topic = topic.ok_or_else(|| Failure::invalid("the dead letter does not name its original topic"))?;
+    principal.authorize(|may| permissions::publish(&topic, may))?;
+    let mut properties = resent(&stored.properties);
+    if broker
+        .directory
+        .topic(&topic)
+        .is_some_and(|topic| topic.config.attributes.unique_keys() > 0)
+    {
+        // With its old unique key, the copy could be dropped as a duplicate.
+        properties = properties::without(&properties, properties::UNIQUE_KEY);
+    }
+    let sent = MessageCopy {
+        topic: &topic,
+        reconsume_times: 0,
+        properties: &properties,
+    };
+    let produced = sent
+        .send(broker, stored, &origin, Instant::now() + FORWARD_TIMEOUT)
+        .await?;
+    Ok(message_id::encode(
+        origin.hosts.store_host.into(),
+        produced.stored.position,
+    ))
+}

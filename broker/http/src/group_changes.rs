@@ -1,0 +1,70 @@
+//! Creates, changes and deletes consumer groups.
+
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use flotilla_api::http::{ConsumerGroup, ConsumerGroupSettings};
+use flotilla_api::names::{is_system_group, validate_group};
+use flotilla_api::remoting::codes::request;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::headers::admin::DeleteGroupHeader;
+use flotilla_base::api_settings::consumer_group;
+use flotilla_cluster::context::{Broker, Origin, topic_changes};
+use flotilla_controller::state::Command;
+use flotilla_controller::subscription_group::SubscriptionGroupConfig;
+use flotilla_handlers::group_admin;
+
+use super::consumer_groups;
+use super::local_metadata::{epoch, wait_for_epoch};
+use super::problem::Problem;
+use super::response::ApiResponse;
+
+/// `PUT /v1/consumer-groups/{group}`: 201 if the group was created, 200 if it existed.
+pub async fn put(
+    broker: &Arc<Broker>,
+    name: &str,
+    settings: &ConsumerGroupSettings,
+) -> Result<ApiResponse<ConsumerGroup>, Problem> {
+    validate_group(name).map_err(|error| Problem::malformed(error.to_string()).refused())?;
+    if is_system_group(name) {
+        return Err(Problem::new(StatusCode::CONFLICT, format!("{name} is a system consumer group")).refused());
+    }
+    topic_changes::catch_up(broker).await;
+    let (status, mut config) = match broker.directory.subscription_group(name) {
+        Some(present) => (StatusCode::OK, SubscriptionGroupConfig::clone(&present)),
+        None => (StatusCode::CREATED, SubscriptionGroupConfig::new(name)),
+    };
+    consumer_group::apply(&mut config, settings).map_err(|reason| Problem::malformed(reason).refused())?;
+    let command = Command::PutSubscriptionGroups {
+        configs: vec![config],
+        if_absent: false,
+    };
+    let changed_at = broker.controllers.propose(command).await?.epoch();
+    wait_for_epoch(broker, changed_at).await?;
+    // The leader of each queue enforces the settings with its own copy of the metadata.
+    topic_changes::wait_for_propagation(broker, changed_at).await;
+    let group = consumer_groups::one(broker, name).await?.value;
+    Ok(ApiResponse::new(status, group, epoch(broker)))
+}
+
+/// `DELETE /v1/consumer-groups/{group}`. Running members would create the group again, and skip or repeat messages.
+pub async fn delete(broker: &Arc<Broker>, name: &str) -> Result<ApiResponse<()>, Problem> {
+    topic_changes::catch_up(broker).await;
+    let group = consumer_groups::one(broker, name).await.map_err(Problem::refused)?;
+    if group.stale {
+        let detail = format!("a Raft group has no leader, so the members of {name} are unknown; try again later");
+        return Err(Problem::unavailable(detail).refused());
+    }
+    if !group.value.members.is_empty() {
+        let detail = format!("consumer group {name} has connected members; stop them first");
+        return Err(Problem::new(StatusCode::CONFLICT, detail).refused());
+    }
+    let header = DeleteGroupHeader {
+        consumer_group: name,
+        clean_offset: Some(true),
+    };
+    let mut command = RemotingCommand::request(request::DELETE_SUBSCRIPTIONGROUP);
+    header.encode(&mut command.fields);
+    group_admin::delete(broker, &command, &Origin::local(broker)).await?;
+    Ok(ApiResponse::new(StatusCode::NO_CONTENT, (), epoch(broker)))
+}

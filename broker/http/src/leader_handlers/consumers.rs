@@ -1,0 +1,99 @@
+//! Reports the members of the consumer groups that a Raft group coordinates, and the consumer offsets in its queues.
+
+use std::collections::BTreeMap;
+
+use flotilla_api::http::{ConsumerMember, ConsumerQueue, ConsumerSubscription};
+use flotilla_api::remoting::language;
+use flotilla_cluster::context::lags::{self, QueueLag};
+use flotilla_replica::Replica;
+use flotilla_service::leader::progress::store_time;
+use serde::{Deserialize, Serialize};
+
+/// The coordinator slots of one Raft group.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct SlotReport {
+    /// By slot: the generation of its segment, and whether the segment is open.
+    pub slots: BTreeMap<u32, (u32, bool)>,
+    /// The consumer groups in these slots.
+    pub groups: ByGroup<CoordinatedGroup>,
+}
+
+/// The members and subscriptions of a consumer group, as its coordinator has them.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct CoordinatedGroup {
+    pub members: Vec<ConsumerMember>,
+    pub topics: Vec<String>,
+    /// Set only when a single consumer group is requested, because filters can be long. Release 0.1.0 neither sends nor
+    /// reads it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub subscriptions: Vec<ConsumerSubscription>,
+}
+
+pub type ByGroup<T> = BTreeMap<String, T>;
+
+/// Returns the members and topics of all consumer groups that a replica coordinates, or of one.
+pub fn members(replica: &Replica, consumer_group: Option<&str>) -> SlotReport {
+    replica.state.with(|state| {
+        let groups = state.consumer_groups_here();
+        let wanted = groups.filter(|(name, _)| consumer_group.is_none_or(|wanted| wanted == *name));
+        let slots = state.slots_here().into_iter();
+        SlotReport {
+            slots: slots
+                .map(|(slot, here)| (slot, (here.generation, here.is_open)))
+                .collect(),
+            groups: wanted
+                .map(|(name, group)| (name.to_owned(), describe_group(group, consumer_group.is_some())))
+                .collect(),
+        }
+    })
+}
+
+fn describe_group(group: &flotilla_state::ConsumerGroup, with_filters: bool) -> CoordinatedGroup {
+    let members = group.members.values().map(|member| ConsumerMember {
+        client_id: member.client_id.clone(),
+        node: member.node.clone(),
+        language: language::name(member.language).to_owned(),
+        version: member.version,
+    });
+    let subscriptions = group.subscriptions.values().filter(|_| with_filters);
+    let subscriptions = subscriptions.map(|wanted| ConsumerSubscription {
+        topic: wanted.topic.clone(),
+        expression_type: wanted.expression_type.clone(),
+        expression: wanted.expression.clone(),
+    });
+    CoordinatedGroup {
+        members: members.collect(),
+        subscriptions: subscriptions.collect(),
+        topics: group.subscriptions.keys().cloned().collect(),
+    }
+}
+
+/// Returns the offsets and lag of consumer groups in a replica's queues, by group name.
+pub fn local_progress(replica: &Replica, topics: &ByGroup<Vec<String>>) -> ByGroup<Vec<ConsumerQueue>> {
+    let progress = topics
+        .iter()
+        .map(|(name, topics)| (name.clone(), progress(replica, name, topics)));
+    progress.collect()
+}
+
+fn progress(replica: &Replica, consumer_group: &str, topics: &[String]) -> Vec<ConsumerQueue> {
+    let now_ms = replica.clock.now_ms();
+    let shown = |queue: QueueLag| {
+        let lag = queue.messages();
+        let next = (lag > 0).then(|| {
+            store_time(replica, &queue.topic, queue.queue, queue.next)
+                .ok()
+                .flatten()
+        });
+        ConsumerQueue {
+            topic: queue.topic,
+            queue: queue.queue,
+            consumer_offset: queue.consumer_offset,
+            max_offset: queue.max_offset,
+            lag,
+            lag_ms: next.flatten().map_or(0, |at| (now_ms - at).max(0)),
+        }
+    };
+    let queues = lags::of_replica(replica, consumer_group, topics).into_iter();
+    queues.map(shown).collect()
+}

@@ -1,0 +1,45 @@
+//! Collects the load of all Raft groups for the planner.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_cluster::context::Broker;
+use flotilla_controller::planning::{GroupLoad, Loads};
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, StreamExt};
+use tokio::time::timeout_at;
+
+use super::execute::at_leader;
+use super::leader_handlers::load::LoadReport;
+use super::leader_request::{LeaderRead, LeaderRequest};
+
+/// Timeout for the reports of all leaders together.
+const GATHER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum number of concurrent requests.
+const CONCURRENT_REQUESTS_MAX: usize = 64;
+
+/// Fetches the load from the leaders of all Raft groups. Groups whose leader does not respond in time are omitted.
+pub fn gather(broker: &Arc<Broker>) -> BoxFuture<'_, Loads> {
+    Box::pin(async move {
+        let deadline = tokio::time::Instant::now() + GATHER_TIMEOUT;
+        let requests = broker.directory.groups().into_iter().map(|(group, _)| async move {
+            let response = at_leader(broker, group, &LeaderRequest::Read(LeaderRead::Load))
+                .await
+                .ok()?;
+            let report: LoadReport = serde_json::from_value(response.body).ok()?;
+            Some((group, report))
+        });
+        let mut responses = stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS_MAX);
+        let mut loads = Loads::default();
+        while let Ok(Some(response)) = timeout_at(deadline, responses.next()).await {
+            let Some((group, report)) = response else { continue };
+            let queues = report.queues.into_iter();
+            let load = GroupLoad {
+                queues: queues.map(|(topic, queue, rate)| ((topic, queue), rate)).collect(),
+                others: report.others,
+            };
+            loads.insert(group, load);
+        }
+        loads
+    })
+}

@@ -1,0 +1,357 @@
+//! Serves `/metrics`: the registered counters, and gauges that are sampled at scrape time.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+use flotilla_api::http::Rate;
+use flotilla_base::process::clock::ClockVerdict;
+use flotilla_cluster::context::{Broker, lags, quorums, sites};
+use flotilla_controller::{coordinator_slots, features};
+use flotilla_raft_store::group::GroupStatus;
+use flotilla_raft_store::log_id::LogId;
+use flotilla_replica::Replica;
+use prometheus::core::Collector;
+use prometheus::proto::MetricFamily;
+use prometheus::{IntGauge, IntGaugeVec, Opts, TextEncoder};
+
+use super::LABELLED_SERIES_MAX;
+use super::leader_handlers::load;
+use super::problem::Problem;
+use super::storage;
+
+/// Renders all metrics in the Prometheus text format.
+pub fn render(broker: &Broker) -> Result<String, Problem> {
+    let metrics = &broker.metrics;
+    metrics
+        .connections
+        .set(integer(broker.clients.connections.len() as u64));
+    metrics.parked_pulls.set(integer(
+        (broker.clients.parked.parked() + broker.clients.pop_waits.waiting()) as u64,
+    ));
+    let subscriptions = broker.clients.light_sessions.subscriptions();
+    metrics.light_subscriptions.set(integer(subscriptions as u64));
+    storage::sample_state(broker);
+    let mut families = metrics.registry.gather();
+    families.extend(cluster(broker));
+    families.extend(raft(broker));
+    families.extend(consumer_lag(broker));
+    // The encoder rejects a family that has no series yet.
+    families.retain(|family| !family.get_metric().is_empty());
+    let mut text = String::new();
+    let encoded = TextEncoder::new().encode_utf8(&families, &mut text);
+    encoded.map_err(|error| Problem::unavailable(format!("failed to encode metrics: {error}")))?;
+    Ok(text)
+}
+
+fn integer(value: u64) -> i64 {
+    i64::try_from(value).unwrap_or(i64::MAX)
+}
+
+/// The name, help text and sampling function of a per-replica gauge.
+type ReplicaGauge = (&'static str, &'static str, fn(&Replica, &GroupStatus) -> u64);
+
+fn index(id: Option<LogId>) -> u64 {
+    id.map_or(0, |id| id.index)
+}
+
+fn rate(replica: &Replica) -> Rate {
+    load::to_api_rate(load::of_group(replica).unwrap_or_default())
+}
+
+/// Also reported for replicas that are not open, which have no other metrics.
+const CLOSED: &str = "flotilla_raft_closed";
+
+const REPLICA_GAUGES: &[ReplicaGauge] = &[
+    (
+        "flotilla_waiting_messages",
+        "delayed and half messages that are not in a queue yet",
+        |replica, _| replica.state.waiting_count().0 as u64,
+    ),
+    (
+        "flotilla_waiting_undecided",
+        "half messages that their producer has not committed or rolled back",
+        |replica, _| replica.state.waiting_count().1 as u64,
+    ),
+    ("flotilla_raft_term", "current term of the Raft group", |_, status| {
+        status.term
+    }),
+    (
+        "flotilla_raft_is_leader",
+        "1 while this replica is the leader",
+        |_, status| u64::from(status.is_leader),
+    ),
+    (
+        "flotilla_raft_has_leader",
+        "1 while this replica knows a leader",
+        |_, status| u64::from(status.leader.is_some()),
+    ),
+    (
+        "flotilla_raft_is_level",
+        "1 while this replica is caught up with the others, apart from the most recent entries",
+        |replica, _| u64::from(replica.is_caught_up()),
+    ),
+    (CLOSED, "1 if this replica has stopped itself", |_, status| {
+        u64::from(status.closed.is_some())
+    }),
+    (
+        "flotilla_raft_last_index",
+        "last log index in the local log",
+        |_, status| index(status.last),
+    ),
+    (
+        "flotilla_raft_flushed_index",
+        "last log index fsynced locally",
+        |_, status| index(status.flushed),
+    ),
+    (
+        "flotilla_raft_committed_index",
+        "last log index known to be committed",
+        |_, status| index(status.committed),
+    ),
+    ("flotilla_raft_applied_index", "last log index applied", |_, status| {
+        index(status.applied)
+    }),
+    (
+        "flotilla_commitlog_bytes",
+        "size of the log files on disk",
+        |_, status| status.log_bytes,
+    ),
+    (
+        "flotilla_commitlog_zeroed_bytes",
+        "zeros written ahead of the end of the log since the replica was opened",
+        |replica, _| replica.group.log_zeroed_bytes(),
+    ),
+    (
+        "flotilla_archive_bytes",
+        "bytes of messages archived from reclaimed log files",
+        |replica, _| replica.state.archive_bytes(),
+    ),
+    (
+        "flotilla_tiered_bytes",
+        "bytes of the Raft group's messages that are stored only in the bucket",
+        |replica, _| replica.state.with(|state| state.topics.tiered_bytes()),
+    ),
+    (
+        "flotilla_tiering_lag_seconds",
+        "time since the oldest message that the leader has yet to upload passed its topic's local retention",
+        |replica, _| {
+            let due_since_ms = replica.tiering_backlog.lock().due_since_ms;
+            due_since_ms.map_or(0, |since| {
+                (replica.clock.now_ms() - since).max(0).unsigned_abs() / 1_000
+            })
+        },
+    ),
+    (
+        "flotilla_compaction_pending_messages",
+        "messages of compacted topics that compaction has not passed yet, including those younger than the lag",
+        |replica, _| {
+            let segments = replica.state.compacted_segments();
+            segments.iter().map(|segment| segment.pending.unsigned_abs()).sum()
+        },
+    ),
+    (
+        "flotilla_commitlog_damaged_records",
+        "corrupt log records detected since the replica was opened",
+        |replica, _| replica.group.damage().0,
+    ),
+    (
+        "flotilla_commitlog_mended_records",
+        "corrupt log records repaired from another replica",
+        |replica, _| replica.group.damage().1,
+    ),
+    (
+        "flotilla_commitlog_min_offset",
+        "first retained log offset",
+        |_, status| status.log_offsets.0,
+    ),
+    (
+        "flotilla_commitlog_max_offset",
+        "one past the last log offset",
+        |_, status| status.log_offsets.1,
+    ),
+    (
+        "flotilla_group_topics",
+        "topics with queues in the Raft group",
+        |replica, _| {
+            let names = replica.state.topic_names();
+            names.iter().filter(|name| *name != coordinator_slots::TOPIC).count() as u64
+        },
+    ),
+    (
+        "flotilla_group_messages_in_per_second",
+        "incoming message rate of the Raft group, averaged over the last minutes; 0 on followers",
+        |replica, _| rate(replica).messages,
+    ),
+    (
+        "flotilla_group_bytes_in_per_second",
+        "incoming rate of stored bytes of the Raft group, averaged over the last minutes; 0 on followers",
+        |replica, _| rate(replica).bytes,
+    ),
+];
+
+fn raft(broker: &Broker) -> Vec<MetricFamily> {
+    let replicas: Vec<_> = broker
+        .replicas
+        .all()
+        .into_iter()
+        .map(|replica| (replica.group.status(), replica))
+        .collect();
+    let stopped = broker.replicas.stopped();
+    let families = REPLICA_GAUGES.iter().filter_map(|(name, help, sample)| {
+        let gauges = IntGaugeVec::new(Opts::new(*name, *help), &["group"]).ok()?;
+        for (status, replica) in &replicas {
+            gauges
+                .with_label_values(&[replica.name.as_str()])
+                .set(integer(sample(replica, status)));
+        }
+        if *name == CLOSED {
+            for number in stopped.keys() {
+                gauges.with_label_values(&[broker.directory.group_name(*number)]).set(1);
+            }
+        }
+        Some(gauges.collect())
+    });
+    families.flatten().collect()
+}
+
+fn cluster(broker: &Broker) -> Vec<MetricFamily> {
+    let (topics, groups, nodes) = broker
+        .metadata
+        .read(|metadata| (metadata.user_topic_count(), metadata.groups.len(), metadata.nodes.len()));
+    let level = broker.metadata.read(|metadata| metadata.cluster.feature_level);
+    let leading = broker.directory.groups().into_iter();
+    let leading = leading.filter(|(number, _)| broker.leaderships.of(*number).leader.is_some());
+    let live = broker.metadata.read(|metadata| {
+        let nodes = metadata.nodes.keys();
+        nodes.filter(|node| broker.peers.is_live(node)).count()
+    });
+    let metadata = broker.metadata.snapshot();
+    let sites = sites::of(broker, &metadata);
+    let badly_spread = metadata.groups.values().filter_map(|group| sites.shared_site(group));
+    let mut samples = vec![
+        ("flotilla_topics", "number of topics", topics as u64),
+        ("flotilla_groups", "number of Raft groups", groups as u64),
+        (
+            "flotilla_groups_with_leader",
+            "Raft groups that have a leader, as seen by this process",
+            leading.count() as u64,
+        ),
+        (
+            "flotilla_raft_groups_badly_spread",
+            "Raft groups with two replicas on one machine, or in one zone while another zone has none",
+            badly_spread.count() as u64,
+        ),
+        (
+            "flotilla_raft_groups_quorum_lost",
+            "Raft groups with too few reachable replicas with data to elect a leader, as seen by this process",
+            quorums::all_lost(broker).len() as u64,
+        ),
+        ("flotilla_nodes", "number of nodes", nodes as u64),
+        (
+            "flotilla_nodes_living",
+            "nodes that are reachable from this process",
+            live as u64,
+        ),
+        (
+            "flotilla_metadata_epoch",
+            "epoch of this process's copy of the metadata",
+            broker.metadata.epoch(),
+        ),
+        (
+            "flotilla_raft_groups_recovering",
+            "Raft groups that serve no clients because their recovery or restore is not done",
+            metadata.recovering_groups().count() as u64,
+        ),
+        ("flotilla_feature_level", "feature level of the cluster", level.into()),
+        (
+            "flotilla_feature_level_newest",
+            "highest feature level that this process supports",
+            features::NEWEST.into(),
+        ),
+        (
+            "flotilla_replicas_stopped",
+            "local replicas that stay closed because a newer release wrote to them or their state violates an invariant",
+            broker.replicas.stopped().len() as u64,
+        ),
+        (
+            "flotilla_restore_unfinished",
+            "1 while retention is suspended because a restore was not finished",
+            u64::from(broker.directory.suspends_retention()),
+        ),
+        (
+            "flotilla_disk_full",
+            "1 while messages are rejected because the disk is full",
+            u64::from(broker.condition.is_disk_full()),
+        ),
+        (
+            "flotilla_clock_wrong",
+            "1 while the clock of this machine is far from those of most nodes, or has just jumped",
+            u64::from(matches!(broker.clock.verdict(), ClockVerdict::Wrong(_))),
+        ),
+        (
+            "flotilla_clock_tells_age",
+            "0 while expired messages are retained because the clock cannot be verified",
+            u64::from(broker.clock.allows_expiry()),
+        ),
+    ];
+    if let Ok(disk) = rustix::fs::statvfs(&broker.settings.data) {
+        let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
+        samples.extend([
+            (
+                "flotilla_disk_size_bytes",
+                "size of the data disk",
+                bytes(disk.f_blocks),
+            ),
+            (
+                "flotilla_disk_free_bytes",
+                "free bytes on the data disk",
+                bytes(disk.f_bavail),
+            ),
+        ]);
+    }
+    let gauges = samples.into_iter().filter_map(|(name, help, value)| {
+        let gauge = IntGauge::new(name, help).ok()?;
+        gauge.set(integer(value));
+        Some(gauge.collect())
+    });
+    gauges.flatten().collect()
+}
+
+/// Reports lag only for the queues that this node leads, so that the series can be summed over the cluster. At the series
+/// limit the smallest lags are omitted, so that alerts and autoscalers still see the consumer groups that are behind.
+fn consumer_lag(broker: &Broker) -> Vec<MetricFamily> {
+    let opts = Opts::new(
+        "flotilla_consumer_lag",
+        "messages that a consumer group has not consumed yet",
+    );
+    let gauges = IntGaugeVec::new(opts, &["consumer_group", "topic", "queue"]);
+    let omitted = IntGauge::new(
+        "flotilla_consumer_lag_omitted_series",
+        "series of consumer lag that this node omits because of the series limit; those with the least lag are omitted",
+    );
+    let (Ok(gauges), Ok(omitted)) = (gauges, omitted) else {
+        return Vec::new();
+    };
+    let names: Vec<String> = broker
+        .metadata
+        .read(|metadata| metadata.subscription_groups.keys().cloned().collect());
+    let led = broker.replicas.leading();
+    // The top of the heap is the smallest lag. Names break ties, so that every scrape omits the same series.
+    let mut kept = BinaryHeap::new();
+    for name in &names {
+        let topics = lags::topics_of(broker, name);
+        for queue in led.iter().flat_map(|replica| lags::of_replica(replica, name, &topics)) {
+            kept.push((Reverse(queue.messages()), name, queue.topic, queue.queue));
+            if kept.len() > LABELLED_SERIES_MAX {
+                kept.pop();
+                omitted.inc();
+            }
+        }
+    }
+    for (Reverse(messages), name, topic, queue) in kept {
+        gauges
+            .with_label_values(&[name.as_str(), &topic, &queue.to_string()])
+            .set(messages);
+    }
+    gauges.collect().into_iter().chain(omitted.collect()).collect()
+}

@@ -1,0 +1,222 @@
+//! Lists, evacuates and removes nodes, and changes the replicas of Raft groups.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use flotilla_api::http::{self, Items, Node, NodeReplica, RemovedNode};
+use flotilla_base::peer::NodeView;
+use flotilla_base::peer::controllers::ControllerError;
+use flotilla_cluster::context::{Broker, quorums, topic_changes};
+use flotilla_controller::metadata::{Metadata, RaftGroup};
+use flotilla_controller::state::{self, Command};
+
+use super::local_metadata::epoch;
+use super::local_metadata::group_number;
+use super::local_metadata::wait_for_epoch;
+use super::problem::Problem;
+use super::raft_groups;
+use super::response::ApiResponse;
+use super::response::ReadResult;
+use super::{LIST_ITEMS_MAX, upgrade};
+
+/// Describes all nodes. `groups` must contain all Raft groups.
+pub fn all(broker: &Broker, groups: &[http::RaftGroup]) -> Vec<Node> {
+    let metadata = broker.metadata.snapshot();
+    let seen = broker.peers.nodes().into_iter();
+    let known = seen.filter(|node| metadata.nodes.contains_key(&node.name));
+    let ahead_ms = |node: &NodeView| match node.is_local {
+        true => Some(broker.clock.own_ahead_ms()),
+        false => broker.clock.ahead_ms(&node.name),
+    };
+    let nodes = known.map(|node| describe_node(&metadata, &node, ahead_ms(&node), groups));
+    nodes.collect()
+}
+
+fn describe_node(
+    metadata: &Metadata,
+    seen: &NodeView,
+    clock_ahead_ms: Option<i64>,
+    groups: &[http::RaftGroup],
+) -> Node {
+    let info = seen.info.as_ref();
+    let program = info.map(|info| &info.program);
+    let record = metadata.nodes.get(&seen.name);
+    let evacuating = record.is_some_and(|node| node.evacuating);
+    let here = metadata.groups.values().filter(|group| group.on(&seen.name).is_some());
+    let replicas = here.map(|group| replica(group, &seen.name, evacuating, groups));
+    let replicas: Vec<NodeReplica> = replicas.collect();
+    let address = |address: Option<SocketAddr>| address.map(|address| address.to_string());
+    Node {
+        node: seen.name.clone(),
+        alive: seen.live,
+        ready: info.is_some_and(|info| info.ready),
+        leaving: info.is_some_and(|info| info.leaving),
+        evacuating,
+        evacuated: evacuating && replicas.is_empty(),
+        remaining_bytes: replicas.iter().filter_map(|replica| replica.remaining_bytes).sum(),
+        zone: record.map(|node| node.zone.clone()).unwrap_or_default(),
+        machine: info.map(|info| info.machine.clone()).unwrap_or_default(),
+        address: address(info.and_then(|info| info.remoting)),
+        http: address(info.and_then(|info| info.http)),
+        name_server: address(info.and_then(|info| info.name_server)),
+        peer: seen.peer_address.clone(),
+        clock_ahead_ms,
+        replicas,
+        version: program.map(|program| program.version.clone()),
+        feature_levels: program.map(upgrade::feature_levels),
+        stale: false,
+    }
+}
+
+fn replica(group: &RaftGroup, node: &str, evacuating: bool, groups: &[http::RaftGroup]) -> NodeReplica {
+    let leaving = group.on(node).is_some_and(|member| member.leaving);
+    let shown = groups.iter().find(|shown| shown.name == group.name);
+    let members = || shown.into_iter().flat_map(|shown| &shown.members);
+    let here = members().find(|member| member.node == node);
+    let remaining_bytes = match (leaving, evacuating) {
+        (true, _) => members().filter_map(|member| member.lag_bytes).max(),
+        // Its replacement has not been chosen yet.
+        (false, true) => shown.map(|shown| shown.commitlog.bytes),
+        (false, false) => None,
+    };
+    NodeReplica {
+        group: group.name.clone(),
+        role: here.map(|member| member.role),
+        leaving,
+        remaining_bytes,
+    }
+}
+
+/// `GET /v1/nodes`.
+pub async fn list(broker: &Arc<Broker>) -> ReadResult<Items<Node>> {
+    let groups = raft_groups::all_groups(broker).await;
+    ReadResult {
+        value: Items::at_most(LIST_ITEMS_MAX, all(broker, &groups.value)),
+        stale: groups.stale,
+    }
+}
+
+/// `GET /v1/nodes/{node}`.
+pub async fn one(broker: &Arc<Broker>, node: &str) -> Result<ReadResult<Node>, Problem> {
+    let groups = raft_groups::all_groups(broker).await;
+    let found = all(broker, &groups.value).into_iter().find(|shown| shown.node == node);
+    Ok(ReadResult {
+        value: found.ok_or_else(|| node_not_found(node))?,
+        stale: groups.stale,
+    })
+}
+
+fn node_not_found(node: &str) -> Problem {
+    Problem::not_found(format!("node {node} does not exist"))
+}
+
+/// `POST /v1/nodes/{node}/evacuate` and `…/reopen`: 202 while replicas remain on an evacuating node.
+pub async fn set_evacuating(
+    broker: &Arc<Broker>,
+    node: String,
+    evacuating: bool,
+) -> Result<ApiResponse<Node>, Problem> {
+    if !evacuating {
+        check_can_bootstrap(broker, &node).await?;
+    }
+    let command = Command::SetEvacuating {
+        node: node.clone(),
+        evacuating,
+    };
+    let reply = broker.controllers.propose(command).await?;
+    wait_for_epoch(broker, reply.epoch()).await?;
+    let ReadResult { value, .. } = one(broker, &node).await.map_err(Problem::unknown)?;
+    let done = !evacuating || value.evacuated;
+    let status = if done { StatusCode::OK } else { StatusCode::ACCEPTED };
+    Ok(ApiResponse::new(status, value, epoch(broker)))
+}
+
+/// Checks whether a node can be evacuated. Changes nothing.
+pub fn check_evacuation(broker: &Broker, node: &str) -> Result<(), Problem> {
+    let checked = broker.metadata.read(|metadata| state::check_evacuation(metadata, node));
+    Ok(checked.map_err(ControllerError::Refused)?)
+}
+
+/// Rejects reopening an empty node that is down: it would have to bootstrap a new Raft group.
+async fn check_can_bootstrap(broker: &Arc<Broker>, node: &str) -> Result<(), Problem> {
+    topic_changes::catch_up(broker).await;
+    let is_empty = broker.metadata.read(|metadata| {
+        let mut groups = metadata.groups.values();
+        metadata.nodes.contains_key(node) && groups.all(|group| group.on(node).is_none())
+    });
+    if is_empty && !broker.peers.is_live(node) {
+        let detail = format!("{node} has no replicas and is not running; start it first");
+        return Err(Problem::new(StatusCode::CONFLICT, detail).refused());
+    }
+    Ok(())
+}
+
+/// `DELETE /v1/nodes/{node}`: removes a stopped node that has no replicas.
+pub async fn remove(broker: &Arc<Broker>, node: String) -> Result<ApiResponse<RemovedNode>, Problem> {
+    topic_changes::catch_up(broker).await;
+    let is_running = broker.peers.node(&node).is_some_and(|seen| seen.live);
+    let is_known = broker.metadata.read(|metadata| metadata.nodes.contains_key(&node));
+    if !is_known {
+        return Err(node_not_found(&node).refused());
+    }
+    if is_running {
+        let detail = format!("{node} is running and would register again; stop it first");
+        return Err(Problem::new(StatusCode::CONFLICT, detail).refused());
+    }
+    let reply = broker.controllers.propose(Command::RemoveNode { node }).await?;
+    wait_for_epoch(broker, reply.epoch()).await?;
+    Ok(ApiResponse::ok(RemovedNode {}, epoch(broker)))
+}
+
+/// `POST /v1/groups/{group}/members`: adds a replica on a node, optionally replacing another. Returns 202 while it
+/// catches up.
+pub async fn add_member(
+    broker: &Arc<Broker>,
+    group: &str,
+    node: String,
+    replaces: Option<String>,
+) -> Result<ApiResponse<http::RaftGroup>, Problem> {
+    change_members(broker, group, Some(node), replaces).await
+}
+
+/// `DELETE /v1/groups/{group}/members/{node}`.
+pub async fn remove_member(
+    broker: &Arc<Broker>,
+    group: &str,
+    node: String,
+) -> Result<ApiResponse<http::RaftGroup>, Problem> {
+    topic_changes::catch_up(broker).await;
+    let number = group_number(broker, group).map_err(Problem::refused)?;
+    let is_member = broker.metadata.read(|metadata| {
+        let group = metadata.groups.get(&number);
+        group.is_some_and(|group| group.on(&node).is_some())
+    });
+    if !is_member {
+        return Err(Problem::not_found(format!("{group} has no replica on {node}")).refused());
+    }
+    change_members(broker, group, None, Some(node)).await
+}
+
+async fn change_members(
+    broker: &Arc<Broker>,
+    group: &str,
+    add: Option<String>,
+    remove: Option<String>,
+) -> Result<ApiResponse<http::RaftGroup>, Problem> {
+    topic_changes::catch_up(broker).await;
+    let number = group_number(broker, group).map_err(Problem::refused)?;
+    // Only a quorum can change the members.
+    if let Some(lost) = quorums::lost(broker, number) {
+        return Err(Problem::new(StatusCode::CONFLICT, lost.message()).refused());
+    }
+    let command = Command::ChangeMembers {
+        group: number,
+        add,
+        remove,
+    };
+    let reply = broker.controllers.propose(command).await?;
+    wait_for_epoch(broker, reply.epoch()).await?;
+    let ReadResult { value, .. } = raft_groups::group(broker, group).await.map_err(Problem::unknown)?;
+    Ok(ApiResponse::new(StatusCode::ACCEPTED, value, epoch(broker)))
+}

@@ -1,0 +1,210 @@
+//! Receives and acknowledges individual messages over HTTP, using pop. Each handle names its consumer group, or its scoped group in a
+//! light queue.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use flotilla_api::http::{AckRequest, Acknowledged, Items, ReceiveRequest, ReceivedMessage};
+use flotilla_api::limits::{INVISIBLE_MILLIS_MAX, POP_MESSAGES_MAX, POP_SUSPEND_MILLIS_MAX};
+use flotilla_api::message::{self as wire, MessageError};
+use flotilla_api::names;
+use flotilla_api::positions::Position;
+use flotilla_api::remoting::codes::response;
+use flotilla_api::remoting::headers::pop::INIT_MODE_MIN;
+use flotilla_base::config::parse_duration;
+use flotilla_base::error::Failure;
+use flotilla_base::message_body::{Decompressor, PLAIN_BODY_BYTES_MAX};
+use flotilla_cluster::access::{Action, Resource, permissions};
+use flotilla_cluster::context::{Broker, Origin};
+use flotilla_handlers::pop::{self, PoppedMessage, ReceiveOptions};
+use flotilla_raft_store::blocking;
+use flotilla_raft_store::format::Unreadable;
+use flotilla_service::leader::light::protocol::Source;
+use flotilla_state::{PopAck, light};
+use futures_util::future::join_all;
+use tokio::time::Instant;
+
+use super::admission::Principal;
+use super::leader_handlers;
+use super::local_metadata::epoch;
+use super::problem::Problem;
+use super::response::ApiResponse;
+
+mod handle;
+
+pub use handle::FORMAT as HANDLE_FORMAT;
+use handle::ReceiptHandle;
+
+/// Maximum number of handles per request.
+const HANDLES_MAX: usize = 1_024;
+/// Maximum total decompressed size of the bodies in a response. Further bodies are returned as stored.
+const DECOMPRESSED_BYTES_MAX: usize = PLAIN_BODY_BYTES_MAX;
+/// Default time for which a received message is invisible to other consumers.
+const DEFAULT_INVISIBLE_MS: i64 = 60_000;
+
+/// `POST /v1/topics/{topic}/receive`
+pub async fn receive(
+    broker: &Arc<Broker>,
+    principal: &Principal,
+    topic: &str,
+    request: ReceiveRequest,
+) -> Result<ApiResponse<Items<ReceivedMessage>>, Problem> {
+    let refused = |detail: String| Problem::malformed(detail).refused();
+    let max = request.max.unwrap_or(1);
+    let max = i32::try_from(max)
+        .ok()
+        .filter(|max| (1..=POP_MESSAGES_MAX as i32).contains(max));
+    let max = max.ok_or_else(|| refused(format!("max: must be between 1 and {POP_MESSAGES_MAX}")))?;
+    let wait = duration("wait", request.wait.as_deref(), 0, 0, POP_SUSPEND_MILLIS_MAX)?;
+    let invisible = request.invisible.as_deref();
+    let invisible = duration("invisible", invisible, DEFAULT_INVISIBLE_MS, 1, INVISIBLE_MILLIS_MAX)?;
+    let wanted = ReceiveOptions {
+        group: &request.group,
+        topic,
+        max,
+        invisible_ms: invisible,
+        until: Instant::now() + Duration::from_millis(wait.unsigned_abs()),
+        init_mode: INIT_MODE_MIN,
+        subscribed_ms: None,
+        expression_type: None,
+        expression: request.tags.as_deref().unwrap_or_default(),
+        attempt: None,
+    };
+    let origin = Origin::local(broker);
+    let received = async {
+        let Some(name) = &request.light_queue else {
+            return pop::receive(broker, wanted, &origin).await.map_err(problem);
+        };
+        let received = pop::receive_light(broker, wanted, Source::Name(name.clone()), POP_MESSAGES_MAX, &origin);
+        Box::pin(received).await.map_err(problem)
+    };
+    let received = principal
+        .while_authorized(|may| permissions::consume(&request.group, topic, may), received)
+        .await?;
+    let received = to_api_messages(broker, received).await?;
+    Ok(ApiResponse::ok(Items::all(received), epoch(broker)))
+}
+
+async fn to_api_messages(broker: &Arc<Broker>, received: Vec<PoppedMessage>) -> Result<Vec<ReceivedMessage>, Problem> {
+    let broker = broker.clone();
+    // Decompression is CPU-bound.
+    let shown = blocking::spawn(move || {
+        let mut decompressor = Decompressor::new(DECOMPRESSED_BYTES_MAX);
+        let shown = received.into_iter().map(|PoppedMessage { record, ack, .. }| {
+            let stored = wire::decode(&record)?;
+            let scope = match ack.topic == stored.topic {
+                true => ack.topic,
+                false => retry_scope(&stored.topic),
+            };
+            let handle = ReceiptHandle {
+                group: ack.group,
+                queue: ack.queue,
+                offset: stored.queue_offset,
+                pop_time: ack.pop_time,
+            };
+            let raft_group = Position::from_i64(stored.position).map(|position| position.group());
+            let raft_group = raft_group
+                .map(|number| broker.directory.group_name(number))
+                .unwrap_or_default();
+            Ok(ReceivedMessage {
+                handle: handle.encode(&scope),
+                attempts: u32::try_from(stored.reconsume_times).unwrap_or(0).saturating_add(1),
+                message: leader_handlers::messages::to_api_message(raft_group, stored, &mut decompressor),
+            })
+        });
+        shown.collect::<Result<_, MessageError>>()
+    });
+    let shown = shown.await.map_err(|error| malformed_response(&error))?;
+    shown.map_err(|error| malformed_response(&error))
+}
+
+/// Returns the scope that replaces the topic in the handle of a message received from the consumer group's retry topic.
+fn retry_scope(topic: &str) -> String {
+    format!("retry of {topic}")
+}
+
+fn malformed_response(error: &impl std::fmt::Display) -> Problem {
+    Problem::unavailable(format!("malformed response: {error}")).unknown()
+}
+
+/// `POST /v1/topics/{topic}/acks`
+pub async fn acknowledge(
+    broker: &Arc<Broker>,
+    principal: &Principal,
+    topic: &str,
+    request: AckRequest,
+) -> Result<ApiResponse<Acknowledged>, Problem> {
+    if !(1..=HANDLES_MAX).contains(&request.handles.len()) {
+        return Err(Problem::malformed(format!("handles: must have 1 to {HANDLES_MAX} items")).refused());
+    }
+    // Validate all handles before acknowledging any.
+    let acks = request.handles.iter().zip(0..).map(|(text, number)| {
+        let handle = ReceiptHandle::decode(text, topic);
+        let is_retry = handle == Err(Unreadable::Damaged);
+        let handle = if is_retry {
+            ReceiptHandle::decode(text, &retry_scope(topic))
+        } else {
+            handle
+        };
+        let handle = handle.map_err(|error| {
+            let text = match error {
+                Unreadable::Damaged => format!("not a valid handle for a message of {topic}"),
+                Unreadable::Newer(newer) => newer.to_string(),
+            };
+            Problem::malformed(format!("handles[{number}]: {text}")).refused()
+        })?;
+        principal.require(Action::Sub, Resource::Group(light::split(&handle.group).0))?;
+        Ok(PopAck {
+            topic: match is_retry {
+                true => names::retry_topic(&handle.group),
+                false => topic.to_owned(),
+            },
+            group: handle.group,
+            queue: handle.queue,
+            pop_time: handle.pop_time,
+            offsets: vec![handle.offset],
+        })
+    });
+    let acks = acks.collect::<Result<Vec<_>, Problem>>()?;
+    let acknowledged = join_all(acks.iter().map(|ack| pop::acknowledge(broker, ack.clone()))).await;
+    for outcome in acknowledged {
+        outcome.map_err(problem)?;
+    }
+    let response = Acknowledged {
+        acknowledged: acks.len(),
+    };
+    Ok(ApiResponse::ok(response, epoch(broker)))
+}
+
+/// Parses a duration into milliseconds and checks its range. Returns `default` if it is missing.
+fn duration(name: &str, text: Option<&str>, default: i64, min: i64, max: i64) -> Result<i64, Problem> {
+    let Some(text) = text else {
+        return Ok(default);
+    };
+    let ms = parse_duration(text).and_then(|ms| i64::try_from(ms).ok());
+    let ms = ms.filter(|ms| (min..=max).contains(ms));
+    ms.ok_or_else(|| {
+        let detail = format!("{name}: `{text}` must be a duration such as 10s, between {min} and {max} ms");
+        Problem::malformed(detail).refused()
+    })
+}
+
+fn problem(failure: Failure) -> Problem {
+    let (code, remark) = failure.code_and_remark();
+    let status = match (&failure, code) {
+        (Failure::Final { .. }, response::TOPIC_NOT_EXIST) => StatusCode::NOT_FOUND,
+        (Failure::Final { .. }, response::NO_PERMISSION) => StatusCode::CONFLICT,
+        (Failure::Final { .. }, response::POLLING_FULL | response::SYSTEM_BUSY) => StatusCode::TOO_MANY_REQUESTS,
+        (
+            Failure::Final { .. },
+            response::INVALID_PARAMETER
+            | response::SUBSCRIPTION_PARSE_FAILED
+            | response::MESSAGE_ILLEGAL
+            | response::NO_MESSAGE,
+        ) => StatusCode::BAD_REQUEST,
+        (Failure::Unknown(_) | Failure::Final { .. }, _) => return Problem::from(failure),
+        _ => return Problem::from(failure).refused(),
+    };
+    Problem::new(status, remark).refused()
+}

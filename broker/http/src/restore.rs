@@ -1,0 +1,88 @@
+//! Reports the progress of a restore, and finishes it.
+
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use flotilla_api::http::{Restore, RestoreState};
+use flotilla_base::peer::DownloadInfo;
+use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_controller::metadata::Metadata;
+use flotilla_controller::state::Command;
+use tracing::info;
+
+use super::local_metadata::{epoch, wait_for_epoch};
+use super::problem::Problem;
+use super::response::{ApiResponse, ReadResult};
+
+/// Returns the state of the restore that created this cluster, if one did.
+pub fn status(broker: &Broker) -> Option<Restore> {
+    let metadata = broker.metadata.snapshot();
+    let restore = metadata.restore.as_ref()?;
+    let state = match (metadata.is_restoring(), restore.is_finished) {
+        (true, _) => RestoreState::Downloading,
+        (false, false) => RestoreState::Restored,
+        (false, true) => RestoreState::Finished,
+    };
+    let mut status = Restore {
+        state,
+        cluster_id: restore.cluster_id.clone(),
+        point: restore.point.clone(),
+        bytes: restore.bytes.values().sum(),
+        ..Restore::default()
+    };
+    for (number, bytes) in &restore.bytes {
+        let download = download_of(broker, &metadata, *number).unwrap_or_default();
+        status.bytes_done += match metadata.awaits_download(*number) {
+            true => download.bytes_done.min(*bytes),
+            false => *bytes,
+        };
+        if state == RestoreState::Downloading && download.error.is_some() && !status.stopped {
+            (status.error, status.stopped) = (download.error, download.is_stopped);
+        }
+    }
+    Some(status)
+}
+
+/// Returns what the node that downloads a Raft group last reported.
+fn download_of(broker: &Broker, metadata: &Metadata, number: u16) -> Option<DownloadInfo> {
+    let (node, _) = metadata.restoring_replica(number)?;
+    if node == broker.node {
+        return broker.replicas.downloads.lock().get(&number).cloned();
+    }
+    let view = broker.peers.node(node)?;
+    let mut download = view.info.and_then(|mut info| info.downloads.remove(&number));
+    if !view.live {
+        download.get_or_insert_default().error = Some(format!(
+            "node {node}, which restores {}, does not respond; start it, or run `flotilla admin evacuate {node}`",
+            metadata.group_name(number)
+        ));
+    }
+    download
+}
+
+fn existing(broker: &Broker) -> Result<Restore, Problem> {
+    status(broker).ok_or_else(|| Problem::not_found("this cluster was not restored from a backup"))
+}
+
+/// `GET /v1/restore`.
+pub fn get(broker: &Broker) -> Result<ReadResult<Restore>, Problem> {
+    existing(broker).map(ReadResult::fresh)
+}
+
+/// `POST /v1/restore/finish`: resumes retention. Succeeds if the restore is finished already.
+pub async fn finish(broker: &Arc<Broker>) -> Result<ApiResponse<Restore>, Problem> {
+    topic_changes::catch_up(broker).await;
+    match existing(broker).map_err(Problem::refused)?.state {
+        RestoreState::Downloading => {
+            let detail = "the restore is still downloading; follow it with `flotilla admin restore`";
+            return Err(Problem::new(StatusCode::CONFLICT, detail).refused());
+        }
+        RestoreState::Restored => {
+            let reply = broker.controllers.propose(Command::FinishRestore).await?;
+            info!("finished the restore; retention resumes");
+            wait_for_epoch(broker, reply.epoch()).await?;
+        }
+        RestoreState::Finished => {}
+    }
+    Ok(ApiResponse::ok(existing(broker)?, epoch(broker)))
+}

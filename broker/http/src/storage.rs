@@ -1,0 +1,248 @@
+//! Reports the state of the bucket, tests it from every process, and adopts the directory of another cluster.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use axum::http::StatusCode;
+use bytes::Bytes;
+use flotilla_api::http::{Adoption, Storage, StorageCheck, StorageCheckResult, StorageState};
+use flotilla_base::storage::check::{self, CHECK_TIMEOUT};
+use flotilla_base::storage::{Bucket, OWNER_OBJECT, StorageError, adoption, conflict_message};
+use flotilla_cluster::context::calls::{PeerCall, call_node, call_other_nodes};
+use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_controller::features::Feature;
+use flotilla_controller::protocol::{Request, Response, cluster_id_bytes};
+use flotilla_controller::storage::StorageStatus;
+use futures_util::future::{BoxFuture, join_all};
+use tokio::time::timeout;
+
+use super::local_metadata::epoch;
+use super::problem::Problem;
+use super::response::{ApiResponse, ReadResult};
+
+/// How long a status request waits for the bucket.
+const BUCKET_TIMEOUT: Duration = Duration::from_secs(4);
+/// Allowance for a call to another process.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+const NOT_UPGRADED: &str =
+    "the bucket cannot be used until the upgrade is finished; run `flotilla admin upgrade --finish`";
+
+fn is_upgraded(broker: &Broker) -> bool {
+    broker
+        .metadata
+        .read(|metadata| metadata.cluster.allows(Feature::Storage))
+}
+
+fn cluster_id(broker: &Broker) -> String {
+    broker.metadata.read(|metadata| metadata.cluster.id.clone())
+}
+
+/// Returns the state that the leading controller last recorded.
+fn recorded_state(status: &StorageStatus) -> StorageState {
+    if status.conflict {
+        StorageState::Conflict
+    } else if status.error.is_empty() && !status.tokens.is_empty() {
+        StorageState::Ok
+    } else {
+        StorageState::Unreachable
+    }
+}
+
+/// Updates `flotilla_storage_state` before a scrape.
+pub fn sample_state(broker: &Broker) {
+    if broker.bucket.is_none() {
+        return;
+    }
+    let current = broker.metadata.read(|metadata| recorded_state(&metadata.storage));
+    for (label, state) in [
+        ("ok", StorageState::Ok),
+        ("unreachable", StorageState::Unreachable),
+        ("conflict", StorageState::Conflict),
+    ] {
+        let gauge = broker.metrics.storage_state.with_label_values(&[label]);
+        gauge.set(i64::from(state == current));
+    }
+}
+
+/// `GET /v1/storage`.
+pub async fn storage(broker: &Broker) -> Result<ReadResult<Storage>, Problem> {
+    let Some(root) = &broker.bucket else {
+        return Err(Problem::not_found(
+            "no storage is configured; set storage.url on all nodes and controllers",
+        ));
+    };
+    let cluster_id = cluster_id(broker);
+    let bucket = root.within(&cluster_id);
+    let (own_error, used, pending_bytes) = tokio::join!(
+        probe(&bucket),
+        broker.storage_usage.bytes(bucket.clone(), BUCKET_TIMEOUT),
+        pending_bytes(broker),
+    );
+    let status = broker.metadata.read(|metadata| metadata.storage.clone());
+    let (state, error) = match recorded_state(&status) {
+        StorageState::Conflict => (StorageState::Conflict, Some(conflict_message(&bucket))),
+        _ if own_error.is_some() => (StorageState::Unreachable, own_error),
+        StorageState::Ok => (StorageState::Ok, None),
+        StorageState::Unreachable => {
+            let error = match status.error.as_str() {
+                "" if !is_upgraded(broker) => NOT_UPGRADED.to_owned(),
+                "" => "the controllers have not used the bucket yet; check that they have storage.url too".to_owned(),
+                error => format!("the leading controller {error}"),
+            };
+            (StorageState::Unreachable, Some(error))
+        }
+    };
+    Ok(ReadResult::fresh(Storage {
+        url: root.url().to_owned(),
+        cluster_id,
+        state,
+        tiered_bytes: used.tiered,
+        backup_bytes: used.backup,
+        pending_bytes,
+        error,
+        stale: false,
+    }))
+}
+
+/// Returns why this process cannot read the bucket, if it cannot.
+async fn probe(bucket: &Bucket) -> Option<String> {
+    match timeout(BUCKET_TIMEOUT, bucket.get(OWNER_OBJECT)).await {
+        Ok(read) => read
+            .err()
+            .filter(|error| !error.is_missing())
+            .map(|error| error.message),
+        Err(_) => Some(format!(
+            "no response from {} within {BUCKET_TIMEOUT:?}; check storage.endpoint and the network",
+            bucket.url()
+        )),
+    }
+}
+
+async fn pending_bytes(broker: &Broker) -> u64 {
+    if !is_upgraded(broker) {
+        return 0;
+    }
+    let others = call_other_nodes(broker, &PeerCall::PendingUploads, CALL_TIMEOUT).await;
+    let all = others.into_iter().flatten().chain([serve_pending_uploads(broker)]);
+    all.filter_map(|answer| serde_json::from_slice::<u64>(&answer).ok())
+        .sum()
+}
+
+/// Answers [`PeerCall::PendingUploads`] with a JSON number.
+pub fn serve_pending_uploads(broker: &Broker) -> Bytes {
+    broker.metrics.storage_pending_bytes.get().to_string().into()
+}
+
+/// `POST /v1/storage/adopt`. Adopting an unrelated cluster would delete all its tiered messages, so it must be the source
+/// of the restore, or one that the source has adopted. It must not belong to another restored cluster either.
+pub async fn adopt(broker: &Arc<Broker>, request: Adoption) -> Result<ApiResponse<Adoption>, Problem> {
+    let (old, own) = (&request.cluster_id, cluster_id(broker));
+    if cluster_id_bytes(old).is_none() {
+        let detail = "cluster_id: must be 32 hexadecimal digits; `flotilla admin restore` shows the id";
+        return Err(Problem::malformed(detail).refused());
+    }
+    let refused = |detail: String| Problem::new(StatusCode::CONFLICT, detail).refused();
+    let restore = broker.metadata.read(|metadata| metadata.restore.clone());
+    let (Some(root), Some(restore)) = (&broker.bucket, restore) else {
+        return Err(refused(
+            "only a cluster that was restored from a backup, and has storage.url, can adopt another".to_owned(),
+        ));
+    };
+    let failed = |error: StorageError| Problem::unavailable(error.message);
+    let (source, adopter) = (restore.cluster_id, adoption::adopter(root, old).await.map_err(failed)?);
+    let owns_source = adoption::adopter(root, &source).await.map_err(failed)?.as_ref() == Some(&own);
+    match adopter {
+        Some(adopter) if adopter == own || (adopter == source && owns_source) => {}
+        None if *old == source => {}
+        Some(adopter) if *old == source => {
+            return Err(refused(format!(
+                "cluster {adopter} has adopted {old}, and would lose tiered messages; if it is gone for good, delete {} and try again",
+                root.within(old).url_of(OWNER_OBJECT)
+            )));
+        }
+        _ => {
+            return Err(refused(format!(
+                "this cluster was restored from {source}; it can adopt only that cluster, and after it those that it had adopted"
+            )));
+        }
+    }
+    adoption::adopt(root, old, &own).await.map_err(failed)?;
+    Ok(ApiResponse::ok(request, epoch(broker)))
+}
+
+/// `POST /v1/storage/check`.
+pub async fn check_all(broker: &Arc<Broker>) -> Result<ApiResponse<StorageCheck>, Problem> {
+    topic_changes::catch_up(broker).await;
+    if !is_upgraded(broker) {
+        return Err(Problem::new(StatusCode::CONFLICT, NOT_UPGRADED).refused());
+    }
+    let metadata = broker.metadata.snapshot();
+    let bucket = broker.bucket.as_ref().map(|root| root.within(&metadata.cluster.id));
+    let marker = match &bucket {
+        Some(bucket) => check::write_marker(bucket, &broker.node).await,
+        None => None,
+    };
+    let deadline = Instant::now() + CHECK_TIMEOUT + CALL_TIMEOUT;
+    let name = marker.as_deref().unwrap_or_default();
+    let mut nodes = Vec::new();
+    for node in metadata.nodes.keys() {
+        nodes.push(check_node(broker, node, name, deadline));
+    }
+    let mut controllers = Vec::new();
+    for (controller, record) in &metadata.controllers {
+        controllers.push(check_controller(broker, controller, &record.address, name, deadline));
+    }
+    let (nodes, controllers) = tokio::join!(join_all(nodes), join_all(controllers));
+    if let (Some(bucket), Some(marker)) = (&bucket, &marker) {
+        check::delete_marker(bucket, marker).await;
+    }
+    Ok(ApiResponse::ok(StorageCheck { nodes, controllers }, epoch(broker)))
+}
+
+async fn check_node(broker: &Broker, node: &str, marker: &str, deadline: Instant) -> StorageCheckResult {
+    let answer = match node == broker.node {
+        true => Ok(serve_storage_check(broker, marker).await),
+        false => call_node(broker, node, &PeerCall::CheckStorage { marker }, deadline).await,
+    };
+    let error = match answer {
+        Ok(answer) => {
+            serde_json::from_slice(&answer).unwrap_or_else(|_| Some("the node sent an invalid response".into()))
+        }
+        Err(error) => Some(format!("the node did not respond: {error}")),
+    };
+    result(node, error)
+}
+
+async fn check_controller(
+    broker: &Broker,
+    name: &str,
+    address: &str,
+    marker: &str,
+    deadline: Instant,
+) -> StorageCheckResult {
+    let request = Request::CheckStorage {
+        marker: marker.to_owned(),
+    };
+    let error = match broker.controllers.send_to(address, &request, deadline).await {
+        Ok(Response::StorageChecked { error }) => error,
+        Ok(other) => Some(format!("the controller did not run the check: {other:?}")),
+        Err(error) => Some(format!("the controller did not respond: {error}")),
+    };
+    result(name, error)
+}
+
+fn result(process: &str, error: Option<String>) -> StorageCheckResult {
+    StorageCheckResult {
+        node: process.to_owned(),
+        ok: error.is_none(),
+        error,
+    }
+}
+
+/// Answers [`PeerCall::CheckStorage`] with JSON: the error, or null.
+pub fn serve_storage_check<'a>(broker: &'a Broker, marker: &'a str) -> BoxFuture<'a, Bytes> {
+    Box::pin(async move {
+        let error = check::run(broker.bucket.as_ref(), &cluster_id(broker), &broker.node, marker).await;
+        serde_json::json!(error).to_string().into()
+    })
+}

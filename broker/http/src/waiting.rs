@@ -1,0 +1,44 @@
+//! Lists waiting messages: delayed messages and half messages of transactions.
+
+use std::sync::Arc;
+
+use flotilla_api::http::{Items, WaitingMessage, WaitingQuery};
+use flotilla_cluster::context::Broker;
+
+use super::execute::read_all;
+use super::leader_request::LeaderRead;
+use super::problem::Problem;
+use super::response::ReadResult;
+
+/// Maximum number of messages returned.
+pub const LISTED_MAX: usize = 256;
+
+/// Returns a topic's waiting messages from all Raft groups, oldest first; with `undecided`, only half messages.
+pub async fn list(
+    broker: &Arc<Broker>,
+    topic: &str,
+    query: WaitingQuery,
+) -> Result<ReadResult<Items<WaitingMessage>>, Problem> {
+    if broker.directory.topic(topic).is_none() {
+        return Err(Problem::not_found(format!("topic {topic} does not exist")));
+    }
+    let max = query.max.unwrap_or(LISTED_MAX).clamp(1, LISTED_MAX);
+    let part = LeaderRead::Waiting {
+        topic: topic.to_owned(),
+        undecided: query.undecided,
+        max,
+    };
+    // Query all Raft groups: a message waits in the group that accepted it, even if its queue has moved since.
+    let groups: Vec<u16> = broker.directory.group_numbers();
+    let (mut messages, mut stale) = (Vec::<WaitingMessage>::new(), false);
+    for (_, found) in read_all::<Vec<WaitingMessage>>(broker, &groups, &part).await {
+        stale |= found.as_ref().is_none_or(|found| found.stale);
+        messages.extend(found.into_iter().flat_map(|found| found.value));
+    }
+    messages.sort_by_key(|message| message.born_at);
+    messages.truncate(max);
+    Ok(ReadResult {
+        value: Items::all(messages),
+        stale,
+    })
+}

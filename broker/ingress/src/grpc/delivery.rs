@@ -1,0 +1,175 @@
+//! Streams received messages to a client, one at a time.
+//!
+//! Clients require the status first, then the messages, then the delivery time. Messages that a client does not take,
+//! because it disconnected or was cut off, are redelivered soon.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flotilla_api::grpc::{self, Code, Message, ReceiveMessageResponse, receive_message_response::Content};
+use flotilla_api::message::{SYS_COMPRESSED, view};
+use flotilla_handlers::pop::PoppedMessage;
+use flotilla_raft_store::blocking;
+use futures_util::future::join_all;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use tonic::Status;
+
+use super::error::ok;
+use super::message::{self, Receipt};
+use super::unacked::{HELD_MS_MAX, Holder};
+use super::unsent::{ActiveCall, BudgetCharge};
+use super::{GrpcServer, acknowledge, names};
+
+/// Redelivery delay for messages that a client did not take.
+const UNTAKEN_MS: i64 = 1_000;
+/// Maximum concurrent decompressions. Each may grow far beyond the bytes that were charged to the budget.
+pub(super) const DECOMPRESSIONS_MAX: usize = 2;
+/// How many times to wait for capacity. A delivery that ends early counts as an attempt for all its messages.
+const CAPACITY_ATTEMPTS: usize = 10;
+
+/// The response stream of one ReceiveMessage call.
+pub(super) struct Delivery {
+    server: Arc<GrpcServer>,
+    broker_name: String,
+    messages: VecDeque<PoppedMessage>,
+    /// Charges the messages to the response budget.
+    charge: Option<BudgetCharge>,
+    /// The client on whose behalf their invisible time is renewed.
+    holder: Option<Holder>,
+    /// The messages written so far, kept until the response is complete.
+    written: Vec<PoppedMessage>,
+    stage: Stage,
+}
+
+enum Stage {
+    Status(grpc::Status),
+    Messages,
+    End,
+}
+
+impl Delivery {
+    /// Creates a delivery. With `holder`, the messages stay invisible to other consumers while that client is alive.
+    pub(super) fn new(
+        server: Arc<GrpcServer>,
+        call: &Arc<ActiveCall>,
+        messages: Vec<PoppedMessage>,
+        holder: Option<Holder>,
+    ) -> Self {
+        let bytes = messages.iter().map(|received| received.record.len()).sum();
+        Self {
+            broker_name: server.broker.queue_name(),
+            server,
+            messages: messages.into(),
+            charge: Some(call.charge(bytes)),
+            holder,
+            written: Vec::new(),
+            stage: Stage::Status(ok()),
+        }
+    }
+
+    /// Creates a response with only a status.
+    pub(super) fn refused(server: Arc<GrpcServer>, status: grpc::Status) -> Self {
+        Self {
+            server,
+            broker_name: String::new(),
+            messages: VecDeque::new(),
+            charge: None,
+            holder: None,
+            written: Vec::new(),
+            stage: Stage::Status(status),
+        }
+    }
+
+    /// Returns the code of the leading status.
+    pub(super) fn code(&self) -> i32 {
+        match &self.stage {
+            Stage::Status(status) => status.code,
+            Stage::Messages | Stage::End => Code::Ok.into(),
+        }
+    }
+
+    /// Converts the delivery into its response stream.
+    pub(super) fn stream(self) -> BoxStream<'static, Result<ReceiveMessageResponse, Status>> {
+        let next = |mut delivery: Self| async move {
+            let content = Some(delivery.next().await?);
+            Some((Ok(ReceiveMessageResponse { content }), delivery))
+        };
+        stream::unfold(self, next).boxed()
+    }
+
+    async fn next(&mut self) -> Option<Content> {
+        match std::mem::replace(&mut self.stage, Stage::Messages) {
+            Stage::Status(status) => Some(Content::Status(status)),
+            Stage::Messages => Some(match self.next_message().await {
+                Some(message) => Content::Message(message),
+                None => {
+                    self.stage = Stage::End;
+                    self.written = Vec::new();
+                    self.charge = None;
+                    Content::DeliveryTimestamp(names::timestamp(self.server.broker.clock.now_ms()))
+                }
+            }),
+            Stage::End => {
+                self.stage = Stage::End;
+                None
+            }
+        }
+    }
+
+    async fn next_message(&mut self) -> Option<Message> {
+        // Leave it in the queue until it can be written, because the client may disconnect meanwhile.
+        let mut message = to_grpc_message(&self.server, &self.messages.front()?.record).await?;
+        let received = self.messages.pop_front()?;
+        let valid_ms = match self.holder {
+            Some(_) => HELD_MS_MAX,
+            None => received.invisible_ms,
+        };
+        let receipt = Receipt {
+            handle: received.handle(&self.broker_name, valid_ms),
+            invisible_ms: received.invisible_ms.unsigned_abs(),
+        };
+        receipt.attach_to(&mut message);
+        if let Some(holder) = &self.holder {
+            self.server.unacked.hold(holder, &received);
+        }
+        self.written.push(PoppedMessage {
+            // Its location is enough.
+            record: Bytes::new(),
+            ..received
+        });
+        Some(message)
+    }
+}
+
+/// Converts a stored message for clients. Returns `None` if it is malformed or there is no capacity to decompress it.
+pub(super) async fn to_grpc_message(server: &GrpcServer, record: &Bytes) -> Option<Message> {
+    if view(record).ok()?.sys_flag & SYS_COMPRESSED == 0 {
+        return message::from_record(record).ok();
+    }
+    for _ in 0..CAPACITY_ATTEMPTS {
+        let _turn = server.decompression_slots.acquire().await.ok()?;
+        if let Ok(_room) = server.broker.clients.response_budget.begin_read(None, || false).await {
+            let record = record.clone();
+            return blocking::spawn(move || message::from_record(&record)).await.ok()?.ok();
+        }
+    }
+    None
+}
+
+impl Drop for Delivery {
+    fn drop(&mut self) {
+        // A client that disconnects before its response is complete processes none of it.
+        let mut untaken = std::mem::take(&mut self.written);
+        for received in &untaken {
+            self.server.unacked.forget(&received.ack);
+        }
+        untaken.extend(std::mem::take(&mut self.messages));
+        // Without a runtime the process is going down.
+        if let (false, Ok(runtime)) = (untaken.is_empty(), tokio::runtime::Handle::try_current()) {
+            let server = self.server.clone();
+            let redeliver = move |received| acknowledge::schedule_redelivery(server.clone(), received, UNTAKEN_MS);
+            runtime.spawn(join_all(untaken.into_iter().map(redeliver)));
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! Authenticates and authorizes remoting requests, once, on the client's node. Nodes forward requests without a user,
+//! except the end of a transaction, whose topic only the leader knows (`leader/end_transaction.rs`).
+//!
+//! Long polls are checked again whenever users or their rules change. A request that names a message only by its
+//! position is checked against that message's topic.
+
+use std::net::SocketAddr;
+use std::ops::ControlFlow;
+use std::pin::pin;
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use flotilla_api::message as wire;
+use flotilla_api::remoting::codes::{request as codes, response};
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::headers::query::ViewMessageHeader;
+use flotilla_api::remoting::headers::send::SendBackHeader;
+use flotilla_api::remoting::signature;
+use flotilla_base::error::Failure;
+use flotilla_base::process::metrics::Metrics;
+use flotilla_cluster::access::permissions::remoting;
+use flotilla_cluster::access::{Access, AccessDenied, Action, AuthenticatedUser, Resource};
+use flotilla_cluster::context::{Broker, Origin};
+use flotilla_handlers::client_info;
+use flotilla_handlers::router;
+use flotilla_service::leader::end_transaction::CLIENT_ADDRESS;
+
+/// Returns whether a request needs only one synchronous check before it is executed.
+pub fn is_checked_inline(code: i32) -> bool {
+    matches!(
+        code,
+        codes::SEND_MESSAGE | codes::SEND_MESSAGE_V2 | codes::SEND_BATCH_MESSAGE | codes::ACK_MESSAGE
+    )
+}
+
+/// Returns whether a request reads messages and may wait for one.
+pub fn is_long_poll(code: i32) -> bool {
+    matches!(
+        code,
+        codes::PULL_MESSAGE | codes::LITE_PULL_MESSAGE | codes::POP_MESSAGE | codes::NOTIFICATION | codes::PEEK_MESSAGE
+    )
+}
+
+/// Passes a request through, or returns its rejection. Takes it by value: a request that was borrowed before it is
+/// moved would take up additional space in the caller's future.
+pub fn check(
+    broker: &Broker,
+    request: RemotingCommand,
+    client: SocketAddr,
+) -> ControlFlow<Option<RemotingCommand>, RemotingCommand> {
+    match authorize(&broker.access, &request, client) {
+        Ok(_) => ControlFlow::Continue(request),
+        Err(failure) => {
+            let response = reject_unrouted(&broker.metrics, &request, failure);
+            ControlFlow::Break((!request.is_one_way()).then_some(response))
+        }
+    }
+}
+
+/// Like [`router::handle`], with the checks that are asynchronous or repeated. Returns a rejection even for a one-way
+/// request.
+pub async fn handle(
+    broker: &Arc<Broker>,
+    mut request: RemotingCommand,
+    origin: Origin,
+    client: SocketAddr,
+) -> Option<RemotingCommand> {
+    // Subscribe before the first check, so that no change is missed.
+    let mut changes = broker.access.changes();
+    let caller = match authorize(&broker.access, &request, client) {
+        Ok(caller) => caller,
+        Err(failure) => return Some(reject_unrouted(&broker.metrics, &request, failure)),
+    };
+    if request.code == codes::HEART_BEAT
+        && let Some(connection) = &origin.connection
+    {
+        *connection.user.lock() = caller.as_ref().map(|caller| caller.name.clone());
+    }
+    if request.code == codes::END_TRANSACTION {
+        request.fields.set(CLIENT_ADDRESS, client.ip().to_string());
+    }
+    // A super user sees everything, and open requests are not filtered.
+    let limited = caller.filter(|caller| !caller.is_super);
+    match (request.code, limited) {
+        (codes::CONSUMER_SEND_MSG_BACK | codes::CONSUME_MESSAGE_DIRECTLY, Some(caller)) => {
+            if let Err(failure) = check_redeliver(broker, &caller, &request).await {
+                return Some(reject_unrouted(&broker.metrics, &request, failure));
+            }
+            router::handle(broker, request, origin).await
+        }
+        (codes::VIEW_MESSAGE_BY_ID, Some(caller)) => {
+            let prepared = RemotingCommand::response(&request, 0);
+            let response = router::handle(broker, request, origin).await?;
+            match check_readable(&broker.access, &caller, &[Action::Sub, Action::Get], &response) {
+                Ok(()) => Some(response),
+                Err(failure) => Some(failure.fill_response(prepared)),
+            }
+        }
+        (code, _) if is_long_poll(code) => {
+            let original = request.clone();
+            let mut handled = pin!(router::handle(broker, request, origin));
+            loop {
+                tokio::select! {
+                    answer = &mut handled => return answer,
+                    Ok(()) = changes.changed() => {
+                        if let Err(failure) = authorize(&broker.access, &original, client) {
+                            return Some(reject(&broker.metrics, &original, failure));
+                        }
+                    }
+                }
+            }
+        }
+        _ => router::handle(broker, request, origin).await,
+    }
+}
+
+/// Returns the caller if it has permission, or `None` for a request that is open to everyone.
+fn authorize(
+    access: &Access,
+    request: &RemotingCommand,
+    client: SocketAddr,
+) -> Result<Option<AuthenticatedUser>, Failure> {
+    if remoting::is_public(request.code) {
+        return Ok(None);
+    }
+    let caller = authenticate(access, request, client)?;
+    // Skip parsing the body for super users.
+    if !caller.is_super {
+        remoting::check(request, &mut |actions, resource| {
+            access.authorize_any(&caller, actions, resource)
+        })?;
+    }
+    Ok(Some(caller))
+}
+
+fn authenticate(
+    access: &Access,
+    request: &RemotingCommand,
+    client: SocketAddr,
+) -> Result<AuthenticatedUser, AccessDenied> {
+    let user = request.fields.get(signature::USER).filter(|user| !user.is_empty());
+    let user = user.ok_or(AccessDenied::Unauthenticated)?;
+    let signed = request.fields.get(signature::SIGNATURE).unwrap_or_default();
+    // The decoder needs some spare bytes. Input that is too long or not Base64 counts as an invalid signature.
+    let mut decoded = [0; signature::SIGNATURE_BYTES + 4];
+    let length = BASE64.decode_slice(signed, &mut decoded).unwrap_or_default();
+    access.verify_signature(
+        user,
+        &[&signature::signed_fields(request), &request.body],
+        &decoded[..length],
+        client.ip(),
+    )
+}
+
+/// Both requests deliver the message at a position to a consumer group, so the user must be allowed to read its topic.
+async fn check_redeliver(
+    broker: &Arc<Broker>,
+    caller: &AuthenticatedUser,
+    request: &RemotingCommand,
+) -> Result<(), Failure> {
+    let (position, actions): (i64, &[Action]) = match request.code {
+        codes::CONSUMER_SEND_MSG_BACK => (SendBackHeader::decode(&request.fields)?.position, &[Action::Sub]),
+        _ => (client_info::position_to_consume(request)?, &[Action::Sub, Action::Get]),
+    };
+    let mut question = RemotingCommand::request(codes::VIEW_MESSAGE_BY_ID);
+    ViewMessageHeader { position, topic: None }.encode(&mut question.fields);
+    let message = (broker.as_client.request)(broker, question).await?;
+    if message.code != response::SUCCESS {
+        return Err(Failure::with_code(message.code, message.remark.unwrap_or_default()));
+    }
+    check_readable(&broker.access, caller, actions, &message)
+}
+
+/// Checks that the caller may perform one of `actions` on the topic of every message in a response.
+fn check_readable(
+    access: &Access,
+    caller: &AuthenticatedUser,
+    actions: &[Action],
+    response: &RemotingCommand,
+) -> Result<(), Failure> {
+    for message in wire::records(&response.body) {
+        let topic = message.map_err(|error| Failure::corrupt(&error))?.topic;
+        access.authorize_any(caller, actions, Resource::Topic(topic))?;
+    }
+    Ok(())
+}
+
+/// Counts and rejects a request that never reaches the router.
+fn reject_unrouted(metrics: &Metrics, request: &RemotingCommand, failure: Failure) -> RemotingCommand {
+    let name = codes::name(request.code).unwrap_or("unknown");
+    metrics.requests.with_label_values(&[name]).inc();
+    reject(metrics, request, failure)
+}
+
+fn reject(metrics: &Metrics, request: &RemotingCommand, failure: Failure) -> RemotingCommand {
+    let response = failure.fill_response(RemotingCommand::response(request, 0));
+    if !request.is_one_way() {
+        let responses = &metrics.responses;
+        responses.with_label_values(&[&response.code.to_string()]).inc();
+    }
+    response
+}

@@ -1,0 +1,84 @@
+//! Keeps the addresses and status that this node advertises to its peers up to date.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_base::peer::{NodeInfo, Peers};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::{BoundPorts, address};
+
+/// Interval at which the node's own addresses are resolved again.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Debug)]
+pub struct NodeAdvertiser {
+    /// The peer table that publishes the information.
+    pub peers: Arc<Peers>,
+    /// Host name or address of this node.
+    pub host: String,
+    /// Host and port advertised to remoting clients.
+    pub clients: (String, u16),
+    /// Host and port advertised to gRPC clients, and whether the host is passed on unresolved. `None` if gRPC is not
+    /// served.
+    pub grpc: Option<(String, u16, bool)>,
+    /// Stable `host:port` at which some node always accepts clients; empty if there is none.
+    pub home: String,
+    /// The ports that this node has bound.
+    pub ports: BoundPorts,
+    /// The advertised information.
+    pub info: NodeInfo,
+}
+
+impl NodeAdvertiser {
+    /// Resolves this node's addresses and publishes them. An address that fails to resolve keeps its previous value.
+    pub async fn refresh(&mut self) {
+        let (host, port) = &self.clients;
+        if let Some(remoting) = address::resolve(host, *port).await {
+            self.info.remoting = Some(remoting);
+        }
+        match &self.grpc {
+            None => {}
+            Some((host, port, true)) if host.contains(':') => self.info.grpc = Some(format!("[{host}]:{port}")),
+            Some((host, port, true)) => self.info.grpc = Some(format!("{host}:{port}")),
+            Some((host, port, false)) => {
+                if let Some(grpc) = address::resolve(host, *port).await {
+                    self.info.grpc = Some(grpc.to_string());
+                }
+            }
+        }
+        if let Some(own) = address::resolve(&self.host, self.ports.http).await {
+            self.info.http = Some(own);
+            self.info.name_server = Some(SocketAddr::new(own.ip(), self.ports.name_server));
+        }
+        if let Some((host, port)) = self.home.rsplit_once(':')
+            && let Ok(port) = port.parse()
+            && let Some(home) = address::resolve(host, port).await
+        {
+            self.info.home = Some(home);
+        }
+        self.peers.set_local(self.info.clone());
+    }
+
+    /// Refreshes periodically until `stop`, and advertises changes of `leaving` and `withdrawn`.
+    pub async fn run(
+        mut self,
+        mut leaving: watch::Receiver<bool>,
+        mut withdrawn: watch::Receiver<Option<Instant>>,
+        mut stop: watch::Receiver<bool>,
+    ) {
+        loop {
+            tokio::select! {
+                () = tokio::time::sleep(REFRESH_INTERVAL) => {}
+                Ok(()) = leaving.changed() => {}
+                Ok(()) = withdrawn.changed() => {}
+                _ = stop.wait_for(|stop| *stop) => return,
+            }
+            self.info.withdrawn = withdrawn.borrow_and_update().is_some();
+            self.info.leaving = *leaving.borrow_and_update();
+            self.refresh().await;
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Dispatches calls from other nodes, including forwarded client requests.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use flotilla_base::error::Failure;
+use flotilla_cluster::context::calls::{ForwardedRequest, PeerCall};
+use flotilla_cluster::context::replies::{
+    encode_flag, encode_members, encode_optional_flag, encode_reply, encode_step, not_understood,
+};
+use flotilla_cluster::context::sends::{ForwardedSends, encode_outcomes};
+use flotilla_cluster::context::{Broker, Hosts, Origin, topic_changes};
+use flotilla_handlers::node_stats;
+use flotilla_replica::Replica;
+use flotilla_service::leader;
+use flotilla_service::leader::send::{DecodedBundles, send_bundles};
+use flotilla_service::members::{client_calls, membership, sharing, subscriptions};
+use flotilla_tasks::backup;
+use flotilla_tasks::compaction;
+use flotilla_tasks::queue_moves;
+use flotilla_tasks::recovery::queries;
+use flotilla_tasks::repair::state_pages;
+
+/// Handles a call from another node.
+pub async fn serve(broker: &Arc<Broker>, call: Bytes) -> Bytes {
+    let Some(call) = PeerCall::decode(&call) else {
+        return not_understood();
+    };
+    match call {
+        PeerCall::Request(forwarded) => serve_request(broker, forwarded).await,
+        PeerCall::Sends(sends) => serve_sends(broker, &sends).await,
+        PeerCall::AliveMembers => encode_members(&broker.clients.connections.alive_members()),
+        PeerCall::Announces {
+            client_id,
+            consumer_group,
+        } => encode_optional_flag(membership::announced_locally(broker, client_id, consumer_group)),
+        PeerCall::MembersChanged { consumer_group } => {
+            membership::notify_consumers(&broker.clients.connections, consumer_group);
+            Bytes::new()
+        }
+        PeerCall::SettingsRefused { client, code, reason } => {
+            broker
+                .clients
+                .refused_settings
+                .record(client, code, reason, Instant::now());
+            Bytes::new()
+        }
+        PeerCall::HasEpoch(epoch) => {
+            topic_changes::wait_for_epoch(broker, epoch).await;
+            Bytes::new()
+        }
+        PeerCall::HasTopic { group, version, topic } => {
+            encode_flag(topic_changes::wait_for_topic_version(broker, group, topic, version).await)
+        }
+        PeerCall::Step { group, step } => encode_step(&queue_moves::serve(broker, group, step).await),
+        PeerCall::RelayedStep { group, step } => encode_step(&queue_moves::relay(broker, group, step).await),
+        PeerCall::Metadata { since } => {
+            serde_json::to_vec(&broker.metadata.since(since)).map_or_else(|_| Bytes::new(), Bytes::from)
+        }
+        PeerCall::CheckStorage { marker } => flotilla_http::serve_storage_check(broker, marker).await,
+        PeerCall::PendingUploads => flotilla_http::serve_pending_uploads(broker),
+        PeerCall::ToClient(asked) => client_calls::serve(broker, asked).await.encode(),
+        PeerCall::Subscriptions { consumer_group } => subscriptions::serve(broker, consumer_group),
+        PeerCall::PulledQueues { consumer_groups } => sharing::serve(broker, consumer_groups),
+        PeerCall::Part(request) => node_stats::serve(broker, &request),
+        PeerCall::Recovery { group, query } => queries::serve(broker, group, query).await,
+        PeerCall::StatePage { group, request } => state_pages::serve(broker, group, request).await,
+        PeerCall::Backup { group, request } => backup::serve(broker, group, request).await,
+        PeerCall::CompactionPass { group, query } => compaction::serve(broker, group, query).await,
+        PeerCall::History { about, since_ms } => flotilla_http::serve_history(broker, about, since_ms),
+    }
+}
+
+async fn serve_sends(broker: &Arc<Broker>, sends: &ForwardedSends<'_>) -> Bytes {
+    let Some(bundles) = DecodedBundles::decode(sends.bundles.iter().copied()) else {
+        return not_understood();
+    };
+    broker.metrics.forwarded_in.inc_by(bundles.messages.len() as u64);
+    match local_leader(broker, sends.group) {
+        Ok(replica) => encode_outcomes(send_bundles(broker, &replica, &bundles, Some(sends.first)).await),
+        Err(failure) => encode_reply(&Err(failure), None),
+    }
+}
+
+/// Returns the replica if this node leads the Raft group; otherwise an error that names the leader.
+fn local_leader(broker: &Broker, raft_group: u16) -> Result<Arc<Replica>, Failure> {
+    let replica = broker
+        .replicas
+        .get(raft_group)
+        .filter(|replica| replica.group.is_leader());
+    replica.ok_or_else(|| Failure::NotLeader {
+        leader: broker.leaderships.of(raft_group).leader.as_deref().map(str::to_owned),
+    })
+}
+
+async fn serve_request(broker: &Arc<Broker>, forwarded: ForwardedRequest<'_>) -> Bytes {
+    broker.metrics.forwarded_in.inc();
+    let ForwardedRequest {
+        group,
+        waits,
+        mark,
+        client,
+        store_host,
+        ingress,
+        request,
+    } = forwarded;
+    let origin = Origin {
+        hosts: Hosts { client, store_host },
+        ingress: Some(ingress.to_owned()),
+        connection: None,
+        mark,
+    };
+    let outcome = match local_leader(broker, group) {
+        Ok(replica) => leader::serve_forwarded(broker, &replica, &request, &origin, waits).await,
+        Err(failure) => Err(failure),
+    };
+    encode_reply(&outcome, Some(&request))
+}

@@ -1,0 +1,43 @@
+//! Proposes commands to a replica's Raft group and returns their replies.
+
+use flotilla_base::error::Failure;
+use flotilla_state::{Command, Reply};
+
+use crate::Replica;
+
+/// Proposes one command and returns its reply, even if that is a rejection.
+pub async fn reply(replica: &Replica, command: &Command) -> Result<Reply, Failure> {
+    let proposed = replica.group.propose(vec![command.encode()]).await?;
+    let reply = proposed.replies.into_iter().next();
+    reply.ok_or_else(|| Failure::Unknown("the state machine returned no reply to the command".to_owned()))
+}
+
+/// Proposes one command and returns its reply. A rejection is returned as an error.
+pub async fn one(replica: &Replica, command: &Command) -> Result<Reply, Failure> {
+    batch(replica, std::slice::from_ref(command)).await
+}
+
+/// Proposes commands as one entry, in order, and returns the reply to the last one. If any command is rejected, returns
+/// an error, but the others are still applied.
+pub async fn batch(replica: &Replica, commands: &[Command]) -> Result<Reply, Failure> {
+    let proposed = replica
+        .group
+        .propose(commands.iter().map(Command::encode).collect())
+        .await?;
+    let mut last = Reply::Done;
+    for reply in proposed.replies {
+        last = outcome(Some(reply))?;
+    }
+    Ok(last)
+}
+
+/// Converts a reply into a result. A rejection or a missing reply is an error.
+pub fn outcome(reply: Option<Reply>) -> Result<Reply, Failure> {
+    match reply {
+        Some(Reply::Refused(refusal)) => Err(refusal.into()),
+        Some(reply) => Ok(reply),
+        None => Err(Failure::Unknown(
+            "the state machine returned no reply to the command".to_owned(),
+        )),
+    }
+}

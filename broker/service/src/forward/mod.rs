@@ -1,0 +1,456 @@
+//! Forwards writes and linearizable reads, in at most one hop, to the leader of the Raft group that owns the data.
+//!
+//! The process that the client is connected to (the *ingress*) sends the whole request to the presumed leader, along
+//! with the client's address, its own name and its advertised address. That node serves the request or returns
+//! `NotLeader`; it never forwards it again. The ingress resolves the owner and its leader again and retries until its
+//! deadline, so a client sees a leader change as latency, not as an error.
+//!
+//! Invariant: a request that is not [`Idempotency::Idempotent`] is retried only if it was certainly not applied (the
+//! other node reported that, or the RPC was never sent), or if it is a send with a sequence number
+//! ([`Idempotency::Deduplicated`]), which the Raft group deduplicates. Every other case is reported as an unknown
+//! outcome. [`LeaderRetry`] decides when to retry; meanwhile the sends of a connection to one queue stay in order
+//! ([`flotilla_cluster::clients::lanes`]).
+
+mod attempts;
+pub mod bundle;
+mod dispatch;
+
+use std::borrow::Cow;
+use std::future::poll_fn;
+use std::io;
+use std::num::NonZeroU64;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use attempts::Attempts;
+use bytes::Bytes;
+use flotilla_api::names;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::headers::send::SendFields;
+use flotilla_base::error::Failure;
+use flotilla_base::peer::{self, CallRequest};
+use flotilla_cluster::clients::lanes::{LaneError, LaneTicket, SendRoute};
+use flotilla_cluster::context::calls::{ForwardedRequest, PeerCall};
+use flotilla_cluster::context::leader_retry::{AttemptTarget, BACKOFF_MIN, LeaderRetry};
+use flotilla_cluster::context::replies::decode_reply;
+use flotilla_cluster::context::{Broker, Directory, Leaderships, Origin, RoutingKey};
+use flotilla_raft_store::leadership::Leadership;
+use flotilla_state::ForwardMark;
+use futures_util::poll;
+use rand::seq::IndexedRandom;
+use tokio::task::unconstrained;
+use tokio::time::{Instant, timeout_at};
+
+use crate::leader;
+
+/// How long a request is held while there is no leader: the clients' 3 s timeout less a margin.
+pub const FORWARD_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+/// How long to wait for the previous leader's response after a new leader is known.
+const OLD_LEADER_GRACE: Duration = Duration::from_millis(100);
+
+/// A request addressed to a Raft group.
+#[derive(Clone, Copy, Debug)]
+struct GroupRequest<'a> {
+    group: u16,
+    request: &'a RemotingCommand,
+    origin: &'a Origin,
+    mark: Option<ForwardMark>,
+}
+
+/// Whether a request can safely be applied twice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Idempotency {
+    /// Reads, and writes that have no further effect when repeated.
+    Idempotent,
+    /// A repetition could overwrite what others wrote in between.
+    NonIdempotent,
+    /// A send. It gets a sequence number when it is forwarded, so that the Raft group stores it only once.
+    Deduplicated,
+}
+
+/// Executes `request` at the leader of the owning Raft group, on this node or one hop away.
+///
+/// Neither this nor the wrappers it calls are async functions, because each future would store another copy of the
+/// arguments.
+pub fn to_owner(
+    broker: &Arc<Broker>,
+    key: RoutingKey<'_>,
+    request: &RemotingCommand,
+    origin: &Origin,
+    idempotency: Idempotency,
+) -> impl Future<Output = Result<RemotingCommand, Failure>> + Send {
+    to_owner_with_timeout(broker, key, request, origin, idempotency, FORWARD_TIMEOUT)
+}
+
+/// Like [`to_owner`], with a custom timeout.
+pub fn to_owner_with_timeout(
+    broker: &Arc<Broker>,
+    key: RoutingKey<'_>,
+    request: &RemotingCommand,
+    origin: &Origin,
+    idempotency: Idempotency,
+    timeout: Duration,
+) -> impl Future<Output = Result<RemotingCommand, Failure>> + Send {
+    let ticket = match idempotency {
+        Idempotency::Deduplicated => ticket(key, origin),
+        Idempotency::Idempotent | Idempotency::NonIdempotent => None,
+    };
+    forward_with_retries(
+        broker,
+        key,
+        request,
+        origin,
+        Attempts::new(idempotency, ticket, timeout),
+    )
+}
+
+/// Returns the queue that a send names, if this node knows it and the message will certainly be stored there.
+pub fn named_queue<'a>(directory: &Directory, request: &'a RemotingCommand) -> Option<RoutingKey<'a>> {
+    let fields = SendFields::of(request.code);
+    let queue = request.fields.get(fields.queue)?.parse().ok()?;
+    let topic = request.fields.get(fields.topic)?;
+    if names::group_of_retry_topic(topic).is_some() {
+        return None;
+    }
+    let key = RoutingKey::Queue(topic, queue);
+    directory.owner(key).map(|_| key)
+}
+
+/// Returns a ticket that orders a send among the sends of its connection to the same queue.
+pub fn ticket(key: RoutingKey<'_>, origin: &Origin) -> Option<LaneTicket> {
+    match (key, &origin.connection) {
+        (RoutingKey::Queue(topic, queue), Some(connection)) => Some(connection.lanes.ticket(topic, queue)),
+        _ => None,
+    }
+}
+
+/// Forwards a send that may already hold a ticket.
+pub fn send_to_owner(
+    broker: &Arc<Broker>,
+    key: RoutingKey<'_>,
+    request: &RemotingCommand,
+    origin: &Origin,
+    ticket: Option<LaneTicket>,
+    timeout: Duration,
+) -> impl Future<Output = Result<RemotingCommand, Failure>> + Send {
+    forward_with_retries(
+        broker,
+        key,
+        request,
+        origin,
+        Attempts::new(Idempotency::Deduplicated, ticket, timeout),
+    )
+}
+
+/// Retries the request until it succeeds, fails permanently or times out.
+async fn forward_with_retries(
+    broker: &Arc<Broker>,
+    key: RoutingKey<'_>,
+    request: &RemotingCommand,
+    origin: &Origin,
+    mut attempts: Attempts,
+) -> Result<RemotingCommand, Failure> {
+    loop {
+        let before = attempts.uncertain_group();
+        let (mut group, mut leadership) = resolve_owner(broker, key, before)?;
+        if let Some(ticket) = &mut attempts.ticket
+            && !ticket.try_start(shared_path(broker, key, group, &leadership))
+        {
+            let turn = Box::pin(wait_for_turn(
+                broker,
+                key,
+                before,
+                ticket,
+                attempts.retry_loop.deadline(),
+            ))
+            .await;
+            (group, leadership) = turn.map_err(|failure| match attempts.pending_retry.take() {
+                Some(refused) => refused.0,
+                None => failure,
+            })?;
+        }
+        if let Some(refused) = attempts.pending_retry.take()
+            && attempts.ticket.as_ref().is_none_or(LaneTicket::is_alone)
+        {
+            Box::pin(attempts.retry_loop.wait(broker, refused.1)).await;
+            (group, leadership) = resolve_owner(broker, key, before)?;
+        }
+        let (idempotency, deadline) = (attempts.idempotency, attempts.deadline);
+        let outcome = match broker.replicas.get(group) {
+            Some(replica)
+                if leadership.is_leader && idempotency != Idempotency::Idempotent && attempts.sequence.is_none() =>
+            {
+                let served = leader::serve(broker, &replica, request, origin);
+                timeout_at(deadline, served)
+                    .await
+                    .unwrap_or_else(|_| Err(timeout_failure(idempotency, attempts.timeout)))
+            }
+            _ => {
+                let group_request = GroupRequest {
+                    group,
+                    request,
+                    origin,
+                    mark: attempts.mark(broker, group),
+                };
+                let attempt = attempt(broker, group_request, &leadership, &mut attempts);
+                // A cooperative yield before the RPC is enqueued would let later sends overtake it.
+                Box::pin(unconstrained(attempt)).await
+            }
+        };
+        let target = AttemptTarget {
+            group,
+            leadership: &leadership,
+        };
+        if let Some(outcome) = attempts.record_outcome(broker, key, target, outcome) {
+            return outcome;
+        }
+    }
+}
+
+/// Returns the Raft group to send the request to, and its known leadership.
+fn resolve_owner(broker: &Broker, key: RoutingKey<'_>, before: Option<u16>) -> Result<(u16, Leadership), Failure> {
+    let group = before.or_else(|| broker.directory.owner(key));
+    let group = group.ok_or(Failure::NotLeader { leader: None })?;
+    Ok((group, broker.leaderships.of(group)))
+}
+
+/// Placeholder connection id for a leader on this node.
+const LOCAL_CONNECTION: NonZeroU64 = NonZeroU64::MIN;
+
+/// Returns the path that this send can share with others, or `None` if the leader is uncertain or not connected and the
+/// send must go alone.
+fn shared_path<'a>(
+    broker: &Broker,
+    key: RoutingKey<'_>,
+    raft_group: u16,
+    leadership: &'a Leadership,
+) -> Option<SendRoute<'a>> {
+    let connection = connection_to(broker, leadership).filter(|_| !broker.directory.is_owner_unconfirmed(key))?;
+    Some((raft_group, leadership, connection))
+}
+
+/// Returns the id of the connection to the leader, if the leader is known and connected.
+fn connection_to(broker: &Broker, leadership: &Leadership) -> Option<NonZeroU64> {
+    match leadership.leader.as_deref()? {
+        leader if leader == broker.node => Some(LOCAL_CONNECTION),
+        leader => broker.peers.connection(leader),
+    }
+}
+
+/// Waits until a send's lane lets it proceed, and returns its destination at that time.
+async fn wait_for_turn(
+    broker: &Broker,
+    key: RoutingKey<'_>,
+    before: Option<u16>,
+    ticket: &mut LaneTicket,
+    deadline: Instant,
+) -> Result<(u16, Leadership), Failure> {
+    let turn = poll_fn(|context| {
+        let (group, leadership) = match resolve_owner(broker, key, before) {
+            Ok(resolved) => resolved,
+            Err(failure) => return Poll::Ready(Err(failure)),
+        };
+        ticket
+            .poll_start(context, shared_path(broker, key, group, &leadership))
+            .map(|turn| match turn {
+                Ok(()) => Ok((group, leadership)),
+                Err(LaneError::Full) => Err(Failure::Busy(
+                    "too many sends to this queue are already waiting".to_owned(),
+                )),
+                Err(LaneError::Overtaken) => Err(Failure::Busy(
+                    "later sends to this queue have already been stored".to_owned(),
+                )),
+            })
+    });
+    let late = || Failure::Busy("timed out waiting for earlier sends to this queue".to_owned());
+    timeout_at(deadline, turn).await.unwrap_or_else(|_| Err(late()))
+}
+
+/// Makes one attempt at the currently known leader. The attempt is abandoned when that leader is replaced.
+async fn attempt(
+    broker: &Arc<Broker>,
+    group_request: GroupRequest<'_>,
+    leadership: &Leadership,
+    attempts: &mut Attempts,
+) -> Result<RemotingCommand, Failure> {
+    let (idempotency, deadline) = (attempts.idempotency, attempts.deadline);
+    let ticket = attempts.ticket.as_mut();
+    let group = group_request.group;
+    let served = async {
+        match (broker.replicas.get(group), leadership.leader.as_deref()) {
+            (Some(replica), _) if leadership.is_leader => {
+                let numbered = Origin {
+                    mark: group_request.mark,
+                    ..group_request.origin.clone()
+                };
+                leader::serve(broker, &replica, group_request.request, &numbered).await
+            }
+            (_, Some(leader)) if leader != broker.node => {
+                call(broker, leader, group_request, false, deadline, ticket).await
+            }
+            // Also if this node has a replica: it may not have heard from the other replicas yet.
+            _ => match any_member(broker, group) {
+                Some(member) => call(broker, &member, group_request, false, deadline, ticket).await,
+                None => Err(Failure::NotLeader { leader: None }),
+            },
+        }
+    };
+    // An unresponsive leader must not block a request that its successor could serve.
+    tokio::select! {
+        biased;
+        served = timeout_at(deadline, served) => served.unwrap_or_else(|_| Err(timeout_failure(idempotency, attempts.timeout))),
+        _ = broker.leaderships.changed(group, leadership), if idempotency == Idempotency::Idempotent => {
+            Err(Failure::NotLeader { leader: None })
+        }
+        () = superseded(&broker.leaderships, group, leadership), if idempotency != Idempotency::Idempotent && !leadership.is_leader => {
+            Err(Failure::Unknown("a new leader was elected before the response arrived".to_owned()))
+        }
+    }
+}
+
+/// Picks another node with a replica of the Raft group, preferably a live one. That node knows the leader.
+fn any_member(broker: &Broker, raft_group: u16) -> Option<String> {
+    let mut members: Vec<String> = broker.metadata.read(|metadata| {
+        let raft_group = metadata.groups.get(&raft_group)?;
+        Some(raft_group.members.iter().map(|replica| replica.node.clone()).collect())
+    })?;
+    members.retain(|node| *node != broker.node);
+    let live: Vec<&String> = members.iter().filter(|node| broker.peers.is_live(node)).collect();
+    match live.len() {
+        0 => members.choose(&mut rand::rng()).cloned(),
+        _ => live.choose(&mut rand::rng()).map(|node| (*node).clone()),
+    }
+}
+
+/// Completes once a new leader is known and the previous one has had time to respond. It does respond after a
+/// leadership transfer, but not if it has failed.
+async fn superseded(leaderships: &Leaderships, raft_group: u16, leadership: &Leadership) {
+    leaderships.leader_replaced(raft_group, leadership).await;
+    tokio::time::sleep(OLD_LEADER_GRACE).await;
+}
+
+fn timeout_failure(idempotency: Idempotency, timeout: Duration) -> Failure {
+    let reason = format!("no response within {} ms", timeout.as_millis());
+    match idempotency {
+        Idempotency::Idempotent => Failure::Unavailable(reason),
+        Idempotency::NonIdempotent | Idempotency::Deduplicated => Failure::Unknown(reason),
+    }
+}
+
+/// Forwards a long poll to the owner and waits there. Used when the ingress has no replica.
+pub async fn long_poll_at_owner(
+    broker: &Arc<Broker>,
+    key: RoutingKey<'_>,
+    request: &RemotingCommand,
+    origin: &Origin,
+    timeout: Duration,
+) -> Result<RemotingCommand, Failure> {
+    let begun = Instant::now();
+    let deadline = begun + timeout + FORWARD_TIMEOUT;
+    let mut is_first = true;
+    let try_once = |group, leadership: Leadership| {
+        let mut request = request.clone();
+        if !std::mem::take(&mut is_first) {
+            // A retry waits only for the remainder of the client's timeout.
+            let left = timeout.saturating_sub(begun.elapsed()).max(BACKOFF_MIN);
+            let left_ms = i64::try_from(left.as_millis()).unwrap_or(i64::MAX);
+            request.fields.set("suspendTimeoutMillis", left_ms);
+        }
+        async move {
+            let group_request = GroupRequest {
+                group,
+                request: &request,
+                origin,
+                mark: None,
+            };
+            let target = leadership.leader.as_deref().map(str::to_owned);
+            let node = target.or_else(|| any_member(broker, group));
+            let node = node.ok_or(Failure::NotLeader { leader: None })?;
+            tokio::select! {
+                answered = call(broker, &node, group_request, true, deadline, None) => answered,
+                // Let the new leader wake the pull: the old one may be unresponsive.
+                _ = broker.leaderships.changed(group, &leadership) => Err(Failure::NotLeader { leader: None }),
+            }
+        }
+    };
+    LeaderRetry::until(deadline).run(broker, key, try_once).await
+}
+
+async fn call(
+    broker: &Arc<Broker>,
+    node: &str,
+    group_request: GroupRequest<'_>,
+    waits: bool,
+    deadline: Instant,
+    mut ticket: Option<&mut LaneTicket>,
+) -> Result<RemotingCommand, Failure> {
+    let group = group_request.group;
+    broker.metrics.forwarded.inc();
+    // Exclude long polls and one-way requests from the latency metric.
+    let is_awaited = !waits && !group_request.request.is_one_way();
+    let call = PeerCall::Request(ForwardedRequest {
+        group,
+        waits,
+        mark: group_request.mark,
+        client: group_request.origin.hosts.client,
+        store_host: group_request.origin.hosts.store_host,
+        ingress: &broker.node,
+        request: Cow::Borrowed(group_request.request),
+    });
+    let request = (call.kind(), call.encode()).into();
+    let started = Instant::now();
+    let response = send_rpc(broker, node, request, deadline, ticket.as_mut_slice()).await;
+    if is_awaited {
+        broker.metrics.forward_seconds.observe(started.elapsed().as_secs_f64());
+    }
+    let outcome = response
+        .map_err(|error| classify_rpc_error(node, &error))
+        .and_then(decode_reply);
+    update_leader_hint(&broker.leaderships, group, node, outcome.as_ref().err());
+    outcome
+}
+
+/// Sends an RPC for the sends that hold these tickets. Later sends in their lanes wait until the RPC is enqueued.
+async fn send_rpc(
+    broker: &Broker,
+    node: &str,
+    request: CallRequest,
+    deadline: Instant,
+    tickets: &mut [&mut LaneTicket],
+) -> io::Result<Bytes> {
+    let only = tickets.first().and_then(|ticket| ticket.connection());
+    let mut placing = pin!(broker.peers.enqueue(node, request, deadline.into_std(), only));
+    let placed = match poll!(&mut placing) {
+        Poll::Ready(placed) => placed,
+        Poll::Pending => {
+            tickets.iter_mut().for_each(|ticket| ticket.hold());
+            placing.await
+        }
+    };
+    tickets.iter_mut().for_each(|ticket| ticket.mark_dispatched());
+    placed?.response().await
+}
+
+/// Classifies an RPC error: not sent, or outcome unknown.
+fn classify_rpc_error(node: &str, error: &io::Error) -> Failure {
+    match peer::surely_not_sent(error) {
+        true => Failure::NotLeader { leader: None },
+        false => Failure::Unknown(format!("RPC to {node} failed: {error}")),
+    }
+}
+
+/// Updates the leader hint of a Raft group from a node's response.
+fn update_leader_hint(leaderships: &Leaderships, raft_group: u16, node: &str, failure: Option<&Failure>) {
+    match failure {
+        Some(Failure::NotLeader { leader: Some(leader) }) if leader != node => {
+            leaderships.reported.hint(raft_group, leader)
+        }
+        // Only the leader returns these.
+        Some(Failure::Moved(_) | Failure::Busy(_)) => {}
+        Some(_) => leaderships.reported.invalidate(raft_group, node),
+        None => leaderships.reported.hint(raft_group, node),
+    }
+}

@@ -1,0 +1,294 @@
+//! Serves the leader's part of a move from a link's source: sends that go to the source ([`sends`]), and the requests
+//! that `broker/tasks/src/cutover` makes to the owners of queues and consumer groups.
+
+pub mod sends;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flotilla_api::names;
+use flotilla_api::remoting::bodies;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_base::error::Failure;
+use flotilla_cluster::context::cutover::{GroupStatus, consumes_at_source};
+use flotilla_cluster::context::{Broker, RoutingKey};
+use flotilla_cluster::links::message::{self, Destination, SourceMessage};
+use flotilla_replica::offset_commits::OffsetCommits;
+use flotilla_replica::{Replica, propose};
+use flotilla_state::cutover::{CutoverChange, CutoverStep, LATE_SOURCE};
+use flotilla_state::limits::OFFSETS_PER_COMMAND_MAX;
+use flotilla_state::mirror::DRAIN_SOURCE;
+use flotilla_state::records::QueueId;
+use flotilla_state::{Command, FrameHead, OffsetUpdate, Reply, State};
+use serde::{Deserialize, Serialize};
+
+use super::{offset, partial_response};
+
+/// The request code of a [`CutoverCall`] between nodes. It is not served to clients.
+pub const CALL_CODE: i32 = 90_052;
+/// The request code of [`copy_request`], likewise.
+pub const COPY_CODE: i32 = 90_053;
+
+/// A consumer offset: topic, queue and offset.
+pub type QueueOffset = (String, u32, i64);
+
+/// A request to the leader of a Raft group. Each can be repeated.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum CutoverCall {
+    /// Tells a consumer group's coordinator that a consumer is waiting.
+    Demand { group: String, topic: String },
+    /// Stores offsets from the source, capped at the mirror's end. Returns whether none had to be capped.
+    StoreOffsets {
+        group: String,
+        offsets: Vec<QueueOffset>,
+        /// Consumers here may hold older offsets.
+        as_reset: bool,
+    },
+    /// See [`CutoverStep::TakeOver`].
+    TakeOver {
+        group: String,
+        message: QueueOffset,
+        attempts: u32,
+    },
+    /// Returns the number of a consumer group's retries that are waiting or not consumed yet.
+    CountRetries { group: String },
+    /// Returns a [`LinkReport`].
+    Report { link: String },
+}
+
+/// The state of a link in one or more Raft groups.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct LinkReport {
+    pub promoted: Vec<PromotedQueue>,
+    pub groups: BTreeMap<String, GroupStatus>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct PromotedQueue {
+    pub topic: String,
+    pub queue: u32,
+    /// The next offset of the source to drain.
+    pub next_to_drain: i64,
+    pub late_messages: u64,
+    /// Why the last attempt to drain failed.
+    pub error: Option<String>,
+}
+
+pub async fn serve(
+    broker: &Broker,
+    replica: &Arc<Replica>,
+    request: &RemotingCommand,
+) -> Result<RemotingCommand, Failure> {
+    Ok(match bodies::from_bytes::<CutoverCall>(&request.body)? {
+        CutoverCall::Demand { group, topic } => {
+            broker.cutover.record_demand(&group, &topic);
+            partial_response(request, &())
+        }
+        CutoverCall::StoreOffsets {
+            group,
+            offsets,
+            as_reset,
+        } => {
+            let is_reached = store_offsets(broker, replica, &group, offsets, as_reset).await?;
+            partial_response(request, &is_reached)
+        }
+        CutoverCall::TakeOver {
+            group,
+            message: (topic, queue, offset),
+            attempts,
+        } => {
+            let step = CutoverStep::TakeOver {
+                group,
+                offset,
+                attempts,
+                now_ms: broker.clock.now_ms(),
+            };
+            let (uid, _) = open_queue(replica, &topic, queue)?;
+            propose_step(replica, &topic, uid, queue, step).await?;
+            partial_response(request, &())
+        }
+        CutoverCall::CountRetries { group } => {
+            OffsetCommits::read_barrier(replica).await?;
+            partial_response(request, &replica.state.with(|state| count_retries(state, &group)))
+        }
+        CutoverCall::Report { link } => {
+            replica.group.read_index().await?;
+            partial_response(request, &report(broker, replica, &link))
+        }
+    })
+}
+
+/// Logs a step for one queue.
+pub async fn propose_step(
+    replica: &Replica,
+    topic: &str,
+    uid: u64,
+    queue: u32,
+    step: CutoverStep,
+) -> Result<(), Failure> {
+    let change = CutoverChange {
+        topic: topic.to_owned(),
+        uid,
+        queue,
+        step,
+    };
+    // A promotion that skips offsets must precede the messages of its entry.
+    let frames = vec![Command::Cutover(change).encode()];
+    let proposed = replica.group.propose_first(frames).await?;
+    match propose::outcome(proposed.replies.into_iter().next())? {
+        Reply::Done => Ok(()),
+        reply => Err(Failure::Unavailable(format!("unexpected reply {reply:?}"))),
+    }
+}
+
+/// Returns the topic's id and the generation of a queue that is open here.
+fn open_queue(replica: &Replica, topic: &str, queue: u32) -> Result<(u64, u32), Failure> {
+    let generation = offset::open_generation(replica, topic, queue)?;
+    let identity = replica.state.topic_identity(topic);
+    Ok((identity.ok_or_else(|| Failure::no_topic(topic))?.0, generation))
+}
+
+async fn store_offsets(
+    broker: &Broker,
+    replica: &Replica,
+    group: &str,
+    mut offsets: Vec<QueueOffset>,
+    as_reset: bool,
+) -> Result<bool, Failure> {
+    // A late request must not rewind a consumer group that is active here by now.
+    broker
+        .metadata
+        .read(|metadata| offsets.retain(|(topic, ..)| consumes_at_source(metadata, group, topic)));
+    let (mut is_reached, mut updates, mut resets) = (true, Vec::new(), Vec::new());
+    for (topic, queue, wanted) in offsets {
+        let Some(bounds) = replica.state.queue_bounds(&topic, queue) else {
+            is_reached = false;
+            continue;
+        };
+        is_reached &= wanted <= bounds.max_offset;
+        let offset = wanted.min(bounds.max_offset);
+        let pending = replica.state.reset(group, &topic, queue);
+        let list = match pending {
+            Some(reset) if reset.offset == offset && !reset.is_overdue(broker.clock.now_ms()) => continue,
+            // A pending reset ignores updates.
+            Some(_) => &mut resets,
+            None if as_reset => &mut resets,
+            None if replica.state.consumer_offset(group, &topic, queue) == Some(offset) => continue,
+            None => &mut updates,
+        };
+        list.push(OffsetUpdate {
+            group: group.to_owned(),
+            topic,
+            queue,
+            offset,
+        });
+    }
+    let now_ms = broker.clock.now_ms();
+    for updates in updates.chunks(OFFSETS_PER_COMMAND_MAX) {
+        propose::one(replica, &Command::UpdateConsumerOffsets(updates.to_vec())).await?;
+    }
+    for resets in resets.chunks(OFFSETS_PER_COMMAND_MAX) {
+        let resets = resets.to_vec();
+        propose::one(replica, &Command::ResetConsumerOffsets { resets, now_ms }).await?;
+    }
+    Ok(is_reached)
+}
+
+fn count_retries(state: &State, group: &str) -> u64 {
+    let Some(topic) = state.topics.get(&names::retry_topic(group)) else {
+        return 0;
+    };
+    let unconsumed = topic.queues().map(|(number, queue)| {
+        let consumed = state.consumer_offsets.get(group, &topic.name, number);
+        let from = consumed.unwrap_or(0).clamp(queue.min_offset, queue.max_offset);
+        queue.gaps.count(from..queue.max_offset).unsigned_abs()
+    });
+    let waiting = (0..topic.config.queues).map(|number| {
+        let id = QueueId::new(topic.id, number);
+        state.waiting.due_of(id).count() as u64 + u64::from(state.waiting.has_outbox(id))
+    });
+    unconsumed.chain(waiting).sum()
+}
+
+fn report(broker: &Broker, replica: &Replica, link: &str) -> LinkReport {
+    let topics: Vec<String> = broker
+        .metadata
+        .read(|metadata| metadata.topics_of_link(link).map(|(name, _)| name.clone()).collect());
+    let mut promoted = Vec::new();
+    for topic in topics {
+        for queue in replica.state.queues_of(&topic) {
+            let cursor = |source| replica.state.with(|state| state.relay_cursor(&topic, queue, source));
+            let Some(next) = cursor(DRAIN_SOURCE) else { continue };
+            let error = broker.cutover.drain_errors.lock().get(&(topic.clone(), queue)).cloned();
+            promoted.push(PromotedQueue {
+                topic: topic.clone(),
+                queue,
+                next_to_drain: next.cast_signed(),
+                late_messages: cursor(LATE_SOURCE).unwrap_or(0),
+                error,
+            });
+        }
+    }
+    let mut groups = broker.cutover.groups.lock().get(link).cloned().unwrap_or_default();
+    groups.retain(|group, _| broker.directory.owner(RoutingKey::Members(group)) == Some(replica.number));
+    LinkReport { promoted, groups }
+}
+
+/// Builds the request that appends messages of a source queue to the first queue of `topic`, each once. `cursor`
+/// identifies the source queue. The response has the next source offset to copy, so an empty request fetches that.
+pub fn copy_request(topic: &str, cursor: u16, messages: &[SourceMessage]) -> RemotingCommand {
+    let body: Vec<&[u8]> = messages.iter().map(|message| &message.wire[..]).collect();
+    RemotingCommand::request(COPY_CODE)
+        .with_field("topic", topic)
+        .with_field("source", cursor)
+        .with_body(Bytes::from(body.concat()))
+}
+
+/// Serves a [`copy_request`].
+pub async fn copy(broker: &Broker, replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
+    let cursor = request
+        .fields
+        .i32("source")
+        .and_then(|cursor| u16::try_from(cursor).ok());
+    let (Some(topic), Some(cursor)) = (request.fields.get("topic"), cursor) else {
+        return Err(Failure::malformed("a copy must name its topic and source"));
+    };
+    let messages = message::split(request.body.clone())?;
+    append_once(broker, replica, (topic, 0), cursor, &messages).await?;
+    let next = replica.state.with(|state| state.relay_cursor(topic, 0, cursor));
+    Ok(partial_response(request, &next.unwrap_or(0)))
+}
+
+/// Appends messages of a source queue as new messages, except those before its cursor. Returns how many it appended.
+pub async fn append_once(
+    broker: &Broker,
+    replica: &Replica,
+    (topic, queue): (&str, u32),
+    cursor: u16,
+    messages: &[SourceMessage],
+) -> Result<u64, Failure> {
+    let (uid, generation) = open_queue(replica, topic, queue)?;
+    if messages.is_empty() {
+        return Ok(0);
+    }
+    if broker.condition.is_disk_full() {
+        return Err(Failure::Busy("the disk is full".to_owned()));
+    }
+    let to = Destination::new(broker, topic, queue, generation);
+    let now_ms = broker.clock.now_ms();
+    let mut frames = Vec::with_capacity(messages.len());
+    for message in messages {
+        let head = FrameHead::Relay {
+            source: cursor,
+            sequence: message.offset.unsigned_abs() + 1,
+            uid,
+        };
+        frames.push(message.frame(head, &to, now_ms)?);
+    }
+    let mut appended = 0;
+    for reply in replica.group.propose(frames).await?.replies {
+        appended += u64::from(matches!(propose::outcome(Some(reply))?, Reply::Appended { .. }));
+    }
+    Ok(appended)
+}

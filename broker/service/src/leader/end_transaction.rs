@@ -1,0 +1,125 @@
+//! Serves END_TRANSACTION, with which a producer commits or rolls back a half message.
+//!
+//! The half message is identified by the id that it got when it was stored (`tranStateTableOffset`), in the Raft group
+//! of its position. Once committed it is treated as a delayed message, due immediately unless it has a delay, and is
+//! delivered exactly once. A second decision finds no half message and changes nothing.
+
+use flotilla_api::positions::Position;
+use flotilla_api::properties;
+use flotilla_api::remoting::codes::response;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::headers::transaction::{EndTransactionHeader, ROLLBACK};
+use flotilla_api::remoting::signature;
+use flotilla_base::error::Failure;
+use flotilla_cluster::access::{Action, Resource};
+use flotilla_cluster::context::{Broker, Origin};
+use flotilla_controller::features::Feature;
+use flotilla_replica::entry_reader::{self, EntryReader};
+use flotilla_replica::{Replica, propose};
+use flotilla_state::waiting::{WaitingChange, WaitingId};
+use flotilla_state::{Command, Refusal, Reply};
+
+use super::send_kind::{FIRST_CHECK_MS, due_when_committed, immunity_ms};
+use super::stale_position::names_another_message;
+
+/// The field in which the node that authenticated the client passes on its IP address.
+pub const CLIENT_ADDRESS: &str = "clientAddress";
+
+/// Ends a transaction at the leader of the Raft group that stores the half message.
+pub async fn end(
+    broker: &Broker,
+    replica: &Replica,
+    request: &RemotingCommand,
+    origin: &Origin,
+) -> Result<RemotingCommand, Failure> {
+    let header = EndTransactionHeader::decode(&request.fields)?;
+    let id = WaitingId(u64::try_from(header.transaction_state_offset).map_err(|_| not_found())?);
+    let mut waiting = replica.state.waiting(id);
+    if waiting.is_none() {
+        // A new leader may not have applied it yet.
+        replica.group.read_index().await?;
+        waiting = replica.state.waiting(id);
+    }
+    let half = waiting.map(|waiting| waiting.message);
+    let half = half.filter(|message| message.what.is_undecided());
+    let half = half.ok_or_else(not_found)?;
+    let frame = EntryReader::new(replica)
+        .frame(half.place.log_index(), half.place.slot())
+        .await;
+    let frame = frame.map_err(|error| Failure::storage(&error))?.ok_or_else(not_found)?;
+    let message = entry_reader::message(&frame).and_then(|message| flotilla_api::message::view(message).ok());
+    let message = message.ok_or_else(not_found)?;
+    authorize(broker, request, origin, message.topic)?;
+    if properties::get(message.properties, properties::PRODUCER_GROUP) != Some(header.producer_group) {
+        return Err(system_error("The producer group wrong"));
+    }
+    // Accept any position that it has had: a long-waiting half message is carried forward in the log.
+    let named =
+        Position::from_i64(header.position).map(|position| WaitingId::new(position.log_index(), position.slot()));
+    if named.is_none_or(|named| named < id || named > half.place) {
+        return Err(system_error("The commit log offset wrong"));
+    }
+    if names_another_message(header.message_id, header.position, message.properties) {
+        return Err(system_error(
+            "The message id wrong: another half message is stored at this position",
+        ));
+    }
+    let change = if header.outcome == ROLLBACK {
+        WaitingChange::RollBack { id }
+    } else {
+        let immunity = properties::get(message.properties, properties::CHECK_IMMUNITY_SECONDS);
+        let immunity = immunity_ms(immunity).ok().flatten();
+        let checked = header.from_check == Some(true);
+        let now_ms = replica.clock.now_ms();
+        if let Some(immunity) = immunity.filter(|_| !checked)
+            && now_ms - half.since_ms > immunity.max(FIRST_CHECK_MS)
+        {
+            // RocketMQ's rule: a transaction check may have been sent by now, and the response to it decides.
+            return Err(Failure::with_code(
+                response::ILLEGAL_OPERATION,
+                "ignore transaction message, it is being checked",
+            ));
+        }
+        WaitingChange::Commit {
+            id,
+            due_ms: due_when_committed(message.properties, now_ms),
+        }
+    };
+    match propose::reply(replica, &Command::Waiting(change)).await? {
+        Reply::Refused(Refusal::NotWaiting) => Err(not_found()),
+        Reply::Refused(refusal) => Err(refusal.into()),
+        _ => Ok(RemotingCommand::response(request, response::SUCCESS)),
+    }
+}
+
+/// Authorizes the request. Only the leader knows the topic: clients may omit it, drop its namespace or name another.
+/// The ingress node has already authenticated the user.
+fn authorize(broker: &Broker, request: &RemotingCommand, origin: &Origin, topic: &str) -> Result<(), Failure> {
+    // A node without access control forwards unsigned requests.
+    let user = request.fields.get(signature::USER).filter(|user| !user.is_empty());
+    match user.filter(|_| broker.access.is_enabled()) {
+        Some(user) => {
+            // A node of release 0.2.0 would forward a value that the client chose.
+            let is_trusted = origin.ingress.is_none() || broker.directory.allows(Feature::ClientAddress);
+            let address = request
+                .fields
+                .get(CLIENT_ADDRESS)
+                .filter(|_| is_trusted)
+                .and_then(|text| text.parse().ok());
+            let address = address.unwrap_or((*origin.hosts.client.ip()).into());
+            let (allowed, _) = broker
+                .access
+                .explain(user, address, Action::Pub, Resource::Topic(topic));
+            Ok(allowed?)
+        }
+        None => Ok(()),
+    }
+}
+
+pub fn not_found() -> Failure {
+    system_error("Find prepared transaction message failed")
+}
+
+fn system_error(remark: &str) -> Failure {
+    Failure::with_code(response::SYSTEM_ERROR, remark)
+}

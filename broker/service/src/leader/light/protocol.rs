@@ -1,0 +1,151 @@
+//! Defines the requests for light queues that nodes send to a leader. Requests and responses are JSON, except that a pop
+//! gets the response of POP_MESSAGE.
+
+use std::collections::BTreeSet;
+
+use flotilla_api::remoting::bodies;
+use flotilla_api::remoting::codes::response;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_base::error::Failure;
+use flotilla_cluster::clients::light::SetChange;
+use flotilla_store::machine::{LightExtent, LightQuery};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+/// The request code. The router does not serve it, so clients cannot send it.
+pub const CODE: i32 = 90_010;
+
+/// A request about the light queues of one topic.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LightRequest {
+    pub topic: String,
+    pub action: LightAction,
+}
+
+/// What a leader is to do. Each variant names its response. `group` is a consumer group.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum LightAction {
+    /// Changes a client's names: the client id and name of each exclusive subscription that was lost or refused.
+    Subscribe(Subscribe),
+    /// Makes a consumer group's subscribers check all their names: nothing. Unless `is_urgent`, this only renews the
+    /// session of a consumer group that subscribes to all names, and may be put off.
+    Recheck { group: String, is_urgent: bool },
+    /// Delivers messages.
+    Pop { consumer: Consumer, limits: PopLimits },
+    /// Waits for a message: whether there may be one.
+    Wait { consumer: Consumer, timeout_ms: u64 },
+    /// Queries the index of the Raft group's own segments: a list of [`LightExtent`].
+    LocalIndex { queue: u32, query: LightQuery },
+    /// Like `LocalIndex`, for all segments of a queue that is open here.
+    Index { queue: u32, query: LightQuery },
+    /// Counts what a consumer group has not acknowledged in these light queues: a list of names and counts.
+    Lags {
+        queue: u32,
+        group: String,
+        names: Vec<String>,
+    },
+    /// Returns a [`Description`].
+    Describe { queue: u32, name: String },
+    /// Returns the names that a client subscribes to here, if it has a session.
+    ClientNames { group: String, client_id: String },
+    /// Returns the consumer offset of a scoped group, if it has one.
+    Offset { queue: u32, scoped_group: String },
+    /// Stores the consumer offset of a scoped group: nothing.
+    Commit {
+        queue: u32,
+        scoped_group: String,
+        offset: i64,
+    },
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Subscribe {
+    pub group: String,
+    pub client_id: String,
+    pub change: SetChange,
+    pub names: BTreeSet<String>,
+    /// When the client made the change.
+    pub synced_ms: i64,
+    /// Where newly added names start, instead of at the consumer offset.
+    pub start: Option<Start>,
+}
+
+/// Where a subscription starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Start {
+    /// At this queue offset, or at the end of the queue if that is lower.
+    Offset(i64),
+    /// This many messages before the end of the light queue.
+    Tail(usize),
+    /// At the first message stored at or after this time.
+    Time(i64),
+}
+
+/// A consumer group, and the light queues that it reads.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Consumer {
+    pub group: String,
+    pub source: Source,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Source {
+    /// The names that the client with this id subscribes to.
+    Client(String),
+    /// All names.
+    Wildcard,
+    /// One name.
+    Name(String),
+    /// One name from this queue offset on, regardless of the consumer group's state.
+    Pull(String, i64),
+}
+
+impl Source {
+    /// Returns the name, if there is only one.
+    pub fn name(&self) -> Option<&str> {
+        match self {
+            Self::Name(name) | Self::Pull(name, _) => Some(name),
+            Self::Client(_) | Self::Wildcard => None,
+        }
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PopLimits {
+    pub messages_max: usize,
+    pub per_name_max: usize,
+    pub invisible_ms: i64,
+    pub expression_type: Option<String>,
+    pub expression: String,
+}
+
+/// A light queue and its consumers.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Description {
+    /// `None` if it has no messages.
+    pub extent: Option<LightExtent>,
+    pub messages: u64,
+    /// The name, consumer offset and lag of each consumer group.
+    pub consumers: Vec<(String, i64, u64)>,
+    /// The consumer group and client id of each subscriber.
+    pub subscribers: Vec<(String, String)>,
+}
+
+impl LightAction {
+    /// Builds the request for this action in a topic.
+    pub fn request(self, topic: &str) -> RemotingCommand {
+        let request = LightRequest {
+            topic: topic.to_owned(),
+            action: self,
+        };
+        RemotingCommand::request(CODE).with_body(bodies::to_bytes(&request))
+    }
+}
+
+/// Decodes a JSON response.
+pub fn decode<T: DeserializeOwned>(response: RemotingCommand) -> Result<T, Failure> {
+    match response.code {
+        response::SUCCESS => Ok(bodies::from_bytes(&response.body)?),
+        code => Err(Failure::with_code(code, response.remark.unwrap_or_default())),
+    }
+}

@@ -1,0 +1,149 @@
+//! Looks up messages in a Raft group by position, key and tag.
+
+use std::ops::RangeInclusive;
+
+use bytes::BytesMut;
+use flotilla_api::limits::{PULL_BYTES_MAX, QUERY_MESSAGES_MAX};
+use flotilla_api::message as wire;
+use flotilla_api::positions::Position;
+use flotilla_api::properties;
+use flotilla_api::remoting::codes::response;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::headers::query::{QueryIndexHeader, QueryMessageHeader, TAG_INDEX, ViewMessageHeader};
+use flotilla_base::error::Failure;
+use flotilla_cluster::context::Broker;
+use flotilla_replica::Replica;
+use flotilla_replica::entry_reader::{self, CopyOutcome, EntryReader};
+use flotilla_state::Append;
+use flotilla_store::machine::{FoundByKey, LocatedMessage};
+
+use super::tag_query;
+
+/// Maximum number of messages returned by a query by unique key.
+const UNIQUE_KEY_MESSAGES_MAX: usize = 32;
+
+pub fn not_found(position: i64) -> Failure {
+    let remark = format!("can not find message by the offset, {position}");
+    Failure::with_code(response::SYSTEM_ERROR, remark)
+}
+
+/// Reads the message at a position from a replica. The number is untrusted: tools also try ids of other systems as
+/// positions.
+pub async fn view_by_id(replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
+    let number = ViewMessageHeader::decode(&request.fields)?.position;
+    let not_found = || not_found(number);
+    let position = Position::from_i64(number).filter(|position| position.group() == replica.number);
+    let position = position.ok_or_else(not_found)?;
+    let located = locate(replica, position).await?.ok_or_else(not_found)?;
+    let mut body = BytesMut::new();
+    let copied = EntryReader::new(replica)
+        .copy(&located, PULL_BYTES_MAX, &mut body)
+        .await;
+    match copied.map_err(|error| Failure::storage(&error))? {
+        CopyOutcome::Appended => Ok(RemotingCommand::response(request, response::SUCCESS).with_body(body.freeze())),
+        CopyOutcome::BufferFull | CopyOutcome::Removed => Err(not_found()),
+    }
+}
+
+/// Finds the message at `position`.
+pub async fn locate(replica: &Replica, position: Position) -> Result<Option<LocatedMessage>, Failure> {
+    if replica
+        .state
+        .applied()
+        .is_none_or(|applied| applied.index < position.log_index())
+    {
+        return Ok(None);
+    }
+    let frame = EntryReader::new(replica)
+        .frame(position.log_index(), position.slot())
+        .await;
+    let frame = frame.map_err(|error| Failure::storage(&error))?;
+    if let Some(append) = frame.as_deref().and_then(entry_reader::append)
+        && let Some(located) = bisect(replica, &append, position).await?
+    {
+        return Ok(Some(located));
+    }
+    // A message that apply rejected is in the log, but in no queue.
+    let cold = Box::pin(replica.locate_cold(position.log_index(), position.slot())).await;
+    cold.map_err(|error| Failure::storage(&error))
+}
+
+/// Finds the message of `append` by binary search, in the part of its queue where positions and offsets have the same
+/// order.
+async fn bisect(replica: &Replica, append: &Append<'_>, position: Position) -> Result<Option<LocatedMessage>, Failure> {
+    let wanted = (position.log_index(), position.slot());
+    let segments = replica.state.segments_of(append.topic).into_iter();
+    for (_, segment) in segments.filter(|(queue, _)| *queue == append.queue) {
+        let mut low = replica
+            .state
+            .in_log_order_from(append.topic, append.queue, segment.generation);
+        let mut high = segment.max_offset;
+        while low < high {
+            let middle = low + (high - low) / 2;
+            let found = replica.locate(append.topic, append.queue, middle, 1).await;
+            let found = found.map_err(|error| Failure::storage(&error))?;
+            let Some(located) = found.into_iter().next() else {
+                // The segment ends with a gap.
+                high = middle;
+                continue;
+            };
+            match (located.log_index, located.slot).cmp(&wanted) {
+                std::cmp::Ordering::Less => low = located.queue_offset + 1,
+                std::cmp::Ordering::Greater => high = middle,
+                std::cmp::Ordering::Equal => return Ok(Some(located)),
+            }
+        }
+    }
+    Ok(None)
+}
+
+pub fn messages_max(header: &QueryMessageHeader<'_>) -> usize {
+    match header.unique_key {
+        Some(true) => UNIQUE_KEY_MESSAGES_MAX,
+        _ => usize::try_from(header.max_messages)
+            .unwrap_or_default()
+            .clamp(1, QUERY_MESSAGES_MAX),
+    }
+}
+
+/// Serves QUERY_MESSAGE: the messages of a topic with a key or a tag. The body is empty if there are none.
+pub async fn query(broker: &Broker, replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
+    let header = QueryMessageHeader::decode(&request.fields)?;
+    let stored = header.begin_timestamp..=header.end_timestamp;
+    replica.group.read_index().await?;
+    if header.unique_key != Some(true) && QueryIndexHeader::decode(&request.fields)?.index_type == Some(TAG_INDEX) {
+        let _reading = broker.clients.response_budget.begin_read(None, || false).await?;
+        let found = tag_query::find(replica, header.topic, header.key, stored, messages_max(&header)).await;
+        let body = found.map_err(|error| Failure::storage(&error))?;
+        return Ok(RemotingCommand::response(request, response::SUCCESS).with_body(body.freeze()));
+    }
+    let found = find_by_key(replica, header.topic, header.key, stored, messages_max(&header)).await?;
+    let _reading = broker.clients.response_budget.begin_read(None, || false).await?;
+    let mut body = BytesMut::new();
+    for FoundByKey { located, .. } in found {
+        let start = body.len();
+        let copied = EntryReader::new(replica).copy(&located, usize::MAX, &mut body).await;
+        if copied.map_err(|error| Failure::storage(&error))? != CopyOutcome::Appended {
+            continue;
+        }
+        // The index stores only hashes, so compare the actual key.
+        let has_key = wire::peek_properties(&body[start..])
+            .is_ok_and(|properties| properties::keys(properties).any(|has| has == header.key));
+        if !has_key || body.len() > PULL_BYTES_MAX && start > 0 {
+            body.truncate(start);
+        }
+    }
+    Ok(RemotingCommand::response(request, response::SUCCESS).with_body(body.freeze()))
+}
+
+/// Finds messages by key: see [`Replica::find_by_key`].
+pub async fn find_by_key(
+    replica: &Replica,
+    topic: &str,
+    key: &str,
+    stored: RangeInclusive<i64>,
+    max: usize,
+) -> Result<Vec<FoundByKey>, Failure> {
+    let found = Box::pin(replica.find_by_key(topic, key, stored, max)).await;
+    found.map_err(|error| Failure::storage(&error))
+}

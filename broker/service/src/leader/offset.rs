@@ -1,0 +1,178 @@
+//! Serves the bounds of a queue's segments, by offset and by time, after a ReadIndex. Also checks whether a queue is
+//! open in a Raft group.
+
+use flotilla_api::remoting::codes::response;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::headers::offset::{OffsetResponse, QueueHeader, SearchOffsetHeader, TimestampResponse};
+use flotilla_base::error::Failure;
+use flotilla_cluster::context::Directory;
+use flotilla_replica::Replica;
+use flotilla_store::machine::SegmentBounds;
+
+/// In requests between nodes: the generation of the segment to query.
+pub const SEGMENT_FIELD: &str = "flotillaSegment";
+/// In GET_MAX_OFFSET between nodes: the topic's queue count that the Raft group must have applied first.
+pub const MIN_QUEUES_FIELD: &str = "minQueues";
+
+/// Returns the first queue offset and the end offset of the open segment, or (0, 0) if the queue does not exist.
+pub fn bounds(replica: &Replica, topic: &str, queue: u32) -> (i64, i64) {
+    replica.state.with(|state| {
+        let open = state.topics.queue(topic, queue);
+        open.map_or((0, 0), |(_, open)| (open.first_offset(), open.max_offset))
+    })
+}
+
+/// Builds an offset request for a queue.
+pub fn offset_request(code: i32, topic: &str, queue: u32) -> RemotingCommand {
+    let mut request = RemotingCommand::request(code);
+    request.fields.push("topic", topic);
+    request.fields.push("queueId", i64::from(queue));
+    request
+}
+
+/// Returns the segment that a request names, or else the open one. Fails if it is not in this Raft group.
+fn requested_segment(
+    replica: &Replica,
+    request: &RemotingCommand,
+    header: &QueueHeader<'_>,
+) -> Result<SegmentBounds, Failure> {
+    let (topic, queue) = (header.topic, queue_number(header.queue));
+    let named = request.fields.get(SEGMENT_FIELD).and_then(|named| named.parse().ok());
+    let generation = named.or_else(|| replica.state.generation(topic, queue));
+    let segment = generation.and_then(|generation| replica.state.segment(topic, queue, generation));
+    segment.ok_or_else(|| missing_segment(replica, topic, queue))
+}
+
+/// Returns the generation of a queue's open segment, or the reason why it is not in this Raft group.
+pub fn open_generation(replica: &Replica, topic: &str, queue: u32) -> Result<u32, Failure> {
+    let generation = replica.state.generation(topic, queue);
+    generation.ok_or_else(|| missing_segment(replica, topic, queue))
+}
+
+/// Returns the local segment that serves a read at `offset`. Offsets before all remaining segments belong to the first
+/// one, even if an earlier segment once existed: segments are dropped oldest first, and the metadata lists the
+/// remaining ones.
+pub fn segment_at(
+    directory: &Directory,
+    replica: &Replica,
+    topic: &str,
+    queue: u32,
+    offset: i64,
+) -> Result<SegmentBounds, Failure> {
+    let here = replica.state.segment_at(topic, queue, offset).or_else(|| {
+        let first = directory.segments(topic, queue).into_iter().next()?;
+        let first = Some(first).filter(|first| offset < first.start)?;
+        replica.state.segment(topic, queue, first.generation)
+    });
+    let mut segment = here.ok_or_else(|| missing_segment(replica, topic, queue))?;
+    // The start of a compacted segment drops to 0, so a replica that lags must not report its keys as removed.
+    if (0..segment.start).contains(&offset)
+        && let Some(compacted) = replica.state.compacted_segment(topic, queue, segment.generation)
+        && (compacted.can_adopt || compacted.bounds.start <= offset)
+    {
+        return Err(Failure::Unavailable(format!(
+            "queue {queue} of topic {topic} is still copying its keys to this replica"
+        )));
+    }
+    // After a recovery, a sealed segment may end before or after the start of the next one. Readers continue there.
+    if segment.successor.is_some()
+        && let Some(end) = next_published_start(directory, replica, topic, queue, segment.generation)
+    {
+        segment.min_offset = segment.min_offset.min(end);
+        segment.max_offset = end;
+    }
+    Ok(segment)
+}
+
+/// Returns the start of the segment after `generation`. Ignores segments known only from redirects, because one between
+/// them may be missing.
+fn next_published_start(
+    directory: &Directory,
+    replica: &Replica,
+    topic: &str,
+    queue: u32,
+    generation: u32,
+) -> Option<i64> {
+    let (uid, _) = replica.state.topic_identity(topic)?;
+    let topic = directory.topic(topic).filter(|topic| topic.id == uid)?;
+    let segments = topic.queues.get(queue as usize)?;
+    let pair = segments.windows(2).find(|pair| pair[0].generation == generation)?;
+    Some(pair[1].start)
+}
+
+/// Returns the failure for a segment that is not in this Raft group.
+pub fn missing_segment(replica: &Replica, topic: &str, queue: u32) -> Failure {
+    match replica.state.moved_to(topic, queue) {
+        Some(successor) => Failure::Moved(successor),
+        None => Failure::not_open(topic, queue),
+    }
+}
+
+/// Converts a queue id from the wire. A negative id maps to a queue that does not exist.
+pub fn queue_number(queue: i32) -> u32 {
+    u32::try_from(queue).unwrap_or(u32::MAX)
+}
+
+pub fn timestamp_response(request: &RemotingCommand, timestamp: i64) -> RemotingCommand {
+    let mut response = RemotingCommand::response(request, response::SUCCESS);
+    TimestampResponse { timestamp }.encode(&mut response.fields);
+    response
+}
+
+/// Builds a response that carries a queue offset.
+pub fn offset_response(request: &RemotingCommand, offset: i64) -> RemotingCommand {
+    let mut response = RemotingCommand::response(request, response::SUCCESS);
+    OffsetResponse { offset }.encode(&mut response.fields);
+    response
+}
+
+/// Serves GET_MAX_OFFSET: the queue offset of the next message.
+pub async fn max(replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
+    let header = QueueHeader::decode(&request.fields)?;
+    replica.group.read_index().await?;
+    if let Some(wanted) = request.fields.i64(MIN_QUEUES_FIELD) {
+        let applied = replica
+            .state
+            .with(|state| state.topics.get(header.topic).map(|topic| topic.config.queues));
+        if applied.is_some_and(|applied| i64::from(applied) < wanted) {
+            return Err(Failure::Unavailable(
+                "the Raft group has not applied the topic's added queues yet".to_owned(),
+            ));
+        }
+    }
+    let end = requested_segment(replica, request, &header)?.max_offset;
+    Ok(offset_response(request, end))
+}
+
+/// Serves GET_MIN_OFFSET: the first readable queue offset, or 0 if all earlier offsets were skipped.
+pub async fn min(replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
+    let header = QueueHeader::decode(&request.fields)?;
+    replica.group.read_index().await?;
+    let generation = requested_segment(replica, request, &header)?.generation;
+    let first = replica
+        .state
+        .first_offset(header.topic, queue_number(header.queue), generation);
+    Ok(offset_response(request, first))
+}
+
+/// Serves SEARCH_OFFSET_BY_TIMESTAMP: the first message at or after a time (`LOWER`), or the last at or before it.
+pub async fn by_timestamp(replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
+    let header = SearchOffsetHeader::decode(&request.fields)?;
+    let queue = QueueHeader::decode(&request.fields)?;
+    replica.group.read_index().await?;
+    let generation = requested_segment(replica, request, &queue)?.generation;
+    let (topic, number) = (header.topic, queue_number(header.queue));
+    let offset = replica
+        .offset_by_time(topic, number, generation, header.timestamp, header.is_upper())
+        .await
+        .map_err(|error| Failure::storage(&error))?;
+    Ok(offset_response(request, offset))
+}
+
+/// Serves GET_EARLIEST_MSG_STORETIME: the store time of the first readable message, or -1 if there is none.
+pub async fn earliest_store_time(replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
+    let header = QueueHeader::decode(&request.fields)?;
+    replica.group.read_index().await?;
+    let segment = requested_segment(replica, request, &header)?;
+    Ok(timestamp_response(request, segment.min_store_time))
+}

@@ -1,0 +1,178 @@
+//! Moves a popped message that has exceeded the retry limit to its consumer group's dead-letter topic.
+//!
+//! The pop that finds the message first claims it through the log, which hides it for a while. Then a copy is sent like
+//! any other message, and the original is acknowledged. A crash in between results in a duplicate copy. If the copy
+//! cannot be stored, the message stays in flight and a pop retries after the claim expires.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use flotilla_api::limits::PROPERTIES_BYTES_MAX;
+use flotilla_api::message as wire;
+use flotilla_api::message_id;
+use flotilla_api::names;
+use flotilla_api::properties;
+use flotilla_api::remoting::codes::response;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_base::error::Failure;
+use flotilla_cluster::context::new_message::{MessageSource, NewMessage};
+use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_controller::topic::TopicConfig;
+use flotilla_state::{Pop, PopAck, light};
+use tracing::{info, warn};
+
+use super::ack;
+use super::choose::{DEAD_LETTER_CLAIM_MS, DeadMessage};
+use super::read::{corrupt, message_at};
+use crate::leader::send_properties;
+
+/// After this time, the remaining messages wait for the next claim, so that the current one does not expire while they
+/// are sent.
+const START_TIMEOUT: Duration = Duration::from_millis(DEAD_LETTER_CLAIM_MS as u64 / 2);
+
+/// Properties that would delay a copy.
+const DELAY_PROPERTIES: [&str; 5] = [
+    properties::DELAY,
+    properties::TIMER_DELAY_SEC,
+    properties::TIMER_DELAY_MS,
+    properties::TIMER_DELIVER_MS,
+    properties::TRANSACTION_PREPARED,
+];
+
+/// Properties that the broker adds again when it stores a copy.
+const ADDED_AGAIN: [&str; 3] = [properties::MSG_REGION, properties::TRACE_ON, properties::CLUSTER];
+
+/// Dead-letters claimed messages one by one, in a background task.
+pub(super) fn spawn_send(broker: &Arc<Broker>, claim: Pop, dead: Vec<DeadMessage>) {
+    let broker = Arc::clone(broker);
+    tokio::spawn(async move {
+        let begun = Instant::now();
+        for dead in dead {
+            if begun.elapsed() >= START_TIMEOUT {
+                break;
+            }
+            send_claimed(&broker, &claim, &dead).await;
+        }
+    });
+}
+
+async fn send_claimed(broker: &Arc<Broker>, claim: &Pop, dead: &DeadMessage) {
+    let acknowledged = PopAck {
+        group: claim.group.clone(),
+        topic: claim.topic.clone(),
+        queue: claim.queue,
+        pop_time: claim.pop_time,
+        offsets: vec![dead.offset],
+    };
+    let PopAck {
+        group, topic, queue, ..
+    } = &acknowledged;
+    let offset = dead.offset;
+    match dead_letter(broker, &acknowledged, &dead.message).await {
+        Ok(()) => info!(
+            consumer_group = group,
+            topic, queue, offset, "moved message to the dead-letter queue"
+        ),
+        Err(failure) => warn!(
+            consumer_group = group,
+            topic,
+            queue,
+            offset,
+            ?failure,
+            "failed to move message to the dead-letter queue; a later pop retries"
+        ),
+    }
+}
+
+/// Dead-letters messages at the consumer's request, before they reach the retry limit.
+pub async fn dead_letter_now(broker: &Arc<Broker>, ack: &PopAck) -> Result<(), Failure> {
+    for offset in &ack.offsets {
+        let one = PopAck {
+            offsets: vec![*offset],
+            ..ack.clone()
+        };
+        // Skip messages that have been removed.
+        if let Some(message) = message_at(broker, &one, *offset).await? {
+            dead_letter(broker, &one, &message).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn dead_letter(broker: &Arc<Broker>, acknowledged: &PopAck, message: &[u8]) -> Result<(), Failure> {
+    store_dead_letter(broker, light::split(&acknowledged.group).0, message).await?;
+    for offset in &acknowledged.offsets {
+        execute(broker, ack::ack_request(acknowledged, &[*offset])).await?;
+    }
+    Ok(())
+}
+
+/// Stores a copy of an encoded message in a consumer group's dead-letter topic.
+pub async fn store_dead_letter(broker: &Arc<Broker>, group: &str, message: &[u8]) -> Result<(), Failure> {
+    let topic = names::dlq_topic(group);
+    if topic_changes::confirmed_topic(broker, &topic).await.is_none() {
+        topic_changes::create(broker, TopicConfig::new(topic.as_str(), 1)).await?;
+    }
+    store_copy(broker, message, &topic).await
+}
+
+/// Executes a request as a client would, and fails unless it succeeds.
+async fn execute(broker: &Arc<Broker>, request: RemotingCommand) -> Result<(), Failure> {
+    let response = (broker.as_client.request)(broker, request).await?;
+    match response.code {
+        response::SUCCESS => Ok(()),
+        code => Err(Failure::with_code(code, response.remark.unwrap_or_default())),
+    }
+}
+
+/// Stores a copy of an encoded message in the first queue of `topic`.
+async fn store_copy(broker: &Arc<Broker>, message: &[u8], topic: &str) -> Result<(), Failure> {
+    let message = wire::view(message).map_err(|error| corrupt(&error))?;
+    let id = message_id::encode(message.store_host, message.position);
+    let properties = properties_of_copy(message.properties, message.topic, &id, &broker.cluster);
+    let body = Bytes::copy_from_slice(message.body);
+    let copy = NewMessage {
+        queue: Some(0),
+        sys_flag: message.sys_flag & !wire::SYS_TRANSACTION_MASK,
+        flag: message.flag,
+        reconsume_times: message.reconsume_times,
+        ..NewMessage::new(MessageSource::Copy, topic, &properties, &body, message.born_timestamp)
+    };
+    (broker.as_client.produce)(broker, copy).await.map(drop)
+}
+
+/// Returns the properties of the copy: without delays, and with its origin if that fits.
+fn properties_of_copy(stored: &str, topic: &str, id: &str, cluster: &str) -> String {
+    let kept =
+        properties::iter(stored).filter(|(name, _)| !DELAY_PROPERTIES.contains(name) && !ADDED_AGAIN.contains(name));
+    let mut copy = properties::encode(kept);
+    if properties::get(&copy, properties::DLQ_ORIGIN_TOPIC).is_none() {
+        // A retry that a pulling consumer sent back names its origin itself.
+        let origin = |name| properties::get(stored, name).filter(|_| topic.starts_with(names::RETRY_PREFIX));
+        let id = origin(properties::ORIGIN_MESSAGE_ID).unwrap_or(id);
+        let topic = origin(properties::RETRY_TOPIC).unwrap_or(topic);
+        let length = copy.len();
+        properties::append(&mut copy, properties::DLQ_ORIGIN_TOPIC, topic);
+        properties::append(&mut copy, properties::DLQ_ORIGIN_MESSAGE_ID, id);
+        if send_properties::stored(&copy, cluster).len() > PROPERTIES_BYTES_MAX {
+            copy.truncate(length);
+        }
+    }
+    copy
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_longest_stored_message_can_be_buried() {
+        let stored = |bytes: usize| send_properties::stored(&properties::encode([("long", "x".repeat(bytes))]), "c");
+        let short = properties_of_copy(&stored(1), "T", "id", "c");
+        assert_eq!(properties::get(&short, properties::DLQ_ORIGIN_TOPIC), Some("T"));
+        let longest = stored(PROPERTIES_BYTES_MAX - stored(1).len() + 1);
+        let copy = properties_of_copy(&longest, "T", "id", "c");
+        assert_eq!(send_properties::stored(&copy, "c"), longest);
+    }
+}

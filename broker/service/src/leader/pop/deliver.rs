@@ -1,0 +1,303 @@
+//! Serves POP_MESSAGE: selects messages from the applied state, proposes the selection and responds once it is applied.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use flotilla_api::limits::PULL_BYTES_MAX;
+use flotilla_api::remoting::codes::response;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::headers::pop::{PopMessageResponse, REVIVE_QUEUE, REVIVE_QUEUE_ORDERED};
+use flotilla_api::remoting::pop_handle::PopOffsetInfo;
+use flotilla_base::error::Failure;
+use flotilla_cluster::clients::pop_turns::PopTurn;
+use flotilla_cluster::clients::traffic::TrafficAmount;
+use flotilla_cluster::context::Broker;
+use flotilla_replica::Replica;
+use flotilla_state::{Command, Refusal, Reply};
+use futures_util::future::join;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
+
+use super::choose::{PopSelection, SelectionLimits, candidates, choose};
+use super::pop_request::PopRequest;
+use super::queue_growth::GrowthGate;
+use super::{dead_letter, empty_response};
+use crate::leader::offset;
+
+/// How long a pop keeps trying when it competes with other pops or its filter skips many messages.
+const POP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long an ordered pop may check whether added queues can start. Other queues may have messages meanwhile.
+const GATE_TIMEOUT: Duration = Duration::from_millis(700);
+/// Maximum queues changed by one attempt; each takes up to two frames of the log entry.
+const QUEUES_MAX: usize = 256;
+/// Maximum expired messages recorded by one attempt; the last queue may exceed it.
+const GONE_MAX: usize = 256;
+
+/// The outcome of one attempt.
+pub(super) enum PopAttempt {
+    Popped(RemotingCommand),
+    Empty,
+    /// Messages were skipped or the state changed meanwhile; or another pop holds the lock of this queue.
+    Retry(Option<u32>),
+}
+
+/// Serves POP_MESSAGE from the requested queue, or from any queue that is open in this Raft group.
+///
+/// Runs in its own task: a connection polls its requests only while its client reads responses, and a stalled pop would
+/// block the other consumers of the group.
+pub async fn pop(
+    broker: &Arc<Broker>,
+    replica: &Arc<Replica>,
+    request: &RemotingCommand,
+) -> Result<RemotingCommand, Failure> {
+    let (broker, replica, request) = (broker.clone(), replica.clone(), request.clone());
+    // The task ends when the caller stops waiting.
+    let mut task = JoinSet::new();
+    task.spawn(async move { pop_with_retries(&broker, &replica, &request).await });
+    match task.join_next().await {
+        Some(Ok(popped)) => popped,
+        _ => Err(Failure::Unknown("the pop task panicked or was cancelled".to_owned())),
+    }
+}
+
+async fn pop_with_retries(
+    broker: &Arc<Broker>,
+    replica: &Arc<Replica>,
+    request: &RemotingCommand,
+) -> Result<RemotingCommand, Failure> {
+    let pop_request = PopRequest::from_pop(request, &broker.clients.filters, broker.clock.now_ms())?;
+    if let Some(queue) = pop_request.queue {
+        offset::open_generation(replica, &pop_request.topic, queue)?;
+    }
+    let deadline = Instant::now() + POP_TIMEOUT;
+    let mut turn = None;
+    loop {
+        match try_pop(broker, replica, &pop_request, turn.take(), request).await? {
+            PopAttempt::Popped(response) => return Ok(response),
+            PopAttempt::Empty => return Ok(empty_response(request, response::PULL_NOT_FOUND)),
+            PopAttempt::Retry(None) => {}
+            PopAttempt::Retry(Some(queue)) => {
+                let waited = timeout_at(
+                    deadline,
+                    broker
+                        .clients
+                        .pop_turns
+                        .lock(&pop_request.group, &pop_request.topic, queue),
+                )
+                .await;
+                // If the wait times out, the pop returns empty.
+                turn = waited.ok().map(|turn| (queue, turn));
+            }
+        }
+        if Instant::now() >= deadline {
+            if pop_request.start_only {
+                return Err(Failure::Unavailable("timed out storing start offsets".to_owned()));
+            }
+            return Ok(empty_response(request, response::PULL_NOT_FOUND));
+        }
+    }
+}
+
+/// Makes one attempt, starting with the queue whose lock it holds, or else with a random one.
+async fn try_pop(
+    broker: &Arc<Broker>,
+    replica: &Arc<Replica>,
+    pop_request: &PopRequest,
+    waited: Option<(u32, PopTurn<'_>)>,
+    request: &RemotingCommand,
+) -> Result<PopAttempt, Failure> {
+    let mut now = broker.clock.now_ms();
+    let mut queues: Vec<u32> = replica
+        .state
+        .with(|state| candidates(state, pop_request, now).collect());
+    if pop_request.attempt.is_some() {
+        let mut gate = GrowthGate::new(broker, replica, &pop_request.group, GATE_TIMEOUT);
+        for queue in std::mem::take(&mut queues) {
+            if !gate.is_blocked(&pop_request.topic, queue).await {
+                queues.push(queue);
+            }
+        }
+        // The check must not shorten the invisible time.
+        now = broker.clock.now_ms();
+    }
+    let first = waited
+        .as_ref()
+        .and_then(|(queue, _)| queues.iter().position(|other| other == queue));
+    // Other pops may have emptied that queue meanwhile.
+    let mut turn = waited.filter(|_| first.is_some()).map(|(_, turn)| turn);
+    if !queues.is_empty() {
+        let start = first.unwrap_or_else(|| rand::random_range(0..queues.len()));
+        queues.rotate_left(start);
+    }
+    let reading = broker.clients.response_budget.begin_read(None, || false).await?;
+    let begun = Instant::now();
+    let (mut selections, mut messages, mut bytes, mut gone) = (Vec::new(), 0, 0, 0);
+    let (mut busy, mut failed, mut is_full, mut is_truncated) = (None, None, false, false);
+    for queue in queues {
+        if messages >= pop_request.messages_max || bytes >= PULL_BYTES_MAX {
+            break;
+        }
+        if selections.len() >= QUEUES_MAX || gone >= GONE_MAX || begun.elapsed() > POP_TIMEOUT {
+            is_truncated = true;
+            break;
+        }
+        let turn = turn.take().or_else(|| {
+            broker
+                .clients
+                .pop_turns
+                .try_lock(&pop_request.group, &pop_request.topic, queue)
+        });
+        let Some(turn) = turn else {
+            busy = Some(queue);
+            continue;
+        };
+        let limits = SelectionLimits {
+            messages: pop_request.messages_max - messages,
+            bytes: PULL_BYTES_MAX - bytes,
+        };
+        match choose(broker, replica, pop_request, queue, Some(turn), now, limits).await {
+            Ok(None) => {}
+            Ok(Some(selection)) => {
+                is_full |= selection.is_full;
+                if !selection.needs_proposal && selection.dead.is_empty() {
+                    continue;
+                }
+                messages += selection.delivered.len();
+                bytes += selection.body.len();
+                gone += selection.pop.gone.len();
+                selections.push(selection);
+            }
+            Err(failure) => failed = Some(failure),
+        }
+    }
+    // Release the read permit before the proposal.
+    drop(reading);
+    if selections.is_empty() {
+        return match (busy, failed) {
+            (Some(queue), _) => Ok(PopAttempt::Retry(Some(queue))),
+            (None, Some(failure)) => Err(failure),
+            (None, None) if is_full => Err(overloaded(Refusal::LimitReached("messages in flight"))),
+            (None, None) => Ok(PopAttempt::Empty),
+        };
+    }
+    // Start offsets are needed in every queue, not just in some.
+    is_truncated |= pop_request.start_only && (failed.is_some() || busy.is_some());
+    propose_selections(broker, replica, pop_request, selections, is_truncated, request).await
+}
+
+/// Returns the failure for a pop that gets no new messages because of an in-flight limit.
+fn overloaded(refusal: Refusal) -> Failure {
+    Failure::with_code(response::SYSTEM_BUSY, format!("[OVERLOAD]system busy, {refusal}"))
+}
+
+/// Releases the locks of the selections that the next pop may follow.
+fn release_pipelined(selections: &mut [PopSelection<'_>]) {
+    for selection in selections {
+        if let (true, Some(turn)) = (selection.may_pipeline, &mut selection.turn) {
+            turn.release_at(selection.pop.after);
+        }
+    }
+}
+
+/// Proposes the selections and responds with those that were accepted. `is_truncated` means that some queues were not
+/// examined.
+pub(super) async fn propose_selections(
+    broker: &Arc<Broker>,
+    replica: &Arc<Replica>,
+    pop_request: &PopRequest,
+    mut selections: Vec<PopSelection<'_>>,
+    is_truncated: bool,
+    request: &RemotingCommand,
+) -> Result<PopAttempt, Failure> {
+    let pops = selections.iter().flat_map(|selection| {
+        let pop = selection.needs_proposal.then(|| selection.pop.clone());
+        pop.into_iter().chain(selection.claim())
+    });
+    let frames = pops.map(|pop| Command::Pop(pop).encode()).collect();
+    // Consumers return with one acknowledgement per message, so the next entry lingers as for that many producers.
+    let callers: usize = selections.iter().map(|selection| selection.delivered.len()).sum();
+    // `join` polls in order, and the first poll queues the proposal.
+    let release = async { release_pipelined(&mut selections) };
+    let (proposed, ()) = join(replica.group.propose_for(callers.max(1), frames), release).await;
+    let mut replies = proposed?.replies.into_iter();
+    let (mut body, mut delivered, mut rest) = (BytesMut::new(), Vec::new(), 0);
+    let (mut pop_time, mut should_retry, mut limit) = (0, is_truncated, None);
+    for mut selection in selections {
+        let reply = match selection.needs_proposal {
+            true => replies.next(),
+            false => Some(Reply::Done),
+        };
+        if let Some(claim) = selection.claim()
+            && replies.next() == Some(Reply::Done)
+        {
+            // The claim succeeded, so no other pop has these messages.
+            should_retry = true;
+            dead_letter::spawn_send(broker, claim, std::mem::take(&mut selection.dead));
+        }
+        if let Some(turn) = &selection.turn
+            && reply != Some(Reply::Done)
+        {
+            turn.break_pipeline();
+        }
+        match reply {
+            Some(Reply::Done) => {}
+            Some(Reply::Refused(Refusal::Moved(successor))) if pop_request.queue.is_some() => {
+                return Err(Failure::Moved(successor));
+            }
+            Some(Reply::Refused(Refusal::PopChanged | Refusal::StaleGeneration)) => {
+                should_retry = true;
+                continue;
+            }
+            Some(Reply::Refused(refusal @ Refusal::LimitReached(_))) => {
+                limit = Some(refusal);
+                continue;
+            }
+            // The queue is no longer in this Raft group.
+            _ => continue,
+        }
+        should_retry |= selection.delivered.is_empty() && (selection.rest > 0 || !selection.pop.gone.is_empty());
+        pop_time = selection.pop.pop_time;
+        rest += selection.rest;
+        match body.is_empty() {
+            true => body = selection.body,
+            false => body.extend_from_slice(&selection.body),
+        }
+        delivered.extend(selection.delivered);
+    }
+    if delivered.is_empty() {
+        return match (should_retry, limit) {
+            (true, _) => Ok(PopAttempt::Retry(None)),
+            (false, Some(refusal)) => Err(overloaded(refusal)),
+            (false, None) => Ok(PopAttempt::Empty),
+        };
+    }
+    broker.metrics.messages_out.inc_by(delivered.len() as u64);
+    broker.metrics.message_bytes_out.inc_by(body.len() as u64);
+    let amount = TrafficAmount {
+        messages: delivered.len() as u64,
+        bytes: body.len() as u64,
+    };
+    broker.clients.traffic.record_outgoing(
+        &pop_request.group,
+        &pop_request.topic,
+        amount,
+        Instant::now().into_std(),
+    );
+    let texts = PopOffsetInfo::of(&delivered);
+    let ordered = pop_request.attempt.is_some();
+    let mut response = RemotingCommand::response(request, response::SUCCESS);
+    let header = PopMessageResponse {
+        pop_time,
+        invisible_time: pop_request.invisible_ms,
+        revive_queue: if ordered { REVIVE_QUEUE_ORDERED } else { REVIVE_QUEUE },
+        rest,
+        start_offsets: Some(&texts.start_offsets),
+        message_offsets: Some(&texts.message_offsets),
+        order_counts: ordered.then_some(texts.order_counts.as_str()),
+    };
+    header.encode(&mut response.fields);
+    Ok(PopAttempt::Popped(
+        response.with_remark("FOUND").with_body(body.freeze()),
+    ))
+}

@@ -1,0 +1,83 @@
+//! Serves NOTIFICATION, which checks or waits for messages to pop.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_api::remoting::codes::response;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::headers::pop::NotificationResponse;
+use flotilla_base::error::Failure;
+use flotilla_cluster::context::Broker;
+use flotilla_replica::Replica;
+use tokio::time::{Instant, sleep_until};
+
+use super::choose;
+use super::pop_request::PopRequest;
+
+pub fn notification_response(request: &RemotingCommand, has_message: bool, polling_full: bool) -> RemotingCommand {
+    let mut response = RemotingCommand::response(request, response::SUCCESS);
+    let header = NotificationResponse {
+        has_message,
+        polling_full,
+    };
+    header.encode(&mut response.fields);
+    response
+}
+
+/// Responds immediately with whether there are messages.
+pub fn check(replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
+    let now = replica.clock.now_ms();
+    let pop_request = PopRequest::from_notification(request, now)?;
+    Ok(notification_response(
+        request,
+        is_ready(replica, &pop_request, now),
+        false,
+    ))
+}
+
+/// Long-polls for messages on behalf of a node without a replica.
+pub async fn wait(
+    broker: &Arc<Broker>,
+    replica: &Arc<Replica>,
+    request: &RemotingCommand,
+) -> Result<RemotingCommand, Failure> {
+    let pop_request = PopRequest::from_notification(request, broker.clock.now_ms())?;
+    let until = pop_request.deadline().unwrap_or_else(Instant::now);
+    let entered = broker
+        .clients
+        .pop_waits
+        .register(&pop_request.topic, &pop_request.group, pop_request.queue);
+    let Ok(mut registration) = entered else {
+        return Ok(notification_response(request, false, true));
+    };
+    loop {
+        let now = replica.clock.now_ms();
+        if is_ready(replica, &pop_request, now) {
+            return Ok(notification_response(request, true, false));
+        }
+        let redelivery_at = next_redelivery(std::slice::from_ref(replica), &pop_request, now, until);
+        tokio::select! {
+            goes_on = registration.changed() => if !goes_on {
+                return Ok(notification_response(request, false, false));
+            },
+            () = sleep_until(redelivery_at) => {}
+        }
+        if Instant::now() >= until || !broker.replicas.contains(replica) {
+            return Ok(notification_response(request, false, false));
+        }
+    }
+}
+
+/// Returns whether a local replica may have messages to pop.
+pub fn is_ready(replica: &Replica, pop_request: &PopRequest, now: i64) -> bool {
+    replica.state.with(|state| choose::has_message(state, pop_request, now))
+}
+
+/// Returns when the next in-flight message becomes visible on these replicas, but no later than `until`.
+pub fn next_redelivery(replicas: &[Arc<Replica>], pop_request: &PopRequest, now: i64, until: Instant) -> Instant {
+    let visible = |replica: &Arc<Replica>| replica.state.with(|state| choose::next_visible(state, pop_request));
+    replicas.iter().filter_map(visible).min().map_or(until, |at| {
+        let left = u64::try_from(at.saturating_sub(now)).unwrap_or(0);
+        until.min(Instant::now() + Duration::from_millis(left))
+    })
+}

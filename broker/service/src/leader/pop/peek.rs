@@ -1,0 +1,60 @@
+//! Serves PEEK_MESSAGE, which returns the messages that a pop would get without delivering them.
+
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use flotilla_api::limits::PULL_BYTES_MAX;
+use flotilla_api::remoting::codes::response;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::headers::pop::PopMessageResponse;
+use flotilla_base::error::Failure;
+use flotilla_cluster::context::Broker;
+use flotilla_replica::Replica;
+
+use super::choose::{SelectionLimits, candidates, choose};
+use super::empty_response;
+use super::pop_request::PopRequest;
+
+pub async fn peek(
+    broker: &Arc<Broker>,
+    replica: &Arc<Replica>,
+    request: &RemotingCommand,
+) -> Result<RemotingCommand, Failure> {
+    let pop_request = PopRequest::from_peek(request)?;
+    replica.group.read_index().await?;
+    let now = broker.clock.now_ms();
+    let queues: Vec<u32> = replica
+        .state
+        .with(|state| candidates(state, &pop_request, now).collect());
+    let _reading = broker.clients.response_budget.begin_read(None, || false).await?;
+    let (mut body, mut messages, mut rest) = (BytesMut::new(), 0, 0);
+    for queue in queues {
+        if messages >= pop_request.messages_max || body.len() >= PULL_BYTES_MAX {
+            break;
+        }
+        let limits = SelectionLimits {
+            messages: pop_request.messages_max - messages,
+            bytes: PULL_BYTES_MAX - body.len(),
+        };
+        if let Some(selection) = choose(broker, replica, &pop_request, queue, None, now, limits).await? {
+            messages += selection.delivered.len();
+            rest += selection.rest;
+            body.extend_from_slice(&selection.body);
+        }
+    }
+    if messages == 0 {
+        return Ok(empty_response(request, response::PULL_NOT_FOUND));
+    }
+    let mut response = RemotingCommand::response(request, response::SUCCESS);
+    let header = PopMessageResponse {
+        pop_time: now,
+        invisible_time: 0,
+        revive_queue: 0,
+        rest,
+        start_offsets: None,
+        message_offsets: None,
+        order_counts: None,
+    };
+    header.encode(&mut response.fields);
+    Ok(response.with_remark("FOUND").with_body(body.freeze()))
+}

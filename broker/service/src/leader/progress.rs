@@ -1,0 +1,166 @@
+//! Reports the progress of consumer groups in the queues of a Raft group to admin tools.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use flotilla_api::remoting::bodies::{ConsumeTimeSpan, OffsetWrapper};
+use flotilla_api::remoting::codes::response;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::headers::admin::DeleteGroupHeader;
+use flotilla_api::remoting::headers::consumer::{
+    CloneOffsetHeader, ConsumeStatsHeader, ConsumeTimeSpanHeader, GroupHeader,
+};
+use flotilla_api::remoting::headers::topic::TopicHeader;
+use flotilla_base::error::Failure;
+use flotilla_cluster::context::Broker;
+use flotilla_replica::offset_commits::OffsetCommits;
+use flotilla_replica::{Replica, propose};
+use flotilla_state::limits::OFFSETS_PER_COMMAND_MAX;
+use flotilla_state::{Command, OffsetUpdate};
+use flotilla_store::queue_index::InBucket;
+
+use super::partial_response;
+
+/// Serves GET_CONSUME_STATS: a consumer group's progress in the queues that are open here.
+pub async fn consume_stats(
+    broker: &Broker,
+    replica: &Arc<Replica>,
+    request: &RemotingCommand,
+) -> Result<RemotingCommand, Failure> {
+    let header = ConsumeStatsHeader::decode(&request.fields)?;
+    OffsetCommits::read_barrier(replica).await?;
+    let mut offsets = Vec::new();
+    for topic in header.topic_list.unwrap_or_default().split(';') {
+        for queue in replica.state.queues_of(topic) {
+            if let Some(progress) = progress(replica, header.consumer_group, topic, queue)? {
+                offsets.push((broker.message_queue(topic, queue), progress));
+            }
+        }
+    }
+    Ok(partial_response(request, &offsets))
+}
+
+/// Returns a consumer group's progress in a queue, or `None` if the queue is not open here.
+pub fn progress(replica: &Replica, group: &str, topic: &str, queue: u32) -> Result<Option<OffsetWrapper>, Failure> {
+    let Some(bounds) = replica.state.queue_bounds(topic, queue) else {
+        return Ok(None);
+    };
+    let consumer_offset = replica.state.consumer_offset(group, topic, queue).unwrap_or_default();
+    // Tools subtract the two offsets, so a consumer in a gap is shown at its end.
+    let gaps = replica.state.gaps(topic, queue, bounds.generation);
+    let consumer_offset = gaps.at_or_after(consumer_offset);
+    let last = match gaps.at_or_before(consumer_offset - 1) {
+        last if last >= bounds.min_offset => store_time(replica, topic, queue, last)?,
+        _ => None,
+    };
+    Ok(Some(OffsetWrapper {
+        broker_offset: bounds.max_offset,
+        consumer_offset,
+        last_timestamp: last.unwrap_or_default(),
+        pull_offset: consumer_offset,
+    }))
+}
+
+/// Serves QUERY_TOPIC_CONSUME_BY_WHO: the consumer groups that have offsets in a topic or currently subscribe to it.
+pub async fn groups_of_topic(replica: &Arc<Replica>, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
+    let topic = TopicHeader::decode(&request.fields)?.topic;
+    OffsetCommits::read_barrier(replica).await?;
+    let mut groups = replica.state.groups_of_topic(topic);
+    groups.extend(replica.state.subscribers_of(topic));
+    Ok(partial_response(request, &groups))
+}
+
+/// Serves QUERY_CONSUME_TIME_SPAN: the range of store times in each queue, and a consumer group's progress within it.
+pub async fn time_spans(
+    broker: &Broker,
+    replica: &Arc<Replica>,
+    request: &RemotingCommand,
+) -> Result<RemotingCommand, Failure> {
+    let header = ConsumeTimeSpanHeader::decode(&request.fields)?;
+    OffsetCommits::read_barrier(replica).await?;
+    let mut spans = Vec::new();
+    for queue in replica.state.queues_of(header.topic) {
+        let Some(bounds) = replica.state.queue_bounds(header.topic, queue) else {
+            continue;
+        };
+        let stored = replica
+            .state
+            .consumer_offset(header.consumer_group, header.topic, queue);
+        let consumed = stored.unwrap_or_default();
+        let next = store_time(replica, header.topic, queue, consumed)?;
+        let gaps = replica.state.gaps(header.topic, queue, bounds.generation);
+        let last = gaps.at_or_before(consumed - 1);
+        spans.push(ConsumeTimeSpan {
+            consume_time_stamp: store_time(replica, header.topic, queue, last)?.unwrap_or_default(),
+            delay_time: next.map_or(0, |at| (broker.clock.now_ms() - at).max(0)),
+            max_time_stamp: bounds.last_store_time.max(0),
+            message_queue: broker.message_queue(header.topic, queue),
+            // The ingress node fills this in, because it depends on all segments.
+            min_time_stamp: 0,
+        });
+    }
+    Ok(partial_response(request, &spans))
+}
+
+/// Returns the store time of the message at an offset, or of the next message in that segment. For a tiered message,
+/// returns the time of the first one in its block, so that monitoring never waits for the bucket.
+pub fn store_time(replica: &Replica, topic: &str, queue: u32, queue_offset: i64) -> Result<Option<i64>, Failure> {
+    if queue_offset < 0 {
+        return Ok(None);
+    }
+    match replica.state.locate(topic, queue, queue_offset, 1) {
+        Ok(located) => Ok(located.first().map(|message| message.store_time)),
+        Err(error) => match InBucket::block_of(&error) {
+            Some(record) => Ok(Some(record.block.first_store_time)),
+            None => Err(Failure::storage(&error)),
+        },
+    }
+}
+
+/// Serves QUERY_TOPICS_BY_CONSUMER: the topics in which a consumer group has offsets.
+pub async fn consumed_topics(replica: &Arc<Replica>, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
+    let group = GroupHeader::decode(&request.fields)?.consumer_group;
+    OffsetCommits::read_barrier(replica).await?;
+    let read = replica.state.consumer_offsets_of(group).into_iter();
+    let topics: BTreeSet<String> = read.map(|(topic, ..)| topic).collect();
+    Ok(partial_response(request, &topics))
+}
+
+/// Serves CLONE_GROUP_OFFSET: copies one consumer group's offsets to another.
+pub async fn clone_offsets(replica: &Arc<Replica>, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
+    let header = CloneOffsetHeader::decode(&request.fields)?;
+    OffsetCommits::read_barrier(replica).await?;
+    let wanted = |topic: &str| {
+        header
+            .topic
+            .filter(|topic| !topic.is_empty())
+            .is_none_or(|wanted| wanted == topic)
+    };
+    let offsets = replica.state.consumer_offsets_of(header.source).into_iter();
+    let updates: Vec<OffsetUpdate> = offsets
+        .filter(|(topic, ..)| wanted(topic))
+        .map(|(topic, queue, offset)| OffsetUpdate {
+            group: header.destination.to_owned(),
+            topic,
+            queue,
+            offset,
+        })
+        .collect();
+    for updates in updates.chunks(OFFSETS_PER_COMMAND_MAX) {
+        propose::one(replica, &Command::UpdateConsumerOffsets(updates.to_vec())).await?;
+    }
+    Ok(RemotingCommand::response(request, response::SUCCESS))
+}
+
+/// Serves DELETE_SUBSCRIPTIONGROUP: removes the consumer group from this Raft group.
+pub async fn delete_group(replica: &Arc<Replica>, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
+    let header = DeleteGroupHeader::decode(&request.fields)?;
+    // A pending commit would otherwise restore an offset.
+    OffsetCommits::read_barrier(replica).await?;
+    let command = Command::ForgetSubscriptionGroup {
+        group: header.consumer_group.to_owned(),
+        clean_offsets: header.clean_offset.unwrap_or_default(),
+    };
+    propose::one(replica, &command).await?;
+    Ok(RemotingCommand::response(request, response::SUCCESS))
+}

@@ -1,0 +1,289 @@
+//! Reads a queue's messages from a local replica for a pull, and long-polls for the next one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flotilla_api::remoting::codes::response;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::headers::pull::PullMessageResponse;
+use flotilla_base::error::Failure;
+use flotilla_cluster::clients::long_poll::WakeReason;
+use flotilla_cluster::context::{Broker, Origin};
+use flotilla_replica::Replica;
+use tokio::time::{Instant, timeout_at};
+
+use super::pull_request::PullRequest;
+use super::pull_result::{BoundsCheck, PullResult, PullStatus, check_bounds};
+use super::pull_scan::{ScanOptions, ScanResult, scan};
+use super::{offset, reset_offset};
+
+/// A consumer with at most this lag counts as caught up.
+const RECENT_MESSAGES: i64 = 32;
+/// The backoff before a long poll checks again for state that should have been there.
+const STALE_BACKOFF: Duration = Duration::from_millis(10);
+
+/// Returns whether the failure may only mean that this node's state is stale.
+pub fn may_be_stale(failure: &Failure) -> bool {
+    let code = match failure {
+        // The segment is not open here yet.
+        Failure::Unavailable(_) => return true,
+        Failure::Final { code, .. } => *code,
+        _ => return false,
+    };
+    matches!(
+        code,
+        response::TOPIC_NOT_EXIST
+            | response::INVALID_PARAMETER
+            | response::SUBSCRIPTION_NOT_EXIST
+            | response::SUBSCRIPTION_NOT_LATEST
+    )
+}
+
+/// Returns a result that makes the client pull again from `next_offset`.
+pub fn redirect(broker: &Broker, pull: &PullRequest, status: PullStatus, next_offset: i64) -> PullResult {
+    PullResult {
+        status,
+        next_offset,
+        min_offset: next_offset,
+        max_offset: broker.known_end(&pull.topic, pull.queue_number()).max(next_offset),
+    }
+}
+
+/// Serves a pull at the leader after a ReadIndex, without waiting for messages.
+pub async fn linearizable(
+    broker: &Arc<Broker>,
+    replica: &Arc<Replica>,
+    request: &RemotingCommand,
+) -> Result<RemotingCommand, Failure> {
+    let pull = PullRequest::decode(request, &broker.clients.filters)?;
+    replica.group.read_index().await?;
+    let _reading = broker
+        .clients
+        .response_budget
+        .begin_read(None, || is_caught_up(replica, &pull))
+        .await?;
+    let (result, body) = read_once(broker, replica, &pull, pull.queue_offset).await?;
+    let prepared = RemotingCommand::response(request, response::SUCCESS);
+    Ok(pull_response(prepared, pull.queue_offset, result, body))
+}
+
+/// Serves a pull at the leader for a node without a replica, long-polling if the pull allows it.
+pub async fn long_poll(
+    broker: &Arc<Broker>,
+    replica: &Arc<Replica>,
+    request: &RemotingCommand,
+    origin: &Origin,
+) -> Result<RemotingCommand, Failure> {
+    let pull = PullRequest::decode(request, &broker.clients.filters)?;
+    let prepared = RemotingCommand::response(request, response::SUCCESS);
+    let reading = broker
+        .clients
+        .response_budget
+        .begin_read(None, || is_caught_up(replica, &pull))
+        .await?;
+    let (mut result, mut body) = read_once(broker, replica, &pull, pull.queue_offset).await?;
+    if result.status != PullStatus::Found {
+        replica.group.read_index().await?;
+        (result, body) = read_once(broker, replica, &pull, pull.queue_offset).await?;
+    }
+    if pull.suspend.is_none() || !result.may_wait(pull.queue_offset) {
+        return Ok(pull_response(prepared, pull.queue_offset, result, body));
+    }
+    drop(reading);
+    wait(broker, replica, &pull, prepared, origin).await
+}
+
+/// Waits until a message for the pull is applied on this node, or the pull times out.
+pub async fn wait(
+    broker: &Arc<Broker>,
+    replica: &Arc<Replica>,
+    pull: &PullRequest,
+    prepared: RemotingCommand,
+    origin: &Origin,
+) -> Result<RemotingCommand, Failure> {
+    let deadline = Instant::now() + pull.suspend.unwrap_or_default();
+    let _counted = origin.connection.as_ref().map(|connection| connection.parked());
+    let mut parked = broker
+        .clients
+        .parked
+        .park(&pull.topic, pull.queue_number())
+        .map_err(|error| Failure::with_code(response::SYSTEM_BUSY, format!("[OVERLOAD]system busy, {error}")))?;
+    // Skip messages that fail the filter without responding for each.
+    let mut queue_offset = pull.queue_offset;
+    let mut woken_at = None;
+    loop {
+        let reading = broker
+            .clients
+            .response_budget
+            .begin_read(origin.connection.as_deref(), || true)
+            .await?;
+        let outcome = read_once(broker, replica, pull, queue_offset).await;
+        let (result, body) = match outcome {
+            Err(failure) if may_be_stale(&failure) && Instant::now() < deadline => {
+                // The leader accepted the pull, so this replica is about to catch up.
+                drop(reading);
+                tokio::time::sleep(STALE_BACKOFF).await;
+                continue;
+            }
+            Err(Failure::Moved(segment)) => {
+                // The next message will be stored in another Raft group. The client's retry is routed there.
+                broker.directory.record_move(pull.queue_key(), segment);
+                let result = redirect(broker, pull, PullStatus::NoMatchedMessage, queue_offset);
+                return Ok(pull_response(prepared, pull.queue_offset, result, Bytes::new()));
+            }
+            outcome => outcome?,
+        };
+        let behind = result.needs_leader(queue_offset);
+        if !behind && !result.may_wait(queue_offset) {
+            let exhausted = result.status == PullStatus::NoMatchedMessage && result.next_offset >= result.max_offset;
+            if !exhausted {
+                return Ok(pull_response(prepared, pull.queue_offset, result, body));
+            }
+            if result.next_offset > queue_offset {
+                // The next offset may be in another segment.
+                queue_offset = result.next_offset;
+                continue;
+            }
+        }
+        drop((reading, body));
+        match timeout_at(deadline, parked.wait(queue_offset)).await {
+            // Back off after a repeated wake-up without a message, which happens when the topic was re-created.
+            Ok(WakeReason::Appended)
+                if Instant::now() < deadline && woken_at.replace(queue_offset) == Some(queue_offset) =>
+            {
+                tokio::time::sleep(STALE_BACKOFF).await;
+            }
+            Ok(WakeReason::Appended) if Instant::now() < deadline => {}
+            Ok(WakeReason::Moved) if Instant::now() < deadline && broker.replicas.contains(replica) => {}
+            Ok(_) | Err(_) => {
+                let passed_some = queue_offset > pull.queue_offset;
+                let status = if passed_some {
+                    PullStatus::NoMatchedMessage
+                } else {
+                    PullStatus::OffsetOverflowOne
+                };
+                let result = PullResult {
+                    status,
+                    next_offset: queue_offset,
+                    ..result
+                };
+                return Ok(pull_response(prepared, pull.queue_offset, result, Bytes::new()));
+            }
+        }
+    }
+}
+
+/// Returns whether the pull reads only the last few messages of the segment.
+pub fn is_caught_up(replica: &Replica, pull: &PullRequest) -> bool {
+    let segment = replica
+        .state
+        .segment_at(&pull.topic, pull.queue_number(), pull.queue_offset);
+    segment.is_some_and(|segment| segment.max_offset.saturating_sub(pull.queue_offset) <= RECENT_MESSAGES)
+}
+
+/// Reads the queue once from the local replica.
+pub async fn read_once(
+    broker: &Broker,
+    replica: &Replica,
+    pull: &PullRequest,
+    queue_offset: i64,
+) -> Result<(PullResult, Bytes), Failure> {
+    let (queue, filter) = pull.check(broker)?;
+    let segment = offset::segment_at(&broker.directory, replica, &pull.topic, queue, queue_offset)?;
+    // Also if the consumer is already at the target: it may hold earlier messages and would commit their offsets.
+    if pull.follows_resets
+        && let Some(next_offset) = reset_offset::pending(replica, &pull.consumer_group, &pull.topic, queue)
+    {
+        let result = PullResult {
+            status: PullStatus::OffsetReset,
+            next_offset,
+            min_offset: segment.min_offset,
+            max_offset: segment.max_offset,
+        };
+        return Ok((result, Bytes::new()));
+    }
+    if let Some(successor) = segment.successor
+        && queue_offset >= segment.max_offset
+    {
+        return Err(Failure::Moved(successor));
+    }
+    let (min_offset, max_offset) = (segment.min_offset, segment.max_offset);
+    // A consumer in a gap before the first message has missed nothing. Code 21 would make it drop the queue.
+    let gaps = || replica.state.gaps(&pull.topic, queue, segment.generation);
+    let from = match queue_offset < min_offset && gaps().at_or_after(queue_offset) >= min_offset {
+        true => min_offset,
+        false => queue_offset,
+    };
+    let scanned = match check_bounds(min_offset, max_offset, from) {
+        BoundsCheck::Empty(status, next_offset) => ScanResult {
+            status: if from > queue_offset {
+                PullStatus::NoMatchedMessage
+            } else {
+                status
+            },
+            next_offset,
+            body: Bytes::new(),
+        },
+        BoundsCheck::Readable => {
+            let options = ScanOptions {
+                consumer_group: &pull.consumer_group,
+                topic: &pull.topic,
+                queue,
+                filter: &filter,
+                light_queue: pull.light_queue.as_deref(),
+                messages_max: pull.messages_max,
+                bytes_max: broker.clients.response_budget.max_response_bytes(pull.bytes_max),
+            };
+            scan(broker, replica, options, from..max_offset).await?
+        }
+    };
+    // Clients interpret this as the end of the whole queue.
+    let max_offset = match segment.successor {
+        None => max_offset,
+        Some(_) => broker.known_end(&pull.topic, queue).max(max_offset),
+    };
+    Ok((
+        PullResult {
+            status: scanned.status,
+            next_offset: scanned.next_offset,
+            min_offset,
+            max_offset,
+        },
+        scanned.body,
+    ))
+}
+
+pub fn pull_response(
+    mut prepared: RemotingCommand,
+    queue_offset: i64,
+    result: PullResult,
+    body: Bytes,
+) -> RemotingCommand {
+    prepared.code = result.status.code(queue_offset);
+    let header = PullMessageResponse {
+        suggest_which_broker_id: 0,
+        next_begin_offset: result.next_offset,
+        min_offset: result.min_offset,
+        max_offset: result.max_offset,
+        offset_delta: None,
+        topic_sys_flag: Some(0),
+        group_sys_flag: Some(0),
+        forbidden_type: None,
+    };
+    header.encode(&mut prepared.fields);
+    prepared.with_remark(result.status.remark()).with_body(body)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_may_be_unheard_of_is_asked_of_the_leader() {
+        assert!(may_be_stale(&Failure::no_topic("T")));
+        assert!(may_be_stale(&Failure::with_code(24, "")));
+        assert!(!may_be_stale(&Failure::with_code(16, "")));
+        assert!(!may_be_stale(&Failure::NotLeader { leader: None }));
+    }
+}

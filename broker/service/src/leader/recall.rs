@@ -1,0 +1,230 @@
+//! Serves RECALL_MESSAGE, which cancels a delayed message by the handle returned for its send.
+//!
+//! The handle has RocketMQ's format (`RecallMessageHandle`): URL-safe Base64 of `v1 topic broker time key`. Clients
+//! parse it and may build their own. In handles issued by Flotilla, the message's position follows the unique key. For
+//! other handles, all Raft groups are searched for a message with that time and key.
+//!
+//! As in RocketMQ, recalling a missing message succeeds as long as its delivery time has not come.
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE;
+use flotilla_api::message::peek_properties;
+use flotilla_api::positions::Position;
+use flotilla_api::properties;
+use flotilla_api::remoting::codes::response;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::headers::send::RecallMessageHeader;
+use flotilla_base::error::Failure;
+use flotilla_cluster::context::Broker;
+use flotilla_replica::entry_reader::{self, EntryReader};
+use flotilla_replica::{Replica, propose};
+use flotilla_state::waiting::{WaitKind, WaitingChange, WaitingId};
+use flotilla_state::{Command, Refusal, Reply};
+
+use super::send_kind::DELAY_MAX_MS;
+
+/// Maximum length of a handle; the names in it are bounded.
+const HANDLE_BYTES_MAX: usize = 2_048;
+
+/// How far the time in a client-built handle may differ from the due time, because RocketMQ rounds to seconds.
+const TIME_TOLERANCE_MS: i64 = 1_000;
+/// Messages per batch when searching by time and key.
+const SEARCH_BATCH_MAX: usize = 1_024;
+
+/// A decoded recall handle.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RecallHandle {
+    /// The destination topic.
+    pub topic: String,
+    /// The time after which the message cannot be recalled, in Unix milliseconds.
+    pub until_ms: i64,
+    /// The message's unique key.
+    pub key: String,
+    /// The position at which the message was first stored, if Flotilla issued the handle.
+    pub position: Option<Position>,
+}
+
+impl RecallHandle {
+    /// Encodes the handle for clients.
+    pub fn encode(&self, broker_name: &str) -> String {
+        let Self {
+            topic,
+            until_ms,
+            key,
+            position,
+        } = self;
+        let position = position.map(|position| format!("@{:x}", position.as_i64()));
+        let position = position.unwrap_or_default();
+        URL_SAFE.encode(format!("v1 {topic} {broker_name} {until_ms} {key}{position}"))
+    }
+
+    /// Decodes a handle from a client. Returns `None` if it is invalid.
+    pub fn decode(text: &str) -> Option<Self> {
+        if text.len() > HANDLE_BYTES_MAX {
+            return None;
+        }
+        let plain = String::from_utf8(URL_SAFE.decode(text).ok()?).ok()?;
+        let mut parts = plain.split(' ');
+        if parts.next()? != "v1" {
+            return None;
+        }
+        let (topic, _broker, until_ms) = (parts.next()?, parts.next()?, parts.next()?);
+        let key = parts.next()?;
+        if key.is_empty() || parts.next().is_some() {
+            return None;
+        }
+        let ours = key.rsplit_once('@').and_then(|(key, position)| {
+            let position = i64::from_str_radix(position, 16).ok()?;
+            Some((key, Position::from_i64(position)?))
+        });
+        let (key, position) = ours.map_or((key, None), |(key, position)| (key, Some(position)));
+        Some(Self {
+            topic: topic.to_owned(),
+            until_ms: until_ms.parse().ok()?,
+            key: key.to_owned(),
+            position,
+        })
+    }
+
+    /// Rejects a handle whose message is already due, or whose time exceeds the maximum delay.
+    pub fn check_time(&self, now_ms: i64) -> Result<(), Failure> {
+        let left = self.until_ms.saturating_sub(now_ms);
+        // With 1 ms left, the message is due.
+        match (2..=DELAY_MAX_MS + TIME_TOLERANCE_MS).contains(&left) {
+            true => Ok(()),
+            false => Err(illegal(
+                "recall failed, the delivery time has passed or is too far ahead",
+            )),
+        }
+    }
+}
+
+/// Recalls the message if it is waiting in this Raft group.
+pub async fn recall(broker: &Broker, replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
+    let handle = decode_handle(request)?;
+    handle.check_time(broker.clock.now_ms())?;
+    // Include messages that a previous leader accepted.
+    replica.group.read_index().await?;
+    if let Some(id) = find(replica, &handle).await? {
+        match propose::reply(replica, &Command::Waiting(WaitingChange::Recall { id })).await? {
+            // It was delivered or recalled concurrently.
+            Reply::Refused(Refusal::NotWaiting) => handle.check_time(broker.clock.now_ms())?,
+            Reply::Refused(refusal) => return Err(refusal.into()),
+            _ => {}
+        }
+    }
+    Ok(recall_response(request, &handle))
+}
+
+/// Returns the id of the message that a handle names, if it is waiting in this Raft group.
+async fn find(replica: &Replica, handle: &RecallHandle) -> Result<Option<WaitingId>, Failure> {
+    let mut reader = EntryReader::new(replica);
+    if let Some(position) = handle.position {
+        let id = WaitingId::new(position.log_index(), position.slot());
+        // The position could be forged, or used again after a recovery, so check the topic and the key too.
+        let waiting = replica.state.waiting(id).filter(|waiting| {
+            waiting.message.what == WaitKind::Time
+                && *waiting.topic == *handle.topic
+                && waiting.message.due_ms < handle.until_ms
+        });
+        let Some(waiting) = waiting else { return Ok(None) };
+        return Ok(has_key(&mut reader, waiting.message.place, &handle.key)
+            .await?
+            .then_some(id));
+    }
+    let until_ms = handle.until_ms.saturating_add(TIME_TOLERANCE_MS);
+    let mut after = (handle.until_ms.saturating_sub(TIME_TOLERANCE_MS + 1), WaitingId(0));
+    loop {
+        let waiting = replica
+            .state
+            .delayed_between(&handle.topic, after, until_ms, SEARCH_BATCH_MAX);
+        let Some(last) = waiting.last() else { return Ok(None) };
+        after = (last.message.due_ms, last.id);
+        for waiting in waiting
+            .into_iter()
+            .filter(|waiting| waiting.message.what == WaitKind::Time)
+        {
+            if has_key(&mut reader, waiting.message.place, &handle.key).await? {
+                return Ok(Some(waiting.id));
+            }
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Returns whether the waiting message at `location` has this unique key.
+async fn has_key(reader: &mut EntryReader<'_>, location: WaitingId, key: &str) -> Result<bool, Failure> {
+    let frame = reader.frame(location.log_index(), location.slot()).await;
+    let frame = frame.map_err(|error| Failure::storage(&error))?;
+    let properties = frame.as_deref().and_then(entry_reader::message).map(peek_properties);
+    let stored = properties.and_then(|properties| properties::get(properties.ok()?, properties::UNIQUE_KEY));
+    Ok(stored == Some(key))
+}
+
+pub fn recall_response(request: &RemotingCommand, handle: &RecallHandle) -> RemotingCommand {
+    let mut response = RemotingCommand::response(request, response::SUCCESS);
+    response.fields.set("msgId", &handle.key);
+    response
+}
+
+pub fn decode_handle(request: &RemotingCommand) -> Result<RecallHandle, Failure> {
+    let header = RecallMessageHeader::decode(&request.fields)?;
+    let handle = RecallHandle::decode(header.recall_handle).filter(|handle| handle.topic == header.topic);
+    handle.ok_or_else(|| illegal("recall failed, handle is invalid"))
+}
+
+pub fn illegal(remark: &str) -> Failure {
+    Failure::with_code(response::ILLEGAL_OPERATION, remark)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn handle() -> RecallHandle {
+        RecallHandle {
+            topic: "T".to_owned(),
+            until_ms: 1_700_000_000_001,
+            key: "7F000001".to_owned(),
+            position: Position::new(3, 40, 2),
+        }
+    }
+
+    #[test]
+    fn a_handle_is_read_as_it_was_given() {
+        let text = handle().encode("flotilla");
+        let plain = String::from_utf8(URL_SAFE.decode(&text).unwrap()).unwrap();
+        assert!(plain.starts_with("v1 T flotilla 1700000000001 7F000001@"), "{plain}");
+        assert_eq!(RecallHandle::decode(&text), Some(handle()));
+    }
+
+    #[test]
+    fn a_handle_that_a_client_built_names_the_key_alone() {
+        let text = "djEgVCBicm9rZXItYSAxNzAwMDAwMDAwMDAwIDdGMDAwMDAx";
+        let built = RecallHandle {
+            until_ms: 1_700_000_000_000,
+            position: None,
+            ..handle()
+        };
+        assert_eq!(RecallHandle::decode(text), Some(built.clone()));
+        assert_eq!(built.encode("broker-a"), text);
+        let odd = RecallHandle::decode(&URL_SAFE.encode("v1 T b 1 K@z")).unwrap();
+        assert_eq!((odd.key.as_str(), odd.position), ("K@z", None));
+    }
+
+    #[test]
+    fn what_is_no_handle_is_refused() {
+        for plain in [
+            "",
+            "v1",
+            "v2 T b 1 K@5",
+            "v1 T b x K@5",
+            "v1 T b 1 ",
+            "v1 T b 1 K@5 more",
+        ] {
+            assert_eq!(RecallHandle::decode(&URL_SAFE.encode(plain)), None, "{plain:?}");
+        }
+        assert_eq!(RecallHandle::decode("not base64!"), None);
+        assert_eq!(RecallHandle::decode(&"A".repeat(HANDLE_BYTES_MAX + 4)), None);
+    }
+}

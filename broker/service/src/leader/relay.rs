@@ -1,0 +1,193 @@
+//! Stores waiting messages that another Raft group relays after their queue has moved here. Each is stored exactly once
+//! ([`flotilla_state::relayed`]).
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use flotilla_api::message;
+use flotilla_api::remoting::codes::response;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::{properties, tag};
+use flotilla_base::error::Failure;
+use flotilla_cluster::context::Broker;
+use flotilla_replica::Replica;
+use flotilla_state::limits::OUTBOX_MESSAGES_MAX;
+use flotilla_state::{AppendHeader, FrameHead, KeyHashes, Refusal, Reply};
+use tracing::warn;
+
+use super::cutover::sends;
+use super::offset;
+
+/// The request code between nodes. It is not served to clients.
+pub const CODE: i32 = 90_001;
+
+/// Stores relayed messages at the leader of the Raft group that now owns the queue.
+pub async fn store(
+    broker: &Arc<Broker>,
+    replica: &Arc<Replica>,
+    request: &RemotingCommand,
+) -> Result<RemotingCommand, Failure> {
+    let field = |name: &str| request.fields.get(name).ok_or_else(|| Failure::malformed(name));
+    let number = |name: &str| field(name)?.parse::<u64>().map_err(|_| Failure::malformed(name));
+    let topic = field("topic")?;
+    let queue = u32::try_from(number("queueId")?).map_err(Failure::malformed)?;
+    let source = u16::try_from(number("source")?).map_err(Failure::malformed)?;
+    let (first, uid) = (number("first")?, number("uid")?);
+    if broker.condition.is_disk_full() {
+        return Err(Failure::Busy("the disk is full".to_owned()));
+    }
+    let generation = offset::open_generation(replica, topic, queue)?;
+    let store_time = broker.clock.now_ms();
+    let header = RelayHeader {
+        topic,
+        queue,
+        uid,
+        source,
+        first,
+    };
+    let frames = frames(&request.body, header, generation, store_time);
+    let frames = frames.map_err(Failure::malformed)?;
+    if sends::is_mirrored(replica, topic, queue) {
+        sends::forward_due(broker, replica, topic, queue, &frames).await?;
+        return Ok(RemotingCommand::response(request, response::SUCCESS));
+    }
+    // After an earlier send in the same entry they would get its store time, which may be before their due time.
+    let proposed = replica.group.propose_first(frames).await?;
+    for reply in proposed.replies {
+        match reply {
+            Reply::Appended { .. } | Reply::Done => {}
+            Reply::Refused(refusal @ (Refusal::StaleGeneration | Refusal::QueueOutOfRange)) => {
+                return Err(Failure::Unavailable(refusal.to_string()));
+            }
+            Reply::Refused(refusal) => return Err(refusal.into()),
+            reply => {
+                warn!(
+                    group = replica.name,
+                    topic,
+                    ?reply,
+                    "failed to store relayed messages: unexpected reply"
+                );
+                return Err(Failure::Unknown("unexpected reply".to_owned()));
+            }
+        }
+    }
+    Ok(RemotingCommand::response(request, response::SUCCESS))
+}
+
+/// The header fields of a relay request.
+struct RelayHeader<'a> {
+    topic: &'a str,
+    queue: u32,
+    /// The uid of the topic.
+    uid: u64,
+    /// The Raft group that relays the messages.
+    source: u16,
+    /// The sequence number of the first message.
+    first: u64,
+}
+
+fn frames(mut body: &[u8], header: RelayHeader<'_>, generation: u32, store_time: i64) -> io::Result<Vec<Bytes>> {
+    let RelayHeader {
+        topic,
+        queue,
+        uid,
+        source,
+        first,
+    } = header;
+    let broken = |reason: &str| io::Error::new(io::ErrorKind::InvalidData, reason.to_owned());
+    let mut frames = Vec::new();
+    for sequence in first.. {
+        if body.is_empty() {
+            break;
+        }
+        let view = message::view(body).map_err(|error| broken(&error.to_string()))?;
+        if view.topic != topic || view.queue != queue || frames.len() == OUTBOX_MESSAGES_MAX {
+            return Err(broken("too many messages, or messages of another queue"));
+        }
+        let (message, rest) = body
+            .split_at_checked(view.size)
+            .ok_or_else(|| broken("truncated message"))?;
+        body = rest;
+        let head = FrameHead::Relay { source, sequence, uid };
+        frames.push(frame(&head, message, generation, store_time)?);
+    }
+    if frames.is_empty() {
+        return Err(broken("no messages"));
+    }
+    Ok(frames)
+}
+
+/// Builds the frame that stores a delivered message.
+pub fn frame(head: &FrameHead, message: &[u8], generation: u32, store_time: i64) -> io::Result<Bytes> {
+    let view = message::view(message).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+    let append = AppendHeader {
+        topic: view.topic,
+        queue: view.queue,
+        generation,
+        tag_hash: tag::tag_hash(view.properties),
+        store_time,
+        keys: KeyHashes::of(
+            view.topic,
+            properties::get(view.properties, properties::UNIQUE_KEY),
+            properties::get(view.properties, properties::KEYS),
+        ),
+        mark: None,
+    };
+    let mut out = BytesMut::with_capacity(head.encoded_len() + append.encoded_len() + message.len());
+    head.put(&mut out);
+    append.put(&mut out);
+    out.extend_from_slice(message);
+    Ok(out.freeze())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, SocketAddrV4};
+
+    use flotilla_api::message::MessageParts;
+    use flotilla_state::message_frame;
+    use flotilla_state::waiting::WaitingId;
+
+    use super::*;
+
+    const PROPERTIES: &str = "UNIQ_KEY\u{1}U\u{2}TAGS\u{1}A\u{2}";
+
+    fn message() -> BytesMut {
+        let host = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 10_911);
+        let mut out = BytesMut::new();
+        let parts = MessageParts {
+            topic: "T",
+            queue: 2,
+            flag: 0,
+            sys_flag: 0,
+            born_timestamp: 5,
+            born_host: host,
+            store_timestamp: 0,
+            store_host: host,
+            reconsume_times: 0,
+            prepared_transaction_offset: 0,
+            body: b"body",
+            properties: PROPERTIES,
+            queue_offset: 0,
+            position: 0,
+        };
+        message::encode(&parts, &mut out).unwrap();
+        out
+    }
+
+    #[test]
+    fn its_frame_is_an_append_to_its_queue() {
+        let head = FrameHead::Deliver { id: WaitingId(77) };
+        let stored = message();
+        let frame = frame(&head, &stored, 6, 99).unwrap();
+        let (read, append) = message_frame::parse(&frame).unwrap();
+        assert_eq!(read, Some(head));
+        assert_eq!(
+            (append.topic, append.queue, append.generation, append.store_time),
+            ("T", 2, 6, 99)
+        );
+        assert_eq!((append.tag_hash, append.keys().count()), (tag::tag_hash(PROPERTIES), 1));
+        assert_eq!(append.message, &stored[..]);
+    }
+}

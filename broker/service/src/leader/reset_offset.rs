@@ -1,0 +1,48 @@
+//! Resets consumer offsets in the Raft group that owns the queue. `broker/handlers/src/reset_offset.rs` describes when
+//! a reset ends.
+
+use flotilla_api::remoting::codes::response;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::headers::consumer::ResetOffsetHeader;
+use flotilla_base::error::Failure;
+use flotilla_replica::{Replica, propose};
+use flotilla_state::{Command, OffsetUpdate};
+
+use super::offset;
+
+/// A Flotilla extension. In an offset commit, it ends the reset to this offset and does nothing if there is none. In a
+/// pull, it marks an internal read that ignores resets.
+pub const IS_NOTICED: &str = "resetIsNoticed";
+
+/// Serves INVOKE_BROKER_TO_RESET_OFFSET for one queue and an exact offset.
+pub async fn reset(replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
+    let header = ResetOffsetHeader::decode(&request.fields)?;
+    let exact = header.queue.and_then(|queue| u32::try_from(queue).ok());
+    let exact = exact.zip(header.offset.filter(|offset| *offset >= 0));
+    let (queue, offset) =
+        exact.ok_or_else(|| Failure::malformed("a forwarded reset must name a queue and an offset"))?;
+    offset::open_generation(replica, header.topic, queue)?;
+    let command = Command::ResetConsumerOffsets {
+        resets: vec![OffsetUpdate {
+            group: header.consumer_group.to_owned(),
+            topic: header.topic.to_owned(),
+            queue,
+            offset,
+        }],
+        now_ms: replica.clock.now_ms(),
+    };
+    propose::one(replica, &command).await?;
+    Ok(RemotingCommand::response(request, response::SUCCESS))
+}
+
+/// Returns the target of a pending reset according to this replica, or `None` if there is none.
+pub fn pending(replica: &Replica, consumer_group: &str, topic: &str, queue: u32) -> Option<i64> {
+    let reset = replica.state.reset(consumer_group, topic, queue)?;
+    (!reset.is_overdue(replica.clock.now_ms())).then_some(reset.offset)
+}
+
+/// Returns whether a stored reset has expired before a consumer reached its target.
+pub fn is_overdue(replica: &Replica, consumer_group: &str, topic: &str, queue: u32) -> bool {
+    let reset = replica.state.reset(consumer_group, topic, queue);
+    reset.is_some_and(|reset| reset.is_overdue(replica.clock.now_ms()))
+}

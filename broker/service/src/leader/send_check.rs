@@ -1,0 +1,202 @@
+//! Validates new messages for all protocols. Messages that official producers would not send are rejected; an empty
+//! body, for example, permanently stalls 4.9 consumers.
+//!
+//! A copy of a stored message is not validated again, so that an accepted message can always be retried and
+//! dead-lettered. Leaders recognize a copy by its producer group, the same one as in release 0.1.0. The ingress node
+//! therefore replaces that name if a client uses it.
+
+use flotilla_api::limits::{MESSAGE_BYTES_MAX, NEW_PROPERTIES_BYTES_MAX, PROPERTIES_BYTES_MAX};
+use flotilla_api::message::SYS_COMPRESSED;
+use flotilla_api::names;
+use flotilla_api::remoting::codes::{request as codes, response};
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::headers::send::SendFields;
+use flotilla_base::config::Settings;
+use flotilla_base::error::{Failure, check_topic};
+use flotilla_base::message_body::has_valid_compression_header;
+use flotilla_cluster::context::Broker;
+use flotilla_controller::topic::PERM_WRITE;
+
+/// The remark for a batch sent to a retry topic.
+pub const NO_BATCH_OF_RETRIES: &str = "batches cannot be sent to retry topics";
+/// The remark for a message that names LMQs but is not stored at once and by itself.
+pub const NO_DISPATCH: &str =
+    "a half message or a message in a batch cannot be dispatched to light queues: send it as a single, plain message";
+/// Replaces the producer group of a client that uses the name reserved for copies.
+const SUBSTITUTE_PRODUCER_GROUP: &str = "CLIENT_PRODUCER";
+
+/// Returns whether a request is a send under the producer group reserved for copies.
+fn uses_internal_producer(request: &RemotingCommand) -> bool {
+    matches!(
+        request.code,
+        codes::SEND_MESSAGE | codes::SEND_MESSAGE_V2 | codes::SEND_BATCH_MESSAGE
+    ) && request.fields.get(SendFields::of(request.code).producer_group) == Some(names::CLIENT_INNER_PRODUCER)
+}
+
+/// Ensures that a client's send is validated as a new message, whichever producer group it names.
+pub fn mark_as_new(request: &mut RemotingCommand) {
+    if uses_internal_producer(request) {
+        let fields = SendFields::of(request.code);
+        request.fields.set(fields.producer_group, SUBSTITUTE_PRODUCER_GROUP);
+    }
+}
+
+/// The size limits for one message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MessageLimits {
+    body_bytes_max: usize,
+    properties_bytes_max: usize,
+    is_copy: bool,
+}
+
+impl MessageLimits {
+    /// Returns the limits for sends under this producer group.
+    pub fn for_producer(broker: &Broker, producer_group: &str) -> Self {
+        Self::new(body_bytes_max(&broker.settings), producer_group)
+    }
+
+    fn new(body_bytes_max: usize, producer_group: &str) -> Self {
+        let is_copy = producer_group == names::CLIENT_INNER_PRODUCER;
+        Self {
+            body_bytes_max: if is_copy { MESSAGE_BYTES_MAX } else { body_bytes_max },
+            properties_bytes_max: match is_copy {
+                true => PROPERTIES_BYTES_MAX,
+                false => NEW_PROPERTIES_BYTES_MAX,
+            },
+            is_copy,
+        }
+    }
+
+    /// Validates a message with the properties that will be stored.
+    pub fn check(&self, sys_flag: i32, body: &[u8], properties: &str) -> Result<(), Failure> {
+        if let Some(fault) = body_size_error(body.len(), self.body_bytes_max) {
+            return Err(illegal(fault));
+        }
+        if properties.len() > self.properties_bytes_max {
+            let (bytes, max) = (properties.len(), self.properties_bytes_max);
+            return Err(illegal(format!(
+                "the properties have {bytes} bytes, at most {max} are allowed"
+            )));
+        }
+        if self.is_copy {
+            return Ok(());
+        }
+        check_readable(sys_flag, body)
+    }
+
+    /// Checks a batch as a whole.
+    pub fn check_batch(&self, topic: &str, body: &[u8]) -> Result<(), Failure> {
+        if names::group_of_retry_topic(topic).is_some() {
+            return Err(illegal(NO_BATCH_OF_RETRIES));
+        }
+        body_size_error(body.len(), self.body_bytes_max).map_or(Ok(()), |fault| Err(illegal(fault)))
+    }
+}
+
+/// Rejects a body that consumers cannot read.
+pub fn check_readable(sys_flag: i32, body: &[u8]) -> Result<(), Failure> {
+    if body.is_empty() {
+        return Err(illegal("the message body length is zero"));
+    }
+    if sys_flag & SYS_COMPRESSED != 0 && !has_valid_compression_header(sys_flag, body) {
+        // A consumer that fails to decompress one message also drops the following ones.
+        return Err(illegal("the message body is not compressed as its sysFlag says"));
+    }
+    Ok(())
+}
+
+/// Returns the maximum body size that this node accepts.
+pub fn body_bytes_max(settings: &Settings) -> usize {
+    settings.policy.message_bytes_max.min(MESSAGE_BYTES_MAX)
+}
+
+/// Returns the error text for an oversized body, or `None` if the size is allowed.
+pub fn body_size_error(bytes: usize, bytes_max: usize) -> Option<String> {
+    (bytes > bytes_max).then(|| format!("the message body has {bytes} bytes, at most {bytes_max} are allowed"))
+}
+
+/// Returns the failure for a message that can never be accepted.
+pub fn illegal(remark: impl Into<String>) -> Failure {
+    Failure::with_code(response::MESSAGE_ILLEGAL, remark)
+}
+
+/// Rejects a send to a topic that is not writable.
+pub fn check_writable(topic: &str, perm: u8) -> Result<(), Failure> {
+    if perm & PERM_WRITE == 0 {
+        let remark = format!("the topic[{topic}] is not writable");
+        return Err(Failure::with_code(response::NO_PERMISSION, remark));
+    }
+    Ok(())
+}
+
+/// Rejects a send to an invalid or reserved topic name.
+pub fn check_name(topic: &str) -> Result<(), Failure> {
+    check_topic(topic)?;
+    if names::is_send_forbidden(topic) {
+        return Err(Failure::with_code(
+            response::NO_PERMISSION,
+            format!("the topic[{topic}] is reserved for the server"),
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_checked_with_their_codes() {
+        assert_eq!(check_name("a topic").unwrap_err().code_and_remark().0, 29);
+        assert_eq!(check_name("SCHEDULE_TOPIC_XXXX").unwrap_err().code_and_remark().0, 16);
+        assert_eq!(check_name("%RETRY%G"), Ok(()));
+    }
+
+    #[test]
+    fn what_official_producers_refuse_is_refused() {
+        let limits = MessageLimits::new(10, "PG");
+        let check = |sys_flag, body: &[u8], properties: usize| {
+            let checked = limits.check(sys_flag, body, &"x".repeat(properties));
+            checked.map_err(|failure| failure.code_and_remark().0)
+        };
+        assert_eq!(check(0, b"body", NEW_PROPERTIES_BYTES_MAX), Ok(()));
+        let zlib = [0x78, 0x5e, 0x03, 0x00];
+        assert_eq!(check(SYS_COMPRESSED, &zlib, 0), Ok(()));
+        for (sys_flag, body, properties) in [
+            (0, "", 0),
+            (0, "eleven byte", 0),
+            (0, "body", NEW_PROPERTIES_BYTES_MAX + 1),
+            (SYS_COMPRESSED, "body", 0),
+        ] {
+            let checked = check(sys_flag, body.as_bytes(), properties);
+            assert_eq!(checked, Err(response::MESSAGE_ILLEGAL), "{body:?}");
+        }
+        assert!(limits.check_batch("T", &[0; 10]).is_ok() && limits.check_batch("T", &[0; 11]).is_err());
+        assert!(limits.check_batch("%RETRY%G", &[0; 10]).is_err());
+    }
+
+    #[test]
+    fn a_client_cannot_send_under_the_name_of_copies() {
+        for (code, field) in [
+            (codes::SEND_MESSAGE, "producerGroup"),
+            (codes::SEND_MESSAGE_V2, "a"),
+            (codes::SEND_BATCH_MESSAGE, "a"),
+        ] {
+            let mut send = RemotingCommand::request(code).with_field(field, names::CLIENT_INNER_PRODUCER);
+            mark_as_new(&mut send);
+            assert_eq!(send.fields.get(field), Some(SUBSTITUTE_PRODUCER_GROUP));
+        }
+    }
+
+    #[test]
+    fn what_was_taken_once_can_be_stored_again() {
+        let properties = "x".repeat(PROPERTIES_BYTES_MAX);
+        let limits = MessageLimits::new(10, names::CLIENT_INNER_PRODUCER);
+        assert_eq!(limits.check(0, b"eleven byte", &properties), Ok(()));
+        assert_eq!(
+            limits.check(SYS_COMPRESSED, b"", ""),
+            Ok(()),
+            "stored by an earlier release"
+        );
+    }
+}

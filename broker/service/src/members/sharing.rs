@@ -1,0 +1,105 @@
+//! Keeps a consumer group's pops off the queues that its other members pull (`broker/cluster/src/context/pulled_queues.rs`).
+//!
+//! A node polls the others in the background, with one call for all consumer groups that pop there. So only a consumer
+//! group's first pop waits for other nodes, and a cluster without pops makes no calls.
+//!
+//! ```text
+//! request:  (consumer group hash: 8)*
+//! response: (consumer group hash: 8 | topic hash: 8 | queue: 4)*
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use flotilla_api::remoting::bodies::MessageModel;
+use flotilla_base::process::tasks::stopped;
+use flotilla_cluster::context::calls::{self, PeerCall};
+use flotilla_cluster::context::pulled_queues::{QueueKey, name_hash};
+use flotilla_cluster::context::{Broker, coordinators};
+use flotilla_controller::features::Feature;
+use futures_util::future::join_all;
+use tokio::sync::watch;
+use tokio::time::{Instant, interval, sleep};
+
+/// For up to this long after a client begins to pull a queue, pops at other nodes still deliver its messages, too.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Returns the sorted numbers of the queues that a pop must skip.
+pub async fn pulled_queues(broker: &Broker, consumer_group: &str, topic: &str) -> Vec<u32> {
+    let divides_queues = coordinators::read_last_known(broker, consumer_group, |known| {
+        known.is_some_and(|known| known.shape.message_model == MessageModel::Clustering.ordinal())
+    });
+    if divides_queues == Some(false) || !broker.directory.allows(Feature::MixedConsumers) {
+        return Vec::new();
+    }
+    let (consumer_group, topic) = (name_hash(consumer_group), name_hash(topic));
+    let known = || broker.pulled_queues.anywhere(consumer_group, topic, Instant::now());
+    if let Some(queues) = known() {
+        return queues;
+    }
+    Box::pin(refresh(broker, &[consumer_group])).await;
+    known().unwrap_or_default()
+}
+
+/// Polls the other nodes until `shutdown`.
+pub async fn poll(broker: Arc<Broker>, mut shutdown: watch::Receiver<bool>) {
+    let table = &broker.pulled_queues;
+    let mut cleanup = interval(CLEANUP_INTERVAL);
+    loop {
+        let watched = table.watched();
+        if !watched.is_empty() {
+            refresh(&broker, &watched).await;
+        }
+        tokio::select! {
+            biased;
+            () = stopped(&mut shutdown) => return,
+            _ = cleanup.tick() => table.remove_expired(Instant::now()),
+            () = table.first_watch.notified() => {}
+            () = sleep(POLL_INTERVAL), if !watched.is_empty() => {}
+        }
+    }
+}
+
+async fn refresh(broker: &Broker, consumer_groups: &[u64]) {
+    let hashes: Vec<u8> = consumer_groups.iter().flat_map(|hash| hash.to_be_bytes()).collect();
+    let call = PeerCall::PulledQueues {
+        consumer_groups: &hashes,
+    };
+    let nodes = calls::other_live_nodes(&broker.peers);
+    let deadline = (Instant::now() + POLL_TIMEOUT).into_std();
+    let responses = join_all(nodes.iter().map(|node| calls::call_node(broker, node, &call, deadline))).await;
+    let responses = nodes.into_iter().zip(responses);
+    let reports: Vec<_> = responses
+        .filter_map(|(node, response)| Some((node, decode(response.ok()?)?)))
+        .collect();
+    broker.pulled_queues.update(consumer_groups, &reports, Instant::now());
+}
+
+/// Responds to another node's poll.
+pub fn serve(broker: &Broker, mut consumer_groups: &[u8]) -> Bytes {
+    let (mut response, now) = (BytesMut::new(), Instant::now());
+    while let Ok(consumer_group) = consumer_groups.try_get_u64() {
+        for key in broker.pulled_queues.local(consumer_group, 0..=u64::MAX, now) {
+            response.put_u64(key.consumer_group);
+            response.put_u64(key.topic);
+            response.put_u32(key.queue);
+        }
+    }
+    response.freeze()
+}
+
+fn decode(mut response: Bytes) -> Option<Vec<QueueKey>> {
+    let mut queues = Vec::new();
+    while response.has_remaining() {
+        queues.push(QueueKey {
+            consumer_group: response.try_get_u64().ok()?,
+            topic: response.try_get_u64().ok()?,
+            queue: response.try_get_u32().ok()?,
+        });
+    }
+    queues.sort_unstable();
+    Some(queues)
+}

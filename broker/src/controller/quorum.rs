@@ -1,0 +1,138 @@
+//! Monitors the controller quorum. Reports whether there is a leader as a metric and as readiness, and delays shutdown
+//! while stopping this controller would lose the quorum.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_base::config::ControllerPeer;
+use flotilla_base::peer::controllers::ControllerClient;
+use flotilla_base::process::dns;
+use flotilla_base::process::health::ProcessHealth;
+use flotilla_base::process::metrics::Metrics;
+use flotilla_base::process::readiness::{GroupObservation, Readiness};
+use flotilla_base::process::shutdown_guard::{self, VoterStatus, is_needed};
+use flotilla_base::process::tasks::stopped;
+use flotilla_cluster::context::quorums::REBUILD_ADVICE;
+use flotilla_controller::protocol::Status;
+use futures_util::future::join_all;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tracing::{error, info};
+
+use super::ControllerGroup;
+use super::objections::Objections;
+use super::server::ControllerServer;
+
+/// Interval between checks for changes that raise no event.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Timeout of a status request to another controller.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
+/// Maximum lag, in metadata epochs, at which a controller still counts as caught up.
+const EPOCH_LAG_MAX: u64 = 64;
+
+#[derive(Clone, Debug)]
+pub struct QuorumMonitor {
+    pub(super) name: String,
+    pub(super) group: ControllerGroup,
+    /// The configured controllers, including this one.
+    pub(super) members: Vec<ControllerPeer>,
+    pub(super) others: Arc<ControllerClient>,
+    pub(super) server: Arc<ControllerServer>,
+    pub(super) objections: Arc<Objections>,
+}
+
+impl QuorumMonitor {
+    /// Updates the leader metric and readiness until `stop`. `startup` gets the reason while there is no broker.
+    pub async fn watch(
+        self,
+        stage: flotilla_http::BrokerCell,
+        startup: Arc<ProcessHealth>,
+        metrics: Arc<Metrics>,
+        mut stop: watch::Receiver<bool>,
+    ) {
+        let (gauge, blocked) = (metrics.controller_gauge(), metrics.blocked_gauge());
+        let mut readiness = Readiness::new(Instant::now());
+        loop {
+            let seen = self.group.leadership();
+            gauge.set(i64::from(seen.leader.is_some()));
+            let reason = readiness.check(&[self.group_health(seen.leader.is_some())], Instant::now());
+            let reason = reason.map(|reason| match seen.leader {
+                Some(_) => reason,
+                None => format!(
+                    "{reason}; quorum lost: start the other controllers; if most have lost their data, then {REBUILD_ADVICE}"
+                ),
+            });
+            let objection = self.objections.current();
+            match (&objection, blocked.get()) {
+                (Some(objection), 0) => error!("{objection}"),
+                (None, 1) => info!("no node objects to the controllers' metadata any more"),
+                _ => {}
+            }
+            blocked.set(i64::from(objection.is_some()));
+            let health = stage.get().map_or(&*startup, |broker| &broker.condition);
+            health.set_not_ready(objection.or(reason));
+            tokio::select! {
+                _ = self.group.leadership_changed(&seen) => {}
+                () = sleep(POLL_INTERVAL) => {}
+                () = stopped(&mut stop) => return,
+            }
+        }
+    }
+
+    fn group_health(&self, has_leader: bool) -> GroupObservation {
+        let mut others = self.members.iter().filter(|member| member.name != self.name);
+        GroupObservation {
+            group: "the controller Raft group".to_owned(),
+            has_leader,
+            is_reached: self.group.takes_part(),
+            is_caught_up: true,
+            has_violation: false,
+            all_respond: true,
+            quorum_responds: false,
+            others_are_absent: others.all(|member| dns::is_absent(&member.address)),
+        }
+    }
+
+    /// Waits until the others have a quorum without this controller, `max_wait` elapses, or `hurry` completes.
+    pub async fn wait_until_safe_to_stop(&self, max_wait: Duration, hurry: impl Future<Output = ()>) {
+        self.server.set_stopping();
+        let mut hurry = std::pin::pin!(hurry);
+        shutdown_guard::wait(max_wait, &mut hurry, async || self.stop_blocker().await).await;
+    }
+
+    /// Returns the reason why this controller must keep running, if any.
+    async fn stop_blocker(&self) -> Option<String> {
+        let own = self.server.status();
+        let others = own.voters.values().filter(|name| **name != self.name);
+        let requests = others.map(|name| async move {
+            let member = self.members.iter().find(|member| member.name == *name);
+            let deadline = std::time::Instant::now() + STATUS_TIMEOUT;
+            let status = match member {
+                Some(member) => self.others.status(&member.address, deadline).await,
+                None => None,
+            };
+            (name.clone(), status.filter(|status| status.takes_part))
+        });
+        let others: Vec<(String, Option<Status>)> = join_all(requests).await;
+        // The whole cluster is shutting down.
+        if others
+            .iter()
+            .filter_map(|(_, status)| status.as_ref())
+            .all(|status| status.stopping)
+        {
+            return None;
+        }
+        let standing = |(name, status): &(String, Option<Status>)| match status {
+            Some(status) if status.epoch + EPOCH_LAG_MAX >= own.epoch => match status.stopping && *name < self.name {
+                true => VoterStatus::Stopping,
+                false => VoterStatus::Staying,
+            },
+            _ => VoterStatus::Unavailable,
+        };
+        let all: Vec<VoterStatus> = others.iter().map(standing).collect();
+        let missing = others.iter().filter(|other| standing(other) != VoterStatus::Staying);
+        let missing: Vec<&str> = missing.map(|(name, _)| name.as_str()).collect();
+        let reason = || format!("the controllers would lose their quorum without {}", missing.join(", "));
+        is_needed(&all).then(reason)
+    }
+}

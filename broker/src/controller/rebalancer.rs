@@ -1,0 +1,158 @@
+//! Runs `policy.auto_rebalance` on the controller leader: checks the Raft groups, collects their load from their
+//! leaders, and starts the moves that the rebalance policy selects.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_base::config::RebalancePace;
+use flotilla_base::process::tasks::stopped;
+use flotilla_cluster::context::Broker;
+use flotilla_controller::metadata::Metadata;
+use flotilla_controller::planning::Loads;
+use flotilla_controller::state::{Command, Reply};
+use flotilla_http::gather_loads;
+use flotilla_raft_store::blocking;
+use flotilla_replica::CAUGHT_UP_LAG_MAX;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tracing::{debug, info, warn};
+
+use super::ControllerGroup;
+use super::change_gate::ChangeGate;
+use super::rebalancing::{ClusterView, GroupView, MoveBatch, RebalancePolicy};
+
+/// Interval between rounds.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between load measurements.
+const LOADS_INTERVAL: Duration = Duration::from_secs(15);
+
+#[derive(Debug)]
+pub struct Rebalancer {
+    pub(super) group: ControllerGroup,
+    pub(super) gate: Arc<ChangeGate>,
+    /// Gives access to the nodes.
+    pub(super) broker: Arc<Broker>,
+    pub(super) pace: RebalancePace,
+}
+
+/// State kept while this controller leads.
+#[derive(Default)]
+struct RebalancerState {
+    rebalancing: RebalancePolicy,
+    loads: Option<(Arc<Loads>, Instant)>,
+}
+
+impl Rebalancer {
+    /// Rebalances while this controller leads, until `stop`.
+    pub async fn run(self, mut stop: watch::Receiver<bool>) {
+        let mut state = RebalancerState::default();
+        loop {
+            tokio::select! {
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
+                () = stopped(&mut stop) => return,
+            }
+            if !self.group.is_leader() {
+                state = RebalancerState::default();
+                continue;
+            }
+            tokio::select! {
+                () = self.tick(&mut state) => {}
+                () = stopped(&mut stop) => return,
+            }
+        }
+    }
+
+    async fn tick(&self, state: &mut RebalancerState) {
+        // Entries from earlier leaders must be applied before planning.
+        if self.group.read_index().await.is_err() || self.gate.pass().await.is_err() {
+            return;
+        }
+        let stale = |(_, at): &(Arc<Loads>, Instant)| at.elapsed() >= LOADS_INTERVAL;
+        if state.loads.as_ref().is_none_or(stale) {
+            let loads = gather_loads(&self.broker).await;
+            state.loads = Some((Arc::new(loads), Instant::now()));
+        }
+        let loads = state.loads.as_ref().map(|(loads, _)| loads.clone());
+        let metadata = self.broker.metadata.snapshot();
+        let groups = self.groups(&metadata);
+        let (pace, now_ms) = (self.pace, self.broker.clock.now_ms());
+        let mut rebalancing = std::mem::take(&mut state.rebalancing);
+        // Planning can be slow with many queues.
+        let decided = blocking::spawn(move || {
+            let view = ClusterView {
+                pace,
+                metadata: &metadata,
+                groups: &groups,
+                loads: loads.as_deref(),
+                now: Instant::now(),
+                now_ms,
+            };
+            let start = rebalancing.next_moves(&view);
+            (rebalancing, start)
+        });
+        match decided.await {
+            Ok((rebalancing, start)) => {
+                state.rebalancing = rebalancing;
+                if let Some(start) = start
+                    && !self.start(start).await
+                {
+                    state.rebalancing.discard_plan();
+                }
+            }
+            Err(error) => warn!(%error, "failed to plan automatic rebalance"),
+        }
+    }
+
+    fn groups(&self, metadata: &Metadata) -> BTreeMap<u16, GroupView> {
+        let groups = metadata.groups.iter().map(|(number, group)| {
+            let replicas = self.broker.peers.replicas(*number).into_iter();
+            let replicas: BTreeMap<_, _> = replicas.collect();
+            let leader = self.broker.leaderships.of(*number).leader;
+            let leader = leader.filter(|leader| replicas.contains_key(&**leader));
+            let last = leader.as_deref().map_or(0, |leader| replicas[leader].last_index);
+            let mut view = GroupView {
+                leader: leader.as_deref().map(str::to_owned),
+                ..GroupView::default()
+            };
+            for member in group
+                .members
+                .iter()
+                .filter(|member| self.broker.peers.is_live(&member.node))
+            {
+                let replica = replicas.get(&member.node).filter(|replica| replica.closed.is_none());
+                if replica.is_some() {
+                    view.live.insert(member.node.clone());
+                }
+                if replica.is_none_or(|replica| replica.applied_index + CAUGHT_UP_LAG_MAX < last) {
+                    view.behind.insert(member.node.clone());
+                }
+            }
+            (*number, view)
+        });
+        groups.collect()
+    }
+
+    /// Proposes the moves. Returns true if they were started.
+    async fn start(&self, start: MoveBatch) -> bool {
+        let MoveBatch { moves, reason } = start;
+        let queues = moves.len();
+        let command = Command::StartMoves {
+            moves,
+            reason: reason.to_owned(),
+            now_ms: self.broker.clock.now_ms(),
+        };
+        match self.group.propose(vec![command.encode()]).await {
+            Ok(proposed) => match proposed.replies.first() {
+                // The metadata changed in the meantime; the next round plans again.
+                Some(Reply::Refused(refusal)) => debug!(%refusal, reason, "automatic rebalance moves were rejected"),
+                _ => {
+                    info!(queues, reason, "started automatic rebalance moves");
+                    return true;
+                }
+            },
+            Err(error) => debug!(%error, reason, "failed to start automatic rebalance moves"),
+        }
+        false
+    }
+}

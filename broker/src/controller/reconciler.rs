@@ -1,0 +1,274 @@
+//! Reconciliation loop of the controller leader. It records the cluster's bootstrap, applies the configured policy,
+//! resumes stalled drains, replaces replicas on evacuated or lost nodes and on shared machines, and aligns the
+//! membership of the controllers' Raft group with the metadata.
+//!
+//! Every step is idempotent, so a new leader simply repeats them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_base::config::ControllerPeer;
+use flotilla_base::peer::Peers;
+use flotilla_base::process::clock::wall_ms;
+use flotilla_base::process::fail_point;
+use flotilla_base::process::tasks::stopped;
+use flotilla_cluster::context::sites;
+use flotilla_controller::features::{BinaryVersion, Feature};
+use flotilla_controller::feed::Feed;
+use flotilla_controller::metadata::{Controller, Policy};
+use flotilla_controller::protocol::BootstrapRecord;
+use flotilla_controller::replacement;
+use flotilla_controller::state::{Command, Reply};
+use flotilla_raft_store::blocking;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+use tracing::{debug, info, warn};
+
+use super::ControllerGroup;
+use super::change_gate::ChangeGate;
+use super::drains::{self, DrainTracker};
+use super::replacements::AbsenceTracker;
+use super::restore::PlacementTimer;
+
+/// Interval between reconciliation rounds.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval while restored Raft groups wait for nodes to download them.
+const PLACEMENT_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a round waits for a membership change. The change continues after the timeout.
+const MEMBER_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+pub struct Reconciler {
+    pub(super) group: ControllerGroup,
+    pub(super) feed: Arc<Feed>,
+    pub(super) gate: Arc<ChangeGate>,
+    pub(super) bootstrap: BootstrapRecord,
+    pub(super) policy: Policy,
+    /// The configured controllers and their addresses.
+    pub(super) members: Vec<ControllerPeer>,
+    /// Source of node liveness, once initialized. `None` if the nodes run in this process.
+    pub(super) nodes: Option<flotilla_http::BrokerCell>,
+}
+
+/// State kept between rounds while this controller leads.
+#[derive(Debug, Default)]
+struct ReconcilerState {
+    drains: DrainTracker,
+    absences: AbsenceTracker,
+    placement: PlacementTimer,
+}
+
+impl Reconciler {
+    /// Reconciles while this controller leads, until `stop`.
+    pub async fn run(self, mut stop: watch::Receiver<bool>) {
+        let mut leadership = self.group.leadership();
+        let mut state = ReconcilerState::default();
+        loop {
+            if leadership.is_leader {
+                tokio::select! {
+                    () = self.reconcile(&mut state) => {}
+                    () = stopped(&mut stop) => return,
+                }
+            } else {
+                state = ReconcilerState::default();
+            }
+            let pause = match self.feed.read(|metadata| metadata.unplaced_downloads().is_empty()) {
+                true => POLL_INTERVAL,
+                false => PLACEMENT_POLL_INTERVAL,
+            };
+            tokio::select! {
+                () = tokio::time::sleep(pause) => leadership = self.group.leadership(),
+                now = self.group.leadership_changed(&leadership) => leadership = now,
+                () = stopped(&mut stop) => return,
+            }
+        }
+    }
+
+    async fn reconcile(&self, state: &mut ReconcilerState) {
+        // Entries from earlier leaders must be applied before anything is considered missing.
+        if self.group.read_index().await.is_err() || self.gate.pass().await.is_err() {
+            return;
+        }
+        let (cluster, controllers) = self
+            .feed
+            .read(|metadata| (metadata.cluster.clone(), metadata.controllers.clone()));
+        if cluster.name.is_empty() {
+            self.propose(self.bootstrap_command()).await;
+            return;
+        }
+        if cluster.policy != self.policy {
+            info!(policy = ?self.policy, "applying the policy from this controller's configuration");
+            let policy = self.policy.clone();
+            self.propose(Command::SetPolicy { policy }).await;
+        }
+        for member in &self.members {
+            if let Some(known) = controllers.get(&member.name)
+                && known.address != member.address
+            {
+                self.propose(Command::PutController {
+                    name: member.name.clone(),
+                    address: member.address.clone(),
+                    volume: known.volume.clone(),
+                })
+                .await;
+            }
+        }
+        self.place_restore(&mut state.placement).await;
+        for group in state.drains.due(&self.feed.snapshot(), Instant::now()) {
+            self.resume_drain(group).await;
+        }
+        self.replace_replicas(&mut state.absences).await;
+        self.change_members(&controllers).await;
+    }
+
+    async fn place_restore(&self, timer: &mut PlacementTimer) {
+        let (groups, nodes) = self
+            .feed
+            .read(|metadata| (metadata.unplaced_downloads(), metadata.nodes.len()));
+        if !groups.is_empty() && timer.is_due(groups.len(), nodes, self.policy.replicas, Instant::now()) {
+            info!(?groups, nodes, "placing the downloads of restored Raft groups");
+            self.propose(Command::PlaceRestore).await;
+        }
+    }
+
+    async fn replace_replicas(&self, absences: &mut AbsenceTracker) {
+        let metadata = self.feed.snapshot();
+        let lives = |name: &str| match &self.nodes {
+            Some(stage) => stage.get().is_some_and(|broker| broker.peers.is_live(name)),
+            None => true,
+        };
+        let nodes = metadata.nodes.keys().map(|name| (name.clone(), lives(name)));
+        let after = Some(self.policy.replace_after_ms).filter(|after| *after > 0);
+        let sight = absences.observe(nodes, Instant::now(), after.map(Duration::from_millis));
+        let mut due = replacement::due(&metadata, &sight);
+        if due.is_empty()
+            && let Some(broker) = self.nodes.as_ref().and_then(|stage| stage.get())
+        {
+            let is_healthy = |number: u16| {
+                let replicas = broker.peers.replicas(number).into_iter();
+                let following = replicas.filter(|(_, replica)| replica.leader.is_some() && replica.closed.is_none());
+                following.count() == metadata.groups[&number].members.len()
+            };
+            due.extend(sites::of(broker, &metadata).next_move(&sight.living, is_healthy));
+        }
+        for replacement in due {
+            let group = metadata.groups.get(&replacement.group).map(|group| &group.name);
+            let lost = sight.lost.contains(&replacement.leaving);
+            info!(
+                group,
+                lost,
+                from = replacement.leaving,
+                to = replacement.node,
+                "replacing replica"
+            );
+            self.propose(replacement.command()).await;
+            fail_point::reached(fail_point::MEMBERS_REQUESTED);
+        }
+    }
+
+    async fn resume_drain(&self, raft_group: u16) {
+        let metadata = self.feed.snapshot();
+        // Planning can be slow with many queues.
+        let planned = blocking::spawn(move || drains::plan_drain_moves(&metadata, raft_group));
+        let moves = planned.await.unwrap_or_default();
+        if moves.is_empty() {
+            return;
+        }
+        let queues = moves.len();
+        let broker = self.nodes.as_ref().and_then(|stage| stage.get());
+        let command = Command::StartMoves {
+            moves,
+            reason: "drain, again".to_owned(),
+            now_ms: broker.map_or_else(wall_ms, |broker| broker.clock.now_ms()),
+        };
+        match self.group.propose(vec![command.encode()]).await {
+            Ok(proposed) => match proposed.replies.first() {
+                // The metadata changed in the meantime; the next round plans again.
+                Some(Reply::Refused(refusal)) => {
+                    debug!(%refusal, group = raft_group, "moves to resume drain were rejected")
+                }
+                _ => info!(group = raft_group, queues, "resuming stalled drain"),
+            },
+            Err(error) => debug!(%error, group = raft_group, "failed to resume drain"),
+        }
+    }
+
+    fn bootstrap_command(&self) -> Command {
+        Command::Found {
+            name: self.bootstrap.cluster.clone(),
+            id: self.bootstrap.id.clone(),
+            policy: self.policy.clone(),
+            controllers: self.bootstrap.controllers(),
+            feature_level: self.bootstrap.feature_level,
+            // The first release knows only level 1 and has no version field.
+            feature_version: match self.bootstrap.feature_level {
+                0 | 1 => String::new(),
+                _ => BinaryVersion::own().version,
+            },
+        }
+    }
+
+    async fn propose(&self, command: Command) {
+        match self.group.propose(vec![command.encode()]).await {
+            Ok(proposed) => {
+                for reply in proposed.replies {
+                    if let Reply::Refused(refusal) = reply {
+                        warn!(%refusal, ?command, "reconciliation command was rejected");
+                    }
+                }
+            }
+            Err(error) => debug!(%error, "failed to propose reconciliation command"),
+        }
+    }
+
+    async fn change_members(&self, controllers: &BTreeMap<String, Controller>) {
+        let status = self.group.status();
+        let is_wanted = |id: u64| controllers.values().any(|wanted| wanted.replica == id);
+        let is_reconciled = status.members_settled
+            && status.members.len() == controllers.len()
+            && status
+                .members
+                .iter()
+                .all(|member| member.voter && is_wanted(member.replica));
+        if is_reconciled {
+            return;
+        }
+        let wanted = controllers.iter().map(|(name, wanted)| (wanted.replica, name.clone()));
+        let wanted: Vec<(u64, String)> = wanted.collect();
+        info!(members = ?wanted, "changing controller membership");
+        let change = self.group.set_members(&wanted);
+        match timeout(MEMBER_CHANGE_TIMEOUT, change).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => debug!(%error, "failed to change controller membership"),
+            Err(_) => info!("controller membership change is still in progress"),
+        }
+    }
+}
+
+/// Keeps the controller addresses in the peer table up to date, until `stop`. Configured addresses take precedence over
+/// those in the metadata, which may be stale.
+pub async fn sync_addresses(
+    peers: Arc<Peers>,
+    feed: Arc<Feed>,
+    configured: Vec<ControllerPeer>,
+    mut stop: watch::Receiver<bool>,
+) {
+    let mut epochs = feed.subscribe();
+    loop {
+        let mut addresses: BTreeMap<String, String> = feed.read(|metadata| {
+            let controllers = metadata.controllers.iter();
+            controllers
+                .map(|(name, controller)| (name.clone(), controller.address.clone()))
+                .collect()
+        });
+        let configured = configured.iter();
+        addresses.extend(configured.map(|member| (member.name.clone(), member.address.clone())));
+        peers.set_members(addresses);
+        peers.set_version_handshake(feed.read(|metadata| metadata.cluster.allows(Feature::Introduction)));
+        tokio::select! {
+            changed = epochs.changed() => if changed.is_err() { return },
+            () = stopped(&mut stop) => return,
+        }
+    }
+}

@@ -1,0 +1,471 @@
+//! Handles requests and Raft connections on the controller port.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use flotilla_base::config::{ControllerPeer, ControllerSettings};
+use flotilla_base::peer::controllers::ControllerClient;
+use flotilla_base::peer::{CallKind, Channel, HandshakeRefusal, Hello, PeerHandler, PeerReceiver, PeerSender};
+use flotilla_base::process::fail_point;
+use flotilla_base::process::volume::Volume;
+use flotilla_base::storage::{Bucket, check};
+use flotilla_controller::features::BinaryVersion;
+use flotilla_controller::feed::Feed;
+use flotilla_controller::protocol::{BootstrapRecord, Request, Response, Status};
+use flotilla_controller::state::limits::NAME_BYTES_MAX;
+use flotilla_controller::state::{Command, Refusal as CommandRefusal, Reply};
+use flotilla_controller::timeline::Revision;
+use flotilla_controller::upgrade::UpgradeStatus;
+use flotilla_raft_store::error::{ProposeError, ReadError};
+use flotilla_raft_store::group::GroupStatus;
+use flotilla_raft_store::identity::GroupIdentity;
+use flotilla_raft_store::transport::Purpose;
+use futures_util::future::{BoxFuture, FutureExt};
+use tokio::time::timeout;
+
+use super::backup::BackupControl;
+use super::change_gate::ChangeGate;
+use super::objections::{Objection, Objections};
+use super::upgrade::{self, UpgradeMonitor};
+use super::{ControllerGroup, identity};
+
+/// Timeout for confirming leadership with a quorum before a command is proposed. Shorter than the caller's timeout.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum time that a watch request may wait for a change.
+const WATCH_WAIT_MAX: Duration = Duration::from_secs(30);
+/// How long a controller may trail a node before it asks the leader whether the node's epoch exists.
+const TRAIL_WAIT: Duration = Duration::from_millis(200);
+
+/// The process behind a watch request, and its copy of the metadata.
+struct Watcher {
+    name: String,
+    epoch: u64,
+    /// `None` below the feature level that has timelines.
+    timeline: Option<u64>,
+    cluster: String,
+}
+
+#[derive(Debug)]
+pub struct ControllerServer {
+    name: String,
+    cluster: String,
+    volume: String,
+    machine: String,
+    members: Vec<ControllerPeer>,
+    feed: Arc<Feed>,
+    others: Arc<ControllerClient>,
+    objections: Arc<Objections>,
+    gate: OnceLock<Arc<ChangeGate>>,
+    bootstrap: OnceLock<BootstrapRecord>,
+    /// The replica and its Raft id.
+    group: OnceLock<(u64, ControllerGroup)>,
+    upgrade: OnceLock<Arc<UpgradeMonitor>>,
+    stopping: AtomicBool,
+    pub backup: Arc<BackupControl>,
+    /// Unset without `storage.url`.
+    bucket: OnceLock<Bucket>,
+}
+
+impl ControllerServer {
+    /// Creates the server of a controller that has not opened its replica yet.
+    pub fn new(
+        settings: &ControllerSettings,
+        volume: &Volume,
+        members: Vec<ControllerPeer>,
+        feed: Arc<Feed>,
+        others: Arc<ControllerClient>,
+        objections: Arc<Objections>,
+    ) -> Self {
+        let bootstrap = OnceLock::new();
+        if let Some(known) = volume.bootstrap() {
+            bootstrap.get_or_init(|| known.clone());
+        }
+        Self {
+            name: settings.node.clone(),
+            cluster: settings.cluster.clone(),
+            volume: volume.id().to_owned(),
+            machine: settings.machine.clone(),
+            members,
+            feed,
+            others,
+            objections,
+            gate: OnceLock::new(),
+            bootstrap,
+            group: OnceLock::new(),
+            upgrade: OnceLock::new(),
+            stopping: AtomicBool::new(false),
+            backup: Arc::new(BackupControl::new(settings.backup.enabled)),
+            bucket: OnceLock::new(),
+        }
+    }
+
+    /// Marks this controller as shutting down in its status.
+    pub fn set_stopping(&self) {
+        self.stopping.store(true, Ordering::Relaxed);
+    }
+
+    /// Records that the cluster was bootstrapped, with or without this controller.
+    pub fn set_bootstrap(&self, bootstrap: BootstrapRecord) {
+        self.bootstrap.get_or_init(|| bootstrap);
+    }
+
+    /// Records that the replica is open.
+    pub fn set_group(&self, replica: u64, group: ControllerGroup, gate: Arc<ChangeGate>) {
+        self.gate.get_or_init(|| gate);
+        self.group.get_or_init(|| (replica, group));
+    }
+
+    /// Sets the source of the upgrade status.
+    pub fn set_upgrade(&self, upgrade: Arc<UpgradeMonitor>) {
+        self.upgrade.get_or_init(|| upgrade);
+    }
+
+    /// Sets the bucket that [`Request::CheckStorage`] tests.
+    pub fn set_bucket(&self, bucket: Bucket) {
+        self.bucket.get_or_init(|| bucket);
+    }
+
+    fn group(&self) -> Option<&ControllerGroup> {
+        self.group.get().map(|(_, group)| group)
+    }
+
+    async fn handle(&self, request: Request) -> Response {
+        match request {
+            Request::Status => Response::Status(Box::new(self.status())),
+            Request::Watch {
+                epoch,
+                cluster,
+                wait_ms,
+                at_leader,
+            } => {
+                let watcher = Watcher {
+                    name: "unnamed".to_owned(),
+                    epoch,
+                    timeline: None,
+                    cluster,
+                };
+                self.watch(&watcher, wait_ms, at_leader).await
+            }
+            Request::Follow {
+                node,
+                revision,
+                cluster,
+                wait_ms,
+                at_leader,
+            } => {
+                let watcher = Watcher {
+                    name: node.chars().take(NAME_BYTES_MAX).collect(),
+                    epoch: revision.epoch,
+                    timeline: Some(revision.timeline),
+                    cluster,
+                };
+                self.watch(&watcher, wait_ms, at_leader).await
+            }
+            Request::Propose(Command::RaiseLevel { .. }) => {
+                let why = "only the controller leader can raise the feature level".to_owned();
+                Response::Reply(Reply::Refused(CommandRefusal::NotUpgraded(why)))
+            }
+            Request::Propose(command) => self.propose(&command).await,
+            Request::FinishUpgrade => self.finish_upgrade().await,
+            Request::CheckStorage { marker } => {
+                let Some(bootstrap) = self.bootstrap.get() else {
+                    return Response::Unavailable("the cluster is not bootstrapped yet".to_owned());
+                };
+                let error = Box::pin(check::run(self.bucket.get(), &bootstrap.id, &self.name, &marker)).await;
+                Response::StorageChecked { error }
+            }
+            Request::BackupStatus | Request::TakeBackup if !self.is_leader() => self.not_leader(None),
+            Request::BackupStatus => self.backup.status(),
+            Request::TakeBackup => self.backup.take_point().await,
+            Request::Epoch => self.newest_epoch().await,
+            Request::Join { name, address, volume } => self.join(name, address, volume).await,
+        }
+    }
+
+    /// Returns the status reported to other processes.
+    pub fn status(&self) -> Status {
+        let raft = self.group().map(|group| group.status());
+        let cluster = self.feed.read(|metadata| metadata.cluster.clone());
+        Status {
+            name: self.name.clone(),
+            cluster: self.cluster.clone(),
+            volume: self.volume.clone(),
+            machine: self.machine.clone(),
+            founding: self.bootstrap.get().cloned(),
+            leader: raft.as_ref().and_then(|raft| raft.leader.clone()),
+            term: raft.as_ref().map_or(0, |raft| raft.term),
+            epoch: self.feed.epoch(),
+            takes_part: raft.is_some(),
+            voters: raft.map(voters).unwrap_or_default(),
+            program: BinaryVersion::own(),
+            feature_level: cluster.feature_level,
+            feature_version: cluster.feature_version,
+            upgraded: self.upgrade.get().and_then(|upgrade| upgrade.upgraded()),
+            blocked: self.objections.current(),
+            is_empty: self.feed.read(|metadata| metadata.groups.is_empty()),
+            stopping: self.stopping.load(Ordering::Relaxed),
+            configured: self.members.iter().map(|member| member.name.clone()).collect(),
+        }
+    }
+
+    fn is_leader(&self) -> bool {
+        self.group().is_some_and(|group| group.is_leader())
+    }
+
+    fn not_leader(&self, leader: Option<String>) -> Response {
+        let known = || self.group()?.leadership().leader.as_deref().map(str::to_owned);
+        let leader = leader.or_else(known).filter(|leader| *leader != self.name);
+        let recorded = |name: &str| {
+            self.feed
+                .read(|metadata| Some(metadata.controllers.get(name)?.address.clone()))
+        };
+        let configured = |name: &str| {
+            let member = self.members.iter().find(|member| member.name == name)?;
+            Some(member.address.clone())
+        };
+        let leader = leader.and_then(|name| configured(&name).or_else(|| recorded(&name)));
+        Response::NotLeader { leader }
+    }
+
+    async fn watch(&self, watcher: &Watcher, wait_ms: u64, at_leader: bool) -> Response {
+        if at_leader && !self.is_leader() {
+            return self.not_leader(None);
+        }
+        let Watcher { epoch, cluster, .. } = watcher;
+        let id = self.feed.read(|metadata| metadata.cluster.id.clone());
+        if id.is_empty() {
+            return Response::Unavailable("the cluster is not bootstrapped yet".to_owned());
+        }
+        if !cluster.is_empty() && id != *cluster {
+            return Response::Unavailable(format!("this is cluster {id}, not {cluster}"));
+        }
+        let mut epochs = self.feed.subscribe();
+        let changed = async {
+            let has_caught_up = timeout(TRAIL_WAIT, epochs.wait_for(|now| now >= epoch)).await.is_ok();
+            if !has_caught_up && self.confirmed_epoch().await.is_some_and(|newest| newest < *epoch) {
+                self.objections.record(&watcher.name, Objection::NewerMetadata);
+            }
+            if self.objection_after(watcher).is_none() {
+                // The feed lives as long as this server.
+                let _ = epochs.wait_for(|now| now > epoch).await;
+            }
+        };
+        // A timeout yields an empty update.
+        let _ = timeout(Duration::from_millis(wait_ms).min(WATCH_WAIT_MAX), changed).await;
+        // Taken before the check, which then covers it.
+        let update = self.feed.since(*epoch);
+        match self.objection_after(watcher) {
+            Some(objection) => Response::Unavailable(objection),
+            None => Response::Update(update),
+        }
+    }
+
+    /// Returns the current objection, after adding the watcher's if its copy is not in this controller's history. A
+    /// controller that trails the watcher cannot tell.
+    fn objection_after(&self, watcher: &Watcher) -> Option<String> {
+        let epoch = watcher.epoch;
+        let has_diverged = watcher.timeline.is_some_and(|timeline| {
+            self.feed
+                .read(|metadata| metadata.epoch >= epoch && !metadata.descends_from(Revision { epoch, timeline }))
+        });
+        if has_diverged {
+            self.objections.record(&watcher.name, Objection::NewerMetadata);
+        }
+        self.objections.current()
+    }
+
+    /// Returns an epoch that covers every committed change, if the controllers have a leader.
+    async fn confirmed_epoch(&self) -> Option<u64> {
+        match self.newest_epoch().await {
+            Response::Epoch(epoch) => Some(epoch),
+            _ => self.others.epoch().await.ok(),
+        }
+    }
+
+    async fn propose(&self, command: &Command) -> Response {
+        let (Some(group), Some(gate)) = (self.group(), self.gate.get()) else {
+            return self.not_leader(None);
+        };
+        // A partitioned leader would append the command to its log, and the outcome would be unknown.
+        match timeout(CONFIRM_TIMEOUT, group.read_index()).await {
+            Ok(Ok(())) => {}
+            Ok(Err(ReadError::NotLeader { leader })) => return self.not_leader(leader),
+            Ok(Err(ReadError::Unavailable(reason))) => return Response::Unavailable(reason),
+            Err(_) => return Response::Unavailable("no controller quorum is reachable".to_owned()),
+        }
+        if let Err(reason) = gate.pass().await {
+            return Response::Unavailable(reason);
+        }
+        if let Some(refusal) = self.check_feature_level(command) {
+            return Response::Reply(Reply::Refused(refusal));
+        }
+        if let Command::EndMove { .. } = command {
+            fail_point::reached(fail_point::END_REQUESTED);
+        }
+        let proposed = group.propose(vec![command.encode()]).await;
+        match command {
+            Command::StartMoves { .. } => fail_point::reached(fail_point::START_LOGGED),
+            Command::EndMove { .. } => fail_point::reached(fail_point::END_LOGGED),
+            Command::EndReplica { .. } => fail_point::reached(fail_point::REPLICA_ENDED),
+            _ => {}
+        }
+        match proposed {
+            Ok(proposed) => match proposed.replies.into_iter().next() {
+                Some(reply) => Response::Reply(reply),
+                None => Response::Unknown("no reply".to_owned()),
+            },
+            Err(ProposeError::NotLeader { leader }) => self.not_leader(leader),
+            Err(error @ (ProposeError::Busy(_) | ProposeError::TooLarge)) => Response::Unavailable(error.to_string()),
+            Err(ProposeError::Unknown(reason)) => Response::Unknown(reason),
+        }
+    }
+
+    /// Rejects a command that older binaries could not read, until the feature level allows it.
+    fn check_feature_level(&self, command: &Command) -> Option<CommandRefusal> {
+        let feature = command.feature()?;
+        let (level, allows) = self
+            .feed
+            .read(|metadata| (metadata.cluster.feature_level, metadata.cluster.allows(feature)));
+        // Raising the level is what enables the other commands; every process was checked beforehand.
+        if allows || matches!(command, Command::RaiseLevel { .. }) {
+            return None;
+        }
+        Some(CommandRefusal::NotUpgraded(format!(
+            "requires feature level {}, but the cluster is at {level}; finish the upgrade first",
+            feature.level()
+        )))
+    }
+
+    async fn finish_upgrade(&self) -> Response {
+        let Some(upgrade) = self.upgrade.get().filter(|_| self.is_leader()) else {
+            return self.not_leader(None);
+        };
+        match upgrade.outlook().await.0 {
+            UpgradeStatus::Newest => self.newest_epoch().await,
+            UpgradeStatus::Ready(level) => self.propose(&upgrade::raise_level_command(level)).await,
+            waits => {
+                let why = waits.obstacle().unwrap_or_default();
+                Response::Reply(Reply::Refused(CommandRefusal::NotUpgraded(why)))
+            }
+        }
+    }
+
+    async fn newest_epoch(&self) -> Response {
+        let Some(group) = self.group() else {
+            return self.not_leader(None);
+        };
+        match group.read_index().await {
+            Ok(()) => Response::Epoch(self.feed.epoch()),
+            Err(ReadError::NotLeader { leader }) => self.not_leader(leader),
+            Err(ReadError::Unavailable(reason)) => Response::Unavailable(reason),
+        }
+    }
+
+    /// Assigns an unused replica id to a controller with an empty disk. The reconciler then adds it to the Raft group.
+    async fn join(&self, name: String, address: String, volume: String) -> Response {
+        let Some(bootstrap) = self.bootstrap.get() else {
+            return Response::Unavailable("the cluster is not bootstrapped yet".to_owned());
+        };
+        match self.propose(&Command::PutController { name, address, volume }).await {
+            Response::Reply(Reply::Controller { replica, .. }) => Response::Joined {
+                replica,
+                founding: bootstrap.clone(),
+            },
+            Response::Reply(other) => Response::Unavailable(format!("{other:?}")),
+            other => other,
+        }
+    }
+}
+
+fn voters(raft: GroupStatus) -> BTreeMap<u64, String> {
+    let voters = raft.members.into_iter().filter(|member| member.voter);
+    voters.map(|member| (member.replica, member.node)).collect()
+}
+
+impl PeerHandler for ControllerServer {
+    fn admit(&self, hello: &Hello) -> Result<(), HandshakeRefusal> {
+        if !hello.to.is_empty() && hello.to != self.name {
+            return Err(HandshakeRefusal::Address);
+        }
+        if self.feed.read(|metadata| metadata.is_banned(&hello.volume)) {
+            return Err(HandshakeRefusal::Banned);
+        }
+        let ours = self.bootstrap.get().and_then(BootstrapRecord::id_bytes);
+        // A process that sends its version is told the feature level, and checks compatibility itself.
+        if hello.program.is_none() || hello.channel != Channel::Calls {
+            hello.check_level(self.feed.read(|metadata| metadata.cluster.feature_level))?;
+        }
+        match hello.channel {
+            // A process that has not joined a cluster yet sends no cluster id.
+            Channel::Calls if hello.identity.cluster == [0; 16] => Ok(()),
+            Channel::Calls if ours == Some(hello.identity.cluster) => Ok(()),
+            Channel::Calls => {
+                let objection = Objection::OtherCluster(hello.identity.cluster);
+                self.objections.record(&hello.from, objection);
+                Err(ours.map_or(HandshakeRefusal::NotReady, |_| HandshakeRefusal::Cluster))
+            }
+            Channel::Raft(_) => {
+                let ours = ours.ok_or(HandshakeRefusal::NotReady)?;
+                if hello.identity.cluster != ours {
+                    return Err(HandshakeRefusal::Cluster);
+                }
+                if hello.identity != identity(ours) {
+                    return Err(HandshakeRefusal::Group);
+                }
+                let known = self.members.iter().any(|member| member.name == hello.from)
+                    || self
+                        .feed
+                        .read(|metadata| metadata.controllers.contains_key(&hello.from));
+                if !known {
+                    return Err(HandshakeRefusal::Stranger);
+                }
+                let (replica, _) = self.group.get().ok_or(HandshakeRefusal::NotReady)?;
+                if *replica != hello.replica {
+                    return Err(HandshakeRefusal::Replica);
+                }
+                Ok(())
+            }
+        }
+    }
+
+    fn address(&self, peer: &str) -> Option<String> {
+        let known = self.feed.read(|metadata| metadata.address(peer).map(str::to_owned));
+        let member = || self.members.iter().find(|member| member.name == peer);
+        known.or_else(|| Some(member()?.address.clone()))
+    }
+
+    fn raft(
+        &self,
+        _identity: GroupIdentity,
+        purpose: Purpose,
+        sender: PeerSender,
+        receiver: PeerReceiver,
+    ) -> BoxFuture<'static, io::Result<()>> {
+        match self.group().cloned() {
+            Some(group) => async move { group.serve(purpose, sender, receiver, Box::new(|| false)).await }.boxed(),
+            None => std::future::ready(Ok(())).boxed(),
+        }
+    }
+
+    fn call(self: Arc<Self>, kind: CallKind, request: Bytes, _: Instant) -> BoxFuture<'static, Result<Bytes, String>> {
+        if kind != CallKind::Controller {
+            return std::future::ready(Err("this port serves only controller requests".to_owned())).boxed();
+        }
+        async move {
+            let response = match serde_json::from_slice(&request) {
+                Ok(request) => self.handle(request).await,
+                Err(error) => {
+                    let version = env!("CARGO_PKG_VERSION");
+                    Response::Unavailable(format!("version {version} does not support this request: {error}"))
+                }
+            };
+            let response = serde_json::to_vec(&response).map_err(|error| error.to_string())?;
+            Ok(response.into())
+        }
+        .boxed()
+    }
+}

@@ -1,0 +1,197 @@
+//! Checks and rewrites the `owner` object while this controller leads, to detect a clone of the cluster.
+//! [`flotilla_controller::storage`] has the rules.
+//!
+//! Invariant: a token is committed before it is written, so every later leader knows it, even if the response to the
+//! write is lost.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_base::config::{StorageLocation, StorageSettings};
+use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::volume::new_id;
+use flotilla_base::storage::{Bucket, OWNER_OBJECT, Ownership, StorageError, conflict_message};
+use flotilla_controller::features::Feature;
+use flotilla_controller::feed::Feed;
+use flotilla_controller::state::{Command, Reply};
+use flotilla_controller::storage::StorageStatus;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tracing::{debug, error, info, warn};
+
+use super::ControllerGroup;
+use super::change_gate::ChangeGate;
+
+/// A conflict must be noticed well before either cluster deletes an object that the other still needs.
+const REWRITES_PER_DELETE_DELAY: u32 = 6;
+/// Maximum time between two reads of the object, so that an outage of the bucket is reported soon.
+const READ_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// Time until a round that failed is repeated.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long ownership holds after the next round is due, so that a slow request does not interrupt backups.
+const OWNERSHIP_GRACE: Duration = Duration::from_secs(10);
+/// Time for a new token to reach the nodes before it is written. Controllers that are rebuilt from a node's copy of the
+/// metadata must know it too.
+const TOKEN_SPREAD_TIME: Duration = Duration::from_millis(200);
+const ERROR_CHARS_MAX: usize = 1_000;
+
+#[derive(Debug)]
+pub struct StorageOwner {
+    pub(super) group: ControllerGroup,
+    pub(super) feed: Arc<Feed>,
+    pub(super) gate: Arc<ChangeGate>,
+    /// The root of `storage.url`.
+    pub(super) bucket: Bucket,
+    pub(super) settings: StorageSettings,
+    pub(super) ownership: Ownership,
+}
+
+/// State kept between rounds while this controller leads.
+#[derive(Debug, Default)]
+struct Progress {
+    /// A token that is logged, but not known to be written.
+    unwritten: Option<String>,
+    last_written: Option<Instant>,
+}
+
+impl StorageOwner {
+    /// Runs rounds while this controller leads, until `stop`.
+    pub async fn run(self, mut stop: watch::Receiver<bool>) {
+        let mut leadership = self.group.leadership();
+        loop {
+            let is_leader = leadership.is_leader;
+            let changed = tokio::select! {
+                () = self.lead(), if is_leader => None,
+                changed = self.group.leadership_changed(&leadership) => Some(changed),
+                () = stopped(&mut stop) => None,
+            };
+            self.ownership.set_valid_until(None);
+            let Some(changed) = changed else { return };
+            leadership = changed;
+        }
+    }
+
+    async fn lead(&self) {
+        let mut epochs = self.feed.subscribe();
+        while !self.feed.read(|metadata| metadata.cluster.allows(Feature::Storage)) {
+            if epochs.changed().await.is_err() {
+                return;
+            }
+        }
+        self.create_directory().await;
+        let bucket = self
+            .bucket
+            .within(&self.feed.read(|metadata| metadata.cluster.id.clone()));
+        let rewrite_interval = self.settings.delete_delay() / REWRITES_PER_DELETE_DELAY;
+        let read_interval = rewrite_interval.min(READ_INTERVAL_MAX);
+        let mut progress = Progress::default();
+        loop {
+            let started = Instant::now();
+            if self.round(&bucket, rewrite_interval, &mut progress).await.is_some() {
+                let until = started + read_interval + OWNERSHIP_GRACE;
+                self.ownership.set_valid_until(Some(until));
+                sleep(read_interval).await;
+            } else {
+                let conflict = self.status().conflict;
+                sleep(if conflict { read_interval } else { RETRY_INTERVAL }).await;
+            }
+        }
+    }
+
+    /// Creates the last component of a `file://` URL, but only before its first use. Later, a missing directory means
+    /// that its volume is not mounted.
+    async fn create_directory(&self) {
+        if let Ok(StorageLocation::Directory(directory)) = self.settings.location()
+            && self.status().tokens.is_empty()
+        {
+            // If it is still missing afterwards, the first round reports that.
+            let _ = tokio::fs::create_dir(directory).await;
+        }
+    }
+
+    /// Reads the object, and rewrites it if that is due. Returns `None` unless it is confirmed to be this cluster's.
+    async fn round(&self, bucket: &Bucket, rewrite_interval: Duration, progress: &mut Progress) -> Option<()> {
+        let read = bucket.get(OWNER_OBJECT).await;
+        // After the read: a deposed leader must not take its successor's token for that of another cluster.
+        self.group.read_index().await.ok()?;
+        self.gate.pass().await.ok()?;
+        let found = match read {
+            Ok(token) => Some(String::from_utf8_lossy(&token).trim().to_owned()),
+            Err(error) if error.is_missing() => None,
+            Err(error) => return self.record_error(&error).await,
+        };
+        if self.status().is_foreign(found.as_deref()) {
+            self.ownership.set_valid_until(None);
+            *progress = Progress::default();
+            if !self.status().conflict {
+                error!("{}", conflict_message(bucket));
+            }
+            self.record_result(true).await;
+            return None;
+        }
+        if found.is_none() || progress.last_written.is_none_or(|at| at.elapsed() >= rewrite_interval) {
+            let token = match progress.unwritten.take() {
+                Some(token) => token,
+                None => self.log_token(found.as_deref()).await?,
+            };
+            if let Err(error) = bucket.put(OWNER_OBJECT, format!("{token}\n").into()).await {
+                progress.unwritten = Some(token);
+                return self.record_error(&error).await;
+            }
+            progress.last_written = Some(Instant::now());
+        }
+        let previous = self.status();
+        if previous.conflict || !previous.error.is_empty() {
+            info!(url = bucket.url(), "the bucket is usable again");
+        }
+        self.record_result(false).await
+    }
+
+    async fn log_token(&self, found: Option<&str>) -> Option<String> {
+        let token = new_id();
+        self.record(|status| status.add_token(token.clone(), found)).await?;
+        sleep(TOKEN_SPREAD_TIME).await;
+        Some(token)
+    }
+
+    /// Records that the requests of a round succeeded, and whether they found a conflict.
+    async fn record_result(&self, conflict: bool) -> Option<()> {
+        self.record(|status| {
+            status.conflict = conflict;
+            status.error.clear();
+        })
+        .await
+    }
+
+    /// Records a failed request. Always returns `None`, the result of its round.
+    async fn record_error(&self, error: &StorageError) -> Option<()> {
+        let text: String = error.message.chars().take(ERROR_CHARS_MAX).collect();
+        if self.status().error != text {
+            warn!(%error, "the bucket is unusable; backups and tiering are suspended");
+        }
+        self.record(|status| status.error = text).await;
+        None
+    }
+
+    /// Commits a change of the status, unless it changes nothing. Returns `None` on failure.
+    async fn record(&self, change: impl FnOnce(&mut StorageStatus)) -> Option<()> {
+        let expected = self.status();
+        let mut status = expected.clone();
+        change(&mut status);
+        if status == expected {
+            return Some(());
+        }
+        let command = Command::SetStorageStatus { expected, status };
+        match self.group.propose(vec![command.encode()]).await {
+            Ok(proposed) => matches!(proposed.replies.first(), Some(Reply::Done { .. })).then_some(()),
+            Err(error) => {
+                debug!(%error, "failed to record the status of the bucket");
+                None
+            }
+        }
+    }
+
+    fn status(&self) -> StorageStatus {
+        self.feed.read(|metadata| metadata.storage.clone())
+    }
+}

@@ -1,0 +1,82 @@
+//! Checks that the modules of each crate in this directory import each other in one direction. Cargo does so for crates.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+/// The path of a module in its crate.
+type Module = Vec<String>;
+
+/// Returns the paths that a `use` tree in `module` imports, from the root of the crate. Skips other crates.
+fn imported_paths(module: &Module, tree: &str) -> Vec<Module> {
+    let (mut all, mut path, mut open) = (Vec::new(), Vec::new(), Vec::new());
+    for piece in tree.split_inclusive(['{', '}', ',', ';']) {
+        let (names, end) = piece.split_at(piece.len() - 1);
+        let names = names.split("::").filter_map(|name| name.split_whitespace().next());
+        path.extend(names.map(str::to_owned));
+        if end == "{" {
+            open.push(path.len());
+            continue;
+        }
+        let ups = path.iter().take_while(|name| *name == "super").count();
+        match path.first().map(String::as_str) {
+            Some("crate") => all.push(path[1..].to_vec()),
+            Some("super") => all.push([&module[..module.len() - ups], &path[ups..]].concat()),
+            _ => {}
+        }
+        if end == "}" {
+            open.pop();
+        }
+        path.truncate(open.last().copied().unwrap_or(0));
+    }
+    all
+}
+
+/// Collects the imports between sibling modules. The imports of a directory's files count for the directory too.
+fn imports(path: &Path, module: &Module, found: &mut BTreeSet<(Module, Module)>) {
+    if path.is_dir() {
+        for entry in fs::read_dir(path).unwrap() {
+            let path = entry.unwrap().path();
+            match path.file_stem().unwrap().to_str().unwrap() {
+                name if name.ends_with("_test") || name == "tests" => {}
+                "mod" | "lib" => imports(&path, module, found),
+                name => imports(&path, &[&module[..], &[name.to_owned()]].concat(), found),
+            }
+        }
+    } else if path.extension().is_some_and(|kind| kind == "rs") {
+        let source = fs::read_to_string(path).unwrap();
+        let trees = source.split("\nuse ").skip(1);
+        for other in trees.flat_map(|rest| imported_paths(module, rest.split_inclusive(';').next().unwrap())) {
+            if let Some(level) = module.iter().zip(&other).position(|(own, other)| own != other) {
+                found.insert((module[..=level].to_vec(), other[..=level].to_vec()));
+            }
+        }
+    }
+}
+
+#[test]
+fn no_modules_import_each_other_in_a_cycle() {
+    let broker = Path::new(env!("CARGO_MANIFEST_DIR"));
+    assert_no_cycle(&broker.join("src"));
+    for entry in fs::read_dir(broker).unwrap() {
+        let source = entry.unwrap().path().join("src");
+        if source.exists() {
+            assert_no_cycle(&source);
+        }
+    }
+}
+
+fn assert_no_cycle(source: &Path) {
+    let mut left = BTreeSet::new();
+    imports(source, &Module::new(), &mut left);
+    assert!(!left.is_empty(), "no imports were found in {}", source.display());
+    loop {
+        let (importing, imported): (BTreeSet<_>, BTreeSet<_>) = left.iter().cloned().unzip();
+        let before = left.len();
+        left.retain(|(from, to)| imported.contains(from) && importing.contains(to));
+        if left.len() == before {
+            break;
+        }
+    }
+    assert!(left.is_empty(), "{left:?}");
+}

@@ -1,0 +1,72 @@
+//! A node's part of the backup. The leading controller decides everything (`broker/src/controller/backup`); the leader of a
+//! Raft group pauses or uploads when it is called, and remembers nothing between calls.
+
+mod checkpoint;
+mod entries;
+pub mod gauges;
+pub mod protocol;
+mod unused;
+mod uploader;
+
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use bytes::Bytes;
+use flotilla_base::backup::{BackupReader, EntryId};
+use flotilla_cluster::context::Broker;
+use flotilla_replica::Replica;
+use futures_util::future::BoxFuture;
+use protocol::BackupCall;
+use serde::Serialize;
+use uploader::Uploader;
+
+/// Serves a [`BackupCall`] for a Raft group.
+pub fn serve<'a>(broker: &'a Broker, raft_group: u16, request: &'a [u8]) -> BoxFuture<'a, Bytes> {
+    Box::pin(async move {
+        let served = match broker.replicas.get(raft_group) {
+            // An upload keeps the replica's store open, which would prevent reopening it.
+            Some(replica) => tokio::select! {
+                biased;
+                served = serve_on(broker, &replica, request) => served,
+                reason = replica.group.closed() => Err(anyhow!("the replica was closed: {reason}")),
+            },
+            None => Err(anyhow!("the node has no open replica")),
+        };
+        served.unwrap_or_else(|error| encode(&Err::<(), _>(format!("{error:#}"))))
+    })
+}
+
+async fn serve_on(broker: &Broker, replica: &Replica, request: &[u8]) -> anyhow::Result<Bytes> {
+    let call: BackupCall = serde_json::from_slice(request).context("unknown backup call")?;
+    let bucket = broker.bucket.as_ref();
+    let bucket = bucket.context("the node has no `storage.url`; give it the controllers' `storage` settings")?;
+    let uploader = |cluster_id: &str| Uploader::new(bucket.within(cluster_id), &broker.replicas.uploads);
+    let cluster_id = broker.metadata.read(|metadata| metadata.cluster.id.clone());
+    Ok(match call {
+        BackupCall::Pause { id, limit_ms } => {
+            replica.group.pause(id, Duration::from_millis(limit_ms))?;
+            success(())
+        }
+        BackupCall::Resume { id } => {
+            let pause = replica.group.resume(id).context("the replica was not paused")?;
+            let seconds = pause.duration.as_secs_f64();
+            broker.metrics.backup_pause_seconds.observe(seconds);
+            success(EntryId::from(replica.group.confirm_cut(pause).await?))
+        }
+        BackupCall::Entries(request) => success(entries::upload(replica, uploader(&cluster_id), request).await?),
+        BackupCall::Unused { names } => success(unused::select(replica, cluster_id, names).await?),
+        BackupCall::Checkpoint(request) => {
+            let _only_one = broker.replicas.uploads.checkpoint.lock().await;
+            let reader = BackupReader::new(bucket.clone(), &cluster_id);
+            success(checkpoint::upload(replica, &reader, uploader(&cluster_id), request).await?)
+        }
+    })
+}
+
+fn success<T: Serialize>(value: T) -> Bytes {
+    encode(&Ok(value))
+}
+
+fn encode<T: Serialize>(response: &Result<T, String>) -> Bytes {
+    Bytes::from(serde_json::to_vec(response).expect("a response has no map"))
+}

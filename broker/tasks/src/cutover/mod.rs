@@ -1,0 +1,131 @@
+//! Moves consumer groups and queues from a link's source to this cluster; `docs/internals/cutover.md` has the design.
+//!
+//! The node that coordinates a consumer group copies its offsets and switches it over ([`groups`]), and then fetches its
+//! retries ([`retries`], [`pops`]). A queue's leader promotes and drains it ([`drain`]). The other modules serve the
+//! operator's requests.
+
+mod drain;
+mod groups;
+mod offsets;
+pub mod pending;
+mod pops;
+pub mod promotion;
+mod retries;
+pub mod revert;
+mod round;
+pub mod status;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_base::error::Failure;
+use flotilla_base::peer::controllers::ControllerError;
+use flotilla_base::process::tasks::stopped;
+use flotilla_cluster::context::{Broker, RoutingKey, topic_changes};
+use flotilla_controller::link::LinkChange;
+use flotilla_controller::state::Command;
+use flotilla_handlers::link_gate;
+use flotilla_service::leader::cutover::{CutoverCall, LinkReport};
+use futures_util::future::join_all;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use serde::de::DeserializeOwned;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+/// Queues or consumer groups that a task serves at a time.
+const CONCURRENCY: usize = 16;
+/// How often consumer groups are compared with the source.
+const GROUP_INTERVAL: Duration = Duration::from_secs(2);
+/// How often promoted queues are checked for late messages.
+const DRAIN_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs a node's tasks until `stop`.
+pub async fn run(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
+    let groups = async {
+        let mut observations = groups::Observations::default();
+        loop {
+            // The round after the last link's deletion removes what is left of it.
+            if observations.is_empty() {
+                wait_for_link(&broker).await;
+            }
+            groups::round(&broker, &mut observations).await;
+            sleep(GROUP_INTERVAL).await;
+        }
+    };
+    // Draining may wait for an unreachable source, which must not delay a forced promotion.
+    let promotions = async {
+        let mut epochs = broker.metadata.subscribe();
+        loop {
+            wait_for_link(&broker).await;
+            drain::promote_queues(&broker).await;
+            let _ = timeout(DRAIN_INTERVAL, epochs.changed()).await;
+        }
+    };
+    let drains = async {
+        loop {
+            wait_for_link(&broker).await;
+            drain::drain_queues(&broker).await;
+            sleep(DRAIN_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        () = groups => {}
+        () = promotions => {}
+        () = drains => {}
+        () = stopped(&mut stop) => {}
+    }
+}
+
+/// Keeps a cluster without links from waking these tasks.
+async fn wait_for_link(broker: &Broker) {
+    let mut epochs = broker.metadata.subscribe();
+    while broker.metadata.read(|metadata| metadata.links.is_empty()) && epochs.changed().await.is_ok() {}
+}
+
+/// Collects the state of a link from the leaders of all Raft groups.
+pub async fn report(broker: &Arc<Broker>, link: &str) -> Result<LinkReport, Failure> {
+    let call = CutoverCall::Report { link: link.to_owned() };
+    let mut whole = LinkReport::default();
+    for part in call_all::<LinkReport>(broker, &call).await? {
+        whole.promoted.extend(part.promoted);
+        whole.groups.extend(part.groups);
+    }
+    Ok(whole)
+}
+
+async fn call_all<T: DeserializeOwned>(broker: &Arc<Broker>, call: &CutoverCall) -> Result<Vec<T>, Failure> {
+    let numbers = broker.directory.group_numbers().into_iter();
+    let calls: Vec<_> = numbers
+        .map(|number| link_gate::call::<T>(broker, RoutingKey::Group(number), call))
+        .collect();
+    join_all(calls).await.into_iter().collect()
+}
+
+/// Runs futures with limited concurrency, and returns their results in order.
+async fn run_all<F: Future>(futures: Vec<F>) -> Vec<F::Output> {
+    stream::iter(futures).buffered(CONCURRENCY).collect().await
+}
+
+/// Like [`run_all`], but fails if any future does.
+async fn try_all<T, F: Future<Output = Result<T, Failure>>>(futures: Vec<F>) -> Result<Vec<T>, Failure> {
+    stream::iter(futures).buffered(CONCURRENCY).try_collect().await
+}
+
+/// Changes a link, and waits until the live nodes know.
+pub async fn change_link(broker: &Broker, link: &str, change: LinkChange) -> Result<(), ControllerError> {
+    let name = link.to_owned();
+    let epoch = broker
+        .controllers
+        .propose(Command::ChangeLink { name, change })
+        .await?
+        .epoch();
+    topic_changes::wait_for_epoch(broker, epoch).await;
+    topic_changes::wait_for_propagation(broker, epoch).await;
+    Ok(())
+}
+
+/// Records on which side a consumer group is active.
+async fn set_active(broker: &Broker, link: &str, group: &str, here: bool) -> Result<(), Failure> {
+    let group = group.to_owned();
+    Ok(change_link(broker, link, LinkChange::SetGroupActive { group, here }).await?)
+}

@@ -1,0 +1,196 @@
+//! Reconciles a Raft group's membership and leadership with the metadata. Runs on the group's leader.
+//!
+//! A replica that is new in the metadata, because it was added or its disk was lost, is a learner until it has caught
+//! up; leaving replicas lose their votes in the step that promotes it (`member_change.rs`). Leadership returns to the
+//! preferred node once that node has been caught up for [`CAUGHT_UP_FOR`], one group at a time, so that leaders spread
+//! out again without a burst of elections. A group marked for removal is removed once it holds no messages. The next
+//! leader resumes any step that a crash interrupts.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use flotilla_base::process::fail_point;
+use flotilla_base::process::tasks::stopped;
+use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_controller::feed::Feed;
+use flotilla_controller::metadata::RaftGroup;
+use flotilla_controller::state::Command;
+use flotilla_replica::Replica;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tracing::{debug, info, warn};
+
+use super::leadership_transfer::{is_caught_up, may_transfer};
+use super::member_change::{self, MembershipStep};
+use super::{clock_check, slow_disk};
+
+/// Interval between rounds.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the preferred node must have been caught up before leadership returns to it.
+const CAUGHT_UP_FOR: Duration = Duration::from_secs(10);
+/// How long a round waits for a membership change. The change continues after the timeout.
+const MEMBER_CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Reconciles the group while this replica leads, until `stop`. On leaders and followers alike, also compares the
+/// replica with the others.
+pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Receiver<bool>) {
+    let mut caught_up_since = None;
+    let mut seen = None;
+    let mut ticks = tokio::time::interval(POLL_INTERVAL);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            _ = ticks.tick() => {}
+            () = group_changed(&broker.metadata, &replica, seen.as_ref()) => {}
+            () = stopped(&mut stop) => return,
+        }
+        seen = desired_group(&broker.metadata, &replica);
+        let epoch = broker.metadata.epoch();
+        broker.replicas.epochs.lock().record(Instant::now(), epoch);
+        let others = broker.peers.replicas(replica.number).into_iter();
+        replica.update_caught_up(others.filter(|(node, _)| *node != broker.node).map(|(_, info)| info));
+        if !replica.group.is_leader() {
+            caught_up_since = None;
+            continue;
+        }
+        let Some(group) = seen.clone() else {
+            continue;
+        };
+        // Stale metadata could name a replica whose disk is lost, so act only on the latest.
+        if next_step(&replica, &group).is_some() && topic_changes::catch_up(&broker).await {
+            let Some(group) = desired_group(&broker.metadata, &replica) else {
+                continue;
+            };
+            let Some(step) = next_step(&replica, &group) else {
+                continue;
+            };
+            tokio::select! {
+                done = execute_step(&broker, &replica, &group, step) => if done { ticks.reset_immediately() },
+                // The replica that the change is waiting for may be lost too.
+                () = group_changed(&broker.metadata, &replica, Some(&group)) => {}
+                () = stopped(&mut stop) => return,
+            }
+            continue;
+        }
+        if group.ending {
+            end_if_empty(&broker, &replica, &group).await;
+        }
+        if !preferred_may_lead(&broker, &replica, &group) {
+            caught_up_since = None;
+            continue;
+        }
+        let since = *caught_up_since.get_or_insert_with(Instant::now);
+        if since.elapsed() >= CAUGHT_UP_FOR && may_transfer(&broker.replicas) {
+            caught_up_since = None;
+            info!(
+                group = replica.name,
+                to = group.preferred,
+                "transferring leadership back to the preferred node"
+            );
+            if let Err(error) = replica.group.transfer_leader(Some(&group.preferred)).await {
+                warn!(group = replica.name, %error, "failed to transfer leadership back to the preferred node");
+            }
+        }
+    }
+}
+
+fn desired_group(feed: &Feed, replica: &Replica) -> Option<RaftGroup> {
+    feed.read(|metadata| metadata.groups.get(&replica.number).cloned())
+}
+
+/// Waits until the group's metadata differs from `group`.
+async fn group_changed(feed: &Feed, replica: &Replica, group: Option<&RaftGroup>) {
+    let mut epochs = feed.subscribe();
+    while desired_group(feed, replica).as_ref() == group {
+        if epochs.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+/// Returns the next step that aligns the membership with the metadata.
+fn next_step(replica: &Replica, group: &RaftGroup) -> Option<MembershipStep> {
+    let status = replica.group.status();
+    if group.creation != replica.identity.creation || status.members.is_empty() {
+        return None;
+    }
+    member_change::next(group, replica.id, &status)
+}
+
+/// Executes a step. Returns true if it completed.
+async fn execute_step(broker: &Broker, replica: &Replica, group: &RaftGroup, step: MembershipStep) -> bool {
+    let name = &replica.name;
+    let change = async {
+        match step {
+            MembershipStep::SetMembers(members) => {
+                info!(group = name, ?members, "changing Raft group membership");
+                fail_point::reached(fail_point::BEFORE_MEMBERS_SET);
+                let changed = replica.group.set_members(&members).await;
+                fail_point::reached(fail_point::MEMBERS_SET);
+                changed.map_err(|error| error.to_string())
+            }
+            MembershipStep::TransferLeadership => {
+                // Without a preferred node, leadership goes to the replica with the longest log.
+                let preferred = preferred_may_lead(broker, replica, group).then_some(group.preferred.as_str());
+                info!(
+                    group = name,
+                    to = preferred,
+                    "transferring leadership because this replica is being removed"
+                );
+                let transferred = replica.group.transfer_leader(preferred).await;
+                fail_point::reached(fail_point::LEADERSHIP_TRANSFERRED);
+                transferred.map_err(|error| error.to_string())
+            }
+            MembershipStep::EndReplica(id) => {
+                info!(group = name, replica = id, "removing former member from the metadata");
+                let command = Command::EndReplica {
+                    group: replica.number,
+                    replica: id,
+                };
+                let ended = broker.controllers.propose(command).await;
+                ended.map(|_| ()).map_err(|error| error.to_string())
+            }
+        }
+    };
+    match timeout(MEMBER_CHANGE_TIMEOUT, change).await {
+        Ok(Ok(())) => return true,
+        Ok(Err(error)) => debug!(group = name, error, "failed to change Raft group membership"),
+        Err(_) => info!(group = name, "Raft group membership change is still in progress"),
+    }
+    false
+}
+
+/// Removes a Raft group that is marked for removal from the metadata, if it holds no stored or waiting messages. None
+/// can arrive, because it has no open queues. Its nodes then delete its data.
+async fn end_if_empty(broker: &Broker, replica: &Replica, group: &RaftGroup) {
+    let is_empty = || {
+        let kept = replica
+            .state
+            .sealed_retention(broker.settings.policy.retention_ms())
+            .segments;
+        kept == 0 && replica.state.waiting_count().0 == 0
+    };
+    let number = replica.number;
+    if !is_empty() || broker.metadata.read(|metadata| metadata.has_segments(number)) {
+        return;
+    }
+    // A deposed leader could have missed the latest messages.
+    if replica.group.read_index().await.is_err() || !is_empty() {
+        return;
+    }
+    let command = Command::EndGroup {
+        group: number,
+        creation: group.creation,
+    };
+    match broker.controllers.propose(command).await {
+        Ok(_) => info!(group = replica.name, "removed empty Raft group"),
+        Err(error) => debug!(group = replica.name, %error, "failed to remove empty Raft group"),
+    }
+}
+
+fn preferred_may_lead(broker: &Broker, replica: &Replica, group: &RaftGroup) -> bool {
+    let node = &group.preferred;
+    is_caught_up(broker, replica, node)
+        && slow_disk::may_lead(broker, node)
+        && clock_check::may_lead(&broker.clock, node)
+}

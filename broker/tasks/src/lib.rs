@@ -1,0 +1,15 @@
+//! Background tasks. Most run for each replica, and work only on the leader of its Raft group; [`spawn`] lists them.
+
+pub mod backup;
+pub mod compaction;
+pub mod cutover;
+mod leadership;
+mod light_queues;
+pub mod links;
+mod pacing;
+pub mod queue_moves;
+pub mod recovery;
+pub mod repair;
+pub mod retention;
+pub mod spawn;
+pub mod waiting;

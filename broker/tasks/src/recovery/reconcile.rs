@@ -1,0 +1,248 @@
+//! Executes the last step of a Raft group's recovery, on the replica that was forced.
+//!
+//! Each round compares the replica's state with the current metadata and repairs the first kind of difference that it
+//! finds. A round that finds none skips the offsets and reports that the group is done. The task keeps no state of its
+//! own, so it resumes after a crash by running another round.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_base::process::fail_point;
+use flotilla_base::process::tasks::stopped;
+use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_controller::metadata::{Metadata, Topic};
+use flotilla_controller::queue_move::{MoveOutcome, QueueMove};
+use flotilla_controller::recovery::{GroupRecovery, RecoverySource, RecoveryStep};
+use flotilla_controller::state::Command as ControllerCommand;
+use flotilla_replica::{Replica, propose};
+use flotilla_state::limits::OFFSETS_PER_COMMAND_MAX;
+use flotilla_state::{Command, OffsetSkip, OffsetUpdate, Reply, State};
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use super::queries::{self, Arrival, Consumers};
+use super::segments::TopicRepair;
+use crate::queue_moves;
+
+/// How long another Raft group may take to log a command.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause between rounds.
+const ROUND_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Reconciles a forced replica until its recovery is done, or until `stop`.
+pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Receiver<bool>) {
+    let rounds = async {
+        let mut last_reason = String::new();
+        let mut leadership = replica.group.leadership();
+        while let Err(reason) = round(&broker, &replica).await {
+            if reason != last_reason {
+                info!(group = replica.name, reason, "recovery of Raft group is not done yet");
+                last_reason = reason;
+            }
+            // The first round usually comes just before the replica has elected itself.
+            tokio::select! {
+                biased;
+                now = replica.group.leadership_changed(&leadership) => leadership = now,
+                () = sleep(ROUND_INTERVAL) => {}
+            }
+        }
+    };
+    tokio::select! {
+        () = rounds => {}
+        () = stopped(&mut stop) => {}
+    }
+}
+
+/// Runs one round. An error says why another is needed.
+async fn round(broker: &Arc<Broker>, replica: &Arc<Replica>) -> Result<(), String> {
+    if !topic_changes::catch_up(broker).await {
+        return Err("no controller is reachable".to_owned());
+    }
+    let metadata = broker.metadata.snapshot();
+    let recovery = metadata.recovery_of(replica.number);
+    let Some(recovery) = recovery.filter(|recovery| recovery.replica == replica.id) else {
+        return Ok(());
+    };
+    if metadata
+        .recovering_groups()
+        .any(|(_, other)| other.step == RecoveryStep::Download)
+    {
+        return Err("other Raft groups are still being downloaded".to_owned());
+    }
+    replica.group.read_index().await.map_err(|error| error.to_string())?;
+    repair_segments(broker, replica, &metadata).await?;
+    settle_moves(broker, replica, &metadata).await?;
+    reopen_queues(broker, replica, &metadata).await?;
+    skip_overlaps(broker, replica, &metadata).await?;
+    fail_point::reached(fail_point::RECOVERY_RECONCILED);
+    skip_offsets(replica, recovery).await?;
+    fail_point::reached(fail_point::RECOVERY_SKIPPED);
+    // A restore point is a consistent cut, so it lacks no consumer offsets.
+    if recovery.source != RecoverySource::Backup {
+        restore_consumer_offsets(broker, replica, &metadata).await?;
+    }
+    let done = ControllerCommand::AdvanceRecovery {
+        group: replica.number,
+        replica: replica.id,
+        step: RecoveryStep::Done,
+    };
+    propose_to_controllers(broker, done).await
+}
+
+async fn propose_to_controllers(broker: &Broker, command: ControllerCommand) -> Result<(), String> {
+    let proposed = broker.controllers.propose(command).await;
+    proposed.map(drop).map_err(|error| error.to_string())
+}
+
+fn with_repair<T>(replica: &Replica, metadata: &Metadata, topic: &Topic, read: impl FnOnce(TopicRepair<'_>) -> T) -> T {
+    let now_ms = replica.clock.now_ms();
+    replica.state.with(|state| {
+        read(TopicRepair {
+            metadata,
+            topic,
+            raft_group: replica.number,
+            state,
+            now_ms,
+        })
+    })
+}
+
+/// Logs the assignments, reservations, openings and seals that the replica lacks.
+async fn repair_segments(broker: &Broker, replica: &Replica, metadata: &Metadata) -> Result<(), String> {
+    let mut repaired = 0;
+    for topic in metadata.topics.values() {
+        let commands = with_repair(replica, metadata, topic, |repair| repair.commands());
+        repaired += usize::from(!commands.is_empty());
+        topic_changes::propose_commands(replica, commands).await?;
+    }
+    match repaired {
+        0 => Ok(()),
+        _ => Err(format!("{} lacked segments of {repaired} topics", broker.node)),
+    }
+}
+
+/// Ends the moves out of this Raft group, and waits for those into it, which their sources end. No new ones start.
+async fn settle_moves(broker: &Arc<Broker>, replica: &Arc<Replica>, metadata: &Metadata) -> Result<(), String> {
+    let mut unsettled = 0;
+    for (id, known) in &metadata.moves {
+        if !known.is_in_flight() || ![known.from, known.to].contains(&replica.number) {
+            continue;
+        }
+        unsettled += 1;
+        if known.from == replica.number {
+            settle_move(broker, replica, *id, known).await?;
+        }
+    }
+    match unsettled {
+        0 => Ok(()),
+        _ => Err(format!("{unsettled} queue moves were in flight")),
+    }
+}
+
+async fn settle_move(broker: &Arc<Broker>, replica: &Arc<Replica>, id: u64, known: &QueueMove) -> Result<(), String> {
+    let successor = replica.state.moved_to(&known.topic, known.queue);
+    let is_sealed = successor.is_some_and(|successor| successor.generation == known.generation);
+    let outcome = match queries::arrival(broker, known).await? {
+        // Once the move is published, the next round repeats its seal if that was lost.
+        Arrival::Opened(start) => MoveOutcome::Opened {
+            end_offset: start,
+            writer_pause_ms: None,
+            bytes_copied: 0,
+        },
+        Arrival::Pending if is_sealed => {
+            queue_moves::resume(broker, replica, id).await;
+            return Ok(());
+        }
+        Arrival::Pending | Arrival::Barred => MoveOutcome::Cancelled {
+            reason: format!("{} was recovered", replica.name),
+        },
+    };
+    let now_ms = broker.clock.now_ms();
+    propose_to_controllers(broker, ControllerCommand::EndMove { id, outcome, now_ms }).await
+}
+
+async fn reopen_queues(broker: &Broker, replica: &Replica, metadata: &Metadata) -> Result<(), String> {
+    let mut reopened = 0;
+    for topic in metadata.topics.values() {
+        for command in with_repair(replica, metadata, topic, |repair| repair.reopenings()) {
+            propose_to_controllers(broker, command).await?;
+            reopened += 1;
+        }
+    }
+    match reopened {
+        0 => Ok(()),
+        _ => Err(format!("{reopened} queues were sealed for cancelled moves")),
+    }
+}
+
+async fn skip_overlaps(broker: &Arc<Broker>, replica: &Replica, metadata: &Metadata) -> Result<(), String> {
+    for topic in metadata.topics.values() {
+        for (raft_group, skip) in with_repair(replica, metadata, topic, |repair| repair.overlaps()) {
+            let skipped = queue_moves::propose_in_group(broker, raft_group, &skip, STEP_TIMEOUT).await;
+            skipped.map_err(|failure| failure.to_string())?;
+        }
+    }
+    Ok(())
+}
+
+async fn skip_offsets(replica: &Replica, recovery: &GroupRecovery) -> Result<(), String> {
+    let skip = Command::SkipOffsets(OffsetSkip {
+        ends: Vec::new(),
+        // No other recovery forces a replica with this id, so the gap is added once.
+        recovery: replica.id,
+        gap: i64::try_from(recovery.offset_gap).unwrap_or(i64::MAX),
+    });
+    match propose::reply(replica, &skip).await {
+        Ok(Reply::Done) => Ok(()),
+        other => Err(format!("failed to skip offsets: {other:?}")),
+    }
+}
+
+/// Starts the consumer groups of a topic at the first retained message of each queue in which they have no offset. A
+/// client would otherwise start at the end, and skip what arrived before it connects.
+async fn restore_consumer_offsets(broker: &Broker, replica: &Replica, metadata: &Metadata) -> Result<(), String> {
+    let mut consumers = Consumers::new();
+    for raft_group in metadata.groups.keys() {
+        for (topic, groups) in queries::consumers(broker, *raft_group).await? {
+            consumers.entry(topic).or_default().extend(groups);
+        }
+    }
+    for (name, groups) in &consumers {
+        let Some(topic) = metadata.topic(name) else { continue };
+        for group in groups {
+            let missing = replica.state.with(|state| missing_offsets(state, topic, group));
+            for updates in missing.chunks(OFFSETS_PER_COMMAND_MAX) {
+                let update = Command::UpdateConsumerOffsets(updates.to_vec());
+                let reply = propose::reply(replica, &update).await;
+                if let Reply::Refused(refusal) = reply.map_err(|failure| failure.to_string())? {
+                    warn!(group = replica.name, topic = name, consumer_group = group, %refusal, "failed to restore consumer offsets");
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+fn missing_offsets(state: &State, topic: &Topic, group: &str) -> Vec<OffsetUpdate> {
+    let name = &topic.config.name;
+    let Some(local) = state.topics.get(name).filter(|local| local.uid == topic.id) else {
+        return Vec::new();
+    };
+    let missing = local.queues().filter_map(|(queue, _)| {
+        let first = topic.queues.get(queue as usize)?.first()?;
+        let retained = local.segment(queue, first.generation);
+        let update = OffsetUpdate {
+            group: group.to_owned(),
+            topic: name.clone(),
+            queue,
+            offset: retained.map_or(first.start, |segment| segment.min_offset),
+        };
+        state
+            .consumer_offsets
+            .get(group, name, queue)
+            .is_none()
+            .then_some(update)
+    });
+    missing.collect()
+}

@@ -1,0 +1,117 @@
+//! Compacts the archive to reclaim the disk space of expired messages. Each replica does this independently.
+//!
+//! The store's files are rewritten one part at a time, because a compaction blocks replacing the store, and only while
+//! there is free space for both copies. Checkpoints pin the old files, so they are renewed periodically.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_base::process::tasks::stopped;
+use flotilla_cluster::context::Broker;
+use flotilla_raft_store::blocking;
+use flotilla_replica::Replica;
+use flotilla_store::machine::ArchiveUsage;
+use tokio::sync::watch;
+use tracing::warn;
+
+use super::disk_usage::DiskUsage;
+
+/// Interval between rounds.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// Archived message keys scanned per batch. The sweep continues while more than a tenth of a batch is removed.
+const SWEEP_BATCH_KEYS: usize = 10_000;
+/// Bytes rewritten before the checkpoints are renewed.
+const REWRITTEN_MAX: u64 = 1 << 30;
+/// Minimum reclaimable space that justifies a compaction while the disk is short of space.
+const PRESSURE_RECLAIMABLE_BYTES_MIN: u64 = 1 << 20;
+
+/// Sweeps and compacts the archive until `stop`.
+pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Receiver<bool>) {
+    let mut progress = CompactionProgress::default();
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = stopped(&mut stop) => return,
+        }
+        let done = tokio::select! {
+            done = sweep_and_compact(&broker.settings.data, &replica, &mut progress) => done,
+            () = stopped(&mut stop) => return,
+        };
+        if let Err(error) = done {
+            warn!(group = replica.name, %error, "failed to compact archive");
+        }
+    }
+}
+
+/// Progress carried over between rounds.
+#[derive(Default)]
+struct CompactionProgress {
+    usage: ArchiveUsage,
+    /// Keys up to this one have been scanned.
+    keys_to: Vec<u8>,
+}
+
+async fn sweep_and_compact(data: &Path, replica: &Replica, progress: &mut CompactionProgress) -> io::Result<()> {
+    let mut removed = SWEEP_BATCH_KEYS;
+    while removed > SWEEP_BATCH_KEYS / 10 {
+        let (state, from) = (replica.state.clone(), std::mem::take(&mut progress.keys_to));
+        let swept = blocking::spawn(move || state.sweep_archive(&from, SWEEP_BATCH_KEYS)).await;
+        (progress.keys_to, removed) = swept.map_err(io::Error::other)??;
+    }
+    let usage = archive_usage(replica).await?;
+    let is_under_pressure = replica.disk_pressure_at.lock().is_some();
+    let is_due = match is_under_pressure {
+        true => usage.would_reclaim(PRESSURE_RECLAIMABLE_BYTES_MIN, &progress.usage),
+        false => usage.should_compact(&progress.usage),
+    };
+    if is_due && reclaim(data, replica).await? {
+        progress.usage = archive_usage(replica).await?;
+    }
+    Ok(())
+}
+
+async fn archive_usage(replica: &Replica) -> io::Result<ArchiveUsage> {
+    let state = replica.state.clone();
+    blocking::spawn(move || state.archive_usage())
+        .await
+        .map_err(io::Error::other)?
+}
+
+/// Reclaims the space of all expired messages. Returns false if the disk has too little free space to do so.
+pub async fn reclaim(data: &Path, replica: &Replica) -> io::Result<bool> {
+    let (mut from, mut rewritten) = (0, 0);
+    loop {
+        let state = replica.state.clone();
+        let part = blocking::spawn(move || state.archive_part(from)).await;
+        let Some(part) = part.map_err(io::Error::other)?? else {
+            return renew_checkpoints(replica).await.map(|()| true);
+        };
+        // A file is merged with the files that it overlaps, and only live messages are written again.
+        let written = part.bytes.min(replica.state.archive_bytes()).saturating_mul(2);
+        let has_space = || DiskUsage::of(data).is_none_or(|level| level.has_space_for(written));
+        if rewritten >= REWRITTEN_MAX || !has_space() {
+            renew_checkpoints(replica).await?;
+            rewritten = 0;
+        }
+        if !has_space() {
+            return Ok(false);
+        }
+        (from, rewritten) = (part.to, rewritten + part.bytes);
+        let state = replica.state.clone();
+        let done = blocking::spawn(move || state.compact_archive(&part)).await;
+        done.map_err(io::Error::other)??;
+    }
+}
+
+/// Renews checkpoints that pin obsolete files, by flushing the state.
+async fn renew_checkpoints(replica: &Replica) -> io::Result<()> {
+    if replica.state.checkpoints_pin_files() {
+        replica.group.flush_state().await?;
+    }
+    match replica.state.checkpoints_pin_files() {
+        true => Err(io::Error::other("failed to renew checkpoints")),
+        false => Ok(()),
+    }
+}

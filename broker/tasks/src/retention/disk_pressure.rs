@@ -1,0 +1,133 @@
+//! Watches free disk space: rejects sends before the disk is full, and keeps log files small enough to free space.
+//!
+//! Space is freed in whole log files, and never in the active one. With files of the configured size, a small or shared
+//! disk could fill up before any log has a second file. The file size therefore follows the free space.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_cluster::context::Broker;
+use flotilla_replica::Replica;
+use tokio::sync::watch;
+use tracing::warn;
+
+use super::disk_usage::DiskUsage;
+
+/// Interval between disk usage checks. The writes of a fast disk in this time fit into `FREE_BYTES_MIN` and the
+/// reserved percentage.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval between updates of the log file size.
+const FILE_SIZE_INTERVAL: Duration = Duration::from_secs(1);
+/// The active files of a node's replicas together take at most this fraction of the free space, and one file at most
+/// this fraction of `policy.retention_bytes`.
+const FILE_SIZE_DIVISOR: u64 = 8;
+/// Each file holds a descriptor, so a large log on a nearly full disk still uses files of this fraction of its size.
+const LOG_SIZE_DIVISOR: u64 = 64;
+const FILE_BYTES_MIN: u64 = 2 << 20;
+/// The file size of a small log with a tiered topic. A new replica copies whole files, also the tiered messages in them.
+const TIERED_FILE_BYTES: u64 = 16 << 20;
+
+/// Monitors disk usage until `stop`.
+pub async fn watch_disk(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
+    let mut ticks = tokio::time::interval(POLL_INTERVAL);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut resize_at = tokio::time::Instant::now();
+    loop {
+        let now = tokio::select! {
+            now = ticks.tick() => now,
+            _ = stop.wait_for(|stop| *stop) => return,
+        };
+        check_disk(&broker);
+        if now >= resize_at {
+            resize_at = now + FILE_SIZE_INTERVAL;
+            for replica in broker.replicas.all() {
+                replica.group.limit_log_file_bytes(log_file_bytes(&broker, &replica));
+            }
+        }
+    }
+}
+
+fn check_disk(broker: &Broker) {
+    let Some(level) = DiskUsage::of(&broker.settings.data) else {
+        return;
+    };
+    let full = level.rejects_sends(&broker.settings.policy);
+    if broker.condition.set_disk_full(full) != full {
+        let change = match full {
+            true => "disk is full; rejecting sends until space is freed",
+            false => "disk has free space again; accepting sends",
+        };
+        warn!(
+            used_percent = level.used_percent,
+            free_bytes = level.free_bytes,
+            refusing = full,
+            "{change}"
+        );
+    }
+}
+
+/// Returns the size at which a replica's log should roll. It follows the fullest disk of the Raft group, because the
+/// leader frees the log at the ends of its own files.
+pub fn log_file_bytes(broker: &Broker, replica: &Replica) -> u64 {
+    let free = free_bytes(broker, replica).into_iter().map(|(_, free)| free).min();
+    let free_share = free.unwrap_or(u64::MAX) / broker.replicas.all().len().max(1) as u64;
+    let (log_bytes, settings) = (replica.group.status().log_bytes, &broker.settings);
+    let is_tiered = replica.state.with(|state| {
+        let mut topics = state.topics.iter();
+        topics.any(|topic| topic.config.local_retention_ms().is_some())
+    });
+    let bytes_max = match is_tiered {
+        true => settings
+            .log
+            .file_bytes
+            .min(TIERED_FILE_BYTES.max(log_bytes / LOG_SIZE_DIVISOR)),
+        false => settings.log.file_bytes,
+    };
+    file_bytes_for(free_share, log_bytes, settings.policy.retention_bytes).min(bytes_max)
+}
+
+/// Returns the file size for a log of `log_bytes` whose share of the free space is `free_share`.
+fn file_bytes_for(free_share: u64, log_bytes: u64, retention_bytes: u64) -> u64 {
+    let space = match retention_bytes {
+        0 => free_share,
+        limit => free_share.min(limit),
+    };
+    (space / FILE_SIZE_DIVISOR)
+        .max(log_bytes / LOG_SIZE_DIVISOR)
+        .max(FILE_BYTES_MIN)
+}
+
+/// Returns the free disk space of each live node with a replica. Omits nodes that do not report it.
+pub fn free_bytes(broker: &Broker, replica: &Replica) -> Vec<(String, u64)> {
+    let members = replica.group.status().members.into_iter();
+    let others = members.filter_map(|member| broker.peers.node(&member.node));
+    let others = others.filter_map(|node| {
+        let info = node.info.filter(|_| node.live && !node.is_local)?;
+        Some((node.name, info.free_bytes?))
+    });
+    let here = DiskUsage::of(&broker.settings.data).map(|level| (broker.node.clone(), level.free_bytes()));
+    here.into_iter().chain(others).collect()
+}
+
+/// Returns the highest `disk_pressure_at` of the Raft group's live replicas, or `None` if none is short of space.
+pub fn reported(broker: &Broker, replica: &Replica) -> Option<u64> {
+    let others = broker.peers.replicas(replica.number).into_iter();
+    let others = others.filter(|(node, _)| *node != broker.node);
+    let others = others.filter_map(|(_, info)| info.disk_pressure_at).max();
+    others.max(*replica.disk_pressure_at.lock())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_files_follow_the_free_space_and_the_size_limit() {
+        let mib = |free: u64, log: u64, limit: u64| file_bytes_for(free << 20, log << 20, limit << 20) >> 20;
+        assert_eq!(mib(8192, 0, 0), 1024);
+        assert_eq!(mib(96, 0, 0), 12);
+        assert_eq!(mib(0, 0, 0), 2);
+        assert_eq!(mib(8192, 0, 80), 10);
+        assert_eq!(mib(96, 6400, 0), 100, "a large log does not get thousands of files");
+    }
+}

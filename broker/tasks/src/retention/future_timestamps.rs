@@ -1,0 +1,95 @@
+//! Corrects timestamps that a previous leader with a wrong clock set in the future. A leader with a correct clock sets
+//! them back ([`flotilla_state::set_back`]), so that waiting messages wait no longer than their producers requested.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_api::message;
+use flotilla_base::process::clock::ClockVerdict;
+use flotilla_base::process::tasks::stopped;
+use flotilla_cluster::context::Broker;
+use flotilla_controller::features::Feature;
+use flotilla_replica::entry_reader::{self, EntryReader};
+use flotilla_replica::{Replica, propose};
+use flotilla_service::leader::send_kind::{FIRST_CHECK_MS, due_when_committed};
+use flotilla_state::Command;
+use flotilla_state::waiting::{DueCorrection, WaitKind, WaitingId};
+use flotilla_store::machine::WaitingMessage;
+use tokio::sync::watch;
+use tracing::{info, warn};
+
+/// Interval between checks.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Maximum waiting messages corrected per round.
+const WAITING_MAX: usize = 256;
+
+/// Checks for future timestamps while this replica leads, until `stop`.
+pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Receiver<bool>) {
+    let mut from = WaitingId(0);
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = stopped(&mut stop) => return,
+        }
+        let is_right = broker.clock.verdict() == ClockVerdict::Correct;
+        if is_right && replica.group.is_leader() && broker.directory.allows(Feature::TimesGoBack) {
+            from = correct_timestamps(&replica, from).await;
+        }
+    }
+}
+
+async fn correct_timestamps(replica: &Replica, from: WaitingId) -> WaitingId {
+    let now_ms = replica.clock.now_ms();
+    if replica.state.with(|state| state.runs_ahead(now_ms)) {
+        info!(
+            group = replica.name,
+            now_ms, "correcting future timestamps written by a wrong clock"
+        );
+        if let Err(error) = propose::one(replica, &Command::SetBack { now_ms }).await {
+            warn!(group = replica.name, ?error, "failed to correct future timestamps");
+        }
+    }
+    let (ahead, next) = replica.state.waiting_ahead(from, now_ms, WAITING_MAX);
+    if ahead.is_empty() {
+        return next;
+    }
+    let mut reader = EntryReader::new(replica);
+    let mut frames = Vec::new();
+    for waiting in &ahead {
+        match corrected_due(&mut reader, waiting, now_ms).await {
+            Ok(due) => frames.push(Command::SetDue(due).encode()),
+            Err(error) => warn!(group = replica.name, topic = %waiting.topic, %error, "failed to read waiting message"),
+        }
+    }
+    if !frames.is_empty()
+        && let Err(error) = replica.group.propose(frames).await
+    {
+        warn!(group = replica.name, %error, "failed to correct delivery times");
+    }
+    next
+}
+
+/// Computes the due time of a waiting message as if it had arrived at `now_ms`, never later than its current one.
+async fn corrected_due(
+    reader: &mut EntryReader<'_>,
+    waiting: &WaitingMessage,
+    now_ms: i64,
+) -> io::Result<DueCorrection> {
+    let location = waiting.message.place;
+    let frame = reader.frame(location.log_index(), location.slot()).await?;
+    let message = frame.as_deref().and_then(entry_reader::message);
+    let message = message.and_then(|message| message::view(message).ok());
+    let message =
+        message.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "waiting message not found in log"))?;
+    let latest_ms = match waiting.message.what {
+        WaitKind::Time | WaitKind::Committed => due_when_committed(message.properties, now_ms),
+        WaitKind::Half => now_ms + FIRST_CHECK_MS,
+        WaitKind::Parked => i64::MAX,
+    };
+    Ok(DueCorrection {
+        id: waiting.id,
+        due_ms: waiting.message.due_ms.min(latest_ms),
+        since_ms: now_ms,
+    })
+}

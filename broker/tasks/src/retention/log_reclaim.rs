@@ -1,0 +1,455 @@
+//! Reclaims mostly expired log files by archiving their live messages.
+//!
+//! One topic with a long retention would otherwise pin the log of its whole Raft group. Once little of the oldest file
+//! is live, the leader copies the remainder into the archive (`broker/state/src/topics/archive.rs`) and the file can be deleted.
+//! The log thus takes at most about [`SPACE_AMPLIFICATION_MAX`] times the size of the retained messages, and each
+//! message is copied only once.
+//!
+//! Delayed and half messages are carried forward instead, because they leave the log soon.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::{Bytes, BytesMut};
+use flotilla_base::process::tasks::stopped;
+use flotilla_cluster::context::Broker;
+use flotilla_controller::features::Feature;
+use flotilla_raft_store::blocking;
+use flotilla_raft_store::commit_log::LogFileInfo;
+use flotilla_replica::Replica;
+use flotilla_replica::entry_reader::{self, EntryReader};
+use flotilla_state::{AppendHeader, ArchivedPosition, Command, FrameHead, KeyHashes, Refusal, Reply};
+use flotilla_store::machine::{LocatedMessage, UnarchivedMessages};
+use tokio::sync::watch;
+use tracing::{info, warn};
+
+use super::disk_usage::has_space_for;
+use super::log_retention::expiry_cutoff_ms;
+use super::{disk_pressure, tiering};
+use crate::waiting::carry;
+
+/// Interval between rounds.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// A file is reclaimed once it is this many times larger than its live data.
+const SPACE_AMPLIFICATION_MAX: u64 = 2;
+/// Number of messages sampled to estimate the total size.
+const SAMPLES_MAX: u64 = 256;
+/// Interval between scans of the files that follow a mostly live oldest file, unless a disk is short of space.
+const PREFIX_SCAN_INTERVAL: Duration = Duration::from_secs(600);
+/// Maximum messages in one entry.
+const MESSAGES_MAX: usize = 256;
+/// Maximum bytes in one entry, unless a single message is larger.
+const ENTRY_BYTES_MAX: usize = 256 * 1024;
+/// To leave disk bandwidth for others, each entry is followed by a sleep of this many times its duration.
+const THROTTLE_FACTOR: u32 = 4;
+
+/// Reclaims log files while this replica leads, until `stop`.
+pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Receiver<bool>) {
+    let mut cache = ScanCache::default();
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = stopped(&mut stop) => return,
+        }
+        // Reclaiming also drops half messages that have outlived the retention time.
+        let is_enforced = broker.directory.allows(Feature::Archive) && !broker.directory.suspends_retention();
+        while is_enforced && replica.group.is_leader() {
+            let done = tokio::select! {
+                done = reclaim_oldest(&broker, &replica, &mut cache) => done,
+                () = stopped(&mut stop) => return,
+            };
+            match done {
+                Ok(true) => {}
+                Ok(false) => break,
+                Err(error) => {
+                    warn!(group = replica.name, %error, "failed to reclaim old log file");
+                    break;
+                }
+            }
+        }
+    }
+}
+
+/// Results cached between rounds.
+#[derive(Default)]
+struct ScanCache {
+    oldest: Option<LiveEstimate>,
+    /// When the files after a mostly live oldest file were last scanned.
+    prefix_scanned_at: Option<Instant>,
+    /// The node that lacked free space for the live data.
+    full: Option<String>,
+}
+
+/// Estimate of the live data in the oldest file.
+struct LiveEstimate {
+    /// Inputs of the estimate: the file's last entry, the start of the live data, and the number of waiting messages.
+    inputs: (u64, (usize, i64), usize),
+    bytes: u64,
+    is_worth_it: bool,
+}
+
+/// Reclaims the oldest file still in use, if that is worthwhile. Returns true if it did.
+async fn reclaim_oldest(broker: &Broker, replica: &Arc<Replica>, cache: &mut ScanCache) -> io::Result<bool> {
+    let applied = replica.state.applied().map_or(0, |applied| applied.index);
+    let files = closed_files(replica.group.log_files(), replica.state.freed(), applied);
+    let Some(file) = files.first() else {
+        return Ok(false);
+    };
+    let last = file.last_index;
+    let clock = &replica.clock;
+    let expiry_ms = expiry_cutoff_ms(
+        clock.allows_expiry(),
+        clock.now_ms(),
+        broker.settings.policy.retention_ms(),
+    );
+    let waiting = count_waiting(replica, last, expiry_ms).await?;
+    let inputs = (last, replica.state.unarchived_fingerprint(last), waiting);
+    let mut left = None;
+    let mut measured = match cache.oldest.take().filter(|measured| measured.inputs == inputs) {
+        Some(measured) => measured,
+        None => {
+            let all = live_ranges_up_to(replica, last).await?;
+            let bytes = estimate_bytes(replica, &all).await? + carry::estimate_bytes(replica, last, waiting).await?;
+            left = Some(all);
+            let is_worth_it = is_sparse(bytes, &files[..1]);
+            LiveEstimate {
+                inputs,
+                bytes,
+                is_worth_it,
+            }
+        }
+    };
+    let interval = match disk_pressure::reported(broker, replica) {
+        Some(_) => POLL_INTERVAL,
+        None => PREFIX_SCAN_INTERVAL,
+    };
+    if !measured.is_worth_it && cache.prefix_scanned_at.is_none_or(|at| at.elapsed() >= interval) {
+        cache.prefix_scanned_at = Some(Instant::now());
+        measured.is_worth_it = has_sparse_prefix(replica, &files, expiry_ms).await?;
+    }
+    let (bytes, is_worth_it) = (measured.bytes, measured.is_worth_it);
+    cache.oldest = Some(measured);
+    // Before the file is deleted, its live data is written to the log, to the state, and again by compaction.
+    let Some(_alone) = is_worth_it.then(|| broker.replicas.archiving.try_lock().ok()).flatten() else {
+        return Ok(false);
+    };
+    let full = node_without_space(disk_pressure::free_bytes(broker, replica), bytes.saturating_mul(3));
+    if cache.full != full {
+        if let Some(node) = &full {
+            warn!(
+                group = replica.name,
+                node,
+                bytes,
+                "cannot reclaim old log file: a node lacks the disk space to archive its live messages; free up space on that node"
+            );
+        }
+        cache.full.clone_from(&full);
+    }
+    if full.is_some() {
+        return Ok(false);
+    }
+    let left = match left {
+        Some(left) => left,
+        None => live_ranges_up_to(replica, last).await?,
+    };
+    // Compaction archives these messages itself, and only the latest of each key.
+    if left.iter().any(|left| is_compacted(replica, &left.topic)) {
+        return Ok(false);
+    }
+    // Uploads empty a file from its start. Archiving it once it is half empty would copy half of all tiered messages.
+    if tiering::is_emptying(replica, &left, file.first_index).await? {
+        return Ok(false);
+    }
+    let messages = count_messages(&left) + waiting as u64;
+    archive(replica, left).await?;
+    while !carry::forward(replica, last, expiry_ms, THROTTLE_FACTOR).await? {}
+    let frames = vec![Command::FreeLog { log_index: last }.encode()];
+    replica.group.propose(frames).await.map_err(io::Error::other)?;
+    let freed = replica.state.freed() >= last;
+    if freed {
+        *cache = ScanCache::default();
+        info!(
+            group = replica.name,
+            log_index = last,
+            messages,
+            bytes,
+            "reclaimed old log file"
+        );
+    }
+    Ok(freed)
+}
+
+fn is_compacted(replica: &Replica, topic: &str) -> bool {
+    let state = &replica.state;
+    state.with(|state| state.topics.get(topic).is_some_and(|topic| topic.config.is_compacted()))
+}
+
+/// Returns the first node without free space for `bytes`. Every replica has to write them.
+fn node_without_space(free_bytes: Vec<(String, u64)>, bytes: u64) -> Option<String> {
+    let mut nodes = free_bytes.into_iter().filter(|_| bytes > 0);
+    nodes
+        .find(|(_, free)| !has_space_for(*free, bytes))
+        .map(|(node, _)| node)
+}
+
+/// Returns the files with entries after `freed`, oldest first, excluding the active file and files that are not fully
+/// applied.
+fn closed_files(mut files: Vec<LogFileInfo>, freed: u64, applied: u64) -> Vec<LogFileInfo> {
+    files.pop();
+    files.retain(|file| (freed + 1..applied).contains(&file.last_index));
+    files
+}
+
+/// Returns true if `bytes` of live data are few enough to reclaim these files.
+fn is_sparse(bytes: u64, files: &[LogFileInfo]) -> bool {
+    bytes.saturating_mul(SPACE_AMPLIFICATION_MAX) <= files.iter().map(|file| file.bytes).sum()
+}
+
+/// Returns true if some prefix of the files is sparse as a whole. The first file is then reclaimed even if it is mostly
+/// live, because it pins all later files.
+async fn has_sparse_prefix(replica: &Arc<Replica>, files: &[LogFileInfo], expiry_ms: i64) -> io::Result<bool> {
+    for count in prefix_lengths(files.len()) {
+        let files = &files[..count];
+        let last = files[count - 1].last_index;
+        let waiting = count_waiting(replica, last, expiry_ms).await?;
+        let left = live_ranges_up_to(replica, last).await?;
+        let bytes = estimate_bytes(replica, &left).await? + carry::estimate_bytes(replica, last, waiting).await?;
+        if is_sparse(bytes, files) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns the prefix lengths to check: 2, 4 and so on, up to `all`.
+fn prefix_lengths(all: usize) -> impl Iterator<Item = usize> {
+    let next = move |count: &usize| (*count < all).then(|| (count * 2).min(all));
+    std::iter::successors(next(&1), next)
+}
+
+async fn live_ranges_up_to(replica: &Replica, log_index: u64) -> io::Result<Vec<UnarchivedMessages>> {
+    let state = replica.state.clone();
+    let left = blocking::spawn(move || state.unarchived(log_index)).await;
+    left.map_err(io::Error::other)?
+}
+
+/// Counts the unexpired waiting messages in entries up to `log_index`.
+async fn count_waiting(replica: &Replica, log_index: u64, expiry_ms: i64) -> io::Result<usize> {
+    let state = replica.state.clone();
+    let waiting = blocking::spawn(move || state.waiting_count_up_to(log_index, expiry_ms)).await;
+    waiting.map_err(io::Error::other)
+}
+
+fn count_messages(left: &[UnarchivedMessages]) -> u64 {
+    left.iter()
+        .map(|left| (left.offsets.end - left.offsets.start).unsigned_abs())
+        .sum()
+}
+
+/// Picks up to `max` evenly spaced messages. Returns the index into `left` and the queue offset of each.
+fn samples(left: &[UnarchivedMessages], max: u64) -> Vec<(usize, i64)> {
+    let step = i64::try_from(count_messages(left).div_ceil(max))
+        .unwrap_or(i64::MAX)
+        .max(1);
+    let mut samples = Vec::new();
+    let mut skip = 0;
+    for (left, number) in left.iter().zip(0..) {
+        let mut offset = left.offsets.start + skip;
+        while offset < left.offsets.end {
+            samples.push((number, offset));
+            offset += step;
+        }
+        skip = offset - left.offsets.end;
+    }
+    samples
+}
+
+/// Estimates the total size of these messages.
+async fn estimate_bytes(replica: &Arc<Replica>, left: &[UnarchivedMessages]) -> io::Result<u64> {
+    let mut reader = EntryReader::new(replica);
+    let samples = samples(left, SAMPLES_MAX);
+    let mut bytes = 0;
+    for (number, offset) in &samples {
+        let located = locate(replica, &left[*number], *offset, 1).await?;
+        if let Some(located) = located.first() {
+            bytes += reader.message(located).await?.map_or(0, |message| message.len() as u64);
+        }
+    }
+    let all = u128::from(bytes) * u128::from(count_messages(left)) / (samples.len() as u128).max(1);
+    Ok(u64::try_from(all).unwrap_or(u64::MAX))
+}
+
+async fn locate(
+    replica: &Arc<Replica>,
+    left: &UnarchivedMessages,
+    from: i64,
+    max: usize,
+) -> io::Result<Vec<LocatedMessage>> {
+    let mut located = replica.locate(&left.topic, left.queue, from, max).await?;
+    located.retain(|located| located.queue_offset < left.offsets.end);
+    Ok(located)
+}
+
+/// Copies the messages into the archive.
+async fn archive(replica: &Arc<Replica>, all: Vec<UnarchivedMessages>) -> io::Result<()> {
+    let mut reader = EntryReader::new(replica);
+    let mut entry = ArchiveBatch::new(replica);
+    for left in all {
+        let mut next = left.offsets.start;
+        'queue: while next < left.offsets.end {
+            // The topic may have been re-created in the meantime.
+            let uid = replica.state.topic_identity(&left.topic).map(|(uid, _)| uid);
+            let located = match uid == Some(left.uid) {
+                true => locate(replica, &left, next, MESSAGES_MAX).await?,
+                false => Vec::new(),
+            };
+            if located.is_empty() {
+                // Expired in the meantime.
+                break;
+            }
+            for located in located {
+                let Some(frame) = reader.frame(located.log_index, located.slot).await? else {
+                    break 'queue;
+                };
+                entry.push(archive_frame(&left, &located, &frame)?).await?;
+                next = located.queue_offset + 1;
+            }
+        }
+    }
+    entry.propose().await
+}
+
+/// Batches messages of one or more queues into log entries, and throttles their proposals.
+struct ArchiveBatch<'a> {
+    replica: &'a Replica,
+    frames: Vec<Bytes>,
+    bytes: usize,
+    started: Instant,
+}
+
+impl<'a> ArchiveBatch<'a> {
+    fn new(replica: &'a Replica) -> Self {
+        Self {
+            replica,
+            frames: Vec::new(),
+            bytes: 0,
+            started: Instant::now(),
+        }
+    }
+
+    async fn push(&mut self, frame: Bytes) -> io::Result<()> {
+        if self.frames.len() == MESSAGES_MAX || self.bytes + frame.len() > ENTRY_BYTES_MAX {
+            self.propose().await?;
+        }
+        self.bytes += frame.len();
+        self.frames.push(frame);
+        Ok(())
+    }
+
+    async fn propose(&mut self) -> io::Result<()> {
+        if self.frames.is_empty() {
+            return Ok(());
+        }
+        let frames = std::mem::take(&mut self.frames);
+        let proposed = self.replica.group.propose(frames).await.map_err(io::Error::other)?;
+        for reply in proposed.replies {
+            match reply {
+                // A rejection means that the topic was deleted or the segment dropped.
+                Reply::Done | Reply::Refused(Refusal::TopicNotExist | Refusal::StaleGeneration) => {}
+                reply => return Err(io::Error::other(format!("unexpected reply {reply:?}"))),
+            }
+        }
+        tokio::time::sleep(self.started.elapsed() * THROTTLE_FACTOR).await;
+        (self.bytes, self.started) = (0, Instant::now());
+        Ok(())
+    }
+}
+
+/// Builds the frame that copies a message into the archive.
+fn archive_frame(left: &UnarchivedMessages, located: &LocatedMessage, frame: &[u8]) -> io::Result<Bytes> {
+    let append = entry_reader::append(frame).ok_or_else(|| {
+        let what = "queue index points to a frame that is not a message";
+        io::Error::new(io::ErrorKind::InvalidData, what)
+    })?;
+    let mut keys = KeyHashes::none();
+    append.keys().for_each(|key| keys.push(key));
+    let header = AppendHeader {
+        topic: &left.topic,
+        queue: left.queue,
+        generation: left.generation,
+        tag_hash: located.tag_hash,
+        store_time: located.store_time,
+        keys,
+        mark: None,
+    };
+    let head = FrameHead::Archive(ArchivedPosition {
+        uid: left.uid,
+        queue_offset: located.queue_offset,
+        log_index: located.log_index,
+        slot: located.slot,
+    });
+    let mut out = BytesMut::with_capacity(head.encoded_len() + header.encoded_len() + append.message.len());
+    head.put(&mut out);
+    header.put(&mut out);
+    out.extend_from_slice(append.message);
+    Ok(out.freeze())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn left(queue: u32, offsets: std::ops::Range<i64>) -> UnarchivedMessages {
+        UnarchivedMessages {
+            topic: "T".into(),
+            uid: 1,
+            queue,
+            generation: 1,
+            offsets,
+        }
+    }
+
+    #[test]
+    fn samples_are_taken_evenly_from_all_queues() {
+        let all = [left(0, 10..14), left(1, 0..1), left(2, 7..12)];
+        assert_eq!(samples(&all, 100).len(), 10);
+        assert_eq!(samples(&all, 4), [(0, 10), (0, 13), (2, 8), (2, 11)]);
+        assert_eq!(samples(&[], 4), []);
+    }
+
+    #[test]
+    fn files_are_closed_that_are_needed_applied_and_not_written_to() {
+        let file = |first_index, last_index| LogFileInfo {
+            name: String::new(),
+            first_index,
+            last_index,
+            first_offset: 0,
+            bytes: 10,
+        };
+        let files = || vec![file(1, 5), file(6, 9), file(10, 12)];
+        let last = |freed, applied| -> Vec<u64> {
+            let closed = closed_files(files(), freed, applied).into_iter();
+            closed.map(|file| file.last_index).collect()
+        };
+        assert_eq!([last(0, 20), last(4, 20)], [[5, 9], [5, 9]]);
+        assert_eq!([last(5, 20), last(9, 20), last(0, 9)], [vec![9], vec![], vec![5]]);
+        assert!(closed_files(Vec::new(), 0, 20).is_empty());
+        assert!(is_sparse(5, &files()[..1]) && !is_sparse(6, &files()[..1]));
+        assert!(is_sparse(6, &files()[..2]), "the second one is nearly empty");
+    }
+
+    #[test]
+    fn a_full_node_is_named_unless_nothing_is_to_be_written() {
+        let free = || vec![("n1".to_owned(), 1 << 30), ("n2".to_owned(), 1000)];
+        assert_eq!(node_without_space(free(), 1).as_deref(), Some("n2"));
+        assert_eq!(node_without_space(free(), 1 << 30).as_deref(), Some("n1"));
+        assert_eq!(node_without_space(free(), 0), None);
+    }
+
+    #[test]
+    fn ever_more_files_are_looked_at_together() {
+        let of = |all| prefix_lengths(all).collect::<Vec<_>>();
+        assert_eq!([of(0), of(1), of(2), of(7)], [vec![], vec![], vec![2], vec![2, 4, 7]]);
+    }
+}

@@ -1,0 +1,225 @@
+//! Enforces per-topic retention, independently of the other topics in the Raft group. Expires messages older than the
+//! topic's time limit, and the oldest messages beyond its size limit.
+//!
+//! The leader logs the decision for each topic ([`Command::Expire`]), so that the messages disappear for all readers at
+//! once. Their disk space is freed with their log files (`log_reclaim.rs`).
+//!
+//! No index stores message sizes, so the leader reads each message of a size-limited topic once, oldest first. Of
+//! tiered messages it knows the size of each object.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_base::config::Settings;
+use flotilla_base::process::tasks::stopped;
+use flotilla_cluster::context::Broker;
+use flotilla_controller::features::Feature;
+use flotilla_raft_store::blocking;
+use flotilla_replica::Replica;
+use flotilla_replica::entry_reader::EntryReader;
+use flotilla_state::Command;
+use flotilla_store::machine::{ExpiredMessages, LocatedMessage, ObjectQuery, SizeLimitedTopic, TopicExtent};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tracing::{debug, info, warn};
+
+use super::topic_bytes::TopicBytes;
+
+/// Interval between expiry checks.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Pause between measuring rounds while unmeasured messages remain.
+const ROUND_PAUSE: Duration = Duration::from_millis(20);
+/// Budget of one round, in messages and bytes read. Topics share it; each gets at least one entry.
+const ROUND_MESSAGES: usize = 8_192;
+const ROUND_BYTES: usize = 8 << 20;
+/// Maximum queues whose archived messages are read ahead concurrently.
+const ARCHIVE_READERS_MAX: u32 = 64;
+/// Maximum topics in one entry.
+const TOPICS_MAX: usize = 256;
+
+/// Measurements of a size-limited topic. They stay valid across leader changes, because committed messages never
+/// change.
+struct MeasuredTopic {
+    /// The topic as it was last seen.
+    topic: SizeLimitedTopic,
+    bytes: TopicBytes,
+    /// The topic's extent when it was last fully measured.
+    complete: Option<TopicExtent>,
+}
+
+/// Enforces topic retention while this replica leads, until `stop`.
+pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Receiver<bool>) {
+    let mut measured = Vec::new();
+    let (mut is_behind, mut last_check) = (false, Instant::now());
+    loop {
+        let pause = if is_behind { ROUND_PAUSE } else { POLL_INTERVAL };
+        tokio::select! {
+            () = tokio::time::sleep(pause) => {}
+            () = stopped(&mut stop) => return,
+        }
+        let is_enforced = broker.directory.allows(Feature::TopicRetention) && !broker.directory.suspends_retention();
+        if !replica.group.is_leader() || !is_enforced {
+            is_behind = false;
+            continue;
+        }
+        measured = refresh_topics(measured, replica.state.size_limited_topics());
+        is_behind = tokio::select! {
+            is_behind = round(&replica, &mut measured) => is_behind,
+            () = stopped(&mut stop) => return,
+        };
+        if is_behind && last_check.elapsed() < POLL_INTERVAL {
+            continue;
+        }
+        last_check = Instant::now();
+        if let Err(error) = expire_messages(&broker.settings, &replica, &measured).await {
+            warn!(group = replica.name, %error, "failed to enforce topic retention");
+        }
+    }
+}
+
+/// Returns measurements for `topics`, reusing those whose limit and queues are unchanged.
+fn refresh_topics(before: Vec<MeasuredTopic>, topics: Vec<SizeLimitedTopic>) -> Vec<MeasuredTopic> {
+    let key = |topic: &SizeLimitedTopic| (topic.uid, topic.bytes_max, topic.queues);
+    let mut before: BTreeMap<_, _> = before.into_iter().map(|known| (key(&known.topic), known)).collect();
+    let renew = |topic: SizeLimitedTopic| match before.remove(&key(&topic)) {
+        Some(known) => MeasuredTopic { topic, ..known },
+        None => MeasuredTopic {
+            bytes: TopicBytes::new(topic.bytes_max),
+            topic,
+            complete: None,
+        },
+    };
+    topics.into_iter().map(renew).collect()
+}
+
+/// Measures more messages of each topic. Returns true if unmeasured messages remain.
+async fn round(replica: &Replica, measured: &mut [MeasuredTopic]) -> bool {
+    // A topic cannot be larger than its Raft group, unless it is tiered.
+    let all_bytes = replica.group.status().log_bytes + replica.state.archive_bytes();
+    let mut wanted = Vec::new();
+    for known in measured {
+        let is_tiered = replica.state.tiered_topic_id(&known.topic.topic).is_some();
+        if (is_tiered || known.topic.bytes_max < all_bytes) && known.complete != Some(known.topic.extent) {
+            wanted.push(known);
+        }
+    }
+    let (topics, mut is_behind) = (wanted.len(), false);
+    for known in wanted {
+        match measure(replica, known, topics).await {
+            Ok(true) => known.complete = Some(known.topic.extent),
+            Ok(false) => is_behind = true,
+            Err(error) => {
+                warn!(group = replica.name, topic = %known.topic.topic, %error, "failed to measure topic size")
+            }
+        }
+    }
+    is_behind
+}
+
+/// Measures the next messages of a topic that shares the budget among `topics` topics. Returns true if none remain.
+async fn measure(replica: &Replica, known: &mut MeasuredTopic, topics: usize) -> io::Result<bool> {
+    let (enough, bytes_max) = (ROUND_MESSAGES.div_ceil(topics), ROUND_BYTES.div_ceil(topics));
+    if let Some(id) = replica.state.tiered_topic_id(&known.topic.topic) {
+        let query = ObjectQuery::From(known.bytes.measured_to() + 1);
+        let objects = replica
+            .read_state(move |state| state.objects(id, &query, enough))
+            .await?;
+        for object in &objects {
+            // Messages that were measured before their upload must not count twice.
+            let is_new = object.first_log_index > known.bytes.measured_to();
+            let bytes = if is_new { object.message_bytes } else { 0 };
+            // An object expires with its last entry, so it stays until its last byte is over the limit.
+            let earlier = match object.first_log_index < object.last_log_index {
+                true => bytes.saturating_sub(1),
+                false => 0,
+            };
+            known.bytes.add(object.first_log_index, earlier);
+            known.bytes.add(object.last_log_index, bytes - earlier);
+        }
+        if !objects.is_empty() {
+            return Ok(false);
+        }
+    }
+    let (state, name) = (replica.state.clone(), known.topic.topic.clone());
+    let (uid, after) = (known.topic.uid, known.bytes.measured_to());
+    // This reads the queue index, so keep it off the threads that serve clients.
+    let next = blocking::spawn(move || state.stored_after(&name, uid, after, enough));
+    let next: Vec<LocatedMessage> = next.await.map_err(io::Error::other)??;
+    let freed = replica.state.freed();
+    // The log is read ahead by entry, the archive by queue.
+    let mut readers: BTreeMap<Option<u32>, EntryReader<'_>> = BTreeMap::new();
+    let (mut read_bytes, mut entry_bytes) = (0, 0);
+    for (index, located) in next.iter().enumerate() {
+        let source = (located.log_index <= freed).then_some(located.queue.queue() % ARCHIVE_READERS_MAX);
+        let reader = readers.entry(source).or_insert_with(|| EntryReader::new(replica));
+        let read_before = reader.read_bytes();
+        match reader.message(located).await {
+            Ok(message) => entry_bytes += message.map_or(0, |message| message.len() as u64),
+            // Count the message as empty, so that corruption cannot block the limit forever.
+            Err(error) => {
+                debug!(group = replica.name, log_index = located.log_index, %error, "failed to measure message size")
+            }
+        }
+        read_bytes += reader.read_bytes() - read_before;
+        let ends_entry = next
+            .get(index + 1)
+            .is_none_or(|later| later.log_index != located.log_index);
+        if ends_entry {
+            known.bytes.add(located.log_index, std::mem::take(&mut entry_bytes));
+            if read_bytes >= bytes_max {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(next.len() < enough)
+}
+
+async fn expire_messages(settings: &Settings, replica: &Arc<Replica>, measured: &[MeasuredTopic]) -> io::Result<()> {
+    let (reader, default_ms) = (replica.clone(), settings.policy.retention_ms());
+    // This reads the queue index, so keep it off the threads that serve clients.
+    let expired = blocking::spawn(move || match reader.clock.allows_expiry() {
+        true => reader.state.expired(reader.clock.now_ms(), default_ms),
+        false => Ok(Vec::new()),
+    });
+    let mut expired = expired.await.map_err(io::Error::other)??;
+    for MeasuredTopic { topic, bytes, .. } in measured {
+        if let Some(log_index) = bytes.over_to().filter(|over_to| *over_to >= topic.first_log_index) {
+            expired.push(ExpiredMessages {
+                topic: topic.topic.clone(),
+                uid: topic.uid,
+                log_index,
+            });
+        }
+    }
+    let expired = replica.read_state(move |state| {
+        let mut effective = Vec::new();
+        for messages in expired {
+            if state.can_expire(&messages.topic, messages.log_index)? {
+                effective.push(messages);
+            }
+        }
+        Ok(effective)
+    });
+    let expired: Vec<ExpiredMessages> = expired.await?;
+    for chunk in expired.chunks(TOPICS_MAX) {
+        let frames = chunk.iter().map(|expired| {
+            let ExpiredMessages { topic, uid, log_index } = expired;
+            info!(group = replica.name, %topic, log_index, "expiring messages beyond the topic's retention");
+            let command = Command::Expire {
+                topic: topic.to_string(),
+                uid: *uid,
+                log_index: *log_index,
+            };
+            command.encode()
+        });
+        // Ignore rejections: they concern topics that were deleted in the meantime.
+        replica
+            .group
+            .propose(frames.collect())
+            .await
+            .map_err(io::Error::other)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,103 @@
+//! Sends transaction checks to producers for half messages that are still undecided.
+//!
+//! Any live producer of the message's group can respond, at whichever node it is connected (RocketMQ:
+//! `TransactionalMessageCheckService`). The replicated state counts the checks, so a new leader does not start over. If
+//! no producer is reachable, the check is postponed and not counted.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use flotilla_api::message;
+use flotilla_api::positions::Position;
+use flotilla_api::remoting::codes::request as codes;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::headers::transaction::CheckTransactionHeader;
+use flotilla_api::{message_id, properties};
+use flotilla_cluster::context::Broker;
+use flotilla_replica::entry_reader::{self, EntryReader};
+use flotilla_replica::{Replica, propose};
+use flotilla_service::members::client_calls;
+use flotilla_state::Command;
+use flotilla_state::waiting::{WaitingChange, WaitingId};
+use flotilla_store::machine::WaitingMessage;
+use tracing::warn;
+
+use super::{NextRun, rendering};
+
+/// Maximum half messages checked in one round.
+const CHECKS_MAX: usize = 64;
+/// Interval between checks of a half message (RocketMQ: `transactionCheckInterval`).
+pub const CHECK_INTERVAL_MS: i64 = 30_000;
+
+/// Checks the half messages that are due.
+pub(super) async fn round(broker: &Arc<Broker>, replica: &Replica) -> NextRun {
+    let (due, next_ms) = replica.state.checks_due(broker.clock.now_ms(), CHECKS_MAX);
+    if due.is_empty() {
+        return NextRun::at(next_ms);
+    }
+    let mut reader = EntryReader::new(replica);
+    let (mut checked, mut postponed): (Vec<WaitingId>, Vec<WaitingId>) = (Vec::new(), Vec::new());
+    let mut absent = BTreeSet::new();
+    for half in &due {
+        let reached = match build_check_request(broker, replica, &mut reader, half).await {
+            Some((producers, _)) if absent.contains(&producers) => false,
+            Some((producers, request)) => {
+                let reached = client_calls::push_to_producer(broker, &producers, request).await;
+                if !reached {
+                    absent.insert(producers);
+                }
+                reached
+            }
+            None => {
+                warn!(group = replica.name, topic = %half.topic, "failed to read half message; postponing its transaction check");
+                false
+            }
+        };
+        if reached { &mut checked } else { &mut postponed }.push(half.id);
+    }
+    for (ids, counted) in [(checked, true), (postponed, false)] {
+        let next_ms = broker.clock.now_ms() + CHECK_INTERVAL_MS;
+        let change = WaitingChange::Checked { ids, next_ms, counted };
+        if let WaitingChange::Checked { ids, .. } = &change
+            && ids.is_empty()
+        {
+            continue;
+        }
+        if propose::reply(replica, &Command::Waiting(change)).await.is_err() {
+            return NextRun::Backoff;
+        }
+    }
+    NextRun::Now
+}
+
+/// Returns the producer group of a half message and the check request to send to it.
+async fn build_check_request(
+    broker: &Broker,
+    replica: &Replica,
+    reader: &mut EntryReader<'_>,
+    half: &WaitingMessage,
+) -> Option<(String, RemotingCommand)> {
+    let location = half.message.place;
+    let frame = reader.frame(location.log_index(), location.slot()).await.ok()??;
+    let view = message::view(entry_reader::message(&frame)?).ok()?;
+    let position = Position::new(replica.number, location.log_index(), location.slot())?.as_i64();
+    let id = i64::try_from(half.id.0).ok()?;
+    let times = u32::from(half.message.checks) + 1;
+    let body = rendering::for_check(&view, times, id, position).ok()?.freeze();
+    let producers = properties::get(view.properties, properties::PRODUCER_GROUP)?.to_owned();
+    let key = properties::get(view.properties, properties::UNIQUE_KEY);
+    let offset_id = message_id::encode(view.store_host, position);
+    let broker_name = broker.queue_name();
+    let mut request = RemotingCommand::request(codes::CHECK_TRANSACTION_STATE);
+    let header = CheckTransactionHeader {
+        topic: Some(view.topic),
+        transaction_state_offset: id,
+        position,
+        message_id: key,
+        transaction_id: key,
+        offset_message_id: Some(&offset_id),
+        broker_name: Some(&broker_name),
+    };
+    header.encode(&mut request.fields);
+    Some((producers, request.with_body(body)))
+}

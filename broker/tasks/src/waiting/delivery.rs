@@ -1,0 +1,96 @@
+//! Delivers due messages to queues that are open in this Raft group: one command for each, many in an entry.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use flotilla_cluster::context::Broker;
+use flotilla_replica::Replica;
+use flotilla_replica::entry_reader::EntryReader;
+use flotilla_service::leader::relay::frame;
+use flotilla_state::{FrameHead, Refusal, Reply};
+use flotilla_store::machine::DueMessage;
+use tracing::warn;
+
+use super::prefetch::PrefetchCache;
+use super::{NextRun, rendering};
+
+/// Maximum messages in one entry.
+const MESSAGES_MAX: usize = 2_000;
+/// Maximum bytes in one entry; the last message may exceed it.
+const BYTES_MAX: usize = 1024 * 1024;
+
+/// Delivers one log entry's worth of due messages.
+pub(super) async fn round(broker: &Broker, replica: &Replica, prefetched: &PrefetchCache) -> NextRun {
+    // A message that is delivered too early cannot be taken back.
+    if !broker.clock.is_settled() {
+        return NextRun::Backoff;
+    }
+    let now = broker.clock.now_ms();
+    let due = replica.state.due_here(now, MESSAGES_MAX);
+    prefetched.evict_before(due.now.first().map_or(now, |first| first.waiting.message.due_ms));
+    if due.now.is_empty() {
+        return NextRun::at(due.next_ms);
+    }
+    // A delivery needs free disk space, like any other append.
+    if broker.condition.is_disk_full() {
+        return NextRun::Backoff;
+    }
+    let (delivered, frames): (Vec<&DueMessage>, Vec<Bytes>) =
+        frames(replica, prefetched, &due.now).await.into_iter().unzip();
+    if frames.is_empty() {
+        return NextRun::Backoff;
+    }
+    // A queue's messages in one entry get the store time of the first, and that of an earlier send may precede their
+    // due time.
+    let Ok(proposed) = replica.group.propose_first(frames).await else {
+        // This replica lost leadership or is overloaded. The next leader or the next round delivers the messages.
+        return NextRun::Backoff;
+    };
+    let mut next = NextRun::Now;
+    for (due, reply) in delivered.iter().zip(proposed.replies) {
+        match reply {
+            Reply::Appended { store_time, .. } => {
+                let late = u64::try_from(store_time - due.waiting.message.due_ms).unwrap_or(0);
+                let late = Duration::from_millis(late);
+                broker.metrics.waiting_late_seconds.observe(late.as_secs_f64());
+            }
+            // The message was recalled, or its queue is moving.
+            Reply::Refused(Refusal::NotWaiting | Refusal::Moved(_) | Refusal::StaleGeneration) => {}
+            reply => {
+                warn!(group = replica.name, topic = %due.waiting.topic, ?reply, "failed to deliver waiting message; retrying");
+                next = NextRun::Backoff;
+            }
+        }
+    }
+    next
+}
+
+/// Builds frames for as many of `due` as fit into an entry, in order. Skips unreadable messages, so that they block no
+/// others.
+async fn frames<'a>(
+    replica: &Replica,
+    prefetched: &PrefetchCache,
+    due: &'a [DueMessage],
+) -> Vec<(&'a DueMessage, Bytes)> {
+    let mut reader = EntryReader::new(replica);
+    let (mut frames, mut bytes) = (Vec::with_capacity(due.len()), 0);
+    let store_time = replica.clock.now_ms();
+    for due in due {
+        if bytes >= BYTES_MAX {
+            break;
+        }
+        let message = match prefetched.take(&due.waiting, store_time) {
+            Some(message) => Ok(message),
+            None => rendering::for_delivery(replica, &mut reader, &due.waiting).await,
+        };
+        let head = FrameHead::Deliver { id: due.waiting.id };
+        match message.and_then(|message| frame(&head, &message, due.generation, store_time)) {
+            Ok(frame) => {
+                bytes += frame.len();
+                frames.push((due, frame));
+            }
+            Err(error) => warn!(group = replica.name, topic = %due.waiting.topic, %error, "failed to read due message"),
+        }
+    }
+    frames
+}
