@@ -16,7 +16,10 @@ import yaml  # type: ignore[import-untyped]
 
 HERE = Path(__file__).resolve().parent
 CHART = HERE.parent / "flotilla"
-RELEASED_VALUES = HERE.parent.parent / "e2e/fixtures/releases/c2fd885/values.yaml"
+RELEASES = HERE.parent.parent / "e2e/fixtures/releases"
+# What a new install must set to equal an upgrade with a release's values. Without `service.podNames`, gRPC routes keep the
+# addresses that 0.2.0 gave them.
+RELEASED_DEFAULTS = {"c2fd885": ["service.podNames=false"], "cfbff32": []}
 NEW_IMAGE = "image.digest=sha256:" + 64 * "0"
 
 # Objects by kind and by name without the release's prefix.
@@ -261,13 +264,13 @@ def declared_lists(helm: Helm, installed: dict[str, Objects]) -> Iterator[str]:
 
 def released_values(helm: Helm, installed: dict[str, Objects]) -> Iterator[str]:
     """`--reuse-values` replaces the chart's defaults with those of the old release, which lack the new keys."""
-    with tempfile.TemporaryDirectory() as directory:
-        chart = Path(directory, "flotilla")
-        chart.mkdir()
-        for path in CHART.iterdir():
-            (chart / path.name).symlink_to(RELEASED_VALUES if path.name == "values.yaml" else path)
-        for name, live in installed.items():
-            # Without `service.podNames`, gRPC routes keep the addresses that the old release gave them.
-            reused, fresh = helm.render(live, name, chart=chart), helm.render(live, name, "service.podNames=false")
-            if reused != fresh:
-                yield f"{name} with reused values differs in {[key for key in fresh if fresh[key] != reused.get(key)]}"
+    for release, defaults in RELEASED_DEFAULTS.items():
+        with tempfile.TemporaryDirectory() as directory:
+            chart = Path(directory, "flotilla")
+            chart.mkdir()
+            for path in CHART.iterdir():
+                (chart / path.name).symlink_to(RELEASES / release / path.name if path.name == "values.yaml" else path)
+            for name, live in installed.items():
+                reused, fresh = helm.render(live, name, chart=chart), helm.render(live, name, *defaults)
+                if reused != fresh:
+                    yield f"{name} with the values of {release} differs in {[key for key in fresh if fresh[key] != reused.get(key)]}"

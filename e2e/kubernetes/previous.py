@@ -7,7 +7,7 @@ from common import ROOT, expect
 from release import NAME, image_values, merged, upgrade_command
 from trial import Scenario, Sends, Step, Trial
 
-COMMIT = "c2fd885"
+COMMIT = "cfbff32"
 
 
 def install(trial: Trial) -> None:
@@ -55,7 +55,7 @@ def refused_rollback(trial: Trial) -> str:
     finish(trial)
     release = trial.release
     before = release.pod_ids()
-    # The old chart's job retries for several minutes, but gives the reason at once.
+    # The job may retry for minutes, but gives the reason at once.
     release.shell(f"{rollback_command(1)} --timeout 90s", fails=True)
     expect(release.pod_ids() == before, f"a refused rollback changed pods: {before}, then {release.pod_ids()}")
     log = release.kubectl("logs", f"job/{NAME}-scale-before-rollback").strip()
@@ -69,9 +69,9 @@ SCENARIO = Scenario(
     "previous",
     install,
     [
-        Step("upgrade", Sends.GRPC_FIFO_MAY_FAIL, upgrade),
-        Step("rollback", Sends.GRPC_FIFO_MAY_FAIL, roll_back),
-        Step("upgrade finished", Sends.GRPC_FIFO_MAY_FAIL, finish),
+        Step("upgrade", Sends.MUST_SUCCEED, upgrade),
+        Step("rollback", Sends.MUST_SUCCEED, roll_back),
+        Step("upgrade finished", Sends.MUST_SUCCEED, finish),
         Step("late rollback refused", Sends.MUST_SUCCEED, refused_rollback),
     ],
 )

@@ -18,8 +18,6 @@ ROUTE_REFRESH_SECONDS = 35
 class Sends(Enum):
     MUST_SUCCEED = 1
     MAY_FAIL = 2
-    # Release 0.2.0 routes Java gRPC clients to the pods' names, whose old addresses the JVM caches.
-    GRPC_FIFO_MAY_FAIL = 3
 
 
 @dataclass
@@ -146,8 +144,6 @@ class Trial:
         pause_ms = max((one.pause_ms for one in seen.values()), default=0)
         count = sum(one.failed for one in seen.values())
         say(f"{name}: healthy after {seconds:.0f} s, {count} failed sends, longest pause {pause_ms} ms. {remark}")
-        if step.sends is Sends.GRPC_FIFO_MAY_FAIL:
-            failed.pop("grpc-fifo", None)
         if failed and step.sends is not Sends.MAY_FAIL:
             self.fail(name, Failure(f"sends failed: {failed}"))
         else:

@@ -17,7 +17,7 @@ use crate::skip;
 /// The commit of the first release, 0.1.0.
 pub const FIRST: &str = "d6a685d";
 /// The commit of the latest release, from which users upgrade to this build.
-pub const PREVIOUS: &str = "c2fd885";
+pub const PREVIOUS: &str = "cfbff32";
 
 /// Names a directory that holds `<commit>/flotilla.zst`. A relative path starts at the root of the repository.
 const BINARIES_VARIABLE: &str = "FLOTILLA_RELEASES";
@@ -50,12 +50,18 @@ impl Release {
 
     /// Unpacks the data directory of a standalone cluster.
     pub fn unpack_data(&self, into: &Path) -> Result<()> {
-        let archive = File::open(self.file("standalone.tar.zst")).context("open standalone.tar.zst")?;
-        let mut archive = StreamingDecoder::new(archive).context("read standalone.tar.zst")?;
+        self.unpack("standalone.tar.zst", "old", into)
+    }
+
+    /// Unpacks the contents of one top-level directory of an archive.
+    pub fn unpack(&self, name: &str, directory: &str, into: &Path) -> Result<()> {
+        let archive = File::open(self.file(name)).with_context(|| format!("open {name}"))?;
+        let mut archive = StreamingDecoder::new(archive).with_context(|| format!("read {name}"))?;
         fs::create_dir_all(into)?;
         let mut tar = Command::new("tar")
             .args(["--extract", "--strip-components=1", "--directory"])
             .arg(into)
+            .arg(directory)
             .stdin(Stdio::piped())
             .spawn()
             .context("run tar")?;

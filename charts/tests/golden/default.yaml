@@ -8,9 +8,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: mq
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
 spec:
   podSelector:
     matchLabels:
@@ -49,9 +49,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: mq
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
 spec:
   maxUnavailable: 1
   # An unready pod may be needed to restore a quorum.
@@ -72,9 +72,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: mq
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
 spec:
   maxUnavailable: 1
   # An unready pod may be needed to restore a quorum.
@@ -94,9 +94,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: mq
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
 automountServiceAccountToken: false
 ---
 # Source: flotilla/templates/controller-configmap.yaml
@@ -109,9 +109,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: mq
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
 data:
   controller.toml: |
     # The pod's name and address come from its environment.
@@ -138,9 +138,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: mq
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
 data:
   broker.toml: |
     zones = []
@@ -171,9 +171,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: mq
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
 rules:
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list] }
 ---
@@ -186,9 +186,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: mq
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: mq-flotilla-zones }
 subjects:
   - { kind: ServiceAccount, name: mq-flotilla, namespace: messaging }
@@ -203,9 +203,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: mq
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -227,9 +227,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: mq
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -252,9 +252,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: mq
     app.kubernetes.io/component: client
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
 spec:
   type: ClusterIP
   selector:
@@ -278,9 +278,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: mq
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
   annotations:
     # Lets an upgrade detect whether it replaces pods.
     checksum/pods: 98f2b63235e7233c85d09372716176a142d53f5e7a8092cc06f66e76e425815d
@@ -346,7 +346,7 @@ spec:
       terminationGracePeriodSeconds: 3630
       containers:
         - name: controller
-          image: "flotilla:0.3.0"
+          image: "flotilla:0.4.0"
           imagePullPolicy: IfNotPresent
           args:
             - controller
@@ -407,9 +407,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: mq
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
   annotations:
     # Lets an upgrade detect whether it replaces pods.
     checksum/pods: 516498480836be9904c562ed46a7115fd1f9fd06d064bda04fc3ffed1b5ad794
@@ -474,7 +474,7 @@ spec:
       terminationGracePeriodSeconds: 3660
       containers:
         - name: node
-          image: "flotilla:0.3.0"
+          image: "flotilla:0.4.0"
           imagePullPolicy: IfNotPresent
           args:
             - broker
@@ -565,9 +565,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: mq
     app.kubernetes.io/component: test
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -587,7 +587,7 @@ spec:
   initContainers:
     -
       name: topic
-      image: "flotilla:0.3.0"
+      image: "flotilla:0.4.0"
       imagePullPolicy: IfNotPresent
       args: ["admin","topics","mq-flotilla-helm-test","--put","--queues","3"]
       env:
@@ -601,7 +601,7 @@ spec:
         limits: { memory: 128Mi }
     -
       name: send
-      image: "flotilla:0.3.0"
+      image: "flotilla:0.4.0"
       imagePullPolicy: IfNotPresent
       args: ["produce","--server","mq-flotilla.messaging.svc.cluster.local:9876","--topic","mq-flotilla-helm-test","--body","it works"]
       env:
@@ -615,7 +615,7 @@ spec:
         limits: { memory: 128Mi }
     -
       name: consume
-      image: "flotilla:0.3.0"
+      image: "flotilla:0.4.0"
       imagePullPolicy: IfNotPresent
       args: ["consume","--server","mq-flotilla.messaging.svc.cluster.local:9876","--topic","mq-flotilla-helm-test","--group","mq-flotilla-helm-test","--from","first","--count","1"]
       env:
@@ -630,7 +630,7 @@ spec:
   containers:
     -
       name: delete
-      image: "flotilla:0.3.0"
+      image: "flotilla:0.4.0"
       imagePullPolicy: IfNotPresent
       args: ["admin","topics","mq-flotilla-helm-test","--delete"]
       env:
@@ -653,9 +653,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: mq
     app.kubernetes.io/component: scale
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
   annotations:
     helm.sh/hook: pre-upgrade,pre-rollback
     helm.sh/hook-weight: "-2"
@@ -689,7 +689,7 @@ spec:
       containers:
         -
           name: scale
-          image: "flotilla:0.3.0"
+          image: "flotilla:0.4.0"
           imagePullPolicy: IfNotPresent
           args: ["--version"]
           env:
@@ -712,9 +712,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: mq
     app.kubernetes.io/component: scale
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
   annotations:
     helm.sh/hook: pre-upgrade
     helm.sh/hook-weight: "-1"
@@ -748,7 +748,7 @@ spec:
       containers:
         -
           name: scale
-          image: "flotilla:0.3.0"
+          image: "flotilla:0.4.0"
           imagePullPolicy: IfNotPresent
           args: ["admin","whole","--wait","120s","--if-any"]
           env:
@@ -772,9 +772,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: mq
     app.kubernetes.io/component: scale
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
   annotations:
     helm.sh/hook: pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -804,7 +804,7 @@ spec:
       containers:
         -
           name: scale
-          image: "flotilla:0.3.0"
+          image: "flotilla:0.4.0"
           imagePullPolicy: IfNotPresent
           args: ["admin","scale","mq-flotilla-node","3","--if-any"]
           env:
@@ -828,9 +828,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: mq
     app.kubernetes.io/component: scale
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
   annotations:
     helm.sh/hook: pre-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -860,7 +860,7 @@ spec:
       containers:
         -
           name: scale
-          image: "flotilla:0.3.0"
+          image: "flotilla:0.4.0"
           imagePullPolicy: IfNotPresent
           args: ["admin","scale","mq-flotilla-node","3","--if-any"]
           env:
@@ -884,9 +884,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: mq
     app.kubernetes.io/component: scale
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.3.0
+    helm.sh/chart: flotilla-0.4.0
   annotations:
     helm.sh/hook: post-upgrade,post-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -917,7 +917,7 @@ spec:
       containers:
         -
           name: scale
-          image: "flotilla:0.3.0"
+          image: "flotilla:0.4.0"
           imagePullPolicy: IfNotPresent
           args: ["admin","scale","mq-flotilla-node","3","--forget"]
           env:

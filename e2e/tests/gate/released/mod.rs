@@ -4,6 +4,7 @@
 mod api;
 mod chart;
 mod commands;
+mod kinds;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
