@@ -33,4 +33,8 @@ jobs:
           path: /tmp/ccache
           key: ccache-${{ hashFiles('Cargo.lock', '.ci/unity-c++') }}
           restore-keys: ccache-
-      - run: .ci/run
+      # Downloaded and compiled Rust dependencies.
+      - uses: Swatinem/rust-cache@v2
+        with:
+          cache-on-failure: true
+      - run: CARGO_TARGET_DIR="$PWD/target" .ci/run
