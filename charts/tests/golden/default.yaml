@@ -283,7 +283,7 @@ metadata:
     helm.sh/chart: flotilla-0.4.0
   annotations:
     # Lets an upgrade detect whether it replaces pods.
-    checksum/pods: 98f2b63235e7233c85d09372716176a142d53f5e7a8092cc06f66e76e425815d
+    checksum/pods: a84519b6e5fda9967f7929e8be8a13dee7330af6a5ff0e6f3f13dde3a11fe261
 spec:
   serviceName: mq-flotilla-controller
   replicas: 3
@@ -412,7 +412,7 @@ metadata:
     helm.sh/chart: flotilla-0.4.0
   annotations:
     # Lets an upgrade detect whether it replaces pods.
-    checksum/pods: 516498480836be9904c562ed46a7115fd1f9fd06d064bda04fc3ffed1b5ad794
+    checksum/pods: 174978aba3386ce771f7488c3650a7c8d9f9273f843007edd06de117a89b2b64
 spec:
   serviceName: mq-flotilla-node
   replicas: 3
