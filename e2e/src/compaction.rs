@@ -33,6 +33,16 @@ pub fn key_path(topic: &str, key: &str) -> String {
     format!("/v1/topics/{topic}/keys/{}", key.replace(' ', "%20"))
 }
 
+/// Fails unless the response of the HTTP API to a read of `key` has the value, or says that the key is deleted.
+pub fn check_value(key: &str, expected: Option<&str>, (status, message): (u16, Value)) -> Result<()> {
+    let is_right = match expected {
+        Some(value) => status == 200 && message["body_base64"] == BASE64.encode(value),
+        None => status == 404,
+    };
+    ensure!(is_right, "{key:?} should be {expected:?}: {status} {message}");
+    Ok(())
+}
+
 /// Returns the settings of a topic that is compacted, and loses its tombstones, after a second.
 pub fn settings(queues: u32) -> Value {
     json!({ "queues": queues, "compaction": { "lag": "1s", "tombstones": "1s" } })
@@ -183,14 +193,9 @@ impl KeyModel {
     }
 
     /// Checks the response to `GET /v1/topics/{topic}/keys/{key}`.
-    pub fn check_lookup(&self, key: &str, (status, message): (u16, Value)) -> Result<()> {
+    pub fn check_lookup(&self, key: &str, response: (u16, Value)) -> Result<()> {
         let expected = self.values.get(key).context("an unknown key")?;
-        let is_right = match expected {
-            Some(value) => status == 200 && message["body_base64"] == BASE64.encode(value),
-            None => status == 404,
-        };
-        ensure!(is_right, "{key:?} should be {expected:?}: {status} {message}");
-        Ok(())
+        check_value(key, expected.as_deref(), response)
     }
 
     /// Checks that a reader has every value, and no deleted key.

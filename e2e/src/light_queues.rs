@@ -1,6 +1,7 @@
 //! Builds requests for light queues, and checks what their consumers receive.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
@@ -13,6 +14,9 @@ use serde_json::{Value, json};
 use crate::client::{Client, bound_request, expect, number, pull_request, pulled, send_request};
 use crate::cluster::Cluster;
 use crate::http::Http;
+use crate::wait;
+
+const DELIVERED_WITHIN: Duration = Duration::from_secs(20);
 
 /// Creates a lite topic.
 pub fn create(http: &Http, topic: &str, queues: u32) -> Result<()> {
@@ -56,7 +60,7 @@ pub fn read_lmq(client: &mut Client, name: &str, topic: &str) -> Result<Vec<Stri
     expect(&end, &[response::SUCCESS])?;
     let (end, mut next, mut bodies) = (number(&end, "offset")?, 0, Vec::new());
     while next < end {
-        let answer = client.call_idempotent(pull_request(name, 0, next, std::time::Duration::ZERO))?;
+        let answer = client.call_idempotent(pull_request(name, 0, next, Duration::ZERO))?;
         bodies.extend(pulled(&answer, topic, 0)?.into_iter().map(|(_, body)| body));
         let after = number(&answer, "nextBeginOffset")?;
         ensure!(after > next, "{name} stays at {next} of {end}: {answer:?}");
@@ -75,6 +79,21 @@ pub fn received(response: &Value) -> Result<(Vec<String>, Value)> {
     }
     let handles: Vec<&Value> = items.iter().map(|item| &item["handle"]).collect();
     Ok((bodies, json!({ "handles": handles })))
+}
+
+/// Receives and acknowledges the messages of a light queue over HTTP until `last` has arrived, and returns their bodies.
+pub fn receive_until(http: &Http, topic: &str, group: &str, name: &str, last: &str) -> Result<Vec<String>> {
+    let mut delivered: Vec<String> = Vec::new();
+    wait::until(&format!("{last} arrives in {name}"), DELIVERED_WITHIN, || {
+        let wanted = json!({ "group": group, "light_queue": name, "max": 32, "invisible": "10s" });
+        let (bodies, handles) = received(&http.post_retrying(&format!("/v1/topics/{topic}/receive"), &wanted)?.1)?;
+        if !bodies.is_empty() {
+            delivered.extend(bodies);
+            http.post_retrying(&format!("/v1/topics/{topic}/acks"), &handles)?;
+        }
+        Ok(delivered.iter().any(|body| body == last).then_some(()))
+    })?;
+    Ok(delivered)
 }
 
 /// Fails unless the first deliveries of the acknowledged messages of one light queue are complete and in order. Other

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use flotilla_e2e::client::{SUCCESS, expect};
 use flotilla_e2e::cluster::Shape;
-use flotilla_e2e::light_queues::{self, check_order, dispatch_request, lite_request, read_lmq, received};
-use flotilla_e2e::{moves, wait};
-use serde_json::json;
+use flotilla_e2e::light_queues::{self, check_order, dispatch_request, lite_request, read_lmq, receive_until};
+use flotilla_e2e::moves;
 
 const TOPIC: &str = "chat";
 const LIMIT: Duration = Duration::from_secs(20);
@@ -22,16 +21,7 @@ fn a_light_queue_delivers_its_own_messages_across_a_move() -> anyhow::Result<()>
     let target = if cluster.owner(TOPIC, 0)? == "g1" { "g2" } else { "g1" };
     moves::complete(&http, TOPIC, 0, target, LIMIT)?;
     send("ann", "a2")?;
-    let mut delivered: Vec<String> = Vec::new();
-    wait::until("both messages arrive", LIMIT, || {
-        let wanted = json!({ "group": "phones", "light_queue": "ann", "invisible": "10s" });
-        let (bodies, handles) = received(&http.post_retrying("/v1/topics/chat/receive", &wanted)?.1)?;
-        if !bodies.is_empty() {
-            delivered.extend(bodies);
-            http.post_retrying("/v1/topics/chat/acks", &handles)?;
-        }
-        Ok(delivered.iter().any(|body| body == "a2").then_some(()))
-    })?;
+    let delivered = receive_until(&http, TOPIC, "phones", "ann", "a2")?;
     check_order("ann", &["a1", "a2"].map(str::to_owned), &delivered)?;
     assert!(delivered.iter().all(|body| body.starts_with('a')), "{delivered:?}");
 

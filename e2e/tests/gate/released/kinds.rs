@@ -7,15 +7,13 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use flotilla_e2e::cluster::Cluster;
-use flotilla_e2e::compaction::key_path;
+use flotilla_e2e::compaction::{check_value, key_path};
 use flotilla_e2e::history::Place;
 use flotilla_e2e::http::Http;
-use flotilla_e2e::light_queues::{check_order, read_lmq, received};
+use flotilla_e2e::light_queues::{check_order, read_lmq, receive_until};
 use flotilla_e2e::released::Release;
-use flotilla_e2e::{clock, retry, wait};
+use flotilla_e2e::{clock, retry};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -24,7 +22,6 @@ use super::{Messages, messages};
 const ARCHIVE: &str = "kinds.tar.zst";
 /// An hour after the fixtures were written. The LMQ keeps its message only for the default retention.
 const NOW: Duration = Duration::from_secs(1_798_669_000);
-const DELIVERED_WITHIN: Duration = Duration::from_secs(20);
 /// The topics whose messages are listed, with their numbers of queues.
 const TOPICS: [(&str, u32); 3] = [("tiered", 2), ("chat", 2), ("plain", 1)];
 
@@ -65,13 +62,8 @@ fn check_messages(cluster: &Cluster, expected: &Expected) -> Result<()> {
 
 fn check_keys(http: &Http, expected: &Expected) -> Result<()> {
     for (key, value) in &expected.keys {
-        let (status, message) =
-            retry::while_transient(|| http.get(&key_path("prices", key)), |(status, _)| *status == 503)?;
-        let is_right = match value {
-            Some(value) => status == 200 && message["body_base64"] == BASE64.encode(value),
-            None => status == 404,
-        };
-        ensure!(is_right, "{key} should be {value:?}: {status} {message}");
+        let response = retry::while_transient(|| http.get(&key_path("prices", key)), |(status, _)| *status == 503)?;
+        check_value(key, value.as_deref(), response)?;
     }
     let repeat = json!({ "body": "again", "unique_key": expected.unique_key });
     let (status, stored) = http.post_retrying("/v1/topics/plain/messages", &repeat)?;
@@ -84,16 +76,8 @@ fn check_keys(http: &Http, expected: &Expected) -> Result<()> {
 
 fn check_light_queues(http: &Http, expected: &Expected) -> Result<()> {
     for (name, bodies) in &expected.light_queues {
-        let mut delivered: Vec<String> = Vec::new();
-        wait::until(&format!("the messages of {name} arrive"), DELIVERED_WITHIN, || {
-            let wanted = json!({ "group": "readers", "light_queue": name, "max": 32, "invisible": "10s" });
-            let (new, handles) = received(&http.post_retrying("/v1/topics/chat/receive", &wanted)?.1)?;
-            if !new.is_empty() {
-                delivered.extend(new);
-                http.post_retrying("/v1/topics/chat/acks", &handles)?;
-            }
-            Ok((delivered.last() == bodies.last()).then_some(()))
-        })?;
+        let last = bodies.last().context("an empty light queue")?;
+        let delivered = receive_until(http, "chat", "readers", name, last)?;
         check_order(name, bodies, &delivered)?;
         ensure!(
             BTreeSet::from_iter(&delivered) == BTreeSet::from_iter(bodies),
