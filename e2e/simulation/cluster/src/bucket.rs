@@ -9,6 +9,7 @@ use bytes::Bytes;
 use flotilla_broker::storage::{Backend, Download, ObjectInfo, StorageError, StorageErrorKind, replace_backend};
 use flotilla_broker::wall_ms;
 use flotilla_group_simulator::random::Random;
+use flotilla_virtual_os as os;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
@@ -28,6 +29,8 @@ pub enum BucketFault {
     Flaky,
     /// A request takes up to a second.
     Slow,
+    /// One bit flips in every other upload of tiered messages, and the service verifies no checksum.
+    Corrupting,
 }
 
 /// The objects, by name, with the time at which each was written.
@@ -37,10 +40,22 @@ type Listing = Vec<Result<ObjectInfo, StorageError>>;
 #[derive(Default)]
 struct State {
     objects: Objects,
+    /// A process that sees an empty local directory in place of the bucket, and the objects in that directory.
+    unmounted: Option<(u16, Objects)>,
     fault: BucketFault,
     /// The number of requests that a fault affected.
     affected: u64,
     deleted: u64,
+}
+
+impl State {
+    /// Returns the objects that the running process sees.
+    fn visible(&mut self) -> &mut Objects {
+        match &mut self.unmounted {
+            Some((process, local)) if *process == os::process() => local,
+            _ => &mut self.objects,
+        }
+    }
 }
 
 /// Clones share the objects.
@@ -64,6 +79,18 @@ impl SimulatedBucket {
     /// Applies a fault to the requests from now on.
     pub fn set_fault(&self, fault: BucketFault) {
         self.state.lock().fault = fault;
+    }
+
+    /// Gives one process, or none, an empty directory in place of the bucket. What an earlier one wrote there is lost.
+    pub fn unmount(&self, process: Option<u16>) {
+        self.state.lock().unmounted = process.map(|process| (process, Objects::new()));
+    }
+
+    /// Returns the contents of all objects with tiered messages, concatenated.
+    pub fn tiered_bytes(&self) -> Vec<u8> {
+        let state = self.state.lock();
+        let tiered = state.objects.iter().filter(|(name, _)| is_tiered(name));
+        tiered.flat_map(|(_, (data, _))| data.iter().copied()).collect()
     }
 
     /// Returns the number of requests that a fault has affected.
@@ -105,6 +132,10 @@ impl SimulatedBucket {
     }
 }
 
+fn is_tiered(name: &str) -> bool {
+    name.contains("/tiered/")
+}
+
 fn list(objects: &Objects, prefix: &str) -> Vec<ObjectInfo> {
     let below = objects.iter().filter(|(name, _)| name.starts_with(prefix));
     let described = below.map(|(name, (data, modified_ms))| ObjectInfo {
@@ -117,16 +148,20 @@ fn list(objects: &Objects, prefix: &str) -> Vec<ObjectInfo> {
 
 impl Backend for SimulatedBucket {
     fn put<'a>(&'a self, name: &'a str, parts: Vec<Bytes>) -> BoxFuture<'a, Result<(), StorageError>> {
-        let data = Bytes::from(parts.concat());
+        let mut data = parts.concat();
         Box::pin(self.request(move |state| {
             let now_ms = wall_ms().unsigned_abs();
-            state.objects.insert(name.to_owned(), (data, now_ms));
+            if state.fault == BucketFault::Corrupting && is_tiered(name) && self.random.one_in(2) {
+                let at = self.random.below(data.len() as u64) as usize;
+                data[at] ^= 1;
+            }
+            state.visible().insert(name.to_owned(), (data.into(), now_ms));
         }))
     }
 
     fn get<'a>(&'a self, name: &'a str, range: Option<Range<u64>>) -> BoxFuture<'a, Result<Download, StorageError>> {
         Box::pin(async move {
-            let found = self.request(|state| state.objects.get(name).cloned()).await?;
+            let found = self.request(|state| state.visible().get(name).cloned()).await?;
             let missing = || StorageError::new(StorageErrorKind::Missing, "the object does not exist");
             let (mut data, _) = found.ok_or_else(missing)?;
             if let Some(range) = range {
@@ -145,7 +180,7 @@ impl Backend for SimulatedBucket {
     fn list(&self, directory: &str) -> BoxStream<'static, Result<ObjectInfo, StorageError>> {
         let (bucket, directory) = (self.clone(), directory.to_owned());
         let listing: BoxFuture<'static, Result<Listing, StorageError>> = Box::pin(async move {
-            let objects = bucket.request(|state| list(&state.objects, &directory)).await?;
+            let objects = bucket.request(|state| list(state.visible(), &directory)).await?;
             // Callers must not rely on the order.
             Ok(objects.into_iter().rev().map(Ok).collect())
         });
@@ -154,7 +189,7 @@ impl Backend for SimulatedBucket {
 
     fn list_directories<'a>(&'a self, directory: &'a str) -> BoxFuture<'a, Result<Vec<String>, StorageError>> {
         Box::pin(self.request(move |state| {
-            let below = state.objects.keys().filter_map(|name| name.strip_prefix(directory));
+            let below = state.visible().keys().filter_map(|name| name.strip_prefix(directory));
             let names: BTreeSet<&str> = below.filter_map(|rest| Some(rest.split_once('/')?.0)).collect();
             names.into_iter().map(str::to_owned).collect::<Vec<String>>()
         }))
@@ -162,7 +197,7 @@ impl Backend for SimulatedBucket {
 
     fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), StorageError>> {
         Box::pin(self.request(move |state| {
-            let existed = state.objects.remove(name).is_some();
+            let existed = state.visible().remove(name).is_some();
             state.deleted += u64::from(existed);
         }))
     }

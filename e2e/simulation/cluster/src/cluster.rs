@@ -22,8 +22,7 @@ use crate::wires::Wires;
 /// Number of the first controller; nodes count from 1.
 pub const CONTROLLERS_FROM: u16 = 50;
 /// Number of the only node of a second cluster, the source of links.
-pub const SOURCE: u16 = 40;
-const SOURCE_CONTROLLER: u16 = 41;
+pub const SOURCE: u16 = SmallSite::SECOND.node;
 /// Number of the process in which all clients run.
 pub const CLIENTS: u16 = 90;
 pub const CONTROLLERS: u16 = 3;
@@ -33,6 +32,32 @@ const PORTS_EACH: u16 = 100;
 const PORTS_FROM: u16 = 10_000;
 /// Small files, so that logs roll.
 const LOG_FILE_BYTES: u64 = 64 << 10;
+
+/// Another cluster, with one node and one controller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SmallSite {
+    name: &'static str,
+    /// The node's number. The controller has the next one.
+    pub node: u16,
+}
+
+impl SmallSite {
+    /// The other side of links.
+    pub const SECOND: Self = Self {
+        name: "second",
+        node: 40,
+    };
+    /// A copy that is restored beside the main cluster.
+    pub const DRILL: Self = Self {
+        name: "drill",
+        node: 42,
+    };
+
+    /// Returns the numbers of the node and the controller.
+    pub fn processes(self) -> [u16; 2] {
+        [self.node, self.node + 1]
+    }
+}
 
 /// The process that listens on a port.
 fn owner(port: u16) -> u16 {
@@ -172,26 +197,48 @@ impl Cluster {
         }
     }
 
-    /// Starts the stopped processes of the second cluster. It exists only in the scenarios that call this.
-    pub fn start_source(&mut self) -> io::Result<()> {
-        let controller = controller_address(SOURCE_CONTROLLER);
-        let process = self.machines.process_or_new(SOURCE_CONTROLLER, "source-c1")?;
+    /// Starts the stopped processes of another cluster. It exists only in the runs that call this.
+    pub fn start_site(&mut self, site: SmallSite, tables: &StorageTables) -> io::Result<()> {
+        let ([node, controller], name) = (site.processes(), site.name);
+        let address = controller_address(controller);
+        let process = self.machines.process_or_new(controller, &format!("{name}-c1"))?;
         if !process.lives() {
-            let mut settings = controller_settings(CONTROLLERS_FROM, process.folder.clone());
-            settings.cluster = "source".to_owned();
-            settings.peers = vec![format!("c1={controller}")];
+            let mut settings = ControllerSettings {
+                cluster: name.to_owned(),
+                peers: vec![format!("c1={address}")],
+                ports: controller_ports(controller),
+                storage: tables.storage.clone(),
+                restore: tables.restore.clone(),
+                ..controller_settings(CONTROLLERS_FROM, process.folder.clone())
+            };
             settings.policy.replicas = 1;
-            settings.ports = controller_ports(SOURCE_CONTROLLER);
-            process.start(async move { drop(run_controller(settings, &Notify::new()).await) })?;
+            let trace = self.trace.clone();
+            process.start(async move { trace.add(name, run_controller(settings, &Notify::new()).await) })?;
         }
-        let process = self.machines.process_or_new(SOURCE, "source-n40")?;
+        let process = self.machines.process_or_new(node, &format!("{name}-n{node}"))?;
         if !process.lives() {
             self.trace.add(&process.name, "starts");
             let settings = Settings {
-                controllers: vec![controller],
-                ..node_settings(SOURCE, process.folder.clone(), 0, Flush::Sync)
+                controllers: vec![address],
+                storage: tables.storage.clone(),
+                ..node_settings(node, process.folder.clone(), 0, Flush::Sync)
             };
-            process.start(async move { drop(run_node(settings, &Notify::new()).await) })?;
+            let trace = self.trace.clone();
+            process.start(async move { trace.add(name, run_node(settings, &Notify::new()).await) })?;
+        }
+        Ok(())
+    }
+
+    /// Kills processes and empties their disks.
+    pub fn wipe(&mut self, processes: &[u16]) -> io::Result<()> {
+        for number in processes {
+            self.kill(*number, false)?;
+            let process = self.machines.process(*number);
+            self.trace.add(&process.name, "loses its disk");
+            process.lose_disk()?;
+            // Otherwise data that a cut has held up would still arrive.
+            self.wires
+                .change(|weather| *weather.resets.entry(*number).or_default() += 1);
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum as _};
 use flotilla_group_simulator::faults::Mix;
+use flotilla_group_simulator::random::Random;
 use flotilla_group_simulator::trial;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::layer::{Layer as _, SubscriberExt as _};
@@ -15,6 +16,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::many::Many;
 use crate::planted_search;
+use crate::product::{Feature, Plan, coverage};
 use crate::rare_events;
 use crate::run::{self, Settings};
 use crate::scenario::Scenario;
@@ -45,6 +47,30 @@ struct Arguments {
     /// Also messages that wait for a time or their producer's word, and members that pop them.
     #[arg(long, conflicts_with_all = ["group", "scenario"])]
     kinds: bool,
+    /// The whole product: each seed chooses kinds of topics, operations, faults, backups, recoveries and links.
+    #[arg(long, conflicts_with_all = ["group", "scenario", "kinds"])]
+    product: bool,
+    /// Features that every plan includes.
+    #[arg(
+        long,
+        value_enum,
+        value_name = "FEATURES",
+        value_delimiter = ',',
+        requires = "product"
+    )]
+    with: Vec<Feature>,
+    /// Features that no plan includes.
+    #[arg(
+        long,
+        value_enum,
+        value_name = "FEATURES",
+        value_delimiter = ',',
+        requires = "product"
+    )]
+    without: Vec<Feature>,
+    /// Fail unless the seeds reach every feature and every pair of features.
+    #[arg(long, requires_all = ["product", "seeds"], conflicts_with = "twice")]
+    coverage: bool,
     /// Run each seed twice: it must do the same.
     #[arg(long, requires = "seeds")]
     twice: bool,
@@ -119,6 +145,9 @@ fn one(arguments: &Arguments) -> io::Result<bool> {
             kinds: arguments.kinds,
             trace: arguments.trace,
             scenario: arguments.scenario,
+            product: arguments
+                .product
+                .then(|| Plan::draw(&Random::new(!seed), &arguments.with, &arguments.without)),
         })?
     };
     for (event, times) in rare_events::counts() {
@@ -143,6 +172,14 @@ fn many(arguments: &Arguments, seeds: Range<u64>) -> io::Result<bool> {
     }
     if arguments.kinds {
         many.arguments.push("--kinds".to_owned());
+    }
+    if arguments.product {
+        many.arguments.push("--product".to_owned());
+    }
+    for (flag, features) in [("--with", &arguments.with), ("--without", &arguments.without)] {
+        let values = features.iter().filter_map(Feature::to_possible_value);
+        many.arguments
+            .extend(values.map(|value| format!("{flag}={}", value.get_name())));
     }
     if let Some(budget) = arguments.budget {
         many.budget = Duration::from_secs(budget);
@@ -185,10 +222,18 @@ fn many(arguments: &Arguments, seeds: Range<u64>) -> io::Result<bool> {
     }
     total.count("seeds", done);
     total.count("simulated seconds", total.simulated_ms / 1_000);
-    for (what, count) in &total.counts {
+    for (what, count) in total.figures() {
         println!("figure: S {what}: {count}");
     }
     let took = begun.elapsed().as_secs_f64();
     println!("{done} seeds in {took:.0} s, {failed} with violations");
-    Ok(failed == 0)
+    let missed = if arguments.coverage {
+        coverage::missed(&total)
+    } else {
+        Vec::new()
+    };
+    for state in &missed {
+        println!("never {state}");
+    }
+    Ok(failed == 0 && missed.is_empty())
 }

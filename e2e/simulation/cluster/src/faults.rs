@@ -15,6 +15,43 @@ use crate::http;
 /// Faults at a time.
 const AT_A_TIME_MAX: usize = 3;
 
+/// A kind of fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    PowerLoss,
+    Kill,
+    PowerLossOfNodes,
+    PowerLossOfAll,
+    Pause,
+    Cut,
+    Reset,
+    LossyNetwork,
+    SlowDisk,
+    ClockJump,
+    Stop,
+    DiskLoss,
+    UnheardRestart,
+}
+
+impl Fault {
+    /// Every kind, with its relative frequency unless a run chooses its own.
+    pub const USUAL: [(Self, u64); 13] = [
+        (Self::PowerLoss, 3),
+        (Self::Kill, 1),
+        (Self::PowerLossOfNodes, 1),
+        (Self::PowerLossOfAll, 1),
+        (Self::Pause, 2),
+        (Self::Cut, 3),
+        (Self::Reset, 1),
+        (Self::LossyNetwork, 1),
+        (Self::SlowDisk, 1),
+        (Self::ClockJump, 1),
+        (Self::Stop, 2),
+        (Self::DiskLoss, 1),
+        (Self::UnheardRestart, 1),
+    ];
+}
+
 /// How a fault ends.
 #[derive(Clone, Debug)]
 enum Remedy {
@@ -27,6 +64,7 @@ enum Remedy {
 
 pub struct Faults {
     random: Random,
+    weights: Vec<(Fault, u64)>,
     /// Whose queues are moved, and how many they have.
     topics: &'static [(&'static str, u32)],
     /// How far off a clock may be, either way.
@@ -46,6 +84,7 @@ impl Faults {
     pub fn new(random: Random, topics: &'static [(&'static str, u32)], clocks_wrong: Duration) -> Self {
         Self {
             random,
+            weights: Fault::USUAL.into(),
             topics,
             clocks_wrong,
             clocks: (0, 0),
@@ -55,16 +94,30 @@ impl Faults {
         }
     }
 
+    /// Injects only these faults, with these relative frequencies.
+    #[must_use]
+    pub fn with_weights(self, weights: Vec<(Fault, u64)>) -> Self {
+        Self { weights, ..self }
+    }
+
+    /// Loses no disk from now on, because the caller takes all but one.
+    pub fn keep_disks(&mut self) {
+        self.weights.retain(|(fault, _)| *fault != Fault::DiskLoss);
+    }
+
     /// Advances time by one step, possibly injecting a fault.
     pub fn step(&mut self, cluster: &mut Cluster) -> io::Result<()> {
         cluster.machines.run_for(self.millis(20, 400));
         self.remedy(cluster, os::now())?;
-        if self.random.one_in(3) {
+        if !self.topics.is_empty() && self.random.one_in(3) {
             let kind = self.operate(cluster);
             *self.counts.entry(kind).or_default() += 1;
         }
-        if self.remedies.len() < AT_A_TIME_MAX && self.random.one_in(2) {
-            let (kind, remedy) = self.inflict(cluster)?;
+        if self.remedies.len() < AT_A_TIME_MAX
+            && self.random.one_in(2)
+            && let Some(fault) = self.random.weighted(&self.weights)
+        {
+            let (kind, remedy) = self.inflict(cluster, fault)?;
             *self.counts.entry(kind).or_default() += 1;
             let until = os::now() + self.duration();
             self.remedies.push((until, remedy));
@@ -160,47 +213,47 @@ impl Faults {
         }
     }
 
-    fn inflict(&mut self, cluster: &mut Cluster) -> io::Result<(&'static str, Remedy)> {
+    fn inflict(&mut self, cluster: &mut Cluster, fault: Fault) -> io::Result<(&'static str, Remedy)> {
         let one = self.server(cluster);
         let name = cluster.machines.process(one).name.clone();
-        Ok(match self.random.below(19) {
-            0..=2 => {
+        Ok(match fault {
+            Fault::PowerLoss => {
                 cluster.kill(one, true)?;
                 ("power loss", Remedy::Start(vec![one]))
             }
-            3 => {
+            Fault::Kill => {
                 cluster.kill(one, false)?;
                 ("kill", Remedy::Start(vec![one]))
             }
-            4 => {
+            Fault::PowerLossOfNodes => {
                 let nodes: Vec<u16> = (1..=cluster.nodes).collect();
                 for node in &nodes {
                     cluster.kill(*node, true)?;
                 }
                 ("power loss of all nodes", Remedy::Start(nodes))
             }
-            5 => {
+            Fault::PowerLossOfAll => {
                 let all = cluster.servers();
                 for number in &all {
                     cluster.kill(*number, true)?;
                 }
                 ("power loss of everything", Remedy::Start(all))
             }
-            6..=7 => {
+            Fault::Pause => {
                 let until = os::now() + self.duration();
                 cluster.trace.add(&name, format!("is stopped until {until:?}"));
                 cluster.machines.process(one).paused_until = Some(until);
                 ("pause", Remedy::None)
             }
-            8..=10 => ("cut", self.cut(cluster, one)),
-            11 => {
+            Fault::Cut => ("cut", self.cut(cluster, one)),
+            Fault::Reset => {
                 cluster.trace.add(&name, "loses its connections");
                 cluster
                     .wires
                     .change(|weather| *weather.resets.entry(one).or_default() += 1);
                 ("connections reset", Remedy::None)
             }
-            12 => {
+            Fault::LossyNetwork => {
                 let (loses_one_in, delay_max_ms) = (3 + self.random.below(30), 2 + self.random.below(100));
                 cluster.trace.add(
                     "network",
@@ -212,13 +265,13 @@ impl Faults {
                 });
                 ("bad weather", Remedy::FairWeather)
             }
-            13 => {
+            Fault::SlowDisk => {
                 let slow_ms = 10 + self.random.below(400);
                 cluster.trace.add(&name, format!("syncs take up to {slow_ms} ms"));
                 cluster.machines.process(one).slow_ms = slow_ms;
                 ("slow disk", Remedy::FastDisk(one))
             }
-            14 => {
+            Fault::ClockJump => {
                 let wrong = i64::try_from(self.clocks_wrong.as_nanos()).unwrap_or(i64::MAX);
                 let offset = (self.random.below(3) as i64 - 1) * wrong;
                 cluster
@@ -231,18 +284,18 @@ impl Faults {
                 }
                 ("clock jump", Remedy::None)
             }
-            15..=16 => {
+            Fault::Stop => {
                 cluster.stop(one);
                 ("stop", Remedy::None)
             }
-            17 if self.disk_lost.is_none() => {
+            Fault::DiskLoss if self.disk_lost.is_none() => {
                 self.disk_lost = Some(one);
                 cluster.kill(one, true)?;
                 cluster.trace.add(&name, "loses its disk");
                 cluster.machines.process(one).lose_disk()?;
                 ("disk lost", Remedy::Start(vec![one]))
             }
-            _ => {
+            Fault::DiskLoss | Fault::UnheardRestart => {
                 self.restart_unheard(cluster);
                 ("restart of all others, unheard", Remedy::None)
             }

@@ -1,5 +1,6 @@
 //! An admin API client on simulated time. It sends one HTTP/1.0 request per connection, so responses are never chunked.
 
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -15,6 +16,12 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// Sends a request and returns the status and JSON body.
 pub async fn request(port: u16, method: &str, path: &str, body: &Value) -> Result<(u16, Value)> {
     timeout(TIMEOUT, exchange(port, method, path, body)).await?
+}
+
+/// Returns whether a request failed before it was sent.
+pub fn is_unsent(error: &anyhow::Error) -> bool {
+    let error = error.downcast_ref::<io::Error>();
+    error.is_some_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
 }
 
 async fn exchange(port: u16, method: &str, path: &str, body: &Value) -> Result<(u16, Value)> {

@@ -6,8 +6,9 @@
 //! wake-up. [`wires`] carries their traffic, [`bucket`] stands in for S3, and [`power`] decides which data survives a power loss.
 //!
 //! [`clients`] send, read and commit offsets; the clients in [`kinds`] send and pop waiting messages; [`faults`]
-//! injects faults; and [`run`] runs one seed and checks the history, or plays a [`scenario`]. [`rare_events`] counts
-//! rarely taken code paths. Each seed runs in its own operating-system process ([`many`]), so that statics start fresh.
+//! injects faults; and [`run`] runs one seed and checks the history, or plays a [`scenario`]. [`product`] adds backup,
+//! recovery, tiering and links at random. [`rare_events`] counts rarely taken code paths. Each seed runs in its own
+//! operating-system process ([`many`]), so that statics start fresh.
 
 pub mod bucket;
 pub mod caller;
@@ -22,6 +23,7 @@ pub mod many;
 pub mod planted_search;
 pub mod power;
 pub mod process;
+pub mod product;
 pub mod rare_events;
 pub mod run;
 pub mod scenario;

@@ -19,6 +19,7 @@ use crate::faults::Faults;
 use crate::kinds::{self, Kinds};
 use crate::many::folder_of;
 use crate::process::disk_takes;
+use crate::product::{self, Plan};
 use crate::scenario::Scenario;
 use crate::summary::Summary;
 use crate::trace::Trace;
@@ -35,7 +36,7 @@ const CLOCKS_VERY_WRONG: Duration = Duration::from_secs(3_600);
 const CLOCKS_WRONG: Duration = Duration::from_secs(2);
 
 /// The parameters of a run.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Settings {
     /// The seed, which determines the whole run.
     pub seed: u64,
@@ -48,6 +49,8 @@ pub struct Settings {
     pub trace: bool,
     /// A scenario to play instead of random clients and faults.
     pub scenario: Option<Scenario>,
+    /// The plan of a simulation of the whole product, to run instead of them.
+    pub product: Option<Plan>,
 }
 
 /// Panics of tasks: whatever catches them, there must be none.
@@ -79,8 +82,13 @@ fn simulate(settings: Settings) -> io::Result<Summary> {
     let trace = Trace::new(settings.trace);
     let random = Random::new(settings.seed);
     let mut summary = Summary::default();
-    let nodes = settings.scenario.map_or(NODES, Scenario::nodes);
+    let nodes = settings.scenario.map(Scenario::nodes);
+    let nodes = nodes.or(settings.product.as_ref().map(Plan::nodes)).unwrap_or(NODES);
     let mut cluster = Cluster::new(nodes, &folder_of(std::process::id()), trace.clone(), &random)?;
+    if let Some(plan) = settings.product {
+        product::play(&mut cluster, plan, settings.duration, &random, &mut summary);
+        return Ok(finished(summary, &trace));
+    }
     if cluster
         .ask(FOUNDED_WITHIN, clients::create_topic(clients::TOPIC, clients::QUEUES))
         .is_none()

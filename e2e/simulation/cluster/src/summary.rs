@@ -6,11 +6,16 @@ use std::fmt;
 use flotilla_group_simulator::trial;
 use serde::{Deserialize, Serialize};
 
+/// The start of the names of the counters that record coverage.
+pub const REACHED: &str = "reached ";
+
 /// The result of a run.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Summary {
     /// Event counters by name.
     pub counts: BTreeMap<String, u64>,
+    /// The features and faults that the seed has chosen, if it chooses any.
+    pub plan: String,
     /// Simulated time in milliseconds.
     pub simulated_ms: u64,
     /// Invariant violations.
@@ -30,6 +35,11 @@ impl Summary {
         self.counts.get(name).copied().unwrap_or_default()
     }
 
+    /// Returns the counters, except the hundreds that only record coverage.
+    pub fn figures(&self) -> impl Iterator<Item = (&String, &u64)> {
+        self.counts.iter().filter(|(name, _)| !name.starts_with(REACHED))
+    }
+
     /// Merges another run. The resulting digest covers both, in this order.
     pub fn add(&mut self, other: Self) {
         for (name, count) in other.counts {
@@ -46,7 +56,10 @@ impl fmt::Display for Summary {
         for violation in &self.violations {
             writeln!(f, "violation: {violation}")?;
         }
-        let counts = self.counts.iter().map(|(name, count)| format!("{name} {count}"));
+        if !self.plan.is_empty() {
+            writeln!(f, "plan: {}", self.plan)?;
+        }
+        let counts = self.figures().map(|(name, count)| format!("{name} {count}"));
         let counts = counts.collect::<Vec<_>>().join(", ");
         writeln!(f, "{} simulated s: {counts}", self.simulated_ms / 1000)?;
         write!(f, "digest {:016x}", self.digest)

@@ -35,4 +35,17 @@ impl Random {
     pub fn one_in(&self, n: u64) -> bool {
         self.below(n) == 0
     }
+
+    /// Picks a choice with a probability proportional to its weight. Returns `None` if no choice has any.
+    pub fn weighted<T: Copy>(&self, choices: &[(T, u64)]) -> Option<T> {
+        let total: u64 = choices.iter().map(|(_, weight)| weight).sum();
+        let mut left = (total > 0).then(|| self.below(total))?;
+        for (choice, weight) in choices {
+            match left.checked_sub(*weight) {
+                Some(rest) => left = rest,
+                None => return Some(*choice),
+            }
+        }
+        None
+    }
 }

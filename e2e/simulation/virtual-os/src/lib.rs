@@ -86,6 +86,11 @@ pub fn set_process(number: u16, wall_offset: i64) {
     WALL_OFFSET_NS.set(wall_offset);
 }
 
+/// Returns the number of the process that runs now.
+pub fn process() -> u16 {
+    PROCESS.get()
+}
+
 /// Completes when the current runtime is idle, and returns its wake-up condition. Call it from `block_on`, for one
 /// runtime at a time.
 pub async fn until_idle() -> Wish {

@@ -189,17 +189,8 @@ pub fn controllers_lost(driver: &mut Driver) -> Result<()> {
 
 /// Kills processes, heals the network, and starts them with empty disks.
 fn wipe(driver: &mut Driver, processes: &[u16]) -> Result<()> {
-    for process in processes {
-        driver.cluster.kill(*process, false)?;
-        driver.cluster.machines.process(*process).lose_disk()?;
-    }
-    driver.cluster.wires.change(|weather| {
-        weather.cut.clear();
-        // Otherwise the data that was held up by the cut would still arrive.
-        for process in processes {
-            *weather.resets.entry(*process).or_default() += 1;
-        }
-    });
+    driver.cluster.wipe(processes)?;
+    driver.cluster.wires.change(|weather| weather.cut.clear());
     for process in processes {
         driver.cluster.start(*process)?;
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use flotilla_api::message::StoredMessage;
+use flotilla_broker::config::StorageTables;
 use flotilla_e2e::client::{GET_MAX_OFFSET, SUCCESS, bound_request, number, send_request};
 use flotilla_e2e::links::{PATH, ensure_copied, pull_request, pulled};
 use flotilla_virtual_os as os;
@@ -14,7 +15,7 @@ use tokio::time::sleep;
 
 use super::driver::{Driver, HANG, ms};
 use crate::caller::Caller;
-use crate::cluster::{SOURCE, http_port, name_server_port, remoting_port};
+use crate::cluster::{SOURCE, SmallSite, http_port, name_server_port, remoting_port};
 use crate::http;
 
 pub const TOPIC: &str = "linked";
@@ -66,7 +67,9 @@ pub fn play(driver: &mut Driver<'_>) -> Result<()> {
     driver.restore()?;
     driver.cluster.kill(SOURCE, true)?;
     driver.run_for(ms(1_000));
-    driver.cluster.start_source()?;
+    driver
+        .cluster
+        .start_site(SmallSite::SECOND, &StorageTables::default())?;
     driver.until("the source serves again", |driver| {
         driver
             .call(SOURCE, send_request(TOPIC, 0, "after the restart"))
@@ -99,7 +102,9 @@ pub fn play(driver: &mut Driver<'_>) -> Result<()> {
 
 /// Starts the source with its topic, and a link that has caught up with it.
 pub fn start(driver: &mut Driver<'_>) -> Result<()> {
-    driver.cluster.start_source()?;
+    driver
+        .cluster
+        .start_site(SmallSite::SECOND, &StorageTables::default())?;
     driver.until("the source has the topic", |driver| {
         at_source(driver, "PUT", json!({ "queues": QUEUES })).map(|()| true)
     })?;

@@ -29,6 +29,7 @@ use clap::ValueEnum;
 use serde_json::Value;
 
 use self::driver::Driver;
+pub(crate) use self::driver::items;
 use crate::cluster::Cluster;
 use crate::{cluster, http};
 

@@ -1,0 +1,170 @@
+//! Follows the recipes of `docs/disaster-recovery.md`: a forced recovery, a restore, and a drill beside the live cluster.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use flotilla_broker::config::{RestoreSettings, StorageTables};
+use serde_json::{Value, json};
+
+use super::model::{Kind, Topic};
+use super::stage::{BACKUP_RETENTION, DELETE_DELAY, Stage};
+use super::world::Site;
+use super::{Feature, operations, reading};
+use crate::clients::now;
+use crate::cluster::SmallSite;
+use crate::scenario::items;
+
+const RECOVER: &str = "/v1/cluster/recover";
+const DRILL: Site = Site::Small(SmallSite::DRILL);
+
+/// One node is down for a while. Then the others lose their disks, and the Raft groups continue from its replicas.
+pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
+    let replicated_at = now();
+    let replicated = stage.await_replicated()?;
+    let stale = stage.world.node(Site::Main);
+    stage.cluster.kill(stale, false)?;
+    stage.wait_up_to(10)?;
+    let loses_all = stage.world.random.one_in(6);
+    let lost: Vec<u16> = (1..=stage.cluster.nodes)
+        .filter(|node| loses_all || *node != stale)
+        .collect();
+    stage.cluster.wipe(&lost)?;
+    let in_bucket = stage.bucket.tiered_bytes();
+    stage.heal()?;
+    let plan = stage.until("the recovery is planned", |stage| {
+        let plan = stage.admin(Site::Main, "POST", RECOVER, json!({}))?;
+        ensure!(items(&plan["groups"]).count() == replicated.len(), "{plan}");
+        Ok(plan)
+    })?;
+    let has_survivors = items(&plan["groups"]).all(|group| {
+        let index = group["group"].as_str().and_then(|name| replicated.get(name));
+        group["survivor"].is_string() && group["last_index"].as_u64() >= index.copied()
+    });
+    stage.world.for_each_topic(|topic| {
+        topic.forgive_messages(if has_survivors { replicated_at } else { 0 });
+        // "Consumers may see duplicates."
+        topic.forgive_acks(0);
+    });
+    stage.insist(Site::Main, "POST", RECOVER, json!({ "accept_data_loss": true }))?;
+    stage.disturb(Duration::from_millis(stage.world.random.below(3_000)))?;
+    stage.until("the recovery is done", |stage| {
+        let recovery = stage.get(Site::Main, RECOVER)?;
+        ensure!(recovery["state"] == "done", "{recovery}");
+        Ok(())
+    })?;
+    stage.check(Site::Main, now(), |_| true)?;
+    if !in_bucket.is_empty() {
+        wait_for_sweeps(stage)?;
+        check_last_copies(stage, &in_bucket)?;
+    }
+    Ok(())
+}
+
+/// Waits until an unused object with tiered messages is deleted.
+fn wait_for_sweeps(stage: &mut Stage<'_>) -> Result<()> {
+    let for_points = BACKUP_RETENTION * u32::from(stage.cluster.tables.backup.enabled);
+    Ok(stage.wait(4 * DELETE_DELAY + for_points)?)
+}
+
+/// Fails if a message that was in the bucket is now neither there nor in its topic.
+fn check_last_copies(stage: &mut Stage<'_>, before: &[u8]) -> Result<()> {
+    let (before, after) = (String::from_utf8_lossy(before), stage.bucket.tiered_bytes());
+    let after = String::from_utf8_lossy(&after);
+    let _no_changes = stage.hold_topic_changes()?;
+    let mut topics = stage.world.state.lock().topics.clone();
+    topics.retain(|topic| topic.exists_since.is_some() && topic.is_tiered && topic.kind != Kind::Expiring);
+    for topic in topics {
+        let read = stage.until("the topic is read", |stage| {
+            let topic = topic.clone();
+            stage.run(|world| async move { reading::read(&world, Site::Main, &topic).await })
+        })?;
+        let readable = BTreeSet::from_iter(read.bodies);
+        let mut bodies = topic.messages.iter().map(|write| &write.value.body);
+        let deleted = bodies.find(|body| !readable.contains(*body) && before.contains(*body) && !after.contains(*body));
+        ensure!(
+            deleted.is_none(),
+            "the last copy of {deleted:?} of {} was deleted",
+            topic.name
+        );
+    }
+    Ok(())
+}
+
+/// Returns the settings that restore a recent point, and the time at which that point was requested.
+fn restore_point(stage: &mut Stage<'_>) -> Result<(RestoreSettings, u64)> {
+    let known = stage.world.state.lock().restore_point.clone();
+    if known.is_none_or(|(_, requested)| now() - requested > BACKUP_RETENTION.as_millis() as u64 / 2) {
+        stage.until("a restore point is taken", |stage| {
+            stage.run(|world| async move { operations::back_up(&world).await })
+        })?;
+    }
+    let (point, requested) = stage
+        .world
+        .state
+        .lock()
+        .restore_point
+        .clone()
+        .context("no restore point")?;
+    let storage = stage.insist(Site::Main, "GET", "/v1/storage", Value::Null)?;
+    let settings = RestoreSettings {
+        cluster_id: storage["cluster_id"].as_str().context("no cluster id")?.to_owned(),
+        point,
+        ..RestoreSettings::default()
+    };
+    Ok((settings, requested))
+}
+
+/// Waits for a restore, checks it and finishes it.
+fn complete_restore(stage: &mut Stage<'_>, site: Site, requested: u64) -> Result<()> {
+    stage.until("the cluster is restored", |stage| {
+        let restore = stage.get(site, "/v1/restore")?;
+        ensure!(restore["state"] == "restored", "{restore}");
+        Ok(())
+    })?;
+    // The original may go on to delete an expiring topic's objects.
+    stage.check(site, requested, |topic| topic.kind != Kind::Expiring)?;
+    stage.insist(site, "POST", "/v1/restore/finish", json!({})).map(drop)
+}
+
+/// The main site is lost, and is restored on empty disks.
+pub fn restore(stage: &mut Stage<'_>) -> Result<()> {
+    let (settings, requested) = restore_point(stage)?;
+    stage.wait_up_to(3)?;
+    let no_changes = stage.hold_topic_changes()?;
+    stage.cluster.wipe(&stage.cluster.servers())?;
+    // Responses that are still on their way.
+    stage.wait(Duration::from_millis(500))?;
+    stage.world.for_each_topic(|topic: &mut Topic| topic.rewind(requested));
+    stage.world.state.lock().restore_point = None;
+    let adoption = json!({ "cluster_id": settings.cluster_id });
+    stage.cluster.tables.restore = settings;
+    stage.heal()?;
+    stage.disturb(Duration::from_millis(stage.world.random.below(3_000)))?;
+    complete_restore(stage, Site::Main, requested)?;
+    stage.cluster.tables.restore = RestoreSettings::default();
+    drop(no_changes);
+    if stage.world.plan.has(Feature::Tiered) {
+        stage.insist(Site::Main, "POST", "/v1/storage/adopt", adoption)?;
+        wait_for_sweeps(stage)?;
+    }
+    Ok(())
+}
+
+/// An operator practices a restore, with all its steps, while the original runs.
+pub fn drill(stage: &mut Stage<'_>) -> Result<()> {
+    let (restore, requested) = restore_point(stage)?;
+    let adoption = json!({ "cluster_id": restore.cluster_id });
+    let tables = StorageTables {
+        storage: stage.cluster.tables.storage.clone(),
+        restore,
+        ..StorageTables::default()
+    };
+    stage.cluster.start_site(SmallSite::DRILL, &tables)?;
+    complete_restore(stage, DRILL, requested)?;
+    // It may be refused. If it is not, the original must lose nothing by it.
+    if stage.admin(DRILL, "POST", "/v1/storage/adopt", adoption).is_ok() {
+        stage.wait(4 * DELETE_DELAY)?;
+    }
+    Ok(stage.cluster.wipe(&SmallSite::DRILL.processes())?)
+}

@@ -1,0 +1,146 @@
+//! Follows `docs/standby-site.md` and `docs/migration.md`: a failover, a failback, and a migration to a second cluster.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use flotilla_api::names::DLQ_PREFIX;
+use flotilla_broker::config::StorageTables;
+use serde_json::{Value, json};
+
+use super::Feature;
+use super::model::{Kind, Topic};
+use super::stage::Stage;
+use super::traffic::WAITS_MS_MAX;
+use super::world::Site;
+use crate::clients::now;
+use crate::cluster::{SmallSite, name_server_port};
+use crate::scenario::items;
+
+const LINK: &str = "/v1/links/other";
+const SECOND: Site = Site::Small(SmallSite::SECOND);
+
+/// Starts the second site, which is empty.
+fn start_second(stage: &mut Stage<'_>) -> Result<()> {
+    let tables = StorageTables {
+        storage: stage.cluster.tables.storage.clone(),
+        ..StorageTables::default()
+    };
+    stage.cluster.start_site(SmallSite::SECOND, &tables)?;
+    stage.until("the second site has a Raft group", |stage| {
+        let groups = stage.get(SECOND, "/v1/groups")?;
+        ensure!(groups["items"][0]["leader"].is_string(), "{groups}");
+        Ok(())
+    })
+}
+
+fn link(stage: &mut Stage<'_>, source: Site, target: Site, read_only: bool) -> Result<()> {
+    let nodes = match source {
+        Site::Main => 1..=stage.cluster.nodes,
+        Site::Small(small) => small.node..=small.node,
+    };
+    let source: Vec<String> = nodes
+        .map(|node| format!("127.0.0.1:{}", name_server_port(node)))
+        .collect();
+    let settings = json!({ "source": source, "read_only": read_only });
+    stage.insist(target, "PUT", LINK, settings).map(drop)
+}
+
+pub fn set_up_standby(stage: &mut Stage<'_>) -> Result<()> {
+    start_second(stage)?;
+    stage.world.state.lock().standby = Some(SECOND);
+    link(stage, Site::Main, SECOND, true)
+}
+
+/// Dead letters follow only once their consumer group is active at the link's side.
+fn is_mirrored(topic: &Topic) -> bool {
+    !topic.name.starts_with(DLQ_PREFIX)
+}
+
+/// Moves the applications. POP consumers then get all again that follows their oldest unacknowledged message.
+fn switch_to(stage: &mut Stage<'_>, site: Site) {
+    let mut state = stage.world.state.lock();
+    (state.active, state.standby) = (site, None);
+    state.fails_messages &= stage.world.random.one_in(2);
+    state.topics.iter_mut().for_each(|topic| topic.forgive_acks(0));
+}
+
+/// The standby site is cut off, and the main site fails a while later. It returns after the failover.
+pub fn fail_over(stage: &mut Stage<'_>) -> Result<()> {
+    let mirrored_at = now();
+    stage.check(SECOND, mirrored_at, is_mirrored)?;
+    let node = SmallSite::SECOND.node;
+    let cut = stage
+        .cluster
+        .servers()
+        .into_iter()
+        .flat_map(|other| [(node, other), (other, node)]);
+    stage.cluster.wires.change(|weather| weather.cut.extend(cut));
+    stage.wait_up_to(8)?;
+    let no_changes = stage.hold_topic_changes()?;
+    stage.kill_main(true)?;
+    stage.insist(SECOND, "POST", &format!("{LINK}/promote"), json!({ "force": true }))?;
+    switch_to(stage, SECOND);
+    stage.world.for_each_topic(|topic| {
+        // "Compacted topics are left out" of what is fetched later.
+        if topic.kind == Kind::Compacted {
+            topic.forgive_messages(mirrored_at);
+        }
+    });
+    stage.wait_up_to(3)?;
+    stage.cluster.wires.change(|weather| weather.cut.clear());
+    stage.heal()?;
+    stage.await_replicated()?;
+    stage.insist(SECOND, "POST", &format!("{LINK}/resume"), json!({}))?;
+    detach(stage, SECOND)?;
+    if stage.world.plan.has(Feature::Failback) {
+        let topics = stage.insist(Site::Main, "GET", "/v1/topics", Value::Null)?;
+        let names = items(&topics["items"]).filter_map(|topic| topic["topic"].as_str());
+        for name in names.filter(|name| !name.starts_with('%')) {
+            stage.insist(Site::Main, "DELETE", &format!("/v1/topics/{name}"), Value::Null)?;
+        }
+        migrate(stage, SECOND, Site::Main)?;
+        stage.cluster.wipe(&SmallSite::SECOND.processes())?;
+        stage.world.reach(Feature::Failback);
+    } else {
+        stage.kill_main(false)?;
+    }
+    drop(no_changes);
+    Ok(())
+}
+
+/// Moves the applications to a second cluster without a failure, and gives up the main site.
+pub fn migrate_away(stage: &mut Stage<'_>) -> Result<()> {
+    let _no_changes = stage.hold_topic_changes()?;
+    start_second(stage)?;
+    migrate(stage, Site::Main, SECOND)?;
+    Ok(stage.kill_main(false)?)
+}
+
+fn migrate(stage: &mut Stage<'_>, source: Site, target: Site) -> Result<()> {
+    link(stage, source, target, false)?;
+    stage.disturb(Duration::from_millis(stage.world.random.below(3_000)))?;
+    stage.check(target, now(), is_mirrored)?;
+    switch_to(stage, target);
+    stage.insist(target, "POST", &format!("{LINK}/promote"), json!({}))?;
+    detach(stage, target)
+}
+
+/// Deletes the link as soon as it allows that. The site must then hold everything.
+fn detach(stage: &mut Stage<'_>, site: Site) -> Result<()> {
+    // "Wait until the main site has no delayed or half messages left."
+    if stage.world.plan.has_any(&[Feature::Delayed, Feature::Transactional]) {
+        stage.wait(Duration::from_millis(WAITS_MS_MAX))?;
+    }
+    stage.until("the link is deleted", |stage| {
+        let refusal = match stage.admin(site, "DELETE", LINK, Value::Null) {
+            Ok(_) => return Ok(()),
+            Err(refusal) => refusal,
+        };
+        // The link has found a topic that was created while it was cut off.
+        if refusal.to_string().contains("is not promoted") {
+            stage.admin(site, "POST", &format!("{LINK}/promote"), json!({}))?;
+        }
+        Err(refusal)
+    })?;
+    stage.check(site, now(), |_| true)
+}

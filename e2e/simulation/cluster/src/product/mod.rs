@@ -1,0 +1,65 @@
+//! Simulates the whole product: `flotilla-sim --product`.
+//!
+//! A seed chooses a [`plan`] of features and faults. While [`traffic`] and routine [`operations`] run, the procedures
+//! of the manual follow each other: [`disasters`] and [`links`]. The [`model`] records what was acknowledged, and a
+//! [`reading`] of a site must agree with it.
+
+pub mod coverage;
+mod disasters;
+mod links;
+mod model;
+mod operations;
+mod plan;
+mod reading;
+mod stage;
+mod traffic;
+mod world;
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use flotilla_group_simulator::random::Random;
+
+pub use self::plan::{Feature, Plan};
+use self::stage::Stage;
+use crate::cluster::Cluster;
+use crate::summary::Summary;
+
+/// Runs a plan. Routine operations and faults last for `duration` before the first procedure.
+pub fn play(cluster: &mut Cluster, plan: Plan, duration: Duration, random: &Random, summary: &mut Summary) {
+    summary.plan = plan.to_string();
+    cluster.trace.add("plan", &summary.plan);
+    let mut stage = Stage::new(cluster, plan, random);
+    let outcome = run(&mut stage, duration);
+    stage.report(summary);
+    summary
+        .violations
+        .extend(outcome.err().map(|error| format!("{error:#}")));
+}
+
+fn run(stage: &mut Stage<'_>, duration: Duration) -> Result<()> {
+    stage.start()?;
+    if stage.world.plan.has(Feature::Failover) {
+        links::set_up_standby(stage)?;
+    }
+    stage.disturb(duration)?;
+    stage.faults.keep_disks();
+    for procedure in stage.world.plan.procedures.clone() {
+        // A failover without a failback, or a migration, leaves only the second site.
+        if !stage.world.is_main_active() {
+            break;
+        }
+        stage.cluster.trace.add("procedure", format!("{procedure:?}"));
+        let outcome = match procedure {
+            Feature::Recovery => disasters::recover(stage),
+            Feature::Restore => disasters::restore(stage),
+            Feature::Drill => disasters::drill(stage),
+            Feature::Failover => links::fail_over(stage),
+            Feature::Migration => links::migrate_away(stage),
+            other => unreachable!("{other:?} is no procedure"),
+        };
+        outcome.with_context(|| format!("{procedure:?}"))?;
+        stage.world.reach(procedure);
+    }
+    stage.finish()
+}

@@ -1,0 +1,209 @@
+//! The reference model: what clients and operators were told, and what a site must therefore hold. Does no I/O.
+//!
+//! Messages, settings and acknowledgements are all [`Write`]s. An operation that may lose data turns the outcome of the
+//! affected writes into *unknown*, and nothing else relaxes a check. Times are in milliseconds.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Result, ensure};
+use serde_json::Value;
+
+/// The retention of an expiring topic.
+pub const EXPIRES_AFTER_MS: u64 = 15_000;
+/// How far the clocks of two nodes may differ.
+pub const CLOCKS_APART_MS: u64 = 4_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// It had taken effect at this time.
+    Acknowledged(u64),
+    /// It may take effect at any time, or never.
+    Unknown,
+    Refused,
+}
+
+#[derive(Clone, Debug)]
+pub struct Write<T> {
+    pub value: T,
+    pub begin: u64,
+    pub outcome: Outcome,
+}
+
+impl<T> Write<T> {
+    fn is_acknowledged(&self) -> bool {
+        matches!(self.outcome, Outcome::Acknowledged(_))
+    }
+
+    fn forgive(&mut self, since: u64) {
+        if matches!(self.outcome, Outcome::Acknowledged(at) if at >= since) {
+            self.outcome = Outcome::Unknown;
+        }
+    }
+}
+
+/// Returns the values that a register may have after these writes. `None` is the value before the first.
+fn possible<'a, T>(writes: &[&'a Write<T>]) -> Vec<Option<&'a T>> {
+    let acknowledged = writes.iter().filter(|write| write.is_acknowledged());
+    let last_begin = acknowledged.map(|write| write.begin).max();
+    let standing = writes.iter().filter(|write| match write.outcome {
+        Outcome::Acknowledged(at) => Some(at) >= last_begin,
+        Outcome::Unknown => true,
+        Outcome::Refused => false,
+    });
+    let initial = last_begin.is_none().then_some(None);
+    standing.map(|write| Some(&write.value)).chain(initial).collect()
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Plain,
+    Fifo,
+    Compacted,
+    Lite,
+    Expiring,
+    /// An LMQ or a dead-letter topic, to which nobody sends directly.
+    Derived,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Message {
+    /// Unique within a run.
+    pub body: String,
+    /// Its key in a compacted topic.
+    pub key: Option<String>,
+    pub is_tombstone: bool,
+}
+
+/// One incarnation of a topic.
+#[derive(Clone, Debug)]
+pub struct Topic {
+    pub name: String,
+    pub kind: Kind,
+    pub is_tiered: bool,
+    pub queues: u32,
+    /// Since when it must exist. `None` before its creation is acknowledged, and once its deletion is requested.
+    pub exists_since: Option<u64>,
+    /// By JSON pointer into the topic's description.
+    pub settings: BTreeMap<&'static str, Vec<Write<Value>>>,
+    pub messages: Vec<Write<Message>>,
+    /// The bodies that each consumer group has received.
+    pub delivered: BTreeMap<&'static str, BTreeSet<String>>,
+    /// The acknowledgements of POP consumers: consumer group, offset and body.
+    pub acks: Vec<Write<(&'static str, i64, String)>>,
+}
+
+/// What a site returns for a topic.
+#[derive(Debug, Default)]
+pub struct TopicReading {
+    pub description: Value,
+    /// In the order of each queue.
+    pub bodies: Vec<String>,
+}
+
+impl Topic {
+    pub fn new(name: String, kind: Kind, queues: u32) -> Self {
+        Self {
+            name,
+            kind,
+            is_tiered: false,
+            queues,
+            exists_since: (kind == Kind::Derived).then_some(0),
+            settings: BTreeMap::new(),
+            messages: Vec::new(),
+            delivered: BTreeMap::new(),
+            acks: Vec::new(),
+        }
+    }
+
+    /// Returns whether a request for its settings may still take effect.
+    pub fn has_pending_change(&self) -> bool {
+        let mut writes = self.settings.values().flatten();
+        writes.any(|write| write.outcome == Outcome::Unknown)
+    }
+
+    pub fn forgive_messages(&mut self, since: u64) {
+        self.messages.iter_mut().for_each(|write| write.forgive(since));
+    }
+
+    pub fn forgive_acks(&mut self, since: u64) {
+        self.acks.iter_mut().for_each(|write| write.forgive(since));
+    }
+
+    /// Forgives all that happened since that time, as a restore undoes it.
+    pub fn rewind(&mut self, since: u64) {
+        self.exists_since
+            .take_if(|created| *created >= since && self.kind != Kind::Derived);
+        let settings = self.settings.values_mut().flatten();
+        settings.for_each(|write| write.forgive(since));
+        self.forgive_messages(since);
+        self.forgive_acks(since);
+    }
+
+    /// Returns the bodies that must be readable at `now`, unless the topic is compacted.
+    pub fn required(&self, now: u64) -> impl Iterator<Item = &str> {
+        let is_kept = move |write: &Write<Message>| match self.kind {
+            Kind::Compacted => false,
+            Kind::Expiring => now + CLOCKS_APART_MS < write.begin + EXPIRES_AFTER_MS,
+            Kind::Plain | Kind::Fifo | Kind::Lite | Kind::Derived => true,
+        };
+        let writes = self.messages.iter();
+        let required = writes.filter(move |write| write.is_acknowledged() && is_kept(write));
+        required.map(|write| write.value.body.as_str())
+    }
+
+    /// Fails unless a reading that ended at `now` agrees with the writes.
+    pub fn check(&self, reading: &TopicReading, now: u64) -> Result<()> {
+        for (pointer, writes) in &self.settings {
+            let found = reading.description.pointer(pointer).unwrap_or(&Value::Null);
+            let values = possible(&Vec::from_iter(writes)).into_iter();
+            let values: Vec<&Value> = values.map(|value| value.unwrap_or(&Value::Null)).collect();
+            ensure!(values.contains(&found), "{pointer} is {found}, not one of {values:?}");
+        }
+        let stored: BTreeSet<&str> = reading.bodies.iter().map(String::as_str).collect();
+        let lost: Vec<&str> = self.required(now).filter(|body| !stored.contains(body)).collect();
+        let (count, first) = (lost.len(), lost.first());
+        ensure!(count == 0, "{count} acknowledged messages are lost, such as {first:?}");
+        let mut refused = self.messages.iter().filter(|write| write.outcome == Outcome::Refused);
+        let refused = refused.find(|write| stored.contains(write.value.body.as_str()));
+        ensure!(refused.is_none(), "a refused message is stored: {refused:?}");
+        self.check_keys(&reading.bodies)
+    }
+
+    fn check_keys(&self, bodies: &[String]) -> Result<()> {
+        let mut by_key: BTreeMap<&str, Vec<&Write<Message>>> = BTreeMap::new();
+        for write in &self.messages {
+            if let Some(key) = &write.value.key {
+                by_key.entry(key).or_default().push(write);
+            }
+        }
+        for (key, writes) in by_key {
+            let of_key = |body: &String| writes.iter().find(|write| write.value.body == *body);
+            let latest = bodies.iter().rev().find_map(of_key).map(|write| &write.value);
+            let value = |message: Option<&Message>| message.filter(|it| !it.is_tombstone).map(|it| it.body.clone());
+            let values: Vec<Option<String>> = possible(&writes).into_iter().map(value).collect();
+            let found = value(latest);
+            ensure!(values.contains(&found), "{key} is {found:?}, not one of {values:?}");
+        }
+        Ok(())
+    }
+
+    /// Records a delivery to a POP consumer whose request began at `begin`. Fails if it was acknowledged before.
+    pub fn pop(&mut self, group: &'static str, offset: i64, body: &str, begin: u64) -> Result<()> {
+        self.delivered.entry(group).or_default().insert(body.to_owned());
+        let earlier = self.acks.iter().find(|ack| {
+            (ack.value.0, ack.value.1, ack.value.2.as_str()) == (group, offset, body)
+                && matches!(ack.outcome, Outcome::Acknowledged(at) if at < begin)
+        });
+        ensure!(earlier.is_none(), "{} delivered again: {earlier:?}", self.name);
+        Ok(())
+    }
+
+    /// Fails unless a consumer group has received every message that must be readable.
+    pub fn check_delivered(&self, group: &str, now: u64) -> Result<()> {
+        let delivered = self.delivered.get(group);
+        let mut required = self.required(now);
+        let skipped = required.find(|body| delivered.is_none_or(|delivered| !delivered.contains(*body)));
+        ensure!(skipped.is_none(), "{group} never received {skipped:?} of {}", self.name);
+        Ok(())
+    }
+}

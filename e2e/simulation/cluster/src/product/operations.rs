@@ -1,0 +1,220 @@
+//! Runs routine operations through the HTTP API. One operator changes topics, while another one changes their placement.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::Feature;
+use super::model::{EXPIRES_AFTER_MS, Kind, Outcome, Topic, Write};
+use super::world::{Site, World};
+use crate::clients::now;
+
+/// The settings that the model follows, as JSON pointers into a request and into a topic's description.
+const SETTINGS: [&str; 7] = [
+    "/queues",
+    "/type",
+    "/unique_keys",
+    "/compaction/lag",
+    "/retention/time",
+    "/retention/bytes",
+    "/retention/local",
+];
+const KINDS: [(Feature, Kind); 4] = [
+    (Feature::Fifo, Kind::Fifo),
+    (Feature::Compacted, Kind::Compacted),
+    (Feature::Lite, Kind::Lite),
+    (Feature::Expiring, Kind::Expiring),
+];
+const TOPICS_MAX: usize = 12;
+const QUEUES_MAX: u32 = 5;
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
+
+/// Creates one topic of each kind in the plan.
+pub async fn create_topics(world: &World) {
+    create(world, Kind::Plain, None).await;
+    for (_, kind) in KINDS.into_iter().filter(|(feature, _)| world.plan.has(*feature)) {
+        create(world, kind, None).await;
+    }
+}
+
+/// Starts the operators on the current runtime.
+pub fn start(world: &World) {
+    use Feature::{Backup, Change, Create, Drain, Evacuate, Grow, Move, Recreate};
+    for among in [[Create, Change, Grow, Recreate], [Move, Drain, Evacuate, Backup]] {
+        let world = world.clone();
+        tokio::spawn(async move {
+            loop {
+                sleep(Duration::from_millis(200 + world.random.below(1_500))).await;
+                if let Some(operation) = world.plan.pick(&world.random, &among, 1)
+                    && world.state.lock().sends
+                    && operate(&world, operation).await.is_ok()
+                {
+                    world.reach(operation);
+                }
+            }
+        });
+    }
+}
+
+async fn operate(world: &World, operation: Feature) -> Result<()> {
+    let (site, random) = (world.active(), &world.random);
+    let number = || 1 + random.below(world.plan.nodes().into());
+    match operation {
+        Feature::Move => {
+            let index = world.pick_topic(|topic| topic.kind != Kind::Derived);
+            let (name, queues) = world.with_topic(index.context("no topic")?, |it| (it.name.clone(), it.queues));
+            let path = format!("/v1/topics/{name}/queues/{}/move", random.below(queues.into()));
+            let target = json!({ "group": format!("g{}", number()) });
+            world.admin(site, "POST", &path, &target).await.map(drop)
+        }
+        Feature::Drain => empty_for_a_while(world, site, &format!("/v1/groups/g{}", number()), "drain").await,
+        Feature::Evacuate => empty_for_a_while(world, site, &format!("/v1/nodes/n{}", number()), "evacuate").await,
+        Feature::Backup => back_up(world).await,
+        _ => {
+            let _only_change = world.topic_changes.lock().await;
+            change_topics(world, operation).await
+        }
+    }
+}
+
+async fn empty_for_a_while(world: &World, site: Site, path: &str, action: &str) -> Result<()> {
+    let (start, end) = (format!("{path}/{action}"), format!("{path}/reopen"));
+    let started = world.admin(site, "POST", &start, &json!({})).await;
+    sleep(Duration::from_millis(world.random.below(2_000))).await;
+    world.admin(site, "POST", &end, &json!({})).await?;
+    started.map(drop)
+}
+
+/// Takes a restore point of the main site.
+pub async fn back_up(world: &World) -> Result<()> {
+    let requested = now();
+    let point = world.admin(Site::Main, "POST", "/v1/backups", &json!({})).await?;
+    let id = point["id"].as_str().context("a restore point without an id")?;
+    world.state.lock().restore_point = Some((id.to_owned(), requested));
+    Ok(())
+}
+
+async fn change_topics(world: &World, operation: Feature) -> Result<()> {
+    let index = world.pick_topic(|topic| match topic.kind {
+        Kind::Derived => false,
+        Kind::Compacted | Kind::Lite => operation != Feature::Grow,
+        Kind::Plain | Kind::Fifo | Kind::Expiring => operation != Feature::Grow || topic.queues < QUEUES_MAX,
+    });
+    let index = index.context("no topic")?;
+    let topic = world.with_topic(index, |topic| topic.clone());
+    let has_capacity = world.state.lock().topics.len() < TOPICS_MAX;
+    match operation {
+        Feature::Create if has_capacity => create(world, topic.kind, None).await,
+        Feature::Recreate if has_capacity => recreate(world, index).await,
+        Feature::Grow => {
+            put(world, index, &json!({ "queues": topic.queues + 1 })).await?;
+            world.with_topic(index, |topic| topic.queues += 1);
+        }
+        Feature::Change => put(world, index, &change_of(world, &topic)).await?,
+        _ => anyhow::bail!("there are enough topics"),
+    }
+    Ok(())
+}
+
+/// Returns a request that changes one setting, and none that may delete messages.
+fn change_of(world: &World, topic: &Topic) -> Value {
+    let number = 1 + world.random.below(50);
+    match (topic.kind, world.random.below(3)) {
+        (_, 0) => json!({ "unique_keys": number }),
+        (Kind::Compacted, _) => json!({ "compaction": { "lag": format!("{}s", 1 + number % 2) } }),
+        (Kind::Expiring, _) | (_, 1) => retention(topic, json!({ "bytes": number << 30 })),
+        _ => retention(topic, json!({ "time": format!("{}m", 100_001 + 60 * number) })),
+    }
+}
+
+fn retention(topic: &Topic, mut retention: Value) -> Value {
+    if topic.is_tiered {
+        retention["local"] = "1s".into();
+    }
+    json!({ "retention": retention })
+}
+
+async fn create(world: &World, kind: Kind, name: Option<String>) {
+    let index = world.state.lock().topics.len();
+    let name = name.unwrap_or_else(|| format!("{kind:?}-{index}").to_lowercase());
+    let mut topic = Topic::new(name, kind, 1 + world.random.below(2) as u32);
+    let is_tiered = world.plan.has(Feature::Tiered) && (kind == Kind::Plain || world.random.one_in(2));
+    topic.is_tiered = is_tiered && kind != Kind::Compacted;
+    // A link must not fall behind by more than the time of the tombstones.
+    let has_link = world.plan.has_any(&[Feature::Failover, Feature::Migration]);
+    let mut settings = match kind {
+        Kind::Compacted => json!({ "compaction": { "lag": "1s", "tombstones": if has_link { "1h" } else { "1s" } } }),
+        Kind::Expiring => retention(&topic, json!({ "time": format!("{}s", EXPIRES_AFTER_MS / 1_000) })),
+        _ => retention(&topic, json!({ "time": "365d" })),
+    };
+    settings["queues"] = topic.queues.into();
+    settings["type"] = match kind {
+        Kind::Fifo => "fifo".into(),
+        Kind::Lite => "lite".into(),
+        _ => "normal".into(),
+    };
+    let features = KINDS.iter().filter(|(_, of)| *of == kind).map(|(feature, _)| *feature);
+    let features: Vec<Feature> = features.chain(topic.is_tiered.then_some(Feature::Tiered)).collect();
+    world.state.lock().topics.push(topic);
+    while put(world, index, &settings).await.is_err() {
+        sleep(RETRY_BACKOFF).await;
+    }
+    world.with_topic(index, |topic| topic.exists_since = Some(now()));
+    world.state.lock().reached.extend(features);
+}
+
+async fn recreate(world: &World, index: usize) {
+    let topic = world.with_topic(index, |topic| {
+        topic.exists_since = None;
+        topic.clone()
+    });
+    let (path, standby) = (format!("/v1/topics/{}", topic.name), world.state.lock().standby);
+    // A request whose outcome is unknown could still reach the next topic of this name.
+    let mut is_reusable = !topic.has_pending_change();
+    // A link copies a topic anew only after its copy is deleted too.
+    for site in [world.active()].into_iter().chain(standby) {
+        loop {
+            let (outcome, response) = world.request(site, "DELETE", &path, &Value::Null).await;
+            world
+                .trace
+                .add("operator", format!("DELETE {path} at {site:?}: {outcome:?}"));
+            is_reusable &= outcome != Outcome::Unknown;
+            if matches!(outcome, Outcome::Acknowledged(_)) || response["status"] == 404 {
+                break;
+            }
+            sleep(RETRY_BACKOFF).await;
+        }
+    }
+    create(world, topic.kind, is_reusable.then_some(topic.name)).await;
+}
+
+/// Sends settings to the active site, and records what they mean by the manual.
+async fn put(world: &World, index: usize, settings: &Value) -> Result<()> {
+    let mut places = Vec::new();
+    let name = world.with_topic(index, |topic| {
+        for pointer in SETTINGS {
+            // A `retention` without `bytes` or `local` removes them. Any other setting stays unless it is given.
+            let is_removed =
+                settings["retention"].is_object() && ["/retention/bytes", "/retention/local"].contains(&pointer);
+            if let Some(value) = settings.pointer(pointer).cloned().or(is_removed.then_some(Value::Null)) {
+                let (writes, begin, outcome) = (topic.settings.entry(pointer).or_default(), now(), Outcome::Unknown);
+                places.push((pointer, writes.len()));
+                writes.push(Write { value, begin, outcome });
+            }
+        }
+        topic.name.clone()
+    });
+    let path = format!("/v1/topics/{name}");
+    let (outcome, response) = world.request(world.active(), "PUT", &path, settings).await;
+    let line = format!("PUT {path} {settings}: {outcome:?} {}", response["detail"]);
+    world.trace.add("operator", &line);
+    world.with_topic(index, |topic| {
+        for (pointer, place) in places {
+            topic.settings.entry(pointer).or_default()[place].outcome = outcome;
+        }
+    });
+    anyhow::ensure!(matches!(outcome, Outcome::Acknowledged(_)), line);
+    Ok(())
+}

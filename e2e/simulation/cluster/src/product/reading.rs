@@ -1,0 +1,72 @@
+//! Reads every topic of a site as a tool would, and compares it with the model.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use flotilla_api::message;
+use flotilla_api::remoting::codes::response::{PULL_NOT_FOUND, PULL_OFFSET_MOVED, PULL_RETRY_IMMEDIATELY, SUCCESS};
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_e2e::client::{GET_MAX_OFFSET, bound_request, expect, number};
+use flotilla_e2e::links::pull_request;
+use serde_json::Value;
+
+use super::model::{Kind, Topic, TopicReading};
+use super::world::{Site, World};
+use crate::clients::{PATIENCE, now};
+
+/// Returns the bodies in the response to a pull.
+pub fn bodies_of(response: &RemotingCommand) -> Result<Vec<String>> {
+    let codes = [SUCCESS, PULL_NOT_FOUND, PULL_RETRY_IMMEDIATELY, PULL_OFFSET_MOVED];
+    expect(response, &codes)?;
+    let records = message::records(&response.body);
+    records
+        .map(|record| Ok(str::from_utf8(record?.body)?.to_owned()))
+        .collect()
+}
+
+/// Fails unless the site holds what was acknowledged before `as_of` in the topics that `matches` selects.
+pub async fn check(world: &World, site: Site, as_of: u64, matches: fn(&Topic) -> bool) -> Result<()> {
+    let count = world.state.lock().topics.len();
+    for index in 0..count {
+        let expected = || {
+            let mut topic = world.with_topic(index, |topic| topic.clone());
+            topic.rewind(as_of);
+            // A derived topic exists only once it has a message.
+            let exists = topic.kind != Kind::Derived || topic.required(now()).next().is_some();
+            (topic.exists_since.is_some() && exists && matches(&topic)).then_some(topic)
+        };
+        let Some(topic) = expected() else { continue };
+        let reading = read(world, site, &topic).await;
+        // Again, because clients and operators have gone on meanwhile.
+        if let Some(topic) = expected() {
+            let checked = reading.and_then(|reading| topic.check(&reading, now()));
+            checked.with_context(|| format!("topic {} at {site:?}", topic.name))?;
+        }
+    }
+    Ok(())
+}
+
+pub async fn read(world: &World, site: Site, topic: &Topic) -> Result<TopicReading> {
+    let (name, mut reading) = (topic.name.as_str(), TopicReading::default());
+    if topic.kind != Kind::Derived {
+        let path = format!("/v1/topics/{name}");
+        reading.description = world.admin(site, "GET", &path, &Value::Null).await?;
+    }
+    let mut caller = world.caller(site);
+    for queue in 0..reading.description["queues"].as_u64().unwrap_or(1) as u32 {
+        let end = caller
+            .call(bound_request(GET_MAX_OFFSET, name, queue), PATIENCE)
+            .await?;
+        expect(&end, &[SUCCESS])?;
+        let (end, mut offset) = (number(&end, "offset")?, 0);
+        while offset < end {
+            let pull = pull_request(name, queue, offset, Duration::ZERO);
+            let response = caller.call(pull, PATIENCE).await?;
+            reading.bodies.extend(bodies_of(&response)?);
+            let next = number(&response, "nextBeginOffset")?;
+            ensure!(next > offset, "queue {queue} stays at {offset} of {end}: {response:?}");
+            offset = next;
+        }
+    }
+    Ok(reading)
+}

@@ -1,0 +1,268 @@
+//! Drives one seed from outside its processes: starts the main site, injects faults, waits, and checks the end.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use flotilla_broker::config::StorageTables;
+use flotilla_group_simulator::random::Random;
+use flotilla_virtual_os as os;
+use serde_json::{Value, json};
+use tokio::sync::OwnedMutexGuard;
+
+use super::model::{CLOCKS_APART_MS, Kind, Topic};
+use super::traffic::{FAILERS, POPPERS, PULLERS, WAITS_MS_MAX};
+use super::world::{Site, World};
+use super::{Feature, Plan, coverage, operations, reading, traffic};
+use crate::bucket::{BucketFault, SimulatedBucket};
+use crate::clients::now;
+use crate::cluster::Cluster;
+use crate::faults::Faults;
+use crate::scenario::items;
+use crate::summary::Summary;
+
+/// `storage.delete_delay`.
+pub const DELETE_DELAY: Duration = Duration::from_secs(4);
+/// `backup.retention`.
+pub const BACKUP_RETENTION: Duration = Duration::from_secs(20);
+/// After faults have ended, whatever takes longer than this never finishes.
+const FINISHES_WITHIN: Duration = Duration::from_secs(90);
+
+pub struct Stage<'a> {
+    pub cluster: &'a mut Cluster,
+    pub world: World,
+    pub faults: Faults,
+    pub bucket: SimulatedBucket,
+    /// The node that runs without the volume of the bucket.
+    unmounted: Option<u16>,
+}
+
+impl<'a> Stage<'a> {
+    pub fn new(cluster: &'a mut Cluster, plan: Plan, random: &Random) -> Self {
+        let clocks_wrong = Duration::from_millis(CLOCKS_APART_MS / 2);
+        Self {
+            faults: Faults::new(random.fork(), &[], clocks_wrong).with_weights(plan.faults.clone()),
+            world: World::new(plan, random.fork(), cluster.trace.clone()),
+            bucket: SimulatedBucket::install(random.fork()),
+            unmounted: None,
+            cluster,
+        }
+    }
+
+    /// Restarts the main site with the bucket, creates the topics, and starts the clients and operators.
+    pub fn start(&mut self) -> Result<()> {
+        let plan = self.world.plan.clone();
+        let StorageTables { storage, backup, .. } = &mut self.cluster.tables;
+        storage.url = "s3://simulated".to_owned();
+        storage.delete_delay = format!("{}s", DELETE_DELAY.as_secs());
+        storage.object_bytes_min = 1;
+        backup.enabled = plan.has_any(&[Feature::Backup, Feature::Restore, Feature::Drill]);
+        backup.interval = "5s".to_owned();
+        backup.checkpoint_interval = "20s".to_owned();
+        backup.retention = format!("{}s", BACKUP_RETENTION.as_secs());
+        self.kill_main(false)?;
+        self.heal()?;
+        self.until("every node has a Raft group", |stage| {
+            let groups = stage.get(Site::Main, "/v1/groups")?;
+            ensure!(items(&groups["items"]).count() == usize::from(plan.nodes()), "{groups}");
+            Ok(())
+        })?;
+        for (group, retries) in [(PULLERS, 16), (POPPERS, 1_000), (FAILERS, 0)] {
+            let path = format!("/v1/consumer-groups/{group}");
+            self.insist(Site::Main, "PUT", &path, json!({ "max_retries": retries }))?;
+        }
+        self.run(|world| async move {
+            traffic::start(&world);
+            operations::create_topics(&world).await;
+            operations::start(&world);
+            Ok(())
+        })
+    }
+
+    /// Runs a task among the clients until it ends.
+    pub fn run<T, F>(&mut self, task: impl FnOnce(World) -> F) -> Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + Send + 'static,
+    {
+        let outcome = self.cluster.ask(FINISHES_WITHIN, task(self.world.clone()));
+        outcome.with_context(|| format!("a request did not end within {FINISHES_WITHIN:?}"))?
+    }
+
+    pub fn admin(&mut self, site: Site, method: &'static str, path: &str, body: Value) -> Result<Value> {
+        let path = path.to_owned();
+        self.run(|world| async move { world.admin(site, method, &path, &body).await })
+    }
+
+    pub fn get(&mut self, site: Site, path: &str) -> Result<Value> {
+        self.admin(site, "GET", path, Value::Null)
+    }
+
+    /// Repeats a request until it succeeds.
+    pub fn insist(&mut self, site: Site, method: &'static str, path: &str, body: Value) -> Result<Value> {
+        self.until("a request succeeds", |stage| {
+            stage.admin(site, method, path, body.clone())
+        })
+    }
+
+    /// Repeats an attempt until it succeeds.
+    pub fn until<T>(&mut self, what: &str, mut attempt: impl FnMut(&mut Self) -> Result<T>) -> Result<T> {
+        let begin = os::now();
+        loop {
+            let error = match attempt(self) {
+                Ok(value) => return Ok(value),
+                Err(error) => error,
+            };
+            let elapsed = os::now() - begin;
+            if elapsed > FINISHES_WITHIN {
+                bail!("not within {FINISHES_WITHIN:?}: {what}: {error:#}");
+            }
+            self.wait(Duration::from_millis(200).max(elapsed / 4))?;
+        }
+    }
+
+    /// Lets time pass without new faults.
+    pub fn wait(&mut self, duration: Duration) -> io::Result<()> {
+        self.cluster.machines.run_for(duration);
+        self.cluster.supervise().map(drop)
+    }
+
+    pub fn wait_up_to(&mut self, seconds: u64) -> io::Result<()> {
+        self.wait(Duration::from_millis(self.world.random.below(1_000 * seconds)))
+    }
+
+    /// Injects the plan's faults into the main site and the bucket for a while, and then heals them.
+    pub fn disturb(&mut self, duration: Duration) -> Result<()> {
+        let end = os::now() + duration;
+        while os::now() < end {
+            self.faults.step(self.cluster)?;
+            self.cluster.supervise()?;
+            if self.world.random.one_in(12) {
+                self.change_bucket_fault()?;
+            }
+        }
+        self.heal()
+    }
+
+    fn change_bucket_fault(&mut self) -> io::Result<()> {
+        use BucketFault::{Corrupting, Down, Flaky, Hung, Slow};
+        self.heal_bucket()?;
+        let among = [Feature::BucketOutage, Feature::CorruptUploads, Feature::MissingMount];
+        let Some(fault) = self.world.plan.pick(&self.world.random, &among, 2) else {
+            return Ok(());
+        };
+        match fault {
+            Feature::BucketOutage => {
+                let outage = [Down, Flaky, Hung, Slow][self.world.random.below(4) as usize];
+                self.bucket.set_fault(outage);
+            }
+            Feature::CorruptUploads => self.bucket.set_fault(Corrupting),
+            _ => self.restart_with_mounts(Some(self.world.node(Site::Main)))?,
+        }
+        self.cluster.trace.add("bucket", format!("{fault:?}"));
+        self.world.reach(fault);
+        Ok(())
+    }
+
+    fn heal_bucket(&mut self) -> io::Result<()> {
+        self.bucket.set_fault(BucketFault::None);
+        self.restart_with_mounts(None)
+    }
+
+    /// Restarts the node that loses the volume of the bucket, or the one that gets it back.
+    fn restart_with_mounts(&mut self, unmounted: Option<u16>) -> io::Result<()> {
+        let Some(node) = std::mem::replace(&mut self.unmounted, unmounted).or(unmounted) else {
+            return Ok(());
+        };
+        self.cluster.kill(node, false)?;
+        self.bucket.unmount(unmounted);
+        self.cluster.start(node)
+    }
+
+    /// Ends all faults, and starts all processes of the main site.
+    pub fn heal(&mut self) -> Result<()> {
+        self.heal_bucket()?;
+        Ok(self.faults.heal(self.cluster)?)
+    }
+
+    pub fn kill_main(&mut self, power_loss: bool) -> io::Result<()> {
+        let mut servers = self.cluster.servers().into_iter();
+        servers.try_for_each(|process| self.cluster.kill(process, power_loss))
+    }
+
+    /// Keeps operators from changing topics until the guard is dropped.
+    pub fn hold_topic_changes(&mut self) -> Result<OwnedMutexGuard<()>> {
+        self.run(|world| async move { Ok(world.topic_changes.lock_owned().await) })
+    }
+
+    /// Waits until each Raft group of the main site has three equal replicas. Returns the entry that they all have.
+    pub fn await_replicated(&mut self) -> Result<BTreeMap<String, u64>> {
+        let mut indexes = BTreeMap::new();
+        for number in 1..=self.cluster.nodes {
+            let path = format!("/v1/groups/g{number}/digest");
+            let index = self.until("three replicas are equal", |stage| {
+                let digests = stage.admin(Site::Main, "POST", &path, json!({}))?;
+                let computed = items(&digests["members"]).filter(|member| member["digest"].is_object());
+                let all = items(&digests["members"]).count();
+                ensure!(
+                    all >= 3 && computed.count() == all && digests["equal"] == true,
+                    "{digests}"
+                );
+                digests["members"][0]["digest"]["index"].as_u64().context("no index")
+            })?;
+            indexes.insert(format!("g{number}"), index);
+        }
+        Ok(indexes)
+    }
+
+    /// Waits until a site holds what was acknowledged before `as_of` in the topics that `matches` selects.
+    pub fn check(&mut self, site: Site, as_of: u64, matches: fn(&Topic) -> bool) -> Result<()> {
+        self.until("the model agrees", |stage| {
+            stage.run(|world| async move { reading::check(&world, site, as_of, matches).await })
+        })
+    }
+
+    /// Stops producers and operators, and checks that everything finishes and nothing is lost.
+    pub fn finish(&mut self) -> Result<()> {
+        self.world.state.lock().sends = false;
+        let _no_changes = self.hold_topic_changes()?;
+        self.wait(Duration::from_millis(WAITS_MS_MAX))?;
+        let site = self.world.active();
+        self.check(site, now(), |_| true)?;
+        for (feature, group) in [(Feature::Pull, PULLERS), (Feature::Pop, POPPERS)] {
+            self.until("consumers catch up", |stage| {
+                let state = stage.world.state.lock();
+                let consumed = |topic: &&Topic| topic.exists_since.is_some() && topic.kind != Kind::Derived;
+                let mut topics = state
+                    .topics
+                    .iter()
+                    .filter(|_| stage.world.plan.has(feature))
+                    .filter(consumed);
+                topics.try_for_each(|topic| topic.check_delivered(group, now()))
+            })?;
+        }
+        self.until("all moves end", |stage| {
+            let moves = stage.get(site, "/v1/moves")?;
+            let running = items(&moves["items"]).chain(items(&moves["moves"]));
+            let mut running = running.filter(|one| !matches!(one["state"].as_str(), Some("done" | "cancelled")));
+            running.next().map_or(Ok(()), |one| bail!("{one}"))
+        })?;
+        if site == Site::Main {
+            self.await_replicated()?;
+        }
+        Ok(())
+    }
+
+    pub fn report(&self, summary: &mut Summary) {
+        let state = self.world.state.lock();
+        summary.violations.extend(state.violations.iter().take(3).cloned());
+        summary.count("sent", state.bodies);
+        for name in coverage::states(&state.reached) {
+            summary.count(&name, 1);
+        }
+        for (fault, times) in &self.faults.counts {
+            summary.count(fault, *times);
+        }
+    }
+}

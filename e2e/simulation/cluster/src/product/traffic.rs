@@ -1,0 +1,264 @@
+//! Sends every kind of message to the active site, and consumes it by pull and by POP.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::{names, properties};
+use flotilla_e2e::client::{SUCCESS, commit_request, expect, number, pull_request, send_request};
+use flotilla_e2e::compaction::write_request;
+use flotilla_e2e::history;
+use flotilla_e2e::light_queues::{lite_request, received};
+use flotilla_e2e::transaction::{Half, half_request};
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::Feature;
+use super::model::{CLOCKS_APART_MS, Kind, Message, Outcome, Topic, Write};
+use super::reading::bodies_of;
+use super::world::{Site, World};
+use crate::caller::Caller;
+use crate::clients::{PATIENCE, committed, now};
+
+pub const PULLERS: &str = "pullers";
+pub const POPPERS: &str = "poppers";
+/// Acknowledges nothing, so that its messages become dead letters.
+pub const FAILERS: &str = "failers";
+/// The longest that a delayed message waits, with the time for its relay.
+pub const WAITS_MS_MAX: u64 = DELAY_MS_MAX + 2_000;
+const DELAY_MS_MAX: u64 = 2_000;
+const LMQ: &str = "%LMQ%all";
+const PRODUCERS: &str = "producers";
+const LIGHT_QUEUES: u64 = 2;
+const KEYS: u64 = 12;
+const INVISIBLE_MS: u64 = 8_000;
+/// The indexes of the derived topics in the model.
+const LMQ_INDEX: usize = 0;
+const DEAD_LETTERS_INDEX: usize = 1;
+
+/// Starts the clients of the plan on the current runtime.
+pub fn start(world: &World) {
+    let derived = [LMQ.to_owned(), names::dlq_topic(FAILERS)].map(|name| Topic::new(name, Kind::Derived, 1));
+    world.state.lock().topics.extend(derived);
+    for role in [
+        None,
+        None,
+        Some(Feature::Pull),
+        Some(Feature::Pop),
+        Some(Feature::DeadLetters),
+    ] {
+        if role.is_none_or(|feature| world.plan.has(feature)) {
+            tokio::spawn(run(world.clone(), role));
+        }
+    }
+}
+
+/// Runs a consumer, or without a `role` a producer.
+async fn run(world: World, role: Option<Feature>) {
+    let mut connection: Option<(Site, Caller)> = None;
+    loop {
+        sleep(Duration::from_millis(20 + world.random.below(200))).await;
+        let Some(index) = world.pick_topic(|topic| topic.kind != Kind::Derived) else {
+            continue;
+        };
+        let site = world.active();
+        let kept = connection.take().filter(|(of, _)| *of == site);
+        let mut caller = kept.map_or_else(|| world.caller(site), |(_, caller)| caller);
+        let outcome = match role {
+            None if world.state.lock().sends => send(&world, &mut caller, index).await,
+            Some(Feature::Pull) => pull(&world, &mut caller, index).await,
+            Some(Feature::Pop) => pop(&world, site, index).await,
+            Some(_) if world.state.lock().fails_messages => fail(&world, site, index).await,
+            _ => Ok(()),
+        };
+        // After an error the client tries another node.
+        connection = outcome.ok().map(|()| (site, caller));
+    }
+}
+
+async fn send(world: &World, caller: &mut Caller, index: usize) -> Result<()> {
+    let (name, kind, queues) = world.with_topic(index, |topic| (topic.name.clone(), topic.kind, topic.queues));
+    let (random, queue) = (&world.random, world.random.below(queues.into()) as i64);
+    let mut message = new_message(world);
+    let body = message.body.clone();
+    let special: &[Feature] = match kind {
+        Kind::Plain | Kind::Expiring => &[Feature::Delayed, Feature::Transactional, Feature::Lmq],
+        Kind::Lite => &[Feature::Delayed],
+        Kind::Fifo | Kind::Compacted | Kind::Derived => &[],
+    };
+    let special = world.plan.pick(random, special, 8);
+    let mut request = match kind {
+        Kind::Compacted => {
+            let key = message.key.insert(format!("key-{}", random.below(KEYS)));
+            message.is_tombstone = random.one_in(5);
+            write_request(&name, key, (!message.is_tombstone).then_some("")).with_body(body)
+        }
+        Kind::Lite => lite_request(&name, &light_queue(world), &body),
+        Kind::Fifo => with_property(
+            send_request(&name, -1, body),
+            properties::SHARDING_KEY,
+            random.below(KEYS),
+        ),
+        _ if special == Some(Feature::Transactional) => half_request(&name, queue, body, PRODUCERS),
+        _ => send_request(&name, queue, body),
+    };
+    let mut targets = vec![index];
+    match special {
+        Some(Feature::Delayed) => {
+            request = with_property(
+                request,
+                properties::TIMER_DELAY_MS,
+                100 + random.below(DELAY_MS_MAX - 100),
+            );
+        }
+        Some(Feature::Lmq) => {
+            request = with_property(request, properties::INNER_MULTI_DISPATCH, LMQ);
+            targets.push(LMQ_INDEX);
+        }
+        _ => {}
+    }
+    let write = Write {
+        value: message,
+        begin: now(),
+        outcome: Outcome::Unknown,
+    };
+    let record = |topic: &mut Topic| {
+        topic.messages.push(write.clone());
+        topic.messages.len() - 1
+    };
+    let places: Vec<usize> = targets.iter().map(|target| world.with_topic(*target, record)).collect();
+    let response = caller.call(request, PATIENCE).await?;
+    let outcome = match flotilla_e2e::traffic::outcome(0, Ok(response.clone())).0 {
+        history::Outcome::Failed => Outcome::Refused,
+        _ if response.code != SUCCESS => Outcome::Unknown,
+        _ if special == Some(Feature::Transactional) => end_transaction(world, caller, &response).await?,
+        // A loss can take a waiting message until it is in its queue.
+        _ if special == Some(Feature::Delayed) => Outcome::Acknowledged(now() + WAITS_MS_MAX),
+        _ => Outcome::Acknowledged(now()),
+    };
+    let (body, remark) = (&write.value.body, response.remark.as_deref().unwrap_or_default());
+    let line = format!("{body} {special:?} to {name}: {outcome:?} {remark}");
+    world.trace.add("producer", line);
+    for (target, place) in targets.into_iter().zip(places) {
+        world.with_topic(target, |topic| topic.messages[place].outcome = outcome);
+    }
+    expect(&response, &[SUCCESS])?;
+    special.into_iter().for_each(|feature| world.reach(feature));
+    Ok(())
+}
+
+fn new_message(world: &World) -> Message {
+    let mut state = world.state.lock();
+    state.bodies += 1;
+    Message {
+        // The delimiters let a search in an object find exactly this body.
+        body: format!("<message {}>", state.bodies),
+        key: None,
+        is_tombstone: false,
+    }
+}
+
+fn light_queue(world: &World) -> String {
+    format!("room{}", world.random.below(LIGHT_QUEUES))
+}
+
+fn with_property(mut request: RemotingCommand, name: &str, value: impl ToString) -> RemotingCommand {
+    let mut all = request.fields.get("properties").unwrap_or_default().to_owned();
+    properties::append(&mut all, name, &value.to_string());
+    request.fields.set("properties", all);
+    request
+}
+
+async fn end_transaction(world: &World, caller: &mut Caller, sent: &RemotingCommand) -> Result<Outcome> {
+    if world.random.one_in(4) {
+        caller
+            .call(Half::sent(sent)?.end(PRODUCERS, false, false), PATIENCE)
+            .await?;
+        return Ok(Outcome::Refused);
+    }
+    let commit = Half::sent(sent)?.end(PRODUCERS, true, false);
+    expect(&caller.call(commit, PATIENCE).await?, &[SUCCESS])?;
+    Ok(Outcome::Acknowledged(now() + WAITS_MS_MAX))
+}
+
+/// Pulls each queue from the committed offset, as a consumer does that has just started.
+async fn pull(world: &World, caller: &mut Caller, index: usize) -> Result<()> {
+    let (name, queues) = world.with_topic(index, |topic| (topic.name.clone(), topic.queues));
+    for queue in 0..queues {
+        let offset = committed(caller, PULLERS, &name, queue).await?.unwrap_or(0);
+        let mut request = pull_request(&name, queue.into(), offset, Duration::ZERO);
+        request.fields.set("consumerGroup", PULLERS);
+        let response = caller.call(request, PATIENCE).await?;
+        let (bodies, next) = (bodies_of(&response)?, number(&response, "nextBeginOffset")?);
+        if !bodies.is_empty() {
+            world.reach(Feature::Pull);
+        }
+        world.with_topic(index, |topic| {
+            topic.delivered.entry(PULLERS).or_default().extend(bodies)
+        });
+        if next != offset {
+            caller
+                .call(commit_request(PULLERS, &name, queue, next), PATIENCE)
+                .await?;
+        }
+    }
+    Ok(())
+}
+
+async fn receive(world: &World, site: Site, index: usize, mut wanted: Value) -> (String, Value) {
+    let (name, kind) = world.with_topic(index, |topic| (topic.name.clone(), topic.kind));
+    if kind == Kind::Lite {
+        wanted["light_queue"] = light_queue(world).into();
+    }
+    let path = format!("/v1/topics/{name}/receive");
+    (name, world.request(site, "POST", &path, &wanted).await.1)
+}
+
+async fn pop(world: &World, site: Site, index: usize) -> Result<()> {
+    let begin = now();
+    let wanted = json!({ "group": POPPERS, "max": 32, "invisible": format!("{INVISIBLE_MS}ms") });
+    let (name, response) = receive(world, site, index, wanted).await;
+    let (bodies, handles) = received(&response)?;
+    let mut acks = Vec::new();
+    for (body, number) in bodies.into_iter().zip(0..) {
+        let offset = response["items"][number]["offset"].as_i64().context("no offset")?;
+        if let Err(violation) = world.with_topic(index, |topic| topic.pop(POPPERS, offset, &body, begin)) {
+            world.state.lock().violations.push(violation.to_string());
+        }
+        acks.push((POPPERS, offset, body));
+    }
+    if acks.is_empty() {
+        return Ok(());
+    }
+    let path = format!("/v1/topics/{name}/acks");
+    let (outcome, _) = world.request(site, "POST", &path, &handles).await;
+    // A later acknowledgement succeeds without effect if the message has become visible again.
+    if now() + CLOCKS_APART_MS < begin + INVISIBLE_MS && site == world.active() {
+        let writes = acks.into_iter().map(|value| Write { value, begin, outcome });
+        world.with_topic(index, |topic| topic.acks.extend(writes));
+        world.reach(Feature::Pop);
+    }
+    Ok(())
+}
+
+/// Lets a message time out, and records the dead letters that have appeared.
+async fn fail(world: &World, site: Site, index: usize) -> Result<()> {
+    receive(world, site, index, json!({ "group": FAILERS, "invisible": "1s" })).await;
+    let path = format!("/v1/consumer-groups/{FAILERS}/dead-letters?max=20");
+    let (outcome, response) = world.request(site, "GET", &path, &Value::Null).await;
+    for body in received(&response)?.0 {
+        world.reach(Feature::DeadLetters);
+        world.with_topic(DEAD_LETTERS_INDEX, |topic| {
+            if topic.messages.iter().all(|known| known.value.body != body) {
+                let (key, is_tombstone, begin) = (None, false, now());
+                let value = Message {
+                    body,
+                    key,
+                    is_tombstone,
+                };
+                topic.messages.push(Write { value, begin, outcome });
+            }
+        });
+    }
+    Ok(())
+}

@@ -1,0 +1,139 @@
+//! The state that the clients, the operators and the procedures of one seed share.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use anyhow::{Result, ensure};
+use flotilla_group_simulator::random::Random;
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use super::model::{Outcome, Topic};
+use super::{Feature, Plan};
+use crate::caller::Caller;
+use crate::clients::now;
+use crate::cluster::{SmallSite, http_port, remoting_port};
+use crate::http;
+use crate::trace::Trace;
+
+/// A cluster that clients can use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Site {
+    Main,
+    Small(SmallSite),
+}
+
+pub struct State {
+    /// Every incarnation of every topic. Tasks refer to them by index.
+    pub topics: Vec<Topic>,
+    /// Where the applications and operators are.
+    pub active: Site,
+    /// A site that mirrors the active one.
+    pub standby: Option<Site>,
+    /// The id of the active cluster's newest restore point that an operator has requested, and the time of the request.
+    pub restore_point: Option<(String, u64)>,
+    pub sends: bool,
+    /// Whether the consumer group that makes dead letters runs.
+    pub fails_messages: bool,
+    pub reached: BTreeSet<Feature>,
+    pub violations: Vec<String>,
+    pub bodies: u64,
+}
+
+/// Clones share the state.
+#[derive(Clone)]
+pub struct World {
+    pub state: Arc<Mutex<State>>,
+    /// Held during a change of a topic, and by a procedure during which the manual allows none.
+    pub topic_changes: Arc<tokio::sync::Mutex<()>>,
+    pub plan: Arc<Plan>,
+    pub random: Random,
+    pub trace: Trace,
+}
+
+impl World {
+    pub fn new(plan: Plan, random: Random, trace: Trace) -> Self {
+        let state = State {
+            topics: Vec::new(),
+            active: Site::Main,
+            standby: None,
+            restore_point: None,
+            sends: true,
+            fails_messages: true,
+            reached: BTreeSet::new(),
+            violations: Vec::new(),
+            bodies: 0,
+        };
+        Self {
+            state: Arc::new(Mutex::new(state)),
+            topic_changes: Arc::default(),
+            plan: Arc::new(plan),
+            random,
+            trace,
+        }
+    }
+
+    pub fn active(&self) -> Site {
+        self.state.lock().active
+    }
+
+    pub fn is_main_active(&self) -> bool {
+        self.active() == Site::Main
+    }
+
+    pub fn reach(&self, feature: Feature) {
+        self.state.lock().reached.insert(feature);
+    }
+
+    pub fn with_topic<T>(&self, index: usize, action: impl FnOnce(&mut Topic) -> T) -> T {
+        action(&mut self.state.lock().topics[index])
+    }
+
+    pub fn for_each_topic(&self, action: impl FnMut(&mut Topic)) {
+        self.state.lock().topics.iter_mut().for_each(action);
+    }
+
+    /// Returns the index of a random topic that exists and matches.
+    pub fn pick_topic(&self, matches: impl Fn(&Topic) -> bool) -> Option<usize> {
+        let state = self.state.lock();
+        let topics = state.topics.iter().enumerate();
+        let choices = topics.map(|(index, topic)| (index, u64::from(topic.exists_since.is_some() && matches(topic))));
+        self.random.weighted(&choices.collect::<Vec<_>>())
+    }
+
+    /// Returns a random node of a site.
+    pub fn node(&self, site: Site) -> u16 {
+        match site {
+            Site::Main => 1 + self.random.below(self.plan.nodes().into()) as u16,
+            Site::Small(small) => small.node,
+        }
+    }
+
+    pub fn caller(&self, site: Site) -> Caller {
+        Caller::new(remoting_port(self.node(site)))
+    }
+
+    /// Sends a request to the admin API of a random node, and returns its outcome and the response or error.
+    pub async fn request(&self, site: Site, method: &str, path: &str, body: &Value) -> (Outcome, Value) {
+        match http::request(http_port(self.node(site)), method, path, body).await {
+            Ok((200..300, response)) => (Outcome::Acknowledged(now()), response),
+            Ok((status, response)) if status < 500 || response["outcome"] == "refused" => (Outcome::Refused, response),
+            Ok((_, response)) => (Outcome::Unknown, response),
+            Err(error) if http::is_unsent(&error) => (Outcome::Refused, error.to_string().into()),
+            Err(error) => (Outcome::Unknown, error.to_string().into()),
+        }
+    }
+
+    /// Like [`Self::request`], for one that must succeed. Traces it unless it only reads.
+    pub async fn admin(&self, site: Site, method: &str, path: &str, body: &Value) -> Result<Value> {
+        let (outcome, response) = self.request(site, method, path, body).await;
+        if method != "GET" {
+            let detail = &response["detail"];
+            let line = format!("{method} {path} {body} at {site:?}: {outcome:?} {detail}");
+            self.trace.add("operator", line);
+        }
+        let has_succeeded = matches!(outcome, Outcome::Acknowledged(_));
+        ensure!(has_succeeded, "{method} {path} at {site:?}: {response}");
+        Ok(response)
+    }
+}
