@@ -89,6 +89,8 @@ pub enum Feature {
     OffsetGaps,
     /// Compacted topics, and the commands and calls that compact their queues.
     Compaction,
+    /// The commands and queries that find data which a bucket, a recovery or a link lacks, and that bring it back.
+    Completeness,
 }
 
 impl Feature {
@@ -128,6 +130,7 @@ impl Feature {
             | Self::RefusedSettings
             | Self::LightQueues
             | Self::StateRepair => 3,
+            Self::Completeness => 4,
         }
     }
 }
@@ -137,6 +140,7 @@ const REQUESTS: &str = "questions to a controller";
 const CHANGES: &str = "changes of the metadata";
 const POP_FIELDS: &str = "fields that nodes add to a pop";
 const GROWTH_FIELDS: &str = "fields that nodes add for a grown topic";
+const QUERIES: &str = "queries to the leader of a Raft group";
 const CALLS: &str = "what nodes ask each other";
 
 /// Every format added after the first release: its row in `docs/formats.md`, its version or kind, and the feature that
@@ -259,6 +263,7 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     (CHANGES, "linked_topic", Feature::Links),
     (COMMANDS, "set_kv_config", Feature::KvConfig),
     (CHANGES, "kv_config", Feature::KvConfig),
+    (QUERIES, "incomplete_topics", Feature::Completeness),
 ];
 
 /// The version and supported feature levels that a process reports to its peers.

@@ -63,7 +63,7 @@ pub use raft_group::{
 pub use rate::Rate;
 pub use recovery::{RecoveredGroup, Recovery, RecoveryRequest, RecoveryState};
 pub use restore::{Restore, RestoreState};
-pub use storage::{Adoption, Storage, StorageCheck, StorageCheckResult, StorageState};
+pub use storage::{Adoption, ForceQuery, Storage, StorageCheck, StorageCheckResult, StorageState};
 pub use topic::{
     OffsetGap, Queue, QueueSegment, QueueSettings, Queues, Retention, SendLimits, Topic, TopicSettings, TopicType,
 };

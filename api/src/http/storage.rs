@@ -33,11 +33,20 @@ pub struct Storage {
 pub enum StorageState {
     /// Requests succeed.
     Ok,
-    /// Requests of the leading controller, or of the responding process, fail.
+    /// Requests fail, or objects with tiered messages are missing.
     #[default]
     Unreachable,
     /// Another cluster with the same id writes to the bucket. This one neither uploads nor deletes.
     Conflict,
+}
+
+/// Options of the steps that end a restore.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ForceQuery {
+    /// Go on although messages may be lost.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 /// The cluster whose tiered messages a restored cluster takes over.

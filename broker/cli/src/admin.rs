@@ -72,6 +72,9 @@ enum AdminCommand {
         /// restore points can no longer be used.
         #[arg(long, value_name = "ID", conflicts_with = "check")]
         adopt: Option<String>,
+        /// Adopt although that cluster has written to the bucket recently.
+        #[arg(long, requires = "adopt")]
+        force: bool,
     },
     /// List Raft groups, or show the members of one.
     Groups {
@@ -281,7 +284,7 @@ impl AdminCommand {
             ),
             Self::Restore(restore) => restore.execute(client)?,
             Self::Links(links) => links.execute(client)?,
-            Self::Storage { check, adopt } => storage::storage(client, check, adopt)?,
+            Self::Storage { check, adopt, force } => storage::storage(client, check, adopt, force)?,
             Self::Groups { group: None } => (client.get("/v1/groups")?, &[("items", GROUPS)]),
             Self::Groups { group: Some(group) } => {
                 let path = format!("/v1/groups/{}", path_part(&group));

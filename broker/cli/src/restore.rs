@@ -35,6 +35,9 @@ pub(super) struct RestoreArgs {
     /// Resume retention. Messages older than their retention time are then deleted.
     #[arg(long)]
     finish: bool,
+    /// Finish although tiered messages are missing from the bucket.
+    #[arg(long, requires = "finish")]
+    force: bool,
     /// Wait until the cluster serves clients, also without a terminal.
     #[arg(long)]
     wait: bool,
@@ -48,12 +51,13 @@ impl RestoreArgs {
             false => client.get("/v1/restore")?,
         };
         let restore: Restore = parse(&response)?;
-        if self.finish && !restore.stopped {
-            return Ok((client.post("/v1/restore/finish", &json!({}))?, TABLES));
+        if self.finish && (self.force || !restore.stopped) {
+            let query = if self.force { "?force=true" } else { "" };
+            return Ok((client.post(&format!("/v1/restore/finish{query}"), &json!({}))?, TABLES));
         }
         match restore.error {
             Some(error) if !restore.stopped => eprintln!("{error}"),
-            _ if restore.state == RestoreState::Restored => {
+            None if restore.state == RestoreState::Restored => {
                 eprintln!("retention is suspended; check the data, then run `flotilla admin restore --finish`");
             }
             _ => {}

@@ -34,9 +34,15 @@ const RESULTS: Tables = &[
     ),
 ];
 
-pub(super) fn storage(client: &AdminClient, check: bool, adopt: Option<String>) -> anyhow::Result<(Value, Tables)> {
+pub(super) fn storage(
+    client: &AdminClient,
+    check: bool,
+    adopt: Option<String>,
+    force: bool,
+) -> anyhow::Result<(Value, Tables)> {
     if let Some(cluster_id) = adopt {
-        let adopted = client.post_and_wait("/v1/storage/adopt", &json!({ "cluster_id": cluster_id }), CHECK_WAIT)?;
+        let path = format!("/v1/storage/adopt{}", if force { "?force=true" } else { "" });
+        let adopted = client.post_and_wait(&path, &json!({ "cluster_id": cluster_id }), CHECK_WAIT)?;
         return Ok((adopted, ADOPTED));
     }
     Ok(match check {

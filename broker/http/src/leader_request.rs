@@ -30,6 +30,8 @@ pub enum LeaderRead {
     },
     /// The progress of a link's queues.
     Link { link: String },
+    /// Why tiered topics cannot be read in full. Requires `Feature::Completeness`.
+    IncompleteTopics,
     /// The incoming load.
     Load,
     /// The coordinator slots, with the members and subscriptions of their consumer groups.

@@ -132,6 +132,16 @@ const REPLICA_GAUGES: &[ReplicaGauge] = &[
         |replica, _| replica.state.with(|state| state.topics.tiered_bytes()),
     ),
     (
+        "flotilla_tiered_topics_incomplete",
+        "topics for which the leader has found an object missing from the bucket, or archived there",
+        |replica, _| replica.bucket_findings.lock().incomplete.as_ref().map_or(0, Vec::len) as u64,
+    ),
+    (
+        "flotilla_tiered_orphaned_objects",
+        "objects that no queue refers to since a recovery, and that stay for their topic's retention time",
+        |replica, _| replica.bucket_findings.lock().orphans.len() as u64,
+    ),
+    (
         "flotilla_tiering_lag_seconds",
         "time since the oldest message that the leader has yet to upload passed its topic's local retention",
         |replica, _| {

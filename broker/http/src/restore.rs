@@ -13,6 +13,7 @@ use tracing::info;
 use super::local_metadata::{epoch, wait_for_epoch};
 use super::problem::Problem;
 use super::response::{ApiResponse, ReadResult};
+use super::storage::missing_messages;
 
 /// Returns the state of the restore that created this cluster, if one did.
 pub fn status(broker: &Broker) -> Option<Restore> {
@@ -65,19 +66,35 @@ fn existing(broker: &Broker) -> Result<Restore, Problem> {
 }
 
 /// `GET /v1/restore`.
-pub fn get(broker: &Broker) -> Result<ReadResult<Restore>, Problem> {
-    existing(broker).map(ReadResult::fresh)
+pub async fn get(broker: &Arc<Broker>) -> Result<ReadResult<Restore>, Problem> {
+    let mut value = existing(broker)?;
+    if value.state != RestoreState::Restored {
+        return Ok(ReadResult::fresh(value));
+    }
+    let missing = missing_messages(broker).await;
+    value.stopped = missing.value.is_some();
+    value.error = missing.value.map(|reason| {
+        format!("{reason}. To go on without those messages, run `flotilla admin restore --finish --force`")
+    });
+    Ok(ReadResult {
+        value,
+        stale: missing.stale,
+    })
 }
 
 /// `POST /v1/restore/finish`: resumes retention. Succeeds if the restore is finished already.
-pub async fn finish(broker: &Arc<Broker>) -> Result<ApiResponse<Restore>, Problem> {
+pub async fn finish(broker: &Arc<Broker>, force: bool) -> Result<ApiResponse<Restore>, Problem> {
     topic_changes::catch_up(broker).await;
-    match existing(broker).map_err(Problem::refused)?.state {
+    let restore = get(broker).await.map_err(Problem::refused)?.value;
+    match restore.state {
         RestoreState::Downloading => {
             let detail = "the restore is still downloading; follow it with `flotilla admin restore`";
             return Err(Problem::new(StatusCode::CONFLICT, detail).refused());
         }
         RestoreState::Restored => {
+            if let Some(detail) = restore.error.filter(|_| !force) {
+                return Err(Problem::new(StatusCode::CONFLICT, detail).refused());
+            }
             let reply = broker.controllers.propose(Command::FinishRestore).await?;
             info!("finished the restore; retention resumes");
             wait_for_epoch(broker, reply.epoch()).await?;

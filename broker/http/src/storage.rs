@@ -13,9 +13,12 @@ use flotilla_cluster::context::{Broker, topic_changes};
 use flotilla_controller::features::Feature;
 use flotilla_controller::protocol::{Request, Response, cluster_id_bytes};
 use flotilla_controller::storage::StorageStatus;
+use flotilla_tasks::bucket_proof;
 use futures_util::future::{BoxFuture, join_all};
 use tokio::time::timeout;
 
+use super::execute::read_all;
+use super::leader_request::LeaderRead;
 use super::local_metadata::epoch;
 use super::problem::Problem;
 use super::response::{ApiResponse, ReadResult};
@@ -65,7 +68,7 @@ pub fn sample_state(broker: &Broker) {
 }
 
 /// `GET /v1/storage`.
-pub async fn storage(broker: &Broker) -> Result<ReadResult<Storage>, Problem> {
+pub async fn storage(broker: &Arc<Broker>) -> Result<ReadResult<Storage>, Problem> {
     let Some(root) = &broker.bucket else {
         return Err(Problem::not_found(
             "no storage is configured; set storage.url on all nodes and controllers",
@@ -73,8 +76,9 @@ pub async fn storage(broker: &Broker) -> Result<ReadResult<Storage>, Problem> {
     };
     let cluster_id = cluster_id(broker);
     let bucket = root.within(&cluster_id);
-    let (own_error, used, pending_bytes) = tokio::join!(
+    let (own_error, missing, used, pending_bytes) = tokio::join!(
         probe(&bucket),
+        missing_messages(broker),
         broker.storage_usage.bytes(bucket.clone(), BUCKET_TIMEOUT),
         pending_bytes(broker),
     );
@@ -82,6 +86,7 @@ pub async fn storage(broker: &Broker) -> Result<ReadResult<Storage>, Problem> {
     let (state, error) = match recorded_state(&status) {
         StorageState::Conflict => (StorageState::Conflict, Some(conflict_message(&bucket))),
         _ if own_error.is_some() => (StorageState::Unreachable, own_error),
+        StorageState::Ok if missing.value.is_some() => (StorageState::Unreachable, missing.value),
         StorageState::Ok => (StorageState::Ok, None),
         StorageState::Unreachable => {
             let error = match status.error.as_str() {
@@ -92,7 +97,7 @@ pub async fn storage(broker: &Broker) -> Result<ReadResult<Storage>, Problem> {
             (StorageState::Unreachable, Some(error))
         }
     };
-    Ok(ReadResult::fresh(Storage {
+    let value = Storage {
         url: root.url().to_owned(),
         cluster_id,
         state,
@@ -101,7 +106,37 @@ pub async fn storage(broker: &Broker) -> Result<ReadResult<Storage>, Problem> {
         pending_bytes,
         error,
         stale: false,
-    }))
+    };
+    Ok(ReadResult {
+        value,
+        stale: missing.stale,
+    })
+}
+
+/// Describes the tiered messages that the bucket lacks, as the leaders last found. It is stale if one cannot tell.
+pub(super) async fn missing_messages(broker: &Arc<Broker>) -> ReadResult<Option<String>> {
+    let has_checks = broker.bucket.is_some() && broker.directory.allows(Feature::Completeness);
+    let groups = if has_checks {
+        broker.directory.group_numbers()
+    } else {
+        Vec::new()
+    };
+    let reads = read_all::<Vec<String>>(broker, &groups, &LeaderRead::IncompleteTopics);
+    let Ok(reports) = timeout(BUCKET_TIMEOUT, reads).await else {
+        return ReadResult {
+            value: None,
+            stale: true,
+        };
+    };
+    let stale = reports.iter().any(|(_, report)| report.is_none());
+    let mut topics = reports
+        .into_iter()
+        .filter_map(|(_, report)| report)
+        .flat_map(|report| report.value);
+    ReadResult {
+        value: topics.next(),
+        stale,
+    }
 }
 
 /// Returns why this process cannot read the bucket, if it cannot.
@@ -135,7 +170,7 @@ pub fn serve_pending_uploads(broker: &Broker) -> Bytes {
 
 /// `POST /v1/storage/adopt`. Adopting an unrelated cluster would delete all its tiered messages, so it must be the source
 /// of the restore, or one that the source has adopted. It must not belong to another restored cluster either.
-pub async fn adopt(broker: &Arc<Broker>, request: Adoption) -> Result<ApiResponse<Adoption>, Problem> {
+pub async fn adopt(broker: &Arc<Broker>, request: Adoption, force: bool) -> Result<ApiResponse<Adoption>, Problem> {
     let (old, own) = (&request.cluster_id, cluster_id(broker));
     if cluster_id_bytes(old).is_none() {
         let detail = "cluster_id: must be 32 hexadecimal digits; `flotilla admin restore` shows the id";
@@ -153,7 +188,20 @@ pub async fn adopt(broker: &Arc<Broker>, request: Adoption) -> Result<ApiRespons
     let owns_source = adoption::adopter(root, &source).await.map_err(failed)?.as_ref() == Some(&own);
     match adopter {
         Some(adopter) if adopter == own || (adopter == source && owns_source) => {}
-        None if *old == source => {}
+        None if *old == source => {
+            let (idle, needed) = (
+                adoption::idle_time(root, old, &own).await,
+                broker.settings.storage.delete_delay(),
+            );
+            if let Some(idle) = idle.map_err(failed)?.filter(|idle| *idle < needed && !force) {
+                return Err(refused(format!(
+                    "cluster {old} wrote to the bucket {} s ago, and would lose tiered messages if it still runs; try again \
+                     once it has been stopped for storage.delete_delay ({} s), or use `force` if it is gone for good",
+                    idle.as_secs(),
+                    needed.as_secs()
+                )));
+            }
+        }
         Some(adopter) if *old == source => {
             return Err(refused(format!(
                 "cluster {adopter} has adopted {old}, and would lose tiered messages; if it is gone for good, delete {} and try again",
@@ -242,7 +290,31 @@ fn result(process: &str, error: Option<String>) -> StorageCheckResult {
 /// Answers [`PeerCall::CheckStorage`] with JSON: the error, or null.
 pub fn serve_storage_check<'a>(broker: &'a Broker, marker: &'a str) -> BoxFuture<'a, Bytes> {
     Box::pin(async move {
-        let error = check::run(broker.bucket.as_ref(), &cluster_id(broker), &broker.node, marker).await;
-        serde_json::json!(error).to_string().into()
+        let cluster_id = cluster_id(broker);
+        let requests = check::run(broker.bucket.as_ref(), &cluster_id, &broker.node, marker);
+        let (error, missing) = tokio::join!(requests, check_tiered_messages(broker));
+        serde_json::json!(error.or(missing)).to_string().into()
     })
+}
+
+/// Returns why this node cannot read all tiered messages of the Raft groups that it leads, if it cannot.
+async fn check_tiered_messages(broker: &Broker) -> Option<String> {
+    let replicas = broker.replicas.leading();
+    let checks = replicas
+        .iter()
+        .map(|replica| timeout(CHECK_TIMEOUT, bucket_proof::check_topics(broker, replica)));
+    let outcomes = join_all(checks).await.into_iter().zip(&replicas);
+    let mut errors = outcomes.filter_map(|(outcome, replica)| match outcome {
+        Ok(Ok(incomplete)) => incomplete.into_iter().next(),
+        Ok(Err(error)) => Some(format!("{error:#}")),
+        // A large bucket takes longer to list. The periodic check has no such limit.
+        Err(_) => match replica.bucket_findings.lock().incomplete.clone() {
+            Some(incomplete) => incomplete.into_iter().next(),
+            None => Some(format!(
+                "the tiered messages of {} are not checked yet; try again",
+                replica.name
+            )),
+        },
+    });
+    errors.next()
 }

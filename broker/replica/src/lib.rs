@@ -64,6 +64,7 @@ pub struct Replica {
     /// The node's cache of tiered messages.
     pub blocks: Arc<BlockCache>,
     pub tiering_backlog: Mutex<tiers::Backlog>,
+    pub bucket_findings: Mutex<tiers::BucketFindings>,
     /// See [`ReplicaInfo::disk_pressure_at`].
     pub disk_pressure_at: Mutex<Option<u64>>,
     /// Whether this replica has caught up with the others, apart from a small lag.
@@ -119,6 +120,7 @@ impl Replica {
             entry_cache: EntryCache::new(memory::budgets().entry_cache),
             blocks,
             tiering_backlog: Mutex::default(),
+            bucket_findings: Mutex::default(),
             disk_pressure_at: Mutex::default(),
             caught_up,
             missing_entry: Mutex::default(),

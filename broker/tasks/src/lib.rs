@@ -1,6 +1,7 @@
 //! Background tasks. Most run for each replica, and work only on the leader of its Raft group; [`spawn`] lists them.
 
 pub mod backup;
+pub mod bucket_proof;
 pub mod compaction;
 pub mod cutover;
 mod leadership;

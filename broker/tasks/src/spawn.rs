@@ -17,7 +17,7 @@ use crate::repair::scrub;
 use crate::retention::{
     archive_compaction, disk_pressure, future_timestamps, log_reclaim, log_retention, tiering, topic_retention,
 };
-use crate::{backup, compaction, cutover, light_queues, links, pacing, queue_moves, recovery, waiting};
+use crate::{backup, bucket_proof, compaction, cutover, light_queues, links, pacing, queue_moves, recovery, waiting};
 
 /// Spawns the tasks that nodes and controllers both need to serve clients.
 pub fn for_ingress(
@@ -59,6 +59,7 @@ pub fn for_replica(tasks: &mut TaskGroup, broker: &Arc<Broker>, replica: &Arc<Re
     tasks.spawn(log_retention::run(broker(), replica(), stop()));
     tasks.spawn(topic_retention::run(broker(), replica(), stop()));
     tasks.spawn(tiering::run(broker(), replica(), stop()));
+    tasks.spawn(bucket_proof::run(broker(), replica(), stop()));
     tasks.spawn(compaction::run(broker(), replica(), stop()));
     tasks.spawn(log_reclaim::run(broker(), replica(), stop()));
     tasks.spawn(archive_compaction::run(broker(), replica(), stop()));

@@ -185,6 +185,12 @@ spec:
           labels: { severity: warning }
           annotations:
             summary: {{ `Raft group {{ $labels.group }} does not move its tiered messages to the storage in time` | quote }}
+        - alert: FlotillaTieredMessagesMissing
+          expr: max by (group) (flotilla_tiered_topics_incomplete{ {{- $of -}} }) > 0
+          for: 1m
+          labels: { severity: critical }
+          annotations:
+            summary: {{ `The storage lacks tiered messages of Raft group {{ $labels.group }}; flotilla admin storage names the object` | quote }}
         - alert: FlotillaRestoreUnfinished
           expr: max(flotilla_restore_unfinished{ {{- $of -}} }) == 1
           for: 6h

@@ -43,6 +43,12 @@ pub enum BucketFault {
     },
     /// Executes each request after this time.
     Delay(Duration),
+    /// Flips one bit of every n-th upload on the way.
+    Corrupts {
+        every: u64,
+    },
+    /// Omits the continuation token of a truncated listing.
+    TruncatedListings,
 }
 
 /// A running server with an empty bucket. It stops when it is dropped.
@@ -61,6 +67,8 @@ struct FaultLayer {
     candidates: AtomicU64,
     injected: AtomicU64,
     range_bytes: AtomicU64,
+    /// The paths of the objects that can be listed, but neither read nor deleted.
+    archived: Mutex<Vec<String>>,
 }
 
 impl S3Server {
@@ -76,6 +84,7 @@ impl S3Server {
             candidates: AtomicU64::new(0),
             injected: AtomicU64::new(0),
             range_bytes: AtomicU64::new(0),
+            archived: Mutex::default(),
         });
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))?;
@@ -105,6 +114,12 @@ impl S3Server {
         *self.layer.fault.lock() = fault;
     }
 
+    /// Makes objects below `storage.url` unreadable and undeletable, as a lifecycle rule and a lock do.
+    pub fn archive(&self, names: &[String]) {
+        let paths = names.iter().map(|name| format!("/{BUCKET}/{PREFIX}/{name}"));
+        self.layer.archived.lock().extend(paths);
+    }
+
     /// Returns the bytes that ranged reads have fetched.
     pub fn range_bytes(&self) -> u64 {
         self.layer.range_bytes.load(Ordering::Relaxed)
@@ -123,7 +138,8 @@ impl FaultLayer {
         let is_due = |every: u64| self.candidates.fetch_add(1, Ordering::Relaxed).is_multiple_of(every);
         let applies = match fault {
             BucketFault::None => false,
-            BucketFault::Down | BucketFault::Delay(_) => true,
+            BucketFault::Down | BucketFault::Delay(_) | BucketFault::TruncatedListings => true,
+            BucketFault::Corrupts { every } => *method == Method::PUT && is_due(every),
             BucketFault::Busy { every } => is_due(every),
             BucketFault::LostResponses { every } => matches!(*method, Method::PUT | Method::DELETE) && is_due(every),
         };
@@ -135,7 +151,7 @@ impl FaultLayer {
 async fn serve(State(layer): State<Arc<FaultLayer>>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     // A client that is still sending would see a reset connection instead of an error response.
-    let Ok(body) = axum::body::to_bytes(body, BODY_BYTES_MAX).await else {
+    let Ok(mut body) = axum::body::to_bytes(body, BODY_BYTES_MAX).await else {
         return error(StatusCode::BAD_REQUEST, "IncompleteBody", "the body is incomplete");
     };
     let fault = layer.fault_for(&parts.method);
@@ -143,7 +159,15 @@ async fn serve(State(layer): State<Arc<FaultLayer>>, request: Request) -> Respon
         BucketFault::Down => close_connection(),
         BucketFault::Busy { .. } => return error(StatusCode::SERVICE_UNAVAILABLE, "SlowDown", "injected fault"),
         BucketFault::Delay(delay) => tokio::time::sleep(delay).await,
-        BucketFault::None | BucketFault::LostResponses { .. } => {}
+        BucketFault::Corrupts { .. } if !body.is_empty() => {
+            let mut damaged = body.to_vec();
+            damaged[body.len() / 2] ^= 1;
+            body = damaged.into();
+        }
+        _ => {}
+    }
+    if parts.method != Method::PUT && layer.archived.lock().iter().any(|path| path == parts.uri.path()) {
+        return error(StatusCode::FORBIDDEN, "InvalidObjectState", "the object is archived");
     }
     if let Some(refusal) = refusal(&parts) {
         return refusal;
@@ -151,12 +175,20 @@ async fn serve(State(layer): State<Arc<FaultLayer>>, request: Request) -> Respon
     layer
         .range_bytes
         .fetch_add(range_bytes(&parts).unwrap_or(0), Ordering::Relaxed);
+    let is_listing = parts.uri.query().is_some_and(|query| query.contains("list-type"));
     let request = axum::http::Request::from_parts(parts, s3s::Body::from(body));
     let response = layer.s3.call(request).await;
     if matches!(fault, BucketFault::LostResponses { .. }) {
         close_connection();
     }
     match response {
+        Ok(response) if is_listing && fault == BucketFault::TruncatedListings => {
+            let listing = axum::body::to_bytes(Body::new(response.into_body()), BODY_BYTES_MAX).await;
+            // A service that knows only the first version of the listing uses this name.
+            let listing =
+                String::from_utf8_lossy(&listing.unwrap_or_default()).replace("NextContinuationToken", "NextMarker");
+            listing.into_response()
+        }
         Ok(response) => response.map(Body::new),
         Err(_) => error(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", "s3s failed"),
     }
@@ -174,6 +206,14 @@ fn refusal(request: &Parts) -> Option<Response> {
     // Bulk deletes and multipart uploads are the operations that use POST.
     if request.method == Method::POST || (request.method == Method::PUT && is_conditional.contains(&true)) {
         return Some(error(StatusCode::NOT_IMPLEMENTED, "NotImplemented", "not supported"));
+    }
+    // As a bucket with Object Lock does.
+    if request.method == Method::PUT && !request.headers.contains_key("content-md5") {
+        return Some(error(
+            StatusCode::BAD_REQUEST,
+            "InvalidRequest",
+            "Content-MD5 is required",
+        ));
     }
     let authorization = request.headers.get(header::AUTHORIZATION);
     let authorization = authorization.and_then(|value| value.to_str().ok()).unwrap_or_default();

@@ -23,6 +23,8 @@ use flotilla_e2e::storage::{self, BucketFault, S3Server, objects_in, tiering};
 use flotilla_e2e::{command, history, moves, wait};
 use serde_json::{Value, json};
 
+mod last_copy;
+
 const TOPIC: &str = "history";
 const GROUP: &str = "auditors";
 const LIMIT: Duration = Duration::from_secs(60);

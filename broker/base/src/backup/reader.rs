@@ -76,11 +76,18 @@ impl BackupReader {
 
     /// Returns the restore point that `point` selects: `latest`, an id, or the newest one not after an RFC 3339 time.
     pub async fn find(&self, point: &str) -> Result<Manifest, BackupError> {
+        // An id needs no listing, which some services truncate.
+        if point_id::to_time(point).is_some() {
+            match self.manifest(point).await {
+                Err(BackupError::Missing { .. }) => {}
+                found => return found,
+            }
+        }
         let ids = self.point_ids().await?;
         let found = match point_id::parse_rfc3339(point).map(point_id::from_time) {
             Some(limit) => ids.iter().rfind(|id| **id <= limit),
             None if point == "latest" => ids.last(),
-            None => ids.iter().find(|id| id.as_str() == point),
+            None => None,
         };
         if let Some(id) = found {
             return self.manifest(id).await;

@@ -167,6 +167,9 @@ impl StorageSettings {
 
     /// Parses `url`. The error does not quote it, because a user may have put a secret key there.
     pub fn location(&self) -> Result<StorageLocation, &'static str> {
+        if self.url.trim() != self.url {
+            return Err("must not begin or end with white space");
+        }
         if let Some(path) = self.url.strip_prefix("file://") {
             return match path.starts_with('/') {
                 true => Ok(StorageLocation::Directory(PathBuf::from(path))),
@@ -175,6 +178,11 @@ impl StorageSettings {
         }
         let rest = self.url.strip_prefix("s3://");
         let rest = rest.ok_or("must be s3://BUCKET/PREFIX or file:///DIR; an http(s) URL goes in storage.endpoint")?;
+        if rest.contains('?') {
+            return Err(
+                "must have no query; set storage.region and storage.endpoint, and put the keys in the environment",
+            );
+        }
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         let is_allowed = |next: char| next.is_ascii_alphanumeric() || "-._".contains(next);
         if bucket.is_empty() || !bucket.chars().all(is_allowed) {
@@ -372,6 +380,8 @@ mod tests {
             ("storage.url", "https://mq.example.com"),
             ("storage.url", "s3://key:hunter2@mq/a"),
             ("storage.url", "s3://mq/a/../b"),
+            ("storage.url", "s3://mq/a?region=x&secretKey=hunter2"),
+            ("storage.url", "s3://mq/a "),
             ("storage.url", "file://backups"),
             ("storage.endpoint", "https://key:hunter2@s3.example.com"),
             ("storage.endpoint", "ftp://s3.example.com"),

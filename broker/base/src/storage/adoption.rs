@@ -3,6 +3,8 @@
 //! The record is in the bucket: `NEW-ID/adopted/OLD-ID` exists, and `OLD-ID/owner` names the new cluster. If the old one
 //! still runs, it finds a token that it never wrote, and stops uploading and deleting.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 
@@ -12,6 +14,8 @@ use super::error::StorageError;
 use super::ownership::OWNER_OBJECT;
 
 const DIRECTORY: &str = "adopted";
+/// An empty object that is written to read the server's clock.
+const CLOCK_OBJECT: &str = "checks/clock";
 const TOKEN_PREFIX: &str = "adopted by ";
 
 /// Makes the cluster `new` the owner of the directory of `old`. `root` is `storage.url`.
@@ -19,6 +23,18 @@ pub async fn adopt(root: &Bucket, old: &str, new: &str) -> Result<(), StorageErr
     root.put(&format!("{new}/{DIRECTORY}/{old}"), Bytes::new()).await?;
     let token = format!("{TOKEN_PREFIX}{new}\n");
     root.put(&format!("{old}/{OWNER_OBJECT}"), token.into()).await
+}
+
+/// Returns for how long nothing has written the `owner` object of `old`, which a running cluster rewrites. Both times are
+/// the server's. Returns `None` if there is no such object.
+pub async fn idle_time(root: &Bucket, old: &str, new: &str) -> Result<Option<Duration>, StorageError> {
+    let marker = format!("{new}/{CLOCK_OBJECT}");
+    root.put(&marker, Bytes::new()).await?;
+    let now_ms = root.modified_ms(&marker).await?;
+    match root.modified_ms(&format!("{old}/{OWNER_OBJECT}")).await {
+        Err(error) if error.is_missing() => Ok(None),
+        written_ms => Ok(Some(Duration::from_millis(now_ms.saturating_sub(written_ms?)))),
+    }
 }
 
 /// Returns the cluster that has adopted `old`, if one has.

@@ -5,10 +5,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::TryStreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 
-use super::error::StorageError;
+use super::error::{StorageError, StorageErrorKind};
 
 thread_local! {
     static REPLACEMENT: RefCell<Option<Arc<dyn Backend>>> = const { RefCell::new(None) };
@@ -46,6 +47,22 @@ pub trait Backend: Send + Sync {
     fn list_directories<'a>(&'a self, directory: &'a str) -> BoxFuture<'a, Result<Vec<String>, StorageError>>;
 
     fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<(), StorageError>>;
+
+    /// Returns [`ObjectInfo::modified_ms`] of one object.
+    fn modified_ms<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<u64, StorageError>> {
+        let mut listing = self.list(&name[..name.rfind('/').map_or(0, |slash| slash + 1)]);
+        Box::pin(async move {
+            while let Some(object) = listing.try_next().await? {
+                if object.name == name {
+                    return Ok(object.modified_ms);
+                }
+            }
+            Err(StorageError::new(
+                StorageErrorKind::Missing,
+                "the object does not exist",
+            ))
+        })
+    }
 }
 
 /// Makes every bucket that this thread opens from now on use `backend`. For simulators, whose processes share a thread.

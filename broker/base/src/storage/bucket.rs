@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 use super::backend::{self, Backend, ObjectInfo};
 use super::error::StorageError;
 use super::error::StorageErrorKind::{Rejected, Unreachable};
+use super::isolated::Isolated;
 use super::object_stores::Store;
 use crate::config::{StorageLocation, StorageSettings};
 use crate::process::metrics::Metrics;
@@ -60,11 +61,17 @@ impl Bucket {
         };
         let backend: Arc<dyn Backend> = match backend::replacement() {
             Some(replacement) => replacement,
-            None => Arc::new(match location {
-                Ok(StorageLocation::S3 { bucket, .. }) => Store::s3(settings, &bucket, |name| std::env::var(name).ok()),
-                Ok(StorageLocation::Directory(directory)) => Store::Directory(directory),
-                Err(fault) => Store::Unusable(StorageError::new(Rejected, format!("storage.url: {fault}"))),
-            }),
+            None => match location {
+                Ok(StorageLocation::S3 { bucket, .. }) => {
+                    Arc::new(Store::s3(settings, &bucket, |name| std::env::var(name).ok()))
+                }
+                Ok(StorageLocation::Directory(directory)) => match Isolated::new(Arc::new(Store::Directory(directory)))
+                {
+                    Ok(isolated) => Arc::new(isolated),
+                    Err(error) => unusable(format!("failed to start the threads for the directory: {error}")),
+                },
+                Err(fault) => unusable(format!("storage.url: {fault}")),
+            },
         };
         Some(Self {
             backend,
@@ -80,6 +87,7 @@ impl Bucket {
         let backend = Store::Client {
             client: Arc::new(object_store::memory::InMemory::new()),
             endpoint: "".into(),
+            pagination: None,
         };
         Self {
             backend: Arc::new(backend),
@@ -144,6 +152,23 @@ impl Bucket {
             })
         })
         .await
+    }
+
+    /// Returns why an object cannot be read for good: it is missing, or a lifecycle rule has archived it. Fails if the
+    /// bucket does not tell.
+    pub async fn unreadable(&self, name: &str) -> Result<Option<StorageError>, StorageError> {
+        match self.get_range(name, 0..1).await {
+            Ok(_) => Ok(None),
+            Err(error) if error.is_missing() || error.kind == Rejected => Ok(Some(error)),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns when a small object was written, by the server's clock.
+    pub async fn modified_ms(&self, name: &str) -> Result<u64, StorageError> {
+        let path = format!("{}{name}", self.prefix);
+        self.request("get", name, || Box::pin(in_time(0, self.backend.modified_ms(&path))))
+            .await
     }
 
     /// Lists all objects below a directory, in any order. Their names include the directory. The stream ends with its
@@ -239,6 +264,10 @@ impl Bucket {
         let message = format!("failed to {operation} {}: {error}", self.url_of(name));
         StorageError::new(error.kind, message)
     }
+}
+
+fn unusable(reason: String) -> Arc<dyn Backend> {
+    Arc::new(Store::Unusable(StorageError::new(Rejected, reason)))
 }
 
 /// Appends a directory to a prefix, with a final slash unless the result is the root.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 use tokio::time::timeout;
 
+use super::backend::ObjectInfo;
 use super::bucket::Bucket;
 use crate::process::volume::new_id;
 
@@ -56,10 +57,11 @@ pub async fn run(root: Option<&Bucket>, cluster_id: &str, process: &str, marker:
 }
 
 async fn try_requests(bucket: &Bucket, process: &str, marker: &str) -> anyhow::Result<()> {
-    let name = new_name(process);
-    bucket.put(&name, Bytes::from_static(CONTENT)).await?;
-    let read = read_back(bucket, &name).await;
-    let deleted = bucket.delete(&name).await;
+    // With two objects, the listing also shows whether the service continues a page.
+    let (name, second) = (new_name(process), new_name(process));
+    bucket.put(&name, Bytes::new()).await?;
+    let read = overwrite_and_read(bucket, &name, &second).await;
+    let deleted = tokio::try_join!(bucket.delete(&name), bucket.delete(&second));
     read?;
     deleted?;
     if marker.is_empty() {
@@ -77,18 +79,20 @@ async fn try_requests(bucket: &Bucket, process: &str, marker: &str) -> anyhow::R
     }
 }
 
-async fn read_back(bucket: &Bucket, name: &str) -> anyhow::Result<()> {
+async fn overwrite_and_read(bucket: &Bucket, name: &str, second: &str) -> anyhow::Result<()> {
+    let put = |name| bucket.put(name, Bytes::from_static(CONTENT));
+    tokio::try_join!(put(name), put(second))?;
     let url = bucket.url_of(name);
     let part = bucket.get_range(name, 2..9).await;
     let part = part.context("cannot read an object that was just written")?;
     ensure!(part[..] == CONTENT[2..9], "a ranged read of {url} returned other bytes");
-    let mut objects = bucket.list(DIRECTORY);
-    while let Some(object) = objects.try_next().await? {
-        if object.name == name {
-            return Ok(());
-        }
-    }
-    bail!("a listing lacks {url}, which was just written; the storage must be strongly consistent")
+    let objects: Vec<ObjectInfo> = bucket.list(DIRECTORY).try_collect().await?;
+    let is_listed = objects.iter().any(|object| object.name == name);
+    ensure!(
+        is_listed,
+        "a listing lacks {url}, which was just written; the storage must be strongly consistent"
+    );
+    Ok(())
 }
 
 #[cfg(test)]

@@ -65,6 +65,15 @@ impl StorageError {
             (_, "NoSuchBucket" | "InvalidBucketName") => (Rejected, "check the bucket name in storage.url"),
             (_, "InvalidAccessKeyId") => (Denied, "check the access key in AWS_ACCESS_KEY_ID"),
             (_, "ExpiredToken" | "InvalidToken") => (Denied, "check AWS_SESSION_TOKEN"),
+            (_, "InvalidObjectState") => (
+                Rejected,
+                "a lifecycle rule has archived the object; restore it, and remove the rule",
+            ),
+            (_, "BadDigest") => (Unreachable, "the upload was damaged on the way; check the network"),
+            (412, _) | (_, "FileAlreadyExists" | "FileImmutable" | "ObjectLockedByBucketPolicy") => (
+                Rejected,
+                "the bucket must allow overwriting and deleting objects below storage.url",
+            ),
             (_, "RequestTimeTooSkewed") => (Denied, "check this machine's clock"),
             (_, "PermanentRedirect" | "AuthorizationHeaderMalformed") => (Rejected, "check storage.region"),
             (400 | 403, _) if is_about_region => (Rejected, "check storage.region"),
@@ -107,6 +116,9 @@ mod tests {
             (403, "SignatureDoesNotMatch", Denied, "AWS_SECRET_ACCESS_KEY"),
             (403, "AccessDenied", Denied, "may read, write"),
             (400, "AuthorizationHeaderMalformed", Rejected, "storage.region"),
+            (403, "InvalidObjectState", Rejected, "lifecycle rule"),
+            (400, "BadDigest", Unreachable, "damaged"),
+            (409, "FileAlreadyExists", Rejected, "overwriting"),
             (503, "SlowDown", Unreachable, "SlowDown"),
             (501, "NotImplemented", Rejected, "NotImplemented"),
         ] {

@@ -6,18 +6,23 @@ use std::net::IpAddr;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::client::HttpError;
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ClientOptions, GetOptions, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig, RetryError};
+use object_store::{
+    ClientOptions, GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, PutOptions, PutPayload, RetryConfig, RetryError,
+};
 
 use super::backend::{Backend, Download, ObjectInfo};
+use super::checksum::{ChecksumConnector, ContentMd5};
 use super::error::StorageError;
 use super::error::StorageErrorKind::{Denied, Missing, Rejected, Unreachable};
 use crate::config::{StorageCredentials, StorageSettings};
@@ -28,10 +33,18 @@ pub(super) enum Store {
     Client {
         client: Arc<dyn ObjectStore>,
         endpoint: Arc<str>,
+        pagination: Option<Arc<Pagination>>,
     },
     Directory(PathBuf),
     /// Settings that no request can succeed with.
     Unusable(StorageError),
+}
+
+/// Detects a service that cuts a long listing short without a continuation token. An old restore point would look like
+/// the newest there, and the objects of the others like unused ones.
+pub(super) struct Pagination {
+    client: AmazonS3,
+    is_verified: AtomicBool,
 }
 
 impl Store {
@@ -67,14 +80,19 @@ impl Store {
             .with_virtual_hosted_style_request(is_virtual_hosted)
             .with_client_options(options)
             .with_retry(no_retries)
-            // Objects have checksums of their own, which cost much less CPU time than a SHA-256 of every byte.
+            .with_http_connector(ChecksumConnector)
+            // `Content-MD5` already covers the body.
             .with_unsigned_payload(true)
             .with_disable_bulk_delete(true)
             .build();
         match built {
             Ok(client) => Self::Client {
-                client: Arc::new(client),
+                client: Arc::new(client.clone()),
                 endpoint: endpoint.into(),
+                pagination: Some(Arc::new(Pagination {
+                    client,
+                    is_verified: AtomicBool::new(false),
+                })),
             },
             Err(error) => {
                 let message = format!("failed to create the S3 client: {}", root_cause(&error));
@@ -100,6 +118,37 @@ impl Store {
             Ok(Err(error)) => Err(unusable(root_cause(&error))),
             Err(error) => Err(unusable(error.to_string())),
         }
+    }
+
+    /// Fails if a page of one object has no continuation, although the directory has several.
+    async fn check_pagination(&self, directory: &Path) -> Result<(), StorageError> {
+        let Self::Client {
+            pagination: Some(pagination),
+            endpoint,
+            ..
+        } = self
+        else {
+            return Ok(());
+        };
+        if pagination.is_verified.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let prefix = directory.filename().map(|_| format!("{directory}/"));
+        let options = PaginatedListOptions {
+            max_keys: Some(1),
+            ..PaginatedListOptions::default()
+        };
+        let page = pagination.client.list_paginated(prefix.as_deref(), options).await;
+        let page = page.map_err(|error| self.explain(&error))?;
+        if page.page_token.is_none() && page.result.objects.len() == 1 {
+            let message = format!(
+                "{endpoint} truncates listings without a continuation token; use a service that supports ListObjectsV2, \
+                 and to restore from this one set restore.point to the id of a restore point"
+            );
+            return Err(StorageError::new(Rejected, message));
+        }
+        pagination.is_verified.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     fn explain(&self, error: &object_store::Error) -> StorageError {
@@ -200,12 +249,23 @@ fn path(name: &str) -> Result<Path, StorageError> {
     Path::parse(name).map_err(|error| StorageError::new(Rejected, error.to_string()))
 }
 
+fn modified_ms(object: &ObjectMeta) -> u64 {
+    u64::try_from(object.last_modified.timestamp_millis()).unwrap_or(0)
+}
+
 impl Backend for Store {
     fn put<'a>(&'a self, name: &'a str, parts: Vec<Bytes>) -> BoxFuture<'a, Result<(), StorageError>> {
         Box::pin(async move {
             let (client, path) = (self.client().await?, path(name)?);
+            let mut options = PutOptions::default();
+            if matches!(self, Self::Client { .. }) {
+                let parts = parts.clone();
+                let checksum = tokio::task::spawn_blocking(move || ContentMd5::of(&parts)).await;
+                let checksum = checksum.map_err(|error| StorageError::new(Unreachable, error.to_string()))?;
+                options.extensions.insert(checksum);
+            }
             let payload: PutPayload = parts.into_iter().collect();
-            let written = client.put(&path, payload).await;
+            let written = client.put_opts(&path, payload, options).await;
             written.map(drop).map_err(|error| self.explain(&error))
         })
     }
@@ -227,13 +287,20 @@ impl Backend for Store {
         let (store, directory) = (self.clone(), path(directory));
         let start = async move {
             let (client, directory) = (store.client().await?, directory?);
-            let objects = client.list(Some(&directory)).map(move |listed| match listed {
-                Ok(object) => Ok(ObjectInfo {
-                    name: object.location.into(),
+            let listing = (client.list(Some(&directory)), 0_u64, store, directory);
+            let objects = stream::try_unfold(listing, |(mut objects, count, store, directory)| async move {
+                let Some(object) = objects.try_next().await.map_err(|error| store.explain(&error))? else {
+                    if count > 1 {
+                        store.check_pagination(&directory).await?;
+                    }
+                    return Ok(None);
+                };
+                let object = ObjectInfo {
                     bytes: object.size,
-                    modified_ms: u64::try_from(object.last_modified.timestamp_millis()).unwrap_or(0),
-                }),
-                Err(error) => Err(store.explain(&error)),
+                    modified_ms: modified_ms(&object),
+                    name: object.location.into(),
+                };
+                Ok(Some((object, (objects, count + 1, store, directory))))
             });
             Ok::<_, StorageError>(objects.boxed())
         };
@@ -255,6 +322,14 @@ impl Backend for Store {
         Box::pin(async move {
             let (client, path) = (self.client().await?, path(name)?);
             client.delete(&path).await.map_err(|error| self.explain(&error))
+        })
+    }
+
+    fn modified_ms<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<u64, StorageError>> {
+        Box::pin(async move {
+            // Not HEAD, whose errors have no body that tells a missing object from a missing bucket.
+            let response = self.client().await?.get(&path(name)?).await;
+            Ok(modified_ms(&response.map_err(|error| self.explain(&error))?.meta))
         })
     }
 }

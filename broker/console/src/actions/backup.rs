@@ -62,7 +62,7 @@ impl FormAction for FinishRestore {
     }
 
     async fn preview(&self, broker: &Arc<Broker>, _: &Principal) -> Result<Preview, Problem> {
-        restore::get(broker)?;
+        restore::get(broker).await?;
         Ok(Preview {
             summary: html! { "Restored messages that are older than their topic's retention time will be deleted." },
             details: html! {},
@@ -70,7 +70,7 @@ impl FormAction for FinishRestore {
     }
 
     async fn execute(self, broker: &Arc<Broker>, _: &Principal) -> Result<String, Problem> {
-        restore::finish(broker).await?;
+        restore::finish(broker, false).await?;
         Ok(Self::AREA.to_owned())
     }
 }

@@ -17,6 +17,7 @@ use bytes::{Buf, Bytes};
 use flotilla_cluster::context::Broker;
 use flotilla_replica::Replica;
 use flotilla_replica::offset_commits::OffsetCommits;
+use flotilla_tasks::bucket_proof;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -79,6 +80,10 @@ pub(super) async fn serve_read(broker: &Broker, replica: &Replica, part: &Leader
             to_json(waiting::in_group(replica, topic, *undecided, *max).await?)
         }
         LeaderRead::Link { link } => to_json(links::report(broker, replica, link)),
+        LeaderRead::IncompleteTopics => {
+            let incomplete = bucket_proof::incomplete_topics(broker, replica).await;
+            to_json(incomplete.map_err(|error| Problem::unavailable(format!("{error:#}")))?)
+        }
         LeaderRead::Load => to_json(load::report(replica)),
         LeaderRead::Members { consumer_group } => to_json(consumers::members(replica, consumer_group.as_deref())),
         LeaderRead::Progress { topics } => to_json(consumers::local_progress(replica, topics)),

@@ -2,8 +2,8 @@
 
 use axum::http::Method;
 use flotilla_api::http::{
-    Adoption, LeaderChange, MemberPath, MovePath, MoveTarget, NewMember, NodePath, QueuePath, RaftGroupPath,
-    RebalanceRequest,
+    Adoption, ForceQuery, LeaderChange, MemberPath, MovePath, MoveTarget, NewMember, NodePath, QueuePath,
+    RaftGroupPath, RebalanceRequest,
 };
 use flotilla_cluster::access::audit::AuditDetail;
 
@@ -38,17 +38,17 @@ pub(super) fn nodes_and_groups(table: RouteTable) -> RouteTable {
                 "Get the progress of the restore that created this cluster. 404 if none did",
                 &[(200, "the restore")],
             ),
-            |broker, ()| async move { restore::get(&broker) },
+            |broker, ()| async move { restore::get(&broker).await },
         )
         .write(
             Method::POST,
             "/v1/restore/finish",
             about(
                 "finishRestore",
-                "Resume retention in a restored cluster. 409 while the restore is downloading",
+                "Resume retention in a restored cluster. 409 while the restore is downloading, or if tiered messages are missing and `force` is not set",
                 &[(200, "the restore")],
             ),
-            |broker, ()| async move { restore::finish(&broker).await },
+            |broker, QueryParams(ForceQuery { force })| async move { restore::finish(&broker, force).await },
         )
         .read(
             "/v1/cluster/recover",
@@ -270,12 +270,13 @@ pub(super) fn bucket(table: RouteTable) -> RouteTable {
             "/v1/storage/adopt",
             about(
                 "adoptStorage",
-                "Take over the tiered messages of the cluster that this one was restored from, and delete those that are not needed",
+                "Take over the tiered messages of the cluster that this one was restored from, and delete those that are not needed. 409 while that cluster may still run, unless `force` is set",
                 &[(200, "the adopted cluster")],
             ),
-            |broker, (detail, JsonBody(request)): (AuditDetail, JsonBody<Adoption>)| async move {
-                detail.set(format!("cluster_id={}", request.cluster_id.chars().take(32).collect::<String>()));
-                storage::adopt(&broker, request).await
+            |broker, (detail, (QueryParams(ForceQuery { force }), JsonBody(request))): (AuditDetail, (_, JsonBody<Adoption>))| async move {
+                let cluster_id: String = request.cluster_id.chars().take(32).collect();
+                detail.set(format!("cluster_id={cluster_id}{}", if force { "; force" } else { "" }));
+                storage::adopt(&broker, request, force).await
             },
         )
 }

@@ -4,6 +4,17 @@ pub mod cache;
 pub mod name;
 pub mod object;
 
+use std::collections::BTreeSet;
+
+/// The differences that a leader has found between its state and the bucket.
+#[derive(Debug, Default)]
+pub struct BucketFindings {
+    /// For each topic with an unreadable object, the reason. `None` before the first check.
+    pub incomplete: Option<Vec<String>>,
+    /// Objects that the state lacks since a recovery, and that may hold the last copy of messages.
+    pub orphans: BTreeSet<String>,
+}
+
 /// The messages that a leader has found due and has yet to upload. Only the next object of each topic is counted.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Backlog {

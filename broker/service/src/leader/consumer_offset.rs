@@ -8,6 +8,7 @@ use flotilla_api::remoting::headers::offset::{QueryConsumerOffsetHeader, UpdateC
 use flotilla_base::error::Failure;
 use flotilla_replica::offset_commits::OffsetCommits;
 use flotilla_replica::{Replica, propose};
+use flotilla_state::records::QueueId;
 use flotilla_state::{Command, OffsetUpdate};
 
 use super::{light_scope, offset, reset_offset};
@@ -20,7 +21,7 @@ pub fn not_found() -> Failure {
 }
 
 /// Returns the stored consumer offset. Without one, a new consumer group starts at 0 if nothing has been removed from
-/// the queue yet, regardless of the client's setting. Otherwise code 22 lets the client choose.
+/// the queue or moved to the bucket yet, regardless of the client's setting. Otherwise code 22 lets the client choose.
 pub async fn query(replica: &Arc<Replica>, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
     let header = QueryConsumerOffsetHeader::decode(&request.fields)?;
     let group = light_scope::group_of_request(request, header.consumer_group, header.topic)?;
@@ -32,7 +33,11 @@ pub async fn query(replica: &Arc<Replica>, request: &RemotingCommand) -> Result<
         Some(stored) => stored,
         None if header.set_zero_if_not_found == Some(false) => return Err(not_found()),
         None => {
-            if offset::bounds(replica, header.topic, queue).0 == 0 {
+            let state = &replica.state;
+            let is_tiered = state
+                .tiered_topic_id(header.topic)
+                .is_some_and(|id| state.is_tiered(QueueId::new(id, queue), 0));
+            if offset::bounds(replica, header.topic, queue).0 == 0 && !is_tiered {
                 0
             } else {
                 return Err(not_found());

@@ -11,12 +11,14 @@ use anyhow::ensure;
 use flotilla_base::backup::{
     BackupError, BackupReader, ENTRIES, METADATA, Manifest, POINTS, ROOT, STATE, manifest_name, point_id,
 };
-use flotilla_base::storage::{Bucket, Ownership};
+use flotilla_base::storage::{Bucket, Ownership, StorageError, StorageErrorKind};
 use futures_util::{StreamExt, stream};
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
-const DELETES_IN_FLIGHT: usize = 32;
+const REQUESTS_IN_FLIGHT: usize = 32;
+/// Objects of the next restore point that one sweep tries to read.
+const PROBES_MAX: usize = 256;
 
 #[derive(Debug)]
 pub struct Expiry {
@@ -39,6 +41,8 @@ pub struct Usage {
     /// The objects that each checkpoint's files consist of.
     parts: HashMap<String, Vec<String>>,
     unused_since: HashMap<String, Instant>,
+    /// When each object of the next restore point was last found readable, or first seen.
+    readable_at: HashMap<String, Instant>,
 }
 
 impl Usage {
@@ -70,10 +74,7 @@ impl Usage {
     /// metadata in use.
     fn due(&mut self, listed: &HashSet<String>, names: &HashSet<String>, now: Instant, delay: Duration) -> Vec<String> {
         let parts: HashSet<&String> = self.parts.values().flatten().collect();
-        let is_used = |object: &String| {
-            let name = object.split('.').next().unwrap_or_default();
-            names.contains(name) || parts.contains(object)
-        };
+        let is_used = |object: &String| names.contains(name_of(object)) || parts.contains(object);
         let mut unused_since = HashMap::new();
         let mut due = Vec::new();
         for object in listed.iter().filter(|object| !is_used(object)) {
@@ -87,6 +88,11 @@ impl Usage {
         due.sort_unstable();
         due
     }
+}
+
+/// Returns the name of the run, checkpoint or metadata that an object was uploaded for.
+fn name_of(object: &str) -> &str {
+    object.split('.').next().unwrap_or_default()
 }
 
 /// Returns the number of expired restore points among `ids`, which are sorted. The newest one never expires.
@@ -108,13 +114,28 @@ fn unless_lost<T>(read: Result<T, BackupError>) -> Result<Option<T>, BackupError
 }
 
 impl Expiry {
-    /// Deletes what is due. `in_use` is kept although no restore point names it yet. Returns the objects that were in
-    /// the bucket, except the file lists of incomplete checkpoints.
+    /// Deletes what is due. `in_use` is kept although no restore point names it yet. Returns the objects that the next
+    /// restore point can build on, also if deleting has failed.
     pub async fn sweep(&mut self, in_use: Vec<String>, now_ms: i64) -> anyhow::Result<HashSet<String>> {
-        let (mut ids, mut listed) = self.list().await?;
+        let (ids, listed) = self.list().await?;
+        if let Err(error) = self.delete_unused(ids, &listed, in_use.clone(), now_ms).await {
+            warn!(
+                error = format!("{error:#}"),
+                "failed to delete expired parts of the backup"
+            );
+        }
+        self.readable(listed, in_use).await
+    }
+
+    async fn delete_unused(
+        &mut self,
+        mut ids: Vec<String>,
+        listed: &HashSet<String>,
+        in_use: Vec<String>,
+        now_ms: i64,
+    ) -> anyhow::Result<()> {
         let retained = ids.split_off(expired_count(&ids, now_ms, self.retention));
-        let expired: Vec<String> = ids.iter().map(|id| manifest_name(id)).collect();
-        self.delete(expired).await?;
+        let manifests_deleted = self.delete(ids.iter().map(|id| manifest_name(id)).collect()).await;
 
         let oldest = retained.first().cloned().unwrap_or_default();
         let mut unread = retained;
@@ -126,32 +147,66 @@ impl Expiry {
             }
         }
         let names = self.usage.retain(&oldest, in_use);
-        let mut incomplete = Vec::new();
-        for name in &names {
-            if !name.starts_with(STATE) {
-                continue;
-            }
-            if !self.usage.parts.contains_key(name)
-                && let Some(files) = unless_lost(self.reader.file_list(name).await)?
-            {
-                let parts = files.into_iter().flat_map(|file| file.parts).map(|part| part.object);
-                self.usage.parts.insert(name.clone(), parts.collect());
-            }
-            let parts = self.usage.parts.get(name);
-            if parts.is_none_or(|parts| parts.iter().any(|part| !listed.contains(part))) {
-                incomplete.push(name.clone());
-            }
+        for name in names.iter().filter(|name| name.starts_with(STATE)) {
+            self.load_parts(name).await?;
         }
-
-        let due = self.usage.due(&listed, &names, Instant::now(), self.delete_delay);
+        let due = self.usage.due(listed, &names, Instant::now(), self.delete_delay);
         debug!(
             points = ids.len(),
             objects = due.len(),
             "deleting expired parts of the backup"
         );
-        self.delete(due).await?;
-        for name in incomplete {
-            listed.remove(&name);
+        self.delete(due).await.and(manifests_deleted)
+    }
+
+    async fn load_parts(&mut self, checkpoint: &str) -> Result<(), BackupError> {
+        if !self.usage.parts.contains_key(checkpoint)
+            && let Some(files) = unless_lost(self.reader.file_list(checkpoint).await)?
+        {
+            let parts = files.into_iter().flat_map(|file| file.parts).map(|part| part.object);
+            self.usage.parts.insert(checkpoint.to_owned(), parts.collect());
+        }
+        Ok(())
+    }
+
+    /// Removes from `listed` the objects of `in_use` that cannot be read, and the file lists of incomplete checkpoints.
+    /// A listing also shows objects that a lifecycle rule has archived, so the objects are read in turn.
+    async fn readable(&mut self, mut listed: HashSet<String>, in_use: Vec<String>) -> anyhow::Result<HashSet<String>> {
+        let (now, usage) = (Instant::now(), &mut self.usage);
+        let parts = in_use.iter().filter_map(|name| usage.parts.get(name)).flatten();
+        let names: HashSet<&str> = in_use.iter().chain(parts).map(String::as_str).collect();
+        let used = listed
+            .iter()
+            .filter(|object| names.contains(object.as_str()) || names.contains(name_of(object)));
+        let mut used: Vec<(Instant, String)> = used
+            .map(|object| (usage.readable_at.get(object).copied().unwrap_or(now), object.clone()))
+            .collect();
+        used.sort_unstable();
+        let probed: Vec<String> = used.iter().take(PROBES_MAX).map(|(_, object)| object.clone()).collect();
+        usage.readable_at = used.into_iter().map(|(at, object)| (object, at)).collect();
+        let bucket = self.bucket.clone();
+        let probes = stream::iter(probed).map(move |object: String| {
+            let bucket = bucket.clone();
+            async move { (bucket.unreadable(&object).await, object) }
+        });
+        let mut probes = probes.buffer_unordered(REQUESTS_IN_FLIGHT).boxed();
+        while let Some((outcome, object)) = probes.next().await {
+            match outcome? {
+                None => drop(self.usage.readable_at.insert(object, Instant::now())),
+                Some(error) => {
+                    warn!(%error, "a restore point cannot be restored");
+                    listed.remove(&object);
+                }
+            }
+        }
+        for checkpoint in in_use.iter().filter(|name| name.starts_with(STATE)) {
+            if listed.contains(checkpoint) {
+                self.load_parts(checkpoint).await?;
+            }
+            let parts = self.usage.parts.get(checkpoint);
+            if parts.is_none_or(|parts| parts.iter().any(|part| !listed.contains(part))) {
+                listed.remove(checkpoint);
+            }
         }
         Ok(listed)
     }
@@ -173,14 +228,23 @@ impl Expiry {
         Ok((ids, objects))
     }
 
+    /// Tries every object, because a lock may protect some. Returns the first error.
     async fn delete(&self, names: Vec<String>) -> anyhow::Result<()> {
         let (bucket, ownership) = (self.bucket.clone(), self.ownership.clone());
         let deletes = stream::iter(names).map(move |name: String| delete(bucket.clone(), ownership.clone(), name));
-        let mut deletes = deletes.buffer_unordered(DELETES_IN_FLIGHT).boxed();
+        let mut deletes = deletes.buffer_unordered(REQUESTS_IN_FLIGHT).boxed();
+        let mut outcome = Ok(());
         while let Some(deleted) = deletes.next().await {
-            deleted?;
+            let error = deleted
+                .as_ref()
+                .err()
+                .and_then(anyhow::Error::downcast_ref::<StorageError>);
+            if error.is_some_and(|error| error.kind == StorageErrorKind::Unreachable) {
+                return deleted;
+            }
+            outcome = outcome.and(deleted);
         }
-        Ok(())
+        outcome
     }
 }
 

@@ -145,7 +145,7 @@ impl BackupTask {
                     Ok(present) => taker.forget_missing(&present),
                     Err(error) => warn!(
                         error = format!("{error:#}"),
-                        "failed to delete expired parts of the backup"
+                        "failed to check the objects of the backup"
                     ),
                 }
                 next_sweep = Instant::now() + sweep_interval;

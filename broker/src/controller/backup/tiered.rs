@@ -20,6 +20,7 @@ use flotilla_base::tls::peers::PeerTls;
 use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::Metadata;
 use flotilla_controller::protocol::cluster_id_bytes;
+use flotilla_controller::recovery::RecoverySource;
 use flotilla_controller::timeline::Revision;
 use flotilla_replica::tiers::name::ObjectName;
 use flotilla_tasks::backup::protocol::BackupCall;
@@ -104,6 +105,16 @@ impl ListedAt {
 fn is_group_gone(metadata: &Metadata, name: &ObjectName<'_>) -> bool {
     !metadata.groups.contains_key(&name.group)
         && (metadata.ended_groups.contains(&name.group) || name.cluster_id != metadata.cluster.id)
+}
+
+/// Returns whether an object may have been uploaded by replicas that a recovery has given up. A restore is no such
+/// recovery: the operator chose its point, and adopting the original deletes what came later.
+fn precedes_recovery(metadata: &Metadata, object: &ObjectInfo, margin: Duration) -> bool {
+    metadata.recovery.as_ref().is_some_and(|recovery| {
+        let mut groups = recovery.groups.values();
+        groups.any(|group| group.source != RecoverySource::Backup)
+            && object.modified_ms <= recovery.started_ms.unsigned_abs() + margin.as_millis() as u64
+    })
 }
 
 impl TieredSweeper {
@@ -193,7 +204,7 @@ impl TieredSweeper {
                     ObjectName::parse(text).is_some_and(|name| owned.iter().any(|id| id == name.cluster_id))
                 });
                 // Any that remain are listed anew.
-                let unused = self.unused(leaders, names).await?;
+                let unused = self.unused(leaders, names, &BTreeMap::new()).await?;
                 self.delete(&unused).await?;
                 own.delete(&list.name).await?;
                 released.remove(&list.name);
@@ -208,7 +219,7 @@ impl TieredSweeper {
             let mut objects = self.bucket.list(&format!("{id}/{TIERED_DIRECTORY}"));
             while let Some(object) = objects.try_next().await? {
                 if !listed.contains(&object.name) {
-                    unlisted.push(object.name);
+                    unlisted.push(object);
                 }
                 if unlisted.len() == NAMES_MAX {
                     self.write_list(leaders, &own, earliest, std::mem::take(&mut unlisted))
@@ -232,9 +243,17 @@ impl TieredSweeper {
         leaders: &Leaders,
         own: &Bucket,
         mut at: ListedAt,
-        names: Vec<String>,
+        objects: Vec<ObjectInfo>,
     ) -> anyhow::Result<()> {
-        let unused = self.unused(leaders, names).await?;
+        let (metadata, margin) = (self.authority.feed.snapshot(), self.settings.storage.delete_delay());
+        let earlier = objects
+            .iter()
+            .filter(|object| precedes_recovery(&metadata, object, margin));
+        let earlier = earlier
+            .map(|object| (object.name.clone(), object.modified_ms))
+            .collect();
+        let names = objects.into_iter().map(|object| object.name).collect();
+        let unused = self.unused(leaders, names, &earlier).await?;
         if !unused.is_empty() {
             at.time_ms = at.time_ms.max(leaders.now_ms());
             own.put(&at.new_list_name(), unused.join("\n").into()).await?;
@@ -243,7 +262,12 @@ impl TieredSweeper {
     }
 
     /// Returns the objects that their Raft groups will never read again. One without a leader may still use all of its own.
-    async fn unused(&self, leaders: &Leaders, names: Vec<String>) -> anyhow::Result<Vec<String>> {
+    async fn unused(
+        &self,
+        leaders: &Leaders,
+        names: Vec<String>,
+        before_recovery: &BTreeMap<String, u64>,
+    ) -> anyhow::Result<Vec<String>> {
         let metadata = self.authority.confirm().await?;
         let mut unused = Vec::new();
         let mut by_group: BTreeMap<u16, Vec<String>> = BTreeMap::new();
@@ -257,7 +281,11 @@ impl TieredSweeper {
             }
         }
         for (group, names) in by_group {
-            match call_leader(leaders, group, names).await {
+            let times = names
+                .iter()
+                .filter_map(|name| Some((name.clone(), *before_recovery.get(name)?)));
+            let before_recovery = times.collect();
+            match call_leader(leaders, group, &BackupCall::Unused { names, before_recovery }).await {
                 Ok(names) => unused.extend(names),
                 Err(error) => warn!(error = format!("{error:#}"), "failed to find unused tiered messages"),
             }
@@ -282,9 +310,8 @@ impl TieredSweeper {
     }
 }
 
-async fn call_leader(leaders: &Leaders, group: u16, names: Vec<String>) -> anyhow::Result<Vec<String>> {
-    let (leader, call) = (leaders.of(group)?, BackupCall::Unused { names });
-    leaders.call(&leader, group, &call, CALL_TIMEOUT).await
+async fn call_leader(leaders: &Leaders, group: u16, call: &BackupCall) -> anyhow::Result<Vec<String>> {
+    leaders.call(&leaders.of(group)?, group, call, CALL_TIMEOUT).await
 }
 
 #[cfg(test)]

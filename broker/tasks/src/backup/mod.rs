@@ -8,6 +8,7 @@ pub mod protocol;
 mod unused;
 mod uploader;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
@@ -16,12 +17,14 @@ use flotilla_base::backup::{BackupReader, EntryId};
 use flotilla_cluster::context::Broker;
 use flotilla_replica::Replica;
 use futures_util::future::BoxFuture;
-use protocol::BackupCall;
+use protocol::{BackupCall, EntriesResponse};
 use serde::Serialize;
 use uploader::Uploader;
 
+use crate::bucket_proof;
+
 /// Serves a [`BackupCall`] for a Raft group.
-pub fn serve<'a>(broker: &'a Broker, raft_group: u16, request: &'a [u8]) -> BoxFuture<'a, Bytes> {
+pub fn serve<'a>(broker: &'a Arc<Broker>, raft_group: u16, request: &'a [u8]) -> BoxFuture<'a, Bytes> {
     Box::pin(async move {
         let served = match broker.replicas.get(raft_group) {
             // An upload keeps the replica's store open, which would prevent reopening it.
@@ -36,10 +39,9 @@ pub fn serve<'a>(broker: &'a Broker, raft_group: u16, request: &'a [u8]) -> BoxF
     })
 }
 
-async fn serve_on(broker: &Broker, replica: &Replica, request: &[u8]) -> anyhow::Result<Bytes> {
+async fn serve_on(broker: &Arc<Broker>, replica: &Replica, request: &[u8]) -> anyhow::Result<Bytes> {
     let call: BackupCall = serde_json::from_slice(request).context("unknown backup call")?;
-    let bucket = broker.bucket.as_ref();
-    let bucket = bucket.context("the node has no `storage.url`; give it the controllers' `storage` settings")?;
+    let bucket = bucket_proof::bucket(broker)?;
     let uploader = |cluster_id: &str| Uploader::new(bucket.within(cluster_id), &broker.replicas.uploads);
     let cluster_id = broker.metadata.read(|metadata| metadata.cluster.id.clone());
     Ok(match call {
@@ -53,10 +55,20 @@ async fn serve_on(broker: &Broker, replica: &Replica, request: &[u8]) -> anyhow:
             broker.metrics.backup_pause_seconds.observe(seconds);
             success(EntryId::from(replica.group.confirm_cut(pause).await?))
         }
-        BackupCall::Entries(request) => success(entries::upload(replica, uploader(&cluster_id), request).await?),
-        BackupCall::Unused { names } => success(unused::select(replica, cluster_id, names).await?),
+        BackupCall::Entries(request) => {
+            let response = entries::upload(replica, uploader(&cluster_id), request).await?;
+            if matches!(response, EntriesResponse::Uploaded { written: Some(_), .. }) {
+                bucket_proof::confirm_bucket(broker).await?;
+            }
+            success(response)
+        }
+        BackupCall::Unused { names, before_recovery } => {
+            let unused = unused::select(replica, cluster_id, names).await?;
+            success(unused::without_orphans(broker, replica, unused, &before_recovery))
+        }
         BackupCall::Checkpoint(request) => {
             let _only_one = broker.replicas.uploads.checkpoint.lock().await;
+            bucket_proof::confirm_bucket(broker).await?;
             let reader = BackupReader::new(bucket.clone(), &cluster_id);
             success(checkpoint::upload(replica, &reader, uploader(&cluster_id), request).await?)
         }

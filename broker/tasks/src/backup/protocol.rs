@@ -1,6 +1,8 @@
 //! Defines the calls of the leading controller to the leader of a Raft group. A call is JSON, and so is its response: a
 //! `Result` of the type that is named here, or of an error message.
 
+use std::collections::BTreeMap;
+
 use flotilla_base::backup::{CheckpointRef, EntryId, EntryRun};
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +18,12 @@ pub enum BackupCall {
     /// Uploads a checkpoint of the applied state. Returns its [`CheckpointRef`].
     Checkpoint(CheckpointRequest),
     /// Returns those of these objects with tiered messages that the Raft group will never read again.
-    Unused { names: Vec<String> },
+    Unused {
+        names: Vec<String>,
+        /// Those that may be older than a recovery, with the times of their uploads. Release 0.3.0 ignores this.
+        #[serde(default)]
+        before_recovery: BTreeMap<String, u64>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

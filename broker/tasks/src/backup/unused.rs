@@ -2,13 +2,18 @@
 //!
 //! An object that the state lacks may belong to an upload in progress. But its offload applies only while the object's
 //! first message is local, so the object is unused for good once that message is tiered or removed.
+//!
+//! That does not hold for an object from before a recovery: the lost replicas may have tiered messages that the survivor
+//! never had. Such an *orphan* may be their last copy, so it stays until its topic's retention time has passed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use flotilla_cluster::context::Broker;
 use flotilla_replica::Replica;
 use flotilla_replica::tiers::name::ObjectName;
 use flotilla_store::machine::{ObjectQuery, StateReader, TieredTopic};
+use tracing::warn;
 
 /// Returns the unused ones of these objects. `cluster_id` is this cluster's.
 pub async fn select(replica: &Replica, cluster_id: String, names: Vec<String>) -> anyhow::Result<Vec<String>> {
@@ -28,6 +33,46 @@ pub async fn select(replica: &Replica, cluster_id: String, names: Vec<String>) -
         Ok(unused)
     });
     Ok(unused.await?)
+}
+
+/// Removes the orphans from `unused`, and records them for the metrics.
+pub fn without_orphans(
+    broker: &Broker,
+    replica: &Replica,
+    mut unused: Vec<String>,
+    before_recovery: &BTreeMap<String, u64>,
+) -> Vec<String> {
+    let default_ms = broker.settings.policy.retention_ms();
+    let retention_ms: BTreeMap<u64, u64> = broker.metadata.read(|metadata| {
+        let topics = metadata.topics.values();
+        topics
+            .map(|topic| (topic.id, topic.config.kept_for_ms(default_ms)))
+            .collect()
+    });
+    let now_ms = if replica.clock.allows_expiry() {
+        replica.clock.now_ms().unsigned_abs()
+    } else {
+        0
+    };
+    let is_orphan = |text: &String| {
+        let kept_ms = ObjectName::parse(text).and_then(|name| retention_ms.get(&name.uid));
+        let times = before_recovery.get(text).zip(kept_ms);
+        times.is_some_and(|(uploaded_ms, kept_ms)| now_ms < uploaded_ms.saturating_add(*kept_ms))
+    };
+    let orphans = &mut replica.bucket_findings.lock().orphans;
+    for name in unused.extract_if(.., |name| is_orphan(name)) {
+        if orphans.insert(name.clone()) {
+            warn!(
+                group = replica.name,
+                object = name,
+                "keeping an object that no queue refers to since a recovery"
+            );
+        }
+    }
+    for name in &unused {
+        orphans.remove(name);
+    }
+    unused
 }
 
 fn may_be_used(

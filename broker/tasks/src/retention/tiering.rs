@@ -1,8 +1,8 @@
 //! Moves the old messages of tiered topics to the bucket.
 //!
-//! The leader reads a topic's oldest local messages in log order, from the archive or the log, uploads them as one object
-//! and logs an [`Offload`]. It may fail at any point: apply accepts only an offload that continues the previous one, and
-//! the leading controller deletes the objects of the others. `log_reclaim.rs` then frees the log files.
+//! The leader reads a topic's oldest local messages in log order, from the archive or the log, uploads them as one object,
+//! reads that back, and logs an [`Offload`]. It may fail at any point: apply accepts only an offload that continues the
+//! previous one, and the leading controller deletes the objects of the others. `log_reclaim.rs` then frees the log files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -29,6 +29,8 @@ use flotilla_store::queue_index::InBucket;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
+
+use crate::bucket_proof;
 
 /// Pause between rounds while no topic has more to upload.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -128,7 +130,7 @@ fn is_upload_expected(age_ms: u64, local_ms: u64, is_uploading: bool) -> bool {
 }
 
 /// Uploads at most one object per topic. Returns true if it uploaded any.
-async fn round(broker: &Broker, replica: &Replica, topics: &mut BTreeMap<u64, Progress>) -> bool {
+async fn round(broker: &Arc<Broker>, replica: &Replica, topics: &mut BTreeMap<u64, Progress>) -> bool {
     let directory = &broker.directory;
     let is_active = replica.group.is_leader() && directory.allows(Feature::Tiering) && !directory.suspends_retention();
     let tiered = match is_active {
@@ -174,7 +176,7 @@ async fn round(broker: &Broker, replica: &Replica, topics: &mut BTreeMap<u64, Pr
 
 /// Moves the topic's oldest local messages to the bucket, if enough were stored up to `due_ms`. Returns true if it did.
 async fn offload_next(
-    broker: &Broker,
+    broker: &Arc<Broker>,
     replica: &Replica,
     topic: &TieredTopic,
     due_ms: i64,
@@ -195,8 +197,7 @@ async fn offload_next(
                 .saturating_add_unsigned(progress.local_ms),
         ),
     };
-    let bucket = broker.bucket.as_ref();
-    let bucket = bucket.context("this node has no `storage.url`; give it the controllers' `storage` settings")?;
+    let bucket = bucket_proof::bucket(broker)?;
     let (cluster_id, is_owner) = broker.metadata.read(|metadata| {
         let status = &metadata.storage;
         (
@@ -219,7 +220,8 @@ async fn offload_next(
     let name = name.to_string();
     // It computes the checksums.
     let (object, blocks, parts) = blocking::spawn(move || builder.finish(name)).await?;
-    bucket.put_parts(&object.name, parts).await?;
+    bucket.put_parts(&object.name, parts.clone()).await?;
+    bucket_proof::confirm_object(broker, &object.name, parts).await?;
     debug!(group = replica.name, topic = %topic.name, object = object.name, "uploaded tiered messages");
     let command = Command::Offload(Offload {
         topic: topic.name.to_string(),

@@ -114,7 +114,13 @@ async fn only_the_owner_deletes() {
     put_point(&expiry, 2 * HOUR_MS, "b", "b.0").await;
     let before = contents(&expiry).await;
     expiry.ownership.set_valid_until(None);
-    assert!(expiry.sweep(Vec::new(), 100 * HOUR_MS).await.is_err());
+    let (ids, listed) = expiry.list().await.unwrap();
+    assert!(
+        expiry
+            .delete_unused(ids, &listed, Vec::new(), 100 * HOUR_MS)
+            .await
+            .is_err()
+    );
     assert_eq!(contents(&expiry).await, before);
 }
 
@@ -122,9 +128,10 @@ async fn only_the_owner_deletes() {
 async fn a_checkpoint_that_lacks_a_part_counts_as_missing() {
     let mut expiry = expiry(HOUR);
     put_point(&expiry, HOUR_MS, "a", "a.0").await;
-    assert!(expiry.sweep(Vec::new(), 0).await.unwrap().contains("backup/state/a"));
+    let in_use = || vec!["backup/state/a".to_owned()];
+    assert!(expiry.sweep(in_use(), 0).await.unwrap().contains("backup/state/a"));
     expiry.bucket.delete("backup/state/a.0").await.unwrap();
-    assert!(!expiry.sweep(Vec::new(), 0).await.unwrap().contains("backup/state/a"));
+    assert!(!expiry.sweep(in_use(), 0).await.unwrap().contains("backup/state/a"));
 }
 
 #[test]

@@ -1,0 +1,136 @@
+//! The bucket holds the only copy of a tiered message, so nothing relies on it without proof, and a loss is reported.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use flotilla_api::remoting::codes::response;
+use flotilla_e2e::admin::at;
+use flotilla_e2e::client::committed_request;
+use flotilla_e2e::cluster::Cluster;
+use flotilla_e2e::storage::restore::{self, RestorePoint};
+use flotilla_e2e::storage::{self, BucketFault, Moto, S3Server, objects_in, tiering};
+use flotilla_e2e::{command, wait};
+use serde_json::json;
+
+use super::{LIMIT, ONE_NODE, TOPIC, first_messages, tier_some};
+
+fn admin(cluster: &Cluster, arguments: &str) -> String {
+    format!("admin --http {} {arguments}", at(cluster.nodes()[0].ports.http))
+}
+
+fn with_backup(s3: &S3Server) -> Result<Cluster> {
+    let enabled = [("FLOTILLA_BACKUP_ENABLED", "true")];
+    ONE_NODE.start_with_environment(storage::with(tiering::environment(s3.environment()), &enabled))
+}
+
+#[test]
+fn uploads_that_are_damaged_on_the_way_are_repeated() -> Result<()> {
+    let s3 = S3Server::start()?;
+    s3.set_fault(BucketFault::Corrupts { every: 2 });
+    let original = with_backup(&s3)?;
+    let sent = tier_some(&original)?;
+    let point = wait::until("a restore point", LIMIT, || {
+        RestorePoint::take(&original.http(0)).map(Some)
+    })?;
+    drop(original);
+    assert!(s3.faults_injected() > 3);
+    let restored = point.restore(ONE_NODE, tiering::environment(s3.environment()))?;
+    assert_eq!(first_messages(&restored)?, sent);
+    Ok(())
+}
+
+#[test]
+fn moto_accepts_checksums_and_pages_and_a_new_consumer_group_replays_no_bucket() -> Result<()> {
+    let moto = Moto::start()?;
+    let cluster = ONE_NODE.start_with_environment(tiering::environment(moto.environment()))?;
+    let sent = tier_some(&cluster)?;
+    assert_eq!(first_messages(&cluster)?, sent);
+    command::succeeds(&admin(&cluster, "storage --check"), "");
+    let (mut client, mut by_default) = (cluster.client(0)?, committed_request("new", TOPIC, 0));
+    by_default.fields.set("setZeroIfNotFound", "true");
+    assert_eq!(client.call_idempotent(by_default)?.code, response::QUERY_NOT_FOUND);
+    Ok(())
+}
+
+#[test]
+fn a_missing_object_is_reported_everywhere_and_stops_a_restore() -> Result<()> {
+    let s3 = S3Server::start()?;
+    let original = with_backup(&s3)?;
+    tier_some(&original)?;
+    let object = tiering::objects(&s3.directory()).remove(0);
+    fs::remove_file(s3.directory().join(&object))?;
+    command::fails(&admin(&original, "storage --check"), 1, &[TOPIC, &object]);
+    let http = original.http(0);
+    storage::await_state(&http, "unreachable")?;
+    http.await_metric("flotilla_tiered_topics_incomplete", LIMIT, |topics| topics == 1.0)?;
+    let point = RestorePoint::take(&http)?;
+    drop(original);
+
+    let mut restored = point.configure(ONE_NODE, tiering::environment(s3.environment()))?;
+    restore::launch(&mut restored)?;
+    let status = restore::await_status(&restored, "the restore stops", |status| status["stopped"] == true)?;
+    assert!(status["error"].to_string().contains(&object), "{status}");
+    assert_eq!(restored.http(0).post_retrying("/v1/restore/finish", &json!({}))?.0, 409);
+    command::succeeds_with_progress(&admin(&restored, "restore --finish --force"), "");
+    Ok(())
+}
+
+#[test]
+fn a_drill_adopts_the_directory_of_a_running_cluster_only_by_force() -> Result<()> {
+    let s3 = S3Server::start()?;
+    let original = ONE_NODE.start_with_environment(s3.environment())?;
+    let point = wait::until("a restore point", LIMIT, || {
+        RestorePoint::take(&original.http(0)).map(Some)
+    })?;
+    let drill = point.restore(ONE_NODE, s3.environment())?;
+    let adopt = admin(&drill, &format!("storage --adopt {}", point.cluster_id));
+    command::fails(&adopt, 1, &["still runs", "force"]);
+    storage::await_state(&original.http(0), "ok")?;
+    command::succeeds(&format!("{adopt} --force"), "");
+    storage::await_state(&original.http(0), "conflict").map(drop)
+}
+
+#[test]
+fn a_service_that_truncates_listings_fails_the_check_and_restores_only_a_named_point() -> Result<()> {
+    let s3 = S3Server::start()?;
+    let original = ONE_NODE.start_with_environment(s3.environment())?;
+    let take = || {
+        wait::until("a restore point", LIMIT, || {
+            RestorePoint::take(&original.http(0)).map(Some)
+        })
+    };
+    let (_, point) = (take()?, take()?);
+    drop(original);
+    s3.set_fault(BucketFault::TruncatedListings);
+    let restored = point.restore(ONE_NODE, tiering::environment(s3.environment()))?;
+    command::fails(&admin(&restored, "storage --check"), 1, &["continuation token"]);
+    Ok(())
+}
+
+#[test]
+fn a_backup_does_not_build_on_archived_objects_although_they_cannot_be_deleted() -> Result<()> {
+    let s3 = S3Server::start()?;
+    let short = [
+        ("FLOTILLA_STORAGE_DELETE_DELAY", "3s"),
+        ("FLOTILLA_BACKUP_RETENTION", "2s"),
+    ];
+    let original = ONE_NODE.start_with_environment(storage::with(s3.environment(), &short))?;
+    let http = original.http(0);
+    http.create_topic(TOPIC, 1)?;
+    original.client(0)?.send(TOPIC, 0, "kept")?;
+    wait::until("a restore point", LIMIT, || RestorePoint::take(&http).map(Some))?;
+    let mut old = objects_in(&s3.directory());
+    old.retain(|name| name.contains("/backup/"));
+    s3.archive(&old);
+    let point = wait::until("the Raft group is backed up anew", LIMIT, || {
+        let mut objects = objects_in(&s3.directory());
+        objects.retain(|name| name.contains("/backup/state/") && !old.contains(name));
+        let point = RestorePoint::take(&http)?;
+        ensure!(!objects.is_empty(), "there is no new checkpoint");
+        Ok(Some(point))
+    })?;
+    drop(original);
+    let restored = point.restore(ONE_NODE, s3.environment())?;
+    assert_eq!(first_messages(&restored)?, [(0, "kept".to_owned())]);
+    Ok(())
+}
