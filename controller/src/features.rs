@@ -264,6 +264,8 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     (COMMANDS, "set_kv_config", Feature::KvConfig),
     (CHANGES, "kv_config", Feature::KvConfig),
     (QUERIES, "incomplete_topics", Feature::Completeness),
+    (QUERIES, "segments", Feature::Completeness),
+    (COMMANDS, "relist_segments", Feature::Completeness),
 ];
 
 /// The version and supported feature levels that a process reports to its peers.

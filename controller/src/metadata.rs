@@ -374,6 +374,13 @@ impl RaftGroup {
     }
 }
 
+impl Segment {
+    /// Returns whether this segment has offsets, and `next` can follow it in a queue.
+    pub fn precedes(&self, next: &Self) -> bool {
+        self.end.is_some_and(|end| self.start < end && end <= next.start) && self.generation < next.generation
+    }
+}
+
 impl Topic {
     /// Returns whether this is the topic of the coordinator slots.
     pub fn is_coordinator_slots(&self) -> bool {

@@ -208,9 +208,12 @@ impl State {
         must_hold!(open, TOPICS, key, "has no open segment: {segments:?}");
         for pair in segments.windows(2) {
             let (ended, next) = (pair[0], pair[1]);
-            let ends_before = ended.end.is_some_and(|end| ended.start < end && end <= next.start);
-            let follows = ends_before && ended.generation < next.generation;
-            must_hold!(follows, TOPICS, key, "{next:?} is not a valid successor of {ended:?}");
+            must_hold!(
+                ended.precedes(&next),
+                TOPICS,
+                key,
+                "{next:?} is not a valid successor of {ended:?}"
+            );
         }
         let groups = &self.metadata.groups;
         let lost = segments.iter().find(|segment| !groups.contains_key(&segment.group));

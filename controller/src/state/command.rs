@@ -15,6 +15,7 @@ use crate::access::{Pattern, Rule, SealedSecret, are_valid_rules, user_name_erro
 pub use crate::deprecated::state_command::*;
 use crate::features::Feature;
 use crate::link::LinkChange;
+use crate::metadata::Segment;
 use crate::metadata::{Controller, Policy};
 use crate::queue_move::{MoveOutcome, MoveRequest};
 use crate::recovery::{RecoveryPlan, RecoveryStep};
@@ -237,6 +238,20 @@ pub enum Command {
         /// One past the last queue offset of that segment.
         end_offset: i64,
     },
+    /// Lists earlier segments of a compacted queue again. A recovery needs this if the first listed segment has lost the
+    /// keys that it had copied from them.
+    RelistSegments {
+        /// The topic's name.
+        topic: String,
+        /// Distinguishes topics that had the same name.
+        topic_id: u64,
+        /// The queue's number.
+        queue: u32,
+        /// The generation of the first listed segment. The command has no effect unless it is still the first.
+        generation: u32,
+        /// The segments, oldest first. The first listed one then starts at the end of the last.
+        earlier: Vec<Segment>,
+    },
     /// Creates a user without rules.
     CreateUser {
         name: String,
@@ -342,6 +357,7 @@ impl Command {
             | Self::DeleteUser { .. }
             | Self::PutRules { .. }
             | Self::DeleteRules { .. } => Some(Feature::Users),
+            Self::RelistSegments { .. } => Some(Feature::Completeness),
             Self::PlaceRestore | Self::FinishRestore => Some(Feature::Restore),
             Self::ChangeLink { .. } => Some(Feature::Links),
             Self::SetKvConfig { .. } => Some(Feature::KvConfig),
@@ -419,7 +435,7 @@ impl Command {
             Self::StartRecovery { plan, .. } => plan.lost_nodes.keys().all(|name| is_valid_name(name)),
             Self::PlaceRestore | Self::FinishRestore => true,
             Self::AdvanceRecovery { .. } => true,
-            Self::ReopenQueue { topic, .. } => is_valid_name(topic),
+            Self::ReopenQueue { topic, .. } | Self::RelistSegments { topic, .. } => is_valid_name(topic),
             Self::CreateUser { name, secret, .. } => user_name_error(name).is_none() && secret.is_well_formed(),
             Self::ChangeUser { name, secret, .. } => {
                 is_valid_name(name) && secret.as_ref().is_none_or(SealedSecret::is_well_formed)

@@ -237,6 +237,15 @@ impl State {
                 generation,
                 end_offset,
             } => self.reopen_queue((&topic, topic_id, queue), generation, end_offset, changes)?,
+            Command::RelistSegments {
+                topic,
+                topic_id,
+                queue,
+                generation,
+                earlier,
+            } => {
+                self.relist_segments((&topic, topic_id, queue), generation, earlier, changes)?;
+            }
             Command::CreateUser { if_first: true, .. } if !self.metadata.users.is_empty() => {}
             Command::CreateUser {
                 name,

@@ -207,6 +207,36 @@ impl State {
         Ok(())
     }
 
+    /// Undoes [`Self::drop_segment`] for a compacted queue.
+    pub(super) fn relist_segments(
+        &mut self,
+        (name, topic_id, queue): (&str, u64, u32),
+        generation: u32,
+        mut earlier: Vec<Segment>,
+        changes: &mut ChangeSet,
+    ) -> Result<(), Refusal> {
+        let present = self.metadata.topics.get(name).filter(|topic| topic.id == topic_id);
+        let present = present.ok_or(Refusal::TopicNotExist)?.clone();
+        let mut topic = Topic::clone(&present);
+        let segments = topic.queues.get_mut(queue as usize).ok_or(Refusal::QueueNotExist)?;
+        let Some(first) = segments.first_mut().filter(|first| first.generation == generation) else {
+            // Already done.
+            return Ok(());
+        };
+        first.start = earlier.last().and_then(|last| last.end).ok_or(Refusal::Malformed)?;
+        earlier.append(segments);
+        let has_groups = earlier
+            .iter()
+            .all(|segment| self.metadata.groups.contains_key(&segment.group));
+        let is_ordered = earlier.windows(2).all(|pair| pair[0].precedes(&pair[1]));
+        if !(present.config.is_compacted() && has_groups && is_ordered) {
+            return Err(Refusal::Malformed);
+        }
+        *segments = earlier;
+        self.replace_topic(&present, topic, changes);
+        Ok(())
+    }
+
     pub(super) fn pin_queue(
         &mut self,
         name: &str,

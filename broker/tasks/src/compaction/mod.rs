@@ -17,6 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use flotilla_base::process::tasks::stopped;
 use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_controller::metadata::Metadata;
 use flotilla_controller::state::Command as ControllerCommand;
 use flotilla_replica::Replica;
 use flotilla_state::topics::compaction::CompactAction;
@@ -62,6 +63,10 @@ async fn round(broker: &Arc<Broker>, replica: &Replica, warn_at: &mut Instant, s
     // Only the segments that this round visits keep their entries.
     let known = std::mem::take(starts);
     if !replica.group.is_leader() || !replica.clock.allows_expiry() || broker.directory.suspends_retention() {
+        return false;
+    }
+    // The metadata may lack a segment whose keys only a lost replica had copied. The recovery lists it again.
+    if broker.metadata.read(Metadata::is_recovering) {
         return false;
     }
     let mut has_more = false;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use flotilla_cluster::context::Broker;
 use flotilla_cluster::context::calls::{self, PeerCall};
+use flotilla_controller::metadata::{Segment, Topic};
 use flotilla_controller::queue_move::QueueMove;
 use flotilla_replica::Replica;
 use flotilla_state::{State, message_frame};
@@ -38,6 +39,8 @@ enum Query {
     },
     /// The [`Consumers`] that the Raft group knows.
     Consumers,
+    /// The segments of a queue that the Raft group holds. Requires `Feature::Completeness`.
+    Segments { topic: String, uid: u64, queue: u32 },
 }
 
 /// How far a move has come in its target Raft group.
@@ -72,6 +75,17 @@ pub(super) async fn arrival(broker: &Broker, queue_move: &QueueMove) -> Result<A
 
 pub(super) async fn consumers(broker: &Broker, raft_group: u16) -> Result<Consumers, String> {
     query_leader(broker, raft_group, Query::Consumers).await
+}
+
+/// Returns the segments of a queue in one Raft group, each with the end that it has now.
+pub(super) async fn segments(
+    broker: &Broker,
+    raft_group: u16,
+    topic: &Topic,
+    queue: u32,
+) -> Result<Vec<Segment>, String> {
+    let (topic, uid) = (topic.config.name.clone(), topic.id);
+    query_leader(broker, raft_group, Query::Segments { topic, uid, queue }).await
 }
 
 async fn query_leader<T: DeserializeOwned>(broker: &Broker, raft_group: u16, query: Query) -> Result<T, String> {
@@ -135,6 +149,22 @@ async fn respond(broker: &Broker, raft_group: u16, query: &[u8]) -> Result<Value
             json!(arrival)
         }
         Query::Consumers => json!(known_consumers(state)),
+        Query::Segments { topic, uid, queue } => {
+            let topic = state.topics.get(topic).filter(|topic| topic.uid == *uid);
+            let sealed = topic
+                .into_iter()
+                .flat_map(|topic| topic.sealed_of(*queue))
+                .map(|sealed| &sealed.queue);
+            let held = sealed
+                .chain(topic.and_then(|topic| topic.queue(*queue)))
+                .map(|segment| Segment {
+                    generation: segment.generation,
+                    group: raft_group,
+                    start: segment.start,
+                    end: Some(segment.max_offset),
+                });
+            json!(held.collect::<Vec<_>>())
+        }
     }))
 }
 

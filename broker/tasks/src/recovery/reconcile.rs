@@ -10,6 +10,7 @@ use std::time::Duration;
 use flotilla_base::process::fail_point;
 use flotilla_base::process::tasks::stopped;
 use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::{Metadata, Topic};
 use flotilla_controller::queue_move::{MoveOutcome, QueueMove};
 use flotilla_controller::recovery::{GroupRecovery, RecoverySource, RecoveryStep};
@@ -22,7 +23,7 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::queries::{self, Arrival, Consumers};
-use super::segments::TopicRepair;
+use super::segments::{TopicRepair, earlier_segments};
 use crate::queue_moves;
 
 /// How long another Raft group may take to log a command.
@@ -71,6 +72,7 @@ async fn round(broker: &Arc<Broker>, replica: &Arc<Replica>) -> Result<(), Strin
         return Err("other Raft groups are still being downloaded".to_owned());
     }
     replica.group.read_index().await.map_err(|error| error.to_string())?;
+    relist_segments(broker, replica, &metadata).await?;
     repair_segments(broker, replica, &metadata).await?;
     settle_moves(broker, replica, &metadata).await?;
     reopen_queues(broker, replica, &metadata).await?;
@@ -106,6 +108,43 @@ fn with_repair<T>(replica: &Replica, metadata: &Metadata, topic: &Topic, read: i
             now_ms,
         })
     })
+}
+
+/// Lists the segments of a compacted queue again from which this Raft group had copied keys that the survivor lacks. Their
+/// own survivors may still hold them, and would otherwise delete them as unlisted.
+async fn relist_segments(broker: &Broker, replica: &Replica, metadata: &Metadata) -> Result<(), String> {
+    let mut relisted = 0;
+    for topic in metadata
+        .topics
+        .values()
+        .filter(|_| metadata.cluster.allows(Feature::Completeness))
+    {
+        for (queue, first) in with_repair(replica, metadata, topic, |repair| repair.lacking_keys()) {
+            let mut held = Vec::new();
+            for raft_group in metadata.groups.keys() {
+                held.extend(queries::segments(broker, *raft_group, topic, queue).await?);
+            }
+            let earlier = earlier_segments(first, held);
+            if earlier.is_empty() {
+                continue;
+            }
+            let relist = ControllerCommand::RelistSegments {
+                topic: topic.config.name.clone(),
+                topic_id: topic.id,
+                queue,
+                generation: first.generation,
+                earlier,
+            };
+            propose_to_controllers(broker, relist).await?;
+            relisted += 1;
+        }
+    }
+    match relisted {
+        0 => Ok(()),
+        _ => Err(format!(
+            "{relisted} compacted queues lacked the keys of earlier segments"
+        )),
+    }
 }
 
 /// Logs the assignments, reservations, openings and seals that the replica lacks.

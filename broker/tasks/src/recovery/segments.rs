@@ -4,6 +4,8 @@
 //! seal. The controllers publish a segment only after its Raft group has opened it, so the metadata's segments are all
 //! real, and the missing commands follow from them. The result is empty once nothing is missing.
 
+use std::cmp::Reverse;
+
 use flotilla_cluster::context::topic_changes::settings_of;
 use flotilla_controller::metadata::{Metadata, Segment, Topic};
 use flotilla_controller::state::Command as ControllerCommand;
@@ -77,6 +79,26 @@ impl TopicRepair<'_> {
             (open.group != self.raft_group && open.start < end).then(|| (open.group, self.skip_to(*queue, end)))
         });
         overlaps.collect()
+    }
+
+    /// Returns the compacted queues whose first listed segment has copied the keys of earlier ones, and lacks them here.
+    /// Each comes with that segment, which starts where it does here, or else at `i64::MAX`.
+    pub fn lacking_keys(&self) -> Vec<(u32, Segment)> {
+        let queues = self
+            .topic
+            .queues
+            .iter()
+            .zip(0..)
+            .filter(|_| self.topic.config.is_compacted());
+        let lacking = queues.filter_map(|(segments, queue)| {
+            let first = segments
+                .first()
+                .filter(|first| first.group == self.raft_group && first.start == 0)?;
+            let local = self.local().and_then(|local| local.segment(queue, first.generation));
+            let start = local.map_or(i64::MAX, |local| local.start);
+            (start > 0).then_some((queue, Segment { start, ..*first }))
+        });
+        lacking.collect()
     }
 
     fn repair_queue(&self, queue: u32, segments: &[Segment], commands: &mut Vec<Command>) {
@@ -190,6 +212,33 @@ impl TopicRepair<'_> {
             generation,
         }
     }
+}
+
+/// Chooses, among the segments that Raft groups still hold, those to list before `first`, which [`TopicRepair::lacking_keys`]
+/// has returned. They are oldest first, and the last one ends where `first` must start.
+pub(super) fn earlier_segments(first: Segment, mut held: Vec<Segment>) -> Vec<Segment> {
+    held.retain(|segment| segment.generation < first.generation);
+    held.sort_by_key(|segment| Reverse(segment.generation));
+    // A survivor may have uncommitted messages behind the real end of its segment, and no segment may be empty.
+    let mut limit = first.start.min(first.end.map_or(i64::MAX, |end| end - 1));
+    let mut earlier = Vec::new();
+    for segment in held {
+        let end = match earlier.is_empty() && first.start == i64::MAX {
+            true => segment.end.unwrap_or_default().min(limit),
+            false => limit,
+        };
+        if segment.start < end {
+            earlier.insert(
+                0,
+                Segment {
+                    end: Some(end),
+                    ..segment
+                },
+            );
+            limit = segment.start;
+        }
+    }
+    earlier
 }
 
 #[cfg(test)]

@@ -162,3 +162,40 @@ fn a_seal_for_a_cancelled_move_is_followed_by_a_new_segment() {
     assert_eq!(survivor.segments(), [(1, 0, Some(0)), (3, 0, None)]);
     assert_eq!(survivor.of(&reopened).reopenings(), Vec::new());
 }
+
+#[test]
+fn a_compacted_queue_gets_back_the_segments_whose_copies_are_lost() {
+    let mut moved = topic(7, &[(5, HERE, 0)]);
+    let survivor = Survivor::default();
+    assert_eq!(survivor.of(&moved).lacking_keys(), []);
+    moved.config.enable_compaction();
+    let [(0, never_opened)] = survivor.of(&moved).lacking_keys()[..] else {
+        panic!("the queue is not found");
+    };
+    let segment = |generation, start, end| Segment {
+        generation,
+        group: 2,
+        start,
+        end: Some(end),
+    };
+    let held = vec![
+        segment(1, 0, 20),
+        segment(3, 30, 40),
+        segment(4, 40, 40),
+        segment(6, 0, 90),
+    ];
+    assert_eq!(
+        earlier_segments(never_opened, held.clone()),
+        [segment(1, 0, 30), segment(3, 30, 40)]
+    );
+    let opened = |start| Segment { start, ..never_opened };
+    assert_eq!(
+        earlier_segments(opened(50), held[..2].to_vec()),
+        [segment(1, 0, 30), segment(3, 30, 50)]
+    );
+    assert_eq!(earlier_segments(opened(10), held), [segment(1, 0, 10)]);
+    assert_eq!(
+        earlier_segments(never_opened, vec![segment(1, 0, 20), segment(3, 0, 40)]),
+        [segment(3, 0, 40)]
+    );
+}
