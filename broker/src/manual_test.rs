@@ -10,6 +10,7 @@ mod links;
 mod metrics;
 mod settings;
 mod source;
+mod topic_kinds;
 
 use std::path::PathBuf;
 
@@ -79,6 +80,11 @@ fn the_http_api_is_up_to_date() {
 fn limits_and_metrics_are_up_to_date() {
     check("limits.md", &[("limits", limits::table())]);
     check("metrics.md", &[("metrics", metrics::table())]);
+}
+
+#[test]
+fn topic_kinds_are_up_to_date() {
+    check("topic-kinds.md", &[("combinations", topic_kinds::table())]);
 }
 
 #[test]

@@ -94,7 +94,7 @@ pub struct Network {
 pub const RESOURCE_SEPARATORS: [char; 2] = [',', ';'];
 
 /// Prefixes of the topics that belong to a consumer group.
-const GROUP_TOPIC_PREFIXES: [&str; 2] = ["%RETRY%", "%DLQ%"];
+pub(crate) const GROUP_TOPIC_PREFIXES: [&str; 2] = ["%RETRY%", "%DLQ%"];
 
 /// An error from parsing an [`Action`], [`Pattern`] or [`Network`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

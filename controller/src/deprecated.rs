@@ -1,6 +1,26 @@
-//! Deprecated names of release 0.2.0, kept so that programs written against it still compile.
+//! Deprecated names of earlier releases, kept so that programs written against them still compile.
 
 use crate::queue_move::QueueMove;
+use crate::topic::{Aspect, TopicConfig};
+
+impl TopicConfig {
+    #[doc(hidden)]
+    #[deprecated(since = "0.4.0", note = "use `check_settings`")]
+    pub fn compaction_error(&self, present: Option<&Self>) -> Option<String> {
+        self.conflict_of(Aspect::Compacted, present)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.4.0", note = "use `check_settings`")]
+    pub fn lite_error(&self, present: Option<&Self>) -> Option<String> {
+        self.conflict_of(Aspect::Lite, present)
+    }
+
+    fn conflict_of(&self, aspect: Aspect, present: Option<&Self>) -> Option<String> {
+        let applies = |kind, other| [kind, other].contains(&aspect) && self.is_combining(present, kind, other);
+        self.check_pairs(applies).err()
+    }
+}
 
 pub mod access {
     #[doc(hidden)]

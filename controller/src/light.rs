@@ -51,26 +51,6 @@ impl TopicConfig {
         self.set_kind(TopicKind::Unspecified);
         self.attributes.insert(MESSAGE_TYPE, LITE);
     }
-
-    /// Returns the reason why light queues rule out these settings, if they do. `present` is the topic so far.
-    pub fn lite_error(&self, present: Option<&Self>) -> Option<String> {
-        let name = &self.name;
-        if self.is_lite() && self.is_compacted() {
-            return Some(format!("the lite topic {name} cannot be compacted"));
-        }
-        let present = present?;
-        if present.is_lite() != self.is_lite() {
-            return Some(format!(
-                "the type of the existing topic {name} cannot be changed to or from lite; create a new topic"
-            ));
-        }
-        (self.is_lite() && present.queues != self.queues).then(|| {
-            format!(
-                "the lite topic {name} must keep its {} queues, because a light queue's place depends on their number",
-                present.queues
-            )
-        })
-    }
 }
 
 #[cfg(test)]
@@ -103,12 +83,15 @@ mod tests {
         let plain = TopicConfig::new("T", 2);
         let mut lite = plain.clone();
         lite.set_lite();
-        assert_eq!((lite.lite_error(None), lite.lite_error(Some(&lite))), (None, None));
-        assert!(lite.lite_error(Some(&plain)).is_some() && plain.lite_error(Some(&lite)).is_some());
+        assert_eq!(
+            (lite.check_settings(None), lite.check_settings(Some(&lite))),
+            (Ok(()), Ok(()))
+        );
+        assert!(lite.check_settings(Some(&plain)).is_err() && plain.check_settings(Some(&lite)).is_err());
         let grown = TopicConfig {
             queues: 3,
             ..lite.clone()
         };
-        assert!(grown.lite_error(Some(&lite)).is_some());
+        assert!(grown.check_settings(Some(&lite)).is_err());
     }
 }

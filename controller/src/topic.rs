@@ -4,9 +4,11 @@ use serde::{Deserialize, Serialize};
 
 pub mod attributes;
 mod compaction;
+mod kind;
 
 pub use attributes::{Attributes, MESSAGE_TYPE, SendLimits, UNIQUE_KEYS_PER_QUEUE_MAX, attribute_error};
 pub use compaction::Compaction;
+pub use kind::{Aspect, CONFLICTS, Cleanup, QueueRule};
 
 pub use crate::deprecated::topic::*;
 

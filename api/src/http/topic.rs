@@ -116,9 +116,10 @@ pub enum TopicType {
 // Only in the schema, which nodes check requests against. Readers of responses still ignore unknown fields.
 #[schemars(deny_unknown_fields)]
 pub struct Retention {
-    /// Maximum message age, such as `72h`. Defaults to the cluster's retention time.
+    /// Maximum message age, such as `72h`. If omitted beside `bytes` or `local`, the topic keeps its time. Null, or an
+    /// empty `retention`, selects the cluster's retention time.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(example = &"72h")]
+    #[schemars(example = &"72h", extend("nullable" = true))]
     pub time: Option<String>,
     /// Maximum stored bytes of the whole topic, divided among its queues. Unlimited if omitted or 0.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -17,6 +17,7 @@ use flotilla_cluster::context::{Broker, Directory, Leaderships, Origin, RoutingK
 use flotilla_controller::coordinator_slots;
 use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::Topic;
+use flotilla_controller::topic::QueueRule;
 use flotilla_controller::topic::TopicConfig;
 use flotilla_service::forward;
 use flotilla_service::leader::light_scope;
@@ -225,13 +226,15 @@ pub enum Selection {
 /// Selects by light queue, else by key if the topic is compacted, else by ordering key, else by priority, else by unique
 /// key if the topic deduplicates, else the next queue in turn that has a leader.
 pub fn select(broker: &Broker, topic: &Topic, properties: &str) -> Selection {
-    if let Some(queue) = light_scope::queue_of_message(&topic.config, properties) {
+    let required = match topic.config.queue_rule() {
+        QueueRule::Name => light_scope::queue_of_message(&topic.config, properties),
+        QueueRule::Key => {
+            compacted_keys::key_of(properties).map(|key| compacted_keys::queue_of(key, topic.config.queues))
+        }
+        QueueRule::Any | QueueRule::Priority => None,
+    };
+    if let Some(queue) = required {
         return Selection::Queue(queue);
-    }
-    if topic.config.is_compacted()
-        && let Some(key) = compacted_keys::key_of(properties)
-    {
-        return Selection::Queue(compacted_keys::queue_of(key, topic.config.queues));
     }
     if let Some(key) = properties::get(properties, properties::SHARDING_KEY) {
         return Selection::OrderingKey(java_string_hash(key));

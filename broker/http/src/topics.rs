@@ -4,25 +4,30 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use axum::body::Bytes;
+use axum::extract::rejection::BytesRejection;
 use axum::http::StatusCode;
+use axum::http::request::Parts;
 use flotilla_api::http::{
     Items, Messages, OffsetGap, Queue, QueueSegment, QueueSettings, Queues, Retention, SendLimits, Topic,
     TopicSettings, TopicType,
 };
 use flotilla_api::names::{is_system_topic, validate_topic};
-use flotilla_base::api_settings::compaction;
-use flotilla_base::api_settings::parse_local_retention;
-use flotilla_base::config::{format_duration, parse_duration};
+use flotilla_base::api_settings::{self, compaction};
+use flotilla_base::config::format_duration;
 use flotilla_cluster::context::{Broker, Directory, RoutingKey, topic_changes};
 use flotilla_controller::feed::Feed;
 use flotilla_controller::metadata;
 use flotilla_controller::planning::Rate;
 use flotilla_controller::state::Command;
-use flotilla_controller::topic::{TopicConfig, TopicKind, attribute_error, attributes};
+use flotilla_controller::topic::{TopicConfig, TopicKind};
 use flotilla_state::Gaps;
+use schemars::SchemaGenerator;
+use serde_json::Value;
 
 use super::LIST_ITEMS_MAX;
 use super::execute::{read, read_all};
+use super::input::{OptionalJsonBody, RequestInput, RequestSchema};
 use super::leader_handlers;
 use super::leader_handlers::segments::SegmentBounds;
 use super::leader_request::LeaderRead;
@@ -143,19 +148,40 @@ pub async fn put_queue(
     Ok(ApiResponse::ok(one(broker, &topic)?, epoch(broker)))
 }
 
-/// `PUT /v1/topics/{topic}`: 201 if the topic was created, 200 if it existed.
-pub async fn put(broker: &Arc<Broker>, topic: &str, settings: &TopicSettings) -> Result<ApiResponse<Topic>, Problem> {
-    put_unless(broker, topic, settings, |_| None).await
+/// The body of `PUT /v1/topics/{topic}`.
+pub struct TopicChange {
+    settings: TopicSettings,
+    /// Whether `retention` has other fields, but no `time`. [`TopicSettings`] cannot tell that from a null.
+    keeps_time: bool,
 }
 
-/// Like [`put`], but fails unless the topic's settings still equal `expected`.
+impl RequestInput for TopicChange {
+    async fn read(parts: &mut Parts, body: &Result<Bytes, BytesRejection>) -> Result<Self, Problem> {
+        let OptionalJsonBody(settings) = OptionalJsonBody::read(parts, body).await?;
+        let OptionalJsonBody::<Value>(fields) = OptionalJsonBody::read(parts, body).await?;
+        let retention = fields["retention"].as_object();
+        let keeps_time = retention.is_some_and(|fields| !fields.is_empty() && !fields.contains_key("time"));
+        Ok(Self { settings, keeps_time })
+    }
+
+    fn describe(schemas: &mut SchemaGenerator) -> RequestSchema {
+        OptionalJsonBody::<TopicSettings>::describe(schemas)
+    }
+}
+
+/// `PUT /v1/topics/{topic}`: 201 if the topic was created, 200 if it existed.
+pub async fn put(broker: &Arc<Broker>, topic: &str, change: &TopicChange) -> Result<ApiResponse<Topic>, Problem> {
+    put_unless(broker, topic, &change.settings, change.keeps_time, |_| None).await
+}
+
+/// Like [`put`] with a complete `retention`, but fails unless the topic's settings still equal `expected`.
 pub async fn put_if_unchanged(
     broker: &Arc<Broker>,
     expected: &TopicConfig,
     settings: &TopicSettings,
 ) -> Result<ApiResponse<Topic>, Problem> {
     let differs = |now: Option<&TopicConfig>| (now != Some(expected)).then(Problem::changed);
-    put_unless(broker, &expected.name, settings, differs).await
+    put_unless(broker, &expected.name, settings, false, differs).await
 }
 
 /// Like [`put`], but fails if the topic exists.
@@ -168,13 +194,14 @@ pub async fn create(
         let text = format!("Topic {topic} already exists.");
         now.map(|_| Problem::new(StatusCode::CONFLICT, text).refused())
     };
-    put_unless(broker, topic, settings, exists).await
+    put_unless(broker, topic, settings, false, exists).await
 }
 
 async fn put_unless(
     broker: &Arc<Broker>,
     topic: &str,
     settings: &TopicSettings,
+    keeps_time: bool,
     fault: impl Fn(Option<&TopicConfig>) -> Option<Problem>,
 ) -> Result<ApiResponse<Topic>, Problem> {
     validate_topic(topic).map_err(|error| Problem::malformed(error.to_string()).refused())?;
@@ -197,67 +224,17 @@ async fn put_unless(
             return Err(fault);
         }
         let config = existing.unwrap_or_else(|| TopicConfig::new(topic, default_queues));
-        apply_settings(config, settings)
+        let time_ms = config.retention_ms;
+        let changed = api_settings::topic::apply(config, settings);
+        let mut changed = changed.map_err(|reason| Problem::malformed(reason).refused())?;
+        if keeps_time {
+            changed.retention_ms = time_ms;
+        }
+        Ok(changed)
     };
     let (created, _) = topic_changes::change(broker, topic, groups, change).await?;
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
     Ok(ApiResponse::new(status, one(broker, topic)?, epoch(broker)))
-}
-
-/// Applies the requested settings to a topic's configuration.
-fn apply_settings(mut config: TopicConfig, settings: &TopicSettings) -> Result<TopicConfig, Problem> {
-    if let Some(queues) = settings.queues {
-        config.queues = queues;
-    }
-    if let Some(kind) = settings.kind {
-        config.set_kind(match kind {
-            TopicType::Unspecified | TopicType::Lite => TopicKind::Unspecified,
-            TopicType::Normal => TopicKind::Normal,
-            TopicType::Fifo => TopicKind::Fifo,
-            TopicType::Delay => TopicKind::Delay,
-            TopicType::Transaction => TopicKind::Transaction,
-        });
-        if kind == TopicType::Lite {
-            config.set_lite();
-        } else if config.is_lite() {
-            config.attributes.remove(attributes::MESSAGE_TYPE);
-        }
-    }
-    if let Some(retention) = &settings.retention {
-        config.retention_ms = match &retention.time {
-            Some(text) => Some(parse_duration(text).ok_or_else(|| {
-                Problem::malformed(format!("retention.time: `{text}` is not a duration such as 72h")).refused()
-            })?),
-            None => None,
-        };
-        config.retention_bytes = retention.bytes;
-        let local_ms = retention.local.as_deref().map(parse_local_retention).transpose();
-        let local_ms = local_ms.map_err(|fault| Problem::malformed(fault).refused())?;
-        config
-            .attributes
-            .set_number(attributes::LOCAL_RETENTION, local_ms.unwrap_or(0));
-    }
-    if let Some(requested) = &settings.compaction {
-        let parsed = compaction::parse(requested, config.compaction().unwrap_or_default());
-        config.set_compaction(parsed.map_err(|reason| Problem::malformed(reason).refused())?);
-    }
-    if let Some(keys) = settings.unique_keys {
-        if let Some(fault) = attribute_error(attributes::UNIQUE_KEYS, &keys.to_string()) {
-            return Err(Problem::malformed(fault).refused());
-        }
-        config.attributes.set_number(attributes::UNIQUE_KEYS, keys.into());
-    }
-    if let Some(limits) = &settings.limits {
-        for (name, limit) in [
-            (attributes::MESSAGES, limits.messages),
-            (attributes::BYTES, limits.bytes),
-            (attributes::CLIENT_MESSAGES, limits.client_messages),
-            (attributes::CLIENT_BYTES, limits.client_bytes),
-        ] {
-            config.attributes.set_number(name, limit.unwrap_or(0));
-        }
-    }
-    Ok(config)
 }
 
 /// `DELETE /v1/topics/{topic}`.

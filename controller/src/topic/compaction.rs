@@ -51,34 +51,6 @@ impl TopicConfig {
         self.attributes
             .set_number(COMPACTION_LAG, lag_ms.unwrap_or(Compaction::default().lag_ms));
     }
-
-    /// Returns the reason why compaction rules out these settings, if it does. `present` is the topic so far.
-    pub fn compaction_error(&self, present: Option<&Self>) -> Option<String> {
-        let name = &self.name;
-        if present.is_some_and(|present| present.is_compacted() != self.is_compacted()) {
-            return Some(format!(
-                "compaction cannot be turned on or off for the existing topic {name}; create a new topic"
-            ));
-        }
-        if !self.is_compacted() {
-            return None;
-        }
-        if let Some(present) = present.filter(|present| present.queues != self.queues) {
-            return Some(format!(
-                "the compacted topic {name} must keep its {} queues, because a key's queue depends on their number",
-                present.queues
-            ));
-        }
-        let limits = [self.retention_ms, self.retention_bytes, self.local_retention_ms()];
-        if limits.into_iter().flatten().any(|limit| limit > 0) {
-            return Some(format!(
-                "the compacted topic {name} keeps each key until it is deleted; remove its retention and tiering settings"
-            ));
-        }
-        (self.is_lite() || self.has_priorities()).then(|| {
-            format!("the compacted topic {name} chooses queues by key, so its type cannot be lite or priority")
-        })
-    }
 }
 
 #[cfg(test)]
@@ -115,10 +87,10 @@ mod tests {
     #[test]
     fn policy_and_queues_are_fixed_and_nothing_expires() {
         let (plain, present) = (TopicConfig::new("T", 2), compacted());
-        assert_eq!(present.compaction_error(None), None);
-        assert_eq!(present.compaction_error(Some(&present)), None);
-        assert!(present.compaction_error(Some(&plain)).is_some());
-        assert!(plain.compaction_error(Some(&present)).is_some());
+        assert_eq!(present.check_settings(None), Ok(()));
+        assert_eq!(present.check_settings(Some(&present)), Ok(()));
+        assert!(present.check_settings(Some(&plain)).is_err());
+        assert!(plain.check_settings(Some(&present)).is_err());
         let changes: [fn(&mut TopicConfig); 4] = [
             |config| config.queues = 3,
             |config| config.retention_ms = Some(1),
@@ -128,7 +100,7 @@ mod tests {
         for change in changes {
             let mut changed = compacted();
             change(&mut changed);
-            assert!(changed.compaction_error(Some(&present)).is_some(), "{changed:?}");
+            assert!(changed.check_settings(Some(&present)).is_err(), "{changed:?}");
         }
     }
 }

@@ -16,4 +16,5 @@ mod remoting;
 mod restore;
 mod shipped_binary;
 mod tiering;
+mod topic_kinds;
 mod upgrade;

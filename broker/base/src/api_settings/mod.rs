@@ -4,6 +4,7 @@
 pub mod compaction;
 pub mod consumer_group;
 pub mod rule;
+pub mod topic;
 
 use crate::config::parse_duration;
 

@@ -62,6 +62,10 @@ pub fn read_for(client: &AdminClient, declared: &Declared) -> anyhow::Result<Pre
         let groups: Items<RaftGroup> = parse(&client.get("/v1/groups")?)?;
         present.raft_groups = groups.items.into_iter().map(|group| group.name).collect();
     }
+    if items(Kind::Topic).any(|(_, topic)| topic.fields.get("retention").is_some_and(|it| it["local"].is_string())) {
+        // A caller who may not read this learns of it when the change is refused.
+        present.lacks_bucket = matches!(client.get_if_exists("/v1/storage"), Ok(None));
+    }
     for (name, user) in items(Kind::User) {
         if let Some(password) = user.password.clone()
             && present.items[&Kind::User].contains_key(name)
@@ -109,6 +113,10 @@ pub fn execute(client: &AdminClient, change: &Change, password: Option<&str>) ->
     }
     let mut settings = change.to.clone();
     let rules = settings.remove("rules");
+    // A file's `retention` is complete, while the API keeps a time that is not given.
+    if let Some(Value::Object(retention)) = settings.get_mut("retention") {
+        retention.entry("time").or_insert(Value::Null);
+    }
     if change.new_password {
         settings.insert("password".to_owned(), json!(password));
     }

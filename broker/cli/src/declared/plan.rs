@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use flotilla_base::api_settings::topic;
+use flotilla_controller::topic::{Aspect, TopicConfig};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -21,6 +23,8 @@ pub struct Present {
     pub caller: Option<String>,
     /// The topic that receives the audit log.
     pub audit_topic: Option<String>,
+    /// Whether the cluster is known to have no `storage.url`.
+    pub lacks_bucket: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -126,16 +130,10 @@ fn conflicts(kind: Kind, name: &str, item: &Item, existing: Option<&Fields>, pre
         let text = format!("queues: topic {name} has {old} queues, and the number can only increase");
         errors.push(FileError::at(item.line_of("queues"), text));
     }
-    match existing.map(|fields| fields.contains_key("compaction")) {
-        Some(false) if item.fields.contains_key("compaction") => {
-            let text = format!("compaction: topic {name} exists, and only a new topic can be compacted");
-            errors.push(FileError::at(item.line_of("compaction"), text));
-        }
-        Some(true) if queues(&item.fields) > existing.and_then(queues) => {
-            let text = format!("queues: topic {name} is compacted, so its number of queues is fixed");
-            errors.push(FileError::at(item.line_of("queues"), text));
-        }
-        _ => {}
+    if kind == Kind::Topic
+        && let Err(text) = check_topic(name, &item.fields, existing, present)
+    {
+        errors.push(FileError::at(item.line, text));
     }
     let pins = item.fields.get("groups").and_then(Value::as_array);
     for group in pins.into_iter().flatten().filter_map(Value::as_str) {
@@ -150,6 +148,23 @@ fn conflicts(kind: Kind, name: &str, item: &Item, existing: Option<&Fields>, pre
         errors.push(FileError::at(item.line, text));
     }
     errors
+}
+
+/// Applies the server's rules to the settings that a topic would have.
+fn check_topic(name: &str, declared: &Fields, existing: Option<&Fields>, present: &Present) -> Result<(), String> {
+    let apply = |config: TopicConfig, fields: &Fields| {
+        let settings = serde_json::from_value(fields.clone().into()).map_err(|error| error.to_string())?;
+        topic::apply(config, &settings)
+    };
+    let new = TopicConfig::new(name, 1);
+    let before = existing.map(|fields| apply(new.clone(), fields)).transpose()?;
+    let after = apply(before.clone().unwrap_or(new), declared)?;
+    after.check_settings(before.as_ref())?;
+    let becomes_tiered = after.has(Aspect::Tiered) && before.is_none_or(|before| !before.has(Aspect::Tiered));
+    if becomes_tiered && present.lacks_bucket {
+        return Err(topic::NEEDS_BUCKET.to_owned());
+    }
+    Ok(())
 }
 
 fn removes_last_super_user(users: &BTreeMap<String, Fields>, changes: &[Change]) -> bool {
@@ -213,7 +228,9 @@ mod tests {
             items: BTreeMap::from([
                 (
                     Kind::Topic,
-                    items(json!({ "a": { "queues": 4, "type": "normal" }, "b": {}, "audit": {} })),
+                    items(
+                        json!({ "a": { "queues": 4, "type": "normal" }, "b": { "queues": 1, "type": "lite" }, "audit": {} }),
+                    ),
                 ),
                 (Kind::ConsumerGroup, items(json!({ "busy": {} }))),
                 (Kind::User, items(json!({ "admin": { "super": true }, "bob": {} }))),
@@ -222,6 +239,7 @@ mod tests {
             same_password: ["bob".to_owned()].into(),
             caller: Some("admin".to_owned()),
             audit_topic: Some("audit".to_owned()),
+            lacks_bucket: true,
             ..Present::default()
         };
         let (declared, errors) = file::read(text, &|_, _| Ok("secret".to_owned()));
@@ -252,6 +270,23 @@ mod tests {
         let headings: Vec<&str> = diff.lines().filter(|line| !line.starts_with(' ')).collect();
         assert_eq!(headings, ["create user root", "delete user bob", "update user admin"]);
         assert!(errors.is_empty(), "{errors:?}");
+    }
+
+    #[test]
+    fn a_dry_run_refuses_what_the_server_would() {
+        for (topic, reason) in [
+            ("{name: b, queues: 2}", "must keep its number of queues"),
+            ("{name: b, type: normal}", "to or from lite"),
+            ("{name: a, compaction: {}}", "existing topic"),
+            (
+                "{name: c, compaction: {}, retention: {time: 1d}}",
+                "remove its retention",
+            ),
+            ("{name: c, retention: {local: 1h}}", "storage.url"),
+        ] {
+            let (_, errors) = planned(&format!("topics: [{topic}]"), false);
+            assert!(errors.len() == 1 && errors[0].contains(reason), "{topic}: {errors:?}");
+        }
     }
 
     #[test]

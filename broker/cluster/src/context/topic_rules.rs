@@ -1,9 +1,9 @@
 //! Checks the new settings of a topic against its present ones and against the cluster, whichever interface set them.
 
-use flotilla_api::names::{DLQ_PREFIX, RETRY_PREFIX};
+use flotilla_base::api_settings::topic::NEEDS_BUCKET;
 use flotilla_base::error::Failure;
 use flotilla_controller::features::Feature;
-use flotilla_controller::topic::TopicConfig;
+use flotilla_controller::topic::{Cleanup, QueueRule, TopicConfig};
 
 use super::Broker;
 
@@ -19,29 +19,19 @@ impl From<SettingsRefused> for Failure {
 
 /// Fails with the reason if the topic may not change from `present` to `changed`.
 pub fn check(broker: &Broker, present: Option<&TopicConfig>, changed: &TopicConfig) -> Result<(), String> {
-    if changed.is_compacted() {
-        require(broker, Feature::Compaction, "compacted topics")?;
-        if [RETRY_PREFIX, DLQ_PREFIX]
-            .iter()
-            .any(|prefix| changed.name.starts_with(*prefix))
-        {
-            return Err(
-                "retry and dead-letter topics cannot be compacted, because their messages may lack a key".to_owned(),
-            );
+    match changed.cleanup() {
+        Cleanup::Compact => require(broker, Feature::Compaction, "compacted topics")?,
+        Cleanup::Tier if present.is_none_or(|present| present.cleanup() != Cleanup::Tier) => {
+            require(broker, Feature::Tiering, "tiered topics")?;
+            broker.bucket.as_ref().ok_or(NEEDS_BUCKET)?;
         }
+        Cleanup::Tier | Cleanup::Expire => {}
     }
-    changed.compaction_error(present).map_or(Ok(()), Err)?;
-    if changed.is_lite() {
-        require(broker, Feature::LightQueues, "lite topics")?;
+    match changed.queue_rule() {
+        QueueRule::Name => require(broker, Feature::LightQueues, "lite topics")?,
+        QueueRule::Any | QueueRule::Key | QueueRule::Priority => {}
     }
-    changed.lite_error(present).map_or(Ok(()), Err)?;
-    if changed.local_retention_ms().is_some() && present.is_none_or(|present| present.local_retention_ms().is_none()) {
-        require(broker, Feature::Tiering, "tiered topics")?;
-        let reason =
-            "a local retention needs a bucket for the older messages; set storage.url on all nodes and controllers";
-        broker.bucket.as_ref().ok_or(reason)?;
-    }
-    Ok(())
+    changed.check_settings(present)
 }
 
 /// Fails unless the cluster's feature level allows `feature`, which users know as `topics`.

@@ -17,7 +17,7 @@ use flotilla_cluster::context::new_message::{MessageSource, NewMessage};
 use flotilla_cluster::context::{Broker, Origin, RoutingKey, topic_changes};
 use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::Topic;
-use flotilla_controller::topic::TopicConfig;
+use flotilla_controller::topic::{Aspect, TopicConfig};
 use flotilla_service::forward::{self, Idempotency};
 use flotilla_service::leader::send_check::{MessageLimits, NO_DISPATCH, illegal};
 use flotilla_service::leader::send_kind::{SendKind, check_type, kind_of};
@@ -107,10 +107,11 @@ async fn copies(broker: &Arc<Broker>, request: &RemotingCommand) -> Result<Vec<(
     MessageLimits::for_producer(broker, header.producer_group).check(header.sys_flag, &request.body, &stored)?;
     send_queue::check_destination(broker, request).await?;
     if let Some(parent) = broker.directory.topic(header.topic) {
-        check_type(parent.config.kind, kind).map_err(illegal)?;
-        if parent.config.is_lite() || names::is_system_topic(header.topic) {
+        check_type(&parent.config, kind).map_err(illegal)?;
+        parent.config.check_operation(Aspect::LmqSend).map_err(illegal)?;
+        if names::is_system_topic(header.topic) {
             return Err(illegal(
-                "a message for a lite topic or a system topic cannot be dispatched to other light queues",
+                "a message for a system topic cannot be dispatched to light queues",
             ));
         }
     }

@@ -30,8 +30,8 @@ pub(super) fn topics_and_queues(table: RouteTable) -> RouteTable {
                 "Create or update a topic. The queue count can only increase. Omitted settings, including pins, are unchanged",
                 &[(200, "updated"), (201, "created: every queue is open")],
             ),
-            |broker, (PathParams(TopicPath { topic }), OptionalJsonBody(settings))| async move {
-                topics::put(&broker, &topic, &settings).await
+            |broker, (PathParams(TopicPath { topic }), change)| async move {
+                topics::put(&broker, &topic, &change).await
             },
         )
         .write(

@@ -242,10 +242,7 @@ impl<'a> FrameEncoder<'a> {
             return Ok(kind);
         }
         if let Some(topic) = self.topic() {
-            check_type(topic.config.kind, kind).map_err(illegal)?;
-            if topic.config.is_lite() && matches!(kind, SendKind::Half { .. }) {
-                return Err(illegal("a message for a light queue cannot be transactional"));
-            }
+            check_type(&topic.config, kind).map_err(illegal)?;
         }
         // A retried send may already be stored, which only apply can determine.
         let repeated = mark.is_some_and(|mark| mark.repeated);

@@ -6,7 +6,7 @@
 use flotilla_api::message::{SYS_TRANSACTION_MASK, SYS_TRANSACTION_PREPARED};
 use flotilla_api::properties;
 use flotilla_base::retry_policy::LEVEL_SECONDS;
-use flotilla_controller::topic::TopicKind;
+use flotilla_controller::topic::{Aspect, TopicConfig};
 
 /// A message is delayed for at most ten years.
 pub const DELAY_MAX_MS: i64 = 3_653 * 24 * 3_600_000;
@@ -76,21 +76,12 @@ pub fn delay_of(properties: &str, now_ms: i64) -> Result<SendKind, String> {
 
 /// Rejects a message that its topic's type excludes: a typed topic accepts plain messages and messages of its type.
 /// Normal is the default type and accepts all kinds, as in RocketMQ.
-pub fn check_type(topic: TopicKind, kind: SendKind) -> Result<(), String> {
-    let fits = match kind {
-        SendKind::Plain => true,
-        SendKind::Delayed { .. } => !matches!(topic, TopicKind::Fifo | TopicKind::Transaction),
-        SendKind::Half { .. } => !matches!(topic, TopicKind::Fifo | TopicKind::Delay),
-    };
-    let actual = if matches!(kind, SendKind::Half { .. }) {
-        "TRANSACTION"
-    } else {
-        "DELAY"
-    };
-    let topic = format!("{topic:?}").to_uppercase();
-    fits.then_some(()).ok_or_else(|| {
-        format!("TopicMessageType validate failed, the expected type is {topic}, but actual type is {actual}")
-    })
+pub fn check_type(topic: &TopicConfig, kind: SendKind) -> Result<(), String> {
+    match kind {
+        SendKind::Plain => Ok(()),
+        SendKind::Delayed { .. } => topic.check_operation(Aspect::DelayedSend),
+        SendKind::Half { .. } => topic.check_operation(Aspect::TransactionalSend),
+    }
 }
 
 /// Returns the due time of a half message that is committed at `now_ms`.
@@ -181,6 +172,8 @@ fn number<T: std::str::FromStr>(name: &str, text: &str) -> Result<T, String> {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_controller::topic::TopicKind;
+
     use super::*;
 
     const NOW: i64 = 1_700_000_000_000;
@@ -267,6 +260,10 @@ mod tests {
             (TopicKind::Delay, true, false),
             (TopicKind::Transaction, false, true),
         ] {
+            let topic = &TopicConfig {
+                kind: topic,
+                ..TopicConfig::new("T", 1)
+            };
             assert_eq!(check_type(topic, SendKind::Plain), Ok(()));
             assert_eq!(check_type(topic, later).is_ok(), takes_later, "{topic:?}");
             assert_eq!(check_type(topic, half).is_ok(), takes_half, "{topic:?}");

@@ -11,6 +11,7 @@ use flotilla_cluster::links::message::SourceMessage;
 use flotilla_cluster::links::source::{PULL_GROUP, Pull, Pulled};
 use flotilla_controller::link::{Link, LinkPhase, LinkedTopic, SourceQueue};
 use flotilla_controller::recovery::OFFSET_GAP_DEFAULT;
+use flotilla_controller::topic::Cleanup;
 use flotilla_replica::Replica;
 use flotilla_service::leader::cutover::{append_once, propose_step, sends};
 use flotilla_state::cutover::CutoverStep;
@@ -70,7 +71,10 @@ pub(super) async fn drain_queues(broker: &Arc<Broker>) {
 /// Returns false for a compacted topic after a failover, where a late message would replace a newer value of its key.
 pub(super) fn is_drained(broker: &Broker, topic: &str, linked: &LinkedTopic) -> bool {
     let topic = broker.directory.topic(topic);
-    !linked.forced || topic.is_some_and(|topic| !topic.config.is_compacted())
+    match topic.map(|topic| topic.config.cleanup()) {
+        Some(Cleanup::Expire | Cleanup::Tier) => true,
+        Some(Cleanup::Compact) | None => !linked.forced,
+    }
 }
 
 fn draining_queues(broker: &Broker, promoted: bool) -> Vec<DrainingQueue> {

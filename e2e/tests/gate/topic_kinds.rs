@@ -1,0 +1,167 @@
+//! Tries every setting and operation on every kind of topic. Each has its effect, or is refused as the table says.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use flotilla_api::properties::{self, INNER_MULTI_DISPATCH, KEYS, LITE_TOPIC, TIMER_DELAY_MS};
+use flotilla_api::remoting::codes::request;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_controller::topic::Aspect::{self, *};
+use flotilla_controller::topic::CONFLICTS;
+use flotilla_e2e::client::{SUCCESS, expect, send_request};
+use flotilla_e2e::cluster::{Cluster, Shape};
+use flotilla_e2e::light_queues::read_lmq;
+use flotilla_e2e::storage::{self, tiering};
+use flotilla_e2e::transaction::{Half, half_request};
+use flotilla_e2e::wait;
+use serde_json::{Value, json};
+
+const LIMIT: Duration = Duration::from_secs(20);
+const KINDS: [Aspect; 8] = [Fifo, Delay, Transaction, Priority, Lite, Compacted, Tiered, Retention];
+
+/// Returns the setting for an aspect, as a JSON pointer and its value.
+fn setting(aspect: Aspect) -> (&'static str, Value) {
+    match aspect {
+        Fifo | Delay | Transaction | Lite => ("/type", format!("{aspect:?}").to_lowercase().into()),
+        Priority => ("/type", "unspecified".into()),
+        Compacted => ("/compaction/lag", "1h".into()),
+        Tiered => ("/retention/local", "1h".into()),
+        Retention => ("/retention/time", "9d".into()),
+        Growth => ("/queues", 2.into()),
+        other => panic!("{other:?} is no setting"),
+    }
+}
+
+/// Sends the settings of these aspects. Returns the reason if they are refused.
+fn put(cluster: &Cluster, topic: &str, mut body: Value, aspects: &[Aspect]) -> Result<Option<String>> {
+    for (pointer, value) in aspects.iter().map(|aspect| setting(*aspect)) {
+        *pointer
+            .split('/')
+            .skip(1)
+            .fold(&mut body, |field, name| &mut field[name]) = value;
+    }
+    if aspects.contains(&Priority) {
+        let create = RemotingCommand::request(request::UPDATE_AND_CREATE_TOPIC)
+            .with_field("topic", topic)
+            .with_field("readQueueNums", 1_u32)
+            .with_field("writeQueueNums", 1_u32)
+            .with_field("perm", 6_u32);
+        let compaction = if aspects.contains(&Compacted) {
+            ",+cleanup.policy=COMPACTION"
+        } else {
+            ""
+        };
+        let create = create.with_field("attributes", format!("+message.type=PRIORITY{compaction}"));
+        if let Some(reason) = refusal(&cluster.client(0)?.call_idempotent(create)?) {
+            return Ok(Some(reason));
+        }
+    }
+    let (status, response) = cluster.http(0).put_retrying(&format!("/v1/topics/{topic}"), &body)?;
+    if status == 400 {
+        return Ok(response["detail"].as_str().map(str::to_owned));
+    }
+    for (pointer, value) in aspects.iter().map(|aspect| setting(*aspect)) {
+        ensure!(
+            response.pointer(pointer) == Some(&value),
+            "{topic}: {status} {response}"
+        );
+    }
+    Ok(None)
+}
+
+fn refusal(response: &RemotingCommand) -> Option<String> {
+    (response.code != SUCCESS).then(|| response.remark.clone().unwrap_or_default())
+}
+
+/// Sends a message that every kind of topic could store, and waits for it. Returns the reason if it is refused.
+fn send(cluster: &Cluster, topic: &str, operation: Aspect) -> Result<Option<String>> {
+    let (mut client, lmq) = (cluster.client(0)?, format!("%LMQ%{topic}"));
+    let (mut request, property) = match operation {
+        DelayedSend => (send_request(topic, 0, "body"), Some((TIMER_DELAY_MS, "200"))),
+        LmqSend => (
+            send_request(topic, 0, "body"),
+            Some((INNER_MULTI_DISPATCH, lmq.as_str())),
+        ),
+        _ => (half_request(topic, 0, "body", "producers"), None),
+    };
+    let more = properties::encode([(KEYS, "key"), (LITE_TOPIC, "name")].into_iter().chain(property));
+    let all = format!("{}{more}", request.fields.get("properties").unwrap_or_default());
+    request.fields.set("properties", all);
+    let response = client.call_idempotent(request)?;
+    if response.code != SUCCESS {
+        return Ok(refusal(&response));
+    }
+    if operation == TransactionalSend {
+        expect(
+            &client.call_idempotent(Half::sent(&response)?.end("producers", true, false))?,
+            &[SUCCESS],
+        )?;
+    }
+    wait::until("the message arrives", LIMIT, || Ok(client.pull(topic, 0, 0)?.pop()))?;
+    ensure!(
+        operation != LmqSend || !read_lmq(&mut client, &lmq, topic)?.is_empty(),
+        "{lmq} is empty"
+    );
+    Ok(None)
+}
+
+fn check(topic: &str, pair: (Aspect, Aspect), refused: Option<String>) -> Result<()> {
+    let mut conflicts = CONFLICTS.iter();
+    let conflict = conflicts.find(|(one, other, _)| pair == (*one, *other) || pair == (*other, *one));
+    let expected = conflict.map(|(_, _, reason)| reason.replace("{}", topic));
+    let is_right = match (&expected, &refused) {
+        (Some(expected), Some(refused)) => refused.contains(expected),
+        (expected, refused) => expected == refused,
+    };
+    ensure!(is_right, "{pair:?}: expected {expected:?}, got {refused:?}");
+    Ok(())
+}
+
+#[test]
+fn every_pair_works_or_is_refused_with_its_reason() -> Result<()> {
+    let bucket = tempfile::tempdir()?;
+    let environment = tiering::environment(storage::directory_environment(bucket.path()));
+    let cluster = Shape::of(1).start_with_environment(environment)?;
+    let create = |topic: &str, aspects: &[Aspect]| put(&cluster, topic, json!({ "queues": 1 }), aspects);
+    for (kind, position) in KINDS.into_iter().zip(1..) {
+        // A topic has only one type.
+        for other in KINDS[position..].iter().filter(|other| setting(**other).0 != "/type") {
+            let topic = format!("{kind:?}-{other:?}");
+            check(&topic, (kind, *other), create(&topic, &[kind, *other])?)?;
+        }
+        for operation in [Growth, Conversion, DelayedSend, TransactionalSend, LmqSend] {
+            let topic = format!("{kind:?}-{operation:?}");
+            let initial = if operation == Conversion { &[][..] } else { &[kind] };
+            assert_eq!(create(&topic, initial)?, None);
+            let refused = match operation {
+                Growth => put(&cluster, &topic, json!({}), &[Growth])?,
+                Conversion => put(&cluster, &topic, json!({}), &[kind])?,
+                _ => send(&cluster, &topic, operation)?,
+            };
+            check(&topic, (kind, operation), refused)?;
+        }
+    }
+    check(
+        "%DLQ%g",
+        (Compacted, OfConsumerGroup),
+        create("%25DLQ%25g", &[Compacted])?,
+    )
+}
+
+#[test]
+fn a_retention_without_a_time_keeps_it_unless_it_is_empty() -> Result<()> {
+    let cluster = Shape::of(1).start()?;
+    for (retention, expected) in [
+        (json!({ "time": "365d" }), json!({ "time": "365d" })),
+        (json!({ "bytes": 5 }), json!({ "time": "365d", "bytes": 5 })),
+        (json!({ "time": null, "bytes": 6 }), json!({ "bytes": 6 })),
+        (json!({ "time": "9d" }), json!({ "time": "9d" })),
+        (json!({}), json!({})),
+    ] {
+        let (_, topic) = cluster
+            .http(0)
+            .put_retrying("/v1/topics/t", &json!({ "retention": retention }))?;
+        assert_eq!(topic["retention"], expected, "{retention}: {topic}");
+    }
+    Ok(())
+}
