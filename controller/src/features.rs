@@ -264,6 +264,8 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     (COMMANDS, "set_kv_config", Feature::KvConfig),
     (CHANGES, "kv_config", Feature::KvConfig),
     (QUERIES, "incomplete_topics", Feature::Completeness),
+    ("changes and fields of a link", "follow_settings", Feature::Completeness),
+    ("changes and fields of a link", "source_config", Feature::Completeness),
     (QUERIES, "segments", Feature::Completeness),
     (COMMANDS, "relist_segments", Feature::Completeness),
 ];

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::access::SealedSecret;
 use crate::metadata::{Metadata, Topic};
 use crate::topic::TopicConfig;
+use crate::topic::attributes::{EARLIER_COUNTS, LINK_PHASE, LOCAL_RETENTION};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
@@ -79,6 +80,9 @@ pub struct LinkedTopic {
     pub paused: bool,
     /// The source of each queue, by queue number.
     pub queues: Vec<SourceQueue>,
+    /// The source's settings as they were last copied. Recorded from feature level 4 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source_config: Option<TopicConfig>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,11 +111,18 @@ pub enum LinkChange {
     Delete,
     /// Stops or resumes copying. Resuming also resumes the link's paused topics.
     SetPaused { paused: bool },
-    /// Creates a mirrored topic with `config`, or gives it those of `queues` that it lacks, with the earlier queue counts
+    /// Creates a mirrored topic with `config`, or gives a linked one those of `queues` that it lacks, with the earlier queue counts
     /// of `config`.
     PutTopic {
         config: TopicConfig,
         queues: Vec<SourceQueue>,
+        /// Proposer's clock.
+        now_ms: i64,
+    },
+    /// Applies the changes of the source's settings to a linked topic: see [`LinkedTopic::followed`].
+    FollowSettings {
+        /// The source's settings now.
+        config: TopicConfig,
         /// Proposer's clock.
         now_ms: i64,
     },
@@ -153,8 +164,47 @@ pub fn pattern_matches(pattern: &str, name: &str) -> bool {
     rest.ends_with(last)
 }
 
+impl LinkedTopic {
+    /// Returns the settings `here`, with each setting that has changed at the source since it was last copied. Any other
+    /// keeps what an operator has made of it here.
+    pub fn followed(&self, here: &TopicConfig, source: &TopicConfig) -> TopicConfig {
+        fn follow<T: PartialEq>(here: T, last: T, now: T) -> T {
+            if last == now { here } else { now }
+        }
+        let mut config = here.clone();
+        let Some(last) = &self.source_config else {
+            // What has changed is unknown, so only the limits that this topic lacks are taken.
+            config.retention_ms = here.retention_ms.or(source.retention_ms);
+            config.retention_bytes = here.retention_bytes.or(source.retention_bytes);
+            let local_ms = here.local_retention_ms().or(source.local_retention_ms());
+            config.attributes.set_number(LOCAL_RETENTION, local_ms.unwrap_or(0));
+            return config;
+        };
+        config.kind = follow(here.kind, last.kind, source.kind);
+        config.order = follow(here.order, last.order, source.order);
+        config.retention_ms = follow(here.retention_ms, last.retention_ms, source.retention_ms);
+        config.retention_bytes = follow(here.retention_bytes, last.retention_bytes, source.retention_bytes);
+        // After a promotion, the source may be made read-only to keep applications away from it.
+        if self.phase == LinkPhase::Mirroring {
+            config.perm = follow(here.perm, last.perm, source.perm);
+        }
+        let names = last.attributes.keys().chain(source.attributes.keys());
+        for name in names.filter(|name| ![LINK_PHASE, EARLIER_COUNTS].contains(&name.as_str())) {
+            match follow(
+                here.attributes.get(name),
+                last.attributes.get(name),
+                source.attributes.get(name),
+            ) {
+                Some(value) => config.attributes.insert(name, value),
+                None => drop(config.attributes.remove(name)),
+            }
+        }
+        config
+    }
+}
+
 impl LinkPhase {
-    /// Returns the value of the topic attribute [`crate::topic::attributes::LINK_PHASE`].
+    /// Returns the value of the topic attribute [`LINK_PHASE`].
     pub const fn name(self) -> &'static str {
         match self {
             Self::Mirroring => "mirroring",
@@ -227,6 +277,7 @@ mod tests {
             phase: LinkPhase::Mirroring,
             forced: false,
             paused: false,
+            source_config: None,
             queues: vec![SourceQueue {
                 broker_name: "a".to_owned(),
                 queue_id: 0,
@@ -242,6 +293,30 @@ mod tests {
         let mut grown = topic(2, LinkPhase::Mirroring);
         metadata.align_link(&mut grown);
         assert!(metadata.linked_topics.is_empty() && !grown.config.attributes.is_linked());
+    }
+
+    #[test]
+    fn only_the_settings_that_changed_at_the_source_are_followed() {
+        let with = |time, bytes, perm| TopicConfig {
+            retention_ms: time,
+            retention_bytes: bytes,
+            perm,
+            ..TopicConfig::new("T", 1)
+        };
+        let mut linked = LinkedTopic {
+            link: "main".to_owned(),
+            phase: LinkPhase::Mirroring,
+            forced: false,
+            paused: false,
+            queues: Vec::new(),
+            source_config: None,
+        };
+        let (here, source) = (with(Some(9), None, 6), with(Some(1), Some(5), 4));
+        assert_eq!(linked.followed(&here, &source), with(Some(9), Some(5), 6));
+        linked.source_config = Some(with(Some(1), None, 6));
+        assert_eq!(linked.followed(&here, &source), with(Some(9), Some(5), 4));
+        linked.phase = LinkPhase::Draining;
+        assert_eq!(linked.followed(&here, &with(None, None, 4)), with(None, None, 6));
     }
 
     #[test]

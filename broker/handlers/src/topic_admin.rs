@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use flotilla_api::light::LMQ_TOPIC;
 use flotilla_api::names;
 use flotilla_api::remoting::bodies::{
     self, StaticTopicMapping, TopicConfigList, TopicConfigTable, TopicList, TopicStatsTable,
@@ -15,7 +16,7 @@ use flotilla_base::peer::controllers::ControllerError;
 use flotilla_cluster::context::{Broker, Directory, Origin, topic_changes};
 use flotilla_controller::feed::Feed;
 use flotilla_controller::state::Refusal;
-use flotilla_controller::topic::attributes::{CLEANUP_POLICY, COMPACTION, LINK_PHASE, LOCAL_RETENTION, RESERVE_TIME};
+use flotilla_controller::topic::attributes::{CLEANUP_POLICY, COMPACTION, LINK_PHASE, RESERVE_TIME};
 use flotilla_controller::topic::{MESSAGE_TYPE, PERM_READ, PERM_WRITE, TopicConfig, TopicKind, attribute_error};
 use flotilla_service::leader::topic_stats::StatsPart;
 
@@ -23,6 +24,12 @@ use super::{aggregate, offset};
 use crate::route;
 
 const HOUR_MS: u64 = 3_600_000;
+/// The field with which a link asks for [`RETENTION_MS`] and [`RETENTION_BYTES`]. Tools do not get those, because they
+/// write back the attributes that they read.
+pub const EXACT_FIELD: &str = "flotillaExact";
+/// The attributes for the settings that RocketMQ cannot express. 0 stands for none.
+pub const RETENTION_MS: &str = "flotilla.retention.ms";
+const RETENTION_BYTES: &str = "flotilla.retention.bytes";
 
 /// Converts a topic's configuration to its remoting form.
 fn to_wire(topic: TopicConfig) -> bodies::TopicConfig {
@@ -175,16 +182,20 @@ fn updated_config(existing: Option<TopicConfig>, header: &CreateTopicHeader<'_>)
 /// Returns the settings for the copy of another cluster's topic, except for its queues and permissions. `wire` is `None`
 /// for RocketMQ 4, whose topics have no type.
 pub fn copied_config(name: &str, wire: Option<&bodies::TopicConfig>) -> Result<TopicConfig, Failure> {
-    check_user_topic(name)?;
+    if name != LMQ_TOPIC {
+        check_user_topic(name)?;
+    }
     let mut config = TopicConfig::new(name, 1);
     config.kind = TopicKind::Unspecified;
     let Some(wire) = wire else { return Ok(config) };
     config.order = wire.order;
-    // These describe where the other cluster keeps the messages.
-    let is_copied = |key: &str| ![LINK_PHASE, LOCAL_RETENTION].contains(&key);
+    let is_copied = |key: &str| ![LINK_PHASE, RETENTION_MS, RETENTION_BYTES].contains(&key);
     for (key, value) in wire.attributes.iter().filter(|(key, _)| is_copied(key)) {
         change_attribute(&mut config, &format!("+{key}={value}"))?;
     }
+    let exact = |key: &str| wire.attributes.get(key)?.parse::<u64>().ok().filter(|limit| *limit > 0);
+    config.retention_ms = exact(RETENTION_MS).or(config.retention_ms);
+    config.retention_bytes = exact(RETENTION_BYTES);
     if config.is_compacted() {
         config.retention_ms = None;
     }
@@ -264,7 +275,16 @@ pub async fn topic_config(broker: &Arc<Broker>, request: &RemotingCommand) -> Re
     let name = TopicHeader::decode(&request.fields)?.topic;
     let topic = topic_changes::confirmed_topic(broker, name).await;
     let topic = topic.ok_or_else(|| Failure::no_topic(name))?;
-    Ok(RemotingCommand::response(request, response::SUCCESS).with_body(to_wire(topic.config.clone()).to_bytes()))
+    let (config, mut wire) = (&topic.config, to_wire(topic.config.clone()));
+    if request.fields.contains(EXACT_FIELD) {
+        let limits = [
+            (RETENTION_MS, config.retention_ms),
+            (RETENTION_BYTES, config.retention_bytes),
+        ];
+        wire.attributes
+            .extend(limits.map(|(key, limit)| (key.to_owned(), limit.unwrap_or(0).to_string())));
+    }
+    Ok(RemotingCommand::response(request, response::SUCCESS).with_body(wire.to_bytes()))
 }
 
 /// Handles GET_ALL_TOPIC_CONFIG, with optional pagination.

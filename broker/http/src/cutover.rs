@@ -12,14 +12,11 @@ use flotilla_tasks::cutover::{promotion, revert};
 use tracing::warn;
 
 use super::input::{JsonBody, OptionalJsonBody, PathParams};
-use super::links::{conflict, stored_link, view};
+use super::links::{REASONS_MAX, conflict, stored_link, view};
 use super::local_metadata::epoch;
 use super::problem::Problem;
 use super::response::ApiResponse;
 use super::route_table::{RouteTable, about};
-
-/// Reasons that one response lists.
-const REASONS_MAX: usize = 20;
 
 /// Registers the operations.
 pub fn routes(table: RouteTable) -> RouteTable {

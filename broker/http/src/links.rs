@@ -22,7 +22,7 @@ use flotilla_controller::metadata::Metadata;
 use flotilla_controller::state::Command;
 use flotilla_controller::state::limits::{LINK_NAME_SERVERS_MAX, LINK_PATTERNS_MAX, NAME_BYTES_MAX, TEXT_BYTES_MAX};
 use flotilla_handlers::users::UserChangeError;
-use flotilla_tasks::cutover::{pending, status};
+use flotilla_tasks::cutover::{completeness, status};
 use flotilla_tasks::links::{check, import, survey};
 use tokio::time::timeout;
 
@@ -37,6 +37,8 @@ use super::route_table::{RouteTable, about};
 
 /// How long a `PUT` waits for the source, before and after it stores the link. The link's own survey does the rest.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(4);
+/// Reasons that one response lists.
+pub(super) const REASONS_MAX: usize = 20;
 
 /// Registers the operations on links.
 pub fn routes(table: RouteTable) -> RouteTable {
@@ -71,8 +73,8 @@ pub fn routes(table: RouteTable) -> RouteTable {
             "/v1/links/{link}",
             about(
                 "deleteLink",
-                "Delete a link. Its topics stay, and accept sends. 409 while a topic is not promoted, or messages wait at \
-                 the source",
+                "Delete a link. Its topics stay, and accept sends. 409 while a topic is not promoted, or the source has \
+                 anything that is not copied",
                 &[(200, "the link as it was, with its topics detached")],
             ),
             |broker, (detail, (PathParams(LinkPath { link }), QueryParams(DetachQuery { force }))): (AuditDetail, _)| async move {
@@ -319,7 +321,7 @@ async fn put(broker: &Arc<Broker>, name: &str, given: LinkSettings) -> Result<Ap
     }
     let metadata = broker.metadata.snapshot();
     let before = metadata.links.get(name);
-    let surveyed = timeout(SURVEY_TIMEOUT, survey::survey(&source, &metadata, name, &settings)).await;
+    let surveyed = timeout(SURVEY_TIMEOUT, survey::survey(broker, &source, name, &settings)).await;
     let is_foreign = |topic: &String| metadata.link_of(topic).is_none_or(|(link, _)| link.name != name);
     let mut conflicts = match surveyed {
         Ok(Ok(survey)) => survey.conflicts,
@@ -383,9 +385,10 @@ async fn delete(broker: &Arc<Broker>, name: &str, force: bool) -> Result<ApiResp
     }
     if !force && !link.topics.is_empty() {
         let stored = stored_link(broker, name)?;
-        let objections = pending::detach_objections(broker, &stored).await?;
-        if !objections.is_empty() {
-            return Err(conflict(format!("{}; wait, or use `force`", objections.join("; "))));
+        let mut reasons = completeness::differences(broker, &stored).await;
+        if !reasons.is_empty() {
+            reasons.truncate(REASONS_MAX);
+            return Err(conflict(format!("{}; wait, or use `force`", reasons.join("; "))));
         }
     }
     change(broker, name, LinkChange::Delete).await?;

@@ -357,7 +357,11 @@ impl Command {
             | Self::DeleteUser { .. }
             | Self::PutRules { .. }
             | Self::DeleteRules { .. } => Some(Feature::Users),
-            Self::RelistSegments { .. } => Some(Feature::Completeness),
+            Self::RelistSegments { .. }
+            | Self::ChangeLink {
+                change: LinkChange::FollowSettings { .. },
+                ..
+            } => Some(Feature::Completeness),
             Self::PlaceRestore | Self::FinishRestore => Some(Feature::Restore),
             Self::ChangeLink { .. } => Some(Feature::Links),
             Self::SetKvConfig { .. } => Some(Feature::KvConfig),
@@ -472,6 +476,9 @@ fn is_valid_link_change(change: &LinkChange) -> bool {
                 && are_valid_attributes(&config.attributes)
                 && config.attributes.len() < ATTRIBUTES_MAX
                 && queues.iter().all(|queue| is_valid_name(&queue.broker_name))
+        }
+        LinkChange::FollowSettings { config, .. } => {
+            is_valid_name(&config.name) && are_valid_attributes(&config.attributes)
         }
         LinkChange::AddGroups { groups: names } | LinkChange::Promote { topics: names, .. } => {
             are_names(names, usize::MAX)

@@ -12,6 +12,7 @@ use flotilla_raft_store::must_hold;
 use super::limits::{ATTRIBUTES_MAX, LINKS_MAX, SUBSCRIPTION_GROUPS_MAX};
 use super::{ChangeSet, Refusal, State};
 use crate::coordinator_slots;
+use crate::features::Feature;
 use crate::link::{Link, LinkChange, LinkPhase, LinkedGroup, LinkedTopic, SourceQueue};
 use crate::metadata::{Change, Topic};
 use crate::topic::TopicConfig;
@@ -56,6 +57,16 @@ impl State {
             }
             LinkChange::PutTopic { config, queues, now_ms } => {
                 self.put_linked_topic(&name, config, queues, now_ms, changes)?;
+            }
+            LinkChange::FollowSettings { config, now_ms } => {
+                for (topic, mut linked) in self.selected(&name, std::slice::from_ref(&config.name))? {
+                    let here = self.metadata.topics.get(&topic).ok_or(Refusal::TopicNotExist)?;
+                    let mut followed = linked.followed(&here.config, &config);
+                    self.keep_link(&mut followed)?;
+                    self.put_topic(followed, false, None, now_ms, changes)?;
+                    linked.source_config = Some(config.clone());
+                    self.set_linked(topic, Some(linked), changes);
+                }
             }
             LinkChange::AddGroups { groups } => {
                 for group in groups {
@@ -119,6 +130,8 @@ impl State {
             return Err(Refusal::NameReserved);
         }
         let earlier_counts = config.attributes.get(EARLIER_COUNTS).cloned();
+        // Below this level, replicas that run release 0.3.0 must come to the same result.
+        let is_complete = self.metadata.cluster.allows(Feature::Completeness);
         let mut linked = match (self.metadata.topics.get(&name), self.metadata.linked_topics.get(&name)) {
             (None, _) => LinkedTopic {
                 link: link.to_owned(),
@@ -126,8 +139,11 @@ impl State {
                 forced: false,
                 paused: false,
                 queues: Vec::new(),
+                source_config: is_complete.then(|| config.clone()),
             },
-            (Some(topic), Some(linked)) if linked.link == link && linked.phase == LinkPhase::Mirroring => {
+            (Some(topic), Some(linked))
+                if linked.link == link && (is_complete || linked.phase == LinkPhase::Mirroring) =>
+            {
                 config = topic.config.clone();
                 LinkedTopic::clone(linked)
             }

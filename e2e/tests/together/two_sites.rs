@@ -13,6 +13,8 @@ use flotilla_e2e::signed_clients::SignedClients;
 use flotilla_e2e::{links, moves, wait};
 use serde_json::json;
 
+mod completeness;
+
 const TOPIC: &str = "orders";
 const GROUP: &str = "billing";
 /// A second consumer group, for a gRPC consumer.

@@ -273,6 +273,18 @@ impl Source {
         }))
     }
 
+    /// Returns the configuration of a master.
+    pub async fn broker_config(&self, master: &str) -> Result<BTreeMap<String, String>, SourceError> {
+        let response = self
+            .call_ok(master, request(codes::GET_BROKER_CONFIG, &[]), REQUEST_TIMEOUT)
+            .await?;
+        let text = String::from_utf8_lossy(&response.body);
+        let settings = text.lines().filter_map(|line| line.split_once('='));
+        Ok(settings
+            .map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned()))
+            .collect())
+    }
+
     /// Reads messages without changing a consumer offset.
     pub async fn pull(&self, pull: Pull<'_>) -> Result<Pulled, SourceError> {
         // Apache looks for expired long polls only every five seconds.

@@ -15,7 +15,9 @@ use flotilla_api::{names, properties};
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::new_message::{MessageSource, NewMessage};
 use flotilla_cluster::context::{Broker, Origin, RoutingKey, topic_changes};
+use flotilla_cluster::links::source::is_flotilla;
 use flotilla_controller::features::Feature;
+use flotilla_controller::link::LinkPhase;
 use flotilla_controller::metadata::Topic;
 use flotilla_controller::topic::{Aspect, TopicConfig};
 use flotilla_service::forward::{self, Idempotency};
@@ -54,6 +56,14 @@ pub(super) async fn ensure_topic(broker: &Arc<Broker>) -> Result<Arc<Topic>, Fai
 
 /// Handles a send for which [`is_dispatched`] is true.
 pub async fn send(broker: &Arc<Broker>, request: RemotingCommand, origin: &Origin) -> Result<RemotingCommand, Failure> {
+    let parent = request
+        .fields
+        .get(SendFields::of(request.code).topic)
+        .unwrap_or_default()
+        .to_owned();
+    if is_dispatched_at_source(broker, &parent)? {
+        return send_to_source(broker, &parent, request, origin).await;
+    }
     let copies = copies(broker, &request).await?;
     let mut sends = Vec::with_capacity(copies.len());
     for (queue, copy) in &copies {
@@ -79,6 +89,64 @@ pub async fn send(broker: &Arc<Broker>, request: RemotingCommand, origin: &Origi
         Ok(response) => Err(partly(response.remark.as_deref().unwrap_or_default())),
         Err(failure) => Err(partly(&failure.to_string())),
     }
+}
+
+/// Returns whether a link's source stores the copies of a send to `parent`, and the link mirrors them. Fails if neither
+/// side can.
+fn is_dispatched_at_source(broker: &Broker, parent: &str) -> Result<bool, Failure> {
+    broker.metadata.read(|metadata| {
+        let mirror_of = |topic| {
+            metadata
+                .link_of(topic)
+                .filter(|(_, linked)| linked.phase == LinkPhase::Mirroring)
+        };
+        match (mirror_of(parent), mirror_of(LMQ_TOPIC)) {
+            // The queue's leader refuses the send, before any copy is stored.
+            (Some((link, _)), _) if link.settings.read_only => Ok(true),
+            (Some((link, _)), Some((of_lmqs, _))) if link.name == of_lmqs.name => Ok(true),
+            (_, Some((link, _))) => Err(Failure::refused(format!(
+                "the LMQs mirror the link {}; send to its source, or promote topic {LMQ_TOPIC}",
+                link.name
+            ))),
+            (Some((link, linked)), None) => {
+                let has_lmqs = link.settings.matches(LMQ_TOPIC) && linked.queues.iter().any(is_flotilla);
+                Ok(has_lmqs && !metadata.topics.contains_key(LMQ_TOPIC))
+            }
+            (None, None) => Ok(false),
+        }
+    })
+}
+
+/// Sends a message only to its own topic, whose leader forwards it to a link's source.
+async fn send_to_source(
+    broker: &Arc<Broker>,
+    parent: &str,
+    request: RemotingCommand,
+    origin: &Origin,
+) -> Result<RemotingCommand, Failure> {
+    let sent = request
+        .fields
+        .get(SendFields::of(request.code).properties)
+        .unwrap_or_default();
+    // It would wait here, and reach no LMQ if its topic is promoted meanwhile.
+    if kind_of(sent, 0, 0, broker.clock.now_ms()).map_err(illegal)? != SendKind::Plain {
+        return Err(Failure::refused(format!(
+            "topic {parent} is a mirror, so a message for LMQs cannot wait here; send it to the link's source"
+        )));
+    }
+    let response = send_queue::to_any_queue(broker, request, origin).await?;
+    let is_mirroring = || {
+        broker.metadata.read(|metadata| {
+            metadata
+                .link_of(parent)
+                .is_some_and(|(_, linked)| linked.phase == LinkPhase::Mirroring)
+        })
+    };
+    if response.code == response::SUCCESS && !(topic_changes::catch_up(broker).await && is_mirroring()) {
+        let reason = format!("topic {parent} may have been promoted, so its light queues may lack the message");
+        return Err(Failure::Unknown(reason));
+    }
+    Ok(response)
 }
 
 /// Validates a message as far as possible before anything is stored, and builds its copy for each queue.

@@ -8,19 +8,20 @@ use flotilla_api::message;
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::Broker;
 use flotilla_cluster::links::message::SourceMessage;
-use flotilla_cluster::links::source::{PULL_GROUP, Pull, Pulled};
+use flotilla_cluster::links::source::{PULL_GROUP, Pull, Pulled, Source};
 use flotilla_controller::link::{Link, LinkPhase, LinkedTopic, SourceQueue};
 use flotilla_controller::recovery::OFFSET_GAP_DEFAULT;
 use flotilla_controller::topic::Cleanup;
 use flotilla_replica::Replica;
 use flotilla_service::leader::cutover::{append_once, propose_step, sends};
-use flotilla_state::cutover::CutoverStep;
+use flotilla_state::cutover::{CutoverStep, LATE_SOURCE};
 use flotilla_state::mirror::DRAIN_SOURCE;
 use flotilla_store::machine::LinkedQueue;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::run_all;
+use crate::links::divergence::{Comparison, compare};
 
 /// How long a promotion holds back sends while the mirror catches up. Sends are retried for longer than this.
 const HOLD_MAX: Duration = Duration::from_secs(1);
@@ -74,6 +75,25 @@ pub(super) fn is_drained(broker: &Broker, topic: &str, linked: &LinkedTopic) -> 
     match topic.map(|topic| topic.config.cleanup()) {
         Some(Cleanup::Expire | Cleanup::Tier) => true,
         Some(Cleanup::Compact) | None => !linked.forced,
+    }
+}
+
+/// Fails unless the source queue continues the mirror, which ended at `end`. The messages of another topic with the same
+/// name would be drained only from that offset on.
+pub(super) async fn check_origin(
+    broker: &Arc<Broker>,
+    source: &Source,
+    queue: (&str, u32),
+    from: &SourceQueue,
+    end: i64,
+    source_end: i64,
+) -> Result<(), Failure> {
+    match compare(broker, source, queue, from, end, source_end).await? {
+        Comparison::Continues => Ok(()),
+        Comparison::Undecided => Err(Failure::Unavailable(format!("{from} does not serve offset {end} yet"))),
+        Comparison::Diverged(reason) => Err(Failure::refused(format!(
+            "{reason}. Consume the topic at the source, and then delete the link by force"
+        ))),
     }
 }
 
@@ -160,6 +180,23 @@ impl DrainingQueue {
             let pulled = self.pull(broker, next).await?;
             if pulled.next <= next {
                 break;
+            }
+            if self
+                .replica
+                .state
+                .with(|state| state.relay_cursor(&self.topic, self.queue, LATE_SOURCE))
+                .is_none()
+            {
+                let source = broker.links.source(&self.link)?;
+                check_origin(
+                    broker,
+                    &source,
+                    (&self.topic, self.queue),
+                    &self.source_queue,
+                    next,
+                    pulled.max,
+                )
+                .await?;
             }
             if let Some(first) = pulled.messages.first()
                 && self.is_own(broker, first).await?

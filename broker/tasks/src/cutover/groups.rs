@@ -165,7 +165,8 @@ impl LinkRound<'_> {
         activity.observe(status.source_members, &mapped, now);
         let mut topics = self.offsets.topics(group);
         topics.extend(demand.iter().filter(|topic| self.linked.contains_key(*topic)).cloned());
-        let outside = topics.iter().find(|topic| !self.linked.contains_key(*topic));
+        let outside = self.outside_topic(&topics).await?;
+        topics.retain(|topic| self.linked.contains_key(topic));
         if is_active_here(self.link, group) {
             activity.restart_quiet_time();
             // Retries belong to the members at the source, if there are any.
@@ -179,7 +180,7 @@ impl LinkRound<'_> {
         offsets::store(self.broker, group, mapped, !demand.is_empty()).await?;
         let members = members?;
         let is_mirroring = topics.iter().any(|topic| offsets::is_mirroring(&self.linked, topic));
-        if topics.is_empty() || (is_mirroring && demand.is_empty()) {
+        if (topics.is_empty() && !self.takes_idle_groups()) || (is_mirroring && demand.is_empty()) {
             return Ok(None);
         }
         let reason = match outside {

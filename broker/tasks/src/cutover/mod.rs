@@ -4,6 +4,7 @@
 //! retries ([`retries`], [`pops`]). A queue's leader promotes and drains it ([`drain`]). The other modules serve the
 //! operator's requests.
 
+pub mod completeness;
 mod drain;
 mod groups;
 mod offsets;

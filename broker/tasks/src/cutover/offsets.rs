@@ -13,6 +13,7 @@ use flotilla_cluster::links::source::{REQUEST_TIMEOUT, Source, is_flotilla, json
 use flotilla_controller::link::{LinkPhase, LinkedTopic, SourceQueue};
 use flotilla_handlers::link_gate;
 use flotilla_service::leader::cutover::{CutoverCall, QueueOffset};
+use flotilla_state::light;
 use futures_util::future::join_all;
 
 use super::try_all;
@@ -85,6 +86,10 @@ impl SourceOffsets {
             let Some((topic, group)) = key.split_once('@') else {
                 continue;
             };
+            // The offsets of light queues are not copied.
+            if light::split(group).1.is_some() {
+                continue;
+            }
             let topics = self.groups.entry(group.to_owned()).or_default();
             let queues = topics.entry(topic.to_owned()).or_default();
             for (queue_id, offset) in offsets.into_iter().filter(|(_, offset)| *offset >= 0) {
@@ -258,6 +263,7 @@ mod tests {
             phase: LinkPhase::Mirroring,
             forced: false,
             paused: false,
+            source_config: None,
             queues: queues.collect(),
         };
         BTreeMap::from([("T".to_owned(), Arc::new(topic))])

@@ -12,13 +12,13 @@ use flotilla_base::error::Failure;
 use flotilla_base::retry_policy::LEVEL_SECONDS;
 use flotilla_cluster::context::Broker;
 use flotilla_cluster::links::source::{PULL_GROUP, Pull, REQUEST_TIMEOUT, json};
-use flotilla_controller::link::{Link, LinkPhase, SourceQueue};
+use flotilla_controller::link::{Link, SourceQueue};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tracing::debug;
 
+use super::pops;
 use super::round::LinkRound;
-use super::{drain, pops, report, run_all};
 
 const GET_TIMER_METRICS: i32 = 61;
 /// Lists the offsets of decided half messages.
@@ -62,47 +62,13 @@ pub async fn count(broker: &Arc<Broker>, link: &Link) -> Result<Pending, Failure
     Ok(count_in(&LinkRound::fetch(broker, link).await?).await)
 }
 
-/// Returns the reasons why detaching a link's topics could leave messages behind.
-pub async fn detach_objections(broker: &Arc<Broker>, link: &Link) -> Result<Vec<String>, Failure> {
-    let round = match LinkRound::fetch(broker, link).await {
-        Ok(round) => round,
-        Err(failure) => return Ok(vec![format!("failed to check what is left at the source: {failure}")]),
-    };
-    let pending = count_in(&round).await;
-    let promoted = report(broker, &link.name).await?.promoted;
-    let mut reasons = Vec::new();
-    for (topic, linked) in &round.linked {
-        if let Some(count @ 1..) = pending.of(topic) {
-            reasons.push(format!(
-                "topic {topic} has {count} delayed messages, half messages or retries pending at the source"
-            ));
-        }
-        if linked.phase == LinkPhase::Mirroring || !drain::is_drained(broker, topic, linked) {
-            continue;
-        }
-        let mut checks = Vec::new();
-        for queue in promoted.iter().filter(|queue| queue.topic == *topic) {
-            if let Some(from) = linked.queues.get(queue.queue as usize) {
-                checks.push(has_message(&round, topic, from, queue.next_to_drain));
-            }
-        }
-        let found = run_all(checks).await;
-        if found.len() < linked.queues.len() || found.contains(&Ok(true)) {
-            let advice = if linked.paused || link.paused {
-                "resume the link"
-            } else {
-                "try again shortly"
-            };
-            reasons.push(format!("topic {topic} is not drained yet; {advice}"));
-        } else if let Some(failure) = found.into_iter().find_map(Result::err) {
-            reasons.push(format!("failed to check whether topic {topic} is drained: {failure}"));
-        }
-    }
-    Ok(reasons)
-}
-
 /// Returns whether a source queue has a message at or after an offset. Its end does not tell: a restore leaves a gap there.
-async fn has_message(round: &LinkRound<'_>, topic: &str, queue: &SourceQueue, mut from: i64) -> Result<bool, Failure> {
+pub(super) async fn has_message(
+    round: &LinkRound<'_>,
+    topic: &str,
+    queue: &SourceQueue,
+    mut from: i64,
+) -> Result<bool, Failure> {
     let end = round.source.max_offset(topic, queue).await?;
     while from < end {
         let pulled = round.source.pull(pull(topic, queue, from)).await?;
@@ -114,7 +80,7 @@ async fn has_message(round: &LinkRound<'_>, topic: &str, queue: &SourceQueue, mu
     Ok(false)
 }
 
-async fn count_in(round: &LinkRound<'_>) -> Pending {
+pub(super) async fn count_in(round: &LinkRound<'_>) -> Pending {
     let mut pending = Pending::default();
     for master in &round.offsets.masters {
         let delayed = count_delayed(round, master, &mut pending).await;
@@ -167,8 +133,13 @@ async fn count_delayed(round: &LinkRound<'_>, master: &str, pending: &mut Pendin
             pending.add(&topic, timers.count.max(0).unsigned_abs());
         }
     }
+    // A level has no offset until its first message is due.
+    let config = round.source.broker_config(master).await?;
+    let configured = config
+        .get("messageDelayLevel")
+        .map_or(0, |levels| levels.split_whitespace().count());
     let last = levels.keys().next_back().copied().unwrap_or(0);
-    for level in 1..=last.max(LEVEL_SECONDS.len() as u32) {
+    for level in 1..=last.max(LEVEL_SECONDS.len().max(configured) as u32) {
         let from = levels.get(&level).copied().unwrap_or(0);
         let queue = source_queue(master, level - 1);
         let (topics, unread) = scan(round, names::SCHEDULE_TOPIC, &queue, from, real_topic).await?;

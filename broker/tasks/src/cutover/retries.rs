@@ -15,8 +15,8 @@ use flotilla_service::leader::cutover::copy_request;
 use flotilla_state::cutover::FIRST_COPY_SOURCE;
 use flotilla_state::key_hash;
 
-use super::offsets;
 use super::round::LinkRound;
+use super::{offsets, pending};
 
 /// Pulls per source queue and round, so that a long backlog does not delay other groups.
 const PULLS_MAX: usize = 64;
@@ -30,6 +30,27 @@ pub(super) async fn copy(round: &LinkRound<'_>, group: &str) -> Result<(), Failu
         }
     }
     Ok(())
+}
+
+/// Returns whether the source has dead letters of a consumer group behind the cursors here.
+pub(super) async fn has_dead_letters_left(round: &LinkRound<'_>, group: &str) -> Result<bool, Failure> {
+    let topic = names::dlq_topic(group);
+    let queues = round
+        .source
+        .route(&topic)
+        .await?
+        .map(|route| route.queues)
+        .unwrap_or_default();
+    for (queue, cursor) in queues.iter().zip(cursors(&round.link.name, &queues)) {
+        let next = match round.broker.directory.topic(&topic) {
+            Some(_) => append(round, &topic, cursor, &[]).await?,
+            None => 0,
+        };
+        if pending::has_message(round, &topic, queue, next).await? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns the relay source number of each source queue. It is derived from the queue's name, so that it stays the same

@@ -1,11 +1,12 @@
 //! Holds what the work on a link's consumer groups needs to know about its source.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::Broker;
 use flotilla_cluster::links::source::Source;
-use flotilla_controller::link::Link;
+use flotilla_controller::link::{Link, LinkPhase};
 
 use super::offsets::{self, LinkedTopics, SourceOffsets};
 
@@ -31,6 +32,23 @@ impl<'a> LinkRound<'a> {
             linked,
             offsets,
         })
+    }
+
+    /// Returns one of these topics that exists at the source but is not in the link. RocketMQ 4 keeps the consumer offsets
+    /// of a deleted topic.
+    pub async fn outside_topic(&self, topics: &BTreeSet<String>) -> Result<Option<String>, Failure> {
+        for topic in topics.iter().filter(|topic| !self.linked.contains_key(*topic)) {
+            if self.source.route(topic).await?.is_some() {
+                return Ok(Some(topic.clone()));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns whether consumer groups without offsets move too, with their dead letters: the whole source has been promoted.
+    pub fn takes_idle_groups(&self) -> bool {
+        let is_promoted = self.linked.values().all(|topic| topic.phase == LinkPhase::Draining);
+        self.link.settings.topics.is_empty() && !self.linked.is_empty() && is_promoted
     }
 
     /// Counts a consumer group's members at the source. Fails unless every master has responded.

@@ -1,4 +1,5 @@
-//! Creates the consumer groups, users and topics that a survey has found. Nothing that exists here is changed.
+//! Creates the consumer groups, users and topics that a survey has found. Of what exists here, only the
+//! settings of a read-only link's topics are changed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use flotilla_controller::link::{Link, LinkChange};
 use flotilla_controller::state::Command;
 use flotilla_controller::state::limits::SUBSCRIPTION_GROUPS_PER_COMMAND_MAX;
 use flotilla_controller::subscription_group::{RequestMode as Mode, SubscriptionGroupConfig};
+use flotilla_controller::topic::TopicConfig;
 use tracing::info;
 
 use super::survey::{self, Survey, finding};
@@ -38,11 +40,12 @@ async fn import(broker: &Arc<Broker>, link: &Link, findings: &mut Vec<LinkFindin
     let source = broker.links.source(link)?;
     let Survey {
         masters,
-        topics,
+        mut topics,
+        mut settings,
         groups,
         findings: found,
         ..
-    } = survey::survey(&source, &broker.metadata.snapshot(), &link.name, &link.settings).await?;
+    } = survey::survey(broker, &source, &link.name, &link.settings).await?;
     *findings = found;
     if link.paused {
         return Ok(());
@@ -51,10 +54,29 @@ async fn import(broker: &Arc<Broker>, link: &Link, findings: &mut Vec<LinkFindin
     for some in groups.chunks(SUBSCRIPTION_GROUPS_PER_COMMAND_MAX) {
         import_groups(broker, link, &source, &masters, some).await?;
     }
-    for (config, queues) in topics {
-        let (topic, count, now_ms) = (config.name.clone(), queues.len(), broker.clock.now_ms());
-        match change(broker, link, LinkChange::PutTopic { config, queues, now_ms }).await {
-            Ok(()) => info!(link = link.name, topic, queues = count, "mirroring topic"),
+    // After a failover nothing is copied until the operator resumes the link.
+    let metadata = broker.metadata.snapshot();
+    let is_paused = |config: &TopicConfig| metadata.link_of(&config.name).is_some_and(|(_, linked)| linked.paused);
+    topics.retain(|(config, _)| !is_paused(config));
+    settings.retain(|config| !is_paused(config));
+    let now_ms = broker.clock.now_ms();
+    let new_queues = topics.into_iter().map(|(config, queues)| {
+        (
+            config.name.clone(),
+            "queues",
+            LinkChange::PutTopic { config, queues, now_ms },
+        )
+    });
+    let new_settings = settings.into_iter().map(|config| {
+        (
+            config.name.clone(),
+            "settings",
+            LinkChange::FollowSettings { config, now_ms },
+        )
+    });
+    for (topic, part, update) in new_queues.chain(new_settings).collect::<Vec<_>>() {
+        match change(broker, link, update).await {
+            Ok(()) => info!(link = link.name, topic, "copied the {part} of a topic"),
             Err(ControllerError::Refused(refusal)) => {
                 findings.push(finding(Severity::Error, format!("topic {topic}"), refusal.to_string()));
             }

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_api::limits::PULL_MESSAGES_MAX;
+use flotilla_api::names;
 use flotilla_api::remoting::bodies::GroupList;
 use flotilla_api::remoting::codes::request as codes;
-use flotilla_api::{names, properties};
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::Broker;
 use flotilla_cluster::links::MirrorState;
@@ -26,6 +26,7 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
+use super::divergence::{Comparison, compare};
 use super::pace::Pace;
 
 const LONG_POLL: Duration = Duration::from_secs(10);
@@ -288,43 +289,15 @@ impl<'a> Mirror<'a> {
         Ok(())
     }
 
-    /// Fails unless the source still has the last message that was copied, or either side's retention has removed it.
+    /// Fails unless the source continues what was copied.
     async fn compare(&self, source: &Source, end: i64, source_end: i64) -> Result<(), Interruption> {
         let job = self.job;
-        let diverged = |what: String| {
-            Interruption::Diverged(format!(
-                "{} {what}: the source lost messages, or its topic was created again. Promote the topic by force, or \
-                 delete it here to copy it again",
-                job.from
-            ))
-        };
-        if source_end < end {
-            return Err(diverged(format!(
-                "ends at offset {source_end}, but was copied up to {end}"
-            )));
-        }
-        if end == 0 {
-            return Ok(());
-        }
-        let (last, at_source) = (end - 1, self.pull(end - 1, 1));
-        let own_queue = SourceQueue {
-            broker_name: self.broker.queue_name(),
-            queue_id: job.queue,
-        };
-        let own = Pull {
-            queue: &own_queue,
-            ..at_source
-        };
-        let ours = Pulled::of((self.broker.as_client.request)(self.broker, own.request()).await?)?;
-        let Some(ours) = ours.messages.first().filter(|message| message.offset == last) else {
-            return Ok(());
-        };
-        let theirs = source.pull(at_source).await?;
-        match theirs.messages.first() {
-            Some(theirs) if theirs.offset > last || is_same(ours, theirs)? => Ok(()),
-            None if theirs.next > last => Ok(()),
-            None if theirs.next == last => Err(Interruption::Retry),
-            _ => Err(diverged(format!("has another message at offset {last}"))),
+        match compare(self.broker, source, (&job.topic, job.queue), &job.from, end, source_end).await? {
+            Comparison::Continues => Ok(()),
+            Comparison::Undecided => Err(Interruption::Retry),
+            Comparison::Diverged(reason) => Err(Interruption::Diverged(format!(
+                "{reason}. Promote the topic by force, or delete it here to copy it again"
+            ))),
         }
     }
 
@@ -425,12 +398,6 @@ fn applied(reply: Reply) -> Result<(), Interruption> {
         Reply::Refused(refusal) => Err(Failure::from(refusal).into()),
         _ => Ok(()),
     }
-}
-
-fn is_same(ours: &SourceMessage, theirs: &SourceMessage) -> Result<bool, SourceError> {
-    let (ours, theirs) = (ours.view()?, theirs.view()?);
-    let keys = [ours.properties, theirs.properties].map(|all| properties::get(all, properties::UNIQUE_KEY));
-    Ok(ours.born_timestamp == theirs.born_timestamp && ours.body == theirs.body && keys[0] == keys[1])
 }
 
 /// Keeps the messages that follow the first without a gap. Ranges overlap or leave holes if their pulls differ in size.

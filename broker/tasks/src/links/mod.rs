@@ -1,6 +1,7 @@
 //! Runs the links on a node: a mirror for each linked queue that it leads, and the surveys of the links that are placed here.
 
 pub mod check;
+pub(crate) mod divergence;
 pub mod import;
 mod mirror;
 mod pace;

@@ -1,19 +1,24 @@
-//! Compares the source of a link with this cluster: finds the topics, queues, consumer groups and users that are still to
-//! be copied, and those that cannot be. It changes nothing on either side.
+//! Compares the source of a link with this cluster: finds the topics, queues, settings and consumer groups that are still
+//! to be copied, and those that cannot be. It changes nothing on either side.
 
 use std::collections::BTreeMap;
 
 use flotilla_api::http::{LinkFinding, Severity};
+use flotilla_api::light::LMQ_TOPIC;
 use flotilla_api::names::{self, DLQ_PREFIX, RETRY_PREFIX};
 use flotilla_api::remoting::bodies::{self, ClusterInfo, SubscriptionGroupTable, TopicList};
 use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::route::{PERM_READ, PERM_WRITE};
+use flotilla_cluster::context::{Broker, topic_rules};
 use flotilla_cluster::links::source::{self, REQUEST_TIMEOUT, Source, SourceError, SourceRoute};
-use flotilla_controller::link::{LinkPhase, LinkSettings, LinkedTopic, SourceQueue};
+use flotilla_controller::features::Feature;
+use flotilla_controller::light::LITE;
+use flotilla_controller::link::{LinkSettings, LinkedTopic, SourceQueue};
 use flotilla_controller::metadata::Metadata;
 use flotilla_controller::subscription_group::SubscriptionGroupConfig;
-use flotilla_controller::topic::attributes::EARLIER_COUNTS;
-use flotilla_controller::topic::{TopicConfig, TopicKind};
+use flotilla_controller::topic::attributes::{EARLIER_COUNTS, LOCAL_RETENTION};
+use flotilla_controller::topic::{MESSAGE_TYPE, QueueRule, TopicConfig, TopicKind};
+use flotilla_handlers::topic_admin::{EXACT_FIELD, RETENTION_MS};
 use flotilla_handlers::{group_admin, topic_admin};
 use flotilla_state::key_queues;
 use futures_util::future::join_all;
@@ -34,13 +39,16 @@ const INTERNAL_PREFIXES: [&str; 6] = [
 pub struct Survey {
     /// The broker names of the source.
     pub masters: Vec<String>,
-    /// New topics, and mirrored topics that have new queues.
+    /// New topics, and linked topics that have new queues.
     pub topics: Vec<(TopicConfig, Vec<SourceQueue>)>,
+    /// The settings of a read-only link's topics that have changed at the source.
+    pub settings: Vec<TopicConfig>,
     /// Selected topics that exist here, but not as a part of this link.
     pub conflicts: Vec<String>,
     /// Consumer groups that the link has not recorded yet.
     pub groups: Vec<SubscriptionGroupConfig>,
     pub findings: Vec<LinkFinding>,
+    has_bucket: bool,
 }
 
 pub(super) fn finding(severity: Severity, subject: String, reason: impl Into<String>) -> LinkFinding {
@@ -54,19 +62,26 @@ pub(super) fn finding(severity: Severity, subject: String, reason: impl Into<Str
 /// Surveys the source for the link `name`, which need not exist yet. Fails if any master does not respond: the queues of
 /// a new topic would then be numbered without its own.
 pub async fn survey(
+    broker: &Broker,
     source: &Source,
-    metadata: &Metadata,
     name: &str,
     settings: &LinkSettings,
 ) -> Result<Survey, SourceError> {
+    let metadata = &broker.metadata.snapshot();
+    let follows_settings = settings.read_only && metadata.cluster.allows(Feature::Completeness);
     let cluster = source.cluster_info().await?;
     let mut survey = Survey {
         masters: cluster.brokers.keys().cloned().collect(),
+        has_bucket: broker.bucket.is_some(),
         ..Survey::default()
     };
     survey.find_groups(source, metadata, name).await?;
     let listed = source.call_name_server(source::request(codes::GET_ALL_TOPIC_LIST_FROM_NAMESERVER, &[]));
     let TopicList { mut topics, .. } = source::json(&source::success(listed.await?)?)?;
+    if topics.iter().any(|topic| topic == LMQ_TOPIC) && !settings.matches(LMQ_TOPIC) {
+        let reason = "it holds the source's LMQs, which are not copied unless you add it to the link's topics";
+        survey.note(Severity::Warning, LMQ_TOPIC, reason);
+    }
     topics.retain(|topic| settings.matches(topic) && !is_internal(topic, &cluster));
     topics.sort();
     for pattern in settings.topics.iter().filter(|pattern| !pattern.contains('*')) {
@@ -78,7 +93,6 @@ pub async fn survey(
     let mut mirrored = Vec::new();
     for topic in topics {
         match metadata.linked_topics.get(&topic).filter(|linked| linked.link == name) {
-            Some(linked) if linked.phase == LinkPhase::Draining => {}
             None if metadata.topics.contains_key(&topic) => {
                 let reason = "it already exists here; delete it here, or leave it out of the link's topics";
                 survey.note(Severity::Error, &topic, reason);
@@ -90,12 +104,18 @@ pub async fn survey(
     for some in mirrored.chunks(CONCURRENT_REQUESTS_MAX) {
         let mut requests = Vec::new();
         for (topic, linked) in some {
-            let known_queues = linked.as_ref().map_or(0, |linked| linked.queues.len());
+            let known = linked.as_ref().filter(|_| !follows_settings);
+            let known_queues = known.map_or(0, |linked| linked.queues.len());
             requests.push(fetch_topic(source, topic, known_queues));
         }
         for ((topic, linked), fetched) in some.iter().zip(join_all(requests).await) {
             match fetched {
-                Ok(Some((route, config))) => survey.add_topic(topic, linked.as_deref(), route, config.as_ref()),
+                Ok(Some((route, wire))) => {
+                    if let (true, Some(linked), Some(wire)) = (follows_settings, linked, &wire) {
+                        survey.compare_settings(broker, topic, linked, &route, wire);
+                    }
+                    survey.add_topic(topic, linked.as_deref(), route, wire.as_ref());
+                }
                 Ok(None) => {}
                 Err(error @ (SourceError::Invalid(_) | SourceError::Refused { .. })) => {
                     survey.note(Severity::Error, topic, error.to_string());
@@ -110,13 +130,13 @@ pub async fn survey(
 /// Returns whether a topic belongs to the source's servers rather than to an application.
 fn is_internal(topic: &str, cluster: &ClusterInfo) -> bool {
     let is_of_cluster = |name: &String| topic == name || topic == names::reply_topic(name);
-    names::is_system_topic(topic)
+    (names::is_system_topic(topic) && topic != LMQ_TOPIC)
         || INTERNAL_PREFIXES.iter().any(|prefix| topic.starts_with(prefix))
         || cluster.brokers.contains_key(topic)
         || cluster.clusters.keys().any(is_of_cluster)
 }
 
-/// Returns a topic's route, and for a new or grown topic its settings if the source reports them. RocketMQ 4 does not.
+/// Returns a topic's route, and its settings if it has more than `known_queues`. RocketMQ 4 reports no settings.
 async fn fetch_topic(
     source: &Source,
     topic: &str,
@@ -128,7 +148,7 @@ async fn fetch_topic(
     let Some(first) = route.queues.first().filter(|_| route.queues.len() > known_queues) else {
         return Ok(Some((route, None)));
     };
-    let request = source::request(codes::GET_TOPIC_CONFIG, &[("topic", topic)]);
+    let request = source::request(codes::GET_TOPIC_CONFIG, &[("topic", topic), (EXACT_FIELD, "true")]);
     let response = source.call(&first.broker_name, request, REQUEST_TIMEOUT).await?;
     let config = match response.code {
         response::REQUEST_CODE_NOT_SUPPORTED => None,
@@ -152,37 +172,11 @@ impl Survey {
         if let Some(reason) = route_objection(&route) {
             return self.note(Severity::Error, topic, reason);
         }
+        self.note_differences(topic, &route, wire);
         let Some(linked) = linked else {
-            return match topic_admin::copied_config(topic, wire) {
-                Ok(config) if config.is_lite() => {
-                    self.note(
-                        Severity::Error,
-                        topic,
-                        "the consumer offsets of a lite topic cannot be copied",
-                    );
-                }
-                Ok(config)
-                    if config
-                        .attributes
-                        .get("queue.type")
-                        .is_some_and(|kind| kind == "BatchCQ") =>
-                {
-                    let reason = "it has batch queues (`BatchCQ`), in which one stored message has several offsets";
-                    self.note(Severity::Error, topic, reason);
-                }
-                Ok(mut config) => {
-                    // One master may be read-only because it is being retired, and RocketMQ 4 reports only routes.
-                    let own = wire.map_or(0, |wire| wire.perm);
-                    let perm = route.brokers.iter().fold(own, |perm, broker| perm | broker.perm);
-                    config.perm = perm as u8 & (PERM_READ | PERM_WRITE);
-                    // A message group must keep its queue when its producer leaves the proxy. RocketMQ 4 has none.
-                    let has_proxy = wire.is_some() && !route.queues.iter().any(source::is_flotilla);
-                    if has_proxy && matches!(config.kind, TopicKind::Fifo | TopicKind::Unspecified) {
-                        key_queues::use_proxy_mapping(&mut config);
-                    }
-                    self.topics.push((config, route.queues));
-                }
-                Err(failure) => self.note(Severity::Error, topic, failure.to_string()),
+            return match self.copied_config(topic, &route, wire) {
+                Ok(config) => self.topics.push((config, route.queues)),
+                Err(reason) => self.note(Severity::Error, topic, reason),
             };
         };
         if !linked.queues.is_sorted() {
@@ -198,6 +192,106 @@ impl Survey {
                 grown.attributes.insert(EARLIER_COUNTS, counts.as_str());
             }
             self.topics.push((grown, route.queues));
+        }
+    }
+
+    /// Returns the settings for a topic's copy, or why it cannot be copied.
+    fn copied_config(
+        &self,
+        topic: &str,
+        route: &SourceRoute,
+        wire: Option<&bodies::TopicConfig>,
+    ) -> Result<TopicConfig, String> {
+        let mut config = topic_admin::copied_config(topic, wire).map_err(|failure| failure.to_string())?;
+        let is_flotilla = route.queues.iter().any(source::is_flotilla);
+        match config.queue_rule() {
+            QueueRule::Name if !is_flotilla => {
+                return Err("RocketMQ does not serve a lite topic's light queues to a link".to_owned());
+            }
+            QueueRule::Name | QueueRule::Key | QueueRule::Priority | QueueRule::Any => {}
+        }
+        if config
+            .attributes
+            .get("queue.type")
+            .is_some_and(|kind| kind == "BatchCQ")
+        {
+            return Err("it has batch queues (`BatchCQ`), in which one stored message has several offsets".to_owned());
+        }
+        // One master may be read-only because it is being retired, and RocketMQ 4 reports only routes.
+        let own = wire.map_or(0, |wire| wire.perm);
+        let perm = route.brokers.iter().fold(own, |perm, broker| perm | broker.perm);
+        config.perm = perm as u8 & (PERM_READ | PERM_WRITE);
+        // A message group must keep its queue when its producer leaves the proxy. RocketMQ 4 has none.
+        if wire.is_some() && !is_flotilla && matches!(config.kind, TopicKind::Fifo | TopicKind::Unspecified) {
+            key_queues::use_proxy_mapping(&mut config);
+        }
+        if !self.has_bucket {
+            config.attributes.remove(LOCAL_RETENTION);
+        }
+        Ok(config)
+    }
+
+    /// Warns of what the copy of a topic lacks, or does differently.
+    fn note_differences(&mut self, topic: &str, route: &SourceRoute, wire: Option<&bodies::TopicConfig>) {
+        let has = |attribute: &str| wire.is_some_and(|wire| wire.attributes.contains_key(attribute));
+        let is_flotilla = route.queues.iter().any(source::is_flotilla);
+        let is_lite = wire
+            .and_then(|wire| wire.attributes.get(MESSAGE_TYPE))
+            .is_some_and(|name| name == LITE);
+        let writable = route
+            .brokers
+            .iter()
+            .filter(|broker| broker.perm & i32::from(PERM_WRITE) != 0);
+        let write_queues: usize = writable.map(|broker| broker.read_queues as usize).sum();
+        for (applies, reason) in [
+            (
+                is_lite && is_flotilla,
+                "the consumer offsets of its light queues are not copied, so its consumers start here at the first retained message",
+            ),
+            (
+                has(LOCAL_RETENTION) && !self.has_bucket,
+                "it is tiered at the source, but this cluster has no storage.url and keeps all its messages on the nodes",
+            ),
+            (
+                is_flotilla && wire.is_some() && !has(RETENTION_MS),
+                "a source before release 0.4.0 reports no size limit, and a retention time only in whole hours; set them here",
+            ),
+            (
+                (1..route.queues.len()).contains(&write_queues),
+                "some of its queues accept no sends at the source but do here, so a key changes its queue when its producer \
+                 moves; make all masters writable, or let consumers catch up before the producers move",
+            ),
+        ] {
+            if applies {
+                self.note(Severity::Warning, topic, reason);
+            }
+        }
+    }
+
+    fn compare_settings(
+        &mut self,
+        broker: &Broker,
+        topic: &str,
+        linked: &LinkedTopic,
+        route: &SourceRoute,
+        wire: &bodies::TopicConfig,
+    ) {
+        let Some(here) = broker.directory.topic(topic) else {
+            return;
+        };
+        let changed = self.copied_config(topic, route, Some(wire)).and_then(|source| {
+            let last = linked.source_config.as_ref();
+            let followed = linked.followed(&here.config, &source);
+            topic_rules::check(broker, Some(&here.config), &followed)?;
+            Ok(Some(source).filter(|source| last != Some(source)))
+        });
+        match changed {
+            Ok(source) => self.settings.extend(source),
+            Err(reason) => self.note(
+                Severity::Error,
+                topic,
+                format!("its settings cannot be copied: {reason}"),
+            ),
         }
     }
 
@@ -251,6 +345,7 @@ fn route_objection(route: &SourceRoute) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use flotilla_api::remoting::bodies::{BrokerData, QueueData};
+    use flotilla_controller::link::LinkPhase;
 
     use super::*;
 
@@ -287,6 +382,7 @@ mod tests {
             phase: LinkPhase::Mirroring,
             forced: false,
             paused: false,
+            source_config: None,
             queues: route(&[(2, 2)]).queues,
         };
         let mut survey = Survey::default();
@@ -304,7 +400,9 @@ mod tests {
         };
         let (mut survey, mut retiring) = (Survey::default(), route(&[(2, 2), (2, 2)]));
         retiring.brokers[0].perm = 4;
+        retiring.queues = route(&[(4, 4)]).queues;
         survey.add_topic("T", None, retiring.clone(), Some(&wire));
+        assert!(survey.findings[0].reason.contains("changes its queue"));
         retiring.brokers[1].perm = 4;
         survey.add_topic("T", None, retiring, None);
         assert_eq!((survey.topics[0].0.perm, survey.topics[1].0.perm), (6, 4));

@@ -1,0 +1,116 @@
+//! Decides whether a link is complete, by comparing its source as it is now with what was copied.
+//!
+//! What the link has recorded is no proof: the source may have gained topics, queues and consumer groups while it was cut
+//! off. Whatever differs is either still to be copied or a finding, and both keep the link from being deleted.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use flotilla_api::http::Severity;
+use flotilla_base::error::Failure;
+use flotilla_cluster::context::Broker;
+use flotilla_cluster::links::source::is_flotilla;
+use flotilla_controller::link::{Link, LinkedTopic};
+use flotilla_service::leader::cutover::PromotedQueue;
+
+use super::round::LinkRound;
+use super::{drain, pending, report, retries, try_all};
+use crate::links::check::hidden_dead_letters;
+use crate::links::survey::survey;
+
+/// Returns what deleting a link with promoted topics would leave behind, or that this cannot be told.
+pub async fn differences(broker: &Arc<Broker>, link: &Link) -> Vec<String> {
+    let compared = compare(broker, link).await;
+    compared.unwrap_or_else(|failure| vec![format!("failed to check what is left at the source: {failure}")])
+}
+
+async fn compare(broker: &Arc<Broker>, link: &Link) -> Result<Vec<String>, Failure> {
+    let round = LinkRound::fetch(broker, link).await?;
+    if let Some(failure) = &round.offsets.failure {
+        return Err(failure.clone());
+    }
+    let is_paused = link.paused || round.linked.values().any(|topic| topic.paused);
+    let advice = if is_paused {
+        "resume the link"
+    } else {
+        "try again shortly"
+    };
+    let found = survey(broker, &round.source, &link.name, &link.settings).await?;
+    let errors = found
+        .findings
+        .iter()
+        .filter(|finding| finding.severity == Severity::Error);
+    let mut reasons: Vec<String> = errors
+        .map(|error| format!("{} is left out: {}", error.subject, error.reason))
+        .collect();
+    let changed = found.topics.iter().map(|(config, _)| ("queues", config));
+    for (part, config) in changed.chain(found.settings.iter().map(|config| ("settings", config))) {
+        reasons.push(format!(
+            "topic {} has {part} at the source that are not copied yet; {advice}",
+            config.name
+        ));
+    }
+    let (pending, promoted) = (
+        pending::count_in(&round).await,
+        report(broker, &link.name).await?.promoted,
+    );
+    for (topic, linked) in &round.linked {
+        if let Some(count @ 1..) = pending.of(topic) {
+            reasons.push(format!(
+                "topic {topic} has {count} delayed messages, half messages or retries pending at the source"
+            ));
+        }
+        if drain::is_drained(broker, topic, linked) && has_late_messages(&round, topic, linked, &promoted).await? {
+            reasons.push(format!("topic {topic} is not drained yet; {advice}"));
+        }
+    }
+    let mut groups: BTreeSet<&String> = link.consumer_groups.keys().collect();
+    groups.extend(found.groups.iter().map(|group| &group.name));
+    let checks = groups.into_iter().map(|group| left_dead_letters(&round, group, advice));
+    reasons.extend(try_all(checks.collect()).await?.into_iter().flatten());
+    Ok(reasons)
+}
+
+async fn has_late_messages(
+    round: &LinkRound<'_>,
+    topic: &str,
+    linked: &LinkedTopic,
+    promoted: &[PromotedQueue],
+) -> Result<bool, Failure> {
+    let Some(route) = round.source.route(topic).await? else {
+        return Ok(false);
+    };
+    let mut checks = Vec::new();
+    for (from, number) in linked.queues.iter().zip(0..) {
+        let Some(queue) = promoted
+            .iter()
+            .find(|queue| queue.topic == topic && queue.queue == number)
+        else {
+            return Ok(true);
+        };
+        // A source that was restored may lack queues that were added later.
+        if route.queues.contains(from) || !is_flotilla(from) {
+            checks.push(async move {
+                if queue.late_messages == 0 {
+                    let (source, end) = (&round.source, round.source.max_offset(topic, from).await?);
+                    drain::check_origin(round.broker, source, (topic, number), from, queue.next_to_drain, end).await?;
+                }
+                pending::has_message(round, topic, from, queue.next_to_drain).await
+            });
+        }
+    }
+    Ok(try_all(checks).await?.contains(&true))
+}
+
+/// Returns why a consumer group that moves with the link has dead letters only at the source, if it has.
+async fn left_dead_letters(round: &LinkRound<'_>, group: &str, advice: &str) -> Result<Option<String>, Failure> {
+    let topics = round.offsets.topics(group);
+    if round.outside_topic(&topics).await?.is_some() || (topics.is_empty() && !round.takes_idle_groups()) {
+        return Ok(None);
+    }
+    if let Some(reason) = hidden_dead_letters(&round.source, group).await? {
+        return Ok(Some(format!("consumer group {group}: {reason}")));
+    }
+    let is_left = retries::has_dead_letters_left(round, group).await?;
+    Ok(is_left.then(|| format!("consumer group {group} has dead letters that are not copied yet; stop its members at the source, and {advice}")))
+}

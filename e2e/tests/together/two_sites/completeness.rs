@@ -1,0 +1,135 @@
+//! A standby site has everything that its source has, or its link cannot be deleted.
+
+use anyhow::{Result, ensure};
+use flotilla_api::remoting::codes::response;
+use flotilla_e2e::client::{SUCCESS, expect};
+use flotilla_e2e::cluster::Cluster;
+use flotilla_e2e::http::Http;
+use flotilla_e2e::light_queues::{self, dispatch_request, lite_request, read_lmq, receive_until};
+use flotilla_e2e::{links, wait};
+use serde_json::{Value, json};
+
+use super::{GROUP, LIMIT, TOPIC, await_bodies, send, source_with};
+
+const ORDERS: &str = "/v1/topics/orders";
+
+fn standby_of(main: &Cluster) -> Result<Cluster> {
+    let standby = Cluster::standalone_named("standby")?;
+    links::put(
+        &standby.http(0),
+        &json!({ "source": [main.name_servers()], "read_only": true }),
+    )?;
+    await_bodies(&standby, &["a"])?;
+    Ok(standby)
+}
+
+fn post(http: &Http, action: &str, body: &Value) -> Result<()> {
+    let (status, link) = http.post_retrying(&format!("{}/{action}", links::PATH), body)?;
+    ensure!(status == 200, "{link}");
+    Ok(())
+}
+
+fn change(cluster: &Cluster, settings: &Value) -> Result<()> {
+    let (status, topic) = cluster.http(0).put_retrying(ORDERS, settings)?;
+    ensure!(status == 200, "{topic}");
+    Ok(())
+}
+
+/// Waits until deleting the link is refused for all these reasons.
+fn await_refusal(http: &Http, reasons: &[&str]) -> Result<()> {
+    wait::until("the link stays", LIMIT, || {
+        let answer = http.request("DELETE", links::PATH, None)?;
+        assert_ne!(answer.status, 200, "the link was deleted");
+        ensure!(
+            reasons.iter().all(|reason| answer.text.contains(reason)),
+            "{}",
+            answer.text
+        );
+        Ok(Some(()))
+    })
+}
+
+#[test]
+fn queues_settings_and_dead_letters_from_after_the_failover_arrive_before_the_link_goes() -> Result<()> {
+    let main = source_with(&["a"])?;
+    let standby = standby_of(&main)?;
+    let (http, dead_letters) = (standby.http(0), format!("%DLQ%{GROUP}"));
+    post(&http, "promote", &json!({ "force": true }))?;
+    change(&main, &json!({ "queues": 2, "retention": { "time": "100000m" } }))?;
+    main.client(0)?.send(TOPIC, 1, "in the new queue")?;
+    main.http(0)
+        .put_retrying(&format!("/v1/consumer-groups/{GROUP}"), &json!({}))?;
+    main.http(0).create_topic(&dead_letters.replace('%', "%25"), 1)?;
+    main.client(0)?.send(&dead_letters, 0, "dead")?;
+    await_refusal(
+        &http,
+        &["has queues", "has settings", "has dead letters", "resume the link"],
+    )?;
+
+    post(&http, "resume", &json!({}))?;
+    wait::until("the link is deleted", LIMIT, || {
+        let answer = http.request("DELETE", links::PATH, None)?;
+        ensure!(matches!(answer.status, 200 | 404), "{}", answer.text);
+        Ok(Some(()))
+    })?;
+    let mut client = standby.client(0)?;
+    assert_eq!(links::read(&mut client, TOPIC, 1)?[0].body, "in the new queue");
+    assert_eq!(links::read(&mut client, &dead_letters, 0)?[0].body, "dead");
+    assert_eq!(http.get_ok(ORDERS)?["retention"]["time"], "100000m");
+    Ok(())
+}
+
+#[test]
+fn a_topic_that_was_created_again_at_the_source_is_not_drained_in_part() -> Result<()> {
+    let main = source_with(&["a"])?;
+    let standby = standby_of(&main)?;
+    let http = standby.http(0);
+    post(&http, "promote", &json!({ "force": true }))?;
+    main.http(0).request("DELETE", ORDERS, None)?;
+    main.http(0).create_topic(TOPIC, 1)?;
+    send(&main, "x")?;
+    send(&main, "y")?;
+    post(&http, "resume", &json!({}))?;
+    wait::until("draining stops", LIMIT, || {
+        let topic = links::topic(&http, TOPIC)?;
+        Ok(topic["error"].to_string().contains("created again").then_some(()))
+    })?;
+    await_refusal(&http, &["created again"])?;
+    await_bodies(&standby, &["a"])
+}
+
+#[test]
+fn a_standby_site_copies_light_queues_and_follows_settings() -> Result<()> {
+    let main = source_with(&["a"])?;
+    let limits = json!({ "time": "100000m", "bytes": 1 << 30 });
+    change(&main, &json!({ "retention": limits }))?;
+    light_queues::create(&main.http(0), "chat", 2)?;
+    main.http(0).create_topic("events", 1)?;
+    for request in [
+        lite_request("chat", "ann", "hello"),
+        dispatch_request("events", "%LMQ%car", "start"),
+    ] {
+        expect(&main.client(0)?.call_idempotent(request)?, &[SUCCESS])?;
+    }
+    let standby = standby_of(&main)?;
+    let (http, mut client) = (standby.http(0), standby.client(0)?);
+    assert_eq!(http.get_ok(ORDERS)?["retention"], limits);
+    receive_until(&http, "chat", "readers", "ann", "hello")?;
+    let refused = client.call_idempotent(dispatch_request("events", "%LMQ%car", "refused"))?;
+    assert_eq!(refused.code, response::NO_PERMISSION, "{:?}", refused.remark);
+    let bodies = wait::until("the LMQ is copied", LIMIT, || {
+        Ok(Some(read_lmq(&mut client, "%LMQ%car", "events")?).filter(|bodies| !bodies.is_empty()))
+    })?;
+    assert!(bodies.iter().all(|body| body == "start"), "{bodies:?}");
+
+    change(&standby, &json!({ "unique_keys": 7 }))?;
+    change(&main, &json!({ "retention": { "time": "400d" } }))?;
+    wait::until("the standby site follows, and keeps its own setting", LIMIT, || {
+        let topic = http.get_ok(ORDERS)?;
+        ensure!(
+            topic["retention"] == json!({ "time": "400d" }) && topic["unique_keys"] == 7,
+            "{topic}"
+        );
+        Ok(Some(()))
+    })
+}
