@@ -45,6 +45,18 @@ pub fn trim_blank_lines(text: &str) -> &str {
     &text[..text[end..].find(LINE_BREAKS).map_or(text.len(), |at| end + at)]
 }
 
+/// Escapes control characters, so that text from a user or a peer cannot move a terminal's cursor or forge a line of a log.
+pub fn escape_controls(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for next in text.chars() {
+        match next.is_control() {
+            true => escaped.extend(next.escape_default()),
+            false => escaped.push(next),
+        }
+    }
+    escaped
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -67,3 +67,7 @@
   says: /storage/url
 - values: { restore: { clusterId: 0123456789abcdef0123456789abcdef, fromNodes: true } }
   says: set only one
+- values: { topics: [{ name: t, retention: { "time:365d": null } }] }
+  says: time:365d
+- values: { users: [{ name: u, "enabled:false": null }] }
+  says: enabled:false

@@ -1,6 +1,7 @@
 //! Renders JSON documents as human-readable tables.
 
 use clap::ValueEnum;
+use flotilla_api::text::escape_controls;
 use serde_json::Value;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -45,7 +46,7 @@ fn at<'a>(item: &'a Value, path: &str) -> &'a Value {
 fn cell(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
-        Value::String(text) => text.clone(),
+        Value::String(text) => escape_controls(text),
         Value::Array(items) => items.iter().map(cell).collect::<Vec<_>>().join(","),
         other => other.to_string(),
     }
@@ -59,6 +60,11 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn control_characters_do_not_reach_the_terminal() {
+        assert_eq!(cell(&json!(["ä\u{1b}[2J\n"])), "ä\\u{1b}[2J\\n");
+    }
 
     #[test]
     fn columns_line_up() {

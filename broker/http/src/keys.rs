@@ -58,7 +58,7 @@ pub fn routes(table: RouteTable) -> RouteTable {
             PATH,
             OperationDoc {
                 id: "deleteKey",
-                summary: "Delete a key of a compacted topic, by sending a tombstone to the key's queue",
+                summary: "Delete a key of a compacted topic, by sending a tombstone with its value's tag to the key's queue",
                 responses: &[(200, "the location of the tombstone")],
             },
             |broker, (PathParams(path), QueryParams(query))| async move { delete(&broker, path, query).await },
@@ -159,14 +159,19 @@ async fn put(
     }
     let queue = queue_of(broker, &path, query.queue.or(new.queue)).await;
     new.queue = Some(queue.map_err(Problem::refused)?);
-    // The message's key is these words, joined by spaces again.
-    new.keys = path.key.split(' ').map(str::to_owned).collect();
-    messages::send(broker, &path.topic, new).await
+    messages::send_with_keys(broker, &path.topic, new, &path.key).await
 }
 
 /// `DELETE /v1/topics/{topic}/keys/{key}`.
 async fn delete(broker: &Arc<Broker>, path: KeyPath, query: KeyQuery) -> Result<ApiResponse<SendReceipt>, Problem> {
+    // A consumer that filters by tag must get the delete of a value that it got.
+    let tag = match get(broker, path.clone(), query).await {
+        Ok(latest) => latest.value.tag.filter(|tag| !tag.trim().is_empty()),
+        Err(problem) if problem.document.status == StatusCode::NOT_FOUND.as_u16() => None,
+        Err(problem) => return Err(problem.refused()),
+    };
     let tombstone = SendRequest {
+        tag,
         body: Some(TOMBSTONE_BODY.to_owned()),
         properties: BTreeMap::from([(TOMBSTONE.to_owned(), "true".to_owned())]),
         ..SendRequest::default()

@@ -59,6 +59,9 @@ pub enum LeaderRead {
         key: String,
         /// Maximum number of messages.
         max: usize,
+        /// The earliest store time, or 0. Release 0.3.0 neither sends nor reads it, and knows no partial result.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        since: Option<i64>,
     },
     /// The latest message of a key in one segment of a compacted topic. Requires `Feature::Compaction`.
     LatestValue {
@@ -108,6 +111,7 @@ mod tests {
                     topic: "T".to_owned(),
                     key: "k".to_owned(),
                     max: 3,
+                    since: None,
                 }),
                 json!({ "part": "key", "topic": "T", "key": "k", "max": 3 }),
             ),

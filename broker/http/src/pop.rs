@@ -59,6 +59,8 @@ pub async fn receive(
     let wait = duration("wait", request.wait.as_deref(), 0, 0, POP_SUSPEND_MILLIS_MAX)?;
     let invisible = request.invisible.as_deref();
     let invisible = duration("invisible", invisible, DEFAULT_INVISIBLE_MS, 1, INVISIBLE_MILLIS_MAX)?;
+    let config = broker.directory.subscription_group(&request.group);
+    let is_ordered = config.is_some_and(|config| config.consume_message_orderly);
     let wanted = ReceiveOptions {
         group: &request.group,
         topic,
@@ -69,7 +71,7 @@ pub async fn receive(
         subscribed_ms: None,
         expression_type: None,
         expression: request.tags.as_deref().unwrap_or_default(),
-        attempt: None,
+        attempt: is_ordered.then_some(""),
     };
     let origin = Origin::local(broker);
     let received = async {

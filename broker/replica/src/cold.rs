@@ -32,6 +32,14 @@ pub fn is_slow(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::TimedOut
 }
 
+/// The result of a query by key.
+#[derive(Debug)]
+pub struct KeySearch {
+    pub found: Vec<FoundByKey>,
+    /// Whether objects were left out, because there are too many or the bucket failed.
+    pub is_partial: bool,
+}
+
 /// A block of tiered messages in memory.
 pub struct LoadedBlock {
     queue: QueueId,
@@ -128,24 +136,51 @@ impl Replica {
         Ok(exact.map_or(found, |exact| exact - i64::from(upper)))
     }
 
-    /// Like [`StateReader::find_by_key`], but continues in the newest objects that overlap `stored`.
+    /// Like [`StateReader::find_by_key`], but continues in the objects that overlap `stored`: the newest ones, or the
+    /// oldest if the range has a start and no end. A failure of the bucket is an error only if nothing is found.
     pub async fn find_by_key(
         &self,
         topic: &str,
         key: &str,
         stored: RangeInclusive<i64>,
         max: usize,
-    ) -> io::Result<Vec<FoundByKey>> {
+    ) -> io::Result<KeySearch> {
         let (name, wanted, begin, end) = (topic.to_owned(), key.to_owned(), *stored.start(), *stored.end());
         // Local messages first: one that moves to the bucket meanwhile is then found there.
         let local = self.read_state(move |state| state.find_by_key(&name, &wanted, begin, end, max));
         let mut found = local.await?;
         let Some(id) = self.state.tiered_topic_id(topic).filter(|_| found.len() < max) else {
-            return Ok(found);
+            return Ok(KeySearch {
+                found,
+                is_partial: false,
+            });
         };
-        let query = ObjectQuery::Stored(stored.clone());
-        let objects = self.read_state(move |state| state.objects(id, &query, KEY_QUERY_OBJECTS_MAX));
-        let objects: Vec<(u32, TieredObject)> = objects.await?.into_iter().map(|object| (id, object)).collect();
+        let query = match begin > 0 && end == i64::MAX {
+            true => ObjectQuery::StoredSince(begin),
+            false => ObjectQuery::Stored(stored.clone()),
+        };
+        let objects = self.read_state(move |state| state.objects(id, &query, KEY_QUERY_OBJECTS_MAX + 1));
+        let mut objects: Vec<(u32, TieredObject)> = objects.await?.into_iter().map(|object| (id, object)).collect();
+        let has_more = objects.len() > KEY_QUERY_OBJECTS_MAX;
+        objects.truncate(KEY_QUERY_OBJECTS_MAX);
+        let is_partial = match self
+            .find_in_objects((topic, key), &objects, stored, max, &mut found)
+            .await
+        {
+            Err(error) if found.is_empty() => return Err(error),
+            searched => searched.is_err() || (has_more && found.len() < max),
+        };
+        Ok(KeySearch { found, is_partial })
+    }
+
+    async fn find_in_objects(
+        &self,
+        (topic, key): (&str, &str),
+        objects: &[(u32, TieredObject)],
+        stored: RangeInclusive<i64>,
+        max: usize,
+        found: &mut Vec<FoundByKey>,
+    ) -> io::Result<()> {
         let hash = key_hash(topic, key);
         for objects in objects.chunks(FOOTERS_AT_ONCE) {
             for (queue, first_offset) in self.blocks_with(objects, hash).await? {
@@ -162,12 +197,12 @@ impl Replica {
                         found.push(hit);
                     }
                     if found.len() >= max {
-                        return Ok(found);
+                        return Ok(());
                     }
                 }
             }
         }
-        Ok(found)
+        Ok(())
     }
 
     /// Finds the archived, compacted or tiered message at a position.

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
+use flotilla_api::text::escape_controls;
 use flotilla_broker::Cli;
 
 #[global_allocator]
@@ -12,7 +13,8 @@ fn main() -> ExitCode {
     match Cli::parse().run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("flotilla: {error:#}");
+            let lines: Vec<String> = format!("{error:#}").lines().map(escape_controls).collect();
+            eprintln!("flotilla: {}", lines.join("\n"));
             ExitCode::FAILURE
         }
     }

@@ -10,10 +10,10 @@ use flotilla_controller::topic::Aspect::{self, *};
 use flotilla_controller::topic::CONFLICTS;
 use flotilla_e2e::client::{SUCCESS, expect, send_request};
 use flotilla_e2e::cluster::{Cluster, Shape};
-use flotilla_e2e::light_queues::read_lmq;
+use flotilla_e2e::light_queues::{read_lmq, received};
 use flotilla_e2e::storage::{self, tiering};
 use flotilla_e2e::transaction::{Half, half_request};
-use flotilla_e2e::wait;
+use flotilla_e2e::{retry, wait};
 use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(20);
@@ -163,5 +163,45 @@ fn a_retention_without_a_time_keeps_it_unless_it_is_empty() -> Result<()> {
             .put_retrying("/v1/topics/t", &json!({ "retention": retention }))?;
         assert_eq!(topic["retention"], expected, "{retention}: {topic}");
     }
+    Ok(())
+}
+
+#[test]
+fn a_key_with_spaces_is_deleted_by_a_tombstone_with_its_tag() -> Result<()> {
+    let cluster = Shape::of(1).start()?;
+    let (http, path) = (cluster.http(0), "/v1/topics/t/keys/a%20%20b%20");
+    http.put_retrying("/v1/topics/t", &json!({ "compaction": {} }))?;
+    assert_eq!(
+        http.put_retrying(path, &json!({ "body": "value", "tag": "fruit" }))?.0,
+        200
+    );
+    let deleted = retry::while_transient(|| http.request("DELETE", path, None), |answer| answer.status == 503)?;
+    let offset = &deleted.json()?["offset"];
+    let tombstone = http.get_ok(&format!("/v1/messages?topic=t&queue=0&offset={offset}"))?;
+    assert!(
+        tombstone["tag"] == "fruit" && tombstone["properties"]["KEYS"] == "a  b ",
+        "{tombstone}"
+    );
+    Ok(())
+}
+
+#[test]
+fn an_ordered_consumer_group_receives_one_batch_of_a_queue_at_a_time_over_http() -> Result<()> {
+    let cluster = Shape::of(1).start()?;
+    let http = cluster.http(0);
+    http.create_topic("t", 1)?;
+    http.put_retrying("/v1/consumer-groups/g", &json!({ "ordered": true }))?;
+    cluster.client(0)?.fill("t", 1, "other", 3, "message")?;
+    let wanted = json!({ "group": "g", "invisible": "1h" });
+    let receive = || received(&http.post_retrying("/v1/topics/t/receive", &wanted)?.1);
+    let next = || {
+        wait::until("a message", LIMIT, || {
+            Ok(Some(receive()?).filter(|(bodies, _)| !bodies.is_empty()))
+        })
+    };
+    let (first, handles) = next()?;
+    assert_eq!(receive()?.0, [""; 0]);
+    http.post_retrying("/v1/topics/t/acks", &handles)?;
+    assert_ne!(next()?.0, first);
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! Defines the error of a request to the bucket, and explains the responses of S3 in terms of the settings.
 
+use flotilla_api::text::escape_controls;
 use http::StatusCode;
 
 /// Maximum length of a server's own error message in ours.
@@ -89,7 +90,7 @@ impl StorageError {
         };
         let details = match code {
             "" => String::new(),
-            _ => format!(" ({code}: {message})"),
+            _ => escape_controls(&format!(" ({code}: {message})")),
         };
         Self::new(kind, format!("{endpoint} responded with {status}{details}; {advice}"))
     }

@@ -47,6 +47,7 @@ impl Reader<'_> {
         for (key, list) in lists {
             match (Kind::ALL.into_iter().find(|kind| kind.list() == key), list.content) {
                 (Some(kind), Content::List(items)) => drop(declared.insert(kind, self.items(kind, items))),
+                (Some(_), Content::Scalar(Value::Null)) => {}
                 (Some(_), _) => self.error(list.line, format!("{key}: expected a list of items that have a name")),
                 (None, _) => self.error(list.line, format!("unknown key `{key}`; {EXPECTED}")),
             }
@@ -73,6 +74,7 @@ impl Reader<'_> {
         items
     }
 
+    /// Also removes the known fields without a value, which count as omitted.
     fn remove_unknown_fields(&mut self, node: &mut Node, schema: &Value) {
         match (&mut node.content, schema["properties"].as_object()) {
             (Content::List(items), _) => {
@@ -83,17 +85,28 @@ impl Reader<'_> {
             (Content::Map(entries), Some(known)) => entries.retain_mut(|(key, value)| {
                 let names = || known.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
                 match known.get(key.as_str()) {
+                    Some(_) if key.as_str() == "rules" && value.is_empty() => {
+                        self.error(value.line, "rules: write `[]` to remove all rules, or omit the field to keep them");
+                    }
                     Some(schema) => self.remove_unknown_fields(value, schema),
                     None if key.as_str() == "password" => self.error(
                         value.line,
                         "a password does not belong in this file; use password_file or password_env",
+                    ),
+                    // Also what a missing space or a comma in a number leaves. It could be `password:secret`.
+                    None if value.is_empty() => self.error(
+                        value.line,
+                        format!(
+                            "unknown field `{}` without a value; put a space after each colon, and no commas in a number",
+                            key.split(':').next().unwrap_or_default()
+                        ),
                     ),
                     None => self.error(
                         value.line,
                         format!("unknown field `{key}`; expected one of {}", names()),
                     ),
                 }
-                known.contains_key(key.as_str())
+                known.contains_key(key.as_str()) && !value.is_empty()
             }),
             _ => {}
         }
@@ -199,6 +212,36 @@ mod tests {
             json!({ "retention": { "time": "3d", "bytes": 1 << 30 }, "limits": {} })
         );
         assert!(!declared.contains_key(&Kind::User));
+    }
+
+    #[test]
+    fn a_key_without_a_value_is_checked() {
+        for text in [
+            "topics: [{name: t, retention: {bytes: 1,073,741,824}}]",
+            "topics: [{name: t, retention: {time:365d}}]",
+            "users: [{name: u, enabled:false}]",
+            "users: [{name: u, password:hunter2}]",
+            "users:\n- name: u\n  rules:\n",
+            "topic:\n",
+        ] {
+            let (_, errors) = read_with_password(text);
+            assert!(
+                !errors.is_empty() && !format!("{errors:?}").contains("hunter2"),
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
+    fn many_aliases_and_a_final_separator_are_accepted() {
+        let aliases: String = (0..200)
+            .map(|n| format!("- {{name: t{n}, retention: *kept}}\n"))
+            .collect();
+        let text = format!("---\ntopics:\n- {{name: t, retention: &kept {{time: 9d}}}}\n{aliases}---\n");
+        let (declared, errors) = read_with_password(&text);
+        assert_eq!(errors, []);
+        assert_eq!(declared[&Kind::Topic].len(), 201);
+        assert_eq!(read_with_password("topics: []\n---\nusers: []\n").1.len(), 1);
     }
 
     #[test]

@@ -17,7 +17,6 @@ pub struct Node {
 pub enum Content {
     Scalar(Value),
     List(Vec<Node>),
-    /// Has no entries whose value is null: an empty field counts as omitted.
     Map(Vec<(String, Node)>),
 }
 
@@ -27,8 +26,20 @@ pub fn parse(text: &str) -> Result<Node, FileError> {
     options.strict_booleans = true;
     // A snippet would show a password that was written into the file by mistake.
     options.with_snippet = false;
-    match serde_saphyr::from_str_with_options(text, options) {
-        Ok(content) => Ok(Node { line: 1, content }),
+    // Many topics may share one anchor. The limit on nodes still bounds what aliases expand to.
+    if let Some(budget) = &mut options.budget {
+        budget.enforce_alias_anchor_ratio = false;
+    }
+    // The parser skips empty documents, such as the one after a final `---`.
+    match serde_saphyr::from_multiple_with_options::<Content>(text, options) {
+        Ok(documents) if documents.len() > 1 => Err(FileError::at(
+            0,
+            "the file has several YAML documents; merge their lists",
+        )),
+        Ok(mut documents) => {
+            let content = documents.pop().unwrap_or(Content::Scalar(Value::Null));
+            Ok(Node { line: 1, content })
+        }
         Err(error) => {
             let line = error.location().map_or(0, |location| location.line());
             Err(FileError::at(line, format!("invalid YAML: {error}")))
@@ -37,6 +48,11 @@ pub fn parse(text: &str) -> Result<Node, FileError> {
 }
 
 impl Node {
+    /// Returns whether this is a key without a value.
+    pub fn is_empty(&self) -> bool {
+        matches!(self.content, Content::Scalar(Value::Null))
+    }
+
     pub fn to_json(&self) -> Value {
         match &self.content {
             Content::Scalar(value) => value.clone(),
@@ -112,10 +128,8 @@ impl<'de> Visitor<'de> for ContentVisitor {
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Content, A::Error> {
         let mut map = Vec::new();
         while let Some((key, content)) = entries.next_entry::<Spanned<String>, Content>()? {
-            if !matches!(content, Content::Scalar(Value::Null)) {
-                let line = key.referenced.line();
-                map.push((key.value, Node { line, content }));
-            }
+            let line = key.referenced.line();
+            map.push((key.value, Node { line, content }));
         }
         Ok(Content::Map(map))
     }

@@ -11,6 +11,7 @@ use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::pull::{PullMessageHeader, PullMessageResponse, SYS_SUBSCRIPTION, SYS_SUSPEND};
 use flotilla_api::route::PERM_READ;
+use flotilla_api::text::escape_controls;
 use flotilla_client::credentials::Credentials;
 use flotilla_controller::link::{LinkSettings, SourceQueue};
 use flotilla_controller::state::limits::QUEUES_PER_TOPIC_MAX;
@@ -139,7 +140,10 @@ fn refusal(response: RemotingCommand) -> SourceError {
     SourceError::Refused {
         code: response.code,
         // Apache appends stack traces.
-        remark: response.remark.unwrap_or_default().chars().take(300).collect(),
+        remark: escape_controls(&response.remark.unwrap_or_default())
+            .chars()
+            .take(300)
+            .collect(),
     }
 }
 

@@ -13,10 +13,12 @@ use flotilla_base::message_body::{Decompressor, PLAIN_BODY_BYTES_MAX};
 use flotilla_cluster::context::Broker;
 use flotilla_raft_store::blocking;
 use flotilla_replica::Replica;
+use flotilla_replica::cold::KeySearch;
 use flotilla_replica::entry_reader::{CopyOutcome, EntryReader};
-use flotilla_service::leader::message::{find_by_key, locate};
+use flotilla_service::leader::message::locate;
 use flotilla_service::leader::offset;
 use flotilla_store::machine::LocatedMessage;
+use serde::{Deserialize, Serialize};
 
 use crate::problem::Problem;
 
@@ -88,9 +90,27 @@ pub async fn by_offset(
     }
 }
 
+/// The messages with a key in one Raft group.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum KeyMatches {
+    Complete(Vec<Message>),
+    /// Some tiered messages were not searched.
+    Partial {
+        items: Vec<Message>,
+    },
+}
+
 /// Returns the messages with a key.
-pub async fn with_key(replica: &Replica, topic: &str, key: &str, max: usize) -> Result<Vec<Message>, Problem> {
-    let found = find_by_key(replica, topic, key, 0..=i64::MAX, max).await?;
+pub async fn with_key(
+    replica: &Replica,
+    topic: &str,
+    key: &str,
+    since: Option<i64>,
+    max: usize,
+) -> Result<KeyMatches, Problem> {
+    let search = Box::pin(replica.find_by_key(topic, key, since.unwrap_or(0)..=i64::MAX, max)).await;
+    let KeySearch { found, is_partial } = search.map_err(|error| Failure::storage(&error))?;
     let located = found.into_iter().map(|found| found.located).collect();
     let mut messages = read_located(replica, located, LIST_DECOMPRESSED_BYTES_MAX).await?;
     // The index stores hashes, so check the message's actual keys.
@@ -98,7 +118,10 @@ pub async fn with_key(replica: &Replica, topic: &str, key: &str, max: usize) -> 
         let unique_key = message.properties.get(properties::UNIQUE_KEY);
         message.keys.iter().chain(unique_key).any(|known| known == key)
     });
-    Ok(messages)
+    Ok(match is_partial && since.is_some() {
+        true => KeyMatches::Partial { items: messages },
+        false => KeyMatches::Complete(messages),
+    })
 }
 
 /// Reads stored messages and decompresses their bodies, up to a limit on the total size.

@@ -93,7 +93,9 @@ pub(super) async fn serve_read(broker: &Broker, replica: &Replica, part: &Leader
             offset,
             max,
         } => to_json(messages::by_offset(broker, replica, topic, *queue, *offset, *max).await?),
-        LeaderRead::Key { topic, key, max } => to_json(messages::with_key(replica, topic, key, *max).await?),
+        LeaderRead::Key { topic, key, max, since } => {
+            to_json(messages::with_key(replica, topic, key, *since, *max).await?)
+        }
         LeaderRead::LatestValue {
             topic,
             queue,

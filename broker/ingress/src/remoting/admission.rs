@@ -19,7 +19,7 @@ use flotilla_api::remoting::headers::send::SendBackHeader;
 use flotilla_api::remoting::signature;
 use flotilla_base::error::Failure;
 use flotilla_base::process::metrics::Metrics;
-use flotilla_cluster::access::permissions::remoting;
+use flotilla_cluster::access::permissions::{self, remoting};
 use flotilla_cluster::access::{Access, AccessDenied, Action, AuthenticatedUser, Resource};
 use flotilla_cluster::context::{Broker, Origin};
 use flotilla_handlers::client_info;
@@ -181,6 +181,12 @@ fn check_readable(
 ) -> Result<(), Failure> {
     for message in wire::records(&response.body) {
         let topic = message.map_err(|error| Failure::corrupt(&error))?.topic;
+        // The consumer of an LMQ must be able to send its message back.
+        let actions = if actions == [Action::Sub] {
+            actions
+        } else {
+            permissions::to_read(topic, actions)
+        };
         access.authorize_any(caller, actions, Resource::Topic(topic))?;
     }
     Ok(())

@@ -145,5 +145,5 @@ pub async fn find_by_key(
     max: usize,
 ) -> Result<Vec<FoundByKey>, Failure> {
     let found = Box::pin(replica.find_by_key(topic, key, stored, max)).await;
-    found.map_err(|error| Failure::storage(&error))
+    Ok(found.map_err(|error| Failure::storage(&error))?.found)
 }

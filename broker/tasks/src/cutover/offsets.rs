@@ -9,7 +9,7 @@ use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::{Broker, RoutingKey};
-use flotilla_cluster::links::source::{REQUEST_TIMEOUT, Source, is_flotilla, json, request};
+use flotilla_cluster::links::source::{REQUEST_TIMEOUT, Source, is_flotilla, json, request, success};
 use flotilla_controller::link::{LinkPhase, LinkedTopic, SourceQueue};
 use flotilla_handlers::link_gate;
 use flotilla_service::leader::cutover::{CutoverCall, QueueOffset};
@@ -152,15 +152,9 @@ pub(super) async fn count_members(source: &Source, masters: &[String], group: &s
         let response = source.call(master, query, REQUEST_TIMEOUT).await?;
         match response.code {
             response::CONSUMER_NOT_ONLINE => {}
-            response::SUCCESS => {
-                let connections = ConsumerConnection::from_bytes(&response.body)?.connections;
+            _ => {
+                let connections = ConsumerConnection::from_bytes(&success(response)?.body)?.connections;
                 members.extend(connections.into_iter().map(|connection| connection.client_id));
-            }
-            code => {
-                let remark = response.remark.unwrap_or_default();
-                return Err(Failure::Unavailable(format!(
-                    "{master} responded with code {code}: {remark}"
-                )));
             }
         }
     }

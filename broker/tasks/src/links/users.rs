@@ -1,6 +1,6 @@
 //! Copies the users of a link's source with their rules, from RocketMQ's ACL 2.0 or from its older `plain_acl.yml`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flotilla_api::http::{LinkFinding, Severity};
@@ -32,6 +32,7 @@ pub struct Accounts {
     pub refused: BTreeMap<String, String>,
     /// Addresses that the source admits without a password, by the subject of the finding.
     pub allow_lists: BTreeMap<String, String>,
+    limited_admins: BTreeSet<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -128,9 +129,17 @@ impl Accounts {
                 self.allow_lists.insert(subject, addresses.clone());
             }
             let rules = account.rules().map_err(|error| error.to_string());
+            let is_limited = account
+                .topic_perms
+                .iter()
+                .chain(&account.group_perms)
+                .any(|listed| !listed.is_empty());
+            if account.admin && is_limited {
+                self.limited_admins.insert(account.access_key.clone());
+            }
             let settings = UserChange {
                 password: account.secret_key.filter(|secret| !secret.is_empty()),
-                is_super: Some(account.admin),
+                is_super: Some(account.admin && !is_limited),
                 enabled: None,
             };
             self.add(account.access_key, rules.map(|rules| (settings, rules)));
@@ -147,12 +156,22 @@ impl Accounts {
     /// Returns the users that will differ here, with the reasons.
     pub fn findings(&self, broker: &Broker) -> Vec<LinkFinding> {
         let mut findings = Vec::new();
+        for name in &self.limited_admins {
+            let reason =
+                "the source limits this administrator to its topicPerms and groupPerms, so it is no super user here";
+            findings.push(finding(Severity::Warning, format!("user {name}"), reason));
+        }
         for (name, reason) in &self.refused {
             if users::user(broker, name).is_none() {
                 findings.push(finding(Severity::Error, format!("user {name}"), reason.as_str()));
             }
         }
-        for (name, (settings, _)) in &self.users {
+        for (name, (settings, rules)) in &self.users {
+            // An operator has removed them, or the copy ended between its two commands.
+            if !rules.is_empty() && users::user(broker, name).is_some_and(|user| user.rules.is_empty()) {
+                let reason = "it has rules only at the source; to copy them, delete the user here";
+                findings.push(finding(Severity::Warning, format!("user {name}"), reason));
+            }
             let password = settings.password.as_deref().unwrap_or_default();
             if users::user(broker, name).is_some_and(|user| !broker.access.has_password(name, &user, password)) {
                 let reason = "it exists here with another password, and is left as it is";
@@ -175,9 +194,14 @@ impl PlainAccount {
             if !default.is_empty() {
                 rules.push(Rule::new(&format!("{kind}:*"), &default, &[], true, true)?);
             }
-            for entry in listed.iter().flatten() {
-                let (name, perm) = entry.split_once('=').unwrap_or((entry.as_str(), ""));
-                let (resource, actions) = (format!("{kind}:{}", name.trim()), actions_of(perm));
+            let entries = listed
+                .iter()
+                .flatten()
+                .map(|entry| entry.split_once('=').unwrap_or((entry.as_str(), "")));
+            // There, the last entry of a name wins, and a `*` is a literal character, which no name has.
+            let entries: BTreeMap<&str, &str> = entries.map(|(name, perm)| (name.trim(), perm)).collect();
+            for (name, perm) in entries.into_iter().filter(|(name, _)| !name.contains('*')) {
+                let (resource, actions) = (format!("{kind}:{name}"), actions_of(perm));
                 if !actions.is_empty() {
                     rules.push(Rule::new(&resource, &actions, &[], true, false)?);
                 }
@@ -230,16 +254,11 @@ async fn import_user(
     settings: UserChange,
     rules: Vec<Rule>,
 ) -> Result<(), UserChangeError> {
-    let password = settings.password.clone().unwrap_or_default();
-    match users::user(broker, name) {
-        None => {
-            users::create(broker, name, settings).await?;
-            info!(user = name, "copied a user from the source of a link");
-        }
-        // An earlier attempt ended between its two commands.
-        Some(user) if user.rules.is_empty() && broker.access.has_password(name, &user, &password) => {}
-        Some(_) => return Ok(()),
+    if users::user(broker, name).is_some() {
+        return Ok(());
     }
+    users::create(broker, name, settings).await?;
+    info!(user = name, "copied a user from the source of a link");
     if !rules.is_empty() {
         let user = name.to_owned();
         users::propose(
@@ -288,6 +307,17 @@ mod tests {
         ];
         assert_eq!(described(rules), expected);
         assert_eq!(accounts.allow_list_findings().count(), 1);
+    }
+
+    #[test]
+    fn stars_earlier_entries_and_a_limited_administrator_grant_nothing() {
+        let acl = r#"{"plainAccessConfigs":[{"accessKey":"shop","secretKey":"12345678","admin":true,
+            "topicPerms":["*=PUB|SUB","orders*=PUB","orders=PUB","orders=DENY","a=SUB"]}]}"#;
+        let mut accounts = Accounts::default();
+        accounts.add_plain(serde_json::from_str(acl).unwrap());
+        let (settings, rules) = &accounts.users["shop"];
+        assert_eq!(described(rules), ["allow Sub Topic:a"]);
+        assert!(settings.is_super == Some(false) && accounts.limited_admins.contains("shop"));
     }
 
     #[test]

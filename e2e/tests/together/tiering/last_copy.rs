@@ -134,3 +134,35 @@ fn a_backup_does_not_build_on_archived_objects_although_they_cannot_be_deleted()
     assert_eq!(first_messages(&restored)?, [(0, "kept".to_owned())]);
     Ok(())
 }
+
+#[test]
+fn a_query_by_key_says_what_it_has_not_searched() -> Result<()> {
+    let s3 = S3Server::start()?;
+    let cluster = ONE_NODE.start_with_environment(tiering::environment(s3.environment()))?;
+    let (http, topic) = (cluster.http(0), format!("/v1/topics/{TOPIC}"));
+    let send = |key: &str| http.post_retrying(&format!("{topic}/messages"), &json!({ "body": "x", "keys": [key] }));
+    let query = |rest: &str| http.get(&format!("/v1/messages?topic={TOPIC}&key={rest}"));
+    http.put_retrying(&topic, &json!({ "queues": 1, "retention": { "local": "1ms" } }))?;
+    send("old")?;
+    wait::until("more objects than a query searches", LIMIT, || {
+        for _ in 0..20 {
+            send("other")?;
+        }
+        Ok((tiering::objects(&s3.directory()).len() > 70).then_some(()))
+    })?;
+    tiering::await_tiered(&http, TOPIC)?;
+    http.put_retrying(&topic, &json!({ "retention": {} }))?;
+    send("local")?;
+
+    s3.set_fault(BucketFault::Down);
+    assert_eq!(query("old")?.0, 503);
+    let (_, local) = query("local")?;
+    assert!(local["items"][0].is_object() && local["truncated"] == true, "{local}");
+    s3.set_fault(BucketFault::None);
+    wait::until("the bucket is searched", LIMIT, || {
+        let (newest, oldest) = (query("old")?.1, query("old&since=1")?.1);
+        ensure!(newest["items"] == json!([]) && newest["truncated"] == true, "{newest}");
+        ensure!(oldest["items"][0]["offset"] == 0, "{oldest}");
+        Ok(Some(()))
+    })
+}

@@ -1,7 +1,7 @@
 //! Defines the permissions that each HTTP operation requires, by method and route pattern. A console page requires the
 //! same permissions as the operations whose data it shows. Handlers check the resources named in a request body.
 
-use super::{ONLY_SUPER, PermissionCheck, READ, change_users, publish, topic};
+use super::{ONLY_SUPER, PermissionCheck, READ, change_users, publish, to_read, topic};
 use crate::access::{AccessDenied, Action, Resource};
 
 /// Returns whether a path needs no authentication: health checks, the OpenAPI document and static console assets.
@@ -15,7 +15,7 @@ pub fn is_public(path: &str) -> bool {
 
 /// Checks the permission to read the messages of a topic.
 pub fn read_messages(name: &str, may: &mut PermissionCheck<'_>) -> Result<(), AccessDenied> {
-    may(READ, topic(name))
+    may(to_read(name, READ), topic(name))
 }
 
 /// Checks every permission that an operation requires. `parameter` looks up a path or query parameter, and returns an
@@ -42,7 +42,7 @@ pub fn check<'a>(
         ("GET", "/v1/topics/{topic}/keys/{key}") => read_messages(parameter("topic"), may),
         // The handler checks the consumer group, which is in the body.
         ("POST", "/v1/topics/{topic}/receive" | "/v1/topics/{topic}/acks") => {
-            may(&[Action::Sub], topic(parameter("topic")))
+            may(to_read(parameter("topic"), &[Action::Sub]), topic(parameter("topic")))
         }
         ("GET", "/v1/topics/{topic}/waiting" | "/console/topics/{topic}/waiting") => {
             may(READ, topic(parameter("topic")))

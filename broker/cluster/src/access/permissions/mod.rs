@@ -7,6 +7,7 @@ pub mod grpc;
 pub mod http;
 pub mod remoting;
 
+use flotilla_api::light::LMQ_TOPIC;
 use flotilla_api::remoting::codes::response;
 use flotilla_base::error::Failure;
 
@@ -35,6 +36,12 @@ fn topic(name: &str) -> Resource<'_> {
     group_of(name).map_or(Resource::Topic(name), Resource::Group)
 }
 
+/// Returns the actions that allow reading a topic's messages. Only super users read the topic that holds all LMQs, because
+/// each LMQ has permissions of its own.
+pub fn to_read<'a>(name: &str, actions: &'a [Action]) -> &'a [Action] {
+    if name == LMQ_TOPIC { ONLY_SUPER } else { actions }
+}
+
 /// Checks the permission to send to a topic.
 pub fn publish(name: &str, may: &mut PermissionCheck<'_>) -> Result<(), AccessDenied> {
     match topic(name) {
@@ -50,6 +57,6 @@ pub fn change_users(may: &mut PermissionCheck<'_>) -> Result<(), AccessDenied> {
 
 /// Checks the permission to consume a topic as a consumer group.
 pub fn consume(group: &str, name: &str, may: &mut PermissionCheck<'_>) -> Result<(), AccessDenied> {
-    may(&[Action::Sub], topic(name))?;
+    may(to_read(name, &[Action::Sub]), topic(name))?;
     may(&[Action::Sub], Resource::Group(group))
 }

@@ -12,7 +12,7 @@ use flotilla_api::remoting::headers::send::SendFields;
 use flotilla_api::{light, properties};
 use flotilla_base::error::Failure;
 
-use super::{ONLY_SUPER, PermissionCheck, READ, UPDATE_OFFSET, consume, publish, topic};
+use super::{ONLY_SUPER, PermissionCheck, READ, UPDATE_OFFSET, consume, publish, to_read, topic};
 use crate::access::{Action, Resource};
 
 /// Returns whether a request needs no authentication. Route and cluster lookups are public, as on RocketMQ's name
@@ -94,8 +94,8 @@ pub fn check(request: &RemotingCommand, may: &mut PermissionCheck<'_>) -> Result
         codes::SEARCH_OFFSET_BY_TIMESTAMP
         | codes::GET_MAX_OFFSET
         | codes::GET_MIN_OFFSET
-        | codes::GET_EARLIEST_MSG_STORETIME
-        | codes::QUERY_MESSAGE => may(READ, topic(field("topic")))?,
+        | codes::GET_EARLIEST_MSG_STORETIME => may(READ, topic(field("topic")))?,
+        codes::QUERY_MESSAGE => may(to_read(field("topic"), READ), topic(field("topic")))?,
         // Older clients do not name the topic, and others may name any: see `broker/ingress/src/remoting/admission.rs`.
         codes::VIEW_MESSAGE_BY_ID => given("topic").map_or(Ok(()), |name| may(READ, topic(name)))?,
 
@@ -255,6 +255,14 @@ mod tests {
         let body = r#"{"clientID":"c","consumerDataSet":[{"groupName":"g","subscriptionDataSet":[{"topic":"t"}]}],"producerDataSet":[{"groupName":"p"}]}"#;
         let heartbeat = RemotingCommand::request(codes::HEART_BEAT).with_body(body);
         assert_eq!(needs(&heartbeat), ["[Sub] Group(\"g\")", "[Sub] Topic(\"t\")"]);
+    }
+
+    #[test]
+    fn no_rule_opens_the_topic_of_all_lmqs() {
+        let query = RemotingCommand::request(codes::QUERY_MESSAGE).with_field("topic", light::LMQ_TOPIC);
+        for request in [pull(light::LMQ_TOPIC), query] {
+            assert_eq!(needs(&request)[0], "[] Topic(\"rmq_sys_lmq\")");
+        }
     }
 
     #[test]

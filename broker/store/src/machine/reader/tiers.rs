@@ -35,6 +35,8 @@ pub enum ObjectQuery {
     From(u64),
     /// Those with store times in this range, newest first.
     Stored(RangeInclusive<i64>),
+    /// Those with store times from this one on, oldest first.
+    StoredSince(i64),
 }
 
 impl StateReader {
@@ -115,6 +117,7 @@ impl StateReader {
         let mut cursor = kv.cursor(object_key(topic, 0), object_key(topic, u64::MAX));
         let mut is_valid = match query {
             ObjectQuery::From(log_index) => cursor.seek(&object_key(topic, *log_index))?,
+            ObjectQuery::StoredSince(_) => cursor.seek(&object_key(topic, 0))?,
             ObjectQuery::Stored(_) => cursor.seek_to_last()?,
         };
         let mut objects = Vec::new();
@@ -129,6 +132,10 @@ impl StateReader {
             is_valid = match query {
                 ObjectQuery::From(_) => {
                     objects.push(object);
+                    cursor.step()?
+                }
+                ObjectQuery::StoredSince(time) => {
+                    objects.extend((object.newest_store_time >= *time).then_some(object));
                     cursor.step()?
                 }
                 ObjectQuery::Stored(times) => {
