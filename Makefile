@@ -55,7 +55,7 @@ PREVIOUS_BIN := $(CARGO_TARGET_DIR)/releases/$(PREVIOUS_RELEASE)/flotilla
 # `make install` installs into PREFIX/bin.
 PREFIX ?= /usr/local
 
-.PHONY: help run build install dist first-message fmt fmt-check lint doc test test-programs test-build test-all unit e2e chart chart-golden image-tar e2e-k8s client-view controllers-gone mixed sim sim-group planted storage nemesis soak fuzz bench bench-release bench-peers verify
+.PHONY: help run build install dist first-message fmt fmt-check lint doc test test-programs test-build test-all unit e2e chart chart-golden image-tar e2e-k8s client-view controllers-gone mixed sim sim-product sim-group planted storage nemesis soak fuzz bench bench-release bench-peers verify
 
 help: ## list the targets
 	@grep -E '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /\1|/' | awk -F'|' '{printf "  make %-16s %s\n", $$1, $$2}'
@@ -158,6 +158,10 @@ mixed: ## run all message types for an hour with one random kill per minute: mak
 sim: ## simulate whole clusters over many seeds: make sim SEEDS=0..1000
 	$(RELEASE) --bin flotilla-sim
 	$(BIN)/flotilla-sim --seeds $(SEEDS)
+
+sim-product: ## simulate all features together, and count what the seeds reach: make sim-product SEEDS=0..2000
+	$(RELEASE) --bin flotilla-sim
+	$(BIN)/flotilla-sim --product --coverage --seeds $(SEEDS)
 
 sim-group: ## simulate single Raft groups, which is faster: make sim-group SEEDS=0..2000
 	$(RELEASE) --bin flotilla-sim

@@ -143,6 +143,7 @@ pub(super) const ROWS: &[Row] = &[
         ("together", "damaged_files::"),
         FULL,
     ),
+    seeds("S8", "the whole product, simulated", "--product"),
     seeds("S7", "simulated clusters that must do the same twice", "--twice"),
     cluster("D7", "a full disk", ("together", "full_disk::"), &[]),
     cluster(

@@ -29,7 +29,7 @@ use flotilla_service::leader::reset_offset::IS_NOTICED;
 use flotilla_state::light::SCOPE_SEPARATOR;
 use tokio::time::Instant;
 
-use super::lmq_send::ensure_topic;
+use super::lmq_send::{brings_lmqs, ensure_topic};
 use super::wait::{LightWaiter, Woken};
 use super::{call_queue, extent, queue_of};
 use crate::consumer_context::ConsumerContext;
@@ -69,6 +69,15 @@ pub async fn serve(
 ) -> Result<RemotingCommand, Failure> {
     let name = request.fields.get("topic").unwrap_or_default();
     validate(LMQ_TOPIC, name).map_err(Failure::invalid)?;
+    // A consumer must not create the topic, because the link could then no longer copy it.
+    if broker.metadata.read(|metadata| {
+        metadata
+            .linked_topics
+            .values()
+            .any(|linked| brings_lmqs(metadata, linked))
+    }) {
+        return Err(Failure::no_topic(name));
+    }
     let topic = ensure_topic(broker).await?;
     let lmq = Lmq {
         broker,

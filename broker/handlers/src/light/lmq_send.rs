@@ -17,8 +17,8 @@ use flotilla_cluster::context::new_message::{MessageSource, NewMessage};
 use flotilla_cluster::context::{Broker, Origin, RoutingKey, topic_changes};
 use flotilla_cluster::links::source::is_flotilla;
 use flotilla_controller::features::Feature;
-use flotilla_controller::link::LinkPhase;
-use flotilla_controller::metadata::Topic;
+use flotilla_controller::link::{LinkPhase, LinkedTopic};
+use flotilla_controller::metadata::{Metadata, Topic};
 use flotilla_controller::topic::{Aspect, TopicConfig};
 use flotilla_service::forward::{self, Idempotency};
 use flotilla_service::leader::send_check::{MessageLimits, NO_DISPATCH, illegal};
@@ -108,13 +108,19 @@ fn is_dispatched_at_source(broker: &Broker, parent: &str) -> Result<bool, Failur
                 "the LMQs mirror the link {}; send to its source, or promote topic {LMQ_TOPIC}",
                 link.name
             ))),
-            (Some((link, linked)), None) => {
-                let has_lmqs = link.settings.matches(LMQ_TOPIC) && linked.queues.iter().any(is_flotilla);
-                Ok(has_lmqs && !metadata.topics.contains_key(LMQ_TOPIC))
-            }
+            (Some((_, linked)), None) => Ok(brings_lmqs(metadata, linked)),
             (None, None) => Ok(false),
         }
     })
+}
+
+/// Returns whether this cluster has no LMQs yet, and the link of a topic will copy those of its source.
+pub(super) fn brings_lmqs(metadata: &Metadata, linked: &LinkedTopic) -> bool {
+    let link = metadata.links.get(&linked.link);
+    !metadata.topics.contains_key(LMQ_TOPIC)
+        && linked.phase == LinkPhase::Mirroring
+        && linked.queues.iter().any(is_flotilla)
+        && link.is_some_and(|link| link.settings.matches(LMQ_TOPIC))
 }
 
 /// Sends a message only to its own topic, whose leader forwards it to a link's source.

@@ -93,6 +93,10 @@ pub async fn survey(
     let mut mirrored = Vec::new();
     for topic in topics {
         match metadata.linked_topics.get(&topic).filter(|linked| linked.link == name) {
+            None if topic == LMQ_TOPIC && metadata.topics.contains_key(&topic) => {
+                let reason = "both clusters have LMQs of their own; consume those of the source there";
+                survey.note(Severity::Error, &topic, reason);
+            }
             None if metadata.topics.contains_key(&topic) => {
                 let reason = "it already exists here; delete it here, or leave it out of the link's topics";
                 survey.note(Severity::Error, &topic, reason);

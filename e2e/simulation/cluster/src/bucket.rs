@@ -93,6 +93,14 @@ impl SimulatedBucket {
         tiered.flat_map(|(_, (data, _))| data.iter().copied()).collect()
     }
 
+    /// Returns how long ago an object was written.
+    pub fn age(&self, name: &str) -> Option<Duration> {
+        let (_, modified_ms) = self.state.lock().objects.get(name)?.clone();
+        Some(Duration::from_millis(
+            wall_ms().unsigned_abs().saturating_sub(modified_ms),
+        ))
+    }
+
     /// Returns the number of requests that a fault has affected.
     pub fn affected(&self) -> u64 {
         self.state.lock().affected

@@ -37,7 +37,7 @@ pub fn run(name: &str, seconds: u64, budget: Duration) -> io::Result<bool> {
                 found => found,
             },
             Finder::State => tests(bug, STATE_TESTS, "short")?,
-            Finder::Group | Finder::Cluster | Finder::Kinds => seeds(bug, seconds, budget)?,
+            Finder::Group | Finder::Cluster | Finder::Kinds | Finder::Product => seeds(bug, seconds, budget)?,
         };
         match &by {
             Some(_) => found += 1,
@@ -76,8 +76,10 @@ fn tests(bug: &Planted, which: &str, size: &str) -> io::Result<Option<String>> {
 fn seeds(bug: &Planted, seconds: u64, budget: Duration) -> io::Result<Option<String>> {
     let many = Many::new(&std::env::current_exe()?, 0..SEEDS_MAX);
     let mut many = many.lasting(seconds, bug.finder == Finder::Group);
-    if bug.finder == Finder::Kinds {
-        many.arguments.push("--kinds".to_owned());
+    match bug.finder {
+        Finder::Kinds => many.arguments.push("--kinds".to_owned()),
+        Finder::Product => many.arguments.push("--product".to_owned()),
+        _ => {}
     }
     many.environment = vec![("FLOTILLA_PLANTED".to_owned(), bug.name.to_owned())];
     many.budget = budget;

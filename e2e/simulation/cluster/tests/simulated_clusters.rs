@@ -1,10 +1,13 @@
 //! Tests whole clusters on simulated time with all kinds of faults. Replay a failure with `flotilla-sim --seed S
 //! --seconds 5 --trace`; `make sim` runs many seeds.
 
+use std::ops::Range;
 use std::path::Path;
 
+use clap::ValueEnum as _;
 use flotilla_simulator::many::Many;
-use flotilla_simulator::summary::Summary;
+use flotilla_simulator::product::Feature;
+use flotilla_simulator::summary::{REACHED, Summary};
 
 /// Seeds, each run twice: a few seconds of work.
 const SEEDS: u64 = 2;
@@ -43,6 +46,65 @@ fn what_waits_comes_once_and_in_time_and_what_is_acknowledged_never_again() {
     for kind in ["delayed", "committed", "acknowledged one by one"] {
         assert!(total.counted(kind) > 20, "that says little: {total}");
     }
+}
+
+/// Runs seeds of the whole product with these features, of which each must take effect in one seed.
+fn simulate_product(seeds: Range<u64>, with: &str, without: &str) {
+    let arguments = format!("--product --seconds 10 --with {with} --without {without}");
+    let mut many = Many::new(Path::new(env!("CARGO_BIN_EXE_flotilla-sim")), seeds);
+    many.arguments = arguments.split(' ').map(str::to_owned).collect();
+    let mut total = Summary::default();
+    let outcome = many.run(|seed, summary| {
+        assert!(
+            summary.violations.is_empty(),
+            "flotilla-sim {arguments} --seed {seed} --trace\n{summary}"
+        );
+        total.add(summary.clone());
+    });
+    outcome.expect("the seeds run");
+    for name in with.split(',') {
+        let feature = Feature::from_str(name, false).unwrap();
+        assert!(
+            total.counted(&format!("{REACHED}{feature:?}")) > 0,
+            "no seed reached {name}: {total}"
+        );
+    }
+}
+
+#[test]
+fn routine_operations_on_every_kind_of_topic_lose_nothing() {
+    let kinds = "fifo,compacted,lite,expiring,tiered,delayed,transactional,lmq,pull,pop";
+    let with =
+        format!("{kinds},create,change,grow,recreate,move,drain,evacuate,bucket-outage,corrupt-uploads,missing-mount");
+    simulate_product(0..6, &with, "backup,recovery,restore,drill,failover,migration");
+}
+
+#[test]
+fn a_recovery_loses_only_what_the_survivor_lacks() {
+    simulate_product(
+        0..2,
+        "recovery,compacted,tiered,move,dead-letters",
+        "backup,restore,drill,failover,migration",
+    );
+}
+
+#[test]
+fn a_restore_point_restores_and_a_drill_harms_nobody() {
+    simulate_product(0..1, "restore,drill,tiered", "recovery,failover,migration");
+}
+
+#[test]
+fn a_failover_and_its_failback_lose_nothing() {
+    simulate_product(
+        0..1,
+        "failover,failback,change,lmq",
+        "backup,recovery,restore,drill,migration",
+    );
+}
+
+#[test]
+fn a_migration_loses_nothing() {
+    simulate_product(0..1, "migration,lite,pop", "backup,recovery,restore,drill,failover");
 }
 
 fn play(scenario: &str) {

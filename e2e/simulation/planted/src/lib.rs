@@ -23,6 +23,8 @@ pub enum Finder {
     Cluster,
     /// Seeds with messages that wait and messages that are popped.
     Kinds,
+    /// Seeds of the whole product.
+    Product,
 }
 
 /// A planted bug.

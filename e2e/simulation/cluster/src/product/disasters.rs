@@ -34,7 +34,7 @@ pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
     stage.heal()?;
     let plan = stage.until("the recovery is planned", |stage| {
         let plan = stage.admin(Site::Main, "POST", RECOVER, json!({}))?;
-        ensure!(items(&plan["groups"]).count() == replicated.len(), "{plan}");
+        ensure!(items(&plan["groups"]).count() == stage.group_names()?.len(), "{plan}");
         Ok(plan)
     })?;
     let has_survivors = items(&plan["groups"]).all(|group| {
@@ -46,7 +46,14 @@ pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
         // "Consumers may see duplicates."
         topic.forgive_acks(0);
     });
-    stage.insist(Site::Main, "POST", RECOVER, json!({ "accept_data_loss": true }))?;
+    // "Choose a gap above the highest offset that the group's queues had."
+    let gap = (!has_survivors).then_some(1_u64 << 40);
+    stage.insist(
+        Site::Main,
+        "POST",
+        RECOVER,
+        json!({ "accept_data_loss": true, "offset_gap": gap }),
+    )?;
     stage.disturb(Duration::from_millis(stage.world.random.below(3_000)))?;
     stage.until("the recovery is done", |stage| {
         let recovery = stage.get(Site::Main, RECOVER)?;
@@ -64,7 +71,7 @@ pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
 /// Waits until an unused object with tiered messages is deleted.
 fn wait_for_sweeps(stage: &mut Stage<'_>) -> Result<()> {
     let for_points = BACKUP_RETENTION * u32::from(stage.cluster.tables.backup.enabled);
-    Ok(stage.wait(4 * DELETE_DELAY + for_points)?)
+    Ok(stage.idle(4 * DELETE_DELAY + for_points)?)
 }
 
 /// Fails if a message that was in the bucket is now neither there nor in its topic.
@@ -154,7 +161,8 @@ pub fn restore(stage: &mut Stage<'_>) -> Result<()> {
 /// An operator practices a restore, with all its steps, while the original runs.
 pub fn drill(stage: &mut Stage<'_>) -> Result<()> {
     let (restore, requested) = restore_point(stage)?;
-    let adoption = json!({ "cluster_id": restore.cluster_id });
+    let cluster_id = restore.cluster_id.clone();
+    let adoption = json!({ "cluster_id": cluster_id });
     let tables = StorageTables {
         storage: stage.cluster.tables.storage.clone(),
         restore,
@@ -162,9 +170,18 @@ pub fn drill(stage: &mut Stage<'_>) -> Result<()> {
     };
     stage.cluster.start_site(SmallSite::DRILL, &tables)?;
     complete_restore(stage, DRILL, requested)?;
+    // Nobody can tell a cluster that is gone from one that has not reached the bucket for `storage.delete_delay`.
+    stage.until("the original writes to the bucket", |stage| {
+        let age = stage.bucket.age(&format!("{cluster_id}/owner"));
+        ensure!(
+            age.is_some_and(|age| age < DELETE_DELAY / 2),
+            "its last write was {age:?} ago"
+        );
+        Ok(())
+    })?;
     // It may be refused. If it is not, the original must lose nothing by it.
     if stage.admin(DRILL, "POST", "/v1/storage/adopt", adoption).is_ok() {
-        stage.wait(4 * DELETE_DELAY)?;
+        stage.idle(4 * DELETE_DELAY)?;
     }
     Ok(stage.cluster.wipe(&SmallSite::DRILL.processes())?)
 }

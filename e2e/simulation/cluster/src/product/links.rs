@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::Feature;
 use super::model::{Kind, Topic};
 use super::stage::Stage;
-use super::traffic::WAITS_MS_MAX;
+use super::traffic::{LMQ_INDEX, WAITS_MS_MAX};
 use super::world::Site;
 use crate::clients::now;
 use crate::cluster::{SmallSite, name_server_port};
@@ -139,6 +139,14 @@ fn detach(stage: &mut Stage<'_>, site: Site) -> Result<()> {
         // The link has found a topic that was created while it was cut off.
         if refusal.to_string().contains("is not promoted") {
             stage.admin(site, "POST", &format!("{LINK}/promote"), json!({}))?;
+        }
+        // The first LMQ of the main site was never copied, and this site has its own by now.
+        let reasons = refusal.to_string();
+        if reasons.contains("both clusters have LMQs") && reasons.matches("; ").count() == 2 {
+            stage.world.with_topic(LMQ_INDEX, |lmq| lmq.forgive_messages(0));
+            return stage
+                .admin(site, "DELETE", &format!("{LINK}?force=true"), Value::Null)
+                .map(drop);
         }
         Err(refusal)
     })?;

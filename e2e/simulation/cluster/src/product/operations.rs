@@ -46,7 +46,7 @@ pub fn start(world: &World) {
         let world = world.clone();
         tokio::spawn(async move {
             loop {
-                sleep(Duration::from_millis(200 + world.random.below(1_500))).await;
+                world.pause(200..1_700).await;
                 if let Some(operation) = world.plan.pick(&world.random, &among, 1)
                     && world.state.lock().sends
                     && operate(&world, operation).await.is_ok()
@@ -150,6 +150,7 @@ async fn create(world: &World, kind: Kind, name: Option<String>) {
         _ => retention(&topic, json!({ "time": "365d" })),
     };
     settings["queues"] = topic.queues.into();
+    settings["unique_keys"] = 0.into();
     settings["type"] = match kind {
         Kind::Fifo => "fifo".into(),
         Kind::Lite => "lite".into(),

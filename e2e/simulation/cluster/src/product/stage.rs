@@ -28,6 +28,7 @@ pub const DELETE_DELAY: Duration = Duration::from_secs(4);
 pub const BACKUP_RETENTION: Duration = Duration::from_secs(20);
 /// After faults have ended, whatever takes longer than this never finishes.
 const FINISHES_WITHIN: Duration = Duration::from_secs(90);
+const SLOWDOWN_MAX: Duration = Duration::from_secs(2);
 
 pub struct Stage<'a> {
     pub cluster: &'a mut Cluster,
@@ -64,8 +65,8 @@ impl<'a> Stage<'a> {
         self.kill_main(false)?;
         self.heal()?;
         self.until("every node has a Raft group", |stage| {
-            let groups = stage.get(Site::Main, "/v1/groups")?;
-            ensure!(items(&groups["items"]).count() == usize::from(plan.nodes()), "{groups}");
+            let groups = stage.group_names()?;
+            ensure!(groups.len() == usize::from(plan.nodes()), "{groups:?}");
             Ok(())
         })?;
         for (group, retries) in [(PULLERS, 16), (POPPERS, 1_000), (FAILERS, 0)] {
@@ -118,7 +119,7 @@ impl<'a> Stage<'a> {
             if elapsed > FINISHES_WITHIN {
                 bail!("not within {FINISHES_WITHIN:?}: {what}: {error:#}");
             }
-            self.wait(Duration::from_millis(200).max(elapsed / 4))?;
+            self.idle(Duration::from_millis(200).max(elapsed / 4))?;
         }
     }
 
@@ -126,6 +127,16 @@ impl<'a> Stage<'a> {
     pub fn wait(&mut self, duration: Duration) -> io::Result<()> {
         self.cluster.machines.run_for(duration);
         self.cluster.supervise().map(drop)
+    }
+
+    /// Like [`Self::wait`], with less traffic if it is long.
+    pub fn idle(&mut self, duration: Duration) -> io::Result<()> {
+        let mut state = self.world.state.lock();
+        state.slowdown = (duration / 2).min(SLOWDOWN_MAX) * u32::from(state.sends);
+        drop(state);
+        let outcome = self.wait(duration);
+        self.world.state.lock().slowdown = Duration::ZERO;
+        outcome
     }
 
     pub fn wait_up_to(&mut self, seconds: u64) -> io::Result<()> {
@@ -198,22 +209,30 @@ impl<'a> Stage<'a> {
 
     /// Waits until each Raft group of the main site has three equal replicas. Returns the entry that they all have.
     pub fn await_replicated(&mut self) -> Result<BTreeMap<String, u64>> {
-        let mut indexes = BTreeMap::new();
-        for number in 1..=self.cluster.nodes {
-            let path = format!("/v1/groups/g{number}/digest");
-            let index = self.until("three replicas are equal", |stage| {
-                let digests = stage.admin(Site::Main, "POST", &path, json!({}))?;
-                let computed = items(&digests["members"]).filter(|member| member["digest"].is_object());
-                let all = items(&digests["members"]).count();
-                ensure!(
-                    all >= 3 && computed.count() == all && digests["equal"] == true,
-                    "{digests}"
-                );
-                digests["members"][0]["digest"]["index"].as_u64().context("no index")
-            })?;
-            indexes.insert(format!("g{number}"), index);
-        }
-        Ok(indexes)
+        self.until("three replicas are equal", |stage| {
+            let names = stage.group_names()?.into_iter();
+            names
+                .map(|name| Ok((name.clone(), stage.replicated_index(&name)?)))
+                .collect()
+        })
+    }
+
+    /// Returns the Raft groups of the main site. A drain may have removed some.
+    pub fn group_names(&mut self) -> Result<Vec<String>> {
+        let groups = self.get(Site::Main, "/v1/groups")?;
+        let names = items(&groups["items"]).filter_map(|group| group["name"].as_str());
+        Ok(names.map(str::to_owned).collect())
+    }
+
+    fn replicated_index(&mut self, group: &str) -> Result<u64> {
+        let digests = self.admin(Site::Main, "POST", &format!("/v1/groups/{group}/digest"), json!({}))?;
+        let computed = items(&digests["members"]).filter(|member| member["digest"].is_object());
+        let all = items(&digests["members"]).count();
+        ensure!(
+            all >= 3 && computed.count() == all && digests["equal"] == true,
+            "{digests}"
+        );
+        digests["members"][0]["digest"]["index"].as_u64().context("no index")
     }
 
     /// Waits until a site holds what was acknowledged before `as_of` in the topics that `matches` selects.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use flotilla_api::remoting::codes::response::PULL_OFFSET_MOVED;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::{names, properties};
 use flotilla_e2e::client::{SUCCESS, commit_request, expect, number, pull_request, send_request};
@@ -11,7 +12,6 @@ use flotilla_e2e::history;
 use flotilla_e2e::light_queues::{lite_request, received};
 use flotilla_e2e::transaction::{Half, half_request};
 use serde_json::{Value, json};
-use tokio::time::sleep;
 
 use super::Feature;
 use super::model::{CLOCKS_APART_MS, Kind, Message, Outcome, Topic, Write};
@@ -33,7 +33,7 @@ const LIGHT_QUEUES: u64 = 2;
 const KEYS: u64 = 12;
 const INVISIBLE_MS: u64 = 8_000;
 /// The indexes of the derived topics in the model.
-const LMQ_INDEX: usize = 0;
+pub const LMQ_INDEX: usize = 0;
 const DEAD_LETTERS_INDEX: usize = 1;
 
 /// Starts the clients of the plan on the current runtime.
@@ -57,7 +57,7 @@ pub fn start(world: &World) {
 async fn run(world: World, role: Option<Feature>) {
     let mut connection: Option<(Site, Caller)> = None;
     loop {
-        sleep(Duration::from_millis(20 + world.random.below(200))).await;
+        world.pause(20..220).await;
         let Some(index) = world.pick_topic(|topic| topic.kind != Kind::Derived) else {
             continue;
         };
@@ -181,28 +181,45 @@ async fn end_transaction(world: &World, caller: &mut Caller, sent: &RemotingComm
     Ok(Outcome::Acknowledged(now() + WAITS_MS_MAX))
 }
 
-/// Pulls each queue from the committed offset, as a consumer does that has just started.
+/// Pulls each queue from the committed offset to its end, as a consumer does that has just started.
 async fn pull(world: &World, caller: &mut Caller, index: usize) -> Result<()> {
-    let (name, queues) = world.with_topic(index, |topic| (topic.name.clone(), topic.queues));
-    for queue in 0..queues {
-        let offset = committed(caller, PULLERS, &name, queue).await?.unwrap_or(0);
-        let mut request = pull_request(&name, queue.into(), offset, Duration::ZERO);
-        request.fields.set("consumerGroup", PULLERS);
-        let response = caller.call(request, PATIENCE).await?;
-        let (bodies, next) = (bodies_of(&response)?, number(&response, "nextBeginOffset")?);
-        if !bodies.is_empty() {
-            world.reach(Feature::Pull);
-        }
-        world.with_topic(index, |topic| {
-            topic.delivered.entry(PULLERS).or_default().extend(bodies)
-        });
-        if next != offset {
+    let name = world.with_topic(index, |topic| topic.name.clone());
+    for queue in 0..world.with_topic(index, |topic| topic.queues + u32::from(topic.has_pending_change())) {
+        let mut offset = committed(caller, PULLERS, &name, queue).await?.unwrap_or(0);
+        loop {
+            let mut request = pull_request(&name, queue.into(), offset, Duration::ZERO);
+            request.fields.set("consumerGroup", PULLERS);
+            let response = caller.call(request, PATIENCE).await?;
+            ensure_exists(world, index)?;
+            let (bodies, next) = (bodies_of(&response)?, number(&response, "nextBeginOffset")?);
+            if !bodies.is_empty() {
+                world.reach(Feature::Pull);
+            }
+            world.with_topic(index, |topic| {
+                topic.delivered.entry(PULLERS).or_default().extend(bodies)
+            });
+            if next == offset && response.code != PULL_OFFSET_MOVED {
+                break;
+            }
+            world
+                .trace
+                .add("puller", format!("{name} queue {queue} from {offset} to {next}"));
             caller
                 .call(commit_request(PULLERS, &name, queue, next), PATIENCE)
                 .await?;
+            if response.code != SUCCESS {
+                break;
+            }
+            offset = next;
         }
     }
     Ok(())
+}
+
+/// "Stop consumers before you delete their topic": the response may be from the next topic of this name.
+fn ensure_exists(world: &World, index: usize) -> Result<()> {
+    let since = world.with_topic(index, |topic| topic.exists_since);
+    since.map(drop).context("the topic is deleted")
 }
 
 async fn receive(world: &World, site: Site, index: usize, mut wanted: Value) -> (String, Value) {
@@ -218,6 +235,7 @@ async fn pop(world: &World, site: Site, index: usize) -> Result<()> {
     let begin = now();
     let wanted = json!({ "group": POPPERS, "max": 32, "invisible": format!("{INVISIBLE_MS}ms") });
     let (name, response) = receive(world, site, index, wanted).await;
+    ensure_exists(world, index)?;
     let (bodies, handles) = received(&response)?;
     let mut acks = Vec::new();
     for (body, number) in bodies.into_iter().zip(0..) {

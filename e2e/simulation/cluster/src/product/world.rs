@@ -1,12 +1,15 @@
 //! The state that the clients, the operators and the procedures of one seed share.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use flotilla_group_simulator::random::Random;
 use parking_lot::Mutex;
 use serde_json::Value;
+use tokio::time::sleep;
 
 use super::model::{Outcome, Topic};
 use super::{Feature, Plan};
@@ -33,6 +36,8 @@ pub struct State {
     /// The id of the active cluster's newest restore point that an operator has requested, and the time of the request.
     pub restore_point: Option<(String, u64)>,
     pub sends: bool,
+    /// Lengthens the pauses of clients and operators during a long wait, whose traffic would cost most of the CPU time.
+    pub slowdown: Duration,
     /// Whether the consumer group that makes dead letters runs.
     pub fails_messages: bool,
     pub reached: BTreeSet<Feature>,
@@ -59,6 +64,7 @@ impl World {
             standby: None,
             restore_point: None,
             sends: true,
+            slowdown: Duration::ZERO,
             fails_messages: true,
             reached: BTreeSet::new(),
             violations: Vec::new(),
@@ -79,6 +85,12 @@ impl World {
 
     pub fn is_main_active(&self) -> bool {
         self.active() == Site::Main
+    }
+
+    /// Waits between two requests of a client or operator.
+    pub async fn pause(&self, millis: Range<u64>) {
+        let slowdown = self.state.lock().slowdown;
+        sleep(slowdown + Duration::from_millis(millis.start + self.random.below(millis.end - millis.start))).await;
     }
 
     pub fn reach(&self, feature: Feature) {
