@@ -21,7 +21,7 @@ pub fn stay_on_this_thread(takes: fn() -> Duration) {
 }
 
 /// Returns whether blocking work must stay on this thread.
-pub(crate) fn is_single_threaded() -> bool {
+pub fn is_single_threaded() -> bool {
     ALONE.get().is_some()
 }
 

@@ -30,8 +30,8 @@ use rocksdb::checkpoint::Checkpoint;
 use rocksdb::properties::PropName;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ChecksumType, DB, DBCompressionType, DataBlockIndexType, ErrorKind,
-    FlushOptions, IngestExternalFileOptions, LogLevel, Options, ReadOptions, ReadTier, SstFileWriter, WriteBatch,
-    WriteBufferManager, WriteOptions, properties,
+    FlushOptions, IngestExternalFileOptions, LogLevel, Options, ReadOptions, ReadTier, SstFileWriter,
+    WaitForCompactOptions, WriteBatch, WriteBufferManager, WriteOptions, properties,
 };
 pub use snapshot::KvSnapshot;
 pub use write_buffer::HeldRecords;
@@ -535,6 +535,12 @@ impl Kv {
     /// should use [`KvSnapshot::copy`].
     pub fn link(&self, into: &Path) -> io::Result<bool> {
         self.drain_buffer()?;
+        // In a simulation, the files must not depend on how far RocksDB's threads have got. A failure recurs below.
+        if blocking::is_single_threaded() {
+            let mut options = WaitForCompactOptions::default();
+            options.set_flush(true);
+            let _ = self.db.wait_for_compact(&options);
+        }
         let linked = Checkpoint::new(&self.db).and_then(|checkpoint| checkpoint.create_checkpoint(into));
         let Err(error) = linked else { return Ok(true) };
         let error = self.health.error(error);

@@ -372,6 +372,8 @@ mod tests {
             StorageLocation::Directory("/mnt/a b".into())
         );
         assert_eq!(location("/mnt/a"), StorageLocation::Directory("/mnt/a".into()));
+        let (url, defaults) = ("s3://mq/a ".to_owned(), StorageSettings::default());
+        assert!(StorageSettings { url, ..defaults }.location().is_err());
     }
 
     #[test]
@@ -381,7 +383,6 @@ mod tests {
             ("storage.url", "s3://key:hunter2@mq/a"),
             ("storage.url", "s3://mq/a/../b"),
             ("storage.url", "s3://mq/a?region=x&secretKey=hunter2"),
-            ("storage.url", "s3://mq/a "),
             ("storage.url", "file://backups"),
             ("storage.endpoint", "https://key:hunter2@s3.example.com"),
             ("storage.endpoint", "ftp://s3.example.com"),
