@@ -70,6 +70,7 @@ pub struct Pulled {
     pub messages: Vec<SourceMessage>,
     /// Where the source tells a consumer to continue.
     pub next: i64,
+    pub min: i64,
     pub max: i64,
 }
 
@@ -108,6 +109,7 @@ impl Pulled {
         Ok(Self {
             messages,
             next: header.next_begin_offset,
+            min: header.min_offset,
             max: header.max_offset,
         })
     }

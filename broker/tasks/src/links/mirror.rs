@@ -131,7 +131,7 @@ impl<'a> Mirror<'a> {
             self.advance(end, None);
             if end == 0 && job.link.settings.start == LinkStart::Consumed && !job.link.paused {
                 let start = self.first_unconsumed(&source).await?.min(source_end);
-                self.skip(end, start).await?;
+                self.skip(end, start, 0).await?;
             }
             (self.compared_at, self.state.diverged) = (Some(connects), false);
             // Only a pull shows that an earlier error is over.
@@ -162,7 +162,9 @@ impl<'a> Mirror<'a> {
         self.publish();
         match next_step(end, &pulled) {
             Step::Store => self.store(&here, &pulled.messages).await,
-            Step::Skip(to) => self.skip(end, to).await,
+            // Among its retained offsets, Flotilla has gaps only after compaction, a recovery or a failover.
+            Step::Skip(to) if source::is_flotilla(&job.from) => self.skip(end, to, pulled.min.min(to) - end).await,
+            Step::Skip(to) => self.skip(end, to, to - end).await,
             Step::Compare => {
                 self.compared_at = None;
                 Err(Interruption::Retry)
@@ -256,8 +258,8 @@ impl<'a> Mirror<'a> {
         Ok(())
     }
 
-    /// Leaves a gap up to `to`, if that is above the queue's end.
-    async fn skip(&mut self, end: i64, to: i64) -> Result<(), Interruption> {
+    /// Leaves a gap up to `to`, if that is above the queue's end. The source has removed `removed` messages of it.
+    async fn skip(&mut self, end: i64, to: i64, removed: i64) -> Result<(), Interruption> {
         let job = self.job;
         if to <= end {
             return Ok(());
@@ -272,7 +274,7 @@ impl<'a> Mirror<'a> {
         applied(propose::reply(&job.replica, &skip).await?)?;
         // Compaction leaves gaps without losing anything.
         let is_compacted = (self.broker.directory.topic(&job.topic)).is_some_and(|topic| topic.config.is_compacted());
-        if end > 0 && !is_compacted {
+        if end > 0 && removed > 0 && !is_compacted {
             warn!(
                 link = job.link.name,
                 topic = job.topic,
@@ -283,7 +285,7 @@ impl<'a> Mirror<'a> {
             );
             let skipped = &self.broker.metrics.link_skipped_messages;
             let skipped = skipped.with_label_values(&[job.link.name.as_str()]);
-            skipped.inc_by((to - end) as u64);
+            skipped.inc_by(removed as u64);
         }
         self.advance(to, None);
         Ok(())
@@ -458,7 +460,15 @@ mod tests {
     fn the_response_decides_the_step() {
         let step = |offsets: &[i64], next, max| {
             let messages = messages(offsets);
-            next_step(10, &Pulled { messages, next, max })
+            next_step(
+                10,
+                &Pulled {
+                    messages,
+                    next,
+                    min: 0,
+                    max,
+                },
+            )
         };
         assert_eq!(step(&[10, 11], 12, 12), Step::Store);
         assert_eq!(step(&[], 10, 10), Step::Wait);

@@ -30,6 +30,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
 
+use super::disk_pressure;
 use crate::bucket_proof;
 
 /// Pause between rounds while no topic has more to upload.
@@ -40,6 +41,8 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(30);
 const FAILURE_BACKOFF: Duration = Duration::from_secs(5);
 /// Uploads that are this late no longer keep log files from being archived.
 const STALL_MS: u64 = 600_000;
+/// Messages that are too few for an object are uploaded anyway once they are this late.
+const SMALL_OBJECT_DELAY_MS: i64 = 3_600_000;
 /// Messages that are located at a time.
 const PAGE_MESSAGES: usize = 8_192;
 /// Maximum queues whose archived messages are read ahead concurrently.
@@ -63,6 +66,7 @@ struct Counted {
     after: u64,
     upto: u64,
     bytes: u64,
+    oldest_store_time: Option<i64>,
 }
 
 impl Counted {
@@ -71,7 +75,16 @@ impl Counted {
             after: self.after,
             upto: self.upto.max(more.object().last_log_index),
             bytes: self.bytes + more.bytes(),
+            oldest_store_time: self
+                .oldest_store_time
+                .or((more.bytes() > 0).then(|| more.object().oldest_store_time)),
         }
+    }
+
+    /// Returns whether the messages, which are due if stored up to `due_ms`, should become an object now.
+    fn is_ready(self, bytes_min: u64, due_ms: i64) -> bool {
+        self.oldest_store_time
+            .is_some_and(|oldest| self.bytes >= bytes_min || oldest <= due_ms - SMALL_OBJECT_DELAY_MS)
     }
 }
 
@@ -244,19 +257,33 @@ async fn next_object(
     due_ms: i64,
     counted: &mut Option<Counted>,
 ) -> anyhow::Result<Option<ObjectBuilder>> {
-    let (id, bytes_min) = (topic.id, broker.settings.storage.object_bytes_min.max(1));
+    // No log behind a tiered topic's oldest local message can be deleted to make room.
+    let has_room = disk_pressure::reported(broker, replica).is_none();
+    let (id, bytes_min) = (
+        topic.id,
+        if has_room {
+            broker.settings.storage.object_bytes_min
+        } else {
+            0
+        },
+    );
     let after = replica.read_state(move |state| state.tiered_to(id)).await?;
     if let Some(known) = counted.take().filter(|known| known.after == after) {
         let more = gather(replica, topic, known.upto, due_ms).await?;
-        if known.plus(&more).bytes < bytes_min && !is_full(&more) {
+        if !known.plus(&more).is_ready(bytes_min, due_ms) && !is_full(&more) {
             *counted = Some(known.plus(&more));
             return Ok(None);
         }
     }
     let builder = gather(replica, topic, after, due_ms).await?;
-    if builder.bytes() < bytes_min && !is_full(&builder) {
-        let (upto, bytes) = (after, 0);
-        *counted = Some(Counted { after, upto, bytes }.plus(&builder));
+    let none = Counted {
+        after,
+        upto: after,
+        bytes: 0,
+        oldest_store_time: None,
+    };
+    if !none.plus(&builder).is_ready(bytes_min, due_ms) && !is_full(&builder) {
+        *counted = Some(none.plus(&builder));
         return Ok(None);
     }
     Ok(Some(builder))
@@ -315,6 +342,25 @@ async fn gather(replica: &Replica, topic: &TieredTopic, mut after: u64, due_ms: 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn few_messages_are_uploaded_when_they_are_late_or_any_size_will_do() {
+        let few = Counted {
+            after: 0,
+            upto: 1,
+            bytes: 10,
+            oldest_store_time: Some(5),
+        };
+        assert!(!few.is_ready(11, SMALL_OBJECT_DELAY_MS + 4));
+        assert!(few.is_ready(11, SMALL_OBJECT_DELAY_MS + 5) && few.is_ready(0, 5));
+        assert!(
+            !Counted {
+                oldest_store_time: None,
+                ..few
+            }
+            .is_ready(0, i64::MAX)
+        );
+    }
 
     #[test]
     fn a_log_file_waits_for_an_overdue_upload_only_for_a_while() {

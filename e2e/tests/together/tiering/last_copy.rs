@@ -7,6 +7,7 @@ use flotilla_api::remoting::codes::response;
 use flotilla_e2e::admin::at;
 use flotilla_e2e::client::committed_request;
 use flotilla_e2e::cluster::Cluster;
+use flotilla_e2e::light_queues::received;
 use flotilla_e2e::storage::restore::{self, RestorePoint};
 use flotilla_e2e::storage::{self, BucketFault, Moto, S3Server, objects_in, tiering};
 use flotilla_e2e::{command, wait};
@@ -165,4 +166,38 @@ fn a_query_by_key_says_what_it_has_not_searched() -> Result<()> {
         ensure!(oldest["items"][0]["offset"] == 0, "{oldest}");
         Ok(Some(()))
     })
+}
+
+#[test]
+fn a_tiered_message_that_awaits_a_retry_does_not_hold_back_local_ones_during_an_outage() -> Result<()> {
+    let s3 = S3Server::start()?;
+    let cluster = ONE_NODE.start_with_environment(tiering::environment(s3.environment()))?;
+    let (http, mut client) = (cluster.http(0), cluster.client(0)?);
+    http.create_topic(TOPIC, 1)?;
+    client.send(TOPIC, 0, "tiered")?;
+    let receive = |invisible: &str, body: &str| {
+        let (path, wanted) = (
+            format!("/v1/topics/{TOPIC}/receive"),
+            json!({ "group": "g", "invisible": invisible }),
+        );
+        wait::until(body, LIMIT, || {
+            Ok(received(&http.post_retrying(&path, &wanted)?.1)?
+                .0
+                .pop()
+                .filter(|got| got == body))
+        })
+    };
+    receive("1s", "tiered")?;
+    tiering::enable(&http, TOPIC)?;
+    tiering::await_tiered(&http, TOPIC)?;
+    s3.set_fault(BucketFault::Down);
+    // Until the failure is known, a read of the bucket only counts as slow.
+    wait::until("the retry fails", LIMIT, || {
+        let (status, _) = http.post(&format!("/v1/topics/{TOPIC}/receive"), &json!({ "group": "g" }))?;
+        Ok((status == 503).then_some(()))
+    })?;
+    client.send(TOPIC, 0, "local")?;
+    receive("1h", "local")?;
+    s3.set_fault(BucketFault::None);
+    receive("1h", "tiered").map(drop)
 }

@@ -369,6 +369,7 @@ pub(super) async fn choose<'a>(
         false => attempts,
     };
     let acknowledged_attempts = first.map_or(0, |(_, message)| prior_attempts(message.attempts));
+    let mut unreadable = None;
     for (offset, message) in &view.redeliverable {
         let first = selection.delivered.first().map_or(*offset, |first| first.offset);
         if selection.delivered.len() >= max || *offset >= view.end_after_message(first) {
@@ -396,7 +397,15 @@ pub(super) async fn choose<'a>(
             continue;
         }
         let start = selection.body.len();
-        let copied = reader.read_one(*offset, &mut selection.body).await?;
+        let copied = match reader.read_one(*offset, &mut selection.body).await {
+            // A tiered message that cannot be read stays in flight, and does not hold back local ones.
+            Err(failure) if pop_request.attempt.is_none() => {
+                selection.body.truncate(start);
+                unreadable = Some(failure);
+                break;
+            }
+            copied => copied?,
+        };
         if let (CopyOutcome::Appended, Some(topic)) = (&copied, &pop_request.retries_of) {
             let Some(deliveries) = deliveries_of_retry(&selection.body[start..], topic, attempts)? else {
                 selection.body.truncate(start);
@@ -484,6 +493,9 @@ pub(super) async fn choose<'a>(
     selection.rest += view.gaps.count(selection.pop.after..view.end);
     let moves = view.basis != PopBasis::Cursor(selection.pop.after);
     selection.needs_proposal = moves || !selection.delivered.is_empty() || !selection.pop.gone.is_empty();
+    if let Some(failure) = unreadable.filter(|_| !selection.needs_proposal && selection.dead.is_empty()) {
+        return Err(failure);
+    }
     // The next pop sees only this one's cursor, so it would select the same redeliveries and overestimate the capacity.
     selection.may_pipeline = is_plain
         && matches!(view.basis, PopBasis::Cursor(_))

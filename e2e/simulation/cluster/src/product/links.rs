@@ -95,8 +95,13 @@ pub fn fail_over(stage: &mut Stage<'_>) -> Result<()> {
     if stage.world.plan.has(Feature::Failback) {
         let topics = stage.insist(Site::Main, "GET", "/v1/topics", Value::Null)?;
         let names = items(&topics["items"]).filter_map(|topic| topic["topic"].as_str());
-        for name in names.filter(|name| !name.starts_with('%')) {
-            stage.insist(Site::Main, "DELETE", &format!("/v1/topics/{name}"), Value::Null)?;
+        for name in names.filter(|name| !name.starts_with('%') || name.starts_with(DLQ_PREFIX)) {
+            stage.insist(
+                Site::Main,
+                "DELETE",
+                &format!("/v1/topics/{}", name.replace('%', "%25")),
+                Value::Null,
+            )?;
         }
         migrate(stage, SECOND, Site::Main)?;
         stage.cluster.wipe(&SmallSite::SECOND.processes())?;
