@@ -85,7 +85,7 @@ pub async fn get(broker: &Arc<Broker>) -> Result<ReadResult<Restore>, Problem> {
 /// `POST /v1/restore/finish`: resumes retention. Succeeds if the restore is finished already.
 pub async fn finish(broker: &Arc<Broker>, force: bool) -> Result<ApiResponse<Restore>, Problem> {
     topic_changes::catch_up(broker).await;
-    let restore = get(broker).await.map_err(Problem::refused)?.value;
+    let ReadResult { value: restore, stale } = get(broker).await.map_err(Problem::refused)?;
     match restore.state {
         RestoreState::Downloading => {
             let detail = "the restore is still downloading; follow it with `flotilla admin restore`";
@@ -94,6 +94,11 @@ pub async fn finish(broker: &Arc<Broker>, force: bool) -> Result<ApiResponse<Res
         RestoreState::Restored => {
             if let Some(detail) = restore.error.filter(|_| !force) {
                 return Err(Problem::new(StatusCode::CONFLICT, detail).refused());
+            }
+            if stale && !force {
+                let detail = "the leaders have not found their tiered messages in the bucket yet; try again, or run \
+                              `flotilla admin storage --check`";
+                return Err(Problem::unavailable(detail).refused());
             }
             let reply = broker.controllers.propose(Command::FinishRestore).await?;
             info!("finished the restore; retention resumes");

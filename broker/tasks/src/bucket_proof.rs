@@ -125,6 +125,8 @@ pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Re
 
 /// Returns the result of the last [`check_topics`], or of a first one.
 pub async fn incomplete_topics(broker: &Broker, replica: &Replica) -> anyhow::Result<Vec<String>> {
+    // Only a leader repeats the check.
+    ensure!(replica.group.is_leader(), "{} has no leader here", replica.name);
     let known = replica.bucket_findings.lock().incomplete.clone();
     match known {
         Some(incomplete) => Ok(incomplete),

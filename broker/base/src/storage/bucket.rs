@@ -154,13 +154,13 @@ impl Bucket {
         .await
     }
 
-    /// Returns why an object cannot be read for good: it is missing, or a lifecycle rule has archived it. Fails if the
-    /// bucket does not tell.
+    /// Returns why an object cannot be read, for example because it is missing or archived. Fails if the bucket does not
+    /// respond. List its directory first, which rules out wrong credentials.
     pub async fn unreadable(&self, name: &str) -> Result<Option<StorageError>, StorageError> {
         match self.get_range(name, 0..1).await {
             Ok(_) => Ok(None),
-            Err(error) if error.is_missing() || error.kind == Rejected => Ok(Some(error)),
-            Err(error) => Err(error),
+            Err(error) if error.kind == Unreachable => Err(error),
+            Err(error) => Ok(Some(error)),
         }
     }
 
