@@ -28,7 +28,7 @@ pub struct MessageQuery {
     pub id: Option<String>,
     /// Return messages stored at or after this time (milliseconds since the Unix epoch), oldest first. Without `queue`,
     /// all queues are read, or only the busiest if more than 256 have messages. The list is `truncated` if any were
-    /// omitted. With `key`, tiered messages are searched from this time on instead of from the newest.
+    /// omitted. With `key`, the list is newest first, but tiered messages are searched from this time on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<i64>,
     /// Maximum number of messages to return, up to 100. If set, the response is a list.

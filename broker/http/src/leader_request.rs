@@ -59,7 +59,7 @@ pub enum LeaderRead {
         key: String,
         /// Maximum number of messages.
         max: usize,
-        /// The earliest store time, or 0. Release 0.3.0 neither sends nor reads it, and knows no partial result.
+        /// The earliest store time, or -1 for none. Release 0.3.0 neither sends nor reads it, and knows no partial result.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         since: Option<i64>,
     },

@@ -146,7 +146,7 @@ async fn by_key(
         topic: name.to_owned(),
         key: key.to_owned(),
         max,
-        since: Some(since.unwrap_or(0)),
+        since: Some(since.map_or(-1, |since| since.max(0))),
     };
     let (mut all, mut stale, mut failure) = (Items::all(Vec::<Message>::new()), false, None);
     let groups = broker.directory.groups_of(&topic);

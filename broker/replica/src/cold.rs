@@ -137,13 +137,14 @@ impl Replica {
     }
 
     /// Like [`StateReader::find_by_key`], but continues in the objects that overlap `stored`: the newest ones, or the
-    /// oldest if the range has a start and no end. A failure of the bucket is an error only if nothing is found.
+    /// oldest from its start on. A failure of the bucket is an error only if nothing is found.
     pub async fn find_by_key(
         &self,
         topic: &str,
         key: &str,
         stored: RangeInclusive<i64>,
         max: usize,
+        oldest_first: bool,
     ) -> io::Result<KeySearch> {
         let (name, wanted, begin, end) = (topic.to_owned(), key.to_owned(), *stored.start(), *stored.end());
         // Local messages first: one that moves to the bucket meanwhile is then found there.
@@ -155,7 +156,7 @@ impl Replica {
                 is_partial: false,
             });
         };
-        let query = match begin > 0 && end == i64::MAX {
+        let query = match oldest_first {
             true => ObjectQuery::StoredSince(begin),
             false => ObjectQuery::Stored(stored.clone()),
         };

@@ -109,7 +109,8 @@ pub async fn with_key(
     since: Option<i64>,
     max: usize,
 ) -> Result<KeyMatches, Problem> {
-    let search = Box::pin(replica.find_by_key(topic, key, since.unwrap_or(0)..=i64::MAX, max)).await;
+    let (begin, oldest_first) = (since.unwrap_or(0).max(0), since >= Some(0));
+    let search = Box::pin(replica.find_by_key(topic, key, begin..=i64::MAX, max, oldest_first)).await;
     let KeySearch { found, is_partial } = search.map_err(|error| Failure::storage(&error))?;
     let located = found.into_iter().map(|found| found.located).collect();
     let mut messages = read_located(replica, located, LIST_DECOMPRESSED_BYTES_MAX).await?;

@@ -144,6 +144,6 @@ pub async fn find_by_key(
     stored: RangeInclusive<i64>,
     max: usize,
 ) -> Result<Vec<FoundByKey>, Failure> {
-    let found = Box::pin(replica.find_by_key(topic, key, stored, max)).await;
+    let found = Box::pin(replica.find_by_key(topic, key, stored, max, false)).await;
     Ok(found.map_err(|error| Failure::storage(&error))?.found)
 }
