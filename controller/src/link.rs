@@ -173,8 +173,8 @@ impl LinkedTopic {
         }
         let mut config = here.clone();
         let Some(last) = &self.source_config else {
-            // What has changed is unknown, so only the limits that this topic lacks are taken.
-            config.retention_ms = here.retention_ms.or(source.retention_ms);
+            // What has changed is unknown, so only a longer time and the limits that this topic lacks are taken.
+            config.retention_ms = here.retention_ms.max(source.retention_ms);
             config.retention_bytes = here.retention_bytes.or(source.retention_bytes);
             let local_ms = here.local_retention_ms().or(source.local_retention_ms());
             config.attributes.set_number(LOCAL_RETENTION, local_ms.unwrap_or(0));

@@ -16,7 +16,7 @@ use flotilla_api::remoting::headers::pull::{PullMessageResponse, SYS_SUBSCRIPTIO
 use flotilla_api::{filter, properties};
 use flotilla_base::error::{Failure, check_group};
 use flotilla_cluster::context::{Broker, Origin, RoutingKey};
-use flotilla_controller::metadata::Topic;
+use flotilla_controller::metadata::{Metadata, Topic};
 use flotilla_service::forward::{self, Idempotency};
 use flotilla_service::leader::consumer_offset::not_found;
 use flotilla_service::leader::light::protocol::{Consumer, LightAction, Source, decode};
@@ -70,12 +70,13 @@ pub async fn serve(
     let name = request.fields.get("topic").unwrap_or_default();
     validate(LMQ_TOPIC, name).map_err(Failure::invalid)?;
     // A consumer must not create the topic, because the link could then no longer copy it.
-    if broker.metadata.read(|metadata| {
+    let is_expected = |metadata: &Metadata| {
         metadata
             .linked_topics
             .values()
             .any(|linked| brings_lmqs(metadata, linked))
-    }) {
+    };
+    if broker.directory.topic(LMQ_TOPIC).is_none() && broker.metadata.read(is_expected) {
         return Err(Failure::no_topic(name));
     }
     let topic = ensure_topic(broker).await?;

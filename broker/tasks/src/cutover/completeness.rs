@@ -10,11 +10,12 @@ use flotilla_api::http::Severity;
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::Broker;
 use flotilla_cluster::links::source::is_flotilla;
+use flotilla_controller::features::Feature;
 use flotilla_controller::link::{Link, LinkedTopic};
 use flotilla_service::leader::cutover::PromotedQueue;
 
 use super::round::LinkRound;
-use super::{drain, pending, report, retries, try_all};
+use super::{drain, offsets, pending, report, retries, try_all};
 use crate::links::check::hidden_dead_letters;
 use crate::links::survey::survey;
 
@@ -25,13 +26,20 @@ pub async fn differences(broker: &Arc<Broker>, link: &Link) -> Vec<String> {
 }
 
 async fn compare(broker: &Arc<Broker>, link: &Link) -> Result<Vec<String>, Failure> {
-    let round = LinkRound::fetch(broker, link).await?;
+    let mut round = LinkRound::fetch(broker, link).await?;
+    // The topics of a master that is down look deleted.
+    round
+        .linked
+        .values()
+        .for_each(|topic| round.offsets.require_masters(topic));
     if let Some(failure) = &round.offsets.failure {
         return Err(failure.clone());
     }
     let is_paused = link.paused || round.linked.values().any(|topic| topic.paused);
     let advice = if is_paused {
         "resume the link"
+    } else if !broker.directory.allows(Feature::Completeness) {
+        "try again shortly, or after the upgrade is finished"
     } else {
         "try again shortly"
     };
@@ -68,6 +76,13 @@ async fn compare(broker: &Arc<Broker>, link: &Link) -> Result<Vec<String>, Failu
     groups.extend(found.groups.iter().map(|group| &group.name));
     let checks = groups.into_iter().map(|group| left_dead_letters(&round, group, advice));
     reasons.extend(try_all(checks.collect()).await?.into_iter().flatten());
+    // The survey does not report what the link has recorded since the round was fetched.
+    let is_same = broker
+        .metadata
+        .read(|metadata| metadata.links.get(&link.name).is_some_and(|now| **now == *link));
+    if !is_same || offsets::linked_topics(broker, &link.name) != round.linked {
+        reasons.push("the link has changed meanwhile; try again".to_owned());
+    }
     Ok(reasons)
 }
 
@@ -105,7 +120,8 @@ async fn has_late_messages(
 /// Returns why a consumer group that moves with the link has dead letters only at the source, if it has.
 async fn left_dead_letters(round: &LinkRound<'_>, group: &str, advice: &str) -> Result<Option<String>, Failure> {
     let topics = round.offsets.topics(group);
-    if round.outside_topic(&topics).await?.is_some() || (topics.is_empty() && !round.takes_idle_groups()) {
+    let is_idle = !topics.iter().any(|topic| round.linked.contains_key(topic));
+    if (is_idle && !round.takes_idle_groups()) || round.outside_topic(&topics).await?.is_some() {
         return Ok(None);
     }
     if let Some(reason) = hidden_dead_letters(&round.source, group).await? {

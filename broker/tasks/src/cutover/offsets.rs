@@ -66,17 +66,21 @@ impl SourceOffsets {
     /// Records a failure if the name server has dropped a master of a mirroring topic. Its downtime would otherwise count as
     /// idle time, and consumer groups would switch before their members at the source have reconnected.
     pub fn require_masters_of(&mut self, linked: &LinkedTopics) {
-        for topic in linked.values().filter(|topic| topic.phase == LinkPhase::Mirroring) {
-            for queue in &topic.queues {
-                let is_listed = match is_flotilla(queue) {
-                    true => !self.masters.is_empty(),
-                    false => self.masters.contains(&queue.broker_name),
-                };
-                if !is_listed {
-                    let reason = format!("the source's name server does not list {}", queue.broker_name);
-                    self.failure = Some(Failure::Unavailable(reason));
-                    return;
-                }
+        let mirroring = linked.values().filter(|topic| topic.phase == LinkPhase::Mirroring);
+        mirroring.for_each(|topic| self.require_masters(topic));
+    }
+
+    /// Records a failure if the name server has dropped a master of this topic.
+    pub fn require_masters(&mut self, topic: &LinkedTopic) {
+        for queue in &topic.queues {
+            let is_listed = match is_flotilla(queue) {
+                true => !self.masters.is_empty(),
+                false => self.masters.contains(&queue.broker_name),
+            };
+            if !is_listed {
+                let reason = format!("the source's name server does not list {}", queue.broker_name);
+                self.failure = Some(Failure::Unavailable(reason));
+                return;
             }
         }
     }

@@ -48,7 +48,8 @@ impl<'a> LinkRound<'a> {
     /// Returns whether consumer groups without offsets move too, with their dead letters: the whole source has been promoted.
     pub fn takes_idle_groups(&self) -> bool {
         let is_promoted = self.linked.values().all(|topic| topic.phase == LinkPhase::Draining);
-        self.link.settings.topics.is_empty() && !self.linked.is_empty() && is_promoted
+        let patterns = &self.link.settings.topics;
+        (patterns.is_empty() || patterns.iter().any(|pattern| pattern == "*")) && !self.linked.is_empty() && is_promoted
     }
 
     /// Counts a consumer group's members at the source. Fails unless every master has responded.

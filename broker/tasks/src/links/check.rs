@@ -134,7 +134,7 @@ fn of_broker(
                 "its delay levels are `{levels}`, while here they are RocketMQ's default of 18 levels up to 2h; make \
                  producers set a delay in seconds before they move"
             );
-            findings.push(finding(Severity::Error, format!("broker {master}"), reason));
+            findings.push(finding(Severity::Warning, format!("broker {master}"), reason));
         }
     }
     let theirs = value("maxMessageSize").and_then(|bytes| bytes.parse::<usize>().ok());

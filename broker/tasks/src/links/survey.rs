@@ -13,7 +13,7 @@ use flotilla_cluster::context::{Broker, topic_rules};
 use flotilla_cluster::links::source::{self, REQUEST_TIMEOUT, Source, SourceError, SourceRoute};
 use flotilla_controller::features::Feature;
 use flotilla_controller::light::LITE;
-use flotilla_controller::link::{LinkSettings, LinkedTopic, SourceQueue};
+use flotilla_controller::link::{LinkPhase, LinkSettings, LinkedTopic, SourceQueue};
 use flotilla_controller::metadata::Metadata;
 use flotilla_controller::subscription_group::SubscriptionGroupConfig;
 use flotilla_controller::topic::attributes::{EARLIER_COUNTS, LOCAL_RETENTION};
@@ -283,10 +283,24 @@ impl Survey {
         let Some(here) = broker.directory.topic(topic) else {
             return;
         };
-        let changed = self.copied_config(topic, route, Some(wire)).and_then(|source| {
-            let last = linked.source_config.as_ref();
-            let followed = linked.followed(&here.config, &source);
-            topic_rules::check(broker, Some(&here.config), &followed)?;
+        // A node with release 0.3.0 would seem to report that the limits were removed.
+        if route.queues.iter().any(source::is_flotilla) && !wire.attributes.contains_key(RETENTION_MS) {
+            return;
+        }
+        let changed = self.copied_config(topic, route, Some(wire)).and_then(|mut source| {
+            let (here, last) = (&here.config, linked.source_config.as_ref());
+            let followed = linked.followed(here, &source);
+            topic_rules::check(broker, Some(here), &followed)?;
+            // After a failover the source may be a restored backup, whose old limits must not delete messages here.
+            if linked.phase == LinkPhase::Draining {
+                let (known, default_ms) = (last.unwrap_or(here), broker.settings.policy.retention_ms());
+                if followed.kept_for_ms(default_ms) < here.kept_for_ms(default_ms) {
+                    source.retention_ms = known.retention_ms;
+                }
+                if followed.retention_bytes.unwrap_or(u64::MAX) < here.retention_bytes.unwrap_or(u64::MAX) {
+                    source.retention_bytes = known.retention_bytes;
+                }
+            }
             Ok(Some(source).filter(|source| last != Some(source)))
         });
         match changed {
@@ -349,7 +363,6 @@ fn route_objection(route: &SourceRoute) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use flotilla_api::remoting::bodies::{BrokerData, QueueData};
-    use flotilla_controller::link::LinkPhase;
 
     use super::*;
 

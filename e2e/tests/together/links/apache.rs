@@ -57,7 +57,9 @@ fn an_imported_user_keeps_its_secret_and_its_rules() -> Result<()> {
     let (_, check) = http.post(&format!("{PATH}/check"), &settings("a-wrong-secret"))?;
     assert_eq!(check["findings"][0]["severity"], "error", "{check}");
     let (_, check) = http.post(&format!("{PATH}/check"), &settings(ADMIN.1))?;
-    assert_eq!(check["findings"][0]["severity"], "info", "{check}");
+    // The tests' sources have short delay levels.
+    assert_eq!(check["findings"][0]["severity"], "warning", "{check}");
+    assert!(check["findings"][0].to_string().contains("delay levels"), "{check}");
 
     links::put(&http, &settings(ADMIN.1))?;
     links::await_ends(&http, "payments", &[1])?;

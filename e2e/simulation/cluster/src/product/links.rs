@@ -81,6 +81,8 @@ pub fn fail_over(stage: &mut Stage<'_>) -> Result<()> {
     stage.insist(SECOND, "POST", &format!("{LINK}/promote"), json!({ "force": true }))?;
     switch_to(stage, SECOND);
     stage.world.for_each_topic(|topic| {
+        // "Except for lower retention limits after a failover."
+        topic.forgive_limits(mirrored_at);
         // "Compacted topics are left out" of what is fetched later.
         if topic.kind == Kind::Compacted {
             topic.forgive_messages(mirrored_at);

@@ -129,6 +129,16 @@ impl Topic {
         self.acks.iter_mut().for_each(|write| write.forgive(since));
     }
 
+    pub fn forgive_limits(&mut self, since: u64) {
+        let limits = self
+            .settings
+            .iter_mut()
+            .filter(|(pointer, _)| ["/retention/time", "/retention/bytes"].contains(pointer));
+        limits
+            .flat_map(|(_, writes)| writes)
+            .for_each(|write| write.forgive(since));
+    }
+
     /// Forgives all that happened since that time, as a restore undoes it.
     pub fn rewind(&mut self, since: u64) {
         self.exists_since
