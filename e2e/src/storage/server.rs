@@ -182,7 +182,7 @@ async fn serve(State(layer): State<Arc<FaultLayer>>, request: Request) -> Respon
         close_connection();
     }
     match response {
-        Ok(response) if is_listing && fault == BucketFault::TruncatedListings => {
+        Ok(response) if is_listing && response.status().is_success() && fault == BucketFault::TruncatedListings => {
             let listing = axum::body::to_bytes(Body::new(response.into_body()), BODY_BYTES_MAX).await;
             // A service that knows only the first version of the listing uses this name.
             let listing =

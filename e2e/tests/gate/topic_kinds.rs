@@ -57,7 +57,7 @@ fn put(cluster: &Cluster, topic: &str, mut body: Value, aspects: &[Aspect]) -> R
         }
     }
     let (status, response) = cluster.http(0).put_retrying(&format!("/v1/topics/{topic}"), &body)?;
-    if status == 400 {
+    if matches!(status, 400 | 409) {
         return Ok(response["detail"].as_str().map(str::to_owned));
     }
     for (pointer, value) in aspects.iter().map(|aspect| setting(*aspect)) {

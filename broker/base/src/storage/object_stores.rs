@@ -147,7 +147,10 @@ impl Store {
             );
             return Err(StorageError::new(Rejected, message));
         }
-        pagination.is_verified.store(true, Ordering::Relaxed);
+        // The objects may have been deleted meanwhile.
+        pagination
+            .is_verified
+            .store(!page.result.objects.is_empty(), Ordering::Relaxed);
         Ok(())
     }
 

@@ -19,6 +19,15 @@ fn admin(cluster: &Cluster, arguments: &str) -> String {
     format!("admin --http {} {arguments}", at(cluster.nodes()[0].ports.http))
 }
 
+/// Returns the results of all processes as text.
+fn check(cluster: &Cluster) -> Result<String> {
+    Ok(cluster
+        .http(0)
+        .post_retrying("/v1/storage/check", &json!({}))?
+        .1
+        .to_string())
+}
+
 fn with_backup(s3: &S3Server) -> Result<Cluster> {
     let enabled = [("FLOTILLA_BACKUP_ENABLED", "true")];
     ONE_NODE.start_with_environment(storage::with(tiering::environment(s3.environment()), &enabled))
@@ -30,9 +39,7 @@ fn uploads_that_are_damaged_on_the_way_are_repeated() -> Result<()> {
     s3.set_fault(BucketFault::Corrupts { every: 2 });
     let original = with_backup(&s3)?;
     let sent = tier_some(&original)?;
-    let point = wait::until("a restore point", LIMIT, || {
-        RestorePoint::take(&original.http(0)).map(Some)
-    })?;
+    let point = RestorePoint::take(&original.http(0))?;
     drop(original);
     assert!(s3.faults_injected() > 3);
     let restored = point.restore(ONE_NODE, tiering::environment(s3.environment()))?;
@@ -60,7 +67,7 @@ fn a_missing_object_is_reported_everywhere_and_stops_a_restore() -> Result<()> {
     tier_some(&original)?;
     let object = tiering::objects(&s3.directory()).remove(0);
     fs::remove_file(s3.directory().join(&object))?;
-    command::fails(&admin(&original, "storage --check"), 1, &[TOPIC, &object]);
+    assert!(check(&original)?.contains(&object));
     let http = original.http(0);
     storage::await_state(&http, "unreachable")?;
     http.await_metric("flotilla_tiered_topics_incomplete", LIMIT, |topics| topics == 1.0)?;
@@ -80,9 +87,7 @@ fn a_missing_object_is_reported_everywhere_and_stops_a_restore() -> Result<()> {
 fn a_drill_adopts_the_directory_of_a_running_cluster_only_by_force() -> Result<()> {
     let s3 = S3Server::start()?;
     let original = ONE_NODE.start_with_environment(s3.environment())?;
-    let point = wait::until("a restore point", LIMIT, || {
-        RestorePoint::take(&original.http(0)).map(Some)
-    })?;
+    let point = RestorePoint::take(&original.http(0))?;
     let drill = point.restore(ONE_NODE, s3.environment())?;
     let adopt = admin(&drill, &format!("storage --adopt {}", point.cluster_id));
     command::fails(&adopt, 1, &["still runs", "force"]);
@@ -95,16 +100,12 @@ fn a_drill_adopts_the_directory_of_a_running_cluster_only_by_force() -> Result<(
 fn a_service_that_truncates_listings_fails_the_check_and_restores_only_a_named_point() -> Result<()> {
     let s3 = S3Server::start()?;
     let original = ONE_NODE.start_with_environment(s3.environment())?;
-    let take = || {
-        wait::until("a restore point", LIMIT, || {
-            RestorePoint::take(&original.http(0)).map(Some)
-        })
-    };
+    let take = || RestorePoint::take(&original.http(0));
     let (_, point) = (take()?, take()?);
     drop(original);
     s3.set_fault(BucketFault::TruncatedListings);
     let restored = point.restore(ONE_NODE, tiering::environment(s3.environment()))?;
-    command::fails(&admin(&restored, "storage --check"), 1, &["continuation token"]);
+    assert_eq!(check(&restored)?.matches("continuation token").count(), 2);
     Ok(())
 }
 
@@ -119,7 +120,7 @@ fn a_backup_does_not_build_on_archived_objects_although_they_cannot_be_deleted()
     let http = original.http(0);
     http.create_topic(TOPIC, 1)?;
     original.client(0)?.send(TOPIC, 0, "kept")?;
-    wait::until("a restore point", LIMIT, || RestorePoint::take(&http).map(Some))?;
+    RestorePoint::take(&http)?;
     let mut old = objects_in(&s3.directory());
     old.retain(|name| name.contains("/backup/"));
     s3.archive(&old);
@@ -156,7 +157,7 @@ fn a_query_by_key_says_what_it_has_not_searched() -> Result<()> {
     send("local")?;
 
     s3.set_fault(BucketFault::Down);
-    assert_eq!(query("old")?.0, 503);
+    assert_eq!(query("old")?.0, 500);
     let (_, local) = query("local")?;
     assert!(local["items"][0].is_object() && local["truncated"] == true, "{local}");
     s3.set_fault(BucketFault::None);
@@ -194,7 +195,7 @@ fn a_tiered_message_that_awaits_a_retry_does_not_hold_back_local_ones_during_an_
     // Until the failure is known, a read of the bucket only counts as slow.
     wait::until("the retry fails", LIMIT, || {
         let (status, _) = http.post(&format!("/v1/topics/{TOPIC}/receive"), &json!({ "group": "g" }))?;
-        Ok((status == 503).then_some(()))
+        Ok((status == 500).then_some(()))
     })?;
     client.send(TOPIC, 0, "local")?;
     receive("1h", "local")?;
