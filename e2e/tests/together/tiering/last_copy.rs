@@ -70,7 +70,7 @@ fn a_missing_object_is_reported_everywhere_and_stops_a_restore() -> Result<()> {
     assert!(check(&original)?.contains(&object));
     let http = original.http(0);
     storage::await_state(&http, "unreachable")?;
-    http.await_metric("flotilla_tiered_topics_incomplete", LIMIT, |topics| topics == 1.0)?;
+    assert_eq!(http.metrics()?.sum("flotilla_tiered_topics_incomplete"), 1.0);
     let point = RestorePoint::take(&http)?;
     drop(original);
 
