@@ -43,6 +43,8 @@ fn run(stage: &mut Stage<'_>, duration: Duration) -> Result<()> {
         links::set_up_standby(stage)?;
     }
     stage.disturb(duration)?;
+    // Under dense faults few operations succeed.
+    stage.wait(duration / 2)?;
     stage.faults.keep_disks();
     for procedure in stage.world.plan.procedures.clone() {
         // A failover without a failback, or a migration, leaves only the second site.
