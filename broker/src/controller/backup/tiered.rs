@@ -117,6 +117,12 @@ fn precedes_recovery(metadata: &Metadata, object: &ObjectInfo, margin: Duration)
     })
 }
 
+/// Returns whether an object's topic would still keep its messages. Only nodes know the default retention time.
+fn is_retained(metadata: &Metadata, name: &ObjectName<'_>, uploaded_ms: u64, now_ms: i64) -> bool {
+    let mut topics = metadata.topics.values().filter(|topic| topic.id == name.uid);
+    topics.any(|topic| now_ms.unsigned_abs() < uploaded_ms.saturating_add(topic.config.kept_for_ms(u64::MAX)))
+}
+
 impl TieredSweeper {
     /// Sweeps whenever this controller leads, until `stop`.
     pub async fn run(self, mut stop: watch::Receiver<bool>) {
@@ -269,16 +275,27 @@ impl TieredSweeper {
         before_recovery: &BTreeMap<String, u64>,
     ) -> anyhow::Result<Vec<String>> {
         let metadata = self.authority.confirm().await?;
-        let mut unused = Vec::new();
+        let (mut unused, mut orphans) = (Vec::new(), 0_u64);
         let mut by_group: BTreeMap<u16, Vec<String>> = BTreeMap::new();
         for text in &names {
             match ObjectName::parse(text) {
-                Some(name) if is_group_gone(&metadata, &name) => unused.push(text.clone()),
+                Some(name) if is_group_gone(&metadata, &name) => match before_recovery.get(text) {
+                    Some(uploaded_ms) if is_retained(&metadata, &name, *uploaded_ms, leaders.now_ms()) => {
+                        orphans += 1;
+                    }
+                    _ => unused.push(text.clone()),
+                },
                 Some(name) if metadata.groups.contains_key(&name.group) => {
                     by_group.entry(name.group).or_default().push(text.clone());
                 }
                 _ => {}
             }
+        }
+        if orphans > 0 {
+            warn!(
+                orphans,
+                "keeping objects of removed Raft groups, which a recovery may have left without a record"
+            );
         }
         for (group, names) in by_group {
             let times = names
