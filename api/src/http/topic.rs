@@ -119,7 +119,7 @@ pub struct Retention {
     /// Maximum message age, such as `72h`. If omitted beside `bytes` or `local`, the topic keeps its time. Null, or an
     /// empty `retention`, selects the cluster's retention time.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(example = &"72h", extend("nullable" = true))]
+    #[schemars(example = &"72h")]
     pub time: Option<String>,
     /// Maximum stored bytes of the whole topic, divided among its queues. Unlimited if omitted or 0.
     #[serde(skip_serializing_if = "Option::is_none")]
