@@ -123,7 +123,7 @@ impl Scene {
         let sends = self.traffic(driver, |_, driver| {
             // The controller gets one step further each time it runs, so one freeze begins just after it has paused the
             // leaders. Each is shorter than the controllers' election timeout.
-            for _ in 0..20 {
+            for _ in 0..60 {
                 driver.cluster.machines.process(controller).paused_until = Some(os::now() + FREEZE);
                 driver.run_for(FREEZE + ms(1));
             }
