@@ -167,7 +167,9 @@ fn finds_by_time(http: &Http) {
     assert_eq!(listed(""), (sent[19..].to_vec(), false));
     assert_eq!(listed("&max=2"), (sent[19..21].to_vec(), true));
     assert_eq!(listed("&queue=7"), (vec![sent[21].clone()], false));
-    for (query, status) in [("queue=51", 404), ("key=o17", 400)] {
+    assert_eq!(listed("&key=o17"), (Vec::new(), false));
+    assert!(found(http, "topic=orders&since=0&key=o17")["items"][0].is_object());
+    for (query, status) in [("queue=51", 404), ("queue=0&offset=0", 400)] {
         let answer = ask(http, "GET", &format!("/v1/messages?topic=orders&since=0&{query}"), "");
         assert!(is_problem(&answer, status, false), "{query}: {answer:?}");
     }
