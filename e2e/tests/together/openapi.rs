@@ -174,7 +174,13 @@ fn every_operation_of_the_document_is_served_as_described_and_no_other_method_is
                 "/v1/restore" | "/v1/restore/finish" | "/v1/storage/adopt" => restored.http(0),
                 _ => http.clone(),
             };
-            let answer = ask(&http, &method.to_uppercase(), &path, body);
+            // The original cluster has written to the bucket recently.
+            let query = if described == "/v1/storage/adopt" {
+                "?force=true"
+            } else {
+                ""
+            };
+            let answer = ask(&http, &method.to_uppercase(), &format!("{path}{query}"), body);
             let right = match operation {
                 Value::Null => is_problem(&answer, 405, false) && !answer.header("allow").is_empty(),
                 operation => is_as_described(&document, operation, &answer),
