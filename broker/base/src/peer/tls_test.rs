@@ -245,3 +245,20 @@ async fn a_renewal_from_the_future_waits_and_keeps_nobody_out() {
         .await
         .unwrap_err();
 }
+
+#[tokio::test]
+async fn a_rejected_certificate_does_not_hold_back_a_new_authority() {
+    let directory = tempfile::tempdir().unwrap();
+    let (own, old) = (directory.path().join("n2"), Authority::new());
+    let other = Authority::new().admit(&directory.path().join("n1"), TlsMode::Enforcing);
+    let settings = old.admit(&own, TlsMode::Enforcing);
+    let (address, tls, _stop) = listen(&settings).await;
+    old.admit_with(&own, TlsMode::Enforcing, |made| {
+        made.extended_key_usages = vec![ServerAuth]
+    });
+    let files = [&settings.peer_authority, &other.peer_authority];
+    let both = files.map(|file| fs::read(file).unwrap()).concat();
+    files.iter().for_each(|file| fs::write(file, &both).unwrap());
+    tls.reload().unwrap_err();
+    ask(&Arc::default(), &other, &address, Bytes::new()).await.unwrap();
+}

@@ -93,7 +93,7 @@ struct CertificateFiles {
 
 /// The loaded contents of the files. Existing connections keep the version that they started with.
 struct PeerIdentity {
-    own: KeyPair,
+    own: Arc<KeyPair>,
     authority: Vec<CertificateDer<'static>>,
     /// With several authorities, as during a rotation, the latest expiry.
     authority_end: i64,
@@ -132,7 +132,11 @@ impl PeerIdentity {
 
 impl CertificateFiles {
     fn read(&self) -> io::Result<PeerIdentity> {
-        let own = KeyPair::read(&self.certificate, &self.key)?;
+        self.with_authority(Arc::new(KeyPair::read(&self.certificate, &self.key)?))
+    }
+
+    /// Reads only the authority.
+    fn with_authority(&self, own: Arc<KeyPair>) -> io::Result<PeerIdentity> {
         let authority = read_certificates(&self.authority)?;
         let mut authority_end: i64 = 0;
         let mut roots = RootCertStore::empty();
@@ -364,11 +368,31 @@ impl PeerTls {
         }
     }
 
-    /// Reloads the files if they have changed. Keeps the previous ones if peers would reject the new certificate.
+    /// Reloads the files if they have changed. Keeps the previous certificate if peers would reject the new one, and the
+    /// previous authority if the new one does not cover that certificate either.
     pub fn reload(&self) -> io::Result<()> {
         let Some(known) = self.identity() else {
             return Ok(());
         };
+        let outcome = self.reload_all(&known);
+        // Peers may already present certificates of a new authority.
+        if outcome.is_err()
+            && let Ok(mixed) = self.files.with_authority(known.own.clone())
+            && mixed.authority != known.authority
+            && mixed.fault.is_none()
+        {
+            mixed
+                .clock
+                .0
+                .fetch_max(known.clock.0.load(Ordering::Relaxed), Ordering::Relaxed);
+            mixed.report_expiry(&self.metrics);
+            info!(authority = %self.files.authority.display(), "reloaded peer TLS authority");
+            *self.current.write() = Some(Arc::new(mixed));
+        }
+        outcome
+    }
+
+    fn reload_all(&self, known: &PeerIdentity) -> io::Result<()> {
         let read = self.files.read()?;
         if read.own.certified.cert == known.own.certified.cert && read.authority == known.authority {
             // A renewal that was not valid yet may have been withdrawn.
@@ -378,7 +402,7 @@ impl PeerTls {
         // A process whose authority file has never covered its own certificate must still load renewals.
         let is_foreign = |identity: &PeerIdentity| matches!(identity.fault, Some(CertificateFault::UnknownIssuer(_)));
         if let Some(reason) = &read.fault
-            && !(is_foreign(&known) && is_foreign(&read))
+            && !(is_foreign(known) && is_foreign(&read))
         {
             return Err(invalid_file(&self.files.certificate, reason));
         }

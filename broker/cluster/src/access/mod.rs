@@ -385,7 +385,15 @@ pub async fn run(access: Arc<Access>, controllers: Arc<ControllerClient>, mut st
         }
         () = stopped(&mut stop) => return,
     }
-    access.keys.watch_file(stop).await;
+    let in_use = || {
+        access.metadata.read(|metadata| {
+            let links = metadata.links.values();
+            let of_links = links.filter_map(|link| Some(link.settings.credentials.as_ref()?.secret.clone()));
+            let of_users = metadata.users.values().map(|user| user.secret.clone());
+            of_users.chain(of_links).collect()
+        })
+    };
+    access.keys.watch_file(in_use, stop).await;
 }
 
 #[cfg(test)]

@@ -103,8 +103,8 @@ impl KeyRing {
         Ok(Self { file, keys })
     }
 
-    /// Reloads the key file whenever it changes, until `stop`.
-    pub async fn watch_file(&self, mut stop: watch::Receiver<bool>) {
+    /// Reloads the key file whenever it changes, until `stop`. `in_use` returns the secrets in the metadata.
+    pub async fn watch_file(&self, in_use: impl Fn() -> Vec<SealedSecret>, mut stop: watch::Receiver<bool>) {
         if self.file.as_os_str().is_empty() {
             return;
         }
@@ -119,10 +119,7 @@ impl KeyRing {
             let read = blocking::spawn(move || read_keys(&file)).await;
             let fault = match read.unwrap_or_else(|ended| Err(io::Error::other(ended).into())) {
                 Ok(keys) if keys.is_empty() => Some("the file contains no key".to_owned()),
-                Ok(keys) => {
-                    self.replace(keys);
-                    None
-                }
+                Ok(keys) => self.replace(keys, &in_use).err(),
                 Err(error) => Some(format!("{error:#}")),
             };
             if let Some(error) = fault.as_ref().filter(|_| fault != last_error) {
@@ -132,13 +129,24 @@ impl KeyRing {
         }
     }
 
-    fn replace(&self, keys: Vec<EncryptionKey>) {
+    /// Fails if that would drop a key which a secret in use needs.
+    fn replace(&self, keys: Vec<EncryptionKey>, in_use: impl Fn() -> Vec<SealedSecret>) -> Result<(), String> {
         let ids = |keys: &[EncryptionKey]| -> Vec<String> { keys.iter().map(|key| key.id.clone()).collect() };
         let new = ids(&keys);
-        if new != ids(&self.keys.read()) {
-            info!(keys = ?new, "reloaded encryption keys for secrets");
-            *self.keys.write() = keys;
+        if new == ids(&self.keys.read()) {
+            return Ok(());
         }
+        let in_use = in_use();
+        let mut needed = in_use.iter().filter_map(|sealed| sealed.0.split(':').nth(1));
+        if let Some(id) = needed.find(|id| find(&keys, id).is_none() && find(&self.keys.read(), id).is_some()) {
+            return Err(format!(
+                "it lacks the key {id}, which still encrypts a secret; append that key again, and run \
+                 `flotilla admin users --renew-secrets` before you remove it or restart"
+            ));
+        }
+        info!(keys = ?new, "reloaded encryption keys for secrets");
+        *self.keys.write() = keys;
+        Ok(())
     }
 
     /// Encrypts a password for the metadata.
@@ -189,9 +197,7 @@ impl KeyRing {
         if known.is_empty() {
             return Err(SecretError::NoKey);
         }
-        let mut candidates = known.iter().flat_map(|key| once(key).chain(key.variant.as_deref()));
-        let key = candidates.find(|key| key.id == id);
-        let key = key.ok_or_else(|| SecretError::UnknownKey(id.to_owned()))?;
+        let key = find(&known, id).ok_or_else(|| SecretError::UnknownKey(id.to_owned()))?;
         let tokens = hmac::sign(&key.tokens, sealed.0.as_bytes());
         let bytes = BASE64.decode(text).map_err(|_| SecretError::Corrupt)?;
         let (nonce, sealed) = bytes.split_first_chunk().ok_or(SecretError::Corrupt)?;
@@ -200,6 +206,11 @@ impl KeyRing {
         let opened = key.key.open_in_place(nonce, Aad::from(user), &mut sealed);
         Ok(Secret::new(opened.map_err(|_| SecretError::Corrupt)?, tokens.as_ref()))
     }
+}
+
+fn find<'a>(keys: &'a [EncryptionKey], id: &str) -> Option<&'a EncryptionKey> {
+    let mut candidates = keys.iter().flat_map(|key| once(key).chain(key.variant.as_deref()));
+    candidates.find(|key| key.id == id)
 }
 
 impl Secret {
@@ -433,5 +444,18 @@ mod tests {
         assert_eq!(fs::read_to_string(&path).unwrap(), made);
         assert_eq!(read_keys(&path).unwrap().len(), 1);
         assert!(parse_keys("short").is_err() && parse_keys(&format!("{OLD} ").repeat(KEYS_MAX + 1)).is_err());
+    }
+
+    #[test]
+    fn a_reload_drops_no_key_that_is_in_use() {
+        let keys = keys_of(OLD);
+        let sealed = keys.seal("u", "password").unwrap();
+        let reload =
+            |text: &str, sealed: &SealedSecret| keys.replace(parse_keys(text).unwrap(), || vec![sealed.clone()]);
+        assert!(reload(NEW, &sealed).unwrap_err().contains("--renew-secrets"));
+        reload(&format!("{NEW} {OLD}"), &sealed).unwrap();
+        let renewed = keys.renew("u", &sealed).unwrap().unwrap();
+        reload(NEW, &renewed).unwrap();
+        assert!(keys.open_secret("u", &sealed).is_err());
     }
 }
