@@ -20,6 +20,9 @@ use tracing::error;
 
 use crate::peer::controllers::ControllerError;
 
+/// How the remark of a failed read from the disk or the bucket starts.
+pub const READ_FAILED: &str = "failed to read stored data";
+
 /// The reason why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
@@ -86,12 +89,12 @@ impl Failure {
 
     /// Reading this node's own data failed.
     pub fn storage(error: &io::Error) -> Self {
-        Self::with_code(response::SYSTEM_ERROR, format!("failed to read stored data: {error}"))
+        Self::with_code(response::SYSTEM_ERROR, format!("{READ_FAILED}: {error}"))
     }
 
     /// Data stored on this node could not be decoded.
     pub fn corrupt(error: &impl std::fmt::Display) -> Self {
-        Self::with_code(response::SYSTEM_ERROR, format!("failed to read stored data: {error}"))
+        Self::with_code(response::SYSTEM_ERROR, format!("{READ_FAILED}: {error}"))
     }
 
     /// Returns true if nothing was applied, so that a retry cannot apply the request twice.

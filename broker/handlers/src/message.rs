@@ -14,6 +14,7 @@ use flotilla_api::remoting::headers::query::{QueryMessageHeader, QueryMessageRes
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::{Broker, Origin, RoutingKey};
 use flotilla_service::forward::{self, Idempotency};
+use flotilla_service::leader::message::PARTIAL_FIELD;
 use flotilla_service::leader::message::{messages_max, not_found, view_by_id};
 
 use super::aggregate;
@@ -91,10 +92,13 @@ pub async fn query(
     let parts = aggregate::group_responses(broker, groups, request, origin).await?;
     let found = newest_first(parts.iter().map(|part| part.body.as_ref()), messages_max(&header));
     let (body, newest) = found.ok_or_else(|| {
-        Failure::with_code(
-            response::QUERY_NOT_FOUND,
-            "can not find message, maybe time range not correct",
-        )
+        let remark = match parts.iter().any(|part| part.fields.contains(PARTIAL_FIELD)) {
+            true => {
+                "no message found, but not all tiered messages were searched; query by key, with a short time range"
+            }
+            false => "can not find message, maybe time range not correct",
+        };
+        Failure::with_code(response::QUERY_NOT_FOUND, remark)
     })?;
     let mut response = RemotingCommand::response(request, response::SUCCESS);
     newest.encode(&mut response.fields);

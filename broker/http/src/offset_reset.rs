@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use flotilla_api::http::{Items, OffsetReset, ResetOffset};
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::headers::consumer::ResetOffsetHeader;
-use flotilla_base::error::Failure;
+use flotilla_base::error::{Failure, READ_FAILED};
 use flotilla_cluster::context::{Broker, Origin};
 use flotilla_handlers::reset_offset;
 
@@ -77,7 +77,9 @@ fn problem(failure: Failure) -> Problem {
     match code {
         response::TOPIC_NOT_EXIST | response::SUBSCRIPTION_GROUP_NOT_EXIST => Problem::not_found(remark).refused(),
         response::CONSUMER_NOT_ONLINE => Problem::new(StatusCode::CONFLICT, remark).refused(),
-        response::INVALID_PARAMETER | response::SYSTEM_ERROR => Problem::malformed(remark).refused(),
+        response::INVALID_PARAMETER => Problem::malformed(remark).refused(),
+        // RocketMQ has one code for a wrong offset and for a failed read.
+        response::SYSTEM_ERROR if !remark.starts_with(READ_FAILED) => Problem::malformed(remark).refused(),
         _ => Failure::Final { code, remark }.into(),
     }
 }

@@ -51,12 +51,16 @@ fn download_of(broker: &Broker, metadata: &Metadata, number: u16) -> Option<Down
         return broker.replicas.downloads.lock().get(&number).cloned();
     }
     let view = broker.peers.node(node)?;
+    let has_started = view.info.is_some();
     let mut download = view.info.and_then(|mut info| info.downloads.remove(&number));
     if !view.live {
-        download.get_or_insert_default().error = Some(format!(
-            "node {node}, which restores {}, does not respond; start it, or run `flotilla admin evacuate {node}`",
-            metadata.group_name(number)
-        ));
+        let group = metadata.group_name(number);
+        download.get_or_insert_default().error = Some(match has_started {
+            true => format!(
+                "node {node}, which restores {group}, does not respond; start it, or run `flotilla admin evacuate {node}`"
+            ),
+            false => format!("waiting for node {node}, which restores {group}"),
+        });
     }
     download
 }

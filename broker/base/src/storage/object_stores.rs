@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::client::HttpError;
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::local::LocalFileSystem;
@@ -50,17 +50,17 @@ pub(super) struct Pagination {
 impl Store {
     /// Creates an S3 client. `variable` reads the environment.
     pub(super) fn s3(settings: &StorageSettings, bucket: &str, variable: impl Fn(&str) -> Option<String>) -> Self {
+        let region = Some(settings.region.clone()).filter(|region| !region.is_empty());
+        let region = region.or_else(|| variable("AWS_REGION"));
+        let region = region.unwrap_or_else(|| "us-east-1".to_owned());
+        let (endpoint, is_virtual_hosted) = endpoint_of(settings, bucket, &region);
         let builder = match settings.credentials {
-            StorageCredentials::Role => AmazonS3Builder::from_env(),
+            StorageCredentials::Role => with_role(AmazonS3Builder::from_env(), &endpoint, &region),
             StorageCredentials::Static => match with_static_credentials(&variable) {
                 Ok(builder) => builder,
                 Err(error) => return Self::Unusable(error),
             },
         };
-        let region = Some(settings.region.clone()).filter(|region| !region.is_empty());
-        let region = region.or_else(|| variable("AWS_REGION"));
-        let region = region.unwrap_or_else(|| "us-east-1".to_owned());
-        let (endpoint, is_virtual_hosted) = endpoint_of(settings, bucket, &region);
         let is_plaintext = endpoint.starts_with("http://");
         // `Bucket` has the timeouts and retries. Loading the system's certificates fails on a machine that has none.
         let options = ClientOptions::new()
@@ -188,6 +188,21 @@ impl Store {
     }
 }
 
+/// Corrects what `object_store` has taken from the environment: `AWS_ENDPOINT_URL_S3` would override `storage.endpoint`, and
+/// its default for the token service does not exist in China.
+fn with_role(builder: AmazonS3Builder, endpoint: &str, region: &str) -> AmazonS3Builder {
+    let token_service = builder.get_config_value(&AmazonS3ConfigKey::StsEndpoint);
+    let token_service = token_service.unwrap_or_else(|| format!("https://{}", amazon_host("sts", region)));
+    builder
+        .with_config(AmazonS3ConfigKey::S3Endpoint, endpoint)
+        .with_config(AmazonS3ConfigKey::StsEndpoint, token_service)
+}
+
+fn amazon_host(service: &str, region: &str) -> String {
+    let suffix = if region.starts_with("cn-") { ".cn" } else { "" };
+    format!("{service}.{region}.amazonaws.com{suffix}")
+}
+
 /// Fails unless both keys are set, because `object_store` would then ask the instance metadata service for credentials.
 fn with_static_credentials(variable: &impl Fn(&str) -> Option<String>) -> Result<AmazonS3Builder, StorageError> {
     let optional = |name: &str| {
@@ -218,8 +233,7 @@ fn with_static_credentials(variable: &impl Fn(&str) -> Option<String>) -> Result
 /// Returns the endpoint as `object_store` takes it, and whether its host name includes the bucket.
 fn endpoint_of(settings: &StorageSettings, bucket: &str, region: &str) -> (String, bool) {
     let Some(uri) = settings.endpoint_uri() else {
-        let suffix = if region.starts_with("cn-") { ".cn" } else { "" };
-        let host = format!("s3.{region}.amazonaws.com{suffix}");
+        let host = amazon_host("s3", region);
         // Amazon's wildcard certificate does not cover a bucket name with dots.
         return match settings.path_style || bucket.contains('.') {
             true => (format!("https://{host}"), false),
@@ -380,5 +394,17 @@ mod tests {
             let expected = (expected.to_owned(), expected.contains("//mq."));
             assert_eq!(endpoint_of(&settings, "mq", "eu-west-1"), expected);
         }
+    }
+
+    #[test]
+    fn a_role_uses_the_configured_endpoint_and_the_token_service_of_its_region() {
+        use AmazonS3ConfigKey::{S3Endpoint, StsEndpoint};
+        let environment = AmazonS3Builder::new().with_config(S3Endpoint, "https://other.example.com");
+        let builder = with_role(environment, "https://mq.example.com", "cn-north-1");
+        let found = [S3Endpoint, StsEndpoint].map(|key| builder.get_config_value(&key).unwrap());
+        assert_eq!(
+            found,
+            ["https://mq.example.com", "https://sts.cn-north-1.amazonaws.com.cn"]
+        );
     }
 }

@@ -1,7 +1,5 @@
 //! Looks up messages in a Raft group by position, key and tag.
 
-use std::ops::RangeInclusive;
-
 use bytes::BytesMut;
 use flotilla_api::limits::{PULL_BYTES_MAX, QUERY_MESSAGES_MAX};
 use flotilla_api::message as wire;
@@ -106,21 +104,30 @@ pub fn messages_max(header: &QueryMessageHeader<'_>) -> usize {
     }
 }
 
+/// The field of a response to QUERY_MESSAGE which says that tiered messages were not searched.
+pub const PARTIAL_FIELD: &str = "flotillaPartial";
+
 /// Serves QUERY_MESSAGE: the messages of a topic with a key or a tag. The body is empty if there are none.
 pub async fn query(broker: &Broker, replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
     let header = QueryMessageHeader::decode(&request.fields)?;
     let stored = header.begin_timestamp..=header.end_timestamp;
+    let respond = |body: BytesMut, is_partial: bool| {
+        let mut response = RemotingCommand::response(request, response::SUCCESS);
+        response.fields.push_some(PARTIAL_FIELD, is_partial.then_some("true"));
+        response.with_body(body.freeze())
+    };
     replica.group.read_index().await?;
     if header.unique_key != Some(true) && QueryIndexHeader::decode(&request.fields)?.index_type == Some(TAG_INDEX) {
         let _reading = broker.clients.response_budget.begin_read(None, || false).await?;
         let found = tag_query::find(replica, header.topic, header.key, stored, messages_max(&header)).await;
         let body = found.map_err(|error| Failure::storage(&error))?;
-        return Ok(RemotingCommand::response(request, response::SUCCESS).with_body(body.freeze()));
+        return Ok(respond(body, replica.state.tiered_topic_id(header.topic).is_some()));
     }
-    let found = find_by_key(replica, header.topic, header.key, stored, messages_max(&header)).await?;
+    let search = Box::pin(replica.find_by_key(header.topic, header.key, stored, messages_max(&header), false)).await;
+    let search = search.map_err(|error| Failure::storage(&error))?;
     let _reading = broker.clients.response_budget.begin_read(None, || false).await?;
     let mut body = BytesMut::new();
-    for FoundByKey { located, .. } in found {
+    for FoundByKey { located, .. } in search.found {
         let start = body.len();
         let copied = EntryReader::new(replica).copy(&located, usize::MAX, &mut body).await;
         if copied.map_err(|error| Failure::storage(&error))? != CopyOutcome::Appended {
@@ -133,17 +140,5 @@ pub async fn query(broker: &Broker, replica: &Replica, request: &RemotingCommand
             body.truncate(start);
         }
     }
-    Ok(RemotingCommand::response(request, response::SUCCESS).with_body(body.freeze()))
-}
-
-/// Finds messages by key: see [`Replica::find_by_key`].
-pub async fn find_by_key(
-    replica: &Replica,
-    topic: &str,
-    key: &str,
-    stored: RangeInclusive<i64>,
-    max: usize,
-) -> Result<Vec<FoundByKey>, Failure> {
-    let found = Box::pin(replica.find_by_key(topic, key, stored, max, false)).await;
-    Ok(found.map_err(|error| Failure::storage(&error))?.found)
+    Ok(respond(body, search.is_partial))
 }

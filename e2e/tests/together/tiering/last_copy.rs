@@ -3,14 +3,15 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use flotilla_api::remoting::codes::response;
+use flotilla_api::remoting::codes::{request, response};
+use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::admin::at;
 use flotilla_e2e::client::committed_request;
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::light_queues::received;
 use flotilla_e2e::storage::restore::{self, RestorePoint};
 use flotilla_e2e::storage::{self, BucketFault, Moto, S3Server, objects_in, tiering};
-use flotilla_e2e::{command, wait};
+use flotilla_e2e::{command, links, wait};
 use serde_json::json;
 
 use super::{LIMIT, ONE_NODE, TOPIC, first_messages, tier_some};
@@ -201,4 +202,45 @@ fn a_tiered_message_that_awaits_a_retry_does_not_hold_back_local_ones_during_an_
     receive("1h", "local")?;
     s3.set_fault(BucketFault::None);
     receive("1h", "tiered").map(drop)
+}
+
+#[test]
+fn a_query_by_tag_and_a_reset_by_time_say_that_they_lack_tiered_messages() -> Result<()> {
+    let s3 = S3Server::start()?;
+    let mut cluster = ONE_NODE.start_with_environment(tiering::environment(s3.environment()))?;
+    let (http, mut client) = (cluster.http(0), cluster.client(0)?);
+    http.create_topic(TOPIC, 1)?;
+    client.send(TOPIC, 0, "first")?;
+    let first = links::read(&mut client, TOPIC, 0)?[0].store_timestamp;
+    wait::until("a later message", LIMIT, || {
+        client.send(TOPIC, 0, "later")?;
+        Ok(links::read(&mut client, TOPIC, 0)?
+            .pop()
+            .filter(|last| last.store_timestamp > first))
+    })?;
+    http.put_retrying(
+        &format!("/v1/topics/{TOPIC}"),
+        &json!({ "retention": { "local": "1ms" } }),
+    )?;
+    http.put_retrying("/v1/consumer-groups/readers", &json!({}))?;
+    tiering::await_tiered(&http, TOPIC)?;
+    let mut by_tag = RemotingCommand::request(request::QUERY_MESSAGE).with_field("endTimestamp", i64::MAX);
+    for (name, value) in [
+        ("topic", TOPIC),
+        ("key", "tag"),
+        ("maxNum", "1"),
+        ("beginTimestamp", "0"),
+        ("indexType", "T"),
+    ] {
+        by_tag.fields.push(name, value);
+    }
+    let remark = client.call_idempotent(by_tag)?.remark.unwrap_or_default();
+    assert!(remark.contains("not all tiered messages"), "{remark}");
+
+    s3.set_fault(BucketFault::Down);
+    links::restart_leader(&mut cluster, TOPIC)?;
+    let reset = json!({ "topic": TOPIC, "timestamp": first + 1 });
+    let (status, problem) = cluster.http(0).post("/v1/consumer-groups/readers/reset", &reset)?;
+    assert!(status >= 500, "{problem}");
+    Ok(())
 }
