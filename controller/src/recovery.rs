@@ -134,6 +134,19 @@ impl Metadata {
         (group.step != RecoveryStep::Done).then_some(group)
     }
 
+    /// Returns the queues that have a segment in a Raft group, by topic, without the coordinator slots.
+    pub fn queues_in(&self, raft_group: u16) -> BTreeMap<String, Vec<u32>> {
+        let mut topics: BTreeMap<String, Vec<u32>> = BTreeMap::new();
+        for topic in self.user_topics() {
+            for (segments, queue) in topic.queues.iter().zip(0..) {
+                if segments.iter().any(|segment| segment.group == raft_group) {
+                    topics.entry(topic.config.name.clone()).or_default().push(queue);
+                }
+            }
+        }
+        topics
+    }
+
     /// Returns the number of queues that are open in a Raft group, without the coordinator slots.
     pub fn open_queues_in(&self, raft_group: u16) -> usize {
         let queues = self.user_topics().flat_map(|topic| &topic.queues);

@@ -1,5 +1,7 @@
 //! Request and response types for recovering Raft groups that have lost their quorum.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -62,6 +64,9 @@ pub struct RecoveredGroup {
     pub last_store_time: Option<i64>,
     /// Number of queues that are open in the group.
     pub queues: usize,
+    /// The queues that may lose messages, by topic. Only a plan lists them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub topics: BTreeMap<String, Vec<u32>>,
     /// Whether the group serves clients again.
     pub done: bool,
 }

@@ -91,6 +91,10 @@ fn consequences(recovery: &Recovery) -> String {
             (Some(node), None) => format!("{name} continues from {node}; any of its messages may be lost"),
             (None, _) => format!("{name} has no surviving replica; all its messages are lost"),
         });
+        for (topic, queues) in &group.topics {
+            let queues: Vec<String> = queues.iter().map(u32::to_string).collect();
+            lines.push(format!("  topic {topic}, queues {}", queues.join(",")));
+        }
     }
     if !recovery.lost_nodes.is_empty() {
         let nodes = recovery.lost_nodes.join(",");

@@ -107,7 +107,10 @@ pub fn describe(request: &RecoveryRequest) -> String {
 fn planned(metadata: &Metadata, plan: &RecoveryPlan) -> Recovery {
     let groups = plan.groups.iter().map(|(number, lost)| {
         let queues = metadata.open_queues_in(*number);
-        shown_group(metadata.group_name(*number), lost.survivor.as_ref(), queues)
+        RecoveredGroup {
+            topics: metadata.queues_in(*number),
+            ..shown_group(metadata.group_name(*number), lost.survivor.as_ref(), queues)
+        }
     });
     Recovery {
         state: RecoveryState::Planned,
@@ -124,6 +127,6 @@ fn shown_group(group: String, survivor: Option<&Survivor>, queues: usize) -> Rec
         last_index: survivor.map_or(0, |survivor| survivor.last_index),
         last_store_time: survivor.and_then(|survivor| survivor.last_store_ms),
         queues,
-        done: false,
+        ..RecoveredGroup::default()
     }
 }
