@@ -20,7 +20,7 @@ pub struct ConsumerGroup {
     /// Consumer offset and lag in each queue that the group consumes.
     pub queues: Vec<ConsumerQueue>,
     /// Total lag of all queues, in messages. Null if a Raft group's leader was unreachable, because the sum could be too
-    /// low.
+    /// low. Includes light queues only when a single consumer group is requested, and is null if they are too many.
     pub lag: Option<i64>,
     /// Whether the members have inconsistent subscriptions, so that some receive messages meant for others. Returned
     /// only when a single consumer group is requested.

@@ -75,7 +75,7 @@ pub async fn one(
     ),
 ) -> Result<ReadResult<Page>, Problem> {
     let (group, last_hour) = tokio::join!(
-        consumer_groups::one(&broker, &name),
+        consumer_groups::with_light_queues(&broker, &name),
         history_charts::consumer_group(&broker, &name, reach)
     );
     let group = group?;
@@ -104,7 +104,9 @@ pub async fn one(
         let own = page_url("consumers", &name);
         let body = html! {
             p.health.(if all_lag > 0 && group.members.is_empty() { "weak" } else { "well" }) {
-                @if all_lag == 0 { "No lag: all messages in these queues have been consumed." }
+                @if group.lag.is_none() && all_lag == 0 { "The lag is unknown, because not all queues could be counted." }
+                @else if all_lag == 0 { "No lag: all messages in these queues have been consumed." }
+                @else if oldest == 0 { (count(all_lag)) " messages behind." }
                 @else { (count(all_lag)) " messages behind; the oldest has waited " (span(oldest)) "." }
                 @if group.members.is_empty() { " No consumers are connected." }
             }

@@ -19,6 +19,8 @@ use flotilla_base::error::Failure;
 use flotilla_cluster::context::Directory;
 use flotilla_cluster::context::{Broker, Origin, RoutingKey};
 use flotilla_controller::coordinator_slots::{SLOTS, TOPIC, slot};
+use flotilla_controller::features::Feature;
+use flotilla_controller::metadata::Metadata;
 use flotilla_controller::subscription_group::SubscriptionGroupConfig;
 use flotilla_handlers::consumer_stats;
 use flotilla_service::members::subscriptions;
@@ -89,6 +91,18 @@ pub async fn of_topic(
 }
 
 /// `GET /v1/consumer-groups/{group}`.
+pub async fn with_light_queues(
+    broker: &Arc<Broker>,
+    consumer_group: &str,
+) -> Result<ReadResult<ConsumerGroup>, Problem> {
+    let mut group = one(broker, consumer_group).await?;
+    if !group.stale && broker.directory.allows(Feature::Completeness) {
+        add_light_queues(broker, &mut group.value).await;
+    }
+    Ok(group)
+}
+
+/// Returns a consumer group without its lag in light queues.
 pub async fn one(broker: &Arc<Broker>, consumer_group: &str) -> Result<ReadResult<ConsumerGroup>, Problem> {
     let coordinated = fetch_members(broker, Some(consumer_group)).await;
     let recorded = broker
@@ -105,6 +119,28 @@ pub async fn one(broker: &Arc<Broker>, consumer_group: &str) -> Result<ReadResul
         value: group,
         stale: described.stale,
     })
+}
+
+/// Adds the lag in lite topics. The total becomes unknown if a part of it is.
+async fn add_light_queues(broker: &Arc<Broker>, group: &mut ConsumerGroup) {
+    let has_lite_topics = |metadata: &Metadata| metadata.topics.values().any(|topic| topic.config.is_lite());
+    if !broker.metadata.read(has_lite_topics) {
+        return;
+    }
+    let part = LeaderRead::LightProgress {
+        consumer_group: group.name.clone(),
+    };
+    for (_, found) in read_all::<Option<Vec<ConsumerQueue>>>(broker, &broker.directory.group_numbers(), &part).await {
+        let queues = found.and_then(|found| found.value);
+        let lag = queues
+            .as_ref()
+            .map(|queues| queues.iter().map(|queue| queue.lag).sum::<i64>());
+        group.lag = group.lag.zip(lag).map(|(total, more)| total + more);
+        group.queues.extend(queues.into_iter().flatten());
+    }
+    group
+        .queues
+        .sort_by(|left, right| (&left.topic, left.queue).cmp(&(&right.topic, right.queue)));
 }
 
 /// Fetches the members and subscriptions of one consumer group, or of all.

@@ -38,7 +38,8 @@ pub async fn read<T: DeserializeOwned>(
 async fn read_json(broker: &Arc<Broker>, raft_group: u16, part: &LeaderRead) -> Result<ReadResult<Value>, Problem> {
     let problem = match at_leader(broker, raft_group, &LeaderRequest::Read(part.clone())).await {
         Ok(response) => return Ok(ReadResult::fresh(response.body)),
-        Err(problem) if problem.is_retryable() => problem,
+        // That read is expensive, and its caller has no use for a stale result.
+        Err(problem) if problem.is_retryable() && !matches!(part, LeaderRead::LightProgress { .. }) => problem,
         Err(problem) => return Err(problem),
     };
     match broker.replicas.get(raft_group) {

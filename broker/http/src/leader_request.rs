@@ -32,6 +32,8 @@ pub enum LeaderRead {
     Link { link: String },
     /// Why tiered topics cannot be read in full. Requires `Feature::Completeness`.
     IncompleteTopics,
+    /// The lag of a consumer group in light queues. Requires `Feature::Completeness`.
+    LightProgress { consumer_group: String },
     /// The incoming load.
     Load,
     /// The coordinator slots, with the members and subscriptions of their consumer groups.

@@ -132,6 +132,11 @@ impl State {
         self.consumer_offsets.light.of_name(topic, queue, name, max)
     }
 
+    /// Returns the light queues of a queue in which a consumer group has an offset.
+    pub fn light_queues_of(&self, consumer_group: &str, topic: &str, queue: u32) -> impl Iterator<Item = &str> {
+        self.consumer_offsets.light.names_of(consumer_group, topic, queue)
+    }
+
     /// Returns the number of consumer offsets in light queues.
     pub fn light_offsets(&self) -> usize {
         self.consumer_offsets.light.len()

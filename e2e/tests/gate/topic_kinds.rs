@@ -10,7 +10,7 @@ use flotilla_controller::topic::Aspect::{self, *};
 use flotilla_controller::topic::CONFLICTS;
 use flotilla_e2e::client::{SUCCESS, expect, send_request};
 use flotilla_e2e::cluster::{Cluster, Shape};
-use flotilla_e2e::light_queues::{read_lmq, received};
+use flotilla_e2e::light_queues::{self, read_lmq, received};
 use flotilla_e2e::storage::{self, tiering};
 use flotilla_e2e::transaction::{Half, half_request};
 use flotilla_e2e::{retry, wait};
@@ -203,5 +203,26 @@ fn an_ordered_consumer_group_receives_one_batch_of_a_queue_at_a_time_over_http()
     assert_eq!(receive()?.0, [""; 0]);
     http.post_retrying("/v1/topics/t/acks", &handles)?;
     assert_ne!(next()?.0, first);
+    Ok(())
+}
+
+#[test]
+fn the_lag_of_a_consumer_group_includes_its_light_queues() -> Result<()> {
+    let cluster = Cluster::standalone()?;
+    let (http, mut client) = (cluster.http(0), cluster.client(0)?);
+    light_queues::create(&http, "chat", 2)?;
+    light_queues::bind(&cluster, "all", "chat", &[("lite.sub.wildcard", "true")])?;
+    let mut send = |name: &str| {
+        expect(
+            &client.call_idempotent(light_queues::lite_request("chat", name, "hi"))?,
+            &[SUCCESS],
+        )
+    };
+    send("ann")?;
+    light_queues::receive_until(&http, "chat", "phone", "ann", "hi")?;
+    ["ann", "ann", "bob"].into_iter().try_for_each(send)?;
+    for (group, lag) in [("phone", 2), ("all", 4)] {
+        assert_eq!(http.get_ok(&format!("/v1/consumer-groups/{group}"))?["lag"], lag);
+    }
     Ok(())
 }

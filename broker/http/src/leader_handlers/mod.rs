@@ -17,6 +17,7 @@ use bytes::{Buf, Bytes};
 use flotilla_cluster::context::Broker;
 use flotilla_replica::Replica;
 use flotilla_replica::offset_commits::OffsetCommits;
+use flotilla_service::leader::light;
 use flotilla_tasks::bucket_proof;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -42,7 +43,9 @@ pub(super) async fn serve(
     let left = deadline.saturating_duration_since(Instant::now());
     let confirmed = async {
         match part {
-            LeaderRead::Progress { .. } => Ok(OffsetCommits::read_barrier(replica).await?),
+            LeaderRead::Progress { .. } | LeaderRead::LightProgress { .. } => {
+                Ok(OffsetCommits::read_barrier(replica).await?)
+            }
             _ => Ok::<_, Problem>(replica.group.read_index().await?),
         }
     };
@@ -72,7 +75,11 @@ async fn serve_write(
 }
 
 /// Reads from the local state of a replica.
-pub(super) async fn serve_read(broker: &Broker, replica: &Replica, part: &LeaderRead) -> Result<Value, Problem> {
+pub(super) async fn serve_read(
+    broker: &Arc<Broker>,
+    replica: &Arc<Replica>,
+    part: &LeaderRead,
+) -> Result<Value, Problem> {
     Ok(match part {
         LeaderRead::Group => to_json(raft_group::describe_group(broker, replica)),
         LeaderRead::Queues { topic } => to_json(segments::bounds(replica, topic)),
@@ -83,6 +90,9 @@ pub(super) async fn serve_read(broker: &Broker, replica: &Replica, part: &Leader
         LeaderRead::IncompleteTopics => {
             let incomplete = bucket_proof::incomplete_topics(broker, replica).await;
             to_json(incomplete.map_err(|error| Problem::unavailable(format!("{error:#}")))?)
+        }
+        LeaderRead::LightProgress { consumer_group } => {
+            to_json(light::lag::of_consumer_group(broker, replica, consumer_group).await?)
         }
         LeaderRead::Load => to_json(load::report(replica)),
         LeaderRead::Members { consumer_group } => to_json(consumers::members(replica, consumer_group.as_deref())),

@@ -74,7 +74,9 @@ pub(super) fn consumers(table: RouteTable) -> RouteTable {
         .read(
             "/v1/consumer-groups/{group}",
             about("consumerGroup", "Get a consumer group", &[(200, "the consumer group")]),
-            |broker, PathParams(ConsumerGroupPath { group })| async move { consumer_groups::one(&broker, &group).await },
+            |broker, PathParams(ConsumerGroupPath { group })| async move {
+                consumer_groups::with_light_queues(&broker, &group).await
+            },
         )
         .write(
             Method::PUT,

@@ -65,6 +65,16 @@ impl LightOffsets {
         found
     }
 
+    /// Returns the light queues of a queue in which a consumer group has an offset.
+    pub(crate) fn names_of(&self, consumer_group: &str, topic: &str, queue: u32) -> impl Iterator<Item = &str> {
+        let prefix = scoped(consumer_group, "");
+        let groups = self.queue(topic, queue).map(|groups| starting_at(groups, &prefix));
+        groups
+            .into_iter()
+            .flatten()
+            .map_while(move |group| group.strip_prefix(&prefix))
+    }
+
     pub(crate) fn set(&mut self, group: &str, topic: &str, queue: u32, offset: i64, effects: &mut Effects) {
         if self.insert(group, topic, queue, offset) != Some(offset) {
             let mut out = Encoder::starting(&[RECORD_VERSION]);

@@ -2,6 +2,7 @@
 //! explains the design.
 
 mod index;
+pub mod lag;
 pub mod protocol;
 mod receive;
 mod subscribe;
