@@ -166,6 +166,7 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     ("mirror", "1", Feature::Links),
     ("skip mirrored offsets", "1", Feature::Links),
     ("cutover", "1", Feature::Links),
+    ("cutover", "2", Feature::Completeness),
     ("skip offsets", "1", Feature::OffsetGaps),
     ("compact", "1", Feature::Compaction),
     ("survivor", "1", Feature::Compaction),
@@ -266,6 +267,7 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     (QUERIES, "incomplete_topics", Feature::Completeness),
     ("changes and fields of a link", "follow_settings", Feature::Completeness),
     ("changes and fields of a link", "source_config", Feature::Completeness),
+    (QUERIES, "light_progress", Feature::Completeness),
     (QUERIES, "segments", Feature::Completeness),
     (COMMANDS, "relist_segments", Feature::Completeness),
 ];

@@ -35,6 +35,8 @@ pub const SHOP_TOPIC: &str = "orders";
 
 /// The last release of RocketMQ 4 whose broker is on Maven Central.
 const OLD_VERSION: &str = "4.9.7";
+/// A release of RocketMQ 5 that still has ACL 1.0.
+const PLAIN_ACL_VERSION: &str = "5.2.0";
 /// A broker starts in 10 s, and in 45 s on a busy machine.
 const STARTED_WITHIN: Duration = Duration::from_secs(180);
 /// The store unmaps its files through classes that Java 17 hides.
@@ -73,6 +75,8 @@ pub enum Edition {
     DLedger,
     /// RocketMQ 4, with masters only.
     Old,
+    /// RocketMQ 5 with `plain_acl.yml`, with masters only.
+    PlainAcl,
 }
 
 impl Edition {
@@ -209,13 +213,18 @@ impl ApacheCluster {
     }
 
     fn start_with(masters: usize, has_users: bool) -> Result<Self> {
-        let edition = Edition::of_run();
-        let version = if edition == Edition::Old {
-            OLD_VERSION
-        } else {
-            NEWEST_VERSION
+        Self::start_edition(Edition::of_run(), masters, has_users, "")
+    }
+
+    /// Starts a cluster whose brokers have these additional lines of settings.
+    pub fn start_edition(edition: Edition, masters: usize, has_users: bool, settings: &str) -> Result<Self> {
+        let version = match edition {
+            Edition::Old => OLD_VERSION,
+            Edition::PlainAcl => PLAIN_ACL_VERSION,
+            Edition::Current | Edition::DLedger => NEWEST_VERSION,
         };
-        Self::launch(edition, Java::apache(version)?, TEST_SETTINGS, masters, has_users)
+        let settings = format!("{TEST_SETTINGS}{settings}");
+        Self::launch(edition, Java::apache(version)?, &settings, masters, has_users)
     }
 
     /// Starts one broker name with three DLedger members, and RocketMQ's default file sizes and flushing.
@@ -316,6 +325,14 @@ impl ApacheCluster {
         let response = Client::connect(self.name_server.ports.name_server)?.call(request)?;
         expect(&response, &[SUCCESS])?;
         Ok(serde_json::from_slice(&with_quoted_keys(&response.body))?)
+    }
+
+    /// Sends a request to the name server, which must succeed.
+    pub fn tell_name_server(&self, request: RemotingCommand) -> Result<()> {
+        expect(
+            &Client::connect(self.name_server.ports.name_server)?.call(request)?,
+            &[SUCCESS],
+        )
     }
 
     fn master_address(&self, master: usize) -> Result<SocketAddr> {
@@ -429,6 +446,23 @@ impl ApacheCluster {
         })
     }
 
+    /// Fills the first log file of a master without DLedger with messages of `topic`, and removes it as the retention would.
+    pub fn expire_first_file(&mut self, master: usize, topic: &str) -> Result<()> {
+        let log = self.brokers[master][0].home.join("store/commitlog");
+        let (mut client, body) = (self.client(master)?, "x".repeat(1 << 20));
+        // The tests' files have 64 MiB.
+        for _ in 0..66 {
+            client.send(topic, 0, &body)?;
+        }
+        // The broker indexes messages in the background, and could not do that without their file.
+        wait::until("the messages are indexed", STARTED_WITHIN, || {
+            Ok((client.max_offset(topic, 0)? >= 66).then_some(()))
+        })?;
+        self.kill(master)?;
+        fs::remove_file(log.join(format!("{:020}", 0)))?;
+        self.restart(master)
+    }
+
     /// Starts the proxy for gRPC clients, and returns its `host:port`. RocketMQ 4 has none. The proxy admits every client,
     /// and uses the brokers as [`ADMIN`] if they require a user.
     pub fn start_proxy(&mut self) -> Result<Option<String>> {
@@ -464,10 +498,10 @@ impl ApacheCluster {
     }
 }
 
-/// Returns the settings that turn on ACL 2.0. For RocketMQ 4, writes the accounts of ACL 1.0 below `home` instead.
+/// Returns the settings that turn on ACL 2.0. For older editions, writes the accounts of ACL 1.0 below `home` instead.
 fn user_settings(edition: Edition, home: &Path) -> Result<String> {
     let ((admin, secret), (shop, shop_secret)) = (ADMIN, SHOP);
-    if edition == Edition::Old {
+    if matches!(edition, Edition::Old | Edition::PlainAcl) {
         let accounts = format!(
             "accounts:\n- accessKey: {admin}\n  secretKey: {secret}\n  admin: true\n\
              - accessKey: {shop}\n  secretKey: {shop_secret}\n  admin: false\n  defaultTopicPerm: DENY\n  \

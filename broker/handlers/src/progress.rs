@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use flotilla_api::remoting::bodies;
 use flotilla_api::remoting::bodies::{
     ConsumeStats, ConsumeStatsList, ConsumeTimeSpan, ConsumeTimeSpans, ConsumerConnection, ConsumerOffsets,
     QuerySubscription, TopicList,
@@ -18,9 +19,12 @@ use flotilla_cluster::context::{Broker, Origin, RoutingKey, store_host};
 use flotilla_replica::Replicas;
 use flotilla_replica::offset_commits::OffsetCommits;
 use flotilla_service::forward::{self, Idempotency};
+use flotilla_service::leader::cutover::{AllPops, PopProgress};
 use flotilla_service::leader::progress::progress;
 use futures_util::future::join_all;
+use serde::Serialize;
 
+use super::topic_admin::EXACT_FIELD;
 use super::{aggregate, consumer_stats, offset};
 use crate::route;
 
@@ -81,21 +85,45 @@ pub async fn broker_consume_stats(broker: &Arc<Broker>, request: &RemotingComman
     Ok(RemotingCommand::response(request, response::SUCCESS).with_body(body.to_bytes()))
 }
 
-/// Handles GET_ALL_CONSUMER_OFFSET: the consumer offsets of the queues that this node leads.
+/// Handles GET_ALL_CONSUMER_OFFSET: the consumer offsets of the queues that this node leads. A link also gets
+/// [`AllPops`].
 pub async fn all_offsets(replicas: &Replicas, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
-    let mut body = ConsumerOffsets::default();
+    #[derive(Default, Serialize)]
+    struct Body {
+        #[serde(flatten)]
+        table: ConsumerOffsets,
+        #[serde(flatten)]
+        pops: AllPops,
+    }
+    /// Keeps the response within a frame. Of further queues, a link gets only the consumer offset.
+    const UNACKNOWLEDGED_MAX: usize = 100_000;
+    let mut body = Body::default();
+    let mut room = UNACKNOWLEDGED_MAX * usize::from(request.fields.contains(EXACT_FIELD));
     for replica in replicas.leading() {
         OffsetCommits::read_barrier(&replica).await?;
         replica.state.with(|state| {
             for group in state.consumer_offsets.groups() {
                 for (topic, queue, offset) in state.consumer_offsets_of(group) {
-                    let queues = body.offsets.entry(format!("{topic}@{group}")).or_default();
+                    let queues = body.table.offsets.entry(format!("{topic}@{group}")).or_default();
                     queues.insert(queue, offset);
+                    if let Some(popped) = state
+                        .pops
+                        .get(group, topic, queue)
+                        .filter(|popped| (1..=room).contains(&popped.len()))
+                    {
+                        room -= popped.len();
+                        let progress = PopProgress {
+                            cursor: popped.cursor(),
+                            unacknowledged: popped.unacknowledged().collect(),
+                        };
+                        let topics = body.pops.groups.entry(group.to_owned()).or_default();
+                        topics.entry(topic.to_owned()).or_default().insert(queue, progress);
+                    }
                 }
             }
         });
     }
-    Ok(RemotingCommand::response(request, response::SUCCESS).with_body(body.to_bytes()))
+    Ok(RemotingCommand::response(request, response::SUCCESS).with_body(bodies::to_bytes(&body)))
 }
 
 /// Handles QUERY_TOPICS_BY_CONSUMER: the topics in which a consumer group has offsets.

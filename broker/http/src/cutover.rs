@@ -41,7 +41,7 @@ pub fn routes(table: RouteTable) -> RouteTable {
             about(
                 "revertConsumerGroup",
                 "Write a stopped consumer group's offsets to the source, and make it active there. 409 while it has members \
-                 or retries here",
+                 here. Its retries follow as they become due",
                 &[(200, "the link")],
             ),
             |broker, (detail, (PathParams(LinkPath { link }), JsonBody(RevertRequest { group }))): (AuditDetail, _)| async move {

@@ -284,7 +284,7 @@ impl Command {
             Self::PopSuspend(_) => KIND_POP_SUSPEND,
             Self::CleanUpLight(_) => KIND_CLEAN_UP_LIGHT,
             Self::Waiting(_) => KIND_WAITING,
-            Self::Cutover(_) => KIND_CUTOVER,
+            Self::Cutover(change) => return [KIND_CUTOVER, change.version()],
             Self::SkipMirrored(_) => KIND_SKIP_MIRRORED,
             Self::SetDue(_) => KIND_SET_DUE,
             Self::SetBack { .. } => KIND_SET_BACK,
@@ -385,6 +385,7 @@ impl Command {
         let (kind, version) = (from.u8()?, from.u8()?);
         let is_known = match kind {
             KIND_OPEN => (1..=SegmentOpening::WITH_GAPS_VERSION).contains(&version),
+            KIND_CUTOVER => (1..=CutoverChange::WITH_POPS_VERSION).contains(&version),
             KIND_POP => Pop::VERSIONS.contains(&version),
             _ => version == VERSION,
         };
@@ -459,7 +460,10 @@ impl Command {
             KIND_POP_SUSPEND => Self::PopSuspend(PopChange::decode(&mut from)?),
             KIND_CLEAN_UP_LIGHT => Self::CleanUpLight(LightCleanup::decode(&mut from)?),
             KIND_WAITING => Self::Waiting(WaitingChange::decode(&mut from)?),
-            KIND_CUTOVER => Self::Cutover(CutoverChange::decode(&mut from)?),
+            KIND_CUTOVER => match CutoverChange::decode(&mut from)? {
+                change if change.version() == version => Self::Cutover(change),
+                _ => return Err(Malformed),
+            },
             KIND_SKIP_MIRRORED => Self::SkipMirrored(MirrorSkip::decode(&mut from)?),
             KIND_SET_DUE => Self::SetDue(DueCorrection::decode(&mut from)?),
             KIND_SET_BACK => Self::SetBack { now_ms: from.i64()? },

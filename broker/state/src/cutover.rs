@@ -6,7 +6,7 @@ use crate::State;
 use crate::codec::{Decoder, Encoder, Malformed};
 use crate::effects::Effects;
 use crate::mirror::DRAIN_SOURCE;
-use crate::pop::InFlight;
+use crate::pop::{InFlight, PopQueue};
 use crate::records::QueueId;
 use crate::reply::{Refusal, Reply};
 use crate::skip::GAP_MAX;
@@ -51,9 +51,25 @@ pub enum CutoverStep {
         /// Proposer's clock.
         now_ms: i64,
     },
+    /// Copies what a POP consumer group has acknowledged at the source. Needs feature level 4.
+    CopyPops {
+        /// The consumer group.
+        group: String,
+        popped: PopQueue,
+    },
 }
 
 impl CutoverChange {
+    /// The version of the frame with [`CutoverStep::CopyPops`].
+    pub(crate) const WITH_POPS_VERSION: u8 = 2;
+
+    pub(crate) const fn version(&self) -> u8 {
+        match self.step {
+            CutoverStep::CopyPops { .. } => Self::WITH_POPS_VERSION,
+            _ => 1,
+        }
+    }
+
     pub(crate) fn encode(&self, out: &mut Encoder) {
         out.text(&self.topic).u64(self.uid).u32(self.queue);
         match &self.step {
@@ -65,6 +81,7 @@ impl CutoverChange {
                 attempts,
                 now_ms,
             } => out.u8(3).text(group).i64(*offset).u32(*attempts).i64(*now_ms),
+            CutoverStep::CopyPops { group, popped } => return popped.encode(out.u8(4).text(group)),
         };
     }
 
@@ -84,6 +101,10 @@ impl CutoverChange {
                     offset: from.i64()?,
                     attempts: from.u32()?,
                     now_ms: from.i64()?,
+                },
+                4 => CutoverStep::CopyPops {
+                    group: from.name()?,
+                    popped: PopQueue::decode(from)?,
                 },
                 _ => return Err(Malformed),
             },
@@ -144,6 +165,22 @@ impl State {
                     self.resets.remove(group, name, queue, effects);
                     self.consumer_offsets.set(group, name, queue, committed, effects);
                 }
+            }
+            // After a promotion, consumers here may have acknowledged more.
+            CutoverStep::CopyPops { .. } if !self.is_mirrored(topic, queue) => {}
+            CutoverStep::CopyPops { popped, .. } if popped.cursor() > end => return Err(Refusal::QueueOutOfRange),
+            CutoverStep::CopyPops { group, popped } => {
+                if !self
+                    .consumer_offsets
+                    .set(group, name, queue, popped.committed(), effects)
+                {
+                    return Err(Refusal::LimitReached("consumer offsets"));
+                }
+                let pending = self.resets.get(group, name, queue);
+                if pending.is_some_and(|reset| reset.offset != popped.committed()) {
+                    self.resets.remove(group, name, queue, effects);
+                }
+                self.pops.replace((group, name, queue), popped, effects);
             }
         }
         Ok(Reply::Done)

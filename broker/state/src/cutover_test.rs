@@ -111,3 +111,23 @@ fn only_a_message_that_the_group_has_passed_is_taken_over() {
     assert_eq!(bench.state.consumer_offsets.get("G", "T", 0), Some(0));
     assert_eq!(bench.state.resets.get("G", "T", 0), None);
 }
+
+#[test]
+fn acknowledgements_are_copied_until_the_promotion() {
+    let mut bench = mirrored();
+    let copy = |bench: &mut Bench, cursor, unacknowledged: &[(i64, u32)]| {
+        let popped = PopQueue::with_unacknowledged(cursor, unacknowledged, 9).unwrap();
+        let group = "G".to_owned();
+        let reply = apply(bench, CutoverStep::CopyPops { group, popped });
+        let popped = bench.state.pops.get("G", "T", 0).unwrap();
+        assert_eq!(bench.state.consumer_offsets.get("G", "T", 0), Some(popped.committed()));
+        (reply, popped.cursor(), Vec::from_iter(popped.visible(9)))
+    };
+    assert_eq!(copy(&mut bench, 2, &[(0, 1), (5, 1)]), (Reply::Done, 2, vec![0]));
+    assert_eq!(copy(&mut bench, 3, &[(1, 2)]), (Reply::Done, 3, vec![1]));
+    let past_the_end = Reply::Refused(Refusal::QueueOutOfRange);
+    assert_eq!(copy(&mut bench, 4, &[]), (past_the_end, 3, vec![1]));
+    apply(&mut bench, CutoverStep::Promote { gap: 100 });
+    assert_eq!(copy(&mut bench, 3, &[(0, 1)]), (Reply::Done, 3, vec![1]));
+    assert_eq!(PopQueue::with_unacknowledged(3, &[(1, 1), (1, 1)], 9), None);
+}

@@ -5,6 +5,7 @@
 
 use flotilla_raft_store::format::{Format, NewerFormat};
 
+use super::cutover::CutoverChange;
 use super::records::*;
 use super::topics::{archive, compaction, ends, moves, tiers};
 use super::{
@@ -72,7 +73,10 @@ pub const FRAMES: &[(u8, Format)] = &[
         command::KIND_SKIP_MIRRORED,
         frame("skip mirrored offsets", command::VERSION),
     ),
-    (command::KIND_CUTOVER, frame("cutover", command::VERSION)),
+    (
+        command::KIND_CUTOVER,
+        frame("cutover", CutoverChange::WITH_POPS_VERSION),
+    ),
     (
         command::KIND_CLEAN_UP_LIGHT,
         frame("clean up light queues", command::VERSION),

@@ -2,6 +2,7 @@
 
 mod apache;
 mod every_kind;
+mod old_sources;
 
 use anyhow::{Result, ensure};
 use flotilla_e2e::admin::{SOON, ask, at, is_problem, topics};

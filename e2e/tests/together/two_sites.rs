@@ -187,6 +187,10 @@ fn a_standby_site_takes_over_with_lag_fetches_the_rest_once_and_hands_back() -> 
     guide.run(&standby, "Fail back", 0)?;
     guide.try_run(&main, "Fail back", 1)?;
     await_bodies(&main, &all[..7])?;
+    assert_eq!(
+        main.http(0).get_ok("/v1/links/standby")?["topics"][0]["skipped_messages"],
+        0
+    );
     assert_eq!(send(&main, "h")?, 1_000_000_007);
     restart_leaders(&mut main, &mut standby)?;
     await_bodies(&main, &all)?;

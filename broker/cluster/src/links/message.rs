@@ -42,6 +42,18 @@ pub fn split(body: Bytes) -> Result<Vec<SourceMessage>, SourceError> {
     Ok(messages)
 }
 
+/// Returns whether the response to a pull at offset 0 of a queue starts with bytes of another message. RocketMQ 4 reads the
+/// start of its oldest log file in place of the message at position 0, once that has expired.
+pub(super) fn is_substitute(body: &[u8], topic: &str, queue: u32) -> bool {
+    const POSITION_AT: usize = 28;
+    const FILE_SIZE_UNIT: i64 = 4_096;
+    let position = body.get(POSITION_AT..).and_then(<[u8]>::first_chunk);
+    let position = position.map_or(0, |bytes| i64::from_be_bytes(*bytes));
+    let first = message::records(body).next().and_then(Result::ok);
+    let is_own = first.is_some_and(|first| first.topic == topic && first.queue == queue);
+    position > 0 && position % FILE_SIZE_UNIT == 0 && !is_own
+}
+
 impl SourceMessage {
     pub fn view(&self) -> Result<MessageView<'_>, SourceError> {
         message::view(&self.wire).map_err(|error| self.invalid(error))
@@ -170,5 +182,17 @@ mod tests {
         let mut damaged = body();
         damaged[88] ^= 1;
         assert!(split(damaged.freeze()).unwrap()[0].frame(HEAD, &TO, 11).is_err());
+    }
+
+    #[test]
+    fn only_the_start_of_a_later_log_file_is_a_substitute() {
+        let at = |position: i64| {
+            let mut body = body();
+            body[28..36].copy_from_slice(&position.to_be_bytes());
+            body
+        };
+        assert!(is_substitute(&at(1 << 30), "other", 1) && is_substitute(&at(1 << 30)[..95], "T", 1));
+        assert!(!is_substitute(&at(1 << 30), "T", 1) && !is_substitute(&at(99)[..95], "T", 1));
+        assert!(!is_substitute(&at(0)[..95], "T", 1) && !is_substitute(&[], "T", 1));
     }
 }

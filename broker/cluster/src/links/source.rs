@@ -295,7 +295,15 @@ impl Source {
     pub async fn pull(&self, pull: Pull<'_>) -> Result<Pulled, SourceError> {
         // Apache looks for expired long polls only every five seconds.
         let limit = pull.wait + 2 * REQUEST_TIMEOUT;
-        Pulled::of(self.call(&pull.queue.broker_name, pull.request(), limit).await?)
+        let mut response = self.call(&pull.queue.broker_name, pull.request(), limit).await?;
+        if pull.offset == 0
+            && !is_flotilla(pull.queue)
+            && message::is_substitute(&response.body, pull.topic, pull.queue.queue_id)
+        {
+            response.code = response::PULL_OFFSET_MOVED;
+            response.fields.set("nextBeginOffset", 1_i64);
+        }
+        Pulled::of(response)
     }
 
     /// Returns a queue's next offset. Apache's can be behind the sends that it has acknowledged.

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
 use super::round::{LinkRound, is_active_here};
-use super::{offsets, pops, retries, run_all, set_active};
+use super::{offsets, pops, retries, revert, run_all, set_active};
 
 /// How long a group must have had no members and unchanged offsets at the source. Clients commit every 5 s, and the
 /// brokers do not list consumers that connect through a proxy.
@@ -177,8 +177,11 @@ impl LinkRound<'_> {
             return Ok(None);
         }
         status.is_consuming = activity.is_consuming(now);
-        offsets::store(self.broker, group, mapped, !demand.is_empty()).await?;
+        offsets::store(self.broker, &self.offsets, group, mapped, !demand.is_empty()).await?;
         let members = members?;
+        if let Err(failure) = revert::return_retries(self, group).await {
+            warn!(link = %self.link.name, consumer_group = group, %failure, "failed to return retries to the source; retrying");
+        }
         let is_mirroring = topics.iter().any(|topic| offsets::is_mirroring(&self.linked, topic));
         if (topics.is_empty() && !self.takes_idle_groups()) || (is_mirroring && demand.is_empty()) {
             return Ok(None);
@@ -191,7 +194,17 @@ impl LinkRound<'_> {
                 format!("it has not been idle at the source for {} s yet", QUIET_TIME.as_secs())
             }
             None => {
-                if !offsets::copy_final(self.broker, &self.source, &self.linked, group, &topics, true).await? {
+                if !offsets::copy_final(
+                    self.broker,
+                    &self.source,
+                    &self.offsets,
+                    &self.linked,
+                    group,
+                    &topics,
+                    true,
+                )
+                .await?
+                {
                     return Ok(Some("the mirror has not reached its offsets yet".to_owned()));
                 }
                 set_active(self.broker, &self.link.name, group, true).await?;

@@ -12,7 +12,8 @@ use flotilla_cluster::context::{Broker, RoutingKey};
 use flotilla_cluster::links::source::{REQUEST_TIMEOUT, Source, is_flotilla, json, request, success};
 use flotilla_controller::link::{LinkPhase, LinkedTopic, SourceQueue};
 use flotilla_handlers::link_gate;
-use flotilla_service::leader::cutover::{CutoverCall, QueueOffset};
+use flotilla_handlers::topic_admin::EXACT_FIELD;
+use flotilla_service::leader::cutover::{AllPops, CutoverCall, PopsByQueue, QueueOffset};
 use flotilla_state::light;
 use futures_util::future::join_all;
 
@@ -46,6 +47,8 @@ pub(super) struct SourceOffsets {
     pub failure: Option<Failure>,
     /// By consumer group, topic and source queue.
     groups: BTreeMap<String, BTreeMap<String, BTreeMap<SourceQueue, i64>>>,
+    /// By consumer group. Only Flotilla reports them, and its queues keep their numbers here.
+    pops: BTreeMap<String, PopsByQueue>,
 }
 
 impl SourceOffsets {
@@ -56,7 +59,10 @@ impl SourceOffsets {
         let mut all = Self::default();
         for (master, table) in masters.iter().zip(tables) {
             match table {
-                Ok(table) => all.add(master, table),
+                Ok((table, pops)) => {
+                    all.add(master, table);
+                    all.add_pops(pops);
+                }
                 Err(failure) => all.failure = Some(failure),
             }
         }
@@ -103,6 +109,26 @@ impl SourceOffsets {
         }
     }
 
+    fn add_pops(&mut self, pops: AllPops) {
+        for (group, topics) in pops.groups {
+            let known = self.pops.entry(group).or_default();
+            for (topic, queues) in topics {
+                known.entry(topic).or_default().extend(queues);
+            }
+        }
+    }
+
+    /// Returns what a consumer group has acknowledged beyond these offsets.
+    fn pops_beyond(&self, group: &str, offsets: &[QueueOffset]) -> PopsByQueue {
+        let mut pops = PopsByQueue::new();
+        for (topic, queue, _) in offsets {
+            if let Some(progress) = self.pops.get(group).and_then(|topics| topics.get(topic)?.get(queue)) {
+                pops.entry(topic.clone()).or_default().insert(*queue, progress.clone());
+            }
+        }
+        pops
+    }
+
     pub fn groups(&self) -> impl Iterator<Item = &String> {
         self.groups.keys().filter(|group| !names::is_system_group(group))
     }
@@ -142,10 +168,10 @@ impl SourceOffsets {
     }
 }
 
-async fn offsets_at(source: &Source, master: &str) -> Result<ConsumerOffsets, Failure> {
-    let request = RemotingCommand::request(codes::GET_ALL_CONSUMER_OFFSET);
+async fn offsets_at(source: &Source, master: &str) -> Result<(ConsumerOffsets, AllPops), Failure> {
+    let request = request(codes::GET_ALL_CONSUMER_OFFSET, &[(EXACT_FIELD, "true")]);
     let response = source.call_ok(master, request, REQUEST_TIMEOUT).await?;
-    Ok(json(&response)?)
+    Ok((json(&response)?, json(&response)?))
 }
 
 /// Counts the members of a consumer group at the source. Fails unless every master responds.
@@ -170,6 +196,7 @@ pub(super) async fn count_members(source: &Source, masters: &[String], group: &s
 pub(super) async fn copy_final(
     broker: &Arc<Broker>,
     source: &Source,
+    known: &SourceOffsets,
     linked: &LinkedTopics,
     group: &str,
     topics: &BTreeSet<String>,
@@ -182,7 +209,7 @@ pub(super) async fn copy_final(
         }
     }
     let offsets = try_all(queries).await?.into_iter().flatten().collect();
-    store(broker, group, offsets, as_reset).await
+    store(broker, known, group, offsets, as_reset).await
 }
 
 async fn final_offset(
@@ -203,6 +230,7 @@ async fn final_offset(
 /// Stores offsets at the owners of their queues. Returns whether the mirror has reached them all.
 pub(super) async fn store(
     broker: &Arc<Broker>,
+    known: &SourceOffsets,
     group: &str,
     offsets: Vec<QueueOffset>,
     as_reset: bool,
@@ -220,11 +248,19 @@ pub(super) async fn store(
                 group: group.to_owned(),
                 offsets: offsets.to_vec(),
                 as_reset,
+                pops: known.pops_beyond(group, offsets),
             };
             is_reached &= link_gate::call::<bool>(broker, RoutingKey::Group(owner), &call).await?;
         }
     }
     Ok(is_reached)
+}
+
+pub(super) fn commit_request(group: &str, topic: &str, queue: u32, offset: i64) -> RemotingCommand {
+    let fields = [("consumerGroup", group), ("topic", topic)];
+    request(codes::UPDATE_CONSUMER_OFFSET, &fields)
+        .with_field("queueId", queue)
+        .with_field("commitOffset", offset)
 }
 
 /// Sets a consumer group's offset at the source.
@@ -235,12 +271,7 @@ pub(super) async fn commit(
     queue: &SourceQueue,
     offset: i64,
 ) -> Result<(), Failure> {
-    let update = request(
-        codes::UPDATE_CONSUMER_OFFSET,
-        &[("consumerGroup", group), ("topic", topic)],
-    )
-    .with_field("queueId", queue.queue_id)
-    .with_field("commitOffset", offset);
+    let update = commit_request(group, topic, queue.queue_id, offset);
     source.call_ok(&queue.broker_name, update, REQUEST_TIMEOUT).await?;
     Ok(())
 }

@@ -32,7 +32,7 @@ const SCAN_MAX: i64 = 4_096;
 #[derive(Debug, Default)]
 pub struct Pending {
     by_topic: BTreeMap<String, u64>,
-    /// Delayed messages beyond [`SCAN_MAX`], which may belong to any topic.
+    /// Delayed messages that were not read, which may belong to any topic.
     unassigned: u64,
     /// Whether some kind of message could not be counted.
     is_partial: bool,
@@ -142,7 +142,14 @@ async fn count_delayed(round: &LinkRound<'_>, master: &str, pending: &mut Pendin
     for level in 1..=last.max(LEVEL_SECONDS.len().max(configured) as u32) {
         let from = levels.get(&level).copied().unwrap_or(0);
         let queue = source_queue(master, level - 1);
-        let (topics, unread) = scan(round, names::SCHEDULE_TOPIC, &queue, from, real_topic).await?;
+        let (topics, unread) = match scan(round, names::SCHEDULE_TOPIC, &queue, from, real_topic).await {
+            Ok(scanned) => scanned,
+            // RocketMQ lets nobody read the levels above 18, but reports where they end.
+            Err(_) => {
+                let end = round.source.max_offset(names::SCHEDULE_TOPIC, &queue).await?;
+                (Vec::new(), (end - from).max(0).unsigned_abs())
+            }
+        };
         topics.iter().for_each(|(_, topic)| pending.add(topic, 1));
         pending.unassigned += unread;
     }

@@ -2,7 +2,7 @@
 //!
 //! There, a pop advances the consumer offset at once, and an expired message is copied to a retry topic that only a pop of
 //! the original topic may read. So the link pops as that consumer group, makes the original of each redelivery due here,
-//! and then acknowledges. A Flotilla source needs none of this: its offset is the first unacknowledged message.
+//! and then acknowledges. A Flotilla source needs none of this: it reports its unacknowledged messages with its offsets.
 
 use std::collections::BTreeSet;
 

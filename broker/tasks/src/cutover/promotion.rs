@@ -76,7 +76,17 @@ pub async fn prepare(broker: &Arc<Broker>, link: &Link, topics: &BTreeSet<String
         }
         let consumed: BTreeSet<String> = round.offsets.topics(group).intersection(topics).cloned().collect();
         let as_reset = statuses.get(group).is_some_and(|status| status.reason.is_some());
-        if !offsets::copy_final(broker, &round.source, &round.linked, group, &consumed, as_reset).await? {
+        if !offsets::copy_final(
+            broker,
+            &round.source,
+            &round.offsets,
+            &round.linked,
+            group,
+            &consumed,
+            as_reset,
+        )
+        .await?
+        {
             reasons.push(format!(
                 "the mirror has not reached the offsets of consumer group {group}"
             ));
@@ -141,7 +151,7 @@ async fn check_queue(
     Ok(None)
 }
 
-async fn max_offset(broker: &Arc<Broker>, topic: &str, queue: u32) -> Result<i64, Failure> {
+pub(super) async fn max_offset(broker: &Arc<Broker>, topic: &str, queue: u32) -> Result<i64, Failure> {
     let (query, origin) = (
         offset_request(codes::GET_MAX_OFFSET, topic, queue),
         Origin::local(broker),

@@ -1,21 +1,28 @@
-//! Hands a stopped consumer group back to a link's source.
+//! Hands a stopped consumer group back to a link's source, and then its retries.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_api::{names, properties};
 use flotilla_base::error::Failure;
 use flotilla_cluster::clients::known_topics::ConsumerGroupQueue;
 use flotilla_cluster::context::{Broker, Origin};
-use flotilla_cluster::links::source::Source;
+use flotilla_cluster::links::source::{Pulled, REQUEST_TIMEOUT, Source, success};
+use flotilla_controller::features::Feature;
 use flotilla_controller::link::{Link, LinkPhase, SourceQueue};
 use flotilla_handlers::{consumer_stats, reset_offset};
-use flotilla_service::leader::cutover::CutoverCall;
+use flotilla_service::leader::cutover::{CutoverCall, sends};
+use flotilla_service::leader::reset_offset::IS_NOTICED;
 use tokio::time::sleep;
 
-use super::{call_all, offsets, set_active, try_all};
+use super::round::LinkRound;
+use super::{call_all, offsets, promotion, set_active, try_all};
 
 /// How long to let a pop by the link finish (`pops.rs`), which advances the offsets at the source.
 const POP_GRACE: Duration = Duration::from_secs(1);
+
+/// Retries returned per queue and round, so that a long backlog does not delay other consumer groups.
+const RETURNED_MAX: usize = 1_024;
 
 /// A topic, one of its source queues and the offset to set there.
 type SourceOffset = (String, SourceQueue, i64);
@@ -33,16 +40,18 @@ pub async fn revert(broker: &Arc<Broker>, link: &Link, group: &str) -> Result<Re
         let count = members.connections.len();
         return Ok(Err(format!("it has {count} members here; stop them first")));
     }
-    let count = CutoverCall::CountRetries {
-        group: group.to_owned(),
-    };
-    let retries: u64 = call_all::<u64>(broker, &count).await?.into_iter().sum();
-    if retries > 0 {
+    let linked = offsets::linked_topics(broker, &link.name);
+    let consumed = consumer_stats::consumed_topics(broker, group, &origin).await?;
+    // Release 0.3.0 returns no retries, and one of another topic would hold back the rest.
+    let returns_retries = broker.directory.allows(Feature::Completeness)
+        && consumed
+            .iter()
+            .all(|topic| linked.contains_key(topic) || topic.starts_with(names::RETRY_PREFIX));
+    if !returns_retries && let retries @ 1.. = count_retries(broker, group).await? {
         return Ok(Err(format!("it has {retries} retries here; let it consume them first")));
     }
-    let linked = offsets::linked_topics(broker, &link.name);
     let mut stored = Vec::new();
-    for topic in consumer_stats::consumed_topics(broker, group, &origin).await? {
+    for topic in consumed {
         let Some(linked) = linked.get(&topic) else { continue };
         if linked.phase != LinkPhase::Mirroring {
             return Ok(Err(format!(
@@ -71,10 +80,81 @@ pub async fn revert(broker: &Arc<Broker>, link: &Link, group: &str) -> Result<Re
     Ok(Ok(()))
 }
 
+/// Counts the retries of a consumer group here that are waiting or not consumed.
+pub(super) async fn count_retries(broker: &Arc<Broker>, group: &str) -> Result<u64, Failure> {
+    let group = group.to_owned();
+    Ok(call_all::<u64>(broker, &CutoverCall::CountRetries { group })
+        .await?
+        .into_iter()
+        .sum())
+}
+
 async fn commit_all(source: &Source, group: &str, stored: &[SourceOffset]) -> Result<(), Failure> {
     let mut commits = Vec::new();
     for (topic, queue, offset) in stored {
         commits.push(offsets::commit(source, group, topic, queue, *offset));
     }
     try_all(commits).await.map(drop)
+}
+
+/// Sends the retries that have become due here to the source, where their consumer group is active. A failure between a
+/// send and the commit of its offset repeats that retry.
+pub(super) async fn return_retries(round: &LinkRound<'_>, group: &str) -> Result<(), Failure> {
+    let (broker, topic) = (round.broker, &names::retry_topic(group));
+    let Some(here) = broker.directory.topic(topic).filter(|_| !round.link.settings.read_only) else {
+        return Ok(());
+    };
+    for queue in 0..here.config.queues {
+        let consumed = ConsumerGroupQueue { group, topic, queue };
+        let first = reset_offset::committed_offset(broker, consumed, &Origin::local(broker)).await?;
+        let (first, end) = (first.unwrap_or(0), promotion::max_offset(broker, topic, queue).await?);
+        if first >= end {
+            continue;
+        }
+        // Ends a pending reset, which would ignore the commit below.
+        let notice = offsets::commit_request(group, topic, queue, first).with_field(IS_NOTICED, first);
+        success((broker.as_client.request)(broker, notice).await?)?;
+        let mut next = first;
+        let outcome = send_retries(round, (topic, queue), &mut next, end).await;
+        if next > first {
+            let commit = offsets::commit_request(group, topic, queue, next);
+            success((broker.as_client.request)(broker, commit).await?)?;
+        }
+        outcome?;
+    }
+    Ok(())
+}
+
+/// Sends the retries of a queue from `next` up to `end`, and advances `next` past each that the source has stored.
+async fn send_retries(
+    round: &LinkRound<'_>,
+    (topic, queue): (&str, u32),
+    next: &mut i64,
+    end: i64,
+) -> Result<(), Failure> {
+    // The source creates the topic when a member of the consumer group connects.
+    let route = round.source.route(topic).await?;
+    let Some(to) = route.and_then(|route| route.queues.into_iter().next()) else {
+        return Ok(());
+    };
+    let mut sent = 0;
+    while *next < end && sent < RETURNED_MAX {
+        let pulled = Pulled::of(sends::read(round.broker, (topic, queue), *next, RETURNED_MAX, None).await?)?;
+        for retry in &pulled.messages {
+            let view = retry.view()?;
+            let origin = properties::get(view.properties, properties::RETRY_TOPIC).unwrap_or_default();
+            // Its consumers are not at the source. The link's status shows the retries that stay here.
+            if !offsets::is_mirroring(&round.linked, origin) {
+                return Ok(());
+            }
+            let send = sends::send_request(topic, &to, &[view], &round.broker.cluster)?;
+            sends::stored_offset(&round.source.call(&to.broker_name, send, REQUEST_TIMEOUT).await?)?;
+            (*next, sent) = (retry.offset + 1, sent + 1);
+        }
+        if pulled.messages.is_empty() && pulled.next <= *next {
+            break;
+        }
+        *next = pulled.next.max(*next);
+    }
+    Ok(())
 }

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_api::http::{self, LinkSide};
+use flotilla_api::names;
 use flotilla_cluster::context::Broker;
 use flotilla_controller::link::Link;
 use tokio::time::timeout;
 
-use super::{pending, report};
+use super::{pending, report, revert};
 
 /// How long the status waits for the source's pending messages to be counted.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -35,9 +36,25 @@ pub async fn fill(broker: &Arc<Broker>, link: &Link, status: &mut http::Link) {
         let observed = reported.groups.remove(&group.group).unwrap_or_default();
         group.source_members = observed.source_members;
         group.reason = match (group.active, observed.source_members) {
-            (LinkSide::Source, _) => observed.reason,
+            (LinkSide::Source, _) if observed.reason.is_some() => observed.reason,
+            (LinkSide::Source, _) => retries_here(broker, link, &group.group).await,
             (LinkSide::Here, Some(1..)) => Some("it also has members at the source; stop them".to_owned()),
             (LinkSide::Here, _) => None,
         };
+    }
+}
+
+/// Says so if a consumer group that has returned to the source still has retries here.
+async fn retries_here(broker: &Arc<Broker>, link: &Link, group: &str) -> Option<String> {
+    broker
+        .directory
+        .topic(&names::retry_topic(group))
+        .filter(|_| !link.settings.read_only)?;
+    match revert::count_retries(broker, group).await {
+        Ok(0) => None,
+        Ok(count) => Some(format!(
+            "it has {count} retries here, which follow when they are due; keep the link"
+        )),
+        Err(failure) => Some(format!("failed to count its retries here: {failure}")),
     }
 }

@@ -33,6 +33,8 @@ pub struct Accounts {
     /// Addresses that the source admits without a password, by the subject of the finding.
     pub allow_lists: BTreeMap<String, String>,
     limited_admins: BTreeSet<String>,
+    /// The masters that have ACL 1.0, but do not reveal its accounts.
+    silent_masters: BTreeSet<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -69,6 +71,13 @@ pub async fn fetch(source: &Source, masters: &[String]) -> Result<Accounts, Sour
             continue;
         }
         let plain = call(GET_BROKER_CLUSTER_ACL_CONFIG).await?;
+        if plain.code == response::REQUEST_CODE_NOT_SUPPORTED {
+            let config = source.broker_config(master).await?;
+            if config.get("aclEnable").is_some_and(|enabled| enabled == "true") {
+                accounts.silent_masters.insert(master.clone());
+                continue;
+            }
+        }
         match (plain.code, listed.code) {
             (response::SUCCESS, _) => accounts.add_plain(source::json(&plain)?),
             (_, response::REQUEST_CODE_NOT_SUPPORTED) => drop(source::success(plain)?),
@@ -156,6 +165,11 @@ impl Accounts {
     /// Returns the users that will differ here, with the reasons.
     pub fn findings(&self, broker: &Broker) -> Vec<LinkFinding> {
         let mut findings = Vec::new();
+        for master in &self.silent_masters {
+            let reason = "RocketMQ 5 does not reveal the accounts of plain_acl.yml; declare them here with `flotilla admin apply`, \
+                          and leave out `--users`";
+            findings.push(finding(Severity::Error, format!("users of {master}"), reason));
+        }
         for name in &self.limited_admins {
             let reason =
                 "the source limits this administrator to its topicPerms and groupPerms, so it is no super user here";

@@ -1,11 +1,14 @@
 //! A standby site has everything that its source has, or its link cannot be deleted.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use flotilla_api::remoting::codes::response;
 use flotilla_e2e::client::{SUCCESS, expect};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::http::Http;
 use flotilla_e2e::light_queues::{self, dispatch_request, lite_request, read_lmq, receive_until};
+use flotilla_e2e::pop::{PopAsk, Popper};
 use flotilla_e2e::{links, wait};
 use serde_json::{Value, json};
 
@@ -132,4 +135,37 @@ fn a_standby_site_copies_light_queues_and_follows_settings() -> Result<()> {
         );
         Ok(Some(()))
     })
+}
+
+#[test]
+fn a_failover_repeats_only_the_messages_that_a_pop_consumer_has_not_acknowledged() -> Result<()> {
+    let main = source_with(&["a"])?;
+    let standby = standby_of(&main)?;
+    for body in ["stuck", "b", "c"] {
+        send(&main, body)?;
+    }
+    let (mut there, mut ask) = (Popper::over(main.client(0)?), PopAsk::new(TOPIC, GROUP));
+    ask.invisible = Duration::from_secs(3_600);
+    let popped = there.pop(&ask)?;
+    assert_eq!(popped.len(), 3);
+    popped[1..].iter().try_for_each(|message| there.ack(message))?;
+    send(&main, "new")?;
+    await_bodies(&standby, &["a", "stuck", "b", "c", "new"])?;
+    // A round copies all of a consumer group's queues together, so this offset shows when the acknowledgements have arrived.
+    main.http(0).create_topic("marker", 1)?;
+    main.client(0)?.send("marker", 0, "x")?;
+    main.client(0)?.set_consumer_offset(GROUP, "marker", 0, 1)?;
+    wait::until("the offsets are copied", LIMIT, || {
+        Ok((standby.client(0)?.consumer_offset(GROUP, "marker", 0)? == Some(1)).then_some(()))
+    })?;
+    drop(main);
+    post(&standby.http(0), "promote", &json!({ "force": true }))?;
+
+    let (mut here, mut bodies) = (Popper::over(standby.client(0)?), Vec::new());
+    wait::until("the consumer has the new message", LIMIT, || {
+        bodies.extend(here.pop(&ask)?.into_iter().map(|message| message.body));
+        Ok(bodies.iter().any(|body| body == "new").then_some(()))
+    })?;
+    assert_eq!(bodies, ["stuck", "new"]);
+    Ok(())
 }

@@ -14,13 +14,16 @@ use flotilla_base::error::Failure;
 use flotilla_cluster::context::cutover::{GroupStatus, consumes_at_source};
 use flotilla_cluster::context::{Broker, RoutingKey};
 use flotilla_cluster::links::message::{self, Destination, SourceMessage};
+use flotilla_controller::features::Feature;
 use flotilla_replica::offset_commits::OffsetCommits;
 use flotilla_replica::{Replica, propose};
 use flotilla_state::cutover::{CutoverChange, CutoverStep, LATE_SOURCE};
 use flotilla_state::limits::OFFSETS_PER_COMMAND_MAX;
 use flotilla_state::mirror::DRAIN_SOURCE;
+use flotilla_state::pop::PopQueue;
 use flotilla_state::records::QueueId;
 use flotilla_state::{Command, FrameHead, OffsetUpdate, Reply, State};
+use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
 use super::{offset, partial_response};
@@ -33,6 +36,26 @@ pub const COPY_CODE: i32 = 90_053;
 /// A consumer offset: topic, queue and offset.
 pub type QueueOffset = (String, u32, i64);
 
+/// What a POP consumer group has acknowledged in a queue beyond its consumer offset.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PopProgress {
+    /// The first offset that was never delivered.
+    pub cursor: i64,
+    /// The earlier offsets that are not acknowledged, ascending, each with its number of deliveries.
+    pub unacknowledged: Vec<(i64, u32)>,
+}
+
+/// By topic and queue.
+pub type PopsByQueue = BTreeMap<String, BTreeMap<u32, PopProgress>>;
+
+/// What Flotilla adds to its response to a link's GET_ALL_CONSUMER_OFFSET.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct AllPops {
+    /// By consumer group.
+    #[serde(rename = "flotillaPops", default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub groups: BTreeMap<String, PopsByQueue>,
+}
+
 /// A request to the leader of a Raft group. Each can be repeated.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum CutoverCall {
@@ -44,6 +67,10 @@ pub enum CutoverCall {
         offsets: Vec<QueueOffset>,
         /// Consumers here may hold older offsets.
         as_reset: bool,
+        /// An entry is used only if its first unacknowledged offset is the queue's consumer offset.
+        /// Release 0.3.0 ignores them.
+        #[serde(default)]
+        pops: PopsByQueue,
     },
     /// See [`CutoverStep::TakeOver`].
     TakeOver {
@@ -89,8 +116,9 @@ pub async fn serve(
             group,
             offsets,
             as_reset,
+            pops,
         } => {
-            let is_reached = store_offsets(broker, replica, &group, offsets, as_reset).await?;
+            let is_reached = store_offsets(broker, replica, &group, offsets, &pops, as_reset).await?;
             partial_response(request, &is_reached)
         }
         CutoverCall::TakeOver {
@@ -154,6 +182,7 @@ async fn store_offsets(
     replica: &Replica,
     group: &str,
     mut offsets: Vec<QueueOffset>,
+    pops: &PopsByQueue,
     as_reset: bool,
 ) -> Result<bool, Failure> {
     // A late request must not rewind a consumer group that is active here by now.
@@ -161,6 +190,8 @@ async fn store_offsets(
         .metadata
         .read(|metadata| offsets.retain(|(topic, ..)| consumes_at_source(metadata, group, topic)));
     let (mut is_reached, mut updates, mut resets) = (true, Vec::new(), Vec::new());
+    let (now_ms, mut copies) = (broker.clock.now_ms(), Vec::new());
+    let copies_pops = broker.directory.allows(Feature::Completeness);
     for (topic, queue, wanted) in offsets {
         let Some(bounds) = replica.state.queue_bounds(&topic, queue) else {
             is_reached = false;
@@ -168,14 +199,44 @@ async fn store_offsets(
         };
         is_reached &= wanted <= bounds.max_offset;
         let offset = wanted.min(bounds.max_offset);
-        let pending = replica.state.reset(group, &topic, queue);
-        let list = match pending {
-            Some(reset) if reset.offset == offset && !reset.is_overdue(broker.clock.now_ms()) => continue,
+        let theirs = pops.get(&topic).and_then(|queues| queues.get(&queue));
+        let theirs = theirs.filter(|_| copies_pops).and_then(|theirs| {
+            PopQueue::with_unacknowledged(theirs.cursor.min(bounds.max_offset), &theirs.unacknowledged, now_ms)
+        });
+        let ours = replica
+            .state
+            .with(|state| state.pops.get(group, &topic, queue).cloned());
+        let theirs = theirs.filter(|theirs| theirs.committed() == offset);
+        // The source has dropped these acknowledgements, as a reset does.
+        let is_dropped = theirs.is_none()
+            && ours
+                .as_ref()
+                .is_some_and(|ours| ours.committed() == offset && ours.cursor() > offset);
+        let needs_reset = match replica.state.reset(group, &topic, queue) {
             // A pending reset ignores updates.
-            Some(_) => &mut resets,
-            None if as_reset => &mut resets,
-            None if replica.state.consumer_offset(group, &topic, queue) == Some(offset) => continue,
-            None => &mut updates,
+            Some(reset) => reset.offset != offset || reset.is_overdue(now_ms),
+            None => as_reset || is_dropped,
+        };
+        let is_stored = theirs.is_some() || replica.state.consumer_offset(group, &topic, queue) == Some(offset);
+        let is_same = |theirs: &PopQueue| {
+            ours.is_some_and(|ours| {
+                ours.cursor() == theirs.cursor() && ours.unacknowledged().eq(theirs.unacknowledged())
+            })
+        };
+        if let Some(popped) = theirs.filter(|theirs| needs_reset || !is_same(theirs)) {
+            let (uid, group) = (open_queue(replica, &topic, queue)?.0, group.to_owned());
+            let step = CutoverStep::CopyPops { group, popped };
+            copies.push(Command::Cutover(CutoverChange {
+                topic: topic.clone(),
+                uid,
+                queue,
+                step,
+            }));
+        }
+        let list = match (needs_reset, is_stored) {
+            (true, _) => &mut resets,
+            (false, true) => continue,
+            (false, false) => &mut updates,
         };
         list.push(OffsetUpdate {
             group: group.to_owned(),
@@ -184,7 +245,6 @@ async fn store_offsets(
             offset,
         });
     }
-    let now_ms = broker.clock.now_ms();
     for updates in updates.chunks(OFFSETS_PER_COMMAND_MAX) {
         propose::one(replica, &Command::UpdateConsumerOffsets(updates.to_vec())).await?;
     }
@@ -192,6 +252,8 @@ async fn store_offsets(
         let resets = resets.to_vec();
         propose::one(replica, &Command::ResetConsumerOffsets { resets, now_ms }).await?;
     }
+    // After the resets, which drop the POP state. Concurrent proposals share entries.
+    try_join_all(copies.iter().map(|copy| propose::one(replica, copy))).await?;
     Ok(is_reached)
 }
 

@@ -259,39 +259,8 @@ impl Route {
         outcome.unwrap_or_else(|_| Err(unknown("the forwarding task panicked or was cancelled")))
     }
 
-    /// Builds the send of one message, or of a batch.
     fn request(&self, messages: &[MessageView<'_>]) -> Result<RemotingCommand, Failure> {
-        let first = messages.first().ok_or_else(|| Failure::invalid("the batch is empty"))?;
-        let is_batch = messages.len() > 1;
-        let properties = forwarded_properties(first.properties, &self.cluster);
-        let mut request = match is_batch {
-            false => RemotingCommand::request(codes::SEND_MESSAGE_V2).with_body(Bytes::copy_from_slice(first.body)),
-            true => {
-                let mut body = BytesMut::new();
-                for message in messages {
-                    let properties = forwarded_properties(message.properties, &self.cluster);
-                    batch::append(&mut body, message.flag, message.body, &properties).map_err(Failure::invalid)?;
-                }
-                RemotingCommand::request(codes::SEND_BATCH_MESSAGE).with_body(body.freeze())
-            }
-        };
-        let header = SendMessageHeader {
-            producer_group: PRODUCER_GROUP,
-            topic: &self.topic,
-            // Keeps the source from creating a topic that was deleted there.
-            default_topic: &self.topic,
-            default_topic_queues: 1,
-            queue: self.source_queue.queue_id.cast_signed(),
-            sys_flag: first.sys_flag & CLIENT_SYS_FLAGS,
-            born_timestamp: first.born_timestamp,
-            flag: first.flag,
-            properties: (!is_batch).then_some(properties.as_str()),
-            reconsume_times: Some(first.reconsume_times),
-            batch: Some(is_batch),
-            ..SendMessageHeader::default()
-        };
-        header.encode(&mut request.fields, true);
-        Ok(request)
+        send_request(&self.topic, &self.source_queue, messages, &self.cluster)
     }
 
     /// Sends `count` messages to the source, and raises `end` past them. Returns the queue offset of the first.
@@ -337,6 +306,48 @@ impl Route {
     }
 }
 
+/// Builds the send of one message, or of a batch, from `cluster` to a queue of the source.
+pub fn send_request(
+    topic: &str,
+    to: &SourceQueue,
+    messages: &[MessageView<'_>],
+    cluster: &str,
+) -> Result<RemotingCommand, Failure> {
+    let first = messages.first().ok_or_else(|| Failure::invalid("the batch is empty"))?;
+    let is_batch = messages.len() > 1;
+    let properties = forwarded_properties(first.properties, cluster);
+    let mut request = match is_batch {
+        false => RemotingCommand::request(codes::SEND_MESSAGE_V2).with_body(Bytes::copy_from_slice(first.body)),
+        true => {
+            let mut body = BytesMut::new();
+            for message in messages {
+                let properties = forwarded_properties(message.properties, cluster);
+                batch::append(&mut body, message.flag, message.body, &properties).map_err(Failure::invalid)?;
+            }
+            RemotingCommand::request(codes::SEND_BATCH_MESSAGE).with_body(body.freeze())
+        }
+    };
+    let header = SendMessageHeader {
+        producer_group: PRODUCER_GROUP,
+        topic,
+        // Keeps the source from creating a topic that was deleted there.
+        default_topic: topic,
+        default_topic_queues: 1,
+        queue: to.queue_id.cast_signed(),
+        sys_flag: first.sys_flag & CLIENT_SYS_FLAGS,
+        born_timestamp: first.born_timestamp,
+        flag: first.flag,
+        properties: (!is_batch).then_some(properties.as_str()),
+        reconsume_times: Some(first.reconsume_times),
+        // The consumer's own limit has allowed this retry, and may be above its consumer group's.
+        max_reconsume_times: topic.starts_with(names::RETRY_PREFIX).then_some(i32::MAX),
+        batch: Some(is_batch),
+        ..SendMessageHeader::default()
+    };
+    header.encode(&mut request.fields, true);
+    Ok(request)
+}
+
 fn forwarded_properties(stored: &str, cluster: &str) -> String {
     let kept = properties::iter(stored).filter(|(name, _)| !DROPPED_PROPERTIES.contains(name) && *name != FORWARDED_BY);
     let mut forwarded = properties::encode(kept);
@@ -349,7 +360,7 @@ fn forwarded_properties(stored: &str, cluster: &str) -> String {
 }
 
 /// Returns the queue offset in the source's response to a send.
-fn stored_offset(sent: &RemotingCommand) -> Result<i64, Failure> {
+pub fn stored_offset(sent: &RemotingCommand) -> Result<i64, Failure> {
     let remark = sent.remark.as_deref().unwrap_or_default();
     let reason = || format!("the link's source responded with code {}: {remark}", sent.code);
     match sent.code {

@@ -1,5 +1,6 @@
 //! Reads the state of a queue that a link copies.
 
+use flotilla_controller::recovery::OFFSET_GAP_DEFAULT;
 use flotilla_state::records::QueueId;
 
 use super::StateReader;
@@ -33,13 +34,15 @@ impl StateReader {
             let mirrored_end = next_to_drain.unwrap_or(i64::MAX);
             let gaps = segment.gaps.ranges().iter();
             let gaps = gaps.filter(|gap| gap.start > 0 && gap.end <= mirrored_end && !topic.config.is_compacted());
+            // A failover, recovery or restore at the source leaves a gap of the default size, which holds no message.
+            let lengths = gaps.map(|gap| (gap.end - gap.start) % OFFSET_GAP_DEFAULT.cast_signed());
             Some(LinkedQueue {
                 uid: topic.uid,
                 generation: segment.generation,
                 min_offset: segment.min_offset,
                 max_offset: segment.max_offset,
                 next_to_drain,
-                skipped: gaps.map(|gap| gap.end - gap.start).sum(),
+                skipped: lengths.sum(),
             })
         })
     }
