@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use flotilla_api::light::LMQ_TOPIC;
 use flotilla_broker::config::{RestoreSettings, StorageTables};
 use serde_json::{Value, json};
 
 use super::model::{Kind, Topic};
 use super::stage::{BACKUP_RETENTION, DELETE_DELAY, Stage};
 use super::world::Site;
-use super::{Feature, operations, reading};
+use super::{Feature, operations, reading, traffic};
 use crate::clients::now;
 use crate::cluster::SmallSite;
 use crate::scenario::items;
@@ -42,7 +43,14 @@ pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
         group["survivor"].is_string() && group["last_index"].as_u64() >= index.copied()
     });
     stage.world.for_each_topic(|topic| {
-        topic.forgive_messages(if has_survivors { replicated_at } else { 0 });
+        let name = if topic.name == traffic::LMQ {
+            LMQ_TOPIC
+        } else {
+            &topic.name
+        };
+        if items(&plan["groups"]).any(|group| group["topics"][name].is_array()) {
+            topic.forgive_messages(if has_survivors { replicated_at } else { 0 });
+        }
         // "Consumers may see duplicates."
         topic.forgive_acks(0);
     });

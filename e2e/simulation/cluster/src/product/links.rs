@@ -18,6 +18,8 @@ use crate::scenario::items;
 
 const LINK: &str = "/v1/links/other";
 const SECOND: Site = Site::Small(SmallSite::SECOND);
+/// "Every 2 s", and a round that began before the faults ended may have to time out.
+const OFFSETS_COPIED_WITHIN: Duration = Duration::from_secs(8);
 
 /// Starts the second site, which is empty.
 fn start_second(stage: &mut Stage<'_>) -> Result<()> {
@@ -56,18 +58,31 @@ fn is_mirrored(topic: &Topic) -> bool {
     !topic.name.starts_with(DLQ_PREFIX)
 }
 
-/// Moves the applications. POP consumers then get all again that follows their oldest unacknowledged message.
-fn switch_to(stage: &mut Stage<'_>, site: Site) {
+/// Sometimes waits until the link has copied the acknowledgements of the messages that it had mirrored at that time. Returns
+/// the time before which all are copied.
+fn await_acknowledgements(stage: &mut Stage<'_>, mirrored_at: u64) -> Result<u64> {
+    if !stage.world.plan.has(Feature::Pop) || stage.world.random.one_in(2) {
+        return Ok(0);
+    }
+    stage.idle(OFFSETS_COPIED_WITHIN)?;
+    Ok(mirrored_at)
+}
+
+/// Moves the applications. Acknowledgements from `copied_at` on, and those of light queues, stay behind.
+fn switch_to(stage: &mut Stage<'_>, site: Site, copied_at: u64) {
     let mut state = stage.world.state.lock();
     (state.active, state.standby) = (site, None);
     state.fails_messages &= stage.world.random.one_in(2);
-    state.topics.iter_mut().for_each(|topic| topic.forgive_acks(0));
+    for topic in &mut state.topics {
+        topic.forgive_acks(if topic.kind == Kind::Lite { 0 } else { copied_at });
+    }
 }
 
 /// The standby site is cut off, and the main site fails a while later. It returns after the failover.
 pub fn fail_over(stage: &mut Stage<'_>) -> Result<()> {
     let mirrored_at = now();
     stage.check(SECOND, mirrored_at, is_mirrored)?;
+    let copied_at = await_acknowledgements(stage, mirrored_at)?;
     let node = SmallSite::SECOND.node;
     let cut = stage
         .cluster
@@ -79,7 +94,7 @@ pub fn fail_over(stage: &mut Stage<'_>) -> Result<()> {
     let no_changes = stage.hold_topic_changes()?;
     stage.kill_main(true)?;
     stage.insist(SECOND, "POST", &format!("{LINK}/promote"), json!({ "force": true }))?;
-    switch_to(stage, SECOND);
+    switch_to(stage, SECOND, copied_at);
     stage.world.for_each_topic(|topic| {
         // "Except for lower retention limits after a failover."
         topic.forgive_limits(mirrored_at);
@@ -126,8 +141,10 @@ pub fn migrate_away(stage: &mut Stage<'_>) -> Result<()> {
 fn migrate(stage: &mut Stage<'_>, source: Site, target: Site) -> Result<()> {
     link(stage, source, target, false)?;
     stage.disturb(Duration::from_millis(stage.world.random.below(3_000)))?;
-    stage.check(target, now(), is_mirrored)?;
-    switch_to(stage, target);
+    let mirrored_at = now();
+    stage.check(target, mirrored_at, is_mirrored)?;
+    let copied_at = await_acknowledgements(stage, mirrored_at)?;
+    switch_to(stage, target, copied_at);
     stage.insist(target, "POST", &format!("{LINK}/promote"), json!({}))?;
     detach(stage, target)
 }

@@ -60,6 +60,7 @@ pub enum Kind {
     Fifo,
     Compacted,
     Lite,
+    Priority,
     Expiring,
     /// An LMQ or a dead-letter topic, to which nobody sends directly.
     Derived,
@@ -154,7 +155,7 @@ impl Topic {
         let is_kept = move |write: &Write<Message>| match self.kind {
             Kind::Compacted => false,
             Kind::Expiring => now + CLOCKS_APART_MS < write.begin + EXPIRES_AFTER_MS,
-            Kind::Plain | Kind::Fifo | Kind::Lite | Kind::Derived => true,
+            Kind::Plain | Kind::Fifo | Kind::Lite | Kind::Priority | Kind::Derived => true,
         };
         let writes = self.messages.iter();
         let required = writes.filter(move |write| write.is_acknowledged() && is_kept(write));

@@ -3,13 +3,16 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use flotilla_api::remoting::codes::request::UPDATE_AND_CREATE_TOPIC;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_e2e::client::{SUCCESS, expect};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::Feature;
 use super::model::{EXPIRES_AFTER_MS, Kind, Outcome, Topic, Write};
 use super::world::{Site, World};
-use crate::clients::now;
+use crate::clients::{PATIENCE, now};
 
 /// The settings that the model follows, as JSON pointers into a request and into a topic's description.
 const SETTINGS: [&str; 7] = [
@@ -21,10 +24,11 @@ const SETTINGS: [&str; 7] = [
     "/retention/bytes",
     "/retention/local",
 ];
-const KINDS: [(Feature, Kind); 4] = [
+const KINDS: [(Feature, Kind); 5] = [
     (Feature::Fifo, Kind::Fifo),
     (Feature::Compacted, Kind::Compacted),
     (Feature::Lite, Kind::Lite),
+    (Feature::Priority, Kind::Priority),
     (Feature::Expiring, Kind::Expiring),
 ];
 const TOPICS_MAX: usize = 12;
@@ -100,7 +104,9 @@ async fn change_topics(world: &World, operation: Feature) -> Result<()> {
     let index = world.pick_topic(|topic| match topic.kind {
         Kind::Derived => false,
         Kind::Compacted | Kind::Lite => operation != Feature::Grow,
-        Kind::Plain | Kind::Fifo | Kind::Expiring => operation != Feature::Grow || topic.queues < QUEUES_MAX,
+        Kind::Plain | Kind::Fifo | Kind::Priority | Kind::Expiring => {
+            operation != Feature::Grow || topic.queues < QUEUES_MAX
+        }
     });
     let index = index.context("no topic")?;
     let topic = world.with_topic(index, |topic| topic.clone());
@@ -154,6 +160,7 @@ async fn create(world: &World, kind: Kind, name: Option<String>) {
     settings["type"] = match kind {
         Kind::Fifo => "fifo".into(),
         Kind::Lite => "lite".into(),
+        Kind::Priority => "unspecified".into(),
         _ => "normal".into(),
     };
     let features = KINDS.iter().filter(|(_, of)| *of == kind).map(|(feature, _)| *feature);
@@ -162,8 +169,23 @@ async fn create(world: &World, kind: Kind, name: Option<String>) {
     while put(world, index, &settings).await.is_err() {
         sleep(RETRY_BACKOFF).await;
     }
+    while kind == Kind::Priority && set_priority_type(world, index).await.is_err() {
+        sleep(RETRY_BACKOFF).await;
+    }
     world.with_topic(index, |topic| topic.exists_since = Some(now()));
     world.state.lock().reached.extend(features);
+}
+
+/// Only `mqadmin` can set this type.
+async fn set_priority_type(world: &World, index: usize) -> Result<()> {
+    let (name, queues) = world.with_topic(index, |topic| (topic.name.clone(), topic.queues));
+    let update = RemotingCommand::request(UPDATE_AND_CREATE_TOPIC)
+        .with_field("topic", name)
+        .with_field("readQueueNums", queues)
+        .with_field("writeQueueNums", queues)
+        .with_field("perm", "6")
+        .with_field("attributes", "+message.type=PRIORITY");
+    expect(&world.caller(world.active()).call(update, PATIENCE).await?, &[SUCCESS])
 }
 
 async fn recreate(world: &World, index: usize) {

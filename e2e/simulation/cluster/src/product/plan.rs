@@ -15,6 +15,7 @@ pub enum Feature {
     Fifo,
     Compacted,
     Lite,
+    Priority,
     Expiring,
     Tiered,
     // Kinds of messages and consumers.

@@ -27,7 +27,7 @@ pub const FAILERS: &str = "failers";
 /// The longest that a delayed message waits, with the time for its relay.
 pub const WAITS_MS_MAX: u64 = DELAY_MS_MAX + 2_000;
 const DELAY_MS_MAX: u64 = 2_000;
-const LMQ: &str = "%LMQ%all";
+pub const LMQ: &str = "%LMQ%all";
 const PRODUCERS: &str = "producers";
 const LIGHT_QUEUES: u64 = 2;
 const KEYS: u64 = 12;
@@ -84,7 +84,7 @@ async fn send(world: &World, caller: &mut Caller, index: usize) -> Result<()> {
     let special: &[Feature] = match kind {
         Kind::Plain | Kind::Expiring => &[Feature::Delayed, Feature::Transactional, Feature::Lmq],
         Kind::Lite => &[Feature::Delayed],
-        Kind::Fifo | Kind::Compacted | Kind::Derived => &[],
+        Kind::Fifo | Kind::Compacted | Kind::Priority | Kind::Derived => &[],
     };
     let special = world.plan.pick(random, special, 8);
     let mut request = match kind {
@@ -94,6 +94,7 @@ async fn send(world: &World, caller: &mut Caller, index: usize) -> Result<()> {
             write_request(&name, key, (!message.is_tombstone).then_some("")).with_body(body)
         }
         Kind::Lite => lite_request(&name, &light_queue(world), &body),
+        Kind::Priority => with_property(send_request(&name, queue, body), properties::PRIORITY, random.below(4)),
         Kind::Fifo => with_property(
             send_request(&name, -1, body),
             properties::SHARDING_KEY,
