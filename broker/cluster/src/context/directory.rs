@@ -6,13 +6,13 @@ use std::sync::Arc;
 use flotilla_controller::coordinator_slots;
 use flotilla_controller::features::Feature;
 use flotilla_controller::feed::Feed;
-use flotilla_controller::metadata::{Policy, Segment, Topic};
+use flotilla_controller::metadata::{Metadata, Policy, Segment, Topic};
 use flotilla_controller::subscription_group::SubscriptionGroupConfig;
 use flotilla_controller::topic::{SendLimits, TopicConfig};
 use flotilla_state::Successor;
 use parking_lot::Mutex;
 
-use super::moved_queues::MovedQueues;
+use super::moved_queues::{MovedQueues, is_of_other_topic};
 
 #[derive(Debug)]
 pub struct Directory {
@@ -111,8 +111,8 @@ impl Directory {
         })
     }
 
-    /// Records that a queue or a coordinator slot moved. Returns false if that is already known or there is no such
-    /// queue.
+    /// Records that a queue or a coordinator slot moved. Returns false if that is already known, there is no such
+    /// queue, or the move belongs to an earlier topic with this name.
     pub fn record_move(&self, key: RoutingKey<'_>, segment: Successor) -> bool {
         let (topic, queue) = match key {
             RoutingKey::Queue(topic, queue) | RoutingKey::Segment(topic, queue, _) => (topic, queue),
@@ -120,7 +120,11 @@ impl Directory {
             RoutingKey::Group(_) => return false,
         };
         let topic = self.any_topic(topic);
-        topic.is_some_and(|topic| self.moved.record(&topic, queue, segment))
+        topic.is_some_and(|topic| {
+            let is_foreign =
+                |metadata: &Metadata| is_of_other_topic(&metadata.moves, &topic, queue, segment.generation);
+            !self.metadata.read(is_foreign) && self.moved.record(&topic, queue, segment)
+        })
     }
 
     /// Returns whether a queue's owner is known only from a redirect, and so may not have opened the queue yet.

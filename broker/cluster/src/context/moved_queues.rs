@@ -5,10 +5,11 @@
 //! if none is reachable; until then requests are routed by this cache. It is lost on restart and refilled from the old
 //! group's redirects.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use flotilla_controller::metadata::{Metadata, Segment, Topic};
+use flotilla_controller::queue_move::QueueMove;
 use flotilla_state::Successor;
 use parking_lot::RwLock;
 
@@ -156,6 +157,17 @@ impl MovedQueues {
     }
 }
 
+/// Returns whether an unpublished generation belongs to no move of this topic. A replica that lags still redirects the queues of
+/// a deleted topic with the same name. `moves` has all that are in flight, and generations grow across all topics.
+pub(super) fn is_of_other_topic(moves: &BTreeMap<u64, QueueMove>, topic: &Topic, queue: u32, generation: u32) -> bool {
+    generation > published(topic, queue)
+        && moves.values().rev().any(|known| known.generation >= generation)
+        && !moves
+            .values()
+            .rev()
+            .any(|known| known.generation == generation && known.topic_id == topic.id)
+}
+
 /// Returns a queue's newest generation in the metadata.
 fn published(topic: &Topic, queue: u32) -> u32 {
     topic.open_segment(queue).map_or(0, |segment| segment.generation)
@@ -165,6 +177,7 @@ fn published(topic: &Topic, queue: u32) -> u32 {
 mod tests {
     use std::sync::Arc;
 
+    use flotilla_controller::queue_move::MoveState;
     use flotilla_controller::topic::TopicConfig;
 
     use super::*;
@@ -243,5 +256,28 @@ mod tests {
         metadata.topics.insert("T".to_owned(), Arc::new(published));
         moved.prune(&metadata);
         assert_eq!(moved.count.load(Ordering::Relaxed), 0);
+    }
+
+    #[test]
+    fn a_redirect_from_a_deleted_topic_is_recognized() {
+        let one = |topic_id, generation| QueueMove {
+            topic: "T".to_owned(),
+            topic_id,
+            queue: 0,
+            from: 1,
+            to: 2,
+            generation,
+            state: MoveState::Done,
+            reason: String::new(),
+            started_ms: 0,
+            ended_ms: None,
+            end_offset: None,
+            writer_pause_ms: None,
+            bytes_copied: 0,
+        };
+        let moves = BTreeMap::from([(1, one(4, 3)), (2, one(5, 4))]);
+        // Generation 2 has left the history, and 5 is newer than the metadata.
+        let foreign = [2, 3, 4, 5].map(|generation| is_of_other_topic(&moves, &topic(&[(1, 1)]), 0, generation));
+        assert_eq!(foreign, [true, true, false, false]);
     }
 }

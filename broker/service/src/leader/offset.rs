@@ -59,6 +59,11 @@ pub fn segment_at(
     queue: u32,
     offset: i64,
 ) -> Result<SegmentBounds, Failure> {
+    // A replica that lags may still have the messages of a deleted topic with this name.
+    let ids = replica.state.topic_identity(topic).zip(directory.topic(topic));
+    if ids.is_some_and(|((uid, _), known)| uid < known.id) {
+        return Err(Failure::not_open(topic, queue));
+    }
     let here = replica.state.segment_at(topic, queue, offset).or_else(|| {
         let first = directory.segments(topic, queue).into_iter().next()?;
         let first = Some(first).filter(|first| offset < first.start)?;
