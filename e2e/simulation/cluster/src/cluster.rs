@@ -92,8 +92,8 @@ pub struct Cluster {
     pub trace: Trace,
     /// Number of nodes.
     pub nodes: u16,
-    /// `policy.leave_seconds` of the nodes that start from now on.
-    pub leave_seconds: u64,
+    /// The policy of the nodes that start from now on.
+    pub policy: Policy,
     /// `log.flush` of the nodes that start from now on.
     pub flush: Flush,
     /// The settings of storage, backup and restore of the processes that start from now on.
@@ -128,7 +128,10 @@ impl Cluster {
             wires: wires.clone(),
             trace,
             nodes,
-            leave_seconds: 0,
+            policy: Policy {
+                leave_seconds: 0,
+                ..Policy::default()
+            },
             flush: Flush::Sync,
             tables: StorageTables::default(),
             rebuilds_controllers: false,
@@ -180,7 +183,7 @@ impl Cluster {
             let settings = Settings {
                 storage,
                 backup,
-                ..node_settings(number, directory, self.leave_seconds, self.flush)
+                ..node_settings(number, directory, self.policy.clone(), self.flush)
             };
             process.start(async move { end(run_node(settings, &stop).await) })
         } else {
@@ -221,7 +224,7 @@ impl Cluster {
             let settings = Settings {
                 controllers: vec![address],
                 storage: tables.storage.clone(),
-                ..node_settings(node, process.folder.clone(), 0, Flush::Sync)
+                ..node_settings(node, process.folder.clone(), self.policy.clone(), Flush::Sync)
             };
             let trace = self.trace.clone();
             process.start(async move { trace.add(name, run_node(settings, &Notify::new()).await) })?;
@@ -362,7 +365,7 @@ fn controllers() -> std::ops::Range<u16> {
     CONTROLLERS_FROM..CONTROLLERS_FROM + CONTROLLERS
 }
 
-fn node_settings(number: u16, data: PathBuf, leave_seconds: u64, flush: Flush) -> Settings {
+fn node_settings(number: u16, data: PathBuf, policy: Policy, flush: Flush) -> Settings {
     Settings {
         node: format!("n{number}"),
         data,
@@ -379,10 +382,7 @@ fn node_settings(number: u16, data: PathBuf, leave_seconds: u64, flush: Flush) -
             flush,
             ..Log::default()
         },
-        policy: Policy {
-            leave_seconds,
-            ..Policy::default()
-        },
+        policy,
         ..Settings::default()
     }
 }

@@ -22,6 +22,10 @@ use crate::run::{self, Settings};
 use crate::scenario::Scenario;
 use crate::summary::Summary;
 
+/// The allocator of the product, which is faster than the C library's.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// How long a planted bug is looked for.
 const PLANTED_SECONDS: u64 = 600;
 

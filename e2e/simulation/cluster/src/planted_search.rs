@@ -72,7 +72,7 @@ fn tests(bug: &Planted, which: &str, size: &str) -> io::Result<Option<String>> {
     Ok(failed.map(str::to_owned))
 }
 
-/// The first seed with a violation.
+/// The first seed with a violation. Fails if that seed has one without the bug too.
 fn seeds(bug: &Planted, seconds: u64, budget: Duration) -> io::Result<Option<String>> {
     let many = Many::new(&std::env::current_exe()?, 0..SEEDS_MAX);
     let mut many = many.lasting(seconds, bug.finder == Finder::Group);
@@ -87,8 +87,18 @@ fn seeds(bug: &Planted, seconds: u64, budget: Duration) -> io::Result<Option<Str
     let mut by = None;
     many.run(|seed, summary| {
         if let Some(violation) = summary.violations.first() {
-            by.get_or_insert_with(|| format!("seed {seed}: {violation}"));
+            by.get_or_insert_with(|| (seed, violation.clone()));
         }
     })?;
-    Ok(by)
+    let Some((seed, violation)) = by else { return Ok(None) };
+    let mut fails_anyway = false;
+    (many.seeds, many.environment) = (seed..seed + 1, Vec::new());
+    many.run(|_, summary| fails_anyway = !summary.violations.is_empty())?;
+    match fails_anyway {
+        true => Err(io::Error::other(format!(
+            "seed {seed} also fails without {}; fix that first: {violation}",
+            bug.name
+        ))),
+        false => Ok(Some(format!("seed {seed}: {violation}"))),
+    }
 }

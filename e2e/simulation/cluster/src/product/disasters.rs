@@ -25,7 +25,7 @@ pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
     let replicated = stage.await_replicated()?;
     let stale = stage.world.node(Site::Main);
     stage.cluster.kill(stale, false)?;
-    stage.wait_up_to(10)?;
+    stage.fall_behind(10)?;
     let loses_all = stage.world.random.one_in(6);
     let lost: Vec<u16> = (1..=stage.cluster.nodes)
         .filter(|node| loses_all || *node != stale)
@@ -35,7 +35,16 @@ pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
     stage.heal()?;
     let plan = stage.until("the recovery is planned", |stage| {
         let plan = stage.admin(Site::Main, "POST", RECOVER, json!({}))?;
-        ensure!(items(&plan["groups"]).count() == stage.group_names()?.len(), "{plan}");
+        // A new Raft group may have started on the empty disks.
+        let groups = stage.get(Site::Main, "/v1/groups")?;
+        let is_planned = |group: &Value| items(&plan["groups"]).any(|lost| lost["group"] == group["name"]);
+        let is_new = |group: &Value| {
+            group["name"]
+                .as_str()
+                .is_some_and(|name| !replicated.contains_key(name))
+        };
+        let missing = items(&groups["items"]).find(|group| !is_planned(group) && !is_new(group));
+        ensure!(missing.is_none(), "the plan lacks {missing:?}");
         Ok(plan)
     })?;
     let has_survivors = items(&plan["groups"]).all(|group| {

@@ -90,7 +90,7 @@ pub fn fail_over(stage: &mut Stage<'_>) -> Result<()> {
         .into_iter()
         .flat_map(|other| [(node, other), (other, node)]);
     stage.cluster.wires.change(|weather| weather.cut.extend(cut));
-    stage.wait_up_to(8)?;
+    stage.fall_behind(8)?;
     let no_changes = stage.hold_topic_changes()?;
     stage.kill_main(true)?;
     stage.insist(SECOND, "POST", &format!("{LINK}/promote"), json!({ "force": true }))?;

@@ -31,6 +31,9 @@ pub fn play(cluster: &mut Cluster, plan: Plan, duration: Duration, random: &Rand
     cluster.trace.add("plan", &summary.plan);
     let mut stage = Stage::new(cluster, plan, random);
     let outcome = run(&mut stage, duration);
+    if outcome.is_err() {
+        stage.trace_layout();
+    }
     stage.report(summary);
     summary
         .violations

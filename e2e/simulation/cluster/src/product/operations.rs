@@ -50,7 +50,8 @@ pub fn start(world: &World) {
         let world = world.clone();
         tokio::spawn(async move {
             loop {
-                world.pause(200..1_700).await;
+                let is_busy = world.state.lock().is_busy;
+                world.pause(if is_busy { 20..200 } else { 200..1_700 }).await;
                 if let Some(operation) = world.plan.pick(&world.random, &among, 1)
                     && world.state.lock().sends
                     && operate(&world, operation).await.is_ok()

@@ -62,6 +62,11 @@ impl<'a> Stage<'a> {
         backup.interval = "5s".to_owned();
         backup.checkpoint_interval = "20s".to_owned();
         backup.retention = format!("{}s", BACKUP_RETENTION.as_secs());
+        // Heartbeats cost most of the CPU time of the long waits.
+        if !self.world.random.one_in(4) {
+            let policy = &mut self.cluster.policy;
+            (policy.heartbeat_ms, policy.election_min_ms, policy.election_max_ms) = (240, 600, 1_000);
+        }
         self.kill_main(false)?;
         self.heal()?;
         self.until("every node has a Raft group", |stage| {
@@ -141,6 +146,14 @@ impl<'a> Stage<'a> {
 
     pub fn wait_up_to(&mut self, seconds: u64) -> io::Result<()> {
         self.wait(Duration::from_millis(self.world.random.below(1_000 * seconds)))
+    }
+
+    /// Like [`Self::wait_up_to`], with many operations, so that a copy that is cut off misses all kinds of changes.
+    pub fn fall_behind(&mut self, seconds: u64) -> io::Result<()> {
+        self.world.state.lock().is_busy = true;
+        let outcome = self.wait_up_to(seconds);
+        self.world.state.lock().is_busy = false;
+        outcome
     }
 
     /// Injects the plan's faults into the main site and the bucket for a while, and then heals them.
@@ -271,6 +284,21 @@ impl<'a> Stage<'a> {
             self.await_replicated()?;
         }
         Ok(())
+    }
+
+    /// Adds the Raft groups, moves and queues of the main site to the trace, to explain a failure.
+    pub fn trace_layout(&mut self) {
+        let topics = self.world.state.lock().topics.clone();
+        let existing = topics
+            .iter()
+            .filter(|topic| topic.exists_since.is_some() && topic.kind != Kind::Derived);
+        let queues = existing.map(|topic| format!("/v1/topics/{}/queues", topic.name));
+        for path in ["/v1/groups", "/v1/moves"].map(str::to_owned).into_iter().chain(queues) {
+            let shown = self
+                .get(Site::Main, &path)
+                .unwrap_or_else(|error| error.to_string().into());
+            self.cluster.trace.add("layout", format!("{path}: {shown}"));
+        }
     }
 
     pub fn report(&self, summary: &mut Summary) {

@@ -89,7 +89,9 @@ async fn send(world: &World, caller: &mut Caller, index: usize) -> Result<()> {
     let special = world.plan.pick(random, special, 8);
     let mut request = match kind {
         Kind::Compacted => {
-            let key = message.key.insert(format!("key-{}", random.below(KEYS)));
+            // Some keys are written only once, because a later value would hide their loss.
+            let keys = if random.one_in(2) { KEYS } else { u64::MAX };
+            let key = message.key.insert(format!("key-{}", random.below(keys)));
             message.is_tombstone = random.one_in(5);
             write_request(&name, key, (!message.is_tombstone).then_some("")).with_body(body)
         }

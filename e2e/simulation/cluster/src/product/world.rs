@@ -38,6 +38,8 @@ pub struct State {
     pub sends: bool,
     /// Lengthens the pauses of clients and operators during a long wait, whose traffic would cost most of the CPU time.
     pub slowdown: Duration,
+    /// Whether operators work several times as fast, as they do while a copy is falling behind.
+    pub is_busy: bool,
     /// Whether the consumer group that makes dead letters runs.
     pub fails_messages: bool,
     pub reached: BTreeSet<Feature>,
@@ -65,6 +67,7 @@ impl World {
             restore_point: None,
             sends: true,
             slowdown: Duration::ZERO,
+            is_busy: false,
             fails_messages: true,
             reached: BTreeSet::new(),
             violations: Vec::new(),

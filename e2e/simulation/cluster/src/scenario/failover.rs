@@ -160,7 +160,7 @@ pub fn rolling_restart(driver: &mut Driver) -> Result<()> {
 
     // A node waits for clients to leave only while the cluster has some. The setting applies from its next start.
     let leave = Duration::from_secs(3);
-    driver.cluster.leave_seconds = leave.as_secs();
+    driver.cluster.policy.leave_seconds = leave.as_secs();
     restart(driver, 1)?;
     driver.restore()?;
     let stopped = restart(driver, 1)?;
