@@ -25,6 +25,7 @@ use flotilla_base::process::fail_point;
 use flotilla_base::process::tasks::stopped;
 use flotilla_cluster::context::{Broker, topic_changes};
 use flotilla_controller::feed::Feed;
+use flotilla_controller::metadata::Metadata;
 use flotilla_controller::queue_move::MoveOutcome;
 use flotilla_controller::state::{Command as ControllerCommand, Refusal};
 use flotilla_replica::Replica;
@@ -535,6 +536,10 @@ async fn release_stale_reservations(broker: &Arc<Broker>, replica: &Arc<Replica>
 
 /// Drops empty sealed segments at the controllers, and removes local segments that they no longer list.
 async fn drop_segments(broker: &Arc<Broker>, replica: &Arc<Replica>) {
+    // Another Raft group's recovery may yet list a segment of a compacted queue again.
+    if broker.metadata.read(Metadata::is_recovering) {
+        return;
+    }
     let sealed: Vec<(MoveStep, bool)> = replica.state.with(|state| {
         let topics = state.topics.iter();
         let segments = topics.flat_map(|topic| {
