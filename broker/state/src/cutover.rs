@@ -81,7 +81,10 @@ impl CutoverChange {
                 attempts,
                 now_ms,
             } => out.u8(3).text(group).i64(*offset).u32(*attempts).i64(*now_ms),
-            CutoverStep::CopyPops { group, popped } => return popped.encode(out.u8(4).text(group)),
+            CutoverStep::CopyPops { group, popped } => {
+                popped.encode(out.u8(4).text(group));
+                out
+            }
         };
     }
 

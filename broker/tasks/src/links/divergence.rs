@@ -30,7 +30,7 @@ pub(crate) async fn compare(
 ) -> Result<Comparison, Failure> {
     let diverged = |what: String| {
         Comparison::Diverged(format!(
-            "{from} {what}: the source lost messages, or its topic was created again"
+            "{from} in topic {topic} {what}: the source lost messages, or its topic was created again"
         ))
     };
     if source_end < end {

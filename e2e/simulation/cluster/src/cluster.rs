@@ -183,7 +183,7 @@ impl Cluster {
             let settings = Settings {
                 storage,
                 backup,
-                ..node_settings(number, directory, self.policy.clone(), self.flush)
+                ..node_settings(number, directory, self.policy, self.flush)
             };
             process.start(async move { end(run_node(settings, &stop).await) })
         } else {
@@ -224,7 +224,7 @@ impl Cluster {
             let settings = Settings {
                 controllers: vec![address],
                 storage: tables.storage.clone(),
-                ..node_settings(node, process.folder.clone(), self.policy.clone(), Flush::Sync)
+                ..node_settings(node, process.folder.clone(), self.policy, Flush::Sync)
             };
             let trace = self.trace.clone();
             process.start(async move { trace.add(name, run_node(settings, &Notify::new()).await) })?;

@@ -19,46 +19,43 @@ use crate::scenario::items;
 const RECOVER: &str = "/v1/cluster/recover";
 const DRILL: Site = Site::Small(SmallSite::DRILL);
 
-/// One node is down for a while. Then the others lose their disks, and the Raft groups continue from its replicas.
+/// One node is down for a while. Then others lose their disks, and Raft groups continue from its replicas.
 pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
     let replicated_at = now();
     let replicated = stage.await_replicated()?;
     let stale = stage.world.node(Site::Main);
     stage.cluster.kill(stale, false)?;
     stage.fall_behind(10)?;
-    let loses_all = stage.world.random.one_in(6);
-    let lost: Vec<u16> = (1..=stage.cluster.nodes)
-        .filter(|node| loses_all || *node != stale)
-        .collect();
+    let random = stage.world.random.clone();
+    let mut lost: Vec<u16> = (1..=stage.cluster.nodes).collect();
+    if !random.one_in(8) {
+        lost.retain(|node| *node != stale);
+    }
+    // Every Raft group then has a survivor, and some keep their quorum.
+    if lost.len() > 2 && !lost.contains(&stale) && !random.one_in(4) {
+        lost.remove(random.below(lost.len() as u64) as usize);
+    }
     stage.cluster.wipe(&lost)?;
     let in_bucket = stage.bucket.tiered_bytes();
     stage.heal()?;
-    let plan = stage.until("the recovery is planned", |stage| {
-        let plan = stage.admin(Site::Main, "POST", RECOVER, json!({}))?;
-        // A new Raft group may have started on the empty disks.
-        let groups = stage.get(Site::Main, "/v1/groups")?;
-        let is_planned = |group: &Value| items(&plan["groups"]).any(|lost| lost["group"] == group["name"]);
-        let is_new = |group: &Value| {
-            group["name"]
-                .as_str()
-                .is_some_and(|name| !replicated.contains_key(name))
-        };
-        let missing = items(&groups["items"]).find(|group| !is_planned(group) && !is_new(group));
-        ensure!(missing.is_none(), "the plan lacks {missing:?}");
-        Ok(plan)
-    })?;
-    let has_survivors = items(&plan["groups"]).all(|group| {
+    let plan = stage.insist(Site::Main, "POST", RECOVER, json!({}))?;
+    let has_survivor = |group: &Value| {
         let index = group["group"].as_str().and_then(|name| replicated.get(name));
         group["survivor"].is_string() && group["last_index"].as_u64() >= index.copied()
-    });
+    };
+    let has_survivors = items(&plan["groups"]).all(has_survivor);
+    let are_all_stale = has_survivors && items(&plan["groups"]).count() >= replicated.len();
     stage.world.for_each_topic(|topic| {
         let name = if topic.name == traffic::LMQ {
             LMQ_TOPIC
         } else {
             &topic.name
-        };
-        if items(&plan["groups"]).any(|group| group["topics"][name].is_array()) {
-            topic.forgive_messages(if has_survivors { replicated_at } else { 0 });
+        }
+        .to_owned();
+        for group in items(&plan["groups"]).filter(|group| group["topics"][&name].is_array()) {
+            // A survivor may lack the keys that a compacted queue has copied from another Raft group, which has deleted them.
+            let keeps_older = has_survivor(group) && (are_all_stale || topic.kind != Kind::Compacted);
+            topic.forgive_messages(if keeps_older { replicated_at } else { 0 });
         }
         // "Consumers may see duplicates."
         topic.forgive_acks(0);

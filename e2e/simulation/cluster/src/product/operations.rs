@@ -102,8 +102,11 @@ pub async fn back_up(world: &World) -> Result<()> {
 }
 
 async fn change_topics(world: &World, operation: Feature) -> Result<()> {
+    let has_standby = world.state.lock().standby.is_some();
     let index = world.pick_topic(|topic| match topic.kind {
         Kind::Derived => false,
+        // A restore may have removed a queue that the standby site has. Adding it again makes the link diverge.
+        _ if operation == Feature::Grow && has_standby && topic.has_pending_change() => false,
         Kind::Compacted | Kind::Lite => operation != Feature::Grow,
         Kind::Plain | Kind::Fifo | Kind::Priority | Kind::Expiring => {
             operation != Feature::Grow || topic.queues < QUEUES_MAX
