@@ -35,11 +35,19 @@ pub async fn run(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
     let mut running = Running::default();
     loop {
         let has_links = running.reconcile(&broker);
+        let urgent_change = async {
+            loop {
+                let changed = epochs.changed().await;
+                if changed.is_err() || !has_links || running.has_missed_pause(&broker) {
+                    return changed;
+                }
+            }
+        };
         tokio::select! {
             biased;
             () = stopped(&mut stop) => return,
             () = sleep(RECONCILE_INTERVAL), if has_links => {}
-            Ok(()) = epochs.changed(), if !has_links => {}
+            Ok(()) = urgent_change => {}
         }
     }
 }
@@ -70,6 +78,19 @@ struct RunningLink {
 }
 
 impl Running {
+    /// Returns whether a link was paused or resumed. An operator may change the source right after a pause.
+    fn has_missed_pause(&self, broker: &Broker) -> bool {
+        broker.metadata.read(|metadata| {
+            let mut links = self.links.iter();
+            links.any(|(name, running)| {
+                metadata
+                    .links
+                    .get(name)
+                    .is_some_and(|link| link.paused != running.paused)
+            })
+        })
+    }
+
     /// Returns whether there are links.
     fn reconcile(&mut self, broker: &Arc<Broker>) -> bool {
         if self.links.is_empty() && broker.metadata.read(|metadata| metadata.links.is_empty()) {
