@@ -161,7 +161,7 @@ sim: ## simulate whole clusters over many seeds: make sim SEEDS=0..1000
 
 sim-product: ## simulate all features together, and count what the seeds reach: make sim-product SEEDS=0..2000
 	$(RELEASE) --bin flotilla-sim
-	$(BIN)/flotilla-sim --product --coverage --seeds $(SEEDS)
+	$(BIN)/flotilla-sim --product --seconds 10 --coverage --seeds $(SEEDS)
 
 sim-group: ## simulate single Raft groups, which is faster: make sim-group SEEDS=0..2000
 	$(RELEASE) --bin flotilla-sim

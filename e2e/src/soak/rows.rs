@@ -143,7 +143,7 @@ pub(super) const ROWS: &[Row] = &[
         ("together", "damaged_files::"),
         FULL,
     ),
-    seeds("S8", "the whole product, simulated", "--product"),
+    seeds("S9", "the whole product, simulated", "--product --seconds 10"),
     seeds("S7", "simulated clusters that must do the same twice", "--twice"),
     cluster("D7", "a full disk", ("together", "full_disk::"), &[]),
     cluster(
@@ -316,5 +316,11 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn no_two_rows_have_the_same_name() {
+        let mut names = std::collections::BTreeSet::new();
+        assert_eq!(ROWS.iter().map(|row| row.name).find(|name| !names.insert(*name)), None);
     }
 }
