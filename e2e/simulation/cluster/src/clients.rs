@@ -28,7 +28,7 @@ pub const QUEUES: u32 = 6;
 /// Clients that send, each for itself.
 const SENDERS: u64 = 4;
 /// The request timeout, the same as that of the official clients.
-pub const PATIENCE: Duration = Duration::from_secs(3);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How far a consumer group has come in a queue.
 #[derive(Default)]
@@ -103,7 +103,7 @@ impl Clients {
             let value = format!("{sender}/{message}");
             let begin = now();
             let answer = caller
-                .call(send_request(TOPIC, queue.into(), value.clone()), PATIENCE)
+                .call(send_request(TOPIC, queue.into(), value.clone()), REQUEST_TIMEOUT)
                 .await;
             let failed = answer.is_err();
             let (outcome, told) = flotilla_e2e::traffic::outcome(queue, answer);
@@ -180,7 +180,7 @@ impl Clients {
             let seen = if self.random.one_in(2) {
                 let offset = committing.acked + 1;
                 let request = commit_request(&group, TOPIC, queue, offset);
-                let answer = caller.call(request, PATIENCE).await;
+                let answer = caller.call(request, REQUEST_TIMEOUT).await;
                 match answer.and_then(|answer| expect(&answer, &[SUCCESS])) {
                     Ok(()) => committing.acked = offset,
                     Err(_) => *committing = Committing::after(committing.group),
@@ -213,18 +213,20 @@ pub fn now() -> u64 {
 
 async fn pull(caller: &mut Caller, topic: &str, queue: u32, offset: i64) -> Result<Vec<(i64, String)>> {
     let request = pull_request(topic, queue.into(), offset, Duration::ZERO);
-    pulled(&caller.call(request, PATIENCE).await?, topic, queue)
+    pulled(&caller.call(request, REQUEST_TIMEOUT).await?, topic, queue)
 }
 
 async fn bound(caller: &mut Caller, code: i32, topic: &str, queue: u32) -> Result<i64> {
-    let answer = caller.call(bound_request(code, topic, queue), PATIENCE).await?;
+    let answer = caller.call(bound_request(code, topic, queue), REQUEST_TIMEOUT).await?;
     expect(&answer, &[SUCCESS])?;
     number(&answer, "offset")
 }
 
 /// Fetches a consumer group's offset in a queue.
 pub async fn committed(caller: &mut Caller, group: &str, topic: &str, queue: u32) -> Result<Option<i64>> {
-    let answer: RemotingCommand = caller.call(committed_request(group, topic, queue), PATIENCE).await?;
+    let answer: RemotingCommand = caller
+        .call(committed_request(group, topic, queue), REQUEST_TIMEOUT)
+        .await?;
     flotilla_e2e::client::committed(&answer)
 }
 

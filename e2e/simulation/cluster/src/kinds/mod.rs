@@ -22,7 +22,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::caller::Caller;
-use crate::clients::{self, Clients, PATIENCE, now};
+use crate::clients::{self, Clients, REQUEST_TIMEOUT, now};
 use crate::cluster::{Cluster, remoting_port};
 use crate::summary::Summary;
 
@@ -132,7 +132,7 @@ impl Kinds {
                 }
                 Fate::Commit | Fate::RollBack => half_request(TOPIC, queue.into(), text.clone(), PRODUCERS),
             };
-            let answer = caller.call(request, PATIENCE).await;
+            let answer = caller.call(request, REQUEST_TIMEOUT).await;
             let half = answer.as_ref().ok().and_then(|answer| Half::sent(answer).ok());
             let failed = answer.is_err();
             let (outcome, told) = flotilla_e2e::traffic::outcome(queue, answer);
@@ -159,7 +159,7 @@ impl Kinds {
     async fn decide(&self, caller: &mut Caller, half: Half, text: &str) {
         for _ in 0..WORDS {
             let word = self.word(half, text, false);
-            let answer = caller.call(word, PATIENCE).await;
+            let answer = caller.call(word, REQUEST_TIMEOUT).await;
             self.note(
                 "producer",
                 format!("word on {text}: {:?}", answer.as_ref().map(|answer| answer.code)),
@@ -231,7 +231,7 @@ impl Kinds {
             ..PopAsk::new(TOPIC, CONSUMERS)
         };
         let begin = now();
-        let answer = caller.call(ask.request(), PATIENCE).await?;
+        let answer = caller.call(ask.request(), REQUEST_TIMEOUT).await?;
         match answer.code {
             response::SUCCESS => {}
             response::POLLING_TIMEOUT => return Ok(()),
@@ -247,7 +247,9 @@ impl Kinds {
             if random.one_in(4) && !self.clients.stopped() {
                 continue;
             }
-            let answer = caller.call(ack_request(&message, &message.handle), PATIENCE).await?;
+            let answer = caller
+                .call(ack_request(&message, &message.handle), REQUEST_TIMEOUT)
+                .await?;
             if answer.code == response::SUCCESS {
                 self.note("consumer", format!("acknowledged {}", message.body));
                 self.seen.lock().acknowledged.entry(message.body).or_insert(now());

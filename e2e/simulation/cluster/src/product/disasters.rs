@@ -44,8 +44,11 @@ pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
         group["survivor"].is_string() && group["last_index"].as_u64() >= index.copied()
     };
     let has_survivors = items(&plan["groups"]).all(has_survivor);
-    let are_all_stale = has_survivors && items(&plan["groups"]).count() >= replicated.len();
+    let of_stale = items(&plan["groups"]).filter(|group| group["survivor"] == format!("n{stale}"));
+    let are_all_stale = has_survivors && of_stale.count() >= replicated.len();
+    let moves = stage.insist(Site::Main, "GET", "/v1/moves", Value::Null)?;
     stage.world.for_each_topic(|topic| {
+        let has_moved = items(&moves["moves"]).any(|one| one["topic"] == topic.name);
         let name = if topic.name == traffic::LMQ {
             LMQ_TOPIC
         } else {
@@ -54,7 +57,7 @@ pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
         .to_owned();
         for group in items(&plan["groups"]).filter(|group| group["topics"][&name].is_array()) {
             // A survivor may lack the keys that a compacted queue has copied from another Raft group, which has deleted them.
-            let keeps_older = has_survivor(group) && (are_all_stale || topic.kind != Kind::Compacted);
+            let keeps_older = has_survivor(group) && (are_all_stale || !has_moved || topic.kind != Kind::Compacted);
             topic.forgive_messages(if keeps_older { replicated_at } else { 0 });
         }
         // "Consumers may see duplicates."

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::Feature;
 use super::model::{EXPIRES_AFTER_MS, Kind, Outcome, Topic, Write};
 use super::world::{Site, World};
-use crate::clients::{PATIENCE, now};
+use crate::clients::{REQUEST_TIMEOUT, now};
 
 /// The settings that the model follows, as JSON pointers into a request and into a topic's description.
 const SETTINGS: [&str; 7] = [
@@ -87,6 +87,7 @@ async fn operate(world: &World, operation: Feature) -> Result<()> {
 async fn empty_for_a_while(world: &World, site: Site, path: &str, action: &str) -> Result<()> {
     let (start, end) = (format!("{path}/{action}"), format!("{path}/reopen"));
     let started = world.admin(site, "POST", &start, &json!({})).await;
+    // Simulated time. The operator sometimes reopens before the moves have ended.
     sleep(Duration::from_millis(world.random.below(2_000))).await;
     world.admin(site, "POST", &end, &json!({})).await?;
     started.map(drop)
@@ -189,7 +190,10 @@ async fn set_priority_type(world: &World, index: usize) -> Result<()> {
         .with_field("writeQueueNums", queues)
         .with_field("perm", "6")
         .with_field("attributes", "+message.type=PRIORITY");
-    expect(&world.caller(world.active()).call(update, PATIENCE).await?, &[SUCCESS])
+    expect(
+        &world.caller(world.active()).call(update, REQUEST_TIMEOUT).await?,
+        &[SUCCESS],
+    )
 }
 
 async fn recreate(world: &World, index: usize) {

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::model::{Kind, Topic, TopicReading};
 use super::world::{Site, World};
-use crate::clients::{PATIENCE, now};
+use crate::clients::{REQUEST_TIMEOUT, now};
 
 /// Returns the bodies in the response to a pull.
 pub fn bodies_of(response: &RemotingCommand) -> Result<Vec<String>> {
@@ -55,13 +55,13 @@ pub async fn read(world: &World, site: Site, topic: &Topic) -> Result<TopicReadi
     let mut caller = world.caller(site);
     for queue in 0..reading.description["queues"].as_u64().unwrap_or(1) as u32 {
         let end = caller
-            .call(bound_request(GET_MAX_OFFSET, name, queue), PATIENCE)
+            .call(bound_request(GET_MAX_OFFSET, name, queue), REQUEST_TIMEOUT)
             .await?;
         expect(&end, &[SUCCESS])?;
         let (end, mut offset) = (number(&end, "offset")?, 0);
         while offset < end {
             let pull = pull_request(name, queue, offset, Duration::ZERO);
-            let response = caller.call(pull, PATIENCE).await?;
+            let response = caller.call(pull, REQUEST_TIMEOUT).await?;
             reading.bodies.extend(bodies_of(&response)?);
             let next = number(&response, "nextBeginOffset")?;
             ensure!(next > offset, "queue {queue} stays at {offset} of {end}: {response:?}");

@@ -276,7 +276,7 @@ impl<'a> Stage<'a> {
         }
         self.until("all moves end", |stage| {
             let moves = stage.get(site, "/v1/moves")?;
-            let running = items(&moves["items"]).chain(items(&moves["moves"]));
+            let running = items(&moves["moves"]);
             let mut running = running.filter(|one| !matches!(one["state"].as_str(), Some("done" | "cancelled")));
             running.next().map_or(Ok(()), |one| bail!("{one}"))
         })?;

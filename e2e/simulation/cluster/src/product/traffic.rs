@@ -18,7 +18,7 @@ use super::model::{CLOCKS_APART_MS, Kind, Message, Outcome, Topic, Write};
 use super::reading::bodies_of;
 use super::world::{Site, World};
 use crate::caller::Caller;
-use crate::clients::{PATIENCE, committed, now};
+use crate::clients::{REQUEST_TIMEOUT, committed, now};
 
 pub const PULLERS: &str = "pullers";
 pub const POPPERS: &str = "poppers";
@@ -130,7 +130,7 @@ async fn send(world: &World, caller: &mut Caller, index: usize) -> Result<()> {
         topic.messages.len() - 1
     };
     let places: Vec<usize> = targets.iter().map(|target| world.with_topic(*target, record)).collect();
-    let response = caller.call(request, PATIENCE).await?;
+    let response = caller.call(request, REQUEST_TIMEOUT).await?;
     let outcome = match flotilla_e2e::traffic::outcome(0, Ok(response.clone())).0 {
         history::Outcome::Failed => Outcome::Refused,
         _ if response.code != SUCCESS => Outcome::Unknown,
@@ -175,12 +175,12 @@ fn with_property(mut request: RemotingCommand, name: &str, value: impl ToString)
 async fn end_transaction(world: &World, caller: &mut Caller, sent: &RemotingCommand) -> Result<Outcome> {
     if world.random.one_in(4) {
         caller
-            .call(Half::sent(sent)?.end(PRODUCERS, false, false), PATIENCE)
+            .call(Half::sent(sent)?.end(PRODUCERS, false, false), REQUEST_TIMEOUT)
             .await?;
         return Ok(Outcome::Refused);
     }
     let commit = Half::sent(sent)?.end(PRODUCERS, true, false);
-    expect(&caller.call(commit, PATIENCE).await?, &[SUCCESS])?;
+    expect(&caller.call(commit, REQUEST_TIMEOUT).await?, &[SUCCESS])?;
     Ok(Outcome::Acknowledged(now() + WAITS_MS_MAX))
 }
 
@@ -192,7 +192,7 @@ async fn pull(world: &World, caller: &mut Caller, index: usize) -> Result<()> {
         loop {
             let mut request = pull_request(&name, queue.into(), offset, Duration::ZERO);
             request.fields.set("consumerGroup", PULLERS);
-            let response = caller.call(request, PATIENCE).await?;
+            let response = caller.call(request, REQUEST_TIMEOUT).await?;
             ensure_exists(world, index)?;
             let (bodies, next) = (bodies_of(&response)?, number(&response, "nextBeginOffset")?);
             if !bodies.is_empty() {
@@ -208,7 +208,7 @@ async fn pull(world: &World, caller: &mut Caller, index: usize) -> Result<()> {
                 .trace
                 .add("puller", format!("{name} queue {queue} from {offset} to {next}"));
             caller
-                .call(commit_request(PULLERS, &name, queue, next), PATIENCE)
+                .call(commit_request(PULLERS, &name, queue, next), REQUEST_TIMEOUT)
                 .await?;
             if response.code != SUCCESS {
                 break;

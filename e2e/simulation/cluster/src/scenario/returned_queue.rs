@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::ask;
 use crate::caller::Caller;
-use crate::clients::PATIENCE;
+use crate::clients::REQUEST_TIMEOUT;
 use crate::cluster;
 
 /// Leaders look once a minute for what is too old; then segments without messages go, one after the other.
@@ -24,7 +24,9 @@ pub async fn play(nodes: u16) -> Result<()> {
     let home = open_segment(topic).await?["group"].clone();
     let other = if home == "g1" { json!("g2") } else { json!("g1") };
     for group in [&other, &home] {
-        let sent = sender.call(send_request(topic, 0, "old".to_owned()), PATIENCE).await?;
+        let sent = sender
+            .call(send_request(topic, 0, "old".to_owned()), REQUEST_TIMEOUT)
+            .await?;
         expect(&sent, &[0])?;
         let path = format!("/v1/topics/{topic}/queues/0/move");
         ask("POST", &path, json!({ "group": group })).await?;
@@ -39,7 +41,7 @@ pub async fn play(nodes: u16) -> Result<()> {
     for node in 1..=nodes {
         let mut reader = Caller::new(cluster::remoting_port(node));
         let request = pull_request(topic, 0, 0, Duration::ZERO);
-        let pulled = reader.call(request, PATIENCE).await;
+        let pulled = reader.call(request, REQUEST_TIMEOUT).await;
         let pulled = pulled.with_context(|| format!("pull through n{node}"))?;
         expect(&pulled, &[PULL_OFFSET_MOVED]).with_context(|| format!("pull through n{node}"))?;
         ensure!(number(&pulled, "nextBeginOffset")? == 2, "n{node}: {pulled:?}");
