@@ -105,6 +105,23 @@ fn a_topic_that_was_created_again_diverges_until_it_is_deleted_here() -> Result<
 }
 
 #[test]
+fn a_topic_that_was_created_again_between_two_pulls_diverges() -> Result<()> {
+    let (source, target) = pair()?;
+    let (http, path) = (target.http(0), format!("/v1/topics/{TOPIC}"));
+    // At this rate a mirror holds the eleventh message for several seconds, during which it does not pull.
+    let settings = json!({ "source": [source.name_servers()], "bytes_per_second": 400 });
+    links::put(&http, &settings)?;
+    links::await_ends(&http, TOPIC, &[10, 10])?;
+    for queue in 0..2 {
+        source.client(0)?.send(TOPIC, queue, "last")?;
+    }
+    assert_eq!(ask(&source.http(0), "DELETE", &path, "").status / 100, 2);
+    source.http(0).create_topic(TOPIC, 2)?;
+    source.client(0)?.fill(TOPIC, 2, "billing", 20, "new")?;
+    await_gauge(&target, "flotilla_link_diverged", 2.0)
+}
+
+#[test]
 fn new_topics_queues_and_groups_follow_and_consumed_messages_stay_behind() -> Result<()> {
     let (source, target) = pair()?;
     let (http, there) = (target.http(0), source.http(0));

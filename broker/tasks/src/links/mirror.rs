@@ -26,12 +26,14 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use super::divergence::{Comparison, compare};
+use super::divergence::{Comparison, Fingerprint, compare, find};
 use super::pace::Pace;
 
 const LONG_POLL: Duration = Duration::from_secs(10);
 /// The time after which an unanswered long poll is checked with a pull that does not wait.
 const RECHECK_AFTER: Duration = Duration::from_millis(250);
+/// After a longer time without new messages, the source's topic may have been created again and filled beyond the copy's end.
+const COMPARE_AFTER: Duration = Duration::from_millis(200);
 /// Maximum number of concurrent pulls of one queue. A pull returns at most 32 messages.
 const RANGES_MAX: u64 = 16;
 /// The size at which a proposal takes no further message.
@@ -89,6 +91,8 @@ pub async fn run(broker: Arc<Broker>, job: MirrorJob) {
             ..MirrorState::default()
         },
         compared_at: None,
+        continued_at: Instant::now(),
+        last_copied: None,
         stride: (PULL_MESSAGES_MAX as i64, u64::MAX),
         goal: None,
         complete_at: None,
@@ -108,6 +112,10 @@ struct Mirror<'a> {
     state: MirrorState,
     /// [`Source::connects`] when the last copied message was found at the source. `None` after any error.
     compared_at: Option<u64>,
+    /// When the source last returned something that continued the copy.
+    continued_at: Instant,
+    /// Spares a comparison the read of the local message, which may be in the bucket.
+    last_copied: Option<Fingerprint>,
     /// The messages and bytes that the source last returned for one pull.
     stride: (i64, u64),
     /// An end of the source that is not reached yet, and when the source reported it.
@@ -160,7 +168,14 @@ impl<'a> Mirror<'a> {
             self.state.behind_since = self.complete_at;
         }
         self.publish();
-        match next_step(end, &pulled) {
+        let step = next_step(end, &pulled);
+        if matches!(step, Step::Store | Step::Skip(_)) {
+            if self.continued_at.elapsed() > COMPARE_AFTER {
+                self.compare(&source, end, pulled.max.max(end)).await?;
+            }
+            self.continued_at = Instant::now();
+        }
+        match step {
             Step::Store => self.store(&here, &pulled.messages).await,
             // Among its retained offsets, Flotilla has gaps only after compaction, a recovery or a failover.
             Step::Skip(to) if source::is_flotilla(&job.from) => self.skip(end, to, pulled.min.min(to) - end).await,
@@ -254,6 +269,7 @@ impl<'a> Mirror<'a> {
         job.pace.admit(bytes).await;
         let proposed = job.replica.group.propose(frames).await.map_err(Failure::from)?;
         proposed.replies.into_iter().try_for_each(applied)?;
+        self.last_copied = Some(Fingerprint::of(last)?);
         self.advance(last.offset + 1, Some(last.store_time));
         Ok(())
     }
@@ -294,7 +310,13 @@ impl<'a> Mirror<'a> {
     /// Fails unless the source continues what was copied.
     async fn compare(&self, source: &Source, end: i64, source_end: i64) -> Result<(), Interruption> {
         let job = self.job;
-        match compare(self.broker, source, (&job.topic, job.queue), &job.from, end, source_end).await? {
+        let comparison = match &self.last_copied {
+            Some(last) if last.offset + 1 == end && end <= source_end => {
+                find(source, &job.topic, &job.from, last).await?
+            }
+            _ => compare(self.broker, source, (&job.topic, job.queue), &job.from, end, source_end).await?,
+        };
+        match comparison {
             Comparison::Continues => Ok(()),
             Comparison::Undecided => Err(Interruption::Retry),
             Comparison::Diverged(reason) => Err(Interruption::Diverged(format!(
