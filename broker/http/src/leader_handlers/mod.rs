@@ -17,7 +17,7 @@ use bytes::{Buf, Bytes};
 use flotilla_cluster::context::Broker;
 use flotilla_replica::Replica;
 use flotilla_replica::offset_commits::OffsetCommits;
-use flotilla_service::leader::light;
+use flotilla_service::leader::{light, offset};
 use flotilla_tasks::bucket_proof;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -80,6 +80,14 @@ pub(super) async fn serve_read(
     replica: &Arc<Replica>,
     part: &LeaderRead,
 ) -> Result<Value, Problem> {
+    if let LeaderRead::Queues { topic }
+    | LeaderRead::Waiting { topic, .. }
+    | LeaderRead::Place { topic, .. }
+    | LeaderRead::Key { topic, .. }
+    | LeaderRead::LatestValue { topic, .. } = part
+    {
+        offset::check_not_replaced(replica, broker.directory.topic(topic).as_deref())?;
+    }
     Ok(match part {
         LeaderRead::Group => to_json(raft_group::describe_group(broker, replica)),
         LeaderRead::Queues { topic } => to_json(segments::bounds(replica, topic)),

@@ -90,6 +90,11 @@ fn serve_other<'a>(
     origin: &'a Origin,
 ) -> BoxFuture<'a, Result<RemotingCommand, Failure>> {
     Box::pin(async move {
+        let topic = request
+            .fields
+            .get("topic")
+            .and_then(|name| broker.directory.topic(name));
+        offset::check_not_replaced(replica, topic.as_deref())?;
         match request.code {
             request::PULL_MESSAGE | request::LITE_PULL_MESSAGE => pull::linearizable(broker, replica, request).await,
             request::QUERY_CONSUMER_OFFSET => consumer_offset::query(replica, request).await,

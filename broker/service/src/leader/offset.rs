@@ -6,6 +6,7 @@ use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::offset::{OffsetResponse, QueueHeader, SearchOffsetHeader, TimestampResponse};
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::Directory;
+use flotilla_controller::metadata::Topic;
 use flotilla_replica::Replica;
 use flotilla_store::machine::SegmentBounds;
 
@@ -49,6 +50,19 @@ pub fn open_generation(replica: &Replica, topic: &str, queue: u32) -> Result<u32
     generation.ok_or_else(|| missing_segment(replica, topic, queue))
 }
 
+/// Fails while the replica still has a deleted topic with the name of `topic`, as one does that lags or has just been elected.
+/// A read would return the old messages, and a write would be deleted with them.
+pub fn check_not_replaced(replica: &Replica, topic: Option<&Topic>) -> Result<(), Failure> {
+    let Some(topic) = topic else { return Ok(()) };
+    match replica.state.topic_identity(&topic.config.name) {
+        Some((uid, _)) if uid < topic.id => Err(Failure::Unavailable(format!(
+            "topic {} was created again, and Raft group {} has not deleted the old one yet",
+            topic.config.name, replica.name
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// Returns the local segment that serves a read at `offset`. Offsets before all remaining segments belong to the first
 /// one, even if an earlier segment once existed: segments are dropped oldest first, and the metadata lists the
 /// remaining ones.
@@ -59,11 +73,7 @@ pub fn segment_at(
     queue: u32,
     offset: i64,
 ) -> Result<SegmentBounds, Failure> {
-    // A replica that lags may still have the messages of a deleted topic with this name.
-    let ids = replica.state.topic_identity(topic).zip(directory.topic(topic));
-    if ids.is_some_and(|((uid, _), known)| uid < known.id) {
-        return Err(Failure::not_open(topic, queue));
-    }
+    check_not_replaced(replica, directory.topic(topic).as_deref())?;
     let here = replica.state.segment_at(topic, queue, offset).or_else(|| {
         let first = directory.segments(topic, queue).into_iter().next()?;
         let first = Some(first).filter(|first| offset < first.start)?;

@@ -193,6 +193,7 @@ impl<'a> FrameEncoder<'a> {
             if let Some(topic) = &topic {
                 check_writable(name, topic.config.perm)?;
             }
+            offset::check_not_replaced(self.replica, topic.as_deref())?;
             self.topic = Some((name, topic));
         }
         // If the queue is not open here, the ingress retries.

@@ -125,6 +125,11 @@ fn a_queue_that_came_back_tells_where_it_begins() {
 }
 
 #[test]
+fn a_topic_that_was_created_again_is_never_confused_with_the_old_one() {
+    play("recreated-topic");
+}
+
+#[test]
 fn one_wrong_clock_deletes_nobodys_messages_and_delays_none() {
     play("wrong-clock");
 }

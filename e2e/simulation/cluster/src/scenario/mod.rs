@@ -15,6 +15,7 @@ mod light_queues;
 mod links;
 mod long_kept;
 mod moves;
+mod recreated_topic;
 mod returned_queue;
 mod tiering;
 mod timers;
@@ -44,6 +45,9 @@ pub enum Scenario {
     /// A queue goes to another Raft group and comes back, then all that was in it before is too old. A client that still
     /// asks for it learns where the queue begins.
     ReturnedQueue,
+    /// A topic is deleted and created again while its Raft groups have no leader. No replica serves the old messages, and
+    /// the new leaders store nothing in the old topic.
+    RecreatedTopic,
     /// The clock of a node that leads is suddenly ten days ahead. Nobody notices, and each topic keeps what it should.
     WrongClock,
     /// One topic keeps its messages beside busy topics that do not. Old log files go, while nodes are killed, and nobody
@@ -119,6 +123,7 @@ impl Scenario {
     pub fn play(self, cluster: &mut Cluster) -> Result<()> {
         match self {
             Self::ReturnedQueue => steps(cluster, returned_queue::play(cluster.nodes)),
+            Self::RecreatedTopic => Driver::play(cluster, recreated_topic::play),
             Self::WrongClock => wrong_clock::play(cluster),
             Self::LongKept => long_kept::play(cluster),
             Self::LeaderKilled => Driver::play(cluster, failover::leader_killed),
