@@ -70,13 +70,7 @@ pub async fn serve(
     let name = request.fields.get("topic").unwrap_or_default();
     validate(LMQ_TOPIC, name).map_err(Failure::invalid)?;
     // A consumer must not create the topic, because the link could then no longer copy it.
-    let is_expected = |metadata: &Metadata| {
-        metadata
-            .linked_topics
-            .values()
-            .any(|linked| brings_lmqs(metadata, linked))
-    };
-    if broker.directory.topic(LMQ_TOPIC).is_none() && broker.metadata.read(is_expected) {
+    if broker.directory.topic(LMQ_TOPIC).is_none() && broker.metadata.read(expects_lmqs) {
         return Err(Failure::no_topic(name));
     }
     let topic = ensure_topic(broker).await?;
@@ -101,6 +95,17 @@ pub async fn serve(
         }
     };
     Ok(offset_response(request, offset))
+}
+
+/// Returns whether a link may still bring the LMQs of its source. One without topics has not seen its source yet.
+fn expects_lmqs(metadata: &Metadata) -> bool {
+    metadata.links.values().any(|link| {
+        let mut topics = metadata.topics_of_link(&link.name).peekable();
+        match topics.peek() {
+            Some(_) => topics.any(|(_, linked)| brings_lmqs(metadata, linked)),
+            None => link.settings.matches(LMQ_TOPIC),
+        }
+    })
 }
 
 impl Lmq<'_> {

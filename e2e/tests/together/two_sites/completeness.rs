@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use flotilla_api::remoting::codes::response;
-use flotilla_e2e::client::{SUCCESS, expect};
+use flotilla_e2e::client::{SUCCESS, expect, pull_request};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::http::Http;
 use flotilla_e2e::light_queues::{self, dispatch_request, lite_request, read_lmq, receive_until};
@@ -99,6 +99,23 @@ fn a_topic_that_was_created_again_at_the_source_is_not_drained_in_part() -> Resu
     })?;
     await_refusal(&http, &["created again"])?;
     await_bodies(&standby, &["a"])
+}
+
+#[test]
+fn an_lmq_consumer_does_not_keep_a_link_without_topics_from_copying_lmqs() -> Result<()> {
+    let (main, standby) = (Cluster::start(1)?, Cluster::standalone_named("standby")?);
+    let settings = json!({ "source": [main.name_servers()], "read_only": true });
+    links::put(&standby.http(0), &settings)?;
+    let mut client = standby.client(0)?;
+    let early = client.call_idempotent(pull_request("%LMQ%car", 0, 0, Duration::ZERO))?;
+    assert_eq!(early.code, response::TOPIC_NOT_EXIST, "{:?}", early.remark);
+
+    main.http(0).create_topic("events", 1)?;
+    let request = dispatch_request("events", "%LMQ%car", "start");
+    expect(&main.client(0)?.call_idempotent(request)?, &[SUCCESS])?;
+    wait::until("the LMQ is copied", LIMIT, || {
+        Ok((!read_lmq(&mut client, "%LMQ%car", "events")?.is_empty()).then_some(()))
+    })
 }
 
 #[test]
