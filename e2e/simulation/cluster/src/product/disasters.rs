@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use flotilla_api::light::LMQ_TOPIC;
 use flotilla_broker::config::{RestoreSettings, StorageTables};
 use serde_json::{Value, json};
@@ -83,6 +83,21 @@ pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
         check_last_copies(stage, &in_bucket)?;
     }
     Ok(())
+}
+
+/// Recovers a new Raft group that never had a leader, because its bootstrap replica has lost its disk. Nothing may be lost.
+pub fn recover_unstarted(stage: &mut Stage<'_>) -> Result<()> {
+    stage.until("every Raft group has a leader", |stage| {
+        let groups = stage.get(Site::Main, "/v1/groups")?;
+        let Some(group) = items(&groups["items"]).find(|group| group["leader"].is_null()) else {
+            return Ok(());
+        };
+        if group["quorum_lost"] == true && group["term"] == 0 {
+            let accepted = json!({ "accept_data_loss": true, "offset_gap": 1_000_000_000 });
+            stage.admin(Site::Main, "POST", RECOVER, accepted)?;
+        }
+        bail!("{group}")
+    })
 }
 
 /// Waits until an unused object with tiered messages is deleted.

@@ -49,6 +49,7 @@ fn run(stage: &mut Stage<'_>, duration: Duration) -> Result<()> {
     // Under dense faults few operations succeed.
     stage.wait(duration / 2)?;
     stage.faults.keep_disks();
+    disasters::recover_unstarted(stage)?;
     for procedure in stage.world.plan.procedures.clone() {
         // A failover without a failback, or a migration, leaves only the second site.
         if !stage.world.is_main_active() {
