@@ -48,7 +48,7 @@ pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
     let are_all_stale = has_survivors && of_stale.count() >= replicated.len();
     let moves = stage.insist(Site::Main, "GET", "/v1/moves", Value::Null)?;
     stage.world.for_each_topic(|topic| {
-        let has_moved = items(&moves["moves"]).any(|one| one["topic"] == topic.name);
+        let has_moved = items(&moves["moves"]).any(|one| one["topic"] == topic.name && one["state"] != "cancelled");
         let name = if topic.name == traffic::LMQ {
             LMQ_TOPIC
         } else {
