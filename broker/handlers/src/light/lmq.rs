@@ -97,7 +97,7 @@ pub async fn serve(
     Ok(offset_response(request, offset))
 }
 
-/// Returns whether a link may still bring the LMQs of its source. One without topics has not seen its source yet.
+/// Returns whether a link may still bring the LMQs of its source. One without topics may not have surveyed its source yet.
 fn expects_lmqs(metadata: &Metadata) -> bool {
     metadata.links.values().any(|link| {
         let mut topics = metadata.topics_of_link(&link.name).peekable();

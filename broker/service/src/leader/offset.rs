@@ -50,7 +50,7 @@ pub fn open_generation(replica: &Replica, topic: &str, queue: u32) -> Result<u32
     generation.ok_or_else(|| missing_segment(replica, topic, queue))
 }
 
-/// Fails while the replica still has a deleted topic with the name of `topic`, as one does that lags or has just been elected.
+/// Fails while the replica still has a deleted topic with the name of `topic`, for example because it lags or was just elected.
 /// A read would return the old messages, and a write would be deleted with them.
 pub fn check_not_replaced(replica: &Replica, topic: Option<&Topic>) -> Result<(), Failure> {
     let Some(topic) = topic else { return Ok(()) };

@@ -19,7 +19,7 @@ pub(crate) enum Comparison {
     Diverged(String),
 }
 
-/// Tells a message from another one at the same offset.
+/// Distinguishes messages at the same offset.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Fingerprint {
     pub offset: i64,

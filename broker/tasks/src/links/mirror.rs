@@ -11,7 +11,7 @@ use flotilla_api::limits::PULL_MESSAGES_MAX;
 use flotilla_api::names;
 use flotilla_api::remoting::bodies::GroupList;
 use flotilla_api::remoting::codes::request as codes;
-use flotilla_base::error::Failure;
+use flotilla_base::error::{Failure, READ_FAILED};
 use flotilla_cluster::context::Broker;
 use flotilla_cluster::links::MirrorState;
 use flotilla_cluster::links::message::{Destination, SourceMessage};
@@ -114,7 +114,7 @@ struct Mirror<'a> {
     compared_at: Option<u64>,
     /// When the source last returned something that continued the copy.
     continued_at: Instant,
-    /// Spares a comparison the read of the local message, which may be in the bucket.
+    /// Lets a comparison avoid reading the local message, which may be in the bucket.
     last_copied: Option<Fingerprint>,
     /// The messages and bytes that the source last returned for one pull.
     stride: (i64, u64),
@@ -171,7 +171,12 @@ impl<'a> Mirror<'a> {
         let step = next_step(end, &pulled);
         if matches!(step, Step::Store | Step::Skip(_)) {
             if self.continued_at.elapsed() > COMPARE_AFTER {
-                self.compare(&source, end, pulled.max.max(end)).await?;
+                match self.compare(&source, end, pulled.max.max(end)).await {
+                    // The old message may be in a bucket that is slow or down, which must not hold back the new ones.
+                    Err(Interruption::Retry) => {}
+                    Err(Interruption::Failed(error)) if error.contains(READ_FAILED) => {}
+                    compared => compared?,
+                }
             }
             self.continued_at = Instant::now();
         }

@@ -205,6 +205,30 @@ fn a_tiered_message_that_awaits_a_retry_does_not_hold_back_local_ones_during_an_
 }
 
 #[test]
+fn a_link_copies_new_messages_while_the_bucket_of_its_source_is_down() -> Result<()> {
+    let s3 = S3Server::start()?;
+    let source = ONE_NODE.start_with_environment(tiering::environment(s3.environment()))?;
+    let target = Cluster::standalone_named("target")?;
+    let (http, mut client) = (source.http(0), source.client(0)?);
+    http.create_topic(TOPIC, 1)?;
+    links::put(&target.http(0), &json!({ "source": [source.name_servers()] }))?;
+    // A mirror that has to reconnect does need the bucket, so a stall of the machine takes another attempt.
+    wait::until("a message is copied during an outage", LIMIT, || {
+        s3.set_fault(BucketFault::None);
+        let old = client.send(TOPIC, 0, "tiered")?;
+        links::await_ends(&target.http(0), TOPIC, &[old + 1])?;
+        tiering::enable(&http, TOPIC)?;
+        tiering::await_tiered(&http, TOPIC)?;
+        s3.set_fault(BucketFault::Down);
+        let new = client.send(TOPIC, 0, "local")?;
+        wait::until("the new message is copied", LIMIT / 8, || {
+            Ok((target.client(0)?.max_offset(TOPIC, 0)? > new).then_some(()))
+        })
+        .map(Some)
+    })
+}
+
+#[test]
 fn a_query_by_tag_and_a_reset_by_time_say_that_they_lack_tiered_messages() -> Result<()> {
     let s3 = S3Server::start()?;
     let mut cluster = ONE_NODE.start_with_environment(tiering::environment(s3.environment()))?;
