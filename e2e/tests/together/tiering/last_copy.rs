@@ -1,6 +1,7 @@
 //! The bucket holds the only copy of a tiered message, so nothing relies on it without proof, and a loss is reported.
 
-use std::fs;
+use std::time::Duration;
+use std::{fs, thread};
 
 use anyhow::{Result, ensure};
 use flotilla_api::remoting::codes::{request, response};
@@ -221,10 +222,9 @@ fn a_link_copies_new_messages_while_the_bucket_of_its_source_is_down() -> Result
         tiering::await_tiered(&http, TOPIC)?;
         s3.set_fault(BucketFault::Down);
         let new = client.send(TOPIC, 0, "local")?;
-        wait::until("the new message is copied", LIMIT / 8, || {
-            Ok((target.client(0)?.max_offset(TOPIC, 0)? > new).then_some(()))
-        })
-        .map(Some)
+        // One look per attempt: a mirror that waits for the bucket would outlast any wait.
+        thread::sleep(Duration::from_secs(2));
+        Ok((target.client(0)?.max_offset(TOPIC, 0)? > new).then_some(()))
     })
 }
 
