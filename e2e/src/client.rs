@@ -319,6 +319,16 @@ pub fn send_request(topic: &str, queue: i64, body: impl Into<Bytes>) -> Remoting
         .with_body(body)
 }
 
+/// Builds the request for a retry after a delay level, or with -1 for a dead letter.
+pub fn send_back_request(group: &str, message: &message::MessageView<'_>, delay_level: i32) -> RemotingCommand {
+    let id = flotilla_api::properties::get(message.properties, flotilla_api::properties::UNIQUE_KEY);
+    RemotingCommand::request(flotilla_api::remoting::codes::request::CONSUMER_SEND_MSG_BACK)
+        .with_field("offset", message.position)
+        .with_field("originMsgId", id.unwrap_or_default())
+        .with_field("group", group)
+        .with_field("delayLevel", delay_level)
+}
+
 /// Builds a pull request that waits up to `timeout` for a message. Zero disables long polling.
 pub fn pull_request(topic: &str, queue: i64, offset: i64, timeout: Duration) -> RemotingCommand {
     let waits = if timeout.is_zero() { 0 } else { PULL_MAY_WAIT };

@@ -11,12 +11,12 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use flotilla_api::message as wire;
 use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::query::ViewMessageHeader;
 use flotilla_api::remoting::headers::send::SendBackHeader;
 use flotilla_api::remoting::signature;
+use flotilla_api::{light, message as wire, properties};
 use flotilla_base::error::Failure;
 use flotilla_base::process::metrics::Metrics;
 use flotilla_cluster::access::permissions::{self, remoting};
@@ -180,14 +180,14 @@ fn check_readable(
     response: &RemotingCommand,
 ) -> Result<(), Failure> {
     for message in wire::records(&response.body) {
-        let topic = message.map_err(|error| Failure::corrupt(&error))?.topic;
+        let message = message.map_err(|error| Failure::corrupt(&error))?;
+        let may_read = |name| access.authorize_any(caller, permissions::to_read(name, actions), Resource::Topic(name));
         // The consumer of an LMQ must be able to send its message back.
-        let actions = if actions == [Action::Sub] {
-            actions
-        } else {
-            permissions::to_read(topic, actions)
-        };
-        access.authorize_any(caller, actions, Resource::Topic(topic))?;
+        let lmqs =
+            properties::get(message.properties, properties::LITE_TOPIC).filter(|_| message.topic == light::LMQ_TOPIC);
+        if !light::listed(lmqs.unwrap_or_default()).any(|name| may_read(name).is_ok()) {
+            may_read(message.topic)?;
+        }
     }
     Ok(())
 }

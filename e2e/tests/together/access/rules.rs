@@ -4,11 +4,13 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use anyhow::{Context as _, Result, ensure};
 use flotilla_api::grpc::{Code, QueryRouteRequest};
+use flotilla_api::message;
 use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_bench::caller::Caller;
-use flotilla_e2e::client::{Client, commit_request, expect, send_request};
+use flotilla_e2e::client::{Client, commit_request, expect, pull_request, send_back_request, send_request};
 use flotilla_e2e::cluster::{Cluster, Shape, users};
+use flotilla_e2e::light_queues::dispatch_request;
 use flotilla_e2e::transaction::{Half, half_request};
 use flotilla_e2e::wait;
 use serde_json::{Value, json};
@@ -145,5 +147,32 @@ fn rules_see_ipv6_addresses_and_only_trusted_proxies_name_one() -> Result<()> {
         query_route(v4(ports.grpc), "").is_err(),
         "a trusted proxy left out the header"
     );
+    Ok(())
+}
+
+#[test]
+fn a_message_of_an_lmq_is_read_and_sent_back_only_with_the_permission_for_that_lmq() -> Result<()> {
+    let rules = json!([
+        { "resource": "*", "actions": ["All"], "decision": "allow" },
+        { "resource": "Topic:salary", "actions": ["Sub"], "decision": "deny" },
+        { "resource": "Topic:%LMQ%bob", "actions": ["Sub"], "decision": "deny" },
+    ]);
+    let (cluster, node) = start(rules, &[])?;
+    let (mut admin, mut ann) = (cluster.client(node)?, connect(cluster.remoting(node))?);
+    for (lmq, code) in [("%LMQ%ann", response::SUCCESS), ("%LMQ%bob", response::NO_PERMISSION)] {
+        expect(
+            &admin.call_idempotent(dispatch_request(TOPIC, lmq, "secret"))?,
+            &[response::SUCCESS],
+        )?;
+        let pulled = admin.call_idempotent(pull_request(lmq, 0, 0, SENT_WITHIN))?;
+        let send_back = send_back_request("g", &message::view(&pulled.body)?, -1);
+        expect(&ann.call_idempotent(send_back)?, &[code]).context(lmq)?;
+    }
+    let http = cluster.http(node).signed_in(ANN.0, ANN.1);
+    let (status, body) = http.post(
+        "/v1/topics/rmq_sys_lmq/receive",
+        &json!({ "group": "g", "light_queue": "%LMQ%bob" }),
+    )?;
+    ensure!(status == 403, "{status} {body}");
     Ok(())
 }
