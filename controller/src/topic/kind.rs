@@ -82,6 +82,11 @@ pub const CONFLICTS: &[(Aspect, Aspect, &str)] = {
         (Compacted, Priority, CHOOSES_BY_KEY),
         (
             Lite,
+            OfConsumerGroup,
+            "retry and dead-letter topics cannot be lite, because their messages may name no light queue",
+        ),
+        (
+            Lite,
             Conversion,
             "the type of the existing topic {} cannot be changed to or from lite; create a new topic",
         ),
@@ -164,7 +169,9 @@ impl TopicConfig {
 
     /// Fails with the reason if the topic does not allow an operation.
     pub fn check_operation(&self, operation: Aspect) -> Result<(), String> {
-        self.check_pairs(|kind, other| other == operation && self.has(kind))
+        // A retry is a delayed send, whatever type an operator has given its topic.
+        let is_retry = operation == Aspect::DelayedSend && self.has(Aspect::OfConsumerGroup);
+        self.check_pairs(|kind, other| other == operation && self.has(kind) && !is_retry)
     }
 
     /// Fails with the reason if these settings do not combine, or cannot replace the `present` ones.

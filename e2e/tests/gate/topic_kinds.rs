@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
+use flotilla_api::message;
 use flotilla_api::properties::{self, INNER_MULTI_DISPATCH, KEYS, LITE_TOPIC, TIMER_DELAY_MS};
 use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_controller::topic::Aspect::{self, *};
 use flotilla_controller::topic::CONFLICTS;
-use flotilla_e2e::client::{SUCCESS, expect, send_request};
+use flotilla_e2e::client::{SUCCESS, expect, pull_request, send_back_request, send_request};
 use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::light_queues::{self, read_lmq, received};
 use flotilla_e2e::storage::{self, tiering};
@@ -42,7 +43,7 @@ fn put(cluster: &Cluster, topic: &str, mut body: Value, aspects: &[Aspect]) -> R
     }
     if aspects.contains(&Priority) {
         let create = RemotingCommand::request(request::UPDATE_AND_CREATE_TOPIC)
-            .with_field("topic", topic)
+            .with_field("topic", topic.replace("%25", "%"))
             .with_field("readQueueNums", 1_u32)
             .with_field("writeQueueNums", 1_u32)
             .with_field("perm", 6_u32);
@@ -140,19 +141,39 @@ fn every_pair_works_or_is_refused_with_its_reason() -> Result<()> {
             };
             check(&topic, (kind, operation), refused)?;
         }
+        for (prefix, delay_level) in [("%DLQ%", -1), ("%RETRY%", 1)] {
+            let (group, topic) = (format!("{kind:?}"), format!("{prefix}{kind:?}"));
+            let refused = create(&topic.replace('%', "%25"), &[kind])?;
+            if refused.is_none() {
+                send_back(&cluster, &group, &topic, delay_level)?;
+            }
+            check(&topic, (kind, OfConsumerGroup), refused)?;
+        }
     }
-    check(
-        "%DLQ%g",
-        (Compacted, OfConsumerGroup),
-        create("%25DLQ%25g", &[Compacted])?,
-    )
+    Ok(())
+}
+
+/// Sends an ordinary message back, and waits for it in the consumer group's topic.
+fn send_back(cluster: &Cluster, group: &str, topic: &str, delay_level: i32) -> Result<()> {
+    let mut client = cluster.client(0)?;
+    cluster.http(0).create_topic("plain", 1)?;
+    cluster
+        .http(0)
+        .put_retrying(&format!("/v1/consumer-groups/{group}"), &json!({}))?;
+    let offset = client.send("plain", 0, "failed")?;
+    let pulled = client.call_idempotent(pull_request("plain", 0, offset, LIMIT))?;
+    let request = send_back_request(group, &message::view(&pulled.body)?, delay_level);
+    expect(&client.call_idempotent(request)?, &[SUCCESS]).context(topic.to_owned())?;
+    wait::until(topic, LIMIT, || Ok(client.pull(topic, 0, 0)?.pop())).map(drop)
 }
 
 #[test]
 fn a_retention_without_a_time_keeps_it_unless_it_is_empty() -> Result<()> {
-    let cluster = Shape::of(1).start()?;
+    let bucket = tempfile::tempdir()?;
+    let cluster = Shape::of(1).start_with_environment(storage::directory_environment(bucket.path()))?;
     for (retention, expected) in [
         (json!({ "time": "365d" }), json!({ "time": "365d" })),
+        (json!({ "local": "12h" }), json!({ "time": "365d", "local": "12h" })),
         (json!({ "bytes": 5 }), json!({ "time": "365d", "bytes": 5 })),
         (json!({ "time": null, "bytes": 6 }), json!({ "bytes": 6 })),
         (json!({ "time": "9d" }), json!({ "time": "9d" })),
