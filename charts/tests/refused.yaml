@@ -71,3 +71,5 @@
   says: time:365d
 - values: { users: [{ name: u, "enabled:false": null }] }
   says: enabled:false
+- values: { topics: [{ name: t, retention: { time: null } }] }
+  says: /retention/time

@@ -88,6 +88,10 @@ impl Reader<'_> {
                     Some(_) if key.as_str() == "rules" && value.is_empty() => {
                         self.error(value.line, "rules: write `[]` to remove all rules, or omit the field to keep them");
                     }
+                    // An empty template variable would reset the time, and so delete messages.
+                    Some(_) if key.as_str() == "time" && value.is_empty() => {
+                        self.error(value.line, "time: give a duration, or omit the field for the cluster's default");
+                    }
                     Some(schema) => self.remove_unknown_fields(value, schema),
                     None if key.as_str() == "password" => self.error(
                         value.line,
@@ -219,6 +223,7 @@ mod tests {
         for text in [
             "topics: [{name: t, retention: {bytes: 1,073,741,824}}]",
             "topics: [{name: t, retention: {time:365d}}]",
+            "topics: [{name: t, retention: {time: }}]",
             "users: [{name: u, enabled:false}]",
             "users: [{name: u, password:hunter2}]",
             "users:\n- name: u\n  rules:\n",
