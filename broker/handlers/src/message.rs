@@ -91,8 +91,9 @@ pub async fn query(
     let groups = topic.map_or_else(Vec::new, |topic| broker.directory.groups_of(&topic));
     let parts = aggregate::group_responses(broker, groups, request, origin).await?;
     let found = newest_first(parts.iter().map(|part| part.body.as_ref()), messages_max(&header));
+    let is_partial = parts.iter().any(|part| part.fields.contains(PARTIAL_FIELD));
     let (body, newest) = found.ok_or_else(|| {
-        let remark = match parts.iter().any(|part| part.fields.contains(PARTIAL_FIELD)) {
+        let remark = match is_partial {
             true => {
                 "no message found, but not all tiered messages were searched; query by key, with a short time range"
             }
@@ -102,6 +103,9 @@ pub async fn query(
     })?;
     let mut response = RemotingCommand::response(request, response::SUCCESS);
     newest.encode(&mut response.fields);
+    if is_partial {
+        response = response.with_remark("not all tiered messages were searched");
+    }
     Ok(response.with_body(patch_store_host(broker, body)))
 }
 

@@ -188,12 +188,13 @@ pub async fn adopt(broker: &Arc<Broker>, request: Adoption, force: bool) -> Resu
     let owns_source = adoption::adopter(root, &source).await.map_err(failed)?.as_ref() == Some(&own);
     match adopter {
         Some(adopter) if adopter == own || (adopter == source && owns_source) => {}
+        None if *old == source && force => {}
         None if *old == source => {
             let (idle, needed) = (
                 adoption::idle_time(root, old, &own).await,
                 broker.settings.storage.delete_delay(),
             );
-            if let Some(idle) = idle.map_err(failed)?.filter(|idle| *idle < needed && !force) {
+            if let Some(idle) = idle.map_err(failed)?.filter(|idle| *idle < needed) {
                 return Err(refused(format!(
                     "cluster {old} wrote to the bucket {} s ago, and would lose tiered messages if it still runs; try again \
                      once it has been stopped for storage.delete_delay ({} s), or use `force` if it is gone for good",

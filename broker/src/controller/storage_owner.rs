@@ -10,7 +10,7 @@ use std::time::Duration;
 use flotilla_base::config::{StorageLocation, StorageSettings};
 use flotilla_base::process::tasks::stopped;
 use flotilla_base::process::volume::new_id;
-use flotilla_base::storage::{Bucket, OWNER_OBJECT, Ownership, StorageError, conflict_message};
+use flotilla_base::storage::{Bucket, OWNER_OBJECT, Ownership, StorageError, StorageErrorKind, conflict_message};
 use flotilla_controller::features::Feature;
 use flotilla_controller::feed::Feed;
 use flotilla_controller::state::{Command, Reply};
@@ -109,6 +109,34 @@ impl StorageOwner {
         }
     }
 
+    /// Fails if a `file://` URL has lost the cluster's directory, as a mount point without its volume has. A token there
+    /// would make the nodes on this machine take their own disk for the bucket.
+    async fn check_mount(&self) -> Result<(), StorageError> {
+        let Ok(StorageLocation::Directory(root)) = self.settings.location() else {
+            return Ok(());
+        };
+        let directory = root.join(self.feed.read(|metadata| metadata.cluster.id.clone()));
+        let is_new = self.status().tokens.is_empty();
+        let checked = match tokio::fs::metadata(&directory).await {
+            Err(_) if is_new => tokio::fs::create_dir(&directory).await,
+            found => found.map(drop),
+        };
+        checked.map_err(|error| {
+            let (action, advice) = match is_new {
+                true => ("create", "check storage.url and its permissions"),
+                false => (
+                    "find",
+                    "mount its volume, or create it if storage.url has changed on purpose",
+                ),
+            };
+            let text = format!(
+                "failed to {action} the directory {}: {error}; {advice}",
+                directory.display()
+            );
+            StorageError::new(StorageErrorKind::Unreachable, text)
+        })
+    }
+
     /// Reads the object, and rewrites it if that is due. Returns `None` unless it is confirmed to be this cluster's.
     async fn round(&self, bucket: &Bucket, rewrite_interval: Duration, progress: &mut Progress) -> Option<()> {
         let read = bucket.get(OWNER_OBJECT).await;
@@ -128,6 +156,11 @@ impl StorageOwner {
             }
             self.record_result(true).await;
             return None;
+        }
+        if found.is_none()
+            && let Err(error) = self.check_mount().await
+        {
+            return self.record_error(&error).await;
         }
         if found.is_none() || progress.last_written.is_none_or(|at| at.elapsed() >= rewrite_interval) {
             let token = match progress.unwritten.take() {

@@ -18,7 +18,7 @@ use flotilla_replica::Replica;
 use flotilla_replica::tiers::BucketFindings;
 use flotilla_store::machine::ObjectQuery;
 use futures_util::TryStreamExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, try_join_all};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::warn;
@@ -27,6 +27,7 @@ use tracing::warn;
 const READ_BYTES: u64 = 8 << 20;
 /// Object records that are read from the state at a time.
 const PAGE_OBJECTS: usize = 1_000;
+const CONCURRENT_READS: usize = 16;
 const CHECKS_PER_DELETE_DELAY: u32 = 6;
 const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Maximum interval between checks while one fails or finds a topic incomplete.
@@ -137,15 +138,21 @@ pub async fn incomplete_topics(broker: &Broker, replica: &Replica) -> anyhow::Re
 /// Compares the state with the bucket. Returns, for each topic with an unreadable object, the reason and what to do.
 pub fn check_topics<'a>(broker: &'a Broker, replica: &'a Replica) -> BoxFuture<'a, anyhow::Result<Vec<String>>> {
     Box::pin(async move {
-        let mut incomplete = Vec::new();
+        let is_restored = replica.bucket_findings.lock().incomplete.is_none() && broker.directory.suspends_retention();
+        let (mut incomplete, mut unproven_from) = (Vec::new(), BTreeMap::new());
         for topic in replica.state.tiered_topics() {
-            if let Some(error) = find_unreadable(broker, replica, topic.id).await? {
+            // One archived object suggests more, which stay when an operator puts back the one that the error names.
+            let known = replica.bucket_findings.lock().unproven_from.get(&topic.id).copied();
+            let all_from = known.or(is_restored.then_some(0)).unwrap_or(u64::MAX);
+            if let Some((log_index, error)) = find_unreadable(broker, replica, topic.id, all_from).await? {
+                unproven_from.insert(topic.id, log_index);
                 incomplete.push(format!(
                     "tiered messages of topic {} cannot be read: {error}; put the object back, or correct storage.url",
                     topic.name
                 ));
             }
         }
+        replica.bucket_findings.lock().unproven_from = unproven_from;
         let before = replica
             .bucket_findings
             .lock()
@@ -159,28 +166,40 @@ pub fn check_topics<'a>(broker: &'a Broker, replica: &'a Replica) -> BoxFuture<'
     })
 }
 
-/// Reads those objects of a topic that a listing lacks, and the oldest one, which a lifecycle rule would archive first.
-async fn find_unreadable(broker: &Broker, replica: &Replica, topic: u32) -> anyhow::Result<Option<StorageError>> {
+/// Reads those objects of a topic that a listing lacks, those from the log index `all_from` on, and the oldest one, which a
+/// lifecycle rule would archive first. Returns the last log index of the first unreadable one, and its error.
+async fn find_unreadable(
+    broker: &Broker,
+    replica: &Replica,
+    topic: u32,
+    all_from: u64,
+) -> anyhow::Result<Option<(u64, StorageError)>> {
     let objects_from = |from, max| replica.read_state(move |state| state.objects(topic, &ObjectQuery::From(from), max));
     // By directory. A restored cluster also has objects in those of earlier clusters.
     let mut listings: BTreeMap<String, HashSet<String>> = BTreeMap::new();
     let mut from = 0;
     loop {
-        let page = objects_from(from, PAGE_OBJECTS).await?;
+        let (page, mut suspects) = (objects_from(from, PAGE_OBJECTS).await?, Vec::new());
         for object in &page {
             let (directory, _) = object.name.rsplit_once('/').unwrap_or_default();
             if !listings.contains_key(directory) {
                 let names = bucket(broker)?.list(directory).map_ok(|listed| listed.name);
                 listings.insert(directory.to_owned(), names.try_collect().await?);
             }
-            if (from == 0 || !listings[directory].contains(&object.name))
-                && let Some(error) = bucket(broker)?.unreadable(&object.name).await?
-                // It may have expired meanwhile.
-                && objects_from(object.last_log_index, 1).await?.contains(object)
-            {
-                return Ok(Some(error));
+            if object.last_log_index >= all_from || from == 0 || !listings[directory].contains(&object.name) {
+                suspects.push(object);
             }
             from = object.last_log_index + 1;
+        }
+        for objects in suspects.chunks(CONCURRENT_READS) {
+            let bucket = bucket(broker)?;
+            let reads: Vec<_> = objects.iter().map(|object| bucket.unreadable(&object.name)).collect();
+            for (object, error) in objects.iter().zip(try_join_all(reads).await?) {
+                // It may have expired meanwhile.
+                if error.is_some() && objects_from(object.last_log_index, 1).await?.contains(object) {
+                    return Ok(error.map(|error| (object.last_log_index, error)));
+                }
+            }
         }
         if page.len() < PAGE_OBJECTS {
             return Ok(None);

@@ -12,6 +12,7 @@ use super::backend::ObjectInfo;
 use super::bucket::Bucket;
 use super::error::StorageError;
 use super::ownership::OWNER_OBJECT;
+use super::usage::TIERED_DIRECTORY;
 
 const DIRECTORY: &str = "adopted";
 /// An empty object that is written to read the server's clock.
@@ -25,16 +26,21 @@ pub async fn adopt(root: &Bucket, old: &str, new: &str) -> Result<(), StorageErr
     root.put(&format!("{old}/{OWNER_OBJECT}"), token.into()).await
 }
 
-/// Returns for how long nothing has written the `owner` object of `old`, which a running cluster rewrites. Both times are
-/// the server's. Returns `None` if there is no such object.
+/// Returns for how long `old` has written neither its `owner` object nor a tiered one, by the server's clock. Its nodes
+/// keep tiering while its controllers are down. Returns `None` if there is no such object.
 pub async fn idle_time(root: &Bucket, old: &str, new: &str) -> Result<Option<Duration>, StorageError> {
     let marker = format!("{new}/{CLOCK_OBJECT}");
     root.put(&marker, Bytes::new()).await?;
     let now_ms = root.modified_ms(&marker).await?;
-    match root.modified_ms(&format!("{old}/{OWNER_OBJECT}")).await {
-        Err(error) if error.is_missing() => Ok(None),
-        written_ms => Ok(Some(Duration::from_millis(now_ms.saturating_sub(written_ms?)))),
+    let mut written_ms = match root.modified_ms(&format!("{old}/{OWNER_OBJECT}")).await {
+        Err(error) if error.is_missing() => None,
+        written_ms => Some(written_ms?),
+    };
+    let mut tiered = root.within(old).list(TIERED_DIRECTORY);
+    while let Some(object) = tiered.try_next().await? {
+        written_ms = written_ms.max(Some(object.modified_ms));
     }
+    Ok(written_ms.map(|written_ms| Duration::from_millis(now_ms.saturating_sub(written_ms))))
 }
 
 /// Returns the cluster that has adopted `old`, if one has.
@@ -72,5 +78,13 @@ mod tests {
         assert!(adopted(&root, "b").await.unwrap().is_empty());
         root.put("a/owner", "token\n".into()).await.unwrap();
         assert!(adopted(&root, "c").await.unwrap().is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_cluster_that_only_tiers_is_not_idle() {
+        let root = Bucket::in_memory();
+        assert_eq!(idle_time(&root, "a", "b").await, Ok(None));
+        root.put("a/tiered/1/object", Bytes::new()).await.unwrap();
+        assert!(idle_time(&root, "a", "b").await.unwrap().is_some());
     }
 }

@@ -8,7 +8,6 @@ use flotilla_api::remoting::headers::offset::{QueryConsumerOffsetHeader, UpdateC
 use flotilla_base::error::Failure;
 use flotilla_replica::offset_commits::OffsetCommits;
 use flotilla_replica::{Replica, propose};
-use flotilla_state::records::QueueId;
 use flotilla_state::{Command, OffsetUpdate};
 
 use super::{light_scope, offset, reset_offset};
@@ -32,19 +31,15 @@ pub async fn query(replica: &Arc<Replica>, request: &RemotingCommand) -> Result<
     let offset = match replica.state.consumer_offset(&group, header.topic, queue) {
         Some(stored) => stored,
         None if header.set_zero_if_not_found == Some(false) => return Err(not_found()),
-        None => {
-            let state = &replica.state;
-            let is_tiered = state
-                .tiered_topic_id(header.topic)
-                .is_some_and(|id| state.is_tiered(QueueId::new(id, queue), 0));
-            if offset::bounds(replica, header.topic, queue).0 == 0 && !is_tiered {
-                0
-            } else {
-                return Err(not_found());
-            }
-        }
+        None if is_young(replica, header.topic, queue) => 0,
+        None => return Err(not_found()),
     };
     Ok(offset::offset_response(request, offset))
+}
+
+fn is_young(replica: &Replica, topic: &str, queue: u32) -> bool {
+    offset::bounds(replica, topic, queue).0 == 0
+        && (!offset::is_tiered(replica, topic, queue, 0) || offset::is_added(replica, topic, queue))
 }
 
 /// Stores a consumer offset as given, even if it moves backwards. One-way commits may wait to share a log entry with

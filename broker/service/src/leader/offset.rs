@@ -8,18 +8,39 @@ use flotilla_base::error::Failure;
 use flotilla_cluster::context::Directory;
 use flotilla_controller::metadata::Topic;
 use flotilla_replica::Replica;
+use flotilla_state::key_queues;
+use flotilla_state::records::QueueId;
 use flotilla_store::machine::SegmentBounds;
 
 /// In requests between nodes: the generation of the segment to query.
 pub const SEGMENT_FIELD: &str = "flotillaSegment";
 /// In GET_MAX_OFFSET between nodes: the topic's queue count that the Raft group must have applied first.
 pub const MIN_QUEUES_FIELD: &str = "minQueues";
+/// In the response to GET_MIN_OFFSET: that message is in the bucket.
+pub const TIERED_FIELD: &str = "flotillaTiered";
 
 /// Returns the first queue offset and the end offset of the open segment, or (0, 0) if the queue does not exist.
 pub fn bounds(replica: &Replica, topic: &str, queue: u32) -> (i64, i64) {
     replica.state.with(|state| {
         let open = state.topics.queue(topic, queue);
         open.map_or((0, 0), |(_, open)| (open.first_offset(), open.max_offset))
+    })
+}
+
+/// Returns whether this Raft group has moved a message to the bucket.
+pub fn is_tiered(replica: &Replica, topic: &str, queue: u32, offset: i64) -> bool {
+    let id = replica.state.tiered_topic_id(topic);
+    id.is_some_and(|id| replica.state.is_tiered(QueueId::new(id, queue), offset))
+}
+
+/// Returns whether a queue was added to its topic later. A consumer group without an offset there need not be new.
+pub fn is_added(replica: &Replica, topic: &str, queue: u32) -> bool {
+    replica.state.with(|state| {
+        let first = state
+            .topics
+            .get(topic)
+            .and_then(|topic| key_queues::growths(&topic.config).next());
+        first.is_some_and(|first| queue >= first.from)
     })
 }
 
@@ -167,7 +188,10 @@ pub async fn min(replica: &Replica, request: &RemotingCommand) -> Result<Remotin
     let first = replica
         .state
         .first_offset(header.topic, queue_number(header.queue), generation);
-    Ok(offset_response(request, first))
+    let mut response = offset_response(request, first);
+    let is_tiered = is_tiered(replica, header.topic, queue_number(header.queue), first);
+    response.fields.push_some(TIERED_FIELD, is_tiered.then_some("true"));
+    Ok(response)
 }
 
 /// Serves SEARCH_OFFSET_BY_TIMESTAMP: the first message at or after a time (`LOWER`), or the last at or before it.

@@ -10,6 +10,7 @@ use flotilla_e2e::admin::at;
 use flotilla_e2e::client::committed_request;
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::light_queues::received;
+use flotilla_e2e::pop::{PopAsk, Popper};
 use flotilla_e2e::storage::restore::{self, RestorePoint};
 use flotilla_e2e::storage::{self, BucketFault, Moto, S3Server, objects_in, tiering};
 use flotilla_e2e::{command, links, wait};
@@ -59,7 +60,66 @@ fn moto_accepts_checksums_and_pages_and_a_new_consumer_group_replays_no_bucket()
     let (mut client, mut by_default) = (cluster.client(0)?, committed_request("new", TOPIC, 0));
     by_default.fields.set("setZeroIfNotFound", "true");
     assert_eq!(client.call_idempotent(by_default)?.code, response::QUERY_NOT_FOUND);
+    let (mut popper, mut ask) = (Popper::over(client), PopAsk::new(TOPIC, "new"));
+    (ask.from_first, ask.poll) = (false, Duration::ZERO);
+    assert!(popper.pop(&ask)?.is_empty());
+    let end = cluster.client(0)?.consumer_offset("new", TOPIC, 0)?;
+    assert_eq!(end, Some(sent.len() as i64));
+
+    let http = cluster.http(0);
+    http.put_retrying(&format!("/v1/topics/{TOPIC}"), &json!({ "queues": 2 }))?;
+    cluster.client(0)?.send(TOPIC, 1, "in the added queue")?;
+    tiering::await_tiered(&http, TOPIC)?;
+    let popped = wait::until("a message", LIMIT, || Ok(popper.pop(&ask)?.pop()))?;
+    assert_eq!(popped.body, "in the added queue");
     Ok(())
+}
+
+#[test]
+fn an_empty_mount_point_is_not_taken_for_the_bucket() -> Result<()> {
+    let volumes = tempfile::tempdir()?;
+    let [mount_point, elsewhere] = ["bucket", "elsewhere"].map(|name| volumes.path().join(name));
+    let mut cluster =
+        ONE_NODE.start_with_environment(tiering::environment(storage::directory_environment(&mount_point)))?;
+    let cluster_id = storage::await_state(&cluster.http(0), "ok")?;
+    cluster.kill_all()?;
+    fs::rename(&mount_point, elsewhere)?;
+    fs::create_dir(&mount_point)?;
+    cluster.launch_all()?;
+    cluster.await_whole()?;
+    wait::until("the controller misses the directory", LIMIT, || {
+        let storage = cluster.http(0).get_ok("/v1/storage")?;
+        ensure!(storage["error"].to_string().contains("mount its volume"), "{storage}");
+        Ok(Some(()))
+    })?;
+    assert_eq!(objects_in(&mount_point), [""; 0]);
+    fs::create_dir(mount_point.join(cluster_id))?;
+    storage::await_state(&cluster.http(0), "ok").map(drop)
+}
+
+#[test]
+fn archived_objects_are_reported_until_the_last_one_is_back() -> Result<()> {
+    let s3 = S3Server::start()?;
+    let cluster = ONE_NODE.start_with_environment(tiering::environment(s3.environment()))?;
+    tier_some(&cluster)?;
+    let oldest = tiering::objects(&s3.directory());
+    cluster.client(0)?.send(TOPIC, 0, "newer")?;
+    tiering::await_tiered(&cluster.http(0), TOPIC)?;
+    let mut newer = tiering::objects(&s3.directory());
+    newer.retain(|name| !oldest.contains(name));
+    let [object, aside] = [&oldest[0], "aside"].map(|name| s3.directory().join(name));
+    fs::rename(&object, &aside)?;
+    s3.archive(&newer);
+    let await_named = |names: &[String]| {
+        wait::until("the object is named", LIMIT, || {
+            let found = check(&cluster)?;
+            ensure!(names.iter().any(|name| found.contains(name)), "{found}");
+            Ok(Some(()))
+        })
+    };
+    await_named(&oldest)?;
+    fs::rename(&aside, &object)?;
+    await_named(&newer)
 }
 
 #[test]
@@ -200,6 +260,7 @@ fn a_tiered_message_that_awaits_a_retry_does_not_hold_back_local_ones_during_an_
         Ok((status == 500).then_some(()))
     })?;
     client.send(TOPIC, 0, "local")?;
+    receive("1s", "local")?;
     receive("1h", "local")?;
     s3.set_fault(BucketFault::None);
     receive("1h", "tiered").map(drop)

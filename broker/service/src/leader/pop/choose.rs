@@ -324,7 +324,7 @@ pub(super) async fn choose<'a>(
     }
     let cursor = match view.basis {
         PopBasis::Cursor(cursor) | PopBasis::Stored(cursor) => cursor,
-        PopBasis::Nothing => start_offset(broker, pop_request, queue, &view).await?,
+        PopBasis::Nothing => start_offset(broker, replica, pop_request, queue, &view).await?,
     };
     if cursor > view.end {
         return Ok(None);
@@ -369,7 +369,7 @@ pub(super) async fn choose<'a>(
         false => attempts,
     };
     let acknowledged_attempts = first.map_or(0, |(_, message)| prior_attempts(message.attempts));
-    let mut unreadable = None;
+    let (mut unreadable, mut skips_remote) = (None, false);
     for (offset, message) in &view.redeliverable {
         let first = selection.delivered.first().map_or(*offset, |first| first.offset);
         if selection.delivered.len() >= max || *offset >= view.end_after_message(first) {
@@ -396,13 +396,22 @@ pub(super) async fn choose<'a>(
         if is_dead && selection.dead.len() >= DEAD_MAX {
             continue;
         }
+        let is_remote = || !reader.is_local(*offset) || offset::is_tiered(replica, &pop_request.topic, queue, *offset);
+        let is_remote = pop_request.attempt.is_none() && is_remote();
+        if is_remote && skips_remote {
+            continue;
+        }
         let start = selection.body.len();
+        // A tiered message that is slow or cannot be read stays in flight, and does not hold back local ones.
         let copied = match reader.read_one(*offset, &mut selection.body).await {
-            // A tiered message that cannot be read stays in flight, and does not hold back local ones.
             Err(failure) if pop_request.attempt.is_none() => {
                 selection.body.truncate(start);
-                unreadable = Some(failure);
-                break;
+                (unreadable, skips_remote) = (Some(failure), true);
+                continue;
+            }
+            Ok(CopyOutcome::BufferFull) if is_remote => {
+                skips_remote = true;
+                continue;
             }
             copied => copied?,
         };
@@ -546,7 +555,7 @@ fn stays_in_order(is_dead: bool, selection: &PopSelection<'_>) -> bool {
     }
 }
 
-/// Returns the start offset of a new consumer group. If nothing has been removed from the queue yet, that is the first
+/// Returns the start offset of a new consumer group. If nothing has been removed or tiered yet, that is the first
 /// message, regardless of the client's setting, so that messages sent between the queue's creation and the first pop
 /// are not lost. Otherwise it is the first message since the group subscribed or, if that time is unknown, the end.
 ///
@@ -554,29 +563,29 @@ fn stays_in_order(is_dead: bool, selection: &PopSelection<'_>) -> bool {
 /// segments.
 async fn start_offset(
     broker: &Arc<Broker>,
+    replica: &Replica,
     pop_request: &PopRequest,
     queue: u32,
     view: &QueueSnapshot,
 ) -> Result<i64, Failure> {
-    let first = match view.start {
-        0 => view.min,
+    let (first, is_tiered) = match view.start {
+        0 => (view.min, offset::is_tiered(replica, &pop_request.topic, queue, 0)),
         _ => {
-            query_offset(
-                broker,
-                offset::offset_request(codes::GET_MIN_OFFSET, &pop_request.topic, queue),
-            )
-            .await?
+            let request = offset::offset_request(codes::GET_MIN_OFFSET, &pop_request.topic, queue);
+            let response = (broker.as_client.request)(broker, request).await?;
+            (offset_of(&response)?, response.fields.contains(offset::TIERED_FIELD))
         }
     };
+    let is_young = first == 0 && (!is_tiered || offset::is_added(replica, &pop_request.topic, queue));
     match pop_request.subscribed_ms {
         _ if pop_request.from_first => Ok(first),
-        Some(_) if first == 0 => Ok(first),
+        Some(_) if is_young => Ok(first),
         Some(subscribed_ms) => {
             let search = offset::offset_request(codes::SEARCH_OFFSET_BY_TIMESTAMP, &pop_request.topic, queue);
-            let found = query_offset(broker, search.with_field("timestamp", subscribed_ms)).await?;
-            Ok(found.min(view.end))
+            let found = (broker.as_client.request)(broker, search.with_field("timestamp", subscribed_ms)).await?;
+            Ok(offset_of(&found)?.min(view.end))
         }
-        None if first == 0 => {
+        None if is_young => {
             if view.end > 0 {
                 start_other_queues(broker, pop_request);
             }
@@ -593,8 +602,8 @@ fn start_other_queues(broker: &Arc<Broker>, pop_request: &PopRequest) {
     tokio::spawn(async move { (broker.as_client.request)(&broker, request).await });
 }
 
-async fn query_offset(broker: &Arc<Broker>, request: RemotingCommand) -> Result<i64, Failure> {
-    let offset = (broker.as_client.request)(broker, request).await?.fields.i64("offset");
+fn offset_of(response: &RemotingCommand) -> Result<i64, Failure> {
+    let offset = response.fields.i64("offset");
     offset.ok_or_else(|| Failure::Unknown("the response has no offset".to_owned()))
 }
 

@@ -164,7 +164,7 @@ impl<'a> QueueReader<'a> {
     }
 
     /// Returns whether a queue offset is in a local segment, even if retention has removed the message.
-    fn is_local(&self, offset: i64) -> bool {
+    pub(super) fn is_local(&self, offset: i64) -> bool {
         let segment = self
             .replica
             .state
