@@ -14,6 +14,7 @@ use flotilla_e2e::java::Java;
 use flotilla_e2e::links::{self, TASK};
 use flotilla_e2e::signed_clients::SignedClients;
 use flotilla_e2e::{time_bound, wait};
+use parking_lot::Mutex;
 
 /// Longer than any wait in these tests.
 const LIMIT: Duration = Duration::from_secs(90);
@@ -22,6 +23,9 @@ const SHIPMENTS: &str = "shipments";
 const TRACKING: &str = "tracking";
 const QUEUES: u32 = 4;
 const MESSAGE_GROUPS: usize = 8;
+
+/// Each test runs many JVMs. Beside another, Apache's proxy may never finish its start within its own timeout of 3 s.
+static ALONE: Mutex<()> = Mutex::new(());
 
 fn guide(source: String) -> Guide {
     Guide {
@@ -181,6 +185,7 @@ fn migrate(mut after_step: impl FnMut(&mut Cluster, &mut ApacheCluster) -> Resul
 
 #[test]
 fn rolling_move_by_the_guide_fails_no_send() -> Result<()> {
+    let _alone = ALONE.lock();
     let failed = migrate(|_, _| Ok(()))?;
     time_bound!(failed.is_empty(), "{} sends failed: {:?}", failed.len(), failed.first());
     Ok(())
@@ -188,6 +193,7 @@ fn rolling_move_by_the_guide_fails_no_send() -> Result<()> {
 
 #[test]
 fn rolling_move_keeps_the_order_although_leaders_and_masters_are_killed() -> Result<()> {
+    let _alone = ALONE.lock();
     let mut step = 0;
     let kill = |cluster: &mut Cluster, source: &mut ApacheCluster| {
         step += 1;
@@ -217,6 +223,7 @@ fn await_bodies(cluster: &Cluster, source: &ApacheCluster, topic: &str, expected
 /// The source has ACLs, which restrict the reading of its retry topics.
 #[test]
 fn what_waits_at_the_source_or_comes_late_arrives_once() -> Result<()> {
+    let _alone = ALONE.lock();
     const TOPIC: &str = "late";
     let java = Java::build("5.3.3")?;
     let mut source = ApacheCluster::start_with_users()?;
