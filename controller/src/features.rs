@@ -267,6 +267,11 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     (QUERIES, "incomplete_topics", Feature::Completeness),
     ("changes and fields of a link", "follow_settings", Feature::Completeness),
     ("changes and fields of a link", "source_config", Feature::Completeness),
+    (
+        "calls of a link to the leader of a Raft group",
+        "CountWaiting",
+        Feature::Completeness,
+    ),
     (QUERIES, "light_progress", Feature::Completeness),
     (QUERIES, "segments", Feature::Completeness),
     (COMMANDS, "relist_segments", Feature::Completeness),

@@ -15,6 +15,7 @@ use flotilla_base::process::metrics::observe_times;
 use flotilla_cluster::context::as_client::AsClient;
 use flotilla_cluster::context::new_message::{NewMessage, Produced};
 use flotilla_cluster::context::{Broker, Origin, RoutingKey};
+use flotilla_cluster::links::source::GET_TIMER_METRICS;
 use flotilla_service::forward::bundle::{Bundle, Bundler, CompletedSend, UnbundledSend};
 use flotilla_service::forward::{self, Idempotency};
 use flotilla_service::leader::not_applicable;
@@ -24,6 +25,7 @@ use flotilla_state::PopAck;
 use futures_util::future::{BoxFuture, OptionFuture};
 use tracing::info;
 
+use super::link_gate;
 use crate::light::{lmq, lmq_send, tools as lite_tools};
 use crate::{
     broker_stats, client_config, client_info, cluster_admin, consumer_list, consumer_offset, consumer_stats,
@@ -342,6 +344,7 @@ async fn dispatch_admin(
         request::QUERY_CONSUME_TIME_SPAN => progress::time_spans(broker, &request, origin).await,
         request::GET_BROKER_CONSUME_STATS => progress::broker_consume_stats(broker, &request).await,
         request::GET_ALL_CONSUMER_OFFSET => progress::all_offsets(&broker.replicas, &request).await,
+        GET_TIMER_METRICS => link_gate::timer_metrics(broker, &request).await,
         request::QUERY_TOPICS_BY_CONSUMER => progress::topics_of_group(broker, &request, origin).await,
         request::QUERY_SUBSCRIPTION_BY_CONSUMER => progress::subscription(broker, &request, origin).await,
         request::QUERY_CONSUME_QUEUE => queue_view::route(broker, &request, origin).await,

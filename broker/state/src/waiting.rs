@@ -258,6 +258,14 @@ impl WaitingTable {
         self.checks.iter().copied()
     }
 
+    /// Counts the messages by destination, except the parked ones. A queue may appear several times.
+    pub fn counts(&self) -> impl Iterator<Item = (QueueId, usize)> {
+        let due = self.due.iter().map(|(queue, due)| (*queue, due.len()));
+        let relayed = self.outboxes().map(|(queue, outbox)| (queue, outbox.ids.len()));
+        let halves = self.checks().filter_map(|(_, id)| Some((self.get(id)?.queue, 1)));
+        due.chain(relayed).chain(halves)
+    }
+
     /// Returns the non-empty outboxes.
     pub fn outboxes(&self) -> impl Iterator<Item = (QueueId, &Outbox)> {
         let all = self.outboxes.iter().filter(|(_, outbox)| !outbox.ids.is_empty());

@@ -191,6 +191,7 @@ fn a_standby_site_takes_over_with_lag_fetches_the_rest_once_and_hands_back() -> 
         main.http(0).get_ok("/v1/links/standby")?["topics"][0]["skipped_messages"],
         0
     );
+    assert_eq!(main.http(0).metrics()?.sum("flotilla_link_skipped_messages_total"), 0.0);
     assert_eq!(send(&main, "h")?, 1_000_000_007);
     restart_leaders(&mut main, &mut standby)?;
     await_bodies(&main, &all)?;
@@ -223,5 +224,10 @@ fn a_failback_that_leaves_the_old_link_in_place_copies_nothing_in_a_circle() -> 
         Ok(Some(()))
     })?;
     assert_eq!(bodies(&mut standby.client(0)?)?, ["a", "b"]);
+
+    completeness::replace_dead_letters(&main, &["dead"])?;
+    // Two of the rounds in which dead letters are copied. No event shows that nothing happens.
+    std::thread::sleep(Duration::from_secs(5));
+    assert_eq!(http.get(&format!("/v1/topics/%25DLQ%25{GROUP}"))?.0, 404);
     Ok(())
 }

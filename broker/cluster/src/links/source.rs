@@ -26,6 +26,8 @@ use super::message::{self, SourceMessage};
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The consumer group under which the mirror pulls. Every RocketMQ broker has it.
 pub const PULL_GROUP: &str = names::TOOLS_CONSUMER;
+/// The request for the number of messages that wait for each topic. Flotilla serves it only to links.
+pub const GET_TIMER_METRICS: i32 = 61;
 /// Minimum interval between lookups of the masters that failed requests cause.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 const MASTER_ID: i64 = 0;
@@ -308,8 +310,17 @@ impl Source {
 
     /// Returns a queue's next offset. Apache's can be behind the sends that it has acknowledged.
     pub async fn max_offset(&self, topic: &str, queue: &SourceQueue) -> Result<i64, SourceError> {
+        self.bound(codes::GET_MAX_OFFSET, topic, queue).await
+    }
+
+    /// Returns whether a queue has any message, without reading one.
+    pub async fn has_messages(&self, topic: &str, queue: &SourceQueue) -> Result<bool, SourceError> {
+        Ok(self.bound(codes::GET_MIN_OFFSET, topic, queue).await?.max(0) < self.max_offset(topic, queue).await?)
+    }
+
+    async fn bound(&self, code: i32, topic: &str, queue: &SourceQueue) -> Result<i64, SourceError> {
         let id = queue.queue_id.to_string();
-        let request = request(codes::GET_MAX_OFFSET, &[("topic", topic), ("queueId", id.as_str())]);
+        let request = request(code, &[("topic", topic), ("queueId", id.as_str())]);
         offset_of(self.call(&queue.broker_name, request, REQUEST_TIMEOUT).await?)
     }
 

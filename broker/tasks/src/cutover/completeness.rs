@@ -62,6 +62,11 @@ async fn compare(broker: &Arc<Broker>, link: &Link) -> Result<Vec<String>, Failu
         pending::count_in(&round).await,
         report(broker, &link.name).await?.promoted,
     );
+    if let Some(error) = &pending.error {
+        reasons.push(format!(
+            "failed to count the messages that wait at the source: {error}; try again"
+        ));
+    }
     for (topic, linked) in &round.linked {
         if let Some(count @ 1..) = pending.of(topic) {
             reasons.push(format!(
@@ -106,11 +111,9 @@ async fn has_late_messages(
         // A source that was restored may lack queues that were added later.
         if route.queues.contains(from) || !is_flotilla(from) {
             checks.push(async move {
-                if queue.late_messages == 0 {
-                    let (source, end) = (&round.source, round.source.max_offset(topic, from).await?);
-                    drain::check_origin(round.broker, source, (topic, number), from, queue.next_to_drain, end).await?;
-                }
-                pending::has_message(round, topic, from, queue.next_to_drain).await
+                let (next, has_drained) = (queue.next_to_drain, queue.late_messages > 0);
+                drain::check_origin(round.broker, &round.source, (topic, number), from, next, has_drained).await?;
+                pending::has_message(round, topic, from, next).await
             });
         }
     }

@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::run_all;
-use crate::links::divergence::{Comparison, compare};
+use crate::links::divergence::{Comparison, compare, compare_appended};
 
 /// How long a promotion holds back sends while the mirror catches up. Sends are retried for longer than this.
 const HOLD_MAX: Duration = Duration::from_secs(1);
@@ -78,7 +78,7 @@ pub(super) fn is_drained(broker: &Broker, topic: &str, linked: &LinkedTopic) -> 
     }
 }
 
-/// Fails unless the source queue continues the mirror, which ended at `end`. The messages of another topic with the same
+/// Fails unless the source queue continues what was mirrored and drained up to `end`. The messages of another topic with the same
 /// name would be drained only from that offset on.
 pub(super) async fn check_origin(
     broker: &Arc<Broker>,
@@ -86,9 +86,14 @@ pub(super) async fn check_origin(
     queue: (&str, u32),
     from: &SourceQueue,
     end: i64,
-    source_end: i64,
+    has_drained: bool,
 ) -> Result<(), Failure> {
-    match compare(broker, source, queue, from, end, source_end).await? {
+    let source_end = source.max_offset(queue.0, from).await?;
+    let comparison = match has_drained {
+        true => compare_appended(broker, source, queue, from, end, source_end).await?,
+        false => compare(broker, source, queue, from, end, source_end).await?,
+    };
+    match comparison {
         Comparison::Continues => Ok(()),
         Comparison::Undecided => Err(Failure::Unavailable(format!("{from} does not serve offset {end} yet"))),
         Comparison::Diverged(reason) => Err(Failure::refused(format!(
@@ -176,27 +181,16 @@ impl DrainingQueue {
 
     async fn drain(&self, broker: &Arc<Broker>) -> Result<(), Failure> {
         let mut next = self.state()?.next_to_drain.unwrap_or_default();
-        for _ in 0..PULLS_MAX {
+        for pulls in 0..PULLS_MAX {
             let pulled = self.pull(broker, next).await?;
             if pulled.next <= next {
                 break;
             }
-            if self
-                .replica
-                .state
-                .with(|state| state.relay_cursor(&self.topic, self.queue, LATE_SOURCE))
-                .is_none()
-            {
-                let source = broker.links.source(&self.link)?;
-                check_origin(
-                    broker,
-                    &source,
-                    (&self.topic, self.queue),
-                    &self.source_queue,
-                    next,
-                    pulled.max,
-                )
-                .await?;
+            // The later pulls of a round follow at once.
+            if pulls == 0 {
+                let (source, queue) = (broker.links.source(&self.link)?, (self.topic.as_str(), self.queue));
+                let late = (self.replica.state).with(|state| state.relay_cursor(&self.topic, self.queue, LATE_SOURCE));
+                check_origin(broker, &source, queue, &self.source_queue, next, late.is_some()).await?;
             }
             if let Some(first) = pulled.messages.first()
                 && self.is_own(broker, first).await?

@@ -182,6 +182,15 @@ impl LinkRound<'_> {
         if let Err(failure) = revert::return_retries(self, group).await {
             warn!(link = %self.link.name, consumer_group = group, %failure, "failed to return retries to the source; retrying");
         }
+        // A standby site may never reach its source again.
+        if self.link.settings.read_only
+            && outside.is_none()
+            && (!topics.is_empty() || self.selects_all_topics())
+            && !self.linked.values().any(|topic| topic.paused)
+            && let Err(failure) = retries::copy_dead_letters(self, group).await
+        {
+            warn!(link = %self.link.name, consumer_group = group, %failure, "failed to copy dead letters; retrying");
+        }
         let is_mirroring = topics.iter().any(|topic| offsets::is_mirroring(&self.linked, topic));
         if (topics.is_empty() && !self.takes_idle_groups()) || (is_mirroring && demand.is_empty()) {
             return Ok(None);

@@ -22,14 +22,12 @@ use std::time::Duration;
 use flotilla_base::error::Failure;
 use flotilla_base::peer::controllers::ControllerError;
 use flotilla_base::process::tasks::stopped;
-use flotilla_cluster::context::{Broker, RoutingKey, topic_changes};
+use flotilla_cluster::context::{Broker, topic_changes};
 use flotilla_controller::link::LinkChange;
 use flotilla_controller::state::Command;
-use flotilla_handlers::link_gate;
+use flotilla_handlers::link_gate::call_all;
 use flotilla_service::leader::cutover::{CutoverCall, LinkReport};
-use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -92,14 +90,6 @@ pub async fn report(broker: &Arc<Broker>, link: &str) -> Result<LinkReport, Fail
         whole.groups.extend(part.groups);
     }
     Ok(whole)
-}
-
-async fn call_all<T: DeserializeOwned>(broker: &Arc<Broker>, call: &CutoverCall) -> Result<Vec<T>, Failure> {
-    let numbers = broker.directory.group_numbers().into_iter();
-    let calls: Vec<_> = numbers
-        .map(|number| link_gate::call::<T>(broker, RoutingKey::Group(number), call))
-        .collect();
-    join_all(calls).await.into_iter().collect()
 }
 
 /// Runs futures with limited concurrency, and returns their results in order.

@@ -4,15 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_api::message::{self, MessageView};
-use flotilla_api::remoting::codes::request as codes;
+use flotilla_api::message::MessageView;
+use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::{names, properties};
 use flotilla_base::error::Failure;
 use flotilla_base::retry_policy::LEVEL_SECONDS;
 use flotilla_cluster::context::Broker;
-use flotilla_cluster::links::source::{PULL_GROUP, Pull, REQUEST_TIMEOUT, json};
+use flotilla_cluster::links::source::{
+    GET_TIMER_METRICS, PULL_GROUP, Pull, REQUEST_TIMEOUT, SourceError, is_flotilla, json,
+};
 use flotilla_controller::link::{Link, SourceQueue};
+use flotilla_handlers::link_gate::TimerMetrics;
+use flotilla_handlers::topic_admin::EXACT_FIELD;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tracing::debug;
@@ -20,7 +24,6 @@ use tracing::debug;
 use super::pops;
 use super::round::LinkRound;
 
-const GET_TIMER_METRICS: i32 = 61;
 /// Lists the offsets of decided half messages.
 const DECISION_TOPIC: &str = "RMQ_SYS_TRANS_OP_HALF_TOPIC";
 /// The consumer group whose offsets in the half message topics show how far the source has checked them.
@@ -32,10 +35,12 @@ const SCAN_MAX: i64 = 4_096;
 #[derive(Debug, Default)]
 pub struct Pending {
     by_topic: BTreeMap<String, u64>,
-    /// Delayed messages that were not read, which may belong to any topic.
+    /// Messages that were not read, which may belong to any topic.
     unassigned: u64,
     /// Whether some kind of message could not be counted.
     is_partial: bool,
+    /// A failure that may pass, so that another count could find more.
+    pub(super) error: Option<SourceError>,
 }
 
 impl Pending {
@@ -49,12 +54,26 @@ impl Pending {
         *self.by_topic.entry(topic.to_owned()).or_default() += count;
     }
 
-    fn note(&mut self, counted: Result<(), Failure>) {
-        if let Err(failure) = counted {
-            debug!(%failure, "failed to count pending messages at the source");
-            self.is_partial = true;
+    fn note(&mut self, counted: Result<(), SourceError>) {
+        let Err(error) = counted else { return };
+        debug!(%error, "failed to count pending messages at the source");
+        self.is_partial = true;
+        if !is_withheld(&error) {
+            self.error = Some(error);
         }
     }
+}
+
+/// Returns whether the source will never answer such a request.
+fn is_withheld(error: &SourceError) -> bool {
+    use response::{NO_PERMISSION, REQUEST_CODE_NOT_SUPPORTED, TOPIC_NOT_EXIST};
+    matches!(
+        error,
+        SourceError::Refused {
+            code: REQUEST_CODE_NOT_SUPPORTED | NO_PERMISSION | TOPIC_NOT_EXIST,
+            ..
+        }
+    )
 }
 
 /// Counts the pending messages. A consumer group's retries count for each of its topics.
@@ -82,11 +101,17 @@ pub(super) async fn has_message(
 
 pub(super) async fn count_in(round: &LinkRound<'_>) -> Pending {
     let mut pending = Pending::default();
-    for master in &round.offsets.masters {
-        let delayed = count_delayed(round, master, &mut pending).await;
-        let is_apache = delayed.is_ok();
-        pending.note(delayed);
-        if is_apache {
+    let masters = &round.offsets.masters;
+    if round.linked.values().any(|topic| topic.queues.iter().any(is_flotilla)) {
+        // Each node reports all kinds of waiting messages of its whole cluster.
+        if let Some(master) = masters.first() {
+            let waiting = count_timers(round, master, &mut pending).await;
+            pending.note(waiting);
+        }
+    } else {
+        for master in masters {
+            let delayed = count_delayed(round, master, &mut pending).await;
+            pending.note(delayed);
             let undecided = count_undecided(round, master, &mut pending).await;
             pending.note(undecided);
         }
@@ -106,35 +131,33 @@ struct LevelOffsets {
     offset_table: BTreeMap<u32, i64>,
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct TimerMetrics {
-    timing_count: BTreeMap<String, TimerCount>,
-}
-
-#[derive(Deserialize)]
-struct TimerCount {
-    count: i64,
-}
-
-async fn query<T: DeserializeOwned>(round: &LinkRound<'_>, master: &str, code: i32) -> Result<T, Failure> {
-    let request = RemotingCommand::request(code);
+async fn query<T: DeserializeOwned>(round: &LinkRound<'_>, master: &str, code: i32) -> Result<T, SourceError> {
+    let request = RemotingCommand::request(code).with_field(EXACT_FIELD, "true");
     let response = round.source.call_ok(master, request, REQUEST_TIMEOUT).await?;
-    Ok(json(&response)?)
+    json(&response)
 }
 
-async fn count_delayed(round: &LinkRound<'_>, master: &str, pending: &mut Pending) -> Result<(), Failure> {
+async fn count_timers(round: &LinkRound<'_>, master: &str, pending: &mut Pending) -> Result<(), SourceError> {
+    for (topic, timers) in query::<TimerMetrics>(round, master, GET_TIMER_METRICS)
+        .await?
+        .timing_count
+    {
+        pending.add(&topic, timers.count.max(0).unsigned_abs());
+    }
+    Ok(())
+}
+
+async fn count_delayed(round: &LinkRound<'_>, master: &str, pending: &mut Pending) -> Result<(), SourceError> {
     let levels = query::<LevelOffsets>(round, master, codes::GET_ALL_DELAY_OFFSET)
         .await?
         .offset_table;
+    let config = round.source.broker_config(master).await?;
     // RocketMQ 4 has no timers.
-    if let Ok(timers) = query::<TimerMetrics>(round, master, GET_TIMER_METRICS).await {
-        for (topic, timers) in timers.timing_count {
-            pending.add(&topic, timers.count.max(0).unsigned_abs());
-        }
+    if config.get("timerWheelEnable").is_some_and(|enabled| enabled == "true") {
+        let timers = count_timers(round, master, pending).await;
+        pending.note(timers);
     }
     // A level has no offset until its first message is due.
-    let config = round.source.broker_config(master).await?;
     let configured = config
         .get("messageDelayLevel")
         .map_or(0, |levels| levels.split_whitespace().count());
@@ -156,17 +179,15 @@ async fn count_delayed(round: &LinkRound<'_>, master: &str, pending: &mut Pendin
     Ok(())
 }
 
-async fn count_undecided(round: &LinkRound<'_>, master: &str, pending: &mut Pending) -> Result<(), Failure> {
+async fn count_undecided(round: &LinkRound<'_>, master: &str, pending: &mut Pending) -> Result<(), SourceError> {
     let queue = source_queue(master, 0);
     let [halves_from, decisions_from] = [names::TRANS_HALF_TOPIC, DECISION_TOPIC].map(|topic| {
         let checked = round.offsets.queues(CHECK_GROUP, topic);
         checked.and_then(|queues| queues.get(&queue).copied()).unwrap_or(0)
     });
     let (halves, unread_halves) = scan(round, names::TRANS_HALF_TOPIC, &queue, halves_from, real_topic).await?;
-    let (decisions, unread) = scan(round, DECISION_TOPIC, &queue, decisions_from, body_text).await?;
-    if unread_halves + unread > 0 {
-        return Err(Failure::Unavailable("too many half messages to read".to_owned()));
-    }
+    let (decisions, _) = scan(round, DECISION_TOPIC, &queue, decisions_from, body_text).await?;
+    pending.unassigned += unread_halves;
     let decided = decisions.iter().flat_map(|(_, offsets)| offsets.split(','));
     let decided: BTreeSet<i64> = decided.filter_map(|offset| offset.parse().ok()).collect();
     for (_, topic) in halves.iter().filter(|(offset, _)| !decided.contains(offset)) {
@@ -175,7 +196,7 @@ async fn count_undecided(round: &LinkRound<'_>, master: &str, pending: &mut Pend
     Ok(())
 }
 
-async fn count_retries(round: &LinkRound<'_>, group: &str, pending: &mut Pending) -> Result<(), Failure> {
+async fn count_retries(round: &LinkRound<'_>, group: &str, pending: &mut Pending) -> Result<(), SourceError> {
     let mut topics = round.offsets.topics(group);
     topics.retain(|topic| round.linked.contains_key(topic));
     if topics.is_empty() {
@@ -191,9 +212,9 @@ async fn count_retries(round: &LinkRound<'_>, group: &str, pending: &mut Pending
     }
     for topic in &topics {
         pending.add(topic, count);
-        for (_, redeliveries) in pops::backlog(round, group, topic).await {
-            pending.add(topic, redeliveries.unwrap_or(0));
-            pending.is_partial |= redeliveries.is_none();
+        for (_, redeliveries) in pops::backlog(round, group, topic).await? {
+            let counted = redeliveries.map(|count| pending.add(topic, count));
+            pending.note(counted);
         }
     }
     Ok(())
@@ -231,7 +252,7 @@ async fn scan(
     queue: &SourceQueue,
     mut next: i64,
     extract: fn(&MessageView<'_>) -> String,
-) -> Result<(Vec<(i64, String)>, u64), Failure> {
+) -> Result<(Vec<(i64, String)>, u64), SourceError> {
     let end = round.source.max_offset(topic, queue).await?;
     let mut found = Vec::new();
     while next < end && (found.len() as i64) < SCAN_MAX {
@@ -240,10 +261,32 @@ async fn scan(
             break;
         }
         for message in &pulled.messages {
-            let view = message::view(&message.wire).map_err(Failure::malformed)?;
-            found.push((message.offset, extract(&view)));
+            found.push((message.offset, extract(&message.view()?)));
         }
         next = pulled.next;
     }
     Ok((found, (end - next).max(0).unsigned_abs()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_request_that_the_source_never_answers_may_go_uncounted() {
+        let refused = |code| SourceError::Refused {
+            code,
+            remark: String::new(),
+        };
+        for (error, blocks) in [
+            (refused(response::REQUEST_CODE_NOT_SUPPORTED), false),
+            (refused(response::NO_PERMISSION), false),
+            (refused(response::SYSTEM_BUSY), true),
+            (SourceError::NoResponse("timeout".to_owned()), true),
+        ] {
+            let mut pending = Pending::default();
+            pending.note(Err(error));
+            assert_eq!((pending.of("t"), pending.error.is_some()), (None, blocks));
+        }
+    }
 }

@@ -10,20 +10,20 @@ use flotilla_api::message::{self, MessageView};
 use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::pop::{AckMessageHeader, INIT_MODE_MIN, PopMessageHeader, PopMessageResponse};
-use flotilla_api::remoting::headers::query::QueryMessageHeader;
 use flotilla_api::{names, properties};
 use flotilla_base::error::Failure;
-use flotilla_cluster::context::{Origin, RoutingKey};
+use flotilla_cluster::context::RoutingKey;
 use flotilla_cluster::links::message::split;
-use flotilla_cluster::links::source::{REQUEST_TIMEOUT, Source, is_flotilla};
+use flotilla_cluster::links::source::{REQUEST_TIMEOUT, Source, SourceError, is_flotilla};
 use flotilla_controller::link::SourceQueue;
-use flotilla_handlers::{aggregate, link_gate};
-use flotilla_service::leader::cutover::{CutoverCall, QueueOffset};
+use flotilla_handlers::link_gate;
+use flotilla_service::leader::cutover::CutoverCall;
 use flotilla_service::leader::pop::store_dead_letter;
 use tracing::warn;
 
 use super::round::{LinkRound, is_active_here};
 use super::try_all;
+use crate::links::divergence::find_by_unique_key;
 
 /// Pops per master, topic and round.
 const POPS_MAX: usize = 64;
@@ -35,9 +35,13 @@ pub(super) fn retry_topics(group: &str, topic: &str) -> [String; 2] {
     ['_', '+'].map(|separator| format!("{}{group}{separator}{topic}", names::RETRY_PREFIX))
 }
 
-/// Returns the queues of a topic's POP retry topics at the source, each with its number of undelivered messages. That is
-/// `None` if the source's access rules hide it.
-pub(super) async fn backlog(round: &LinkRound<'_>, group: &str, topic: &str) -> Vec<(SourceQueue, Option<u64>)> {
+/// Returns the queues of a topic's POP retry topics at the source, each with its number of undelivered messages. The source's
+/// access rules may hide that number.
+pub(super) async fn backlog(
+    round: &LinkRound<'_>,
+    group: &str,
+    topic: &str,
+) -> Result<Vec<(SourceQueue, Result<u64, SourceError>)>, SourceError> {
     let mut backlog = Vec::new();
     let linked = round.linked.get(topic);
     let is_apache = linked.is_some_and(|linked| !linked.queues.iter().any(is_flotilla));
@@ -48,24 +52,24 @@ pub(super) async fn backlog(round: &LinkRound<'_>, group: &str, topic: &str) -> 
         let owner = names::group_of_retry_topic(&retry_topic).unwrap_or_default();
         if is_apache
             && !round.link.consumer_groups.contains_key(owner)
-            && let Ok(Some(route)) = round.source.route(&retry_topic).await
+            && let Some(route) = round.source.route(&retry_topic).await?
         {
             for queue in route.queues {
                 offsets.entry(queue).or_insert(0);
             }
         }
         for (queue, offset) in offsets {
-            let end = round.source.max_offset(&retry_topic, &queue).await.ok();
+            let end = round.source.max_offset(&retry_topic, &queue).await;
             backlog.push((queue, end.map(|end| (end - offset).max(0).unsigned_abs())));
         }
     }
-    backlog
+    Ok(backlog)
 }
 
 pub(super) async fn take_over(round: &LinkRound<'_>, group: &str, topics: &BTreeSet<String>) -> Result<(), Failure> {
     for topic in topics {
-        for (queue, count) in backlog(round, group, topic).await {
-            if count == Some(0) {
+        for (queue, count) in backlog(round, group, topic).await? {
+            if count == Ok(0) {
                 continue;
             }
             for _ in 0..POPS_MAX {
@@ -136,7 +140,7 @@ async fn redeliver(
     wire: &[u8],
 ) -> Result<(), Failure> {
     let key = properties::get(retry.properties, properties::UNIQUE_KEY).unwrap_or_default();
-    let Some(original) = find_original(round, topic, key).await? else {
+    let Some(original) = find_by_unique_key(round.broker, topic, key, 0).await?.first else {
         warn!(
             consumer_group = group,
             topic, key, "the mirror lacks a message that the source redelivered; storing it as a dead letter"
@@ -150,28 +154,6 @@ async fn redeliver(
         attempts: retry.reconsume_times.max(1).unsigned_abs(),
     };
     link_gate::call(round.broker, owned, &call).await
-}
-
-async fn find_original(round: &LinkRound<'_>, topic: &str, key: &str) -> Result<Option<QueueOffset>, Failure> {
-    let broker = round.broker;
-    let known = broker.directory.topic(topic).ok_or_else(|| Failure::no_topic(topic))?;
-    let header = QueryMessageHeader {
-        topic,
-        key,
-        max_messages: 1,
-        begin_timestamp: 0,
-        end_timestamp: i64::MAX,
-        unique_key: Some(true),
-    };
-    let mut query = RemotingCommand::request(codes::QUERY_MESSAGE);
-    header.encode(&mut query.fields);
-    let (groups, origin) = (broker.directory.groups_of(&known), Origin::local(broker));
-    let parts = aggregate::group_responses(broker, groups, &query, &origin).await?;
-    let found = parts.iter().flat_map(|part| message::records(&part.body)).flatten();
-    let original = found
-        .filter(|found| properties::get(found.properties, properties::UNIQUE_KEY) == Some(key))
-        .min_by_key(|found| found.store_timestamp);
-    Ok(original.map(|found| (topic.to_owned(), found.queue, found.queue_offset)))
 }
 
 /// What acknowledges a popped message at the source.

@@ -1,4 +1,4 @@
-//! Copies the retries and dead letters of a consumer group that is active here from the source, each once.
+//! Copies the retries and dead letters of a consumer group from the source, each once.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,17 +17,26 @@ use flotilla_state::key_hash;
 
 use super::round::LinkRound;
 use super::{offsets, pending};
+use crate::links::divergence::{Comparison, compare_appended};
 
 /// Pulls per source queue and round, so that a long backlog does not delay other groups.
 const PULLS_MAX: usize = 64;
+/// How often a source's dead-letter topic can be created again, which is how operators purge it.
+const GENERATIONS_MAX: usize = 32;
 
 pub(super) async fn copy(round: &LinkRound<'_>, group: &str) -> Result<(), Failure> {
-    for (topic, is_retry) in [(names::retry_topic(group), true), (names::dlq_topic(group), false)] {
-        let queues = round.source.route(&topic).await?.map(|route| route.queues);
-        let queues = queues.unwrap_or_default();
-        for (queue, cursor) in queues.iter().zip(cursors(&round.link.name, &queues)) {
-            copy_queue(round, group, (&topic, queue), cursor, is_retry).await?;
-        }
+    let topic = names::retry_topic(group);
+    let queues = source_queues(round, &topic).await?;
+    for (queue, cursor) in queues.iter().zip(cursors(&round.link.name, &queues)) {
+        copy_queue(round, group, (&topic, queue), cursor, true).await?;
+    }
+    copy_dead_letters(round, group).await
+}
+
+pub(super) async fn copy_dead_letters(round: &LinkRound<'_>, group: &str) -> Result<(), Failure> {
+    let topic = names::dlq_topic(group);
+    for (queue, cursor, _) in dead_letter_queues(round, &topic).await? {
+        copy_queue(round, group, (&topic, &queue), cursor, false).await?;
     }
     Ok(())
 }
@@ -35,35 +44,75 @@ pub(super) async fn copy(round: &LinkRound<'_>, group: &str) -> Result<(), Failu
 /// Returns whether the source has dead letters of a consumer group behind the cursors here.
 pub(super) async fn has_dead_letters_left(round: &LinkRound<'_>, group: &str) -> Result<bool, Failure> {
     let topic = names::dlq_topic(group);
-    let queues = round
-        .source
-        .route(&topic)
-        .await?
-        .map(|route| route.queues)
-        .unwrap_or_default();
-    for (queue, cursor) in queues.iter().zip(cursors(&round.link.name, &queues)) {
-        let next = match round.broker.directory.topic(&topic) {
-            Some(_) => append(round, &topic, cursor, &[]).await?,
-            None => 0,
-        };
-        if pending::has_message(round, &topic, queue, next).await? {
+    for (queue, _, next) in dead_letter_queues(round, &topic).await? {
+        if pending::has_message(round, &topic, &queue, next).await? {
             return Ok(true);
         }
     }
     Ok(false)
 }
 
-/// Returns the relay source number of each source queue. It is derived from the queue's name, so that it stays the same
-/// when brokers join or leave the source.
+async fn source_queues(round: &LinkRound<'_>, topic: &str) -> Result<Vec<SourceQueue>, Failure> {
+    Ok(round
+        .source
+        .route(topic)
+        .await?
+        .map(|route| route.queues)
+        .unwrap_or_default())
+}
+
+/// Returns the source queues with dead letters that may not be copied yet, each with its cursor and the next offset to copy.
+/// A topic that was created again starts at offset 0, so it takes the next unused cursor.
+async fn dead_letter_queues(round: &LinkRound<'_>, topic: &str) -> Result<Vec<(SourceQueue, u16, i64)>, Failure> {
+    let queues = source_queues(round, topic).await?;
+    let (all, mut left) = (cursors(&round.link.name, &queues), Vec::new());
+    let exists = round.broker.directory.topic(topic).is_some();
+    for (queue, index) in queues.iter().zip(0..) {
+        let end = round.source.max_offset(topic, queue).await?;
+        let (mut used, mut unused) = (None, None);
+        for cursor in all.iter().copied().skip(index).step_by(queues.len()) {
+            let next = if exists {
+                append(round, topic, cursor, &[]).await?
+            } else {
+                0
+            };
+            if next == 0 {
+                unused = Some((cursor, 0));
+                break;
+            }
+            used = Some((cursor, next));
+        }
+        if let Some((_, next)) = used
+            && let Comparison::Diverged(_) =
+                compare_appended(round.broker, &round.source, (topic, 0), queue, next, end).await?
+        {
+            used = None;
+        }
+        let (cursor, next) = used.or(unused).ok_or_else(|| {
+            Failure::refused(format!(
+                "the source has created {topic} again too often; delete it here to copy it anew"
+            ))
+        })?;
+        if next < end {
+            left.push((queue.clone(), cursor, next));
+        }
+    }
+    Ok(left)
+}
+
+/// Returns a relay source number for each source queue, then for the second generation of each, and so on. It is derived
+/// from the queue's name, so that it stays the same when brokers join or leave the source.
 fn cursors(link: &str, queues: &[SourceQueue]) -> Vec<u16> {
     let count = u64::from(u16::MAX - FIRST_COPY_SOURCE);
     let mut taken = BTreeSet::new();
-    let cursor = |queue: &SourceQueue| {
-        let hash = key_hash(link, &format!("{}/{}", queue.broker_name, queue.queue_id)) % count;
+    let cursor = |(generation, queue): (usize, &SourceQueue)| {
+        let name = format!("{}/{}{}", queue.broker_name, queue.queue_id, "+".repeat(generation));
+        let hash = key_hash(link, &name) % count;
         let mut candidates = (0..count).map(|step| FIRST_COPY_SOURCE + ((hash + step) % count) as u16);
         candidates.find(|candidate| taken.insert(*candidate))
     };
-    queues.iter().map_while(cursor).collect()
+    let all = (0..GENERATIONS_MAX).flat_map(|generation| queues.iter().map(move |queue| (generation, queue)));
+    all.map_while(cursor).collect()
 }
 
 async fn copy_queue(
@@ -81,6 +130,7 @@ async fn copy_queue(
     if source.max_offset(topic, queue).await? <= consumed {
         return Ok(());
     }
+    round.check_not_circular().await?;
     if round.broker.directory.topic(topic).is_none() {
         topic_changes::create(round.broker, TopicConfig::new(topic, 1)).await?;
     }
@@ -120,15 +170,15 @@ mod tests {
 
     #[test]
     fn source_queues_have_distinct_cursors_that_outlast_other_brokers() {
-        let queues: Vec<SourceQueue> = (0..2_000)
+        let queues: Vec<SourceQueue> = (0..1_000)
             .map(|number| SourceQueue {
                 broker_name: format!("broker-{number}"),
                 queue_id: 0,
             })
             .collect();
         let all = cursors("L", &queues);
-        assert_eq!(BTreeSet::from_iter(&all).len(), queues.len());
+        assert_eq!(BTreeSet::from_iter(&all).len(), GENERATIONS_MAX * queues.len());
         assert!(all.iter().all(|cursor| *cursor >= FIRST_COPY_SOURCE));
-        assert_eq!(cursors("L", &queues[1..3]), all[1..3]);
+        assert_eq!(cursors("L", &queues[1..3])[..2], all[1..3]);
     }
 }

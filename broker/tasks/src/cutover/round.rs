@@ -3,10 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use flotilla_api::remoting::bodies::TopicConfigTable;
+use flotilla_api::remoting::codes::request as codes;
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::Broker;
-use flotilla_cluster::links::source::Source;
+use flotilla_cluster::links::source::{self, REQUEST_TIMEOUT, Source};
 use flotilla_controller::link::{Link, LinkPhase};
+use flotilla_controller::topic::attributes::LINK_PHASE;
+use tokio::sync::OnceCell;
 
 use super::offsets::{self, LinkedTopics, SourceOffsets};
 
@@ -17,6 +21,7 @@ pub(super) struct LinkRound<'a> {
     pub source: Arc<Source>,
     pub linked: LinkedTopics,
     pub offsets: SourceOffsets,
+    is_circular: OnceCell<bool>,
 }
 
 impl<'a> LinkRound<'a> {
@@ -31,6 +36,7 @@ impl<'a> LinkRound<'a> {
             source,
             linked,
             offsets,
+            is_circular: OnceCell::new(),
         })
     }
 
@@ -48,8 +54,34 @@ impl<'a> LinkRound<'a> {
     /// Returns whether consumer groups without offsets move too, with their dead letters: the whole source has been promoted.
     pub fn takes_idle_groups(&self) -> bool {
         let is_promoted = self.linked.values().all(|topic| topic.phase == LinkPhase::Draining);
+        self.selects_all_topics() && !self.linked.is_empty() && is_promoted
+    }
+
+    pub fn selects_all_topics(&self) -> bool {
         let patterns = &self.link.settings.topics;
-        (patterns.is_empty() || patterns.iter().any(|pattern| pattern == "*")) && !self.linked.is_empty() && is_promoted
+        patterns.is_empty() || patterns.iter().any(|pattern| pattern == "*")
+    }
+
+    /// Fails if the source may be copying from here, as after a failback that left this link in place. Retries and dead
+    /// letters get new offsets, so the two links would pass each around forever.
+    pub async fn check_not_circular(&self) -> Result<(), Failure> {
+        let mut promoted = self.linked.values().filter(|topic| topic.phase == LinkPhase::Draining);
+        if !promoted.any(|topic| topic.queues.iter().any(source::is_flotilla)) {
+            return Ok(());
+        }
+        let fetch = || async {
+            let master = self.offsets.masters.first().map_or("", String::as_str);
+            let request = source::request(codes::GET_ALL_TOPIC_CONFIG, &[]);
+            let all: TopicConfigTable = source::json(&self.source.call_ok(master, request, REQUEST_TIMEOUT).await?)?;
+            let mut theirs = self.linked.keys().filter_map(|name| all.topics.get(name));
+            Ok::<_, Failure>(theirs.any(|topic| topic.attributes.contains_key(LINK_PHASE)))
+        };
+        match self.is_circular.get_or_try_init(fetch).await? {
+            true => Err(Failure::refused(
+                "the source has a link of its own for these topics; delete one of the two links",
+            )),
+            false => Ok(()),
+        }
     }
 
     /// Counts a consumer group's members at the source. Fails unless every master has responded.

@@ -1,17 +1,16 @@
 //! Lists what a link with given settings could not move, or would move with a different behavior.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use flotilla_api::http::{LinkFinding, Severity};
 use flotilla_api::names;
 use flotilla_api::remoting::codes::{request as codes, response};
-use flotilla_api::route::PERM_READ;
 use flotilla_base::config::parse_duration;
 use flotilla_base::retry_policy::LEVEL_SECONDS;
 use flotilla_cluster::context::Broker;
 use flotilla_cluster::links::source::{self, REQUEST_TIMEOUT, Source, SourceError};
-use flotilla_controller::link::{LinkSettings, SourceQueue};
-use flotilla_controller::state::limits::QUEUES_PER_TOPIC_MAX;
+use flotilla_controller::link::LinkSettings;
 use flotilla_service::leader::send_check::body_bytes_max;
 use futures_util::future::join_all;
 
@@ -32,7 +31,7 @@ const ALWAYS: [(&str, &str); 2] = [
 ];
 
 /// Returns the findings, the most severe first. Changes nothing on either side.
-pub async fn check(broker: &Broker, source: &Source, name: &str, settings: &LinkSettings) -> Vec<LinkFinding> {
+pub async fn check(broker: &Arc<Broker>, source: &Source, name: &str, settings: &LinkSettings) -> Vec<LinkFinding> {
     let mut findings = Vec::new();
     if let Err(error) = examine(broker, source, name, settings, &mut findings).await {
         findings.push(finding(Severity::Error, "source".to_owned(), error.to_string()));
@@ -43,7 +42,7 @@ pub async fn check(broker: &Broker, source: &Source, name: &str, settings: &Link
 }
 
 async fn examine(
-    broker: &Broker,
+    broker: &Arc<Broker>,
     source: &Source,
     name: &str,
     settings: &LinkSettings,
@@ -95,27 +94,8 @@ pub(crate) async fn hidden_dead_letters(source: &Source, group: &str) -> Result<
     let Some(route) = source.route(&topic).await? else {
         return Ok(None);
     };
-    // Flotilla repeats its readable queues under broker names that are only writable.
-    let hidden = route
-        .brokers
-        .iter()
-        .filter(|broker| broker.perm & i32::from(PERM_READ) == 0 && broker.read_queues > 0);
-    for broker in hidden {
-        for queue_id in 0..broker.read_queues.min(QUEUES_PER_TOPIC_MAX) {
-            let broker_name = broker.broker_name.clone();
-            if source
-                .max_offset(&topic, &SourceQueue { broker_name, queue_id })
-                .await?
-                > 0
-            {
-                return Ok(Some(format!(
-                    "its dead letters cannot be read on {}; run `mqadmin updateTopicPerm -t {topic} -p 6` at the source",
-                    broker.broker_name
-                )));
-            }
-        }
-    }
-    Ok(None)
+    let advice = survey::hidden_messages(source, &topic, &route, &[]).await?;
+    Ok(advice.map(|advice| format!("its dead letters {advice}")))
 }
 
 /// Compares a broker's configuration with this cluster's default retention and largest body.
@@ -141,7 +121,7 @@ fn of_broker(
     if let Some(theirs) = theirs.filter(|theirs| *theirs > bytes_max) {
         let reason = format!(
             "it accepts messages of {theirs} bytes, and this cluster only {bytes_max}; a larger message stops the copy of \
-             its queue, and cannot be sent here"
+             its queue and cannot be sent here, so leave topics with such messages out of the link"
         );
         findings.push(finding(Severity::Warning, format!("broker {master}"), reason));
     }

@@ -3,12 +3,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_api::remoting::codes::request as codes;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::headers::query::QueryMessageHeader;
 use flotilla_api::{message, properties};
 use flotilla_base::error::Failure;
-use flotilla_cluster::context::Broker;
+use flotilla_cluster::context::{Broker, Origin};
 use flotilla_cluster::links::message::SourceMessage;
 use flotilla_cluster::links::source::{PULL_GROUP, Pull, Pulled, Source, SourceError};
 use flotilla_controller::link::SourceQueue;
+use flotilla_handlers::{aggregate, offset};
+use flotilla_service::leader::cutover::QueueOffset;
+use flotilla_service::leader::message::PARTIAL_FIELD;
+use flotilla_service::leader::offset::offset_request;
+
+/// How far the clocks of the two clusters may differ.
+const CLOCKS_APART_MS: i64 = 60_000;
 
 #[derive(Debug)]
 pub(crate) enum Comparison {
@@ -51,8 +61,7 @@ pub(crate) async fn compare(
     source_end: i64,
 ) -> Result<Comparison, Failure> {
     if source_end < end {
-        let what = format!("ends at offset {source_end}, but was copied up to {end}");
-        return Ok(diverged(topic, from, &what));
+        return Ok(ends_early(topic, from, source_end, end));
     }
     if end == 0 {
         return Ok(Comparison::Continues);
@@ -68,6 +77,105 @@ pub(crate) async fn compare(
         Some(ours) => Ok(find(source, topic, from, &Fingerprint::of(ours)?).await?),
         None => Ok(Comparison::Continues),
     }
+}
+
+/// Returns whether each queue of the source is known to continue its mirror here.
+pub(super) async fn continues(
+    broker: &Arc<Broker>,
+    source: &Source,
+    topic: &str,
+    queues: &[SourceQueue],
+) -> Result<bool, Failure> {
+    for (from, queue) in queues.iter().zip(0..) {
+        let ours = (broker.as_client.request)(broker, offset_request(codes::GET_MAX_OFFSET, topic, queue)).await?;
+        let Some(end) = ours.fields.i64("offset") else {
+            return Ok(false);
+        };
+        let source_end = source.max_offset(topic, from).await?;
+        if !matches!(
+            compare(broker, source, (topic, queue), from, end, source_end).await?,
+            Comparison::Continues
+        ) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Like [`compare`], for a queue whose messages before `next` were appended here with new offsets.
+pub(crate) async fn compare_appended(
+    broker: &Arc<Broker>,
+    source: &Source,
+    (topic, queue): (&str, u32),
+    from: &SourceQueue,
+    next: i64,
+    source_end: i64,
+) -> Result<Comparison, Failure> {
+    if source_end < next {
+        return Ok(ends_early(topic, from, source_end, next));
+    }
+    let last = next - 1;
+    let theirs = source.pull(pull_one(topic, from, last)).await?;
+    let theirs = theirs.messages.first().filter(|message| message.offset == last);
+    // Compaction may have removed the copy.
+    let is_compacted = (broker.directory.topic(topic)).is_some_and(|topic| topic.config.is_compacted());
+    let Some(theirs) = theirs.filter(|_| !is_compacted) else {
+        return Ok(Comparison::Continues);
+    };
+    let Some(key) = Fingerprint::of(theirs)?.unique_key else {
+        return Ok(Comparison::Continues);
+    };
+    // The first search usually avoids the bucket. The second does not depend on the source's clock.
+    for since_ms in [theirs.store_time - CLOCKS_APART_MS, 0] {
+        let found = find_by_unique_key(broker, topic, &key, since_ms).await?;
+        if found.first.is_some() || found.is_partial {
+            return Ok(Comparison::Continues);
+        }
+    }
+    // A copy is newer than its original, so retention cannot have removed it while an older message is left.
+    let is_provable = offset::min_offset(broker, topic, queue).await? == 0
+        || (0..theirs.store_time - CLOCKS_APART_MS).contains(&offset::first_store_time(broker, topic, queue).await?);
+    Ok(match is_provable {
+        true => diverged(topic, from, &format!("has another message at offset {last}")),
+        false => Comparison::Continues,
+    })
+}
+
+pub(crate) struct KeySearch {
+    /// The oldest message with the key.
+    pub first: Option<QueueOffset>,
+    /// Whether some tiered messages were not searched.
+    pub is_partial: bool,
+}
+
+/// Searches a topic of this cluster.
+pub(crate) async fn find_by_unique_key(
+    broker: &Arc<Broker>,
+    topic: &str,
+    key: &str,
+    since_ms: i64,
+) -> Result<KeySearch, Failure> {
+    let known = broker.directory.topic(topic).ok_or_else(|| Failure::no_topic(topic))?;
+    let header = QueryMessageHeader {
+        topic,
+        key,
+        max_messages: 1,
+        begin_timestamp: since_ms,
+        end_timestamp: i64::MAX,
+        unique_key: Some(true),
+    };
+    let mut query = RemotingCommand::request(codes::QUERY_MESSAGE);
+    header.encode(&mut query.fields);
+    let (groups, origin) = (broker.directory.groups_of(&known), Origin::local(broker));
+    let parts = aggregate::group_responses(broker, groups, &query, &origin).await?;
+    let found = parts.iter().flat_map(|part| message::records(&part.body)).flatten();
+    let first = found
+        .filter(|found| properties::get(found.properties, properties::UNIQUE_KEY) == Some(key))
+        .min_by_key(|found| found.store_timestamp);
+    Ok(KeySearch {
+        first: first.map(|found| (topic.to_owned(), found.queue, found.queue_offset)),
+        is_partial: parts.iter().any(|part| part.fields.contains(PARTIAL_FIELD)),
+    })
 }
 
 /// Looks in the queue `from` for the last message that was copied.
@@ -96,6 +204,14 @@ fn pull_one<'a>(topic: &'a str, queue: &'a SourceQueue, offset: i64) -> Pull<'a>
         max: 1,
         wait: Duration::ZERO,
     }
+}
+
+fn ends_early(topic: &str, from: &SourceQueue, source_end: i64, end: i64) -> Comparison {
+    diverged(
+        topic,
+        from,
+        &format!("ends at offset {source_end}, but was copied up to {end}"),
+    )
 }
 
 fn diverged(topic: &str, from: &SourceQueue, what: &str) -> Comparison {

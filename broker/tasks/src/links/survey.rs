@@ -2,6 +2,7 @@
 //! to be copied, and those that cannot be. It changes nothing on either side.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use flotilla_api::http::{LinkFinding, Severity};
 use flotilla_api::light::LMQ_TOPIC;
@@ -15,6 +16,7 @@ use flotilla_controller::features::Feature;
 use flotilla_controller::light::LITE;
 use flotilla_controller::link::{LinkPhase, LinkSettings, LinkedTopic, SourceQueue};
 use flotilla_controller::metadata::Metadata;
+use flotilla_controller::state::limits::QUEUES_PER_TOPIC_MAX;
 use flotilla_controller::subscription_group::SubscriptionGroupConfig;
 use flotilla_controller::topic::attributes::{EARLIER_COUNTS, LOCAL_RETENTION};
 use flotilla_controller::topic::{MESSAGE_TYPE, QueueRule, TopicConfig, TopicKind};
@@ -22,6 +24,8 @@ use flotilla_handlers::topic_admin::{EXACT_FIELD, RETENTION_MS};
 use flotilla_handlers::{group_admin, topic_admin};
 use flotilla_state::key_queues;
 use futures_util::future::join_all;
+
+use super::divergence;
 
 pub(super) const CONCURRENT_REQUESTS_MAX: usize = 16;
 /// Topics of RocketMQ's servers that are not reserved here, and its light queues.
@@ -62,7 +66,7 @@ pub(super) fn finding(severity: Severity, subject: String, reason: impl Into<Str
 /// Surveys the source for the link `name`, which need not exist yet. Fails if any master does not respond: the queues of
 /// a new topic would then be numbered without its own.
 pub async fn survey(
-    broker: &Broker,
+    broker: &Arc<Broker>,
     source: &Source,
     name: &str,
     settings: &LinkSettings,
@@ -116,15 +120,19 @@ pub async fn survey(
             match fetched {
                 Ok(Some((route, wire))) => {
                     if let (true, Some(linked), Some(wire)) = (follows_settings, linked, &wire) {
-                        survey.compare_settings(broker, topic, linked, &route, wire);
+                        survey
+                            .compare_settings(broker, source, topic, linked, &route, wire)
+                            .await;
                     }
-                    survey.add_topic(topic, linked.as_deref(), route, wire.as_ref());
+                    let known = linked.as_ref().map_or(&[][..], |linked| &linked.queues);
+                    match hidden_messages(source, topic, &route, known).await {
+                        Ok(None) => survey.add_topic(topic, linked.as_deref(), route, wire.as_ref()),
+                        Ok(Some(advice)) => survey.note(Severity::Error, topic, format!("its messages {advice}")),
+                        Err(error) => survey.note_refusal(topic, error)?,
+                    }
                 }
                 Ok(None) => {}
-                Err(error @ (SourceError::Invalid(_) | SourceError::Refused { .. })) => {
-                    survey.note(Severity::Error, topic, error.to_string());
-                }
-                Err(error) => return Err(error),
+                Err(error) => survey.note_refusal(topic, error)?,
             }
         }
     }
@@ -164,6 +172,15 @@ async fn fetch_topic(
 impl Survey {
     fn note(&mut self, severity: Severity, topic: &str, reason: impl Into<String>) {
         self.findings.push(finding(severity, format!("topic {topic}"), reason));
+    }
+
+    /// Fails unless the source has responded, so that the error concerns only this topic.
+    fn note_refusal(&mut self, topic: &str, error: SourceError) -> Result<(), SourceError> {
+        if !matches!(error, SourceError::Invalid(_) | SourceError::Refused { .. }) {
+            return Err(error);
+        }
+        self.note(Severity::Error, topic, error.to_string());
+        Ok(())
     }
 
     fn add_topic(
@@ -272,9 +289,10 @@ impl Survey {
         }
     }
 
-    fn compare_settings(
+    async fn compare_settings(
         &mut self,
-        broker: &Broker,
+        broker: &Arc<Broker>,
+        source: &Source,
         topic: &str,
         linked: &LinkedTopic,
         route: &SourceRoute,
@@ -287,29 +305,38 @@ impl Survey {
         if route.queues.iter().any(source::is_flotilla) && !wire.attributes.contains_key(RETENTION_MS) {
             return;
         }
-        let changed = self.copied_config(topic, route, Some(wire)).and_then(|mut source| {
-            let (here, last) = (&here.config, linked.source_config.as_ref());
-            let followed = linked.followed(here, &source);
-            topic_rules::check(broker, Some(here), &followed)?;
-            // After a failover the source may be a restored backup, whose old limits must not delete messages here.
-            if linked.phase == LinkPhase::Draining {
-                let (known, default_ms) = (last.unwrap_or(here), broker.settings.policy.retention_ms());
-                if followed.kept_for_ms(default_ms) < here.kept_for_ms(default_ms) {
-                    source.retention_ms = known.retention_ms;
-                }
-                if followed.retention_bytes.unwrap_or(u64::MAX) < here.retention_bytes.unwrap_or(u64::MAX) {
-                    source.retention_bytes = known.retention_bytes;
-                }
-            }
-            Ok(Some(source).filter(|source| last != Some(source)))
+        let (here, last) = (&here.config, linked.source_config.as_ref());
+        let checked = self.copied_config(topic, route, Some(wire)).and_then(|theirs| {
+            let followed = linked.followed(here, &theirs);
+            topic_rules::check(broker, Some(here), &followed).map(|()| (theirs, followed))
         });
-        match changed {
-            Ok(source) => self.settings.extend(source),
-            Err(reason) => self.note(
-                Severity::Error,
-                topic,
-                format!("its settings cannot be copied: {reason}"),
-            ),
+        let (mut theirs, followed) = match checked {
+            Ok(checked) => checked,
+            Err(reason) => {
+                return self.note(
+                    Severity::Error,
+                    topic,
+                    format!("its settings cannot be copied: {reason}"),
+                );
+            }
+        };
+        let (known, default_ms) = (last.unwrap_or(here), broker.settings.policy.retention_ms());
+        let lowers_time = followed.kept_for_ms(default_ms) < here.kept_for_ms(default_ms);
+        let lowers_bytes = followed.retention_bytes.unwrap_or(u64::MAX) < here.retention_bytes.unwrap_or(u64::MAX);
+        // The limits of another topic with this name, or of a site that has failed, must not delete the only copy of messages.
+        let may_lower = (lowers_time || lowers_bytes)
+            && linked.phase == LinkPhase::Mirroring
+            && divergence::continues(broker, source, topic, &linked.queues)
+                .await
+                .unwrap_or(false);
+        if lowers_time && !may_lower {
+            theirs.retention_ms = known.retention_ms;
+        }
+        if lowers_bytes && !may_lower {
+            theirs.retention_bytes = known.retention_bytes;
+        }
+        if last != Some(&theirs) {
+            self.settings.push(theirs);
         }
     }
 
@@ -338,6 +365,32 @@ impl Survey {
         }
         Ok(())
     }
+}
+
+/// Returns what to do if a master lets nobody read a queue that has messages, and that is not among the `known` ones.
+pub(super) async fn hidden_messages(
+    source: &Source,
+    topic: &str,
+    route: &SourceRoute,
+    known: &[SourceQueue],
+) -> Result<Option<String>, SourceError> {
+    for broker in route
+        .brokers
+        .iter()
+        .filter(|broker| broker.perm & i32::from(PERM_READ) == 0)
+    {
+        for queue_id in 0..broker.read_queues.min(QUEUES_PER_TOPIC_MAX) {
+            let broker_name = broker.broker_name.clone();
+            let queue = SourceQueue { broker_name, queue_id };
+            if !known.contains(&queue) && source.has_messages(topic, &queue).await? {
+                return Ok(Some(format!(
+                    "cannot be read on {}; add the read permission there with `mqadmin updateTopicPerm -t {topic}`",
+                    broker.broker_name
+                )));
+            }
+        }
+    }
+    Ok(None)
 }
 
 /// Returns why a topic with this route cannot be mirrored.

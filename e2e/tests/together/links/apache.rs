@@ -79,6 +79,15 @@ fn an_imported_user_keeps_its_secret_and_its_rules() -> Result<()> {
     assert_eq!(shop.call(send_request("payments", 0, "denied"))?.code, NO_PERMISSION);
     shop.sign_in(SHOP.0, "another-secret");
     assert!(shop.send(SHOP_TOPIC, 0, "denied").is_err());
+
+    let (http, rules) = (target.http(0), format!("/v1/acls/{}", SHOP.0));
+    assert_eq!(http.put_retrying(&rules, &json!({ "rules": [] }))?.0, 200);
+    // A survey copies users last, so the topic of a second one shows that the first has ended.
+    for topic in ["first", "second"] {
+        source.create_topic(topic, 1)?;
+        links::await_ends(&http, topic, &[0])?;
+    }
+    assert_eq!(http.get_ok(&rules)?["rules"], json!([]));
     Ok(())
 }
 

@@ -65,12 +65,13 @@ fn differences_are_reported_and_block_the_deletion(edition: Edition) -> Result<(
     let target = Cluster::standalone()?;
     let (http, mut there) = (target.http(0), source.client(0)?);
     source.create_group(GROUP, false)?;
-    for topic in [TOPIC, "retiring", "deleted"] {
+    for topic in [TOPIC, "retiring", "hidden", "deleted"] {
         source.create_topic(topic, 2)?;
         there.send(topic, 0, "old")?;
         there.set_consumer_offset(GROUP, topic, 0, 0)?;
     }
     set_permission(&source, "retiring", 2, 4)?;
+    set_permission(&source, "hidden", 2, 2)?;
     // RocketMQ 4 keeps the consumer offsets of a deleted topic.
     let delete = |code| RemotingCommand::request(code).with_field("topic", "deleted");
     for master in 0..2 {
@@ -92,12 +93,20 @@ fn differences_are_reported_and_block_the_deletion(edition: Edition) -> Result<(
     let settings = json!({ "source": [source.name_server()] });
     wait::until("the check reports each difference", SOON, || {
         let found = findings(&http, &settings)?;
-        for reason in ["updateTopicPerm", "1d 7d", "8388608 bytes", "accept no sends"] {
+        for reason in [
+            "updateTopicPerm -t %DLQ%",
+            "updateTopicPerm -t hidden",
+            "1d 7d",
+            "8388608 bytes",
+            "accept no sends",
+        ] {
             ensure!(found.contains(reason), "{reason}: {found}");
         }
         Ok(Some(()))
     })?;
     links::put(&http, &settings)?;
+    set_permission(&source, "hidden", 2, 6)?;
+    links::await_ends(&http, "hidden", &[1, 0, 0, 0])?;
     links::await_ends(&http, TOPIC, &[1, 0, 0, 0])?;
     move_group(&target)?;
     wait::until("the topics are promoted", 2 * SOON, || {
@@ -112,7 +121,15 @@ fn differences_are_reported_and_block_the_deletion(edition: Edition) -> Result<(
         Ok(links::read(&mut target.client(0)?, DEAD_LETTERS, 0)?.pop())
     })?;
     assert_eq!(dead.body, "dead");
-    Ok(())
+    // What this release never reveals must not block the deletion for ever.
+    wait::until("everything else is counted", SOON, || {
+        let refusal = http.request("DELETE", PATH, None)?.text;
+        ensure!(
+            refusal.contains("1 delayed") && !refusal.contains("failed to"),
+            "{refusal}"
+        );
+        Ok(Some(()))
+    })
 }
 
 fn an_expired_first_message_is_skipped_and_retries_return(edition: Edition) -> Result<()> {

@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use flotilla_api::properties;
 use flotilla_api::remoting::codes::response;
-use flotilla_e2e::client::{SUCCESS, expect, pull_request};
+use flotilla_e2e::client::{SUCCESS, expect, pull_request, send_request};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::http::Http;
 use flotilla_e2e::light_queues::{self, dispatch_request, lite_request, read_lmq, receive_until};
 use flotilla_e2e::pop::{PopAsk, Popper};
+use flotilla_e2e::transaction::{Half, half_request};
 use flotilla_e2e::{links, wait};
 use serde_json::{Value, json};
 
@@ -34,7 +36,7 @@ fn post(http: &Http, action: &str, body: &Value) -> Result<()> {
 
 fn change(cluster: &Cluster, settings: &Value) -> Result<()> {
     let (status, topic) = cluster.http(0).put_retrying(ORDERS, settings)?;
-    ensure!(status == 200, "{topic}");
+    ensure!(matches!(status, 200 | 201), "{topic}");
     Ok(())
 }
 
@@ -52,6 +54,88 @@ fn await_refusal(http: &Http, reasons: &[&str]) -> Result<()> {
     })
 }
 
+fn detach(http: &Http) -> Result<()> {
+    wait::until("the link is deleted", LIMIT, || {
+        let answer = http.request("DELETE", links::PATH, None)?;
+        ensure!(matches!(answer.status, 200 | 404), "{}", answer.text);
+        Ok(Some(()))
+    })
+}
+
+/// Purges the dead letters as operators do, and stores new ones.
+pub(super) fn replace_dead_letters(cluster: &Cluster, bodies: &[&str]) -> Result<()> {
+    let (http, escaped) = (cluster.http(0), format!("%25DLQ%25{GROUP}"));
+    http.put_retrying(&format!("/v1/consumer-groups/{GROUP}"), &json!({}))?;
+    http.request("DELETE", &format!("/v1/topics/{escaped}"), None)?;
+    http.create_topic(&escaped, 1)?;
+    let mut client = cluster.client(0)?;
+    bodies
+        .iter()
+        .try_for_each(|body| client.send(&format!("%DLQ%{GROUP}"), 0, *body).map(drop))
+}
+
+#[test]
+fn a_standby_site_has_the_dead_letters_before_a_failover_also_after_a_purge() -> Result<()> {
+    let main = source_with(&["a"])?;
+    let standby = standby_of(&main)?;
+    let mut all = Vec::new();
+    // Fewer, and then more than were copied of the topic before.
+    for bodies in [&["1", "2", "3"][..], &["4"], &["5", "6"]] {
+        post(&standby.http(0), "pause", &json!({}))?;
+        replace_dead_letters(&main, bodies)?;
+        post(&standby.http(0), "resume", &json!({}))?;
+        all.extend(bodies.iter().copied());
+        wait::until("each dead letter is copied once", LIMIT, || {
+            let copied = links::read(&mut standby.client(0)?, &format!("%DLQ%{GROUP}"), 0)?;
+            ensure!(copied.iter().map(|message| &message.body).eq(&all), "{copied:?}");
+            Ok(Some(()))
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_link_stays_while_a_message_waits_at_its_flotilla_source() -> Result<()> {
+    let main = source_with(&["a"])?;
+    let standby = standby_of(&main)?;
+    let (http, mut there) = (standby.http(0), main.client(0)?);
+    let half = Half::sent(&there.call_idempotent(half_request(TOPIC, 0, "half", "producers"))?)?;
+    post(&http, "promote", &json!({ "force": true }))?;
+    post(&http, "resume", &json!({}))?;
+    await_refusal(&http, &["topic orders has 1 delayed messages, half messages"])?;
+    let mut delayed = send_request(TOPIC, 0, "tomorrow");
+    delayed.fields.set(
+        "properties",
+        properties::encode([(properties::TIMER_DELAY_SEC, "86400")]),
+    );
+    expect(&there.call_idempotent(delayed)?, &[SUCCESS])?;
+    await_refusal(&http, &["topic orders has 2 delayed messages"])?;
+    expect(&there.call_idempotent(half.end("producers", true, false))?, &[SUCCESS])?;
+    await_bodies(&standby, &["a", "half"])?;
+    await_refusal(&http, &["topic orders has 1 delayed messages"])
+}
+
+#[test]
+fn a_standby_site_lowers_its_retention_only_for_the_topic_that_it_has_copied() -> Result<()> {
+    let main = source_with(&["a"])?;
+    let standby = standby_of(&main)?;
+    let await_topic = |time: &str, unique_keys: u32| {
+        wait::until("the standby site follows", LIMIT, || {
+            let topic = standby.http(0).get_ok(ORDERS)?;
+            Ok((topic["unique_keys"] == unique_keys).then(|| assert_eq!(topic["retention"]["time"], time)))
+        })
+    };
+    change(&main, &json!({ "retention": { "time": "2d" }, "unique_keys": 1 }))?;
+    await_topic("2d", 1)?;
+    main.http(0).request("DELETE", ORDERS, None)?;
+    change(
+        &main,
+        &json!({ "queues": 1, "retention": { "time": "1s" }, "unique_keys": 2 }),
+    )?;
+    await_topic("2d", 2)?;
+    await_bodies(&standby, &["a"])
+}
+
 #[test]
 fn queues_settings_and_dead_letters_from_after_the_failover_arrive_before_the_link_goes() -> Result<()> {
     let main = source_with(&["a"])?;
@@ -60,21 +144,14 @@ fn queues_settings_and_dead_letters_from_after_the_failover_arrive_before_the_li
     post(&http, "promote", &json!({ "force": true }))?;
     change(&main, &json!({ "queues": 2, "retention": { "time": "100000m" } }))?;
     main.client(0)?.send(TOPIC, 1, "in the new queue")?;
-    main.http(0)
-        .put_retrying(&format!("/v1/consumer-groups/{GROUP}"), &json!({}))?;
-    main.http(0).create_topic(&dead_letters.replace('%', "%25"), 1)?;
-    main.client(0)?.send(&dead_letters, 0, "dead")?;
+    replace_dead_letters(&main, &["dead"])?;
     await_refusal(
         &http,
         &["has queues", "has settings", "has dead letters", "resume the link"],
     )?;
 
     post(&http, "resume", &json!({}))?;
-    wait::until("the link is deleted", LIMIT, || {
-        let answer = http.request("DELETE", links::PATH, None)?;
-        ensure!(matches!(answer.status, 200 | 404), "{}", answer.text);
-        Ok(Some(()))
-    })?;
+    detach(&http)?;
     let mut client = standby.client(0)?;
     assert_eq!(links::read(&mut client, TOPIC, 1)?[0].body, "in the new queue");
     assert_eq!(links::read(&mut client, &dead_letters, 0)?[0].body, "dead");
@@ -82,23 +159,39 @@ fn queues_settings_and_dead_letters_from_after_the_failover_arrive_before_the_li
     Ok(())
 }
 
-#[test]
-fn a_topic_that_was_created_again_at_the_source_is_not_drained_in_part() -> Result<()> {
+fn a_new_topic_is_not_drained_in_part(late: &[&str]) -> Result<()> {
     let main = source_with(&["a"])?;
     let standby = standby_of(&main)?;
-    let http = standby.http(0);
+    let (http, all) = (standby.http(0), [&["a"], late].concat());
     post(&http, "promote", &json!({ "force": true }))?;
+    for body in late {
+        post(&http, "resume", &json!({}))?;
+        send(&main, body)?;
+        await_bodies(&standby, &all)?;
+        post(&http, "pause", &json!({}))?;
+    }
     main.http(0).request("DELETE", ORDERS, None)?;
     main.http(0).create_topic(TOPIC, 1)?;
     send(&main, "x")?;
     send(&main, "y")?;
+    send(&main, "z")?;
     post(&http, "resume", &json!({}))?;
     wait::until("draining stops", LIMIT, || {
         let topic = links::topic(&http, TOPIC)?;
         Ok(topic["error"].to_string().contains("created again").then_some(()))
     })?;
     await_refusal(&http, &["created again"])?;
-    await_bodies(&standby, &["a"])
+    await_bodies(&standby, &all)
+}
+
+#[test]
+fn a_topic_that_was_created_again_at_the_source_is_not_drained_in_part() -> Result<()> {
+    a_new_topic_is_not_drained_in_part(&[])
+}
+
+#[test]
+fn a_topic_that_was_created_again_after_a_late_message_is_not_drained_in_part() -> Result<()> {
+    a_new_topic_is_not_drained_in_part(&["late"])
 }
 
 #[test]

@@ -14,6 +14,7 @@ use flotilla_base::error::Failure;
 
 use super::{ONLY_SUPER, PermissionCheck, READ, UPDATE_OFFSET, consume, publish, to_read, topic};
 use crate::access::{Action, Resource};
+use crate::links::source::GET_TIMER_METRICS;
 
 /// Returns whether a request needs no authentication. Route and cluster lookups are public, as on RocketMQ's name
 /// servers, which have no users. A client learns that it is denied from its next request.
@@ -207,6 +208,7 @@ pub fn check(request: &RemotingCommand, may: &mut PermissionCheck<'_>) -> Result
         | codes::GET_PRODUCER_CONNECTION_LIST
         | codes::GET_ALL_PRODUCER_INFO
         | codes::GET_ALL_CONSUMER_OFFSET
+        | GET_TIMER_METRICS
         | codes::GET_BROKER_CONSUME_STATS
         | codes::VIEW_BROKER_STATS_DATA
         | codes::AUTH_GET_USER

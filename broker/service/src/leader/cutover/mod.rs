@@ -80,6 +80,8 @@ pub enum CutoverCall {
     },
     /// Returns the number of a consumer group's retries that are waiting or not consumed yet.
     CountRetries { group: String },
+    /// Returns the number of delayed messages, half messages and retries that wait for each topic. Needs feature level 4.
+    CountWaiting,
     /// Returns a [`LinkReport`].
     Report { link: String },
 }
@@ -139,6 +141,10 @@ pub async fn serve(
         CutoverCall::CountRetries { group } => {
             OffsetCommits::read_barrier(replica).await?;
             partial_response(request, &replica.state.with(|state| count_retries(state, &group)))
+        }
+        CutoverCall::CountWaiting => {
+            replica.group.read_index().await?;
+            partial_response(request, &replica.state.with(count_waiting))
         }
         CutoverCall::Report { link } => {
             replica.group.read_index().await?;
@@ -255,6 +261,16 @@ async fn store_offsets(
     // After the resets, which drop the POP state. Concurrent proposals share entries.
     try_join_all(copies.iter().map(|copy| propose::one(replica, copy))).await?;
     Ok(is_reached)
+}
+
+fn count_waiting(state: &State) -> BTreeMap<String, usize> {
+    let mut counts = BTreeMap::new();
+    for (queue, count) in state.waiting.counts() {
+        if let Some(topic) = state.topics.by_id(queue.topic()) {
+            *counts.entry(topic.name.to_string()).or_default() += count;
+        }
+    }
+    counts
 }
 
 fn count_retries(state: &State, group: &str) -> u64 {
