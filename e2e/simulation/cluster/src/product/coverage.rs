@@ -1,26 +1,44 @@
-//! Counts the states that a campaign should reach: each feature, and each pair of features in one seed.
+//! Counts the states that a campaign should reach: each feature, each pair of features in one seed, and some events.
 
 use std::collections::BTreeSet;
 
-use clap::ValueEnum as _;
+use clap::ValueEnum;
 
 use super::Feature;
 use crate::summary::{REACHED, Summary};
 
+/// A situation that no request proves by succeeding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum Event {
+    FinishedMove,
+    CompactedMessage,
+    ExpiredMessage,
+    StaleSurvivor,
+    NoSurvivor,
+    PeriodicPointRestored,
+    RefusedAdoption,
+    CrashOfSecondSite,
+    LateMessage,
+    DetachRefusedForWaitingMessage,
+}
+
 /// Names the states of a seed in which these features took effect.
-pub(super) fn states(reached: &BTreeSet<Feature>) -> Vec<String> {
+pub(super) fn states(reached: &BTreeSet<Feature>, events: &BTreeSet<Event>) -> Vec<String> {
     let pairs = reached.iter().flat_map(|one| {
         reached.range(one..).map(move |other| match one == other {
             true => format!("{REACHED}{one:?}"),
             false => format!("{REACHED}{one:?} with {other:?}"),
         })
     });
-    pairs.collect()
+    pairs
+        .chain(events.iter().map(|event| format!("{REACHED}{event:?}")))
+        .collect()
 }
 
 /// Returns the states that no seed of a campaign has reached.
 pub fn missed(campaign: &Summary) -> Vec<String> {
-    let mut states = states(&Feature::value_variants().iter().copied().collect());
+    let features = Feature::value_variants().iter().copied().collect();
+    let mut states = states(&features, &Event::value_variants().iter().copied().collect());
     states.retain(|state| campaign.counted(state) == 0);
     states
 }

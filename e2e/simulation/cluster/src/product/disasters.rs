@@ -5,10 +5,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use flotilla_api::light::LMQ_TOPIC;
+use flotilla_base::backup::point_id;
 use flotilla_broker::config::{RestoreSettings, StorageTables};
+use flotilla_broker::wall_ms;
 use serde_json::{Value, json};
 
-use super::model::{Kind, Topic};
+use super::coverage::Event;
+use super::model::{CLOCKS_APART_MS, Kind, Topic};
 use super::stage::{BACKUP_RETENTION, DELETE_DELAY, Stage};
 use super::world::Site;
 use super::{Feature, operations, reading, traffic};
@@ -45,7 +48,10 @@ pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
     };
     let has_survivors = items(&plan["groups"]).all(has_survivor);
     let of_stale = items(&plan["groups"]).filter(|group| group["survivor"] == format!("n{stale}"));
-    let are_all_stale = has_survivors && of_stale.count() >= replicated.len();
+    let of_stale = of_stale.count();
+    let are_all_stale = has_survivors && of_stale >= replicated.len();
+    stage.world.note(Event::StaleSurvivor, of_stale > 0);
+    stage.world.note(Event::NoSurvivor, !has_survivors);
     let moves = stage.insist(Site::Main, "GET", "/v1/moves", Value::Null)?;
     stage.world.for_each_topic(|topic| {
         let has_moved = items(&moves["moves"]).any(|one| one["topic"] == topic.name && one["state"] != "cancelled");
@@ -58,10 +64,13 @@ pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
         for group in items(&plan["groups"]).filter(|group| group["topics"][&name].is_array()) {
             // A survivor may lack the keys that a compacted queue has copied from another Raft group, which has deleted them.
             let keeps_older = has_survivor(group) && (are_all_stale || !has_moved || topic.kind != Kind::Compacted);
-            topic.forgive_messages(if keeps_older { replicated_at } else { 0 });
+            let queues: Vec<u32> = items(&group["topics"][&name])
+                .filter_map(|queue| queue.as_u64()?.try_into().ok())
+                .collect();
+            topic.forgive_queues(&queues, if keeps_older { replicated_at } else { 0 });
+            // "Consumers may see duplicates."
+            topic.forgive_acks(0);
         }
-        // "Consumers may see duplicates."
-        topic.forgive_acks(0);
     });
     // "Choose a gap above the highest offset that the group's queues had."
     let gap = (!has_survivors).then_some(1_u64 << 40);
@@ -138,13 +147,11 @@ fn restore_point(stage: &mut Stage<'_>) -> Result<(RestoreSettings, u64)> {
             stage.run(|world| async move { operations::back_up(&world).await })
         })?;
     }
-    let (point, requested) = stage
-        .world
-        .state
-        .lock()
-        .restore_point
-        .clone()
-        .context("no restore point")?;
+    let requested = stage.world.state.lock().restore_point.clone();
+    let (point, requested) = match stage.world.random.one_in(2) {
+        true => requested.context("no restore point")?,
+        false => periodic_point(stage)?,
+    };
     let storage = stage.insist(Site::Main, "GET", "/v1/storage", Value::Null)?;
     let settings = RestoreSettings {
         cluster_id: storage["cluster_id"].as_str().context("no cluster id")?.to_owned(),
@@ -152,6 +159,31 @@ fn restore_point(stage: &mut Stage<'_>) -> Result<(RestoreSettings, u64)> {
         ..RestoreSettings::default()
     };
     Ok((settings, requested))
+}
+
+/// Waits for a restore point that nobody has requested. Returns its id, and a time before which it holds everything.
+fn periodic_point(stage: &mut Stage<'_>) -> Result<(String, u64)> {
+    let point = stage.until("the newest restore point is a periodic one", |stage| {
+        stage.run(|world| async move {
+            let points = world.admin(Site::Main, "GET", "/v1/backups", &Value::Null).await?;
+            let id = points["items"][0]["id"].as_str().context("no restore point")?;
+            let age_ms = wall_ms() - point_id::to_time(id).context("an id without a time")?;
+            let requested = world.state.lock().restore_point.clone();
+            // An operator who requests points all the time leaves no room for others.
+            ensure!(
+                world.plan.has(Feature::Backup) || requested.is_none_or(|(known, _)| known != id),
+                "{id} was requested"
+            );
+            Ok((
+                id.to_owned(),
+                now().saturating_add_signed(-age_ms).saturating_sub(CLOCKS_APART_MS),
+            ))
+        })
+    })?;
+    stage
+        .world
+        .note(Event::PeriodicPointRestored, !stage.world.plan.has(Feature::Backup));
+    Ok(point)
 }
 
 /// Waits for a restore, checks it and finishes it.
@@ -212,7 +244,9 @@ pub fn drill(stage: &mut Stage<'_>) -> Result<()> {
         Ok(())
     })?;
     // It may be refused. If it is not, the original must lose nothing by it.
-    if stage.admin(DRILL, "POST", "/v1/storage/adopt", adoption).is_ok() {
+    let is_adopted = stage.admin(DRILL, "POST", "/v1/storage/adopt", adoption).is_ok();
+    stage.world.note(Event::RefusedAdoption, !is_adopted);
+    if is_adopted {
         stage.idle(4 * DELETE_DELAY)?;
     }
     Ok(stage.cluster.wipe(&SmallSite::DRILL.processes())?)

@@ -1,16 +1,18 @@
 //! Follows `docs/standby-site.md` and `docs/migration.md`: a failover, a failback, and a migration to a second cluster.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use flotilla_api::names::DLQ_PREFIX;
+use flotilla_api::names::{DLQ_PREFIX, RETRY_PREFIX};
 use flotilla_broker::config::StorageTables;
 use serde_json::{Value, json};
 
 use super::Feature;
+use super::coverage::Event;
 use super::model::{Kind, Topic};
 use super::stage::Stage;
-use super::traffic::{LMQ_INDEX, WAITS_MS_MAX};
+use super::traffic::LMQ_INDEX;
 use super::world::Site;
 use crate::clients::now;
 use crate::cluster::{SmallSite, name_server_port};
@@ -21,7 +23,7 @@ const SECOND: Site = Site::Small(SmallSite::SECOND);
 /// "Every 2 s", and a round that began before the faults ended may have to time out.
 const OFFSETS_COPIED_WITHIN: Duration = Duration::from_secs(8);
 
-/// Starts the second site, which is empty.
+/// Starts the processes of the second site.
 fn start_second(stage: &mut Stage<'_>) -> Result<()> {
     let tables = StorageTables {
         storage: stage.cluster.tables.storage.clone(),
@@ -33,6 +35,19 @@ fn start_second(stage: &mut Stage<'_>) -> Result<()> {
         ensure!(groups["items"][0]["leader"].is_string(), "{groups}");
         Ok(())
     })
+}
+
+/// Sometimes lets the second site lose power.
+fn crash_second(stage: &mut Stage<'_>) -> Result<()> {
+    if !stage.world.random.one_in(4) {
+        return Ok(());
+    }
+    stage.wait_up_to(1)?;
+    for process in SmallSite::SECOND.processes() {
+        stage.cluster.kill(process, true)?;
+    }
+    stage.world.note(Event::CrashOfSecondSite, true);
+    start_second(stage)
 }
 
 fn link(stage: &mut Stage<'_>, source: Site, target: Site, read_only: bool) -> Result<()> {
@@ -53,15 +68,20 @@ pub fn set_up_standby(stage: &mut Stage<'_>) -> Result<()> {
     link(stage, Site::Main, SECOND, true)
 }
 
-/// Dead letters follow only once their consumer group is active at the link's side.
+/// Retries follow only once their consumer group is active at the link's side.
+fn is_at_standby(topic: &Topic) -> bool {
+    !topic.name.starts_with(RETRY_PREFIX)
+}
+
+/// In a migration, so do dead letters.
 fn is_mirrored(topic: &Topic) -> bool {
-    !topic.name.starts_with(DLQ_PREFIX)
+    is_at_standby(topic) && !topic.name.starts_with(DLQ_PREFIX)
 }
 
 /// Sometimes waits until the link has copied the acknowledgements of the messages that it had mirrored at that time. Returns
 /// the time before which all are copied.
 fn await_acknowledgements(stage: &mut Stage<'_>, mirrored_at: u64) -> Result<u64> {
-    if !stage.world.plan.has(Feature::Pop) || stage.world.random.one_in(2) {
+    if !stage.world.plan.has_any(&[Feature::Pull, Feature::Pop]) || stage.world.random.one_in(2) {
         return Ok(0);
     }
     stage.idle(OFFSETS_COPIED_WITHIN)?;
@@ -81,7 +101,7 @@ fn switch_to(stage: &mut Stage<'_>, site: Site, copied_at: u64) {
 /// The standby site is cut off, and the main site fails a while later. It returns after the failover.
 pub fn fail_over(stage: &mut Stage<'_>) -> Result<()> {
     let mirrored_at = now();
-    stage.check(SECOND, mirrored_at, is_mirrored)?;
+    stage.check(SECOND, mirrored_at, is_at_standby)?;
     let copied_at = await_acknowledgements(stage, mirrored_at)?;
     let node = SmallSite::SECOND.node;
     let cut = stage
@@ -104,11 +124,15 @@ pub fn fail_over(stage: &mut Stage<'_>) -> Result<()> {
         }
     });
     stage.wait_up_to(3)?;
+    crash_second(stage)?;
     stage.cluster.wires.change(|weather| weather.cut.clear());
     stage.heal()?;
     stage.await_replicated()?;
     stage.insist(SECOND, "POST", &format!("{LINK}/resume"), json!({}))?;
-    detach(stage, SECOND)?;
+    if stage.world.random.one_in(2) {
+        stage.disturb(Duration::from_millis(stage.world.random.below(3_000)))?;
+    }
+    detach(stage, Site::Main, SECOND)?;
     if stage.world.plan.has(Feature::Failback) {
         let topics = stage.insist(Site::Main, "GET", "/v1/topics", Value::Null)?;
         let names = items(&topics["items"]).filter_map(|topic| topic["topic"].as_str());
@@ -146,33 +170,63 @@ fn migrate(stage: &mut Stage<'_>, source: Site, target: Site) -> Result<()> {
     let copied_at = await_acknowledgements(stage, mirrored_at)?;
     switch_to(stage, target, copied_at);
     stage.insist(target, "POST", &format!("{LINK}/promote"), json!({}))?;
-    detach(stage, target)
+    detach(stage, source, target)
+}
+
+/// Returns how a refusal to delete a link names the half messages that no producer will decide, for each topic with some.
+fn undecided(stage: &mut Stage<'_>, source: Site) -> Vec<String> {
+    if !stage.world.plan.has(Feature::Transactional) {
+        return Vec::new();
+    }
+    let mut topics = stage.world.state.lock().topics.clone();
+    topics.retain(|topic| matches!(topic.kind, Kind::Plain | Kind::Expiring));
+    let names: BTreeSet<String> = topics.into_iter().map(|topic| topic.name).collect();
+    let mut reasons = Vec::new();
+    for name in names {
+        // The topic may be deleted.
+        let halves = stage
+            .get(source, &format!("/v1/topics/{name}/waiting?undecided=true&max=256"))
+            .unwrap_or_default();
+        if let count @ 1.. = items(&halves["items"]).count() {
+            reasons.push(format!("topic {name} has {count} delayed messages"));
+        }
+    }
+    reasons
 }
 
 /// Deletes the link as soon as it allows that. The site must then hold everything.
-fn detach(stage: &mut Stage<'_>, site: Site) -> Result<()> {
-    // "Wait until the main site has no delayed or half messages left."
-    if stage.world.plan.has_any(&[Feature::Delayed, Feature::Transactional]) {
-        stage.wait(Duration::from_millis(WAITS_MS_MAX))?;
-    }
+fn detach(stage: &mut Stage<'_>, source: Site, site: Site) -> Result<()> {
+    crash_second(stage)?;
+    let mut before = Vec::new();
     stage.until("the link is deleted", |stage| {
-        let refusal = match stage.admin(site, "DELETE", LINK, Value::Null) {
+        let status = stage.get(site, LINK).unwrap_or_default();
+        let is_late = items(&status["topics"]).any(|topic| topic["late_messages"].as_u64() > Some(0));
+        stage.world.note(Event::LateMessage, is_late);
+        let reasons = match stage.admin(site, "DELETE", LINK, Value::Null) {
             Ok(_) => return Ok(()),
-            Err(refusal) => refusal,
+            Err(refusal) => refusal.to_string(),
         };
+        stage.world.note(
+            Event::DetachRefusedForWaitingMessage,
+            reasons.contains("pending at the source"),
+        );
         // The link has found a topic that was created while it was cut off.
-        if refusal.to_string().contains("is not promoted") {
+        if reasons.contains("is not promoted") {
             stage.admin(site, "POST", &format!("{LINK}/promote"), json!({}))?;
         }
         // The first LMQ of the main site was never copied, and this site has its own by now.
-        let reasons = refusal.to_string();
-        if reasons.contains("both clusters have LMQs") && reasons.matches("; ").count() == 2 {
+        let has_own_lmqs = reasons.contains("both clusters have LMQs");
+        let halves = undecided(stage, source);
+        let has_no_other_reason = std::mem::replace(&mut before, halves.clone()) == halves
+            && halves.iter().all(|reason| reasons.contains(reason))
+            && reasons.matches("; ").count() == halves.len() + 2 * usize::from(has_own_lmqs);
+        ensure!(has_no_other_reason && (has_own_lmqs || !halves.is_empty()), reasons);
+        if has_own_lmqs {
             stage.world.with_topic(LMQ_INDEX, |lmq| lmq.forgive_messages(0));
-            return stage
-                .admin(site, "DELETE", &format!("{LINK}?force=true"), Value::Null)
-                .map(drop);
         }
-        Err(refusal)
+        stage
+            .admin(site, "DELETE", &format!("{LINK}?force=true"), Value::Null)
+            .map(drop)
     })?;
     stage.check(site, now(), |_| true)
 }

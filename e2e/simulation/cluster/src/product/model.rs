@@ -62,17 +62,19 @@ pub enum Kind {
     Lite,
     Priority,
     Expiring,
-    /// An LMQ or a dead-letter topic, to which nobody sends directly.
+    /// An LMQ, a retry topic or a dead-letter topic, to which nobody sends directly.
     Derived,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Message {
     /// Unique within a run.
     pub body: String,
     /// Its key in a compacted topic.
     pub key: Option<String>,
     pub is_tombstone: bool,
+    /// Known if it was stored there at once.
+    pub queue: Option<u32>,
 }
 
 /// One incarnation of a topic.
@@ -91,6 +93,8 @@ pub struct Topic {
     pub delivered: BTreeMap<&'static str, BTreeSet<String>>,
     /// The acknowledgements of POP consumers: consumer group, offset and body.
     pub acks: Vec<Write<(&'static str, i64, String)>>,
+    /// The offsets that the pull consumer has committed, by queue.
+    pub commits: BTreeMap<u32, Vec<Write<i64>>>,
 }
 
 /// What a site returns for a topic.
@@ -113,6 +117,7 @@ impl Topic {
             messages: Vec::new(),
             delivered: BTreeMap::new(),
             acks: Vec::new(),
+            commits: BTreeMap::new(),
         }
     }
 
@@ -126,8 +131,19 @@ impl Topic {
         self.messages.iter_mut().for_each(|write| write.forgive(since));
     }
 
+    /// Like [`Self::forgive_messages`], except for those that are known to be in other queues.
+    pub fn forgive_queues(&mut self, queues: &[u32], since: u64) {
+        let messages = self.messages.iter_mut();
+        let affected = messages.filter(|write| write.value.queue.is_none_or(|queue| queues.contains(&queue)));
+        affected.for_each(|write| write.forgive(since));
+    }
+
     pub fn forgive_acks(&mut self, since: u64) {
         self.acks.iter_mut().for_each(|write| write.forgive(since));
+        self.commits
+            .values_mut()
+            .flatten()
+            .for_each(|write| write.forgive(since));
     }
 
     pub fn forgive_limits(&mut self, since: u64) {
@@ -178,6 +194,23 @@ impl Topic {
         let refused = refused.find(|write| stored.contains(write.value.body.as_str()));
         ensure!(refused.is_none(), "a refused message is stored: {refused:?}");
         self.check_keys(&reading.bodies)
+    }
+
+    pub fn lacks_acknowledged(&self, reading: &TopicReading) -> bool {
+        let mut acknowledged = self.messages.iter().filter(|write| write.is_acknowledged());
+        acknowledged.any(|write| !reading.bodies.contains(&write.value.body))
+    }
+
+    /// Fails if the pull consumer's offset in a queue is below what it has committed.
+    pub fn check_offset(&self, queue: u32, found: i64) -> Result<()> {
+        let commits = Vec::from_iter(self.commits.get(&queue).into_iter().flatten());
+        let lowest = possible(&commits).into_iter().min().flatten();
+        ensure!(
+            Some(&found) >= lowest,
+            "the offset in queue {queue} of {} went back from {lowest:?} to {found}",
+            self.name
+        );
+        Ok(())
     }
 
     fn check_keys(&self, bodies: &[String]) -> Result<()> {

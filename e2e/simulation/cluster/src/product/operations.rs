@@ -168,8 +168,6 @@ async fn create(world: &World, kind: Kind, name: Option<String>) {
         Kind::Priority => "unspecified".into(),
         _ => "normal".into(),
     };
-    let features = KINDS.iter().filter(|(_, of)| *of == kind).map(|(feature, _)| *feature);
-    let features: Vec<Feature> = features.chain(topic.is_tiered.then_some(Feature::Tiered)).collect();
     world.state.lock().topics.push(topic);
     while put(world, index, &settings).await.is_err() {
         sleep(RETRY_BACKOFF).await;
@@ -178,6 +176,7 @@ async fn create(world: &World, kind: Kind, name: Option<String>) {
         sleep(RETRY_BACKOFF).await;
     }
     world.with_topic(index, |topic| topic.exists_since = Some(now()));
+    let features = KINDS.iter().filter(|(_, of)| *of == kind).map(|(feature, _)| *feature);
     world.state.lock().reached.extend(features);
 }
 

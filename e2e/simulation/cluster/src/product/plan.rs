@@ -24,6 +24,8 @@ pub enum Feature {
     Lmq,
     Pull,
     Pop,
+    /// The pull consumer sends messages back.
+    Retries,
     DeadLetters,
     // Routine operations.
     Create,

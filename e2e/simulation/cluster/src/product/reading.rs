@@ -10,6 +10,7 @@ use flotilla_e2e::client::{GET_MAX_OFFSET, bound_request, expect, number};
 use flotilla_e2e::links::pull_request;
 use serde_json::Value;
 
+use super::coverage::Event;
 use super::model::{Kind, Topic, TopicReading};
 use super::world::{Site, World};
 use crate::clients::{REQUEST_TIMEOUT, now};
@@ -39,6 +40,11 @@ pub async fn check(world: &World, site: Site, as_of: u64, matches: fn(&Topic) ->
         let reading = read(world, site, &topic).await;
         // Again, because clients and operators have gone on meanwhile.
         if let Some(topic) = expected() {
+            if let Ok(reading) = &reading {
+                let is_shorter = topic.lacks_acknowledged(reading);
+                world.note(Event::CompactedMessage, is_shorter && topic.kind == Kind::Compacted);
+                world.note(Event::ExpiredMessage, is_shorter && topic.kind == Kind::Expiring);
+            }
             let checked = reading.and_then(|reading| topic.check(&reading, now()));
             checked.with_context(|| format!("topic {} at {site:?}", topic.name))?;
         }

@@ -11,6 +11,7 @@ use flotilla_virtual_os as os;
 use serde_json::{Value, json};
 use tokio::sync::OwnedMutexGuard;
 
+use super::coverage::Event;
 use super::model::{CLOCKS_APART_MS, Kind, Topic};
 use super::traffic::{FAILERS, POPPERS, PULLERS, WAITS_MS_MAX};
 use super::world::{Site, World};
@@ -277,6 +278,8 @@ impl<'a> Stage<'a> {
         self.until("all moves end", |stage| {
             let moves = stage.get(site, "/v1/moves")?;
             let running = items(&moves["moves"]);
+            let has_moved = items(&moves["moves"]).any(|one| one["state"] == "done");
+            stage.world.note(Event::FinishedMove, has_moved);
             let mut running = running.filter(|one| !matches!(one["state"].as_str(), Some("done" | "cancelled")));
             running.next().map_or(Ok(()), |one| bail!("{one}"))
         })?;
@@ -302,10 +305,13 @@ impl<'a> Stage<'a> {
     }
 
     pub fn report(&self, summary: &mut Summary) {
+        if !self.bucket.tiered_bytes().is_empty() {
+            self.world.reach(Feature::Tiered);
+        }
         let state = self.world.state.lock();
         summary.violations.extend(state.violations.iter().take(3).cloned());
         summary.count("sent", state.bodies);
-        for name in coverage::states(&state.reached) {
+        for name in coverage::states(&state.reached, &state.events) {
             summary.count(&name, 1);
         }
         for (fault, times) in &self.faults.counts {

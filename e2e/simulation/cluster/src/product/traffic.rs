@@ -5,8 +5,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use flotilla_api::remoting::codes::response::PULL_OFFSET_MOVED;
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::{names, properties};
-use flotilla_e2e::client::{SUCCESS, commit_request, expect, number, pull_request, send_request};
+use flotilla_api::{message, names, properties};
+use flotilla_e2e::client::{SUCCESS, commit_request, expect, number, pull_request, send_back_request, send_request};
 use flotilla_e2e::compaction::write_request;
 use flotilla_e2e::history;
 use flotilla_e2e::light_queues::{lite_request, received};
@@ -35,10 +35,12 @@ const INVISIBLE_MS: u64 = 8_000;
 /// The indexes of the derived topics in the model.
 pub const LMQ_INDEX: usize = 0;
 const DEAD_LETTERS_INDEX: usize = 1;
+const RETRIES_INDEX: usize = 2;
 
 /// Starts the clients of the plan on the current runtime.
 pub fn start(world: &World) {
-    let derived = [LMQ.to_owned(), names::dlq_topic(FAILERS)].map(|name| Topic::new(name, Kind::Derived, 1));
+    let derived = [LMQ.to_owned(), names::dlq_topic(FAILERS), names::retry_topic(PULLERS)];
+    let derived = derived.map(|name| Topic::new(name, Kind::Derived, 1));
     world.state.lock().topics.extend(derived);
     for role in [
         None,
@@ -66,7 +68,7 @@ async fn run(world: World, role: Option<Feature>) {
         let mut caller = kept.map_or_else(|| world.caller(site), |(_, caller)| caller);
         let outcome = match role {
             None if world.state.lock().sends => send(&world, &mut caller, index).await,
-            Some(Feature::Pull) => pull(&world, &mut caller, index).await,
+            Some(Feature::Pull) => pull(&world, site, &mut caller, index).await,
             Some(Feature::Pop) => pop(&world, site, index).await,
             Some(_) if world.state.lock().fails_messages => fail(&world, site, index).await,
             _ => Ok(()),
@@ -142,6 +144,10 @@ async fn send(world: &World, caller: &mut Caller, index: usize) -> Result<()> {
     let (body, remark) = (&write.value.body, response.remark.as_deref().unwrap_or_default());
     let line = format!("{body} {special:?} to {name}: {outcome:?} {remark}");
     world.trace.add("producer", line);
+    if special.is_none() && response.code == SUCCESS {
+        let queue = u32::try_from(number(&response, "queueId")?)?;
+        world.with_topic(index, |topic| topic.messages[places[0]].value.queue = Some(queue));
+    }
     for (target, place) in targets.into_iter().zip(places) {
         world.with_topic(target, |topic| topic.messages[place].outcome = outcome);
     }
@@ -156,8 +162,7 @@ fn new_message(world: &World) -> Message {
     Message {
         // The delimiters let a search in an object find exactly this body.
         body: format!("<message {}>", state.bodies),
-        key: None,
-        is_tombstone: false,
+        ..Message::default()
     }
 }
 
@@ -185,10 +190,14 @@ async fn end_transaction(world: &World, caller: &mut Caller, sent: &RemotingComm
 }
 
 /// Pulls each queue from the committed offset to its end, as a consumer does that has just started.
-async fn pull(world: &World, caller: &mut Caller, index: usize) -> Result<()> {
+async fn pull(world: &World, site: Site, caller: &mut Caller, index: usize) -> Result<()> {
     let name = world.with_topic(index, |topic| topic.name.clone());
     for queue in 0..world.with_topic(index, |topic| topic.queues + u32::from(topic.has_pending_change())) {
         let mut offset = committed(caller, PULLERS, &name, queue).await?.unwrap_or(0);
+        ensure_exists(world, index)?;
+        if let Err(violation) = world.with_topic(index, |topic| topic.check_offset(queue, offset)) {
+            world.state.lock().violations.push(violation.to_string());
+        }
         loop {
             let mut request = pull_request(&name, queue.into(), offset, Duration::ZERO);
             request.fields.set("consumerGroup", PULLERS);
@@ -207,15 +216,62 @@ async fn pull(world: &World, caller: &mut Caller, index: usize) -> Result<()> {
             world
                 .trace
                 .add("puller", format!("{name} queue {queue} from {offset} to {next}"));
-            caller
+            if world.plan.has(Feature::Retries) && world.state.lock().sends && world.random.one_in(4) {
+                send_back(world, caller, &response).await?;
+            }
+            let write = Write {
+                value: next,
+                begin: now(),
+                outcome: Outcome::Unknown,
+            };
+            let place = world.with_topic(index, |topic| {
+                let commits = topic.commits.entry(queue).or_default();
+                commits.push(write);
+                commits.len() - 1
+            });
+            let stored = caller
                 .call(commit_request(PULLERS, &name, queue, next), REQUEST_TIMEOUT)
                 .await?;
+            // A remark says that the commit was ignored.
+            if stored.code == SUCCESS && stored.remark.is_none() && site == world.active() {
+                let outcome = Outcome::Acknowledged(now());
+                world.with_topic(index, |topic| {
+                    topic.commits.entry(queue).or_default()[place].outcome = outcome
+                });
+            }
             if response.code != SUCCESS {
                 break;
             }
             offset = next;
         }
     }
+    Ok(())
+}
+
+/// Asks for a retry of the first message of a pull, after one second.
+async fn send_back(world: &World, caller: &mut Caller, pulled: &RemotingCommand) -> Result<()> {
+    let Some(first) = message::records(&pulled.body).next().transpose()? else {
+        return Ok(());
+    };
+    let (body, begin) = (str::from_utf8(first.body)?.to_owned(), now());
+    let response = caller
+        .call(send_back_request(PULLERS, &first, 1), REQUEST_TIMEOUT)
+        .await?;
+    world
+        .trace
+        .add("puller", format!("sends {body} back: {:?}", response.remark));
+    expect(&response, &[SUCCESS])?;
+    let (value, outcome) = (
+        Message {
+            body,
+            ..Message::default()
+        },
+        Outcome::Acknowledged(now() + WAITS_MS_MAX),
+    );
+    world.with_topic(RETRIES_INDEX, |topic| {
+        topic.messages.push(Write { value, begin, outcome })
+    });
+    world.reach(Feature::Retries);
     Ok(())
 }
 
@@ -271,12 +327,13 @@ async fn fail(world: &World, site: Site, index: usize) -> Result<()> {
         world.reach(Feature::DeadLetters);
         world.with_topic(DEAD_LETTERS_INDEX, |topic| {
             if topic.messages.iter().all(|known| known.value.body != body) {
-                let (key, is_tombstone, begin) = (None, false, now());
-                let value = Message {
-                    body,
-                    key,
-                    is_tombstone,
-                };
+                let (value, begin) = (
+                    Message {
+                        body,
+                        ..Message::default()
+                    },
+                    now(),
+                );
                 topic.messages.push(Write { value, begin, outcome });
             }
         });

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::sleep;
 
+use super::coverage::Event;
 use super::model::{Outcome, Topic};
 use super::{Feature, Plan};
 use crate::caller::Caller;
@@ -43,6 +44,7 @@ pub struct State {
     /// Whether the consumer group that makes dead letters runs.
     pub fails_messages: bool,
     pub reached: BTreeSet<Feature>,
+    pub events: BTreeSet<Event>,
     pub violations: Vec<String>,
     pub bodies: u64,
 }
@@ -70,6 +72,7 @@ impl World {
             is_busy: false,
             fails_messages: true,
             reached: BTreeSet::new(),
+            events: BTreeSet::new(),
             violations: Vec::new(),
             bodies: 0,
         };
@@ -98,6 +101,10 @@ impl World {
 
     pub fn reach(&self, feature: Feature) {
         self.state.lock().reached.insert(feature);
+    }
+
+    pub fn note(&self, event: Event, has_occurred: bool) {
+        self.state.lock().events.extend(has_occurred.then_some(event));
     }
 
     pub fn with_topic<T>(&self, index: usize, action: impl FnOnce(&mut Topic) -> T) -> T {
