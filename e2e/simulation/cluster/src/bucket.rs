@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_broker::storage::{Backend, Download, ObjectInfo, StorageError, StorageErrorKind, replace_backend};
-use flotilla_broker::wall_ms;
 use flotilla_group_simulator::random::Random;
 use flotilla_virtual_os as os;
 use futures_util::future::BoxFuture;
@@ -96,9 +95,7 @@ impl SimulatedBucket {
     /// Returns how long ago an object was written.
     pub fn age(&self, name: &str) -> Option<Duration> {
         let (_, modified_ms) = self.state.lock().objects.get(name)?.clone();
-        Some(Duration::from_millis(
-            wall_ms().unsigned_abs().saturating_sub(modified_ms),
-        ))
+        Some(Duration::from_millis(server_ms().saturating_sub(modified_ms)))
     }
 
     /// Returns the number of requests that a fault has affected.
@@ -140,6 +137,11 @@ impl SimulatedBucket {
     }
 }
 
+/// The bucket's own clock, which no clock jump of a process affects.
+fn server_ms() -> u64 {
+    flotilla_virtual_os::true_wall().as_millis() as u64
+}
+
 fn is_tiered(name: &str) -> bool {
     name.contains("/tiered/")
 }
@@ -158,7 +160,7 @@ impl Backend for SimulatedBucket {
     fn put<'a>(&'a self, name: &'a str, parts: Vec<Bytes>) -> BoxFuture<'a, Result<(), StorageError>> {
         let mut data = parts.concat();
         Box::pin(self.request(move |state| {
-            let now_ms = wall_ms().unsigned_abs();
+            let now_ms = server_ms();
             if state.fault == BucketFault::Corrupting && is_tiered(name) && self.random.one_in(2) {
                 let at = self.random.below(data.len() as u64) as usize;
                 data[at] ^= 1;

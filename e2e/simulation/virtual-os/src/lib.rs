@@ -80,6 +80,11 @@ pub fn set_now(now: Duration) {
     NOW_NS.set(now.max(NOW_NS.get()));
 }
 
+/// Returns the time since 1970 on a wall clock without an offset.
+pub fn true_wall() -> Duration {
+    Duration::from_nanos(WALL_AT_START_NS.unsigned_abs()) + now()
+}
+
 /// Sets the current process and the offset of its wall clock.
 pub fn set_process(number: u16, wall_offset: i64) {
     PROCESS.set(number);

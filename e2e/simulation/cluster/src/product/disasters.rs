@@ -86,6 +86,7 @@ pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
         ensure!(recovery["state"] == "done", "{recovery}");
         Ok(())
     })?;
+    stage.recovered = Some((now(), gap.unwrap_or(RestoreSettings::default().offset_gap)));
     stage.check(Site::Main, now(), |_| true)?;
     if !in_bucket.is_empty() {
         wait_for_sweeps(stage)?;
@@ -153,11 +154,16 @@ fn restore_point(stage: &mut Stage<'_>) -> Result<(RestoreSettings, u64)> {
         false => periodic_point(stage)?,
     };
     let storage = stage.insist(Site::Main, "GET", "/v1/storage", Value::Null)?;
-    let settings = RestoreSettings {
+    let mut settings = RestoreSettings {
         cluster_id: storage["cluster_id"].as_str().context("no cluster id")?.to_owned(),
         point,
         ..RestoreSettings::default()
     };
+    // "If the original had a recovery after the restore point, add that gap."
+    settings.offset_gap += stage
+        .recovered
+        .filter(|(at, _)| requested <= *at)
+        .map_or(0, |(_, gap)| gap);
     Ok((settings, requested))
 }
 

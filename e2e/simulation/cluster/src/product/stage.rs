@@ -36,6 +36,8 @@ pub struct Stage<'a> {
     pub world: World,
     pub faults: Faults,
     pub bucket: SimulatedBucket,
+    /// When the recovery ended, and its offset gap.
+    pub recovered: Option<(u64, u64)>,
     /// The node that runs without the volume of the bucket.
     unmounted: Option<u16>,
 }
@@ -47,6 +49,7 @@ impl<'a> Stage<'a> {
             faults: Faults::new(random.fork(), &[], clocks_wrong).with_weights(plan.faults.clone()),
             world: World::new(plan, random.fork(), cluster.trace.clone()),
             bucket: SimulatedBucket::install(random.fork()),
+            recovered: None,
             unmounted: None,
             cluster,
         }
