@@ -14,7 +14,6 @@ use flotilla_base::error::Failure;
 
 use super::{ONLY_SUPER, PermissionCheck, READ, UPDATE_OFFSET, consume, publish, to_read, topic};
 use crate::access::{Action, Resource};
-use crate::links::source::GET_TIMER_METRICS;
 
 /// Returns whether a request needs no authentication. Route and cluster lookups are public, as on RocketMQ's name
 /// servers, which have no users. A client learns that it is denied from its next request.
@@ -208,13 +207,14 @@ pub fn check(request: &RemotingCommand, may: &mut PermissionCheck<'_>) -> Result
         | codes::GET_PRODUCER_CONNECTION_LIST
         | codes::GET_ALL_PRODUCER_INFO
         | codes::GET_ALL_CONSUMER_OFFSET
-        | GET_TIMER_METRICS
         | codes::GET_BROKER_CONSUME_STATS
         | codes::VIEW_BROKER_STATS_DATA
         | codes::AUTH_GET_USER
         | codes::AUTH_LIST_USER
         | codes::AUTH_GET_ACL
         | codes::AUTH_LIST_ACL => may(&[Action::Get], Resource::Cluster)?,
+        // GET_TIMER_METRICS, with which a link counts the waiting messages.
+        61 => may(&[Action::Get], Resource::Cluster)?,
         codes::PUT_KV_CONFIG
         | codes::DELETE_KV_CONFIG
         | codes::CLEAN_EXPIRED_CONSUMEQUEUE
