@@ -73,10 +73,12 @@ async fn promote(broker: &Arc<Broker>, name: &str, request: PromoteRequest) -> R
     if let Some(foreign) = request.topics.iter().find(is_foreign) {
         return Err(conflict(format!("topic {foreign} is not part of link {name}")));
     }
+    // It still makes the consumer groups active here.
+    let is_failover_without_topics = request.force && chosen.is_empty();
     chosen.retain(|topic| request.topics.is_empty() || request.topics.contains(&topic.topic));
     chosen.retain(|topic| topic.state != LinkTopicState::Draining);
     let topics: BTreeSet<String> = chosen.iter().map(|topic| topic.topic.clone()).collect();
-    if topics.is_empty() {
+    if topics.is_empty() && !is_failover_without_topics {
         return Ok(ApiResponse::ok(view(broker, name).await?, epoch(broker)));
     }
     if request.force {

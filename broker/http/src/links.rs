@@ -383,8 +383,10 @@ async fn delete(broker: &Arc<Broker>, name: &str, force: bool) -> Result<ApiResp
             topic.topic
         )));
     }
-    if !force && !link.topics.is_empty() {
-        let stored = stored_link(broker, name)?;
+    let stored = stored_link(broker, name)?;
+    // A failover of a link without topics shows only in its consumer groups.
+    let is_in_use = !link.topics.is_empty() || stored.consumer_groups.values().any(|group| group.active_here);
+    if !force && is_in_use {
         let mut reasons = completeness::differences(broker, &stored).await;
         if !reasons.is_empty() {
             reasons.truncate(REASONS_MAX);

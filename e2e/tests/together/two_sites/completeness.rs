@@ -71,7 +71,7 @@ pub(super) fn replace_dead_letters(cluster: &Cluster, bodies: &[&str]) -> Result
     let mut client = cluster.client(0)?;
     bodies
         .iter()
-        .try_for_each(|body| client.send(&format!("%DLQ%{GROUP}"), 0, *body).map(drop))
+        .try_for_each(|body| client.send(&format!("%DLQ%{GROUP}"), 0, body).map(drop))
 }
 
 #[test]
@@ -92,6 +92,24 @@ fn a_standby_site_has_the_dead_letters_before_a_failover_also_after_a_purge() ->
         })?;
     }
     Ok(())
+}
+
+#[test]
+fn a_link_that_failed_over_without_topics_is_compared_too() -> Result<()> {
+    let (main, standby) = (Cluster::start(1)?, Cluster::standalone_named("standby")?);
+    let http = standby.http(0);
+    main.http(0)
+        .put_retrying(&format!("/v1/consumer-groups/{GROUP}"), &json!({}))?;
+    links::put(&http, &json!({ "source": [main.name_servers()], "read_only": true }))?;
+    wait::until("the consumer group is copied", LIMIT, || {
+        Ok(http.get_ok(links::PATH)?["consumer_groups"][0]
+            .is_object()
+            .then_some(()))
+    })?;
+    post(&http, "promote", &json!({ "force": true }))?;
+    post(&http, "pause", &json!({}))?;
+    main.http(0).create_topic(TOPIC, 1)?;
+    await_refusal(&http, &["topic orders"])
 }
 
 #[test]
