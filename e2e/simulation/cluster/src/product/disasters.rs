@@ -206,9 +206,13 @@ fn complete_restore(stage: &mut Stage<'_>, site: Site, requested: u64) -> Result
 
 /// The main site is lost, and is restored on empty disks.
 pub fn restore(stage: &mut Stage<'_>) -> Result<()> {
-    let (settings, requested) = restore_point(stage)?;
+    let (mut settings, mut requested) = restore_point(stage)?;
     stage.wait_up_to(3)?;
     let no_changes = stage.hold_topic_changes()?;
+    // The last change of a topic may have outlasted the restore point.
+    if now() - requested > BACKUP_RETENTION.as_millis() as u64 {
+        (settings, requested) = restore_point(stage)?;
+    }
     stage.cluster.wipe(&stage.cluster.servers())?;
     // Responses that are still on their way.
     stage.wait(Duration::from_millis(500))?;
