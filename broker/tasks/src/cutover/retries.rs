@@ -170,14 +170,17 @@ mod tests {
 
     #[test]
     fn source_queues_have_distinct_cursors_that_outlast_other_brokers() {
-        let queues: Vec<SourceQueue> = (0..1_000)
+        let queues: Vec<SourceQueue> = (0..2_000)
             .map(|number| SourceQueue {
                 broker_name: format!("broker-{number}"),
                 queue_id: 0,
             })
             .collect();
         let all = cursors("L", &queues);
-        assert_eq!(BTreeSet::from_iter(&all).len(), GENERATIONS_MAX * queues.len());
+        assert_eq!(BTreeSet::from_iter(&all[..queues.len()]).len(), queues.len());
+        // The cursors run out before the last generation of that many queues.
+        let generations = cursors("L", &queues[..1_000]);
+        assert_eq!(BTreeSet::from_iter(&generations).len(), GENERATIONS_MAX * 1_000);
         assert!(all.iter().all(|cursor| *cursor >= FIRST_COPY_SOURCE));
         assert_eq!(cursors("L", &queues[1..3])[..2], all[1..3]);
     }

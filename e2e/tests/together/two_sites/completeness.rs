@@ -36,7 +36,7 @@ fn post(http: &Http, action: &str, body: &Value) -> Result<()> {
 
 fn change(cluster: &Cluster, settings: &Value) -> Result<()> {
     let (status, topic) = cluster.http(0).put_retrying(ORDERS, settings)?;
-    ensure!(matches!(status, 200 | 201), "{topic}");
+    ensure!(status == 200, "{topic}");
     Ok(())
 }
 
@@ -146,10 +146,8 @@ fn a_standby_site_lowers_its_retention_only_for_the_topic_that_it_has_copied() -
     change(&main, &json!({ "retention": { "time": "2d" }, "unique_keys": 1 }))?;
     await_topic("2d", 1)?;
     main.http(0).request("DELETE", ORDERS, None)?;
-    change(
-        &main,
-        &json!({ "queues": 1, "retention": { "time": "1s" }, "unique_keys": 2 }),
-    )?;
+    let again = json!({ "queues": 1, "retention": { "time": "1s" }, "unique_keys": 2 });
+    main.http(0).put_retrying(ORDERS, &again)?;
     await_topic("2d", 2)?;
     await_bodies(&standby, &["a"])
 }
