@@ -38,8 +38,14 @@ pub async fn query(replica: &Arc<Replica>, request: &RemotingCommand) -> Result<
 }
 
 fn is_young(replica: &Replica, topic: &str, queue: u32) -> bool {
-    offset::bounds(replica, topic, queue).0 == 0
-        && (!offset::is_tiered(replica, topic, queue, 0) || offset::is_added(replica, topic, queue))
+    let (first, _) = offset::bounds(replica, topic, queue);
+    offset::is_young(
+        replica,
+        topic,
+        queue,
+        first,
+        offset::is_tiered(replica, topic, queue, 0),
+    )
 }
 
 /// Stores a consumer offset as given, even if it moves backwards. One-way commits may wait to share a log entry with

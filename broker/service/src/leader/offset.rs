@@ -33,6 +33,12 @@ pub fn is_tiered(replica: &Replica, topic: &str, queue: u32, offset: i64) -> boo
     id.is_some_and(|id| replica.state.is_tiered(QueueId::new(id, queue), offset))
 }
 
+/// Returns whether a consumer group without an offset starts at a queue's `first` message, regardless of the client's
+/// setting: nothing has been removed yet, and the group would not replay the bucket, unless the queue was added later.
+pub fn is_young(replica: &Replica, topic: &str, queue: u32, first: i64, is_tiered: bool) -> bool {
+    first == 0 && (!is_tiered || is_added(replica, topic, queue))
+}
+
 /// Returns whether a queue was added to its topic later. A consumer group without an offset there need not be new.
 pub fn is_added(replica: &Replica, topic: &str, queue: u32) -> bool {
     replica.state.with(|state| {

@@ -28,7 +28,15 @@ pub(super) async fn copy(round: &LinkRound<'_>, group: &str) -> Result<(), Failu
     let topic = names::retry_topic(group);
     let queues = source_queues(round, &topic).await?;
     for (queue, cursor) in queues.iter().zip(cursors(&round.link.name, &queues)) {
-        copy_queue(round, group, (&topic, queue), cursor, true).await?;
+        let consumed = round.source.consumer_offset(group, &topic, queue).await?.unwrap_or(0);
+        if round.source.max_offset(&topic, queue).await? <= consumed {
+            continue;
+        }
+        let next = copy_queue(round, group, (&topic, queue), cursor, consumed).await?;
+        // The source then shows what is left, and does not deliver these retries again after a revert.
+        if next > consumed {
+            offsets::commit(&round.source, group, &topic, queue, next).await?;
+        }
     }
     copy_dead_letters(round, group).await
 }
@@ -36,7 +44,7 @@ pub(super) async fn copy(round: &LinkRound<'_>, group: &str) -> Result<(), Failu
 pub(super) async fn copy_dead_letters(round: &LinkRound<'_>, group: &str) -> Result<(), Failure> {
     let topic = names::dlq_topic(group);
     for (queue, cursor, _) in dead_letter_queues(round, &topic).await? {
-        copy_queue(round, group, (&topic, &queue), cursor, false).await?;
+        copy_queue(round, group, (&topic, &queue), cursor, 0).await?;
     }
     Ok(())
 }
@@ -115,26 +123,19 @@ fn cursors(link: &str, queues: &[SourceQueue]) -> Vec<u16> {
     all.map_while(cursor).collect()
 }
 
+/// Copies the messages of a source queue that are at or after both `from` and the cursor. Returns the next offset to copy.
 async fn copy_queue(
     round: &LinkRound<'_>,
     group: &str,
     (topic, queue): (&str, &SourceQueue),
     cursor: u16,
-    is_retry: bool,
-) -> Result<(), Failure> {
-    let source = &round.source;
-    let consumed = match is_retry {
-        true => source.consumer_offset(group, topic, queue).await?.unwrap_or(0),
-        false => 0,
-    };
-    if source.max_offset(topic, queue).await? <= consumed {
-        return Ok(());
-    }
+    from: i64,
+) -> Result<i64, Failure> {
     round.check_not_circular().await?;
     if round.broker.directory.topic(topic).is_none() {
         topic_changes::create(round.broker, TopicConfig::new(topic, 1)).await?;
     }
-    let mut next = append(round, topic, cursor, &[]).await?.max(consumed);
+    let mut next = append(round, topic, cursor, &[]).await?.max(from);
     for _ in 0..PULLS_MAX {
         let pull = Pull {
             group,
@@ -144,18 +145,14 @@ async fn copy_queue(
             max: 32,
             wait: Duration::ZERO,
         };
-        let pulled = source.pull(pull).await?;
+        let pulled = round.source.pull(pull).await?;
         if pulled.next <= next {
             break;
         }
         append(round, topic, cursor, &pulled.messages).await?;
         next = pulled.next;
     }
-    // The source then shows what is left, and does not deliver these retries again after a revert.
-    if is_retry && next > consumed {
-        offsets::commit(source, group, topic, queue, next).await?;
-    }
-    Ok(())
+    Ok(next)
 }
 
 /// Returns the next source offset to copy.

@@ -576,7 +576,7 @@ async fn start_offset(
             (offset_of(&response)?, response.fields.contains(offset::TIERED_FIELD))
         }
     };
-    let is_young = first == 0 && (!is_tiered || offset::is_added(replica, &pop_request.topic, queue));
+    let is_young = offset::is_young(replica, &pop_request.topic, queue, first, is_tiered);
     match pop_request.subscribed_ms {
         _ if pop_request.from_first => Ok(first),
         Some(_) if is_young => Ok(first),

@@ -7,7 +7,7 @@ use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::{message, properties};
 use flotilla_broker::wall_ms;
-use flotilla_e2e::client::{SUCCESS, pull_request, send_request};
+use flotilla_e2e::client::{SUCCESS, pull_request, send_back_request, send_request};
 use flotilla_e2e::pop::{PopAsk, ack_request, popped};
 use flotilla_e2e::transaction::half_request;
 use flotilla_virtual_os as os;
@@ -128,11 +128,8 @@ fn retries(driver: &mut Driver, node: u16) -> Result<()> {
         driver.call(node, create.with_body(settings.to_string()))?;
         let mut response = driver.call(node, pull_request(TOPIC, 0, 0, Duration::ZERO))?;
         for (offset, delay) in (0..).zip(delays) {
-            let position = message::records(&response.body).next().context("no message")??.position;
-            let send_back = RemotingCommand::request(request::CONSUMER_SEND_MSG_BACK)
-                .with_field("offset", position)
-                .with_field("group", group)
-                .with_field("delayLevel", "0");
+            let pulled = message::records(&response.body).next().context("no message")??;
+            let send_back = send_back_request(group, &pulled, 0);
             let begin = os::now();
             driver.call(node, send_back)?;
             response = driver.call(node, pull_request(&format!("%RETRY%{group}"), 0, offset, LONG_POLL))?;
