@@ -127,6 +127,12 @@ impl Topic {
         writes.any(|write| write.outcome == Outcome::Unknown)
     }
 
+    /// Returns whether the latest offset commit in one of its queues may still take effect.
+    pub fn has_pending_commit(&self) -> bool {
+        let mut latest = self.commits.values().filter_map(|commits| commits.last());
+        latest.any(|commit| commit.outcome == Outcome::Unknown)
+    }
+
     pub fn forgive_messages(&mut self, since: u64) {
         self.messages.iter_mut().for_each(|write| write.forgive(since));
     }

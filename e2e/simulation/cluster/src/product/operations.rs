@@ -202,7 +202,7 @@ async fn recreate(world: &World, index: usize) {
     });
     let (path, standby) = (format!("/v1/topics/{}", topic.name), world.state.lock().standby);
     // A request whose outcome is unknown could still reach the next topic of this name.
-    let mut is_reusable = !topic.has_pending_change();
+    let mut is_reusable = !topic.has_pending_change() && !topic.has_pending_commit();
     // A link copies a topic anew only after its copy is deleted too.
     for site in [world.active()].into_iter().chain(standby) {
         loop {

@@ -218,6 +218,7 @@ async fn pull(world: &World, site: Site, caller: &mut Caller, index: usize) -> R
                 .add("puller", format!("{name} queue {queue} from {offset} to {next}"));
             if world.plan.has(Feature::Retries) && world.state.lock().sends && world.random.one_in(4) {
                 send_back(world, caller, &response).await?;
+                ensure_exists(world, index)?;
             }
             let write = Write {
                 value: next,
