@@ -67,6 +67,8 @@ pub struct Replica {
     pub bucket_findings: Mutex<tiers::BucketFindings>,
     /// See [`ReplicaInfo::disk_pressure_at`].
     pub disk_pressure_at: Mutex<Option<u64>>,
+    /// The term of the uninterrupted leadership in which this replica brought its topics in line with the metadata.
+    pub reconciled_term: Mutex<Option<u64>>,
     /// Whether this replica has caught up with the others, apart from a small lag.
     caught_up: AtomicBool,
     /// A log index that another replica had committed and this one had not applied, and when that was noticed.
@@ -122,9 +124,17 @@ impl Replica {
             tiering_backlog: Mutex::default(),
             bucket_findings: Mutex::default(),
             disk_pressure_at: Mutex::default(),
+            reconciled_term: Mutex::default(),
             caught_up,
             missing_entry: Mutex::default(),
         }
+    }
+
+    /// Returns whether this replica leads and may delete data by its topics' settings. A new leader can have older ones
+    /// until it has applied its log and the changes that were made while the Raft group had no leader.
+    pub fn is_reconciled_leader(&self) -> bool {
+        let leadership = self.group.leadership();
+        leadership.is_leader && *self.reconciled_term.lock() == Some(leadership.term)
     }
 
     /// Returns whether this replica is fresh enough to serve reads. A leader always is.

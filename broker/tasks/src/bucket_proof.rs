@@ -138,6 +138,8 @@ pub async fn incomplete_topics(broker: &Broker, replica: &Replica) -> anyhow::Re
 /// Compares the state with the bucket. Returns, for each topic with an unreadable object, the reason and what to do.
 pub fn check_topics<'a>(broker: &'a Broker, replica: &'a Replica) -> BoxFuture<'a, anyhow::Result<Vec<String>>> {
     Box::pin(async move {
+        // A new leader may not have applied its log yet, and would overlook the newest objects.
+        replica.group.read_index().await?;
         let is_restored = replica.bucket_findings.lock().incomplete.is_none() && broker.directory.suspends_retention();
         let (mut incomplete, mut unproven_from) = (Vec::new(), BTreeMap::new());
         for topic in replica.state.tiered_topics() {

@@ -343,17 +343,21 @@ pub async fn reconcile_assignments(broker: Arc<Broker>, replica: Arc<Replica>, m
             let epoch = *epochs.borrow_and_update();
             if compared != Some(epoch) {
                 let changed = compared.and_then(|since| broker.metadata.changed_topics_since(since));
-                let commands = missing_commands(&broker.metadata, &replica, changed);
-                match propose_commands(&replica, commands).await {
-                    Ok(()) => compared = Some(epoch),
+                match reconcile_topics(&broker.metadata, &replica, changed).await {
+                    Ok(()) => {
+                        compared = Some(epoch);
+                        *replica.reconciled_term.lock() = Some(seen.term);
+                    }
                     Err(reason) => {
+                        compared = None;
                         debug!(group = replica.name, reason, "failed to assign queues; retrying");
                         sleep(RETRY_BACKOFF).await;
                     }
                 }
             }
         } else {
-            compared = None;
+            // A leader can regain its quorum in the same term.
+            *replica.reconciled_term.lock() = None;
         }
         if seen.is_leader && compared.is_none() {
             seen = replica.group.leadership();
@@ -364,14 +368,22 @@ pub async fn reconcile_assignments(broker: Arc<Broker>, replica: Arc<Replica>, m
         }
         tokio::select! {
             changed = epochs.changed() => if changed.is_err() { return },
-            now = replica.group.leadership_changed(&seen) => seen = now,
+            now = replica.group.leadership_changed(&seen) => (seen, compared) = (now, None),
             _ = full_compare.tick() => compared = None,
             () = stopped(&mut stop) => return,
         }
     }
 }
 
-/// Returns the commands that the group's log lacks, for all topics or only for the changed ones.
+/// Logs what the group lacks, for all topics or only for the changed ones.
+async fn reconcile_topics(feed: &Feed, replica: &Replica, changed: Option<Vec<String>>) -> Result<(), String> {
+    if changed.is_none() {
+        // A new leader may not have applied its log yet, and would overlook the deleted topics in it.
+        replica.group.read_index().await.map_err(|error| error.to_string())?;
+    }
+    propose_commands(replica, missing_commands(feed, replica, changed)).await
+}
+
 fn missing_commands(feed: &Feed, replica: &Replica, changed: Option<Vec<String>>) -> Vec<Command> {
     let metadata = feed.snapshot();
     let names: BTreeSet<String> = match changed {
@@ -462,8 +474,6 @@ pub fn settings_of(topic: &Topic) -> Assignment {
 
 /// Proposes idempotent commands in order, in entries of bounded size. A rejection is only logged.
 pub async fn propose_commands(replica: &Replica, commands: Vec<Command>) -> Result<(), String> {
-    // A command may seem missing only because the previous leader's entry is not applied yet. Commands are idempotent,
-    // so there is no need to wait.
     let mut frames: Vec<Bytes> = Vec::new();
     let mut bytes = 0;
     for command in &commands {

@@ -62,7 +62,7 @@ pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Re
 async fn round(broker: &Arc<Broker>, replica: &Replica, warn_at: &mut Instant, starts: &mut TombstoneStarts) -> bool {
     // Only the segments that this round visits keep their entries.
     let known = std::mem::take(starts);
-    if !replica.group.is_leader() || !replica.clock.allows_expiry() || broker.directory.suspends_retention() {
+    if !replica.is_reconciled_leader() || !replica.clock.allows_expiry() || broker.directory.suspends_retention() {
         return false;
     }
     // The metadata may lack a segment whose keys only a lost replica had copied. The recovery lists it again.

@@ -54,7 +54,7 @@ pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Re
         }
         // Reclaiming also drops half messages that have outlived the retention time.
         let is_enforced = broker.directory.allows(Feature::Archive) && !broker.directory.suspends_retention();
-        while is_enforced && replica.group.is_leader() {
+        while is_enforced && replica.is_reconciled_leader() {
             let done = tokio::select! {
                 done = reclaim_oldest(&broker, &replica, &mut cache) => done,
                 () = stopped(&mut stop) => return,

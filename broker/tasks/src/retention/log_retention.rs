@@ -112,8 +112,8 @@ impl LogRetention {
     async fn round(&mut self) -> Duration {
         let (broker, replica) = (self.broker.clone(), self.replica.clone());
         if !broker.directory.suspends_retention()
+            && replica.is_reconciled_leader()
             && is_due(&mut self.decide_at, DECISION_INTERVAL)
-            && replica.group.is_leader()
             && let Err(error) = expire(&broker, &replica).await
         {
             warn!(group = replica.name, %error, "failed to trim log");
@@ -240,7 +240,8 @@ impl LogRetention {
             };
             return submit(&replica, &command).await;
         }
-        if self.deletes() && pressure_at >= replica.state.trimmed() && Instant::now() >= self.delete_at {
+        let may_delete = self.deletes() && replica.is_reconciled_leader();
+        if may_delete && pressure_at >= replica.state.trimmed() && Instant::now() >= self.delete_at {
             self.delete_oldest().await?;
         }
         Ok(())

@@ -60,7 +60,7 @@ pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Re
             () = stopped(&mut stop) => return,
         }
         let is_enforced = broker.directory.allows(Feature::TopicRetention) && !broker.directory.suspends_retention();
-        if !replica.group.is_leader() || !is_enforced {
+        if !replica.is_reconciled_leader() || !is_enforced {
             is_behind = false;
             continue;
         }

@@ -130,6 +130,11 @@ fn a_topic_that_was_created_again_is_never_confused_with_the_old_one() {
 }
 
 #[test]
+fn a_new_leader_deletes_nothing_by_an_earlier_retention_time() {
+    play("raised-retention");
+}
+
+#[test]
 fn one_wrong_clock_deletes_nobodys_messages_and_delays_none() {
     play("wrong-clock");
 }

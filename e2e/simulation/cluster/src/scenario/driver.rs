@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use super::ask;
 use crate::caller::Caller;
-use crate::cluster::{CLIENTS, CONTROLLERS_FROM, Cluster, remoting_port};
+use crate::cluster::{CLIENTS, CONTROLLERS, CONTROLLERS_FROM, Cluster, remoting_port};
 
 /// Has one queue in each Raft group.
 pub const TOPIC: &str = "timed";
@@ -101,6 +101,22 @@ impl<'a> Driver<'a> {
         }
         self.run_for(ms(500));
         Ok(())
+    }
+
+    /// Cuts the nodes off from each other until no Raft group has a leader. They still reach the controllers.
+    pub fn depose_leaders(&mut self) {
+        let nodes = self.cluster.nodes;
+        let between_nodes = (1..=nodes).flat_map(|from| (1..=nodes).map(move |to| (from, to)));
+        self.cut(&Vec::from_iter(between_nodes.filter(|(from, to)| from != to)));
+        self.run_for(ms(5_000));
+    }
+
+    /// Heals the network and freezes the controllers, so that new leaders wait for them.
+    pub fn heal_without_controllers(&mut self) {
+        for controller in CONTROLLERS_FROM..CONTROLLERS_FROM + CONTROLLERS {
+            self.cluster.machines.process(controller).paused_until = Some(os::now() + HANG);
+        }
+        self.cluster.wires.change(|weather| weather.cut.clear());
     }
 
     /// Drops everything that the first process of a link sends to the second.

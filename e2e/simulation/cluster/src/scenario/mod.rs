@@ -15,6 +15,7 @@ mod light_queues;
 mod links;
 mod long_kept;
 mod moves;
+mod raised_retention;
 mod recreated_topic;
 mod returned_queue;
 mod tiering;
@@ -48,6 +49,8 @@ pub enum Scenario {
     /// A topic is deleted and created again while its Raft groups have no leader. No replica serves the old messages, and
     /// the new leaders store nothing in the old topic.
     RecreatedTopic,
+    /// A topic's retention time is raised while its Raft groups have no leader. The new leaders delete nothing by the old one.
+    RaisedRetention,
     /// The clock of a node that leads is suddenly ten days ahead. Nobody notices, and each topic keeps what it should.
     WrongClock,
     /// One topic keeps its messages beside busy topics that do not. Old log files go, while nodes are killed, and nobody
@@ -124,6 +127,7 @@ impl Scenario {
         match self {
             Self::ReturnedQueue => steps(cluster, returned_queue::play(cluster.nodes)),
             Self::RecreatedTopic => Driver::play(cluster, recreated_topic::play),
+            Self::RaisedRetention => Driver::play(cluster, raised_retention::play),
             Self::WrongClock => wrong_clock::play(cluster),
             Self::LongKept => long_kept::play(cluster),
             Self::LeaderKilled => Driver::play(cluster, failover::leader_killed),

@@ -6,19 +6,46 @@ use anyhow::{Result, ensure};
 use flotilla_e2e::client::{SUCCESS, pull_request, send_request};
 use serde_json::{Value, json};
 
-use super::driver::{Driver, HANG, TOPIC, ms};
-use crate::cluster::{CONTROLLERS, CONTROLLERS_FROM};
+use super::driver::{Driver, TOPIC, ms};
 
 pub fn play(driver: &mut Driver<'_>) -> Result<()> {
+    after_power_loss(driver)?;
+    without_controllers(driver)
+}
+
+/// Cuts the nodes off from each other, and replaces the topic in the metadata.
+fn recreate_without_leaders(driver: &mut Driver<'_>) -> Result<()> {
     let (nodes, path) = (driver.cluster.nodes, format!("/v1/topics/{TOPIC}"));
     driver.call(1, send_request(TOPIC, 0, "old".to_owned()))?;
-    let between_nodes = (1..=nodes).flat_map(|from| (1..=nodes).map(move |to| (from, to)));
-    driver.cut(&Vec::from_iter(between_nodes.filter(|(from, to)| from != to)));
-    driver.run_for(ms(5_000));
+    driver.depose_leaders();
     // The controllers commit both changes. Their outcome is unknown, because no Raft group can confirm them.
     let _ = driver.http("DELETE", &path, Value::Null);
     let _ = driver.http("PUT", &path, json!({ "queues": nodes }));
+    Ok(())
+}
 
+/// The new leaders have the old topic in their logs, but have not applied it again when they are elected.
+fn after_power_loss(driver: &mut Driver<'_>) -> Result<()> {
+    recreate_without_leaders(driver)?;
+    for node in 1..=driver.cluster.nodes {
+        driver.cluster.kill(node, true)?;
+    }
+    driver.cluster.wires.change(|weather| weather.cut.clear());
+    for node in 1..=driver.cluster.nodes {
+        driver.cluster.start(node)?;
+    }
+    let waited = driver.until("every queue accepts a send", |driver| {
+        for queue in 0..driver.cluster.nodes {
+            driver.call(1, send_request(TOPIC, queue.into(), "old".to_owned()))?;
+        }
+        Ok(true)
+    })?;
+    driver.at_most("the new topic opens after a power loss", waited, ms(10_000));
+    driver.restore()
+}
+
+fn without_controllers(driver: &mut Driver<'_>) -> Result<()> {
+    recreate_without_leaders(driver)?;
     let pull = driver.start_call(1, pull_request(TOPIC, 0, 0, Duration::ZERO));
     let (pulled, _) = driver.join(pull)?;
     ensure!(pulled.body.is_empty(), "a pull returned the old message: {pulled:?}");
@@ -27,10 +54,7 @@ pub fn play(driver: &mut Driver<'_>) -> Result<()> {
     ensure!(is_unavailable, "a read without a leader returned {read:?}");
 
     // A new leader asks the controllers before it deletes the old topic.
-    for controller in CONTROLLERS_FROM..CONTROLLERS_FROM + CONTROLLERS {
-        driver.cluster.machines.process(controller).paused_until = Some(flotilla_virtual_os::now() + HANG);
-    }
-    driver.cluster.wires.change(|weather| weather.cut.clear());
+    driver.heal_without_controllers();
     driver.until("a send succeeds", |driver| {
         driver.call(1, send_request(TOPIC, 0, "new".to_owned())).map(|_| true)
     })?;
