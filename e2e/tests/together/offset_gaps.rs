@@ -185,7 +185,7 @@ fn a_position_with_the_id_of_another_message_is_refused() -> Result<()> {
     let sent = client.call_idempotent(keyed(send_request(TOPIC, 0, "plain")))?;
     let position = message_id::decode(sent.fields.get("msgId").unwrap_or_default()).map_or(0, |(_, position)| position);
     let half = Half::sent(&client.call_idempotent(keyed(half_request(TOPIC, 0, "half", "payers")))?)?;
-    client.set_consumer_offset("readers", TOPIC, 0, 0)?;
+    assert_eq!(cluster.http(0).put("/v1/consumer-groups/readers", &json!({}))?.0, 201);
     for (id, code) in [(STALE_KEY, response::SYSTEM_ERROR), (KEY, response::SUCCESS)] {
         let send_back = RemotingCommand::request(request::CONSUMER_SEND_MSG_BACK)
             .with_field("offset", position)

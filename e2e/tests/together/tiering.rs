@@ -264,6 +264,11 @@ fn official_clients_notice_nothing_of_tiering_moves_and_kills() -> Result<()> {
     let queues = cluster.client(0)?.dump(TOPIC, 4)?.0.into_values();
     let stored: BTreeSet<String> = queues.flat_map(|queue| queue.messages).map(|(_, body)| body).collect();
     assert!((0..100).all(|number| stored.contains(&format!("sender-{number}"))));
+    // A gRPC client cannot ask for the start, and a new consumer group would skip the tiered messages.
+    let (http, group) = (cluster.http(0), "/v1/consumer-groups/readers");
+    http.put_retrying(group, &json!({}))?;
+    let (status, reset) = http.post_retrying(&format!("{group}/reset"), &json!({ "topic": TOPIC, "timestamp": 0 }))?;
+    assert_eq!(status, 200, "{reset}");
     // This empties the caches.
     cluster.kill_all()?;
     cluster.launch_all()?;
