@@ -366,6 +366,11 @@ fn readable_queues(brokers: &[QueueData]) -> Result<Vec<SourceQueue>, SourceErro
     Ok(queues)
 }
 
+/// Returns the consumer group to read a topic as. RocketMQ's ACL 2.0 lets only its own group read a retry topic.
+pub fn pull_group(topic: &str) -> &str {
+    names::group_of_retry_topic(topic).unwrap_or(PULL_GROUP)
+}
+
 /// Returns whether a queue belongs to a Flotilla cluster, which lists all queues under `<cluster>-all`.
 pub fn is_flotilla(queue: &SourceQueue) -> bool {
     queue.broker_name.ends_with("-all")

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flotilla_api::http::Severity;
+use flotilla_api::names;
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::Broker;
 use flotilla_cluster::links::source::is_flotilla;
@@ -14,10 +15,11 @@ use flotilla_controller::features::Feature;
 use flotilla_controller::link::{Link, LinkedTopic};
 use flotilla_service::leader::cutover::PromotedQueue;
 
-use super::round::LinkRound;
+use super::pending::Pending;
+use super::round::{LinkRound, is_active_here};
 use super::{drain, offsets, pending, report, retries, try_all};
 use crate::links::check::hidden_dead_letters;
-use crate::links::survey::survey;
+use crate::links::survey::{Survey, survey};
 
 /// Returns what deleting a link with promoted topics would leave behind, or that this cannot be told.
 pub async fn differences(broker: &Arc<Broker>, link: &Link) -> Vec<String> {
@@ -79,7 +81,9 @@ async fn compare(broker: &Arc<Broker>, link: &Link) -> Result<Vec<String>, Failu
     }
     let mut groups: BTreeSet<&String> = link.consumer_groups.keys().collect();
     groups.extend(found.groups.iter().map(|group| &group.name));
-    let checks = groups.into_iter().map(|group| left_dead_letters(&round, group, advice));
+    let checks = groups
+        .into_iter()
+        .map(|group| left_of_group(&round, &found, &pending, group, advice));
     reasons.extend(try_all(checks.collect()).await?.into_iter().flatten());
     // The survey does not report what the link has recorded since the round was fetched.
     let is_same = broker
@@ -120,16 +124,42 @@ async fn has_late_messages(
     Ok(try_all(checks).await?.contains(&true))
 }
 
-/// Returns why a consumer group that moves with the link has dead letters only at the source, if it has.
-async fn left_dead_letters(round: &LinkRound<'_>, group: &str, advice: &str) -> Result<Option<String>, Failure> {
+/// Returns which retries or dead letters only the source has, for a consumer group that moves with the link.
+async fn left_of_group(
+    round: &LinkRound<'_>,
+    found: &Survey,
+    pending: &Pending,
+    group: &str,
+    advice: &str,
+) -> Result<Vec<String>, Failure> {
     let topics = round.offsets.topics(group);
     let is_idle = !topics.iter().any(|topic| round.linked.contains_key(topic));
-    if (is_idle && !round.takes_idle_groups()) || round.outside_topic(&topics).await?.is_some() {
-        return Ok(None);
+    // A failover activates every consumer group, also those of the topics that a link leaves out.
+    let has_failed_over = round.selects_all_topics() && is_active_here(round.link, group);
+    let moves = !is_idle || round.takes_idle_groups() || has_failed_over;
+    let mut reasons = Vec::new();
+    if !moves || round.outside_topic(&topics).await?.is_some() {
+        return Ok(reasons);
+    }
+    let not_copied = |what: &str| {
+        format!(
+            "consumer group {group} has {what} that are not copied yet; stop its members at the source, and {advice}"
+        )
+    };
+    // A consumer group with offsets has its retries counted with its topics.
+    if is_idle && found.groups_with_retry_topic.contains(group) {
+        if let count @ 1.. = pending.addressed_to(&names::retry_topic(group)) {
+            reasons.push(format!(
+                "consumer group {group} has {count} retries pending at the source"
+            ));
+        } else if retries::has_retries_left(round, group).await? {
+            reasons.push(not_copied("retries"));
+        }
     }
     if let Some(reason) = hidden_dead_letters(&round.source, group).await? {
-        return Ok(Some(format!("consumer group {group}: {reason}")));
+        reasons.push(format!("consumer group {group}: {reason}"));
+    } else if retries::has_dead_letters_left(round, group).await? {
+        reasons.push(not_copied("dead letters"));
     }
-    let is_left = retries::has_dead_letters_left(round, group).await?;
-    Ok(is_left.then(|| format!("consumer group {group} has dead letters that are not copied yet; stop its members at the source, and {advice}")))
+    Ok(reasons)
 }

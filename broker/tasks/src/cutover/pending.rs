@@ -12,7 +12,7 @@ use flotilla_base::error::Failure;
 use flotilla_base::retry_policy::LEVEL_SECONDS;
 use flotilla_cluster::context::Broker;
 use flotilla_cluster::links::source::{
-    GET_TIMER_METRICS, PULL_GROUP, Pull, REQUEST_TIMEOUT, SourceError, is_flotilla, json,
+    GET_TIMER_METRICS, Pull, REQUEST_TIMEOUT, SourceError, is_flotilla, json, pull_group,
 };
 use flotilla_controller::link::{Link, SourceQueue};
 use flotilla_handlers::link_gate::TimerMetrics;
@@ -46,8 +46,13 @@ pub struct Pending {
 impl Pending {
     /// Returns `None` if none is known, but some could not be counted.
     pub fn of(&self, topic: &str) -> Option<u64> {
-        let known = self.by_topic.get(topic).copied().unwrap_or(0) + self.unassigned;
+        let known = self.addressed_to(topic) + self.unassigned;
         (known > 0 || !self.is_partial).then_some(known)
+    }
+
+    /// Leaves out the messages that were not read.
+    pub(super) fn addressed_to(&self, topic: &str) -> u64 {
+        self.by_topic.get(topic).copied().unwrap_or(0)
     }
 
     fn add(&mut self, topic: &str, count: u64) {
@@ -111,6 +116,15 @@ pub(super) async fn count_in(round: &LinkRound<'_>) -> Pending {
     } else {
         for master in masters {
             let delayed = count_delayed(round, master, &mut pending).await;
+            // Flotilla has no delay levels to report, and a link without topics has no queue names to recognize it by.
+            if let Err(SourceError::Refused { code, .. }) = delayed
+                && code == response::REQUEST_CODE_NOT_SUPPORTED
+                && round.linked.is_empty()
+            {
+                let waiting = count_timers(round, master, &mut pending).await;
+                pending.note(waiting);
+                break;
+            }
             pending.note(delayed);
             let undecided = count_undecided(round, master, &mut pending).await;
             pending.note(undecided);
@@ -203,7 +217,7 @@ async fn count_retries(round: &LinkRound<'_>, group: &str, pending: &mut Pending
         return Ok(());
     }
     let retry_topic = names::retry_topic(group);
-    let mut count = pending.by_topic.get(&retry_topic).copied().unwrap_or(0);
+    let mut count = pending.addressed_to(&retry_topic);
     let route = round.source.route(&retry_topic).await?;
     for queue in route.map(|route| route.queues).unwrap_or_default() {
         let consumed = round.source.consumer_offset(group, &retry_topic, &queue).await?;
@@ -227,7 +241,7 @@ fn source_queue(master: &str, queue_id: u32) -> SourceQueue {
 
 fn pull<'a>(topic: &'a str, queue: &'a SourceQueue, offset: i64) -> Pull<'a> {
     Pull {
-        group: PULL_GROUP,
+        group: pull_group(topic),
         topic,
         queue,
         offset,

@@ -21,17 +21,18 @@ use crate::links::divergence::{Comparison, compare_appended};
 
 /// Pulls per source queue and round, so that a long backlog does not delay other groups.
 const PULLS_MAX: usize = 64;
-/// How often a source's dead-letter topic can be created again, which is how operators purge it.
+/// How often a source's retry or dead-letter topic can be created again, which is how operators purge it.
 const GENERATIONS_MAX: usize = 32;
 
 pub(super) async fn copy(round: &LinkRound<'_>, group: &str) -> Result<(), Failure> {
     let topic = names::retry_topic(group);
-    let queues = source_queues(round, &topic).await?;
-    for (queue, cursor) in queues.iter().zip(cursors(&round.link.name, &queues)) {
+    for (queue, cursors) in &queues_with_cursors(round, &topic).await? {
         let consumed = round.source.consumer_offset(group, &topic, queue).await?.unwrap_or(0);
-        if round.source.max_offset(&topic, queue).await? <= consumed {
+        let end = round.source.max_offset(&topic, queue).await?;
+        if end <= consumed {
             continue;
         }
+        let (cursor, _) = current_cursor(round, &topic, queue, cursors, end).await?;
         let next = copy_queue(round, group, (&topic, queue), cursor, consumed).await?;
         // The source then shows what is left, and does not deliver these retries again after a revert.
         if next > consumed {
@@ -47,6 +48,18 @@ pub(super) async fn copy_dead_letters(round: &LinkRound<'_>, group: &str) -> Res
         copy_queue(round, group, (&topic, &queue), cursor, 0).await?;
     }
     Ok(())
+}
+
+/// Returns whether the source has retries that are due, and that the consumer group has neither consumed there nor got here.
+pub(super) async fn has_retries_left(round: &LinkRound<'_>, group: &str) -> Result<bool, Failure> {
+    let topic = names::retry_topic(group);
+    for queue in source_queues(round, &topic).await? {
+        let consumed = round.source.consumer_offset(group, &topic, &queue).await?;
+        if pending::has_message(round, &topic, &queue, consumed.unwrap_or(0)).await? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns whether the source has dead letters of a consumer group behind the cursors here.
@@ -69,43 +82,61 @@ async fn source_queues(round: &LinkRound<'_>, topic: &str) -> Result<Vec<SourceQ
         .unwrap_or_default())
 }
 
-/// Returns the source queues with dead letters that may not be copied yet, each with its cursor and the next offset to copy.
-/// A topic that was created again starts at offset 0, so it takes the next unused cursor.
-async fn dead_letter_queues(round: &LinkRound<'_>, topic: &str) -> Result<Vec<(SourceQueue, u16, i64)>, Failure> {
+/// Returns the source queues, each with one cursor for every generation of its topic.
+async fn queues_with_cursors(round: &LinkRound<'_>, topic: &str) -> Result<Vec<(SourceQueue, Vec<u16>)>, Failure> {
     let queues = source_queues(round, topic).await?;
-    let (all, mut left) = (cursors(&round.link.name, &queues), Vec::new());
-    let exists = round.broker.directory.topic(topic).is_some();
-    for (queue, index) in queues.iter().zip(0..) {
-        let end = round.source.max_offset(topic, queue).await?;
-        let (mut used, mut unused) = (None, None);
-        for cursor in all.iter().copied().skip(index).step_by(queues.len()) {
-            let next = if exists {
-                append(round, topic, cursor, &[]).await?
-            } else {
-                0
-            };
-            if next == 0 {
-                unused = Some((cursor, 0));
-                break;
-            }
-            used = Some((cursor, next));
-        }
-        if let Some((_, next)) = used
-            && let Comparison::Diverged(_) =
-                compare_appended(round.broker, &round.source, (topic, 0), queue, next, end).await?
-        {
-            used = None;
-        }
-        let (cursor, next) = used.or(unused).ok_or_else(|| {
-            Failure::refused(format!(
-                "the source has created {topic} again too often; delete it here to copy it anew"
-            ))
-        })?;
+    let (all, count) = (cursors(&round.link.name, &queues), queues.len());
+    let generations = (0..count).map(|index| all.iter().copied().skip(index).step_by(count).collect());
+    Ok(queues.into_iter().zip(generations).collect())
+}
+
+/// Returns the source queues with dead letters that may not be copied yet, each with its cursor and the next offset to copy.
+async fn dead_letter_queues(round: &LinkRound<'_>, topic: &str) -> Result<Vec<(SourceQueue, u16, i64)>, Failure> {
+    let mut left = Vec::new();
+    for (queue, cursors) in queues_with_cursors(round, topic).await? {
+        let end = round.source.max_offset(topic, &queue).await?;
+        let (cursor, next) = current_cursor(round, topic, &queue, &cursors, end).await?;
         if next < end {
-            left.push((queue.clone(), cursor, next));
+            left.push((queue, cursor, next));
         }
     }
     Ok(left)
+}
+
+/// Returns the cursor of a source queue that ends at `end`, and the next offset to copy. A topic that was
+/// created again starts at offset 0, so it takes the next unused cursor.
+async fn current_cursor(
+    round: &LinkRound<'_>,
+    topic: &str,
+    queue: &SourceQueue,
+    cursors: &[u16],
+    end: i64,
+) -> Result<(u16, i64), Failure> {
+    let exists = round.broker.directory.topic(topic).is_some();
+    let (mut used, mut unused) = (None, None);
+    for &cursor in cursors {
+        let next = if exists {
+            append(round, topic, cursor, &[]).await?
+        } else {
+            0
+        };
+        if next == 0 {
+            unused = Some((cursor, 0));
+            break;
+        }
+        used = Some((cursor, next));
+    }
+    if let Some((_, next)) = used
+        && let Comparison::Diverged(_) =
+            compare_appended(round.broker, &round.source, (topic, 0), queue, next, end).await?
+    {
+        used = None;
+    }
+    used.or(unused).ok_or_else(|| {
+        Failure::refused(format!(
+            "the source has created {topic} again too often; delete it here to copy it anew"
+        ))
+    })
 }
 
 /// Returns a relay source number for each source queue, then for the second generation of each, and so on. It is derived

@@ -51,7 +51,8 @@ impl<'a> LinkRound<'a> {
         Ok(None)
     }
 
-    /// Returns whether consumer groups without offsets move too, with their dead letters: the whole source has been promoted.
+    /// Returns whether consumer groups without offsets move too, with their retries and dead letters: the whole source has
+    /// been promoted.
     pub fn takes_idle_groups(&self) -> bool {
         let is_promoted = self.linked.values().all(|topic| topic.phase == LinkPhase::Draining);
         self.selects_all_topics() && !self.linked.is_empty() && is_promoted

@@ -10,7 +10,7 @@ use flotilla_api::{message, properties};
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::{Broker, Origin};
 use flotilla_cluster::links::message::SourceMessage;
-use flotilla_cluster::links::source::{PULL_GROUP, Pull, Pulled, Source, SourceError};
+use flotilla_cluster::links::source::{Pull, Pulled, Source, SourceError, pull_group};
 use flotilla_controller::link::SourceQueue;
 use flotilla_handlers::{aggregate, offset};
 use flotilla_service::leader::cutover::QueueOffset;
@@ -197,7 +197,7 @@ pub(super) async fn find(
 
 fn pull_one<'a>(topic: &'a str, queue: &'a SourceQueue, offset: i64) -> Pull<'a> {
     Pull {
-        group: PULL_GROUP,
+        group: pull_group(topic),
         topic,
         queue,
         offset,

@@ -1,7 +1,7 @@
 //! Compares the source of a link with this cluster: finds the topics, queues, settings and consumer groups that are still
 //! to be copied, and those that cannot be. It changes nothing on either side.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flotilla_api::http::{LinkFinding, Severity};
@@ -51,6 +51,8 @@ pub struct Survey {
     pub conflicts: Vec<String>,
     /// Consumer groups that the link has not recorded yet.
     pub groups: Vec<SubscriptionGroupConfig>,
+    /// Consumer groups that have a retry topic at the source.
+    pub(crate) groups_with_retry_topic: BTreeSet<String>,
     pub findings: Vec<LinkFinding>,
     has_bucket: bool,
 }
@@ -86,6 +88,8 @@ pub async fn survey(
         let reason = "it holds the source's LMQs, which are not copied unless you add it to the link's topics";
         survey.note(Severity::Warning, LMQ_TOPIC, reason);
     }
+    let retried = topics.iter().filter_map(|topic| names::group_of_retry_topic(topic));
+    survey.groups_with_retry_topic = retried.map(str::to_owned).collect();
     topics.retain(|topic| settings.matches(topic) && !is_internal(topic, &cluster));
     topics.sort();
     for pattern in settings.topics.iter().filter(|pattern| !pattern.contains('*')) {

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use flotilla_api::properties;
 use flotilla_api::remoting::codes::response;
-use flotilla_e2e::client::{SUCCESS, expect, pull_request, send_request};
+use flotilla_api::{message, properties};
+use flotilla_e2e::client::{SUCCESS, expect, pull_request, send_back_request, send_request};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::http::Http;
 use flotilla_e2e::light_queues::{self, dispatch_request, lite_request, read_lmq, receive_until};
@@ -62,6 +62,15 @@ fn detach(http: &Http) -> Result<()> {
     })
 }
 
+/// Asks for a retry of the topic's first message.
+fn send_back(cluster: &Cluster, group: &str, delay_level: i32) -> Result<()> {
+    let (http, mut client) = (cluster.http(0), cluster.client(0)?);
+    http.put_retrying(&format!("/v1/consumer-groups/{group}"), &json!({}))?;
+    let pulled = client.call_idempotent(pull_request(TOPIC, 0, 0, Duration::ZERO))?;
+    let first = message::records(&pulled.body).next().unwrap()?;
+    expect(&client.call(send_back_request(group, &first, delay_level))?, &[SUCCESS])
+}
+
 /// Purges the dead letters as operators do, and stores new ones.
 pub(super) fn replace_dead_letters(cluster: &Cluster, bodies: &[&str]) -> Result<()> {
     let (http, escaped) = (cluster.http(0), format!("%25DLQ%25{GROUP}"));
@@ -109,7 +118,9 @@ fn a_link_that_failed_over_without_topics_is_compared_too() -> Result<()> {
     post(&http, "promote", &json!({ "force": true }))?;
     post(&http, "pause", &json!({}))?;
     main.http(0).create_topic(TOPIC, 1)?;
-    await_refusal(&http, &["topic orders"])
+    send(&main, "a")?;
+    send_back(&main, GROUP, 18)?;
+    await_refusal(&http, &["topic orders", "group billing has 1 retries"])
 }
 
 #[test]
@@ -172,6 +183,53 @@ fn queues_settings_and_dead_letters_from_after_the_failover_arrive_before_the_li
     assert_eq!(links::read(&mut client, TOPIC, 1)?[0].body, "in the new queue");
     assert_eq!(links::read(&mut client, &dead_letters, 0)?[0].body, "dead");
     assert_eq!(http.get_ok(ORDERS)?["retention"]["time"], "100000m");
+    Ok(())
+}
+
+/// A consumer group has no offsets if its topic was deleted, or if it stopped before its first commit.
+#[test]
+fn the_retries_of_a_consumer_group_without_offsets_arrive_before_the_link_goes() -> Result<()> {
+    let main = source_with(&["a"])?;
+    let standby = standby_of(&main)?;
+    let http = standby.http(0);
+    post(&http, "promote", &json!({ "force": true }))?;
+    send_back(&main, "due", 1)?;
+    send_back(&main, "waiting", 18)?;
+    wait::until("the first retry is due", LIMIT, || {
+        Ok(links::read(&mut main.client(0)?, "%RETRY%due", 0)?.pop())
+    })?;
+    await_refusal(&http, &["group due has retries", "group waiting has 1 retries"])?;
+
+    let deleted = main.http(0).request("DELETE", "/v1/consumer-groups/waiting", None)?;
+    assert_eq!(deleted.status, 204, "{}", deleted.text);
+    post(&http, "resume", &json!({}))?;
+    detach(&http)?;
+    assert_eq!(links::read(&mut standby.client(0)?, "%RETRY%due", 0)?[0].body, "a");
+    Ok(())
+}
+
+#[test]
+fn retries_are_copied_also_after_the_source_has_purged_its_retry_topic() -> Result<()> {
+    let main = source_with(&["a"])?;
+    let standby = standby_of(&main)?;
+    let (http, mut copied) = (standby.http(0), 0);
+    post(&http, "promote", &json!({ "force": true }))?;
+    for count in [2, 1] {
+        main.http(0).request("DELETE", "/v1/topics/%25RETRY%25billing", None)?;
+        (0..count).try_for_each(|_| send_back(&main, GROUP, 1))?;
+        post(&http, "resume", &json!({}))?;
+        copied += count;
+        wait::until("each retry is copied once, and marked as consumed", LIMIT, || {
+            let retries = links::read(&mut standby.client(0)?, "%RETRY%billing", 0)?;
+            let consumed = main.client(0)?.consumer_offset(GROUP, "%RETRY%billing", 0)?;
+            ensure!(
+                retries.len() == copied && consumed == Some(count as i64),
+                "{retries:?}, {consumed:?}"
+            );
+            Ok(Some(()))
+        })?;
+        post(&http, "pause", &json!({}))?;
+    }
     Ok(())
 }
 
