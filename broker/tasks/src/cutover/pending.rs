@@ -50,7 +50,7 @@ impl Pending {
         (known > 0 || !self.is_partial).then_some(known)
     }
 
-    /// Leaves out the messages that were not read.
+    /// Returns how many messages are known to wait for a topic, without those that were not read.
     pub(super) fn addressed_to(&self, topic: &str) -> u64 {
         self.by_topic.get(topic).copied().unwrap_or(0)
     }

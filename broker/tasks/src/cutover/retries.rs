@@ -1,4 +1,4 @@
-//! Copies the retries and dead letters of a consumer group from the source, each once.
+//! Copies the retries and dead letters of a consumer group from the source: each once, unless the source loses messages.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -50,10 +50,14 @@ pub(super) async fn copy_dead_letters(round: &LinkRound<'_>, group: &str) -> Res
     Ok(())
 }
 
-/// Returns whether the source has retries that are due, and that the consumer group has neither consumed there nor got here.
+/// Returns whether the source has retries that are due and not marked as consumed there. The copy marks what it takes.
 pub(super) async fn has_retries_left(round: &LinkRound<'_>, group: &str) -> Result<bool, Failure> {
     let topic = names::retry_topic(group);
     for queue in source_queues(round, &topic).await? {
+        // The source refuses the pull of a disabled consumer group even if all its retries have expired.
+        if !round.source.has_messages(&topic, &queue).await? {
+            continue;
+        }
         let consumed = round.source.consumer_offset(group, &topic, &queue).await?;
         if pending::has_message(round, &topic, &queue, consumed.unwrap_or(0)).await? {
             return Ok(true);
@@ -110,7 +114,7 @@ async fn current_cursor(
     topic: &str,
     queue: &SourceQueue,
     cursors: &[u16],
-    end: i64,
+    mut end: i64,
 ) -> Result<(u16, i64), Failure> {
     let exists = round.broker.directory.topic(topic).is_some();
     let (mut used, mut unused) = (None, None);
@@ -126,6 +130,10 @@ async fn current_cursor(
         }
         used = Some((cursor, next));
     }
+    // A previous coordinator may have copied more since `end` was read.
+    if used.is_some_and(|(_, next)| end < next) {
+        end = round.source.max_offset(topic, queue).await?;
+    }
     if let Some((_, next)) = used
         && let Comparison::Diverged(_) =
             compare_appended(round.broker, &round.source, (topic, 0), queue, next, end).await?
@@ -134,7 +142,7 @@ async fn current_cursor(
     }
     used.or(unused).ok_or_else(|| {
         Failure::refused(format!(
-            "the source has created {topic} again too often; delete it here to copy it anew"
+            "the source has created {topic} again too often; consume it and delete it here to copy it anew"
         ))
     })
 }
