@@ -229,7 +229,9 @@ impl Kv {
             }
             _ => OpenError::Io(to_io(error)),
         })?;
-        Ok(Self::from_db(db, settings, false))
+        let kv = Self::from_db(db, settings, false);
+        kv.settle(false);
+        Ok(kv)
     }
 
     /// Opens the flushed part of a store read-only, even if it is open elsewhere. Bypasses the block cache, because a
@@ -381,7 +383,18 @@ impl Kv {
         } else {
             write()
         };
+        self.settle(false);
         written.map_err(|error| self.health.error(error))
+    }
+
+    /// In a simulation, waits for RocksDB's flushes and compactions. They run on real threads, and how far they have got
+    /// decides which files exist and which reads need the disk. A failure recurs in the next write.
+    fn settle(&self, flushes: bool) {
+        if blocking::is_single_threaded() {
+            let mut options = WaitForCompactOptions::default();
+            options.set_flush(flushes);
+            let _ = self.db.wait_for_compact(&options);
+        }
     }
 
     /// Returns whether flushes are so far behind that a write may stall. The result is refreshed periodically.
@@ -425,6 +438,7 @@ impl Kv {
         ingest(true)
             .or_else(|_| ingest(false))
             .map_err(|error| self.health.error(error))?;
+        self.settle(false);
         remove_file_if_exists(&path)
     }
 
@@ -516,7 +530,9 @@ impl Kv {
         self.drain_buffer()?;
         let mut options = FlushOptions::default();
         options.set_wait(waits);
-        self.db.flush_opt(&options).map_err(|error| self.health.error(error))
+        let flushed = self.db.flush_opt(&options);
+        self.settle(false);
+        flushed.map_err(|error| self.health.error(error))
     }
 
     /// Starts a flush without waiting for it. Returns false if RocksDB is still busy with earlier writes.
@@ -535,12 +551,7 @@ impl Kv {
     /// should use [`KvSnapshot::copy`].
     pub fn link(&self, into: &Path) -> io::Result<bool> {
         self.drain_buffer()?;
-        // In a simulation, the files must not depend on how far RocksDB's threads have got. A failure recurs below.
-        if blocking::is_single_threaded() {
-            let mut options = WaitForCompactOptions::default();
-            options.set_flush(true);
-            let _ = self.db.wait_for_compact(&options);
-        }
+        self.settle(true);
         let linked = Checkpoint::new(&self.db).and_then(|checkpoint| checkpoint.create_checkpoint(into));
         let Err(error) = linked else { return Ok(true) };
         let error = self.health.error(error);

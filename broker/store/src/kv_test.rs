@@ -331,3 +331,23 @@ fn a_part_of_an_entry_is_never_written() {
     drop(kv);
     assert_eq!(open().get(b"a").unwrap(), None);
 }
+
+/// A seed would not replay if its outcome depended on RocksDB's threads.
+#[test]
+fn a_simulation_never_sees_a_flush_or_a_compaction_in_progress() {
+    let simulation = std::thread::spawn(|| {
+        blocking::stay_on_this_thread(std::time::Duration::default);
+        let directory = tempfile::tempdir().unwrap();
+        let kv = Kv::open(directory.path(), &KvSettings::default()).unwrap();
+        for round in 0..20_u8 {
+            let mut batch = WriteBatch::default();
+            batch.put(b"key", [round]);
+            kv.write(batch).unwrap();
+            assert!(kv.begin_flush().unwrap());
+            for work in [properties::NUM_IMMUTABLE_MEM_TABLE, properties::NUM_RUNNING_COMPACTIONS] {
+                assert_eq!(kv.db.property_int_value(work).unwrap(), Some(0), "{work}");
+            }
+        }
+    });
+    simulation.join().unwrap();
+}

@@ -70,6 +70,8 @@ impl Kv {
             batch.put(key, value);
         }
         if batch.is_empty() {
+            // A read follows, and releasing a snapshot may have started a compaction.
+            self.settle(false);
             return Ok(());
         }
         // Write a copy: if the write fails, later batches must not be written without this one.
