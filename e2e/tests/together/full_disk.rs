@@ -12,12 +12,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use flotilla_e2e::client::Client;
-use flotilla_e2e::cluster::Cluster;
+use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::command;
 use flotilla_e2e::progress;
 use flotilla_e2e::resources::{Usage, mib};
 use flotilla_e2e::small_disk::SmallDisk;
-use flotilla_e2e::{skip, timing, wait};
+use flotilla_e2e::storage::{self, S3Server, tiering};
+use flotilla_e2e::{moves, skip, timing, wait};
 use serde_json::json;
 
 const TOPIC: &str = "full-disk";
@@ -247,10 +248,13 @@ fn a_full_disk_refuses_sends_and_nothing_else() {
 /// Starts a cluster with the default `log.file_bytes`, which exceeds the disk, and these lines in `[policy]`. The first
 /// nodes have their data on `disks`.
 fn start_with_large_files(nodes: usize, disks: &[SmallDisk], policy: &str) -> Result<Cluster> {
-    let mut cluster = Cluster::steady(nodes)?;
+    restart_with_large_files(Cluster::steady(nodes)?, disks, policy)
+}
+
+fn restart_with_large_files(mut cluster: Cluster, disks: &[SmallDisk], policy: &str) -> Result<Cluster> {
     cluster.http(0).create_topic(TOPIC, SENDERS)?;
     cluster.kill_all()?;
-    for node in 0..nodes {
+    for node in 0..cluster.len() {
         let config = cluster.folder().join(format!("{}.toml", cluster.nodes()[node].name));
         let settings = fs::read_to_string(&config)?;
         let lines = settings.lines().filter(|line| !line.starts_with("file_bytes"));
@@ -410,6 +414,26 @@ fn deletion_under_pressure_never_lets_the_disk_run_out() {
         "more was deleted than necessary: {} remain",
         mib(used)
     );
+}
+
+#[test]
+fn a_tiered_message_that_is_too_small_for_an_object_does_not_fill_the_disk() -> Result<()> {
+    let Some(disk) = disk() else { return Ok(()) };
+    let s3 = S3Server::start()?;
+    let environment = storage::with(s3.environment(), &[("FLOTILLA_BACKUP_ENABLED", "false")]);
+    let cluster = Shape::of(1).steady_leaders().start_with_environment(environment)?;
+    let cluster = restart_with_large_files(cluster, std::slice::from_ref(&disk), DELETE_POLICY)?;
+    let (http, mut client) = (cluster.http(0), cluster.client(0)?);
+    moves::topic_in(&http, KEPT, 1, &cluster.owner(TOPIC, 0)?)?;
+    client.send(KEPT, 0, "small")?;
+    tiering::enable(&http, KEPT)?;
+    send_bytes(&cluster, &disk, 2 * DISK_BYTES)?;
+    tiering::await_tiered(&http, KEPT)?;
+    let kept = wait::until("the message is read", GOES_ON_WITHIN, || {
+        Ok(client.pull(KEPT, 0, 0)?.pop())
+    })?;
+    assert_eq!(kept.1, "small");
+    Ok(())
 }
 
 #[test]

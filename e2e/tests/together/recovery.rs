@@ -400,6 +400,32 @@ const COMPACTED: &str = "prices";
 const TIERED: &str = "history";
 const LITE: &str = "chat";
 
+#[test]
+fn tiered_objects_stay_and_are_reported_after_a_recovery_without_a_survivor() -> Result<()> {
+    let s3 = S3Server::start()?;
+    let mut cluster = Shape::of(2)
+        .replicas(1)
+        .start_with_environment(tiering::environment(s3.environment()))?;
+    let (http, leaders) = (cluster.http(0), cluster.leaders()?);
+    let lost: Vec<&String> = leaders.keys().filter(|group| leaders[*group] == 1).collect();
+    moves::topic_in(&http, TIERED, 1, lost[0])?;
+    cluster.client(0)?.send(TIERED, 0, "only in the bucket")?;
+    tiering::enable(&http, TIERED)?;
+    tiering::await_tiered(&http, TIERED)?;
+    let objects = tiering::objects(&s3.directory());
+    assert_eq!(objects.len(), 1);
+
+    replace_disks(&mut cluster, &[1])?;
+    plan(&cluster, &[], lost.len())?;
+    recover(&cluster, "");
+    wait::until("the sweep reports the object", TIMEOUT, || {
+        let orphans = cluster.http(1).metrics()?.sum("flotilla_tiered_orphaned_objects");
+        Ok((orphans == 1.0).then_some(()))
+    })?;
+    assert_eq!(tiering::objects(&s3.directory()), objects);
+    Ok(())
+}
+
 /// What a compacted, a tiered and a lite topic should hold.
 #[derive(Default)]
 struct Written {

@@ -132,6 +132,28 @@ fn differences_are_reported_and_block_the_deletion(edition: Edition) -> Result<(
     })
 }
 
+fn an_oversized_message_stops_its_queue_and_blocks_the_deletion(edition: Edition) -> Result<()> {
+    let source = ApacheCluster::start_edition(edition, 1, false, SETTINGS)?;
+    let target = Cluster::standalone()?;
+    let http = target.http(0);
+    source.create_topic(TOPIC, 1)?;
+    for body in ["before", &"x".repeat(6 << 20), "after"] {
+        source.client(0)?.send(TOPIC, 0, body)?;
+    }
+    links::put(&http, &json!({ "source": [source.name_server()], "topics": [TOPIC] }))?;
+    wait::until("the link names the offset", SOON, || {
+        let topic = links::topic(&http, TOPIC)?;
+        ensure!(topic["error"].to_string().contains("offset 1"), "{topic}");
+        Ok(Some(()))
+    })?;
+    links::await_ends(&http, TOPIC, &[1])?;
+    for (action, body) in [("promote", json!({ "force": true })), ("resume", json!({}))] {
+        let (status, link) = http.post_retrying(&format!("{PATH}/{action}"), &body)?;
+        assert_eq!(status, 200, "{link}");
+    }
+    await_refusal(&http, "topic orders")
+}
+
 fn an_expired_first_message_is_skipped_and_retries_return(edition: Edition) -> Result<()> {
     let mut source = ApacheCluster::start_edition(edition, 1, false, "")?;
     source.create_group(GROUP, false)?;
@@ -175,6 +197,16 @@ fn differences_of_rocketmq_4_are_reported_and_block_the_deletion() -> Result<()>
 #[test]
 fn differences_of_rocketmq_5_are_reported_and_block_the_deletion() -> Result<()> {
     differences_are_reported_and_block_the_deletion(Edition::Current)
+}
+
+#[test]
+fn an_oversized_message_of_rocketmq_4_stops_its_queue_and_blocks_the_deletion() -> Result<()> {
+    an_oversized_message_stops_its_queue_and_blocks_the_deletion(Edition::Old)
+}
+
+#[test]
+fn an_oversized_message_of_rocketmq_5_stops_its_queue_and_blocks_the_deletion() -> Result<()> {
+    an_oversized_message_stops_its_queue_and_blocks_the_deletion(Edition::Current)
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The bucket holds the only copy of a tiered message, so nothing relies on it without proof, and a loss is reported.
 
+use std::process::Command;
 use std::time::Duration;
 use std::{fs, thread};
 
@@ -13,7 +14,7 @@ use flotilla_e2e::light_queues::received;
 use flotilla_e2e::pop::{PopAsk, Popper};
 use flotilla_e2e::storage::restore::{self, RestorePoint};
 use flotilla_e2e::storage::{self, BucketFault, Moto, S3Server, objects_in, tiering};
-use flotilla_e2e::{command, links, wait};
+use flotilla_e2e::{command, links, packages, wait};
 use serde_json::json;
 
 use super::{LIMIT, ONE_NODE, TOPIC, first_messages, tier_some};
@@ -168,6 +169,14 @@ fn a_service_that_truncates_listings_fails_the_check_and_restores_only_a_named_p
     s3.set_fault(BucketFault::TruncatedListings);
     let restored = point.restore(ONE_NODE, tiering::environment(s3.environment()))?;
     assert_eq!(check(&restored)?.matches("continuation token").count(), 2);
+    drop(restored);
+
+    let mut latest = point.selected_by("latest").configure(ONE_NODE, s3.environment())?;
+    let controller = &mut latest.controllers_mut()[0];
+    controller.launch()?;
+    let exit = wait::until("the controller exits", LIMIT, || controller.ended())?;
+    let log = controller.logged()?;
+    assert!(!exit.success() && log.contains("continuation token"), "{exit}: {log}");
     Ok(())
 }
 
@@ -182,7 +191,7 @@ fn a_backup_does_not_build_on_archived_objects_although_they_cannot_be_deleted()
     let http = original.http(0);
     http.create_topic(TOPIC, 1)?;
     original.client(0)?.send(TOPIC, 0, "kept")?;
-    RestorePoint::take(&http)?;
+    let archived = RestorePoint::take(&http)?;
     let mut old = objects_in(&s3.directory());
     old.retain(|name| name.contains("/backup/"));
     s3.archive(&old);
@@ -193,10 +202,52 @@ fn a_backup_does_not_build_on_archived_objects_although_they_cannot_be_deleted()
         ensure!(!objects.is_empty(), "there is no new checkpoint");
         Ok(Some(point))
     })?;
+    let exists = |point: &RestorePoint| {
+        objects_in(&s3.directory())
+            .iter()
+            .any(|name| name.ends_with(&point.point))
+    };
+    let point = wait::until(
+        "a restore point expires although an older one cannot be deleted",
+        LIMIT,
+        || {
+            let newest = RestorePoint::take(&http)?;
+            Ok((!exists(&point)).then_some(newest))
+        },
+    )?;
+    assert!(exists(&archived));
     drop(original);
     let restored = point.restore(ONE_NODE, s3.environment())?;
     assert_eq!(first_messages(&restored)?, [(0, "kept".to_owned())]);
     Ok(())
+}
+
+#[test]
+fn a_hung_mount_stops_neither_other_topics_nor_a_shutdown() -> Result<()> {
+    let bucket = tempfile::tempdir()?;
+    let mut cluster =
+        ONE_NODE.start_with_environment(tiering::environment(storage::directory_environment(bucket.path())))?;
+    tier_some(&cluster)?;
+    // Opening a pipe blocks like a hung mount. The restart empties the cache.
+    cluster.kill(0)?;
+    for name in tiering::objects(bucket.path()) {
+        let object = bucket.path().join(name);
+        fs::remove_file(&object)?;
+        packages::run(Command::new("mkfifo").arg(object))?;
+    }
+    cluster.launch(0)?;
+    cluster.await_whole()?;
+    let (http, mut client) = (cluster.http(0), cluster.client(0)?);
+    let (status, problem) = http.get(&format!("/v1/messages?topic={TOPIC}&queue=0&offset=0"))?;
+    assert!(status >= 500, "{problem}");
+
+    http.create_topic("plain", 1)?;
+    client.send("plain", 0, "local")?;
+    let mut popper = Popper::over(client);
+    let popped = wait::until("a message", LIMIT, || Ok(popper.pop(&PopAsk::new("plain", "g"))?.pop()))?;
+    assert_eq!(popped.body, "local");
+    assert!(http.metrics()?.sum("flotilla_tiered_bytes") > 0.0);
+    cluster.terminate(0)
 }
 
 #[test]

@@ -104,6 +104,34 @@ fn a_standby_site_has_the_dead_letters_before_a_failover_also_after_a_purge() ->
 }
 
 #[test]
+fn a_failover_and_its_failback_copy_each_dead_letter_once() -> Result<()> {
+    let (main, bodies) = (source_with(&["a"])?, ["1", "2", "3"]);
+    replace_dead_letters(&main, &bodies)?;
+    let standby = standby_of(&main)?;
+    let assert_each_once = |site: &Cluster| -> Result<()> {
+        let copied = links::read(&mut site.client(0)?, &format!("%DLQ%{GROUP}"), 0)?;
+        assert!(copied.iter().map(|message| &message.body).eq(&bodies), "{copied:?}");
+        Ok(())
+    };
+    post(&standby.http(0), "promote", &json!({ "force": true }))?;
+    post(&standby.http(0), "resume", &json!({}))?;
+    detach(&standby.http(0))?;
+    assert_each_once(&standby)?;
+
+    let http = main.http(0);
+    for topic in [ORDERS, &format!("/v1/topics/%25DLQ%25{GROUP}")] {
+        assert_eq!(http.request("DELETE", topic, None)?.status, 204);
+    }
+    links::put(&http, &json!({ "source": [standby.name_servers()] }))?;
+    await_bodies(&main, &["a"])?;
+    wait::until("the topic is promoted", LIMIT, || {
+        post(&http, "promote", &json!({})).map(Some)
+    })?;
+    detach(&http)?;
+    assert_each_once(&main)
+}
+
+#[test]
 fn a_link_that_failed_over_without_topics_is_compared_too() -> Result<()> {
     let (main, standby) = (Cluster::start(1)?, Cluster::standalone_named("standby")?);
     let http = standby.http(0);
