@@ -108,8 +108,12 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a cluster that stores its data in `directory`, and makes that the working directory.
+    /// Starts a cluster that stores its data in `directory`, which it empties and makes the working directory.
     pub fn new(nodes: u16, directory: &Path, trace: Trace, random: &Random) -> io::Result<Self> {
+        // A killed simulator leaves its files to the next one that gets its process id.
+        if directory.exists() {
+            fs::remove_dir_all(directory)?;
+        }
         fs::create_dir_all(directory)?;
         std::env::set_current_dir(directory)?;
         let wires = Wires::new(random.fork(), owner);
@@ -314,7 +318,7 @@ impl Drop for Cluster {
         for process in &mut self.machines.processes {
             process.end();
         }
-        // Leftovers do no harm: the directory is private to this process.
+        // Leftovers do no harm: `new` removes them.
         let _ = fs::remove_dir_all(&self.directory);
     }
 }

@@ -3,9 +3,10 @@
 
 use std::ops::Range;
 use std::path::Path;
+use std::process::Command;
 
 use clap::ValueEnum as _;
-use flotilla_simulator::many::Many;
+use flotilla_simulator::many::{Many, folder_of};
 use flotilla_simulator::product::Feature;
 use flotilla_simulator::summary::{REACHED, Summary};
 
@@ -46,6 +47,19 @@ fn what_waits_comes_once_and_in_time_and_what_is_acknowledged_never_again() {
     for kind in ["delayed", "committed", "acknowledged one by one"] {
         assert!(total.counted(kind) > 20, "that says little: {total}");
     }
+}
+
+#[test]
+fn a_seed_ignores_the_files_of_a_killed_simulator_with_the_same_process_id() {
+    let directory = folder_of(0).display().to_string();
+    // `exec` keeps the shell's process id. A file is in the way of the first node's directory.
+    let output = Command::new("sh")
+        .args(["-c", r#"mkdir -p "$0$$" && touch "$0$$/n1" && exec "$@""#])
+        .arg(directory.strip_suffix('0').unwrap())
+        .args([env!("CARGO_BIN_EXE_flotilla-sim"), "--seed", "0", "--seconds", "1"])
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
 }
 
 /// Runs seeds of the whole product with these features, of which each must take effect in one seed.
