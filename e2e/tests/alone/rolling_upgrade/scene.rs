@@ -1,5 +1,6 @@
 //! The upgrade schedule: when each process gets which binary, and the operations performed in between.
 
+use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -37,6 +38,8 @@ struct Scene<'a> {
     probes: Probes,
     groups: Vec<String>,
     checks: usize,
+    /// Whether the old binary has fail points. Those of releases since 0.3.0 have none.
+    has_fail_points: bool,
 }
 
 /// Carries out `random_steps` steps with kills, then the planned steps, and finishes the upgrade.
@@ -46,6 +49,7 @@ pub fn play(cluster: &mut Cluster, binaries: &Binaries, random_steps: usize, ran
         probes: Probes::start(cluster)?,
         groups: cluster.groups()?,
         checks: 0,
+        has_fail_points: String::from_utf8_lossy(&fs::read(&binaries.old)?).contains("FLOTILLA_FAIL_POINTS"),
         upgrade: Upgrade::begin(cluster, binaries, clients)?,
     };
     for _ in 0..random_steps {
@@ -99,9 +103,15 @@ impl Scene<'_> {
         let victim = random.random_range(0..self.upgrade.cluster.len());
         self.upgrade.cluster.kill(victim)?;
         self.upgrade.cluster.launch_all()?;
-        let point = *moves::STEPS.choose(random).context("a fail point")?;
         let group = self.groups.choose(random).context("a group")?.clone();
-        self.die_in_a_move(point, &group)?;
+        let point = if self.has_fail_points {
+            let point = *moves::STEPS.choose(random).context("a fail point")?;
+            self.die_in_a_move(point, &group)?;
+            point
+        } else {
+            self.kill_in_a_move(&group, random)?;
+            "the start of a drain"
+        };
         self.check()
             .with_context(|| format!("after {step:?}, n{} killed, a death at {point} of {group}", victim + 1))?;
         progress::line(format!(
@@ -140,6 +150,19 @@ impl Scene<'_> {
             Ok(Some(()))
         })?;
         cluster.await_death(point, DIES_WITHIN)?;
+        cluster.launch_all()?;
+        moves::await_none(&http, MOVED_WITHIN)?;
+        drain_and_refill(cluster, group, MOVED_WITHIN)
+    }
+
+    /// Kills a random node as soon as a drain has been accepted.
+    fn kill_in_a_move(&mut self, group: &str, random: &mut StdRng) -> Result<()> {
+        let cluster = &mut *self.upgrade.cluster;
+        cluster.await_whole()?;
+        let http = cluster.http(0);
+        let (status, response) = http.post_retrying(&format!("/v1/groups/{group}/drain"), &json!({}))?;
+        ensure!(status < 300, "{status} {response}");
+        cluster.kill(random.random_range(0..cluster.len()))?;
         cluster.launch_all()?;
         moves::await_none(&http, MOVED_WITHIN)?;
         drain_and_refill(cluster, group, MOVED_WITHIN)
