@@ -73,3 +73,7 @@
   says: enabled:false
 - values: { topics: [{ name: t, retention: { time: null } }] }
   says: /retention/time
+- values: { topics: [{ name: t, retention: { bytes: 1, "073": null, "741": null, "824": null } }] }
+  says: "073"
+- values: { users: [{ name: u, rules: null }] }
+  says: /users/0/rules

@@ -134,4 +134,11 @@ mod tests {
             );
         }
     }
+
+    #[test]
+    fn control_characters_in_a_response_are_escaped() {
+        let body = "<Error><Code>No\n</Code><Message>\x1b[2J</Message></Error>";
+        let error = StorageError::of_response("https://s3", StatusCode::FORBIDDEN, body);
+        assert!(error.message.contains(r"(No\n: \u{1b}[2J)"), "{error}");
+    }
 }

@@ -394,4 +394,12 @@ mod tests {
         assert_eq!(names, ["queue 0 of a", "queue 1 of a", "queue 0 of b"]);
         assert!(readable_queues(&[broker("a", 6, u32::MAX)]).is_err());
     }
+
+    #[test]
+    fn control_characters_in_a_remark_are_escaped() {
+        let mut response = RemotingCommand::request(response::SYSTEM_ERROR);
+        response.remark = Some("no\n\x1b[2J".to_owned());
+        let error = refusal(response).to_string();
+        assert!(error.contains(r"no\n\u{1b}[2J"), "{error}");
+    }
 }
