@@ -1,7 +1,7 @@
 //! The bucket holds the only copy of a tiered message, so nothing relies on it without proof, and a loss is reported.
 
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use anyhow::{Result, ensure};
@@ -238,8 +238,10 @@ fn a_hung_mount_stops_neither_other_topics_nor_a_shutdown() -> Result<()> {
     cluster.launch(0)?;
     cluster.await_whole()?;
     let (http, mut client) = (cluster.http(0), cluster.client(0)?);
+    let begin = Instant::now();
     let (status, problem) = http.get(&format!("/v1/messages?topic={TOPIC}&queue=0&offset=0"))?;
     assert!(status >= 500, "{problem}");
+    assert!(begin.elapsed().as_secs() >= 1, "the read did not hang: {problem}");
 
     http.create_topic("plain", 1)?;
     client.send("plain", 0, "local")?;
