@@ -73,6 +73,10 @@ impl RouteRoles {
         let mut members: Vec<&str> = members.into_iter().collect();
         members.sort_unstable();
         members.truncate(Self::first_home_index(members.len()));
+        Self::divide(&members, live)
+    }
+
+    fn divide(members: &[&str], live: Vec<Endpoint>) -> Self {
         let (mut send_endpoints, mut homes): (Vec<_>, Vec<_>) = live
             .into_iter()
             .partition(|endpoint| members.contains(&endpoint.node.as_str()));
@@ -85,6 +89,24 @@ impl RouteRoles {
             homes,
             doors: send_endpoints,
         }
+    }
+
+    /// Like [`Self::new`], but half of the nodes of each zone are send endpoints. Every zone then has a home node, and
+    /// three nodes do not receive most sends of a large cluster. `members` are pairs of name and zone.
+    pub fn in_zones<'a>(members: impl IntoIterator<Item = (&'a str, &'a str)>, live: Vec<Endpoint>) -> Self {
+        let members: BTreeMap<&str, &str> = members.into_iter().collect();
+        let first_home = members.keys().nth(Self::first_home_index(members.len())).copied();
+        let mut endpoints: Vec<&str> = Vec::new();
+        for (name, zone) in &members {
+            let in_zone = members.values().filter(|other| *other == zone).count();
+            let taken = endpoints.iter().filter(|endpoint| members[*endpoint] == *zone).count();
+            if Some(*name) != first_home && taken < in_zone / 2 {
+                endpoints.push(name);
+            }
+        }
+        let mut roles = Self::divide(&endpoints, live);
+        roles.homes.sort_by_key(|home| Some(home.node.as_str()) != first_home);
+        roles
     }
 
     /// Returns the index, among this many members sorted by name, of the first home node while all are live.
@@ -104,9 +126,20 @@ impl RouteView {
     /// Returns the response to request 105 for a topic with these queues and permissions. `client` determines the
     /// choice of send endpoints.
     pub fn topic_route(&self, client: &str, queues: u32, perm: u8) -> TopicRouteData {
+        self.topic_route_near(client, |_| false, queues, perm)
+    }
+
+    /// Like [`Self::topic_route`], but prefers the send endpoints for which `is_near` holds.
+    pub fn topic_route_near(
+        &self,
+        client: &str,
+        is_near: impl Fn(&str) -> bool,
+        queues: u32,
+        perm: u8,
+    ) -> TopicRouteData {
         let send_perm = perm & PERM_WRITE;
         self.route(
-            client,
+            &send_endpoints_for(client, &self.others, is_near),
             QueueNumbers {
                 read: queues,
                 write: queues,
@@ -130,7 +163,7 @@ impl RouteView {
             perm: PERM_READ | PERM_WRITE | PERM_INHERIT,
         };
         self.route(
-            client,
+            &send_endpoints_for(client, &self.others, |_| false),
             home,
             QueueNumbers {
                 read,
@@ -153,14 +186,10 @@ impl RouteView {
         }
     }
 
-    fn route(&self, client: &str, home: QueueNumbers, send_endpoint: QueueNumbers) -> TopicRouteData {
+    fn route(&self, send_endpoints: &[&str], home: QueueNumbers, send_endpoint: QueueNumbers) -> TopicRouteData {
         let mut queues = vec![home.for_broker(&self.queue_name)];
         if send_endpoint.perm != 0 && !self.one_name {
-            queues.extend(
-                send_endpoints_for(client, &self.others)
-                    .iter()
-                    .map(|node| send_endpoint.for_broker(node)),
-            );
+            queues.extend(send_endpoints.iter().map(|node| send_endpoint.for_broker(node)));
         }
         TopicRouteData {
             brokers: self.brokers().collect(),
@@ -221,12 +250,9 @@ pub fn choose_home<'a>(client: &str, candidates: impl IntoIterator<Item = (&'a s
 }
 
 /// Returns a client's send endpoints, sorted by name: up to [`ROUTE_SEND_ENDPOINTS_MAX`] nodes, spread across clients.
-fn send_endpoints_for<'a>(client: &str, others: &'a [Endpoint]) -> Vec<&'a str> {
-    let mut nodes = chosen(
-        client,
-        others.iter().map(|other| other.node.as_str()),
-        ROUTE_SEND_ENDPOINTS_MAX,
-    );
+fn send_endpoints_for<'a>(client: &str, others: &'a [Endpoint], is_near: impl Fn(&str) -> bool) -> Vec<&'a str> {
+    let names = others.iter().map(|other| other.node.as_str());
+    let mut nodes = chosen_near(client, names, is_near, ROUTE_SEND_ENDPOINTS_MAX);
     nodes.sort_unstable();
     nodes
 }
@@ -238,6 +264,21 @@ pub fn chosen<'a>(client: &str, nodes: impl IntoIterator<Item = &'a str>, max: u
     nodes.sort_by_key(|node| std::cmp::Reverse(rendezvous(client, node)));
     nodes.truncate(max);
     nodes
+}
+
+/// Like [`chosen`], but prefers the nodes for which `is_near` holds. One node is far if possible, so that the client
+/// survives the loss of its zone's nodes.
+pub fn chosen_near<'a>(
+    client: &str,
+    nodes: impl IntoIterator<Item = &'a str>,
+    is_near: impl Fn(&str) -> bool,
+    max: usize,
+) -> Vec<&'a str> {
+    let (mut near, far): (Vec<&str>, Vec<&str>) = chosen(client, nodes, usize::MAX)
+        .into_iter()
+        .partition(|node| is_near(node));
+    near.truncate(max.saturating_sub(usize::from(!far.is_empty())));
+    near.into_iter().chain(far).take(max).collect()
 }
 
 /// Returns the rendezvous weight of a node for a client: FNV-1a with a finalizer that spreads short, similar strings.
@@ -376,5 +417,59 @@ mod tests {
             .filter_map(|i| choose_home(&format!("10.0.0.9:{i}"), [("n1", 1), ("n2", 1), ("n3", 1)]))
             .collect();
         assert_eq!(picks.len(), 3);
+    }
+
+    #[test]
+    fn half_of_each_zone_of_a_large_cluster_are_send_endpoints() {
+        let roles = |nodes: usize| {
+            let names: Vec<String> = (0..nodes).map(|node| format!("n{node:02}")).collect();
+            let live = names.iter().map(|name| Endpoint {
+                node: name.clone(),
+                address: name.clone(),
+            });
+            let zones = names
+                .iter()
+                .map(String::as_str)
+                .zip(["a", "b", "c"].into_iter().cycle());
+            let plain = RouteRoles::new(names.iter().map(String::as_str), live.clone().collect());
+            (plain, RouteRoles::in_zones(zones, live.collect()))
+        };
+        for nodes in [1, 2, 3, 6] {
+            assert_eq!(roles(nodes).0, roles(nodes).1);
+        }
+        let paired = [
+            ("n1", "a"),
+            ("n2", "a"),
+            ("n3", "b"),
+            ("n4", "b"),
+            ("n5", "c"),
+            ("n6", "c"),
+        ];
+        let live = paired.map(|(name, _)| Endpoint {
+            node: name.to_owned(),
+            address: name.to_owned(),
+        });
+        let homes = RouteRoles::in_zones(paired, live.into()).homes;
+        assert!(homes.iter().map(|home| &home.node).eq(["n4", "n2", "n6"]));
+        let (plain, zoned) = roles(30);
+        assert_eq!((zoned.doors.len(), &zoned.homes[0]), (15, &plain.homes[0]));
+        let zone = |endpoint: &Endpoint| endpoint.node[1..].parse::<usize>().unwrap() % 3;
+        assert!((0..3).all(|number| zoned.homes.iter().filter(|home| zone(home) == number).count() == 5));
+    }
+
+    #[test]
+    fn a_client_gets_near_nodes_and_one_far_node() {
+        let nodes = ["a1", "a2", "a3", "b1", "b2"];
+        let near = |zone: &str, nodes: &[&'static str]| {
+            let picked = chosen_near("client", nodes.iter().copied(), |node| node.starts_with(zone), 3);
+            (
+                picked.len(),
+                picked.iter().filter(|node| node.starts_with(zone)).count(),
+            )
+        };
+        assert_eq!(
+            [near("a", &nodes), near("c", &nodes), near("a", &nodes[..3])],
+            [(3, 2), (3, 0), (3, 3)]
+        );
     }
 }

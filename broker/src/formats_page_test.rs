@@ -100,6 +100,7 @@ fn the_page_lists_all_formats_with_their_versions() {
         formats::ARCHIVED,
         formats::ARCHIVED_KEY,
         formats::TOMBSTONES,
+        formats::PAGED_MESSAGES,
         formats::FRESH_KEYS,
         formats::LIGHT_NAME,
         formats::KEY_RUNS,

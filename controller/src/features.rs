@@ -91,6 +91,16 @@ pub enum Feature {
     Compaction,
     /// The commands and queries that find data which a bucket, a recovery or a link lacks, and that bring it back.
     Completeness,
+    /// Delayed messages that wait on disk only, and the commands that move them.
+    Paging,
+    /// The frame with the results of index lookups.
+    IndexHints,
+    /// Limits of the replicated state that a leader logs, and as many forwarded long polls as memory allows.
+    Budgets,
+    /// The policy that balances replicas.
+    Balancing,
+    /// Pulls that are forwarded to a follower, and send endpoints in every zone.
+    Zones,
 }
 
 impl Feature {
@@ -130,7 +140,7 @@ impl Feature {
             | Self::RefusedSettings
             | Self::LightQueues
             | Self::StateRepair => 3,
-            Self::Completeness => 4,
+            Self::Completeness | Self::Paging | Self::IndexHints | Self::Budgets | Self::Balancing | Self::Zones => 4,
         }
     }
 }
@@ -167,12 +177,22 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     ("skip mirrored offsets", "1", Feature::Links),
     ("cutover", "1", Feature::Links),
     ("cutover", "2", Feature::Completeness),
+    ("wait paged", "1", Feature::Paging),
+    ("page out", "1", Feature::Paging),
+    ("page in", "1", Feature::Paging),
+    ("paged", "1", Feature::Paging),
+    ("index hints", "1", Feature::IndexHints),
+    ("limit unique keys", "1", Feature::Budgets),
     ("skip offsets", "1", Feature::OffsetGaps),
     ("compact", "1", Feature::Compaction),
     ("survivor", "1", Feature::Compaction),
     ("open", "7", Feature::OffsetGaps),
     // Records of the Raft groups' state.
     ("queue", "3", Feature::OffsetGaps),
+    ("counters", "2", Feature::Budgets),
+    ("paged queue", "1", Feature::Paging),
+    ("paged removal", "1", Feature::Paging),
+    ("paged message", "1", Feature::Paging),
     ("sealed segment", "2", Feature::OffsetGaps),
     ("last recovery", "1", Feature::OffsetGaps),
     ("compaction", "1", Feature::Compaction),
@@ -275,6 +295,8 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     (QUERIES, "light_progress", Feature::Completeness),
     (QUERIES, "segments", Feature::Completeness),
     (COMMANDS, "relist_segments", Feature::Completeness),
+    ("long polls between nodes", "more than 2048 at a time", Feature::Budgets),
+    ("long polls between nodes", "pulls at a follower", Feature::Zones),
 ];
 
 /// The version and supported feature levels that a process reports to its peers.

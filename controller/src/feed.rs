@@ -11,7 +11,9 @@
 //! After a crash the ring is lost, and watchers fetch the full metadata once.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
+use std::sync::OnceLock;
 
 use parking_lot::RwLock;
 use tokio::sync::watch;
@@ -28,6 +30,9 @@ const RULES_PER_WEIGHT: usize = 4;
 /// Number of bytes of a changed key-value entry that count as one additional change.
 const BYTES_PER_WEIGHT: usize = 512;
 
+/// Number of channels that signal changes of topics. A change also wakes the watchers of the topics that share its channel.
+const TOPIC_CHANNELS: usize = 4_096;
+
 #[derive(Debug)]
 pub struct Feed {
     inner: RwLock<FeedState>,
@@ -35,6 +40,8 @@ pub struct Feed {
     /// The epoch in which users or their rules last changed.
     users: watch::Sender<u64>,
     refused: watch::Sender<Option<WrongLevel>>,
+    /// Signals changes of topics, by the hash of their names. Each channel is created when it is first needed.
+    topics: Vec<OnceLock<watch::Sender<()>>>,
 }
 
 #[derive(Debug)]
@@ -56,6 +63,7 @@ impl Feed {
             users: watch::Sender::new(metadata.epoch),
             inner: RwLock::new(FeedState::new(metadata)),
             refused: watch::Sender::new(None),
+            topics: std::iter::repeat_with(OnceLock::new).take(TOPIC_CHANNELS).collect(),
         }
     }
 
@@ -74,6 +82,12 @@ impl Feed {
         self.users.subscribe()
     }
 
+    /// Subscribes to the changes of one topic, so that thousands of long polls are not woken by every other change.
+    pub fn subscribe_topic(&self, name: &str) -> watch::Receiver<()> {
+        let channel = self.topics[topic_channel(name)].get_or_init(|| watch::Sender::new(()));
+        channel.subscribe()
+    }
+
     /// Calls `reader` with the metadata under the read lock. `reader` must be fast and must not call the feed.
     pub fn read<T>(&self, reader: impl FnOnce(&Metadata) -> T) -> T {
         reader(&self.inner.read().metadata)
@@ -87,17 +101,17 @@ impl Feed {
 
     /// Applies changes that lead to `epoch`. An epoch that is not newer than the metadata's is ignored.
     pub fn apply(&self, epoch: u64, changes: Vec<Change>) {
-        let users = affects_users(&changes);
+        let affected = Affected::by(&changes);
         let mut inner = self.inner.write();
         inner.apply(epoch, changes);
-        self.notify_subscribers(&inner, users);
+        self.notify_subscribers(&inner, &affected);
     }
 
     /// Replaces the metadata regardless of its epoch. Used after the state is opened or restored.
     pub fn replace(&self, metadata: impl Into<Arc<Metadata>>) {
         let mut inner = self.inner.write();
         *inner = FeedState::new(metadata.into());
-        self.notify_subscribers(&inner, true);
+        self.notify_subscribers(&inner, &Affected::all());
     }
 
     /// Returns the update for a copy at `epoch`, or `None` if that copy is not behind.
@@ -124,19 +138,19 @@ impl Feed {
         }
         let mut inner = self.inner.write();
         let before = inner.metadata.epoch;
-        let users = match update {
+        let affected = match update {
             Update::Full(metadata) if metadata.epoch > before => {
                 *inner = FeedState::new(metadata);
-                true
+                Affected::all()
             }
-            Update::Full(_) => false,
+            Update::Full(_) => Affected::by(&[]),
             Update::Changes { epoch, changes } => {
-                let users = affects_users(&changes);
+                let affected = Affected::by(&changes);
                 inner.apply(epoch, changes);
-                users
+                affected
             }
         };
-        self.notify_subscribers(&inner, users);
+        self.notify_subscribers(&inner, &affected);
         inner.metadata.epoch > before
     }
 
@@ -171,15 +185,51 @@ impl Feed {
         Some(names.into_iter().cloned().collect())
     }
 
-    /// Notifies subscribers. Called under the lock, so that epochs are published in order. `users` is true if users may
-    /// have changed.
-    fn notify_subscribers(&self, inner: &FeedState, users: bool) {
+    /// Notifies subscribers. Called under the lock, so that epochs are published in order.
+    fn notify_subscribers(&self, inner: &FeedState, affected: &Affected) {
+        for channel in affected
+            .topic_channels
+            .iter()
+            .filter_map(|channel| self.topics[*channel].get())
+        {
+            channel.send_replace(());
+        }
         let epoch = inner.metadata.epoch;
-        let senders = users.then_some(&self.users).into_iter().chain([&self.epoch]);
+        let senders = affected.users.then_some(&self.users).into_iter().chain([&self.epoch]);
         for announced in senders {
             announced.send_if_modified(|announced| std::mem::replace(announced, epoch) != epoch);
         }
     }
+}
+
+/// What an update may have changed.
+struct Affected {
+    users: bool,
+    topic_channels: Vec<usize>,
+}
+
+impl Affected {
+    fn by(changes: &[Change]) -> Self {
+        let topics = changes.iter().filter_map(|change| match change {
+            Change::Topic(name, _) => Some(topic_channel(name)),
+            _ => None,
+        });
+        Self {
+            users: affects_users(changes),
+            topic_channels: topics.collect(),
+        }
+    }
+
+    fn all() -> Self {
+        Self {
+            users: true,
+            topic_channels: (0..TOPIC_CHANNELS).collect(),
+        }
+    }
+}
+
+fn topic_channel(name: &str) -> usize {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(name) as usize % TOPIC_CHANNELS
 }
 
 impl FeedState {

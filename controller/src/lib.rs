@@ -12,6 +12,7 @@
 //! [`subscription_group`], [`access`], [`state`], [`placement`], [`planning`], [`replacement`], [`spread`], [`feed`], [`machine`].
 
 pub mod access;
+pub mod balance;
 pub mod coordinator_slots;
 pub mod features;
 pub mod feed;

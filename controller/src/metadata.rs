@@ -110,6 +110,9 @@ pub struct Policy {
     pub auto_create_topics: bool,
     /// Number of queues of a topic that is created without a queue count.
     pub default_queues: u32,
+    /// Whether replicas move from nodes with many to nodes with few. Never set below [`crate::features::Feature::Balancing`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub balance_replicas: bool,
 }
 
 impl Default for Policy {
@@ -121,6 +124,7 @@ impl Default for Policy {
             replace_after_ms: 0,
             auto_create_topics: false,
             default_queues: 8,
+            balance_replicas: false,
         }
     }
 }

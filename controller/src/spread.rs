@@ -94,10 +94,7 @@ impl<'a> Sites<'a> {
                 continue;
             }
             for (index, leaving) in nodes.iter().enumerate() {
-                // A node that reports no machine or zone may be in the same one.
-                let is_known = (self.machine(target).is_some() || self.machine(leaving).is_none())
-                    && (self.zone(target).is_some() || self.zone(leaving).is_none());
-                if is_known {
+                if self.is_comparable(leaving, target) {
                     let mut after = nodes.clone();
                     after[index] = target.as_str();
                     let cost = (*leaving == group.preferred, replicas_on(target));
@@ -111,6 +108,20 @@ impl<'a> Sites<'a> {
             leaving: leaving.to_owned(),
             node: target.clone(),
         })
+    }
+
+    /// Returns whether moving a replica leaves its Raft group on at least as many machines and zones.
+    pub fn keeps_spread(&self, group: &RaftGroup, from: &str, to: &str) -> bool {
+        let nodes = staying_nodes(group);
+        let moved: Vec<&str> = nodes.iter().map(|node| if *node == from { to } else { node }).collect();
+        let (before, after) = (self.overlap(&nodes), self.overlap(&moved));
+        self.is_comparable(from, to) && after.machines <= before.machines && after.zones <= before.zones
+    }
+
+    /// A target that reports no machine or zone may be in the same one as another replica.
+    fn is_comparable(&self, leaving: &str, target: &str) -> bool {
+        (self.machine(target).is_some() || self.machine(leaving).is_none())
+            && (self.zone(target).is_some() || self.zone(leaving).is_none())
     }
 
     fn overlap(&self, nodes: &[&str]) -> Overlap {

@@ -196,6 +196,8 @@ impl Cluster {
         let arguments = self.configure_ports(&name, &host, ports)?;
         let mut node = Process::new(&name, host, ports, arguments, data);
         node.set_environment(self.environment());
+        let zone = Shape::zone_of(self.nodes.len()).to_owned();
+        node.add_environment(self.shape.zoned.then_some(("FLOTILLA_ZONE", zone)));
         self.nodes.push(node);
         Ok(())
     }

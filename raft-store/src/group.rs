@@ -40,6 +40,7 @@ use crate::flushed_mark::FlushedMark;
 use crate::frames::Frames;
 use crate::leadership::{LeaderContact, Leadership, LeadershipWatch};
 use crate::log_id::LogId;
+use crate::network::fetch;
 use crate::network::pipeline::Followers;
 use crate::network::records;
 use crate::network::server;
@@ -289,6 +290,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
                     receiver,
                     leader_contact,
                     may_trail,
+                    || self.discard_staged(),
                 )
                 .await
             }
@@ -316,18 +318,43 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
                     .map_err(|_| io::Error::new(io::ErrorKind::ResourceBusy, "another snapshot is being received"))?;
                 let directory = shared.config.folder.join("snapshot");
                 let identity = shared.config.identity;
-                server::serve_files::<Rt, D, S>(
-                    &shared.raft,
-                    &shared.divergence,
-                    &shared.disk,
-                    &directory,
-                    identity,
-                    sender,
-                    receiver,
-                )
-                .await
+                let refills = &shared.followers.refills;
+                let (raft, divergence, disk) = (&shared.raft, &shared.divergence, &shared.disk);
+                let place = (directory.as_path(), identity);
+                let served =
+                    server::serve_files::<Rt, D, S>(raft, divergence, disk, place, refills, sender, receiver).await;
+                refills.set_incoming(0, 0);
+                served
             }
         }
+    }
+
+    /// Removes the files of an interrupted snapshot transfer, which a replica that accepts entries no longer needs.
+    fn discard_staged(&self) {
+        let has_staged = &self.shared.followers.refills.has_staged;
+        if !has_staged.load(Ordering::Relaxed) || !has_staged.swap(false, Ordering::Relaxed) {
+            return;
+        }
+        let shared = Arc::downgrade(&self.shared);
+        drop(Rt::spawn(async move {
+            let Some(shared) = shared.upgrade() else { return };
+            let Ok(_alone) = shared.receiving.try_lock() else {
+                return shared.followers.refills.has_staged.store(true, Ordering::Relaxed);
+            };
+            if let Err(error) = fetch::discard(&shared.disk, &shared.config.folder.join("snapshot")).await {
+                tracing::warn!(%error, "failed to remove an unfinished snapshot; it takes disk space until the replica is reopened");
+            }
+        }));
+    }
+
+    /// Limits the rate at which this replica fetches a snapshot, or as the leader sends its log to a new replica.
+    pub fn limit_refill_rate(&self, bytes_per_second: u64) {
+        self.shared.followers.refills.set_rate(bytes_per_second);
+    }
+
+    /// Returns the bytes that remain to be fetched of an incoming snapshot, and its size. Both are 0 without a transfer.
+    pub fn refill_progress(&self) -> (u64, u64) {
+        self.shared.followers.refills.incoming()
     }
 
     /// Shuts down gracefully: transfers leadership if held, flushes and closes. The caller must have stopped proposing.

@@ -43,7 +43,7 @@ pub async fn install<D: Disk, S: StateMachine>(
     })
 }
 
-/// Finishes the installation that a crash [`interrupted`], and removes left-over transfers.
+/// Finishes the installation that a crash [`interrupted`], and removes the transfers that cannot be resumed.
 pub async fn recover<D: Disk, S: StateMachine>(
     disk: &D,
     directory: &Path,
@@ -60,12 +60,13 @@ pub async fn recover<D: Disk, S: StateMachine>(
                 tracing::warn!(%error, "failed to install snapshot; discarding it");
                 disk.unlink(&directory.join(MARKER)).await?;
                 disk.sync_folder(directory).await?;
+                snapshot::remove(disk, &files.directory).await?;
             }
             outcome => outcome?,
         }
     }
     for name in disk.list(directory).await? {
-        if name.starts_with("out-") || name.starts_with("in-") {
+        if name.starts_with("out-") || name.starts_with("in-") && name != snapshot::STAGING {
             snapshot::remove(disk, &directory.join(name)).await?;
         }
     }

@@ -6,9 +6,8 @@
 //! is done. The manifest lists the snapshot's files and the valid length of each. A snapshot that fails to build is not
 //! sent, and is retried.
 //!
-//! Under `snapshot/`, `out-{index}` is being sent, `in-{term}-{index}` is being fetched, and `installing` is the marker
-//! of [`crate::install`]. All directories except a marked one are removed when the replica opens: a crash loses a
-//! transfer, but no data.
+//! Under `snapshot/`, `out-{index}` is being sent, `in-staged` is being fetched, and `installing` is the marker of
+//! [`crate::install`]. Outgoing snapshots are removed when the replica opens.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -27,6 +26,9 @@ use crate::log_id::LogId;
 
 /// The maximum number of files in a snapshot: 64 TiB of log in files of 64 MiB.
 const FILES_MAX: u32 = 1_000_000;
+
+/// The directory of an incoming snapshot. Earlier releases remove it at startup, because it starts with `in-`.
+pub const STAGING: &str = "in-staged";
 
 /// Describes the contents of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]

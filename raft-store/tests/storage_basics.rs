@@ -531,3 +531,48 @@ fn with_async_flush_a_failed_periodic_fsync_fails_the_log() {
         });
     }
 }
+
+#[test]
+fn startup_reads_no_positions_of_sealed_files_and_a_reader_rebuilds_corrupt_ones() {
+    let mut driver = Driver::new();
+    let disk = driver.disk();
+    driver.run(async {
+        let log = open(&disk, FILE_BYTES, None).await.unwrap();
+        append(&log, records(1, 1..200)).await.unwrap();
+        let index = log_file(&log, &disk, 1).with_extension("index");
+        log.close().await;
+        let intact = disk.content(&index).unwrap();
+        let mut corrupt = intact.clone();
+        // The second position.
+        corrupt[71] ^= 8;
+        disk.put(&index, corrupt.clone());
+        let log = open(&disk, FILE_BYTES, None).await.unwrap();
+        assert!(disk.content(&index) == Some(corrupt));
+        assert!(read_all(&log).await.unwrap().into_values().eq(records(1, 1..200)));
+        log.close().await;
+        assert!(disk.content(&index) == Some(intact));
+        assert_eq!(log.damage(), (0, 0));
+    });
+}
+
+#[test]
+fn reading_many_files_keeps_few_open() {
+    let mut driver = Driver::new();
+    let disk = driver.disk();
+    driver.run(async {
+        let log = open(&disk, FILE_HEADER_BYTES, None).await.unwrap();
+        append(&log, records(1, 1..200)).await.unwrap();
+        log.close().await;
+        let log = open(&disk, FILE_HEADER_BYTES, None).await.unwrap();
+        assert_eq!((log.files().len(), read_all(&log).await.unwrap().len()), (199, 199));
+        let opened = disk.calls(Call::Open);
+        log.read_one(190).await.unwrap();
+        assert_eq!(disk.calls(Call::Open), opened, "a recent file is still open");
+        log.read_one(1).await.unwrap();
+        assert_eq!(
+            disk.calls(Call::Open),
+            opened + 2,
+            "the first file and its index were closed"
+        );
+    });
+}

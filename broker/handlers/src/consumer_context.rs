@@ -26,8 +26,8 @@ pub(super) struct ConsumerContext {
     /// corrected.
     is_consumer: bool,
     changed: Option<SubscriptionChange>,
-    resubscribed: watch::Receiver<u64>,
-    epochs: watch::Receiver<u64>,
+    resubscribed: watch::Receiver<()>,
+    topic_changes: watch::Receiver<()>,
 }
 
 impl ConsumerContext {
@@ -40,7 +40,10 @@ impl ConsumerContext {
         topic: &str,
     ) -> (Self, Option<Subscription>) {
         // Subscribe before reading the state, so that no change is missed.
-        let (resubscribed, epochs) = (broker.clients.connections.resubscribed(), broker.metadata.subscribe());
+        let (resubscribed, topic_changes) = (
+            connection.resubscribed.subscribe(),
+            broker.metadata.subscribe_topic(topic),
+        );
         let announced = broker.clients.connections.client_subscription(connection, group, topic);
         let (subscription, changed) = announced.map_or((None, None), |ClientSubscription { subscription, changed }| {
             (Some(subscription), changed)
@@ -57,7 +60,7 @@ impl ConsumerContext {
             is_consumer: subscription.is_some(),
             changed,
             resubscribed,
-            epochs,
+            topic_changes,
         };
         (consumer_context, subscription)
     }
@@ -100,18 +103,18 @@ impl ConsumerContext {
 
     /// Returns whether the client's subscription or the topic's id has changed.
     pub(super) fn is_outdated(&self, broker: &Broker) -> bool {
-        let has_changed = |watched: &watch::Receiver<u64>| watched.has_changed().unwrap_or(true);
+        let has_changed = |watched: &watch::Receiver<()>| watched.has_changed().unwrap_or(true);
         (has_changed(&self.resubscribed) && self.subscription_changed(broker))
-            || (has_changed(&self.epochs) && self.topic_changed(broker))
+            || (has_changed(&self.topic_changes) && self.topic_changed(broker))
     }
 
     /// Completes when the context becomes outdated.
     pub(super) async fn outdated(&self, broker: &Broker) {
-        let (mut resubscribed, mut epochs) = (self.resubscribed.clone(), self.epochs.clone());
+        let (mut resubscribed, mut topic_changes) = (self.resubscribed.clone(), self.topic_changes.clone());
         loop {
             let changed = tokio::select! {
                 Ok(()) = resubscribed.changed() => self.subscription_changed(broker),
-                Ok(()) = epochs.changed() => self.topic_changed(broker),
+                Ok(()) = topic_changes.changed() => self.topic_changed(broker),
                 // Both channels are closed.
                 else => return std::future::pending().await,
             };

@@ -27,7 +27,7 @@ mod offset_commit;
 pub mod pop;
 pub mod produce;
 mod progress;
-mod pull;
+pub mod pull;
 mod queue_view;
 pub mod recall;
 mod reply;

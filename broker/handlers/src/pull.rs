@@ -3,7 +3,8 @@
 //! A node with a replica of the queue's Raft group serves committed messages from its own log. If the replica may be
 //! stale (a pull past the end, an unknown queue or subscription, the end of the queue for a pull that does not wait),
 //! the leader responds after a ReadIndex. A long poll waits locally, because the next message will be applied here too.
-//! A node without a replica forwards the pull to the leader, where it waits only while the client's connection is open.
+//! A node without a replica forwards the pull to a node that has one, where it waits only while the client's connection
+//! is open.
 //! The consumer offset in a pull is stored when the pull arrives, not when it is woken.
 
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use flotilla_service::forward::{self, Idempotency};
 use flotilla_service::leader::pull::{is_caught_up, may_be_stale, pull_response, read_once, redirect, wait};
 use flotilla_service::leader::pull_request::PullRequest;
 use flotilla_service::leader::pull_result::PullStatus;
+use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tracing::debug;
 
@@ -143,6 +145,24 @@ async fn serve(
     };
     drop(request);
     wait(broker, &replica, pull, prepared, origin).await
+}
+
+/// Serves a pull that a node in this zone has forwarded to a follower. That node has stored the consumer offset, and asks
+/// the leader after any failure.
+pub fn pull_at_follower<'a>(
+    broker: &'a Arc<Broker>,
+    replica: &'a Arc<Replica>,
+    request: &'a RemotingCommand,
+    origin: &'a Origin,
+) -> BoxFuture<'a, Result<RemotingCommand, Failure>> {
+    Box::pin(async move {
+        let mut pull = PullRequest::decode(request, &broker.clients.filters)?;
+        pull.commit_offset = None;
+        match pull_local(broker, replica, &pull, request, origin).await? {
+            LocalPull::Ready(response) => Ok(response),
+            LocalPull::Empty(prepared) => wait(broker, replica, &pull, prepared, origin).await,
+        }
+    })
 }
 
 /// The outcome of one attempt to serve a pull from the local replica.

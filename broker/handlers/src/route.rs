@@ -7,10 +7,12 @@
 //! Tools match names from routes against the member list and look up the same message through several nodes, so the
 //! information that they use does not depend on the caller.
 
+use std::collections::BTreeSet;
 use std::collections::HashMap;
 use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 
+use flotilla_api::limits::ROUTE_SEND_ENDPOINTS_MAX;
 use flotilla_api::names::{self, AUTO_CREATE_TOPIC};
 use flotilla_api::remoting::bodies::TopicList;
 use flotilla_api::remoting::codes::response;
@@ -24,6 +26,9 @@ use flotilla_cluster::context::{Broker, Origin, topic_changes};
 use flotilla_controller::features::Feature;
 use flotilla_controller::topic::TopicConfig;
 use flotilla_service::leader::light_scope;
+
+/// The field in which a Java client names its zone, from `rocketmq.zone` or `ROCKETMQ_ZONE`.
+const ZONE_FIELD: &str = "__ZONE_NAME";
 
 /// Returns the addresses of the nodes that accept clients. If there are none, falls back to this node, even if it is
 /// shutting down. A controller has no fallback and fails; clients then keep their current route.
@@ -48,12 +53,23 @@ fn endpoint(node: &str, address: SocketAddr) -> Endpoint {
 }
 
 fn roles(broker: &Broker, nodes: &[NodeView]) -> Result<RouteRoles, Failure> {
-    let members = nodes.iter().map(|view| view.name.as_str());
-    Ok(RouteRoles::new(members, endpoints(broker, nodes)?))
+    let (members, live) = (nodes.iter().map(|view| view.name.as_str()), endpoints(broker, nodes)?);
+    Ok(broker.metadata.read(|metadata| {
+        let zone = |name: &str| metadata.nodes.get(name).map_or("", |node| node.zone.as_str());
+        match metadata.cluster.allows(Feature::Zones) {
+            true => RouteRoles::in_zones(members.map(|name| (name, zone(name))), live),
+            false => RouteRoles::new(members, live),
+        }
+    }))
 }
 
-/// Returns the cluster as presented to `origin`.
-fn presentation(broker: &Broker, origin: &Origin, topic: Option<&str>) -> Result<RouteView, Failure> {
+/// Returns the cluster as presented to `origin`. `near` are the nodes in its zone.
+fn presentation(
+    broker: &Broker,
+    origin: &Origin,
+    topic: Option<&str>,
+    near: &BTreeSet<String>,
+) -> Result<RouteView, Failure> {
     let nodes = broker.peers.nodes();
     let (homes, others, one_name) = if broker.directory.allows(Feature::WholeAnswers) {
         let RouteRoles {
@@ -67,8 +83,14 @@ fn presentation(broker: &Broker, origin: &Origin, topic: Option<&str>) -> Result
         let all = endpoints(broker, &nodes)?;
         (all.clone(), all, false)
     };
-    let mut home = home(broker, origin, topic, &homes);
-    let others = others.into_iter().filter(|other| other.node != home.node).collect();
+    let mut home = home(broker, origin, topic, &homes, near);
+    // Consumers send heartbeats to every address of a broker name, and a few are enough.
+    let others_max = if one_name { ROUTE_SEND_ENDPOINTS_MAX } else { usize::MAX };
+    let others = others
+        .into_iter()
+        .filter(|other| other.node != home.node)
+        .take(others_max)
+        .collect();
     if let Some(address) = stable_address(&nodes, &home.node) {
         home.address = address.to_string();
     }
@@ -84,7 +106,7 @@ fn presentation(broker: &Broker, origin: &Origin, topic: Option<&str>) -> Result
 /// Returns the cluster members for tools: each node once, under the same name for every caller.
 fn members(broker: &Broker, origin: &Origin) -> Result<RouteView, Failure> {
     if !broker.directory.allows(Feature::WholeAnswers) {
-        return presentation(broker, origin, None);
+        return presentation(broker, origin, None, &BTreeSet::new());
     }
     let roles = roles(broker, &broker.peers.nodes())?;
     let (home, others) = roles.members().expect("there is at least one endpoint");
@@ -137,19 +159,30 @@ pub fn reports_lag(broker: &Broker) -> bool {
     own.is_some_and(|info| info.home.is_some()) || reports_totals(broker)
 }
 
-/// Returns the connection's home node: the previous choice, or else the node that leads the most queues of the topic,
-/// with ties broken by rendezvous hashing.
-fn home(broker: &Broker, origin: &Origin, topic: Option<&str>, endpoints: &[Endpoint]) -> Endpoint {
+/// Returns the connection's home node: the previous choice, or else the node in its zone that leads the most queues of
+/// the topic, with ties broken by rendezvous hashing. Any zone will do if its own has no home node.
+fn home(
+    broker: &Broker,
+    origin: &Origin,
+    topic: Option<&str>,
+    endpoints: &[Endpoint],
+    near: &BTreeSet<String>,
+) -> Endpoint {
     let mut chosen = origin.connection.as_ref().map(|connection| connection.home.lock());
     let named = |name: &str| endpoints.iter().find(|endpoint| endpoint.node == name).cloned();
     if let Some(kept) = chosen.as_ref().and_then(|chosen| chosen.as_deref()).and_then(named) {
         return kept;
     }
     let led = queues_led(broker, topic);
-    let candidates = endpoints.iter().map(|endpoint| {
-        let node = endpoint.node.as_str();
-        (node, led.get(node).copied().unwrap_or_default())
-    });
+    let is_near = |endpoint: &Endpoint| near.contains(&endpoint.node);
+    let has_near = endpoints.iter().any(is_near);
+    let candidates = endpoints
+        .iter()
+        .filter(|endpoint| !has_near || is_near(endpoint))
+        .map(|endpoint| {
+            let node = endpoint.node.as_str();
+            (node, led.get(node).copied().unwrap_or_default())
+        });
     let client = origin.hosts.client.to_string();
     let home = choose_home(&client, candidates)
         .and_then(named)
@@ -206,11 +239,12 @@ pub async fn topic_route(
     let topic = RouteHeader::decode(&request.fields)?.topic;
     let client = origin.hosts.client.to_string();
     let response = RemotingCommand::response(request, response::SUCCESS);
+    let near = broker.nodes_near(request.fields.get(ZONE_FIELD));
     let known = broker.directory.queues_and_perm(topic);
     // RocketMQ has a topic named after each cluster and broker, which clients use as a template for new topics.
     let is_template = topic == broker.cluster || topic == broker.queue_name();
     if known.is_none() && is_template || topic == AUTO_CREATE_TOPIC && broker.directory.policy().auto_create_topics {
-        let template = presentation(broker, origin, None)?.template_route(&client);
+        let template = presentation(broker, origin, None, &near)?.template_route(&client);
         return Ok(response.with_body(template.to_bytes_for(request)));
     }
     let (queues, perm) = match known {
@@ -229,7 +263,12 @@ pub async fn topic_route(
             }
         },
     };
-    let route = presentation(broker, origin, Some(topic))?.topic_route(&client, queues, perm);
+    let route = presentation(broker, origin, Some(topic), &near)?.topic_route_near(
+        &client,
+        |node| near.contains(node),
+        queues,
+        perm,
+    );
     Ok(response.with_body(route.to_bytes_for(request)))
 }
 

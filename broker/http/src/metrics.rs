@@ -6,6 +6,7 @@ use std::collections::BinaryHeap;
 use flotilla_api::http::Rate;
 use flotilla_base::process::clock::ClockVerdict;
 use flotilla_cluster::context::{Broker, lags, quorums, sites};
+use flotilla_controller::balance;
 use flotilla_controller::{coordinator_slots, features};
 use flotilla_raft_store::group::GroupStatus;
 use flotilla_raft_store::log_id::LogId;
@@ -34,6 +35,7 @@ pub fn render(broker: &Broker) -> Result<String, Problem> {
     let mut families = metrics.registry.gather();
     families.extend(cluster(broker));
     families.extend(raft(broker));
+    families.extend(budgets(broker));
     families.extend(consumer_lag(broker));
     // The encoder rejects a family that has no series yet.
     families.retain(|family| !family.get_metric().is_empty());
@@ -41,6 +43,32 @@ pub fn render(broker: &Broker) -> Result<String, Problem> {
     let encoded = TextEncoder::new().encode_utf8(&families, &mut text);
     encoded.map_err(|error| Problem::unavailable(format!("failed to encode metrics: {error}")))?;
     Ok(text)
+}
+
+/// Reports the memory budgets that reject requests when they are used.
+fn budgets(broker: &Broker) -> Vec<MetricFamily> {
+    let waiting = broker.replicas.waiting_usage();
+    let budgets = [
+        ("long_polls", broker.clients.long_polls.usage()),
+        ("waiting_messages", (waiting.messages, waiting.limit)),
+        ("half_messages", (waiting.undecided, waiting.undecided_limit())),
+    ];
+    let family = |name: &str, help: &str, value: fn((usize, usize)) -> usize| {
+        let gauges = IntGaugeVec::new(Opts::new(name, help), &["budget"]).ok()?;
+        for (budget, usage) in budgets {
+            gauges.with_label_values(&[budget]).set(integer(value(usage) as u64));
+        }
+        Some(gauges.collect())
+    };
+    let used = family(
+        "flotilla_budget_used",
+        "items that count against a memory budget",
+        |usage| usage.0,
+    );
+    let limit = family("flotilla_budget_limit", "items that a memory budget allows", |usage| {
+        usage.1
+    });
+    used.into_iter().chain(limit).flatten().collect()
 }
 
 fn integer(value: u64) -> i64 {
@@ -68,9 +96,29 @@ const REPLICA_GAUGES: &[ReplicaGauge] = &[
         |replica, _| replica.state.waiting_count().0 as u64,
     ),
     (
+        "flotilla_waiting_on_disk",
+        "delayed messages that wait on disk and take no memory",
+        |replica, _| replica.state.with(|state| state.waiting.paged.messages()),
+    ),
+    (
         "flotilla_waiting_undecided",
         "half messages that their producer has not committed or rolled back",
         |replica, _| replica.state.waiting_count().1 as u64,
+    ),
+    (
+        "flotilla_refill_bytes",
+        "size of the snapshot that this replica is fetching; 0 without one",
+        |replica, _| replica.group.refill_progress().1,
+    ),
+    (
+        "flotilla_refill_remaining_bytes",
+        "bytes of that snapshot that remain to be fetched",
+        |replica, _| replica.group.refill_progress().0,
+    ),
+    (
+        "flotilla_unique_keys",
+        "keys that are retained to deduplicate sends",
+        |replica, _| replica.state.unique_key_usage().0 as u64,
     ),
     ("flotilla_raft_term", "current term of the Raft group", |_, status| {
         status.term
@@ -255,6 +303,11 @@ fn cluster(broker: &Broker) -> Vec<MetricFamily> {
             "flotilla_raft_groups_quorum_lost",
             "Raft groups with too few reachable replicas with data to elect a leader, as seen by this process",
             quorums::all_lost(broker).len() as u64,
+        ),
+        (
+            "flotilla_replica_imbalance",
+            "the most replicas on a node minus the fewest, in the zone where that is largest",
+            balance::imbalance(&metadata) as u64,
         ),
         ("flotilla_nodes", "number of nodes", nodes as u64),
         (

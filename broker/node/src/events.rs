@@ -58,6 +58,18 @@ impl Events for NodeEvents {
         }
     }
 
+    fn index_searched(&self) {
+        if let Some(broker) = self.broker.upgrade() {
+            broker.metrics.apply_index_searches.inc();
+        }
+    }
+
+    fn keys_evicted_early(&self, keys: u64) {
+        if let Some(broker) = self.broker.upgrade() {
+            broker.metrics.unique_keys_evicted_early.inc_by(keys);
+        }
+    }
+
     fn applied(&self, took: Duration) {
         self.apply_seconds.observe(took.as_secs_f64());
     }

@@ -4,14 +4,18 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use flotilla_api::remoting::codes::request as codes;
 use flotilla_base::error::Failure;
+use flotilla_base::error::catch_panic;
 use flotilla_cluster::context::calls::{ForwardedRequest, PeerCall};
 use flotilla_cluster::context::replies::{
     encode_flag, encode_members, encode_optional_flag, encode_reply, encode_step, not_understood,
 };
 use flotilla_cluster::context::sends::{ForwardedSends, encode_outcomes};
 use flotilla_cluster::context::{Broker, Hosts, Origin, topic_changes};
+use flotilla_controller::features::Feature;
 use flotilla_handlers::node_stats;
+use flotilla_handlers::pull;
 use flotilla_replica::Replica;
 use flotilla_service::leader;
 use flotilla_service::leader::send::{DecodedBundles, send_bundles};
@@ -94,6 +98,26 @@ fn local_leader(broker: &Broker, raft_group: u16) -> Result<Arc<Replica>, Failur
     })
 }
 
+/// Returns the local follower if it is current and may serve the pulls of the node `ingress`.
+fn follower_for(broker: &Broker, raft_group: u16, ingress: &str) -> Option<Arc<Replica>> {
+    let is_near = broker.metadata.read(|metadata| {
+        let zone_of = |node: &str| {
+            metadata
+                .nodes
+                .get(node)
+                .map(|node| &node.zone)
+                .filter(|zone| !zone.is_empty())
+        };
+        metadata.cluster.allows(Feature::Zones)
+            && zone_of(ingress).is_some()
+            && zone_of(ingress) == zone_of(&broker.node)
+    });
+    broker
+        .replicas
+        .get(raft_group)
+        .filter(|replica| is_near && replica.is_caught_up())
+}
+
 async fn serve_request(broker: &Arc<Broker>, forwarded: ForwardedRequest<'_>) -> Bytes {
     broker.metrics.forwarded_in.inc();
     let ForwardedRequest {
@@ -111,9 +135,19 @@ async fn serve_request(broker: &Arc<Broker>, forwarded: ForwardedRequest<'_>) ->
         connection: None,
         mark,
     };
+    let is_pull = matches!(request.code, codes::PULL_MESSAGE | codes::LITE_PULL_MESSAGE);
     let outcome = match local_leader(broker, group) {
         Ok(replica) => leader::serve_forwarded(broker, &replica, &request, &origin, waits).await,
-        Err(failure) => Err(failure),
+        Err(failure) => match follower_for(broker, group, ingress).filter(|_| waits && is_pull) {
+            Some(replica) => {
+                catch_panic(
+                    request.code,
+                    pull::pull_at_follower(broker, &replica, &request, &origin),
+                )
+                .await
+            }
+            None => Err(failure),
+        },
     };
     encode_reply(&outcome, Some(&request))
 }

@@ -123,6 +123,7 @@ pub(super) async fn open(
         opened => opened.context("failed to open log")?,
     };
     let handles = MachineHandles { state, load, waiting };
+    opened.limit_refill_rate(broker.settings.policy.refill_bytes_per_second);
     let (name, clock, blocks) = (group.name.clone(), broker.clock.clone(), broker.blocks.clone());
     let node = NodeHandles { clock, blocks };
     Ok(Ok(Replica::new(number, name, identity, id, opened, handles, node)))

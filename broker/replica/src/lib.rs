@@ -14,6 +14,7 @@ mod recent_epochs;
 mod sync_times;
 pub mod tiers;
 pub mod upload_limits;
+pub mod waiting_budget;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use flotilla_base::process::clock::Clock;
 use flotilla_base::process::memory;
 use flotilla_raft_store::group::StopReason;
 use flotilla_raft_store::identity::GroupIdentity;
-use flotilla_state::limits::WAITING_BYTES;
+use flotilla_state::limits::{UNIQUE_KEY_BYTES, WAITING_BYTES};
 use flotilla_store::machine::StateReader;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
@@ -38,6 +39,7 @@ use crate::recent_epochs::RecentEpochs;
 use crate::sync_times::SyncTimes;
 use crate::tiers::cache::BlockCache;
 use crate::upload_limits::UploadLimits;
+use crate::waiting_budget::{WaitingBudget, WaitingUsage};
 
 #[derive(Debug)]
 pub struct Replica {
@@ -205,6 +207,7 @@ impl Replica {
             committed_index: status.committed.map_or(0, |id| id.index),
             applied_index: status.applied.map_or(0, |id| id.index),
             log_offset_end: status.log_offsets.1,
+            bytes: status.log_bytes + self.state.table_bytes(),
             closed: status.closed,
             digest: self.last_digest(),
             disk_pressure_at: *self.disk_pressure_at.lock(),
@@ -283,11 +286,29 @@ impl Replicas {
         replicas
     }
 
-    /// Returns whether the waiting messages of all replicas have used up their share of the node's memory.
-    pub fn is_waiting_memory_full(&self) -> bool {
-        let replicas = self.all();
-        let waiting: usize = replicas.iter().map(|replica| replica.state.waiting_count().0).sum();
-        waiting.saturating_mul(WAITING_BYTES) >= memory::budgets().waiting
+    /// Returns the waiting messages that all replicas have in memory, and how many the node's budget allows.
+    pub fn waiting_usage(&self) -> WaitingUsage {
+        let mut usage = WaitingUsage {
+            messages: 0,
+            undecided: 0,
+            limit: memory::budgets().waiting / WAITING_BYTES,
+        };
+        for replica in self.all() {
+            let (messages, undecided) = replica.state.waiting_in_memory();
+            usage.messages += messages;
+            usage.undecided += undecided;
+        }
+        usage
+    }
+
+    /// Returns how many deduplication keys each replica has memory for.
+    pub fn unique_keys_max(&self) -> usize {
+        memory::budgets().unique_keys / UNIQUE_KEY_BYTES / self.open.read().len().max(1)
+    }
+
+    /// Returns the memory that is left for the waiting messages of a replica.
+    pub fn waiting_budget(&self, replica: &Replica) -> WaitingBudget {
+        WaitingBudget::new(self.waiting_usage(), replica.state.waiting_in_memory())
     }
 
     /// Adds an opened replica, unless it has already hit an invariant violation: it starts applying entries before it

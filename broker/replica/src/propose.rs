@@ -1,7 +1,9 @@
 //! Proposes commands to a replica's Raft group and returns their replies.
 
 use flotilla_base::error::Failure;
+use flotilla_state::index_hints::IndexHints;
 use flotilla_state::{Command, Reply};
+use std::io;
 
 use crate::Replica;
 
@@ -40,4 +42,29 @@ pub fn outcome(reply: Option<Reply>) -> Result<Reply, Failure> {
             "the state machine returned no reply to the command".to_owned(),
         )),
     }
+}
+
+/// Proposes commands that search the queue index as one entry, and returns their replies. With `has_hints`, the searches
+/// are made here and travel in the entry, so that apply does not wait for the disk.
+pub async fn with_hints(replica: &Replica, mut commands: Vec<Command>, has_hints: bool) -> io::Result<Vec<Reply>> {
+    let count = commands.len();
+    if has_hints {
+        let prepared = replica.read_state(move |state| {
+            let mut hints = IndexHints::default();
+            for command in &mut commands {
+                state.add_hints(command, &mut hints)?;
+            }
+            if !hints.is_empty() {
+                commands.insert(0, Command::IndexHints(hints));
+            }
+            Ok(commands)
+        });
+        commands = prepared.await?;
+    }
+    let proposed = replica
+        .group
+        .propose(commands.iter().map(Command::encode).collect())
+        .await;
+    let mut replies = proposed.map_err(io::Error::other)?.replies;
+    Ok(replies.split_off(replies.len().saturating_sub(count)))
 }

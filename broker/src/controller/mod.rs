@@ -8,6 +8,7 @@
 //! assigned it a new replica id.
 
 mod backup;
+mod balancer;
 mod bootstrap;
 mod change_gate;
 mod drains;
@@ -298,6 +299,7 @@ impl ControllerProcess {
             gate: gate.clone(),
             bootstrap,
             policy,
+            balance: settings.policy.balance_replicas,
             members: members.clone(),
             nodes,
         };

@@ -1,6 +1,6 @@
 //! Reconciliation loop of the controller leader. It records the cluster's bootstrap, applies the configured policy,
-//! resumes stalled drains, replaces replicas on evacuated or lost nodes and on shared machines, and aligns the
-//! membership of the controllers' Raft group with the metadata.
+//! resumes stalled drains, replaces replicas on evacuated or lost nodes and on shared machines, balances replicas, and
+//! aligns the membership of the controllers' Raft group with the metadata.
 //!
 //! Every step is idempotent, so a new leader simply repeats them.
 
@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_base::config::ControllerPeer;
+use flotilla_base::config::controller::BalanceReplicas;
 use flotilla_base::peer::Peers;
 use flotilla_base::process::clock::wall_ms;
 use flotilla_base::process::fail_point;
@@ -26,6 +27,7 @@ use tokio::time::{Instant, timeout};
 use tracing::{debug, info, warn};
 
 use super::ControllerGroup;
+use super::balancer::Balancer;
 use super::change_gate::ChangeGate;
 use super::drains::{self, DrainTracker};
 use super::replacements::AbsenceTracker;
@@ -45,6 +47,7 @@ pub struct Reconciler {
     pub(super) gate: Arc<ChangeGate>,
     pub(super) bootstrap: BootstrapRecord,
     pub(super) policy: Policy,
+    pub(super) balance: BalanceReplicas,
     /// The configured controllers and their addresses.
     pub(super) members: Vec<ControllerPeer>,
     /// Source of node liveness, once initialized. `None` if the nodes run in this process.
@@ -56,6 +59,7 @@ pub struct Reconciler {
 struct ReconcilerState {
     drains: DrainTracker,
     absences: AbsenceTracker,
+    balancer: Balancer,
     placement: PlacementTimer,
 }
 
@@ -97,9 +101,9 @@ impl Reconciler {
             self.propose(self.bootstrap_command()).await;
             return;
         }
-        if cluster.policy != self.policy {
-            info!(policy = ?self.policy, "applying the policy from this controller's configuration");
-            let policy = self.policy.clone();
+        let policy = self.policy_at(cluster.feature_level, cluster.policy.balance_replicas);
+        if cluster.policy != policy {
+            info!(?policy, "applying the policy from this controller's configuration");
             self.propose(Command::SetPolicy { policy }).await;
         }
         for member in &self.members {
@@ -118,7 +122,7 @@ impl Reconciler {
         for group in state.drains.due(&self.feed.snapshot(), Instant::now()) {
             self.resume_drain(group).await;
         }
-        self.replace_replicas(&mut state.absences).await;
+        self.replace_replicas(&mut state.absences, &mut state.balancer).await;
         self.change_members(&controllers).await;
     }
 
@@ -132,7 +136,7 @@ impl Reconciler {
         }
     }
 
-    async fn replace_replicas(&self, absences: &mut AbsenceTracker) {
+    async fn replace_replicas(&self, absences: &mut AbsenceTracker, balancer: &mut Balancer) {
         let metadata = self.feed.snapshot();
         let lives = |name: &str| match &self.nodes {
             Some(stage) => stage.get().is_some_and(|broker| broker.peers.is_live(name)),
@@ -151,6 +155,9 @@ impl Reconciler {
                 following.count() == metadata.groups[&number].members.len()
             };
             due.extend(sites::of(broker, &metadata).next_move(&sight.living, is_healthy));
+            if due.is_empty() {
+                due.extend(balancer.next_move(broker, &metadata, Instant::now()));
+            }
         }
         for replacement in due {
             let group = metadata.groups.get(&replacement.group).map(|group| &group.name);
@@ -194,11 +201,19 @@ impl Reconciler {
         }
     }
 
+    /// Returns the policy for a cluster at this feature level that has balanced its replicas until now, or not.
+    fn policy_at(&self, feature_level: u32, has_balanced: bool) -> Policy {
+        Policy {
+            balance_replicas: feature_level >= Feature::Balancing.level() && self.balance.resolve(has_balanced),
+            ..self.policy.clone()
+        }
+    }
+
     fn bootstrap_command(&self) -> Command {
         Command::Found {
             name: self.bootstrap.cluster.clone(),
             id: self.bootstrap.id.clone(),
-            policy: self.policy.clone(),
+            policy: self.policy_at(self.bootstrap.feature_level, true),
             controllers: self.bootstrap.controllers(),
             feature_level: self.bootstrap.feature_level,
             // The first release knows only level 1 and has no version field.

@@ -109,11 +109,7 @@ pub fn table() -> String {
         ),
         (
             "Per Raft group",
-            vec![
-                ("Pending delayed and half messages", count(group::WAITING_MAX)),
-                ("Consumer offsets", count(group::CONSUMER_OFFSETS_MAX)),
-                ("Unique keys kept for deduplication", count(group::UNIQUE_KEYS_MAX)),
-            ],
+            vec![("Consumer offsets", count(group::CONSUMER_OFFSETS_MAX))],
         ),
         (
             "Per node",
@@ -121,10 +117,6 @@ pub fn table() -> String {
                 (
                     "Client connections (`policy.connections_max`)",
                     count(policy.connections_max),
-                ),
-                (
-                    "Long-polling pulls (`policy.parked_pulls_max`)",
-                    count(policy.parked_pulls_max),
                 ),
                 (
                     "In-flight requests per connection; over remoting, excluding long polls",

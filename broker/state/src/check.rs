@@ -48,7 +48,7 @@ impl State {
 
     /// Estimates the cost of [`State::check`] as a number of items.
     pub fn weight(&self) -> usize {
-        let queues = self.topics.weight() + self.unique_keys.len() + self.waiting.len();
+        let queues = self.topics.weight() + self.unique_keys.len() + self.waiting.in_memory();
         let groups = self.consumer_offsets.len() + self.resets.len() + self.locks.len() + self.pops.in_flight();
         queues + groups + self.coordinator.len() + self.forwarded.weight()
     }

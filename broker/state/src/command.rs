@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::codec::{Decoder, Encoder, Malformed};
 use super::coordinator::Join;
 use super::cutover::CutoverChange;
+use super::index_hints::IndexHints;
 use super::light::LightCleanup;
 use super::limits::{GROUPS_PER_CLIENT_MAX, LOCKS_PER_COMMAND_MAX, OFFSETS_PER_COMMAND_MAX};
 use super::message_frame::KIND_RELAY;
@@ -18,6 +19,7 @@ use super::topics::Assignment;
 use super::topics::compaction::Compact;
 use super::topics::moves::{MoveStep, QueueStatePart, SegmentOpening};
 use super::topics::tiers::Offload;
+use super::waiting::paged::PagedChange;
 use super::waiting::{DueCorrection, WaitingChange};
 
 /// The version of every frame except openings, which use the version of the queue state that they carry, and pops,
@@ -64,6 +66,10 @@ pub(super) const KIND_SKIP_MIRRORED: u8 = 52;
 pub(super) const KIND_CUTOVER: u8 = 56;
 pub(super) const KIND_CLEAN_UP_LIGHT: u8 = 63;
 pub(super) const KIND_POP_SUSPEND: u8 = 64;
+// 65 to 67 carry messages.
+pub(super) const KIND_PAGED: u8 = 68;
+pub(super) const KIND_INDEX_HINTS: u8 = 69;
+pub(super) const KIND_LIMIT_UNIQUE_KEYS: u8 = 70;
 
 /// One consumer offset to store.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -206,6 +212,12 @@ pub enum Command {
     CleanUpLight(LightCleanup),
     /// Changes the state of waiting messages.
     Waiting(WaitingChange),
+    /// Changes messages that are paged out.
+    Paged(PagedChange),
+    /// Gives the later commands of the entry the results of their index lookups: see `index_hints.rs`.
+    IndexHints(IndexHints),
+    /// Limits the unique keys of all queues together, and evicts some that exceed the limit: see `unique_keys.rs`.
+    LimitUniqueKeys { keys: u64 },
     /// Corrects a due time that was set by a wrong clock.
     SetDue(DueCorrection),
     /// Corrects timestamps in the state that are later than `now_ms`: see `set_back.rs`.
@@ -284,6 +296,9 @@ impl Command {
             Self::PopSuspend(_) => KIND_POP_SUSPEND,
             Self::CleanUpLight(_) => KIND_CLEAN_UP_LIGHT,
             Self::Waiting(_) => KIND_WAITING,
+            Self::Paged(_) => KIND_PAGED,
+            Self::IndexHints(_) => KIND_INDEX_HINTS,
+            Self::LimitUniqueKeys { .. } => KIND_LIMIT_UNIQUE_KEYS,
             Self::Cutover(change) => return [KIND_CUTOVER, change.version()],
             Self::SkipMirrored(_) => KIND_SKIP_MIRRORED,
             Self::SetDue(_) => KIND_SET_DUE,
@@ -369,6 +384,11 @@ impl Command {
             Self::PopChange(change) | Self::PopSuspend(change) => change.encode(out),
             Self::CleanUpLight(cleanup) => cleanup.encode(out),
             Self::Waiting(change) => change.encode(out),
+            Self::Paged(change) => change.encode(out),
+            Self::IndexHints(hints) => hints.encode(out),
+            Self::LimitUniqueKeys { keys } => {
+                out.u64(*keys);
+            }
             Self::Cutover(change) => change.encode(out),
             Self::SkipMirrored(skip) => skip.encode(out),
             Self::SetDue(due) => due.encode(out),
@@ -460,6 +480,9 @@ impl Command {
             KIND_POP_SUSPEND => Self::PopSuspend(PopChange::decode(&mut from)?),
             KIND_CLEAN_UP_LIGHT => Self::CleanUpLight(LightCleanup::decode(&mut from)?),
             KIND_WAITING => Self::Waiting(WaitingChange::decode(&mut from)?),
+            KIND_PAGED => Self::Paged(PagedChange::decode(&mut from)?),
+            KIND_INDEX_HINTS => Self::IndexHints(IndexHints::decode(&mut from)?),
+            KIND_LIMIT_UNIQUE_KEYS => Self::LimitUniqueKeys { keys: from.u64()? },
             KIND_CUTOVER => match CutoverChange::decode(&mut from)? {
                 change if change.version() == version => Self::Cutover(change),
                 _ => return Err(Malformed),

@@ -3,10 +3,11 @@
 //!
 //! Effects are accumulated over the whole entry and then executed once, in order.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
+use super::index_hints::IndexHints;
 use super::records::QueueId;
 
 /// The typical number of queues in a large entry. Used only for preallocation.
@@ -120,6 +121,12 @@ pub struct Effects {
     pub digest_points: Vec<u64>,
     /// Whether the waiting messages changed.
     pub waiting: bool,
+    /// Queues whose paged messages changed, each with the earliest due time among those that were added.
+    pub paged: BTreeMap<QueueId, Option<i64>>,
+    /// The index lookups that the leader has made for the commands of the entry.
+    pub hints: Option<Arc<IndexHints>>,
+    /// Unique keys that were evicted before their queue's window was full.
+    pub keys_evicted_early: u64,
     /// Timestamps later than this are corrected once all frames of the entry are applied.
     pub set_back: Option<i64>,
     /// Messages in the log up to and including this index can no longer be read.

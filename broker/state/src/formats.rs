@@ -82,17 +82,29 @@ pub const FRAMES: &[(u8, Format)] = &[
         frame("clean up light queues", command::VERSION),
     ),
     (command::KIND_POP_SUSPEND, frame("pop suspend", command::VERSION)),
+    (
+        message_frame::KIND_WAIT_PAGED,
+        frame("wait paged", message_frame::VERSION),
+    ),
+    (message_frame::KIND_PAGE_OUT, frame("page out", message_frame::VERSION)),
+    (message_frame::KIND_PAGE_IN, frame("page in", message_frame::VERSION)),
+    (command::KIND_PAGED, frame("paged", command::VERSION)),
+    (command::KIND_INDEX_HINTS, frame("index hints", command::VERSION)),
+    (
+        command::KIND_LIMIT_UNIQUE_KEYS,
+        frame("limit unique keys", command::VERSION),
+    ),
 ];
 
 /// The range of frame kinds. A new kind gets a number above all others, including retired ones.
-pub const FRAME_KINDS: Format = Format::kinds("command", command::KIND_POP_SUSPEND as u32);
+pub const FRAME_KINDS: Format = Format::kinds("command", command::KIND_LIMIT_UNIQUE_KEYS as u32);
 
 /// Record formats in key order, by the first byte of the key. The first byte of the value is the version, except for
 /// `WITHOUT_VERSION`.
 pub const RECORDS: &[(u8, Format)] = &[
     (APPLIED, record("progress", APPLIED_VERSION)),
     (MEMBERSHIP, record("membership", MEMBERSHIP_VERSION)),
-    (COUNTERS, record("counters", crate::COUNTERS_VERSION)),
+    (COUNTERS, record("counters", crate::COUNTERS_WITH_LIMIT_VERSION)),
     (TOPIC, record("topic", topics::RECORD_VERSION)),
     (QUEUE, record("queue", topics::QUEUE_WITH_GAPS_VERSION)),
     (SEALED, record("sealed segment", moves::SEALED_WITH_GAPS_VERSION)),
@@ -117,6 +129,8 @@ pub const RECORDS: &[(u8, Format)] = &[
     (ARCHIVE_END, record("archive end", archive::WITH_TIERED_VERSION)),
     (FREED, record("freed log", archive::VERSION)),
     (RECOVERY, record("last recovery", skip::RECORD_VERSION)),
+    (PAGED_QUEUE, record("paged queue", waiting::paged::VERSION)),
+    (PAGED_REMOVAL, record("paged removal", waiting::paged::VERSION)),
     (
         LIGHT_OFFSET,
         record("light consumer offset", light::offsets::RECORD_VERSION),
@@ -130,6 +144,8 @@ pub const QUEUE_BATCH: Format = Format::new("queue index", 2);
 pub const TIERED_OBJECTS: Format = record("tiered object", tiers::OBJECT_VERSION);
 /// Format of the record for each archived tombstone of a compacted topic.
 pub const TOMBSTONES: Format = record("tombstone", compaction::VERSION);
+/// Format of the record for each delayed message that is paged out.
+pub const PAGED_MESSAGES: Format = record("paged message", waiting::paged::VERSION);
 /// Format of an archived message: a version byte, then the message in wire form.
 pub const ARCHIVED: Format = Format::new("archived message", 1);
 /// Format of the record for each key of an archived message.

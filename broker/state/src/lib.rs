@@ -21,6 +21,7 @@
 //! Suggested reading order: [`command`], [`append`], [`reply`], [`State`], [`topics`], then the other modules.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 pub mod append;
 mod check;
@@ -35,6 +36,7 @@ pub mod effects;
 pub mod formats;
 pub mod forwarded;
 pub mod gaps;
+pub mod index_hints;
 pub mod key_queues;
 pub mod light;
 pub mod limits;
@@ -92,6 +94,8 @@ pub use waiting::WaitingTable;
 pub use crate::deprecated::root::*;
 
 const COUNTERS_VERSION: u8 = 1;
+/// Version of the counters once a limit of unique keys was logged.
+const COUNTERS_WITH_LIMIT_VERSION: u8 = 2;
 
 /// The replicated state of a Raft group, excluding the indexes that locate messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -128,15 +132,32 @@ impl State {
     /// Applies a command that carries no message.
     ///
     /// Commands that remove messages query the queue index through `batch_after(queue, offsets, log_index)`, which must
-    /// return the first batch within `offsets` that was stored after the entry `log_index`.
+    /// return the first batch within `offsets` that was stored after the entry `log_index`. It is not called for what
+    /// [`Command::IndexHints`] has answered.
     pub fn apply<E>(
         &mut self,
         command: Command,
         log_index: u64,
-        batch_after: impl FnMut(QueueId, Range<i64>, u64) -> Result<Option<BatchStart>, E>,
+        mut batch_after: impl FnMut(QueueId, Range<i64>, u64) -> Result<Option<BatchStart>, E>,
         effects: &mut Effects,
     ) -> Result<Reply, E> {
+        let hints = effects.hints.clone();
+        let batch_after = |queue, offsets, after| match &hints {
+            Some(hints) => hints.search(queue, offsets, after, &mut batch_after),
+            None => batch_after(queue, offsets, after),
+        };
         Ok(match command {
+            Command::IndexHints(mut hints) => {
+                hints.retain_valid(self);
+                effects.hints = Some(Arc::new(hints));
+                Reply::Done
+            }
+            Command::Paged(change) => self.waiting.paged.change(change, log_index, effects),
+            Command::LimitUniqueKeys { keys } => {
+                self.unique_keys.set_limit(keys, effects);
+                self.record_counters(effects);
+                Reply::Done
+            }
             Command::AssignTopic(assignment) => self.assign_topic(assignment, effects),
             Command::DeleteTopic { topic, uid } => self.delete_topic(&topic, uid, effects),
             Command::ForgetSubscriptionGroup { group, clean_offsets } => {
@@ -417,8 +438,12 @@ impl State {
     }
 
     fn record_counters(&self, effects: &mut Effects) {
-        let mut out = Encoder::starting(&[COUNTERS_VERSION]);
+        let limit = self.unique_keys.logged_limit;
+        let mut out = Encoder::starting(&[limit.map_or(COUNTERS_VERSION, |_| COUNTERS_WITH_LIMIT_VERSION)]);
         out.u32(self.next_topic_id).u64(self.trimmed);
+        if let Some(limit) = limit {
+            out.u64(limit);
+        }
         effects.put(KeyBuilder::new(records::COUNTERS).finish(), out.finish());
     }
 
@@ -428,12 +453,14 @@ impl State {
             self.correct_times(now_ms, log_index, effects);
         }
         self.topics.record_ends(log_index, effects);
+        self.waiting.paged.end_entry(effects);
     }
 
     /// Completes loading. Must be called after the last [`State::load`].
     pub fn loaded(&mut self) {
         self.topics.ends_loaded();
         self.waiting.build_indexes();
+        self.unique_keys.build_index();
     }
 
     /// Loads one record into a new state. Records must be loaded in key order, followed by a call to [`State::loaded`].
@@ -444,11 +471,14 @@ impl State {
             records::COUNTERS => {
                 rest.finish()?;
                 let mut from = Decoder::new(value);
-                if from.u8()? != COUNTERS_VERSION {
-                    return Err(Malformed);
-                }
+                let version = from.u8()?;
                 self.next_topic_id = from.u32()?;
                 self.trimmed = from.u64()?;
+                self.unique_keys.logged_limit = match version {
+                    COUNTERS_VERSION => None,
+                    COUNTERS_WITH_LIMIT_VERSION => Some(from.u64()?),
+                    _ => return Err(Malformed),
+                };
                 from.finish()
             }
             records::TOPIC => self.topics.load_topic(rest, value),
@@ -468,6 +498,8 @@ impl State {
             records::INGRESSES => rest.finish().and_then(|()| self.forwarded.load_ingresses(value)),
             records::FORWARDED => self.forwarded.load_entry(rest, value),
             records::WAITING => self.waiting.load_message(rest, value),
+            records::PAGED_QUEUE => self.waiting.paged.load_queue(rest, value),
+            records::PAGED_REMOVAL => self.waiting.paged.load_removal(value),
             records::OUTBOX => self.waiting.load_outbox(rest, value),
             records::RELAYED => self.relayed.load(rest, value),
             records::UNIQUE_KEY => self.unique_keys.load(rest, value),

@@ -42,18 +42,26 @@ pub const MEMBERS_PER_GROUP_MAX: usize = 10_000;
 pub const ACTIVE_GROUPS_MAX: usize = 100_000;
 /// Topics one consumer group subscribes to.
 pub const SUBSCRIPTIONS_PER_GROUP_MAX: usize = 1_024;
-/// Waiting messages in one Raft group.
+/// Waiting messages in the memory of one Raft group.
 pub const WAITING_MAX: usize = 4_000_000;
 /// Approximate memory use of one waiting message.
 pub const WAITING_BYTES: usize = 100;
+/// Removals of paged messages that the state remembers: those of at least four entries.
+pub const PAGED_REMOVALS_MAX: usize = 8_192;
+/// Searches in one frame of index hints, which then has 2 MiB.
+pub const INDEX_HINTS_MAX: usize = 32_768;
 /// Messages in the outbox of one queue.
 pub const OUTBOX_MESSAGES_MAX: usize = 256;
 /// Half messages whose transaction check one command records.
 pub const CHECKS_PER_COMMAND_MAX: usize = 1_024;
 /// Keys of one message that the key index stores; further keys are not found by a query.
 pub const KEYS_PER_MESSAGE_MAX: usize = 32;
-/// Unique keys that a Raft group retains for deduplication, at about 100 bytes of memory each.
+/// Unique keys that a Raft group retains for deduplication, unless its leader has logged a lower limit.
 pub const UNIQUE_KEYS_MAX: usize = 4_000_000;
+/// Approximate memory use of one unique key.
+pub const UNIQUE_KEY_BYTES: usize = 128;
+/// Unique keys that lowering their limit evicts at once.
+pub const UNIQUE_KEYS_EVICTED_PER_COMMAND_MAX: usize = 16_384;
 /// Longest stored message in wire form: body, properties, topic and fixed part.
 pub const STORED_MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024 + 64 * 1024;
 /// Shortest stored message in wire form: the fixed part with IPv4 hosts.

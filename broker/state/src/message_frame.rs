@@ -10,12 +10,17 @@
 //! mirror:  | kind: 1 | version: 1 | topic uid: 8 | queue offset: 8 | append |
 //! archive: | kind: 1 | version: 1 | topic uid: 8 | queue offset: 8 | log index: 8 | slot: 2 | append |
 //! survivor: | kind: 1 | version: 1 | queue offset: 8 | log index: 8 | slot: 2 | is tombstone: 1 | append |
+//! wait paged: | kind: 1 | version: 1 | due: 8 | append |
+//! page out: | kind: 1 | version: 1 | id: 8 | append |
+//! page in: | kind: 1 | version: 1 | wait kind: 1 | queue id: 8 | due: 8 | id: 8 | log index of the read: 8 | append |
 //! ```
 //!
 //! - *wait* stores a delayed or half message: see `waiting.rs`.
 //! - *deliver* moves a message that waited in this Raft group to a queue that is open here.
 //! - *relay* delivers a message that waited in another Raft group: see `relayed.rs`.
 //! - *carry* copies a waiting message to a new position in the log.
+//! - *wait paged* stores a delayed message on disk only, *page out* moves a waiting message there, and *page in* brings
+//!   one back: see `waiting/paged.rs`.
 //! - *keyed* appends a message whose ordering key selected the queue: see `key_queues.rs`.
 //! - *mirror* stores a message of another cluster at its offset there: see `mirror.rs`.
 //! - *archive* copies a message to the archive, so that it outlives its log file: see `topics/archive.rs`.
@@ -25,6 +30,7 @@ use bytes::{BufMut, BytesMut};
 
 use super::append::{Append, KIND_APPEND};
 use super::codec::{Decoder, Malformed};
+use super::waiting::paged::PagedRead;
 use super::waiting::{WaitKind, WaitingId};
 pub use crate::deprecated::message_frame::*;
 
@@ -45,6 +51,12 @@ pub const KIND_KEYED: u8 = 39;
 pub const KIND_SURVIVOR: u8 = 47;
 /// Frame kind that stores a message of another cluster at its offset there.
 pub const KIND_MIRROR: u8 = 51;
+/// Frame kind that stores a delayed message on disk only.
+pub const KIND_WAIT_PAGED: u8 = 65;
+/// Frame kind that moves a waiting message from memory to disk.
+pub const KIND_PAGE_OUT: u8 = 66;
+/// Frame kind that moves a waiting message from disk to memory.
+pub const KIND_PAGE_IN: u8 = 67;
 
 /// The head of a frame that archives the latest message of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +76,18 @@ pub enum FrameHead {
         /// The due time, in milliseconds since the Unix epoch.
         due_ms: i64,
     },
+    /// Stores the message as a delayed message that is paged out.
+    WaitPaged {
+        /// The due time, in milliseconds since the Unix epoch.
+        due_ms: i64,
+    },
+    /// Pages out a waiting message.
+    PageOut {
+        /// The id of the waiting message.
+        id: WaitingId,
+    },
+    /// Pages in a message, which is then at this position in the log.
+    PageIn { what: WaitKind, read: PagedRead },
     /// Delivers a message that waited in this Raft group to its queue.
     Deliver {
         /// The id of the waiting message.
@@ -119,7 +143,8 @@ impl FrameHead {
     pub fn encoded_len(&self) -> usize {
         match self {
             Self::Wait { .. } => 11,
-            Self::Deliver { .. } | Self::Carry { .. } => 10,
+            Self::Deliver { .. } | Self::Carry { .. } | Self::WaitPaged { .. } | Self::PageOut { .. } => 10,
+            Self::PageIn { .. } => 3 + PagedRead::ENCODED_BYTES,
             Self::Relay { .. } => 20,
             Self::Mirror { .. } => 18,
             Self::Archive(_) => 28,
@@ -132,6 +157,9 @@ impl FrameHead {
     pub fn put(&self, out: &mut BytesMut) {
         let kind = match self {
             Self::Wait { .. } => KIND_WAIT,
+            Self::WaitPaged { .. } => KIND_WAIT_PAGED,
+            Self::PageOut { .. } => KIND_PAGE_OUT,
+            Self::PageIn { .. } => KIND_PAGE_IN,
             Self::Deliver { .. } => KIND_DELIVER,
             Self::Relay { .. } => KIND_RELAY,
             Self::Mirror { .. } => KIND_MIRROR,
@@ -147,7 +175,12 @@ impl FrameHead {
                 out.put_u8(what.to_byte());
                 out.put_i64(*due_ms);
             }
-            Self::Deliver { id } | Self::Carry { id } => out.put_u64(id.0),
+            Self::WaitPaged { due_ms } => out.put_i64(*due_ms),
+            Self::PageIn { what, read } => {
+                out.put_u8(what.to_byte());
+                out.put_slice(read.to_bytes().as_flattened());
+            }
+            Self::Deliver { id } | Self::Carry { id } | Self::PageOut { id } => out.put_u64(id.0),
             Self::Relay { source, sequence, uid } => {
                 out.put_u16(*source);
                 out.put_u64(*sequence);
@@ -187,9 +220,17 @@ pub fn carries_message(frame: &[u8]) -> bool {
                 | KIND_ARCHIVE
                 | KIND_KEYED
                 | KIND_SURVIVOR
-                | KIND_MIRROR)
+                | KIND_MIRROR
+                | KIND_WAIT_PAGED
+                | KIND_PAGE_OUT
+                | KIND_PAGE_IN)
         )
     )
+}
+
+/// Returns whether the frame stores a new delayed or half message.
+pub fn starts_wait(frame: &[u8]) -> bool {
+    matches!(frame.first(), Some(&(KIND_WAIT | KIND_WAIT_PAGED)))
 }
 
 /// Parses a frame for which [`carries_message`] is true.
@@ -206,6 +247,14 @@ pub fn parse(frame: &[u8]) -> Result<(Option<FrameHead>, Append<'_>), Malformed>
         KIND_WAIT => FrameHead::Wait {
             what: WaitKind::from_byte(from.u8()?)?,
             due_ms: from.i64()?,
+        },
+        KIND_WAIT_PAGED => FrameHead::WaitPaged { due_ms: from.i64()? },
+        KIND_PAGE_OUT => FrameHead::PageOut {
+            id: WaitingId(from.u64()?),
+        },
+        KIND_PAGE_IN => FrameHead::PageIn {
+            what: WaitKind::from_byte(from.u8()?)?,
+            read: PagedRead::decode(&mut from)?,
         },
         KIND_DELIVER => FrameHead::Deliver {
             id: WaitingId(from.u64()?),

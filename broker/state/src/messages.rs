@@ -11,6 +11,7 @@ use super::records::QueueId;
 use super::reply::{Refusal, Reply};
 use super::topics::AcceptedWhen;
 use super::unique_keys::{self, UniqueKeyEntry};
+use super::waiting::paged::{PagedKey, PagedMessage};
 use super::waiting::{self, WaitKind, WaitingId};
 use crate::State;
 
@@ -18,6 +19,7 @@ use crate::State;
 struct WaitCondition {
     kind: WaitKind,
     due_ms: i64,
+    is_paged: bool,
 }
 
 /// Identifies a relayed message, so that it is stored only once.
@@ -56,8 +58,35 @@ impl State {
             }),
             Some(FrameHead::Wait { what: kind, due_ms }) => {
                 self.deduplicate_forwarded(append, at, effects, |state, effects| {
-                    state.store_waiting(append, at, WaitCondition { kind, due_ms }, cached_topic, effects)
+                    state.store_waiting(
+                        append,
+                        at,
+                        WaitCondition {
+                            kind,
+                            due_ms,
+                            is_paged: false,
+                        },
+                        cached_topic,
+                        effects,
+                    )
                 })
+            }
+            Some(FrameHead::WaitPaged { due_ms }) => {
+                let (kind, is_paged) = (WaitKind::Time, true);
+                self.deduplicate_forwarded(append, at, effects, |state, effects| {
+                    state.store_waiting(
+                        append,
+                        at,
+                        WaitCondition { kind, due_ms, is_paged },
+                        cached_topic,
+                        effects,
+                    )
+                })
+            }
+            Some(FrameHead::PageOut { id }) => self.waiting.page_out(id, append.message, effects),
+            Some(FrameHead::PageIn { what, read }) => {
+                let position = WaitingId::new(log_index, slot);
+                self.waiting.page_in(what, read, position, append.store_time, effects)
             }
             Some(FrameHead::Deliver { id }) => self.deliver(id, append, at, cached_topic, effects),
             Some(FrameHead::Relay { source, sequence, uid }) => match self.topics.get(append.topic) {
@@ -156,7 +185,7 @@ impl State {
         &mut self,
         append: &Append<'_>,
         at: LogSlot,
-        WaitCondition { kind, due_ms }: WaitCondition,
+        WaitCondition { kind, due_ms, is_paged }: WaitCondition,
         cached_topic: &mut Option<u32>,
         effects: &mut Effects,
     ) -> Reply {
@@ -174,7 +203,20 @@ impl State {
             place: id,
             since_ms: append.store_time,
         };
-        match self.waiting.insert(id, message, effects) {
+        let stored = match is_paged {
+            true => {
+                let paged = PagedMessage {
+                    key: PagedKey { queue, due_ms, id },
+                    kind,
+                    since_ms: append.store_time,
+                    message: append.message,
+                };
+                self.waiting.paged.insert(&paged, effects);
+                Ok(())
+            }
+            false => self.waiting.insert(id, message, effects),
+        };
+        match stored {
             // A waiting message has no queue offset yet, so the reply carries its id instead.
             Ok(()) => Reply::Appended {
                 queue_offset: id.0 as i64,

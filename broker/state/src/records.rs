@@ -15,7 +15,7 @@ pub const APPLIED_VERSION: u8 = 1;
 pub const MEMBERSHIP: u8 = 0x02;
 /// Version of the [`MEMBERSHIP`] record.
 pub const MEMBERSHIP_VERSION: u8 = 1;
-/// The topic id counter and the trim point.
+/// The topic id counter, the trim point and the limit of unique keys.
 pub const COUNTERS: u8 = 0x03;
 /// One record per topic.
 pub const TOPIC: u8 = 0x04;
@@ -66,6 +66,10 @@ pub const ARCHIVE_END: u8 = 0x1a;
 pub const FREED: u8 = 0x1b;
 /// The last recovery that skipped offsets: see `skip.rs`.
 pub const RECOVERY: u8 = 0x1c;
+/// One record per queue with paged messages: see `waiting/paged.rs`.
+pub const PAGED_QUEUE: u8 = 0x1d;
+/// One record per recent removal of a paged message: see `waiting/paged.rs`.
+pub const PAGED_REMOVAL: u8 = 0x1e;
 /// One consumer offset per (topic, queue, scoped group): see `light/offsets.rs`.
 pub const LIGHT_OFFSET: u8 = 0x1f;
 /// One record per batch of a queue: see `queue_index.rs`.
@@ -76,6 +80,8 @@ pub const ARCHIVE: u8 = 0x21;
 pub const TIERED_OBJECT: u8 = 0x22;
 /// One record per archived tombstone: see `topics/compaction.rs`.
 pub const TOMBSTONE: u8 = 0x23;
+/// One record per delayed message that is paged out: see `waiting/paged.rs`.
+pub const PAGED_MESSAGE: u8 = 0x24;
 /// One record per key of an archived message: see `key_index/archived.rs`.
 pub const ARCHIVE_KEY: u8 = 0x30;
 /// One record per (queue, name of a light queue, queue offset): see `light.rs`.
@@ -115,6 +121,25 @@ impl QueueId {
     pub const fn queue(self) -> u32 {
         self.0 as u32
     }
+}
+
+/// Identifies a segment within a Raft group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SegmentId {
+    pub queue: QueueId,
+    /// The segment's generation.
+    pub generation: u32,
+}
+
+/// The first batch of a queue after a trim point.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BatchStart {
+    /// Queue offset of the batch's first message.
+    pub first_offset: i64,
+    /// The entry that stored the batch.
+    pub log_index: u64,
+    /// Store time of the batch.
+    pub store_time: i64,
 }
 
 /// Builds the key of a record.

@@ -36,6 +36,7 @@ mod times;
 
 use moves::{MoveIntent, SealedSegment};
 
+pub use super::records::{BatchStart, SegmentId};
 pub use crate::deprecated::topics::*;
 
 pub(super) const RECORD_VERSION: u8 = 1;
@@ -306,25 +307,6 @@ impl Topic {
     pub fn queue(&self, number: u32) -> Option<&Segment> {
         self.queues.get(number as usize)?.as_ref()
     }
-}
-
-/// Identifies a segment within a Raft group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SegmentId {
-    pub queue: QueueId,
-    /// The segment's generation.
-    pub generation: u32,
-}
-
-/// The first batch of a queue after a trim point.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BatchStart {
-    /// Queue offset of the batch's first message.
-    pub first_offset: i64,
-    /// The entry that stored the batch.
-    pub log_index: u64,
-    /// Store time of the batch.
-    pub store_time: i64,
 }
 
 /// When a message was accepted from its producer.

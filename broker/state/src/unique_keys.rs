@@ -6,9 +6,12 @@
 //! A topic setting determines how many keys each queue retains ([`Attributes::unique_keys`]). The keys move with the
 //! queue. Waiting messages are excluded, because a recalled message may be sent again.
 //!
+//! All queues together have a limit, which the leader logs. At the limit the largest window loses its oldest key, so no
+//! queue stops deduplicating. Until a limit is logged, the queue that adds a key loses one, as in release 0.3.0.
+//!
 //! [`Attributes::unique_keys`]: flotilla_controller::topic::Attributes::unique_keys
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use flotilla_api::{message, properties};
 use flotilla_raft_store::invariant::CheckResult;
@@ -18,7 +21,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::codec::{Decoder, Encoder, Malformed};
 use super::effects::Effects;
 use super::effects::StoredAt;
-use super::limits::UNIQUE_KEYS_MAX;
+use super::limits::{UNIQUE_KEYS_EVICTED_PER_COMMAND_MAX, UNIQUE_KEYS_MAX};
 use super::records::{self, KeyBuilder, QueueId, after_prefix};
 pub use crate::deprecated::unique_keys::*;
 
@@ -122,9 +125,60 @@ impl KeyWindow {
 pub struct UniqueKeys {
     queues: BTreeMap<QueueId, KeyWindow>,
     count: usize,
+    /// The queues by their number of keys.
+    by_size: BTreeSet<(usize, QueueId)>,
+    pub(super) logged_limit: Option<u64>,
 }
 
 impl UniqueKeys {
+    /// Returns the number of retained keys, and their limit.
+    pub fn usage(&self) -> (usize, usize) {
+        let limit = self.logged_limit.and_then(|limit| usize::try_from(limit).ok());
+        (self.count, limit.unwrap_or(UNIQUE_KEYS_MAX).min(UNIQUE_KEYS_MAX))
+    }
+
+    pub(super) fn set_limit(&mut self, keys: u64, effects: &mut Effects) {
+        self.logged_limit = Some(keys);
+        self.evict_over_limit(UNIQUE_KEYS_EVICTED_PER_COMMAND_MAX, effects);
+    }
+
+    /// Evicts up to `max` keys that exceed the limit, each from the largest window. A queue keeps its newest key.
+    fn evict_over_limit(&mut self, max: usize, effects: &mut Effects) {
+        let (count, limit) = self.usage();
+        for _ in 0..count.saturating_sub(limit).min(max) {
+            let Some(&(2.., queue)) = self.by_size.last() else {
+                break;
+            };
+            self.change_window(queue, |window| evict(queue, window, effects));
+            effects.keys_evicted_early += 1;
+        }
+    }
+
+    /// Changes the keys of a queue, and updates what is derived from their number.
+    fn change_window(&mut self, queue: QueueId, change: impl FnOnce(&mut KeyWindow)) {
+        let window = self.queues.entry(queue).or_default();
+        let before = window.keys.len();
+        change(window);
+        let after = window.keys.len();
+        if after == 0 {
+            self.queues.remove(&queue);
+        }
+        if after != before {
+            self.count = self.count + after - before;
+            self.by_size.remove(&(before, queue));
+            self.by_size.extend((after > 0).then_some((after, queue)));
+        }
+    }
+
+    /// Completes loading.
+    pub(super) fn build_index(&mut self) {
+        self.by_size = self.sizes().collect();
+    }
+
+    fn sizes(&self) -> impl Iterator<Item = (usize, QueueId)> {
+        self.queues.iter().map(|(queue, window)| (window.keys.len(), *queue))
+    }
+
     /// Returns the number of retained keys.
     pub(super) fn len(&self) -> usize {
         self.count
@@ -146,6 +200,8 @@ impl UniqueKeys {
             "all",
             "cached count is {counted}, actual count is {found}"
         );
+        let is_indexed = self.by_size == self.sizes().collect();
+        must_hold!(is_indexed, TABLE, "all", "the index by size differs from the windows");
         self.queues.iter().try_for_each(|(queue, window)| window.check(*queue))
     }
 
@@ -158,20 +214,21 @@ impl UniqueKeys {
 
     /// Adds the key of a newly stored message. The queue retains at most `keys_max` keys.
     pub(super) fn insert(&mut self, queue: QueueId, key: UniqueKeyEntry, keys_max: u32, effects: &mut Effects) {
-        let window = self.queues.entry(queue).or_default();
-        let number = window.add(key);
-        self.count += 1;
-        let mut out = Encoder::starting(&[RECORD_VERSION]);
-        key.encode(&mut out);
-        effects.put(record_key(queue, number), out.finish());
-        while window.keys.len() > keys_max as usize || self.count > UNIQUE_KEYS_MAX {
-            let Some(evicted) = window.evict_oldest() else { break };
-            self.count -= 1;
-            effects.delete(record_key(queue, evicted));
-        }
-        if window.keys.is_empty() {
-            self.queues.remove(&queue);
-        }
+        let others = self.count - self.of_queue(queue).len();
+        let own_max = match self.logged_limit {
+            Some(_) => usize::MAX,
+            None => UNIQUE_KEYS_MAX.saturating_sub(others),
+        };
+        self.change_window(queue, |window| {
+            let mut out = Encoder::starting(&[RECORD_VERSION]);
+            key.encode(&mut out);
+            effects.put(record_key(queue, window.add(key)), out.finish());
+            while window.keys.len() > own_max.min(keys_max as usize) {
+                effects.keys_evicted_early += u64::from(window.keys.len() <= keys_max as usize);
+                evict(queue, window, effects);
+            }
+        });
+        self.evict_over_limit(1, effects);
     }
 
     /// Returns the keys of a queue, oldest first.
@@ -182,29 +239,22 @@ impl UniqueKeys {
 
     /// Removes the keys of a queue.
     pub(super) fn remove_queue(&mut self, queue: QueueId, effects: &mut Effects) {
-        let Some(window) = self.queues.remove(&queue) else {
+        if !self.queues.contains_key(&queue) {
             return;
-        };
-        self.count -= window.keys.len();
+        }
+        self.change_window(queue, |window| window.keys.clear());
         let from = KeyBuilder::new(records::UNIQUE_KEY).u64(queue.0).finish();
         effects.delete_range(from.clone(), after_prefix(from));
     }
 
     /// Removes the keys of messages before this queue offset.
     pub(super) fn remove_before(&mut self, queue: QueueId, queue_offset: i64, effects: &mut Effects) {
-        let Some(window) = self.queues.get_mut(&queue) else {
-            return;
-        };
         let is_before = |key: &UniqueKeyEntry| key.stored.queue_offset < queue_offset;
-        while window.keys.front().is_some_and(is_before)
-            && let Some(evicted) = window.evict_oldest()
-        {
-            self.count -= 1;
-            effects.delete(record_key(queue, evicted));
-        }
-        if window.keys.is_empty() {
-            self.queues.remove(&queue);
-        }
+        self.change_window(queue, |window| {
+            while window.keys.front().is_some_and(is_before) {
+                evict(queue, window, effects);
+            }
+        });
     }
 
     /// Imports the keys of an arriving queue.
@@ -243,6 +293,12 @@ impl UniqueKeys {
         } else {
             Err(Malformed)
         }
+    }
+}
+
+fn evict(queue: QueueId, window: &mut KeyWindow, effects: &mut Effects) {
+    if let Some(evicted) = window.evict_oldest() {
+        effects.delete(record_key(queue, evicted));
     }
 }
 

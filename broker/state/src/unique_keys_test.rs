@@ -112,3 +112,28 @@ fn keys_go_along_with_their_queue_and_say_where_the_messages_are() {
     old.check_records();
     assert_eq!(old.state.unique_keys, UniqueKeys::default());
 }
+
+#[test]
+fn at_the_logged_limit_the_largest_window_loses_keys_and_a_new_queue_still_deduplicates() {
+    let (mut keys, mut effects) = (UniqueKeys::default(), Effects::default());
+    let key = |hash: u64| {
+        let (log_index, slot, queue_offset, store_time) = (1, 0, hash as i64, TIME);
+        let stored = StoredAt {
+            log_index,
+            slot,
+            queue_offset,
+            store_time,
+        };
+        UniqueKeyEntry { hash, group: 0, stored }
+    };
+    let (large, new) = (QueueId::new(1, 0), QueueId::new(2, 0));
+    (0..12).for_each(|hash| keys.insert(large, key(hash), 100, &mut effects));
+    keys.set_limit(10, &mut effects);
+    (0..3).for_each(|hash| keys.insert(new, key(hash), 100, &mut effects));
+    assert_eq!((keys.of_queue(large).len(), keys.of_queue(new).len()), (7, 3));
+    assert_eq!((keys.usage(), effects.keys_evicted_early), ((10, 10), 5));
+    keys.set_limit(0, &mut effects);
+    assert!(keys.get(large, 11).is_some() && keys.get(new, 2).is_some());
+    assert_eq!(keys.usage().0, 2);
+    keys.check().unwrap();
+}

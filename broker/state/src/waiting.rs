@@ -6,6 +6,8 @@
 //! to another Raft group, due messages are placed in the queue's *outbox*, in order. The other group stores each outbox
 //! sequence number once ([`super::relayed`]), after which the outbox is cleared.
 //!
+//! A delayed message that is due much later is [paged out](paged). Only the counts of this table include it.
+//!
 //! Invariants: every waiting message is either delivered once or cancelled, never both. Messages in an outbox cannot be
 //! cancelled. An entry with a waiting message is never trimmed ([`WaitingTable::oldest_position`]); the message is
 //! carried forward first. The leader decides when a message is due, and apply only executes that decision.
@@ -24,8 +26,10 @@ use super::reply::{Refusal, Reply};
 
 mod change;
 mod check;
+pub mod paged;
 
 pub use change::{DueCorrection, WaitingChange};
+use paged::PagedTable;
 
 pub use crate::deprecated::waiting::*;
 
@@ -127,7 +131,7 @@ pub struct WaitingRecord {
 
 impl WaitingRecord {
     /// Returns whether the message is deliverable once due and is not in an outbox.
-    fn is_scheduled(&self) -> bool {
+    pub fn is_scheduled(&self) -> bool {
         self.what.is_deliverable() && !self.in_outbox
     }
 }
@@ -159,6 +163,8 @@ pub struct WaitingTable {
     outboxes: BTreeMap<QueueId, Outbox>,
     /// The first sequence number of a new outbox. A recovery raises it: see `skip.rs`.
     pub(super) first_sequence: u64,
+    /// The messages that are only on disk.
+    pub paged: PagedTable,
 }
 
 impl Default for WaitingTable {
@@ -173,6 +179,7 @@ impl Default for WaitingTable {
             undecided: 0,
             outboxes: BTreeMap::new(),
             first_sequence: 1,
+            paged: PagedTable::default(),
         }
     }
 }
@@ -180,12 +187,28 @@ impl Default for WaitingTable {
 impl WaitingTable {
     /// Returns the number of waiting messages.
     pub fn len(&self) -> usize {
+        self.messages.len() + self.paged.messages() as usize
+    }
+
+    /// Returns the number of waiting messages that are not paged out.
+    pub fn in_memory(&self) -> usize {
         self.messages.len()
+    }
+
+    /// Returns the number of a queue's deliverable messages in memory, without those in its outbox.
+    pub fn scheduled_in(&self, queue: QueueId) -> usize {
+        self.due.get(&queue).map_or(0, ChunkedMap::len)
+    }
+
+    /// Returns whether a deliverable message in memory is due after `due_ms`.
+    pub fn has_scheduled_after(&self, due_ms: i64) -> bool {
+        let later = (due_ms, WaitingId::MAX)..;
+        self.due.values().any(|due| due.range(later.clone()).next().is_some())
     }
 
     /// Returns whether no message is waiting.
     pub fn is_empty(&self) -> bool {
-        self.messages.is_empty()
+        self.len() == 0
     }
 
     /// Returns the number of undecided half messages.
@@ -263,7 +286,11 @@ impl WaitingTable {
         let due = self.due.iter().map(|(queue, due)| (*queue, due.len()));
         let relayed = self.outboxes().map(|(queue, outbox)| (queue, outbox.ids.len()));
         let halves = self.checks().filter_map(|(_, id)| Some((self.get(id)?.queue, 1)));
-        due.chain(relayed).chain(halves)
+        let paged = self
+            .paged
+            .queues()
+            .map(|(queue, paged)| (queue, paged.messages as usize));
+        due.chain(relayed).chain(halves).chain(paged)
     }
 
     /// Returns the non-empty outboxes.
@@ -368,6 +395,7 @@ impl WaitingTable {
         for id in ids {
             self.remove(id, effects);
         }
+        self.paged.remove_topic(topic, effects);
         let before = self.outboxes.len();
         self.outboxes.retain(|queue, _| queue.topic() != topic);
         if self.outboxes.len() < before {
@@ -494,6 +522,7 @@ impl WaitingTable {
 
     /// Builds the indexes in bulk after loading. Indexing one message at a time would be several times slower.
     pub(super) fn build_indexes(&mut self) {
+        self.paged.build_indexes();
         let mut due: BTreeMap<QueueId, Vec<(i64, WaitingId)>> = BTreeMap::new();
         for (id, message) in self.messages.iter() {
             if message.is_scheduled() {

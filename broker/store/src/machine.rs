@@ -13,6 +13,7 @@ mod background_scan;
 mod digest;
 mod directories;
 mod key_runs;
+mod paged_fronts;
 mod pages;
 mod reader;
 mod shared;
@@ -51,6 +52,7 @@ pub use reader::compaction::{ArchivedMessage, CompactedSegment};
 pub use reader::expiry::{ExpiredMessages, SealedRetention, SizeLimitedTopic, TopicExtent};
 pub use reader::light::{LightExtent, LightLookup, LightQuery};
 pub use reader::links::LinkedQueue;
+pub use reader::paged::PagedFront;
 pub use reader::repair::RepairedStore;
 pub use reader::tiers::{ObjectQuery, TieredTopic};
 pub use reader::waiting::{DueMessage, RemoteDueMessages, WaitingMessage};
@@ -68,6 +70,9 @@ use crate::kv::{HeldRecords, KvSettings};
 use crate::queue_index;
 pub use crate::queue_index::LocatedMessage;
 use crate::read_scope;
+
+/// The record changes of an entry are sorted if there are this many.
+const SORTED_CHANGES_MIN: usize = 256;
 
 /// Receives notifications about each entry after it is applied and visible to readers.
 ///
@@ -101,6 +106,10 @@ pub trait Events: Send + Sync + 'static {
     fn applied(&self, _took: Duration) {}
     /// Called when the messages in entries up to and including `log_index` were removed.
     fn trimmed(&self, _log_index: u64) {}
+    /// Called when apply searches the queue index, which may read the disk.
+    fn index_searched(&self) {}
+    /// Called with the number of unique keys that an entry evicted before their queue's window was full.
+    fn keys_evicted_early(&self, _keys: u64) {}
     /// Called when the digest at a digest point has been computed.
     fn digest(&self, nonce: u64, log_id: LogId, value: u64);
     /// Called when this replica gains or loses leadership.
@@ -207,6 +216,9 @@ impl Machine {
         }
         if effects.waiting || !effects.moved.is_empty() {
             self.events.waiting_changed();
+        }
+        if effects.keys_evicted_early > 0 {
+            self.events.keys_evicted_early(effects.keys_evicted_early);
         }
         if let Some(log_index) = effects.trimmed {
             self.events.trimmed(log_index);
@@ -335,6 +347,7 @@ impl StateMachine for Machine {
         let mut effects = Effects::of_frames(frames.len());
         let shared = self.shared.clone();
         let mut names: Option<Arc<[IndexedName]>> = None;
+        let applying = shared.applying.lock();
         let (entry, replies) = {
             let mut memory = shared.memory.write();
             let changed = invariant::caught("state", || {
@@ -385,6 +398,7 @@ impl StateMachine for Machine {
             }
             KeyIndex::put(out, log_id.index, times, std::mem::take(&mut effects.keys), numbers)
         })?;
+        drop(applying);
         if let Some(fresh) = fresh {
             keys.publish(fresh);
             self.key_runs.maybe_start_run(&self.shared, &keys, &*self.events)?;
@@ -549,6 +563,7 @@ impl Machine {
             replies.push(self.apply_frame(memory, frame, log_index, slot, &mut cached_topic, effects)?);
         }
         memory.state.end_entry(log_index, effects);
+        memory.paged_fronts.update(&memory.state, &effects.paged);
         memory.state.check_entry(log_index, effects)?;
         if invariant::full_checks_enabled() && self.rounds.is_due(memory.state.weight()) {
             memory.state.check(log_index)?;
@@ -597,13 +612,24 @@ impl Machine {
             return Ok(Vec::new());
         }
         let kv = self.shared.kv()?;
-        read_scope::read_in_place(|scope| {
-            let mut changes = Vec::new();
-            for (queue, offsets) in &effects.index_cuts {
-                QueueIndex::with_scope(&kv, *queue, scope).cut(offsets.clone(), &mut changes)?;
+        let mut changes = Vec::new();
+        for (queue, offsets) in &effects.index_cuts {
+            if effects
+                .hints
+                .as_ref()
+                .is_some_and(|hints| hints.is_boundary(*queue, offsets.end))
+            {
+                queue_index::cut_whole_records(*queue, offsets.clone(), &mut changes);
+                continue;
             }
-            Ok(changes)
-        })
+            self.events.index_searched();
+            changes.extend(read_scope::read_in_place(|scope| {
+                let mut changes = Vec::new();
+                QueueIndex::with_scope(&kv, *queue, scope).cut(offsets.clone(), &mut changes)?;
+                Ok(changes)
+            })?);
+        }
+        Ok(changes)
     }
 
     fn recorded_batch_after(
@@ -612,6 +638,7 @@ impl Machine {
         offsets: Range<i64>,
         log_index: u64,
     ) -> io::Result<Option<BatchStart>> {
+        self.events.index_searched();
         let kv = self.shared.kv()?;
         read_scope::read_in_place(|scope| {
             QueueIndex::with_scope(&kv, queue, scope).first_after_entry(offsets.clone(), log_index)
@@ -639,7 +666,10 @@ fn put_progress(out: &mut WriteBatch, memory: &MemoryState) {
 }
 
 /// Adds record changes to the write buffer. `short_lived` holds the indexes of the records to hold back.
-fn put_records(out: &mut WriteBatch, held: &mut HeldRecords, changes: Vec<RecordChange>, short_lived: &[usize]) {
+fn put_records(out: &mut WriteBatch, held: &mut HeldRecords, mut changes: Vec<RecordChange>, short_lived: &[usize]) {
+    if changes.len() >= SORTED_CHANGES_MIN && short_lived.is_empty() {
+        sort_changes(&mut changes);
+    }
     for (index, change) in changes.into_iter().enumerate() {
         match change {
             RecordChange::Put { key, value } => {
@@ -661,6 +691,22 @@ fn put_records(out: &mut WriteBatch, held: &mut HeldRecords, changes: Vec<Record
                 out.delete_range(from.as_slice(), to.as_slice());
             }
         }
+    }
+}
+
+/// Sorts changes by key and keeps the last of each key, unless one deletes a range. The memtable finds the place of a key
+/// much faster after a nearby one.
+fn sort_changes(changes: &mut Vec<RecordChange>) {
+    fn key(change: &RecordChange) -> Option<&[u8]> {
+        match change {
+            RecordChange::Put { key, .. } | RecordChange::Delete { key } => Some(key),
+            RecordChange::DeleteRange { .. } => None,
+        }
+    }
+    if changes.iter().all(|change| key(change).is_some()) {
+        changes.reverse();
+        changes.sort_by(|one, other| key(one).cmp(&key(other)));
+        changes.dedup_by(|later, first| key(later) == key(first));
     }
 }
 

@@ -39,6 +39,9 @@ const MESSAGE_BYTES: usize = 6;
 /// A cut of up to this many offsets deletes single records, because range deletions slow down every later cursor.
 const SHORT_CUT_OFFSETS: i64 = 1_024;
 
+/// Without reading the index, up to this many offsets are deleted one by one, whether or not they start a record.
+const BLIND_CUT_OFFSETS: i64 = 16;
+
 /// The error of a lookup whose first message is tiered. Only its block knows the positions.
 #[derive(Debug, thiserror::Error)]
 #[error("the messages at offsets {:?} are in the bucket", .0.block.offsets())]
@@ -87,6 +90,17 @@ fn encode(log_index: u64, batch: &IndexBatch) -> Vec<u8> {
         value.extend_from_slice(&tag_hash.to_be_bytes());
     }
     value
+}
+
+/// Like [`QueueIndex::cut`], for `offsets` that do not end within a record. Reads nothing.
+pub fn cut_whole_records(queue: QueueId, offsets: Range<i64>, changes: &mut Vec<RecordChange>) {
+    if offsets.end - offsets.start > BLIND_CUT_OFFSETS {
+        let (from, to) = (index_key(queue, offsets.start), index_key(queue, offsets.end));
+        changes.push(RecordChange::DeleteRange { from, to });
+    } else {
+        let keys = offsets.map(|offset| index_key(queue, offset));
+        changes.extend(keys.map(|key| RecordChange::Delete { key }));
+    }
 }
 
 /// Finds messages in a batch that the index may not have yet.
@@ -279,6 +293,11 @@ impl<'a> QueueIndex<'a> {
             return Ok(None);
         }
         Ok(self.batch()?.map(|batch| offset.min(batch.end_offset() - 1)))
+    }
+
+    /// Returns whether no record has messages both before `offset` and at it.
+    pub fn is_boundary(&mut self, offset: i64) -> io::Result<bool> {
+        Ok(!self.seek_batch(offset)? || self.batch()?.is_none_or(|batch| batch.first_offset >= offset))
     }
 
     /// Adds the changes that remove `offsets`, and keep the rest of the batch in which they end.

@@ -13,4 +13,5 @@ pub mod recovery;
 pub mod repair;
 pub mod retention;
 pub mod spawn;
+mod unique_key_limit;
 pub mod waiting;

@@ -65,6 +65,7 @@ pub fn for_replica(tasks: &mut TaskGroup, broker: &Arc<Broker>, replica: &Arc<Re
     tasks.spawn(archive_compaction::run(broker(), replica(), stop()));
     tasks.spawn(future_timestamps::run(broker(), replica(), stop()));
     tasks.spawn(group_reconciler::run(broker(), replica(), stop()));
+    tasks.spawn(crate::unique_key_limit::run(broker(), replica(), stop()));
     tasks.spawn(scrub::run(broker(), replica(), stop()));
 }
 

@@ -1,6 +1,7 @@
 //! Processes waiting messages on a Raft group's leader. Separate tasks prefetch messages that are due soon
 //! ([`prefetch`]), deliver them to local queues ([`delivery`]) and remote queues ([`relay`]), check half messages with
-//! their producers ([`checks`]), and copy messages forward before their entries are trimmed ([`carry`]).
+//! their producers ([`checks`]), move messages to disk and back ([`page_out`], [`page_in`]), and copy messages forward
+//! before their entries are trimmed ([`carry`]).
 //!
 //! The tasks are independent, so an unresponsive Raft group blocks nothing else. Each sleeps until a message is due or
 //! the state changes, so long delays cost nothing. All progress is in the replicated state ([`flotilla_state::waiting`]),
@@ -9,6 +10,8 @@
 pub(crate) mod carry;
 mod checks;
 mod delivery;
+pub(crate) mod page_in;
+mod page_out;
 mod prefetch;
 pub(crate) mod relay;
 mod rendering;
@@ -27,6 +30,10 @@ const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// Backoff after a failure.
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
+/// Pause of a task that waits for memory, and of one that nothing waits for.
+const SOON: Duration = Duration::from_millis(20);
+const IDLE: Duration = Duration::from_secs(5);
+
 /// When a task runs next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NextRun {
@@ -37,6 +44,10 @@ enum NextRun {
     OnChange,
     /// After a backoff.
     Backoff,
+    /// After a short pause, or on a change.
+    Soon,
+    /// After a long pause.
+    Idle,
 }
 
 impl NextRun {
@@ -54,6 +65,8 @@ impl NextRun {
             }
             Self::OnChange => None,
             Self::Backoff => Some(RETRY_BACKOFF),
+            Self::Soon => Some(SOON),
+            Self::Idle => Some(IDLE),
         }
     }
 }
@@ -65,6 +78,8 @@ enum WaitingTask<'a> {
     Prefetch(&'a PrefetchCache),
     Relay,
     Check,
+    PageIn,
+    PageOut,
 }
 
 impl WaitingTask<'_> {
@@ -74,6 +89,8 @@ impl WaitingTask<'_> {
             Self::Prefetch(prefetched) => prefetched.round(replica).await,
             Self::Relay => relay::round(broker, replica).await,
             Self::Check => checks::round(broker, replica).await,
+            Self::PageIn => page_in::round(broker, replica).await,
+            Self::PageOut => page_out::round(broker, replica).await,
         }
     }
 
@@ -98,7 +115,7 @@ impl WaitingTask<'_> {
             let sleep = next.sleep(broker.clock.now_ms());
             tokio::select! {
                 () = tokio::time::sleep(sleep.unwrap_or_default()), if sleep.is_some() => {}
-                changed = changes.changed(), if next != NextRun::Backoff => if changed.is_err() { return },
+                changed = changes.changed(), if !matches!(next, NextRun::Backoff | NextRun::Idle) => if changed.is_err() { return },
                 _ = replica.group.leadership_changed(&seen) => {}
                 () = stopped(&mut stop) => return,
             }
@@ -113,6 +130,8 @@ pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, stop: watch::Receiv
         WaitingTask::Deliver(&prefetched).run(&broker, &replica, stop.clone()),
         WaitingTask::Prefetch(&prefetched).run(&broker, &replica, stop.clone()),
         WaitingTask::Relay.run(&broker, &replica, stop.clone()),
+        WaitingTask::PageIn.run(&broker, &replica, stop.clone()),
+        WaitingTask::PageOut.run(&broker, &replica, stop.clone()),
         WaitingTask::Check.run(&broker, &replica, stop),
     );
 }

@@ -36,6 +36,9 @@ replace_after = {{ quote .replaceAfter }}
 {{- if and (hasKey . "finishUpgradeAfter") (ne .finishUpgradeAfter "24h") }}
 finish_upgrade_after = {{ quote .finishUpgradeAfter }}
 {{- end }}
+{{- if ne (default "auto" .balanceReplicas) "auto" }}
+balance_replicas = {{ quote .balanceReplicas }}
+{{- end }}
 auto_create_topics = {{ .autoCreateTopics }}
 default_queues = {{ int .defaultQueues }}
 {{- end }}

@@ -31,6 +31,9 @@ retention_bytes = {{ int64 .retentionBytes }}
 disk_used_percent_max = {{ int64 .usedPercentMax }}
 {{- end }}
 leave_seconds = {{ int64 .Values.node.leaveSeconds }}
+{{- if .Values.service.trafficDistribution }}
+clients_in_zone = true
+{{- end }}
 {{- range $key, $value := .Values.node.settings }}
 {{ $key }} = {{ kindIs "string" $value | ternary (quote $value) (int64 $value | toString) }}
 {{- end }}

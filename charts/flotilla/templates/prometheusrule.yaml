@@ -73,6 +73,17 @@ spec:
           labels: { severity: warning }
           annotations:
             summary: {{ `{{ $labels.pod }} cannot confirm its clock; time-based retention is suspended` | quote }}
+        - alert: FlotillaMemoryBudgetFull
+          expr: flotilla_budget_used{ {{- $of -}} } > 0.85 * flotilla_budget_limit{ {{- $of -}} }
+          for: 5m
+          labels: { severity: warning }
+          annotations:
+            summary: {{ `{{ $labels.pod }} has used most of its memory for {{ $labels.budget }}, and will reject more` | quote }}
+        - alert: FlotillaDeduplicationShortened
+          expr: increase(flotilla_unique_keys_evicted_early_total{ {{- $of -}} }[15m]) > 0
+          labels: { severity: warning }
+          annotations:
+            summary: {{ `{{ $labels.pod }} lacks the memory for the configured deduplication windows; duplicates may be stored` | quote }}
         - alert: FlotillaNodeSilent
           expr: min(flotilla_nodes{ {{- $of -}} } - flotilla_nodes_living{ {{- $of -}} }) > 0
           for: 5m

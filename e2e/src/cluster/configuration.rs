@@ -53,7 +53,13 @@ pub fn controller_toml(
         "node = \"{name}\"\ndata = \"{data}\"\nlisten = \"{listen}\"\ncluster = \"{CLUSTER_NAME}\"\npeers = {peers:?}\n\n\
          [ports]\ncontroller = {controller}\nhttp = {http}\nname_server = {name_server}\n\n\
          [policy]\nreplicas = {replicas}\ngroups_per_node = {groups_per_node}\nreplace_after = \"{replace_after}\"\n\
-         auto_rebalance = {auto_rebalance}\n",
+         auto_rebalance = {auto_rebalance}\n{balance}",
+        // Earlier releases do not know the key.
+        balance = if shape.fixed_replicas {
+            "balance_replicas = \"never\"\n"
+        } else {
+            ""
+        },
         data = data.display(),
         controller = ports.controller,
         http = ports.http,

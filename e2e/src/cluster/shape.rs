@@ -33,6 +33,10 @@ pub struct Shape {
     pub leave_seconds: u64,
     /// Whether election timeouts are long enough to outlast a stall on a busy machine.
     pub steady_leaders: bool,
+    /// Whether replica balancing is off, for tests that rely on where the replicas are.
+    pub fixed_replicas: bool,
+    /// Whether the nodes are in three zones: see [`Shape::zone_of`].
+    pub zoned: bool,
 }
 
 impl Shape {
@@ -51,6 +55,8 @@ impl Shape {
             replace_after: "",
             leave_seconds: 0,
             steady_leaders: false,
+            fixed_replicas: false,
+            zoned: false,
         }
     }
 
@@ -100,6 +106,24 @@ impl Shape {
             steady_leaders: true,
             ..self
         }
+    }
+
+    /// Turns replica balancing off.
+    pub const fn fixed_replicas(self) -> Self {
+        Self {
+            fixed_replicas: true,
+            ..self
+        }
+    }
+
+    /// Puts the nodes into three zones in turn.
+    pub const fn zoned(self) -> Self {
+        Self { zoned: true, ..self }
+    }
+
+    /// Returns the zone of the node with this index in a zoned cluster.
+    pub const fn zone_of(node: usize) -> &'static str {
+        ["a", "b", "c"][node % 3]
     }
 
     /// Enables authentication.

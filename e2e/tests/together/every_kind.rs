@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use flotilla_e2e::cluster::Cluster;
+use flotilla_e2e::cluster::Shape;
 use flotilla_e2e::java::{Java, VERSIONS};
 use flotilla_e2e::settings::is_full;
 use flotilla_e2e::waits::{Outcome, Waits, kill_in_turn, move_in_turn};
@@ -141,7 +142,15 @@ fn judge(runs: &Runs) -> Result<BTreeMap<String, i64>> {
 #[test]
 fn every_kind_survives_the_death_of_leaders() {
     let _alone = is_full().then(|| ALONE.lock());
-    let mut cluster = Cluster::start(3).expect("three nodes start");
+    let mut cluster = Shape::of(3).configure(Vec::new()).expect("three nodes are configured");
+    // Most delayed messages and retries then wait on disk.
+    for node in cluster.nodes_mut() {
+        node.add_environment([("FLOTILLA_POLICY_DELAY_MEMORY_SECONDS", "1".to_owned())]);
+    }
+    cluster
+        .launch_all()
+        .and_then(|()| cluster.await_whole())
+        .expect("three nodes start");
     let runs = start(&cluster, 0).expect("the programs start");
     let deposed = kill_in_turn(&mut cluster, HOME).expect("killed and started again");
     assert!(deposed >= 2, "{deposed} leaders died");

@@ -305,7 +305,8 @@ async fn keeps_limits(caller: &Caller) -> Result<()> {
         ("asked about after more than an hour", recovery, Code::BadRequest),
         ("no id", id(""), Code::IllegalMessageId),
         ("due in 23 hours", due(23 * HOUR), Code::Ok),
-        ("due in 25 hours", due(25 * HOUR), Code::IllegalDeliveryTime),
+        ("due in ten years", due(3_652 * 24 * HOUR), Code::Ok),
+        ("due after ten years", due(3_654 * 24 * HOUR), Code::IllegalDeliveryTime),
         ("a light queue", lite, Code::MessagePropertyConflictWithType),
     ];
     for (what, request, expected) in cases {

@@ -74,3 +74,4 @@ mod storage;
 mod tiering;
 mod two_sites;
 mod typed_input;
+mod zones;

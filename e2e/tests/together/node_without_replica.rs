@@ -23,7 +23,11 @@ const FAILED_OVER: Duration = Duration::from_secs(15);
 /// Four nodes with three replicas each; the place of the node that leads queue 0, and of the one without a replica of
 /// its Raft group.
 fn start() -> (Cluster, usize, usize) {
-    let cluster = Shape::of(4).controllers(1).start().expect("four nodes start");
+    let cluster = Shape::of(4)
+        .controllers(1)
+        .fixed_replicas()
+        .start()
+        .expect("four nodes start");
     cluster.http(0).create_topic(TOPIC, 1).expect("topic");
     let (group, leader) = owner(&cluster, TOPIC, 0);
     let document = cluster.http(0).get_ok(&format!("/v1/groups/{group}")).expect("group");

@@ -272,7 +272,7 @@ fn a_node_that_goes_takes_a_raft_group_along_and_one_that_comes_brings_one() {
 
 #[test]
 fn a_node_lost_for_good_is_replaced_by_the_policy_and_comes_back_as_an_empty_one() {
-    let shape = Shape::of(4).replace_after("3s");
+    let shape = Shape::of(4).fixed_replicas().replace_after("3s");
     let mut cluster = shape.start().expect("four nodes start");
     fill(&cluster, "ballast", 16).expect("fill");
     cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
@@ -522,7 +522,7 @@ fn replicas_and_nodes_are_changed_from_a_shell_and_what_cannot_be_is_refused() {
 
 #[test]
 fn a_removed_replica_keeps_its_files_until_its_stalled_shutdown_ends() -> Result<()> {
-    let cluster = Cluster::steady(4)?;
+    let cluster = Shape::of(4).steady_leaders().fixed_replicas().start()?;
     let groups = wait::until("the Raft groups are placed", SERVED, || voters(&cluster, 0))?;
     let name = groups[0].1.last().context("a voter")?;
     let node = &cluster.nodes()[cluster.place(name).context("the voter is a node")?];

@@ -82,7 +82,17 @@ impl<D: Disk> CommitLogState<D> {
 
     fn check_files(&self) -> CheckResult {
         for entry in &self.files {
-            let (name, end, last) = (&entry.file.name, entry.end, entry.offsets.last().copied());
+            let (name, end) = (&entry.file.name, entry.end);
+            let Some(offsets) = entry.positions.in_memory() else {
+                must_hold!(
+                    entry.sealed,
+                    FILES,
+                    name,
+                    "is not sealed, but its positions are not in memory"
+                );
+                continue;
+            };
+            let last = offsets.last().copied();
             must_hold!(
                 last.is_some_and(|last| last < end),
                 FILES,

@@ -13,13 +13,14 @@
 //!
 //! A file gets its final name only after its header is durable, so a bad header always means corruption.
 
-use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use parking_lot::{Mutex, MutexGuard};
 
+use super::open_files::Part;
 use super::prefill::FileSpace;
 use super::record::{u32_at, u64_at};
 use crate::disk::Disk;
@@ -112,7 +113,10 @@ pub(super) struct LogFile<D: Disk> {
     pub space: FileSpace,
     /// True while an index file may exist.
     pub indexed: AtomicBool,
-    handle: OnceLock<Arc<D::File>>,
+    /// The handle that the writer appends to, until the file is sealed and indexed.
+    handle: Mutex<Option<Arc<D::File>>>,
+    /// See `open_files.rs`.
+    readers: [Mutex<Option<Arc<D::File>>>; 2],
 }
 
 impl<D: Disk> LogFile<D> {
@@ -124,7 +128,8 @@ impl<D: Disk> LogFile<D> {
             header,
             space: FileSpace::new(length),
             indexed: AtomicBool::new(false),
-            handle: OnceLock::new(),
+            handle: Mutex::default(),
+            readers: Default::default(),
         }
     }
 
@@ -136,22 +141,25 @@ impl<D: Disk> LogFile<D> {
         self.directory.join(index_name(&self.name))
     }
 
-    /// Returns the handle, if the file has been created or opened.
+    /// Returns the writer's handle, if it has one.
     pub fn handle(&self) -> Option<Arc<D::File>> {
-        self.handle.get().cloned()
+        self.handle.lock().clone()
     }
 
-    /// Sets the handle, once; a second one is dropped.
+    /// Sets the writer's handle.
     pub fn set_handle(&self, file: D::File) -> Arc<D::File> {
-        self.handle.get_or_init(|| Arc::new(file)).clone()
+        self.handle.lock().insert(Arc::new(file)).clone()
     }
 
-    /// Returns the handle of an existing file, opening it if needed.
-    pub async fn open(&self, disk: &D) -> io::Result<Arc<D::File>> {
-        match self.handle() {
-            Some(handle) => Ok(handle),
-            None => Ok(self.set_handle(disk.open(&self.path()).await?)),
-        }
+    /// Closes the writer's handle, and that of an earlier index.
+    pub fn close_sealed(&self) {
+        self.handle.lock().take();
+        self.reader(Part::Index).take();
+    }
+
+    /// Returns the place of a handle for readers.
+    pub fn reader(&self, part: Part) -> MutexGuard<'_, Option<Arc<D::File>>> {
+        self.readers[part as usize].lock()
     }
 
     /// Returns the file position of the record at this log offset.

@@ -12,6 +12,7 @@
 //! file, and is removed durably before the file is truncated.
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -51,14 +52,11 @@ impl FileIndex {
     fn encode_here(&self, header: &FileHeader) -> Bytes {
         let count = |length: usize| u32::try_from(length).expect("records of one file are counted in 32 bits");
         let mut out = BytesMut::with_capacity(FIXED + 4 * self.offsets.len() + 16 * self.terms.len() + 4);
-        out.put_slice(&MAGIC);
-        out.put_u8(LOG_INDEX.known as u8);
-        out.put_slice(&header.identity.to_bytes());
-        out.put_u64(header.first_offset);
-        out.put_u64(header.first_index);
-        out.put_u32(self.end);
-        out.put_u32(count(self.offsets.len()));
-        out.put_u32(count(self.terms.len()));
+        put_fixed(
+            &mut out,
+            header,
+            [self.end, count(self.offsets.len()), count(self.terms.len())],
+        );
         for offset in &self.offsets {
             out.put_u32(*offset);
         }
@@ -122,6 +120,66 @@ impl FileIndex {
         self.offsets.truncate(count);
         self.terms.retain(|start| start.index < index);
     }
+}
+
+/// What the log keeps in memory of a sealed file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct IndexSummary {
+    pub records: usize,
+    pub end: u32,
+    pub terms: Vec<LogId>,
+}
+
+impl From<FileIndex> for IndexSummary {
+    fn from(FileIndex { offsets, end, terms }: FileIndex) -> Self {
+        let records = offsets.len();
+        Self { records, end, terms }
+    }
+}
+
+/// Returns the summary of the file between two headers without reading its positions. That is possible if no term starts
+/// in the file: the headers then say everything, and the start of the index only has to agree with them.
+pub(super) async fn read_summary<D: Disk>(
+    disk: &D,
+    path: &Path,
+    header: &FileHeader,
+    next: &FileHeader,
+) -> Option<IndexSummary> {
+    let last = next
+        .previous
+        .filter(|last| header.previous.is_some_and(|before| before.term == last.term))?;
+    let summary = IndexSummary {
+        records: usize::try_from((last.index + 1).checked_sub(header.first_index)?).ok()?,
+        end: u32::try_from(next.first_offset.checked_sub(header.first_offset)?).ok()?,
+        terms: vec![LogId::new(last.term, header.first_index)],
+    };
+    let mut expected = BytesMut::with_capacity(FIXED);
+    put_fixed(
+        &mut expected,
+        header,
+        [summary.end, u32::try_from(summary.records).ok()?, 1],
+    );
+    let handle = disk.open(path).await.ok()?;
+    let is_whole = handle.len().await.ok()? == (FIXED + 4 * summary.records + 16 + 4) as u64;
+    (is_whole && handle.read_at(0, FIXED).await.ok()? == expected).then_some(summary)
+}
+
+/// Writes the part before the positions. `counts` are the end, the number of records and that of term starts.
+fn put_fixed(out: &mut BytesMut, header: &FileHeader, counts: [u32; 3]) {
+    out.put_slice(&MAGIC);
+    out.put_u8(LOG_INDEX.known as u8);
+    out.put_slice(&header.identity.to_bytes());
+    out.put_u64(header.first_offset);
+    out.put_u64(header.first_index);
+    counts.into_iter().for_each(|count| out.put_u32(count));
+}
+
+/// Reads the positions of these records from an index file, without verifying them.
+pub(super) async fn read_positions<F: DiskFile>(index: &F, records: Range<usize>) -> io::Result<Vec<u32>> {
+    let bytes = index
+        .read_at((FIXED + 4 * records.start) as u64, 4 * records.len())
+        .await?;
+    Ok(bytes.as_chunks().0.iter().copied().map(u32::from_be_bytes).collect())
 }
 
 /// Reads the index at `path`, if it exists, is intact and belongs to the log file with this header. An index from a

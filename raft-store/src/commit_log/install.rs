@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::file::{FILE_HEADER_BYTES, LogFile, parse_file_name};
+use super::positions::{self, Positions};
 use super::recovery::{read_file_header, remove_files};
 use super::scan::scan;
 use super::shared::LogShared;
@@ -25,28 +26,26 @@ fn invalid(message: impl Into<String>) -> io::Error {
 
 /// Links every file with entries up to `upto` into the directory `into`. Returns each file's length up to `upto`.
 pub(super) async fn link_files<D: Disk>(
-    shared: &LogShared<D>,
+    shared: &Arc<LogShared<D>>,
     into: &Path,
     upto: LogId,
 ) -> io::Result<Vec<LinkedFile>> {
-    let mut links: Vec<(PathBuf, LinkedFile)> = Vec::new();
-    {
+    let files: Vec<_> = {
         let state = shared.state.lock();
-        for entry in state.files.iter().filter(|entry| entry.first_index() <= upto.index) {
-            let end = if upto.index < entry.next_index() {
-                entry.end_of((upto.index - entry.first_index()) as usize)
-            } else {
-                entry.end
-            };
-            let bytes = FILE_HEADER_BYTES + u64::from(end);
-            links.push((
-                entry.file.path(),
-                LinkedFile {
-                    name: entry.file.name.clone(),
-                    bytes,
-                },
-            ));
+        let files = state.files.iter().filter(|entry| entry.first_index() <= upto.index);
+        files
+            .map(|entry| (entry.file.clone(), entry.end, entry.next_index()))
+            .collect()
+    };
+    let mut links: Vec<(PathBuf, LinkedFile)> = Vec::new();
+    for (file, mut end, next_index) in files {
+        if upto.index + 1 < next_index {
+            let offsets = positions::load(shared, &file).await?;
+            let next = offsets.get((upto.index + 1 - file.header.first_index) as usize);
+            end = *next.ok_or_else(|| io::Error::other("the log was truncated while a snapshot was built"))?;
         }
+        let (name, bytes) = (file.name.clone(), FILE_HEADER_BYTES + u64::from(end));
+        links.push((file.path(), LinkedFile { name, bytes }));
     }
     shared.disk.create_folder(into).await?;
     let mut linked = Vec::with_capacity(links.len());
@@ -174,14 +173,13 @@ async fn adopt<D: Disk>(
         last = found.last;
         handle.sync().await?;
         let file = Arc::new(LogFile::new(directory, header, FILE_HEADER_BYTES + end));
-        file.set_handle(handle);
         writer::write_index(shared, &file, &found.index.encode(&header)).await?;
         file.indexed.store(true, Ordering::Relaxed);
         let terms = found.index.terms;
         entries.push((
             FileEntry {
                 file,
-                offsets: found.index.offsets,
+                positions: Positions::InIndex(found.index.offsets.len()),
                 end: found.index.end,
                 sealed: true,
             },

@@ -2,7 +2,8 @@
 //!
 //! A single writer appends records to files of bounded size, with group commit. Appended records are readable
 //! immediately. Reading order: [`record`] and `file` (formats), `state` (the in-memory view; `check`), `writer`,
-//! `recovery`, `read`; `slots`, `marker`, `index`, `checkpoint` (auxiliary files), `prefill`, `install`; `repair`,
+//! `recovery`, `read`; `slots`, `marker`, `index`, `checkpoint` (auxiliary files), `positions`, `open_files`, `prefill`,
+//! `staged`, `install`; `repair`,
 //! `scrub` and `rebuild` (corruption).
 //!
 //! ```text
@@ -42,6 +43,8 @@ mod file;
 mod index;
 mod install;
 mod marker;
+mod open_files;
+mod positions;
 mod prefill;
 mod read;
 mod rebuild;
@@ -52,6 +55,7 @@ mod scan;
 mod scrub;
 mod shared;
 mod slots;
+pub(crate) mod staged;
 mod state;
 mod tail;
 mod writer;
@@ -277,7 +281,22 @@ impl<D: Disk> CommitLog<D> {
 
     /// Removes all entries after `last`: from memory immediately, and from disk before returning.
     pub async fn truncate_after(&self, last: Option<LogId>) -> io::Result<()> {
-        self.shared().submit_and_wait(|state| state.truncate(last)).await
+        let shared = self.shared();
+        let mut loaded = None;
+        loop {
+            let mut needed = None;
+            let done = shared.submit_and_wait(|state| {
+                needed = state.load_for_cut(last, loaded.take());
+                if needed.is_some() {
+                    Ok(None)
+                } else {
+                    state.truncate(last)
+                }
+            });
+            done.await?;
+            let Some(file) = needed else { return Ok(()) };
+            loaded = Some((positions::load(shared, &file).await?, file));
+        }
     }
 
     /// Saves the vote durably, in order with other operations.
@@ -481,7 +500,7 @@ impl<D: Disk> CommitLog<D> {
             bytes += file.space.allocated();
             self.shared().disk.unlink(&file.path()).await?;
             if file.indexed.load(std::sync::atomic::Ordering::Relaxed) {
-                self.shared().disk.unlink(&file.index_path()).await?;
+                self.shared().disk.unlink_if_there(&file.index_path()).await?;
             }
         }
         Ok(bytes)

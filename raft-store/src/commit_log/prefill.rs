@@ -258,10 +258,12 @@ fn next_task<D: Disk>(shared: &LogShared<D>) -> PrefillTask<D> {
 }
 
 async fn fill_step<D: Disk>(shared: &LogShared<D>, file: &LogFile<D>, from: u64, to: u64) -> io::Result<()> {
-    let outcome = match file.handle() {
-        Some(handle) => zero(shared, handle.as_ref(), from, to).await,
-        None => Err(io::Error::other("the active log file is not open")),
+    // Without a handle, the writer has moved on to the next file.
+    let Some(handle) = file.handle() else {
+        file.space.end_step(false);
+        return Ok(());
     };
+    let outcome = zero(shared, handle.as_ref(), from, to).await;
     file.space.end_step(outcome.is_ok());
     match outcome {
         Err(error) if is_full(&error) => Ok(()),

@@ -3,20 +3,25 @@
 //! Every checksum read from a file is verified. Corrupt records are repaired first if another replica has them.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::file::LogFile;
-use super::record::{Record, RecordHeader};
-use super::repair;
+use super::open_files::Part;
+use super::record::{PAYLOAD_BYTES_MAX, RECORD_HEADER_BYTES, Record, RecordHeader};
 use super::shared::LogShared;
 use super::state::CommitLogState;
+use super::{index, positions, repair};
 use crate::disk::{Disk, DiskFile};
 use crate::format::Unreadable;
 
 /// Bytes read from a file at once, unless one record is larger.
 const READ_BYTES_MAX: usize = 4 << 20;
+
+/// Positions read from an index file at once.
+const POSITIONS_MAX: usize = 4_096;
 
 /// Consecutive records of one file.
 pub(super) struct RecordRange<D: Disk> {
@@ -25,8 +30,102 @@ pub(super) struct RecordRange<D: Disk> {
     /// The log offset of the first record, and the length of each.
     pub log_offset: u64,
     pub lengths: Vec<usize>,
-    /// The state's `cut_count` when the range was located.
-    pub cut_count: u64,
+}
+
+/// The records that a read wants from one file.
+pub(super) struct Located<D: Disk> {
+    pub file: Arc<LogFile<D>>,
+    /// Their numbers within the file. The read stops earlier after `bytes_max` bytes.
+    pub wanted: Range<usize>,
+    bytes_max: usize,
+    /// The number of records in the file, and where the last one ends.
+    records: usize,
+    end: u32,
+    /// Known at once if the file's positions are in memory.
+    range: Option<RecordRange<D>>,
+    /// The state's `cut_count` at the time.
+    cut_count: u64,
+}
+
+impl<D: Disk> Located<D> {
+    /// Returns the range of the wanted records, given the starts of the records from the first of them on. Returns `None`
+    /// if these cannot be the file's positions.
+    fn range(&self, starts: &[u32]) -> Option<RecordRange<D>> {
+        let (mut lengths, mut bytes) = (Vec::new(), 0);
+        for (at, record) in self.wanted.clone().enumerate() {
+            let end = if record + 1 == self.records {
+                self.end
+            } else {
+                *starts.get(at + 1)?
+            };
+            let length = end.checked_sub(*starts.get(at)?).filter(|_| end <= self.end)? as usize;
+            bytes += length;
+            if bytes > self.bytes_max && !lengths.is_empty() {
+                break;
+            }
+            lengths.push(length);
+        }
+        let is_plausible =
+            |length: &usize| (RECORD_HEADER_BYTES..=RECORD_HEADER_BYTES + PAYLOAD_BYTES_MAX + 8).contains(length);
+        lengths.iter().all(is_plausible).then_some(RecordRange {
+            file: self.file.clone(),
+            first_index: self.file.header.first_index + self.wanted.start as u64,
+            log_offset: self.file.header.first_offset + u64::from(*starts.first()?),
+            lengths,
+        })
+    }
+
+    /// Reads the records at the positions that the index file gives. Any failure may be that of the index.
+    async fn read_by_index(&self, shared: &LogShared<D>) -> Option<Vec<Record>> {
+        let index = shared
+            .open_files
+            .open(&shared.disk, &self.file, Part::Index)
+            .await
+            .ok()?;
+        let numbers = self.wanted.start..self.records.min(self.wanted.end + 1);
+        let starts = index::read_positions(index.as_ref(), numbers).await.ok()?;
+        read_range(shared, &self.range(&starts)?).await.ok()
+    }
+
+    async fn read_verified(
+        mut self,
+        shared: &Arc<LogShared<D>>,
+        on_corruption: OnCorruption,
+    ) -> io::Result<Vec<Record>> {
+        let range = match self.range.take() {
+            Some(range) => range,
+            None => {
+                if let Some(records) = self.read_by_index(shared).await {
+                    return Ok(records);
+                }
+                // The handle may be of an index that was replaced since.
+                self.file.reader(Part::Index).take();
+                let starts = positions::load(shared, &self.file).await?;
+                let range = starts.get(self.wanted.start..).and_then(|starts| self.range(starts));
+                range.ok_or_else(|| io::Error::other("the log was truncated during a read"))?
+            }
+        };
+        match read_range(shared, &range).await {
+            Err(error) if on_corruption == OnCorruption::Repair && shared.state.lock().cut_count == self.cut_count => {
+                repair::repair(shared, &range, error).await?;
+                read_range(shared, &range).await
+            }
+            read => read,
+        }
+    }
+
+    /// Reads the records. Returns `None` after a failure if records were removed meanwhile: it then means no corruption.
+    pub async fn read(
+        self,
+        shared: &Arc<LogShared<D>>,
+        on_corruption: OnCorruption,
+    ) -> io::Result<Option<Vec<Record>>> {
+        let cut_count = self.cut_count;
+        match self.read_verified(shared, on_corruption).await {
+            Err(_) if shared.state.lock().cut_count != cut_count => Ok(None),
+            read => read.map(Some),
+        }
+    }
 }
 
 /// How a read handles corruption.
@@ -44,10 +143,10 @@ pub(super) async fn read<D: Disk>(
     from: u64,
     to: u64,
     bytes_max: usize,
-    mut on_corruption: OnCorruption,
+    on_corruption: OnCorruption,
 ) -> io::Result<Vec<Record>> {
     loop {
-        let range = {
+        let located = {
             let state = shared.state.lock();
             let recent = state.tail.range(from, to, bytes_max);
             if !recent.is_empty() {
@@ -56,58 +155,44 @@ pub(super) async fn read<D: Disk>(
             // Records in the tail may not be in the files yet.
             let to = state.tail.first_index().map_or(to, |first| to.min(first));
             match locate(&state, from, to, bytes_max.min(READ_BYTES_MAX)) {
-                Some(range) => range,
+                Some(located) => located,
                 None => return Ok(Vec::new()),
             }
         };
-        match read_range(shared, &range).await {
-            Ok(records) => return Ok(records),
-            // The error means corruption only if no records were removed meanwhile.
-            Err(error) if shared.state.lock().cut_count == range.cut_count => {
-                if std::mem::replace(&mut on_corruption, OnCorruption::Fail) == OnCorruption::Fail {
-                    return Err(error);
-                }
-                repair::repair(shared, &range, error).await?;
-            }
-            Err(_) => {}
+        if let Some(records) = located.read(shared, on_corruption).await? {
+            return Ok(records);
         }
     }
 }
 
 /// Locates the records `from..to`, up to the end of the first one's file.
-pub(super) fn locate<D: Disk>(
-    state: &CommitLogState<D>,
-    from: u64,
-    to: u64,
-    bytes_max: usize,
-) -> Option<RecordRange<D>> {
+pub(super) fn locate<D: Disk>(state: &CommitLogState<D>, from: u64, to: u64, bytes_max: usize) -> Option<Located<D>> {
     if from >= to {
         return None;
     }
     let entry = state.entry_of(from)?;
     let first = usize::try_from(from - entry.first_index()).ok()?;
     let count = usize::try_from(to.min(entry.next_index()) - from).ok()?;
-    let mut lengths = Vec::new();
-    let mut bytes = 0;
-    for record in first..first + count {
-        let length = (entry.end_of(record) - entry.offsets[record]) as usize;
-        bytes += length;
-        if bytes > bytes_max && !lengths.is_empty() {
-            break;
-        }
-        lengths.push(length);
-    }
-    Some(RecordRange {
+    let starts = entry.positions.in_memory();
+    let count = starts.map_or(
+        count.min(POSITIONS_MAX).min(bytes_max / RECORD_HEADER_BYTES + 1),
+        |_| count,
+    );
+    let mut located = Located {
         file: entry.file.clone(),
-        first_index: from,
-        log_offset: entry.file.header.first_offset + u64::from(entry.offsets[first]),
-        lengths,
+        wanted: first..first + count,
+        bytes_max,
+        records: entry.positions.records(),
+        end: entry.end,
+        range: None,
         cut_count: state.cut_count,
-    })
+    };
+    located.range = starts.and_then(|starts| located.range(&starts[first..]));
+    Some(located)
 }
 
-pub(super) async fn read_range<D: Disk>(shared: &LogShared<D>, range: &RecordRange<D>) -> io::Result<Vec<Record>> {
-    let handle = range.file.open(&shared.disk).await?;
+async fn read_range<D: Disk>(shared: &LogShared<D>, range: &RecordRange<D>) -> io::Result<Vec<Record>> {
+    let handle = shared.open_files.records(&shared.disk, &range.file).await?;
     let bytes = handle
         .read_at(range.file.position(range.log_offset), range.lengths.iter().sum())
         .await?;

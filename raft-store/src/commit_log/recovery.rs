@@ -1,7 +1,8 @@
 //! Recovers a log on open: loads its files, truncates a torn tail, and reports corruption without truncating it.
 //!
 //! Only the last log file is scanned, and only the part that its checkpoint does not cover or the state has not
-//! applied. The other files are loaded from their indexes, and each is checked against its neighbors.
+//! applied. Of the other files only the headers and the starts of their indexes are read, and each is checked against its
+//! neighbors.
 //!
 //! The tail of the last file is *torn* if the first unreadable record was never known to be durable. Every record
 //! stores the highest durable index at the time it was written, and records after the bad one are inspected too, so the
@@ -19,8 +20,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::file::{FILE_HEADER_BYTES, FileHeader, LogFile, file_name, index_name, parse_file_name};
-use super::index::{self, FileIndex};
+use super::index::{self, FileIndex, IndexSummary};
 use super::marker::Marker;
+use super::positions::Positions;
 use super::record::checksum_seed;
 use super::scan::{FileScan, scan_after, scan_remainder};
 use super::shared::{IdleWriter, LogShared};
@@ -69,16 +71,32 @@ struct InspectedFile<D: Disk> {
 
 /// The records of a file, from its index or from a scan.
 enum FileContent {
-    Indexed(FileIndex),
+    Indexed(IndexSummary),
     Scanned(FileScan),
 }
 
 /// A recovered log file and its index.
 struct RecoveredFile<D: Disk> {
-    file: Arc<LogFile<D>>,
-    index: FileIndex,
+    entry: FileEntry<D>,
+    terms: Vec<LogId>,
     last: Option<LogId>,
-    sealed: bool,
+}
+
+impl<D: Disk> RecoveredFile<D> {
+    fn sealed(file: LogFile<D>, IndexSummary { records, end, terms }: IndexSummary) -> Self {
+        file.indexed.store(true, Ordering::Relaxed);
+        let last_index = file.header.first_index + records as u64 - 1;
+        Self {
+            last: terms.last().map(|start| LogId::new(start.term, last_index)),
+            entry: FileEntry {
+                file: Arc::new(file),
+                positions: Positions::InIndex(records),
+                end,
+                sealed: true,
+            },
+            terms,
+        }
+    }
 }
 
 /// Opens or creates the log in `directory`.
@@ -264,24 +282,13 @@ async fn load_files<D: Disk>(
     }
     shared.disk.sync_folder(&directory).await?;
     let mut state = shared.state.lock();
-    for RecoveredFile {
-        file,
-        index,
-        last,
-        sealed,
-    } in found
-    {
-        state.add_terms(&index.terms);
+    for RecoveredFile { entry, terms, last } in found {
+        state.add_terms(&terms);
         state.last = last.max_by_index(state.last);
-        if !sealed {
-            state.active = Some(file.clone());
+        if !entry.sealed {
+            state.active = Some(entry.file.clone());
         }
-        state.files.push_back(FileEntry {
-            file,
-            offsets: index.offsets,
-            end: index.end,
-            sealed,
-        });
+        state.files.push_back(entry);
     }
     if let Some(end_offset) = state.files.back().map(FileEntry::end_offset) {
         state.end_offset = end_offset;
@@ -394,7 +401,7 @@ pub(super) async fn read_file_header<F: DiskFile>(
 /// Checks that a file starts where the previous one ends, or after a purge beyond that point.
 fn check_follows<D: Disk>(file: &LogFile<D>, previous: &RecoveredFile<D>, marker: Marker) -> Result<(), OpenError> {
     let header = &file.header;
-    let end = previous.file.header.first_offset + u64::from(previous.index.end);
+    let end = previous.entry.end_offset();
     let after_purge = header.previous.is_some_and(|before| {
         marker.purged.is_some_and(|purged| before.index <= purged.index)
             && previous.last.is_some_and(|last| last.index < before.index)
@@ -418,8 +425,20 @@ async fn inspect_file<D: Disk>(
     let length = handle.len().await?;
     let file = LogFile::new(directory, header, length);
     let expected_end = next.map(|next| next.first_offset - header.first_offset);
-    let content = match read_index(shared, &file, length, expected_end).await? {
-        Some(index) => FileContent::Indexed(index),
+    let mut summary = match next {
+        Some(next) => index::read_summary(&shared.disk, &file.index_path(), &header, next).await,
+        None => None,
+    };
+    if summary
+        .as_ref()
+        .is_none_or(|summary| FILE_HEADER_BYTES + u64::from(summary.end) > length)
+    {
+        summary = read_index(shared, &file, length, expected_end)
+            .await?
+            .map(IndexSummary::from);
+    }
+    let content = match summary {
+        Some(summary) => FileContent::Indexed(summary),
         None => {
             let skipped = match (next, applied) {
                 (None, Some(applied)) => checkpointed_prefix(shared, &file, length, applied).await?,
@@ -468,18 +487,7 @@ async fn load_file<D: Disk>(
     let header = file.header;
     let scan = match content {
         FileContent::Scanned(scan) => scan,
-        FileContent::Indexed(index) => {
-            file.indexed.store(true, Ordering::Relaxed);
-            let last = index
-                .last_term()
-                .map(|term| LogId::new(term, header.first_index + index.offsets.len() as u64 - 1));
-            return Ok(Some(RecoveredFile {
-                file: Arc::new(file),
-                index,
-                last,
-                sealed: true,
-            }));
-        }
+        FileContent::Indexed(summary) => return Ok(Some(RecoveredFile::sealed(file, summary))),
     };
     let handle = shared.disk.open(&file.path()).await?;
     rewrite_unsynced(&handle, &scan).await?;
@@ -488,13 +496,7 @@ async fn load_file<D: Disk>(
             return Err(damaged_record(&file, &scan));
         }
         write_index(shared, &file, &scan.index.encode(&header)).await?;
-        let FileScan { index, last, .. } = scan;
-        return Ok(Some(RecoveredFile {
-            file: Arc::new(file),
-            index,
-            last,
-            sealed: true,
-        }));
+        return Ok(Some(RecoveredFile::sealed(file, scan.index.into())));
     }
     // Any index that the last file still has is unusable.
     shared.disk.unlink_if_there(&file.index_path()).await?;
@@ -505,10 +507,14 @@ async fn load_file<D: Disk>(
     file.set_handle(handle);
     let FileScan { index, last, .. } = scan;
     Ok(Some(RecoveredFile {
-        file: Arc::new(file),
-        index,
+        entry: FileEntry {
+            file: Arc::new(file),
+            positions: Positions::InMemory(index.offsets),
+            end: index.end,
+            sealed: false,
+        },
+        terms: index.terms,
         last,
-        sealed: false,
     }))
 }
 

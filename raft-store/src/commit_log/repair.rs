@@ -66,7 +66,7 @@ pub(super) async fn repair<D: Disk>(
         return Err(error);
     }
     let mut unrepaired = shared.corruption.unrepaired.lock().await;
-    let handle = range.file.open(&shared.disk).await?;
+    let handle = shared.open_files.records(&shared.disk, &range.file).await?;
     let end = range.first_index + range.lengths.len() as u64;
     let mut log_offset = range.log_offset;
     let mut fetched: VecDeque<Record> = VecDeque::new();

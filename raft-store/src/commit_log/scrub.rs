@@ -6,9 +6,9 @@
 use std::io;
 use std::sync::Arc;
 
-use super::file::{FILE_HEADER_BYTES, FileHeader};
-use super::read::{locate, read_range};
-use super::repair;
+use super::file::{FILE_HEADER_BYTES, FileHeader, LogFile};
+use super::read::{OnCorruption, locate};
+use super::record::Record;
 use super::shared::LogShared;
 use crate::disk::{Disk, DiskFile};
 
@@ -27,41 +27,31 @@ pub(super) async fn step<D: Disk>(
     from: u64,
     bytes_max: usize,
 ) -> io::Result<ScrubProgress> {
-    let mut repaired = false;
     loop {
-        let range = {
+        let located = {
             let state = shared.state.lock();
             let first = state.files.front().map_or(0, super::state::FileEntry::first_index);
             let to = state.flushed.map_or(0, |flushed| flushed.index + 1);
             locate(&state, from.max(first), to, bytes_max)
         };
-        let Some(range) = range else {
+        let Some(located) = located else {
             return Ok(ScrubProgress { next: None, bytes: 0 });
         };
-        if range.first_index == range.file.header.first_index {
-            check_header(shared, &range.file).await?;
+        if located.wanted.start == 0 {
+            check_header(shared, &located.file).await?;
         }
-        match read_range(shared, &range).await {
-            Ok(records) => {
-                return Ok(ScrubProgress {
-                    next: Some(range.first_index + records.len() as u64),
-                    bytes: range.lengths.iter().sum::<usize>() as u64,
-                });
-            }
-            Err(error) if shared.state.lock().cut_count == range.cut_count => {
-                if std::mem::replace(&mut repaired, true) {
-                    return Err(error);
-                }
-                repair::repair(shared, &range, error).await?;
-            }
-            Err(_) => {}
+        if let Some(records) = located.read(shared, OnCorruption::Repair).await? {
+            return Ok(ScrubProgress {
+                next: records.last().map(|last| last.log_id.index + 1),
+                bytes: records.iter().map(Record::stored_bytes).sum(),
+            });
         }
     }
 }
 
 /// Verifies a file's header and rewrites it if corrupt. The header is kept in memory, so no other replica is needed.
-async fn check_header<D: Disk>(shared: &LogShared<D>, file: &super::file::LogFile<D>) -> io::Result<()> {
-    let handle = file.open(&shared.disk).await?;
+async fn check_header<D: Disk>(shared: &LogShared<D>, file: &Arc<LogFile<D>>) -> io::Result<()> {
+    let handle = shared.open_files.records(&shared.disk, file).await?;
     let bytes = handle.read_at(0, FILE_HEADER_BYTES as usize).await;
     if bytes.is_ok_and(|bytes| FileHeader::decode(&bytes) == Ok(file.header)) {
         return Ok(());

@@ -12,6 +12,7 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use super::file::LogFile;
 use super::marker::Marker;
+use super::open_files::OpenFiles;
 use super::prefill::AverageAppend;
 use super::record::Record;
 use super::repair::{CorruptionStats, RecordSource};
@@ -59,6 +60,8 @@ pub(super) enum WriterAction<D: Disk> {
     Noop,
     /// Fsync the written records. Used with async flush.
     Sync,
+    /// Write the index of a sealed file again.
+    Index(Arc<LogFile<D>>),
     /// Save the vote.
     Vote(StoredVote),
     /// Save the marker.
@@ -137,6 +140,9 @@ pub(super) struct LogShared<D: Disk> {
     /// The zeros that the prefill task has written.
     pub zeroed_bytes: AtomicU64,
     pub corruption: CorruptionStats,
+    pub open_files: OpenFiles<D>,
+    /// Held while the whole index of a file is read or rebuilt.
+    pub loading_positions: tokio::sync::Mutex<()>,
     /// The source of replacements for corrupt records.
     pub source: OnceLock<Arc<dyn RecordSource>>,
     temporaries: AtomicU64,
@@ -165,6 +171,8 @@ impl<D: Disk> LogShared<D> {
             average_append: AverageAppend::default(),
             zeroed_bytes: AtomicU64::new(0),
             corruption: CorruptionStats::default(),
+            open_files: OpenFiles::new(),
+            loading_positions: tokio::sync::Mutex::default(),
             source: OnceLock::new(),
             temporaries: AtomicU64::new(0),
             writing_tasks: watch::Sender::new(()),

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use super::file::{FILE_HEADER_BYTES, FileHeader, LogFile};
 use super::index::FileIndex;
 use super::marker::Marker;
+use super::positions::{FILE_RECORDS_MAX, Positions};
 use super::prefill::PreparedFile;
 use super::record::{PAYLOAD_BYTES_MAX, Record};
 use super::shared::{IdleWriter, LogFailure, LogShared, WriterAction, WriterOp, WriterQueue};
@@ -24,8 +25,8 @@ use crate::vote::StoredVote;
 /// A log file and the positions of its records. Holds at least one record.
 pub(super) struct FileEntry<D: Disk> {
     pub file: Arc<LogFile<D>>,
-    /// The start of each record, relative to the first.
-    pub offsets: Vec<u32>,
+    /// In memory unless the file is sealed.
+    pub positions: Positions,
     /// Where the last record ends.
     pub end: u32,
     /// Nothing will be appended to it.
@@ -39,16 +40,11 @@ impl<D: Disk> FileEntry<D> {
 
     /// Returns one past the last index.
     pub fn next_index(&self) -> u64 {
-        self.first_index() + self.offsets.len() as u64
+        self.first_index() + self.positions.records() as u64
     }
 
     pub fn end_offset(&self) -> u64 {
         self.file.header.first_offset + u64::from(self.end)
-    }
-
-    /// Returns the end of the file's record number `record`.
-    pub fn end_of(&self, record: usize) -> u32 {
-        self.offsets.get(record + 1).copied().unwrap_or(self.end)
     }
 }
 
@@ -112,14 +108,20 @@ impl<D: Disk> CommitLogState<D> {
                 let free = shared
                     .file_bytes()
                     .saturating_sub(FILE_HEADER_BYTES + u64::from(entry.end));
-                !entry.sealed && entry.next_index() == record.log_id.index && u64::from(bytes) <= free
+                !entry.sealed
+                    && entry.next_index() == record.log_id.index
+                    && entry.positions.records() < FILE_RECORDS_MAX
+                    && u64::from(bytes) <= free
             });
             if !fits {
                 self.add_file(shared, record.log_id.index);
             }
             let entry = self.files.back_mut().expect("just added");
             let log_offset = entry.end_offset();
-            entry.offsets.push(entry.end);
+            let Positions::InMemory(offsets) = &mut entry.positions else {
+                unreachable!("only sealed files lack their positions");
+            };
+            offsets.push(entry.end);
             entry.end += bytes;
             self.end_offset = entry.end_offset();
             if self.terms.last().map(|start| start.term) != Some(record.log_id.term) {
@@ -190,13 +192,34 @@ impl<D: Disk> CommitLogState<D> {
         let file = Arc::new(LogFile::new(&directory, header, 0));
         self.files.push_back(FileEntry {
             file,
-            offsets: Vec::new(),
+            positions: Positions::InMemory(Vec::new()),
             end: 0,
             sealed: false,
         });
     }
 
-    /// Removes all entries after `last`. Returns the operation to queue, if any.
+    /// Prepares the truncation after `last` with the positions that were `loaded` for it. Returns the file whose
+    /// positions have yet to be loaded.
+    pub fn load_for_cut(
+        &mut self,
+        last: Option<LogId>,
+        loaded: Option<(Vec<u32>, Arc<LogFile<D>>)>,
+    ) -> Option<Arc<LogFile<D>>> {
+        let next = last.map_or(0, |last| last.index + 1);
+        let cut = self.entry_of(next).filter(|entry| entry.first_index() < next)?;
+        let cut = self
+            .entry_mut(&cut.file.clone())
+            .filter(|entry| entry.positions.in_memory().is_none())?;
+        match loaded {
+            Some((offsets, file)) if Arc::ptr_eq(&file, &cut.file) => {
+                cut.positions = Positions::InMemory(offsets);
+                None
+            }
+            _ => Some(cut.file.clone()),
+        }
+    }
+
+    /// Removes all entries after `last`. Returns the operation to queue, if any. See [`Self::load_for_cut`].
     pub fn truncate(&mut self, last: Option<LogId>) -> io::Result<Option<WriterOp<D>>> {
         let next = last.map_or(0, |last| last.index + 1);
         if self.marker.purged.is_some_and(|purged| purged.index >= next) && last != self.marker.purged {
@@ -225,8 +248,11 @@ impl<D: Disk> CommitLogState<D> {
                 continue;
             }
             let count = usize::try_from(next - entry.first_index()).expect("less than the records of a file");
-            entry.end = entry.offsets[count];
-            entry.offsets.truncate(count);
+            let Positions::InMemory(offsets) = &mut entry.positions else {
+                unreachable!("the positions were loaded for the cut");
+            };
+            entry.end = offsets[count];
+            offsets.truncate(count);
             entry.sealed = false;
             cut = Some((entry.file.clone(), entry.end));
             break;
@@ -367,6 +393,23 @@ impl<D: Disk> CommitLogState<D> {
         (index < entry.next_index()).then_some(entry)
     }
 
+    /// Returns the entry of `file`, unless it was removed.
+    pub fn entry_mut(&mut self, file: &Arc<LogFile<D>>) -> Option<&mut FileEntry<D>> {
+        self.files.iter_mut().rev().find(|entry| Arc::ptr_eq(&entry.file, file))
+    }
+
+    /// Drops the positions of a file whose index has just been written with the records up to `end`. Returns false if a
+    /// truncation has changed the file meanwhile.
+    pub fn release_positions(&mut self, file: &Arc<LogFile<D>>, end: u32) -> bool {
+        let is_settled = self.cuts.is_empty();
+        let entry = self
+            .entry_mut(file)
+            .filter(|entry| is_settled && entry.sealed && entry.end == end);
+        entry
+            .map(|entry| entry.positions = Positions::InIndex(entry.positions.records()))
+            .is_some()
+    }
+
     /// Returns the index of `file`, unless a queued truncation may change it.
     pub fn index_of(&self, file: &Arc<LogFile<D>>) -> Option<FileIndex> {
         let entry = self.files.iter().rev().find(|entry| Arc::ptr_eq(&entry.file, file))?;
@@ -380,7 +423,7 @@ impl<D: Disk> CommitLogState<D> {
             .filter(|start| start.index > first.index && start.index < entry.next_index());
         let terms = std::iter::once(first).chain(within.copied()).collect();
         Some(FileIndex {
-            offsets: entry.offsets.clone(),
+            offsets: entry.positions.in_memory()?.clone(),
             end: entry.end,
             terms,
         })

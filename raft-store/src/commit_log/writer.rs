@@ -144,6 +144,8 @@ impl<D: Disk> LogWriter<D> {
         match action {
             WriterAction::Write { .. } => unreachable!("handled above"),
             WriterAction::Noop => {}
+            WriterAction::Index(file) if self.current.as_ref().is_some_and(|current| Arc::ptr_eq(current, &file)) => {}
+            WriterAction::Index(file) => self.index(&file).await?,
             WriterAction::Sync => self.sync().await?,
             WriterAction::Vote(vote) => {
                 self.vote.write(&vote::encode(Some(vote))).await?;
@@ -164,7 +166,7 @@ impl<D: Disk> LogWriter<D> {
                 .await?;
             }
             WriterAction::Repair { file, position, bytes } => {
-                let handle = file.open(&self.shared.disk).await?;
+                let handle = self.shared.open_files.records(&self.shared.disk, &file).await?;
                 handle.write_at(position, &bytes).await?;
                 handle.sync().await?;
                 handle.forget_appends();
@@ -286,10 +288,7 @@ impl<D: Disk> LogWriter<D> {
             if let Some(handle) = previous.handle() {
                 handle.forget_appends();
             }
-            let index = self.shared.state.lock().index_of(&previous);
-            if let Some(index) = index {
-                write_index(&self.shared, &previous, &index.encode(&previous.header)).await?;
-            }
+            self.index(&previous).await?;
         }
         if file.handle().is_none() {
             self.create(file).await?;
@@ -298,6 +297,22 @@ impl<D: Disk> LogWriter<D> {
         self.checkpointed = 0;
         self.shared.state.lock().active = Some(file.clone());
         self.shared.fill.notify_one();
+        Ok(())
+    }
+
+    /// Writes the index of a sealed file, which then needs neither its positions in memory nor a handle.
+    async fn index(&mut self, file: &Arc<LogFile<D>>) -> io::Result<()> {
+        let index = {
+            let mut state = self.shared.state.lock();
+            let is_sealed = state.entry_mut(file).is_some_and(|entry| entry.sealed);
+            state.index_of(file).filter(|_| is_sealed)
+        };
+        if let Some(index) = index {
+            write_index(&self.shared, file, &index.encode(&file.header)).await?;
+            if self.shared.state.lock().release_positions(file, index.end) {
+                file.close_sealed();
+            }
+        }
         Ok(())
     }
 
@@ -370,16 +385,20 @@ impl<D: Disk> LogWriter<D> {
             file.space.hold().await;
             disk.unlink(&file.path()).await?;
             if file.indexed.swap(false, Ordering::Relaxed) {
-                disk.unlink(&file.index_path()).await?;
+                disk.unlink_if_there(&file.index_path()).await?;
             }
             disk.sync_folder(&file.directory).await?;
         }
         if let Some((file, end)) = cut {
             if file.indexed.swap(false, Ordering::Relaxed) {
-                disk.unlink(&file.index_path()).await?;
+                disk.unlink_if_there(&file.index_path()).await?;
                 disk.sync_folder(&file.directory).await?;
             }
-            let handle = file.open(&disk).await?;
+            // The next append continues this file, and must not take it for a new one.
+            let handle = match file.handle() {
+                Some(handle) => handle,
+                None => file.set_handle(disk.open(&file.path()).await?),
+            };
             let length = FILE_HEADER_BYTES + u64::from(end);
             file.space.hold().await;
             handle.set_len(length).await?;

@@ -48,6 +48,10 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
         if !stale_learners.is_empty() {
             self.change(ChangeMembers::RemoveNodes(stale_learners)).await?;
         }
+        let votes = |id: &u64| members.iter().any(|member| member.replica == *id && member.voter);
+        let learners: Vec<u64> = wanted.iter().map(|(id, _)| *id).filter(|id| !votes(id)).collect();
+        let refills = &self.shared.followers.refills;
+        refills.pace(&learners, self.status().committed.map_or(0, |id| id.index));
         let new = wanted
             .iter()
             .filter(|(id, _)| members.iter().all(|member| member.replica != *id));

@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use openraft::AsyncRuntime;
+use openraft::Instant;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::{EngineTypes, Group, STEP_POLL};
@@ -45,6 +46,17 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
                 .await?;
         }
         self.shared.log.remove_before(index + 1).await
+    }
+
+    /// Lowers the index of a [trim](Self::trim), so that the log keeps the entries that a replica needs after its
+    /// snapshot. Otherwise a slow refill would be followed by another.
+    pub fn held_for_refills(&self, index: u64) -> u64 {
+        let members = self.status().members;
+        let matched = |replica| members.iter().find(|member| member.replica == replica)?.matched_index;
+        self.shared
+            .followers
+            .refills
+            .purge_limit(index, matched, Rt::Instant::now())
     }
 
     /// With async flush, waits until the newest rollback point is complete: a purge makes the older ones useless.

@@ -221,6 +221,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, R: Send + Sync + 'static> RaftNetw
                 connection,
                 self.idle.clone(),
                 self.followers.clone(),
+                self.replica,
             ))
         })
     }
@@ -252,6 +253,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, R: Send + Sync + 'static> RaftNetw
             let error = io::Error::other("failed to build the snapshot");
             return Err(StreamingError::Unreachable(Unreachable::new(&error)));
         }
+        let followers = self.followers.clone();
         let transfer = async {
             let unreachable = |error| StreamingError::Unreachable(Unreachable::new(&error));
             let files = snapshot.snapshot.wait_complete().await.map_err(unreachable)?;
@@ -266,10 +268,11 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, R: Send + Sync + 'static> RaftNetw
                     return Err(unreachable(error));
                 }
             };
-            files::send_snapshot(&self.disk, sender, receiver, &vote, &files)
-                .await
-                .map(SnapshotResponse::new)
-                .map_err(|error| StreamingError::Network(NetworkError::new(&error)))
+            let transfer = followers.refills.hold(self.replica, files.manifest.last.index);
+            let sent = files::send_snapshot(&self.disk, sender, receiver, &vote, &files).await;
+            let their_vote = sent.map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
+            transfer.installed();
+            Ok(SnapshotResponse::new(their_vote))
         };
         match select(Box::pin(cancel), Box::pin(transfer)).await {
             Either::Left((closed, _)) => Err(StreamingError::Closed(closed)),

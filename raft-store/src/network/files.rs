@@ -6,32 +6,23 @@
 //! piece:  18 | crc32c u32 | bytes                               sender -> receiver
 //! done:   19 | vote                     receiver -> sender: installed, or rejected because of a higher vote
 //! ```
-//! Files that the receiver completed in an earlier attempt are not pulled again. Fetched files are kept when a transfer
-//! breaks, because committed data stays valid under any later leader.
+//!
+//! `fetch.rs` decides what the receiver pulls.
 
 use std::io;
-use std::path::Path;
-use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use openraft::{AsyncRuntime, Instant};
 
 use crate::bytes_reader::{BytesReader, MalformedBytes};
 use crate::disk::{Disk, DiskFile};
 use crate::network::codec;
 use crate::network::version::{self, frame_error};
-use crate::snapshot::{self, Manifest, SnapshotFiles};
+use crate::snapshot::{Manifest, SnapshotFiles};
 use crate::transport::{FrameReceiver, FrameSender};
 use crate::type_config::EngineVote;
 
 /// Bytes pulled at once.
-const PIECE_BYTES: u32 = 1024 * 1024;
-/// After each piece, the transfer pauses for the piece's duration divided by this. That leaves disk and network
-/// capacity to clients, and more of it under load.
-const PAUSE_DIVISOR: u32 = 4;
-/// The minimum interval between pieces. Without it, sends would queue behind the transfer on fast hardware.
-const PIECE_TIME_MIN: Duration = Duration::from_millis(5);
-
+pub(super) const PIECE_BYTES: u32 = 1024 * 1024;
 const OFFER: u8 = 16;
 const PULL: u8 = 17;
 const PIECE: u8 = 18;
@@ -97,103 +88,33 @@ pub fn read_offer(frame: Bytes) -> io::Result<(EngineVote, Manifest)> {
     Ok((vote, manifest))
 }
 
-/// The name of the manifest in a staging directory.
-const MANIFEST: &str = "manifest";
-
-/// Prepares `directory` for the files of `manifest`. Files of the same offer are kept, so that a broken transfer
-/// resumes. Files of other offers are removed from all staging directories, because equal names do not imply equal
-/// contents.
-pub async fn prepare_staging<D: Disk>(disk: &D, directory: &Path, manifest: &Manifest) -> io::Result<()> {
-    let (Some(parent), Some(name)) = (directory.parent(), directory.file_name().and_then(|name| name.to_str())) else {
-        return Err(io::ErrorKind::InvalidInput.into());
-    };
-    for other in disk.list(parent).await? {
-        if other.starts_with("in-") && other != name {
-            snapshot::remove(disk, &parent.join(other)).await?;
-        }
-    }
-    let offered = manifest.encode();
-    let path = directory.join(MANIFEST);
-    let stored = match disk.open(&path).await {
-        Ok(file) => {
-            let length = usize::try_from(file.len().await?).map_err(|_| frame_error(MalformedBytes))?;
-            file.read_at(0, length).await?
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Bytes::new(),
-        Err(error) => return Err(error),
-    };
-    if stored == offered {
-        return Ok(());
-    }
-    snapshot::remove(disk, directory).await?;
-    disk.create_folder(directory).await?;
-    let file = disk.create(&path).await?;
-    file.write_at(0, &[offered]).await?;
-    file.sync().await?;
-    disk.sync_folder(directory).await
-}
-
-/// Pulls every file of `manifest` into `directory` and fsyncs it.
-pub async fn fetch<Rt: AsyncRuntime, D: Disk>(
-    disk: &D,
+/// Pulls `length` bytes, at most a piece, of the manifest's file `number`.
+pub async fn pull(
     sender: &mut impl FrameSender,
     receiver: &mut impl FrameReceiver,
-    manifest: Manifest,
-    directory: &Path,
-) -> io::Result<SnapshotFiles> {
-    for part in ["log", "state"] {
-        disk.create_folder(&directory.join(part)).await?;
+    number: usize,
+    offset: u64,
+    length: u64,
+) -> io::Result<Bytes> {
+    let mut pull = BytesMut::with_capacity(17);
+    pull.put_u8(PULL);
+    pull.put_u32(u32::try_from(number).expect("at most FILES_MAX"));
+    pull.put_u64(offset);
+    pull.put_u32(u32::try_from(length).expect("at most a piece"));
+    sender.send(&[pull.freeze()]).await?;
+    let mut frame = BytesReader::new(receiver.receive().await?.ok_or_else(closed)?);
+    if version::kind(&mut frame).map_err(frame_error)? != PIECE {
+        return Err(frame_error(MalformedBytes));
     }
-    for (number, (path, bytes)) in manifest.files().enumerate() {
-        let path = directory.join(path);
-        let file = match disk.open(&path).await {
-            Ok(file) if file.len().await? == bytes => continue,
-            Ok(file) => file,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => disk.create(&path).await?,
-            Err(error) => return Err(error),
-        };
-        file.set_len(0).await?;
-        let mut offset = 0;
-        let mut due = Rt::Instant::now();
-        while offset < bytes {
-            let begun = Rt::Instant::now();
-            let length = u32::try_from((bytes - offset).min(u64::from(PIECE_BYTES))).expect("at most a piece");
-            let mut pull = BytesMut::with_capacity(17);
-            pull.put_u8(PULL);
-            pull.put_u32(u32::try_from(number).expect("at most FILES_MAX"));
-            pull.put_u64(offset);
-            pull.put_u32(length);
-            sender.send(&[pull.freeze()]).await?;
-            let mut frame = BytesReader::new(receiver.receive().await?.ok_or_else(closed)?);
-            if version::kind(&mut frame).map_err(frame_error)? != PIECE {
-                return Err(frame_error(MalformedBytes));
-            }
-            let crc = frame.u32().map_err(frame_error)?;
-            let piece = frame.bytes(length as usize).map_err(frame_error)?;
-            if crc32c::crc32c(&piece) != crc {
-                return Err(io::Error::new(
-                    io::ErrorKind::InvalidData,
-                    "checksum mismatch in snapshot data",
-                ));
-            }
-            // A file reaches its full length only with its last piece, after all earlier pieces are fsynced, so a full
-            // length implies complete contents. Other fsyncs on this disk wait for at most one piece.
-            if offset > 0 {
-                file.sync().await?;
-            }
-            file.write_at(offset, &[piece]).await?;
-            offset += u64::from(length);
-            // Do not speed up to compensate for a stall.
-            due = begun.max(due + PIECE_TIME_MIN);
-            let rest = begun.elapsed() / PAUSE_DIVISOR;
-            Rt::sleep(rest.max(due.saturating_duration_since(Rt::Instant::now()))).await;
-        }
-        file.sync().await?;
+    let crc = frame.u32().map_err(frame_error)?;
+    let piece = frame.bytes(length as usize).map_err(frame_error)?;
+    match crc32c::crc32c(&piece) == crc {
+        true => Ok(piece),
+        false => Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "checksum mismatch in snapshot data",
+        )),
     }
-    for part in ["log", "state"] {
-        disk.sync_folder(&directory.join(part)).await?;
-    }
-    Ok(SnapshotFiles::from_complete(directory.to_owned(), manifest))
 }
 
 /// Ends a transfer with this replica's vote.

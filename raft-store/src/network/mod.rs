@@ -8,11 +8,13 @@
 pub mod client;
 pub mod codec;
 mod commits;
+pub mod fetch;
 pub mod files;
 mod heartbeats;
 pub mod pipeline;
 pub mod quiet;
 pub mod records;
+pub mod refills;
 pub mod server;
 mod trailing;
 mod version;

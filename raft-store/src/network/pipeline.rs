@@ -18,6 +18,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use crate::network::codec::{self, RaftResponse};
 use crate::network::commits::CommitNotifier;
+use crate::network::refills::Refills;
 use crate::network::trailing::{self, ReplicationMode, TrailingTracker};
 use crate::network::version;
 use crate::transport::{FrameReceiver, FrameSender, Transport};
@@ -42,6 +43,7 @@ pub struct Followers<Rt: AsyncRuntime, R: Send + Sync + 'static> {
     /// Only one follower pauses at a time: otherwise each could rely on the other for the quorum.
     pause: Arc<Semaphore>,
     turns: Arc<Turns<Rt::Instant>>,
+    pub refills: Refills<Rt::Instant>,
 }
 
 impl<Rt: AsyncRuntime, R: Send + Sync + 'static> Followers<Rt, R> {
@@ -50,6 +52,7 @@ impl<Rt: AsyncRuntime, R: Send + Sync + 'static> Followers<Rt, R> {
             committed: OnceLock::new(),
             pause: Arc::new(Semaphore::new(1)),
             turns,
+            refills: Refills::new(),
         }
     }
 
@@ -74,6 +77,7 @@ pub(super) fn start<Rt: AsyncRuntime, T: Transport, R: Send + Sync + 'static>(
     (sender, receiver): Connection<T>,
     idle: Arc<Mutex<Option<Connection<T>>>>,
     followers: Arc<Followers<Rt, R>>,
+    replica: u64,
 ) -> BoxStream<'static, AppendOutcome<Rt, R>> {
     let (sent_tx, sent) = mpsc::channel(WINDOW_REQUESTS);
     let (sender_tx, sender_back) = oneshot::channel();
@@ -85,7 +89,13 @@ pub(super) fn start<Rt: AsyncRuntime, T: Transport, R: Send + Sync + 'static>(
         turns: followers.turns.clone(),
     };
     drop(Rt::spawn(send_requests(
-        input, sender, pause, sent_tx, sender_tx, cancelled,
+        input,
+        sender,
+        pause,
+        (followers.clone(), replica),
+        sent_tx,
+        sender_tx,
+        cancelled,
     )));
     let reader = ResponseReader::<Rt, T, R> {
         receiver,
@@ -140,6 +150,7 @@ async fn send_requests<Rt: AsyncRuntime, R: Send + Sync + 'static, F: FrameSende
     mut input: Peekable<impl Stream<Item = AppendEntriesRequest<Types<Rt, R>>> + Unpin + Send>,
     mut sender: F,
     mut pause: TrailingPause<Rt>,
+    (followers, replica): (Arc<Followers<Rt, R>>, u64),
     sent: mpsc::Sender<InFlightRequest>,
     sender_back: oneshot::Sender<F>,
     cancelled: oneshot::Receiver<()>,
@@ -167,6 +178,8 @@ async fn send_requests<Rt: AsyncRuntime, R: Send + Sync + 'static, F: FrameSende
             }
             if is_caught_up {
                 pause.wait().await;
+            } else if last.is_some_and(|last| followers.refills.is_paced(replica, last)) {
+                Rt::sleep(followers.refills.time_for(u64::from(kib) * 1024)).await;
             }
         }
         // If the response stream is gone, the connection closes with it.

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};
@@ -20,7 +21,9 @@ use crate::divergence::DivergenceGuard;
 use crate::format::Unreadable;
 use crate::identity::GroupIdentity;
 use crate::network::codec::{self, RaftRequest, RaftResponse};
+use crate::network::fetch::Fetch;
 use crate::network::files;
+use crate::network::refills::Refills;
 use crate::network::version;
 use crate::state_machine::StateMachine;
 use crate::timing::Timing;
@@ -34,7 +37,7 @@ type Engine<Rt, D, S> = Raft<Types<Rt, <S as StateMachine>::Reply>, Applier<Rt, 
 
 /// Serves pipelined append requests and responds in order after the flush. Returns after a conflict or a higher vote;
 /// the sender then starts a new stream. `leader` is called with the sender's id, and each response carries the result
-/// of `may_trail`.
+/// of `may_trail`. `accepted` is called when entries were appended.
 pub async fn serve_append<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
     raft: &Engine<Rt, D, S>,
     divergence: &DivergenceGuard<Rt, D, S>,
@@ -42,6 +45,7 @@ pub async fn serve_append<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
     mut receiver: impl FrameReceiver,
     mut leader: impl FnMut(u64) + Send,
     mut may_trail: impl FnMut() -> bool + Send,
+    mut accepted: impl FnMut() + Send,
 ) -> io::Result<()> {
     let (requests, waiting) = mpsc::channel::<AppendEntriesRequest<Types<Rt, S::Reply>>>(REQUESTS_WAITING);
     let waiting = stream::unfold(
@@ -49,6 +53,8 @@ pub async fn serve_append<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
         |mut waiting| async move { Some((waiting.recv().await?, waiting)) },
     );
     let mut responses = raft.stream_append(waiting).boxed();
+    // The engine also sends requests without entries to a replica that waits for a snapshot.
+    let first_sent = AtomicU64::new(u64::MAX);
     let reading = async {
         while let Some(frame) = receiver.receive().await? {
             let RaftRequest::Append(request) = codec::decode_request(frame).map_err(version::frame_error)? else {
@@ -56,6 +62,9 @@ pub async fn serve_append<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
             };
             leader(request.vote.leader_id.voted_for);
             divergence.check_append(&request).await?;
+            if let Some(first) = request.entries.first() {
+                first_sent.fetch_min(first.log_id.index, Ordering::Relaxed);
+            }
             if requests.send(request).await.is_err() {
                 // The engine ended the stream; the response with the reason is still being written.
                 futures_util::future::pending::<()>().await;
@@ -67,6 +76,9 @@ pub async fn serve_append<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
         while let Some(response) = responses.next().await {
             let response = match response {
                 Ok(result) => {
+                    if matches!(&result, Ok(Some(matched)) if matched.index >= first_sent.load(Ordering::Relaxed)) {
+                        accepted();
+                    }
                     RaftResponse::<Rt, S::Reply>::Appended(result.map_err(StreamAppendError::from), may_trail())
                 }
                 Err(fatal) => RaftResponse::Refused(fatal.to_string()),
@@ -198,8 +210,8 @@ pub async fn serve_files<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
     raft: &Engine<Rt, D, S>,
     divergence: &DivergenceGuard<Rt, D, S>,
     disk: &D,
-    directory: &Path,
-    identity: GroupIdentity,
+    (directory, identity): (&Path, GroupIdentity),
+    refills: &Refills<Rt::Instant>,
     mut sender: impl FrameSender,
     mut receiver: impl FrameReceiver,
 ) -> io::Result<()> {
@@ -217,9 +229,9 @@ pub async fn serve_files<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
     divergence.check_snapshot(vote, last).await?;
     let membership = convert::stored_membership(manifest.membership.clone()).map_err(version::frame_error)?;
     tracing::info!(%last, files = manifest.log.len() + manifest.state.len(), "fetching a snapshot");
-    let staging = directory.join(format!("in-{}-{}", last.term, last.index));
-    files::prepare_staging(disk, &staging, &manifest).await?;
-    let fetched = files::fetch::<Rt, D>(disk, &mut sender, &mut receiver, manifest, &staging).await?;
+    refills.has_staged.store(true, Ordering::Relaxed);
+    let fetch = Fetch::<Rt, D, _, _>::new(disk, &mut sender, &mut receiver, refills);
+    let fetched = fetch.run(manifest, directory).await?;
     let meta = SnapshotMeta {
         last_log_id: Some(convert::engine_log_id(last)),
         last_membership: membership,

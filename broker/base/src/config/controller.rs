@@ -90,6 +90,8 @@ pub struct ControllerPolicy {
     pub rebalance_uneven_for: String,
     /// Cooldown before a moved queue may move again, and between two load-based plans.
     pub rebalance_rest: String,
+    /// Whether replicas move, one at a time, until the nodes of a zone have equally many.
+    pub balance_replicas: BalanceReplicas,
     /// How long a node may be unresponsive before its replicas are rebuilt on other nodes, such as `30m`. Empty: only
     /// on request.
     pub replace_after: String,
@@ -102,6 +104,26 @@ pub struct ControllerPolicy {
     pub default_queues: u32,
     /// How long a controller delays its shutdown while the others need it for a quorum; 0: it stops immediately.
     pub stop_wait_seconds: u64,
+}
+
+/// Whether replicas are balanced.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum BalanceReplicas {
+    /// Keeps the cluster's last choice. A new cluster balances, and one from before release 0.4.0 does not.
+    #[default]
+    Auto,
+    /// Balances.
+    Always,
+    /// Does not balance.
+    Never,
+}
+
+impl BalanceReplicas {
+    /// Returns whether a cluster balances that has done so until now, or not.
+    pub fn resolve(self, until_now: bool) -> bool {
+        self == Self::Always || self == Self::Auto && until_now
+    }
 }
 
 /// Thresholds and rate limits of automatic rebalancing.
@@ -174,6 +196,7 @@ impl Default for ControllerPolicy {
             rebalance_uneven_percent: pace.uneven_percent,
             rebalance_uneven_for: "3m".to_owned(),
             rebalance_rest: "10m".to_owned(),
+            balance_replicas: BalanceReplicas::Auto,
             replace_after: String::new(),
             finish_upgrade_after: "24h".to_owned(),
             auto_create_topics: policy.auto_create_topics,
@@ -210,6 +233,8 @@ impl ControllerPolicy {
             replace_after_ms: parse_duration(&self.replace_after).unwrap_or(0),
             auto_create_topics: self.auto_create_topics,
             default_queues: self.default_queues,
+            // The leading controller decides: see `BalanceReplicas`.
+            balance_replicas: false,
         }
     }
 }

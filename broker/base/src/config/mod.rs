@@ -292,10 +292,19 @@ pub struct Policy {
     pub on_disk_pressure: OnDiskPressure,
     /// Maximum size of a message body. A value above 4 MiB is lowered to 4 MiB, with a warning.
     pub message_bytes_max: usize,
+    /// The longest delay that a producer may request, over any protocol. The default is ten years.
+    pub delay_seconds_max: u64,
+    /// Delayed messages are in memory for this long before they are due. Until then they wait on disk.
+    pub delay_memory_seconds: u64,
     /// Maximum number of client connections.
     pub connections_max: usize,
-    /// Maximum number of long-polling pulls.
+    /// Maximum number of long-polling pulls and pops. The node lowers it to what a quarter of its memory holds.
     pub parked_pulls_max: usize,
+    /// The rate at which a new or rebuilt replica is copied, in bytes per second.
+    pub refill_bytes_per_second: u64,
+    /// Treat a client that names no zone as being in the zone of the node that it asks for a route. Set it if the
+    /// cluster's address leads clients to a node in their own zone.
+    pub clients_in_zone: bool,
     /// Whether a node with several busy Raft groups may delay concurrent sends by a few milliseconds to save CPU time.
     pub pacing: bool,
     /// How long a stopping node keeps serving after it is removed from routes. Clients refresh their routes every 30 s.
@@ -376,6 +385,19 @@ impl Default for Log {
 }
 
 impl Policy {
+    /// The highest `delay_seconds_max`: fifty years.
+    pub const DELAY_SECONDS_LIMIT: u64 = 18_263 * 24 * 3_600;
+
+    /// Returns the longest delay in milliseconds.
+    pub fn delay_ms_max(&self) -> i64 {
+        self.delay_seconds_max.min(Self::DELAY_SECONDS_LIMIT) as i64 * 1_000
+    }
+
+    /// Returns for how many milliseconds a delayed message is in memory.
+    pub fn delay_memory_ms(&self) -> i64 {
+        self.delay_memory_seconds.min(Self::DELAY_SECONDS_LIMIT) as i64 * 1_000
+    }
+
     /// Returns the retention time in milliseconds.
     pub fn retention_ms(&self) -> u64 {
         self.retention_hours.saturating_mul(3_600_000)
@@ -390,8 +412,12 @@ impl Default for Policy {
             disk_used_percent_max: 95,
             on_disk_pressure: OnDiskPressure::Refuse,
             message_bytes_max: 4 << 20,
+            delay_seconds_max: 3_653 * 24 * 3_600,
+            delay_memory_seconds: 120,
             connections_max: 16_384,
             parked_pulls_max: 100_000,
+            refill_bytes_per_second: 200 << 20,
+            clients_in_zone: false,
             pacing: true,
             leave_seconds: 35,
             leave_ahead: 0,

@@ -9,6 +9,7 @@ use flotilla_controller::access::Network;
 use toml::Value;
 use tracing::warn;
 
+use super::Policy;
 use super::load::Loadable;
 use super::members::{advertise_fault, normalize_advertise, optional_address_fault, split_entries};
 use super::storage::{check_tables, normalize_tables};
@@ -267,6 +268,20 @@ impl Settings {
             errors.push(format!(
                 "policy.message_bytes_max: must be between 1 and {MESSAGE_BYTES_MAX}"
             ));
+        }
+        for (name, seconds) in [
+            ("delay_seconds_max", policy.delay_seconds_max),
+            ("delay_memory_seconds", policy.delay_memory_seconds),
+        ] {
+            if !(1..=Policy::DELAY_SECONDS_LIMIT).contains(&seconds) {
+                errors.push(format!(
+                    "policy.{name}: must be between 1 and {}",
+                    Policy::DELAY_SECONDS_LIMIT
+                ));
+            }
+        }
+        if policy.refill_bytes_per_second < 64 << 10 {
+            errors.push("policy.refill_bytes_per_second: must be at least 65536");
         }
         if policy.connections_max == 0 {
             errors.push("policy.connections_max: must be at least 1");

@@ -7,8 +7,8 @@
 //! part:     2 | number: u64 | the start of a payload that exceeds a frame; the response has the rest
 //! ```
 //!
-//! Invariants: at most [`CALLS_IN_FLIGHT_MAX`] requests and [`LONG_POLL_CALLS_MAX`] long polls are in flight, and each
-//! ends with its response, its deadline or the connection. After a `NotConnected` error the request was not sent; after
+//! Invariants: at most [`CALLS_IN_FLIGHT_MAX`] requests and [`LONG_POLL_CALLS_MAX`] long polls hold a permit, and each
+//! call ends with its response, its deadline or the connection. After a `NotConnected` error the request was not sent; after
 //! any other error the outcome is unknown. The server aborts a call when its connection closes or the caller cancels
 //! it, so a long poll does not outlive its client.
 
@@ -33,7 +33,8 @@ use super::handshake::Hello;
 use super::stream::{PeerReceiver, PeerSender};
 use super::{CALLS_IN_FLIGHT_MAX, CALLS_SERVED_MAX, LIVENESS_TIMEOUT, LONG_POLL_CALLS_MAX, PEER_FRAME_BYTES_MAX};
 
-/// A call and the number of client requests that it carries. Each of these takes one permit.
+/// A call and the number of client requests that it carries. Each of these takes one permit. A long poll
+/// takes none if its server is known to serve any number of them.
 #[derive(Clone, Debug)]
 pub struct CallRequest {
     pub kind: CallKind,
@@ -355,6 +356,7 @@ pub(super) async fn serve_calls(
     let reader = async {
         let mut served = JoinSet::new();
         let mut in_flight = HashMap::new();
+        let permits = Arc::new(Semaphore::new(CALLS_SERVED_MAX));
         while let Some(frame) = receiver.receive().await? {
             while let Some(ended) = served.try_join_next_with_id() {
                 remove_finished(&mut in_flight, ended);
@@ -366,17 +368,18 @@ pub(super) async fn serve_calls(
                 }
                 continue;
             }
-            if served.len() >= CALLS_SERVED_MAX
-                && let Some(ended) = served.join_next_with_id().await
-            {
-                remove_finished(&mut in_flight, ended);
-            }
+            // Long polls count against the node's own budget, and must not keep the connection from being read.
+            let permit = match frame.first().copied().and_then(CallKind::from_byte) {
+                Some(CallKind::LongPoll) => None,
+                _ => permits.clone().acquire_owned().await.ok(),
+            };
             let number = number_of(&frame);
             // Poll each call once here, in arrival order, so that a client's consecutive sends are proposed in order.
             let mut call = Box::pin(serve_call(frame, from.clone(), handler.clone(), responses.clone()));
             if futures_util::poll!(&mut call).is_pending() {
                 let task = served.spawn(async move {
                     call.await;
+                    drop(permit);
                     number
                 });
                 in_flight.insert(number, task);
@@ -394,7 +397,9 @@ pub(super) async fn serve_calls(
 fn remove_finished(in_flight: &mut HashMap<u64, AbortHandle>, ended: Result<(Id, u64), JoinError>) {
     match ended {
         Ok((_, number)) => drop(in_flight.remove(&number)),
-        // Either cancelled and already removed, or panicked, which is rare enough for a linear search.
+        // A cancelled call is already removed.
+        Err(error) if error.is_cancelled() => {}
+        // A panic is rare enough for a linear search.
         Err(error) => in_flight.retain(|_, task| task.id() != error.id()),
     }
 }

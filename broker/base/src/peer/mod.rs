@@ -45,9 +45,9 @@ pub const PEER_FRAME_BYTES_MAX: usize = 64 << 20;
 pub const PEER_CONNECTIONS_MAX: usize = 4096;
 /// Maximum requests in flight to one node. No more than a Raft group remembers per process for deduplication.
 pub const CALLS_IN_FLIGHT_MAX: usize = 4096;
-/// Maximum long polls in flight to one node, in addition to other calls.
+/// Maximum long polls in flight to a node of release 0.3.0 or earlier, which counts them against its calls.
 pub const LONG_POLL_CALLS_MAX: usize = 2048;
-/// Maximum calls of one connection served concurrently. At the limit, the connection is not read.
+/// Maximum calls of one connection served concurrently, besides long polls. At the limit, the connection is not read.
 pub const CALLS_SERVED_MAX: usize = 8192;
 /// Timeout for connecting, and separately for the handshake.
 const CONNECT_TIMEOUT: ShortTimeout = ShortTimeout(Duration::from_secs(1));

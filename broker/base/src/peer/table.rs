@@ -15,7 +15,7 @@ use flotilla_raft_store::identity::GroupIdentity;
 use flotilla_raft_store::transport::Purpose;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tracing::{debug, info};
 
 use super::calls::{CallRequest, PendingCall};
@@ -73,6 +73,12 @@ pub struct NodeInfo {
     /// Its free disk space in bytes, rounded down.
     #[serde(default)]
     pub free_bytes: Option<u64>,
+    /// The bytes that it can store before its disk is under pressure.
+    #[serde(default)]
+    pub usable_bytes: Option<u64>,
+    /// The deduplication keys that each of its replicas has memory for.
+    #[serde(default)]
+    pub unique_keys_max: Option<u64>,
     /// Its wall-clock time, in milliseconds since the Unix epoch.
     #[serde(default)]
     pub clock_ms: Option<i64>,
@@ -128,6 +134,9 @@ pub struct ReplicaInfo {
     pub applied_index: u64,
     /// One past the last log offset.
     pub log_offset_end: u64,
+    /// The size of its log and its state on disk.
+    #[serde(default)]
+    pub bytes: u64,
     /// Why it stopped, if it did.
     pub closed: Option<String>,
     /// Its last digest.
@@ -191,6 +200,8 @@ struct PeerEntry {
     address: RwLock<String>,
     seen: RwLock<Option<(NodeInfo, Instant)>>,
     link: RwLock<Arc<PeerLink>>,
+    /// Notified after each probe that finds the member not live.
+    lost: Notify,
 }
 
 /// Returns the handshake identity for calls, which belong to no Raft group.
@@ -258,6 +269,7 @@ impl Peers {
                     address: RwLock::new(address),
                     seen: RwLock::default(),
                     link: RwLock::default(),
+                    lost: Notify::new(),
                 }),
             };
             nodes.insert(name, node);
@@ -293,6 +305,7 @@ impl Peers {
                     address: RwLock::default(),
                     seen: RwLock::default(),
                     link: RwLock::default(),
+                    lost: Notify::new(),
                 })
             })
             .clone();
@@ -320,6 +333,13 @@ impl Peers {
                 let seen = node.seen.read();
                 seen.as_ref().is_some_and(|(_, at)| at.elapsed() < LIVENESS_TIMEOUT)
             })
+    }
+
+    /// Completes once a member is not live.
+    pub async fn lost(&self, name: &str) {
+        if let Some(node) = self.get(name) {
+            node.lost.notified().await;
+        }
     }
 
     /// Returns a node's remoting address, if known.
@@ -534,6 +554,9 @@ impl Peers {
                         info!(node = name, %error, "node stopped responding");
                     }
                 }
+            }
+            if let Some(node) = self.get(&name).filter(|_| !is_live) {
+                node.lost.notify_waiters();
             }
             was_live = is_live;
         }

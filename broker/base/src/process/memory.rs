@@ -35,6 +35,10 @@ pub struct MemoryBudgets {
     pub due_soon: usize,
     /// The in-memory state of waiting messages. It grows into the unbudgeted remainder, up to this limit.
     pub waiting: usize,
+    /// The keys that deduplicate sends.
+    pub unique_keys: usize,
+    /// Long polls, whether they wait here or at another node.
+    pub long_polls: usize,
 }
 
 impl MemoryBudgets {
@@ -52,6 +56,8 @@ impl MemoryBudgets {
             entry_cache: share(128, 2, 16),
             due_soon: share(64, 1, 64),
             waiting: share(8, 32, 1 << 20),
+            unique_keys: share(8, 16, 1 << 20),
+            long_polls: share(4, 32, 1 << 20),
         }
     }
 }

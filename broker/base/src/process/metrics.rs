@@ -81,6 +81,10 @@ pub struct Metrics {
     pub writer_pause_seconds: Histogram,
     /// Failed steps in the compaction of queues.
     pub compaction_errors: IntCounter,
+    /// Searches of the queue index while an entry was applied.
+    pub apply_index_searches: IntCounter,
+    /// Deduplication keys that were evicted before their queue's window was full.
+    pub unique_keys_evicted_early: IntCounter,
     /// Bytes of logs and state stores read by the scrub.
     pub scrubbed_bytes: IntCounter,
     /// Corrupt logs rebuilt before their replica was opened.
@@ -239,6 +243,14 @@ impl Metrics {
             compaction_errors: counter(
                 "flotilla_compaction_errors_total",
                 "failed steps in the compaction of queues led by this node",
+            ),
+            apply_index_searches: counter(
+                "flotilla_apply_index_searches_total",
+                "searches of the queue index while an entry was applied; each may stop its Raft group for a disk read",
+            ),
+            unique_keys_evicted_early: counter(
+                "flotilla_unique_keys_evicted_early_total",
+                "deduplication keys that were evicted for lack of memory before their queue's window was full",
             ),
             scrubbed_bytes: counter(
                 "flotilla_scrubbed_bytes_total",

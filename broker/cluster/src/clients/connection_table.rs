@@ -57,6 +57,8 @@ pub struct Connection {
     pub sends_to_begin: AtomicUsize,
     /// The topic ids that this client's offsets refer to.
     pub known_topics: KnownTopics,
+    /// Notified whenever a client on this connection changes a subscription.
+    pub resubscribed: watch::Sender<()>,
     /// Limits concurrent log reads.
     reads: Semaphore,
     /// Server-initiated requests that await the client's response.
@@ -222,8 +224,6 @@ struct ConnectionIndex {
 pub struct ConnectionTable {
     since: Instant,
     connections_max: usize,
-    /// Counts subscription changes of all clients.
-    resubscribed: watch::Sender<u64>,
     tables: Mutex<ConnectionIndex>,
 }
 
@@ -233,7 +233,6 @@ impl ConnectionTable {
         Self {
             since: Instant::now(),
             connections_max,
-            resubscribed: watch::Sender::new(0),
             tables: Mutex::default(),
         }
     }
@@ -290,6 +289,7 @@ impl ConnectionTable {
             lanes: Lanes::default(),
             sends_to_begin: AtomicUsize::new(0),
             known_topics: KnownTopics::default(),
+            resubscribed: watch::Sender::new(()),
             reads: Semaphore::new(READS_PER_CONNECTION_MAX as usize),
             pending_responses: PendingResponses::default(),
             pushes,
@@ -347,7 +347,9 @@ impl ConnectionTable {
                 if let (Some(before), Some(after)) = (&before, &client.seen.subscriptions)
                     && client.resubscriptions.record_changes(before, after)
                 {
-                    self.resubscribed.send_modify(|times| *times += 1);
+                    for connection in &client.connections {
+                        connection.resubscribed.send_replace(());
+                    }
                 }
                 client.seen.subscriptions = client.seen.subscriptions.take().or(before);
                 client.last_heartbeat = now;
@@ -397,11 +399,6 @@ impl ConnectionTable {
             subscriptions.iter().find(|subscription| subscription.topic == topic)
         });
         reported.max_by_key(|subscription| subscription.version).cloned()
-    }
-
-    /// Returns a receiver that is notified whenever a client of this node changes a subscription.
-    pub fn resubscribed(&self) -> watch::Receiver<u64> {
-        self.resubscribed.subscribe()
     }
 
     /// Returns the subscription to a topic of the consumer on this connection. Returns `None` if several match, because
@@ -633,12 +630,11 @@ mod tests {
         table.heartbeat(&other, subscribed("d", "y", 1));
         let before = table.client_subscription(&one, "G", "T").unwrap();
         assert_eq!((before.subscription.expression.as_str(), before.changed), ("y", None));
-        let mut resubscribed = table.resubscribed();
+        let (resubscribed, changed) = (one.resubscribed.subscribe(), other.resubscribed.subscribe());
         table.heartbeat(&other, subscribed("d", "z", 2));
-        assert!(resubscribed.has_changed().unwrap());
+        assert!(changed.has_changed().unwrap() && !resubscribed.has_changed().unwrap());
         assert_eq!(table.client_subscription(&one, "G", "T"), Some(before.clone()));
         assert_ne!(table.client_subscription(&other, "G", "T").unwrap().changed, None);
-        resubscribed.borrow_and_update();
         table.heartbeat(&one, subscribed("c", "y", 2));
         assert!(!resubscribed.has_changed().unwrap(), "a new version of the same");
         table.heartbeat(&one, subscribed("e", "y", 1));

@@ -13,6 +13,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::long_poll_budget::{LongPollBudget, LongPollPermit};
+
 /// The maximum offset published at shutdown. It is past every offset, so all pulls wake.
 const RELEASED: i64 = i64::MAX;
 
@@ -28,7 +30,7 @@ struct WatchedQueue {
 /// The table of parked pulls of one node, by topic and queue.
 #[derive(Debug)]
 pub struct ParkedPulls {
-    pulls_max: usize,
+    budget: Arc<LongPollBudget>,
     table: Mutex<WaiterTable>,
 }
 
@@ -52,20 +54,18 @@ struct QueueWaiters {
 pub struct TooManyParked;
 
 impl ParkedPulls {
-    /// Creates a table for at most `pulls_max` pulls. Further pulls get an overload response.
-    pub fn new(pulls_max: usize) -> Self {
+    /// Creates a table whose pulls count against `budget`. Further pulls get an overload response.
+    pub fn new(budget: Arc<LongPollBudget>) -> Self {
         Self {
-            pulls_max,
+            budget,
             table: Mutex::default(),
         }
     }
 
     /// Registers a waiter for a queue. The caller must check the queue again before it waits.
     pub fn park(self: &Arc<Self>, topic: &str, queue: u32) -> Result<ParkedPull, TooManyParked> {
+        let permit = self.budget.acquire().ok_or(TooManyParked)?;
         let mut table = self.table.lock();
-        if table.parked >= self.pulls_max {
-            return Err(TooManyParked);
-        }
         table.parked += 1;
         let start = if table.released { RELEASED } else { 0 };
         if !table.topics.contains_key(topic) {
@@ -83,6 +83,7 @@ impl ParkedPulls {
         let state = waiting.state.subscribe();
         let moves = state.borrow().moves;
         Ok(ParkedPull {
+            _permit: permit,
             pulls: Arc::clone(self),
             topic: topic.to_owned(),
             queue,
@@ -154,6 +155,7 @@ impl ParkedPulls {
 /// A pull's registration as a waiter on one queue, removed when dropped.
 #[derive(Debug)]
 pub struct ParkedPull {
+    _permit: LongPollPermit,
     pulls: Arc<ParkedPulls>,
     topic: String,
     queue: u32,
@@ -211,7 +213,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_queue_that_grew_past_the_offset_wakes() {
-        let pulls = Arc::new(ParkedPulls::new(10));
+        let pulls = Arc::new(ParkedPulls::new(LongPollBudget::new(10)));
         let mut parked = pulls.park("T", 1).unwrap();
         pulls.appended("T", 0, 9);
         pulls.appended("U", 1, 9);
@@ -223,7 +225,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_message_between_parking_and_waiting_is_not_missed() {
-        let pulls = Arc::new(ParkedPulls::new(10));
+        let pulls = Arc::new(ParkedPulls::new(LongPollBudget::new(10)));
         let mut parked = pulls.park("T", 0).unwrap();
         pulls.appended("T", 0, 1);
         assert_eq!(parked.wait(0).now_or_never(), Some(WakeReason::Appended));
@@ -231,7 +233,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_dropped_pull_leaves_nothing_behind() {
-        let pulls = Arc::new(ParkedPulls::new(10));
+        let pulls = Arc::new(ParkedPulls::new(LongPollBudget::new(10)));
         let first = pulls.park("T", 0).unwrap();
         let second = pulls.park("T", 0).unwrap();
         drop(first);
@@ -243,7 +245,7 @@ mod tests {
 
     #[tokio::test]
     async fn one_pull_too_many_is_refused() {
-        let pulls = Arc::new(ParkedPulls::new(1));
+        let pulls = Arc::new(ParkedPulls::new(LongPollBudget::new(1)));
         let first = pulls.park("T", 0).unwrap();
         assert_eq!(pulls.park("T", 0).err(), Some(TooManyParked));
         drop(first);
@@ -252,7 +254,7 @@ mod tests {
 
     #[tokio::test]
     async fn release_wakes_those_waiting_and_those_to_come() {
-        let pulls = Arc::new(ParkedPulls::new(10));
+        let pulls = Arc::new(ParkedPulls::new(LongPollBudget::new(10)));
         let mut before = pulls.park("T", 0).unwrap();
         pulls.release_all();
         let mut after = pulls.park("T", 1).unwrap();

@@ -9,6 +9,7 @@ pub mod known_topics;
 pub mod lanes;
 pub mod light;
 pub mod long_poll;
+pub mod long_poll_budget;
 pub mod notified_resets;
 pub mod pending_commits;
 pub mod pending_responses;
@@ -68,6 +69,7 @@ pub struct Clients {
     pub response_budget: Arc<response_budget::ResponseBudget>,
     /// Recent message traffic by topic and consumer group.
     pub traffic: Arc<traffic::TrafficStats>,
+    pub long_polls: Arc<long_poll_budget::LongPollBudget>,
     /// Request rates and latencies.
     pub runtime_stats: runtime_stats::RuntimeStats,
 }
@@ -76,10 +78,13 @@ impl Clients {
     pub fn new(settings: &Settings) -> Self {
         let policy = &settings.policy;
         let connections_max = open_files::connections_max(policy.connections_max);
+        let long_polls_max = memory::budgets().long_polls / long_poll_budget::LONG_POLL_BYTES;
+        let long_polls = long_poll_budget::LongPollBudget::new(policy.parked_pulls_max.min(long_polls_max));
         Self {
             connections: Arc::new(connection_table::ConnectionTable::new(connections_max)),
-            parked: Arc::new(long_poll::ParkedPulls::new(policy.parked_pulls_max)),
-            pop_waits: Arc::new(pop_waits::PopWaits::new(policy.parked_pulls_max)),
+            parked: Arc::new(long_poll::ParkedPulls::new(long_polls.clone())),
+            pop_waits: Arc::new(pop_waits::PopWaits::new(long_polls.clone())),
+            long_polls,
             ack_bundles: ack_bundles::AckBundles::default(),
             light_sessions: Arc::default(),
             light_sets: light::ClientSets::default(),

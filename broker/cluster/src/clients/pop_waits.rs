@@ -14,10 +14,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::long_poll_budget::{LongPollBudget, LongPollPermit};
+
 /// The waiting pops of one node.
 #[derive(Debug)]
 pub struct PopWaits {
-    waits_max: usize,
+    budget: Arc<LongPollBudget>,
     /// Number of waiting pops, readable without the lock.
     waiting: AtomicUsize,
     table: Mutex<WaiterTable>,
@@ -43,10 +45,10 @@ struct TopicWaiters {
 pub struct TooManyWaiters;
 
 impl PopWaits {
-    /// Creates a table for at most `waits_max` pops.
-    pub fn new(waits_max: usize) -> Self {
+    /// Creates a table whose pops count against `budget`.
+    pub fn new(budget: Arc<LongPollBudget>) -> Self {
         Self {
-            waits_max,
+            budget,
             waiting: AtomicUsize::new(0),
             table: Mutex::default(),
         }
@@ -54,10 +56,8 @@ impl PopWaits {
 
     /// Registers a waiter. The caller must check for messages again before it waits.
     pub fn register(self: &Arc<Self>, topic: &str, group: &str, queue: Option<u32>) -> Result<PopWait, TooManyWaiters> {
+        let permit = self.budget.acquire().ok_or(TooManyWaiters)?;
         let mut table = self.table.lock();
-        if self.waiting.load(Ordering::Relaxed) >= self.waits_max {
-            return Err(TooManyWaiters);
-        }
         // A change after the caller's check must find this pop counted: apply loads the count after its change.
         self.waiting.fetch_add(1, Ordering::SeqCst);
         let released = table.released;
@@ -67,6 +67,7 @@ impl PopWaits {
         });
         *waiting.counts.entry((group.to_owned(), queue)).or_default() += 1;
         Ok(PopWait {
+            _permit: permit,
             waits: Arc::clone(self),
             topic: topic.to_owned(),
             key: (group.to_owned(), queue),
@@ -141,6 +142,7 @@ const RELEASED: u64 = u64::MAX;
 /// A pop's registration as a waiter, removed when dropped.
 #[derive(Debug)]
 pub struct PopWait {
+    _permit: LongPollPermit,
     waits: Arc<PopWaits>,
     topic: String,
     key: (String, Option<u32>),
@@ -173,7 +175,7 @@ mod tests {
 
     #[test]
     fn all_waiters_on_the_topic_are_woken() {
-        let waits = Arc::new(PopWaits::new(10));
+        let waits = Arc::new(PopWaits::new(LongPollBudget::new(10)));
         let mut one = waits.register("T", "G", None).unwrap();
         let mut other = waits.register("T", "H", Some(1)).unwrap();
         let mut elsewhere = waits.register("U", "G", None).unwrap();
@@ -192,7 +194,7 @@ mod tests {
 
     #[test]
     fn places_are_bounded_counted_and_given_back() {
-        let waits = Arc::new(PopWaits::new(2));
+        let waits = Arc::new(PopWaits::new(LongPollBudget::new(2)));
         let one = waits.register("T", "G", None).unwrap();
         let other = waits.register("T", "G", None).unwrap();
         assert_eq!(waits.register("T", "G", None).unwrap_err(), TooManyWaiters);

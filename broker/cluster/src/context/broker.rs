@@ -1,5 +1,6 @@
 //! Holds the components of a process that serve requests. Code that needs one component takes only that one.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use anyhow::Context;
@@ -15,6 +16,7 @@ use flotilla_controller::feed::Feed;
 use flotilla_controller::protocol::cluster_id_bytes;
 use flotilla_replica::tiers::cache::BlockCache;
 use flotilla_replica::{Replica, Replicas};
+use flotilla_state::limits::UNIQUE_KEYS_MAX;
 
 use super::as_client::AsClient;
 use super::consumer_groups::{GroupCreator, NewGroupReceiver};
@@ -150,6 +152,34 @@ impl Broker {
         self.replicas
             .get(self.directory.owner(key)?)
             .filter(|replica| replica.is_caught_up())
+    }
+
+    /// Returns how many deduplication keys every replica of a Raft group has memory for, as far as their nodes report it.
+    pub fn unique_key_limit(&self, raft_group: u16) -> usize {
+        let members = self
+            .metadata
+            .read(|metadata| Some(metadata.groups.get(&raft_group)?.members.clone()));
+        let nodes = members
+            .into_iter()
+            .flatten()
+            .filter_map(|member| self.peers.node(&member.node));
+        let reported = nodes.filter_map(|node| usize::try_from(node.info?.unique_keys_max?).ok());
+        reported.fold(UNIQUE_KEYS_MAX, usize::min)
+    }
+
+    /// Returns the nodes in a client's zone. `named` is the zone that the client has named, if any.
+    pub fn nodes_near(&self, named: Option<&str>) -> BTreeSet<String> {
+        self.metadata.read(|metadata| {
+            let own = metadata
+                .nodes
+                .get(&self.node)
+                .filter(|_| self.settings.policy.clients_in_zone);
+            let zone = named
+                .or(own.map(|node| node.zone.as_str()))
+                .filter(|zone| !zone.is_empty());
+            let near = metadata.nodes.iter().filter(|(_, node)| zone == Some(&node.zone));
+            near.map(|(name, _)| name.clone()).collect()
+        })
     }
 
     /// Returns the fraction of a topic's queues that this node leads, from 0 to 1.

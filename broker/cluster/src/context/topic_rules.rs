@@ -31,7 +31,31 @@ pub fn check(broker: &Broker, present: Option<&TopicConfig>, changed: &TopicConf
         QueueRule::Name => require(broker, Feature::LightQueues, "lite topics")?,
         QueueRule::Any | QueueRule::Key | QueueRule::Priority => {}
     }
-    changed.check_settings(present)
+    changed.check_settings(present)?;
+    check_unique_keys(broker, present, changed)
+}
+
+/// Rejects larger deduplication windows than the nodes have memory for. Windows that a topic already has stay allowed.
+fn check_unique_keys(broker: &Broker, present: Option<&TopicConfig>, changed: &TopicConfig) -> Result<(), String> {
+    let keys = |config: &TopicConfig| u64::from(config.queues) * u64::from(config.attributes.unique_keys());
+    if keys(changed) <= present.map_or(0, keys) {
+        return Ok(());
+    }
+    let (others, groups): (u64, Vec<u16>) = broker.metadata.read(|metadata| {
+        let others = metadata.user_topics().filter(|topic| topic.config.name != changed.name);
+        let open = metadata.groups.iter().filter(|(_, group)| !group.draining);
+        (
+            others.map(|topic| keys(&topic.config)).sum(),
+            open.map(|(number, _)| *number).collect(),
+        )
+    });
+    let limit: u64 = groups.iter().map(|group| broker.unique_key_limit(*group) as u64).sum();
+    match others + keys(changed) {
+        all if all > limit && !groups.is_empty() => Err(format!(
+            "the deduplication windows of all queues would hold {all} keys, but the nodes have memory for {limit}; lower unique_keys here or in other topics, or give the nodes more memory"
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Fails unless the cluster's feature level allows `feature`, which users know as `topics`.

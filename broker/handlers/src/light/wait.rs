@@ -79,7 +79,7 @@ impl<'a> LightWaiter<'a> {
     }
 
     async fn wait_at_owners(&self, consumer: &Consumer, registration: &mut PopWait) -> Woken {
-        let mut epochs = self.broker.metadata.subscribe();
+        let mut topic_changes = self.broker.metadata.subscribe_topic(&self.topic.config.name);
         let owners = self.owners(consumer);
         let mut waits = FuturesUnordered::new();
         for raft_group in &owners {
@@ -93,7 +93,7 @@ impl<'a> LightWaiter<'a> {
                 goes_on = registration.changed() => if !goes_on {
                     return Woken::TimedOut;
                 },
-                Ok(()) = epochs.changed() => if self.owners(consumer) != owners {
+                Ok(()) = topic_changes.changed() => if self.owners(consumer) != owners {
                     return Woken::Ready(None);
                 },
             }
@@ -119,7 +119,7 @@ impl<'a> LightWaiter<'a> {
             };
             let response = tokio::select! {
                 response = waited => response,
-                _ = broker.leaderships.changed(raft_group, &seen) => continue,
+                () = broker.leaderships.leader_replaced(raft_group, &seen) => continue,
             };
             match response.and_then(decode::<bool>) {
                 Ok(true) => return raft_group,

@@ -73,7 +73,7 @@ impl PopWaiter {
             self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
         }
         let begun = Instant::now();
-        let mut epochs = broker.metadata.subscribe();
+        let mut topic_changes = broker.metadata.subscribe_topic(&pop_request.topic);
         let owners = super::owners(&broker.directory, pop_request, None);
         let (mut local, mut remote) = (Vec::new(), FuturesUnordered::new());
         for group in owners.iter().copied() {
@@ -94,7 +94,7 @@ impl PopWaiter {
                 goes_on = registration.changed() => if !goes_on {
                     break WaitOutcome::TimedOut;
                 },
-                Ok(()) = epochs.changed() => {}
+                Ok(()) = topic_changes.changed() => {}
                 () = sleep_until(redelivery_at) => {}
                 () = sleep(sharing::POLL_INTERVAL), if !pop_request.skipped_queues.is_empty() => {}
             }

@@ -6,8 +6,11 @@ use flotilla_api::positions::Position;
 use flotilla_api::{message as wire, message_id, properties};
 use flotilla_replica::Replica;
 use flotilla_replica::entry_reader::{self, EntryReader};
-use flotilla_state::waiting::{WaitKind, WaitingId};
-use flotilla_store::machine;
+use flotilla_state::waiting::paged::PagedKey;
+use flotilla_state::waiting::{WaitKind, WaitingId, WaitingRecord};
+use std::collections::BTreeSet;
+use std::io;
+use std::ops::ControlFlow;
 
 use crate::problem::Problem;
 
@@ -19,13 +22,49 @@ pub async fn in_group(
     max: usize,
 ) -> Result<Vec<WaitingMessage>, Problem> {
     let wanted = |what: WaitKind| !undecided || what.is_undecided();
-    let waiting = replica.state.waiting_for(topic, max, wanted);
     let mut reader = EntryReader::new(replica);
-    let mut messages = Vec::with_capacity(waiting.len());
-    for waiting in &waiting {
-        messages.extend(read_message(replica, &mut reader, waiting).await?);
+    let (mut messages, mut ids) = (Vec::new(), BTreeSet::new());
+    let group = (replica.number, replica.name.clone());
+    for waiting in replica.state.waiting_for(topic, max, wanted) {
+        let place = waiting.message.place;
+        let frame = reader.frame(place.log_index(), place.slot()).await.map_err(internal)?;
+        // Without a frame, the message has since been delivered and trimmed from the log.
+        if let Some(stored) = frame.as_deref().and_then(entry_reader::message) {
+            let WaitingRecord {
+                what, due_ms, checks, ..
+            } = waiting.message;
+            messages.extend(describe(&group, place, (what, due_ms, checks), stored).map_err(internal)?);
+            ids.insert(waiting.id);
+        }
     }
-    Ok(messages)
+    if undecided {
+        return Ok(messages);
+    }
+    let topic = topic.to_owned();
+    let with_paged = replica.read_state(move |state| {
+        let mut described = Vec::new();
+        for queue in state.paged_queues(&topic) {
+            if messages.len() + described.len() >= max {
+                break;
+            }
+            state.scan_paged(PagedKey::first(queue, i64::MIN).onwards(), |paged, _| {
+                let PagedKey { id, due_ms, .. } = paged.key;
+                if !ids.contains(&id) {
+                    described.extend(describe(&group, id, (paged.kind, due_ms, 0), paged.message).transpose());
+                }
+                match messages.len() + described.len() < max {
+                    true => ControlFlow::Continue(()),
+                    false => ControlFlow::Break(()),
+                }
+            })?;
+        }
+        messages.into_iter().map(Ok).chain(described).collect()
+    });
+    with_paged.await.map_err(internal)
+}
+
+fn internal(error: io::Error) -> Problem {
+    Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
 }
 
 /// Counts the waiting messages of a Raft group.
@@ -37,21 +76,15 @@ pub fn count(replica: &Replica) -> WaitingCount {
     }
 }
 
-async fn read_message(
-    replica: &Replica,
-    reader: &mut EntryReader<'_>,
-    waiting: &machine::WaitingMessage,
-) -> Result<Option<WaitingMessage>, Problem> {
-    let id: WaitingId = waiting.message.place;
-    let frame = reader.frame(id.log_index(), id.slot()).await;
-    let frame = frame.map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
-    // The message has since been delivered and trimmed from the log.
-    let Some(message) = frame.as_deref().and_then(entry_reader::message) else {
-        return Ok(None);
-    };
-    let message =
-        wire::view(message).map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
-    let position = Position::new(replica.number, id.log_index(), id.slot());
+/// Describes the message `stored`, which was written to the position `place` of the Raft group with this number and name.
+fn describe(
+    (number, name): &(u16, String),
+    place: WaitingId,
+    (what, due_ms, checks): (WaitKind, i64, u8),
+    stored: &[u8],
+) -> io::Result<Option<WaitingMessage>> {
+    let message = wire::view(stored).map_err(io::Error::other)?;
+    let position = Position::new(*number, place.log_index(), place.slot());
     let property = |name| properties::get(message.properties, name);
     let text = |name| property(name).map(str::to_owned);
     let keys = property(properties::KEYS).unwrap_or_default();
@@ -61,15 +94,15 @@ async fn read_message(
         unique_key: text(properties::UNIQUE_KEY),
         topic: message.topic.to_owned(),
         queue: message.queue,
-        group: replica.name.clone(),
-        waits_for: match waiting.message.what {
+        group: name.clone(),
+        waits_for: match what {
             WaitKind::Time => WaitsFor::Time,
             WaitKind::Half => WaitsFor::Producer,
             WaitKind::Committed => WaitsFor::Delivery,
             WaitKind::Parked => WaitsFor::Nobody,
         },
-        due_at: waiting.message.due_ms,
-        checks: waiting.message.checks.into(),
+        due_at: due_ms,
+        checks: checks.into(),
         producer_group: text(properties::PRODUCER_GROUP),
         tag: text(properties::TAGS),
         keys: keys.map(str::to_owned).collect(),

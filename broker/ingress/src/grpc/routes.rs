@@ -8,6 +8,7 @@
 //! A node's address can change, as a pod's does at every restart, and not every client notices: see [`nodes`].
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use flotilla_api::grpc::{
     QueryAssignmentRequest, QueryAssignmentResponse, QueryRouteRequest, QueryRouteResponse,
 };
 use flotilla_api::remoting::language;
-use flotilla_api::route::chosen;
+use flotilla_api::route::chosen_near;
 use flotilla_base::error::Failure;
 use flotilla_base::peer::NodeView;
 use flotilla_cluster::context::topic_changes;
@@ -39,7 +40,7 @@ pub(super) async fn query(call: CallContext, request: QueryRouteRequest) -> Resu
     refusals::check(&call)?;
     let topic = existing_topic(&call, names::topic(request.topic)?).await?;
     presence::route_queried(&call, &topic.config.name).await;
-    let nodes = nodes(&call, request.endpoints)?;
+    let nodes = nodes(&call, request.endpoints, &call.server.broker.nodes_near(None))?;
     let (permission, accepted) = (permission(topic.config.perm), accepted_types(&topic.config));
     let accepted: Vec<i32> = accepted.iter().copied().map(i32::from).collect();
     let queues = queue_placements(topic.config.queues, nodes.len()).map(|(queue, node)| MessageQueue {
@@ -70,7 +71,8 @@ pub(super) async fn assignment(
             format!("topic {} is not readable", topic.config.name),
         ));
     }
-    let nodes = nodes(&call, request.endpoints)?;
+    // A consumer asks the nodes of its route in turn, and would start over if their zones changed the response.
+    let nodes = nodes(&call, request.endpoints, &BTreeSet::new())?;
     let config = call.server.broker.directory.subscription_group(&group);
     // A receive from a lite topic covers all queues, whichever it names.
     let ordered = config.is_some_and(|config| config.consume_message_orderly) && !topic.config.is_lite();
@@ -106,8 +108,12 @@ fn queue_placements(queues: u32, nodes: usize) -> impl Iterator<Item = (u32, usi
     first.chain((1..queues).map(move |queue| (queue, queue as usize % nodes)))
 }
 
-/// Returns the nodes to list for this client, or this node if no other is known.
-fn nodes(call: &CallContext, access_point: Option<Endpoints>) -> Result<Vec<Named>, GrpcError> {
+/// Returns the nodes to list for this client, preferably those in `near`, or this node if no other is known.
+fn nodes(
+    call: &CallContext,
+    access_point: Option<Endpoints>,
+    near: &BTreeSet<String>,
+) -> Result<Vec<Named>, GrpcError> {
     let broker = &call.server.broker;
     // C++ producers and Rust clients keep their first route forever. Behind a load balancer, only the address that they
     // connected to outlives the nodes.
@@ -130,7 +136,8 @@ fn nodes(call: &CallContext, access_point: Option<Endpoints>) -> Result<Vec<Name
     if addresses.is_empty() {
         addresses.extend(broker.peers.own_grpc_address().map(|own| (broker.node.clone(), own)));
     }
-    let chosen = chosen(&call.caller.client_id, addresses.keys().map(String::as_str), NODES_MAX);
+    let names = addresses.keys().map(String::as_str);
+    let chosen = chosen_near(&call.caller.client_id, names, |node| near.contains(node), NODES_MAX);
     let named = chosen.into_iter().filter_map(|name| {
         let address = &addresses[name];
         Some(Named {

@@ -39,8 +39,6 @@ const MESSAGE_GROUP_BYTES_MAX: usize = 63;
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 /// Maximum delay that a producer may request before the first check of a half message.
 const RECOVERY_MS_MAX: i64 = 3_600_000;
-/// Maximum delivery delay.
-const DELAY_MS_MAX: i64 = 24 * 3_600_000;
 
 /// Handles SendMessage.
 pub(super) async fn send(call: CallContext, mut request: SendMessageRequest) -> Result<SendMessageResponse, GrpcError> {
@@ -392,10 +390,10 @@ fn check_message(broker: &Broker, message: &Message) -> Result<(), GrpcError> {
         return refused(Code::BadRequest, "the recovery duration must be between 0 and 1 hour");
     }
     let due = system.delivery_timestamp.map(names::time_ms);
-    if due.is_some_and(|due| due.saturating_sub(broker.clock.now_ms()) > DELAY_MS_MAX) {
+    if due.is_some_and(|due| due.saturating_sub(broker.clock.now_ms()) > broker.settings.policy.delay_ms_max()) {
         return refused(
             Code::IllegalDeliveryTime,
-            "the delivery time is more than 24 hours in the future",
+            "the delivery time is further ahead than policy.delay_seconds_max allows",
         );
     }
     Ok(())

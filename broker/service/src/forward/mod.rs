@@ -8,12 +8,13 @@
 //! Invariant: a request that is not [`Idempotency::Idempotent`] is retried only if it was certainly not applied (the
 //! other node reported that, or the RPC was never sent), or if it is a send with a sequence number
 //! ([`Idempotency::Deduplicated`]), which the Raft group deduplicates. Every other case is reported as an unknown
-//! outcome. [`LeaderRetry`] decides when to retry; meanwhile the sends of a connection to one queue stay in order
+//! outcome. `LeaderRetry` decides when to retry; meanwhile the sends of a connection to one queue stay in order
 //! ([`flotilla_cluster::clients::lanes`]).
 
 mod attempts;
 pub mod bundle;
 mod dispatch;
+mod long_poll;
 
 use std::borrow::Cow;
 use std::future::poll_fn;
@@ -33,9 +34,10 @@ use flotilla_base::error::Failure;
 use flotilla_base::peer::{self, CallRequest};
 use flotilla_cluster::clients::lanes::{LaneError, LaneTicket, SendRoute};
 use flotilla_cluster::context::calls::{ForwardedRequest, PeerCall};
-use flotilla_cluster::context::leader_retry::{AttemptTarget, BACKOFF_MIN, LeaderRetry};
+use flotilla_cluster::context::leader_retry::AttemptTarget;
 use flotilla_cluster::context::replies::decode_reply;
 use flotilla_cluster::context::{Broker, Directory, Leaderships, Origin, RoutingKey};
+use flotilla_controller::features::Feature;
 use flotilla_raft_store::leadership::Leadership;
 use flotilla_state::ForwardMark;
 use futures_util::poll;
@@ -44,6 +46,8 @@ use tokio::task::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
 use crate::leader;
+
+pub use self::long_poll::long_poll_at_owner;
 
 /// How long a request is held while there is no leader: the clients' 3 s timeout less a margin.
 pub const FORWARD_TIMEOUT: Duration = Duration::from_millis(2_500);
@@ -340,43 +344,23 @@ fn timeout_failure(idempotency: Idempotency, timeout: Duration) -> Failure {
     }
 }
 
-/// Forwards a long poll to the owner and waits there. Used when the ingress has no replica.
-pub async fn long_poll_at_owner(
-    broker: &Arc<Broker>,
-    key: RoutingKey<'_>,
-    request: &RemotingCommand,
-    origin: &Origin,
-    timeout: Duration,
-) -> Result<RemotingCommand, Failure> {
-    let begun = Instant::now();
-    let deadline = begun + timeout + FORWARD_TIMEOUT;
-    let mut is_first = true;
-    let try_once = |group, leadership: Leadership| {
-        let mut request = request.clone();
-        if !std::mem::take(&mut is_first) {
-            // A retry waits only for the remainder of the client's timeout.
-            let left = timeout.saturating_sub(begun.elapsed()).max(BACKOFF_MIN);
-            let left_ms = i64::try_from(left.as_millis()).unwrap_or(i64::MAX);
-            request.fields.set("suspendTimeoutMillis", left_ms);
-        }
-        async move {
-            let group_request = GroupRequest {
-                group,
-                request: &request,
-                origin,
-                mark: None,
-            };
-            let target = leadership.leader.as_deref().map(str::to_owned);
-            let node = target.or_else(|| any_member(broker, group));
-            let node = node.ok_or(Failure::NotLeader { leader: None })?;
-            tokio::select! {
-                answered = call(broker, &node, group_request, true, deadline, None) => answered,
-                // Let the new leader wake the pull: the old one may be unresponsive.
-                _ = broker.leaderships.changed(group, &leadership) => Err(Failure::NotLeader { leader: None }),
-            }
-        }
-    };
-    LeaderRetry::until(deadline).run(broker, key, try_once).await
+/// Encodes a request for another node. With `waits`, it is a long poll.
+fn rpc_of(broker: &Broker, group_request: GroupRequest<'_>, waits: bool) -> CallRequest {
+    broker.metrics.forwarded.inc();
+    let call = PeerCall::Request(ForwardedRequest {
+        group: group_request.group,
+        waits,
+        mark: group_request.mark,
+        client: group_request.origin.hosts.client,
+        store_host: group_request.origin.hosts.store_host,
+        ingress: &broker.node,
+        request: Cow::Borrowed(group_request.request),
+    });
+    CallRequest {
+        kind: call.kind(),
+        payload: call.encode(),
+        requests: u32::from(!(waits && broker.directory.allows(Feature::Budgets))),
+    }
 }
 
 async fn call(
@@ -388,19 +372,9 @@ async fn call(
     mut ticket: Option<&mut LaneTicket>,
 ) -> Result<RemotingCommand, Failure> {
     let group = group_request.group;
-    broker.metrics.forwarded.inc();
     // Exclude long polls and one-way requests from the latency metric.
     let is_awaited = !waits && !group_request.request.is_one_way();
-    let call = PeerCall::Request(ForwardedRequest {
-        group,
-        waits,
-        mark: group_request.mark,
-        client: group_request.origin.hosts.client,
-        store_host: group_request.origin.hosts.store_host,
-        ingress: &broker.node,
-        request: Cow::Borrowed(group_request.request),
-    });
-    let request = (call.kind(), call.encode()).into();
+    let request = rpc_of(broker, group_request, waits);
     let started = Instant::now();
     let response = send_rpc(broker, node, request, deadline, ticket.as_mut_slice()).await;
     if is_awaited {
@@ -409,7 +383,10 @@ async fn call(
     let outcome = response
         .map_err(|error| classify_rpc_error(node, &error))
         .and_then(decode_reply);
-    update_leader_hint(&broker.leaderships, group, node, outcome.as_ref().err());
+    // A follower can serve a pull too.
+    if !waits || outcome.is_err() {
+        update_leader_hint(&broker.leaderships, group, node, outcome.as_ref().err());
+    }
     outcome
 }
 

@@ -18,8 +18,12 @@ use flotilla_base::error::Failure;
 use flotilla_cluster::context::Broker;
 use flotilla_replica::entry_reader::{self, EntryReader};
 use flotilla_replica::{Replica, propose};
+use flotilla_state::waiting::paged::{PagedChange, PagedKey, PagedRead};
 use flotilla_state::waiting::{WaitKind, WaitingChange, WaitingId};
 use flotilla_state::{Command, Refusal, Reply};
+use flotilla_store::machine::StateReader;
+use std::io;
+use std::ops::ControlFlow;
 
 use super::send_kind::DELAY_MAX_MS;
 
@@ -30,6 +34,9 @@ const HANDLE_BYTES_MAX: usize = 2_048;
 const TIME_TOLERANCE_MS: i64 = 1_000;
 /// Messages per batch when searching by time and key.
 const SEARCH_BATCH_MAX: usize = 1_024;
+
+/// Attempts at a recall whose message changes between the search and the command.
+const ATTEMPTS: usize = 4;
 
 /// A decoded recall handle.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,18 +112,71 @@ pub async fn recall(broker: &Broker, replica: &Replica, request: &RemotingComman
     handle.check_time(broker.clock.now_ms())?;
     // Include messages that a previous leader accepted.
     replica.group.read_index().await?;
-    if let Some(id) = find(replica, &handle).await? {
-        match propose::reply(replica, &Command::Waiting(WaitingChange::Recall { id })).await? {
-            // It was delivered or recalled concurrently.
+    for _ in 0..ATTEMPTS {
+        let Some(command) = recall_command(replica, &handle).await? else {
+            return Ok(recall_response(request, &handle));
+        };
+        match propose::reply(replica, &command).await? {
+            // It was delivered, recalled, or moved between memory and disk concurrently.
             Reply::Refused(Refusal::NotWaiting) => handle.check_time(broker.clock.now_ms())?,
             Reply::Refused(refusal) => return Err(refusal.into()),
-            _ => {}
+            _ => return Ok(recall_response(request, &handle)),
         }
     }
-    Ok(recall_response(request, &handle))
+    let remark = "recall failed, the message changed concurrently; try again";
+    Err(Failure::with_code(response::SYSTEM_BUSY, remark))
 }
 
-/// Returns the id of the message that a handle names, if it is waiting in this Raft group.
+/// Returns the command that recalls the message, if it is waiting in this Raft group.
+async fn recall_command(replica: &Replica, handle: &RecallHandle) -> Result<Option<Command>, Failure> {
+    let in_memory = |id| Command::Waiting(WaitingChange::Recall { id });
+    if let Some(id) = find(replica, handle).await? {
+        return Ok(Some(in_memory(id)));
+    }
+    let wanted = handle.clone();
+    let paged = replica.read_state(move |state| find_paged(state, &wanted)).await;
+    match paged.map_err(|error| Failure::storage(&error))? {
+        Some(read) => Ok(Some(Command::Paged(PagedChange::Recall(read)))),
+        // It may have been paged in between the two searches.
+        None => Ok(find(replica, handle).await?.map(in_memory)),
+    }
+}
+
+/// Searches the messages that are paged out.
+fn find_paged(state: &StateReader, handle: &RecallHandle) -> io::Result<Option<PagedRead>> {
+    let position = handle.position;
+    let (first, last) = match position.map(|position| WaitingId::new(position.log_index(), position.slot())) {
+        Some(id) => ((handle.until_ms - 1, id), (handle.until_ms - 1, id)),
+        None => (
+            (handle.until_ms - TIME_TOLERANCE_MS - 1, WaitingId(0)),
+            (handle.until_ms + TIME_TOLERANCE_MS, WaitingId::MAX),
+        ),
+    };
+    let mut found = None;
+    for queue in state.paged_queues(&handle.topic) {
+        let key = |(due_ms, id)| PagedKey { queue, due_ms, id };
+        state.scan_paged(key(first)..=key(last), |paged, log_index| {
+            if paged.kind != WaitKind::Time || unique_key(paged.message) != Some(&handle.key) {
+                return ControlFlow::Continue(());
+            }
+            found = Some(PagedRead {
+                key: paged.key,
+                log_index,
+            });
+            ControlFlow::Break(())
+        })?;
+        if found.is_some() {
+            break;
+        }
+    }
+    Ok(found)
+}
+
+fn unique_key(message: &[u8]) -> Option<&str> {
+    properties::get(peek_properties(message).ok()?, properties::UNIQUE_KEY)
+}
+
+/// Returns the id of the message that a handle names, if it is waiting in memory.
 async fn find(replica: &Replica, handle: &RecallHandle) -> Result<Option<WaitingId>, Failure> {
     let mut reader = EntryReader::new(replica);
     if let Some(position) = handle.position {
@@ -156,9 +216,7 @@ async fn find(replica: &Replica, handle: &RecallHandle) -> Result<Option<Waiting
 async fn has_key(reader: &mut EntryReader<'_>, location: WaitingId, key: &str) -> Result<bool, Failure> {
     let frame = reader.frame(location.log_index(), location.slot()).await;
     let frame = frame.map_err(|error| Failure::storage(&error))?;
-    let properties = frame.as_deref().and_then(entry_reader::message).map(peek_properties);
-    let stored = properties.and_then(|properties| properties::get(properties.ok()?, properties::UNIQUE_KEY));
-    Ok(stored == Some(key))
+    Ok(frame.as_deref().and_then(entry_reader::message).and_then(unique_key) == Some(key))
 }
 
 pub fn recall_response(request: &RemotingCommand, handle: &RecallHandle) -> RemotingCommand {

@@ -13,14 +13,16 @@ use flotilla_base::error::Failure;
 use flotilla_cluster::clients::send_limits::SendUsage;
 use flotilla_cluster::context::addressed_message::AddressedMessage;
 use flotilla_cluster::context::{Broker, Hosts};
+use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::Topic;
 use flotilla_controller::topic::SendLimits;
 use flotilla_replica::Replica;
+use flotilla_replica::waiting_budget::WaitingBudget;
 use flotilla_state::waiting::WaitKind;
 use flotilla_state::{AppendHeader, ForwardMark, FrameHead, KeyHashes, compacted_keys};
 
 use super::send_check::{MessageLimits, NO_DISPATCH, check_name, check_writable, illegal};
-use super::send_kind::{SendKind, check_type, delay_of, kind_of};
+use super::send_kind::{SendKind, check_delay, check_type, delay_of, due_when_committed, kind_of};
 use super::send_properties::{self, ScannedProperties};
 use super::{light_scope, offset};
 
@@ -40,6 +42,8 @@ pub(super) struct FrameEncoder<'a> {
     now_ms: i64,
     /// The name of the last topic that passed the checks, and its metadata if known.
     topic: Option<(&'a str, Option<Arc<Topic>>)>,
+    /// The memory for waiting messages and whether they can be paged out, once a message has needed to know.
+    waiting: Option<(WaitingBudget, bool)>,
     /// The stored properties of the current message.
     properties: String,
     /// The properties appended to each single message.
@@ -75,6 +79,7 @@ impl<'a> FrameEncoder<'a> {
             now_ms: broker.clock.now_ms(),
             key_hash: None,
             topic: None,
+            waiting: None,
             properties: String::new(),
             added: send_properties::added(&broker.cluster),
             out: BytesMut::with_capacity(
@@ -103,7 +108,7 @@ impl<'a> FrameEncoder<'a> {
         let target = self.resolve_target(message, mark)?;
         let mut scanned = ScannedProperties::scan(message.properties);
         let kind = match scanned.has_delivery_options || message.sys_flag & SYS_TRANSACTION_MASK != 0 {
-            true => self.kind(message, mark)?,
+            true => self.kind(message)?,
             false => SendKind::Plain,
         };
         let generated_key = send_properties::begin(&mut self.properties, message.properties, &scanned);
@@ -113,19 +118,20 @@ impl<'a> FrameEncoder<'a> {
             SendKind::Plain => (None, None),
             SendKind::Delayed { due_ms } => {
                 send_properties::mark_delayed(&mut self.properties, due_ms);
-                (Some((WaitKind::Time, due_ms)), Some(due_ms + 1))
+                (
+                    Some(self.wait(message, WaitKind::Time, due_ms, mark)?),
+                    Some(due_ms + 1),
+                )
             }
             SendKind::Half { .. } if message.producer_group.contains(char::is_control) => {
                 return Err(illegal("the name of the producer group contains a control character"));
             }
             SendKind::Half { check_ms } => {
                 send_properties::mark_half(&mut self.properties, message);
-                (Some((WaitKind::Half, check_ms)), None)
+                (Some(self.wait(message, WaitKind::Half, check_ms, mark)?), None)
             }
         };
-        let head = head
-            .map(|(what, due_ms)| FrameHead::Wait { what, due_ms })
-            .or(target.head);
+        let head = head.or(target.head);
         let frame = self.frame(message, AppendTarget { head, ..target }, &scanned)?;
         self.admit(message, 1, is_admitted)?;
         self.frames.push(frame);
@@ -227,7 +233,7 @@ impl<'a> FrameEncoder<'a> {
         self.topic.as_ref()?.1.as_deref()
     }
 
-    fn kind(&self, message: &AddressedMessage<'_>, mark: Option<ForwardMark>) -> Result<SendKind, Failure> {
+    fn kind(&self, message: &AddressedMessage<'_>) -> Result<SendKind, Failure> {
         // A retry or dead letter is never a half message, even if its consumer left the transaction bit set.
         let kind = match message.producer_group == names::CLIENT_INNER_PRODUCER {
             true => delay_of(message.properties, self.now_ms),
@@ -245,13 +251,48 @@ impl<'a> FrameEncoder<'a> {
         if let Some(topic) = self.topic() {
             check_type(&topic.config, kind).map_err(illegal)?;
         }
+        if !is_retry(message) {
+            let due_ms = match kind {
+                SendKind::Delayed { due_ms } => due_ms,
+                _ => due_when_committed(message.properties, self.now_ms),
+            };
+            check_delay(due_ms, self.now_ms, self.broker.settings.policy.delay_ms_max()).map_err(illegal)?;
+        }
+        Ok(kind)
+    }
+
+    /// Decides whether a message waits in memory or on disk. Fails if it needs memory and there is none.
+    fn wait(
+        &mut self,
+        message: &AddressedMessage<'_>,
+        what: WaitKind,
+        due_ms: i64,
+        mark: Option<ForwardMark>,
+    ) -> Result<FrameHead, Failure> {
+        let (broker, replica) = (self.broker, self.replica);
+        let (budget, can_page) = *self.waiting.get_or_insert_with(|| {
+            (
+                broker.replicas.waiting_budget(replica),
+                broker.directory.allows(Feature::Paging),
+            )
+        });
+        let is_admitted = match what {
+            WaitKind::Time if can_page => {
+                let is_soon = due_ms - self.now_ms <= broker.settings.policy.delay_memory_ms();
+                if !is_soon || !budget.keeps_delayed() {
+                    return Ok(FrameHead::WaitPaged { due_ms });
+                }
+                true
+            }
+            WaitKind::Time => budget.admits_without_paging(is_retry(message)),
+            _ => budget.admits_half(can_page),
+        };
         // A retried send may already be stored, which only apply can determine.
-        let repeated = mark.is_some_and(|mark| mark.repeated);
-        if !repeated && self.broker.replicas.is_waiting_memory_full() {
+        if !is_admitted && !mark.is_some_and(|mark| mark.repeated) {
             let remark = "[OVERLOAD]system busy, too many delayed or half messages are waiting";
             return Err(Failure::with_code(response::SYSTEM_BUSY, remark));
         }
-        Ok(kind)
+        Ok(FrameHead::Wait { what, due_ms })
     }
 
     /// Counts a send against the limits of its topic.
@@ -329,6 +370,11 @@ impl<'a> FrameEncoder<'a> {
         message::encode(&parts, &mut self.out).map_err(|error| illegal(error.to_string()))?;
         Ok(self.out.split().freeze())
     }
+}
+
+/// Returns whether a message is a consumer's retry, which the server or an older client sends.
+fn is_retry(message: &AddressedMessage<'_>) -> bool {
+    message.producer_group == names::CLIENT_INNER_PRODUCER
 }
 
 /// The messages of a batch cannot be delayed. As in RocketMQ, TRAN_MSG means nothing here: forwarded messages still carry it.

@@ -5,11 +5,12 @@
 
 use flotilla_api::message::{SYS_TRANSACTION_MASK, SYS_TRANSACTION_PREPARED};
 use flotilla_api::properties;
+use flotilla_base::config::Policy;
 use flotilla_base::retry_policy::LEVEL_SECONDS;
 use flotilla_controller::topic::{Aspect, TopicConfig};
 
-/// A message is delayed for at most ten years.
-pub const DELAY_MAX_MS: i64 = 3_653 * 24 * 3_600_000;
+/// The longest delay that any setting allows. See [`check_delay`] for the configured one.
+pub const DELAY_MAX_MS: i64 = Policy::DELAY_SECONDS_LIMIT as i64 * 1_000;
 /// The delay before the first transaction check of a half message (RocketMQ: `transactionTimeOut`).
 pub const FIRST_CHECK_MS: i64 = 6_000;
 /// The longest delay that a producer may request before the first transaction check: one day.
@@ -84,6 +85,16 @@ pub fn check_type(topic: &TopicConfig, kind: SendKind) -> Result<(), String> {
     }
 }
 
+/// Rejects a due time that is more than `max_ms` ahead.
+pub fn check_delay(due_ms: i64, now_ms: i64, max_ms: i64) -> Result<(), String> {
+    match due_ms > now_ms.saturating_add(max_ms) {
+        true => Err(format!(
+            "timer message illegal, it is due at {due_ms} ms, which is further ahead than policy.delay_seconds_max allows"
+        )),
+        false => Ok(()),
+    }
+}
+
 /// Returns the due time of a half message that is committed at `now_ms`.
 pub fn due_when_committed(stored: &str, now_ms: i64) -> i64 {
     match delay_of(stored, now_ms) {
@@ -154,12 +165,7 @@ impl<'a> DeliveryOptions<'a> {
         } else {
             return Ok(None);
         };
-        if due_ms > now_ms.saturating_add(DELAY_MAX_MS) {
-            return Err(format!(
-                "timer message illegal, it is due at {due_ms} ms; at most {} days ahead are allowed",
-                DELAY_MAX_MS / 86_400_000
-            ));
-        }
+        check_delay(due_ms, now_ms, DELAY_MAX_MS)?;
         Ok(Some(due_ms))
     }
 }
@@ -275,5 +281,12 @@ mod tests {
         let delayed = properties::encode([("TRAN_MSG", "true"), ("DELAY", "2")]);
         assert_eq!(due_when_committed(&delayed, NOW), NOW + 5_000);
         assert_eq!(due_when_committed("TRAN_MSG\u{1}true\u{2}", NOW), NOW);
+    }
+
+    #[test]
+    fn the_default_longest_delay_is_ten_years() {
+        let (max_ms, ten_years_ms) = (Policy::default().delay_ms_max(), 3_653 * 86_400_000);
+        assert_eq!(check_delay(NOW + ten_years_ms, NOW, max_ms), Ok(()));
+        assert!(check_delay(NOW + ten_years_ms + 1, NOW, max_ms).is_err());
     }
 }

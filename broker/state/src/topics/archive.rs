@@ -151,6 +151,11 @@ impl Topics {
         self.archive.iter().map(|(segment, extent)| (*segment, extent.end))
     }
 
+    /// Returns whether some messages of a segment no longer need the log.
+    pub fn has_archived(&self, segment: SegmentId) -> bool {
+        self.archive.contains_key(&segment)
+    }
+
     /// Returns the total size of the archived messages.
     pub fn archive_bytes(&self) -> u64 {
         self.archive.values().map(|extent| extent.bytes).sum()

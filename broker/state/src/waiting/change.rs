@@ -1,5 +1,6 @@
-//! Applies the commands that commit, roll back, recall, check, dispatch or reschedule waiting messages.
+//! Applies the commands that commit, roll back, recall, check, dispatch, reschedule or page waiting messages.
 
+use super::paged::{PagedKey, PagedMessage, PagedRead};
 use super::{CHECKS_MAX, Outbox, WaitKind, WaitingId, WaitingRecord, WaitingTable};
 use crate::codec::{Decoder, Encoder, Malformed};
 use crate::effects::Effects;
@@ -167,6 +168,54 @@ impl WaitingTable {
             },
         );
         set.map_or_else(Reply::Refused, |()| Reply::Done)
+    }
+
+    /// Moves a deliverable message to disk. `message` is its wire form.
+    pub(crate) fn page_out(&mut self, id: WaitingId, message: &[u8], effects: &mut Effects) -> Reply {
+        let Ok(record) = self.get_matching(id, WaitKind::is_deliverable) else {
+            return Reply::Refused(Refusal::NotWaiting);
+        };
+        let WaitingRecord { queue, due_ms, .. } = record;
+        let paged = PagedMessage {
+            key: PagedKey { queue, due_ms, id },
+            kind: record.what,
+            since_ms: record.since_ms,
+            message,
+        };
+        self.remove(id, effects);
+        self.paged.insert(&paged, effects);
+        Reply::Done
+    }
+
+    /// Moves a paged message to memory. The frame at `place` carries it.
+    ///
+    /// Only the leader limits this: later messages in memory wait for this one, so a rejection would stop them too.
+    pub(crate) fn page_in(
+        &mut self,
+        what: WaitKind,
+        read: PagedRead,
+        place: WaitingId,
+        since_ms: i64,
+        effects: &mut Effects,
+    ) -> Reply {
+        let PagedKey { queue, due_ms, id } = read.key;
+        if !what.is_deliverable() || self.get(id).is_some() {
+            return Reply::Refused(Refusal::NotWaiting);
+        }
+        if let Err(refusal) = self.paged.remove(read, place.log_index(), effects) {
+            return Reply::Refused(refusal);
+        }
+        let record = WaitingRecord {
+            what,
+            checks: 0,
+            in_outbox: false,
+            due_ms,
+            queue,
+            place,
+            since_ms,
+        };
+        self.put(id, record, effects);
+        Reply::Done
     }
 
     fn update(

@@ -23,7 +23,8 @@ struct Counts {
 impl WaitingTable {
     /// Queues with waiting messages or an outbox.
     pub(crate) fn queues(&self) -> impl Iterator<Item = QueueId> {
-        self.due.keys().chain(self.outboxes.keys()).copied()
+        let paged = self.paged.queues().map(|(queue, _)| queue);
+        self.due.keys().chain(self.outboxes.keys()).copied().chain(paged)
     }
 
     pub(crate) fn check(&self) -> CheckResult {
@@ -60,6 +61,7 @@ impl WaitingTable {
             "next",
             "{lost:?} is the first due message of its queue, but is missing from the next-due index"
         );
+        self.paged.check()?;
         self.check_outboxes()
     }
 

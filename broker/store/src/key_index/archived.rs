@@ -35,6 +35,33 @@ pub(super) fn find(
     Ok(())
 }
 
+/// Like [`find`] for many descending `hashes`; `found` ends the search for its hash only. One cursor serves all, which
+/// reads the index of each table once instead of once per hash.
+pub(super) fn find_all(
+    kv: &Kv,
+    hashes: impl IntoIterator<Item = u64>,
+    mut found: impl FnMut(u64, KeyHit) -> bool,
+) -> io::Result<()> {
+    let mut cursor = kv.cursor_uncached(vec![ARCHIVE_KEY], after_prefix(vec![ARCHIVE_KEY]));
+    let mut is_started = false;
+    for hash in hashes {
+        let prefix = KeyBuilder::new(ARCHIVE_KEY).u64(hash).finish();
+        // The key of the last possible position.
+        let last = [&prefix[..], &[u8::MAX; 10]].concat();
+        if !is_started || cursor.item().is_some_and(|(key, _)| key > last.as_slice()) {
+            cursor.seek_back(&last)?;
+            is_started = true;
+        }
+        while cursor.item().is_some_and(|(key, _)| key.starts_with(&prefix))
+            && let Some((hit, _)) = decode_hit(&cursor)?
+            && found(hash, hit)
+        {
+            cursor.step_back()?;
+        }
+    }
+    Ok(())
+}
+
 /// Scans up to `max` records starting at the key `from`, and deletes those of removed messages. Returns the key at
 /// which to resume (empty at the end) and the number of deleted records.
 pub(super) fn sweep(

@@ -248,6 +248,15 @@ impl KeyIndex {
         archived::find(kv, hash, times, found)
     }
 
+    /// Like [`Self::search_archived`] for many descending hashes. `found` ends the search for its hash only.
+    pub fn search_all_archived(
+        kv: &Kv,
+        hashes: impl IntoIterator<Item = u64>,
+        found: impl FnMut(u64, KeyHit) -> bool,
+    ) -> io::Result<()> {
+        archived::find_all(kv, hashes, found)
+    }
+
     /// Scans up to `max` keys of archived messages starting at `from`, and deletes those of removed messages. Returns
     /// the key at which to resume (empty at the end) and the number of deleted keys.
     pub fn sweep_archived(

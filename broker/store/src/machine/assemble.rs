@@ -17,8 +17,8 @@ use std::ops::Range;
 use flotilla_raft_store::log_id::LogId;
 use flotilla_state::Topic;
 use flotilla_state::records::{
-    ARCHIVE, ARCHIVE_KEY, DIGEST_FROM, KeyBuilder, LIGHT_INDEX, QUEUE_INDEX, QueueId, SMALL_TO, TIERED_OBJECT,
-    TOMBSTONE, after_prefix,
+    ARCHIVE, ARCHIVE_KEY, DIGEST_FROM, KeyBuilder, LIGHT_INDEX, PAGED_MESSAGE, QUEUE_INDEX, QueueId, SMALL_TO,
+    TIERED_OBJECT, after_prefix,
 };
 use flotilla_state::topics::SegmentId;
 use flotilla_state::topics::tiers::BLOCK_MARK;
@@ -82,7 +82,7 @@ impl Assembly<'_> {
         let applied = Some(self.applied);
         self.copy_kinds(DIGEST_FROM..SMALL_TO, self.sources, |at| at == applied)
             .and_then(|()| self.copy_kinds(LIGHT_INDEX + 1..u8::MAX, &self.sources[..1], |at| at == applied))
-            .and_then(|()| self.copy_kinds(TIERED_OBJECT..TOMBSTONE + 1, self.sources, |at| at == applied))
+            .and_then(|()| self.copy_kinds(TIERED_OBJECT..PAGED_MESSAGE + 1, self.sources, |at| at == applied))
             .map_err(needs_whole_state)?;
         let state = LoadedState::from(self.into)?.state;
         let topics = &state.topics;

@@ -6,8 +6,10 @@
 pub mod archive;
 pub mod compaction;
 pub mod expiry;
+mod hints;
 pub mod light;
 pub mod links;
+pub mod paged;
 pub mod repair;
 pub mod tiers;
 pub mod waiting;
@@ -151,6 +153,17 @@ impl StateReader {
     /// Runs `read` on the in-memory state while holding its read lock.
     pub fn with<T>(&self, read: impl FnOnce(&State) -> T) -> T {
         read(&self.shared.memory.read().state)
+    }
+
+    /// Runs `read` while the store holds every entry that the state in memory does. Blocks apply, and waits for it.
+    fn between_entries<T>(&self, read: impl FnOnce() -> T) -> T {
+        let _applying = self.shared.applying.lock();
+        read()
+    }
+
+    /// Returns the number of unique keys that are retained for deduplication, and their limit.
+    pub fn unique_key_usage(&self) -> (usize, usize) {
+        self.with(|state| state.unique_keys.usage())
     }
 
     /// Causes an invariant violation at the next entry.

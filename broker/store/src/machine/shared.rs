@@ -18,6 +18,7 @@ use flotilla_state::records::{
 use flotilla_state::topics::Segment;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
+use super::paged_fronts::PagedFronts;
 use super::tail::{EntryBatches, IndexTail};
 use crate::key_index::KeyIndex;
 use crate::kv::{Kv, OpenError, unless_damaged};
@@ -130,6 +131,7 @@ fn reject_unknown_kinds(kv: &Kv) -> Result<(), OpenError> {
         ARCHIVE,
         TIERED_OBJECT,
         records::TOMBSTONE,
+        records::PAGED_MESSAGE,
         ARCHIVE_KEY,
         LIGHT_INDEX,
         KEY_FRESH,
@@ -181,9 +183,19 @@ pub struct MemoryState {
     /// Likewise, the light queues of the last entry that stored messages in any.
     pub last_names: Arc<[IndexedName]>,
     pub tail: IndexTail,
+    pub paged_fronts: PagedFronts,
 }
 
 impl MemoryState {
+    fn new(state: State, progress: ApplyProgress) -> Self {
+        Self {
+            paged_fronts: PagedFronts::of(&state),
+            state,
+            progress,
+            ..Self::default()
+        }
+    }
+
     /// Returns the last entry's batches, if they include one for `queue`.
     pub fn last_batch(&self, queue: QueueId, state: &Segment) -> Option<Arc<EntryBatches>> {
         let number = state.batch_in(self.last_entry.log_index)?;
@@ -203,8 +215,12 @@ pub struct StateDigest {
 
 /// Shared by the state machine and all readers.
 pub struct SharedState {
-    /// Write-locked only while an entry is applied, and never during I/O, except for the index lookups of a trim.
+    /// Never write-locked during I/O, except for index lookups that came without a hint.
     pub memory: RwLock<MemoryState>,
+    /// Held from when an entry changes `memory` until it is in the store.
+    pub applying: Mutex<()>,
+    /// Held during a scan that raises one of [`MemoryState::paged_fronts`].
+    pub front_scan: Mutex<()>,
     /// `None` while a restore replaces the store, and after a failed restore.
     kv: RwLock<Option<Kv>>,
     /// The key index, which is replaced together with the store.
@@ -225,11 +241,9 @@ impl SharedState {
     /// Wraps an opened store and the state loaded from it.
     pub fn new(kv: Kv, state: State, progress: ApplyProgress, keys: KeyIndex) -> Self {
         Self {
-            memory: RwLock::new(MemoryState {
-                state,
-                progress,
-                ..MemoryState::default()
-            }),
+            memory: RwLock::new(MemoryState::new(state, progress)),
+            applying: Mutex::new(()),
+            front_scan: Mutex::new(()),
             kv: RwLock::new(Some(kv)),
             keys: RwLock::new(Arc::new(keys)),
             digest: Mutex::new(None),
@@ -271,11 +285,7 @@ impl SharedState {
         *kv = None;
         let (opened, mut loaded) = swap()?;
         let mut memory = self.memory.write();
-        *memory = MemoryState {
-            state: std::mem::take(&mut loaded.state),
-            progress: loaded.progress,
-            ..MemoryState::default()
-        };
+        *memory = MemoryState::new(std::mem::take(&mut loaded.state), loaded.progress);
         *self.keys.write() = Arc::new(std::mem::take(&mut loaded.keys));
         *kv = Some(opened);
         Ok(loaded)

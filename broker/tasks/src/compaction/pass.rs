@@ -1,5 +1,6 @@
 //! Turns the messages of a pass, and expired tombstones, into log entries.
 
+use std::collections::HashMap;
 use std::io;
 
 use bytes::{Bytes, BytesMut};
@@ -133,8 +134,16 @@ fn prepare(state: &StateReader, segment: &CompactedSegment, input: &PassInput) -
         true => 0..segment.progress.next,
         false => segment.bounds.start..segment.compacted_to,
     };
+    let survivors = plan::survivors(&messages);
+    let surviving = messages.iter().zip(&survivors).filter(|(_, survives)| **survives);
+    let keys: Vec<&str> = surviving.filter_map(|(view, _)| key_of(view.properties)).collect();
+    let mut replaced = HashMap::new();
+    state.archived_with_keys(segment, archived, &keys, key_of_message, |number, archived| {
+        replaced.insert(keys[number], removal(segment, archived)?);
+        Ok(())
+    })?;
     let (mut entries, mut entry, mut end) = (Vec::new(), PassEntry::default(), 0);
-    for (view, survives) in messages.iter().zip(plan::survivors(&messages)) {
+    for (view, survives) in messages.iter().zip(survivors) {
         end += view.size;
         if !survives {
             continue;
@@ -143,11 +152,9 @@ fn prepare(state: &StateReader, segment: &CompactedSegment, input: &PassInput) -
         if is_full && !entry.frames.is_empty() {
             entries.push(std::mem::take(&mut entry));
         }
-        if let Some(key) = key_of(view.properties)
-            && let Some(replaced) = state.archived_with_key(segment, archived.clone(), key, key_of_message)?
-        {
-            entry.removed.push(removal(segment, &replaced)?);
-        }
+        entry
+            .removed
+            .extend(key_of(view.properties).and_then(|key| replaced.remove(key)));
         let frame = survivor_frame(segment, view, &input.body[end - view.size..end])?;
         entry.frames.push(frame);
         entry.bytes += view.size;

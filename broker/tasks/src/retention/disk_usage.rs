@@ -43,6 +43,13 @@ impl DiskUsage {
         self.free_bytes >> digits << digits
     }
 
+    /// Returns about how many bytes can be written before the disk is under pressure, erring low.
+    pub fn usable_bytes(self, policy: &Policy) -> u64 {
+        let percent_left = policy.disk_used_percent_max.saturating_sub(self.used_percent);
+        let by_percent = self.free_bytes() / 100_u64.saturating_sub(self.used_percent).max(1) * percent_left;
+        by_percent.min(self.free_bytes().saturating_sub(DELETE_BELOW_BYTES))
+    }
+
     pub fn is_full(self, used_percent_max: u64) -> bool {
         self.used_percent > used_percent_max || self.free_bytes < FREE_BYTES_MIN
     }

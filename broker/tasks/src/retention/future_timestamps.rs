@@ -19,6 +19,8 @@ use flotilla_store::machine::WaitingMessage;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
+use crate::waiting::page_in;
+
 /// Interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum waiting messages corrected per round.
@@ -26,7 +28,7 @@ const WAITING_MAX: usize = 256;
 
 /// Checks for future timestamps while this replica leads, until `stop`.
 pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Receiver<bool>) {
-    let mut from = WaitingId(0);
+    let (mut from, mut paged_from) = (WaitingId(0), None);
     loop {
         tokio::select! {
             () = tokio::time::sleep(POLL_INTERVAL) => {}
@@ -34,6 +36,13 @@ pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Re
         }
         let is_right = broker.clock.verdict() == ClockVerdict::Correct;
         if is_right && replica.group.is_leader() && broker.directory.allows(Feature::TimesGoBack) {
+            // Another leader may have added messages behind the place that the search had reached.
+            let term = replica.group.leadership().term;
+            let resumed = paged_from.and_then(|(key, found_in)| (found_in == term).then_some(key));
+            match page_in::future_messages(&broker, &replica, resumed).await {
+                Ok(next) => paged_from = next.map(|key| (key, term)),
+                Err(error) => warn!(group = replica.name, %error, "failed to search for future timestamps"),
+            }
             from = correct_timestamps(&replica, from).await;
         }
     }

@@ -19,6 +19,7 @@ use flotilla_raft_store::blocking;
 use flotilla_raft_store::commit_log::LogFileInfo;
 use flotilla_replica::Replica;
 use flotilla_replica::entry_reader::{self, EntryReader};
+use flotilla_replica::propose;
 use flotilla_state::{AppendHeader, ArchivedPosition, Command, FrameHead, KeyHashes, Refusal, Reply};
 use flotilla_store::machine::{LocatedMessage, UnarchivedMessages};
 use tokio::sync::watch;
@@ -164,8 +165,8 @@ async fn reclaim_oldest(broker: &Broker, replica: &Arc<Replica>, cache: &mut Sca
     let messages = count_messages(&left) + waiting as u64;
     archive(replica, left).await?;
     while !carry::forward(replica, last, expiry_ms, THROTTLE_FACTOR).await? {}
-    let frames = vec![Command::FreeLog { log_index: last }.encode()];
-    replica.group.propose(frames).await.map_err(io::Error::other)?;
+    let has_hints = broker.directory.allows(Feature::IndexHints);
+    propose::with_hints(replica, vec![Command::FreeLog { log_index: last }], has_hints).await?;
     let freed = replica.state.freed() >= last;
     if freed {
         *cache = ScanCache::default();

@@ -183,6 +183,13 @@ impl LogRetention {
         let Some(upto) = upto.filter(|_| !replica.state.is_being_repaired()) else {
             return Ok(());
         };
+        let upto = match self.is_under_pressure() {
+            true => upto,
+            false => replica.group.held_for_refills(upto),
+        };
+        if upto <= self.removed_to && self.unneeded_file_end(upto).is_none() {
+            return Ok(());
+        }
         // Archived messages must be durable first, regardless of any snapshot.
         if upto > replica.state.trimmed() {
             replica.group.flush_state().await?;
@@ -238,7 +245,7 @@ impl LogRetention {
                 true => Command::FreeLog { log_index: log.applied },
                 false => Command::Trim { log_index: log.trimmed },
             };
-            return submit(&replica, &command).await;
+            return submit(&self.broker, &replica, command).await;
         }
         let may_delete = self.deletes() && replica.is_reconciled_leader();
         if may_delete && pressure_at >= replica.state.trimmed() && Instant::now() >= self.delete_at {
@@ -283,7 +290,7 @@ impl LogRetention {
             self.delete_at = Instant::now() + DELETE_BACKOFF;
         }
         self.last_deletion = Some((Instant::now(), least_free));
-        trim(replica, point, ended_ms).await?;
+        trim(broker, replica, point, ended_ms).await?;
         let is_spared = replica.state.with(|state| {
             let mut segments = state.topics.segments_up_to(point).into_iter();
             segments.any(|segment| state.topics.is_spared(segment))
@@ -349,18 +356,18 @@ async fn expire(broker: &Broker, replica: &Arc<Replica>) -> io::Result<()> {
         Ok::<_, io::Error>((point, ended_ms))
     });
     match point.await.map_err(io::Error::other)?? {
-        (Some(point), ended_ms) => trim(replica, point, ended_ms).await,
+        (Some(point), ended_ms) => trim(broker, replica, point, ended_ms).await,
         (None, _) => Ok(()),
     }
 }
 
 /// Removes the messages up to `point` on all replicas, after carrying the waiting ones forward.
-async fn trim(replica: &Arc<Replica>, point: u64, ended_ms: i64) -> io::Result<()> {
+async fn trim(broker: &Broker, replica: &Arc<Replica>, point: u64, ended_ms: i64) -> io::Result<()> {
     let from = replica.state.trimmed();
     loop {
         // Trim after each batch, so that carried messages take at most one batch of extra space.
         let all = carry::forward(replica, point, ended_ms, 0).await?;
-        submit(replica, &Command::Trim { log_index: point }).await?;
+        submit(broker, replica, Command::Trim { log_index: point }).await?;
         if all {
             info!(group = replica.name, from, to = point, "expired the oldest messages");
             return Ok(());
@@ -368,11 +375,14 @@ async fn trim(replica: &Arc<Replica>, point: u64, ended_ms: i64) -> io::Result<(
     }
 }
 
-async fn submit(replica: &Arc<Replica>, command: &Command) -> io::Result<()> {
-    match propose::reply(replica, command).await {
-        Ok(Reply::Refused(refusal)) => Err(io::Error::other(format!("{command:?} was rejected: {refusal}"))),
-        Ok(_) => Ok(()),
-        Err(error) => Err(io::Error::other(format!("{error:?}"))),
+async fn submit(broker: &Broker, replica: &Replica, command: Command) -> io::Result<()> {
+    let has_hints = broker.directory.allows(Feature::IndexHints);
+    match propose::with_hints(replica, vec![command.clone()], has_hints)
+        .await?
+        .pop()
+    {
+        Some(Reply::Refused(refusal)) => Err(io::Error::other(format!("{command:?} was rejected: {refusal}"))),
+        _ => Ok(()),
     }
 }
 

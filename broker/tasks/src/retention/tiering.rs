@@ -18,6 +18,7 @@ use flotilla_raft_store::blocking;
 use flotilla_raft_store::frames::FRAMES_MAX;
 use flotilla_replica::Replica;
 use flotilla_replica::entry_reader::EntryReader;
+use flotilla_replica::propose;
 use flotilla_replica::tiers::Backlog;
 use flotilla_replica::tiers::name::ObjectName;
 use flotilla_replica::tiers::object::ObjectBuilder;
@@ -242,8 +243,8 @@ async fn offload_next(
         object,
         blocks,
     });
-    let proposed = replica.group.propose(vec![command.encode()]).await?;
-    match proposed.replies.first() {
+    let has_hints = broker.directory.allows(Feature::IndexHints);
+    match propose::with_hints(replica, vec![command], has_hints).await?.first() {
         Some(Reply::Done | Reply::Refused(Refusal::TopicNotExist)) => Ok(true),
         reply => bail!("the topic changed during the upload: {reply:?}"),
     }

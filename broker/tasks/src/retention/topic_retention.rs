@@ -12,13 +12,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::config::Settings;
 use flotilla_base::process::tasks::stopped;
 use flotilla_cluster::context::Broker;
 use flotilla_controller::features::Feature;
 use flotilla_raft_store::blocking;
 use flotilla_replica::Replica;
 use flotilla_replica::entry_reader::EntryReader;
+use flotilla_replica::propose;
 use flotilla_state::Command;
 use flotilla_store::machine::{ExpiredMessages, LocatedMessage, ObjectQuery, SizeLimitedTopic, TopicExtent};
 use tokio::sync::watch;
@@ -36,8 +36,9 @@ const ROUND_MESSAGES: usize = 8_192;
 const ROUND_BYTES: usize = 8 << 20;
 /// Maximum queues whose archived messages are read ahead concurrently.
 const ARCHIVE_READERS_MAX: u32 = 64;
-/// Maximum topics in one entry.
+/// Maximum topics in one entry, and their queues. The last topic may exceed those.
 const TOPICS_MAX: usize = 256;
+const QUEUES_MAX: usize = 1_024;
 
 /// Measurements of a size-limited topic. They stay valid across leader changes, because committed messages never
 /// change.
@@ -73,7 +74,7 @@ pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Re
             continue;
         }
         last_check = Instant::now();
-        if let Err(error) = expire_messages(&broker.settings, &replica, &measured).await {
+        if let Err(error) = expire_messages(&broker, &replica, &measured).await {
             warn!(group = replica.name, %error, "failed to enforce topic retention");
         }
     }
@@ -176,8 +177,8 @@ async fn measure(replica: &Replica, known: &mut MeasuredTopic, topics: usize) ->
     Ok(next.len() < enough)
 }
 
-async fn expire_messages(settings: &Settings, replica: &Arc<Replica>, measured: &[MeasuredTopic]) -> io::Result<()> {
-    let (reader, default_ms) = (replica.clone(), settings.policy.retention_ms());
+async fn expire_messages(broker: &Broker, replica: &Arc<Replica>, measured: &[MeasuredTopic]) -> io::Result<()> {
+    let (reader, default_ms) = (replica.clone(), broker.settings.policy.retention_ms());
     // This reads the queue index, so keep it off the threads that serve clients.
     let expired = blocking::spawn(move || match reader.clock.allows_expiry() {
         true => reader.state.expired(reader.clock.now_ms(), default_ms),
@@ -203,23 +204,21 @@ async fn expire_messages(settings: &Settings, replica: &Arc<Replica>, measured: 
         Ok(effective)
     });
     let expired: Vec<ExpiredMessages> = expired.await?;
-    for chunk in expired.chunks(TOPICS_MAX) {
-        let frames = chunk.iter().map(|expired| {
-            let ExpiredMessages { topic, uid, log_index } = expired;
-            info!(group = replica.name, %topic, log_index, "expiring messages beyond the topic's retention");
-            let command = Command::Expire {
-                topic: topic.to_string(),
-                uid: *uid,
-                log_index: *log_index,
-            };
-            command.encode()
+    let has_hints = broker.directory.allows(Feature::IndexHints);
+    let (mut commands, mut queues) = (Vec::new(), 0);
+    for (index, ExpiredMessages { topic, uid, log_index }) in expired.iter().enumerate() {
+        info!(group = replica.name, %topic, log_index, "expiring messages beyond the topic's retention");
+        commands.push(Command::Expire {
+            topic: topic.to_string(),
+            uid: *uid,
+            log_index: *log_index,
         });
-        // Ignore rejections: they concern topics that were deleted in the meantime.
-        replica
-            .group
-            .propose(frames.collect())
-            .await
-            .map_err(io::Error::other)?;
+        queues += replica.state.segments_of(topic).len();
+        if commands.len() == TOPICS_MAX || queues >= QUEUES_MAX || index + 1 == expired.len() {
+            // Ignore rejections: they concern topics that were deleted in the meantime.
+            propose::with_hints(replica, std::mem::take(&mut commands), has_hints).await?;
+            queues = 0;
+        }
     }
     Ok(())
 }

@@ -76,29 +76,35 @@ async fn frames(replica: &Replica, batch: &[WaitingMessage], expiry_ms: i64) -> 
             let what = format!("waiting message not found in log entry {}", message.place.log_index());
             io::Error::new(io::ErrorKind::InvalidData, what)
         })?;
-        let header = AppendHeader {
-            topic: append.topic,
-            queue: append.queue,
-            generation: append.generation,
-            tag_hash: append.tag_hash,
-            // An undecided message keeps its age when it is copied, so that it still expires.
-            store_time: match message.what.is_undecided() {
-                true => message.since_ms,
-                false => replica.clock.now_ms(),
-            },
-            keys: KeyHashes::none(),
-            mark: None,
+        // An undecided message keeps its age when it is copied, so that it still expires.
+        let since_ms = match message.what.is_undecided() {
+            true => message.since_ms,
+            false => replica.clock.now_ms(),
         };
-        let head = FrameHead::Carry { id };
         bytes += append.message.len();
         if !frames.is_empty() && bytes > ENTRY_BYTES_MAX {
             break;
         }
-        let mut out = BytesMut::with_capacity(head.encoded_len() + header.encoded_len() + append.message.len());
-        head.put(&mut out);
-        header.put(&mut out);
-        out.extend_from_slice(append.message);
-        frames.push(out.freeze());
+        let head = FrameHead::Carry { id };
+        frames.push(self::frame(&head, append.topic, append.queue, since_ms, append.message));
     }
     Ok(frames)
+}
+
+/// Encodes a frame that moves a waiting message. It enters no queue, so it needs no generation, tag or keys.
+pub(super) fn frame(head: &FrameHead, topic: &str, queue: u32, since_ms: i64, message: &[u8]) -> Bytes {
+    let header = AppendHeader {
+        topic,
+        queue,
+        generation: 0,
+        tag_hash: 0,
+        store_time: since_ms,
+        keys: KeyHashes::none(),
+        mark: None,
+    };
+    let mut out = BytesMut::with_capacity(head.encoded_len() + header.encoded_len() + message.len());
+    head.put(&mut out);
+    header.put(&mut out);
+    out.extend_from_slice(message);
+    out.freeze()
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_broker::config::controller::{ControllerPolicy, ControllerPorts};
+use flotilla_broker::config::controller::{BalanceReplicas, ControllerPolicy, ControllerPorts};
 use flotilla_broker::config::{ControllerSettings, Flush, Log, Policy, Ports, Settings, StorageTables};
 use flotilla_broker::{ControllerListeners, ControllerProcess, Listeners, Node, Options};
 use flotilla_group_simulator::random::Random;
@@ -83,6 +83,32 @@ pub const fn http_port(process: u16) -> u16 {
     port(process, 80)
 }
 
+/// The nodes that a cluster starts with, and how its replicas are placed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Layout {
+    pub nodes: u16,
+    /// Whether the nodes are in [zones](zone_of).
+    pub has_zones: bool,
+    pub balance: BalanceReplicas,
+}
+
+impl Layout {
+    /// Returns the layout with default settings.
+    pub const fn of(nodes: u16) -> Self {
+        let (has_zones, balance) = (false, BalanceReplicas::Auto);
+        Self {
+            nodes,
+            has_zones,
+            balance,
+        }
+    }
+}
+
+/// Returns the zone of a node in a cluster that has zones.
+pub fn zone_of(node: u16) -> &'static str {
+    ["c", "a", "b"][usize::from(node % 3)]
+}
+
 pub struct Cluster {
     /// All processes.
     pub machines: Machines,
@@ -92,6 +118,7 @@ pub struct Cluster {
     pub trace: Trace,
     /// Number of nodes.
     pub nodes: u16,
+    layout: Layout,
     /// The policy of the nodes that start from now on.
     pub policy: Policy,
     /// `log.flush` of the nodes that start from now on.
@@ -109,7 +136,8 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts a cluster that stores its data in `directory`, which it empties and makes the working directory.
-    pub fn new(nodes: u16, directory: &Path, trace: Trace, random: &Random) -> io::Result<Self> {
+    pub fn new(layout: Layout, directory: &Path, trace: Trace, random: &Random) -> io::Result<Self> {
+        let nodes = layout.nodes;
         // A killed simulator leaves its files to the next one that gets its process id.
         if directory.exists() {
             fs::remove_dir_all(directory)?;
@@ -132,7 +160,10 @@ impl Cluster {
             wires: wires.clone(),
             trace,
             nodes,
+            layout,
             policy: Policy {
+                // Delays of a few seconds then wait on disk, and shorter ones in memory.
+                delay_memory_seconds: 1,
                 leave_seconds: 0,
                 ..Policy::default()
             },
@@ -187,6 +218,11 @@ impl Cluster {
             let settings = Settings {
                 storage,
                 backup,
+                zone: if self.layout.has_zones {
+                    zone_of(number).to_owned()
+                } else {
+                    String::new()
+                },
                 ..node_settings(number, directory, self.policy, self.flush)
             };
             process.start(async move { end(run_node(settings, &stop).await) })
@@ -197,11 +233,19 @@ impl Cluster {
                 restore,
                 ..controller_settings(number, directory)
             };
+            settings.policy.balance_replicas = self.layout.balance;
             if self.rebuilds_controllers {
                 settings.restore.nodes = vec![format!("127.0.0.1:{}", port(1, 12))];
             }
             process.start(async move { end(run_controller(settings, &stop).await) })
         }
+    }
+
+    /// Starts one more node.
+    pub fn add_node(&mut self) -> io::Result<()> {
+        self.nodes += 1;
+        self.machines.process_or_new(self.nodes, &format!("n{}", self.nodes))?;
+        self.start(self.nodes)
     }
 
     /// Starts the stopped processes of another cluster. It exists only in the runs that call this.

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 
 use crate::clients::{self, Clients};
 use crate::cluster::Cluster;
+use crate::cluster::Layout;
 use crate::faults::Faults;
 use crate::kinds::{self, Kinds};
 use crate::many::folder_of;
@@ -82,9 +83,9 @@ fn simulate(settings: Settings) -> io::Result<Summary> {
     let trace = Trace::new(settings.trace);
     let random = Random::new(settings.seed);
     let mut summary = Summary::default();
-    let nodes = settings.scenario.map(Scenario::nodes);
-    let nodes = nodes.or(settings.product.as_ref().map(Plan::nodes)).unwrap_or(NODES);
-    let mut cluster = Cluster::new(nodes, &folder_of(std::process::id()), trace.clone(), &random)?;
+    let nodes = settings.product.as_ref().map_or(NODES, Plan::nodes);
+    let layout = settings.scenario.map_or(Layout::of(nodes), Scenario::layout);
+    let mut cluster = Cluster::new(layout, &folder_of(std::process::id()), trace.clone(), &random)?;
     if let Some(plan) = settings.product {
         product::play(&mut cluster, plan, settings.duration, &random, &mut summary);
         return Ok(finished(summary, &trace));

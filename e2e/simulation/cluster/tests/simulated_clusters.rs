@@ -284,3 +284,8 @@ fn clients_of_a_breaking_cluster_see_the_truth_and_a_seed_decides_everything() {
     assert_eq!(first.len(), SEEDS as usize);
     assert_eq!(first, digests());
 }
+
+#[test]
+fn a_cluster_in_three_zones_stays_balanced_while_it_grows_and_shrinks() {
+    play("six-nodes");
+}

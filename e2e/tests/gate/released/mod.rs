@@ -8,6 +8,7 @@ mod kinds;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
@@ -181,6 +182,38 @@ fn data_of_earlier_releases_is_whole_and_their_routes_and_metrics_are_served() {
     for release in Release::all().expect("releases") {
         open(&release).unwrap_or_else(|error| panic!("{}: {error:#}", release.name));
     }
+}
+
+fn page_out(release: &Release) -> Result<()> {
+    let due = SystemTime::UNIX_EPOCH + DUE;
+    let unpack = |directory: &Path| {
+        release.unpack_data(directory)?;
+        fs::remove_file(directory.join("ports.json")).context("remove the ports")
+    };
+    let mut cluster = Cluster::standalone_on(unpack, clock::at(due - Duration::from_secs(3_600))?)?;
+    wait::until("the delayed messages are on disk", DELIVERED_WITHIN, || {
+        cluster.http(0).post("/v1/cluster/finish-upgrade", &json!({}))?;
+        Ok((cluster.http(0).metrics()?.sum("flotilla_waiting_on_disk") == DELAYED as f64).then_some(()))
+    })?;
+    cluster.terminate(0)?;
+    let take_over = |directory: &Path| {
+        fs::rename(cluster.nodes()[0].data(), directory)?;
+        fs::remove_file(directory.join("ports.json")).context("remove the ports")
+    };
+    delayed_messages_come(&Cluster::standalone_on(
+        take_over,
+        clock::at(due + Duration::from_secs(60))?,
+    )?)
+}
+
+#[test]
+fn delayed_messages_of_the_previous_release_move_to_disk_and_arrive() -> Result<()> {
+    page_out(
+        Release::all()?
+            .iter()
+            .find(|release| release.name == "cfbff32")
+            .context("release 0.3.0")?,
+    )
 }
 
 #[test]

@@ -284,7 +284,8 @@ fn count_retries(state: &State, group: &str) -> u64 {
     });
     let waiting = (0..topic.config.queues).map(|number| {
         let id = QueueId::new(topic.id, number);
-        state.waiting.due_of(id).count() as u64 + u64::from(state.waiting.has_outbox(id))
+        let paged = state.waiting.paged.queue(id).map_or(0, |paged| paged.messages);
+        paged + state.waiting.scheduled_in(id) as u64 + u64::from(state.waiting.has_outbox(id))
     });
     unconsumed.chain(waiting).sum()
 }

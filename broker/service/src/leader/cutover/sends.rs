@@ -89,9 +89,7 @@ pub fn goes_to_source(
     if !is_mirrored(replica, topic, queue) {
         return Ok(false);
     }
-    let waits = frames
-        .first()
-        .is_some_and(|frame| frame.first() == Some(&message_frame::KIND_WAIT));
+    let waits = frames.first().is_some_and(|frame| message_frame::starts_wait(frame));
     if waits {
         Route::new(broker, replica, topic, queue)?;
     }

@@ -48,7 +48,9 @@ pub async fn wait(
         .pop_waits
         .register(&pop_request.topic, &pop_request.group, pop_request.queue);
     let Ok(mut registration) = entered else {
-        return Ok(notification_response(request, false, true));
+        // The ingress asks again shortly, and must still learn of messages.
+        let has_message = is_ready(replica, &pop_request, replica.clock.now_ms());
+        return Ok(notification_response(request, has_message, true));
     };
     loop {
         let now = replica.clock.now_ms();

@@ -3,6 +3,7 @@
 //! An entry changes the state in memory before it is written to the store. The lookups here therefore take the progress
 //! of compaction from the store, which holds it together with the messages.
 
+use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::ops::Range;
 
@@ -206,6 +207,42 @@ impl StateReader {
             }
         }
         Ok(None)
+    }
+
+    /// Like [`Self::archived_with_key`] for the distinct keys of a pass. Calls `found` with the number of each key that
+    /// has a message. The caller must make sure that compaction does not change the segment meanwhile.
+    pub fn archived_with_keys(
+        &self,
+        segment: &CompactedSegment,
+        offsets: Range<i64>,
+        keys: &[&str],
+        key_of: fn(&[u8]) -> Option<&str>,
+        mut found: impl FnMut(usize, &ArchivedMessage) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let queue = segment.id.queue;
+        let hash = |key: &str| compacted_keys::archive_hash(&segment.step.topic, queue.queue(), key);
+        let hashes: BTreeSet<u64> = keys.iter().map(|key| hash(key)).collect();
+        let mut newest = HashMap::new();
+        KeyIndex::search_all_archived(&*self.shared.kv()?, hashes.into_iter().rev(), |hash, hit| {
+            let is_wanted = hit.queue == queue && offsets.contains(&hit.queue_offset);
+            newest.extend(is_wanted.then_some((hash, hit.queue_offset)));
+            !is_wanted
+        })?;
+        for (number, key) in keys.iter().enumerate() {
+            let Some(queue_offset) = newest.get(&hash(key)) else {
+                continue;
+            };
+            let archived = archived_message(&*self.shared.kv()?, queue, *queue_offset)?;
+            let archived = match archived.filter(|archived| key_of(&archived.message) == Some(key)) {
+                // Another key has the same hash, or the record is left from a segment that was here before.
+                None => self.archived_with_key(segment, offsets.clone(), key, key_of)?,
+                archived => archived,
+            };
+            if let Some(archived) = archived {
+                found(number, &archived)?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns up to `max` tombstones of a segment, from the offset `from` on, that were archived at or before

@@ -8,6 +8,7 @@ use flotilla_state::set_back::is_ahead;
 use flotilla_state::waiting::{WaitKind, WaitingId, WaitingRecord};
 
 use super::StateReader;
+use crate::machine::paged_fronts::PagedFronts;
 
 /// A waiting message with the name of its destination topic.
 #[derive(Clone, Debug)]
@@ -64,8 +65,13 @@ impl StateReader {
         self.with(|state| (state.waiting.len(), state.waiting.undecided()))
     }
 
-    /// Returns up to `max` waiting messages of a topic, oldest first. Scans only the `SCAN_MAX` oldest messages of
-    /// the Raft group.
+    /// Like [`Self::waiting_count`], without the messages that are paged out.
+    pub fn waiting_in_memory(&self) -> (usize, usize) {
+        self.with(|state| (state.waiting.in_memory(), state.waiting.undecided()))
+    }
+
+    /// Returns up to `max` waiting messages of a topic that are in memory, oldest first. Scans only the `SCAN_MAX`
+    /// oldest messages of the Raft group.
     pub fn waiting_for(&self, topic: &str, max: usize, wanted: impl Fn(WaitKind) -> bool) -> Vec<WaitingMessage> {
         self.with(|state| {
             let Some(topic) = state.topics.id(topic) else {
@@ -80,13 +86,11 @@ impl StateReader {
 
     /// Returns up to `max` due messages for queues that are open here.
     pub fn due_here(&self, now_ms: i64, max: usize) -> LocalDueMessages {
-        self.with(|state| {
+        self.with_fronts(|state, fronts| {
             let mut queues: Vec<_> = open_queues(state, now_ms)
+                .filter(|(queue, _)| deliverable(state, fronts, *queue, now_ms).next().is_some())
                 .take(max)
-                .map(|(queue, generation)| {
-                    let due = state.waiting.due_of(queue).take_while(|(due_ms, _)| *due_ms <= now_ms);
-                    (generation, due)
-                })
+                .map(|(queue, generation)| (generation, deliverable(state, fronts, queue, now_ms)))
                 .collect();
             let mut now = Vec::new();
             while !queues.is_empty() && now.len() < max {
@@ -150,7 +154,7 @@ impl StateReader {
         (max, max_of_queue): (usize, usize),
         turn: usize,
     ) -> (Vec<RemoteDueMessages>, Option<i64>) {
-        self.with(|state| {
+        self.with_fronts(|state, fronts| {
             let topic = |queue: QueueId| state.topics.by_id(queue.topic());
             let outboxes: Vec<_> = state.waiting.outboxes().collect();
             let (before, after) = outboxes.split_at(turn % outboxes.len().max(1));
@@ -175,12 +179,13 @@ impl StateReader {
                 if local_generation(state, queue).is_some() || state.waiting.has_outbox(queue) {
                     continue;
                 }
-                let ids = state.waiting.due_of(queue).take_while(|(due_ms, _)| *due_ms <= now_ms);
-                all.extend(topic(queue).map(|topic| RemoteDueMessages {
+                let ids = deliverable(state, fronts, queue, now_ms).take(max_of_queue);
+                let ids: Vec<WaitingId> = ids.map(|(_, id)| id).collect();
+                all.extend(topic(queue).filter(|_| !ids.is_empty()).map(|topic| RemoteDueMessages {
                     queue,
                     topic: topic.name.clone(),
                     uid: topic.uid,
-                    outbox: Err(ids.take(max_of_queue).map(|(_, id)| id).collect()),
+                    outbox: Err(ids),
                 }));
             }
             (all, next_ms)
@@ -204,19 +209,37 @@ impl StateReader {
     /// Returns up to `max` messages whose start time is too far ahead of `now_ms`, and the id at which to resume. Scans
     /// at most `SCAN_MAX` messages starting at `from`.
     pub fn waiting_ahead(&self, from: WaitingId, now_ms: i64, max: usize) -> (Vec<WaitingMessage>, WaitingId) {
+        self.waiting_where(from, max, |message| {
+            is_ahead(message.since_ms, now_ms) && !message.in_outbox
+        })
+    }
+
+    /// Returns up to `max` wanted messages, and the id at which to resume, which is 0 at the end. Scans at most
+    /// `SCAN_MAX` messages starting at `from`.
+    pub fn waiting_where(
+        &self,
+        from: WaitingId,
+        max: usize,
+        is_wanted: impl Fn(&WaitingRecord) -> bool,
+    ) -> (Vec<WaitingMessage>, WaitingId) {
         self.with(|state| {
-            let (mut ahead, mut next) = (Vec::new(), WaitingId(0));
+            let (mut found, mut next) = (Vec::new(), WaitingId(0));
             for (scanned, (id, message)) in state.waiting.from(from).enumerate() {
-                if scanned == SCAN_MAX || ahead.len() == max {
+                if scanned == SCAN_MAX || found.len() == max {
                     next = id;
                     break;
                 }
-                if is_ahead(message.since_ms, now_ms) && !message.in_outbox {
-                    ahead.extend(with_topic(state, id, *message));
+                if is_wanted(message) {
+                    found.extend(with_topic(state, id, *message));
                 }
             }
-            (ahead, next)
+            (found, next)
         })
+    }
+
+    fn with_fronts<T>(&self, read: impl FnOnce(&State, &PagedFronts) -> T) -> T {
+        let memory = self.shared.memory.read();
+        read(&memory.state, &memory.paged_fronts)
     }
 
     /// See [`flotilla_state::waiting::WaitingTable::oldest_position_since`].
@@ -236,6 +259,20 @@ impl StateReader {
             ids.filter_map(|id| waiting(state, id)).collect()
         })
     }
+}
+
+/// Returns the messages of a queue that are due by `now_ms`, up to the first that a paged message may precede.
+fn deliverable<'a>(
+    state: &'a State,
+    fronts: &PagedFronts,
+    queue: QueueId,
+    now_ms: i64,
+) -> impl Iterator<Item = (i64, WaitingId)> + use<'a> {
+    let until_ms = now_ms.min(fronts.due_from(queue));
+    state
+        .waiting
+        .due_of(queue)
+        .take_while(move |(due_ms, _)| *due_ms <= until_ms)
 }
 
 /// Returns the queues open here with messages due by `until_ms`, earliest first, with their generations.

@@ -5,9 +5,11 @@ mod apply;
 mod archive;
 mod compaction;
 mod gaps;
+mod hints;
 mod light;
 mod lookups;
 mod model;
+mod paged;
 mod pops;
 mod reopen;
 mod repair;
@@ -42,6 +44,7 @@ struct Told {
     lines: Mutex<Vec<String>>,
     digests: Mutex<BTreeMap<u64, u64>>,
     digest_known: Condvar,
+    searches: std::sync::atomic::AtomicUsize,
     is_first_level: std::sync::atomic::AtomicBool,
 }
 
@@ -60,6 +63,10 @@ impl Events for Told {
 
     fn contradiction(&self, found: &io::Error) {
         self.lines.lock().push(found.to_string());
+    }
+
+    fn index_searched(&self) {
+        self.searches.fetch_add(1, Ordering::Relaxed);
     }
 
     fn trimmed(&self, log_index: u64) {

@@ -14,7 +14,7 @@ const QUEUE: QueueId = QueueId::new(0, 0);
 const KEPT: [(u64, i64); 5] = [(2, 10), (2, 10), (3, 20), (4, 30), (5, 40)];
 
 /// Returns the offload of one object with one block.
-fn offload(offsets: Range<usize>) -> Bytes {
+pub(super) fn offload(offsets: Range<usize>) -> Bytes {
     let (first, last) = (KEPT[offsets.start], KEPT[offsets.end - 1]);
     let command = Command::Offload(Offload {
         topic: "kept".to_owned(),
@@ -46,7 +46,7 @@ fn expire(log_index: u64) -> Bytes {
 }
 
 /// The first message is archived. Then offsets 0 to 2 move to one object, and offset 3 to another.
-fn log() -> Vec<Vec<Bytes>> {
+pub(super) fn log() -> Vec<Vec<Bytes>> {
     let mut kept = assignment("kept", 1, &[(0, 0)]);
     kept.config.attributes.set_number(LOCAL_RETENTION, 1_000);
     let kept_at = |time| message("kept", 0, time, "k");

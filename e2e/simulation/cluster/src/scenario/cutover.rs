@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use flotilla_broker::wall_ms;
 use flotilla_e2e::client::{SUCCESS, commit_request, number, send_request};
 use flotilla_e2e::links::PATH;
 use flotilla_e2e::pop::{PopAsk, popped};
@@ -62,6 +63,15 @@ pub fn play(driver: &mut Driver<'_>) -> Result<()> {
         let mut delayed = send_request(TOPIC, 0, "delayed");
         delayed.fields.set("properties", "TIMER_DELAY_SEC\u{1}1\u{2}");
         driver.call(1, delayed)?;
+        // This one waits on disk, and must not go to the source as a plain message either.
+        let distant = send_request(TOPIC, 0, "distant").with_field("properties", "TIMER_DELAY_SEC\u{1}3600\u{2}");
+        driver.call(1, distant)?;
+        let waiting = driver.get(&format!("/v1/topics/{TOPIC}/waiting"))?;
+        ensure!(
+            items(&waiting["items"]).any(|message| message["body_bytes"] == "distant".len()
+                && message["due_at"].as_i64() > Some(wall_ms() + 60_000)),
+            "{waiting}"
+        );
         driver.until("the topic is promoted", |driver| {
             let link = driver.http("POST", &format!("{PATH}/promote"), json!({}))?;
             Ok(link["topics"][0]["state"] == "draining")

@@ -23,6 +23,7 @@ mod timers;
 mod traffic;
 mod wake_ups;
 mod wrong_clock;
+mod zones;
 
 use std::time::Duration;
 
@@ -33,7 +34,9 @@ use serde_json::Value;
 use self::driver::Driver;
 pub(crate) use self::driver::items;
 use crate::cluster::Cluster;
+use crate::cluster::Layout;
 use crate::{cluster, http};
+use flotilla_broker::config::controller::BalanceReplicas;
 
 /// How long the steps of a scenario may take.
 const STEPS_WITHIN: Duration = Duration::from_secs(600);
@@ -110,15 +113,28 @@ pub enum Scenario {
     Timers,
     /// With async flush, two nodes lose power while the third is frozen, or all do after a queue move. Replicas stay equal.
     AsyncFlush,
+    /// A cluster in three zones grows to six nodes, loses a zone and shrinks. Its replicas are balanced each time.
+    SixNodes,
+    /// The same with 30 nodes.
+    ThirtyNodes,
 }
 
 impl Scenario {
-    /// Returns the number of nodes. With four nodes, each Raft group has a node without a replica.
-    pub fn nodes(self) -> u16 {
+    /// Returns the cluster to start with. With four nodes, each Raft group has a node without a replica, and the scenario
+    /// relies on which one that is.
+    pub fn layout(self) -> Layout {
+        let four = Layout {
+            balance: BalanceReplicas::Never,
+            ..Layout::of(4)
+        };
         match self {
-            Self::QuorumLost | Self::Evacuation | Self::WakeUps => 4,
-            Self::MoveSourceLost | Self::MoveTargetLost | Self::MoveBothLost => 4,
-            _ => 3,
+            Self::QuorumLost | Self::Evacuation | Self::WakeUps => four,
+            Self::MoveSourceLost | Self::MoveTargetLost | Self::MoveBothLost => four,
+            Self::SixNodes | Self::ThirtyNodes => Layout {
+                has_zones: true,
+                ..Layout::of(3)
+            },
+            _ => Layout::of(3),
         }
     }
 
@@ -153,6 +169,8 @@ impl Scenario {
             Self::LightQueues => Driver::play(cluster, light_queues::play),
             Self::WakeUps => Driver::play(cluster, wake_ups::play),
             Self::Timers => Driver::play(cluster, timers::play),
+            Self::SixNodes => Driver::play(cluster, |driver| zones::play(driver, 6)),
+            Self::ThirtyNodes => Driver::play(cluster, |driver| zones::play(driver, 30)),
             Self::AsyncFlush => Driver::play(cluster, async_flush::play),
         }
     }

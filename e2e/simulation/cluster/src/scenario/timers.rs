@@ -7,7 +7,7 @@ use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::{message, properties};
 use flotilla_broker::wall_ms;
-use flotilla_e2e::client::{SUCCESS, pull_request, send_back_request, send_request};
+use flotilla_e2e::client::{SUCCESS, bound_request, number, pull_request, pulled, send_back_request, send_request};
 use flotilla_e2e::pop::{PopAsk, ack_request, popped};
 use flotilla_e2e::transaction::half_request;
 use flotilla_virtual_os as os;
@@ -53,6 +53,7 @@ pub fn play(driver: &mut Driver) -> Result<()> {
         driver.restore()?;
     }
     retries(driver, node)?;
+    recalls(driver, node, leader)?;
     transaction_check(driver, node)
 }
 
@@ -142,6 +143,36 @@ fn retries(driver: &mut Driver, node: u16) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Messages are recalled while they wait on disk, across a failover, and after they were paged in. Only the third arrives.
+fn recalls(driver: &mut Driver, node: u16, leader: u16) -> Result<()> {
+    let end = number(
+        &driver.call(node, bound_request(request::GET_MAX_OFFSET, TOPIC, 0))?,
+        "offset",
+    )?;
+    let (begin, mut recalls) = (os::now(), Vec::new());
+    for body in ["on disk", "in memory", "kept"] {
+        let encoded = properties::encode([(properties::TIMER_DELAY_MS, "8000")]);
+        let sent = driver.call(node, send_request(TOPIC, 0, body).with_field("properties", encoded))?;
+        let handle = sent.fields.get("recallHandle").context("no recall handle")?.to_owned();
+        let recall = RemotingCommand::request(request::RECALL_MESSAGE).with_field("producerGroup", "e2e");
+        recalls.push(recall.with_field("topic", TOPIC).with_field("recallHandle", handle));
+    }
+    fail_over(driver, Some(leader))?;
+    driver.run_for(ms(1_500));
+    driver.call(node, recalls[0].clone())?;
+    driver.call(node, recalls[0].clone())?;
+    driver.run_for(begin + ms(7_750) - os::now());
+    driver.call(node, recalls[1].clone())?;
+    driver.run_for(ms(1_000));
+    let arrived = pulled(
+        &driver.call(node, pull_request(TOPIC, 0, end, Duration::ZERO))?,
+        TOPIC,
+        0,
+    )?;
+    ensure!(arrived == [(end, "kept".to_owned())], "{arrived:?}");
+    driver.restore()
 }
 
 /// A producer leaves a transaction open, and the broker checks it after six seconds.

@@ -1,0 +1,124 @@
+//! Forwards long polls to a node with a replica, and waits there. Used when the ingress has no replica.
+//!
+//! A pull goes to a follower in this node's zone if the leader is in another one, because traffic between zones is slower
+//! and often costs money. Everything else goes to the leader, as does a pull that the follower cannot serve.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flotilla_api::remoting::codes::{request, response};
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_base::error::Failure;
+use flotilla_cluster::context::leader_retry::{BACKOFF_MIN, LeaderRetry};
+use flotilla_cluster::context::replies::decode_reply;
+use flotilla_cluster::context::{Broker, Origin, RoutingKey};
+use flotilla_controller::features::Feature;
+use flotilla_raft_store::leadership::Leadership;
+use tokio::time::Instant;
+
+use super::{FORWARD_TIMEOUT, GroupRequest, any_member, call, rpc_of, send_rpc};
+
+/// Forwards a long poll that lasts up to `timeout`.
+pub async fn long_poll_at_owner(
+    broker: &Arc<Broker>,
+    key: RoutingKey<'_>,
+    request: &RemotingCommand,
+    origin: &Origin,
+    timeout: Duration,
+) -> Result<RemotingCommand, Failure> {
+    let full = || {
+        Failure::with_code(
+            response::SYSTEM_BUSY,
+            "[OVERLOAD]system busy, too many long polls on this node",
+        )
+    };
+    let is_pull = matches!(request.code, request::PULL_MESSAGE | request::LITE_PULL_MESSAGE);
+    // A pop has its permit already.
+    let _permit = match is_pull && !timeout.is_zero() {
+        true => Some(broker.clients.long_polls.acquire().ok_or_else(full)?),
+        false => None,
+    };
+    let begun = Instant::now();
+    let deadline = begun + timeout + FORWARD_TIMEOUT;
+    let mut is_first = true;
+    if is_pull
+        && let Some(group) = broker.directory.owner(key)
+        && let Some(follower) = follower_in_zone(broker, group)
+    {
+        let mark = None;
+        let group_request = GroupRequest {
+            group,
+            request,
+            origin,
+            mark,
+        };
+        // The leader gets half of the time for a response, in case the follower hangs.
+        let until = deadline - FORWARD_TIMEOUT / 2;
+        if let Some(response) = Box::pin(pull_at_follower(broker, &follower, group_request, until)).await {
+            return Ok(response);
+        }
+        is_first = false;
+    }
+    let try_once = |group, leadership: Leadership| {
+        let mut request = request.clone();
+        if !std::mem::take(&mut is_first) {
+            // A retry waits only for the remainder of the client's timeout.
+            let left = timeout.saturating_sub(begun.elapsed()).max(BACKOFF_MIN);
+            let left_ms = i64::try_from(left.as_millis()).unwrap_or(i64::MAX);
+            request.fields.set("suspendTimeoutMillis", left_ms);
+        }
+        async move {
+            let group_request = GroupRequest {
+                group,
+                request: &request,
+                origin,
+                mark: None,
+            };
+            let target = leadership.leader.as_deref().map(str::to_owned);
+            let node = target.or_else(|| any_member(broker, group));
+            let node = node.ok_or(Failure::NotLeader { leader: None })?;
+            tokio::select! {
+                answered = call(broker, &node, group_request, true, deadline, None) => answered,
+                // Let a new leader wake the pull: the old one may be unresponsive. Any failed request makes the leader
+                // uncertain for a moment, which is no reason to send all long polls again.
+                () = broker.leaderships.leader_replaced(group, &leadership) => Err(Failure::NotLeader { leader: None }),
+            }
+        }
+    };
+    LeaderRetry::until(deadline).run(broker, key, try_once).await
+}
+
+/// Returns another live node of this node's zone with a replica of the Raft group, unless the leader is in the zone.
+fn follower_in_zone(broker: &Broker, raft_group: u16) -> Option<String> {
+    let leader = broker.leaderships.of(raft_group).leader;
+    let near: Vec<String> = broker.metadata.read(|metadata| {
+        let zone_of = |node: &str| metadata.nodes.get(node).map(|node| node.zone.as_str());
+        let zone = zone_of(&broker.node).filter(|zone| !zone.is_empty())?;
+        if !metadata.cluster.allows(Feature::Zones) || leader.as_deref().and_then(zone_of) == Some(zone) {
+            return None;
+        }
+        let members = metadata.groups.get(&raft_group)?.members.iter();
+        let near = members.filter(|member| member.node != broker.node && zone_of(&member.node) == Some(zone));
+        Some(near.map(|member| member.node.clone()).collect())
+    })?;
+    near.into_iter().find(|node| broker.peers.is_live(node))
+}
+
+/// Returns the follower's response if it has messages or none. Errors and offset corrections may be outdated there.
+async fn pull_at_follower(
+    broker: &Broker,
+    node: &str,
+    group_request: GroupRequest<'_>,
+    deadline: Instant,
+) -> Option<RemotingCommand> {
+    let rpc = rpc_of(broker, group_request, true);
+    let served = tokio::select! {
+        reply = send_rpc(broker, node, rpc, deadline, &mut []) => decode_reply(reply.ok()?).ok()?,
+        () = broker.peers.lost(node) => return None,
+    };
+    let is_final = matches!(
+        served.code,
+        response::SUCCESS | response::PULL_NOT_FOUND | response::PULL_RETRY_IMMEDIATELY
+    );
+    is_final.then_some(served)
+}

@@ -1,0 +1,112 @@
+//! Reads the delayed messages that are paged out to disk. See `waiting/paged.rs` in the state.
+
+use std::io;
+use std::ops::{ControlFlow, RangeInclusive};
+use std::sync::atomic::Ordering;
+
+use flotilla_state::formats::PAGED_MESSAGES;
+use flotilla_state::records::{KeyBuilder, PAGED_MESSAGE, QueueId, after_prefix};
+use flotilla_state::waiting::paged::{PagedKey, PagedMessage};
+
+use super::StateReader;
+
+/// A queue with paged messages that may be due soon.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PagedFront {
+    pub queue: QueueId,
+    /// None of its paged messages is due before this time.
+    pub due_ms: i64,
+    /// The number of its deliverable messages in memory, and when the first is due.
+    pub in_memory: usize,
+    pub first_in_memory_ms: Option<i64>,
+}
+
+impl StateReader {
+    /// Returns the queues whose paged messages may be due by `until_ms`, earliest first, and the time of the next one.
+    pub fn paged_fronts(&self, until_ms: i64) -> (Vec<PagedFront>, Option<i64>) {
+        let memory = self.shared.memory.read();
+        let (waiting, mut fronts) = (&memory.state.waiting, Vec::new());
+        for (due_ms, queue) in memory.paged_fronts.by_time() {
+            if due_ms > until_ms {
+                return (fronts, Some(due_ms));
+            }
+            fronts.push(PagedFront {
+                queue,
+                due_ms,
+                in_memory: waiting.scheduled_in(queue),
+                first_in_memory_ms: waiting.due_of(queue).next().map(|(due_ms, _)| due_ms),
+            });
+        }
+        (fronts, None)
+    }
+
+    /// Like [`Self::scan_paged`], from the first message of a queue. Also updates the queue's [`PagedFront::due_ms`].
+    pub fn scan_paged_front(
+        &self,
+        queue: QueueId,
+        mut visit: impl FnMut(&PagedMessage<'_>, u64) -> ControlFlow<()>,
+    ) -> io::Result<()> {
+        let _only_scan = self.shared.front_scan.lock();
+        let from = self.between_entries(|| self.shared.memory.write().paged_fronts.begin_scan(queue));
+        let Some(from) = from else { return Ok(()) };
+        let mut first = None;
+        let scanned = self.scan_paged(from.onwards(), |paged, log_index| {
+            first.get_or_insert(paged.key);
+            visit(paged, log_index)
+        });
+        if first.is_some() || scanned.is_ok() {
+            let first = first.unwrap_or(PagedKey::first(queue, i64::MAX));
+            self.shared.memory.write().paged_fronts.end_scan(first);
+        }
+        scanned
+    }
+
+    /// Visits the paged messages with these keys in order. `visit` also gets the log index for a
+    /// `PagedRead`. The scan sees all entries that were applied before the call. Reads the disk.
+    pub fn scan_paged(
+        &self,
+        keys: RangeInclusive<PagedKey>,
+        mut visit: impl FnMut(&PagedMessage<'_>, u64) -> ControlFlow<()>,
+    ) -> io::Result<()> {
+        let log_index = self.between_entries(|| self.applied()).map_or(0, |id| id.index);
+        let kv = self.shared.kv()?;
+        let mut cursor = kv.cursor_uncached(keys.start().encode(), after_prefix(keys.end().encode()));
+        let mut is_valid = cursor.seek_to_first()?;
+        while is_valid && let Some((key, value)) = cursor.item() {
+            let version = value.first().copied().unwrap_or_default();
+            PAGED_MESSAGES
+                .check(version.into())
+                .map_err(|newer| cursor.reject_newer(newer))?;
+            let paged = PagedMessage::decode(key, value);
+            let corrupt = |_| io::Error::new(io::ErrorKind::InvalidData, "paged message record is corrupt");
+            if visit(&paged.map_err(corrupt)?, log_index).is_break() {
+                break;
+            }
+            is_valid = cursor.step()?;
+        }
+        Ok(())
+    }
+
+    /// Reclaims the disk space of deleted topics and emptied queues, where it exceeds `bytes_min`. RocksDB would do so
+    /// only while messages are written. Checkpoints pin the old files until the next flush.
+    pub fn compact_paged(&self, bytes_min: u64) -> io::Result<()> {
+        let queues: Vec<QueueId> = self.with(|state| state.waiting.paged.queues().map(|(queue, _)| queue).collect());
+        let key = |queue: &QueueId| KeyBuilder::new(PAGED_MESSAGE).u64(queue.0).finish();
+        let starts = std::iter::once(vec![PAGED_MESSAGE]).chain(queues.iter().map(|queue| after_prefix(key(queue))));
+        let ends = queues.iter().map(key).chain([vec![PAGED_MESSAGE + 1]]);
+        let kv = self.shared.kv()?;
+        for (from, to) in starts.zip(ends) {
+            if from < to && kv.bytes_within(&from, &to) > bytes_min {
+                kv.compact(&from, &to)?;
+                self.shared.checkpoints_pin_files.store(true, Ordering::Relaxed);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the queues of a topic that have paged messages.
+    pub fn paged_queues(&self, topic: &str) -> Vec<QueueId> {
+        self.with(|state| Some(state.waiting.paged.queues_of(state.topics.id(topic)?)))
+            .unwrap_or_default()
+    }
+}

@@ -1,0 +1,181 @@
+//! Tests delayed messages that wait on disk: their order, their removal exactly once, and restarts.
+
+use std::ops::ControlFlow;
+
+use bytes::BytesMut;
+use flotilla_state::FrameHead;
+use flotilla_state::limits::PAGED_REMOVALS_MAX;
+use flotilla_state::waiting::paged::{PagedChange, PagedKey, PagedRead};
+use flotilla_state::waiting::{WaitKind, WaitingId};
+
+use super::*;
+
+const QUEUE: QueueId = QueueId::new(0, 0);
+const NOT_WAITING: Reply = Reply::Refused(Refusal::NotWaiting);
+
+fn framed(head: FrameHead) -> Bytes {
+    let mut out = BytesMut::new();
+    head.put(&mut out);
+    out.extend_from_slice(&message("T", 0, 10, "k"));
+    out.freeze()
+}
+
+fn paged(due_ms: i64) -> Bytes {
+    framed(FrameHead::WaitPaged { due_ms })
+}
+
+fn in_memory(due_ms: i64) -> Bytes {
+    let what = WaitKind::Time;
+    framed(FrameHead::Wait { what, due_ms })
+}
+
+fn page_in(read: PagedRead) -> Bytes {
+    let what = WaitKind::Time;
+    framed(FrameHead::PageIn { what, read })
+}
+
+fn recall(read: PagedRead) -> Bytes {
+    Command::Paged(PagedChange::Recall(read)).encode()
+}
+
+fn with_topic(root: &TempDir) -> Node {
+    let mut node = Node::open(root.path().join("n"));
+    node.apply(&[assign_topic("T", 1)]);
+    node
+}
+
+fn scan(node: &Node) -> Vec<PagedRead> {
+    let mut found = Vec::new();
+    let scanned = node.reader.scan_paged_front(QUEUE, |paged, log_index| {
+        assert_eq!(paged.message, [7; STORED_MESSAGE_BYTES_MIN]);
+        found.push(PagedRead {
+            key: paged.key,
+            log_index,
+        });
+        ControlFlow::Continue(())
+    });
+    scanned.map(|()| found).unwrap()
+}
+
+fn reopened(mut node: Node) -> Node {
+    let (state, directory) = (node.reader.with(|state| state.waiting.clone()), node.directory.clone());
+    node.machine.flush().unwrap();
+    drop(node);
+    let node = Node::open(directory);
+    assert!(node.reader.with(|reopened| reopened.waiting == state));
+    node
+}
+
+fn deliverable(node: &Node, now_ms: i64) -> Vec<i64> {
+    let due = node.reader.due_here(now_ms, 9).now;
+    due.iter().map(|due| due.waiting.message.due_ms).collect()
+}
+
+#[test]
+fn paged_messages_take_neither_memory_nor_the_log_and_are_sorted_by_due_time() {
+    let root = TempDir::new().unwrap();
+    let mut node = with_topic(&root);
+    node.apply(&[paged(300), paged(-5), in_memory(200)]);
+    node.apply(&[framed(FrameHead::PageOut {
+        id: WaitingId::new(2, 2),
+    })]);
+    node.apply(&[trim(3)]);
+    let node = reopened(node);
+    assert_eq!(node.reader.trimmed(), 3);
+    assert_eq!(
+        (node.reader.waiting_count().0, node.reader.waiting_in_memory().0),
+        (3, 0)
+    );
+    let keys: Vec<_> = scan(&node)
+        .iter()
+        .map(|read| (read.key.due_ms, read.key.id.slot()))
+        .collect();
+    assert_eq!(keys, [(-5, 1), (200, 2), (300, 0)]);
+}
+
+#[test]
+fn a_message_in_memory_waits_for_an_earlier_one_on_disk() {
+    let root = TempDir::new().unwrap();
+    let mut node = with_topic(&root);
+    node.apply(&[in_memory(100), paged(200), in_memory(300), paged(900)]);
+    assert_eq!(deliverable(&node, 500), [100]);
+    let mut node = reopened(node);
+    assert_eq!(deliverable(&node, 500), [0; 0], "the first paged message is unknown");
+    let first = scan(&node)[0];
+    assert_eq!(node.apply(&[page_in(first)]), [Reply::Done]);
+    scan(&node);
+    assert_eq!(deliverable(&node, 500), [100, 200, 300]);
+    assert_eq!(node.reader.paged_fronts(500), (Vec::new(), Some(900)));
+}
+
+#[test]
+fn a_record_is_removed_once_even_across_a_restart() {
+    let root = TempDir::new().unwrap();
+    let mut node = with_topic(&root);
+    node.apply(&[paged(1), paged(2), paged(3)]);
+    let reads = scan(&node);
+    assert_eq!(
+        node.apply(&[recall(reads[0]), page_in(reads[0])]),
+        [Reply::Done, NOT_WAITING]
+    );
+    assert_eq!(node.apply(&[page_in(reads[1])]), [Reply::Done]);
+    let id = reads[1].key.id;
+    assert!(matches!(
+        node.apply(&[framed(FrameHead::Deliver { id })])[0],
+        Reply::Appended { .. }
+    ));
+    let mut node = reopened(node);
+    let again = [recall(reads[0]), page_in(reads[1]), recall(reads[1])];
+    assert_eq!(node.apply(&again), [NOT_WAITING; 3]);
+    assert_eq!((node.reader.waiting_count().0, scan(&node).len()), (1, 1));
+}
+
+#[test]
+fn a_message_that_was_paged_in_and_out_again_can_be_paged_in() {
+    let root = TempDir::new().unwrap();
+    let mut node = with_topic(&root);
+    node.apply(&[paged(1)]);
+    let old = scan(&node)[0];
+    node.apply(&[page_in(old)]);
+    node.apply(&[framed(FrameHead::PageOut { id: old.key.id })]);
+    let new = scan(&node)[0];
+    assert_eq!(node.apply(&[page_in(new), page_in(new)]), [Reply::Done, NOT_WAITING]);
+}
+
+#[test]
+fn a_read_from_before_the_remembered_removals_is_rejected() {
+    let root = TempDir::new().unwrap();
+    let mut node = with_topic(&root);
+    for _ in 0..=PAGED_REMOVALS_MAX / 1_024 + 1 {
+        node.apply(&vec![paged(1); 1_024]);
+    }
+    let stale = scan(&node);
+    for _ in 0..=PAGED_REMOVALS_MAX / 1_024 {
+        let recalls: Vec<Bytes> = scan(&node).into_iter().take(1_024).map(recall).collect();
+        assert!(node.apply(&recalls).iter().all(|reply| *reply == Reply::Done));
+    }
+    let mut node = reopened(node);
+    assert_eq!(node.apply(&[page_in(stale[0])]), [NOT_WAITING]);
+    let fresh = scan(&node);
+    assert_eq!(
+        (fresh.len(), node.apply(&[page_in(fresh[0])])),
+        (1_024, vec![Reply::Done])
+    );
+}
+
+#[test]
+fn deleting_a_topic_removes_its_paged_messages() {
+    let root = TempDir::new().unwrap();
+    let mut node = with_topic(&root);
+    node.apply(&[paged(1)]);
+    let read = scan(&node)[0];
+    node.apply(&[paged(2), delete_topic("T", 1), assign_topic("T", 1)]);
+    assert_eq!(node.apply(&[page_in(read)]), [NOT_WAITING]);
+    assert_eq!(node.reader.paged_fronts(i64::MAX), (Vec::new(), None));
+    let node = reopened(node);
+    assert_eq!(node.reader.waiting_count().0, 0);
+    let all = PagedKey::first(QUEUE, i64::MIN).onwards();
+    node.reader
+        .scan_paged(all, |paged, _| panic!("{paged:?} is left"))
+        .unwrap();
+}

@@ -1,0 +1,196 @@
+//! Interrupts transfers between real logs, and counts the bytes that resuming them takes.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tempfile::TempDir;
+use tokio::sync::mpsc;
+
+use super::*;
+use crate::commit_log::{CommitLog, LogOptions, Record, RecordKind};
+use crate::disk::files::FileDisk;
+use crate::identity::GroupIdentity;
+use crate::runtime::TokioRuntime;
+use crate::type_config::EngineVote;
+
+const IDENTITY: GroupIdentity = GroupIdentity {
+    cluster: [7; 16],
+    group: 1,
+    creation: 1,
+};
+const ENTRIES: u64 = 100;
+const TABLE_BYTES: usize = 200_000;
+
+struct Sender(mpsc::UnboundedSender<Bytes>);
+
+/// Breaks once it would exceed `limit` bytes.
+struct Receiver {
+    frames: mpsc::UnboundedReceiver<Bytes>,
+    received: Arc<AtomicU64>,
+    limit: u64,
+}
+
+impl FrameSender for Sender {
+    async fn send(&mut self, parts: &[Bytes]) -> io::Result<()> {
+        self.0.send(parts.concat().into()).map_err(io::Error::other)
+    }
+}
+
+impl FrameReceiver for Receiver {
+    async fn receive(&mut self) -> io::Result<Option<Bytes>> {
+        let frame = self.frames.recv().await;
+        let bytes = frame.as_ref().map_or(0, |frame| frame.len() as u64);
+        match self.received.load(Ordering::Relaxed) + bytes > self.limit {
+            true => Err(io::ErrorKind::ConnectionReset.into()),
+            false => Ok(frame.inspect(|_| _ = self.received.fetch_add(bytes, Ordering::Relaxed))),
+        }
+    }
+}
+
+fn pipe(limit: u64) -> (Sender, Receiver) {
+    let ((sender, frames), received) = (mpsc::unbounded_channel(), Arc::default());
+    (
+        Sender(sender),
+        Receiver {
+            frames,
+            received,
+            limit,
+        },
+    )
+}
+
+fn record(term: u64, index: u64) -> Record {
+    let payload = vec![(term + index) as u8; 10_000 + index as usize];
+    Record::new(LogId::new(term, index), RecordKind::Normal, payload.into())
+}
+
+async fn open(directory: PathBuf, file_bytes: u64) -> CommitLog<FileDisk> {
+    let options = LogOptions {
+        file_bytes,
+        ..LogOptions::default()
+    };
+    CommitLog::open(FileDisk::default(), &directory, IDENTITY, options, None)
+        .await
+        .unwrap()
+}
+
+/// Builds the snapshot of a replica with the entries `first..=last` of `term`, and one table that is its own.
+async fn snapshot(root: &TempDir, name: &str, file_bytes: u64, term: u64, (first, last): (u64, u64)) -> SnapshotFiles {
+    let directory = root.path().join(name);
+    let log = open(directory.join("commitlog"), file_bytes).await;
+    log.append((1..=last).map(|index| record(term, index)).collect(), Box::new(drop))
+        .unwrap();
+    log.wait_flushed(last).await.unwrap();
+    log.purge(LogId::new(term, last)).await.unwrap();
+    log.remove_before(first).await.unwrap();
+    let linked = log
+        .link_files(&directory.join("log"), LogId::new(term, last))
+        .await
+        .unwrap();
+    log.close().await;
+    std::fs::create_dir(directory.join("state")).unwrap();
+    let files = [
+        ("000007.sst", TABLE_BYTES),
+        ("000008.sst", TABLE_BYTES),
+        ("CURRENT", 16),
+    ];
+    for (file, bytes) in files {
+        std::fs::write(directory.join("state").join(file), vec![name.as_bytes()[0]; bytes]).unwrap();
+    }
+    let manifest = Manifest {
+        identity: IDENTITY,
+        last: LogId::new(term, last),
+        membership: None,
+        log: linked,
+        state: files.map(|(file, bytes)| (file.to_owned(), bytes as u64)).into(),
+    };
+    SnapshotFiles::from_complete(directory, manifest)
+}
+
+fn size(snapshot: &SnapshotFiles) -> u64 {
+    snapshot.manifest.files().map(|(_, bytes)| bytes).sum()
+}
+
+/// Transfers at most `limit` bytes. Returns their number, and the snapshot if it is complete.
+async fn transfer(root: &TempDir, snapshot: &SnapshotFiles, limit: u64) -> (u64, Option<SnapshotFiles>) {
+    let (disk, refills, vote) = (FileDisk::default(), Refills::new(), EngineVote::new(1, 1));
+    // Pieces of 64 KiB end within records.
+    refills.set_rate(PIECES_PER_SECOND << 16);
+    let ((to_receiver, mut from_sender), (mut to_sender, from_receiver)) = (pipe(limit), pipe(u64::MAX));
+    let received = from_sender.received.clone();
+    let fetching = async move {
+        let (_, manifest) = files::read_offer(from_sender.receive().await?.unwrap())?;
+        let disk = FileDisk::default();
+        let fetch = Fetch::<TokioRuntime, _, _, _>::new(&disk, &mut to_sender, &mut from_sender, &refills);
+        let fetched = fetch.run(manifest, &root.path().join("snapshot")).await?;
+        assert!(
+            refills.incoming().0 <= 4 * FILE_HEADER_BYTES * ENTRIES / 10,
+            "{:?}",
+            refills.incoming()
+        );
+        io::Result::Ok(fetched)
+    };
+    let (_, fetched) = tokio::join!(
+        files::send_snapshot(&disk, to_receiver, from_receiver, &vote, snapshot),
+        fetching
+    );
+    (received.load(Ordering::Relaxed), fetched.ok())
+}
+
+/// Completes the transfer, and checks that the result is the sender's data. Returns the bytes transferred.
+async fn finish(root: &TempDir, snapshot: &SnapshotFiles, first: u64) -> u64 {
+    let (bytes, fetched) = transfer(root, snapshot, u64::MAX).await;
+    let (fetched, last) = (fetched.unwrap(), snapshot.manifest.last);
+    let log = open(root.path().join("installed"), 1 << 20).await;
+    log.install(&fetched.log_directory(), &fetched.manifest.log, last)
+        .await
+        .unwrap();
+    for index in first..=last.index {
+        assert_eq!(log.read_one(index).await.unwrap(), Some(record(last.term, index)));
+    }
+    log.close().await;
+    for (name, _) in &snapshot.manifest.state {
+        let read = |files: &SnapshotFiles| std::fs::read(files.state_directory().join(name)).unwrap();
+        assert!(read(&fetched) == read(snapshot), "{name} differs");
+    }
+    bytes
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transfer_resumes_in_the_log_and_in_the_state() {
+    for percent in [40, 95] {
+        let root = TempDir::new().unwrap();
+        let offered = snapshot(&root, "a", 300_000, 1, (1, ENTRIES)).await;
+        let (before, _) = transfer(&root, &offered, size(&offered) * percent / 100).await;
+        let total = before + finish(&root, &offered, 1).await;
+        assert!(total < size(&offered) * 12 / 10, "{total} of {}", size(&offered));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_leader_with_other_log_files_continues_the_transfer() {
+    let root = TempDir::new().unwrap();
+    let first = snapshot(&root, "a", 300_000, 1, (30, ENTRIES - 10)).await;
+    let second = snapshot(&root, "b", 170_000, 1, (1, ENTRIES)).await;
+    let (one, _) = transfer(&root, &first, size(&first) / 2).await;
+    // This ends in the entries that the first leader no longer had.
+    let (two, _) = transfer(&root, &second, size(&second) / 10).await;
+    let total = one + two + finish(&root, &second, 1).await;
+    assert!(total < size(&second) * 11 / 10, "{total} of {}", size(&second));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_log_of_another_history_and_the_tables_of_another_replica_are_not_kept() {
+    let root = TempDir::new().unwrap();
+    let lost = snapshot(&root, "a", 300_000, 1, (1, ENTRIES)).await;
+    let recovered = snapshot(&root, "b", 300_000, 2, (1, ENTRIES)).await;
+    assert!(transfer(&root, &lost, u64::MAX).await.1.is_some());
+    assert!(finish(&root, &recovered, 1).await >= size(&recovered));
+}
+
+#[test]
+fn gaps_are_the_offsets_outside_all_runs() {
+    assert_eq!(gaps(&(10..50), &[0..15, 20..30, 60..70]), [15..20, 30..50]);
+    assert_eq!(gaps(&(10..50), &[0..5, 5..60]), []);
+}
