@@ -42,7 +42,7 @@ pub(crate) fn thread_seconds() -> f64 {
 }
 
 /// Returns the CPU seconds from `/proc/<name>/stat`.
-fn seconds_of(name: impl std::fmt::Display) -> Option<f64> {
+pub(crate) fn seconds_of(name: impl std::fmt::Display) -> Option<f64> {
     seconds(&std::fs::read_to_string(format!("/proc/{name}/stat")).ok()?)
 }
 

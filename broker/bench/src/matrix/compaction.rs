@@ -13,7 +13,7 @@ use super::cluster::LocalCluster;
 use super::row::{Goal, MatrixRow};
 use super::traffic;
 use crate::remoting_client::RemotingClient;
-use crate::{SendArgs, send};
+use crate::{SendArgs, cpu, send};
 
 const COMPACTED: &str = "compacted";
 const QUEUES: u32 = 8;
@@ -51,6 +51,11 @@ pub(super) fn growth(few: &LocalCluster, many: &LocalCluster, runs: usize) -> an
         cluster.create_compacted(COMPACTED, 1, "1s")?;
         write(cluster, keys)?;
         cluster.wait_until_compacted()?;
+        let used = cluster.pids().into_iter().filter_map(cpu::seconds_of);
+        let (us, leader): (Vec<f64>, _) = (used.map(|s| s * 1e6 / MANY_KEYS as f64).collect(), cluster.leader()?);
+        eprintln!(
+            "  with {keys} keys, the nodes used {us:.1?} us of CPU time per message; the leader is node {leader}"
+        );
         mib.push((cluster.resident().into_iter().max().unwrap_or(0) >> 20) as f64);
     }
     eprintln!("  the largest nodes have {mib:?} MiB");
