@@ -55,7 +55,7 @@ PREVIOUS_BIN := $(CARGO_TARGET_DIR)/releases/$(PREVIOUS_RELEASE)/flotilla
 # `make install` installs into PREFIX/bin.
 PREFIX ?= /usr/local
 
-.PHONY: help run build install dist first-message fmt fmt-check lint doc test test-programs test-build test-all unit e2e chart chart-golden image-tar e2e-k8s client-view controllers-gone mixed sim sim-product sim-group planted storage nemesis soak fuzz bench bench-release bench-peers verify
+.PHONY: help run build install dist first-message fmt fmt-check lint doc test test-programs test-build test-all unit e2e chart chart-golden image-tar e2e-k8s client-view controllers-gone mixed sim sim-product sim-group planted storage nemesis soak scale fuzz bench bench-release bench-peers verify
 
 help: ## list the targets
 	@grep -E '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /\1|/' | awk -F'|' '{printf "  make %-16s %s\n", $$1, $$2}'
@@ -138,7 +138,7 @@ e2e-k8s: ## test the chart under official clients, in the current Kubernetes con
 	$(CHART_TOOLS)/bin/python -B e2e/kubernetes/run.py --image $(IMAGE) --tools $(CHART_TOOLS) $(K8S_PROGRAM:%=--program %) $(K8S_ARGS)
 
 # Like `make soak`, these long runs enforce the upper bounds on wall-clock time; see e2e/src/timing.rs.
-client-view controllers-gone mixed nemesis: export FLOTILLA_TIME_BOUNDS := 1
+client-view controllers-gone mixed nemesis scale: export FLOTILLA_TIME_BOUNDS := 1
 
 client-view: ## measure failed sends and pauses of official Java clients when a node is killed; takes minutes
 	@.ci/install test-all
@@ -185,6 +185,12 @@ soak: ## run the long fault tests with wall-clock bounds and append the results 
 	$(RELEASE_UNDER_TEST) --bin flotilla-sim --bin flotilla-soak
 	@$(BUILD_PREVIOUS)
 	$(BIN)/flotilla-soak --minutes $(SOAK_MINUTES) $(SOAK_ARGS)
+
+scale: ## run cases of production size in control groups, print their ratios, and simulate 30 nodes; needs root and 40 GB of disk
+	@.ci/install test
+	$(RELEASE_UNDER_TEST) --bin flotilla-sim
+	FLOTILLA_BIN=$(abspath $(BIN))/flotilla FLOTILLA_TEST_SIZE=full $(CARGO) test --locked --workspace --test alone -- scale::$(FILTER)
+	$(BIN)/flotilla-sim --scenario thirty-nodes --seed 1
 
 fuzz: ## fuzz the decoders, installing nightly Rust and cargo-fuzz if missing: make fuzz FUZZ_SECONDS=600
 	@.ci/install build

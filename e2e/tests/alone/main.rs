@@ -16,6 +16,7 @@ mod queue_moves_java;
 mod requests;
 mod rolling_restart;
 mod rolling_upgrade;
+mod scale;
 mod slow_disk;
 mod slow_network;
 mod slow_reader;

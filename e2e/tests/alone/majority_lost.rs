@@ -55,7 +55,7 @@ fn victims(members: &BTreeMap<String, BTreeSet<usize>>) -> [usize; 2] {
 #[test]
 fn groups_without_a_majority_take_nothing_and_the_others_go_on() {
     let _alone = alone();
-    let mut cluster = Shape::of(3).start().expect("three nodes start");
+    let mut cluster = Shape::of(3).fixed_replicas().start().expect("three nodes start");
     cluster.add_node().expect("a fourth node");
     cluster.leaders().expect("four groups");
     cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");

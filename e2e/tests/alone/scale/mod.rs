@@ -1,0 +1,75 @@
+//! Cases at production size, on nodes with a real memory limit. `make test-all` runs them small and asserts safety.
+//! `make scale` runs them at the sizes N and 10 N, prints the ratios and enforces their goals.
+
+mod delayed;
+mod long_polls;
+mod refill;
+mod retained;
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use flotilla_api::remoting::codes::response::SUCCESS;
+use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_e2e::client::{Client, expect};
+use flotilla_e2e::cluster::Cluster;
+use flotilla_e2e::resources::Usage;
+use flotilla_e2e::{progress, time_bound};
+
+/// The chart's default.
+const NODE_MEMORY: u64 = 1 << 30;
+/// Sends in flight on one connection.
+const WINDOW: usize = 500;
+
+/// Prints a ratio, and checks its goal where wall-clock bounds are enforced.
+fn report(what: &str, unit: &str, (small, large): (f64, f64), goal: f64) {
+    let ratio = large / small;
+    let line = format!("{what}: {small:.2} and {large:.2} {unit}, ratio {ratio:.2}, goal at most {goal}");
+    progress::line(format!("scale: {line}"));
+    time_bound!(ratio <= goal, "{line}");
+}
+
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
+}
+
+fn milliseconds(duration: Duration) -> f64 {
+    duration.as_secs_f64() * 1e3
+}
+
+fn resident_mib(cluster: &Cluster, node: usize) -> Result<f64> {
+    let bytes = Usage::of(cluster, &cluster.nodes()[node].name)?.resident_bytes()?;
+    Ok(bytes as f64 / f64::from(1 << 20))
+}
+
+/// Returns the median time from the start of a node until it is ready, in milliseconds.
+fn restart_ms(cluster: &mut Cluster, node: usize) -> Result<f64> {
+    let mut times = Vec::new();
+    for _ in 0..3 {
+        cluster.terminate(node)?;
+        let begun = Instant::now();
+        cluster.launch(node)?;
+        cluster.await_node(node)?;
+        times.push(milliseconds(begun.elapsed()));
+        cluster.await_whole()?;
+    }
+    Ok(median(times))
+}
+
+/// Sends the requests, which must all succeed.
+fn send_all(client: &mut Client, requests: impl Iterator<Item = RemotingCommand>) -> Result<()> {
+    let mut requests = requests.peekable();
+    while requests.peek().is_some() {
+        let responses = client.call_together(requests.by_ref().take(WINDOW).collect())?;
+        responses.iter().try_for_each(|response| expect(response, &[SUCCESS]))?;
+    }
+    Ok(())
+}
+
+fn ensure_within_memory(cluster: &Cluster) -> Result<()> {
+    for node in cluster.nodes() {
+        ensure!(node.killed_for_memory()? == 0, "{} ran out of memory", node.name);
+    }
+    Ok(())
+}
