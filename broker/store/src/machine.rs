@@ -19,6 +19,7 @@ mod reader;
 mod shared;
 mod snapshot_gate;
 mod tail;
+mod writes;
 
 use std::io;
 use std::ops::Range;
@@ -43,7 +44,7 @@ use flotilla_state::forwarded;
 use flotilla_state::records::QueueId;
 use flotilla_state::topics::BatchStart;
 use flotilla_state::{Command, Effects, Refusal, Reply};
-use flotilla_state::{command, formats, light, message_frame};
+use flotilla_state::{command, formats, message_frame};
 use key_runs::KeyRunBuilder;
 pub use pages::{PageSource, RecordPage};
 use queue_index::QueueIndex;
@@ -63,16 +64,14 @@ use snapshot_gate::SnapshotGate;
 use tail::{EntryBatches, IndexTail};
 use tokio::sync::oneshot;
 use tracing::warn;
+use writes::{put_batches, put_names, put_progress, put_records};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::key_index::{KeyIndex, RUN_KEYS, StoreTimes};
-use crate::kv::{HeldRecords, KvSettings};
+use crate::kv::KvSettings;
 use crate::queue_index;
 pub use crate::queue_index::LocatedMessage;
 use crate::read_scope;
-
-/// The record changes of an entry are sorted if there are this many.
-const SORTED_CHANGES_MIN: usize = 256;
 
 /// Receives notifications about each entry after it is applied and visible to readers.
 ///
@@ -657,74 +656,6 @@ fn chain_log_id(chain: u64, log_id: LogId) -> u64 {
     bytes[..8].copy_from_slice(&log_id.term.to_be_bytes());
     bytes[8..].copy_from_slice(&log_id.index.to_be_bytes());
     xxh3_64_with_seed(&bytes, chain)
-}
-
-fn put_progress(out: &mut WriteBatch, memory: &MemoryState) {
-    if let Some((key, value)) = memory.progress.record() {
-        out.put(key, value);
-    }
-}
-
-/// Adds record changes to the write buffer. `short_lived` holds the indexes of the records to hold back.
-fn put_records(out: &mut WriteBatch, held: &mut HeldRecords, mut changes: Vec<RecordChange>, short_lived: &[usize]) {
-    if changes.len() >= SORTED_CHANGES_MIN && short_lived.is_empty() {
-        sort_changes(&mut changes);
-    }
-    for (index, change) in changes.into_iter().enumerate() {
-        match change {
-            RecordChange::Put { key, value } => {
-                if short_lived.binary_search(&index).is_ok() {
-                    held.insert(key, value);
-                } else {
-                    held.remove(&key);
-                    out.put(key, value);
-                }
-            }
-            RecordChange::Delete { key } => {
-                let was_held = held.remove(&key).is_some();
-                if !was_held {
-                    out.delete(key);
-                }
-            }
-            RecordChange::DeleteRange { from, to } => {
-                held.retain(|key, _| *key < from || *key >= to);
-                out.delete_range(from.as_slice(), to.as_slice());
-            }
-        }
-    }
-}
-
-/// Sorts changes by key and keeps the last of each key, unless one deletes a range. The memtable finds the place of a key
-/// much faster after a nearby one.
-fn sort_changes(changes: &mut Vec<RecordChange>) {
-    fn key(change: &RecordChange) -> Option<&[u8]> {
-        match change {
-            RecordChange::Put { key, .. } | RecordChange::Delete { key } => Some(key),
-            RecordChange::DeleteRange { .. } => None,
-        }
-    }
-    if changes.iter().all(|change| key(change).is_some()) {
-        changes.reverse();
-        changes.sort_by(|one, other| key(one).cmp(&key(other)));
-        changes.dedup_by(|later, first| key(later) == key(first));
-    }
-}
-
-fn put_names(out: &mut WriteBatch, names: &[IndexedName]) {
-    for stored in names {
-        let key = light::index_key(stored.queue, &stored.name, stored.queue_offset);
-        out.put(key, [formats::LIGHT_NAME.known as u8]);
-    }
-}
-
-/// Adds the batches of an entry to the queue index, except for queues that were deleted later in the entry. Must be
-/// called after the changed records are added, because a trim in the same entry deletes a range of these keys.
-fn put_batches(out: &mut WriteBatch, memory: &MemoryState, entry: &EntryBatches) {
-    for batch in &entry.batches {
-        if memory.state.topics.by_id(batch.queue.topic()).is_some() {
-            queue_index::put(out, entry.log_index, batch);
-        }
-    }
 }
 
 #[cfg(test)]

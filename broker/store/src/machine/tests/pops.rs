@@ -3,6 +3,7 @@
 use flotilla_state::{Pop, PopAck, PopBasis};
 
 use super::*;
+use crate::kv::HeldRecords;
 
 fn pop(basis: PopBasis, again: &[i64], fresh: Range<i64>, pop_time: i64) -> Bytes {
     let pop = Pop {
