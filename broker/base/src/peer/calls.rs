@@ -23,6 +23,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_controller::features::Feature;
 use flotilla_raft_store::transport::{FrameReceiver, FrameSender};
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::{AbortHandle, Id, JoinError, JoinSet, yield_now};
 use tokio::time::{timeout, timeout_at};
@@ -252,8 +254,15 @@ impl Drop for CallGuard {
             let mut cancel = BytesMut::with_capacity(CANCEL_BYTES);
             cancel.put_u8(CANCEL);
             cancel.put_u64(self.number);
-            // If the queue is full, the server ends the call at its deadline.
-            let _ = self.connection.outgoing.try_send(vec![cancel.freeze()]);
+            // Other calls soon end by themselves, but a long poll would keep its share of the server's budget. There is
+            // at most one such task per long poll, and it ends with the connection.
+            if let Err(TrySendError::Full(cancel)) = self.connection.outgoing.try_send(vec![cancel.freeze()])
+                && self.kind == CallKind::LongPoll
+                && let Ok(runtime) = Handle::try_current()
+            {
+                let outgoing = self.connection.outgoing.clone();
+                runtime.spawn(async move { outgoing.send(cancel).await });
+            }
         }
     }
 }
@@ -566,6 +575,24 @@ mod tests {
         assert!(call(CallKind::Controller).await.unwrap() == large);
         let refusal = call(CallKind::Admin).await.unwrap_err().to_string();
         assert!(refusal.contains("only controller requests"), "{refusal}");
+    }
+
+    #[tokio::test]
+    async fn more_long_polls_than_the_queue_holds_are_all_cancelled() {
+        let [(sender, receiver), (_back, mut requests)] = connected().await;
+        let (calls, mut polls) = (CallConnection::start(sender, receiver), Vec::new());
+        for _ in 0..2 * WRITER_QUEUE_MAX {
+            let poll = calls.enqueue((CallKind::LongPoll, Bytes::new()).into(), Instant::now() + HANG);
+            polls.push(poll.await.unwrap());
+            requests.receive().await.unwrap().unwrap();
+        }
+        drop(polls);
+        for _ in 0..2 * WRITER_QUEUE_MAX {
+            let frame = timeout(HANG, requests.receive())
+                .await
+                .expect("a cancellation was dropped");
+            assert!(cancelled(&frame.unwrap().unwrap()).is_some());
+        }
     }
 
     #[tokio::test]

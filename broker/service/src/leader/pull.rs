@@ -77,14 +77,15 @@ pub async fn long_poll(
 ) -> Result<RemotingCommand, Failure> {
     let pull = PullRequest::decode(request, &broker.clients.filters)?;
     let prepared = RemotingCommand::response(request, response::SUCCESS);
-    let reading = broker
-        .clients
-        .response_budget
-        .begin_read(None, || is_caught_up(replica, &pull))
-        .await?;
+    let budget = &broker.clients.response_budget;
+    let begin_read = || budget.begin_read(None, || is_caught_up(replica, &pull));
+    let mut reading = begin_read().await?;
     let (mut result, mut body) = read_once(broker, replica, &pull, pull.queue_offset).await?;
     if result.status != PullStatus::Found {
+        // A burst of idle long polls would otherwise hold the whole response budget for a round trip.
+        drop(reading);
         replica.group.read_index().await?;
+        reading = begin_read().await?;
         (result, body) = read_once(broker, replica, &pull, pull.queue_offset).await?;
     }
     if pull.suspend.is_none() || !result.may_wait(pull.queue_offset) {
