@@ -54,10 +54,15 @@ fn beside(
         clients.push(client);
     }
     // On a stalled machine the first ones may expire before the last ones arrive.
+    let mut most = 0;
     let parked = wait::at_most("all wait", POLL, || {
-        Ok((long_polls(cluster, server)? >= count).then_some(()))
+        most = most.max(long_polls(cluster, server)?);
+        Ok((most >= count).then_some(()))
     });
-    time_bound!(parked.is_ok(), "{parked:?}");
+    time_bound!(
+        parked.is_ok(),
+        "at most {most} of {count} long polls waited: {parked:?}"
+    );
     let measured = measure()?;
     time_bound!(
         long_polls(cluster, server)? >= count,
