@@ -61,12 +61,12 @@ fn impossible(sent: Half) -> Vec<(RemotingCommand, i32, &'static str)> {
         (
             with(&[(properties::TIMER_DELIVER_MS, &century)]),
             illegal,
-            "days ahead are allowed",
+            "further ahead than policy.delay_seconds_max allows",
         ),
         (
             with(&[(properties::TIMER_DELAY_SEC, "9223372036854775807")]),
             illegal,
-            "days ahead are allowed",
+            "further ahead than policy.delay_seconds_max allows",
         ),
         (with(&[(properties::DELAY, "soon")]), illegal, "DELAY is not a number"),
         (with(&[("bomb", &bomb)]), illegal, "at most 32000 are allowed"),
