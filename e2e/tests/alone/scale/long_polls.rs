@@ -81,6 +81,7 @@ fn delivery_ms(cluster: &Cluster, node: usize) -> Result<f64> {
     let first = producer.max_offset(BUSY, 0)?;
     for offset in first..first + 100 {
         let pull = consumer.ask(pull_request(BUSY, 0, offset, POLL))?;
+        // Lets the pull reach the leader first. One that arrives after the send still gets the message.
         std::thread::sleep(Duration::from_millis(5));
         let begun = Instant::now();
         producer.send(BUSY, 0, "news")?;

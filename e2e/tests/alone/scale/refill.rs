@@ -131,6 +131,7 @@ impl Scene {
             scope.spawn(|| {
                 // A send may fail during a transfer of leadership.
                 while !stop.load(Ordering::Relaxed) && client.call(send_request(BUSY, 0, body.clone())).is_ok() {
+                    // Paces the sends: each has a tenth of the bytes of a second.
                     std::thread::sleep(Duration::from_millis(100));
                 }
             });
