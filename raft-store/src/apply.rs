@@ -9,11 +9,12 @@ mod frames_in_log;
 use std::io;
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use frames_in_log::FramesInLog;
-use futures_util::{Stream, StreamExt};
+use futures_util::{Stream, StreamExt, stream};
 use openraft::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{AsyncRuntime, EntryPayload, OptionalSend, Snapshot, SnapshotMeta};
@@ -28,6 +29,7 @@ use crate::identity::GroupIdentity;
 use crate::install;
 use crate::invariant::{self, InvariantViolation};
 use crate::log_id::LogId;
+use crate::log_store::READ_BYTES_MAX;
 use crate::snapshot::{self, Manifest, SnapshotFiles};
 use crate::state_machine::{Checkpoint, StateMachine};
 use crate::type_config::{Replies, Types};
@@ -49,8 +51,8 @@ pub struct Applier<Rt, D: Disk, S: StateMachine> {
     identity: GroupIdentity,
     /// Set once the engine runs. Only then are files linked for a requested snapshot.
     running: bool,
-    /// Whether apply waits for the local flush. False only in the engine's storage suite, which applies entries that it
-    /// never appended.
+    /// Whether apply waits for the local flush and reads omitted entries. False only in the engine's storage suite, which
+    /// applies entries that it never appended.
     gated: bool,
     /// Snapshots being sent to other replicas.
     outgoing: Vec<SnapshotFiles>,
@@ -284,38 +286,30 @@ impl<Rt: AsyncRuntime, D: Disk, S: StateMachine> Applier<Rt, D, S> {
         Self::for_engine(last, self.without_files(last))
     }
 
-    /// Returns whether the replica can continue after a snapshot error. Only a log failure is fatal.
-    fn is_recoverable(&self, error: &io::Error) -> bool {
-        let recoverable = self.log.failure().is_none();
-        if recoverable {
-            tracing::warn!(folder = %self.directory.display(), %error, "failed to build snapshot; retrying");
+    fn next_index(&self) -> u64 {
+        self.state.applied().map_or(0, |applied| applied.index + 1)
+    }
+
+    /// Applies the entries before the committed entry `end` that [`crate::log_store`] has omitted from a long commit.
+    /// Any other gap remains, for [`check_follows`] to report.
+    async fn apply_omitted(&mut self, end: u64) -> io::Result<()> {
+        loop {
+            let next = self.next_index();
+            if next >= end || self.log.purged().is_some_and(|purged| purged.index >= next) {
+                return Ok(());
+            }
+            let records = self.log.read(next, end, READ_BYTES_MAX).await?;
+            if records.is_empty() {
+                return Ok(());
+            }
+            let without_responder = |record| Ok((convert::own_entry(record)?, None));
+            self.apply_entries(stream::iter(records).map(without_responder)).await?;
         }
-        recoverable
-    }
-}
-
-impl<Rt: AsyncRuntime, D: Disk, S: StateMachine> RaftStateMachine<Types<Rt, S::Reply>> for Applier<Rt, D, S> {
-    type SnapshotData = SnapshotFiles;
-    type SnapshotBuilder = FlushedSnapshotBuilder<Rt, S::Reply>;
-
-    async fn applied_state(
-        &mut self,
-    ) -> Result<
-        (
-            Option<LogIdOf<Types<Rt, S::Reply>>>,
-            StoredMembershipOf<Types<Rt, S::Reply>>,
-        ),
-        io::Error,
-    > {
-        Ok((
-            self.state.applied().map(convert::engine_log_id),
-            Self::stored_membership(self.state.membership())?,
-        ))
     }
 
-    async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
+    async fn apply_entries<Strm>(&mut self, mut entries: Strm) -> io::Result<()>
     where
-        Strm: Stream<Item = Result<EntryResponder<Types<Rt, S::Reply>>, io::Error>> + Unpin + OptionalSend,
+        Strm: Stream<Item = io::Result<EntryResponder<Types<Rt, S::Reply>>>> + Unpin + OptionalSend,
     {
         let mut frames_in_log = FramesInLog::default();
         let mut bytes_since_yield = 0;
@@ -368,6 +362,50 @@ impl<Rt: AsyncRuntime, D: Disk, S: StateMachine> RaftStateMachine<Types<Rt, S::R
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the replica can continue after a snapshot error. Only a log failure is fatal.
+    fn is_recoverable(&self, error: &io::Error) -> bool {
+        let recoverable = self.log.failure().is_none();
+        if recoverable {
+            tracing::warn!(folder = %self.directory.display(), %error, "failed to build snapshot; retrying");
+        }
+        recoverable
+    }
+}
+
+impl<Rt: AsyncRuntime, D: Disk, S: StateMachine> RaftStateMachine<Types<Rt, S::Reply>> for Applier<Rt, D, S> {
+    type SnapshotData = SnapshotFiles;
+    type SnapshotBuilder = FlushedSnapshotBuilder<Rt, S::Reply>;
+
+    async fn applied_state(
+        &mut self,
+    ) -> Result<
+        (
+            Option<LogIdOf<Types<Rt, S::Reply>>>,
+            StoredMembershipOf<Types<Rt, S::Reply>>,
+        ),
+        io::Error,
+    > {
+        Ok((
+            self.state.applied().map(convert::engine_log_id),
+            Self::stored_membership(self.state.membership())?,
+        ))
+    }
+
+    async fn apply<Strm>(&mut self, entries: Strm) -> Result<(), io::Error>
+    where
+        Strm: Stream<Item = Result<EntryResponder<Types<Rt, S::Reply>>, io::Error>> + Unpin + OptionalSend,
+    {
+        let mut entries = entries.peekable();
+        let first = match Pin::new(&mut entries).peek().await {
+            Some(Ok((first, _))) => first.log_id.index,
+            _ => 0,
+        };
+        if self.gated && first > self.next_index() {
+            Box::pin(self.apply_omitted(first)).await?;
+        }
+        self.apply_entries(entries).await
     }
 
     async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<Self::SnapshotBuilder> {

@@ -4,20 +4,22 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine};
+use futures_util::{StreamExt as _, stream};
+use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt as _, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{ErrorSubject, ErrorVerb, StorageError};
 use openraft_rt_tokio::TokioRuntime;
 use tokio::sync::oneshot;
 
 use crate::apply::Applier;
-use crate::commit_log::{CommitLog, LogOptions};
+use crate::commit_log::{CommitLog, LogOptions, Record, RecordKind};
+use crate::convert;
 use crate::disk::Disk;
 use crate::disk::files::FileDisk;
 use crate::frames::Frames;
 use crate::identity::GroupIdentity;
 use crate::log_id::LogId;
-use crate::log_store::LogStore;
+use crate::log_store::{APPLY_ENTRIES_MAX, LogStore};
 use crate::state_machine::{Checkpoint, StateMachine};
 use crate::type_config::Types;
 
@@ -128,7 +130,7 @@ impl
         let (log, state) = store(FileDisk::default(), directory.path().to_owned())
             .await
             .map_err(failed)?;
-        Ok((directory, log, state))
+        Ok((directory, log, state.without_gate()))
     }
 }
 
@@ -153,8 +155,7 @@ async fn store<D: Disk>(disk: D, directory: PathBuf) -> io::Result<Store<D>> {
         disk,
         directory.join("snapshot"),
         identity,
-    )
-    .without_gate();
+    );
     state.set_running();
     Ok((LogStore::new(log, |_| false), state))
 }
@@ -226,4 +227,27 @@ async fn entries_are_applied_while_a_snapshot_is_copied() {
             LogId::new(1, applied + 1)
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_long_commit_is_applied_whole_although_the_engine_holds_only_its_end() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut log, mut state) = store(FileDisk::default(), directory.path().to_owned()).await.unwrap();
+    let end = APPLY_ENTRIES_MAX + 5_000;
+    let entry = |index| convert::own_entry(Record::new(LogId::new(1, index), RecordKind::Blank, Bytes::new())).unwrap();
+    log.blocking_append((0..end).map(entry).collect::<Vec<_>>())
+        .await
+        .unwrap();
+    let held: Vec<_> = log.entries_stream(0..end).await.map(Result::unwrap).collect().await;
+    assert_eq!(held.len() as u64, APPLY_ENTRIES_MAX);
+    let commit = || stream::iter(held.clone()).map(|entry| Ok((entry, None)));
+    // Apply checks that each entry follows the one before.
+    state.apply(commit()).await.unwrap();
+    assert_eq!(state.state().applied(), Some(LogId::new(1, end - 1)));
+
+    // The files may still hold purged entries, but nothing promises that they have all of them.
+    *state.state() = Memory::default();
+    log.purge(convert::engine_log_id(LogId::new(1, 10))).await.unwrap();
+    let error = state.apply(commit()).await.unwrap_err();
+    assert!(error.to_string().contains("entries are missing"), "{error}");
 }

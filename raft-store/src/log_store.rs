@@ -26,6 +26,11 @@ use crate::vote::StoredVote;
 /// The maximum size of the entries in one AppendEntries request, or in one read for apply. One entry is always allowed.
 pub const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// The engine collects all entries of a commit in memory, and the first commit after the state was restored from an old
+/// checkpoint can span millions. So it gets only this many, and [`crate::apply`] reads the earlier ones itself. This is
+/// far more than the proposals in flight, whose entries the engine needs in order to respond.
+pub(crate) const APPLY_ENTRIES_MAX: u64 = 1 << 16;
+
 /// The log of one replica as the engine sees it.
 pub struct LogStore<Rt, D: Disk, R> {
     log: CommitLog<D>,
@@ -106,7 +111,7 @@ fn without_frames(mut entry: EngineEntry) -> EngineEntry {
 }
 
 impl<Rt: AsyncRuntime, D: Disk, R: Send + Sync + 'static> RaftLogReader<Types<Rt, R>> for LogStore<Rt, D, R> {
-    /// Entries to apply, without their frames.
+    /// The last [`APPLY_ENTRIES_MAX`] entries to apply, without their frames.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -115,6 +120,7 @@ impl<Rt: AsyncRuntime, D: Disk, R: Send + Sync + 'static> RaftLogReader<Types<Rt
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (from, to) = self.clamp(&range);
+        let from = from.max(to.saturating_sub(APPLY_ENTRIES_MAX));
         let store = self.clone();
         let chunks = stream::try_unfold(from, move |next| {
             let store = store.clone();

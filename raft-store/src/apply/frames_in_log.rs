@@ -1,8 +1,7 @@
 //! Reads the frames of entries that the engine passes to apply without their payload.
 //!
-//! The engine collects all entries to apply at once, however far the state lags behind the log. With their frames, they
-//! would use as much memory as that part of the log. So [`crate::log_store`] omits the frames, and this module reads
-//! them a few MiB at a time.
+//! The engine collects the entries of a commit before it applies any. With their frames, they would use as much memory
+//! as that part of the log. So [`crate::log_store`] omits the frames, and this module reads them a few MiB at a time.
 
 use std::collections::VecDeque;
 use std::io;

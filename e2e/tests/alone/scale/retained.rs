@@ -53,18 +53,14 @@ fn log_entries_cost_neither_memory_nor_restart_time() -> Result<()> {
     // The message keeps the whole log from being trimmed.
     cluster.http(0).create_topic("first", 1)?;
     cluster.client(0)?.send("first", 0, "kept")?;
-    let (few, mut written, mut figures) = (sized(60_000, 1_000_000), 0, Vec::new());
+    let (few, mut figures) = (sized(60_000, 1_000_000), Vec::new());
     for entries in [few, 10 * few] {
-        // In steps, because a node never has millions of entries that are written but not committed.
-        while written < entries {
-            written += few;
-            cluster.terminate(0)?;
-            let last = extend_log(&cluster.nodes()[0].data().join("groups/g1/commitlog"), written)?;
-            cluster.launch(0)?;
-            wait::until("the entries are applied", Duration::from_secs(120), || {
-                Ok((cluster.http(0).metrics()?.sum("flotilla_raft_applied_index") as u64 > last).then_some(()))
-            })?;
-        }
+        cluster.terminate(0)?;
+        let last = extend_log(&cluster.nodes()[0].data().join("groups/g1/commitlog"), entries)?;
+        cluster.launch(0)?;
+        wait::until("the entries are applied", Duration::from_secs(900), || {
+            Ok((cluster.http(0).metrics()?.sum("flotilla_raft_applied_index") as u64 > last).then_some(()))
+        })?;
         let restart = restart_ms(&mut cluster, 0)?;
         figures.push((resident_mib(&cluster, 0)?, restart));
         ensure!(cluster.client(0)?.pull("first", 0, 0)? == [(0, "kept".to_owned())]);
