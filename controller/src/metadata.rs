@@ -277,6 +277,12 @@ impl Metadata {
         node.or_else(|| Some(self.controllers.get(name)?.address.as_str()))
     }
 
+    /// Returns whether two nodes are in one zone, and the feature level lets them serve each other's reads.
+    pub fn share_zone(&self, one: &str, other: &str) -> bool {
+        let zone = |name: &str| self.nodes.get(name).map_or("", |node| node.zone.as_str());
+        self.cluster.allows(Feature::Zones) && !zone(one).is_empty() && zone(one) == zone(other)
+    }
+
     /// Applies changes that lead to `epoch`.
     pub fn apply(&mut self, epoch: u64, changes: impl IntoIterator<Item = Change>) {
         for change in changes {

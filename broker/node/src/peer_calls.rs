@@ -13,7 +13,6 @@ use flotilla_cluster::context::replies::{
 };
 use flotilla_cluster::context::sends::{ForwardedSends, encode_outcomes};
 use flotilla_cluster::context::{Broker, Hosts, Origin, topic_changes};
-use flotilla_controller::features::Feature;
 use flotilla_handlers::node_stats;
 use flotilla_handlers::pull;
 use flotilla_replica::Replica;
@@ -100,18 +99,9 @@ fn local_leader(broker: &Broker, raft_group: u16) -> Result<Arc<Replica>, Failur
 
 /// Returns the local follower if it is current and may serve the pulls of the node `ingress`.
 fn follower_for(broker: &Broker, raft_group: u16, ingress: &str) -> Option<Arc<Replica>> {
-    let is_near = broker.metadata.read(|metadata| {
-        let zone_of = |node: &str| {
-            metadata
-                .nodes
-                .get(node)
-                .map(|node| &node.zone)
-                .filter(|zone| !zone.is_empty())
-        };
-        metadata.cluster.allows(Feature::Zones)
-            && zone_of(ingress).is_some()
-            && zone_of(ingress) == zone_of(&broker.node)
-    });
+    let is_near = broker
+        .metadata
+        .read(|metadata| metadata.share_zone(ingress, &broker.node));
     broker
         .replicas
         .get(raft_group)

@@ -12,7 +12,6 @@ use flotilla_base::error::Failure;
 use flotilla_cluster::context::leader_retry::{BACKOFF_MIN, LeaderRetry};
 use flotilla_cluster::context::replies::decode_reply;
 use flotilla_cluster::context::{Broker, Origin, RoutingKey};
-use flotilla_controller::features::Feature;
 use flotilla_raft_store::leadership::Leadership;
 use tokio::time::Instant;
 
@@ -92,13 +91,12 @@ pub async fn long_poll_at_owner(
 fn follower_in_zone(broker: &Broker, raft_group: u16) -> Option<String> {
     let leader = broker.leaderships.of(raft_group).leader;
     let near: Vec<String> = broker.metadata.read(|metadata| {
-        let zone_of = |node: &str| metadata.nodes.get(node).map(|node| node.zone.as_str());
-        let zone = zone_of(&broker.node).filter(|zone| !zone.is_empty())?;
-        if !metadata.cluster.allows(Feature::Zones) || leader.as_deref().and_then(zone_of) == Some(zone) {
+        let is_near = |node: &str| metadata.share_zone(&broker.node, node);
+        if leader.as_deref().is_some_and(is_near) {
             return None;
         }
         let members = metadata.groups.get(&raft_group)?.members.iter();
-        let near = members.filter(|member| member.node != broker.node && zone_of(&member.node) == Some(zone));
+        let near = members.filter(|member| member.node != broker.node && is_near(&member.node));
         Some(near.map(|member| member.node.clone()).collect())
     })?;
     near.into_iter().find(|node| broker.peers.is_live(node))
