@@ -21,5 +21,7 @@ COPY --from=build /flotilla /usr/local/bin/flotilla
 COPY --from=build --chown=10001:10001 /data /var/lib/flotilla
 WORKDIR /var/lib/flotilla
 USER 10001:10001
+# Makes glibc return RocksDB's freed buffers to the system: see docs/sizing.md.
+ENV MALLOC_MMAP_THRESHOLD_=131072
 EXPOSE 8081 9876 9878 9880 10909 10911 10912
 ENTRYPOINT ["/usr/local/bin/flotilla"]

@@ -230,7 +230,11 @@ def main():
         layer.file(place, text.encode())
     layer.folder("/tmp", 0o1777)
     layer.folder(DATA, 0o750, USER)
-    settings |= {"User": f"{USER}:{USER}", "WorkingDir": DATA, "Env": ["PATH=/usr/local/bin:/usr/bin:/bin"]}
+    environment = ["PATH=/usr/local/bin:/usr/bin:/bin"]
+    if options.make is flotilla:
+        # As in the Dockerfile.
+        environment.append("MALLOC_MMAP_THRESHOLD_=131072")
+    settings |= {"User": f"{USER}:{USER}", "WorkingDir": DATA, "Env": environment}
     write(options.out, options.name, layer, settings, machine)
 
 

@@ -33,7 +33,8 @@ impl MemoryGroup {
         let enter = "echo $$ > \"$1\" && shift && exec \"$@\"";
         let mut command = Command::new("sh");
         command.args(["-c", enter, "sh"]).arg(self.0.file("cgroup.procs"));
-        command.arg(program);
+        // As in the image: see charts/image/Dockerfile.
+        command.arg(program).env("MALLOC_MMAP_THRESHOLD_", "131072");
         command
     }
 

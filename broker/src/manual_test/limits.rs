@@ -109,7 +109,10 @@ pub fn table() -> String {
         ),
         (
             "Per Raft group",
-            vec![("Consumer offsets", count(group::CONSUMER_OFFSETS_MAX))],
+            vec![
+                ("Consumer offsets", count(group::CONSUMER_OFFSETS_MAX)),
+                ("In-flight popped messages", count(group::POP_IN_FLIGHT_MAX)),
+            ],
         ),
         (
             "Per node",

@@ -659,7 +659,11 @@ fn options(settings: &KvSettings) -> Options {
     blocks.set_index_type(BlockBasedIndexType::BinarySearch);
     blocks.set_data_block_index_type(DataBlockIndexType::BinarySearch);
 
-    let mut options = Options::default();
+    // Evicts the index and filter of a table that a compaction has replaced. Every new table brings them into the
+    // cache, which writes alone would otherwise fill with dead blocks. The Rust binding has no setter for this option.
+    let mut options = Options::default()
+        .get_options_from_string("uncache_aggressiveness=1")
+        .expect("RocksDB has this option since 9.4");
     options.create_if_missing(true);
     options.set_block_based_table_factory(&blocks);
     options.set_compression_type(DBCompressionType::None);
