@@ -8,7 +8,9 @@ use flotilla_api::remoting::codes::request::GET_ROUTEINFO_BY_TOPIC;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::Client;
 use flotilla_e2e::cluster::{Cluster, Shape};
-use flotilla_e2e::{moves, wait};
+use flotilla_e2e::java::Java;
+use flotilla_e2e::load_run::LoadRun;
+use flotilla_e2e::{history, moves, wait};
 
 const TOPIC: &str = "zoned";
 const LIMIT: Duration = Duration::from_secs(90);
@@ -95,4 +97,35 @@ fn a_doubled_cluster_balances_its_replicas_and_serves_clients_in_their_zones() -
     ensure!(cluster.client(5)?.pull(TOPIC, 0, 0)? == [(0, "before".to_owned())]);
     routes_lead_to_the_named_zone(&cluster)?;
     reads_stay_in_their_zone(&mut cluster)
+}
+
+#[test]
+fn an_official_client_stays_in_its_zone_and_survives_the_loss_of_it() -> Result<()> {
+    const NEAR: [usize; 2] = [1, 4];
+    let mut cluster = Shape::of(6).controllers(1).zoned().start()?;
+    cluster.http(0).create_topic(TOPIC, 6)?;
+    let settings = [("rocketmq.zone", Shape::zone_of(NEAR[0])), ("ordered", "0")];
+    let run = LoadRun::start(&cluster, &Java::build("5.3.3")?, TOPIC, 6, &settings)?;
+    run.load.await_more_acks(200, LIMIT)?;
+    wait::until("messages are received", LIMIT, || {
+        Ok((run.load.state().received > 0).then_some(()))
+    })?;
+    let mut pulls_at = Vec::new();
+    for node in 0..6 {
+        let metrics = cluster.http(node).metrics()?;
+        if metrics.get("flotilla_requests_total", &[("code", "PULL_MESSAGE")]) > Some(0.0) {
+            pulls_at.push(node);
+        }
+    }
+    ensure!(
+        !pulls_at.is_empty() && pulls_at.iter().all(|node| NEAR.contains(node)),
+        "pulls arrived at nodes {pulls_at:?}"
+    );
+    NEAR.into_iter().try_for_each(|node| cluster.kill(node))?;
+    run.load.await_more_acks(200, LIMIT).context("without the zone")?;
+    NEAR.into_iter().try_for_each(|node| cluster.launch(node))?;
+    cluster.await_ready()?;
+    let report = history::check(&run.finish(&cluster)?);
+    ensure!(report.violations.is_empty(), "{report}");
+    Ok(())
 }
