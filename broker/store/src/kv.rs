@@ -55,6 +55,10 @@ const TABLE_VERSION: i32 = 7;
 /// Bits per key in a table's Bloom filter.
 const BLOOM_BITS: f64 = 10.0;
 
+/// One in this many entries of a table's index is stored whole, and the others as differences. RocksDB's default of 1
+/// makes the indexes, which stay in the block cache, several times as large.
+const INDEX_RESTART_INTERVAL: i32 = 16;
+
 /// RocksDB's file that names the current manifest.
 const CURRENT: &str = "CURRENT";
 
@@ -657,6 +661,7 @@ fn options(settings: &KvSettings) -> Options {
     blocks.set_format_version(TABLE_VERSION);
     blocks.set_checksum_type(ChecksumType::XXH3);
     blocks.set_index_type(BlockBasedIndexType::BinarySearch);
+    blocks.set_index_block_restart_interval(INDEX_RESTART_INTERVAL);
     blocks.set_data_block_index_type(DataBlockIndexType::BinarySearch);
 
     // Evicts the index and filter of a table that a compaction has replaced. Every new table brings them into the
