@@ -189,8 +189,8 @@ soak: ## run the long fault tests with wall-clock bounds and append the results 
 scale: ## run cases of production size in control groups, print their ratios, and simulate 30 nodes; needs root and 40 GB of disk
 	@.ci/install test
 	$(RELEASE_UNDER_TEST) --bin flotilla-sim
-	FLOTILLA_BIN=$(abspath $(BIN))/flotilla FLOTILLA_TEST_SIZE=full $(CARGO) test --locked --workspace --test alone -- scale::$(FILTER)
 	$(BIN)/flotilla-sim --scenario thirty-nodes --seed 1
+	FLOTILLA_BIN=$(abspath $(BIN))/flotilla FLOTILLA_TEST_SIZE=full $(CARGO) test --locked --workspace --test alone -- scale::$(FILTER)
 
 fuzz: ## fuzz the decoders, installing nightly Rust and cargo-fuzz if missing: make fuzz FUZZ_SECONDS=600
 	@.ci/install build

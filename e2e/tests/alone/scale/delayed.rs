@@ -15,7 +15,7 @@ use flotilla_e2e::transaction::{Half, half_request};
 use flotilla_e2e::{progress, wait};
 use serde_json::json;
 
-use super::{NODE_MEMORY, ensure_within_memory, report, resident_mib, restart_ms, send_all};
+use super::{NODE_MEMORY, ensure_within_memory, report_all, resident_mib, restart_ms, send_all};
 use crate::alone;
 
 const DISTANT: &str = "distant";
@@ -56,29 +56,46 @@ fn on_disk(cluster: &Cluster, node: usize) -> Result<u64> {
     Ok(cluster.http(node).metrics()?.sum("flotilla_waiting_on_disk") as u64)
 }
 
-/// Sends through two nodes. With `kills`, the third is killed a quarter of the way.
-fn fill(cluster: &mut Cluster, numbers: Range<u64>, sample_delay_ms: u64, kills: bool) -> Result<()> {
+/// Returns the mean memory of the nodes that are not killed, while their number of stored messages is within `stored`.
+/// One reading would mostly show how full the memtables happen to be, which take up to 64 MiB.
+fn mean_mib(cluster: &Cluster, stored: Range<u64>) -> Result<f64> {
+    let mut readings = Vec::new();
+    wait::until("the messages are stored", Duration::from_secs(1_200), || {
+        let count = on_disk(cluster, 0)?;
+        if count >= stored.start {
+            readings.extend([resident_mib(cluster, 0)?, resident_mib(cluster, 1)?]);
+        }
+        Ok((count >= stored.end).then_some(()))
+    })?;
+    Ok(readings.iter().sum::<f64>() / readings.len() as f64)
+}
+
+/// Sends through two nodes, and returns their memory during the `last` messages. Except in the first fill, the third
+/// node is killed a quarter of the way.
+fn fill(cluster: &mut Cluster, numbers: Range<u64>, last: u64, sample_delay_ms: u64) -> Result<f64> {
     let clients = [cluster.client(0)?, cluster.client(1)?];
-    std::thread::scope(|scope| {
+    let mib = std::thread::scope(|scope| {
         let halves = clients.into_iter().zip([0, 1]).map(|(client, skip)| {
             let numbers = numbers.clone().skip(skip).step_by(2);
             scope.spawn(move || load(client, numbers, sample_delay_ms))
         });
         let producers: Vec<_> = halves.collect();
-        if kills {
+        if numbers.start > 0 {
             let quarter = numbers.start + (numbers.end - numbers.start) / 4;
             let is_time = || Ok((on_disk(cluster, 0)? >= quarter).then_some(()));
             wait::until("a quarter is stored", Duration::from_secs(600), is_time)?;
             cluster.kill(KILLED)?;
             cluster.launch(KILLED)?;
         }
+        let mib = mean_mib(cluster, numbers.end - last..numbers.end);
         producers
             .into_iter()
-            .try_for_each(|producer| producer.join().expect("no panic"))
+            .try_for_each(|producer| producer.join().expect("no panic"))?;
+        mib
     })?;
     wait::until("every node has the messages", Duration::from_secs(600), || {
         let counts: Result<Vec<u64>> = (0..3).map(|node| on_disk(cluster, node)).collect();
-        Ok(counts?.iter().all(|count| *count >= numbers.end).then_some(()))
+        Ok(counts?.iter().all(|count| *count >= numbers.end).then_some(mib))
     })
 }
 
@@ -148,8 +165,7 @@ fn distant_delayed_messages_cost_neither_memory_nor_restart_time() -> Result<()>
     cluster.http(0).create_topic(SAMPLE, 1)?;
     let mut figures = Vec::new();
     for numbers in [0..few, few..10 * few] {
-        fill(&mut cluster, numbers.clone(), sample_delay_ms, numbers.start > 0)?;
-        let loaded = resident_mib(&cluster, 0)?;
+        let loaded = fill(&mut cluster, numbers, few / 2, sample_delay_ms)?;
         let restart = restart_ms(&mut cluster, KILLED)?;
         figures.push([loaded, resident_mib(&cluster, KILLED)?, restart]);
     }
@@ -158,13 +174,14 @@ fn distant_delayed_messages_cost_neither_memory_nor_restart_time() -> Result<()>
     cluster.await_alike(Duration::from_secs(600))?;
     ensure_within_memory(&cluster)?;
     let what = [
-        ("memory after the sends", "MiB"),
+        ("memory during the last sends", "MiB"),
         ("memory after a restart", "MiB"),
         ("restart", "ms"),
     ];
-    for (index, (what, unit)) in what.into_iter().enumerate() {
+    let rows = what.into_iter().enumerate().map(|(index, (what, unit))| {
         let what = format!("{what}, with {few} and {} delayed messages", 10 * few);
-        report(&what, unit, (figures[0][index], figures[1][index]), 1.2);
-    }
+        (what, unit, (figures[0][index], figures[1][index]))
+    });
+    report_all(rows, 1.2);
     Ok(())
 }

@@ -22,11 +22,21 @@ const NODE_MEMORY: u64 = 1 << 30;
 const WINDOW: usize = 500;
 
 /// Prints a ratio, and checks its goal where wall-clock bounds are enforced.
-fn report(what: &str, unit: &str, (small, large): (f64, f64), goal: f64) {
-    let ratio = large / small;
-    let line = format!("{what}: {small:.2} and {large:.2} {unit}, ratio {ratio:.2}, goal at most {goal}");
-    progress::line(format!("scale: {line}"));
-    time_bound!(ratio <= goal, "{line}");
+fn report(what: &str, unit: &str, figures: (f64, f64), goal: f64) {
+    report_all([(what.to_owned(), unit, figures)], goal);
+}
+
+/// Like [`report`], but prints all ratios before a missed goal ends the test.
+fn report_all<'a>(rows: impl IntoIterator<Item = (String, &'a str, (f64, f64))>, goal: f64) {
+    let mut missed = Vec::new();
+    for (what, unit, (small, large)) in rows {
+        let ratio = large / small;
+        let line = format!("{what}: {small:.2} and {large:.2} {unit}, ratio {ratio:.2}, goal at most {goal}");
+        progress::line(format!("scale: {line}"));
+        let is_met = ratio <= goal;
+        missed.extend((!is_met).then_some(line));
+    }
+    time_bound!(missed.is_empty(), "{missed:?}");
 }
 
 fn median(mut values: Vec<f64>) -> f64 {
