@@ -197,6 +197,8 @@ def flotilla(options):
         print("no certificate authorities here: the image needs SSL_CERT_FILE for a bucket over HTTPS", file=sys.stderr)
     settings = {
         "Entrypoint": ["/usr/local/bin/flotilla"],
+        # As in the Dockerfile.
+        "Env": ["MALLOC_MMAP_THRESHOLD_=131072"],
         "ExposedPorts": {f"{port}/tcp": {} for port in (8081, 9876, 9878, 9880, 10909, 10911, 10912)},
     }
     return layer, settings, architecture(options.program)
@@ -230,10 +232,7 @@ def main():
         layer.file(place, text.encode())
     layer.folder("/tmp", 0o1777)
     layer.folder(DATA, 0o750, USER)
-    environment = ["PATH=/usr/local/bin:/usr/bin:/bin"]
-    if options.make is flotilla:
-        # As in the Dockerfile.
-        environment.append("MALLOC_MMAP_THRESHOLD_=131072")
+    environment = ["PATH=/usr/local/bin:/usr/bin:/bin", *settings.get("Env", [])]
     settings |= {"User": f"{USER}:{USER}", "WorkingDir": DATA, "Env": environment}
     write(options.out, options.name, layer, settings, machine)
 
