@@ -101,6 +101,8 @@ pub enum Feature {
     Balancing,
     /// Pulls that are forwarded to a follower, and send endpoints in every zone.
     Zones,
+    /// Log entries in compressed blocks, and objects in the bucket that are compressed.
+    Compression,
 }
 
 impl Feature {
@@ -140,7 +142,13 @@ impl Feature {
             | Self::RefusedSettings
             | Self::LightQueues
             | Self::StateRepair => 3,
-            Self::Completeness | Self::Paging | Self::IndexHints | Self::Budgets | Self::Balancing | Self::Zones => 4,
+            Self::Completeness
+            | Self::Paging
+            | Self::IndexHints
+            | Self::Budgets
+            | Self::Balancing
+            | Self::Zones
+            | Self::Compression => 4,
         }
     }
 }
