@@ -61,6 +61,7 @@ pub(crate) async fn drive<W: ClientProtocol>(
         connections: args.connections,
         window: args.window,
         size_bytes: args.size,
+        body: Some(args.body.as_str()),
         batch: args.batch.max(1),
         ..BenchReport::default()
     };

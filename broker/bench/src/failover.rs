@@ -14,7 +14,7 @@ use super::measure::{DISCONNECTED, Sample, TIMED_OUT, now_ms};
 use super::report::{AckGaps, BenchReport};
 use super::target::{BenchTarget, TargetArgs};
 use super::template::SendTemplate;
-use super::{RunArgs, SendArgs};
+use super::{Body, RunArgs, SendArgs};
 use crate::remoting_client::RemotingClient;
 
 const GAP_LISTED: Duration = Duration::from_millis(100);
@@ -103,6 +103,7 @@ pub(crate) fn run_until(args: &FailoverArgs, stop: &dyn Fn(&AckTimes) -> bool) -
         connections: 1,
         window: 1,
         size_bytes: args.size,
+        body: Some(Body::Random.as_str()),
         batch: 1,
         failover: Some(acks.gaps()),
         ..BenchReport::default()
@@ -175,6 +176,7 @@ fn send_args(args: &FailoverArgs) -> SendArgs {
         connections: 1,
         window: 1,
         size: args.size,
+        body: Body::Random,
         batch: 1,
         rate: None,
         keys: false,

@@ -12,6 +12,7 @@
 //! Open-loop latency runs from the time a message was *due*, so quote that one. The tool also reports its own CPU time,
 //! because on a small machine it competes with the servers.
 
+mod body;
 pub mod caller;
 mod closed_loop;
 mod consume;
@@ -38,6 +39,7 @@ mod trust;
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub use body::Body;
 use clap::{Args, Subcommand};
 pub use flotilla_client::credentials::Credentials;
 pub use flotilla_client::trust::Trust;
@@ -88,6 +90,9 @@ pub(crate) struct SendArgs {
     /// Message body size in bytes.
     #[arg(long, default_value_t = 128)]
     size: usize,
+    /// Contents of the bodies, which differ in every message.
+    #[arg(long, value_enum, default_value_t = Body::Random)]
+    body: Body,
     /// Messages per request; a value above 1 uses batch sends.
     #[arg(long, default_value_t = 1)]
     batch: usize,
@@ -205,6 +210,7 @@ impl BenchArgs {
 /// Runs the send benchmark that `args` selects.
 fn send(args: &SendArgs) -> anyhow::Result<report::BenchReport> {
     anyhow::ensure!(args.connections >= 1, "--connections must be at least 1");
+    args.body.check_size(args.size)?;
     if args.grpc {
         return grpc::run(args);
     }

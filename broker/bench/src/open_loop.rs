@@ -54,6 +54,7 @@ pub(crate) fn run(args: &SendArgs, rate: u64) -> anyhow::Result<BenchReport> {
         connections: args.connections,
         window: args.window,
         size_bytes: args.size,
+        body: Some(args.body.as_str()),
         batch: args.batch.max(1),
         rate_wanted: Some(rate),
         ..BenchReport::default()

@@ -23,6 +23,9 @@ pub(crate) struct BenchReport {
     pub(crate) window: u32,
     /// Message body size in bytes.
     pub(crate) size_bytes: usize,
+    /// Contents of the bodies, `random` or `json`; sends only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) body: Option<&'static str>,
     /// Messages per request.
     pub(crate) batch: usize,
     /// Target rate in messages per second; open loop only.
@@ -172,6 +175,9 @@ impl BenchReport {
             text += &format!("  servers {servers:.2}");
         }
         text += "\n";
+        if let Some(body) = self.body {
+            text += &format!("bodies: {body}, {} bytes\n", self.size_bytes);
+        }
         if let Some(gaps) = &self.failover {
             text += &format!(
                 "longest time without an acknowledgement: {:.1} ms, from {:.1} ms on; over 100 ms: {}\n",

@@ -1,7 +1,9 @@
 //! Pre-encoded send requests. Each send copies a template and fills in the variable fields.
 //!
 //! The variable fields have fixed widths, so their offsets never change: ten digits for the request id, thirteen for
-//! timestamps, and sixteen hex digits after a fixed prefix for keys.
+//! timestamps, and sixteen hex digits after a fixed prefix for keys. All bodies of a run have the same size.
+
+use std::ops::Range;
 
 use bytes::BytesMut;
 use flotilla_api::batch;
@@ -11,9 +13,8 @@ use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::{HeaderEncoding, RemotingCommand};
 use flotilla_api::remoting::headers::send::SendMessageHeader;
 use flotilla_api::remoting::signature::{self, Signer};
-use rand::RngCore;
 
-use super::{DueWindow, SendArgs};
+use super::{Body, DueWindow, SendArgs};
 use crate::credentials::signer;
 
 /// Added to every request id, so that all ids have ten digits.
@@ -36,12 +37,15 @@ pub(crate) struct SendTemplate {
     due: Option<DueWindow>,
     opaque_at: usize,
     offsets: FieldOffsets,
+    body: Body,
+    /// The place of each message's body in the frame.
+    bodies: Vec<Range<usize>>,
     signed: Option<SigningTemplate>,
     /// Messages in the request.
     pub(crate) messages: u64,
 }
 
-/// Offsets of the variable fields, in the frame or in the signed content.
+/// Offsets of the variable fields, in the frame or in the signed header fields.
 struct FieldOffsets {
     born_at: usize,
     due_at: Option<usize>,
@@ -51,8 +55,10 @@ struct FieldOffsets {
 /// The data needed to sign each request.
 struct SigningTemplate {
     signer: Signer,
-    content: Vec<u8>,
+    fields: Vec<u8>,
     offsets: FieldOffsets,
+    /// The start of the request's body in the frame. It is signed after the fields.
+    body_at: usize,
     signature_at: usize,
 }
 
@@ -64,12 +70,12 @@ impl FieldOffsets {
         );
         anyhow::ensure!(
             born.len() == 1 && keys_at.len() >= messages,
-            "the topic name or body contains a placeholder of the request template; run again or choose another topic"
+            "the topic name or tag contains a placeholder of the request template; choose another one"
         );
         let due_at = find_marks(bytes, DUE_MARK.to_string().as_bytes());
         anyhow::ensure!(
             due_at.len() == usize::from(is_due),
-            "batched messages cannot be delayed, or the body contains a placeholder of the request template"
+            "batched messages cannot be delayed, or the topic name or tag contains a placeholder of the request template"
         );
         Ok(Self {
             born_at: born[0],
@@ -108,8 +114,7 @@ impl SendTemplate {
     }
 
     fn new(args: &SendArgs, topic: &str, queue: u32, signer: Option<&Signer>) -> anyhow::Result<SendTemplate> {
-        let mut body = vec![0; args.size];
-        rand::rng().fill_bytes(&mut body);
+        let body = vec![0; args.size];
         let messages = args.batch.max(1);
         let unique_key = format!("{KEY_PREFIX}{KEY_MARK}");
         let mut message_properties = properties::encode([(properties::UNIQUE_KEY, unique_key.as_str())]);
@@ -127,13 +132,17 @@ impl SendTemplate {
                 &DUE_MARK.to_string(),
             );
         }
+        let mut body_ends = Vec::new();
         let (code, body) = if messages > 1 {
             let mut records = BytesMut::new();
             for _ in 0..messages {
                 batch::append(&mut records, 0, &body, &message_properties)?;
+                // The properties and their length follow the body.
+                body_ends.push(records.len() - message_properties.len() - size_of::<u16>());
             }
             (request::SEND_BATCH_MESSAGE, records.freeze())
         } else {
+            body_ends.push(body.len());
             (request::SEND_MESSAGE_V2, body.into())
         };
         let mut command = RemotingCommand::request(code).with_body(body);
@@ -173,14 +182,17 @@ impl SendTemplate {
         let signature_at = find_marks(&frame, SIGNATURE_MARK.as_bytes());
         anyhow::ensure!(
             opaque.len() == 1 && signature_at.len() == usize::from(signer.is_some()),
-            "the body contains a placeholder of the request template; run again"
+            "the topic name or tag contains a placeholder of the request template; choose another one"
         );
+        let body_at = frame.len() - command.body.len();
+        let bodies = body_ends.iter().map(|end| body_at + end - args.size..body_at + end);
         let signed = signer.map(|signer| {
-            let content = [&signature::signed_fields(&command), &command.body[..]].concat();
+            let fields = signature::signed_fields(&command);
             anyhow::Ok(SigningTemplate {
                 signer: signer.clone(),
-                offsets: FieldOffsets::find(&content, messages, args.due.is_some())?,
-                content,
+                offsets: FieldOffsets::find(&fields, 1, args.due.is_some())?,
+                fields,
+                body_at,
                 signature_at: signature_at[0],
             })
         });
@@ -188,6 +200,8 @@ impl SendTemplate {
             due: args.due,
             opaque_at: opaque[0],
             offsets: FieldOffsets::find(&frame, messages, args.due.is_some())?,
+            body: args.body,
+            bodies: bodies.collect(),
             signed: signed.transpose()?,
             frame: frame.to_vec(),
             binary: args.binary,
@@ -207,10 +221,13 @@ impl SendTemplate {
             put_decimal(&mut frame[self.opaque_at..self.opaque_at + 10], opaque as u64);
         }
         self.offsets.fill(frame, born_ms, self.due, key);
+        for body in &self.bodies {
+            self.body.fill(&mut frame[body.clone()]);
+        }
         if let Some(signed) = &self.signed {
-            let mut content = signed.content.clone();
-            signed.offsets.fill(&mut content, born_ms, self.due, key);
-            let signature = signed.signer.text(&[&content]);
+            let mut fields = signed.fields.clone();
+            signed.offsets.fill(&mut fields, born_ms, self.due, key);
+            let signature = signed.signer.text(&[&fields, &frame[signed.body_at..]]);
             let at = signed.signature_at;
             frame[at..at + signature.len()].copy_from_slice(signature.as_bytes());
         }
@@ -284,6 +301,30 @@ mod tests {
             signer.sign(&mut signed);
             assert_eq!(sent.fields.get("Signature"), signed.fields.get("Signature"));
         }
+    }
+
+    #[test]
+    fn every_message_has_a_body_of_its_own() {
+        let args = Line::parse_from(["bench", "--size", "400", "--body", "json"]).args;
+        let mut ids = std::collections::BTreeSet::new();
+        for batch in [1, 3] {
+            let template = SendTemplate::new(&SendArgs { batch, ..args.clone() }, "T", 0, None).expect("a template");
+            let mut out = Vec::new();
+            (0..2).for_each(|_| template.write(&mut out, 0, 1_700_000_000_000, 0));
+            let mut out = BytesMut::from(&out[..]);
+            while let Some(command) = decode(&mut out).expect("a frame") {
+                let mut bodies = vec![command.body];
+                if batch > 1 {
+                    let records = batch::split(&bodies[0]).expect("a batch");
+                    bodies = records.into_iter().map(|record| record.body).collect();
+                }
+                for body in bodies {
+                    let order: serde_json::Value = serde_json::from_slice(&body).expect("an order");
+                    ids.insert(order["orderId"].to_string());
+                }
+            }
+        }
+        assert_eq!(ids.len(), 8);
     }
 
     #[test]

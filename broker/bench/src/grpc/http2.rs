@@ -341,9 +341,11 @@ mod tests {
             });
         }
         let messages = calls.join_all().await.into_iter().flatten().flatten();
+        let mut bodies = BTreeSet::new();
         let ids = messages.map(|message| {
             let system = message.system_properties.unwrap();
             assert_eq!(message.body.len(), body_bytes);
+            assert!(bodies.insert(message.body), "a body was repeated");
             assert!(system.message_id.ends_with(&system.keys[0]));
             system.message_id
         });

@@ -1,14 +1,14 @@
-//! A `SendMessage` request template. It is re-encoded once per millisecond; each send copies it and fills in ids and
-//! keys.
+//! A `SendMessage` request template. It is re-encoded once per millisecond; each send copies it and fills in ids,
+//! keys and bodies.
 
 use anyhow::ensure;
 use bytes::Bytes;
 use flotilla_api::grpc::{
-    Encoding, Message, MessageType, Resource, SendMessageRequest, SystemProperties, Timestamp, framed,
+    Encoding, HEAD_BYTES, Message, MessageType, Resource, SendMessageRequest, SystemProperties, Timestamp, framed,
 };
 
-use crate::SendArgs;
 use crate::template::{KEY_MARK, find_marks, put_hex};
+use crate::{Body, SendArgs};
 
 #[derive(Clone)]
 pub(super) struct RequestTemplate {
@@ -19,6 +19,8 @@ pub(super) struct RequestTemplate {
     keys_at: Vec<usize>,
     /// Placeholders per message: the id, plus the key if there is one.
     keys_each: usize,
+    body: Body,
+    body_bytes: usize,
 }
 
 impl RequestTemplate {
@@ -37,7 +39,7 @@ impl RequestTemplate {
                 born_host: "bench".to_owned(),
                 ..SystemProperties::default()
             }),
-            body: Bytes::from(vec![b'x'; args.size]),
+            body: Bytes::from(vec![0; args.size]),
             ..Message::default()
         };
         let messages = vec![message; args.batch.max(1)];
@@ -47,6 +49,8 @@ impl RequestTemplate {
             bytes: Bytes::new(),
             keys_at: Vec::new(),
             keys_each: 1 + usize::from(args.keys),
+            body: args.body,
+            body_bytes: args.size,
         };
         request.encode(crate::measure::now_ms())?;
         ensure!(
@@ -88,6 +92,12 @@ impl RequestTemplate {
             for at in offsets {
                 put_hex(&mut out[start + at..][..KEY_MARK.len()], key.wrapping_add(message));
             }
+        }
+        // All messages have the same length, and the body is their last field.
+        let messages = &mut out[start + HEAD_BYTES..];
+        let length = messages.len() / self.request.messages.len();
+        for message in messages.chunks_mut(length) {
+            self.body.fill(&mut message[length - self.body_bytes..]);
         }
         Ok(())
     }

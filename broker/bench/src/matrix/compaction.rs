@@ -13,7 +13,7 @@ use super::cluster::LocalCluster;
 use super::row::{Goal, MatrixRow};
 use super::traffic;
 use crate::remoting_client::RemotingClient;
-use crate::{SendArgs, cpu, send};
+use crate::{Body, SendArgs, cpu, send};
 
 const COMPACTED: &str = "compacted";
 const QUEUES: u32 = 8;
@@ -79,10 +79,11 @@ fn key(number: u64) -> String {
 fn write(cluster: &LocalCluster, keys: u64) -> anyhow::Result<()> {
     let mut client = RemotingClient::connect(cluster.remoting(cluster.leader()?).parse()?, TIMEOUT)?;
     for first in (0..MANY_KEYS).step_by(BATCH_MESSAGES as usize) {
-        let mut records = BytesMut::new();
+        let (mut records, mut body) = (BytesMut::new(), [0; 128]);
         for number in first..first + BATCH_MESSAGES {
             let encoded = properties::encode([(properties::KEYS, key(number % keys))]);
-            batch::append(&mut records, 0, &[b'v'; 128], &encoded)?;
+            Body::Random.fill(&mut body);
+            batch::append(&mut records, 0, &body, &encoded)?;
         }
         let mut command = RemotingCommand::request(request::SEND_BATCH_MESSAGE).with_body(records.freeze());
         SendMessageHeader {

@@ -14,6 +14,7 @@ const TOLERANCE: f64 = 0.1;
 #[derive(Debug, Clone, PartialEq, Serialize)]
 struct Series {
     row: String,
+    body: &'static str,
     /// `value`, or the name of another field of the row.
     measure: &'static str,
     unit: &'static str,
@@ -79,6 +80,7 @@ impl Comparison {
                 Some(at) => self.series[at].pairs.push((value, other)),
                 None => self.series.push(Series {
                     row: row.id.clone(),
+                    body: row.body,
                     measure,
                     unit: if measure == "value" { row.unit } else { "" },
                     higher_is_better: match measure {
@@ -94,15 +96,16 @@ impl Comparison {
     /// Formats the medians of both binaries, and the median and range of the ratios.
     pub(super) fn table(&self) -> String {
         let mut text = format!(
-            "{:<5} {:<25} {:>12} {:>12} {:>6} {:>6} {:>6} {:>5}\n",
-            "row", "measure", "measured", "other", "ratio", "min", "max", "runs"
+            "{:<5} {:<6} {:<25} {:>12} {:>12} {:>6} {:>6} {:>6} {:>5}\n",
+            "row", "body", "measure", "measured", "other", "ratio", "min", "max", "runs"
         );
         for series in &self.series {
             let (measured, other): (Vec<f64>, Vec<f64>) = series.pairs.iter().copied().unzip();
             let ratios = series.ratios();
             text += &format!(
-                "{:<5} {:<25} {:>12.3} {:>12.3} {:>6.2} {:>6.2} {:>6.2} {:>5}{}\n",
+                "{:<5} {:<6} {:<25} {:>12.3} {:>12.3} {:>6.2} {:>6.2} {:>6.2} {:>5}{}\n",
                 series.row,
+                series.body,
                 if series.unit.is_empty() {
                     series.measure
                 } else {

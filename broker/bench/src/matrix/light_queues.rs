@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use flotilla_api::properties;
 use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
@@ -11,6 +10,7 @@ use flotilla_api::remoting::headers::send::SendMessageHeader;
 use super::cluster::LocalCluster;
 use super::faults;
 use super::row::{Goal, MatrixRow};
+use crate::Body;
 use crate::cpu::CpuTimes;
 use crate::remoting_client::RemotingClient;
 
@@ -80,7 +80,9 @@ fn send_cpu_us(cluster: &LocalCluster, messages: u64, names: u64) -> anyhow::Res
 
 fn send_request(name: u64) -> RemotingCommand {
     let encoded = properties::encode([(properties::LITE_TOPIC, format!("device-{name:07}"))]);
-    let mut command = RemotingCommand::request(request::SEND_MESSAGE_V2).with_body(Bytes::from_static(&[b'v'; 128]));
+    let mut body = vec![0; 128];
+    Body::Random.fill(&mut body);
+    let mut command = RemotingCommand::request(request::SEND_MESSAGE_V2).with_body(body);
     SendMessageHeader {
         producer_group: "flotilla_bench",
         topic: TOPIC,

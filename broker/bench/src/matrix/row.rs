@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::baseline::BaselineRun;
+use crate::Body;
 
 /// The bound that a value must meet.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -20,6 +21,8 @@ pub(super) enum Goal {
 pub(super) struct MatrixRow {
     /// Row id, stable across result files.
     pub(super) id: String,
+    /// Contents of the message bodies, `random` or `json`.
+    pub(super) body: &'static str,
     /// Unit of the values.
     pub(super) unit: &'static str,
     /// The goal.
@@ -58,7 +61,7 @@ pub(super) struct MatrixRow {
 }
 
 impl MatrixRow {
-    /// Creates a row without latency data.
+    /// Creates a row with random bodies and without latency data.
     pub(super) fn new(id: &str, unit: &'static str, goal: Goal, runs: Vec<f64>) -> MatrixRow {
         let value = median_index(&runs).map_or(f64::NAN, |at| runs[at]);
         let (goal, better, met) = match goal {
@@ -67,6 +70,7 @@ impl MatrixRow {
         };
         MatrixRow {
             id: id.to_owned(),
+            body: Body::Random.as_str(),
             unit,
             goal,
             better,
@@ -105,8 +109,20 @@ pub(super) fn median_index(values: &[f64]) -> Option<usize> {
 /// Formats the rows as a text table.
 pub(super) fn table(rows: &[MatrixRow]) -> String {
     let mut text = format!(
-        "{:<5} {:>12} {:>12} {:<12} {:>9} {:>9} {:>8} {:>8} {:>12} {:>8} {:>8}  {}\n",
-        "row", "value", "goal", "unit", "p50 ms", "p99 ms", "cpu us", "of nodes", "bare", "its p99", "its cpu", "met"
+        "{:<5} {:<6} {:>12} {:>12} {:<12} {:>9} {:>9} {:>8} {:>8} {:>12} {:>8} {:>8}  {}\n",
+        "row",
+        "body",
+        "value",
+        "goal",
+        "unit",
+        "p50 ms",
+        "p99 ms",
+        "cpu us",
+        "of nodes",
+        "bare",
+        "its p99",
+        "its cpu",
+        "met"
     );
     let cell = |value: Option<f64>| value.map_or(String::new(), |value| format!("{value:.2}"));
     for row in rows {
@@ -121,8 +137,9 @@ pub(super) fn table(rows: &[MatrixRow]) -> String {
             _ => bare.frames_per_second,
         });
         text += &format!(
-            "{:<5} {:>12.3} {:>12.3} {:<12} {:>9} {:>9} {:>8} {:>8} {:>12} {:>8} {:>8}  {met}\n",
+            "{:<5} {:<6} {:>12.3} {:>12.3} {:<12} {:>9} {:>9} {:>8} {:>8} {:>12} {:>8} {:>8}  {met}\n",
             row.id,
+            row.body,
             row.value,
             row.goal,
             row.unit,

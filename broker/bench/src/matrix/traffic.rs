@@ -5,7 +5,7 @@ use super::cluster::{LocalCluster, NODES};
 use super::row::{Goal, MatrixRow, median_index};
 use crate::consume::{self, ConsumeArgs};
 use crate::report::BenchReport;
-use crate::{RunArgs, SendArgs, send};
+use crate::{Body, RunArgs, SendArgs, send};
 
 /// The tag of messages that are consumed while they are sent.
 const TAG: &str = "bench";
@@ -276,6 +276,7 @@ fn send_args(cluster: &LocalCluster, workload: &Workload, seconds: f64) -> SendA
         connections: workload.connections,
         window: workload.window,
         size: workload.size,
+        body: Body::Random,
         batch: workload.batch,
         rate: workload.rate,
         keys: false,
