@@ -73,7 +73,7 @@ pub(crate) struct MatrixArgs {
     /// Binary to run the nodes with, for comparing builds (default: this binary).
     #[arg(long)]
     program: Option<PathBuf>,
-    /// Compare with another binary in alternating runs, and report the ratios (default rows: G1 to G7 and their
+    /// Compare with another binary in alternating runs, and report the ratios (default rows: G1 to G10 and their
     /// variants).
     #[arg(long, value_name = "PROGRAM")]
     against: Option<PathBuf>,
@@ -115,6 +115,9 @@ const ONE_GROUP: ClusterSetup = ClusterSetup {
     backup: false,
 };
 
+/// The default configuration on three nodes.
+const THREE_GROUPS: ClusterSetup = ClusterSetup { groups: 3, ..ONE_GROUP };
+
 const BACKED_UP: ClusterSetup = ClusterSetup {
     backup: true,
     ..ONE_GROUP
@@ -151,6 +154,7 @@ const CLUSTERS: &[(ClusterSetup, &[&str])] = &[
     (ONE_GROUP, &["N1"]),
     (ONE_GROUP, &["O1"]),
     (ONE_GROUP, &["O2"]),
+    (THREE_GROUPS, &["O3"]),
     (ONE_GROUP, &["Q1"]),
     (ONE_GROUP, &["Q1k"]),
     (ONE_GROUP, &["Q2"]),
@@ -304,6 +308,7 @@ fn run_on_one_cluster(
             "K1" => compaction::sends(&cluster, args.seconds, args.runs),
             "O1" => tiering::replay(&mut cluster, args.restart_mib, args.seconds, args.runs),
             "O2" => tiering::replace_node(&mut cluster, args.restart_mib, args.runs),
+            "O3" => tiering::bucket_bytes(&mut cluster, setup.groups, args.seconds).map(|row| vec![row]),
             "M1" => second_cluster()
                 .and_then(|(target, _)| links::mirror(&cluster, &target, args.restart_mib, args.seconds)),
             "K2" => second_cluster().and_then(|(many, _)| compaction::growth(&cluster, &many, args.runs)),

@@ -52,6 +52,11 @@ impl SlowBucket {
         Ok(Self { address, shared })
     }
 
+    /// Returns the total size of all objects.
+    pub(super) fn stored_bytes(&self) -> usize {
+        self.shared.objects.lock().values().map(Bytes::len).sum()
+    }
+
     /// Returns the bytes that ranged reads have fetched.
     pub(super) fn range_bytes(&self) -> u64 {
         self.shared.range_bytes.load(Ordering::Relaxed)

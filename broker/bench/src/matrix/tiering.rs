@@ -1,11 +1,11 @@
-//! Rows O1 and O2: replaying tiered messages, and replacing a node whose messages are tiered.
+//! Rows O1 to O3: replaying tiered messages, replacing a node whose messages are tiered, and their size in the bucket.
 
 use std::time::{Duration, Instant};
 
 use super::cluster::tiering::EMPTY_LOG_MIB_MAX;
 use super::cluster::{LocalCluster, NODES};
 use super::row::{Goal, MatrixRow};
-use super::traffic;
+use super::{cost, traffic};
 use crate::{SendArgs, send};
 
 const TIERED: &str = "tiered";
@@ -120,4 +120,21 @@ pub(super) fn replace_node(cluster: &mut LocalCluster, mib: u64, runs: usize) ->
         MatrixRow::new("O2", "of a tenth", Goal::AtMost(1.2), vec![medians[1] / medians[0]]),
         MatrixRow::new("O2b", "MiB", Goal::AtMost(EMPTY_LOG_MIB_MAX), copied),
     ])
+}
+
+/// Row O3: the bytes in the bucket per message, for the orders of row G10.
+pub(super) fn bucket_bytes(cluster: &mut LocalCluster, groups: usize, seconds: f64) -> anyhow::Result<MatrixRow> {
+    let bucket = cluster.use_bucket(Duration::ZERO)?;
+    cluster.wait_until_balanced(groups)?;
+    cluster.keep_local(TIERED)?;
+    let sending = cost::spread(cluster, groups, cost::orders(cluster, TIERED, seconds))?;
+    let report = send(&sending)?;
+    anyhow::ensure!(report.messages > 0, "no message arrived; errors: {:?}", report.errors);
+    let messages = cluster.upload(TIERED, f64::INFINITY)?;
+    let bytes = bucket.stored_bytes() as f64 / messages as f64;
+    Ok(MatrixRow {
+        body: sending.body.as_str(),
+        errors: report.errors.values().sum(),
+        ..MatrixRow::new("O3", "bucket bytes", Goal::AtMost(210.0), vec![bytes])
+    })
 }

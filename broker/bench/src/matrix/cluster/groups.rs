@@ -43,6 +43,13 @@ impl LocalCluster {
         committed.sum()
     }
 
+    /// Returns the bytes of all records that `groups` Raft groups have logged, on one replica each. This excludes the
+    /// zeros that are written ahead of a log.
+    pub(in crate::matrix) fn logged_bytes(&self, groups: usize) -> anyhow::Result<u64> {
+        let ends = (1..=groups).map(|number| Ok(self.group_status(number)?.commitlog.max_offset));
+        ends.sum()
+    }
+
     /// See [`device::bytes_written`].
     pub(in crate::matrix) fn device_bytes(&self) -> anyhow::Result<Option<u64>> {
         device::bytes_written(&self.directory)

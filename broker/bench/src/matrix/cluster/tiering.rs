@@ -56,18 +56,24 @@ impl LocalCluster {
     pub(in crate::matrix) fn tier(&self, topic: &str) -> anyhow::Result<()> {
         // The files of a large log are larger, and a follower keeps the one in which the leader's last file begins.
         let left_mib_max = EMPTY_LOG_MIB_MAX.max(self.log_mib(0)? / 16.0);
+        self.upload(topic, left_mib_max).map(drop)
+    }
+
+    /// Moves all messages of a topic to the bucket, and waits until no node's log exceeds `left_mib_max`. Returns the
+    /// number of messages.
+    pub(in crate::matrix) fn upload(&self, topic: &str, left_mib_max: f64) -> anyhow::Result<u64> {
         self.put_local_retention(topic, "1s")?;
         let (port, path) = (self.nodes[0].http, format!("/v1/topics/{topic}"));
         let deadline = Instant::now() + REJOIN_TIMEOUT;
         loop {
             let response: Value = serde_json::from_slice(&http_get(port, &format!("{path}/queues"))?)?;
-            let mut queues = response["queues"].as_array().context("the topic has no queues")?.iter();
-            let mut is_done = queues.all(|queue| queue["local_offset"] == queue["max_offset"]);
+            let queues = response["queues"].as_array().context("the topic has no queues")?;
+            let mut is_done = queues.iter().all(|queue| queue["local_offset"] == queue["max_offset"]);
             for index in 0..NODES {
                 is_done &= self.log_mib(index)? <= left_mib_max;
             }
             if is_done {
-                return Ok(());
+                return Ok(queues.iter().filter_map(|queue| queue["max_offset"].as_u64()).sum());
             }
             anyhow::ensure!(
                 Instant::now() < deadline,
