@@ -37,7 +37,7 @@ const CITIES: [&str; 24] = [
 ];
 #[rustfmt::skip]
 const NOTE_WORDS: [&str; 32] = [
-    "after", "at", "back", "before", "bell", "call", "deliver", "desk", "door", "evening", "floor", "fragile", "front",
+    "after", "at", "back", "before", "bell", "call", "deliver", "desk", "drive", "evening", "floor", "fragile", "front",
     "garage", "gate", "gift", "invoice", "leave", "locker", "morning", "neighbor", "noon", "not", "office", "parcel",
     "please", "ring", "second", "the", "weekend", "with", "wrap",
 ];

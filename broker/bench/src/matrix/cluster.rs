@@ -411,10 +411,22 @@ impl LocalCluster {
 
     /// Returns the bytes that the nodes have read from disk since they started.
     pub(super) fn bytes_read(&self) -> anyhow::Result<u64> {
+        self.io_counter("read_bytes: ")
+    }
+
+    /// Returns the bytes that the nodes have read from files, cached or not. The kernel does not count `recv`, with
+    /// which they read their sockets.
+    pub(super) fn file_bytes_read(&self) -> anyhow::Result<u64> {
+        self.io_counter("rchar: ")
+    }
+
+    fn io_counter(&self, prefix: &str) -> anyhow::Result<u64> {
         let read = self.pids().into_iter().map(|pid| {
             let text = std::fs::read_to_string(format!("/proc/{pid}/io"))?;
-            let line = text.lines().find_map(|line| line.strip_prefix("read_bytes: "));
-            Ok(line.context("no read_bytes in /proc/<pid>/io")?.parse::<u64>()?)
+            let line = text.lines().find_map(|line| line.strip_prefix(prefix));
+            Ok(line
+                .with_context(|| format!("no {prefix:?} in /proc/{pid}/io"))?
+                .parse::<u64>()?)
         });
         read.sum()
     }
@@ -432,6 +444,20 @@ impl LocalCluster {
     pub(super) fn log_bytes(&self, index: usize) -> anyhow::Result<u64> {
         let log = self.raft_group(index)?.commitlog;
         Ok(log.max_offset - log.min_offset)
+    }
+
+    /// Returns the offset at which the Raft group's log begins.
+    pub(super) fn log_start(&self) -> anyhow::Result<u64> {
+        Ok(self.raft_group(0)?.commitlog.min_offset)
+    }
+
+    /// Sets the size of the nodes' log files, from their next start on.
+    pub(super) fn configure_log_files(&self, bytes: u64) -> anyhow::Result<()> {
+        self.nodes.iter().try_for_each(|node| {
+            let text = std::fs::read_to_string(&node.config)?;
+            let text = text.replace("[log]\n", &format!("[log]\nfile_bytes = {bytes}\n"));
+            Ok(std::fs::write(&node.config, text)?)
+        })
     }
 
     /// Returns the Raft id of the replica on node `index`, as reported by node `observer`.
@@ -565,6 +591,12 @@ impl LocalCluster {
         Ok(status == 201)
     }
 
+    pub(super) fn delete_topic(&self, topic: &str) -> anyhow::Result<()> {
+        let status = http_status(self.nodes[0].http, "DELETE", &format!("/v1/topics/{topic}"), "")?;
+        anyhow::ensure!(status / 100 == 2, "deleting {topic} returned status {status}");
+        Ok(())
+    }
+
     /// Transfers leadership of the Raft group to the given node.
     pub(super) fn transfer_leader(&self, index: usize) -> anyhow::Result<()> {
         let (node, path) = (&self.nodes[index], format!("/v1/groups/{RAFT_GROUP}/leader"));
@@ -616,7 +648,11 @@ fn evict_directory(directory: &Path) -> anyhow::Result<()> {
         if entry.file_type()?.is_dir() {
             evict_directory(&entry.path())?;
         } else {
-            let file = File::open(entry.path())?;
+            let file = match File::open(entry.path()) {
+                // A running node has deleted it in the meantime.
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+                opened => opened?,
+            };
             rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)
                 .context("failed to evict cached pages")?;
         }

@@ -1,4 +1,4 @@
-//! Row C2: consumers read a backlog that is no longer in any node's memory.
+//! Rows C2 and C3: consumers read a backlog that is no longer in any node's memory.
 
 use std::time::Duration;
 
@@ -18,7 +18,14 @@ const PASS_MAX: f64 = 600.0;
 
 /// Repeatedly reads `mib` MiB of messages from disk while measuring sends at a fixed rate. The second row is the send
 /// p99 relative to a run without these reads.
-pub(super) fn catch_up(cluster: &LocalCluster, mib: u64, seconds: f64) -> anyhow::Result<Vec<MatrixRow>> {
+pub(super) fn catch_up(
+    id: &str,
+    cluster: &LocalCluster,
+    groups: usize,
+    mib: u64,
+    seconds: f64,
+) -> anyhow::Result<Vec<MatrixRow>> {
+    cluster.wait_until_balanced(groups)?;
     let (_, messages) = traffic::fill(cluster, TOPIC, BODY_BYTES, mib)?;
     cluster.wait_until_caught_up()?;
     let sending = traffic::steady(cluster, SEND_RATE, seconds.max(5.0));
@@ -64,12 +71,13 @@ pub(super) fn catch_up(cluster: &LocalCluster, mib: u64, seconds: f64) -> anyhow
     );
     let slower = during.latency_ms.p99 / before.latency_ms.p99.max(f64::MIN_POSITIVE);
     Ok(vec![
-        MatrixRow::new("C2", "messages/s", Goal::AtLeast(300_000.0), rates),
+        MatrixRow::new(id, "messages/s", Goal::AtLeast(300_000.0), rates),
         MatrixRow {
             p50_ms: Some(during.latency_ms.p50),
             p99_ms: Some(during.latency_ms.p99),
+            details: [("p99_before_ms", before.latency_ms.p99)].into(),
             errors: during.errors.values().sum(),
-            ..MatrixRow::new("C2s", "of p99 before", Goal::AtMost(2.0), vec![slower])
+            ..MatrixRow::new(&format!("{id}s"), "of p99 before", Goal::AtMost(1.5), vec![slower])
         },
     ])
 }

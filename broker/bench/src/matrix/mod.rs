@@ -20,6 +20,7 @@ mod machine;
 mod moves;
 mod pops;
 mod queues;
+mod read_costs;
 mod rejoin;
 mod row;
 mod security;
@@ -145,6 +146,10 @@ const CLUSTERS: &[(ClusterSetup, &[&str])] = &[
     (ClusterSetup { groups: 4, ..ONE_GROUP }, &["S2b"]),
     (ClusterSetup { groups: 8, ..ONE_GROUP }, &["T7"]),
     (ONE_GROUP, &["C2"]),
+    (THREE_GROUPS, &["C3"]),
+    (ONE_GROUP, &["A1"]),
+    (ONE_GROUP, &["A2"]),
+    (ONE_GROUP, &["A3"]),
     (ONE_GROUP, &["R1"]),
     (ONE_GROUP, &["R3"]),
     (BACKED_UP, &["B1"]),
@@ -293,7 +298,10 @@ fn run_on_one_cluster(
             "F3" => faults::planned_transfer(&mut cluster, args.trials).map(|row| vec![row]),
             "F4" => faults::killed_controller(&mut cluster, args.trials).map(|row| vec![row]),
             "R1" => faults::clean_restart(&mut cluster, args.restart_mib).map(|row| vec![row]),
-            "C2" => cold_reads::catch_up(&cluster, args.restart_mib, args.seconds),
+            "C2" | "C3" => cold_reads::catch_up(name, &cluster, setup.groups, args.restart_mib, args.seconds),
+            "A1" => read_costs::one_queue(&mut cluster),
+            "A2" => read_costs::delayed(&mut cluster, args.seconds),
+            "A3" => read_costs::reclaim(&mut cluster),
             "E1" => elections::under_full_load(&cluster, args.load_seconds).map(|row| vec![row]),
             "Q1" => queues::many_queues(&mut cluster, &queues::TEN_THOUSAND, args.seconds, args.runs),
             "Q1k" => queues::many_queues(&mut cluster, &queues::HUNDRED_THOUSAND, args.seconds, args.runs),

@@ -171,7 +171,7 @@ fn await_delivery(cluster: &LocalCluster, topic: &str, messages: u64, due: DueWi
 }
 
 /// Returns the number of messages in the queues of a topic.
-fn count_stored(target: &BenchTarget, topic: &str) -> anyhow::Result<u64> {
+pub(super) fn count_stored(target: &BenchTarget, topic: &str) -> anyhow::Result<u64> {
     let mut stored = 0;
     for queue in &target.read_queues {
         let mut command = RemotingCommand::request(request::GET_MAX_OFFSET);

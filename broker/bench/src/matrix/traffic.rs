@@ -203,13 +203,19 @@ pub(super) fn fill(cluster: &LocalCluster, topic: &str, size: usize, mib: u64) -
         run: unmeasured(2.0),
         ..send_args(cluster, &closed(4, 64, size, 8, Goal::AtLeast(0.0)), 2.0)
     };
+    let messages = fill_with(&sending, mib)?;
+    Ok((sending, messages))
+}
+
+/// Repeats a workload until it has written `mib` MiB of bodies. Returns the number of messages.
+pub(super) fn fill_with(sending: &SendArgs, mib: u64) -> anyhow::Result<u64> {
     // Use short steps, or a faster build would get a longer log.
     let mut step = SendArgs {
         run: unmeasured(0.25),
         ..sending.clone()
     };
     let mut messages = 0;
-    while messages * (size as u64) < mib << 20 {
+    while messages * (sending.size as u64) < mib << 20 {
         let report = send(&step)?;
         if report.messages == 0 {
             // A slow machine may need more than one step for its first response.
@@ -221,7 +227,7 @@ pub(super) fn fill(cluster: &LocalCluster, topic: &str, size: usize, mib: u64) -
         }
         messages += report.messages;
     }
-    Ok((sending, messages))
+    Ok(messages)
 }
 
 /// Reads a topic from its first message to its end, for at most `seconds_max`.
@@ -233,15 +239,23 @@ pub(super) fn read_backlog(
     seconds_max: f64,
 ) -> anyhow::Result<BenchReport> {
     consume::run(&ConsumeArgs {
-        target: cluster.target(topic, 0),
         consumers,
+        ..backlog(cluster, topic, group, seconds_max)
+    })
+}
+
+/// Returns the options of one consumer that reads a topic from its first message to its end.
+pub(super) fn backlog(cluster: &LocalCluster, topic: &str, group: &str, seconds_max: f64) -> ConsumeArgs {
+    ConsumeArgs {
+        target: cluster.target(topic, 0),
+        consumers: 1,
         group: group.to_owned(),
         from_start: true,
         stop_at_end: true,
         pull_batch: 32,
         filter: None,
         run: unmeasured(seconds_max),
-    })
+    }
 }
 
 /// Returns the workload of row T3.
@@ -307,8 +321,8 @@ mod tests {
     #[test]
     fn every_traffic_row_has_a_shape() {
         for name in super::super::rows() {
-            let other = name.starts_with(['B', 'D', 'E', 'F', 'G', 'I', 'K', 'M', 'N', 'O', 'P', 'R', 'Q'])
-                || ["C2", "S1"].contains(&name);
+            let other = name.starts_with(['A', 'B', 'D', 'E', 'F', 'G', 'I', 'K', 'M', 'N', 'O', 'P', 'R', 'Q'])
+                || ["C2", "C3", "S1"].contains(&name);
             assert_eq!(workload(name).is_none(), other, "{name}");
         }
     }
