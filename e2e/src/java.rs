@@ -87,9 +87,9 @@ impl Java {
         self
     }
 
-    /// Installs Apache Kafka's servers, and compiles the load generator for them; see [`peers`](crate::peers).
-    pub(crate) fn kafka(version: &str) -> Result<Self> {
-        Self::compile("kafka", "flotilla.kafka", version).map(Self::for_benchmark)
+    /// Installs Apache Kafka's servers, and compiles the load generator of the benchmarks; see [`peers`](crate::peers).
+    pub(crate) fn peers(version: &str) -> Result<Self> {
+        Self::compile("peers", "flotilla.peers", version).map(Self::for_benchmark)
     }
 
     /// Runs programs with the compilers, the heap and the garbage collector of a production server.

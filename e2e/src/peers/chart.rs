@@ -1,7 +1,7 @@
-//! Draws the results as bars in SVG: one block per workload, with the rate beside the CPU time.
+//! Draws the results as bars in SVG: one block per workload with random bodies, with the rate beside the CPU time.
 
 use super::page::rounded;
-use super::{System, WORKLOADS};
+use super::{RANDOM, System, WORKLOADS};
 
 const WIDTH: usize = 900;
 const LINE: usize = 20;
@@ -19,11 +19,12 @@ fn label(x: usize, y: usize, weight: &str, text: &str) -> String {
 
 /// Returns the chart, with the first system highlighted.
 pub(super) fn svg(systems: &[System]) -> String {
+    let systems: Vec<&System> = systems.iter().filter(|system| system.ran(RANDOM)).collect();
     let (mut body, mut y) = (String::new(), LINE);
     for (x, title) in COLUMNS {
         body += &label(x, y, "bold", title);
     }
-    for (index, load) in WORKLOADS.iter().enumerate() {
+    for (index, load) in WORKLOADS[RANDOM].iter().enumerate() {
         y += LINE * 3 / 2;
         body += &label(10, y, "bold", load.name);
         let values = |system: &System| [system.rate(index), system.cpu_us(index)];

@@ -1,14 +1,14 @@
-//! Runs three Kafka servers from Maven Central on loopback, and the load generator of `e2e/clients/kafka`.
+//! Runs three Kafka servers from Maven Central on loopback, and a load generator for them.
 
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use tempfile::TempDir;
 
-use super::{REPLICAS, Run, Workload};
-use crate::client_process::{ClientProcess, Dialogue};
+use super::generator::Generator;
+use super::{Load, REPLICAS, Run, Servers};
+use crate::client_process::ClientProcess;
 use crate::java::Java;
 use crate::ports::{Ports, Reserved};
 use crate::{packages, progress};
@@ -16,8 +16,8 @@ use crate::{packages, progress};
 pub(super) const VERSION: &str = "4.4.0";
 /// Any 16 bytes in Base64.
 const CLUSTER_ID: &str = "ZmxvdGlsbGEtYmVuY2gtMQ";
-/// How long the cluster may take to start, and a run to end after its duration.
-const TIMEOUT: Duration = Duration::from_secs(240);
+/// The topic of each configuration. The load generator creates them.
+const TOPICS: [&str; 3] = ["fsynced", "cached", "compressed"];
 /// Everything else has Kafka's defaults. A topic that a metadata request creates would have one replica.
 const SETTINGS: &str = "\
 process.roles=broker,controller
@@ -25,11 +25,12 @@ controller.listener.names=CONTROLLER
 inter.broker.listener.name=PLAINTEXT
 listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT
 auto.create.topics.enable=false
+group.initial.rebalance.delay.ms=0
 ";
 
 /// Dropping it kills the processes, and then removes their data.
 pub(super) struct KafkaCluster {
-    load: Dialogue,
+    generator: Generator,
     servers: Vec<ClientProcess>,
     _ports: Reserved,
     directory: TempDir,
@@ -68,53 +69,53 @@ impl KafkaCluster {
             let log = move |line: String| progress::line(format!("Kafka server {id}: {line}"));
             servers.push(ClientProcess::spawn(&mut command, &file.with_extension("stderr"), log)?);
         }
-        let pids: Vec<String> = servers.iter().map(|server| server.id().to_string()).collect();
-        let properties = [("servers", addresses.join(",")), ("pids", pids.join(","))];
-        let load = Dialogue::spawn(&mut java.command("Load", home, &properties)?, &home.join("load.stderr"))?;
-        let cluster = Self {
-            load,
+        let pids: Vec<u32> = servers.iter().map(ClientProcess::id).collect();
+        let generator = Generator::start(java, home, "kafka", addresses.join(","), &pids);
+        Ok(Self {
+            generator: generator.with_context(|| errors_of(&servers))?,
             servers,
             _ports: reserved,
             directory,
-        };
-        cluster.await_line("ready", TIMEOUT)?;
-        Ok(cluster)
+        })
+    }
+}
+
+fn errors_of(servers: &[ClientProcess]) -> String {
+    let errors: Vec<String> = servers.iter().map(ClientProcess::errors).collect();
+    format!("Kafka's servers wrote:\n{}", errors.join("\n"))
+}
+
+impl Servers for KafkaCluster {
+    /// Includes the load generator, because a cold producer sends smaller batches.
+    fn jvms(&self) -> Vec<u32> {
+        let servers = self.servers.iter().map(ClientProcess::id);
+        servers.chain([self.generator.pid()]).collect()
     }
 
-    pub(super) fn directory(&self) -> &Path {
+    fn directory(&self) -> &Path {
         self.directory.path()
     }
 
-    /// Returns the process ids of the servers and the load generator. A cold producer sends smaller batches.
-    pub(super) fn pids(&self) -> Vec<u32> {
-        let servers = self.servers.iter().map(ClientProcess::id);
-        servers.chain([self.load.id()]).collect()
+    fn send(&self, configuration: usize, load: Load, seconds: f64) -> Result<Run> {
+        let run = self.generator.send(TOPICS[configuration], load, seconds);
+        run.with_context(|| errors_of(&self.servers))
     }
 
-    /// Runs a workload on the topic `cached` or `fsynced`.
-    pub(super) fn send(&self, topic: &str, load: &Workload, seconds: f64) -> Result<Run> {
-        self.load
-            .tell(&format!("{topic} {} {} {seconds}", load.connections, load.window))?;
-        let result = self.await_line("result ", TIMEOUT + Duration::from_secs_f64(seconds))?;
-        serde_json::from_str(&result).with_context(|| format!("invalid result of Kafka's load generator: {result}"))
-    }
-
-    /// Returns the rest of the load generator's next line that starts with `prefix`. Other lines are its log.
-    fn await_line(&self, prefix: &str, timeout: Duration) -> Result<String> {
-        let deadline = Instant::now() + timeout;
-        loop {
-            let line = self.load.line(deadline.saturating_duration_since(Instant::now()));
-            let line = line.with_context(|| {
-                let errors: Vec<String> = self.servers.iter().map(ClientProcess::errors).collect();
-                format!(
-                    "Kafka's load generator failed; the servers wrote:\n{}",
-                    errors.join("\n")
-                )
-            })?;
-            match line.strip_prefix(prefix) {
-                Some(rest) => return Ok(rest.to_owned()),
-                None => progress::line(line),
+    /// Sums the segments of the first server, which has a replica of every partition.
+    fn log_bytes(&self) -> Result<Option<u64>> {
+        let mut bytes = 0;
+        for partition in fs::read_dir(self.directory().join("data-0"))? {
+            let partition = partition?.path();
+            if !partition.is_dir() || partition.ends_with("__cluster_metadata-0") {
+                continue;
+            }
+            for file in fs::read_dir(partition)? {
+                let file = file?;
+                if file.path().extension().is_some_and(|extension| extension == "log") {
+                    bytes += file.metadata()?.len();
+                }
             }
         }
+        Ok(Some(bytes))
     }
 }

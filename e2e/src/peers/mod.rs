@@ -1,8 +1,11 @@
 //! Benchmarks Flotilla beside Apache Kafka and Apache RocketMQ, each with three replicas on loopback.
 //!
 //! One peer runs at a time. It is warmed up once, which takes minutes, and then its runs alternate with Flotilla's.
+//! Flotilla's closed loops are rows of `flotilla bench matrix`; its runs at fixed rates use the official Java clients.
 
 mod chart;
+mod flotilla;
+mod generator;
 mod kafka;
 mod page;
 mod rocketmq;
@@ -15,8 +18,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use clap::Parser;
-use flotilla_bench::{device, statistics};
+use clap::{Parser, ValueEnum};
+use flotilla::FlotillaCluster;
+use flotilla_bench::{Body, device, statistics};
 use kafka::KafkaCluster;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -26,10 +30,11 @@ use crate::java::{Java, NEWEST_VERSION};
 use crate::{packages, process, progress};
 
 const REPLICAS: usize = 3;
+const QUEUES: u32 = 8;
 /// Seconds of a workload before each measurement, as in `flotilla bench matrix`.
 const SETTLE_SECONDS: f64 = 1.0;
 /// Seconds in which a pass of the warm-up runs all workloads.
-const PASS_SECONDS: f64 = 20.0;
+const PASS_SECONDS: f64 = 30.0;
 const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs");
 
 /// Benchmarks Flotilla beside Apache Kafka and Apache RocketMQ.
@@ -42,9 +47,16 @@ pub struct Arguments {
     /// Duration of each measurement, in seconds.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
-    /// Minimum seconds of load before a peer is measured. The warm-up continues until its JVMs have finished compiling.
+    /// Minimum seconds of load before a peer is measured. The warm-up continues until its JVMs have finished compiling
+    /// and its rates are flat.
     #[arg(long, default_value_t = 60)]
     warmup: u32,
+    /// Skip the warm-up, for a smoke test. The results are then unfair to the JVMs.
+    #[arg(long, conflicts_with_all = ["warmup", "docs"])]
+    cold: bool,
+    /// Compare only with this peer.
+    #[arg(long, value_enum, conflicts_with = "docs")]
+    only: Option<PeerName>,
     /// Directory for peers.json, peers.md and peers.svg.
     #[arg(long, default_value = "target/bench")]
     out: PathBuf,
@@ -53,46 +65,85 @@ pub struct Arguments {
     docs: bool,
 }
 
-/// A closed loop of sends with 128-byte bodies.
-struct Workload {
-    name: &'static str,
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum PeerName {
+    Kafka,
+    Rocketmq,
+}
+
+#[derive(Clone, Copy)]
+struct ClosedLoop {
     /// The same load in `flotilla bench matrix`.
     row: &'static str,
     connections: usize,
     window: usize,
+    /// 128 random bytes, or an order of 400 bytes.
+    body: Body,
 }
 
-const fn workload(name: &'static str, row: &'static str, connections: usize, window: usize) -> Workload {
-    Workload {
-        name,
+#[derive(Clone, Copy)]
+enum Load {
+    Closed(ClosedLoop),
+    /// This many orders per second, at random times, to one consumer.
+    Paced(u32),
+}
+
+struct Workload {
+    name: &'static str,
+    load: Load,
+}
+
+const fn closed(name: &'static str, row: &'static str, connections: usize, window: usize, body: Body) -> Workload {
+    let load = Load::Closed(ClosedLoop {
         row,
         connections,
         window,
-    }
+        body,
+    });
+    Workload { name, load }
 }
 
-const WORKLOADS: [Workload; 4] = [
-    workload("Single producer", "G4", 1, 1),
-    workload("Synchronous producers", "G1", 64, 1),
-    workload("Pipelined", "G2", 4, 64),
-    workload("Saturated", "G3", 4, 512),
+const fn paced(name: &'static str, rate: u32) -> Workload {
+    let load = Load::Paced(rate);
+    Workload { name, load }
+}
+
+const WORKLOADS: [Workload; 8] = [
+    closed("Single producer", "G4", 1, 1, Body::Random),
+    closed("Synchronous producers", "G1", 64, 1, Body::Random),
+    closed("Pipelined", "G2", 4, 64, Body::Random),
+    closed("Saturated", "G3", 4, 512, Body::Random),
+    paced("200/s", 200),
+    paced("1,000/s", 1_000),
+    paced("5,000/s", 5_000),
+    closed("Pipelined orders", "G10", 4, 64, Body::Json),
 ];
 /// Indexes into [`WORKLOADS`].
 const SINGLE: usize = 0;
 const PIPELINED: usize = 2;
+const RANDOM: Range<usize> = 0..4;
+const PACED: Range<usize> = 4..7;
+const ORDERS: Range<usize> = 4..8;
+const ALL: Range<usize> = 0..WORKLOADS.len();
+/// The workloads whose rates must be flat after the warm-up. They depend on batching, and rise for the longest time.
+const BATCHING: Range<usize> = 2..4;
 
 /// The result of one run.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 struct Run {
-    /// Acknowledged messages. Zero for Flotilla, whose rows report only values per message.
+    /// Acknowledged messages. Zero for the rows of `flotilla bench matrix`, which report only values per message.
     messages: u64,
     errors: u64,
     messages_per_second: f64,
     /// CPU time of the three servers per message.
     cpu_us: f64,
+    /// Until the acknowledgement, or end to end if there is a consumer.
     p50_ms: f64,
+    p99_ms: f64,
     /// Per message and replica.
     device_bytes: Option<f64>,
+    /// The size of the log records, per message and replica.
+    log_bytes: Option<f64>,
 }
 
 /// One configuration of a system, and its results.
@@ -102,7 +153,7 @@ struct System {
     /// Where a message is when it is acknowledged.
     durability: &'static str,
     /// The runs of each of [`WORKLOADS`].
-    runs: [Vec<Run>; 4],
+    runs: [Vec<Run>; WORKLOADS.len()],
 }
 
 impl System {
@@ -117,6 +168,11 @@ impl System {
     fn record(&mut self, workload: usize, run: Run) {
         progress::line(format!("{}, {}: {run:.2?}", self.name, WORKLOADS[workload].name));
         self.runs[workload].push(run);
+    }
+
+    /// Returns whether it has results for all these workloads.
+    fn ran(&self, workloads: Range<usize>) -> bool {
+        self.runs[workloads].iter().all(|runs| !runs.is_empty())
     }
 
     /// Returns the median of a measure, or `None` if no run has it.
@@ -137,39 +193,46 @@ impl System {
 
 /// Measures all systems and writes the results.
 pub fn run(arguments: &Arguments) -> Result<()> {
-    let (kafka_java, rocketmq_java) = (Java::kafka(kafka::VERSION)?, Java::apache(NEWEST_VERSION)?);
+    let runs_peer = |name| arguments.only.is_none_or(|only| only == name);
+    // Install everything first, so that a failure does not come after the measurements.
+    let kafka_java = runs_peer(PeerName::Kafka).then(|| Java::peers(kafka::VERSION));
+    let rocketmq_java = runs_peer(PeerName::Rocketmq).then(|| Java::apache(NEWEST_VERSION));
+    let (kafka_java, rocketmq_java) = (kafka_java.transpose()?, rocketmq_java.transpose()?);
     fs::create_dir_all(&arguments.out)?;
-    let kafka_name = |setting: &str| format!("Kafka {}, `{setting}`", kafka::VERSION);
+    let kafka_name = |settings: &str| format!("Kafka {}, {settings}", kafka::VERSION);
     let mut systems = [
         System::new(format!("Flotilla {}", env!("CARGO_PKG_VERSION")), "quorum fsync"),
-        System::new(kafka_name("flush.messages=1"), "fsync"),
-        System::new(kafka_name("acks=all"), "page cache"),
+        System::new(kafka_name("`flush.messages=1`"), "fsync"),
+        System::new(kafka_name("`acks=all`"), "page cache"),
+        System::new(kafka_name("`compression.type=lz4`, `linger.ms=5`"), "page cache"),
         System::new(format!("RocketMQ {NEWEST_VERSION}, DLedger"), "page cache"),
     ];
-    let cluster = KafkaCluster::start(&kafka_java)?;
-    let kafka = Peer {
-        systems: 1..3,
-        jvms: cluster.pids(),
-        directory: cluster.directory(),
-        send: &|configuration, load, seconds| cluster.send(["fsynced", "cached"][configuration], load, seconds),
-    };
-    kafka.alternate_with_flotilla(arguments, &mut systems)?;
-    drop(cluster);
-
-    let cluster = ApacheCluster::start_for_benchmark(rocketmq_java)?;
-    rocketmq::create_topic(&cluster)?;
-    let rocketmq = Peer {
-        systems: 3..4,
-        jvms: cluster.broker_pids(),
-        directory: cluster.folder(),
-        send: &|_, load, seconds| rocketmq::send(&cluster, load, seconds),
-    };
-    let machine = rocketmq.alternate_with_flotilla(arguments, &mut systems)?;
-    drop(cluster);
-
+    let mut machine = String::new();
+    if let Some(java) = kafka_java {
+        let flotilla = Peer {
+            servers: &FlotillaCluster::start(&java)?,
+            configurations: &[(0, PACED)],
+        };
+        let kafka = Peer {
+            servers: &KafkaCluster::start(&java)?,
+            configurations: &[(1, ALL), (2, ALL), (3, ORDERS)],
+        };
+        machine = alternate(arguments, &[flotilla, kafka], ALL, &mut systems)?;
+    }
+    if let Some(java) = rocketmq_java {
+        let cluster = ApacheCluster::start_for_benchmark(java)?;
+        rocketmq::create_topic(&cluster)?;
+        let rocketmq = Peer {
+            servers: &cluster,
+            configurations: &[(4, RANDOM)],
+        };
+        machine = alternate(arguments, &[rocketmq], RANDOM, &mut systems)?;
+    }
     let method = format!(
-        "Medians of {} runs of {} s, and twice as many for Flotilla, on {machine}.",
-        arguments.runs, arguments.seconds
+        "Medians of {} runs of {} s beside each peer, {}on {machine}.",
+        arguments.runs,
+        arguments.seconds,
+        if arguments.cold { "without a warm-up, " } else { "" }
     );
     write(arguments, &systems, &method)?;
     print!("{}", fs::read_to_string(arguments.out.join("peers.md"))?);
@@ -201,15 +264,20 @@ fn number(value: &Value) -> Result<f64> {
     value.as_f64().context("a result of `flotilla bench` lacks a number")
 }
 
-/// Runs each workload once, on a new cluster in the default configuration. Returns a description of the machine.
-fn measure_flotilla(arguments: &Arguments, system: &mut System) -> Result<String> {
-    let ids = WORKLOADS.map(|load| load.row).join(",");
+/// Runs each closed loop among `workloads` once, on a new cluster in the default configuration. Returns a description of
+/// the machine.
+fn measure_flotilla(arguments: &Arguments, workloads: Range<usize>, system: &mut System) -> Result<String> {
+    let loads = workloads.filter_map(|index| match WORKLOADS[index].load {
+        Load::Closed(closed) => Some((index, closed)),
+        Load::Paced(_) => None,
+    });
+    let ids = loads.clone().map(|(_, load)| load.row).collect::<Vec<_>>().join(",");
     let report = bench(&format!(
         "matrix --rows {ids} --runs 1 --seconds {} --out",
         arguments.seconds
     ))?;
     let rows = report["rows"].as_array().context("the matrix has no rows")?;
-    for (index, load) in WORKLOADS.iter().enumerate() {
+    for (index, load) in loads {
         let row = rows.iter().find(|row| row["id"] == load.row);
         let row = row.with_context(|| format!("the matrix has no row {}", load.row))?;
         ensure!(row["failure"].is_null(), "row {} failed: {}", load.row, row["failure"]);
@@ -219,7 +287,9 @@ fn measure_flotilla(arguments: &Arguments, system: &mut System) -> Result<String
             messages_per_second: number(&row["messages_per_second"])?,
             cpu_us: number(&row["nodes_us_per_message"])?,
             p50_ms: number(&row["p50_ms"])?,
+            p99_ms: number(&row["p99_ms"])?,
             device_bytes: row["device_bytes_per_message"].as_f64(),
+            log_bytes: row["log_bytes_per_message"].as_f64(),
         };
         system.record(index, run);
     }
@@ -227,56 +297,90 @@ fn measure_flotilla(arguments: &Arguments, system: &mut System) -> Result<String
     Ok(format!("{cores} cores ({})", model.as_str().unwrap_or_default()))
 }
 
-/// A running cluster of JVMs.
+/// A cluster that keeps running between runs, with its load generator.
+trait Servers {
+    /// Returns the process ids of the JVMs that must warm up.
+    fn jvms(&self) -> Vec<u32>;
+
+    fn directory(&self) -> &Path;
+
+    /// Runs a load on one of its configurations.
+    fn send(&self, configuration: usize, load: Load, seconds: f64) -> Result<Run>;
+
+    /// Returns the bytes of all log records that one replica has written, if they can be counted.
+    fn log_bytes(&self) -> Result<Option<u64>>;
+}
+
 struct Peer<'a> {
-    /// The indexes of its configurations among all systems.
-    systems: Range<usize>,
-    /// The process ids of the JVMs that must warm up.
-    jvms: Vec<u32>,
-    directory: &'a Path,
-    /// Runs a workload on one of its configurations for some seconds.
-    send: &'a dyn Fn(usize, &Workload, f64) -> Result<Run>,
+    servers: &'a dyn Servers,
+    /// For each configuration, its index among all systems and the workloads that it runs.
+    configurations: &'a [(usize, Range<usize>)],
+}
+
+/// Warms the peers up, and runs all rounds. Each round begins with Flotilla's closed loops among `workloads`. Returns a
+/// description of the machine.
+fn alternate(arguments: &Arguments, peers: &[Peer], workloads: Range<usize>, systems: &mut [System]) -> Result<String> {
+    if !arguments.cold {
+        peers.iter().try_for_each(|peer| peer.warm_up(arguments))?;
+    }
+    let mut machine = String::new();
+    for round in 1..=arguments.runs {
+        progress::line(format!("round {round} of {}", arguments.runs));
+        machine = measure_flotilla(arguments, workloads.clone(), &mut systems[0])?;
+        peers.iter().try_for_each(|peer| peer.measure(arguments, systems))?;
+    }
+    Ok(machine)
 }
 
 impl Peer<'_> {
-    /// Warms the peer up and runs all rounds. Returns a description of the machine.
-    fn alternate_with_flotilla(&self, arguments: &Arguments, systems: &mut [System]) -> Result<String> {
-        let configurations = self.systems.len();
-        let seconds = PASS_SECONDS / (configurations * WORKLOADS.len()) as f64;
-        warm_up::run(&self.jvms, Duration::from_secs(arguments.warmup.into()), || {
-            for load in &WORKLOADS {
-                for configuration in 0..configurations {
-                    (self.send)(configuration, load, seconds)?;
+    /// Returns the runs of a round as (workload, configuration).
+    fn runs(&self) -> impl Iterator<Item = (usize, usize)> {
+        let all = ALL.flat_map(|workload| (0..self.configurations.len()).map(move |number| (workload, number)));
+        all.filter(|(workload, number)| self.configurations[*number].1.contains(workload))
+    }
+
+    fn warm_up(&self, arguments: &Arguments) -> Result<()> {
+        let seconds = PASS_SECONDS / self.runs().count() as f64;
+        warm_up::run(
+            &self.servers.jvms(),
+            Duration::from_secs(arguments.warmup.into()),
+            || {
+                let mut rates = Vec::new();
+                for (workload, configuration) in self.runs() {
+                    let run = self.servers.send(configuration, WORKLOADS[workload].load, seconds)?;
+                    rates.extend(BATCHING.contains(&workload).then_some(run.messages_per_second));
                 }
-            }
-            Ok(())
-        })?;
-        let mut machine = String::new();
-        for round in 1..=arguments.runs {
-            progress::line(format!("round {round} of {}", arguments.runs));
-            machine = measure_flotilla(arguments, &mut systems[0])?;
-            self.measure(arguments, &mut systems[self.systems.clone()])?;
-        }
-        Ok(machine)
+                Ok(rates)
+            },
+        )
     }
 
     /// Runs each workload once for each configuration.
     fn measure(&self, arguments: &Arguments, systems: &mut [System]) -> Result<()> {
-        for (index, load) in WORKLOADS.iter().enumerate() {
-            for (configuration, system) in systems.iter_mut().enumerate() {
-                (self.send)(configuration, load, SETTLE_SECONDS)?;
-                let before = device::bytes_written(self.directory)?;
-                let mut run = (self.send)(configuration, load, f64::from(arguments.seconds))?;
-                ensure!(
-                    run.messages > 0,
-                    "{} acknowledged no message ({run:?}); raise --seconds",
-                    system.name
-                );
-                let written = before.zip(device::bytes_written(self.directory)?);
-                let copies = run.messages as f64 * REPLICAS as f64;
-                run.device_bytes = written.map(|(before, after)| after.saturating_sub(before) as f64 / copies);
-                system.record(index, run);
+        let servers = self.servers;
+        let written = || anyhow::Ok((device::bytes_written(servers.directory())?, servers.log_bytes()?));
+        for (workload, configuration) in self.runs() {
+            let (system, load) = (
+                &mut systems[self.configurations[configuration].0],
+                WORKLOADS[workload].load,
+            );
+            // A paced run starts its own clients, and lets them settle.
+            if let Load::Closed(_) = load {
+                servers.send(configuration, load, SETTLE_SECONDS)?;
             }
+            let before = written()?;
+            let mut run = servers.send(configuration, load, f64::from(arguments.seconds))?;
+            ensure!(
+                run.messages > 0,
+                "{} acknowledged no message ({run:?}); raise --seconds",
+                system.name
+            );
+            let after = written()?;
+            let per_message = |(before, after): (u64, u64)| after.saturating_sub(before) as f64 / run.messages as f64;
+            let device_bytes = before.0.zip(after.0).map(per_message);
+            run.log_bytes = before.1.zip(after.1).map(per_message);
+            run.device_bytes = device_bytes.map(|bytes| bytes / REPLICAS as f64);
+            system.record(workload, run);
         }
         Ok(())
     }
@@ -294,6 +398,8 @@ fn sample_systems() -> [System; 2] {
                 messages_per_second: 12_345.0 * speed,
                 cpu_us: 8.0 / speed,
                 p50_ms: 1.0 / speed,
+                p99_ms: 2.0 / speed,
+                log_bytes: Some(300.0 / speed),
                 ..Run::default()
             });
         }

@@ -1,8 +1,10 @@
 //! Formats the results as the Markdown of `docs/speed.md`.
 
+use std::ops::Range;
+
 use anyhow::{Context as _, Result};
 
-use super::{PIPELINED, SINGLE, System, WORKLOADS};
+use super::{Load, ORDERS, PIPELINED, RANDOM, Run, SINGLE, System, WORKLOADS};
 
 /// The chart's path, relative to the page.
 pub(super) const CHART: &str = "images/peers.svg";
@@ -23,33 +25,100 @@ pub(super) fn rounded(value: f64) -> String {
     text
 }
 
-fn latency_ms(system: &System) -> Option<f64> {
-    system.median(SINGLE, |run| Some(run.p50_ms))
-}
+/// A measure's name, and how to read it from a run.
+type Measure = (&'static str, fn(&Run) -> Option<f64>);
 
-fn device_bytes(system: &System) -> Option<f64> {
-    system.median(PIPELINED, |run| run.device_bytes)
-}
+/// The only measure in which more is better.
+const RATE: Measure = ("rate", |run| Some(run.messages_per_second));
+const CPU: Measure = ("CPU time", |run| Some(run.cpu_us));
+const P50: Measure = ("median latency", |run| Some(run.p50_ms));
+const P99: Measure = ("p99 latency", |run| Some(run.p99_ms));
+const DEVICE_BYTES: Measure = ("device bytes", |run| run.device_bytes);
+const LOG_BYTES: Measure = ("log bytes", |run| run.log_bytes);
 
-/// Returns the method, the table, the chart and the measures in which the first system loses.
-pub(super) fn results(systems: &[System], method: &str) -> String {
-    let mut text = format!(
-        "Messages per second, with CPU time in µs in parentheses.\n{method}\n\n\
-         | System | Acknowledged after | {} | Median latency of a single producer, ms | Device bytes per message and replica, pipelined |\n\
-         |---|---|--:|--:|--:|--:|--:|--:|\n",
-        WORKLOADS.map(|load| load.name).join(" | ")
-    );
-    for system in systems {
-        text += &format!("| {} | {} |", system.name, system.durability);
-        for index in 0..WORKLOADS.len() {
-            text += &format!(" {} ({}) |", rounded(system.rate(index)), rounded(system.cpu_us(index)));
-        }
-        for value in [latency_ms(system), device_bytes(system)] {
-            text += &format!(" {} |", value.map(rounded).unwrap_or_default());
-        }
-        text += "\n";
+/// Returns the measures of a workload that the tables show.
+fn measures(workload: usize) -> &'static [Measure] {
+    match WORKLOADS[workload].load {
+        Load::Paced(_) => &[P50, P99, CPU, LOG_BYTES],
+        _ if ORDERS.contains(&workload) => &[RATE, CPU, LOG_BYTES],
+        _ if workload == SINGLE => &[RATE, CPU, P50],
+        _ if workload == PIPELINED => &[RATE, CPU, DEVICE_BYTES],
+        _ => &[RATE, CPU],
     }
-    text += &format!("\n![The rates and CPU times of the table as bars]({CHART})\n\n");
+}
+
+fn cell(system: &System, workload: usize, measure: Measure) -> String {
+    system.median(workload, measure.1).map(rounded).unwrap_or_default()
+}
+
+/// Returns the latencies of a paced workload or the rate of a closed loop, with the CPU time.
+fn speed_cell(system: &System, workload: usize) -> String {
+    let cell = |measure| cell(system, workload, measure);
+    match WORKLOADS[workload].load {
+        Load::Paced(_) => format!("{} / {} ({})", cell(P50), cell(P99), cell(CPU)),
+        Load::Closed(_) => format!("{} ({})", cell(RATE), cell(CPU)),
+    }
+}
+
+/// A further column of a table: its title, and its cell for a system.
+type Column = (&'static str, fn(&System) -> String);
+
+/// Returns a table of the systems that ran `workloads`, with a column for each, or nothing if none ran them.
+fn table(
+    systems: &[System],
+    caption: &str,
+    workloads: Range<usize>,
+    cell: impl Fn(&System, usize) -> String,
+    further: &[Column],
+) -> String {
+    let titles = WORKLOADS[workloads.clone()].iter().map(|workload| workload.name);
+    let titles: Vec<&str> = titles.chain(further.iter().map(|column| column.0)).collect();
+    let mut rows = String::new();
+    for system in systems.iter().filter(|system| system.ran(workloads.clone())) {
+        let cells = workloads.clone().map(|workload| cell(system, workload));
+        let cells: Vec<String> = cells.chain(further.iter().map(|column| column.1(system))).collect();
+        rows += &format!("| {} | {} | {} |\n", system.name, system.durability, cells.join(" | "));
+    }
+    if rows.is_empty() {
+        return rows;
+    }
+    let (alignments, titles) = ("--:|".repeat(titles.len()), titles.join(" | "));
+    format!("{caption}\n\n| System | Acknowledged after | {titles} |\n|---|---|{alignments}\n{rows}\n")
+}
+
+/// Returns the method, the tables, the chart and the measures in which the first system loses.
+pub(super) fn results(systems: &[System], method: &str) -> String {
+    let mut text = format!("{method}\n\n");
+    text += &table(
+        systems,
+        "Bodies of 128 random bytes. Messages per second, with CPU time in µs in parentheses:",
+        RANDOM,
+        speed_cell,
+        &[
+            ("Median latency of a single producer, ms", |system| {
+                cell(system, SINGLE, P50)
+            }),
+            ("Device bytes per message and replica, pipelined", |system| {
+                cell(system, PIPELINED, DEVICE_BYTES)
+            }),
+        ],
+    );
+    text += &format!("![The rates and CPU times of the table as bars]({CHART})\n\n");
+    text += &table(
+        systems,
+        "Orders of 400 bytes in JSON. At the fixed rates, the official Java clients send them at random times to one consumer.\n\
+         Median / p99 end-to-end latency in ms, or pipelined messages per second, with CPU time in µs in parentheses:",
+        ORDERS,
+        speed_cell,
+        &[],
+    );
+    text += &table(
+        systems,
+        "Log bytes per order and replica in the same runs, including consumer offsets:",
+        ORDERS,
+        |system, workload| cell(system, workload, LOG_BYTES),
+        &[],
+    );
     let losses: Vec<String> = systems[1..]
         .iter()
         .filter_map(|peer| losses(&systems[0], peer))
@@ -70,22 +139,12 @@ pub(super) fn results(systems: &[System], method: &str) -> String {
 /// Returns a list item with the measures in which `peer` is better, if there are any.
 fn losses(own: &System, peer: &System) -> Option<String> {
     let mut lost = Vec::new();
-    for (index, load) in WORKLOADS.iter().enumerate() {
-        let name = load.name.to_lowercase();
-        if peer.rate(index) > own.rate(index) {
-            lost.push(format!("rate ({name})"));
-        }
-        if peer.cpu_us(index) < own.cpu_us(index) {
-            lost.push(format!("CPU time ({name})"));
-        }
-    }
-    let others = [
-        ("latency", latency_ms(peer).zip(latency_ms(own))),
-        ("device bytes", device_bytes(peer).zip(device_bytes(own))),
-    ];
-    for (name, values) in others {
-        if values.is_some_and(|(theirs, ours)| theirs < ours) {
-            lost.push(name.to_owned());
+    for (index, workload) in WORKLOADS.iter().enumerate() {
+        for &(name, measure) in measures(index) {
+            let values = peer.median(index, measure).zip(own.median(index, measure));
+            if values.is_some_and(|(theirs, ours)| if name == RATE.0 { theirs > ours } else { theirs < ours }) {
+                lost.push(format!("{name} ({})", workload.name.to_lowercase()));
+            }
         }
     }
     (!lost.is_empty()).then(|| format!("* {}: {}.\n", peer.name, lost.join(", ")))
@@ -118,7 +177,7 @@ mod tests {
     fn the_median_of_an_even_number_of_runs_favors_neither_half() {
         let [mut own, peer] = sample_systems();
         own.runs[SINGLE].extend(&peer.runs[SINGLE]);
-        assert_eq!(latency_ms(&own), Some(1.5));
+        assert_eq!(own.median(SINGLE, P50.1), Some(1.5));
     }
 
     #[test]
@@ -129,6 +188,22 @@ mod tests {
             text.ends_with("* Peer, `a=b`: rate (pipelined), CPU time (pipelined).\n"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn a_system_appears_only_in_the_tables_of_its_workloads() {
+        let [own, mut peer] = sample_systems();
+        peer.runs[RANDOM].fill(Vec::new());
+        let run = &mut peer.runs[ORDERS.start][0];
+        (run.p99_ms, run.log_bytes) = (1.5, Some(299.0));
+        let text = results(&[own, peer], "Method.");
+        assert_eq!(
+            (text.matches("| Flotilla |").count(), text.matches("| Peer").count()),
+            (3, 2)
+        );
+        assert!(text.contains("| page cache | 2.00 / 1.50 (16.0) |"), "{text}");
+        assert!(text.contains("| page cache | 299 | 600 |"), "{text}");
+        assert!(text.ends_with(": p99 latency (200/s), log bytes (200/s).\n"), "{text}");
     }
 
     #[test]

@@ -1,18 +1,40 @@
 //! Drives Apache RocketMQ with `flotilla bench send`, the load generator of Flotilla's own rows.
 
-use anyhow::{Context as _, Result};
+use std::path::Path;
 
-use super::{Run, Workload, bench, number};
+use anyhow::{Context as _, Result, bail};
+
+use super::{ClosedLoop, Load, QUEUES, Run, Servers, bench, number};
 use crate::apache::ApacheCluster;
 
 const TOPIC: &str = "bench";
-const QUEUES: u32 = 8;
 
 pub(super) fn create_topic(cluster: &ApacheCluster) -> Result<()> {
     cluster.create_topic(TOPIC, QUEUES)
 }
 
-pub(super) fn send(cluster: &ApacheCluster, load: &Workload, seconds: f64) -> Result<Run> {
+impl Servers for ApacheCluster {
+    fn jvms(&self) -> Vec<u32> {
+        self.broker_pids()
+    }
+
+    fn directory(&self) -> &Path {
+        self.folder()
+    }
+
+    fn send(&self, _: usize, load: Load, seconds: f64) -> Result<Run> {
+        match load {
+            Load::Closed(closed) => send(self, closed, seconds),
+            Load::Paced(_) => bail!("RocketMQ runs only closed loops"),
+        }
+    }
+
+    fn log_bytes(&self) -> Result<Option<u64>> {
+        Ok(None)
+    }
+}
+
+fn send(cluster: &ApacheCluster, load: ClosedLoop, seconds: f64) -> Result<Run> {
     let pids: Vec<String> = cluster.broker_pids().iter().map(u32::to_string).collect();
     // A cold JVM can exceed the default timeout.
     let report = bench(&format!(
@@ -30,6 +52,8 @@ pub(super) fn send(cluster: &ApacheCluster, load: &Workload, seconds: f64) -> Re
         messages_per_second: number(&report["messages_per_second"])?,
         cpu_us: number(&report["cpu"]["servers_us_per_message"])?,
         p50_ms: number(&report["latency_ms"]["p50"])?,
+        p99_ms: number(&report["latency_ms"]["p99"])?,
         device_bytes: None,
+        log_bytes: None,
     })
 }

@@ -1,6 +1,6 @@
 <?xml version="1.0" encoding="UTF-8"?>
 <!--
-  Apache Kafka's servers and a load generator for them, for `make bench-peers`:
+  Apache Kafka's servers, and a load generator with the official clients of Kafka and RocketMQ, for `make bench-peers`:
     mvn -q -B compile dependency:build-classpath -Dbuild.dir=/some/directory
   leaves classes in ${build.dir}/classes and their class path in ${build.dir}/classpath.
 -->
@@ -9,7 +9,7 @@
          xsi:schemaLocation="http://maven.apache.org/POM/4.0.0 http://maven.apache.org/xsd/maven-4.0.0.xsd">
   <modelVersion>4.0.0</modelVersion>
   <groupId>flotilla</groupId>
-  <artifactId>flotilla-e2e-kafka</artifactId>
+  <artifactId>flotilla-e2e-peers</artifactId>
   <version>0.1.0</version>
 
   <properties>
@@ -40,6 +40,12 @@
       <groupId>org.apache.kafka</groupId>
       <artifactId>kafka-tools</artifactId>
       <version>${client.version}</version>
+    </dependency>
+    <!-- Last, so that Kafka's versions of shared libraries come first on the class path. -->
+    <dependency>
+      <groupId>org.apache.rocketmq</groupId>
+      <artifactId>rocketmq-client</artifactId>
+      <version>5.3.3</version>
     </dependency>
   </dependencies>
 

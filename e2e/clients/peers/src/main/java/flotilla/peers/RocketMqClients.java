@@ -1,0 +1,56 @@
+package flotilla.peers;
+
+import java.util.function.Consumer;
+import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
+import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
+import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
+import org.apache.rocketmq.client.exception.MQClientException;
+import org.apache.rocketmq.client.producer.DefaultMQProducer;
+import org.apache.rocketmq.client.producer.SendCallback;
+import org.apache.rocketmq.client.producer.SendResult;
+import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
+import org.apache.rocketmq.common.message.Message;
+
+/** RocketMQ's producer and push consumer, with their default settings. */
+final class RocketMqClients implements Clients {
+    /** Lets the last deliveries count toward the committed offsets. */
+    private static final long SHUTDOWN_MILLIS = 5_000;
+
+    private final String topic;
+    private final DefaultMQProducer producer = new DefaultMQProducer("bench_producer");
+    private final DefaultMQPushConsumer consumer = new DefaultMQPushConsumer("bench_consumer");
+
+    RocketMqClients(String topic, Consumer<byte[]> receiver) throws MQClientException {
+        this.topic = topic;
+        consumer.setNamesrvAddr(System.getProperty("servers"));
+        consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
+        consumer.setAwaitTerminationMillisWhenShutdown(SHUTDOWN_MILLIS);
+        consumer.subscribe(topic, "*");
+        consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
+            messages.forEach(message -> receiver.accept(message.getBody()));
+            return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
+        });
+        consumer.start();
+        producer.setNamesrvAddr(System.getProperty("servers"));
+        producer.start();
+    }
+
+    @Override
+    public void send(byte[] body, Runnable onFailure) throws Exception {
+        producer.send(new Message(topic, body), new SendCallback() {
+            @Override
+            public void onSuccess(SendResult result) {}
+
+            @Override
+            public void onException(Throwable error) {
+                onFailure.run();
+            }
+        });
+    }
+
+    @Override
+    public void close() {
+        producer.shutdown();
+        consumer.shutdown();
+    }
+}
