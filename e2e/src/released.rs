@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
-use ruzstd::decoding::StreamingDecoder;
 use serde_json::Value;
 
 use crate::process::build_folder;
@@ -56,7 +55,7 @@ impl Release {
     /// Unpacks the contents of one top-level directory of an archive.
     pub fn unpack(&self, name: &str, directory: &str, into: &Path) -> Result<()> {
         let archive = File::open(self.file(name)).with_context(|| format!("open {name}"))?;
-        let mut archive = StreamingDecoder::new(archive).with_context(|| format!("read {name}"))?;
+        let mut archive = zstd::Decoder::new(archive).with_context(|| format!("read {name}"))?;
         fs::create_dir_all(into)?;
         let mut tar = Command::new("tar")
             .args(["--extract", "--strip-components=1", "--directory"])
@@ -120,7 +119,7 @@ fn decompress(archive: &Path, cache: &Path) -> Result<PathBuf> {
         fs::create_dir_all(&directory)?;
         // Renamed into place, so that no other test runs a partial file.
         let mut partial = tempfile::NamedTempFile::new_in(&directory)?;
-        io::copy(&mut StreamingDecoder::new(compressed.as_slice())?, &mut partial)?;
+        io::copy(&mut zstd::Decoder::new(compressed.as_slice())?, &mut partial)?;
         fs::set_permissions(partial.path(), Permissions::from_mode(0o755))?;
         partial.into_temp_path().persist(&binary)?;
     }
@@ -129,8 +128,6 @@ fn decompress(archive: &Path, cache: &Path) -> Result<PathBuf> {
 
 #[cfg(test)]
 mod tests {
-    use ruzstd::encoding::{CompressionLevel, compress_to_vec};
-
     use super::*;
 
     #[test]
@@ -138,7 +135,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (archive, cache) = (directory.path().join("flotilla.zst"), directory.path().join("cache"));
         for content in ["one", "two", "one"] {
-            let compressed = compress_to_vec(content.as_bytes(), CompressionLevel::Uncompressed);
+            let compressed = zstd::encode_all(content.as_bytes(), 1).unwrap();
             fs::write(&archive, compressed).unwrap();
             let binary = decompress(&archive, &cache).unwrap();
             assert_eq!(fs::read_to_string(binary).unwrap(), content);

@@ -5,7 +5,6 @@ use std::io::{self, Read};
 use bytes::Bytes;
 use flate2::read::ZlibDecoder;
 use flotilla_api::message::SYS_COMPRESSED;
-use ruzstd::decoding::StreamingDecoder;
 
 use crate::lz4_frame;
 
@@ -89,10 +88,7 @@ impl Decompressor {
 fn decompress(sys_flag: i32, body: &[u8], bytes_max: usize, plain: &mut Vec<u8>) -> io::Result<bool> {
     match compression(sys_flag) {
         Some(ZLIB_LEGACY | ZLIB) => decompress_from(ZlibDecoder::new(body), bytes_max, plain)?,
-        Some(ZSTD) => {
-            let decoder = StreamingDecoder::new(body).map_err(io::Error::other)?;
-            decompress_from(decoder, bytes_max, plain)?;
-        }
+        Some(ZSTD) => decompress_from(zstd::Decoder::with_buffer(body)?.single_frame(), bytes_max, plain)?,
         Some(LZ4) => lz4_frame::decompress(body, bytes_max, plain)?,
         _ => return Ok(false),
     }
