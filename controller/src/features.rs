@@ -169,7 +169,10 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     ("secret of a user", "1", Feature::Users),
     ("bearer token", "1", Feature::Users),
     ("backup object", "1", Feature::Backup),
+    ("backup object", "2", Feature::Compression),
     ("object of tiered messages", "1", Feature::Tiering),
+    ("object of tiered messages", "2", Feature::Compression),
+    ("entry payload", "2", Feature::Compression),
     // Commands of Raft groups.
     ("pop", "3", Feature::OrderedPopFromFirst),
     ("set back", "1", Feature::TimesGoBack),
@@ -209,6 +212,7 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     ("archive end", "1", Feature::Archive),
     ("archive end", "2", Feature::Tiering),
     ("queue index", "2", Feature::Tiering),
+    ("queue index", "3", Feature::Compression),
     ("tiered object", "1", Feature::Tiering),
     ("freed log", "1", Feature::Archive),
     ("archived message", "1", Feature::Archive),

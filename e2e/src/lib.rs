@@ -14,6 +14,7 @@
 //! | [`storage`] | buckets for backups: a directory, an S3 server that injects faults, and moto |
 //! | [`apache`], [`links`] | Apache RocketMQ's own servers; a link to them or to a second cluster |
 //! | [`damage`] | corrupts a node's files |
+//! | [`filler`] | message bodies that the log cannot compress |
 //! | [`client`] | a minimal remoting client that reads whole topics and offsets |
 //! | [`consumer`] | a consumer group member that only records notifications |
 //! | [`http`], [`admin`] | an admin API client, and shorthands for it |
@@ -71,6 +72,7 @@ pub mod container;
 mod control_group;
 pub mod damage;
 pub mod fault;
+pub mod filler;
 pub mod grpc_clients;
 pub mod grpc_flows;
 pub mod guide;

@@ -22,6 +22,7 @@ use openraft::{AsyncRuntime, EntryPayload, OptionalSend, Snapshot, SnapshotMeta}
 use crate::blocking;
 use crate::commit_log::CommitLog;
 use crate::convert;
+use crate::decoded::DecodedEntries;
 use crate::disk::Disk;
 use crate::format;
 use crate::frames::Frames;
@@ -45,6 +46,7 @@ const ROLLBACK_POINT_BYTES: usize = 1 << 30;
 pub struct Applier<Rt, D: Disk, S: StateMachine> {
     state: S,
     log: CommitLog<D>,
+    decoded: Arc<DecodedEntries>,
     disk: D,
     /// The replica's `snapshot` directory.
     directory: PathBuf,
@@ -99,6 +101,7 @@ impl<Rt: AsyncRuntime, D: Disk, S: StateMachine> Applier<Rt, D, S> {
         Self {
             state,
             log,
+            decoded: Arc::new(DecodedEntries::new(0)),
             disk,
             directory,
             identity,
@@ -110,6 +113,11 @@ impl<Rt: AsyncRuntime, D: Disk, S: StateMachine> Applier<Rt, D, S> {
             stopped: Arc::default(),
             runtime: PhantomData,
         }
+    }
+
+    /// Keeps the frames of applied entries in `decoded`.
+    pub fn with_decoded(self, decoded: Arc<DecodedEntries>) -> Self {
+        Self { decoded, ..self }
     }
 
     /// Returns the cell that receives the stop reason before the engine stops.
@@ -343,12 +351,14 @@ impl<Rt: AsyncRuntime, D: Disk, S: StateMachine> Applier<Rt, D, S> {
                         }
                         false => payload.bytes,
                     };
-                    bytes_since_yield += ENTRY_BYTES + packed.len();
-                    self.rollback_bytes = self.rollback_bytes.saturating_add(ENTRY_BYTES + packed.len());
                     let frames = Frames::of_entry(packed)
                         .and_then(|frames| S::check(&frames).map(|()| frames))
                         .map_err(io::Error::from);
                     let frames = self.record_stop_reason(frames)?;
+                    bytes_since_yield += ENTRY_BYTES + frames.bytes_len();
+                    self.rollback_bytes = self.rollback_bytes.saturating_add(ENTRY_BYTES + frames.bytes_len());
+                    // Before apply, which wakes the consumers.
+                    self.decoded.push(log_id.index, &frames);
                     let replies = self.state.apply(log_id, &frames);
                     self.partially_applied |= replies.is_err();
                     self.record_stop_reason(replies)?

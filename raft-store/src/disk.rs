@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 mod appends;
 pub mod files;
+pub mod read_budget;
 pub mod standby;
 
 /// The block size and alignment of direct I/O.
@@ -164,6 +165,11 @@ pub trait DiskFile: Send + Sync + 'static {
 
     /// Reads exactly `length` bytes at `offset`; past the end is `UnexpectedEof`.
     fn read_at(&self, offset: u64, length: usize) -> impl Future<Output = io::Result<Bytes>> + Send;
+
+    /// Like [`DiskFile::read_at`], for old data that no acknowledgement waits for. It may be delayed in favour of appends.
+    fn read_within_budget(&self, offset: u64, length: usize) -> impl Future<Output = io::Result<Bytes>> + Send {
+        self.read_at(offset, length)
+    }
 
     /// Makes all previously written data durable. A failure is permanent: never retry it.
     fn sync(&self) -> impl Future<Output = io::Result<()>> + Send;

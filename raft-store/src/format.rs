@@ -38,7 +38,7 @@ pub const VOTE: Format = Format::new("vote", 1);
 /// The marker that records where the log starts.
 pub const MARKER: Format = Format::new("log marker", 1);
 /// The payload of an entry with frames.
-pub const ENTRY: Format = Format::new("entry payload", 1);
+pub const ENTRY: Format = Format::new("entry payload", 2);
 /// Members of a Raft group, in the log and in the state.
 pub const MEMBERSHIP: Format = Format::new("Raft membership", 1);
 /// The manifest of a snapshot.

@@ -1,20 +1,33 @@
 //! Encodes the payload of a normal Raft entry: the frames (commands) of one batch.
 //!
-//! Layout, big-endian: `count: u16 | end offset of each frame, from the first frame's start: u32 × count | frames`. A
-//! frame's number within its entry is its *slot*. The log index and the slot identify a frame permanently.
+//! A frame's number within its entry is its *slot*. The log index and the slot identify a frame permanently.
+//!
+//! Version 1, big-endian: `count: u16 | end offset of each frame, from the first frame's start: u32 × count | frames`.
+//! [`blocks`] describes version 2.
 
+pub mod blocks;
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use blocks::{BlockRef, BlockTable};
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::format::{ENTRY, NewerFormat};
 
 /// Most frames in one entry: slots are 11 bits wide where positions are shown to clients.
 pub const FRAMES_MAX: usize = 2048;
+/// The maximum total size of the frames in one entry. It bounds what a payload may decompress to.
+pub const FRAMES_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// A parsed payload; frames are slices of it, nothing is copied.
+/// A parsed payload. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Frames {
-    payload: Bytes,
-    count: usize,
+    /// The payload, or its decompressed blocks.
+    data: Bytes,
+    /// Where each frame is in `data`.
+    ranges: Arc<[Range<u32>]>,
+    table: Option<BlockTable>,
 }
 
 /// The payload is not a list of frames. Only an incompatible or faulty peer can cause this, because records on disk are
@@ -34,85 +47,70 @@ impl Frames {
         })
     }
 
-    /// Parses a payload and validates its offset table, so that every later access is in bounds.
+    /// Parses and validates a payload of either version, so that every later access is in bounds.
     pub fn parse(payload: Bytes) -> Result<Self, MalformedFrames> {
-        if payload.len() < 2 {
+        if payload.first() == Some(&blocks::MARK) {
+            return blocks::unpack(payload);
+        }
+        let (count, rest) = payload.split_first_chunk().ok_or(MalformedFrames)?;
+        let count = usize::from(u16::from_be_bytes(*count));
+        let ends = rest.get(..4 * count).filter(|_| count <= FRAMES_MAX);
+        let first = 2 + 4 * count as u32;
+        let mut start = first;
+        let ranges = ends.ok_or(MalformedFrames)?.as_chunks().0.iter().map(|end| {
+            let end = u32::from_be_bytes(*end).saturating_add(first);
+            std::mem::replace(&mut start, end)..end
+        });
+        let ranges: Arc<[Range<u32>]> = ranges.collect();
+        if start as usize != payload.len() || ranges.iter().any(|range| range.start > range.end) {
             return Err(MalformedFrames);
         }
-        let count = usize::from(u16::from_be_bytes([payload[0], payload[1]]));
-        let frames = Self { payload, count };
-        let table_end = frames.start();
-        if count > FRAMES_MAX || frames.payload.len() < table_end {
-            return Err(MalformedFrames);
-        }
-        let mut previous = 0;
-        for slot in 0..count {
-            let end = frames.end(slot);
-            if end < previous {
-                return Err(MalformedFrames);
-            }
-            previous = end;
-        }
-        if table_end + previous != frames.payload.len() {
-            return Err(MalformedFrames);
-        }
-        Ok(frames)
+        Ok(Self {
+            data: payload,
+            ranges,
+            table: None,
+        })
     }
 
     /// Number of frames.
     pub fn len(&self) -> usize {
-        self.count
+        self.ranges.len()
     }
 
-    /// Bytes of the whole payload.
+    /// Bytes of the whole payload, after decompression.
     pub fn bytes_len(&self) -> usize {
-        self.payload.len()
+        self.data.len()
     }
 
     /// True for a payload without frames.
     pub fn is_empty(&self) -> bool {
-        self.count == 0
+        self.ranges.is_empty()
     }
 
     /// The frame in `slot`, or `None` past the end.
     pub fn get(&self, slot: usize) -> Option<Bytes> {
-        if slot >= self.count {
-            return None;
-        }
-        let from = if slot == 0 { 0 } else { self.end(slot - 1) };
-        let base = self.start();
-        Some(self.payload.slice(base + from..base + self.end(slot)))
+        let range = self.ranges.get(slot)?;
+        Some(self.data.slice(range.start as usize..range.end as usize))
     }
 
     /// All frames in slot order.
     pub fn iter(&self) -> impl Iterator<Item = Bytes> + '_ {
-        (0..self.count).filter_map(|slot| self.get(slot))
+        (0..self.len()).filter_map(|slot| self.get(slot))
     }
 
     /// Like [`Frames::iter`], but borrows the frames.
     pub fn slices(&self) -> impl Iterator<Item = &[u8]> {
-        let mut rest = &self.payload[self.start()..];
-        let mut from = 0;
-        (0..self.count).map(move |slot| {
-            let end = self.end(slot);
-            let (frame, after) = rest.split_at(end - from);
-            (rest, from) = (after, end);
-            frame
-        })
+        let ranges = self.ranges.iter();
+        ranges.map(|range| &self.data[range.start as usize..range.end as usize])
     }
 
-    fn start(&self) -> usize {
-        2 + 4 * self.count
-    }
-
-    fn end(&self, slot: usize) -> usize {
-        let at = 2 + 4 * slot;
-        let bytes = &self.payload[at..at + 4];
-        u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]) as usize
+    /// Returns the block that holds a slot, if the payload has several blocks.
+    pub fn block_of(&self, slot: usize) -> Option<BlockRef> {
+        self.table.as_ref().filter(|table| table.blocks() > 1)?.block_of(slot)
     }
 }
 
-/// Packs `frames` into a payload. This is the only copy of a message on its way into the log.
+/// Packs `frames` into a payload of version 1.
 ///
 /// # Panics
 /// With more than [`FRAMES_MAX`] frames, or 4 GiB of them. The accumulator closes a batch long before that.
@@ -156,9 +154,9 @@ mod tests {
 
     #[test]
     fn a_later_payload_is_refused_and_any_other_has_no_frames() {
-        let later = Frames::of_entry(Bytes::from_static(&[0x82, 1])).unwrap_err();
-        assert_eq!(later, ENTRY.newer(2));
-        for payload in [&[][..], &[0x7f, 0xff], &[0, 1]] {
+        let later = Frames::of_entry(Bytes::from_static(&[0x83, 1])).unwrap_err();
+        assert_eq!(later, ENTRY.newer(3));
+        for payload in [&[][..], &[0x7f, 0xff], &[0, 1], &[0x82, 1]] {
             assert!(Frames::of_entry(Bytes::from_static(payload)).unwrap().is_empty());
         }
     }

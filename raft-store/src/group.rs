@@ -4,6 +4,7 @@ mod closed;
 #[cfg(test)]
 mod closed_test;
 mod config;
+mod entries;
 mod export;
 mod import;
 mod members;
@@ -30,14 +31,14 @@ use tokio::sync::watch;
 use crate::accumulator::{Accumulator, EntryPosition};
 use crate::apply::Applier;
 pub use crate::apply::StopReason;
-use crate::commit_log::{CommitLog, Record, RecordKind, ScrubProgress};
+use crate::commit_log::{CommitLog, ScrubProgress};
+use crate::decoded::DecodedEntries;
 pub use crate::deprecated::group::*;
 use crate::disk::Disk;
 use crate::divergence::DivergenceGuard;
 use crate::early_election::EarlyElection;
 use crate::error::{ProposeError, ReadError};
 use crate::flushed_mark::FlushedMark;
-use crate::frames::Frames;
 use crate::leadership::{LeaderContact, Leadership, LeadershipWatch};
 use crate::log_id::LogId;
 use crate::network::fetch;
@@ -81,6 +82,7 @@ struct GroupShared<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> {
     config: GroupConfig,
     raft: Engine<Rt, D, S>,
     log: CommitLog<D>,
+    decoded: Arc<DecodedEntries>,
     disk: D,
     transport: T,
     accumulator: Accumulator<Rt, D, S>,
@@ -140,7 +142,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
         self.propose_at(EntryPosition::Any, callers, frames).await
     }
 
-    /// Like [`Group::propose`], but does not wait for a turn.
+    /// Like [`Group::propose`], but lets no other work go first; see [`Group::enable_gathering`].
     pub async fn propose_urgent(&self, frames: Vec<Bytes>) -> Result<Proposed<S::Reply>, ProposeError> {
         self.propose_at(EntryPosition::Urgent, 1, frames).await
     }
@@ -163,49 +165,40 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
         outcome.await
     }
 
-    /// Makes concurrent proposals wait for the next *turn*, so that more of them share an entry. Turns are `interval`
-    /// apart, and one was `phase` ago. An interval of zero ends them. A lone caller and a large batch never wait.
-    pub fn set_turns(&self, interval: Duration, phase: Duration) {
-        self.shared.accumulator.turns.set(interval, phase);
+    /// Proposes entries as compressed blocks from now on. Every replica must be able to read version 2 of
+    /// [`crate::format::ENTRY`].
+    pub fn enable_blocks(&self) {
+        self.shared
+            .accumulator
+            .batching
+            .packs_blocks
+            .store(true, Ordering::Relaxed);
     }
+
+    /// Lets other work that is ready to run go before a small entry, so that more proposals share it. That takes at most
+    /// a few milliseconds, and no time if a processor is idle. A lone caller and a large batch never wait.
+    pub fn enable_gathering(&self) {
+        self.shared.accumulator.batching.gathers.store(true, Ordering::Relaxed);
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.4.0", note = "has no effect: use `enable_gathering`")]
+    pub fn set_turns(&self, _interval: Duration, _phase: Duration) {}
 
     /// Returns the number of frames that were proposed to this replica since it was opened.
     pub fn proposed_frames(&self) -> u64 {
         self.shared.accumulator.proposed_frames.load(Ordering::Relaxed)
     }
 
-    /// Returns the total time that those frames have waited for their response, if they were proposed without turns.
+    /// Returns the total time that those frames have waited for their response.
     pub fn unpaced_wait(&self) -> Duration {
-        Duration::from_micros(self.shared.accumulator.unpaced_wait_us.load(Ordering::Relaxed))
+        Duration::from_micros(self.shared.accumulator.wait_us.load(Ordering::Relaxed))
     }
 
     /// Runs a ReadIndex round, shared by all waiting callers. On return, the local state reflects every write that was
     /// acknowledged before the call.
     pub async fn read_index(&self) -> Result<(), ReadError> {
         self.shared.read_index.confirm().await
-    }
-
-    /// Reads the frames of an applied entry from memory or from the log files. Returns `None` if retention removed the
-    /// entry or it has no frames.
-    pub async fn read_frames(&self, log_index: u64) -> io::Result<Option<Frames>> {
-        Ok(self.shared.log.read_one(log_index).await?.and_then(frames_of))
-    }
-
-    /// Like [`Group::read_frames`], but only if the entry is in memory.
-    pub fn recent_frames(&self, log_index: u64) -> Option<Frames> {
-        self.shared.log.recent(log_index).and_then(frames_of)
-    }
-
-    /// Like [`Group::read_frames`], for the entries `from..to`, with their log indexes. Returns as many as `bytes_max`
-    /// allows, and at least one. The result is empty if retention removed the first entry.
-    pub async fn read_frames_from(
-        &self,
-        from: u64,
-        to: u64,
-        bytes_max: usize,
-    ) -> io::Result<Vec<(u64, Option<Frames>)>> {
-        let records = self.shared.log.read(from, to, bytes_max).await?.into_iter();
-        Ok(records.map(|record| (record.log_id.index, frames_of(record))).collect())
     }
 
     /// Returns whether this replica considers itself the leader and is in contact with a quorum.
@@ -385,12 +378,5 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
     pub async fn stop_engine(&self) {
         // It may already have stopped because of a disk failure.
         let _ = self.shared.raft.shutdown().await;
-    }
-}
-
-fn frames_of(record: Record) -> Option<Frames> {
-    match record.kind {
-        RecordKind::Normal => Frames::parse(record.payload).ok(),
-        _ => None,
     }
 }

@@ -13,6 +13,7 @@
 //! Reading order: [`log_id`], [`mod@format`], [`frames`], [`state_machine`], [`disk`], [`commit_log`], then the Raft
 //! modules. This crate treats the stored messages as opaque and opens no sockets; see [`transport`].
 
+pub mod block_reader;
 pub mod blocking;
 pub mod commit_log;
 pub mod disk;
@@ -34,6 +35,7 @@ mod accumulator;
 mod apply;
 mod bytes_reader;
 mod convert;
+mod decoded;
 mod deprecated;
 mod divergence;
 mod early_election;
@@ -44,7 +46,6 @@ mod network;
 mod read_index;
 mod snapshot;
 mod timing;
-mod turns;
 mod type_config;
 
 #[doc(hidden)]

@@ -84,7 +84,7 @@ pub type EngineLogId = openraft::LogId<u64Committed>;
 /// The engine's vote type.
 pub type EngineVote = Vote<LeaderId<u64, u64>>;
 
-/// The payload of a normal entry: frames packed by [`crate::frames::pack`], and their checksum.
+/// The payload of a normal entry: packed frames ([`crate::frames`]), and their checksum.
 #[derive(Clone)]
 pub struct Payload {
     /// The packed frames, at least two bytes long. Empty if the frames were left in the log.

@@ -29,6 +29,7 @@ use flotilla_base::process::fail_point;
 use flotilla_base::process::tasks::{TaskGroup, stopped};
 use flotilla_base::process::volume::{OpenedReplica, Volume, VolumeError, remove_group};
 use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::RaftGroup;
 use flotilla_controller::recovery::{GroupRecovery, RecoverySource, RecoveryStep};
 use flotilla_raft_store::blocking;
@@ -168,6 +169,9 @@ impl ReplicaManager {
             self.close(number).await;
         }
         for (number, running) in &mut self.running {
+            if self.broker.directory.allows(Feature::Compression) {
+                running.replica.group.enable_blocks();
+            }
             if running.is_hidden && !forced.contains_key(number) {
                 info!(group = running.replica.name, "recovered Raft group");
                 running.serve(&self.broker);

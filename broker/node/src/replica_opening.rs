@@ -10,6 +10,7 @@ use flotilla_base::peer::PeerTransport;
 use flotilla_base::process::threads::RaftThread;
 use flotilla_base::process::{fail_point, memory};
 use flotilla_cluster::context::Broker;
+use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::RaftGroup;
 use flotilla_controller::recovery::GroupRecovery;
 use flotilla_raft_store::blocking;
@@ -65,6 +66,7 @@ pub(super) fn disk_and_transport(broker: &Broker, identity: GroupIdentity) -> (F
         }
     });
     let disk = disk.with_standby(RaftThread::of(identity).standby());
+    let disk = disk.with_read_budget(broker.read_budget.clone());
     (disk, PeerTransport::new(broker.peers.clone(), identity))
 }
 
@@ -124,6 +126,12 @@ pub(super) async fn open(
     };
     let handles = MachineHandles { state, load, waiting };
     opened.limit_refill_rate(broker.settings.policy.refill_bytes_per_second);
+    if broker.settings.policy.pacing {
+        opened.enable_gathering();
+    }
+    if broker.directory.allows(Feature::Compression) {
+        opened.enable_blocks();
+    }
     let (name, clock, blocks) = (group.name.clone(), broker.clock.clone(), broker.blocks.clone());
     let node = NodeHandles { clock, blocks };
     Ok(Ok(Replica::new(number, name, identity, id, opened, handles, node)))

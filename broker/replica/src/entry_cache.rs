@@ -1,4 +1,4 @@
-//! Caches large log entries that were recently read from disk.
+//! Caches large log entries that were recently read from disk as a whole, because they have no blocks.
 //!
 //! A pull reads only a few messages of such an entry, and the next pull continues in the same entry.
 //!

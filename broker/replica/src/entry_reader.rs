@@ -8,7 +8,11 @@ use std::io;
 use bytes::{Bytes, BytesMut};
 use flotilla_api::message::patch;
 use flotilla_api::positions::Position;
+use flotilla_raft_store::block_reader::BlockReader;
+use flotilla_raft_store::commit_log::Record;
+use flotilla_raft_store::disk::files::FileDisk;
 use flotilla_raft_store::frames::Frames;
+use flotilla_raft_store::frames::blocks::Block;
 use flotilla_state::Append;
 use flotilla_state::message_frame;
 use flotilla_state::records::QueueId;
@@ -17,14 +21,15 @@ use flotilla_store::machine::LocatedMessage;
 use crate::cold::LoadedBlock;
 use crate::{Replica, copy_throttle};
 
-/// Reads frames from log entries. Caches the last entry, because consecutive messages of a queue often share one.
+/// Reads frames from log entries. Caches the last block, because consecutive messages of a queue often share one.
 pub struct EntryReader<'a> {
     replica: &'a Replica,
     /// Entries up to this index may be missing from the log. Their messages are in the archive or the bucket.
     freed: u64,
-    last: Option<(u64, Option<Frames>)>,
+    blocks: BlockReader<'a, FileDisk>,
+    last: Option<(u64, Block)>,
     /// Prefetched entries, in log order.
-    prefetched: VecDeque<(u64, Option<Frames>)>,
+    prefetched: VecDeque<Record>,
     /// Entries before this index are prefetched.
     prefetch_end: u64,
     /// Prefetched archived messages, in queue order.
@@ -49,6 +54,7 @@ impl<'a> EntryReader<'a> {
         Self {
             replica,
             freed: replica.state.freed(),
+            blocks: replica.group.block_reader(),
             last: None,
             prefetched: VecDeque::new(),
             prefetch_end: 0,
@@ -65,67 +71,93 @@ impl<'a> EntryReader<'a> {
         self.prefetch_end = log_index.saturating_add(1);
     }
 
-    async fn entry(&mut self, log_index: u64) -> io::Result<Option<Frames>> {
-        let group = &self.replica.group;
-        while self.prefetched.front().is_some_and(|(index, _)| *index < log_index) {
-            self.prefetched.pop_front();
+    /// Reads the frames around a slot from a log file, or returns `None` if retention removed the entry.
+    async fn read_file(
+        &mut self,
+        log_index: u64,
+        slot: usize,
+        located: Option<&LocatedMessage>,
+    ) -> io::Result<Option<Block>> {
+        if self.damaged == Some(log_index) {
+            let text = "failed to read the log entry of the message";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
+        if let Some(record) = self.prefetched(log_index).await {
+            return Ok(record.into_frames().map(Block::from));
+        }
+        if let Some(frames) = self.replica.entry_cache.get(log_index) {
+            return Ok(Some(frames.into()));
+        }
+        let state = &self.replica.state;
+        let indexed = || state.entry_block(located?);
+        if let Some(block) = self.blocks.read_file(log_index, slot, indexed).await {
+            return Ok(Some(block));
+        }
+        let read = self.whole_entry(log_index).await;
+        self.damaged = read.is_err().then_some(log_index);
+        Ok(read?.map(Block::from))
+    }
+
+    async fn prefetched(&mut self, log_index: u64) -> Option<Record> {
+        while self
+            .prefetched
+            .pop_front_if(|record| record.log_id.index < log_index)
+            .is_some()
+        {}
         if self.prefetched.is_empty() && log_index < self.prefetch_end {
-            match group
-                .read_frames_from(log_index, self.prefetch_end, READ_AHEAD_BYTES)
-                .await
-            {
+            let group = &self.replica.group;
+            match group.read_records(log_index, self.prefetch_end, READ_AHEAD_BYTES).await {
                 Ok(read) => self.prefetched = read.into(),
                 // One of the entries is corrupt, so read the rest one by one.
                 Err(_) => self.prefetch_end = 0,
             }
         }
-        match self.prefetched.front() {
-            Some((index, _)) if *index == log_index => Ok(self.prefetched.pop_front().and_then(|(_, frames)| frames)),
-            _ => self.one_entry(log_index).await,
-        }
+        self.prefetched.pop_front_if(|record| record.log_id.index == log_index)
     }
 
-    async fn one_entry(&self, log_index: u64) -> io::Result<Option<Frames>> {
-        let Replica {
-            group,
-            entry_cache,
-            state,
-            ..
-        } = self.replica;
-        if let Some(frames) = group.recent_frames(log_index).or_else(|| entry_cache.get(log_index)) {
-            return Ok(Some(frames));
-        }
-        let is_applied = state.applied().is_some_and(|applied| applied.index >= log_index);
-        let frames = group.read_frames(log_index).await?;
+    /// Reads an entry that has no blocks, or repairs one whose block is corrupt.
+    async fn whole_entry(&self, log_index: u64) -> io::Result<Option<Frames>> {
+        let is_applied = self.replica.state.applied().is_some_and(|id| id.index >= log_index);
+        let frames = self.replica.group.read_frames(log_index).await?;
         if is_applied && let Some(frames) = &frames {
-            entry_cache.offer(log_index, frames);
+            self.replica.entry_cache.offer(log_index, frames);
         }
         Ok(frames)
     }
 
-    /// Returns the total size of all entries read so far.
+    /// Returns the total size of all blocks read so far, after decompression.
     pub fn read_bytes(&self) -> usize {
         self.read_bytes
     }
 
     /// Returns the frame in `slot` of an entry, or `None` if retention removed the entry and it is not cached.
     pub async fn frame(&mut self, log_index: u64, slot: u16) -> io::Result<Option<Bytes>> {
-        if self.last.as_ref().is_none_or(|(index, _)| *index != log_index) {
-            if self.damaged == Some(log_index) {
-                return Err(io::Error::new(
-                    io::ErrorKind::InvalidData,
-                    "failed to read the log entry of the message",
-                ));
-            }
-            let read = self.entry(log_index).await;
-            self.damaged = read.is_err().then_some(log_index);
-            let frames = read?;
-            self.read_bytes += frames.as_ref().map_or(0, Frames::bytes_len);
-            self.last = Some((log_index, frames));
+        self.find_frame(log_index, slot.into(), None).await
+    }
+
+    async fn frame_of(&mut self, located: &LocatedMessage) -> io::Result<Option<Bytes>> {
+        self.find_frame(located.log_index, located.slot.into(), Some(located))
+            .await
+    }
+
+    async fn find_frame(
+        &mut self,
+        log_index: u64,
+        slot: usize,
+        located: Option<&LocatedMessage>,
+    ) -> io::Result<Option<Bytes>> {
+        let last = self.last.as_ref().filter(|(index, _)| *index == log_index);
+        if let Some(frame) = last.and_then(|(_, block)| block.get(slot)) {
+            return Ok(Some(frame));
         }
-        let frames = self.last.as_ref().and_then(|(_, frames)| frames.as_ref());
-        Ok(frames.and_then(|frames| frames.get(usize::from(slot))))
+        let block = match self.blocks.read_memory(log_index, slot) {
+            Some(block) => Some(block),
+            // Boxed, to keep the future of the usual case small.
+            None => Box::pin(self.read_file(log_index, slot, located)).await?,
+        };
+        self.read_bytes += block.as_ref().map_or(0, Block::bytes_len);
+        self.last = block.map(|block| (log_index, block));
+        Ok(self.last.as_ref().and_then(|(_, block)| block.get(slot)))
     }
 
     /// Returns the message at `located` in wire form, as it was stored, or `None` if retention or compaction removed it.
@@ -133,7 +165,7 @@ impl<'a> EntryReader<'a> {
         // The position of a compacted message's copy is a command that only the archive can resolve.
         if located.log_index > self.freed
             && self.is_local(located)
-            && let Some(frame) = self.frame(located.log_index, located.slot).await?
+            && let Some(frame) = self.frame_of(located).await?
             && let Some(message) = message(&frame)
         {
             return Ok(Some(frame.slice_ref(message)));
@@ -166,7 +198,7 @@ impl<'a> EntryReader<'a> {
         }
         if found.is_none() && self.replica.state.is_readable(located.queue, located.queue_offset)? {
             // Apply writes the block's record after it has changed the memory.
-            if let Some(frame) = self.frame(located.log_index, located.slot).await?
+            if let Some(frame) = self.frame_of(located).await?
                 && let Some(message) = message(&frame)
             {
                 return Ok(Some(frame.slice_ref(message)));

@@ -41,7 +41,7 @@ const CHANGES: [(Format, Change); 13] = [
     }),
     (format::VOTE, |group| change_slots(&group.join("commitlog/vote"))),
     (format::MARKER, |group| change_slots(&group.join("commitlog/marker"))),
-    (format::ENTRY, |group| append(group, &[SECOND, 0, 0])),
+    (format::ENTRY, |group| append(group, &[SECOND + 1, 0, 0])),
     // An entry with one frame: of an unknown kind.
     (FRAME_KINDS, |group| append(group, &[0, 1, 0, 0, 0, 2, 200, 1])),
     (format::INSTALLATION, |group| install(group, &[SECOND])),

@@ -138,8 +138,8 @@ pub const RECORDS: &[(u8, Format)] = &[
 ];
 
 /// Format of the queue index, with one record per batch. The value starts with a log index, whose first byte is 0 in
-/// version 1. Version 2 describes a block in the bucket.
-pub const QUEUE_BATCH: Format = Format::new("queue index", 2);
+/// version 1. Version 2 describes a block in the bucket. Version 3 also names blocks of a log entry.
+pub const QUEUE_BATCH: Format = Format::new("queue index", 3);
 /// Format of the record for each object with tiered messages.
 pub const TIERED_OBJECTS: Format = record("tiered object", tiers::OBJECT_VERSION);
 /// Format of the record for each archived tombstone of a compacted topic.

@@ -386,7 +386,7 @@ impl StateMachine for Machine {
             put_progress(out, &memory);
             put_records(out, held, cuts, &[]);
             put_records(out, held, std::mem::take(&mut effects.records), &effects.short_lived);
-            put_batches(out, &memory, &entry);
+            put_batches(out, &memory, &entry, frames);
             put_names(out, names);
             if !effects.forwarded.is_empty() {
                 let (key, value) = forwarded::entry_record(log_id.index, &effects.forwarded, numbers);

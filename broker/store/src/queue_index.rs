@@ -8,7 +8,9 @@
 //! value: | log index: 8 | store time: 8 | count: 2 | then per message: slot: 2, tag hash: 4 |
 //! ```
 //!
-//! In the first version of the value, the first byte of the log index is 0 (see `flotilla_raft_store::format`).
+//! In the first version of the value, the first byte of the log index is 0 (see `flotilla_raft_store::format`). Version 3
+//! is for a few messages in a large entry. It adds the byte 0x83 in front, and at the end the block of the entry that
+//! holds each message (`flotilla_raft_store::frames::blocks`).
 //!
 //! The index also describes cold messages, so that one cursor sees a whole queue. Compaction leaves one record per
 //! remaining message, and tiering one per block in the bucket (`topics/archive.rs` and `topics/tiers.rs` in the state).
@@ -23,6 +25,9 @@
 use std::io;
 use std::ops::Range;
 
+use flotilla_raft_store::format::VERSION_MARK;
+use flotilla_raft_store::frames::Frames;
+use flotilla_raft_store::frames::blocks::BlockRef;
 use flotilla_state::effects::{IndexBatch, RecordChange};
 use flotilla_state::formats::QUEUE_BATCH;
 use flotilla_state::records::{KeyBuilder, QUEUE_INDEX, QueueId, after_prefix};
@@ -36,6 +41,10 @@ use crate::read_scope::ReadScope;
 
 const HEAD_BYTES: usize = 18;
 const MESSAGE_BYTES: usize = 6;
+/// The first byte of a value that names the blocks of its messages.
+const ENTRY_BLOCKS_MARK: u8 = VERSION_MARK + 3;
+/// A larger batch does not name its blocks, because its messages share one read of the entry's table.
+const ENTRY_BLOCKS_MAX: usize = 4;
 /// A cut of up to this many offsets deletes single records, because range deletions slow down every later cursor.
 const SHORT_CUT_OFFSETS: i64 = 1_024;
 
@@ -72,11 +81,32 @@ pub struct LocatedMessage {
 
 /// Adds one batch of a queue to an entry's write batch.
 pub fn put(out: &mut WriteBatch, log_index: u64, batch: &IndexBatch) {
+    out.put(key_of(batch), encode(log_index, batch));
+}
+
+/// Like [`put`], but a small batch also names the blocks of its entry that hold its messages.
+pub(crate) fn put_with_blocks(out: &mut WriteBatch, log_index: u64, batch: &IndexBatch, frames: &Frames) {
+    let slots = batch.messages.iter().map(|(slot, _)| usize::from(*slot));
+    let blocks = slots.map(|slot| frames.block_of(slot).map(BlockRef::to_bytes));
+    match (batch.messages.len() <= ENTRY_BLOCKS_MAX).then(|| blocks.collect::<Option<Vec<_>>>()) {
+        Some(Some(blocks)) => {
+            let value = [
+                &[ENTRY_BLOCKS_MARK],
+                &encode(log_index, batch)[..],
+                blocks.as_flattened(),
+            ];
+            out.put(key_of(batch), value.concat());
+        }
+        _ => put(out, log_index, batch),
+    }
+}
+
+fn key_of(batch: &IndexBatch) -> [u8; 17] {
     let mut key = [0; 17];
     key[0] = QUEUE_INDEX;
     key[1..9].copy_from_slice(&batch.queue.0.to_be_bytes());
     key[9..].copy_from_slice(&batch.first_offset.to_be_bytes());
-    out.put(key, encode(log_index, batch));
+    key
 }
 
 fn encode(log_index: u64, batch: &IndexBatch) -> Vec<u8> {
@@ -147,6 +177,8 @@ struct IndexRecord<'a> {
     store_time: i64,
     /// Empty for a block.
     messages: &'a [[u8; MESSAGE_BYTES]],
+    /// One per message, or none.
+    entry_blocks: &'a [[u8; BlockRef::BYTES]],
     tiered: Option<Box<BlockRecord>>,
 }
 
@@ -159,22 +191,29 @@ impl<'a> IndexRecord<'a> {
                 log_index: record.block.first_log_index,
                 store_time: record.block.first_store_time,
                 messages: &[],
+                entry_blocks: &[],
                 tiered: Some(Box::new(record)),
             });
         }
+        let (value, block_bytes) = match value.strip_prefix(&[ENTRY_BLOCKS_MARK]) {
+            Some(value) => (value, BlockRef::BYTES),
+            None => (value, 0),
+        };
         let (head, messages) = value.split_first_chunk::<HEAD_BYTES>().ok_or_else(corrupt_record)?;
         let first_offset = key.last_chunk::<8>().ok_or_else(corrupt_record)?;
         let (log_index, rest) = head.split_first_chunk::<8>().ok_or_else(corrupt_record)?;
         let (store_time, count) = rest.split_first_chunk::<8>().ok_or_else(corrupt_record)?;
-        let (messages, left) = messages.as_chunks::<MESSAGE_BYTES>();
-        if !left.is_empty() || count != (messages.len() as u16).to_be_bytes() || messages.is_empty() {
+        let count = usize::from(u16::from_be_bytes([count[0], count[1]]));
+        if count == 0 || messages.len() != count * (MESSAGE_BYTES + block_bytes) {
             return Err(corrupt_record());
         }
+        let (messages, entry_blocks) = messages.split_at(count * MESSAGE_BYTES);
         Ok(Self {
             first_offset: i64::from_be_bytes(*first_offset),
             log_index: u64::from_be_bytes(*log_index),
             store_time: i64::from_be_bytes(*store_time),
-            messages,
+            messages: messages.as_chunks().0,
+            entry_blocks: entry_blocks.as_chunks().0,
             tiered: None,
         })
     }
@@ -271,6 +310,18 @@ impl<'a> QueueIndex<'a> {
             is_valid = out.len() < max && self.cursor.step()?;
         }
         Ok(())
+    }
+
+    /// Returns the block of its entry that holds a message, if the index names it.
+    pub(crate) fn entry_block(&mut self, message: &LocatedMessage) -> io::Result<Option<BlockRef>> {
+        if !self.cursor.seek_back(&index_key(self.queue, message.queue_offset))? {
+            return Ok(None);
+        }
+        let batch = self.batch()?.filter(|batch| batch.log_index == message.log_index);
+        Ok(batch.and_then(|batch| {
+            let number = usize::try_from(message.queue_offset - batch.first_offset).ok()?;
+            batch.entry_blocks.get(number).map(BlockRef::from_bytes)
+        }))
     }
 
     /// Returns up to `max` blocks in order, starting with the one that holds the offset `from`, or the next one.

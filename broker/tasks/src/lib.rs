@@ -7,7 +7,6 @@ pub mod cutover;
 mod leadership;
 mod light_queues;
 pub mod links;
-mod pacing;
 pub mod queue_moves;
 pub mod recovery;
 pub mod repair;

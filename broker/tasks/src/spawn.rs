@@ -17,7 +17,7 @@ use crate::repair::scrub;
 use crate::retention::{
     archive_compaction, disk_pressure, future_timestamps, log_reclaim, log_retention, tiering, topic_retention,
 };
-use crate::{backup, bucket_proof, compaction, cutover, light_queues, links, pacing, queue_moves, recovery, waiting};
+use crate::{backup, bucket_proof, compaction, cutover, light_queues, links, queue_moves, recovery, waiting};
 
 /// Spawns the tasks that nodes and controllers both need to serve clients.
 pub fn for_ingress(
@@ -40,9 +40,6 @@ pub fn for_node(tasks: &mut TaskGroup, broker: &Arc<Broker>, stop: &watch::Sende
     let stop = || stop.subscribe();
     tasks.spawn(disk_pressure::watch_disk(broker.clone(), stop()));
     tasks.spawn(slow_disk::watch(broker.clone(), stop()));
-    if broker.settings.policy.pacing {
-        tasks.spawn(pacing::run(broker.clone(), stop()));
-    }
     tasks.spawn(links::run(broker.clone(), stop()));
     tasks.spawn(membership::expire(broker.clone(), stop()));
     tasks.spawn(cutover::run(broker.clone(), stop()));

@@ -3,8 +3,7 @@
 //! An entry costs about forty thread wake-ups across three nodes regardless of its size, as much as about two hundred
 //! messages. It is therefore worth including messages that will arrive soon. A small batch waits for the entry in
 //! flight. After an entry completes, the next one lingers for its callers, which usually send again together, as long
-//! as that pays off. While the group has turns ([`crate::turns`]) and its proposals overlap, a batch waits for its turn
-//! instead. A lone caller never waits.
+//! as that pays off. A lone caller never waits.
 
 use std::time::Duration;
 
@@ -25,7 +24,7 @@ const LINGER_FRAMES_MIN: usize = 16;
 const LINGER_MAX: Duration = Duration::from_millis(2);
 /// The maximum number of large entries that skip lingering before it is tried again.
 const PAUSE_ENTRIES_MAX: u32 = 511;
-/// After this many consecutive proposals that overlapped no other, the caller is alone and does not wait for turns.
+/// After this many consecutive proposals that overlapped no other, the caller is alone.
 const ALONE_AFTER: u32 = 4;
 
 /// A number of callers and their frames.
@@ -49,8 +48,12 @@ pub(super) struct PendingBatch {
     pub bytes: usize,
     /// The batch fills an entry.
     pub is_full: bool,
-    /// The first turn after the batch was begun, unless there are no turns or the batch is urgent.
-    pub turn_at: Option<Duration>,
+}
+
+impl PendingBatch {
+    fn is_large(self) -> bool {
+        self.size.frames >= EAGER_FRAMES || self.bytes >= EAGER_BYTES
+    }
 }
 
 /// When to propose.
@@ -88,19 +91,24 @@ impl BatchPacer {
             Duration::ZERO => ProposeAt::Now,
             rest => ProposeAt::After(rest),
         };
-        let is_large = waiting.size.frames >= EAGER_FRAMES || waiting.bytes >= EAGER_BYTES;
-        let turn_at = waiting.turn_at.filter(|_| self.alone_in > 0);
         match in_flight {
             ENTRIES_IN_FLIGHT_MAX.. => ProposeAt::Later,
             _ if waiting.is_full => ProposeAt::Now,
-            ..ENTRIES_IN_FLIGHT if is_large => ProposeAt::Now,
-            0 => match turn_at {
-                Some(turn_at) => at(turn_at),
-                None if self.should_linger() && !self.callers_returned(waiting.size) => at(self.ended_at + LINGER_MAX),
-                None => ProposeAt::Now,
-            },
+            ..ENTRIES_IN_FLIGHT if waiting.is_large() => ProposeAt::Now,
+            0 if self.should_linger() && !self.callers_returned(waiting.size) => at(self.ended_at + LINGER_MAX),
+            0 => ProposeAt::Now,
             _ => at(self.proposed_at + LATE),
         }
+    }
+
+    /// Returns whether other work may go before a batch that is due, because that may add to it ([`super::gather`]).
+    pub fn may_gather(&self, waiting: PendingBatch, in_flight: usize) -> bool {
+        in_flight == 0 && self.is_concurrent() && !waiting.is_full && !waiting.is_large()
+    }
+
+    /// Returns whether recent proposals have overlapped.
+    pub fn is_concurrent(&self) -> bool {
+        self.alone_in > 0
     }
 
     fn should_linger(&self) -> bool {
@@ -174,7 +182,6 @@ mod tests {
             },
             bytes: frames * 300,
             is_full: false,
-            turn_at: None,
         }
     }
 
@@ -255,25 +262,17 @@ mod tests {
     }
 
     #[test]
-    fn only_a_small_batch_of_concurrent_callers_waits_for_its_turn() {
-        let turn = 10 * MOMENT;
-        let batch = |frames| PendingBatch {
-            turn_at: Some(turn),
-            ..waiting(frames)
-        };
+    fn only_a_small_batch_of_concurrent_callers_gathers() {
         let mut pace = after(1, 0);
         pace.record_arrival(false);
-        assert_eq!(pace.next_proposal(batch(1), 0, MOMENT), ProposeAt::Now);
+        assert!(!pace.may_gather(waiting(1), 0));
         pace.record_arrival(true);
-        assert_eq!(pace.next_proposal(batch(1), 0, MOMENT), ProposeAt::After(turn - MOMENT));
-        assert_eq!(pace.next_proposal(batch(1), 0, turn), ProposeAt::Now);
-        assert_eq!(pace.next_proposal(batch(1), 1, turn), ProposeAt::After(LATE - turn));
-        assert_eq!(pace.next_proposal(batch(EAGER_FRAMES), 0, MOMENT), ProposeAt::Now);
-        assert_eq!(pace.next_proposal(waiting(1), 0, MOMENT), ProposeAt::Now);
+        assert!(pace.may_gather(waiting(1), 0));
+        assert!(!pace.may_gather(waiting(1), 1) && !pace.may_gather(waiting(EAGER_FRAMES), 0));
         for _ in 0..ALONE_AFTER {
             pace.record_arrival(false);
         }
-        assert_eq!(pace.next_proposal(batch(1), 0, MOMENT), ProposeAt::Now);
+        assert!(!pace.may_gather(waiting(1), 0));
     }
 
     #[test]

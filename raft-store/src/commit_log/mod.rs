@@ -2,9 +2,8 @@
 //!
 //! A single writer appends records to files of bounded size, with group commit. Appended records are readable
 //! immediately. Reading order: [`record`] and `file` (formats), `state` (the in-memory view; `check`), `writer`,
-//! `recovery`, `read`; `slots`, `marker`, `index`, `checkpoint` (auxiliary files), `positions`, `open_files`, `prefill`,
-//! `staged`, `install`; `repair`,
-//! `scrub` and `rebuild` (corruption).
+//! `recovery`, `read`, `stored`; `slots`, `marker`, `index`, `checkpoint` (auxiliary files), `positions`, `open_files`,
+//! `prefill`, `staged`, `install`; `repair`, `scrub` and `rebuild` (corruption).
 //!
 //! ```text
 //! DIR/vote                                    two slots: term and vote
@@ -57,16 +56,18 @@ mod shared;
 mod slots;
 pub(crate) mod staged;
 mod state;
+mod stored;
 mod tail;
 mod writer;
 
 pub use file::FILE_HEADER_BYTES;
-use read::OnCorruption;
+use read::Reader;
 pub use rebuild::RebuiltFile;
 pub use record::{Record, RecordKind};
 pub use repair::{FetchedRecords, RecordSource};
 pub use scrub::ScrubProgress;
 use shared::{LogShared, WriterAction, WriterOp};
+pub(crate) use stored::StoredRecord;
 
 pub use crate::deprecated::commit_log::*;
 
@@ -379,13 +380,23 @@ impl<D: Disk> CommitLog<D> {
     /// Reads a prefix of the records `from..to`: the record at `from` if it exists, and at most about `max_bytes` after
     /// it. Entries below the Raft start are readable as long as their file exists.
     pub async fn read(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Record>> {
-        read::read(self.shared(), from, to, max_bytes, OnCorruption::Repair).await
+        read::read(self.shared(), from, to, max_bytes, Reader::Raft).await
+    }
+
+    /// Like [`CommitLog::read`], for data that no acknowledgement waits for; see [`crate::disk::read_budget`].
+    pub(crate) async fn read_old(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Record>> {
+        read::read(self.shared(), from, to, max_bytes, Reader::OldData).await
+    }
+
+    /// Finds a flushed record in its file.
+    pub(crate) async fn stored(&self, index: u64) -> Option<StoredRecord<D>> {
+        StoredRecord::find(self.shared(), index).await
     }
 
     /// Like [`CommitLog::read`], on behalf of another replica. Corruption is an error and is not repaired, because two
     /// replicas could otherwise wait for each other.
     pub async fn lend(&self, from: u64, to: u64, max_bytes: usize) -> io::Result<Vec<Record>> {
-        read::read(self.shared(), from, to, max_bytes, OnCorruption::Fail).await
+        read::read(self.shared(), from, to, max_bytes, Reader::Peer).await
     }
 
     /// Sets the source of replacements for corrupt records. Only the first call has an effect.
@@ -412,7 +423,7 @@ impl<D: Disk> CommitLog<D> {
         if let Some(record) = self.recent(index) {
             return Ok(Some(record));
         }
-        Ok(self.read(index, index.saturating_add(1), 0).await?.pop())
+        Ok(self.read_old(index, index.saturating_add(1), 0).await?.pop())
     }
 
     /// Returns the record at `index` if it is in memory.

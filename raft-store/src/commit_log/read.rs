@@ -75,8 +75,15 @@ impl<D: Disk> Located<D> {
         })
     }
 
-    /// Reads the records at the positions that the index file gives. Any failure may be that of the index.
-    async fn read_by_index(&self, shared: &LogShared<D>) -> Option<Vec<Record>> {
+    /// Returns the range from memory, or else as the index file gives it. A failure to read it may be that of the index.
+    pub async fn unverified_range(mut self, shared: &LogShared<D>) -> Option<RecordRange<D>> {
+        match self.range.take() {
+            Some(range) => Some(range),
+            None => self.range_by_index(shared).await,
+        }
+    }
+
+    async fn range_by_index(&self, shared: &LogShared<D>) -> Option<RecordRange<D>> {
         let index = shared
             .open_files
             .open(&shared.disk, &self.file, Part::Index)
@@ -84,18 +91,16 @@ impl<D: Disk> Located<D> {
             .ok()?;
         let numbers = self.wanted.start..self.records.min(self.wanted.end + 1);
         let starts = index::read_positions(index.as_ref(), numbers).await.ok()?;
-        read_range(shared, &self.range(&starts)?).await.ok()
+        self.range(&starts)
     }
 
-    async fn read_verified(
-        mut self,
-        shared: &Arc<LogShared<D>>,
-        on_corruption: OnCorruption,
-    ) -> io::Result<Vec<Record>> {
+    async fn read_verified(mut self, shared: &Arc<LogShared<D>>, reader: Reader) -> io::Result<Vec<Record>> {
         let range = match self.range.take() {
             Some(range) => range,
             None => {
-                if let Some(records) = self.read_by_index(shared).await {
+                if let Some(range) = self.range_by_index(shared).await
+                    && let Ok(records) = read_range(shared, &range, reader).await
+                {
                     return Ok(records);
                 }
                 // The handle may be of an index that was replaced since.
@@ -105,36 +110,34 @@ impl<D: Disk> Located<D> {
                 range.ok_or_else(|| io::Error::other("the log was truncated during a read"))?
             }
         };
-        match read_range(shared, &range).await {
-            Err(error) if on_corruption == OnCorruption::Repair && shared.state.lock().cut_count == self.cut_count => {
+        match read_range(shared, &range, reader).await {
+            Err(error) if reader != Reader::Peer && shared.state.lock().cut_count == self.cut_count => {
                 repair::repair(shared, &range, error).await?;
-                read_range(shared, &range).await
+                read_range(shared, &range, reader).await
             }
             read => read,
         }
     }
 
     /// Reads the records. Returns `None` after a failure if records were removed meanwhile: it then means no corruption.
-    pub async fn read(
-        self,
-        shared: &Arc<LogShared<D>>,
-        on_corruption: OnCorruption,
-    ) -> io::Result<Option<Vec<Record>>> {
+    pub async fn read(self, shared: &Arc<LogShared<D>>, reader: Reader) -> io::Result<Option<Vec<Record>>> {
         let cut_count = self.cut_count;
-        match self.read_verified(shared, on_corruption).await {
+        match self.read_verified(shared, reader).await {
             Err(_) if shared.state.lock().cut_count != cut_count => Ok(None),
             read => read.map(Some),
         }
     }
 }
 
-/// How a read handles corruption.
+/// On whose behalf records are read.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum OnCorruption {
-    /// Repair it from another replica.
-    Repair,
-    /// Return the error.
-    Fail,
+pub(super) enum Reader {
+    /// Replication or apply.
+    Raft,
+    /// Another replica that repairs its log. Corruption is an error; the other readers have it repaired.
+    Peer,
+    /// A consumer or a background task, which is subject to the disk's read budget.
+    OldData,
 }
 
 /// Reads a prefix of the records `from..to`, which is non-empty if `from` exists.
@@ -143,7 +146,7 @@ pub(super) async fn read<D: Disk>(
     from: u64,
     to: u64,
     bytes_max: usize,
-    on_corruption: OnCorruption,
+    reader: Reader,
 ) -> io::Result<Vec<Record>> {
     loop {
         let located = {
@@ -159,7 +162,7 @@ pub(super) async fn read<D: Disk>(
                 None => return Ok(Vec::new()),
             }
         };
-        if let Some(records) = located.read(shared, on_corruption).await? {
+        if let Some(records) = located.read(shared, reader).await? {
             return Ok(records);
         }
     }
@@ -191,11 +194,13 @@ pub(super) fn locate<D: Disk>(state: &CommitLogState<D>, from: u64, to: u64, byt
     Some(located)
 }
 
-async fn read_range<D: Disk>(shared: &LogShared<D>, range: &RecordRange<D>) -> io::Result<Vec<Record>> {
+async fn read_range<D: Disk>(shared: &LogShared<D>, range: &RecordRange<D>, reader: Reader) -> io::Result<Vec<Record>> {
     let handle = shared.open_files.records(&shared.disk, &range.file).await?;
-    let bytes = handle
-        .read_at(range.file.position(range.log_offset), range.lengths.iter().sum())
-        .await?;
+    let (position, length) = (range.file.position(range.log_offset), range.lengths.iter().sum());
+    let bytes = match reader {
+        Reader::OldData => handle.read_within_budget(position, length).await?,
+        Reader::Raft | Reader::Peer => handle.read_at(position, length).await?,
+    };
     let mut records = Vec::with_capacity(range.lengths.len());
     let mut at = 0;
     for (index, length) in (range.first_index..).zip(&range.lengths) {

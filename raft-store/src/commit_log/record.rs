@@ -22,6 +22,7 @@ use std::fmt;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::format::{LOG_RECORD, LOG_RECORD_KINDS, Unreadable};
+use crate::frames::Frames;
 use crate::identity::GroupIdentity;
 use crate::log_id::LogId;
 
@@ -101,6 +102,14 @@ impl Record {
         static ZEROS: [u8; 8] = [0; 8];
         let length = self.stored_bytes() as usize - RECORD_HEADER_BYTES - self.payload.len();
         Bytes::from_static(&ZEROS[..length])
+    }
+
+    /// Parses the payload. Returns `None` if the entry has no frames.
+    pub fn into_frames(self) -> Option<Frames> {
+        match self.kind {
+            RecordKind::Normal => Frames::parse(self.payload).ok(),
+            RecordKind::Blank | RecordKind::Membership => None,
+        }
     }
 
     /// Returns whether the payload matches its checksum.

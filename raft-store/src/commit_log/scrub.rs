@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::file::{FILE_HEADER_BYTES, FileHeader, LogFile};
-use super::read::{OnCorruption, locate};
+use super::read::{Reader, locate};
 use super::record::Record;
 use super::shared::LogShared;
 use crate::disk::{Disk, DiskFile};
@@ -40,7 +40,7 @@ pub(super) async fn step<D: Disk>(
         if located.wanted.start == 0 {
             check_header(shared, &located.file).await?;
         }
-        if let Some(records) = located.read(shared, OnCorruption::Repair).await? {
+        if let Some(records) = located.read(shared, Reader::OldData).await? {
             return Ok(ScrubProgress {
                 next: records.last().map(|last| last.log_id.index + 1),
                 bytes: records.iter().map(Record::stored_bytes).sum(),

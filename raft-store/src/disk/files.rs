@@ -20,6 +20,7 @@ use tokio::runtime::Handle;
 use tokio::task::coop::consume_budget;
 
 use super::appends::{DirectAppender, zero_blocks};
+use super::read_budget::ReadBudget;
 use super::standby::Standby;
 use super::{Disk, DiskFile, DiskSpace, write_zeros};
 
@@ -41,6 +42,7 @@ type SyncObserver = Arc<dyn Fn(Duration) + Send + Sync>;
 pub struct FileDisk {
     synced: Option<SyncObserver>,
     standby: Option<Standby>,
+    read_budget: Option<ReadBudget>,
 }
 
 impl std::fmt::Debug for FileDisk {
@@ -54,7 +56,7 @@ impl FileDisk {
     pub fn observed(synced: impl Fn(Duration) + Send + Sync + 'static) -> Self {
         Self {
             synced: Some(Arc::new(synced)),
-            standby: None,
+            ..Self::default()
         }
     }
 
@@ -62,6 +64,13 @@ impl FileDisk {
     #[must_use]
     pub fn with_standby(self, standby: Option<Standby>) -> Self {
         Self { standby, ..self }
+    }
+
+    /// Limits the reads of [`DiskFile::read_within_budget`] that the page cache cannot serve.
+    #[must_use]
+    pub fn with_read_budget(self, budget: ReadBudget) -> Self {
+        let read_budget = Some(budget);
+        Self { read_budget, ..self }
     }
 
     fn opened(&self, file: File) -> OpenFile {
@@ -263,6 +272,43 @@ impl std::fmt::Debug for OpenFile {
     }
 }
 
+impl OpenFile {
+    async fn read(&self, offset: u64, length: usize, budget: Option<&ReadBudget>) -> io::Result<Bytes> {
+        // A simulation must not depend on what the page cache holds.
+        let may_be_cached = length <= CACHED_READ_BYTES_MAX && !crate::blocking::is_single_threaded();
+        // A probe starts the read of what is missing, so it must not overtake the readers that wait for the budget.
+        if may_be_cached
+            && budget.is_none_or(ReadBudget::has_room)
+            && let Some(bytes) = read_cached(&self.file, offset, length)
+        {
+            for _ in 0..length.div_ceil(STEP_BYTES) {
+                consume_budget().await;
+            }
+            return Ok(bytes);
+        }
+        let read = read_blocking(self.file.clone(), offset, length);
+        match budget {
+            Some(budget) => budget.run(length, read).await,
+            None => read.await,
+        }
+    }
+}
+
+async fn read_blocking(file: Arc<BackgroundClose>, offset: u64, length: usize) -> io::Result<Bytes> {
+    // Allocate here: otherwise each blocking thread's allocator cache would retain memory.
+    let mut bytes = Vec::with_capacity(length);
+    blocking(move || {
+        read_exact_at(&file, offset, length, &mut bytes)?;
+        if length >= SEQUENTIAL_READ_BYTES {
+            let (next, ahead) = (offset + length as u64, NonZeroU64::new(length as u64));
+            // Only a hint, so errors are ignored.
+            let _ = fadvise(&**file, next, ahead, Advice::WillNeed);
+        }
+        Ok(Bytes::from(bytes))
+    })
+    .await
+}
+
 impl DiskFile for OpenFile {
     async fn write_at(&self, offset: u64, buffers: &[Bytes]) -> io::Result<()> {
         let (file, buffers) = (self.file.clone(), buffers.to_vec());
@@ -294,33 +340,11 @@ impl DiskFile for OpenFile {
     }
 
     async fn read_at(&self, offset: u64, length: usize) -> io::Result<Bytes> {
-        // Allocate here: otherwise each blocking thread's allocator cache would retain memory.
-        let mut bytes = Vec::with_capacity(length);
-        // A simulation must not depend on what the page cache holds.
-        if length <= CACHED_READ_BYTES_MAX && !crate::blocking::is_single_threaded() {
-            read_cached(&self.file, offset, length, &mut bytes);
-            if bytes.len() == length {
-                for _ in 0..length.div_ceil(STEP_BYTES) {
-                    consume_budget().await;
-                }
-                return Ok(Bytes::from(bytes));
-            }
-        }
-        let file = self.file.clone();
-        blocking(move || {
-            read_exact_at(&file, offset, length, &mut bytes)?;
-            if length >= SEQUENTIAL_READ_BYTES {
-                // Only a hint, so errors are ignored.
-                let _ = fadvise(
-                    &**file,
-                    offset + length as u64,
-                    NonZeroU64::new(length as u64),
-                    Advice::WillNeed,
-                );
-            }
-            Ok(Bytes::from(bytes))
-        })
-        .await
+        self.read(offset, length, None).await
+    }
+
+    async fn read_within_budget(&self, offset: u64, length: usize) -> io::Result<Bytes> {
+        self.read(offset, length, self.disk.read_budget.as_ref()).await
     }
 
     async fn sync(&self) -> io::Result<()> {
@@ -339,12 +363,12 @@ impl DiskFile for OpenFile {
     }
 }
 
-/// Fills the empty `bytes` with as much of the `length` bytes at `offset` as the page cache holds.
-fn read_cached(file: &File, offset: u64, length: usize, bytes: &mut Vec<u8>) {
-    bytes.resize(length, 0);
-    // A real error recurs when the rest is read.
-    let read = preadv2(file, &mut [IoSliceMut::new(bytes)], offset, ReadWriteFlags::NOWAIT);
-    bytes.truncate(read.unwrap_or(0));
+/// Returns the `length` bytes at `offset`, if the page cache holds all of them.
+fn read_cached(file: &File, offset: u64, length: usize) -> Option<Bytes> {
+    let mut bytes = vec![0; length];
+    // A real error recurs in the blocking read.
+    let read = preadv2(file, &mut [IoSliceMut::new(&mut bytes)], offset, ReadWriteFlags::NOWAIT);
+    (read == Ok(length)).then(|| bytes.into())
 }
 
 /// Completes a read of `length` bytes at `offset`. `bytes` holds the part already read and has capacity for the rest.

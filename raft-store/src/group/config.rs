@@ -54,11 +54,16 @@ impl GroupConfig {
         self.folder.join("commitlog")
     }
 
+    /// Returns the part of `log_tail_bytes` that holds the newest entries decompressed.
+    pub(super) fn decoded_bytes(&self) -> usize {
+        self.log_tail_bytes / 16
+    }
+
     pub(super) fn log_options(&self, check: RecordCheck) -> LogOptions {
         LogOptions {
             file_bytes: self.log_file_bytes,
             checkpoint_bytes: (self.log_file_bytes / 8).min(LogOptions::default().checkpoint_bytes),
-            tail_bytes: self.log_tail_bytes,
+            tail_bytes: self.log_tail_bytes - self.decoded_bytes(),
             sync: self.flush_sync,
             check,
         }

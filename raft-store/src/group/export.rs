@@ -109,7 +109,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
 
     /// Like [`Group::read_frames_from`], but returns whole records of every kind.
     pub async fn read_records(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Record>> {
-        self.shared.log.read(from, to, bytes_max).await
+        self.shared.log.read_old(from, to, bytes_max).await
     }
 
     /// Takes a checkpoint of the applied state. `id` must differ from that of any other copy.

@@ -11,11 +11,12 @@ use tokio::sync::watch;
 
 use super::status::stop_reason;
 use super::{Engine, EngineTypes, Group, GroupConfig, GroupShared, StopReason};
-use crate::accumulator::Accumulator;
+use crate::accumulator::{Accumulator, Batching};
 use crate::apply::Applier;
 use crate::blocking;
 use crate::commit_log::{CommitLog, OpenError, RebuiltFile, Record, RecordKind};
 use crate::convert;
+use crate::decoded::DecodedEntries;
 use crate::disk::Disk;
 use crate::divergence::DivergenceGuard;
 use crate::early_election::EarlyElection;
@@ -33,7 +34,6 @@ use crate::network::records::PeerRecordSource;
 use crate::read_index::ReadIndex;
 use crate::state_machine::StateMachine;
 use crate::transport::Transport;
-use crate::turns::Turns;
 use crate::type_config::engine_config;
 
 /// Watches the engine's vote, role and membership.
@@ -212,9 +212,11 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
         let source = peer_record_source::<Rt, T, S>(transport.clone(), config.replica, members.clone(), others);
         log.borrow_from(Arc::new(source));
         let applier = Applier::new(state, log.clone(), disk.clone(), snapshots, config.identity);
+        let decoded = Arc::new(DecodedEntries::new(config.decoded_bytes()));
+        let applier = applier.with_decoded(decoded.clone());
         let stopped = applier.stopped();
-        let turns = Arc::new(Turns::<Rt::Instant>::default());
-        let followers = Arc::new(Followers::<Rt, S::Reply>::new(turns.clone()));
+        let batching = Arc::new(Batching::default());
+        let followers = Arc::new(Followers::<Rt, S::Reply>::new(batching.clone()));
         let quiet = Arc::new(HeartbeatGate::new(config.timing));
         let network = RaftClientFactory::new(
             transport.clone(),
@@ -255,7 +257,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
             quiet,
             2 * config.timing.election_max,
         );
-        let accumulator = Accumulator::new(raft.clone(), names.clone(), turns);
+        let accumulator = Accumulator::new(raft.clone(), names.clone(), batching);
         let read_index = ReadIndex::start(raft.clone(), names);
         let flushed_mark = FlushedMark::start::<Rt, D>(log.clone());
         let shared = GroupShared {
@@ -263,6 +265,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
             config,
             raft,
             log,
+            decoded,
             disk,
             transport,
             accumulator,

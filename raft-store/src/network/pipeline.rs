@@ -3,6 +3,7 @@
 //! The window is the only limit on the requests in flight to a follower.
 
 use std::io;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -16,13 +17,13 @@ use openraft::{AnyError, AsyncRuntime};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
+use crate::accumulator::Batching;
 use crate::network::codec::{self, RaftResponse};
 use crate::network::commits::CommitNotifier;
 use crate::network::refills::Refills;
 use crate::network::trailing::{self, ReplicationMode, TrailingTracker};
 use crate::network::version;
 use crate::transport::{FrameReceiver, FrameSender, Transport};
-use crate::turns::Turns;
 use crate::type_config::Types;
 
 /// Most append requests in flight to one follower; the receiver holds at most 64.
@@ -42,16 +43,16 @@ pub struct Followers<Rt: AsyncRuntime, R: Send + Sync + 'static> {
     pub committed: OnceLock<CommitProgress<Types<Rt, R>>>,
     /// Only one follower pauses at a time: otherwise each could rely on the other for the quorum.
     pause: Arc<Semaphore>,
-    turns: Arc<Turns<Rt::Instant>>,
+    batching: Arc<Batching>,
     pub refills: Refills<Rt::Instant>,
 }
 
 impl<Rt: AsyncRuntime, R: Send + Sync + 'static> Followers<Rt, R> {
-    pub fn new(turns: Arc<Turns<Rt::Instant>>) -> Self {
+    pub fn new(batching: Arc<Batching>) -> Self {
         Self {
             committed: OnceLock::new(),
             pause: Arc::new(Semaphore::new(1)),
-            turns,
+            batching,
             refills: Refills::new(),
         }
     }
@@ -83,10 +84,10 @@ pub(super) fn start<Rt: AsyncRuntime, T: Transport, R: Send + Sync + 'static>(
     let (sender_tx, sender_back) = oneshot::channel();
     let (cancel, cancelled) = oneshot::channel();
     let mode = watch::Sender::new(ReplicationMode::Prompt);
-    let pause = TrailingPause::<Rt> {
+    let pause = TrailingPause {
         mode: mode.subscribe(),
         permit: followers.pause.clone(),
-        turns: followers.turns.clone(),
+        batching: followers.batching.clone(),
     };
     drop(Rt::spawn(send_requests(
         input,
@@ -149,7 +150,7 @@ struct InFlightRequest {
 async fn send_requests<Rt: AsyncRuntime, R: Send + Sync + 'static, F: FrameSender>(
     mut input: Peekable<impl Stream<Item = AppendEntriesRequest<Types<Rt, R>>> + Unpin + Send>,
     mut sender: F,
-    mut pause: TrailingPause<Rt>,
+    mut pause: TrailingPause,
     (followers, replica): (Arc<Followers<Rt, R>>, u64),
     sent: mpsc::Sender<InFlightRequest>,
     sender_back: oneshot::Sender<F>,
@@ -177,7 +178,7 @@ async fn send_requests<Rt: AsyncRuntime, R: Send + Sync + 'static, F: FrameSende
                 return;
             }
             if is_caught_up {
-                pause.wait().await;
+                pause.wait::<Rt>().await;
             } else if last.is_some_and(|last| followers.refills.is_paced(replica, last)) {
                 Rt::sleep(followers.refills.time_for(u64::from(kib) * 1024)).await;
             }
@@ -189,24 +190,24 @@ async fn send_requests<Rt: AsyncRuntime, R: Send + Sync + 'static, F: FrameSende
 }
 
 /// The pause after a request to a trailing follower.
-struct TrailingPause<Rt: AsyncRuntime> {
+struct TrailingPause {
     mode: watch::Receiver<ReplicationMode>,
     permit: Arc<Semaphore>,
-    turns: Arc<Turns<Rt::Instant>>,
+    batching: Arc<Batching>,
 }
 
-impl<Rt: AsyncRuntime> TrailingPause<Rt> {
+impl TrailingPause {
     /// Returns the length of a pause, or `None` if the follower may not trail.
     fn interval(&self) -> Option<Duration> {
         let may_trail = *self.mode.borrow() != ReplicationMode::Prompt;
-        may_trail.then(|| trailing::interval(self.turns.interval()))
+        may_trail.then(|| trailing::interval(self.batching.is_concurrent.load(Ordering::Relaxed)))
     }
 
     /// Pauses if the follower trails. Ends early when it stops trailing.
-    async fn wait(&mut self) {
+    async fn wait<Rt: AsyncRuntime>(&mut self) {
         let trails = *self.mode.borrow_and_update() == ReplicationMode::Trails;
         if trails && let Ok(_permit) = self.permit.try_acquire() {
-            let interval = trailing::interval(self.turns.interval());
+            let interval = trailing::interval(self.batching.is_concurrent.load(Ordering::Relaxed));
             let _ = Rt::timeout(interval, self.mode.changed()).await;
         }
     }

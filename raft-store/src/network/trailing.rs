@@ -10,12 +10,11 @@
 
 use std::time::Duration;
 
-/// The pause between requests to a trailing follower of a leader without turns. A longer one saves little more.
-const INTERVAL_MIN: Duration = Duration::from_millis(8);
-/// With turns ([`crate::turns`]) the pause spans this many, or most requests would carry a single entry.
-const INTERVAL_TURNS: u32 = 3;
-/// Shorter than the heartbeat interval, so that the entries still make heartbeats unnecessary.
-const INTERVAL_MAX: Duration = Duration::from_millis(32);
+/// The pause between requests to a trailing follower while there is a lone caller. A longer one saves little more.
+const INTERVAL_ALONE: Duration = Duration::from_millis(8);
+/// Concurrent callers have fewer and larger entries. Shorter than the heartbeat interval, so that the entries still make
+/// heartbeats unnecessary.
+const INTERVAL_CONCURRENT: Duration = Duration::from_millis(24);
 /// A follower trails after this many consecutive responses that arrived after the commit.
 const BEGINS_AFTER: u32 = 2;
 /// After this many late responses it stops trailing, because it may now be the faster follower.
@@ -23,9 +22,13 @@ const ENDS_AFTER: u32 = 256;
 /// The number of responses ignored after one that forbids trailing, because a consumer is not waiting at every moment.
 const BARRED_RESPONSES: u32 = 1024;
 
-/// Returns the pause between requests to a trailing follower, given the time between the leader's turns.
-pub(super) fn interval(turn: Duration) -> Duration {
-    turn.saturating_mul(INTERVAL_TURNS).clamp(INTERVAL_MIN, INTERVAL_MAX)
+/// Returns the pause between requests to a trailing follower.
+pub(super) fn interval(is_concurrent: bool) -> Duration {
+    if is_concurrent {
+        INTERVAL_CONCURRENT
+    } else {
+        INTERVAL_ALONE
+    }
 }
 
 /// How promptly a follower receives entries and commits.
@@ -86,12 +89,6 @@ mod tests {
         assert_eq!(begins_after(&mut trailing), BEGINS_AFTER);
         assert!((0..ENDS_AFTER).any(|_| trailing.record_response(true, true) == ReplicationMode::Needed));
         assert_eq!(begins_after(&mut trailing), BEGINS_AFTER);
-    }
-
-    #[test]
-    fn the_pause_spans_several_turns_within_its_bounds() {
-        let pauses = [0, 2, 5, 16].map(|turn_ms| interval(Duration::from_millis(turn_ms)).as_millis());
-        assert_eq!(pauses, [8, 8, 15, 32]);
     }
 
     #[test]

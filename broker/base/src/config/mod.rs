@@ -265,6 +265,9 @@ pub struct Log {
     pub flush: Flush,
     /// Time allowed for one scrub of all stored data for corruption; 0 disables scrubbing.
     pub scrub_seconds: u64,
+    /// Bytes of old log entries that a node reads from its disk at a time; a read counts as at least 65536. Lower it if
+    /// consumers of a backlog slow down sends.
+    pub uncached_read_bytes: u32,
 }
 
 /// What a leader does when its disk is nearly full.
@@ -305,7 +308,7 @@ pub struct Policy {
     /// Treat a client that names no zone as being in the zone of the node that it asks for a route. Set it if the
     /// cluster's address leads clients to a node in their own zone.
     pub clients_in_zone: bool,
-    /// Whether a node with several busy Raft groups may delay concurrent sends by a few milliseconds to save CPU time.
+    /// Whether a node whose processors are busy may delay concurrent sends by up to 4 ms, so that they share log entries.
     pub pacing: bool,
     /// How long a stopping node keeps serving after it is removed from routes. Clients refresh their routes every 30 s.
     pub leave_seconds: u64,
@@ -380,6 +383,7 @@ impl Default for Log {
             file_bytes: 1 << 30,
             flush: Flush::Sync,
             scrub_seconds: 7 * 24 * 3600,
+            uncached_read_bytes: 1 << 20,
         }
     }
 }

@@ -57,9 +57,13 @@ pub struct Metrics {
     pub pull_seconds: Histogram,
     /// Time to fsync a log file.
     pub flush_seconds: Histogram,
+    /// Bytes of old log entries that were read within the read budget.
+    pub uncached_read_bytes: IntCounter,
+    /// Time that such reads waited for the budget.
+    pub uncached_read_wait_seconds: Histogram,
     /// Time to apply an entry.
     pub apply_seconds: Histogram,
-    /// The interval between the turns of this node's leaders.
+    /// Always 0. Kept for the dashboards of release 0.3.0.
     pub pacing_turn_seconds: Gauge,
     /// Time from forwarding a request to its response.
     pub forward_seconds: Histogram,
@@ -192,12 +196,20 @@ impl Metrics {
             send_seconds: seconds("flotilla_send_seconds", "time from decoding a send to its response"),
             pull_seconds: seconds("flotilla_pull_seconds", "time from decoding a pull to its response"),
             flush_seconds: seconds("flotilla_flush_seconds", "time to fsync a log file"),
+            uncached_read_bytes: counter(
+                "flotilla_uncached_read_bytes_total",
+                "bytes of old log entries that were read under the limit of log.uncached_read_bytes",
+            ),
+            uncached_read_wait_seconds: seconds(
+                "flotilla_uncached_read_wait_seconds",
+                "time that a read of old log entries waited because of log.uncached_read_bytes",
+            ),
             apply_seconds: seconds("flotilla_apply_seconds", "time to apply a log entry"),
             pacing_turn_seconds: register(
                 &registry,
                 Gauge::new(
                     "flotilla_pacing_turn_seconds",
-                    "interval at which the leaders on this node propose concurrent sends; 0 while they do not wait",
+                    "deprecated and always 0, because leaders no longer propose at fixed intervals",
                 ),
             ),
             forward_seconds: seconds(

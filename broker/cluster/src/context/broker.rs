@@ -14,6 +14,7 @@ use flotilla_base::process::metrics::Metrics;
 use flotilla_base::storage::{Bucket, Usage};
 use flotilla_controller::feed::Feed;
 use flotilla_controller::protocol::cluster_id_bytes;
+use flotilla_raft_store::disk::read_budget::ReadBudget;
 use flotilla_replica::tiers::cache::BlockCache;
 use flotilla_replica::{Replica, Replicas};
 use flotilla_state::limits::UNIQUE_KEYS_MAX;
@@ -53,6 +54,8 @@ pub struct Broker {
     pub storage_usage: Usage,
     /// Tiered messages that were read from the bucket.
     pub blocks: Arc<BlockCache>,
+    /// Shared by the logs of all replicas.
+    pub read_budget: ReadBudget,
 
     pub metadata: Arc<Feed>,
     pub directory: Directory,
@@ -80,6 +83,17 @@ pub struct Broker {
     pub(super) last_catch_up: LastCatchUp,
 }
 
+fn read_budget(settings: &Settings, metrics: &Metrics) -> ReadBudget {
+    let (read_bytes, wait_seconds) = (
+        metrics.uncached_read_bytes.clone(),
+        metrics.uncached_read_wait_seconds.clone(),
+    );
+    ReadBudget::new(settings.log.uncached_read_bytes, move |bytes, waited| {
+        read_bytes.inc_by(bytes as u64);
+        wait_seconds.observe(waited.as_secs_f64());
+    })
+}
+
 impl Broker {
     /// Creates a broker without replicas, and the receiver for its background task that creates consumer groups.
     pub fn new(
@@ -104,6 +118,7 @@ impl Broker {
             clock,
             history: History::default(),
             blocks: Arc::new(BlockCache::new(bucket.clone(), settings.storage.cache_memory())),
+            read_budget: read_budget(&settings, &metrics),
             bucket,
             storage_usage: Usage::default(),
             directory: Directory::new(metadata.clone()),

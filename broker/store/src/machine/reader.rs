@@ -22,6 +22,7 @@ use std::sync::atomic::Ordering;
 
 use flotilla_controller::coordinator_slots;
 use flotilla_raft_store::format::NewerFormat;
+use flotilla_raft_store::frames::blocks::BlockRef;
 use flotilla_raft_store::log_id::LogId;
 use flotilla_state::effects::IndexBatch;
 use flotilla_state::records::QueueId;
@@ -348,6 +349,13 @@ impl StateReader {
         };
         let shared = self.shared.clone();
         read_scope::read(move |scope| locate_with(|| shared.kv(), &view, from, max, scope)).await
+    }
+
+    /// Returns the block of its entry that holds a message, if the index names it and that needs no disk access.
+    pub fn entry_block(&self, message: &LocatedMessage) -> Option<BlockRef> {
+        let kv = self.shared.kv().ok()?;
+        let mut index = QueueIndex::with_scope(&kv, message.queue, ReadScope::Memory);
+        index.entry_block(message).ok().flatten()
     }
 
     /// Finds the queue offset for a store time within a segment. Returns 0 for an unknown segment.

@@ -1,5 +1,6 @@
 //! Adds the changes of an applied entry to a RocksDB write batch.
 
+use flotilla_raft_store::frames::Frames;
 use flotilla_state::effects::{IndexedName, RecordChange};
 use flotilla_state::{formats, light};
 use rocksdb::WriteBatch;
@@ -77,10 +78,10 @@ pub(super) fn put_names(out: &mut WriteBatch, names: &[IndexedName]) {
 
 /// Adds the batches of an entry to the queue index, except for queues that were deleted later in the entry. Must be
 /// called after the changed records are added, because a trim in the same entry deletes a range of these keys.
-pub(super) fn put_batches(out: &mut WriteBatch, memory: &MemoryState, entry: &EntryBatches) {
+pub(super) fn put_batches(out: &mut WriteBatch, memory: &MemoryState, entry: &EntryBatches, frames: &Frames) {
     for batch in &entry.batches {
         if memory.state.topics.by_id(batch.queue.topic()).is_some() {
-            queue_index::put(out, entry.log_index, batch);
+            queue_index::put_with_blocks(out, entry.log_index, batch, frames);
         }
     }
 }

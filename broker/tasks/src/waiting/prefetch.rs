@@ -30,6 +30,8 @@ const MESSAGES_MAX: usize = 65_536;
 const MESSAGES_PER_YIELD: usize = 1_024;
 /// Maximum gap, in entries, that is read through to merge two reads.
 const READ_GAP_MAX: u64 = 8;
+/// Entries are read whole only if they take at most this many bytes per byte of the wanted messages.
+const READ_AMPLIFICATION_MAX: usize = 3;
 /// Assumed message size in bytes until one has been read.
 const INITIAL_MESSAGE_BYTES: usize = 1_024;
 
@@ -187,9 +189,16 @@ impl PrefetchCache {
         let entry = |waiting: &WaitingMessage| waiting.message.place.log_index();
         wanted.sort_unstable_by_key(|waiting| waiting.message.place);
         let mut reader = EntryReader::new(replica);
-        let (mut count, mut bytes) = (0, 0);
+        let (mut count, mut bytes, average_bytes) = (0, 0, self.0.lock().average_bytes);
         for run in wanted.chunk_by(|one, next| entry(next) - entry(one) <= READ_GAP_MAX) {
-            reader.prefetch_up_to(run.last().map_or(0, entry));
+            let (first, last) = (entry(&run[0]), entry(&run[run.len() - 1]));
+            let stored_bytes_max = (READ_AMPLIFICATION_MAX * run.len() * average_bytes) as u64;
+            if run.len() > 1
+                && let Some(stored_bytes) = replica.group.stored_bytes(first, last).await
+                && stored_bytes <= stored_bytes_max
+            {
+                reader.prefetch_up_to(last);
+            }
             for waiting in run {
                 if bytes > bytes_max {
                     self.0.lock().average_bytes = bytes / count;

@@ -34,6 +34,8 @@ pub struct Node {
     pub may_trail: bool,
     /// Whether it fsyncs before it acknowledges, from its next start on.
     pub flush_sync: bool,
+    /// Whether it proposes entries as compressed blocks, from its next start on.
+    pub packs_blocks: bool,
     disk: SimulatedDisk,
     store: Store,
     shown: Store,
@@ -60,6 +62,7 @@ impl Node {
             replica,
             may_trail: true,
             flush_sync: true,
+            packs_blocks: false,
             disk,
             store: Store::default(),
             shown: Store::default(),
@@ -172,6 +175,10 @@ impl Node {
         };
         let (disk, replica_transport) = (self.disk.clone(), transport.clone());
         let group = SimGroup::open(config, disk, replica_transport, machine).await?;
+        group.enable_gathering();
+        if self.packs_blocks {
+            group.enable_blocks();
+        }
         let (serving, may_trail) = (group.clone(), self.may_trail);
         drop(SimRuntime::spawn(async move {
             while let Some(connection) = incoming.recv().await {

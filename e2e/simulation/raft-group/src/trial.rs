@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_e2e::filler;
 use flotilla_e2e::history::{
     Dump, EndSample, History, Outcome, Place, QueueDump, Receive, Send, check as check_history,
 };
@@ -200,6 +201,7 @@ async fn trial(settings: Settings) -> Summary {
     let mut world = World::new(REPLICAS, &random);
     for node in &mut world.nodes {
         node.flush_sync = settings.mix != Mix::AsyncFlush;
+        node.packs_blocks = settings.seed % 2 == 1;
     }
     world.start_all().await;
     let members = world.nodes.iter().map(|node| (node.replica, node.name.clone()));
@@ -241,6 +243,9 @@ async fn trial(settings: Settings) -> Summary {
     converge(&mut world).await;
     history.lock().allow_tail_losses(&world.tail_losses);
     let World { nodes, mut summary, .. } = world;
+    for node in &nodes {
+        summary.violations.extend(check_blocks(node).await);
+    }
     check(&nodes, &history.lock(), &mut summary);
     summary.simulated_ms = u64::try_from((SimInstant::now() - begun).as_millis()).unwrap_or(u64::MAX);
     summary
@@ -305,9 +310,12 @@ async fn write(client: u64, running: Running, seen: Arc<Mutex<Seen>>, random: Ra
         };
         let values = (0..1 + random.below(BURST_MAX)).map(|_| {
             number += 1;
-            let mut value = format!("{client}-{number}").into_bytes();
-            value.resize(20 + random.below(400) as usize, b'.');
-            String::from_utf8(value).expect("digits and dots")
+            let (label, bytes) = (format!("{client}-{number}."), 20 + random.below(400) as usize);
+            // Runs of each kind, so that some entries have nothing to compress.
+            match (number / 16).is_multiple_of(2) {
+                true => filler::padded(&label, bytes),
+                false => format!("{label:.<bytes$}"),
+            }
         });
         let sent = values.map(|value| {
             let (begin, frame) = (now(), Bytes::from(value.clone()));
@@ -321,8 +329,8 @@ async fn write(client: u64, running: Running, seen: Arc<Mutex<Seen>>, random: Ra
                 Ok(Ok(written)) => {
                     let offset = i64::try_from(written.replies[0]).expect("offsets are small");
                     if last.replace(offset).is_some_and(|last| last > offset) {
-                        seen.overtaken
-                            .push(format!("{} at {offset}", value.trim_end_matches('.')));
+                        let label = value.split('.').next().unwrap_or_default();
+                        seen.overtaken.push(format!("{label} at {offset}"));
                     }
                     let place = Place { queue: 0, offset };
                     let number = seen.history.sends.len();
@@ -362,6 +370,22 @@ async fn read(running: Running, seen: Arc<Mutex<Seen>>, random: Random) {
             });
         }
     }
+}
+
+/// Reads the last frame of every entry through its block, from memory and from its file. Either read may find nothing,
+/// because of corruption or eviction, but must not find anything other than what was applied. Returns a violation.
+async fn check_blocks(node: &Node) -> Option<String> {
+    let (image, mut reader, mut found) = (node.image(), node.group()?.block_reader(), 0);
+    for entry in image.frames.chunk_by(|one, next| one.0 == next.0) {
+        let (slot, (log_id, frame)) = (entry.len() - 1, entry.last()?);
+        let in_file = reader.read_file(log_id.index, slot, || None).await;
+        found += usize::from(in_file.is_some());
+        let mut blocks = in_file.into_iter().chain(reader.read_memory(log_id.index, slot));
+        if blocks.any(|block| block.get(slot).as_ref() != Some(frame)) {
+            return Some(format!("{} reads another frame in slot {slot} of {log_id}", node.name));
+        }
+    }
+    (found == 0).then(|| format!("{} reads no block from its files", node.name))
 }
 
 /// Every replica has the same history, entry by entry, and it matches what clients were told.

@@ -243,7 +243,8 @@ fn records_of_a_later_release_are_refused_and_stay_as_they_are() {
     for (kind, format) in formats::RECORDS.iter().copied().chain(others) {
         let has_mark = kind >= QUEUE_INDEX || [CONSUMER_OFFSET, RELAYED].contains(&kind);
         let version = match has_mark {
-            true if [QUEUE_INDEX, KEY_FRESH, KEY_RUN].contains(&kind) => 0x83,
+            true if kind == QUEUE_INDEX => 0x84,
+            true if [KEY_FRESH, KEY_RUN].contains(&kind) => 0x83,
             true => 0x82,
             false => format.known as u8 + 1,
         };

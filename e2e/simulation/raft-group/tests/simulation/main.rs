@@ -3,8 +3,8 @@
 //! --seed S`.
 
 mod async_flush;
+mod batching;
 mod elections;
-mod turns;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -1,0 +1,62 @@
+//! Concurrent proposals share entries, and wait for no timer on a machine that is never busy. All sleeps and bounds are in
+//! virtual time, so runs are deterministic.
+
+use std::time::Duration;
+
+use flotilla_group_simulator::cluster::{Node, SimGroup};
+use flotilla_group_simulator::runtime::SimRuntime;
+use flotilla_raft_store::runtime::AsyncRuntime;
+use futures_util::future::join_all;
+
+use crate::{founded, write};
+
+fn group(node: &Node) -> &SimGroup {
+    node.group().expect("runs")
+}
+
+fn last_index(node: &Node) -> u64 {
+    group(node).status().last.map_or(0, |id| id.index)
+}
+
+/// Writes `count` values, four per millisecond, without waiting for the earlier ones.
+async fn write_steadily(leader: &Node, count: u32) {
+    let writes = (0..count).map(|number| async move {
+        SimRuntime::sleep(number * Duration::from_micros(250)).await;
+        write(leader).await;
+    });
+    join_all(writes).await;
+}
+
+#[test]
+fn concurrent_proposals_share_entries_that_follow_each_other_without_a_pause() {
+    SimRuntime::with_seed(1).block_on(async {
+        let (_network, nodes, leader) = founded(1, false).await;
+        let leader = &nodes[leader];
+        for _ in 0..100 {
+            write(leader).await;
+        }
+        let (before, alone) = (last_index(leader), group(leader).unpaced_wait());
+        write_steadily(leader, 2_000).await;
+        assert_eq!(group(leader).proposed_frames(), 2_100);
+        let entries = last_index(leader) - before;
+        assert!(entries < 1_000, "{entries} entries");
+        // At most the entry in flight, and its own.
+        let (concurrent, alone) = ((group(leader).unpaced_wait() - alone) / 2_000, alone / 100);
+        assert!(concurrent < 2 * alone, "{concurrent:?} against {alone:?}");
+    });
+}
+
+#[test]
+fn a_follower_trails_concurrent_callers_and_catches_up_soon() {
+    SimRuntime::with_seed(1).block_on(async {
+        let (_network, nodes, leader) = founded(1, true).await;
+        let syncs_before: Vec<u64> = nodes.iter().map(Node::syncs).collect();
+        write_steadily(&nodes[leader], 8_000).await;
+        let syncs: Vec<u64> = (0..3).map(|place| nodes[place].syncs() - syncs_before[place]).collect();
+        let of_followers = syncs.iter().sum::<u64>() - syncs[leader];
+        assert!(5 * of_followers < 9 * syncs[leader], "{syncs:?}, leader {leader}");
+        // Virtual time: longer than the trailing follower may hold back entries and commits.
+        SimRuntime::sleep(Duration::from_millis(100)).await;
+        assert!(nodes.iter().all(|node| node.image().frames.len() == 8_000));
+    });
+}
