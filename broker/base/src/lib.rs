@@ -3,6 +3,7 @@
 
 pub mod api_settings;
 pub mod backup;
+pub mod compression;
 pub mod config;
 mod deprecated;
 pub mod error;

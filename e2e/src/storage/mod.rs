@@ -90,3 +90,20 @@ pub fn objects_in(directory: &Path) -> Vec<String> {
     names.sort();
     names
 }
+
+/// Returns the bytes of objects with each zstd frame replaced by its content, so that a test can search them.
+pub fn decompressed(mut stored: &[u8]) -> Vec<u8> {
+    const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
+    let mut plain = Vec::new();
+    while let Some(start) = stored.windows(ZSTD_MAGIC.len()).position(|bytes| bytes == ZSTD_MAGIC) {
+        let (before, rest) = stored.split_at(start);
+        let frame = zstd::zstd_safe::find_frame_compressed_size(rest).ok();
+        let frame = frame.and_then(|bytes| Some((bytes, zstd::decode_all(&rest[..bytes]).ok()?)));
+        let (bytes, content) = frame.unwrap_or((ZSTD_MAGIC.len(), ZSTD_MAGIC.to_vec()));
+        plain.extend_from_slice(before);
+        plain.extend_from_slice(&content);
+        stored = &rest[bytes..];
+    }
+    plain.extend_from_slice(stored);
+    plain
+}

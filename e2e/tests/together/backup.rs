@@ -14,7 +14,7 @@ use flotilla_e2e::java::Java;
 use flotilla_e2e::load_run::LoadRun;
 use flotilla_e2e::storage::restore::RestorePoint;
 use flotilla_e2e::storage::{self, BucketFault, Environment, S3Server, objects_in};
-use flotilla_e2e::{command, progress, time_bound, wait};
+use flotilla_e2e::{command, filler, progress, time_bound, wait};
 use serde_json::{Value, json};
 
 const TOPIC: &str = "orders";
@@ -45,7 +45,8 @@ fn objects_named(directory: &Path, part: &str) -> Vec<String> {
 fn objects_with(directory: &Path, text: &str) -> Vec<String> {
     let mut names = objects_named(directory, "/backup/");
     // An object may be deleted meanwhile.
-    names.retain(|name| String::from_utf8_lossy(&fs::read(directory.join(name)).unwrap_or_default()).contains(text));
+    let content = |name: &String| storage::decompressed(&fs::read(directory.join(name)).unwrap_or_default());
+    names.retain(|name| String::from_utf8_lossy(&content(name)).contains(text));
     names
 }
 
@@ -181,8 +182,8 @@ fn retention_overtakes_an_unreachable_bucket_and_expired_objects_are_deleted() -
     assert!(!objects_with(&s3.directory(), EXPIRING).is_empty());
 
     s3.set_fault(BucketFault::Down);
-    for _ in 0..FILLER_MIB {
-        client.send(FILLER, 0, &"x".repeat(1 << 20))?;
+    for number in 0..FILLER_MIB {
+        client.send(FILLER, 0, &filler::text(number, 1 << 20))?;
     }
     wait::until("the first log file is removed", LIMIT, || {
         let group = http.get_ok("/v1/groups/g1")?;
@@ -237,7 +238,7 @@ fn a_large_backlog_reaches_a_slow_bucket_and_checkpoints_share_their_tables() ->
     let (http, mut client) = (cluster.http(0), cluster.client(0)?);
     http.create_topic(TOPIC, 1)?;
     for number in 0..BACKLOG_MIB {
-        client.send(TOPIC, 0, &format!("{number} {}", "x".repeat(1 << 20)))?;
+        client.send(TOPIC, 0, &filler::text(number, 1 << 20))?;
     }
     // The gauge takes the entries of a log file to be of equal size, so it can be off by one message.
     http.await_metric(PENDING, LIMIT, |bytes| bytes >= ((BACKLOG_MIB - 1) << 20) as f64)?;
@@ -252,9 +253,11 @@ fn a_large_backlog_reaches_a_slow_bucket_and_checkpoints_share_their_tables() ->
         for list in objects_named(&s3.directory(), "/state/") {
             let own = list.rsplit('/').next().context("a name")?;
             let object = fs::read(s3.directory().join(&list))?;
-            // A file list has no number, and is JSON between a header of 5 bytes and a checksum.
+            // A file list has no number, and is JSON between a header and a checksum.
             if !own.contains('.') {
-                let files: Vec<Value> = serde_json::from_slice(&object[5..object.len() - 4])?;
+                let header_bytes = if object[4] == 1 { 5 } else { 21 };
+                let json = storage::decompressed(&object[header_bytes..object.len() - 4]);
+                let files: Vec<Value> = serde_json::from_slice(&json)?;
                 let is_table = |file: &&Value| file["name"].as_str().is_some_and(|name| name.ends_with(".sst"));
                 if files
                     .iter()

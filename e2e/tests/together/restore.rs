@@ -15,7 +15,7 @@ use flotilla_e2e::java::{Java, VERSIONS};
 use flotilla_e2e::storage::restore::{RestorePoint, await_restored, await_status, launch};
 use flotilla_e2e::storage::{self, Environment, S3Server};
 use flotilla_e2e::waits::Waits;
-use flotilla_e2e::{command, moves, process, wait};
+use flotilla_e2e::{command, filler, moves, process, wait};
 use serde_json::{Value, json};
 
 const TOPIC: &str = "orders";
@@ -43,7 +43,8 @@ fn read(cluster: &Cluster, topic: &str, queue: u32, end: i64) -> Result<Vec<(i64
 /// Sends `count` messages of about `bytes` to queue 0, and returns their offsets and bodies.
 fn fill(cluster: &Cluster, topic: &str, count: usize, bytes: usize) -> Result<Vec<(i64, String)>> {
     let mut client = cluster.client(0)?;
-    let bodies = (0..count).map(|number| format!("{number} {}", "x".repeat(bytes)));
+    let end = client.max_offset(topic, 0)?;
+    let bodies = (0..count).map(|number| format!("{number} {}", filler::text((end, number), bytes)));
     bodies.map(|body| Ok((client.send(topic, 0, &body)?, body))).collect()
 }
 
@@ -241,8 +242,8 @@ impl Backup {
 
 /// Returns the name of an object below `directory` that contains `text`.
 fn object_with(directory: &Path, text: &str) -> String {
-    let has_text =
-        |name: &String| String::from_utf8_lossy(&fs::read(directory.join(name)).expect("read")).contains(text);
+    let content = |name: &String| storage::decompressed(&fs::read(directory.join(name)).expect("read"));
+    let has_text = |name: &String| String::from_utf8_lossy(&content(name)).contains(text);
     storage::objects_in(directory)
         .into_iter()
         .find(has_text)
@@ -253,9 +254,11 @@ fn object_with(directory: &Path, text: &str) -> String {
 fn a_damaged_or_missing_object_stops_the_restore_until_it_is_back() {
     let backup = Backup::take(ONE_NODE).expect("a backup");
     let directory = backup.directory.path().join(&backup.point.cluster_id);
-    let name = object_with(&directory, &backup.sent[9].1);
+    // Compression within the entry may alter either end of the body.
+    let name = object_with(&directory, &backup.sent[9].1[100..200]);
     let path = directory.join(&name);
     let intact = fs::read(&path).expect("read the object");
+    assert_eq!(intact[..5], *b"FLbk\x02", "the object is compressed");
     let mut damaged = intact.clone();
     damaged[intact.len() / 2] ^= 1;
     fs::write(&path, damaged).expect("damage the object");

@@ -20,7 +20,7 @@ use flotilla_e2e::load_run::LoadRun;
 use flotilla_e2e::pop::{PopAsk, Popper};
 use flotilla_e2e::storage::restore::RestorePoint;
 use flotilla_e2e::storage::{self, BucketFault, S3Server, objects_in, tiering};
-use flotilla_e2e::{command, history, moves, wait};
+use flotilla_e2e::{command, filler, history, moves, wait};
 use serde_json::{Value, json};
 
 mod last_copy;
@@ -39,9 +39,7 @@ const EARLY: &str = "an early message";
 
 fn body(queue: u32, offset: i64) -> String {
     let start = if offset < MESSAGES / 2 { EARLY } else { "a late message" };
-    let label = format!("{start} {queue} {offset} ");
-    let padding = "x".repeat(BODY_BYTES - label.len());
-    label + &padding
+    filler::padded(&format!("{start} {queue} {offset} "), BODY_BYTES)
 }
 
 fn send(calls: &Calls, queue: u32, offset: i64) -> Result<()> {
@@ -183,7 +181,8 @@ fn reads_answer_as_before_and_a_new_replica_copies_no_tiered_message() -> Result
 
     let (mut client, fetched) = (cluster.client(0)?, s3.range_bytes());
     replay(&mut client, 5)?;
-    let (fetched, bytes) = (s3.range_bytes() - fetched, MESSAGES as u64 * BODY_BYTES as u64);
+    // Compression saves a quarter of each body.
+    let (fetched, bytes) = (s3.range_bytes() - fetched, MESSAGES as u64 * BODY_BYTES as u64 * 3 / 4);
     assert!(
         (bytes..=bytes * 3 / 2).contains(&fetched),
         "{fetched} bytes for {bytes}"
@@ -337,7 +336,7 @@ fn a_damaged_or_missing_object_is_an_error_that_names_the_offsets() -> Result<()
     let path = s3.directory().join(&tiering::objects(&s3.directory())[0]);
     let intact = fs::read(&path)?;
     let mut damaged = intact.clone();
-    damaged[200] ^= 1;
+    damaged[20] ^= 1;
     let mut client = cluster.client(0)?;
     let mut fails_with = |reason: &str| {
         let answer = wait::until("an answer of the bucket", LIMIT, || {
@@ -424,7 +423,8 @@ fn too_few_messages_for_an_object_leave_the_log_and_a_size_limit_keeps_what_fits
     let cluster = ONE_NODE.start_with_environment(storage::with(tiering::environment(s3.environment()), &four_mib))?;
     let (http, mut client) = (cluster.http(0), cluster.client(0)?);
     let fill = |client: &mut Client, topic: &str, mib: usize| {
-        (0..mib).try_for_each(|_| client.send(topic, 0, &"x".repeat(MIB)).map(drop))
+        let end = client.max_offset(topic, 0)?;
+        (0..mib).try_for_each(|number| client.send(topic, 0, &filler::text((end, number), MIB)).map(drop))
     };
     for topic in [TOPIC, "idle", "last"] {
         moves::topic_in(&http, topic, 1, "g1")?;

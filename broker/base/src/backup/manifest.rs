@@ -43,7 +43,7 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    /// Returns the size of all that a restore reads.
+    /// Returns the size of all that a restore reads, after decompression.
     pub fn bytes(&self) -> u64 {
         self.metadata.bytes + self.groups.values().map(GroupBackup::bytes).sum::<u64>()
     }

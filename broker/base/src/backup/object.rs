@@ -1,12 +1,15 @@
 //! Encodes the objects of a backup. Big-endian:
 //!
 //! ```text
-//! object: | "FLbk" | version: 1 | body | CRC32C of the object's name and of all before: 4 |
-//! entry:  | term: 8 | index: 8 | kind: 1 | payload crc: 4 | payload length: 4 | payload |
+//! object:    | "FLbk" | version: 1 | content | CRC32C of the object's name and of all before: 4 |
+//! version 1: | body |
+//! version 2: | the start of the body: 16 | the whole body as a zstd frame |
+//! entry:     | term: 8 | index: 8 | kind: 1 | payload crc: 4 | payload length: 4 | payload |
 //! ```
 //!
 //! A body is a sequence of entries, a part of a file, or JSON. The checksum covers the name, so an object that was
-//! stored under another object's name counts as damaged.
+//! stored under another object's name counts as damaged. Both versions have the index of the first entry at the same
+//! place, where a restore reads it without the rest. A body that does not shrink is stored in version 1.
 
 use std::ops::Range;
 
@@ -17,8 +20,12 @@ use flotilla_raft_store::log_id::LogId;
 use serde::Serialize;
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::compression;
+
+const PLAIN: u8 = 1;
+const COMPRESSED: u8 = 2;
 /// The format of all objects, including the JSON in them.
-pub const FORMAT: Format = Format::new("backup object", 1);
+pub const FORMAT: Format = Format::new("backup object", COMPRESSED as u32);
 /// The body size at which an object is closed. One more entry may follow, which has at most 16 MiB.
 pub const OBJECT_TARGET_BYTES: usize = 16 << 20;
 
@@ -26,6 +33,10 @@ const MAGIC: &[u8; 4] = b"FLbk";
 const HEADER_BYTES: usize = 5;
 /// Where an object of entries has the index of its first entry.
 pub(super) const FIRST_INDEX: Range<u64> = HEADER_BYTES as u64 + 8..HEADER_BYTES as u64 + 16;
+/// The bytes of a compressed body that are also stored as they are.
+const PLAIN_START_BYTES: usize = FIRST_INDEX.end as usize - HEADER_BYTES;
+/// A larger body is not compressed, and so not decompressed either.
+const COMPRESSED_BODY_BYTES_MAX: usize = 4 * OBJECT_TARGET_BYTES;
 const CHECKSUM_BYTES: usize = 4;
 const ENTRY_HEADER_BYTES: usize = 25;
 /// The average payload size from which entries are not copied. Each part of an object costs a system call.
@@ -97,17 +108,32 @@ impl ObjectWriter {
 
     /// Returns the parts of the object to store under `name`.
     pub fn seal(self, name: &str) -> Vec<Bytes> {
-        let mut header = MAGIC.to_vec();
-        header.push(FORMAT.known as u8);
-        let mut crc = checksum(name, &header);
-        for part in &self.body {
-            crc = crc32c::crc32c_append(crc, part);
-        }
-        let mut parts = self.body;
-        parts.insert(0, Bytes::from(header));
-        parts.push(Bytes::copy_from_slice(&crc.to_be_bytes()));
-        parts
+        seal(name, PLAIN, self.body)
     }
+
+    /// Like [`Self::seal`], but compresses the body if it shrinks. Needs `Feature::Compression` and a blocking thread.
+    pub fn seal_compressed(self, name: &str) -> Vec<Bytes> {
+        let body: Vec<&[u8]> = self.body.iter().map(Bytes::as_ref).collect();
+        let fits = self.body_bytes <= COMPRESSED_BODY_BYTES_MAX;
+        let Some(frame) = fits.then(|| compression::compress(&body)).flatten() else {
+            return self.seal(name);
+        };
+        let mut start: Vec<u8> = body.into_iter().flatten().copied().take(PLAIN_START_BYTES).collect();
+        start.resize(PLAIN_START_BYTES, 0);
+        seal(name, COMPRESSED, vec![start.into(), frame.into()])
+    }
+}
+
+/// Puts the header and the checksum around the content of an object.
+fn seal(name: &str, version: u8, mut parts: Vec<Bytes>) -> Vec<Bytes> {
+    let header = [&MAGIC[..], &[version]].concat();
+    let mut crc = checksum(name, &header);
+    for part in &parts {
+        crc = crc32c::crc32c_append(crc, part);
+    }
+    parts.insert(0, Bytes::from(header));
+    parts.push(Bytes::copy_from_slice(&crc.to_be_bytes()));
+    parts
 }
 
 fn checksum(name: &str, bytes: &[u8]) -> u32 {
@@ -121,8 +147,14 @@ pub(super) fn open(name: &str, object: &Bytes) -> Result<Bytes, Unreadable> {
     if !has_header || checksum(name, covered) != u32::from_be_bytes(*stored) {
         return Err(Unreadable::Damaged);
     }
-    FORMAT.check(u32::from(covered[MAGIC.len()]))?;
-    Ok(object.slice(HEADER_BYTES..covered.len()))
+    let (version, content) = (covered[MAGIC.len()], object.slice(HEADER_BYTES..covered.len()));
+    FORMAT.check(u32::from(version))?;
+    if version != COMPRESSED {
+        return Ok(content);
+    }
+    let frame = content.get(PLAIN_START_BYTES..).ok_or(Unreadable::Damaged)?;
+    let body = compression::decompress(frame, COMPRESSED_BODY_BYTES_MAX);
+    body.map(Bytes::from).map_err(|_| Unreadable::Damaged)
 }
 
 /// Splits a body into its entries, which share its buffer. Returns `None` if it is malformed.
@@ -161,39 +193,68 @@ mod tests {
         ]
     }
 
-    fn sealed(payload_bytes: usize) -> Bytes {
-        let mut object = ObjectWriter::default();
-        object.put_entries(records(payload_bytes));
-        Bytes::from(object.seal("a").concat())
+    /// Returns the object in both versions.
+    fn sealed(payload_bytes: usize) -> [Bytes; 2] {
+        [ObjectWriter::seal, ObjectWriter::seal_compressed].map(|seal| {
+            let mut object = ObjectWriter::default();
+            object.put_entries(records(payload_bytes));
+            Bytes::from(seal(object, "a").concat())
+        })
     }
 
     #[test]
     fn copied_and_shared_entries_survive_their_object() {
-        for payload_bytes in [6, 2 * SHARED_BYTES_MIN] {
-            let body = open("a", &sealed(payload_bytes)).unwrap();
-            assert_eq!(body.len(), 2 * ENTRY_HEADER_BYTES + payload_bytes);
-            assert_eq!(entries(body.clone()), Some(records(payload_bytes)));
-            assert_eq!(entries(body.slice(..body.len() - 1)), None);
+        for payload_bytes in [600, 2 * SHARED_BYTES_MIN] {
+            let objects = sealed(payload_bytes);
+            assert!(objects[1].len() < objects[0].len() / 4);
+            for (object, version) in objects.iter().zip([1, 2]) {
+                assert_eq!(object[MAGIC.len()], version);
+                assert_eq!(object.slice(FIRST_INDEX.start as usize..).get_u64(), 7);
+                let body = open("a", object).unwrap();
+                assert_eq!(body.len(), 2 * ENTRY_HEADER_BYTES + payload_bytes);
+                assert_eq!(entries(body.clone()), Some(records(payload_bytes)));
+                assert_eq!(entries(body.slice(..body.len() - 1)), None);
+            }
+        }
+    }
+
+    #[test]
+    fn a_body_that_does_not_shrink_or_exceeds_the_bound_is_stored_as_it_is() {
+        let random: Bytes = (0..1_000).map(|_| rand::random::<u8>()).collect();
+        for body in [Bytes::new(), random, vec![0; COMPRESSED_BODY_BYTES_MAX + 1].into()] {
+            let object = || ObjectWriter::of(body.clone());
+            assert!(object().seal_compressed("a") == object().seal("a"));
         }
     }
 
     #[test]
     fn another_name_a_cut_or_a_flipped_bit_is_damage() {
-        let object = sealed(6);
-        assert_eq!(open("b", &object), Err(Unreadable::Damaged));
-        for at in 0..object.len() {
-            assert_eq!(open("a", &object.slice(..at)), Err(Unreadable::Damaged), "cut at {at}");
-            let mut flipped = object.to_vec();
-            flipped[at] ^= 2;
-            assert_eq!(open("a", &Bytes::from(flipped)), Err(Unreadable::Damaged), "byte {at}");
+        for object in sealed(600) {
+            assert_eq!(open("b", &object), Err(Unreadable::Damaged));
+            for at in 0..object.len() {
+                assert_eq!(open("a", &object.slice(..at)), Err(Unreadable::Damaged), "cut at {at}");
+                let mut flipped = object.to_vec();
+                flipped[at] ^= 2;
+                assert_eq!(open("a", &Bytes::from(flipped)), Err(Unreadable::Damaged), "byte {at}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_malformed_or_oversized_frame_is_damage_despite_a_valid_checksum() {
+        let oversized = compression::compress(&[&vec![0; COMPRESSED_BODY_BYTES_MAX + 1]]).unwrap();
+        let start = [0; PLAIN_START_BYTES];
+        for content in [vec![0; 3], vec![0; 100], [&start[..], &oversized].concat()] {
+            let object = Bytes::from(seal("a", COMPRESSED, vec![content.into()]).concat());
+            assert!(open("a", &object) == Err(Unreadable::Damaged));
         }
     }
 
     #[test]
     fn a_later_version_is_not_damage() {
-        let mut later = b"FLbk\x02body".to_vec();
+        let mut later = b"FLbk\x03body".to_vec();
         let crc = checksum("a", &later);
         later.extend(crc.to_be_bytes());
-        assert_eq!(open("a", &Bytes::from(later)), Err(Unreadable::Newer(FORMAT.newer(2))));
+        assert_eq!(open("a", &Bytes::from(later)), Err(Unreadable::Newer(FORMAT.newer(3))));
     }
 }

@@ -232,7 +232,7 @@ impl BackupReader {
         };
         match blocking::in_place(|| object::open(name, &stored)) {
             Ok(body) => Ok(body),
-            Err(Unreadable::Damaged) => Err(self.damaged(name, "its checksum is wrong".to_owned())),
+            Err(Unreadable::Damaged) => Err(self.damaged(name, "its checksum is wrong, or it is malformed".to_owned())),
             Err(Unreadable::Newer(newer)) => Err(BackupError::Newer { object, newer }),
         }
     }
@@ -266,11 +266,16 @@ mod tests {
         let reader = BackupReader::new(Bucket::in_memory(), "c");
         for number in 0..5_u32 {
             let first = u64::from(number) * 3 + 1;
-            let blank = |index: u64| Record::new(LogId::new(1, index), RecordKind::Blank, Bytes::new());
+            let entry = |index: u64| Record::new(LogId::new(1, index), RecordKind::Normal, vec![7; 500].into());
             let mut object = ObjectWriter::default();
-            object.put_entries((first..first + 3).map(blank).collect());
+            object.put_entries((first..first + 3).map(entry).collect());
             let name = numbered_name("run", number);
-            reader.bucket.put_parts(&name, object.seal(&name)).await.unwrap();
+            // The feature level rises during the run.
+            let parts = match number {
+                0 | 1 => object.seal(&name),
+                _ => object.seal_compressed(&name),
+            };
+            reader.bucket.put_parts(&name, parts).await.unwrap();
         }
         let runs = [EntryRun {
             name: "run".to_owned(),

@@ -1,7 +1,8 @@
 //! Caches blocks and footers of tiered messages in memory, for all replicas of a node.
 //!
 //! A download runs in its own task, so a reader that stops waiting finds the part later, and concurrent readers share one
-//! request. A part counts against the limit from the start of its download. A failure is not cached.
+//! request. A part counts against the limit from the start of its download: with an estimate of its decompressed size, until
+//! that is known. A failure is not cached.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_base::storage::Bucket;
+use flotilla_raft_store::blocking;
 use flotilla_state::topics::tiers::{BlockRecord, ObjectPart, TieredObject};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
@@ -18,7 +20,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tracing::warn;
 
-use super::object::Part;
+use super::object::{BLOCK_BYTES_MAX, Part};
 
 /// How long a reader waits for a part. Shorter than the timeouts of clients and forwarding nodes.
 const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -58,9 +60,19 @@ impl<'a> Wanted<'a> {
         (self.object.to_owned(), self.part.start)
     }
 
-    fn memory(&self) -> u64 {
-        SLOT_BYTES + self.part.bytes + 8 * u64::from(self.messages)
+    /// Estimates the memory of the part if it is a block that decompresses to `expansion` times its size.
+    fn memory(&self, expansion: u64) -> u64 {
+        let stored = self.part.bytes;
+        let expanded = match self.messages {
+            0 => stored,
+            _ => stored.saturating_mul(expansion).min(BLOCK_BYTES_MAX as u64),
+        };
+        slot_memory(stored.max(expanded), self.messages)
     }
+}
+
+fn slot_memory(plain_bytes: u64, messages: u32) -> u64 {
+    SLOT_BYTES + plain_bytes + 8 * u64::from(messages)
 }
 
 struct Slot {
@@ -79,6 +91,8 @@ struct Slots {
     uses: u64,
     memory: u64,
     ahead_memory: u64,
+    /// The factor by which the last downloaded block grew when it was decompressed, rounded up.
+    expansion: u64,
     /// Whether a reader has given up waiting since the last successful download.
     has_timed_out: bool,
 }
@@ -99,6 +113,17 @@ impl Slots {
         self.memory -= slot.memory;
         self.ahead_memory -= if slot.is_ahead { slot.memory } else { 0 };
         Some(slot)
+    }
+
+    /// Inserts a slot after evicting others to make room. It stays even if it exceeds the limit alone.
+    fn admit(&mut self, key: Key, slot: Slot, memory_max: u64) {
+        while self.memory + slot.memory > memory_max {
+            let Some((_, oldest)) = self.by_use.pop_first() else {
+                break;
+            };
+            self.remove(&oldest);
+        }
+        self.insert(key, slot);
     }
 
     /// Returns a cached part, and marks it as the most recently used.
@@ -188,7 +213,7 @@ impl BlockCache {
         let is_wanted = {
             let mut slots = self.slots.lock();
             slots.touch(wanted.key(), true).is_none()
-                && slots.ahead_memory + wanted.memory() <= self.memory_max / AHEAD_DIVISOR
+                && slots.ahead_memory + wanted.memory(slots.expansion) <= self.memory_max / AHEAD_DIVISOR
         };
         if is_wanted
             && self.downloads.available_permits() > DOWNLOADS_MAX / 2
@@ -198,25 +223,29 @@ impl BlockCache {
         }
     }
 
-    /// Starts a download, unless another reader just has. The newest part stays even if it exceeds the limit.
+    /// Starts a download, unless another reader just has.
     fn start(&self, wanted: Wanted<'_>, is_ahead: bool, permit: OwnedSemaphorePermit) -> Download {
         let mut slots = self.slots.lock();
         if let Some(download) = slots.touch(wanted.key(), is_ahead) {
             return download;
         }
-        while slots.memory + wanted.memory() > self.memory_max {
-            let Some((_, oldest)) = slots.by_use.pop_first() else {
-                break;
-            };
-            slots.remove(&oldest);
-        }
         let (bucket, all, key) = (self.bucket.clone(), self.slots.clone(), wanted.key());
-        let (part, messages) = (wanted.part, wanted.messages);
+        let (part, messages, memory_max) = (wanted.part, wanted.messages, self.memory_max);
         let task = tokio::spawn(async move {
             let read = download(bucket, &key.0, part, messages).await;
             drop(permit);
             match &read {
-                Ok(_) => all.lock().has_timed_out = false,
+                Ok(read) => {
+                    let mut slots = all.lock();
+                    slots.has_timed_out = false;
+                    if messages > 0 {
+                        slots.expansion = read.plain_bytes().div_ceil(part.bytes);
+                    }
+                    if let Some(slot) = slots.remove(&key) {
+                        let memory = slot_memory(read.plain_bytes(), messages);
+                        slots.admit(key, Slot { memory, ..slot }, memory_max);
+                    }
+                }
                 Err(error) => {
                     warn!(%error, "failed to read tiered messages");
                     all.lock().remove(&key);
@@ -228,11 +257,11 @@ impl BlockCache {
         let download: Download = joined.boxed().shared();
         let slot = Slot {
             download: download.clone(),
-            memory: wanted.memory(),
+            memory: wanted.memory(slots.expansion),
             used_at: 0,
             is_ahead,
         };
-        slots.insert(wanted.key(), slot);
+        slots.admit(wanted.key(), slot, memory_max);
         download
     }
 }
@@ -242,7 +271,8 @@ async fn download(bucket: Option<Bucket>, name: &str, part: ObjectPart, messages
         bucket.ok_or_else(|| format!("this node cannot read {name}; set storage.url as on the other nodes"))?;
     let read = bucket.get_range(name, part.start..part.start + part.bytes).await;
     let bytes = read.map_err(|error| error.message)?;
-    match Part::verify(&bytes, &part, messages) {
+    let verified = blocking::spawn(move || Part::verify(&bytes, &part, messages)).await;
+    match verified.map_err(|error| error.to_string())? {
         Ok(part) => Ok(Arc::new(part)),
         Err(reason) => Err(format!("failed to read {}: {reason}", bucket.url_of(name))),
     }
@@ -257,7 +287,7 @@ mod tests {
     use crate::tiers::object::ObjectBuilder;
 
     /// Uploads an object with one block of about 10 kB in each of four queues.
-    async fn upload(bucket: &Bucket) -> Vec<BlockRecord> {
+    async fn upload(bucket: &Bucket, compresses: bool) -> Vec<BlockRecord> {
         let mut builder = ObjectBuilder::default();
         for queue in 0..4 {
             let located = LocatedMessage {
@@ -270,7 +300,10 @@ mod tests {
             };
             builder.push("T", &located, &[7; 10_000], || Some((1, 6)));
         }
-        let (object, blocks, parts) = builder.finish("object".to_owned());
+        let (object, blocks, parts) = match compresses {
+            true => builder.finish_compressed("object".to_owned()),
+            false => builder.finish("object".to_owned()),
+        };
         bucket.put_parts(&object.name, parts).await.unwrap();
         let record = |block| BlockRecord {
             block,
@@ -283,7 +316,7 @@ mod tests {
     #[tokio::test]
     async fn the_least_recently_used_block_goes_and_a_failure_is_not_cached() {
         let bucket = Bucket::in_memory();
-        let blocks = upload(&bucket).await;
+        let blocks = upload(&bucket, false).await;
         let cache = BlockCache::new(Some(bucket.clone()), 25_000);
         // Only one block fits into the share of the read-ahead.
         cache.block(&blocks[0], &blocks[1..]).await.unwrap();
@@ -296,7 +329,7 @@ mod tests {
         cache.block(&blocks[0], &[]).await.unwrap();
         let error = cache.block(&blocks[1], &[]).await.unwrap_err().to_string();
         assert!(error.contains("offsets 5 to 5 of queue 1"), "{error}");
-        upload(&bucket).await;
+        upload(&bucket, false).await;
         cache.block(&blocks[1], &[]).await.unwrap();
         assert_eq!(cache.slots.lock().ahead_memory, 0);
     }
@@ -304,7 +337,7 @@ mod tests {
     #[tokio::test]
     async fn readers_wait_only_briefly_once_the_bucket_has_stalled() {
         let bucket = Bucket::in_memory();
-        let blocks = upload(&bucket).await;
+        let blocks = upload(&bucket, false).await;
         let cache = BlockCache::new(Some(bucket), 25_000);
         let hung = cache.downloads.acquire_many(DOWNLOADS_MAX as u32).await.unwrap();
         let first = cache.block(&blocks[0], &[]).await.unwrap_err();
@@ -318,5 +351,24 @@ mod tests {
         drop(hung);
         cache.block(&blocks[0], &[]).await.unwrap();
         assert!(!cache.slots.lock().has_timed_out);
+    }
+
+    #[tokio::test]
+    async fn a_compressed_block_counts_with_its_decompressed_size() {
+        let bucket = Bucket::in_memory();
+        let blocks = upload(&bucket, true).await;
+        assert!(blocks[0].block.part.bytes < 100);
+        let cache = BlockCache::new(Some(bucket), 25_000);
+        cache.block(&blocks[0], &[]).await.unwrap();
+        assert_eq!(cache.memory(), slot_memory(10_026, 1));
+        // Only one block fits into the share of the read-ahead.
+        cache.block(&blocks[0], &blocks[1..]).await.unwrap();
+        assert_eq!(cache.slots.lock().by_key.len(), 2);
+        for block in &blocks[1..] {
+            // Without an estimate, other blocks are evicted only after the download.
+            cache.slots.lock().expansion = 0;
+            cache.block(block, &[]).await.unwrap();
+            assert_eq!(cache.memory(), 2 * slot_memory(10_026, 1));
+        }
     }
 }

@@ -5,29 +5,35 @@
 //! footer: | version: 1 | then per block: queue: 4, first offset: 8, count: 4, and that many short hashes: 4 |
 //! ```
 //!
-//! The hashes are those of the messages' keys and positions. The state has the byte range and checksum of each part.
+//! The hashes are those of the messages' keys and positions. The state has the byte range and checksum of each part, as it
+//! is stored. In version 2, all that follows the version is one zstd frame. Only blocks that shrink have that version.
 
 use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes};
 use flotilla_api::message::peek_properties;
 use flotilla_api::properties;
+use flotilla_base::compression;
 use flotilla_raft_store::format::Format;
 use flotilla_state::KeyHashes;
 use flotilla_state::codec::{Decoder, Malformed};
+use flotilla_state::limits::STORED_MESSAGE_BYTES_MAX;
 use flotilla_state::records::QueueId;
 use flotilla_state::topics::archive::position_hash;
 use flotilla_state::topics::tiers::{Block, ObjectPart, TieredObject};
 use flotilla_store::machine::LocatedMessage;
 use xxhash_rust::xxh3::xxh3_64;
 
-const VERSION: u8 = 1;
-pub const FORMAT: Format = Format::new("object of tiered messages", VERSION as u32);
+const PLAIN: u8 = 1;
+const COMPRESSED: u8 = 2;
+pub const FORMAT: Format = Format::new("object of tiered messages", COMPRESSED as u32);
 
-/// Maximum size of a block, unless it has a single message.
-const BLOCK_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of a block before compression, unless it has a single message.
+pub(super) const BLOCK_BYTES_MAX: usize = 1 << 20;
 /// Bytes before each message in a block.
 const HEAD_BYTES: usize = 26;
+/// Maximum size of any block after decompression.
+const DECOMPRESSED_BYTES_MAX: usize = HEAD_BYTES + STORED_MESSAGE_BYTES_MAX;
 
 /// Returns the hashes under which the key index has a message in wire form.
 pub fn key_hashes(topic: &str, message: &[u8]) -> KeyHashes {
@@ -55,6 +61,16 @@ impl BlockBuffer {
             && located.store_time >= self.block.last_store_time
             && self.bytes.len() + HEAD_BYTES + message_bytes <= BLOCK_BYTES_MAX
     }
+
+    /// Compresses the block if it shrinks. It becomes the only copy of its messages, so it must decompress to them.
+    fn compress(&mut self) {
+        let plain = &self.bytes[1..];
+        if let Some(frame) = compression::compress(&[plain])
+            && compression::decompress(&frame, DECOMPRESSED_BYTES_MAX).is_ok_and(|read| read == plain)
+        {
+            self.bytes = [&[COMPRESSED][..], &frame].concat();
+        }
+    }
 }
 
 /// Collects the messages of one topic, in log order.
@@ -71,7 +87,7 @@ impl ObjectBuilder {
         self.blocks
     }
 
-    /// Returns the approximate size of the object.
+    /// Returns the approximate size of the object before compression.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -105,7 +121,7 @@ impl ObjectBuilder {
                     ..Block::default()
                 },
                 segment_end,
-                bytes: vec![VERSION],
+                bytes: vec![PLAIN],
                 hashes: Vec::new(),
             });
             self.blocks += 1;
@@ -137,6 +153,12 @@ impl ObjectBuilder {
         self.bytes += (HEAD_BYTES + message.len() + 4 * (keys.as_slice().len() + 1)) as u64;
     }
 
+    /// Like [`Self::finish`], but compresses each block that shrinks. Needs `Feature::Compression` and a blocking thread.
+    pub fn finish_compressed(mut self, name: String) -> (TieredObject, Vec<Block>, Vec<Bytes>) {
+        self.queues.values_mut().flatten().for_each(BlockBuffer::compress);
+        self.finish(name)
+    }
+
     /// Returns the records of the object and its blocks, and the buffers that it consists of.
     pub fn finish(self, name: String) -> (TieredObject, Vec<Block>, Vec<Bytes>) {
         let (mut blocks, mut parts, mut start) = (Vec::new(), Vec::new(), 0);
@@ -150,7 +172,7 @@ impl ObjectBuilder {
             parts.push(Bytes::from(bytes));
             part
         };
-        let mut footer = vec![VERSION];
+        let mut footer = vec![PLAIN];
         for buffer in self.queues.into_values().flatten() {
             footer.put_u32(buffer.block.queue);
             footer.put_i64(buffer.block.first_offset);
@@ -173,24 +195,29 @@ impl ObjectBuilder {
 /// A verified block or footer.
 #[derive(Debug)]
 pub struct Part {
-    /// The bytes after the version.
+    /// The bytes after the version, decompressed.
     bytes: Bytes,
     /// Where each message of a block starts.
     starts: Vec<usize>,
 }
 
 impl Part {
-    /// Verifies the bytes of a part that holds this many messages. A footer holds none.
+    /// Verifies and decompresses a part that holds this many messages. A footer holds none.
     pub fn verify(bytes: &Bytes, expected: &ObjectPart, messages: u32) -> Result<Self, String> {
         let is_intact = bytes.len() as u64 == expected.bytes && xxh3_64(bytes) == expected.checksum;
+        let start = expected.start;
         let Some(version) = bytes.first().filter(|_| is_intact) else {
-            let start = expected.start;
             return Err(format!(
                 "the part at byte {start} is damaged: its checksum does not match"
             ));
         };
         FORMAT.check(u32::from(*version)).map_err(|newer| newer.to_string())?;
-        let bytes = bytes.slice(1..);
+        let bytes = match *version {
+            COMPRESSED => compression::decompress(&bytes[1..], DECOMPRESSED_BYTES_MAX)
+                .map_err(|error| format!("the part at byte {start} cannot be decompressed: {error}"))?
+                .into(),
+            _ => bytes.slice(1..),
+        };
         let mut from = Decoder::new(&bytes);
         let mut starts = Vec::new();
         for _ in 0..messages {
@@ -198,6 +225,11 @@ impl Part {
             decode_message(&mut from, QueueId(0), 0).map_err(|_| "a block has too few messages".to_owned())?;
         }
         Ok(Self { bytes, starts })
+    }
+
+    /// Returns the size after decompression.
+    pub(super) fn plain_bytes(&self) -> u64 {
+        self.bytes.len() as u64
     }
 
     /// Returns the message at an offset, if this part, which `block` describes, holds it.
@@ -248,6 +280,8 @@ fn decode_message<'a>(
 mod tests {
     use super::*;
 
+    type Finish = fn(ObjectBuilder, String) -> (TieredObject, Vec<Block>, Vec<Bytes>);
+
     fn located(queue: u32, queue_offset: i64, log_index: u64, store_time: i64) -> LocatedMessage {
         LocatedMessage {
             queue: QueueId::new(1, queue),
@@ -261,6 +295,11 @@ mod tests {
 
     #[test]
     fn blocks_end_at_a_gap_a_clock_correction_a_segment_and_their_size() {
+        check_blocks(ObjectBuilder::finish);
+        check_blocks(ObjectBuilder::finish_compressed);
+    }
+
+    fn check_blocks(finish: Finish) {
         let sent = [
             (located(1, 0, 2, 10), 100),
             (located(0, 7, 3, 10), 100),
@@ -274,7 +313,7 @@ mod tests {
         for (located, bytes) in &sent {
             builder.push("T", located, &vec![located.log_index as u8; *bytes], || Some((1, 8)));
         }
-        let (object, blocks, parts) = builder.finish("name".to_owned());
+        let (object, blocks, parts) = finish(builder, "name".to_owned());
         let offsets: Vec<_> = blocks.iter().map(|block| (block.queue, block.offsets())).collect();
         assert_eq!(
             offsets,
@@ -302,5 +341,61 @@ mod tests {
         damaged[40] ^= 1;
         let error = Part::verify(&damaged.into(), &blocks[0].part, 1).unwrap_err();
         assert!(error.contains("damaged"), "{error}");
+    }
+
+    /// Returns the stored block with this one message, and its record.
+    fn block_of(message: &[u8], finish: Finish) -> (Bytes, ObjectPart) {
+        let mut builder = ObjectBuilder::default();
+        builder.push("T", &located(0, 0, 1, 1), message, || Some((1, 1)));
+        let (object, blocks, mut parts) = finish(builder, String::new());
+        assert_eq!(object.message_bytes, message.len() as u64);
+        (parts.swap_remove(0), blocks[0].part)
+    }
+
+    #[test]
+    fn a_cut_or_a_flipped_bit_is_damage_in_both_versions() {
+        let versions: [(Finish, u8); 2] = [(ObjectBuilder::finish, 1), (ObjectBuilder::finish_compressed, 2)];
+        for (finish, version) in versions {
+            let (stored, part) = block_of(&[7; 500], finish);
+            assert_eq!(stored[0], version);
+            assert_eq!(Part::verify(&stored, &part, 1).unwrap().plain_bytes(), 526);
+            for at in 0..stored.len() {
+                let mut flipped = stored.to_vec();
+                flipped[at] ^= 2;
+                for damaged in [stored.slice(..at), flipped.into()] {
+                    let error = Part::verify(&damaged, &part, 1).unwrap_err();
+                    assert!(error.contains("its checksum does not match"), "byte {at}: {error}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_block_that_does_not_shrink_or_exceeds_the_bound_is_stored_as_it_is() {
+        let random = (0..1_000_u64).flat_map(|number| xxh3_64(&number.to_be_bytes()).to_be_bytes());
+        for (message, version) in [
+            (random.collect(), PLAIN),
+            (vec![0; STORED_MESSAGE_BYTES_MAX], COMPRESSED),
+            (vec![0; STORED_MESSAGE_BYTES_MAX + 1], PLAIN),
+        ] {
+            let (stored, part) = block_of(&message, ObjectBuilder::finish_compressed);
+            assert_eq!(stored[0], version);
+            assert!(Part::verify(&stored, &part, 1).unwrap().bytes[HEAD_BYTES..] == message);
+        }
+    }
+
+    #[test]
+    fn an_intact_part_is_rejected_if_it_is_newer_or_oversized() {
+        let frame = compression::compress(&[&vec![0; DECOMPRESSED_BYTES_MAX + 1]]).unwrap();
+        for (version, reason) in [(COMPRESSED, "frame of at most"), (COMPRESSED + 1, "newer release")] {
+            let stored = Bytes::from([&[version][..], &frame].concat());
+            let part = ObjectPart {
+                start: 0,
+                bytes: stored.len() as u64,
+                checksum: xxh3_64(&stored),
+            };
+            let error = Part::verify(&stored, &part, 1).map(drop).unwrap_err();
+            assert!(error.contains(reason) && !error.contains("damaged"), "{error}");
+        }
     }
 }

@@ -15,6 +15,7 @@ use flotilla_base::backup::{
 };
 use flotilla_base::process::fail_point;
 use flotilla_base::storage::Ownership;
+use flotilla_controller::features::Feature;
 use flotilla_controller::feed::Feed;
 use flotilla_controller::metadata::Metadata;
 use flotilla_raft_store::blocking;
@@ -189,6 +190,10 @@ impl PointTaker {
         if let Some(uploaded) = self.metadata.clone().filter(|uploaded| uploaded.epoch == epoch) {
             return Ok(uploaded);
         }
+        let seal = match metadata.cluster.allows(Feature::Compression) {
+            true => ObjectWriter::seal_compressed,
+            false => ObjectWriter::seal,
+        };
         let json = blocking::spawn(move || serde_json::to_vec(&*metadata)).await??;
         let uploaded = MetadataRef {
             name: new_name(METADATA, epoch),
@@ -201,7 +206,7 @@ impl PointTaker {
             .into_iter()
             .zip(json.chunks(OBJECT_TARGET_BYTES))
         {
-            let object = ObjectWriter::of(Bytes::copy_from_slice(part)).seal(&name);
+            let object = blocking::in_place(|| seal(ObjectWriter::of(Bytes::copy_from_slice(part)), &name));
             self.uploads.bucket.put_parts(&name, object).await?;
         }
         self.metadata = Some(uploaded.clone());

@@ -15,6 +15,7 @@ use anyhow::{Context, anyhow};
 use bytes::Bytes;
 use flotilla_base::backup::{BackupReader, EntryId};
 use flotilla_cluster::context::Broker;
+use flotilla_controller::features::Feature;
 use flotilla_replica::Replica;
 use futures_util::future::BoxFuture;
 use protocol::{BackupCall, EntriesResponse};
@@ -42,7 +43,8 @@ pub fn serve<'a>(broker: &'a Arc<Broker>, raft_group: u16, request: &'a [u8]) ->
 async fn serve_on(broker: &Arc<Broker>, replica: &Replica, request: &[u8]) -> anyhow::Result<Bytes> {
     let call: BackupCall = serde_json::from_slice(request).context("unknown backup call")?;
     let bucket = bucket_proof::bucket(broker)?;
-    let uploader = |cluster_id: &str| Uploader::new(bucket.within(cluster_id), &broker.replicas.uploads);
+    let compresses = broker.directory.allows(Feature::Compression);
+    let uploader = |cluster_id: &str| Uploader::new(bucket.within(cluster_id), &broker.replicas.uploads, compresses);
     let cluster_id = broker.metadata.read(|metadata| metadata.cluster.id.clone());
     Ok(match call {
         BackupCall::Pause { id, limit_ms } => {

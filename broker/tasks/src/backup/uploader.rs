@@ -17,14 +17,16 @@ pub struct Uploader {
     /// The cluster's directory.
     bucket: Bucket,
     permits: Arc<Semaphore>,
+    compresses: bool,
     running: JoinSet<anyhow::Result<()>>,
 }
 
 impl Uploader {
-    pub fn new(bucket: Bucket, limits: &UploadLimits) -> Self {
+    pub fn new(bucket: Bucket, limits: &UploadLimits, compresses: bool) -> Self {
         Self {
             bucket,
             permits: limits.objects.clone(),
+            compresses,
             running: JoinSet::new(),
         }
     }
@@ -40,7 +42,15 @@ impl Uploader {
 
     /// Starts to upload an object.
     pub fn start(&mut self, name: String, object: ObjectWriter, permit: OwnedSemaphorePermit) {
-        self.running.spawn(put(self.bucket.clone(), name, object, permit));
+        let (bucket, sealed_as, compresses) = (self.bucket.clone(), name.clone(), self.compresses);
+        let seal = move || match compresses {
+            true => object.seal_compressed(&sealed_as),
+            false => object.seal(&sealed_as),
+        };
+        self.running.spawn(async move {
+            let _permit = permit;
+            Ok(bucket.put_parts(&name, blocking::spawn(seal).await?).await?)
+        });
     }
 
     /// Waits until all objects are in the bucket.
@@ -50,10 +60,4 @@ impl Uploader {
         }
         Ok(())
     }
-}
-
-async fn put(bucket: Bucket, name: String, object: ObjectWriter, _permit: OwnedSemaphorePermit) -> anyhow::Result<()> {
-    let sealed_as = name.clone();
-    let sealed = blocking::spawn(move || object.seal(&sealed_as)).await?;
-    Ok(bucket.put_parts(&name, sealed).await?)
 }

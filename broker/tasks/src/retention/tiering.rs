@@ -46,6 +46,8 @@ const STALL_MS: u64 = 600_000;
 const SMALL_OBJECT_DELAY_MS: i64 = 3_600_000;
 /// Messages that are located at a time.
 const PAGE_MESSAGES: usize = 8_192;
+/// Whole entries are read if at least one in this many of their frames belongs to the topic.
+const DENSE_FRAMES_PER_MESSAGE_MAX: usize = 8;
 /// Maximum queues whose archived messages are read ahead concurrently.
 const ARCHIVE_READERS_MAX: u32 = 64;
 /// An object takes as much memory as this many objects of the backup, with which it shares a limit.
@@ -232,8 +234,11 @@ async fn offload_next(
         nonce: rand::random(),
     };
     let name = name.to_string();
-    // It computes the checksums.
-    let (object, blocks, parts) = blocking::spawn(move || builder.finish(name)).await?;
+    let finish = match broker.directory.allows(Feature::Compression) {
+        true => ObjectBuilder::finish_compressed,
+        false => ObjectBuilder::finish,
+    };
+    let (object, blocks, parts) = blocking::spawn(move || finish(builder, name)).await?;
     bucket.put_parts(&object.name, parts.clone()).await?;
     bucket_proof::confirm_object(broker, &object.name, parts).await?;
     debug!(group = replica.name, topic = %topic.name, object = object.name, "uploaded tiered messages");
@@ -295,6 +300,19 @@ fn is_full(builder: &ObjectBuilder) -> bool {
     builder.bytes() >= StorageSettings::TIERED_OBJECT_BYTES || builder.blocks() + FRAMES_MAX > BLOCKS_PER_OBJECT_MAX
 }
 
+/// Returns whether a topic's messages, grouped by entry, fill enough of the log to read all of it. Otherwise each of many
+/// topics that share their entries would read the messages of all others.
+fn is_dense(entries: &[&[LocatedMessage]]) -> bool {
+    let lasts = || entries.iter().filter_map(|entry| entry.last());
+    let (Some(first), Some(last)) = (lasts().next(), lasts().next_back()) else {
+        return false;
+    };
+    let messages: usize = entries.iter().map(|entry| entry.len()).sum();
+    // The index does not tell how many frames follow the topic's last one.
+    let frames: usize = lasts().map(|last| usize::from(last.slot) + 1).sum();
+    last.log_index - first.log_index < 2 * entries.len() as u64 && frames <= messages * DENSE_FRAMES_PER_MESSAGE_MAX
+}
+
 /// Reads the topic's messages in whole entries after the entry `after`, until one is not due or the object is full.
 async fn gather(replica: &Replica, topic: &TieredTopic, mut after: u64, due_ms: i64) -> anyhow::Result<ObjectBuilder> {
     let (mut builder, freed) = (ObjectBuilder::default(), replica.state.freed());
@@ -306,9 +324,7 @@ async fn gather(replica: &Replica, topic: &TieredTopic, mut after: u64, due_ms: 
         let page = replica.read_state(move |state| state.stored_after(&name, uid, after, PAGE_MESSAGES));
         let page: Vec<LocatedMessage> = page.await?;
         let entries: Vec<&[LocatedMessage]> = page.chunk_by(|one, next| one.log_index == next.log_index).collect();
-        if let (Some(first), Some(last)) = (page.first(), page.last())
-            && last.log_index - first.log_index < 2 * entries.len() as u64
-        {
+        if let Some(last) = page.last().filter(|_| is_dense(&entries)) {
             log.prefetch_up_to(last.log_index);
         }
         for entry in entries {
@@ -342,7 +358,28 @@ async fn gather(replica: &Replica, topic: &TieredTopic, mut after: u64, due_ms: 
 
 #[cfg(test)]
 mod tests {
+    use flotilla_state::records::QueueId;
+
     use super::*;
+
+    #[test]
+    fn only_a_topic_that_fills_the_log_reads_all_of_it() {
+        let is_dense = |log_indexes: &[u64], slots: &[u16]| {
+            let located = |log_index, slot| LocatedMessage {
+                queue: QueueId(0),
+                queue_offset: 0,
+                log_index,
+                slot,
+                store_time: 0,
+                tag_hash: 0,
+            };
+            let entry = |log_index: &u64| slots.iter().map(|slot| located(*log_index, *slot)).collect();
+            let entries: Vec<Vec<_>> = log_indexes.iter().map(entry).collect();
+            is_dense(&entries.iter().map(Vec::as_slice).collect::<Vec<_>>())
+        };
+        assert!(is_dense(&[1, 2, 4], &[0]) && is_dense(&[1, 2, 4], &[3, 15]));
+        assert!(!is_dense(&[1, 2, 4], &[3, 100]) && !is_dense(&[1, 2, 40], &[0]) && !is_dense(&[], &[]));
+    }
 
     #[test]
     fn few_messages_are_uploaded_when_they_are_late_or_any_size_will_do() {

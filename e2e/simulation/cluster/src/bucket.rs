@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_broker::storage::{Backend, Download, ObjectInfo, StorageError, StorageErrorKind, replace_backend};
+use flotilla_e2e::storage::decompressed;
 use flotilla_group_simulator::random::Random;
 use flotilla_virtual_os as os;
 use futures_util::future::BoxFuture;
@@ -85,11 +86,11 @@ impl SimulatedBucket {
         self.state.lock().unmounted = process.map(|process| (process, Objects::new()));
     }
 
-    /// Returns the contents of all objects with tiered messages, concatenated.
+    /// Returns the contents of all objects with tiered messages, decompressed and concatenated.
     pub fn tiered_bytes(&self) -> Vec<u8> {
         let state = self.state.lock();
         let tiered = state.objects.iter().filter(|(name, _)| is_tiered(name));
-        tiered.flat_map(|(_, (data, _))| data.iter().copied()).collect()
+        tiered.flat_map(|(_, (data, _))| decompressed(data)).collect()
     }
 
     /// Returns how long ago an object was written.

@@ -214,16 +214,16 @@ impl StateReader {
                 .flat_map(|topic| RetentionView::all_of(&memory, topic, i64::MIN));
             segments.map(|segment| segment.view).collect()
         };
-        // The next messages of each segment, keyed by the first one's log index and the segment's index in `views`.
-        let mut next: BTreeMap<(u64, usize), VecDeque<LocatedMessage>> = BTreeMap::new();
+        // The next messages of each segment, keyed by the first one's position and the segment's index in `views`.
+        let mut next: BTreeMap<(u64, u16, usize), VecDeque<LocatedMessage>> = BTreeMap::new();
         for (view_index, view) in views.iter().enumerate() {
             let batch = self.locate_in(view, self.first_after_entry(view, log_index)?, MERGE_BATCH)?;
-            if let Some(entry) = batch.first().map(|first| first.log_index) {
-                next.insert((entry, view_index), batch.into());
+            if let Some(first) = batch.first() {
+                next.insert((first.log_index, first.slot, view_index), batch.into());
             }
         }
         let mut found: Vec<LocatedMessage> = Vec::new();
-        while let Some(((entry, view_index), mut batch)) = next.pop_first() {
+        while let Some(((entry, _, view_index), mut batch)) = next.pop_first() {
             if found.len() >= enough && found.last().is_some_and(|last| last.log_index < entry) {
                 break;
             }
@@ -232,8 +232,8 @@ impl StateReader {
             if batch.is_empty() {
                 batch.extend(self.locate_in(&views[view_index], located.queue_offset + 1, MERGE_BATCH)?);
             }
-            if let Some(entry) = batch.front().map(|first| first.log_index) {
-                next.insert((entry, view_index), batch);
+            if let Some(first) = batch.front() {
+                next.insert((first.log_index, first.slot, view_index), batch);
             }
         }
         Ok(found)

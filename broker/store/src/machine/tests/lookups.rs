@@ -278,4 +278,8 @@ fn messages_of_all_queues_are_measured_in_the_order_of_the_log() {
     assert_eq!(entries(1, 4, 1), [(5, 1)]);
     assert!(entries(1, 5, 1).is_empty());
     assert!(entries(2, 0, 1).is_empty(), "another topic of that name");
+
+    node.apply(&[1, 0, 2, 0, 1].map(|queue| message("S", queue, 1_000, "k")));
+    let found = node.reader.stored_after("S", 1, 5, 1).unwrap();
+    assert!(found.iter().map(|located| located.slot).eq(0..5), "{found:?}");
 }
