@@ -97,6 +97,13 @@ impl Usage {
             .sum()
     }
 
+    /// Returns the bytes that it has read from files, including those in the page cache.
+    pub fn read_bytes(self) -> Result<u64> {
+        let counters = fs::read_to_string(format!("/proc/{}/io", self.pid))?;
+        let bytes = counters.lines().find_map(|line| line.strip_prefix("rchar: "));
+        Ok(bytes.with_context(|| format!("no rchar in {counters}"))?.parse()?)
+    }
+
     /// Returns its number of open files and sockets.
     pub fn open_files(self) -> Result<usize> {
         Ok(fs::read_dir(format!("/proc/{}/fd", self.pid))?.count())

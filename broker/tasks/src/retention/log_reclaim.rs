@@ -9,22 +9,23 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use bytes::{Bytes, BytesMut};
 use flotilla_base::process::tasks::stopped;
 use flotilla_cluster::context::Broker;
 use flotilla_controller::features::Feature;
 use flotilla_raft_store::blocking;
 use flotilla_raft_store::commit_log::LogFileInfo;
 use flotilla_replica::Replica;
-use flotilla_replica::entry_reader::{self, EntryReader};
+use flotilla_replica::entry_reader::EntryReader;
 use flotilla_replica::propose;
-use flotilla_state::{AppendHeader, ArchivedPosition, Command, FrameHead, KeyHashes, Refusal, Reply};
-use flotilla_store::machine::{LocatedMessage, UnarchivedMessages};
+use flotilla_state::Command;
+use flotilla_store::machine::UnarchivedMessages;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
+use super::archiving::{THROTTLE_FACTOR, archive, locate};
 use super::disk_usage::has_space_for;
 use super::log_retention::expiry_cutoff_ms;
 use super::{disk_pressure, tiering};
@@ -38,12 +39,6 @@ const SPACE_AMPLIFICATION_MAX: u64 = 2;
 const SAMPLES_MAX: u64 = 256;
 /// Interval between scans of the files that follow a mostly live oldest file, unless a disk is short of space.
 const PREFIX_SCAN_INTERVAL: Duration = Duration::from_secs(600);
-/// Maximum messages in one entry.
-const MESSAGES_MAX: usize = 256;
-/// Maximum bytes in one entry, unless a single message is larger.
-const ENTRY_BYTES_MAX: usize = 256 * 1024;
-/// To leave disk bandwidth for others, each entry is followed by a sleep of this many times its duration.
-const THROTTLE_FACTOR: u32 = 4;
 
 /// Reclaims log files while this replica leads, until `stop`.
 pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Receiver<bool>) {
@@ -69,6 +64,7 @@ pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Re
                 }
             }
         }
+        replica.reclaim_bytes.store(0, Ordering::Relaxed);
     }
 }
 
@@ -163,7 +159,10 @@ async fn reclaim_oldest(broker: &Broker, replica: &Arc<Replica>, cache: &mut Sca
         return Ok(false);
     }
     let messages = count_messages(&left) + waiting as u64;
-    archive(replica, left).await?;
+    replica
+        .reclaim_bytes
+        .fetch_add(bytes.saturating_mul(2), Ordering::Relaxed);
+    archive(replica, &left).await?;
     while !carry::forward(replica, last, expiry_ms, THROTTLE_FACTOR).await? {}
     let has_hints = broker.directory.allows(Feature::IndexHints);
     propose::with_hints(replica, vec![Command::FreeLog { log_index: last }], has_hints).await?;
@@ -268,133 +267,19 @@ fn samples(left: &[UnarchivedMessages], max: u64) -> Vec<(usize, i64)> {
 
 /// Estimates the total size of these messages.
 async fn estimate_bytes(replica: &Arc<Replica>, left: &[UnarchivedMessages]) -> io::Result<u64> {
-    let mut reader = EntryReader::new(replica);
     let samples = samples(left, SAMPLES_MAX);
-    let mut bytes = 0;
+    let mut located = Vec::new();
     for (number, offset) in &samples {
-        let located = locate(replica, &left[*number], *offset, 1).await?;
-        if let Some(located) = located.first() {
-            bytes += reader.message(located).await?.map_or(0, |message| message.len() as u64);
-        }
+        located.extend(locate(replica, &left[*number], *offset, 1).await?);
+    }
+    // Samples from different queues can share an entry.
+    located.sort_by_key(|located| (located.log_index, located.slot));
+    let (mut reader, mut bytes) = (EntryReader::new(replica), 0);
+    for located in &located {
+        bytes += reader.message(located).await?.map_or(0, |message| message.len() as u64);
     }
     let all = u128::from(bytes) * u128::from(count_messages(left)) / (samples.len() as u128).max(1);
     Ok(u64::try_from(all).unwrap_or(u64::MAX))
-}
-
-async fn locate(
-    replica: &Arc<Replica>,
-    left: &UnarchivedMessages,
-    from: i64,
-    max: usize,
-) -> io::Result<Vec<LocatedMessage>> {
-    let mut located = replica.locate(&left.topic, left.queue, from, max).await?;
-    located.retain(|located| located.queue_offset < left.offsets.end);
-    Ok(located)
-}
-
-/// Copies the messages into the archive.
-async fn archive(replica: &Arc<Replica>, all: Vec<UnarchivedMessages>) -> io::Result<()> {
-    let mut reader = EntryReader::new(replica);
-    let mut entry = ArchiveBatch::new(replica);
-    for left in all {
-        let mut next = left.offsets.start;
-        'queue: while next < left.offsets.end {
-            // The topic may have been re-created in the meantime.
-            let uid = replica.state.topic_identity(&left.topic).map(|(uid, _)| uid);
-            let located = match uid == Some(left.uid) {
-                true => locate(replica, &left, next, MESSAGES_MAX).await?,
-                false => Vec::new(),
-            };
-            if located.is_empty() {
-                // Expired in the meantime.
-                break;
-            }
-            for located in located {
-                let Some(frame) = reader.frame(located.log_index, located.slot).await? else {
-                    break 'queue;
-                };
-                entry.push(archive_frame(&left, &located, &frame)?).await?;
-                next = located.queue_offset + 1;
-            }
-        }
-    }
-    entry.propose().await
-}
-
-/// Batches messages of one or more queues into log entries, and throttles their proposals.
-struct ArchiveBatch<'a> {
-    replica: &'a Replica,
-    frames: Vec<Bytes>,
-    bytes: usize,
-    started: Instant,
-}
-
-impl<'a> ArchiveBatch<'a> {
-    fn new(replica: &'a Replica) -> Self {
-        Self {
-            replica,
-            frames: Vec::new(),
-            bytes: 0,
-            started: Instant::now(),
-        }
-    }
-
-    async fn push(&mut self, frame: Bytes) -> io::Result<()> {
-        if self.frames.len() == MESSAGES_MAX || self.bytes + frame.len() > ENTRY_BYTES_MAX {
-            self.propose().await?;
-        }
-        self.bytes += frame.len();
-        self.frames.push(frame);
-        Ok(())
-    }
-
-    async fn propose(&mut self) -> io::Result<()> {
-        if self.frames.is_empty() {
-            return Ok(());
-        }
-        let frames = std::mem::take(&mut self.frames);
-        let proposed = self.replica.group.propose(frames).await.map_err(io::Error::other)?;
-        for reply in proposed.replies {
-            match reply {
-                // A rejection means that the topic was deleted or the segment dropped.
-                Reply::Done | Reply::Refused(Refusal::TopicNotExist | Refusal::StaleGeneration) => {}
-                reply => return Err(io::Error::other(format!("unexpected reply {reply:?}"))),
-            }
-        }
-        tokio::time::sleep(self.started.elapsed() * THROTTLE_FACTOR).await;
-        (self.bytes, self.started) = (0, Instant::now());
-        Ok(())
-    }
-}
-
-/// Builds the frame that copies a message into the archive.
-fn archive_frame(left: &UnarchivedMessages, located: &LocatedMessage, frame: &[u8]) -> io::Result<Bytes> {
-    let append = entry_reader::append(frame).ok_or_else(|| {
-        let what = "queue index points to a frame that is not a message";
-        io::Error::new(io::ErrorKind::InvalidData, what)
-    })?;
-    let mut keys = KeyHashes::none();
-    append.keys().for_each(|key| keys.push(key));
-    let header = AppendHeader {
-        topic: &left.topic,
-        queue: left.queue,
-        generation: left.generation,
-        tag_hash: located.tag_hash,
-        store_time: located.store_time,
-        keys,
-        mark: None,
-    };
-    let head = FrameHead::Archive(ArchivedPosition {
-        uid: left.uid,
-        queue_offset: located.queue_offset,
-        log_index: located.log_index,
-        slot: located.slot,
-    });
-    let mut out = BytesMut::with_capacity(head.encoded_len() + header.encoded_len() + append.message.len());
-    head.put(&mut out);
-    header.put(&mut out);
-    out.extend_from_slice(append.message);
-    Ok(out.freeze())
 }
 
 #[cfg(test)]

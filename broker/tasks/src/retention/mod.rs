@@ -1,6 +1,7 @@
 //! Expires messages, moves them to the bucket, reclaims log files and tracks free disk space.
 
 pub(crate) mod archive_compaction;
+mod archiving;
 pub(crate) mod disk_pressure;
 pub mod disk_usage;
 pub(crate) mod future_timestamps;
