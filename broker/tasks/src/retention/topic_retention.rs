@@ -97,15 +97,9 @@ fn refresh_topics(before: Vec<MeasuredTopic>, topics: Vec<SizeLimitedTopic>) -> 
 
 /// Measures more messages of each topic. Returns true if unmeasured messages remain.
 async fn round(replica: &Replica, measured: &mut [MeasuredTopic]) -> bool {
-    // A topic cannot be larger than its Raft group, unless it is tiered.
-    let all_bytes = replica.group.status().log_bytes + replica.state.archive_bytes();
-    let mut wanted = Vec::new();
-    for known in measured {
-        let is_tiered = replica.state.tiered_topic_id(&known.topic.topic).is_some();
-        if (is_tiered || known.topic.bytes_max < all_bytes) && known.complete != Some(known.topic.extent) {
-            wanted.push(known);
-        }
-    }
+    // The size of the log does not bound that of a topic, because entries are compressed.
+    let mut wanted: Vec<&mut MeasuredTopic> = measured.iter_mut().collect();
+    wanted.retain(|known| known.complete != Some(known.topic.extent));
     let (topics, mut is_behind) = (wanted.len(), false);
     for known in wanted {
         match measure(replica, known, topics).await {
