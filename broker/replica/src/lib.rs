@@ -18,7 +18,7 @@ pub mod waiting_budget;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use flotilla_base::peer::{DigestInfo, DownloadInfo, ReplicaInfo};
@@ -69,6 +69,8 @@ pub struct Replica {
     pub bucket_findings: Mutex<tiers::BucketFindings>,
     /// See [`ReplicaInfo::disk_pressure_at`].
     pub disk_pressure_at: Mutex<Option<u64>>,
+    /// The bytes that the current series of reclaims adds to the archive and the log before it frees more than that.
+    pub reclaim_bytes: AtomicU64,
     /// The term of the uninterrupted leadership in which this replica brought its topics in line with the metadata.
     pub reconciled_term: Mutex<Option<u64>>,
     /// Whether this replica has caught up with the others, apart from a small lag.
@@ -126,6 +128,7 @@ impl Replica {
             tiering_backlog: Mutex::default(),
             bucket_findings: Mutex::default(),
             disk_pressure_at: Mutex::default(),
+            reclaim_bytes: AtomicU64::new(0),
             reconciled_term: Mutex::default(),
             caught_up,
             missing_entry: Mutex::default(),

@@ -23,6 +23,19 @@ pub struct LogExtent {
 }
 
 impl LogExtent {
+    /// Leaves out the files that only await their deletion, and what a running reclaim has added. The archive is not
+    /// compressed, so it can briefly exceed a limit that the finished reclaim meets.
+    pub fn without_transient(self, files: &[LogFileInfo], reclaim_bytes: u64) -> Self {
+        let closed = files.iter().rev().skip(1);
+        let freed = closed.filter(|file| file.last_index <= self.freed);
+        let transient = freed.map(|file| file.bytes).sum::<u64>() + reclaim_bytes;
+        Self {
+            bytes: self.bytes.saturating_sub(transient),
+            archive_bytes: self.archive_bytes.saturating_sub(transient.saturating_sub(self.bytes)),
+            ..self
+        }
+    }
+
     pub fn by_bytes(self, bytes_max: u64) -> Option<u64> {
         if bytes_max == 0 || self.all_bytes() <= bytes_max {
             return None;
@@ -89,6 +102,25 @@ mod tests {
         archive_bytes: 0,
         bytes: 400,
     };
+
+    #[test]
+    fn a_reclaim_that_exceeds_the_limit_only_briefly_trims_nothing() {
+        let files = [1000, 2000, 3000].map(|last_index| LogFileInfo {
+            name: String::new(),
+            first_index: last_index - 999,
+            last_index,
+            first_offset: 0,
+            bytes: 100,
+        });
+        let archiving = LogExtent {
+            archive_bytes: 200,
+            ..LOG
+        };
+        assert!(archiving.by_bytes(500).is_some());
+        assert_eq!(archiving.without_transient(&files, 0).all_bytes(), 500);
+        assert_eq!(archiving.without_transient(&files, 200).by_bytes(300), None);
+        assert_eq!(archiving.without_transient(&files, 400).all_bytes(), 100);
+    }
 
     #[test]
     fn bytes_over_the_limit_go_in_proportion() {

@@ -10,6 +10,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flotilla_base::config::OnDiskPressure;
@@ -342,8 +343,10 @@ async fn expire(broker: &Broker, replica: &Arc<Replica>) -> io::Result<()> {
         let waits_from = reader.state.waiting_position_since(ended_ms);
         let by_time =
             by_time.map(|point| waits_from.map_or(point, |place| point.min(place.log_index().saturating_sub(1))));
+        let reclaim_bytes = reader.reclaim_bytes.load(Ordering::Relaxed);
         let log = extent_of(&reader);
-        let by_bytes = log.by_bytes(policy.retention_bytes);
+        let kept = log.without_transient(&reader.group.log_files(), reclaim_bytes.min(policy.retention_bytes));
+        let by_bytes = kept.by_bytes(policy.retention_bytes);
         // A half message that has expired is rolled back before it is trimmed.
         let is_undecided = reader.state.waiting_count().1 > 0;
         // A few entries can hold many bytes.
