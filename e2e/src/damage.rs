@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use rand::Rng as _;
 use rand::rngs::StdRng;
 
@@ -84,6 +84,26 @@ impl Damage {
         file.sync_all()?;
         Ok(format!("{name}, byte {place} of {used}"))
     }
+}
+
+/// Returns the log file and the position of the first occurrence of `text`.
+pub fn find_in_log(group: &Path, text: &str) -> Result<(PathBuf, usize)> {
+    for path in files(group, Stored::Log)? {
+        let bytes = fs::read(&path)?;
+        if let Some(at) = bytes.windows(text.len()).position(|window| window == text.as_bytes()) {
+            return Ok((path, at));
+        }
+    }
+    bail!("no log file of {} has {text:?}", group.display())
+}
+
+/// Flips a bit in the last byte of the first occurrence of `text` in the log.
+pub fn flip_bit_in_log(group: &Path, text: &str) -> Result<()> {
+    let (path, at) = find_in_log(group, text)?;
+    let last = text.bytes().last().context("an empty text")?;
+    let file = File::options().write(true).open(path)?;
+    file.write_all_at(&[last ^ 1], (at + text.len() - 1) as u64)?;
+    Ok(file.sync_all()?)
 }
 
 fn files(group: &Path, stored: Stored) -> Result<Vec<PathBuf>> {

@@ -14,7 +14,7 @@ use flotilla_e2e::raw::Raw;
 use flotilla_e2e::resources::{self, Usage, mib};
 use flotilla_e2e::samples::median_and_most;
 use flotilla_e2e::settings::sized;
-use flotilla_e2e::{skip, time_bound, timing, wait};
+use flotilla_e2e::{filler, skip, time_bound, timing, wait};
 
 use crate::{alone, requests};
 
@@ -169,7 +169,7 @@ fn old_messages_for_thousands_cost_a_bounded_amount() {
         return;
     }
     let mut good = cluster.client(0).expect("connect");
-    let body = "x".repeat(BODY_BYTES);
+    let body = filler::text(TOPIC, BODY_BYTES);
     for _ in 0..MESSAGES {
         requests::send(&mut good, TOPIC, 1, &body).expect("send");
     }
@@ -241,7 +241,7 @@ fn more_sends_than_a_node_takes_are_held_back_or_refused_in_bounded_memory() {
             let (stored, refused, unknown) = (&stored, &refused, &unknown);
             scope.spawn(move || {
                 let mut raw = Raw::connect(port).expect("connect");
-                let request = send_request(TOPIC, 1, vec![b'x'; BODY_BYTES]);
+                let request = send_request(TOPIC, 1, filler::text(TOPIC, BODY_BYTES));
                 let mut waiting = 0;
                 while begin.elapsed() < length || waiting > 0 {
                     while waiting < IN_FLIGHT && begin.elapsed() < length {

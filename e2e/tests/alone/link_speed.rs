@@ -10,7 +10,7 @@ use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::java::{Java, VERSIONS};
 use flotilla_e2e::resources::{Usage, mib};
 use flotilla_e2e::settings::sized;
-use flotilla_e2e::{links, time_bound, wait};
+use flotilla_e2e::{filler, links, time_bound, wait};
 use serde_json::json;
 
 const BODY_BYTES: usize = 1024;
@@ -36,8 +36,8 @@ impl Backlog {
         let mut client = source.client(0)?;
         for first in (0..messages).step_by(PIPELINED as usize) {
             let queue = |number: u64| (number % u64::from(queues)) as i64;
-            let sends =
-                (first..first + PIPELINED).map(|number| send_request(topic, queue(number), vec![7_u8; BODY_BYTES]));
+            let sends = (first..first + PIPELINED)
+                .map(|number| send_request(topic, queue(number), filler::text(number, BODY_BYTES)));
             for response in client.call_together(sends.collect())? {
                 expect(&response, &[SUCCESS])?;
             }

@@ -9,7 +9,7 @@ use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::progress;
 use flotilla_e2e::raw::Raw;
 use flotilla_e2e::resources::{Usage, mib};
-use flotilla_e2e::{time_bound, wait};
+use flotilla_e2e::{filler, time_bound, wait};
 
 use crate::{alone, requests};
 
@@ -95,7 +95,7 @@ fn clients_that_do_not_read_cost_a_bounded_amount_and_hold_up_nobody() {
     let mut cluster = Cluster::start(1).expect("start");
     cluster.http(0).create_topic(TOPIC, 2).expect("topic");
     let mut client = cluster.client(0).expect("connect");
-    let large = "x".repeat(BODY_BYTES);
+    let large = filler::text(TOPIC, BODY_BYTES);
     let mut end = 0;
     while end < MESSAGES {
         end = requests::append(&mut client, TOPIC, 0, end, &large).expect("send") + 1;

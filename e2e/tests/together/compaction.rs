@@ -13,7 +13,7 @@ use flotilla_e2e::client::{expect, send_request};
 use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::compaction::{self, KeyModel, Replay, await_compacted, key, key_path, write_request};
 use flotilla_e2e::pop::{PopAsk, Popper};
-use flotilla_e2e::{command, links, moves, retry, wait};
+use flotilla_e2e::{command, filler, links, moves, retry, wait};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::{Value, json};
@@ -123,6 +123,8 @@ fn readers_and_lookups_agree_with_a_map_through_kills_and_moves() -> Result<()> 
 fn many_writes_to_few_keys_leave_one_message_each_and_free_the_log() -> Result<()> {
     const KEYS: usize = 1_000;
     const ROUNDS: usize = 200;
+    /// The values alone fill two log files, because the rest of a message is compressed.
+    const VALUE_BYTES: usize = 360;
     let mut cluster = ONE_NODE.groups_per_node(2).start()?;
     let (http, mut model) = (cluster.http(0), KeyModel::default());
     compaction::create(&http, TOPIC, 1)?;
@@ -138,11 +140,12 @@ fn many_writes_to_few_keys_leave_one_message_each_and_free_the_log() -> Result<(
             cluster.launch_all()?;
         }
         // The first key is written only once, so that a wide hole follows it.
-        let value = format!("{round:0200}");
         for keys in keys[usize::from(round > 0)..].chunks(250) {
-            let batch: Vec<(&str, &str)> = keys.iter().map(|key| (key.as_str(), value.as_str())).collect();
+            let values: Vec<String> = keys.iter().map(|key| filler::text((round, key), VALUE_BYTES)).collect();
+            let batch = keys.iter().zip(&values);
+            let batch: Vec<(&str, &str)> = batch.map(|(key, value)| (key.as_str(), value.as_str())).collect();
             wait::until("a batch is stored", LIMIT, || calls.send(TOPIC, Some(0), &batch))?;
-            keys.iter().for_each(|key| model.set(key, Some(&value)));
+            batch.iter().for_each(|(key, value)| model.set(key, Some(value)));
         }
     }
     await_compacted(&http, TOPIC, KEYS - 1)?;

@@ -18,7 +18,7 @@ use flotilla_e2e::progress;
 use flotilla_e2e::resources::{Usage, mib};
 use flotilla_e2e::small_disk::SmallDisk;
 use flotilla_e2e::storage::{self, S3Server, tiering};
-use flotilla_e2e::{moves, skip, timing, wait};
+use flotilla_e2e::{filler, moves, skip, timing, wait};
 use serde_json::json;
 
 const TOPIC: &str = "full-disk";
@@ -78,9 +78,13 @@ fn start(nodes: usize, disk: &SmallDisk) -> (Cluster, PathBuf) {
 
 /// The message number so-and-so of a queue.
 fn body(queue: u32, number: i64) -> String {
-    let mut body = format!("{queue} {number} ");
-    body.push_str(&"x".repeat(BODY_BYTES - body.len()));
-    body
+    filler::padded(&format!("{queue} {number} "), BODY_BYTES)
+}
+
+/// Returns the queues in turn, each with the body of its first message, until these add up to `bytes`.
+fn in_turn(bytes: u64) -> impl Iterator<Item = (u32, String)> {
+    let bodies: Vec<(u32, String)> = (0..SENDERS).map(|queue| (queue, body(queue, 0))).collect();
+    bodies.into_iter().cycle().take(bytes as usize / BODY_BYTES)
 }
 
 /// Whether a send failed because the disk is full, and for no other reason.
@@ -300,10 +304,10 @@ fn await_sends_to_kept(cluster: &Cluster) -> Result<()> {
 fn send_bytes(cluster: &Cluster, disk: &SmallDisk, bytes: u64) -> Result<u64> {
     let mut client = cluster.client(0)?;
     let mut least_free = u64::MAX;
-    for queue in (0..SENDERS).cycle().take(usize::try_from(bytes)? / BODY_BYTES) {
+    for (queue, body) in in_turn(bytes) {
         wait::until("the send is accepted", GOES_ON_WITHIN, || {
             least_free = least_free.min(disk.free_bytes()?);
-            client.send(TOPIC, queue, &body(queue, 0)).map(Some)
+            client.send(TOPIC, queue, &body).map(Some)
         })?;
     }
     Ok(least_free)
@@ -312,8 +316,8 @@ fn send_bytes(cluster: &Cluster, disk: &SmallDisk, bytes: u64) -> Result<u64> {
 /// Sends to the queues in turn until a full disk rejects a send. Other failures may be due to a stall.
 fn send_until_rejected(cluster: &Cluster) -> Result<()> {
     let mut client = cluster.client(0)?;
-    for queue in (0..SENDERS).cycle().take(usize::try_from(2 * DISK_BYTES)? / BODY_BYTES) {
-        let sent = client.send(TOPIC, queue, &body(queue, 0));
+    for (queue, body) in in_turn(2 * DISK_BYTES) {
+        let sent = client.send(TOPIC, queue, &body);
         if sent.as_ref().is_err_and(is_refusal) {
             return Ok(());
         }

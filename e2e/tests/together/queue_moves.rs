@@ -10,7 +10,7 @@ use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::history;
 use flotilla_e2e::moves::{self, Moved};
 use flotilla_e2e::traffic::Traffic;
-use flotilla_e2e::{progress, time_bound};
+use flotilla_e2e::{filler, progress, time_bound};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -194,8 +194,8 @@ fn a_move_takes_no_stored_byte_along() {
     let cluster = Cluster::steady(3).expect("three nodes start");
     cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
     let mut client = cluster.client(0).expect("connect");
-    let body = "x".repeat(BODY_BYTES);
     for number in 0..MESSAGES {
+        let body = filler::text(number, BODY_BYTES);
         client.send(TOPIC, number % QUEUES, &body).expect("send");
     }
     cluster.await_alike(ALIKE).expect("replicas are alike");

@@ -13,7 +13,7 @@ use flotilla_e2e::history;
 use flotilla_e2e::progress;
 use flotilla_e2e::settings::setting;
 use flotilla_e2e::traffic::Traffic;
-use flotilla_e2e::{time_bound, wait};
+use flotilla_e2e::{filler, time_bound, wait};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -107,9 +107,8 @@ fn transferred(cluster: &Cluster) -> Result<f64> {
 fn fill(cluster: &Cluster, topic: &str, mib: u32) -> Result<()> {
     cluster.http(0).create_topic(topic, QUEUES)?;
     let mut client = cluster.client(0)?;
-    let body = "x".repeat(BODY_BYTES);
     for number in 0..mib * (1 << 20) / BODY_BYTES as u32 {
-        client.send(topic, number % QUEUES, &body)?;
+        client.send(topic, number % QUEUES, &filler::text(number, BODY_BYTES))?;
     }
     Ok(())
 }

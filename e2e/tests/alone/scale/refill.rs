@@ -8,7 +8,7 @@ use bytes::Bytes;
 use flotilla_e2e::client::send_request;
 use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::settings::sized;
-use flotilla_e2e::{progress, wait};
+use flotilla_e2e::{filler, progress, wait};
 use serde_json::json;
 
 use super::{NODE_MEMORY, ensure_within_memory, report, send_all};
@@ -17,6 +17,7 @@ use crate::alone;
 const GROUP: &str = "g1";
 const BUSY: &str = "busy";
 const MIB: u64 = 1 << 20;
+/// Too large to share a block, so equal bodies are not compressed.
 const MESSAGE_BYTES: u64 = 16 << 10;
 const LIMIT: Duration = Duration::from_secs(120);
 
@@ -27,7 +28,7 @@ struct Scene {
 }
 
 fn send_mib(cluster: &Cluster, node: usize, topic: &str, mib: u64) -> Result<()> {
-    let body = Bytes::from(vec![b'x'; MESSAGE_BYTES as usize]);
+    let body = Bytes::from(filler::text(topic, MESSAGE_BYTES as usize));
     let sends = (0..mib * MIB / MESSAGE_BYTES).map(|_| send_request(topic, 0, body.clone()));
     send_all(&mut cluster.client(node)?, sends)
 }
@@ -126,7 +127,7 @@ impl Scene {
     /// Runs `during` while the busy topic gets about this many MiB per second.
     fn while_busy(&mut self, mib: u64, during: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
         let (mut client, stop) = (self.cluster.client(self.nodes[0])?, AtomicBool::new(false));
-        let body = Bytes::from(vec![b'x'; 1 + (mib * MIB / 10) as usize]);
+        let body = Bytes::from(filler::text(BUSY, 1 + (mib * MIB / 10) as usize));
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 // A send may fail during a transfer of leadership.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use flotilla_e2e::cluster::{Cluster, Shape};
-use flotilla_e2e::wait;
+use flotilla_e2e::{filler, wait};
 use serde_json::json;
 
 const RAFT_GROUP: &str = "g1";
@@ -87,8 +87,8 @@ impl Fixture {
             }
         }
         ensure!(old.len() >= nodes.len(), "log files: {old:?}");
-        for _ in 0..FILLER_MIB {
-            self.send_one(FILLER, &"f".repeat(1 << 20))?;
+        for number in 0..FILLER_MIB {
+            self.send_one(FILLER, &filler::text(number, 1 << 20))?;
         }
         wait::until("the old log files are removed", LIMIT, || {
             Ok(old.iter().all(|path| !path.exists()).then_some(()))

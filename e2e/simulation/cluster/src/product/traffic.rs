@@ -8,9 +8,9 @@ use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::{message, names, properties};
 use flotilla_e2e::client::{SUCCESS, commit_request, expect, number, pull_request, send_back_request, send_request};
 use flotilla_e2e::compaction::write_request;
-use flotilla_e2e::history;
 use flotilla_e2e::light_queues::{lite_request, received};
 use flotilla_e2e::transaction::{Half, half_request};
+use flotilla_e2e::{filler, history};
 use serde_json::{Value, json};
 
 use super::Feature;
@@ -20,6 +20,7 @@ use super::world::{Site, World};
 use crate::caller::Caller;
 use crate::clients::{REQUEST_TIMEOUT, committed, now};
 
+const LONG_BODY_BYTES_MAX: usize = 6_000;
 pub const PULLERS: &str = "pullers";
 pub const POPPERS: &str = "poppers";
 /// Acknowledges nothing, so that its messages become dead letters.
@@ -141,7 +142,10 @@ async fn send(world: &World, caller: &mut Caller, index: usize) -> Result<()> {
         _ if special == Some(Feature::Delayed) => Outcome::Acknowledged(now() + WAITS_MS_MAX),
         _ => Outcome::Acknowledged(now()),
     };
-    let (body, remark) = (&write.value.body, response.remark.as_deref().unwrap_or_default());
+    let (body, remark) = (
+        label_of(&write.value.body),
+        response.remark.as_deref().unwrap_or_default(),
+    );
     let line = format!("{body} {special:?} to {name}: {outcome:?} {remark}");
     world.trace.add("producer", line);
     if special.is_none() && response.code == SUCCESS {
@@ -159,11 +163,24 @@ async fn send(world: &World, caller: &mut Caller, index: usize) -> Result<()> {
 fn new_message(world: &World) -> Message {
     let mut state = world.state.lock();
     state.bodies += 1;
+    // The delimiters let a search in an object find exactly this body.
+    let label = format!("<message {}>", state.bodies);
+    // Some bodies fill blocks of the log, raw or compressed. Their sizes are spread around that of a block.
+    let bytes = state.bodies as usize * 997 % LONG_BODY_BYTES_MAX;
+    let body = match state.bodies % 16 {
+        0 => filler::padded(&label, bytes),
+        8 => label + &".".repeat(bytes),
+        _ => label,
+    };
     Message {
-        // The delimiters let a search in an object find exactly this body.
-        body: format!("<message {}>", state.bodies),
+        body,
         ..Message::default()
     }
+}
+
+/// Returns a body without its padding.
+fn label_of(body: &str) -> &str {
+    body.split_inclusive('>').next().unwrap_or(body)
 }
 
 fn light_queue(world: &World) -> String {
@@ -258,9 +275,10 @@ async fn send_back(world: &World, caller: &mut Caller, pulled: &RemotingCommand)
     let response = caller
         .call(send_back_request(PULLERS, &first, 1), REQUEST_TIMEOUT)
         .await?;
-    world
-        .trace
-        .add("puller", format!("sends {body} back: {:?}", response.remark));
+    world.trace.add(
+        "puller",
+        format!("sends {} back: {:?}", label_of(&body), response.remark),
+    );
     expect(&response, &[SUCCESS])?;
     let (value, outcome) = (
         Message {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use flotilla_e2e::filler;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -32,8 +33,8 @@ pub fn play(cluster: &mut Cluster) -> Result<()> {
                 let sent = ask("POST", &format!("/v1/topics/{topic}/messages"), message).await?;
                 stored.push(message_at(topic, queue, number).await?);
                 ensure!(sent["offset"] == number, "{sent}");
-                for _ in 0..BUSY {
-                    let message = json!({ "queue": queue, "body": "x".repeat(BUSY_BYTES) });
+                for copy in 0..BUSY {
+                    let message = json!({ "queue": queue, "body": filler::text((number, queue, copy), BUSY_BYTES) });
                     ask("POST", &format!("/v1/topics/{busy}/messages"), message).await?;
                 }
             }
