@@ -19,6 +19,8 @@ const BACKLOG_MIB: u64 = 128;
 const DELAYED_MIB: u64 = 64;
 /// Long enough that messages of the same entry are rarely due together.
 const DUE_OVER: Duration = Duration::from_secs(300);
+/// Nodes read delayed messages ahead in batches, every 5 s. A shorter run could see no read at all.
+const DELIVERY_SECONDS_MIN: f64 = 20.0;
 const KEPT_QUEUES: u32 = 200;
 /// Far more than the log grows in one step of sends, so that only one file is closed.
 const LOG_FILE_BYTES: u64 = 64 << 20;
@@ -56,7 +58,7 @@ pub(super) fn delayed(cluster: &mut LocalCluster, seconds: f64) -> anyhow::Resul
     let target = BenchTarget::discover(&sending.target)?;
     measure(cluster, "A2", 8.0, || {
         let before = timers::count_stored(&target, &target.topic)?;
-        std::thread::sleep(Duration::from_secs_f64(seconds));
+        std::thread::sleep(Duration::from_secs_f64(seconds.max(DELIVERY_SECONDS_MIN)));
         Ok((timers::count_stored(&target, &target.topic)? - before) * BODY_BYTES as u64)
     })
 }
