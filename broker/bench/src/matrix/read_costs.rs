@@ -58,6 +58,7 @@ pub(super) fn delayed(cluster: &mut LocalCluster, seconds: f64) -> anyhow::Resul
     let target = BenchTarget::discover(&sending.target)?;
     measure(cluster, "A2", 8.0, || {
         let before = timers::count_stored(&target, &target.topic)?;
+        // This is the measurement interval: messages become due throughout it, and no event ends it.
         std::thread::sleep(Duration::from_secs_f64(seconds.max(DELIVERY_SECONDS_MIN)));
         Ok((timers::count_stored(&target, &target.topic)? - before) * BODY_BYTES as u64)
     })
