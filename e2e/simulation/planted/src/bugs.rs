@@ -74,7 +74,7 @@ pub const PLANTED: &[Planted] = &[
         finder: Finder::Group,
         file: "raft-store/src/commit_log/state.rs",
         right: "cut = Some((entry.file.clone(), entry.end));",
-        wrong: "let end = if PLANTED && count > 0 { entry.offsets[count - 1] } else { entry.end }; cut = Some((entry.file.clone(), end));",
+        wrong: "let end = if PLANTED && count > 0 { offsets[count - 1] } else { entry.end }; cut = Some((entry.file.clone(), end));",
     },
     Planted {
         name: "cut-in-memory-only",
