@@ -7,6 +7,7 @@
 mod backup;
 mod compaction;
 mod groups;
+mod io;
 mod light_queues;
 mod links;
 pub(super) mod tiering;
@@ -402,44 +403,6 @@ impl LocalCluster {
         Ok(groups.iter().map(|group| group.term).collect())
     }
 
-    /// Evicts the nodes' files from the page cache. Dirty pages remain.
-    pub(super) fn evict_page_cache(&self) -> anyhow::Result<()> {
-        self.nodes
-            .iter()
-            .try_for_each(|node| evict_directory(&self.directory.join(&node.name).join("groups")))
-    }
-
-    /// Returns the bytes that the nodes have read from disk since they started.
-    pub(super) fn bytes_read(&self) -> anyhow::Result<u64> {
-        self.io_counter("read_bytes: ")
-    }
-
-    /// Returns the bytes that the nodes have read from files, cached or not. The kernel does not count `recv`, with
-    /// which they read their sockets.
-    pub(super) fn file_bytes_read(&self) -> anyhow::Result<u64> {
-        self.io_counter("rchar: ")
-    }
-
-    fn io_counter(&self, prefix: &str) -> anyhow::Result<u64> {
-        let read = self.pids().into_iter().map(|pid| {
-            let text = std::fs::read_to_string(format!("/proc/{pid}/io"))?;
-            let line = text.lines().find_map(|line| line.strip_prefix(prefix));
-            Ok(line
-                .with_context(|| format!("no {prefix:?} in /proc/{pid}/io"))?
-                .parse::<u64>()?)
-        });
-        read.sum()
-    }
-
-    /// Returns the number of open files of each node.
-    pub(super) fn open_files(&self) -> anyhow::Result<Vec<usize>> {
-        let counted = self.pids().into_iter().map(|pid| {
-            let files = std::fs::read_dir(format!("/proc/{pid}/fd"))?;
-            Ok(files.count())
-        });
-        counted.collect()
-    }
-
     /// Returns the size of the Raft group's log in bytes, as reported by a node.
     pub(super) fn log_bytes(&self, index: usize) -> anyhow::Result<u64> {
         let log = self.raft_group(index)?.commitlog;
@@ -639,25 +602,6 @@ impl Drop for LocalCluster {
             let _ = std::fs::remove_dir_all(&self.directory);
         }
     }
-}
-
-/// Recursively evicts the files in a directory from the page cache.
-fn evict_directory(directory: &Path) -> anyhow::Result<()> {
-    for entry in std::fs::read_dir(directory).with_context(|| format!("failed to read {}", directory.display()))? {
-        let entry = entry?;
-        if entry.file_type()?.is_dir() {
-            evict_directory(&entry.path())?;
-        } else {
-            let file = match File::open(entry.path()) {
-                // A running node has deleted it in the meantime.
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
-                opened => opened?,
-            };
-            rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)
-                .context("failed to evict cached pages")?;
-        }
-    }
-    Ok(())
 }
 
 /// Returns the first of `count` consecutive free ports.

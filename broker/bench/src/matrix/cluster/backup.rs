@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use serde_json::Value;
 
-use super::{COPY_POLL_INTERVAL, LocalCluster, POLL_INTERVAL, REJOIN_TIMEOUT, evict_directory, http_get, http_within};
+use super::io::evict_directory;
+use super::{COPY_POLL_INTERVAL, LocalCluster, POLL_INTERVAL, REJOIN_TIMEOUT, http_get, http_within};
 
 /// Longer than a node waits for a restore point.
 const POINT_TIMEOUT: Duration = Duration::from_secs(60);
