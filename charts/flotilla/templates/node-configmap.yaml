@@ -23,6 +23,9 @@ controllers = {{ include "flotilla.controllers" . }}
 
 [log]
 flush = {{ quote .Values.storage.flush }}
+{{- with .Values.storage.uncachedReadBytes }}
+uncached_read_bytes = {{ int64 . }}
+{{- end }}
 
 [policy]
 {{- with .Values.storage }}
