@@ -1,6 +1,7 @@
-//! Throttles the copying of large or tiered messages into responses.
+//! Throttles the copying of large or old messages into responses.
 //!
-//! Otherwise a hundred consumers of large messages could keep a worker from polling its sockets for half a second.
+//! Otherwise a hundred consumers of large messages could keep a worker from polling its sockets for half a second, and
+//! thousands that replay from the page cache for several seconds.
 //! Waiters are deliberately not queued: a connection whose client does not read leaves its requests unpolled, and would
 //! block such a queue.
 
@@ -8,9 +9,9 @@ use std::cell::Cell;
 
 use tokio::task::yield_now;
 
-/// Smaller messages are never throttled.
+/// Smaller messages are throttled only if they are old.
 const LARGE_MESSAGE_BYTES: usize = 64 << 10;
-/// Bytes of large messages that a thread copies before it yields to its other tasks.
+/// Bytes of such messages that a thread copies before it yields to its other tasks.
 const ROUND_BYTES: usize = 2 << 20;
 /// Rounds are not fair, so a copy proceeds regardless after waiting this many.
 const ROUNDS_MAX: usize = 512;
@@ -22,9 +23,13 @@ thread_local! {
 
 /// Waits until a message of `bytes` bytes may be copied.
 pub async fn acquire(bytes: usize) {
-    if bytes < LARGE_MESSAGE_BYTES {
-        return;
+    if bytes >= LARGE_MESSAGE_BYTES {
+        acquire_old(bytes).await;
     }
+}
+
+/// Like [`acquire`], for a message of any size that was read from a log file.
+pub(crate) async fn acquire_old(bytes: usize) {
     for _ in 0..ROUNDS_MAX {
         let (round, copied) = ROUND.get();
         if copied < ROUND_BYTES {
@@ -49,6 +54,16 @@ mod tests {
     use futures_util::poll;
 
     use super::*;
+
+    #[tokio::test]
+    async fn short_old_messages_fill_a_round_too() {
+        for _ in 0..ROUND_BYTES / 1024 {
+            assert!(poll!(Box::pin(acquire_old(1024))).is_ready());
+        }
+        let mut next = Box::pin(acquire_old(1024));
+        assert!(poll!(&mut next).is_pending());
+        assert!(poll!(&mut next).is_ready());
+    }
 
     #[tokio::test]
     async fn a_round_takes_a_few_long_messages_and_all_short_ones() {

@@ -41,6 +41,8 @@ pub struct EntryReader<'a> {
     /// The last entry that could not be read locally and was requested from other replicas.
     damaged: Option<u64>,
     read_bytes: usize,
+    /// Whether an entry was no longer in the log's tail.
+    has_read_file: bool,
 }
 
 /// Bytes of entries that are prefetched in one read.
@@ -63,6 +65,7 @@ impl<'a> EntryReader<'a> {
             block: None,
             damaged: None,
             read_bytes: 0,
+            has_read_file: false,
         }
     }
 
@@ -78,6 +81,7 @@ impl<'a> EntryReader<'a> {
         slot: usize,
         located: Option<&LocatedMessage>,
     ) -> io::Result<Option<Block>> {
+        self.has_read_file = true;
         if self.damaged == Some(log_index) {
             let text = "failed to read the log entry of the message";
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
@@ -254,7 +258,10 @@ impl<'a> EntryReader<'a> {
         if !out.is_empty() && out.len() + message.len() > bytes_max {
             return Ok(CopyOutcome::BufferFull);
         }
-        copy_throttle::acquire(message.len()).await;
+        match self.has_read_file {
+            true => copy_throttle::acquire_old(message.len()).await,
+            false => copy_throttle::acquire(message.len()).await,
+        }
         put(self.replica.number, located, &message, out)?;
         Ok(CopyOutcome::Appended)
     }
