@@ -126,7 +126,7 @@ const PACED: Range<usize> = 4..7;
 const ORDERS: Range<usize> = 4..8;
 const ALL: Range<usize> = 0..WORKLOADS.len();
 /// The workloads whose rates must be flat after the warm-up. They depend on batching, and rise for the longest time.
-const BATCHING: Range<usize> = 2..4;
+const BATCHING: [usize; 3] = [PIPELINED, RANDOM.end - 1, ORDERS.end - 1];
 
 /// The result of one run.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
@@ -207,7 +207,11 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         System::new(kafka_name("`compression.type=lz4`, `linger.ms=5`"), "page cache"),
         System::new(format!("RocketMQ {NEWEST_VERSION}, DLedger"), "page cache"),
     ];
-    let mut machine = String::new();
+    let method = |machine: String| {
+        let (runs, seconds) = (arguments.runs, arguments.seconds);
+        let cold = if arguments.cold { "without a warm-up, " } else { "" };
+        format!("Medians of {runs} runs of {seconds} s beside each peer, {cold}on {machine}.")
+    };
     if let Some(java) = kafka_java {
         let flotilla = Peer {
             servers: &FlotillaCluster::start(&java)?,
@@ -217,7 +221,9 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             servers: &KafkaCluster::start(&java)?,
             configurations: &[(1, ALL), (2, ALL), (3, ORDERS)],
         };
-        machine = alternate(arguments, &[flotilla, kafka], ALL, &mut systems)?;
+        let machine = alternate(arguments, &[flotilla, kafka], ALL, &mut systems)?;
+        // Written after each peer, so that a failure of the next one loses nothing.
+        write(arguments, &systems, &method(machine))?;
     }
     if let Some(java) = rocketmq_java {
         let cluster = ApacheCluster::start_for_benchmark(java)?;
@@ -226,15 +232,9 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             servers: &cluster,
             configurations: &[(4, RANDOM)],
         };
-        machine = alternate(arguments, &[rocketmq], RANDOM, &mut systems)?;
+        let machine = alternate(arguments, &[rocketmq], RANDOM, &mut systems)?;
+        write(arguments, &systems, &method(machine))?;
     }
-    let method = format!(
-        "Medians of {} runs of {} s beside each peer, {}on {machine}.",
-        arguments.runs,
-        arguments.seconds,
-        if arguments.cold { "without a warm-up, " } else { "" }
-    );
-    write(arguments, &systems, &method)?;
     print!("{}", fs::read_to_string(arguments.out.join("peers.md"))?);
     Ok(())
 }
