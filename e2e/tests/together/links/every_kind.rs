@@ -36,11 +36,12 @@ fn place(clients: &mut [Client], queue: u32) -> (&mut Client, u32) {
 }
 
 /// Waits until the source has stored `count` messages, the delayed ones included. Returns the ends of its queues.
-fn await_stored(clients: &mut [Client], count: u32) -> Result<Vec<i64>> {
+fn await_stored(source: &impl Source, count: u32) -> Result<Vec<i64>> {
     wait::until("the source has all messages", PROGRESS, || {
-        let mut ends = Vec::new();
+        // Apache closes a connection that is idle for two minutes, and the sends before this can take longer.
+        let (mut clients, mut ends) = (source.connect()?, Vec::new());
         for queue in 0..QUEUES {
-            let (client, id) = place(clients, queue);
+            let (client, id) = place(&mut clients, queue);
             ends.push(client.max_offset(TOPIC, id)?);
         }
         ensure!(
@@ -54,7 +55,6 @@ fn await_stored(clients: &mut [Client], count: u32) -> Result<Vec<i64>> {
 pub fn check(source: &mut impl Source) -> Result<()> {
     let mut target = Cluster::start(3)?;
     source.create(TOPIC, QUEUES)?;
-    let mut clients = source.connect()?;
     let mut by_grpc = 0;
     if let Some(address) = source.grpc_address()? {
         by_grpc = 100;
@@ -62,7 +62,7 @@ pub fn check(source: &mut impl Source) -> Result<()> {
         links::grpc(target.folder(), &address, &task, "sent ", by_grpc as usize)?;
     }
     links::official_send(target.folder(), &source.address(), TOPIC, 0..MESSAGES / 2)?;
-    await_stored(&mut clients, by_grpc + MESSAGES / 2)?;
+    await_stored(source, by_grpc + MESSAGES / 2)?;
     let settings = json!({ "source": [source.address()], "topics": [TOPIC], "bytes_per_second": BYTES_PER_SECOND });
     links::put(&target.http(0), &settings)?;
     wait::until("the first copies", PROGRESS, || {
@@ -75,7 +75,7 @@ pub fn check(source: &mut impl Source) -> Result<()> {
     source.crash()?;
     links::official_send(target.folder(), &source.address(), TOPIC, MESSAGES / 2..MESSAGES)?;
     let total = by_grpc + MESSAGES;
-    await_stored(&mut source.connect()?, total)?;
+    await_stored(source, total)?;
     links::restart_leader(&mut target, TOPIC)?;
     source.crash()?;
     let mut clients = source.connect()?;
