@@ -56,6 +56,9 @@ impl Task {
         option.set_long_polling_timeout(Duration::from_secs(8));
         if let Some(seconds) = self.number("timeout") {
             option.set_timeout(Duration::from_secs(seconds));
+            // This client's deadline for a receive is its polling time. A poll lasts at most 20 s, so a longer one leaves
+            // time for a late response, whose messages would otherwise arrive as a second attempt.
+            option.set_long_polling_timeout(Duration::from_secs(seconds.max(8)));
         }
         if let Some((user, password)) = self.word("user").split_once(':') {
             option.set_access_key(user);
