@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use bytes::BytesMut;
+use flotilla_api::remoting::codes::response::SYSTEM_BUSY;
 use flotilla_e2e::client::{Client, SUCCESS, is_transient, pull_request, send_request};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::progress;
@@ -181,9 +182,9 @@ fn old_messages_for_thousands_cost_a_bounded_amount() {
     let before = usage.resident_bytes().expect("memory");
     let mut good = cluster.client(0).expect("connect");
     let port = cluster.nodes()[0].ports.remoting;
-    let (done, answered, timed_out) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
+    let (answered, timed_out) = (AtomicU64::new(0), AtomicU64::new(0));
     let (median, slowest) = std::thread::scope(|scope| {
-        scope.spawn(|| {
+        let reading = scope.spawn(|| {
             let mut readers: Vec<Raw> = (0..clients).map(|_| Raw::connect(port).expect("connect")).collect();
             for round in 0..sized(2_usize, 20) {
                 for (number, reader) in readers.iter_mut().enumerate() {
@@ -194,7 +195,8 @@ fn old_messages_for_thousands_cost_a_bounded_amount() {
                 }
                 for reader in &mut readers {
                     let response = reader.answer().expect("answer");
-                    if is_transient(&response) {
+                    // The node responds with SYSTEM_BUSY if a pull has timed out waiting for the response budget.
+                    if is_transient(&response) || response.code == SYSTEM_BUSY {
                         timed_out.fetch_add(1, Ordering::Relaxed);
                         continue;
                     }
@@ -202,9 +204,8 @@ fn old_messages_for_thousands_cost_a_bounded_amount() {
                     answered.fetch_add(1, Ordering::Relaxed);
                 }
             }
-            done.store(true, Ordering::Relaxed);
         });
-        use_beside(&mut good, || done.load(Ordering::Relaxed))
+        use_beside(&mut good, || reading.is_finished())
     });
     let peak = usage.peak_bytes().expect("memory");
     let answered = answered.load(Ordering::Relaxed);
