@@ -4,7 +4,7 @@ import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.concurrent.Semaphore;
+import java.util.concurrent.CountDownLatch;
 import java.util.function.Supplier;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
@@ -19,37 +19,36 @@ final class ClosedLoop {
         while (producers.size() < count) {
             producers.add(KafkaClients.producer(topic));
         }
-        Measurement measurement = new Measurement();
         long end = System.nanoTime() + (long) (seconds * 1e9);
-        List<Thread> threads = new ArrayList<>();
-        for (KafkaProducer<byte[], byte[]> producer : producers.subList(0, count)) {
-            Thread thread = new Thread(() -> {
-                Semaphore slots = new Semaphore(window);
-                while (System.nanoTime() - end < 0) {
-                    slots.acquireUninterruptibly();
-                    send(producer, new ProducerRecord<>(topic, bodies.get()), measurement, slots);
-                }
-                slots.acquireUninterruptibly(window);
-            });
-            thread.start();
-            threads.add(thread);
+        Run run = new Run(topic, bodies, end, new Measurement(), new CountDownLatch(count * window));
+        for (int slot = 0; slot < window; slot++) {
+            producers.subList(0, count).forEach(run::send);
         }
-        for (Thread thread : threads) {
-            thread.join();
-        }
-        return measurement.result(0, 0);
+        run.slots().await();
+        return run.measurement().result(0, 0);
     }
 
-    private static void send(
-        KafkaProducer<byte[], byte[]> producer, ProducerRecord<byte[], byte[]> record, Measurement measurement, Semaphore slots) {
-        long sent = System.nanoTime();
-        producer.send(record, (metadata, error) -> {
-            if (error == null) {
-                measurement.complete(sent);
-            } else {
-                measurement.fail();
+    private record Run(String topic, Supplier<byte[]> bodies, long end, Measurement measurement, CountDownLatch slots) {
+        /**
+         * Keeps one message in flight until the end of the run, or until a send fails. The callback sends the next one, so
+         * the messages of one response form the next batch. From another thread they would race with the producer's
+         * sender, which would then send small batches at several times the cost.
+         */
+        void send(KafkaProducer<byte[], byte[]> producer) {
+            long sent = System.nanoTime();
+            if (sent - end >= 0) {
+                slots.countDown();
+                return;
             }
-            slots.release();
-        });
+            producer.send(new ProducerRecord<>(topic, bodies.get()), (metadata, error) -> {
+                if (error == null) {
+                    measurement.complete(sent);
+                    send(producer);
+                } else {
+                    measurement.fail();
+                    slots.countDown();
+                }
+            });
+        }
     }
 }
