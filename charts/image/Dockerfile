@@ -13,12 +13,13 @@ COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/source/target \
     cargo build --release --locked --package flotilla-broker --bin flotilla \
     && strip --strip-debug -o /flotilla target/release/flotilla \
-    && install --directory --owner=10001 --group=10001 --mode=750 /data
+    && install --directory --owner=10001 --group=0 --mode=771 /data/flotilla
 
 # glibc, libstdc++ and nothing else: no shell, no package manager.
 FROM gcr.io/distroless/cc-debian12
 COPY --from=build /flotilla /usr/local/bin/flotilla
-COPY --from=build --chown=10001:10001 /data /var/lib/flotilla
+# Any user id can enter the working directory, and can write to it in group 0, in which OpenShift runs containers.
+COPY --from=build /data/ /var/lib/
 WORKDIR /var/lib/flotilla
 USER 10001:10001
 # Makes glibc return RocksDB's freed buffers to the system: see docs/sizing.md.

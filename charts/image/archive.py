@@ -85,7 +85,7 @@ class Layer:
         with tarfile.open(fileobj=packed, mode="w", format=tarfile.PAX_FORMAT) as tar:
             for place, (kind, mode, owner, content) in sorted(self.entries.items()):
                 entry = tarfile.TarInfo(place.lstrip("/"))
-                entry.type, entry.mode, entry.uid, entry.gid, entry.size = kind, mode, owner, owner, len(content)
+                entry.type, entry.mode, entry.uid, entry.gid, entry.size = kind, mode, owner, 0, len(content)
                 tar.addfile(entry, io.BytesIO(content))
         return packed.getvalue()
 
@@ -231,7 +231,8 @@ def main():
     for place, text in FILES.items():
         layer.file(place, text.encode())
     layer.folder("/tmp", 0o1777)
-    layer.folder(DATA, 0o750, USER)
+    # As in the Dockerfile.
+    layer.folder(DATA, 0o771, USER)
     environment = ["PATH=/usr/local/bin:/usr/bin:/bin", *settings.get("Env", [])]
     settings |= {"User": f"{USER}:{USER}", "WorkingDir": DATA, "Env": environment}
     write(options.out, options.name, layer, settings, machine)

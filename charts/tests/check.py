@@ -8,6 +8,7 @@
 * The program takes the configuration files in it.
 * Values in `refused.yaml` are refused, and the message says why.
 * Installs and upgrades do what they must, by what they see in a cluster: `upgrades.py`.
+* Flux and OpenShift accept the objects, and the settings of pods reach every pod: `platforms.py`.
 * Every figure that an alert or the dashboard asks for is one that running processes export, and the manual says
   what to do about each alert.
 
@@ -117,6 +118,7 @@ def unpack_programs(tools):
 
 
 def check(options):
+    import platforms
     import upgrades
     import yaml
 
@@ -140,6 +142,7 @@ def check(options):
     faults += [f"{kind} {name}: no namespace" for text in rendered.values() for (kind, name), one in objects(text).items()
                if one["metadata"].get("namespace") != "messaging"]
     faults += upgrades.check(options.tools / "bin/helm4")
+    faults += platforms.check(options.tools / "bin/helm4")
     if options.program:
         faults += take_configuration(options.program, everything.values())
         faults += name_figures(options.program, everything.values())

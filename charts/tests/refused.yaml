@@ -77,3 +77,7 @@
   says: "073"
 - values: { users: [{ name: u, rules: null }] }
   says: /users/0/rules
+- values: { ids: { user: 0 } }
+  says: /ids/user
+- values: { jobs: { extraEnv: [{ value: nameless }] } }
+  says: /jobs/extraEnv

@@ -70,10 +70,10 @@ imagePullPolicy: {{ $.Values.image.pullPolicy }}
 args: {{ index . 2 | toJson }}
 env:
   - { name: FLOTILLA_HTTP, value: {{ include "flotilla.http" $ | quote }} }
-  {{- range $access.environment }}
+  {{- range concat ($access.environment | default list) (($.Values.jobs).extraEnv | default list) }}
   - {{ toJson . }}
   {{- end }}
-{{- with $access.mounts }}
+{{- with concat ($access.mounts | default list) (($.Values.jobs).extraVolumeMounts | default list) }}
 volumeMounts:
   {{- range . }}
   - {{ toJson . }}
@@ -86,9 +86,11 @@ resources:
   limits: { memory: 128Mi }
 {{- end }}
 
-{{/* Pod settings that those containers need. Takes the same access. */}}
-{{- define "flotilla.commandVolumes" -}}
-{{- with (fromJson .).volumes -}}
+{{/* Scheduling and volumes of a pod with those containers, each after a line break. Takes (list $ access). */}}
+{{- define "flotilla.commandPod" }}
+{{- $jobs := (first .).Values.jobs | default dict }}
+{{- include "flotilla.scheduling" $jobs }}
+{{- with concat ((last . | fromJson).volumes | default list) ($jobs.extraVolumes | default list) }}
 volumes:
   {{- range . }}
   - {{ toJson . }}
@@ -106,7 +108,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ include "flotilla.name" $ }}-{{ .name }}
-  namespace: {{ $.Release.Namespace }}
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "flotilla.labels" (list $ $component) | nindent 4 }}
   annotations:
@@ -117,6 +119,9 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     # Lets Helm 4 print the log of a failed job.
     helm.sh/hook-output-log-policy: hook-failed
+    {{- with ($.Values.jobs).annotations }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
 spec:
   backoffLimit: {{ hasKey . "seconds" | ternary 0 2 }}
   {{- if .seconds }}
@@ -129,6 +134,13 @@ spec:
     metadata:
       labels:
         {{- include "flotilla.selector" (list $ $component) | nindent 8 }}
+        {{- with ($.Values.jobs).podLabels }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+      {{- with ($.Values.jobs).podAnnotations }}
+      annotations:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
     spec:
       restartPolicy: Never
       {{- with .seconds }}
@@ -140,8 +152,8 @@ spec:
         {{- range $name, $arguments := .commands }}
         - {{- include "flotilla.command" (list $ $name $arguments $job.access) | nindent 10 }}
         {{- end }}
-      {{- with include "flotilla.commandVolumes" .access }}
-      {{- . | nindent 6 }}
+      {{- with include "flotilla.commandPod" (list $ .access) }}
+      {{- . | trim | nindent 6 }}
       {{- end }}
 {{- end }}
 {{- end }}

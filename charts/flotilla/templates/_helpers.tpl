@@ -23,7 +23,7 @@
 {{- define "flotilla.selector" -}}
 {{- $ := index . 0 -}}
 app.kubernetes.io/name: {{ $.Chart.Name }}
-app.kubernetes.io/instance: {{ $.Release.Name }}
+app.kubernetes.io/instance: {{ quote $.Release.Name }}
 {{- with index . 1 }}
 app.kubernetes.io/component: {{ . }}
 {{- end }}
@@ -35,7 +35,8 @@ app.kubernetes.io/component: {{ . }}
 {{ include "flotilla.selector" . }}
 app.kubernetes.io/version: {{ $.Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ $.Release.Service }}
-helm.sh/chart: {{ $.Chart.Name }}-{{ $.Chart.Version }}
+{{- /* Flux appends `+DIGEST` to the version. A label cannot contain `+`, and must end in a letter or digit. */}}
+helm.sh/chart: {{ printf "%s-%s" $.Chart.Name $.Chart.Version | replace "+" "_" | trunc 63 | trimAll "-_." }}
 {{- end }}
 
 {{/* DNS domain of a StatefulSet's pods. Takes (list $ component). */}}
@@ -108,11 +109,15 @@ metrics_address = {{ quote . }}
 {{- end }}
 {{- end }}
 
+{{/* `ids` is absent when an older chart's values are reused. */}}
 {{- define "flotilla.podSecurity" -}}
+{{- $ids := .Values.ids | default dict -}}
 runAsNonRoot: true
-runAsUser: 10001
-runAsGroup: 10001
-fsGroup: 10001
+{{- if not $ids.fromPlatform }}
+runAsUser: {{ dig "user" 10001 $ids | int64 }}
+runAsGroup: {{ dig "group" 10001 $ids | int64 }}
+fsGroup: {{ dig "group" 10001 $ids | int64 }}
+{{- end }}
 fsGroupChangePolicy: OnRootMismatch
 seccompProfile: { type: RuntimeDefault }
 {{- end }}
@@ -156,7 +161,11 @@ topologySpreadConstraints:
       matchLabels:
         {{- $selector | nindent 8 }}
   {{- end }}
-{{- with index . 2 }}
+{{- include "flotilla.scheduling" (index . 2) }}
+{{- end }}
+
+{{/* The scheduling settings among the values of a component, each after a line break. */}}
+{{- define "flotilla.scheduling" }}
 {{- with .nodeSelector }}
 nodeSelector:
   {{- toYaml . | nindent 2 }}
@@ -170,8 +179,14 @@ affinity:
   {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- with .priorityClassName }}
-priorityClassName: {{ . }}
+priorityClassName: {{ quote . }}
 {{- end }}
+{{- end }}
+
+{{/* The items of a list that may be empty or absent, each after a line break. */}}
+{{- define "flotilla.items" }}
+{{- range . }}
+- {{ toJson . }}
 {{- end }}
 {{- end }}
 

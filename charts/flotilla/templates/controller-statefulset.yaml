@@ -2,7 +2,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ include "flotilla.name" . }}-controller
-  namespace: {{ $.Release.Namespace }}
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "flotilla.labels" (list . "controller") | nindent 4 }}
   annotations:
@@ -53,7 +53,7 @@ spec:
           value: $(FLOTILLA_NODE).{{ include "flotilla.domain" (list . "controller") }}
         - name: FLOTILLA_MACHINE
           valueFrom: { fieldRef: { fieldPath: spec.nodeName } }
-        {{- with print (include "flotilla.commandEnvironment" .) (include "flotilla.storageEnvironment" .) }}
+        {{- with print (include "flotilla.commandEnvironment" .) (include "flotilla.storageEnvironment" .) (include "flotilla.items" .Values.controller.extraEnv) }}
         {{- . | trim | nindent 8 }}
         {{- end }}
       ports:
@@ -68,13 +68,13 @@ spec:
       volumeMounts:
         - { name: configuration, mountPath: /etc/flotilla, readOnly: true }
         - { name: data, mountPath: /var/lib/flotilla }
-        {{- with print (include "flotilla.secretMounts" .) (include "flotilla.storageMounts" .) }}
+        {{- with print (include "flotilla.secretMounts" .) (include "flotilla.storageMounts" .) (include "flotilla.items" .Values.controller.extraVolumeMounts) }}
         {{- . | trim | nindent 8 }}
         {{- end }}
   volumes:
     - name: configuration
       configMap: { name: {{ include "flotilla.name" . }}-controller }
-    {{- with print (include "flotilla.secretVolumes" .) (include "flotilla.storageVolumes" .) }}
+    {{- with print (include "flotilla.secretVolumes" .) (include "flotilla.storageVolumes" .) (include "flotilla.items" .Values.controller.extraVolumes) }}
     {{- . | trim | nindent 4 }}
     {{- end }}
 {{- end }}

@@ -4,7 +4,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ include "flotilla.name" $ }}-dashboard
-  namespace: {{ $.Release.Namespace }}
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "flotilla.labels" (list $ "") | nindent 4 }}
     {{- toYaml .labels | nindent 4 }}

@@ -64,7 +64,7 @@ spec:
 {{- $ := index . 0 -}}
 {{- $name := index . 1 -}}
 name: {{ $name }}
-namespace: {{ $.Release.Namespace }}
+namespace: {{ quote $.Release.Namespace }}
 labels:
   {{- include "flotilla.labels" (list $ "external") | nindent 2 }}
 {{- with $.Values.external.annotations }}

@@ -2,7 +2,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ include "flotilla.name" . }}-node
-  namespace: {{ $.Release.Namespace }}
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "flotilla.labels" (list . "node") | nindent 4 }}
   annotations:
@@ -47,7 +47,7 @@ spec:
         - --set=policy.stop_wait_seconds={{ include "flotilla.stopWait" . }}
       env:
         {{- include "flotilla.nodeEnvironment" . | nindent 8 }}
-        {{- with print (include "flotilla.commandEnvironment" .) (include "flotilla.storageEnvironment" .) }}
+        {{- with print (include "flotilla.commandEnvironment" .) (include "flotilla.storageEnvironment" .) (include "flotilla.items" .Values.node.extraEnv) }}
         {{- . | trim | nindent 8 }}
         {{- end }}
       ports:
@@ -68,7 +68,7 @@ spec:
         {{- if include "flotilla.nodesFindZones" . }}
         - { name: account, mountPath: /etc/flotilla-account, readOnly: true }
         {{- end }}
-        {{- with print (include "flotilla.secretMounts" .) (include "flotilla.storageMounts" .) }}
+        {{- with print (include "flotilla.secretMounts" .) (include "flotilla.storageMounts" .) (include "flotilla.items" .Values.node.extraVolumeMounts) }}
         {{- . | trim | nindent 8 }}
         {{- end }}
   volumes:
@@ -81,7 +81,7 @@ spec:
           - serviceAccountToken: { path: token }
           - configMap: { name: kube-root-ca.crt }
     {{- end }}
-    {{- with print (include "flotilla.secretVolumes" .) (include "flotilla.storageVolumes" .) }}
+    {{- with print (include "flotilla.secretVolumes" .) (include "flotilla.storageVolumes" .) (include "flotilla.items" .Values.node.extraVolumes) }}
     {{- . | trim | nindent 4 }}
     {{- end }}
 {{- end }}

@@ -84,7 +84,7 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: {{ $secret }}
-  namespace: {{ $.Release.Namespace }}
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "flotilla.labels" (list $ "") | nindent 4 }}
   annotations:

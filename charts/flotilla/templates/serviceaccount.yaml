@@ -3,7 +3,7 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: {{ include "flotilla.serviceAccount" . }}
-  namespace: {{ $.Release.Namespace }}
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "flotilla.labels" (list . "") | nindent 4 }}
   {{- with .Values.serviceAccount.annotations }}
@@ -19,7 +19,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: {{ include "flotilla.name" . }}-zones
-  namespace: {{ $.Release.Namespace }}
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "flotilla.labels" (list . "") | nindent 4 }}
 rules:
@@ -29,10 +29,10 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   name: {{ include "flotilla.name" . }}-zones
-  namespace: {{ $.Release.Namespace }}
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "flotilla.labels" (list . "") | nindent 4 }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ include "flotilla.name" . }}-zones }
 subjects:
-  - { kind: ServiceAccount, name: {{ include "flotilla.serviceAccount" . }}, namespace: {{ $.Release.Namespace }} }
+  - { kind: ServiceAccount, name: {{ include "flotilla.serviceAccount" . }}, namespace: {{ quote $.Release.Namespace }} }
 {{- end }}

@@ -4,10 +4,10 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: mq-flotilla
-  namespace: messaging
+  namespace: "messaging"
   labels:
     app.kubernetes.io/name: flotilla
-    app.kubernetes.io/instance: mq
+    app.kubernetes.io/instance: "mq"
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: flotilla-0.4.0
@@ -15,7 +15,7 @@ spec:
   podSelector:
     matchLabels:
       app.kubernetes.io/name: flotilla
-      app.kubernetes.io/instance: mq
+      app.kubernetes.io/instance: "mq"
   policyTypes: [Ingress]
   ingress:
     # Clients.
@@ -32,7 +32,7 @@ spec:
         - podSelector:
             matchLabels:
               app.kubernetes.io/name: flotilla
-              app.kubernetes.io/instance: mq
+              app.kubernetes.io/instance: "mq"
     # The admin API.
     - ports:
         - { port: http }
@@ -44,10 +44,10 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: mq-flotilla-controller
-  namespace: messaging
+  namespace: "messaging"
   labels:
     app.kubernetes.io/name: flotilla
-    app.kubernetes.io/instance: mq
+    app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: controller
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
@@ -59,7 +59,7 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: flotilla
-      app.kubernetes.io/instance: mq
+      app.kubernetes.io/instance: "mq"
       app.kubernetes.io/component: controller
 ---
 # Source: flotilla/templates/pdb.yaml
@@ -67,10 +67,10 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: mq-flotilla-node
-  namespace: messaging
+  namespace: "messaging"
   labels:
     app.kubernetes.io/name: flotilla
-    app.kubernetes.io/instance: mq
+    app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: node
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
@@ -82,7 +82,7 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: flotilla
-      app.kubernetes.io/instance: mq
+      app.kubernetes.io/instance: "mq"
       app.kubernetes.io/component: node
 ---
 # Source: flotilla/templates/serviceaccount.yaml
@@ -90,10 +90,10 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: mq-flotilla
-  namespace: messaging
+  namespace: "messaging"
   labels:
     app.kubernetes.io/name: flotilla
-    app.kubernetes.io/instance: mq
+    app.kubernetes.io/instance: "mq"
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: flotilla-0.4.0
@@ -104,10 +104,10 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: mq-flotilla-controller
-  namespace: messaging
+  namespace: "messaging"
   labels:
     app.kubernetes.io/name: flotilla
-    app.kubernetes.io/instance: mq
+    app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: controller
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
@@ -133,10 +133,10 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: mq-flotilla-node
-  namespace: messaging
+  namespace: "messaging"
   labels:
     app.kubernetes.io/name: flotilla
-    app.kubernetes.io/instance: mq
+    app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: node
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
@@ -167,10 +167,10 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: mq-flotilla-zones
-  namespace: messaging
+  namespace: "messaging"
   labels:
     app.kubernetes.io/name: flotilla
-    app.kubernetes.io/instance: mq
+    app.kubernetes.io/instance: "mq"
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: flotilla-0.4.0
@@ -182,26 +182,26 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   name: mq-flotilla-zones
-  namespace: messaging
+  namespace: "messaging"
   labels:
     app.kubernetes.io/name: flotilla
-    app.kubernetes.io/instance: mq
+    app.kubernetes.io/instance: "mq"
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: flotilla-0.4.0
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: mq-flotilla-zones }
 subjects:
-  - { kind: ServiceAccount, name: mq-flotilla, namespace: messaging }
+  - { kind: ServiceAccount, name: mq-flotilla, namespace: "messaging" }
 ---
 # Source: flotilla/templates/services.yaml
 apiVersion: v1
 kind: Service
 metadata:
   name: mq-flotilla-controller
-  namespace: messaging
+  namespace: "messaging"
   labels:
     app.kubernetes.io/name: flotilla
-    app.kubernetes.io/instance: mq
+    app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: controller
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
@@ -211,7 +211,7 @@ spec:
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: flotilla
-    app.kubernetes.io/instance: mq
+    app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: controller
   ports:
     - { name: controller, port: 9878, targetPort: controller }
@@ -222,10 +222,10 @@ apiVersion: v1
 kind: Service
 metadata:
   name: mq-flotilla-node
-  namespace: messaging
+  namespace: "messaging"
   labels:
     app.kubernetes.io/name: flotilla
-    app.kubernetes.io/instance: mq
+    app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: node
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
@@ -235,7 +235,7 @@ spec:
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: flotilla
-    app.kubernetes.io/instance: mq
+    app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: node
   ports:
     - { name: http, port: 9880, targetPort: http }
@@ -247,10 +247,10 @@ apiVersion: v1
 kind: Service
 metadata:
   name: mq-flotilla
-  namespace: messaging
+  namespace: "messaging"
   labels:
     app.kubernetes.io/name: flotilla
-    app.kubernetes.io/instance: mq
+    app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: client
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
@@ -259,7 +259,7 @@ spec:
   type: ClusterIP
   selector:
     app.kubernetes.io/name: flotilla
-    app.kubernetes.io/instance: mq
+    app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: node
   ports:
     - { name: name-server, port: 9876, targetPort: name-server }
@@ -273,17 +273,17 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: mq-flotilla-controller
-  namespace: messaging
+  namespace: "messaging"
   labels:
     app.kubernetes.io/name: flotilla
-    app.kubernetes.io/instance: mq
+    app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: controller
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: flotilla-0.4.0
   annotations:
     # Lets an upgrade detect whether it replaces pods.
-    checksum/pods: a84519b6e5fda9967f7929e8be8a13dee7330af6a5ff0e6f3f13dde3a11fe261
+    checksum/pods: 6579a9280e5bbc5998282e67c343663e6742af46f61670f93563198c32b6d58e
 spec:
   serviceName: mq-flotilla-controller
   replicas: 3
@@ -292,7 +292,7 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: flotilla
-      app.kubernetes.io/instance: mq
+      app.kubernetes.io/instance: "mq"
       app.kubernetes.io/component: controller
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
@@ -309,7 +309,7 @@ spec:
     metadata:
       labels:
         app.kubernetes.io/name: flotilla
-        app.kubernetes.io/instance: mq
+        app.kubernetes.io/instance: "mq"
         app.kubernetes.io/component: controller
       annotations:
         checksum/configuration: 6c5655295294252ab6a27d5a5d9140780e63963542cecd16d7bdc3026e487f48
@@ -332,7 +332,7 @@ spec:
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: flotilla
-              app.kubernetes.io/instance: mq
+              app.kubernetes.io/instance: "mq"
               app.kubernetes.io/component: controller
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
@@ -340,7 +340,7 @@ spec:
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: flotilla
-              app.kubernetes.io/instance: mq
+              app.kubernetes.io/instance: "mq"
               app.kubernetes.io/component: controller
       # Covers the wait for a safe quorum, the leadership transfer and shutdown.
       terminationGracePeriodSeconds: 3630
@@ -402,17 +402,17 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: mq-flotilla-node
-  namespace: messaging
+  namespace: "messaging"
   labels:
     app.kubernetes.io/name: flotilla
-    app.kubernetes.io/instance: mq
+    app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: node
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: flotilla-0.4.0
   annotations:
     # Lets an upgrade detect whether it replaces pods.
-    checksum/pods: 174978aba3386ce771f7488c3650a7c8d9f9273f843007edd06de117a89b2b64
+    checksum/pods: 006ed287c68c7bbe0e4ed0608b7c795bd5ce9fa338a9c8c3562bbfd93329ffdf
 spec:
   serviceName: mq-flotilla-node
   replicas: 3
@@ -420,7 +420,7 @@ spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: flotilla
-      app.kubernetes.io/instance: mq
+      app.kubernetes.io/instance: "mq"
       app.kubernetes.io/component: node
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
@@ -437,7 +437,7 @@ spec:
     metadata:
       labels:
         app.kubernetes.io/name: flotilla
-        app.kubernetes.io/instance: mq
+        app.kubernetes.io/instance: "mq"
         app.kubernetes.io/component: node
       annotations:
         checksum/configuration: 7bbdfd972f8f63f64b0b3fbd458821571cf5ae6298d15bdef2c1bd5e2464e82e
@@ -460,7 +460,7 @@ spec:
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: flotilla
-              app.kubernetes.io/instance: mq
+              app.kubernetes.io/instance: "mq"
               app.kubernetes.io/component: node
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
@@ -468,7 +468,7 @@ spec:
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: flotilla
-              app.kubernetes.io/instance: mq
+              app.kubernetes.io/instance: "mq"
               app.kubernetes.io/component: node
       # Covers the wait for a safe quorum, client draining, leadership transfers and shutdown.
       terminationGracePeriodSeconds: 3660
@@ -560,10 +560,10 @@ apiVersion: v1
 kind: Pod
 metadata:
   name: mq-flotilla-test
-  namespace: messaging
+  namespace: "messaging"
   labels:
     app.kubernetes.io/name: flotilla
-    app.kubernetes.io/instance: mq
+    app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: test
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
@@ -648,10 +648,10 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: mq-flotilla-image-must-be-pullable
-  namespace: messaging
+  namespace: "messaging"
   labels:
     app.kubernetes.io/name: flotilla
-    app.kubernetes.io/instance: mq
+    app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: scale
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
@@ -670,7 +670,7 @@ spec:
     metadata:
       labels:
         app.kubernetes.io/name: flotilla
-        app.kubernetes.io/instance: mq
+        app.kubernetes.io/instance: "mq"
         app.kubernetes.io/component: scale
     spec:
       restartPolicy: Never
@@ -707,10 +707,10 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: mq-flotilla-upgrade-check
-  namespace: messaging
+  namespace: "messaging"
   labels:
     app.kubernetes.io/name: flotilla
-    app.kubernetes.io/instance: mq
+    app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: scale
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
@@ -729,7 +729,7 @@ spec:
     metadata:
       labels:
         app.kubernetes.io/name: flotilla
-        app.kubernetes.io/instance: mq
+        app.kubernetes.io/instance: "mq"
         app.kubernetes.io/component: scale
     spec:
       restartPolicy: Never
@@ -767,10 +767,10 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: mq-flotilla-scale-before
-  namespace: messaging
+  namespace: "messaging"
   labels:
     app.kubernetes.io/name: flotilla
-    app.kubernetes.io/instance: mq
+    app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: scale
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
@@ -787,7 +787,7 @@ spec:
     metadata:
       labels:
         app.kubernetes.io/name: flotilla
-        app.kubernetes.io/instance: mq
+        app.kubernetes.io/instance: "mq"
         app.kubernetes.io/component: scale
     spec:
       restartPolicy: Never
@@ -823,10 +823,10 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: mq-flotilla-scale-before-rollback
-  namespace: messaging
+  namespace: "messaging"
   labels:
     app.kubernetes.io/name: flotilla
-    app.kubernetes.io/instance: mq
+    app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: scale
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
@@ -843,7 +843,7 @@ spec:
     metadata:
       labels:
         app.kubernetes.io/name: flotilla
-        app.kubernetes.io/instance: mq
+        app.kubernetes.io/instance: "mq"
         app.kubernetes.io/component: scale
     spec:
       restartPolicy: Never
@@ -879,10 +879,10 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: mq-flotilla-scale-after
-  namespace: messaging
+  namespace: "messaging"
   labels:
     app.kubernetes.io/name: flotilla
-    app.kubernetes.io/instance: mq
+    app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: scale
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
@@ -899,7 +899,7 @@ spec:
     metadata:
       labels:
         app.kubernetes.io/name: flotilla
-        app.kubernetes.io/instance: mq
+        app.kubernetes.io/instance: "mq"
         app.kubernetes.io/component: scale
     spec:
       restartPolicy: Never

@@ -2,3 +2,5 @@
 upgrade: null
 stop: null
 audit: null
+jobs: null
+ids: null

@@ -6,12 +6,18 @@ apiVersion: v1
 kind: Pod
 metadata:
   name: {{ include "flotilla.name" . }}-test
-  namespace: {{ $.Release.Namespace }}
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "flotilla.labels" (list . "test") | nindent 4 }}
+    {{- with (.Values.jobs).podLabels }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    {{- with (.Values.jobs).podAnnotations }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
 spec:
   restartPolicy: Never
   {{- include "flotilla.pod" (list .) | nindent 2 }}
@@ -21,6 +27,6 @@ spec:
     - {{- include "flotilla.command" (list . "consume" (list "consume" "--server" $server "--topic" $topic "--group" $topic "--from" "first" "--count" "1") $access) | nindent 6 }}
   containers:
     - {{- include "flotilla.command" (list . "delete" (list "admin" "topics" $topic "--delete") $access) | nindent 6 }}
-  {{- with include "flotilla.commandVolumes" $access }}
-  {{- . | nindent 2 }}
+  {{- with include "flotilla.commandPod" (list . $access) }}
+  {{- . | trim | nindent 2 }}
   {{- end }}
