@@ -81,3 +81,7 @@
   says: /ids/user
 - values: { jobs: { extraEnv: [{ value: nameless }] } }
   says: /jobs/extraEnv
+- values: { monitoring: { alerts: { deadLetters: -1 } } }
+  says: /monitoring/alerts/deadLetters
+- values: { monitoring: { alerts: { runbookUrl: "https://git.example.com/alerts.md#top" } } }
+  says: /monitoring/alerts/runbookUrl

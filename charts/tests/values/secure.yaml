@@ -6,6 +6,8 @@ topics:
   - { name: orders, queues: 12, retention: { time: 7d, bytes: 50000000000 } }
 consumer_groups:
   - { name: billing, ordered: true }
+consumerGroups:
+  - { name: reports, limits: { messages: 500, bytes: 1048576 } }
 users:
   - name: shop
     passwordSecret: { name: shop-password }
