@@ -12,6 +12,8 @@ from release import NAME, RELEASE, Release
 from trial import Scenario, Sends, Step, Trial
 
 SECURITY = "kubernetes-security.md"
+# As on OpenShift: a user that the image does not know, in group 0.
+ARBITRARY_IDS = {"user": 1000680000, "group": 0}
 
 
 def own_secrets(release: Release) -> dict[str, dict[str, object]]:
@@ -99,6 +101,29 @@ def check_template(trial: Trial) -> str:
     return f"zones: {sorted(found.values())}"
 
 
+def install_restricted(trial: Trial) -> None:
+    """With `secure`, the user must also read the mounted Secrets. The declarations run a job as that user."""
+    declared = {"topics": [{"name": "orders"}], "consumerGroups": [{"name": "readers", "limits": {"bytes": 1 << 20}}]}
+    trial.release.upgrade({"secure": True, "ids": ARBITRARY_IDS, **declared})
+    trial.release.await_health()
+
+
+def check_restricted(trial: Trial) -> str:
+    release = trial.release
+    refusal = release.shell("kubectl run unconfined --image unused --dry-run=server", fails=True)
+    expect('violates PodSecurity "restricted' in refusal, f"the namespace does not enforce `restricted`: {refusal}")
+    for pod in release.get("pods")["items"]:
+        context = pod["spec"]["securityContext"]
+        ids = {"user": context.get("runAsUser"), "group": context.get("runAsGroup")}
+        expect(ids == ARBITRARY_IDS, f"{pod['metadata']['name']} runs as {ids}")
+    release.shell(manual.command("kubernetes.md", "helm test"))
+    release.flotilla("produce", "--topic", "orders", "--body", "hello")
+    reader = ("--group", "readers", "--from", "first", "--count", "1", "--idle", "60", "--format", "body")
+    received = release.flotilla("consume", "--topic", "orders", *reader)
+    expect(received.strip() == "hello", f"consumed {received!r} instead of the message")
+    return f"user {ARBITRARY_IDS['user']}"
+
+
 SCENARIOS = [
     Scenario("reopening", install_open, [Step("refused after a timeout", Sends.MUST_SUCCEED, reopen)]),
     Scenario(
@@ -111,4 +136,5 @@ SCENARIOS = [
         install_template,
         [Step("zones, namespace and topics", Sends.MUST_SUCCEED, check_template, needs_local_cluster=True)],
     ),
+    Scenario("restricted", install_restricted, [Step("arbitrary user id", Sends.MUST_SUCCEED, check_restricted)]),
 ]
