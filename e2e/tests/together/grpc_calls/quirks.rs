@@ -1,11 +1,11 @@
-//! Tests what the C++ and C# clients depend on, by making their calls. Neither is installed for the tests.
+//! Tests what single clients depend on, by making their calls. Those for C++ and C# are not installed for the tests.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use flotilla_api::grpc::{
-    Address, AddressScheme, ClientType, Code, Encoding, Endpoints, HeartbeatRequest, NotifyClientTerminationRequest,
-    QueryRouteRequest, QueryRouteResponse, ReceiveMessageRequest,
+    Address, AddressScheme, ClientType, Code, Encoding, Endpoints, ForwardMessageToDeadLetterQueueRequest,
+    HeartbeatRequest, NotifyClientTerminationRequest, QueryRouteRequest, QueryRouteResponse, ReceiveMessageRequest,
 };
 use flotilla_bench::caller::Caller;
 use flotilla_e2e::cluster::Cluster;
@@ -13,7 +13,7 @@ use flotilla_e2e::{time_bound, wait};
 
 use super::telemetry::renewed;
 use super::wire::{Wire, framed};
-use super::{GROUP, TIMEOUT, TOPIC, address, expect, message, named, next, receive, run, seconds, some, take};
+use super::{GROUP, TIMEOUT, TOPIC, address, expect, handle, message, named, next, receive, run, seconds, some, take};
 
 /// "hello", compressed with zlib.
 const ZLIB_HELLO: [u8; 13] = [120, 156, 203, 72, 205, 201, 201, 7, 0, 6, 44, 2, 21];
@@ -47,6 +47,35 @@ fn a_zlib_body_labelled_gzip_is_delivered_decompressed() -> Result<()> {
         ensure!(received.body == "hello", "{received:?}");
         Ok(())
     })
+}
+
+/// The Go client does not repeat this call: after a failure it sends an acknowledgement.
+#[test]
+fn a_first_dead_letter_outlasts_slow_controllers() -> Result<()> {
+    let cluster = start(1)?;
+    run(async {
+        let caller = Caller::connect(address(&cluster, 0), "go".to_owned()).await?;
+        expect(&caller, "SendMessage", &message(TOPIC, "hopeless", |_| ()), Code::Ok).await?;
+        let request = ForwardMessageToDeadLetterQueueRequest {
+            group: named(GROUP),
+            topic: named(TOPIC),
+            receipt_handle: handle(&next(&caller, TOPIC).await?),
+            ..ForwardMessageToDeadLetterQueueRequest::default()
+        };
+        let mut controllers = cluster.controllers().iter();
+        controllers.clone().try_for_each(|controller| controller.pause())?;
+        let resume = async {
+            // Longer than one attempt to create the dead-letter topic.
+            tokio::time::sleep(Duration::from_secs(6)).await;
+            controllers.try_for_each(|controller| controller.resume())
+        };
+        let forward = expect(&caller, "ForwardMessageToDeadLetterQueue", &request, Code::Ok);
+        let (forwarded, resumed) = tokio::join!(forward, resume);
+        forwarded.and(resumed)
+    })?;
+    let stored = cluster.client(0)?.max_offset(&format!("%DLQ%{GROUP}"), 0)?;
+    ensure!(stored == 1, "{stored} dead letters");
+    Ok(())
 }
 
 fn endpoints(scheme: AddressScheme, host: &str, port: u16) -> Endpoints {

@@ -16,10 +16,13 @@ use flotilla_api::properties;
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::error::Failure;
+use flotilla_base::peer::controllers::ControllerError;
+use flotilla_cluster::context::leader_retry::BACKOFF_MAX;
 use flotilla_cluster::context::new_message::{MessageSource, NewMessage};
 use flotilla_cluster::context::{Broker, topic_changes};
 use flotilla_controller::topic::TopicConfig;
 use flotilla_state::{Pop, PopAck, light};
+use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::ack;
@@ -30,6 +33,10 @@ use crate::leader::send_properties;
 /// After this time, the remaining messages wait for the next claim, so that the current one does not expire while they
 /// are sent.
 const START_TIMEOUT: Duration = Duration::from_millis(DEAD_LETTER_CLAIM_MS as u64 / 2);
+
+/// How long the creation of a dead-letter topic is retried. The message is claimed by then, so a client's retry does nothing,
+/// and after a failure the message is consumed again a minute later.
+const CREATE_RETRY_TIME: Duration = Duration::from_secs(15);
 
 /// Properties that would delay a copy.
 const DELAY_PROPERTIES: [&str; 5] = [
@@ -79,7 +86,7 @@ async fn send_claimed(broker: &Arc<Broker>, claim: &Pop, dead: &DeadMessage) {
             topic,
             queue,
             offset,
-            ?failure,
+            %failure,
             "failed to move message to the dead-letter queue; a later pop retries"
         ),
     }
@@ -111,8 +118,17 @@ async fn dead_letter(broker: &Arc<Broker>, acknowledged: &PopAck, message: &[u8]
 /// Stores a copy of an encoded message in a consumer group's dead-letter topic.
 pub async fn store_dead_letter(broker: &Arc<Broker>, group: &str, message: &[u8]) -> Result<(), Failure> {
     let topic = names::dlq_topic(group);
-    if topic_changes::confirmed_topic(broker, &topic).await.is_none() {
-        topic_changes::create(broker, TopicConfig::new(topic.as_str(), 1)).await?;
+    let begun = Instant::now();
+    while topic_changes::confirmed_topic(broker, &topic).await.is_none() {
+        match topic_changes::create(broker, TopicConfig::new(topic.as_str(), 1)).await {
+            Ok(_) => break,
+            Err(ControllerError::Unknown(_) | ControllerError::Unreachable(_))
+                if begun.elapsed() < CREATE_RETRY_TIME =>
+            {
+                sleep(BACKOFF_MAX).await;
+            }
+            Err(error) => return Err(error.into()),
+        }
     }
     store_copy(broker, message, &topic).await
 }
