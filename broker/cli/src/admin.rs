@@ -26,7 +26,7 @@ use super::restore::{self, RestoreArgs};
 use super::scale::ScaleArgs;
 use super::stdout;
 use super::storage;
-use super::table::{Output, Tables};
+use super::table::{Output, Tables, parse_time};
 use super::topics::{TopicChange, changed_retention, topic_settings};
 use super::upgrade;
 use super::users::{AclsArgs, TokenArgs, UsersArgs};
@@ -185,7 +185,7 @@ enum AdminCommand {
     LightQueues(LightQueuesArgs),
     /// Look up stored messages.
     Messages(MessageSelection),
-    /// Compare the state digests of all live replicas at the same log index. Fails if they differ.
+    /// Compare the state digests of all replicas at the same log index. Fails if they differ or a replica is down.
     Digest {
         /// Raft group to check.
         #[arg(default_value = "g1")]
@@ -218,8 +218,8 @@ struct MessageSelection {
     /// Message ID.
     #[arg(long, conflicts_with_all = ["queue", "offset", "key"])]
     id: Option<String>,
-    /// Earliest store time, in milliseconds since the Unix epoch.
-    #[arg(long)]
+    /// Earliest store time, in RFC 3339 or in milliseconds since the Unix epoch.
+    #[arg(long, value_parser = parse_time)]
     since: Option<i64>,
     /// Maximum number of messages, up to 100.
     #[arg(long)]

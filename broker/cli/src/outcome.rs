@@ -11,8 +11,19 @@ use super::admin_client::parse;
 pub(super) type OutcomeCheck = fn(&Value) -> anyhow::Result<()>;
 
 pub(super) fn digests_equal(response: &Value) -> anyhow::Result<()> {
-    let DigestAnswer { equal, index, .. } = parse(response)?;
+    let DigestAnswer {
+        equal, index, members, ..
+    } = parse(response)?;
     ensure!(equal, "the replicas have different digests at log index {index}");
+    let unchecked = members
+        .iter()
+        .filter(|member| member.digest.is_none() && !member.leaving);
+    let unchecked: Vec<&str> = unchecked.map(|member| member.node.as_str()).collect();
+    ensure!(
+        unchecked.is_empty(),
+        "these nodes sent no digest, so their replicas were not compared: {}",
+        unchecked.join(",")
+    );
     Ok(())
 }
 
@@ -67,7 +78,10 @@ mod tests {
     #[test]
     fn incomplete_work_fails_the_command() {
         let digest = |equal: bool| json!({ "index": 7, "equal": equal, "members": [] });
-        let cases: [(OutcomeCheck, Value, Value, &str); 6] = [
+        let silent =
+            |leaving: bool| json!({ "index": 7, "equal": true, "members": [{ "node": "n3", "leaving": leaving }] });
+        let cases: [(OutcomeCheck, Value, Value, &str); 7] = [
+            (digests_equal, silent(true), silent(false), "not compared: n3"),
             (digests_equal, digest(true), digest(false), "log index 7"),
             (
                 all_resent,

@@ -2,7 +2,11 @@
 
 use clap::ValueEnum;
 use flotilla_api::text::escape_controls;
+use flotilla_base::backup::point_id::{parse_rfc3339, rfc3339};
 use serde_json::Value;
+
+/// The fields that hold a time in milliseconds since the Unix epoch.
+const TIMES: [&str; 2] = ["stored_at", "last_store_time"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Output {
@@ -22,7 +26,7 @@ pub fn render(items: &[Value], columns: &[Column]) -> String {
     rows.extend(
         items
             .iter()
-            .map(|item| columns.iter().map(|(_, path)| cell(at(item, path))).collect()),
+            .map(|item| columns.iter().map(|(_, path)| field(item, path)).collect()),
     );
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let widths: Vec<usize> = (0..columns.len()).map(width).collect();
@@ -39,8 +43,19 @@ pub fn render(items: &[Value], columns: &[Column]) -> String {
     text
 }
 
-fn at<'a>(item: &'a Value, path: &str) -> &'a Value {
-    path.split('.').fold(item, |value, key| &value[key])
+fn field(item: &Value, path: &str) -> String {
+    let value = path.split('.').fold(item, |value, key| &value[key]);
+    match value.as_i64() {
+        Some(time_ms) if TIMES.contains(&path) => rfc3339(time_ms),
+        _ => cell(value),
+    }
+}
+
+/// Parses a time as a table or a JSON response shows it, into milliseconds since the Unix epoch.
+pub(super) fn parse_time(text: &str) -> Result<i64, String> {
+    let parsed = text.parse().ok().or_else(|| parse_rfc3339(text));
+    parsed
+        .ok_or_else(|| "expected a time such as 2026-12-29T16:40:00Z, or milliseconds since the Unix epoch".to_owned())
 }
 
 fn cell(value: &Value) -> String {
@@ -64,6 +79,18 @@ mod tests {
     #[test]
     fn control_characters_do_not_reach_the_terminal() {
         assert_eq!(cell(&json!(["ä\u{1b}[2J\n"])), "ä\\u{1b}[2J\\n");
+    }
+
+    #[test]
+    fn times_are_shown_as_dates() {
+        let item = json!({ "stored_at": 1_700_000_000_123_i64, "offset": 1_700_000_000_123_i64 });
+        assert_eq!(field(&item, "stored_at"), "2023-11-14T22:13:20.123Z");
+        assert_eq!(field(&item, "offset"), "1700000000123");
+        assert_eq!(field(&item, "last_store_time"), "-");
+        for shown in ["2023-11-14T22:13:20.123Z", "1700000000123"] {
+            assert_eq!(parse_time(shown), Ok(1_700_000_000_123));
+        }
+        assert!(parse_time("yesterday").is_err());
     }
 
     #[test]

@@ -10,7 +10,7 @@ use flotilla_api::{message_id, properties};
 use flotilla_e2e::admin::at;
 use flotilla_e2e::client::{Client, expect, send_request};
 use flotilla_e2e::cluster::{Cluster, Shape};
-use flotilla_e2e::command::succeeds_with_progress;
+use flotilla_e2e::command::{fails, succeeds_with_progress};
 use flotilla_e2e::compaction::{self, KeyModel, Replay, key, key_path, write_request};
 use flotilla_e2e::history::{self, History, Outcome};
 use flotilla_e2e::java::Java;
@@ -218,6 +218,8 @@ fn lost_nodes_stay_out_and_their_positions_touch_no_other_message() -> Result<()
     cluster.kill(0)?;
     send_once_possible(&cluster, 1, TOPIC, 0, "lost")?;
     send_once_possible(&cluster, 1, "payments", 0, "lost")?;
+    let address = at(cluster.nodes()[1].ports.http);
+    fails(&format!("admin --http {address} recover"), 1, &["do not respond", "n1"]);
     let (plain, half) = (send_request(TOPIC, 0, "m"), half_request("payments", 0, "m", "payers"));
     let lost_plain = send_keyed(&mut cluster.client(1)?, &plain, 1)?;
     let lost_halves = send_keyed(&mut cluster.client(1)?, &half, 1)?;

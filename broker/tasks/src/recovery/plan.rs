@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use flotilla_base::peer::ReplicaInfo;
+use flotilla_base::peer::NodeInfo;
 use flotilla_cluster::context::Broker;
 use flotilla_controller::metadata::{Metadata, RaftGroup};
 use flotilla_controller::recovery::{LostGroup, RecoveryPlan, Survivor};
@@ -24,8 +24,8 @@ const START_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Added to the highest known term, because the lost replicas may have held elections that no other process saw.
 const TERM_MARGIN: u64 = 1_000;
 
-/// The replicas of the nodes that respond, by node and Raft group.
-type Reports = BTreeMap<String, BTreeMap<u16, ReplicaInfo>>;
+/// The status of the nodes that respond, by name.
+type Reports = BTreeMap<String, NodeInfo>;
 
 /// Why no recovery can be planned.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -45,17 +45,25 @@ pub enum PlanError {
          its log. If the replica is beyond repair, empty the node's data directory"
     )]
     NotOpen { group: String, node: String },
+    #[error(
+        "every Raft group has a quorum at this moment, but these nodes do not respond or are shutting down: {}; try again \
+         once they run, or name them as lost (`--lost-nodes`) if their data is gone for good",
+        .0.join(",")
+    )]
+    Unconfirmed(Vec<String>),
     #[error("a restore is still running; follow it with `flotilla admin restore`")]
     Restoring,
 }
 
-/// Returns what a recovery would do now if these nodes are lost. It has no groups if all have a quorum.
+/// Returns what a recovery would do now if these nodes are lost. It has no groups if all have a quorum, which is an
+/// error while another node with replicas is down or shutting down.
 pub async fn make(broker: &Broker, lost_nodes: &BTreeSet<String>) -> Result<RecoveryPlan, PlanError> {
     let give_up = Instant::now() + START_WAIT;
     let mut plan = loop {
         let reports = gather(broker).await;
         match decide(&broker.metadata.snapshot(), lost_nodes, &reports) {
-            Err(PlanError::Silent { .. } | PlanError::NotOpen { .. }) if Instant::now() < give_up => {}
+            Err(PlanError::Silent { .. } | PlanError::NotOpen { .. } | PlanError::Unconfirmed(_))
+                if Instant::now() < give_up => {}
             decided => break decided?,
         }
         sleep(START_POLL_INTERVAL).await;
@@ -76,11 +84,15 @@ async fn gather(broker: &Broker) -> Reports {
         .read(|metadata| metadata.nodes.keys().cloned().collect());
     let deadline = Instant::now() + REPORT_TIMEOUT;
     let reports = nodes.into_iter().map(|node| async move {
-        let replicas = match node == broker.node {
-            true => broker.replicas.infos(),
-            false => broker.peers.fetch_info(&node, deadline).await.ok()?.replicas,
+        let info = match node == broker.node {
+            true => NodeInfo {
+                replicas: broker.replicas.infos(),
+                stopping: broker.condition.is_stopping(),
+                ..NodeInfo::default()
+            },
+            false => broker.peers.fetch_info(&node, deadline).await.ok()?,
         };
-        Some((node, replicas))
+        Some((node, info))
     });
     join_all(reports).await.into_iter().flatten().collect()
 }
@@ -112,8 +124,24 @@ fn decide(metadata: &Metadata, lost_nodes: &BTreeSet<String>, reports: &Reports)
     }
     if plan.groups.is_empty() {
         plan.lost_nodes.clear();
+        let absent = absent_nodes(metadata, lost_nodes, reports);
+        // A repeated request follows the running recovery.
+        if !absent.is_empty() && !metadata.is_recovering() {
+            return Err(PlanError::Unconfirmed(absent));
+        }
     }
     Ok(plan)
+}
+
+/// Returns the nodes with replicas that are neither named as lost nor known to keep running. A node that is shutting
+/// down still votes, but may return without its data, as a pod does that is deleted together with its volume.
+fn absent_nodes(metadata: &Metadata, lost_nodes: &BTreeSet<String>, reports: &Reports) -> Vec<String> {
+    let members = metadata.groups.values().flat_map(|group| &group.members);
+    let mut nodes: BTreeSet<String> = members.map(|member| member.node.clone()).collect();
+    nodes.retain(|node| {
+        !lost_nodes.contains(node) && reports.get(node).is_none_or(|info| info.stopping || info.leaving)
+    });
+    nodes.into_iter().collect()
 }
 
 /// Returns `None` for a Raft group with a quorum. Fails unless every other replica is either open or lost, because one
@@ -128,7 +156,7 @@ fn decide_group(
     let (mut silent, mut not_open) = (Vec::new(), None);
     for member in group.members.iter().filter(|member| !lost_nodes.contains(&member.node)) {
         let node = member.node.clone();
-        match reports.get(&node).map(|replicas| replicas.get(&number)) {
+        match reports.get(&node).map(|report| report.replicas.get(&number)) {
             Some(Some(info)) if quorum::is_current(group, &node, info) => open.push((node, info.clone())),
             Some(_) => not_open = Some(node),
             None => silent.push(node),
@@ -162,6 +190,7 @@ fn decide_group(
 
 #[cfg(test)]
 mod tests {
+    use flotilla_base::peer::ReplicaInfo;
     use flotilla_controller::metadata::{Node, Replica};
 
     use super::*;
@@ -203,7 +232,11 @@ mod tests {
                 last_index,
                 ..ReplicaInfo::default()
             };
-            (format!("n{id}"), BTreeMap::from([(1, info)]))
+            let report = NodeInfo {
+                replicas: BTreeMap::from([(1, info)]),
+                ..NodeInfo::default()
+            };
+            (format!("n{id}"), report)
         });
         reports.collect()
     }
@@ -225,7 +258,18 @@ mod tests {
     #[test]
     fn a_group_with_a_quorum_is_never_forced() {
         let three = reports(&[(1, 2, 9), (2, 2, 9), (3, 2, 9)]);
-        assert_eq!(plan(&["n4"], &three), Ok(RecoveryPlan::default()));
+        assert_eq!(plan(&["n4", "n5"], &three), Ok(RecoveryPlan::default()));
+    }
+
+    #[test]
+    fn nothing_to_recover_is_no_success_while_nodes_are_down_or_stopping() {
+        let mut all = reports(&[1, 2, 3, 4, 5].map(|id| (id, 2, 9)));
+        assert_eq!(plan(&[], &all), Ok(RecoveryPlan::default()));
+        all.remove("n5");
+        all.get_mut("n3").unwrap().stopping = true;
+        all.get_mut("n4").unwrap().leaving = true;
+        let error = plan(&[], &all).unwrap_err().to_string();
+        assert!(error.contains("shutting down: n3,n4,n5;"), "{error}");
     }
 
     #[test]
@@ -235,7 +279,7 @@ mod tests {
         assert_eq!(plan(&["n3"], &two), Err(PlanError::Silent { group, nodes }));
         assert_eq!(plan(&["n2"], &two), Err(PlanError::Responds("n2".to_owned())));
         assert_eq!(plan(&["n9"], &two), Err(PlanError::UnknownNode("n9".to_owned())));
-        two.insert("n3".to_owned(), BTreeMap::new());
+        two.insert("n3".to_owned(), NodeInfo::default());
         let (group, node) = ("g1".to_owned(), "n3".to_owned());
         assert_eq!(plan(&["n4", "n5"], &two), Err(PlanError::NotOpen { group, node }));
     }
