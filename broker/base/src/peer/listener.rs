@@ -1,7 +1,7 @@
 //! Accepts connections on the peer port, validates their handshakes and passes them to the handler.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -123,6 +123,7 @@ async fn accept_handshake(
             match refusal {
                 // A peer that reconnects before this node is ready is normal; a wrong identity is not.
                 HandshakeRefusal::NotReady => {}
+                _ if !should_log(tls, peer.ip(), *refusal) => {}
                 // The peer may simply not know yet that it should send its version.
                 HandshakeRefusal::Level { .. } if hello.program.is_none() => {
                     info!(from = hello.from, %refusal, "rejected peer that did not send its version");
@@ -147,4 +148,9 @@ async fn accept_handshake(
             Ok(None)
         }
     }
+}
+
+/// Limits the log lines about rejections by address and reason, so that one reason does not hide another.
+pub(super) fn should_log(tls: &PeerTls, from: IpAddr, refusal: HandshakeRefusal) -> bool {
+    tls.should_warn(&format!("{from} {}", refusal.name()))
 }

@@ -103,6 +103,22 @@ async fn each_mode_connects_with_its_neighbours() {
 }
 
 #[tokio::test]
+async fn repeated_rejections_are_all_counted_but_logged_once() {
+    let directory = tempfile::tempdir().unwrap();
+    let settings = Authority::new().admit(&directory.path().join("n2"), TlsMode::Enforcing);
+    let (address, tls, _stop) = listen(&settings).await;
+    for _ in 0..3 {
+        let response = ask(&Arc::default(), &Tls::default(), &address, Bytes::new()).await;
+        assert!(response.is_err());
+    }
+    assert_eq!(refused(&tls, "plain"), 3);
+    let should_log = |from: [u8; 4], refusal| super::listener::should_log(&tls, from.into(), refusal);
+    assert!(!should_log([127, 0, 0, 1], HandshakeRefusal::Plain));
+    assert!(should_log([127, 0, 0, 1], HandshakeRefusal::Replica));
+    assert!(should_log([127, 0, 0, 2], HandshakeRefusal::Plain));
+}
+
+#[tokio::test]
 async fn a_certificate_of_another_cluster_is_refused_and_a_new_one_drops_nobody() {
     let directory = tempfile::tempdir().unwrap();
     let admit = |authority: &Authority, name: &str| authority.admit(&directory.path().join(name), TlsMode::Enforcing);

@@ -515,15 +515,16 @@ impl PeerTls {
         permissive
     }
 
-    fn should_warn(&self, address: &str) -> bool {
+    /// Returns true at most once per [`WARNING_INTERVAL`] for a subject, such as an address. Peers redial constantly.
+    pub(crate) fn should_warn(&self, subject: &str) -> bool {
         let mut warned = self.warned.lock();
-        if warned.get(address).is_some_and(|at| at.elapsed() < WARNING_INTERVAL) {
+        if warned.get(subject).is_some_and(|at| at.elapsed() < WARNING_INTERVAL) {
             return false;
         }
         if warned.len() >= WARNED_ADDRESSES_MAX {
             warned.clear();
         }
-        warned.insert(address.to_owned(), Instant::now());
+        warned.insert(subject.to_owned(), Instant::now());
         true
     }
 }
