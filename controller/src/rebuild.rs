@@ -76,14 +76,16 @@ pub struct SealedMove {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
     #[error(
-        "waiting for the metadata of {0}; start each of these nodes, or list it in `restore.lost_nodes` if its volume is lost"
+        "waiting for the metadata of {0}; start each of these nodes, or list it in `restore.lost_nodes` \
+         (`restore.lostNodes` in the Helm chart) if its volume is lost"
     )]
     Missing(String),
     #[error("node {0} belongs to another cluster than the newest copy of the metadata; correct `restore.nodes`")]
     OtherCluster(String),
     #[error(
         "the metadata of {0} is from another history than the newest copy: some nodes followed controllers that were \
-         restored from a backup; stop the nodes whose changes you give up, and list them in `restore.lost_nodes`"
+         restored from a backup; stop the nodes whose changes you give up, and list them in `restore.lost_nodes` \
+         (`restore.lostNodes` in the Helm chart)"
     )]
     Diverged(String),
     #[error(

@@ -4,7 +4,7 @@
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Definitely not proposed: this replica is not the leader. `leader` names the leader, if known.
-    #[error("not the leader (current leader: {leader:?})")]
+    #[error("not the leader (current leader: {})", or_text(.leader.as_ref(), "unknown"))]
     NotLeader {
         /// The leader's node name.
         leader: Option<String>,
@@ -24,7 +24,7 @@ pub enum ProposeError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// This replica is not the leader.
-    #[error("not the leader (current leader: {leader:?})")]
+    #[error("not the leader (current leader: {})", or_text(.leader.as_ref(), "unknown"))]
     NotLeader {
         /// The leader's node name.
         leader: Option<String>,
@@ -32,4 +32,23 @@ pub enum ReadError {
     /// No quorum responded in time, or this replica is closed.
     #[error("failed to confirm read: {0}")]
     Unavailable(String),
+}
+
+/// Formats an optional value for a message.
+pub(crate) fn or_text(value: Option<impl ToString>, absent: &str) -> String {
+    value.map_or_else(|| absent.to_owned(), |value| value.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_name_the_leader_in_plain_text() {
+        let leader = Some("n2".to_owned());
+        let known = ProposeError::NotLeader { leader };
+        assert_eq!(known.to_string(), "not the leader (current leader: n2)");
+        let unknown = ReadError::NotLeader { leader: None };
+        assert_eq!(unknown.to_string(), "not the leader (current leader: unknown)");
+    }
 }

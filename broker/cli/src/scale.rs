@@ -4,6 +4,7 @@
 //! The command is a reconciliation loop, so it can be interrupted and rerun at any time, and it tolerates node
 //! restarts.
 
+use std::fmt;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -43,7 +44,7 @@ pub struct ScaleArgs {
     check_version: bool,
 }
 
-/// An admin request that the command sends next. Its `Debug` form is printed.
+/// An admin request that the command sends next.
 #[derive(Debug, PartialEq, Eq)]
 enum ScaleStep {
     /// Cancel the evacuation of a node that stays.
@@ -52,6 +53,16 @@ enum ScaleStep {
     Evacuate(String),
     /// Remove a node that is stopped and empty.
     Forget(String),
+}
+
+impl fmt::Display for ScaleStep {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Reopen(node) => write!(out, "cancelling the evacuation of {node}"),
+            Self::Evacuate(node) => write!(out, "evacuating {node}"),
+            Self::Forget(node) => write!(out, "removing {node} from the cluster"),
+        }
+    }
 }
 
 /// The work that remains, given the current state of the cluster.
@@ -112,7 +123,7 @@ impl ScaleArgs {
             Err(error) => return Ok(Err(error)),
         };
         for step in &plan.steps {
-            eprintln!("{step:?}");
+            eprintln!("{step}");
             match step {
                 ScaleStep::Reopen(node) => client.post(&format!("{}/reopen", path(node)), &json!({}))?,
                 ScaleStep::Evacuate(node) => client.post(&format!("{}/evacuate", path(node)), &json!({}))?,
@@ -236,6 +247,7 @@ mod tests {
             ScaleStep::Evacuate("mq-node-2".into()),
         ];
         assert_eq!(plan, ScalePlan { steps, remaining: 2 });
+        assert_eq!(plan.steps[1].to_string(), "evacuating mq-node-2");
         assert_eq!(scale(11, false).plan(&nodes[1..3], &[]).unwrap(), ScalePlan::default());
     }
 

@@ -134,7 +134,7 @@ fn finish_request(
 ) -> Option<RemotingCommand> {
     if one_way {
         if let Err(failure) = outcome {
-            info!(code, ?failure, "one-way request failed");
+            info!(code, %failure, "one-way request failed");
         }
         return None;
     }
@@ -179,7 +179,7 @@ pub async fn handle_bundle<T>(
     let done = |done: CompletedSend<'_, T>| {
         match (&done.outcome, done.envelope.is_one_way()) {
             (Ok(_), true) => return,
-            (Err(failure), true) => return info!(code = done.envelope.code, ?failure, "one-way request failed"),
+            (Err(failure), true) => return info!(code = done.envelope.code, %failure, "one-way request failed"),
             (Ok(_), false) => stored += 1,
             (Err(failure), false) => {
                 count_responses(broker, failure.code_and_remark().0, 1);

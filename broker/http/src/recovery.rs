@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use flotilla_api::http::{RecoveredGroup, Recovery, RecoveryRequest, RecoveryState};
+use flotilla_base::backup::point_id::rfc3339;
 use flotilla_cluster::context::{Broker, topic_changes};
 use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::Metadata;
@@ -77,7 +78,18 @@ pub async fn recover(broker: &Arc<Broker>, request: RecoveryRequest) -> Result<A
             ..Recovery::default()
         },
         (false, true) => {
-            warn!(?plan, offset_gap, "starting a recovery from a lost quorum");
+            let Recovery { lost_nodes, groups, .. } = planned(&metadata, &plan);
+            for group in groups {
+                warn!(
+                    group = group.group,
+                    survivor = group.survivor,
+                    last_index = group.last_index,
+                    last_store_time = group.last_store_time.map(rfc3339),
+                    lost_nodes = lost_nodes.join(","),
+                    offset_gap,
+                    "starting a recovery from a lost quorum"
+                );
+            }
             let start = Command::StartRecovery {
                 plan,
                 offset_gap,

@@ -103,7 +103,7 @@ impl Reconciler {
         }
         let policy = self.policy_at(cluster.feature_level, cluster.policy.balance_replicas);
         if cluster.policy != policy {
-            info!(?policy, "applying the policy from this controller's configuration");
+            info!(policy = %serde_json::json!(policy), "applying the policy from this controller's configuration");
             self.propose(Command::SetPolicy { policy }).await;
         }
         for member in &self.members {

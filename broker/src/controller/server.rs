@@ -375,7 +375,8 @@ impl ControllerServer {
                 replica,
                 founding: bootstrap.clone(),
             },
-            Response::Reply(other) => Response::Unavailable(format!("{other:?}")),
+            Response::Reply(Reply::Refused(refusal)) => Response::Unavailable(refusal.to_string()),
+            Response::Reply(other) => Response::Unavailable(format!("unexpected reply {other:?}")),
             other => other,
         }
     }

@@ -125,7 +125,12 @@ impl UpgradeMonitor {
             timer.update(&outlook, counted, now);
             let time = timer.elapsed(now);
             if before.is_none() && time.is_some() {
-                info!(level, next = outlook.next(), finish_after = ?self.finish_after, "all processes are upgraded");
+                info!(
+                    level,
+                    next = outlook.next(),
+                    finish_after = self.finish_after.map(tracing::field::debug),
+                    "all processes are upgraded"
+                );
             }
             time
         };

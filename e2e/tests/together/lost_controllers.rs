@@ -68,7 +68,8 @@ fn await_not_ready(http: &Http, parts: &[&str]) -> Result<()> {
 
 fn await_blocked(cluster: &Cluster, cause: &str) -> Result<()> {
     let mut controllers = cluster.controllers().iter();
-    controllers.try_for_each(|one| await_not_ready(&one.http(), &[cause, "`restore.nodes`"]))
+    let advice = [cause, "`restore.nodes`", "`restore.fromNodes=true`"];
+    controllers.try_for_each(|one| await_not_ready(&one.http(), &advice))
 }
 
 fn copy_directory(from: &Path, to: &Path) -> Result<()> {
@@ -126,7 +127,7 @@ fn controllers_are_rebuilt_from_the_newest_copy_while_an_official_client_sends()
     let old_volumes = copy_controllers(&mut cluster)?;
 
     start_rebuild(&mut cluster, 0, &[])?;
-    let waiting = ["the metadata of n3", "`restore.lost_nodes`"];
+    let waiting = ["the metadata of n3", "`restore.lost_nodes`", "`restore.lostNodes`"];
     await_not_ready(&cluster.controllers()[0].http(), &waiting)?;
     run.load.await_more_acks(ACKS, WITHIN)?;
     cluster.launch(2)?;

@@ -30,6 +30,7 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use crate::disk::Disk;
+use crate::error::or_text;
 use crate::format::NewerFormat;
 use crate::identity::GroupIdentity;
 use crate::invariant::InvariantViolation;
@@ -116,7 +117,11 @@ pub enum OpenError {
     #[error("failed to open the log: {0}")]
     Io(#[from] io::Error),
     /// Data that was durable is unreadable or missing. Nothing was changed.
-    #[error("{file} is corrupt at log offset {log_offset:?}, index {log_index:?}: {reason}")]
+    #[error(
+        "{file} is corrupt at log offset {}, index {}: {reason}",
+        or_text(.log_offset.as_ref(), "unknown"),
+        or_text(.log_index.as_ref(), "unknown")
+    )]
     Damaged {
         /// The file name.
         file: String,

@@ -20,6 +20,7 @@ use crate::decoded::DecodedEntries;
 use crate::disk::Disk;
 use crate::divergence::DivergenceGuard;
 use crate::early_election::EarlyElection;
+use crate::error::or_text;
 use crate::flushed_mark::FlushedMark;
 use crate::format::NewerFormat;
 use crate::frames::Frames;
@@ -96,7 +97,7 @@ fn roll_back_to_log<D: Disk, S: StateMachine>(state: &mut S, log: &CommitLog<D>)
             );
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
-        tracing::warn!(from = %applied, to = ?state.applied(), "rolled back a state that was ahead of its log");
+        tracing::warn!(from = %applied, to = or_text(state.applied(), "none"), "rolled back a state that was ahead of its log");
     }
     if purged.is_some() {
         // There is no rollback point yet after a repair of the store, or a purge with sync flush or by an older release.
@@ -111,13 +112,16 @@ fn check_log_continues<D: Disk>(applied: Option<LogId>, log: &CommitLog<D>) -> i
     let (last, purged) = (log.last(), log.purged());
     if applied > last {
         return damaged(format!(
-            "the state has applied {applied:?}, but the log ends at {last:?}: flushed entries are missing"
+            "the state has applied {}, but the log ends at {}: flushed entries are missing",
+            or_text(applied, "no entry"),
+            or_text(last, "its start")
         ));
     }
     match purged {
         Some(purged) if applied < Some(purged) => damaged(format!(
-            "the state has applied {applied:?}, but the log is purged up to {purged}; without its directory, this replica \
-                is re-created from a snapshot of another replica"
+            "the state has applied {}, but the log is purged up to {purged}; without its directory, this replica \
+                is re-created from a snapshot of another replica",
+            or_text(applied, "no entry")
         )),
         _ => Ok(()),
     }

@@ -19,6 +19,7 @@ use openraft::AsyncRuntime;
 use crate::bytes_reader::{BytesReader, MalformedBytes};
 use crate::commit_log::{CommitLog, FetchedRecords, Record, RecordSource};
 use crate::disk::Disk;
+use crate::error::or_text;
 use crate::format::Unreadable;
 use crate::network::codec;
 use crate::network::version;
@@ -155,8 +156,8 @@ impl<Rt: AsyncRuntime, T: Transport> RecordSource for PeerRecordSource<Rt, T> {
                     Ok(Ok(fetched)) => return Ok(fetched),
                     Ok(Err(theirs)) => {
                         committed = committed.max(theirs);
-                        let text =
-                            format!("{node} cannot provide entry {from} (highest committed index: {committed:?})");
+                        let highest = or_text(committed, "none");
+                        let text = format!("{node} cannot provide entry {from} (highest committed index: {highest})");
                         last = io::Error::new(io::ErrorKind::WouldBlock, text);
                     }
                     Err(error) => {

@@ -282,7 +282,7 @@ impl HostEntry {
                 host,
                 why = failure.text,
                 ?took,
-                ?last_known,
+                last_known = last_known.map(tracing::field::debug),
                 "failed to resolve host name"
             );
         }

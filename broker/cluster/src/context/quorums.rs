@@ -10,7 +10,7 @@ use super::Broker;
 
 /// What to do when the controllers have lost the metadata.
 pub const REBUILD_ADVICE: &str = "to rebuild the controllers from the nodes' metadata, stop all controllers, empty their \
-     data directories, and start them with `restore.nodes` set";
+     data directories, and start them with `restore.nodes` set (`restore.fromNodes=true` in the Helm chart)";
 
 /// A Raft group that cannot elect a leader.
 #[derive(Clone, Debug, PartialEq, Eq)]

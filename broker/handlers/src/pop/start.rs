@@ -48,7 +48,7 @@ pub fn store_start_offsets(
                 Err(failure) => warn!(
                     consumer_group,
                     topic,
-                    ?failure,
+                    %failure,
                     "failed to store start offsets; the consumer group may skip messages sent before its first receive"
                 ),
             }

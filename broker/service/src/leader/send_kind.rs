@@ -89,7 +89,8 @@ pub fn check_type(topic: &TopicConfig, kind: SendKind) -> Result<(), String> {
 pub fn check_delay(due_ms: i64, now_ms: i64, max_ms: i64) -> Result<(), String> {
     match due_ms > now_ms.saturating_add(max_ms) {
         true => Err(format!(
-            "timer message illegal, it is due at {due_ms} ms, which is further ahead than policy.delay_seconds_max allows"
+            "timer message illegal, it is due in {} s, which is further ahead than policy.delay_seconds_max allows",
+            due_ms.saturating_sub(now_ms) / 1_000
         )),
         false => Ok(()),
     }

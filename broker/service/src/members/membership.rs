@@ -180,7 +180,7 @@ async fn leave(broker: &Arc<Broker>, client_id: &str, consumer_group: &str) {
         Err(failure) => info!(
             client_id,
             consumer_group,
-            ?failure,
+            %failure,
             "failed to remove disconnected client from consumer group; the leader will remove it later"
         ),
     }

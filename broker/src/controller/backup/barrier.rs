@@ -62,7 +62,7 @@ pub async fn cut(
     let metadata = metadata.ok().with_context(|| {
         format!(
             "the leaders and controllers did not all respond within `backup.pause_max` ({pause_max:?}); raise it if this \
-             persists"
+             persists (`backup.pauseMax` in the Helm chart)"
         )
     })??;
     let mut last = BTreeMap::new();

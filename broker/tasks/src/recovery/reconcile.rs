@@ -234,7 +234,9 @@ async fn skip_offsets(replica: &Replica, recovery: &GroupRecovery) -> Result<(),
     });
     match propose::reply(replica, &skip).await {
         Ok(Reply::Done) => Ok(()),
-        other => Err(format!("failed to skip offsets: {other:?}")),
+        Ok(Reply::Refused(refusal)) => Err(format!("failed to skip offsets: {refusal}")),
+        Ok(other) => Err(format!("failed to skip offsets: unexpected reply {other:?}")),
+        Err(failure) => Err(format!("failed to skip offsets: {failure}")),
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_api::message;
+use flotilla_base::backup::point_id::rfc3339;
 use flotilla_base::process::clock::ClockVerdict;
 use flotilla_base::process::tasks::stopped;
 use flotilla_cluster::context::Broker;
@@ -53,10 +54,11 @@ async fn correct_timestamps(replica: &Replica, from: WaitingId) -> WaitingId {
     if replica.state.with(|state| state.runs_ahead(now_ms)) {
         info!(
             group = replica.name,
-            now_ms, "correcting future timestamps written by a wrong clock"
+            now = rfc3339(now_ms),
+            "correcting future timestamps written by a wrong clock"
         );
         if let Err(error) = propose::one(replica, &Command::SetBack { now_ms }).await {
-            warn!(group = replica.name, ?error, "failed to correct future timestamps");
+            warn!(group = replica.name, %error, "failed to correct future timestamps");
         }
     }
     let (ahead, next) = replica.state.waiting_ahead(from, now_ms, WAITING_MAX);

@@ -251,7 +251,8 @@ async fn offload_next(
     let has_hints = broker.directory.allows(Feature::IndexHints);
     match propose::with_hints(replica, vec![command], has_hints).await?.first() {
         Some(Reply::Done | Reply::Refused(Refusal::TopicNotExist)) => Ok(true),
-        reply => bail!("the topic changed during the upload: {reply:?}"),
+        Some(Reply::Refused(refusal)) => bail!("the topic changed during the upload: {refusal}"),
+        reply => bail!("unexpected reply {reply:?}"),
     }
 }
 

@@ -57,7 +57,11 @@ pub(super) async fn round(broker: &Broker, replica: &Replica, prefetched: &Prefe
             // The message was recalled, or its queue is moving.
             Reply::Refused(Refusal::NotWaiting | Refusal::Moved(_) | Refusal::StaleGeneration) => {}
             reply => {
-                warn!(group = replica.name, topic = %due.waiting.topic, ?reply, "failed to deliver waiting message; retrying");
+                let reason = match reply {
+                    Reply::Refused(refusal) => refusal.to_string(),
+                    other => format!("unexpected reply {other:?}"),
+                };
+                warn!(group = replica.name, topic = %due.waiting.topic, reason, "failed to deliver waiting message; retrying");
                 next = NextRun::Backoff;
             }
         }
