@@ -195,7 +195,8 @@ fn home(
 
 /// Returns the address to advertise for a home node if the cluster has one that outlives nodes. Consumers never try
 /// another address, and with this one they recover as soon as they reconnect. Returns `None` while a node is shutting
-/// down, because only another node's address makes consumers leave it.
+/// down: a client's connection to that address may end at the leaving node, and only another address makes it open a new
+/// one. The price is that a second failure, before the client's next refresh, hits it as without a stable address.
 fn stable_address(nodes: &[NodeView], home: &str) -> Option<SocketAddr> {
     if nodes.iter().filter_map(live_info).any(NodeInfo::sheds_clients) {
         return None;
@@ -343,5 +344,27 @@ mod tests {
             !lasting([whole, node("n3", Some(address), true)]),
             "clients are to leave it"
         );
+    }
+
+    #[test]
+    fn routes_avoid_the_stable_address_only_while_a_live_node_sheds_clients() {
+        let address = SocketAddr::from(([10, 0, 0, 9], 10_911));
+        let node = |name: &str, live, leaving, withdrawn| NodeView {
+            name: name.to_owned(),
+            is_local: false,
+            live,
+            peer_address: String::new(),
+            info: Some(NodeInfo {
+                home: Some(address),
+                leaving,
+                withdrawn,
+                ..NodeInfo::default()
+            }),
+        };
+        let beside = |other| stable_address(&[other, node("n2", true, false, false)], "n2");
+        assert_eq!(beside(node("n1", true, true, false)), None, "leaving");
+        assert_eq!(beside(node("n1", true, false, true)), None, "withdrawn");
+        assert_eq!(beside(node("n1", false, true, false)), Some(address), "has left");
+        assert_eq!(beside(node("n1", false, false, false)), Some(address), "killed");
     }
 }

@@ -74,6 +74,26 @@ fn a_pod_that_vanishes_returns_at_another_address() -> Result<()> {
     Ok(())
 }
 
+/// While the first pod leaves, clients learn the addresses of the others, and keep them until their next route refresh.
+#[test]
+fn clients_recover_from_a_pod_that_vanishes_just_after_another_has_left() -> Result<()> {
+    let (mut pods, mut view) = start()?;
+    pods.delete(0)?;
+    pods.replace(0)?;
+    pods.announce(0);
+    pods.await_whole()?;
+    view.mark()?;
+    // The only home node while the first one leaves.
+    pods.lose(2)?;
+    pods.replace(2)?;
+    pods.announce(2);
+    pods.await_whole()?;
+    view.await_success(GET_ON)?;
+    show("a pod vanished after another had left", &mut view)?;
+    view.await_all(GET_ON)?;
+    Ok(())
+}
+
 #[test]
 fn all_pods_return_in_another_order() -> Result<()> {
     let (mut pods, mut view) = start()?;
