@@ -79,7 +79,10 @@ fn the_http_api_is_up_to_date() {
 #[test]
 fn limits_and_metrics_are_up_to_date() {
     check("limits.md", &[("limits", limits::table())]);
-    check("metrics.md", &[("metrics", metrics::table())]);
+    check(
+        "metrics.md",
+        &[("metrics", metrics::table()), ("metrics by topic", metrics::by_topic())],
+    );
 }
 
 #[test]

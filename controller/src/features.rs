@@ -103,6 +103,10 @@ pub enum Feature {
     Zones,
     /// Log entries in compressed blocks, and objects in the bucket that are compressed.
     Compression,
+    /// Delivery limits of consumer groups, and the call with which nodes share them.
+    DeliveryLimits,
+    /// Nodes ask each other how far their clients have pulled.
+    PullOffsets,
 }
 
 impl Feature {
@@ -148,7 +152,9 @@ impl Feature {
             | Self::Budgets
             | Self::Balancing
             | Self::Zones
-            | Self::Compression => 4,
+            | Self::Compression
+            | Self::DeliveryLimits
+            | Self::PullOffsets => 4,
         }
     }
 }
@@ -280,6 +286,8 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     (CHANGES, "user", Feature::Users),
     (CALLS, "36", Feature::Backup),
     (CALLS, "45", Feature::Compaction),
+    (CALLS, "46", Feature::DeliveryLimits),
+    (CALLS, "47", Feature::PullOffsets),
     (REQUESTS, "backup_status", Feature::Backup),
     (REQUESTS, "take_backup", Feature::Backup),
     ("answers of a controller", "backup", Feature::Backup),

@@ -20,6 +20,26 @@ pub enum RequestMode {
     },
 }
 
+/// The attribute that holds [`DeliveryLimits::messages`].
+pub const LIMIT_MESSAGES: &str = "limit.messages";
+/// The attribute that holds [`DeliveryLimits::bytes`].
+pub const LIMIT_BYTES: &str = "limit.bytes";
+
+/// How much the whole cluster delivers to a group per second. Zero means unlimited.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DeliveryLimits {
+    pub messages: u64,
+    /// Stored bytes.
+    pub bytes: u64,
+}
+
+impl DeliveryLimits {
+    /// Returns whether either rate is limited.
+    pub fn is_limited(self) -> bool {
+        self != Self::default()
+    }
+}
+
 /// The settings of one group; defaults are RocketMQ's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubscriptionGroupConfig {
@@ -80,5 +100,71 @@ impl SubscriptionGroupConfig {
     /// Returns the request mode for a topic.
     pub fn request_mode(&self, topic: &str) -> RequestMode {
         self.request_modes.get(topic).copied().unwrap_or_default()
+    }
+
+    /// Returns the delivery limits.
+    pub fn limits(&self) -> DeliveryLimits {
+        let limit = |name: &str| self.attributes.get(name).and_then(|text| text.parse().ok());
+        DeliveryLimits {
+            messages: limit(LIMIT_MESSAGES).unwrap_or(0),
+            bytes: limit(LIMIT_BYTES).unwrap_or(0),
+        }
+    }
+
+    /// Replaces the delivery limits.
+    pub fn set_limits(&mut self, limits: DeliveryLimits) {
+        for (name, limit) in [(LIMIT_MESSAGES, limits.messages), (LIMIT_BYTES, limits.bytes)] {
+            match limit {
+                0 => self.attributes.remove(name),
+                limit => self.attributes.insert(name.to_owned(), limit.to_string()),
+            };
+        }
+    }
+
+    /// Interprets the limit attributes that a tool sent: `+name` or `name` sets a limit, and `-name` removes it. A limit
+    /// that the tool does not name keeps its `present` value, because tools send whole settings and know no limits.
+    pub fn merge_limits(&mut self, present: DeliveryLimits) -> Result<(), String> {
+        let mut limits = present;
+        for (name, limit) in [(LIMIT_MESSAGES, &mut limits.messages), (LIMIT_BYTES, &mut limits.bytes)] {
+            for key in [name.to_owned(), format!("+{name}")] {
+                if let Some(text) = self.attributes.remove(&key) {
+                    let parsed = text.parse::<i64>().ok().and_then(|number| u64::try_from(number).ok());
+                    *limit = parsed.ok_or_else(|| format!("attribute {name} must be a whole number, 0 or more"))?;
+                }
+            }
+            if self.attributes.remove(&format!("-{name}")).is_some() {
+                *limit = 0;
+            }
+        }
+        self.set_limits(limits);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tool_changes_only_the_limits_that_it_names() {
+        let merged = |attributes: &[(&str, &str)]| {
+            let mut config = SubscriptionGroupConfig::new("G");
+            let attributes = attributes
+                .iter()
+                .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+            config.attributes.extend(attributes);
+            config.merge_limits(DeliveryLimits { messages: 5, bytes: 7 }).ok()?;
+            assert!(config.attributes.keys().all(|name| name.starts_with("limit.")));
+            Some((config.limits().messages, config.limits().bytes))
+        };
+        assert_eq!(merged(&[]), Some((5, 7)));
+        assert_eq!(merged(&[("+limit.messages", "9")]), Some((9, 7)));
+        assert_eq!(
+            merged(&[("limit.messages", "5"), ("+limit.messages", "0")]),
+            Some((0, 7))
+        );
+        assert_eq!(merged(&[("-limit.bytes", "")]), Some((5, 0)));
+        assert_eq!(merged(&[("+limit.bytes", "-1")]), None);
+        assert_eq!(merged(&[("+limit.bytes", "1MB")]), None);
     }
 }

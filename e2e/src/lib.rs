@@ -29,6 +29,7 @@
 //! | [`grpc_flows`] | gRPC producers and consumers under faults, and their checks |
 //! | [`packages`] | installs dependencies from package registries |
 //! | [`browser`] | Chromium, driven like a user of the console |
+//! | [`prometheus`] | a Prometheus server that scrapes a cluster and evaluates queries |
 //! | [`load_run`] | Java producers and consumers under faults, and their history |
 //! | [`history`] | the record of sent, acknowledged, received and stored messages, and its checks |
 //! | [`kinds_history`] | the same for delayed, half and popped messages |
@@ -97,6 +98,7 @@ pub mod pop_consumers;
 pub mod ports;
 pub mod process;
 pub mod progress;
+pub mod prometheus;
 pub mod raw;
 pub mod released;
 pub mod resources;

@@ -93,6 +93,12 @@ impl Frames {
         Some(self.data.slice(range.start as usize..range.end as usize))
     }
 
+    /// Like [`Frames::get`], but borrows the frame.
+    pub fn slice(&self, slot: usize) -> Option<&[u8]> {
+        let range = self.ranges.get(slot)?;
+        Some(&self.data[range.start as usize..range.end as usize])
+    }
+
     /// All frames in slot order.
     pub fn iter(&self) -> impl Iterator<Item = Bytes> + '_ {
         (0..self.len()).filter_map(|slot| self.get(slot))

@@ -174,7 +174,8 @@ async fn watch_leadership<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
         *names.0.write() = members.map(|(id, member)| (*id, member.node.as_str().into())).collect();
         let term = metrics.vote.leader_id.term;
         let is_leader = metrics.current_leader == Some(metrics.id);
-        if is_leader != led.is_some() {
+        // With the term, because the watch may skip the moment between two terms of one leader.
+        if is_leader.then_some(term) != led.map(|(term, _)| term) {
             tracing::info!(term, is_leader, "leadership changed");
             let _ = changes.send((term, is_leader));
         }

@@ -55,6 +55,24 @@ pub struct ConsumerGroupSettings {
     /// Delays between retries.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry_policy: Option<RetryPolicy>,
+    /// Limits on the rate of delivery. Replaces both limits; an empty object removes them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limits: Option<DeliveryLimits>,
+}
+
+/// Per-second delivery limits of a consumer group, for all its members and topics. An omitted field or 0 means no limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(deny_unknown_fields)]
+pub struct DeliveryLimits {
+    /// Messages per second.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "i64", range(min = 0))]
+    pub messages: Option<u64>,
+    /// Stored bytes per second: bodies, properties and headers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "i64", range(min = 0))]
+    pub bytes: Option<u64>,
 }
 
 /// Delays between retries: either a list, or an exponential backoff. An empty object selects RocketMQ's delay levels.

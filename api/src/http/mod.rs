@@ -38,8 +38,8 @@ pub use backup::{Backup, BackupGroup, BackupQuery};
 pub use cluster::{Cluster, Controller, FeatureLevel, FeatureLevels, LateProcess, Upgrade};
 pub use compaction::{Compaction, KeyPath, KeyQuery};
 pub use consumer::{
-    ConsumerGroup, ConsumerGroupSettings, ConsumerMember, ConsumerQueue, ConsumerSubscription, OffsetReset,
-    ResetOffset, RetryPolicy,
+    ConsumerGroup, ConsumerGroupSettings, ConsumerMember, ConsumerQueue, ConsumerSubscription, DeliveryLimits,
+    OffsetReset, ResetOffset, RetryPolicy,
 };
 pub use dead_letter::{
     DeadLetter, DeadLetterPlace, DeadLetterQuery, DeadLetterResend, DeadLetters, ResentDeadLetter, ResentDeadLetters,

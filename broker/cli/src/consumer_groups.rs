@@ -1,7 +1,7 @@
 //! Implements the options of `flotilla admin consumers` that change a consumer group.
 
 use clap::Args;
-use flotilla_api::http::{ConsumerGroupSettings, RetryPolicy};
+use flotilla_api::http::{ConsumerGroupSettings, DeliveryLimits, RetryPolicy};
 use serde_json::Value;
 
 use super::admin_client::AdminClient;
@@ -13,6 +13,8 @@ const SETTINGS: &[Column] = &[
     ("ordered", "ordered"),
     ("max retries", "max_retries"),
     ("retry delays", "retry_policy.delays"),
+    ("messages/s", "limits.messages"),
+    ("bytes/s", "limits.bytes"),
 ];
 
 #[derive(Debug, Args)]
@@ -21,7 +23,7 @@ pub(super) struct ConsumerGroupChange {
     #[arg(long, requires = "consumer_group", conflicts_with = "delete")]
     put: bool,
     /// Delete the consumer group and its consumer offsets. It must have no members.
-    #[arg(long, requires = "consumer_group", conflicts_with_all = ["enabled", "ordered", "max_retries", "retry_delays"])]
+    #[arg(long, requires = "consumer_group", conflicts_with_all = ["enabled", "ordered", "max_retries", "retry_delays", "limit_messages", "limit_bytes"])]
     delete: bool,
     /// Whether the group may consume; requires --put.
     #[arg(long, value_name = "BOOL", requires = "put")]
@@ -35,6 +37,12 @@ pub(super) struct ConsumerGroupChange {
     /// Delays between retries, such as 1s,5s,1m; requires --put.
     #[arg(long, value_name = "DELAYS", requires = "put", value_delimiter = ',')]
     retry_delays: Option<Vec<String>>,
+    /// Messages delivered per second, or 0 for no limit. Without --limit-bytes, removes that limit; requires --put.
+    #[arg(long, value_name = "COUNT", requires = "put")]
+    limit_messages: Option<u64>,
+    /// Bytes delivered per second, or 0 for no limit. Without --limit-messages, removes that limit; requires --put.
+    #[arg(long, value_name = "BYTES", requires = "put")]
+    limit_bytes: Option<u64>,
 }
 
 impl ConsumerGroupChange {
@@ -53,6 +61,10 @@ impl ConsumerGroupChange {
             retry_policy: self.retry_delays.map(|delays| RetryPolicy {
                 delays,
                 ..RetryPolicy::default()
+            }),
+            limits: self.limit_messages.or(self.limit_bytes).map(|_| DeliveryLimits {
+                messages: self.limit_messages,
+                bytes: self.limit_bytes,
             }),
             ..ConsumerGroupSettings::default()
         };

@@ -11,9 +11,10 @@ use flotilla_http::problem::Problem;
 use flotilla_http::response::ReadResult;
 use maud::{Markup, html};
 
-use super::actions::{self, ResetOffsets};
+use super::actions::{self, LimitDelivery, ResetOffsets};
 use super::history_charts::TimeRange;
 use super::humanize::{count, span};
+use super::labels::delivery_limit;
 use super::layout::Page;
 use super::links;
 use super::list::{self, ListQuery, ROWS_MAX};
@@ -117,7 +118,8 @@ pub async fn one(
                 }
             }
             (last_hour)
-            p { (links::dead_letters(&name)) }
+            p { "Delivery limit: " (delivery_limit(group.settings.limits.unwrap_or_default())) "." }
+            p { (links::dead_letters(&name)) " " (LimitDelivery::link(&group)) }
             h2 { "Topics" }
             (list::table("Topics", &["Topic", "#Queues", "#Lag", ""], &shown_topics))
             h2 { "Members" }

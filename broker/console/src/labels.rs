@@ -1,12 +1,12 @@
-//! Provides display labels for rules, replica roles, topic types and retention times.
+//! Provides display labels for rules, replica roles, topic types, retention times and delivery limits.
 
 use flotilla_api::http::Role;
 use flotilla_api::http::TopicType;
-use flotilla_api::http::{Decision, Rule};
+use flotilla_api::http::{Decision, DeliveryLimits, Rule};
 use flotilla_base::config::parse_duration;
 use maud::{Markup, html};
 
-use super::humanize::duration;
+use super::humanize::{count, duration};
 use super::text::text;
 
 /// Actions as rules name them, with their labels.
@@ -57,6 +57,16 @@ pub fn retention_time(time: Option<&str>, default_ms: Option<u64>) -> String {
             || "the nodes' default".to_owned(),
             |ms| format!("{} (default)", duration(ms)),
         ),
+    }
+}
+
+/// Returns the label of a consumer group's delivery limits.
+pub fn delivery_limit(limits: DeliveryLimits) -> String {
+    match (limits.messages.map(count), limits.bytes.map(count)) {
+        (None, None) => "none".to_owned(),
+        (Some(messages), None) => format!("{messages} messages per second"),
+        (None, Some(bytes)) => format!("{bytes} bytes per second"),
+        (Some(messages), Some(bytes)) => format!("{messages} messages and {bytes} bytes per second"),
     }
 }
 

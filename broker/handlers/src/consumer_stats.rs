@@ -107,18 +107,21 @@ pub async fn producer_connections(broker: &Broker, request: &RemotingCommand) ->
 pub fn all_producers(broker: &Broker, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
     let now_ms = broker.clock.now_ms();
     let mut body = ProducerTable::default();
-    broker.clients.connections.for_each_client(|seen, peer, silent_for| {
-        let silent_ms = i64::try_from(silent_for.as_millis()).unwrap_or_default();
-        for group in &seen.producer_groups {
-            body.data.entry(group.clone()).or_default().push(ProducerInfo {
-                client_id: seen.client_id.clone(),
-                language: language::name(seen.language).to_owned(),
-                last_update_timestamp: now_ms - silent_ms,
-                remote_ip: peer.ip().to_string(),
-                version: seen.version,
-            });
-        }
-    });
+    broker
+        .clients
+        .connections
+        .for_each_client(|seen, connection, silent_for| {
+            let silent_ms = i64::try_from(silent_for.as_millis()).unwrap_or_default();
+            for group in &seen.producer_groups {
+                body.data.entry(group.clone()).or_default().push(ProducerInfo {
+                    client_id: seen.client_id.clone(),
+                    language: language::name(seen.language).to_owned(),
+                    last_update_timestamp: now_ms - silent_ms,
+                    remote_ip: connection.peer.ip().to_string(),
+                    version: seen.version,
+                });
+            }
+        });
     Ok(RemotingCommand::response(request, response::SUCCESS).with_body(body.to_bytes()))
 }
 

@@ -13,7 +13,7 @@ use flotilla_api::remoting::headers::admin::{DeleteGroupHeader, GroupPageHeader,
 use flotilla_api::remoting::headers::consumer::GroupHeader;
 use flotilla_base::error::{Failure, check_group};
 use flotilla_base::peer::controllers::ControllerError;
-use flotilla_cluster::context::{Broker, Directory, Origin, RoutingKey, topic_changes};
+use flotilla_cluster::context::{Broker, Directory, Origin, RoutingKey, delivery_limit, topic_changes};
 use flotilla_controller::feed::Feed;
 use flotilla_controller::state::limits::QUEUES_PER_TOPIC_MAX;
 use flotilla_controller::state::{Command as ControllerCommand, Refusal};
@@ -29,23 +29,31 @@ const MOVES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Handles UPDATE_AND_CREATE_SUBSCRIPTIONGROUP.
 pub async fn put(broker: &Broker, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
-    let config = from_wire(bodies::SubscriptionGroupConfig::from_bytes(&request.body)?)?;
-    check_group(&config.name)?;
-    let command = ControllerCommand::PutSubscriptionGroups {
-        configs: vec![config],
-        if_absent: false,
-    };
-    let reply = broker.controllers.propose(command).await?;
-    topic_changes::wait_for_epoch(broker, reply.epoch()).await;
-    Ok(RemotingCommand::response(request, response::SUCCESS))
+    let config = bodies::SubscriptionGroupConfig::from_bytes(&request.body)?;
+    put_all(broker, request, vec![config]).await
 }
 
 /// Handles UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST atomically.
 pub async fn put_list(broker: &Broker, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
-    let list = SubscriptionGroupList::from_bytes(&request.body)?;
-    let configs = list.groups.into_iter().map(from_wire).collect::<Result<Vec<_>, _>>()?;
-    for config in &configs {
+    put_all(
+        broker,
+        request,
+        SubscriptionGroupList::from_bytes(&request.body)?.groups,
+    )
+    .await
+}
+
+async fn put_all(
+    broker: &Broker,
+    request: &RemotingCommand,
+    sent: Vec<bodies::SubscriptionGroupConfig>,
+) -> Result<RemotingCommand, Failure> {
+    let mut configs = sent.into_iter().map(from_wire).collect::<Result<Vec<_>, _>>()?;
+    for config in &mut configs {
         check_group(&config.name)?;
+        let present = delivery_limit::of_group(broker, &config.name);
+        config.merge_limits(present).map_err(Failure::invalid)?;
+        delivery_limit::check_allowed(broker, config.limits()).map_err(Failure::invalid)?;
     }
     let command = ControllerCommand::PutSubscriptionGroups {
         configs,

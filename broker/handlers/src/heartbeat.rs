@@ -158,6 +158,11 @@ fn client_registration(data: &HeartbeatData, request: &RemotingCommand) -> SeenC
             .iter()
             .map(|consumer| consumer.group_name.clone())
             .collect(),
+        consume_types: data
+            .consumers
+            .iter()
+            .map(|consumer| (consumer.group_name.clone(), consumer.consume_type))
+            .collect(),
         producer_groups: data
             .producers
             .iter()

@@ -117,6 +117,8 @@ fn per_second(count: u64, seconds: f64) -> f64 {
 mod tests {
     use std::time::Duration;
 
+    use flotilla_cluster::clients::totals::MessageType;
+
     use super::*;
 
     #[test]
@@ -127,8 +129,8 @@ mod tests {
             messages: 30,
             bytes: 900,
         };
-        counters.record_incoming("T", amount, begun);
-        counters.record_outgoing("CG", "T", amount, begun);
+        counters.record_incoming("T", &[(MessageType::Normal, 30); 30], begun);
+        counters.record_outgoing("CG", "T", amount, TrafficAmount::default(), begun);
         let now = begun + Duration::from_secs(29);
         let view = |name, key| stats_by_name(&counters, "c1", name, key, now);
         let put = view("TOPIC_PUT_NUMS", "T").unwrap();

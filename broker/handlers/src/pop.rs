@@ -29,7 +29,8 @@ pub use change::{change, extend_invisible_time};
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::error::Failure;
-use flotilla_cluster::context::{Broker, Directory, Origin, RoutingKey, consumer_groups};
+use flotilla_cluster::clients::traffic::TrafficAmount;
+use flotilla_cluster::context::{Broker, Directory, Origin, RoutingKey, consumer_groups, delivery_limit};
 use flotilla_service::forward::{self, Idempotency};
 use flotilla_service::leader::pop::empty_response;
 use flotilla_service::leader::pop::pop_request::PopRequest;
@@ -84,8 +85,11 @@ async fn pop_interruptible(
     let connection = origin.connection.as_ref();
     let consumer_context =
         connection.map(|connection| ConsumerContext::new(broker, connection, &pop_request.group, &pop_request.topic).0);
-    let mut first = None;
+    let (mut first, mut requested) = (None, pop_request.messages_max);
     loop {
+        // Before the pop, so that the wait does not count against the invisible time.
+        let wanted = pop_request.messages_max;
+        let grant = delivery_limit::acquire(broker, &pop_request.group, wanted, Some(until), Some(origin)).await;
         if consumer_context
             .as_ref()
             .is_some_and(|consumer_context| consumer_context.is_outdated(broker))
@@ -94,7 +98,19 @@ async fn pop_interruptible(
         }
         pop_request.skipped_queues = sharing::pulled_queues(broker, &pop_request.group, &pop_request.topic).await;
         pop_request.put_skipped_queues(&mut request);
-        match pop_from_any_owner(broker, &pop_request, first.take(), &request, origin).await {
+        if grant.messages() != requested {
+            requested = grant.messages();
+            request.fields.set("maxMsgNums", requested as i64);
+        }
+        let popped = match requested {
+            0 => Ok(None),
+            _ => pop_from_any_owner(broker, &pop_request, first.take(), &request, origin).await,
+        };
+        grant.settle(|| match &popped {
+            Ok(Some(response)) => TrafficAmount::of_records(&response.body),
+            _ => TrafficAmount::default(),
+        });
+        match popped {
             Ok(Some(response)) => {
                 ack::record_pop(broker, &pop_request, &response);
                 return Ok(response);

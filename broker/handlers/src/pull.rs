@@ -17,10 +17,10 @@ use flotilla_api::remoting::headers::offset::UpdateConsumerOffsetHeader;
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::leader_retry::{AttemptTarget, LeaderRetry};
 use flotilla_cluster::context::pulled_queues::QueueKey;
-use flotilla_cluster::context::{Broker, Origin, topic_changes};
+use flotilla_cluster::context::{Broker, Origin, delivery_limit, topic_changes};
 use flotilla_replica::Replica;
 use flotilla_service::forward::{self, Idempotency};
-use flotilla_service::leader::pull::{is_caught_up, may_be_stale, pull_response, read_once, redirect, wait};
+use flotilla_service::leader::pull::{admit, is_caught_up, may_be_stale, pull_response, read_once, redirect, wait};
 use flotilla_service::leader::pull_request::PullRequest;
 use flotilla_service::leader::pull_result::PullStatus;
 use futures_util::future::BoxFuture;
@@ -48,7 +48,7 @@ pub async fn pull(broker: &Arc<Broker>, request: RemotingCommand, origin: &Origi
         return serve(broker, &mut pull, request, origin).await;
     };
     let queue = QueueKey::new(&pull.consumer_group, &pull.topic, pull.queue_number());
-    let _pulling = broker.pulled_queues.begin_pull(queue, connection.id, Instant::now());
+    let mut pulling = broker.pulled_queues.begin_pull(queue, connection.id, Instant::now());
     let prepared = RemotingCommand::response(&request, response::SUCCESS);
     let is_unreadable = long_topic::is_unreadable(&pull.topic, request.version);
     let (consumer_context, own_subscription) =
@@ -87,6 +87,7 @@ pub async fn pull(broker: &Arc<Broker>, request: RemotingCommand, origin: &Origi
         return Ok(pull_response(prepared, queue_offset, result, Bytes::new()));
     };
     let mut served = served?;
+    pulling.next_offset = served.fields.i64("nextBeginOffset");
     if is_unreadable && served.code == response::SUCCESS {
         served.body = long_topic::with_original_topics(&served.body)?;
     }
@@ -182,13 +183,14 @@ async fn pull_local(
 ) -> Result<LocalPull, Failure> {
     let prepared = RemotingCommand::response(request, response::SUCCESS);
     let ((), attempted) = tokio::join!(commit(broker, pull, origin), async {
+        let grant = admit(broker, replica, pull, pull.queue_offset, Some(origin)).await;
         let connection = origin.connection.as_deref();
         let mut reading = broker
             .clients
             .response_budget
             .begin_read(connection, || is_caught_up(replica, pull))
             .await?;
-        let looked = read_once(broker, replica, pull, pull.queue_offset).await;
+        let looked = read_once(broker, replica, pull, pull.queue_offset, grant).await;
         // Storing the offset may take longer than reading the messages.
         reading.end_turn();
         looked.map(|looked| (looked, reading))
@@ -242,7 +244,10 @@ async fn pull_remote(
     let forwarded = pull.with_filter(broker, request);
     let _counted = origin.connection.as_ref().map(|connection| connection.parked());
     let timeout = pull.suspend.unwrap_or_default();
+    let is_limited = || delivery_limit::of_group(broker, &pull.consumer_group).is_limited();
     let _reading = match pull.suspend {
+        // It may wait for the limit, and would keep other consumer groups from reading.
+        None if is_limited() => None,
         None => Some(
             broker
                 .clients

@@ -9,7 +9,7 @@ use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::admin::DeleteGroupHeader;
 use flotilla_base::api_settings::consumer_group;
-use flotilla_cluster::context::{Broker, Origin, topic_changes};
+use flotilla_cluster::context::{Broker, Origin, delivery_limit, topic_changes};
 use flotilla_controller::state::Command;
 use flotilla_controller::subscription_group::SubscriptionGroupConfig;
 use flotilla_handlers::group_admin;
@@ -35,6 +35,8 @@ pub async fn put(
         None => (StatusCode::CREATED, SubscriptionGroupConfig::new(name)),
     };
     consumer_group::apply(&mut config, settings).map_err(|reason| Problem::malformed(reason).refused())?;
+    delivery_limit::check_allowed(broker, config.limits())
+        .map_err(|reason| Problem::new(StatusCode::CONFLICT, reason).refused())?;
     let command = Command::PutSubscriptionGroups {
         configs: vec![config],
         if_absent: false,

@@ -1,10 +1,16 @@
 //! Serves `/metrics`: the registered counters, and gauges that are sampled at scrape time.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+mod backlog;
+mod exposition;
+mod families;
+mod queue_lag;
+mod rocketmq;
+
+use std::collections::HashMap;
 
 use flotilla_api::http::Rate;
 use flotilla_base::process::clock::ClockVerdict;
+use flotilla_cluster::context::pulled_queues::QueueKey;
 use flotilla_cluster::context::{Broker, lags, quorums, sites};
 use flotilla_controller::balance;
 use flotilla_controller::{coordinator_slots, features};
@@ -15,13 +21,17 @@ use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
 use prometheus::{IntGauge, IntGaugeVec, Opts, TextEncoder};
 
-use super::LABELLED_SERIES_MAX;
+pub use self::backlog::BACKLOGS_MAX;
+use self::backlog::Backlogs;
+pub use self::exposition::Family;
+pub use self::families::FAMILIES;
+use self::queue_lag::QueueLags;
 use super::leader_handlers::load;
 use super::problem::Problem;
 use super::storage;
 
-/// Renders all metrics in the Prometheus text format.
-pub fn render(broker: &Broker) -> Result<String, Problem> {
+/// Renders all metrics in the Prometheus text format. `pull_offsets` tells how far consumers have pulled.
+pub fn render(broker: &Broker, pull_offsets: &HashMap<QueueKey, i64>) -> Result<String, Problem> {
     let metrics = &broker.metrics;
     metrics
         .connections
@@ -36,12 +46,26 @@ pub fn render(broker: &Broker) -> Result<String, Problem> {
     families.extend(cluster(broker));
     families.extend(raft(broker));
     families.extend(budgets(broker));
-    families.extend(consumer_lag(broker));
+    // A node reports only the queues that it leads, so that the series can be summed over the cluster.
+    let led = broker.replicas.leading();
+    let metadata = broker.metadata.snapshot();
+    let (mut queue_lags, mut backlogs) = (QueueLags::default(), Backlogs::new(broker, pull_offsets));
+    for name in metadata.subscription_groups.keys() {
+        let topics = lags::topics_of(broker, name);
+        let queues = led.iter().flat_map(|replica| lags::of_replica(replica, name, &topics));
+        let queues: Vec<_> = queues.collect();
+        backlogs.add(name, &queues);
+        queue_lags.add(name, queues);
+    }
+    families.extend(queue_lags.collect());
     // The encoder rejects a family that has no series yet.
     families.retain(|family| !family.get_metric().is_empty());
     let mut text = String::new();
     let encoded = TextEncoder::new().encode_utf8(&families, &mut text);
     encoded.map_err(|error| Problem::unavailable(format!("failed to encode metrics: {error}")))?;
+    if !broker.is_controller {
+        rocketmq::render(broker, &metadata, &backlogs, &mut text);
+    }
     Ok(text)
 }
 
@@ -378,43 +402,4 @@ fn cluster(broker: &Broker) -> Vec<MetricFamily> {
         Some(gauge.collect())
     });
     gauges.flatten().collect()
-}
-
-/// Reports lag only for the queues that this node leads, so that the series can be summed over the cluster. At the series
-/// limit the smallest lags are omitted, so that alerts and autoscalers still see the consumer groups that are behind.
-fn consumer_lag(broker: &Broker) -> Vec<MetricFamily> {
-    let opts = Opts::new(
-        "flotilla_consumer_lag",
-        "messages that a consumer group has not consumed yet",
-    );
-    let gauges = IntGaugeVec::new(opts, &["consumer_group", "topic", "queue"]);
-    let omitted = IntGauge::new(
-        "flotilla_consumer_lag_omitted_series",
-        "series of consumer lag that this node omits because of the series limit; those with the least lag are omitted",
-    );
-    let (Ok(gauges), Ok(omitted)) = (gauges, omitted) else {
-        return Vec::new();
-    };
-    let names: Vec<String> = broker
-        .metadata
-        .read(|metadata| metadata.subscription_groups.keys().cloned().collect());
-    let led = broker.replicas.leading();
-    // The top of the heap is the smallest lag. Names break ties, so that every scrape omits the same series.
-    let mut kept = BinaryHeap::new();
-    for name in &names {
-        let topics = lags::topics_of(broker, name);
-        for queue in led.iter().flat_map(|replica| lags::of_replica(replica, name, &topics)) {
-            kept.push((Reverse(queue.messages()), name, queue.topic, queue.queue));
-            if kept.len() > LABELLED_SERIES_MAX {
-                kept.pop();
-                omitted.inc();
-            }
-        }
-    }
-    for (Reverse(messages), name, topic, queue) in kept {
-        gauges
-            .with_label_values(&[name.as_str(), &topic, &queue.to_string()])
-            .set(messages);
-    }
-    gauges.collect().into_iter().chain(omitted.collect()).collect()
 }

@@ -3,18 +3,24 @@
 //! These callbacks run on the apply path, so they only wake tasks or record values, and never block.
 
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use flotilla_api::message::peek_properties;
+use flotilla_api::{names, properties};
 use flotilla_base::process::fail_point;
 use flotilla_cluster::clients::connection_table::ConnectionTable;
 use flotilla_cluster::clients::light::LightSessions;
 use flotilla_cluster::clients::long_poll::ParkedPulls;
 use flotilla_cluster::clients::pop_waits::PopWaits;
-use flotilla_cluster::clients::traffic::{TrafficAmount, TrafficStats};
+use flotilla_cluster::clients::totals::MessageType;
+use flotilla_cluster::clients::traffic::TrafficStats;
 use flotilla_cluster::context::Broker;
 use flotilla_controller::features::Feature;
+use flotilla_raft_store::frames::Frames;
 use flotilla_raft_store::log_id::LogId;
+use flotilla_replica::entry_reader;
 use flotilla_replica::load_meter::LoadMeter;
 use flotilla_service::members::membership;
 use flotilla_state::effects::{IndexBatch, IndexedName};
@@ -37,9 +43,34 @@ pub struct NodeEvents {
     pub(super) load: Arc<LoadMeter>,
     pub(super) waiting: Arc<watch::Sender<()>>,
     pub(super) counters: Arc<TrafficStats>,
+    /// The last two terms in which this replica was the leader, newest first. It counts the entries of those terms.
+    pub(super) led_terms: [AtomicU64; 2],
     pub(super) apply_seconds: Histogram,
     /// Runtime for calls to other nodes, whose connections must not stay on the Raft thread.
     pub(super) runtime: Handle,
+}
+
+impl NodeEvents {
+    fn count_messages(&self, batches: &[IndexBatch], frames: &Frames, now: Instant) {
+        let mut messages = Vec::with_capacity(frames.len());
+        for batch in batches {
+            messages.clear();
+            let dead_letters_of = batch.topic.strip_prefix(names::DLQ_PREFIX);
+            let frames = batch
+                .messages
+                .iter()
+                .filter_map(|(slot, _)| frames.slice(usize::from(*slot)));
+            for message in frames.filter_map(entry_reader::message) {
+                let stored = peek_properties(message).unwrap_or_default();
+                messages.push((MessageType::of(stored), message.len()));
+                if let Some(consumer_group) = dead_letters_of {
+                    let origin = properties::get(stored, properties::DLQ_ORIGIN_TOPIC).unwrap_or(&batch.topic);
+                    self.counters.record_dead_letter(consumer_group, origin, now);
+                }
+            }
+            self.counters.record_incoming(&batch.topic, &messages, now);
+        }
+    }
 }
 
 impl Events for NodeEvents {
@@ -79,17 +110,16 @@ impl Events for NodeEvents {
         self.pop_waits.notify(topic);
     }
 
-    fn stored(&self, batches: &[IndexBatch]) {
+    fn stored(&self, log_id: LogId, batches: &[IndexBatch], frames: &Frames) {
         let now = Instant::now();
-        if !self.load.record_batches(batches, now) {
-            return;
-        }
-        for batch in batches {
-            let amount = TrafficAmount {
-                messages: batch.messages.len() as u64,
-                bytes: batch.bytes,
-            };
-            self.counters.record_incoming(&batch.topic, amount, now);
+        self.load.record_batches(batches, now);
+        // Not the current leader: during a change of leaders, two nodes or none may consider themselves that.
+        if self
+            .led_terms
+            .iter()
+            .any(|term| term.load(Ordering::Relaxed) == log_id.term)
+        {
+            self.count_messages(batches, frames, now);
         }
     }
 
@@ -139,6 +169,8 @@ impl Events for NodeEvents {
     fn leadership(&self, term: u64, leader: bool) {
         self.waiting.send_replace(());
         if leader {
+            let previous = self.led_terms[0].swap(term, Ordering::Relaxed);
+            self.led_terms[1].store(previous, Ordering::Relaxed);
             self.load.begin(Instant::now());
             info!(group = self.group.1, term, "became leader");
         } else {

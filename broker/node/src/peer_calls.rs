@@ -12,7 +12,7 @@ use flotilla_cluster::context::replies::{
     encode_flag, encode_members, encode_optional_flag, encode_reply, encode_step, not_understood,
 };
 use flotilla_cluster::context::sends::{ForwardedSends, encode_outcomes};
-use flotilla_cluster::context::{Broker, Hosts, Origin, topic_changes};
+use flotilla_cluster::context::{Broker, Hosts, Origin, delivery_limit, topic_changes};
 use flotilla_handlers::node_stats;
 use flotilla_handlers::pull;
 use flotilla_replica::Replica;
@@ -66,6 +66,8 @@ pub async fn serve(broker: &Arc<Broker>, call: Bytes) -> Bytes {
         PeerCall::ToClient(asked) => client_calls::serve(broker, asked).await.encode(),
         PeerCall::Subscriptions { consumer_group } => subscriptions::serve(broker, consumer_group),
         PeerCall::PulledQueues { consumer_groups } => sharing::serve(broker, consumer_groups),
+        PeerCall::PullOffsets => sharing::serve_pull_offsets(broker),
+        PeerCall::ReserveDelivery { schedule, demand } => delivery_limit::serve(broker, schedule, demand),
         PeerCall::Part(request) => node_stats::serve(broker, &request),
         PeerCall::Recovery { group, query } => queries::serve(broker, group, query).await,
         PeerCall::StatePage { group, request } => state_pages::serve(broker, group, request).await,

@@ -93,6 +93,7 @@ pub(super) async fn open(
         load: load.clone(),
         waiting: waiting.clone(),
         counters: broker.clients.traffic.clone(),
+        led_terms: Default::default(),
         apply_seconds: broker.metrics.apply_seconds.clone(),
         runtime: tokio::runtime::Handle::current(),
     });

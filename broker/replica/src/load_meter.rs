@@ -77,13 +77,11 @@ impl LoadMeter {
         *self.measured.lock() = None;
     }
 
-    /// Records stored messages. Returns false if this replica is not the leader.
-    pub fn record_batches(&self, batches: &[IndexBatch], now: Instant) -> bool {
-        let mut measured = self.measured.lock();
-        if let Some(measured) = &mut *measured {
+    /// Records stored messages, if this replica is the leader.
+    pub fn record_batches(&self, batches: &[IndexBatch], now: Instant) {
+        if let Some(measured) = &mut *self.measured.lock() {
             measured.record_batches(batches, now);
         }
-        measured.is_some()
     }
 
     /// Resets the measurement of a queue whose open segment left or arrived.

@@ -4,6 +4,7 @@ use flotilla_api::limits as api;
 use flotilla_base::config::Settings;
 use flotilla_cluster::clients::pending_commits::PENDING_COMMITS_MAX;
 use flotilla_controller::state::limits as cluster;
+use flotilla_http::metrics::BACKLOGS_MAX;
 use flotilla_http::{HTTP_BODY_BYTES_MAX, LABELLED_SERIES_MAX, LIST_ITEMS_MAX};
 use flotilla_state::limits as group;
 
@@ -136,6 +137,14 @@ pub fn table() -> String {
                 ("HTTP request body", bytes(HTTP_BODY_BYTES_MAX)),
                 ("Items in an HTTP list response", count(LIST_ITEMS_MAX)),
                 ("Series of `flotilla_consumer_lag`", count(LABELLED_SERIES_MAX)),
+                (
+                    "Pairs of consumer group and topic in RocketMQ's lag metrics",
+                    count(BACKLOGS_MAX),
+                ),
+                (
+                    "Topics, and pairs of consumer group and topic, with traffic counters",
+                    count(source::number(&source, "COUNTED_MAX")),
+                ),
                 (
                     "Topics in the per-minute history (the busiest)",
                     count(source::number(&source, "HISTORY_TOPICS_MAX")),

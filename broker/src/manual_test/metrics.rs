@@ -2,7 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use flotilla_http::metrics::{FAMILIES, Family};
+
 use super::{cell, source};
+
+const HEADER: &str = "| Metric | Type | Labels | Description |\n|---|---|---|---|\n";
 
 /// Returns a table of all metrics, sorted by name.
 pub fn table() -> String {
@@ -10,7 +14,23 @@ pub fn table() -> String {
     let rows: BTreeMap<&str, String> = source.split("\"flotilla_").skip(1).filter_map(row).collect();
     assert!(rows.len() > 50, "{} metrics", rows.len());
     let rows: String = rows.into_values().collect();
-    format!("| Metric | Type | Labels | Description |\n|---|---|---|---|\n{rows}")
+    format!("{HEADER}{rows}")
+}
+
+/// Returns a table of the metrics by topic and consumer group.
+pub fn by_topic() -> String {
+    let rows = FAMILIES.iter().map(
+        |Family {
+             name,
+             kind,
+             labels,
+             help,
+         }| {
+            let labels: Vec<String> = labels.iter().map(|label| format!("`{label}`")).collect();
+            format!("| `{name}` | {kind} | {} | {} |\n", labels.join(", "), cell(help))
+        },
+    );
+    format!("{HEADER}{}", rows.collect::<String>())
 }
 
 /// Inlines constants that hold a metric name wherever a help text follows.
@@ -34,7 +54,9 @@ fn row(rest: &str) -> Option<(&str, String)> {
     let rest = rest.strip_prefix(',')?.trim_start();
     let (help, rest) = rest.strip_prefix('"')?.split_once('"')?;
     let next = rest.strip_prefix(',').unwrap_or_default().trim_start();
-    let labels = if next.starts_with('|') {
+    let labels = if name.starts_with("budget_") {
+        "`budget`".to_owned()
+    } else if next.starts_with('|') {
         // Per-group metrics are closures over the replica.
         "`group`".to_owned()
     } else if let Some((label, _)) = next.strip_prefix('"').and_then(|label| label.split_once('"')) {

@@ -85,7 +85,7 @@ pub trait Events: Send + Sync + 'static {
     /// Called when messages were appended to a queue, which now ends at `max_offset`.
     fn appended(&self, topic: &str, queue: u32, max_offset: i64);
     /// Called with all messages that an entry stored, by queue.
-    fn stored(&self, _batches: &[IndexBatch]) {}
+    fn stored(&self, _log_id: LogId, _batches: &[IndexBatch], _frames: &Frames) {}
     /// Called when a queue's open segment left or arrived.
     fn moved(&self, _topic: &str, _queue: u32) {}
     /// Called when messages of a topic can be popped now, or earlier than before.
@@ -197,9 +197,6 @@ impl Machine {
         for batch in &entry.batches {
             self.events
                 .appended(&batch.topic, batch.queue.queue(), batch.end_offset());
-        }
-        if !entry.batches.is_empty() {
-            self.events.stored(&entry.batches);
         }
         for (topic, queue) in &effects.moved {
             self.events.moved(topic, *queue);
@@ -403,6 +400,9 @@ impl StateMachine for Machine {
             self.key_runs.maybe_start_run(&self.shared, &keys, &*self.events)?;
         }
         self.notify_entry(&entry, &effects);
+        if !entry.batches.is_empty() {
+            self.events.stored(log_id, &entry.batches, frames);
+        }
         if !names.is_empty() || !effects.light_changes.is_empty() {
             self.events.light_queues_changed(names, &effects.light_changes);
         }

@@ -237,6 +237,12 @@ pub(super) const ROWS: &[Row] = &[
         &[("MOVES_ROUNDS", "3")],
     ),
     cluster(
+        "J5",
+        "push, POP and gRPC consumers under a delivery limit, for a minute in each case",
+        ("together", "delivery_limit::"),
+        &[],
+    ),
+    cluster(
         "M2",
         "links from Apache RocketMQ with DLedger",
         ("together", "links::apache::"),

@@ -17,4 +17,5 @@ mod restore;
 mod shipped_binary;
 mod tiering;
 mod topic_kinds;
+mod topic_metrics;
 mod upgrade;

@@ -100,7 +100,7 @@ const PAGES: [&str; 20] = [
 ];
 
 /// The console forms that any authenticated user may submit.
-const FORMS: [&str; 19] = [
+const FORMS: [&str; 20] = [
     "change-topic",
     "create-topic",
     "delete-rule",
@@ -111,6 +111,7 @@ const FORMS: [&str; 19] = [
     "finish-upgrade",
     "forget-node",
     "hand-over",
+    "limit-delivery",
     "move-queue",
     "put-rule",
     "put-user",

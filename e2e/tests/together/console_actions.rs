@@ -35,7 +35,7 @@ struct Deed<'a> {
 
 /// Forms that are sent both ways. [`Operator`] sends the others, but for finishing an upgrade: this cluster has none
 /// open.
-const DEEDS: [Deed<'static>; 7] = [
+const DEEDS: [Deed<'static>; 8] = [
     Deed {
         from: "/console/topics",
         form: "/console/create-topic",
@@ -59,6 +59,14 @@ const DEEDS: [Deed<'static>; 7] = [
         says: "will replay 1 messages of read and skip",
         last: &[],
         shows: "1 messages behind",
+    },
+    Deed {
+        from: "/console/consumers/readers-WAY",
+        form: "/console/limit-delivery",
+        fields: &[("messages", "500")],
+        says: "will change from none to 500 messages per second",
+        last: &[],
+        shows: "Delivery limit: 500 messages per second.",
     },
     Deed {
         from: "/console/groups/g1",

@@ -14,7 +14,7 @@ use flotilla_e2e::wait;
 use serde_json::json;
 
 /// Every page and form: the name of its pictures, its address, and a text that it shows. A new one needs a row here and no more.
-const PAGES: [(&str, &str, &str); 32] = [
+const PAGES: [(&str, &str, &str); 33] = [
     ("overview", "/", "Highest consumer lag"),
     ("overview-hour", "/?hours=1", "Replica placement"),
     ("nodes", "/console/nodes", "ready"),
@@ -51,6 +51,7 @@ const PAGES: [(&str, &str, &str); 32] = [
     ("create-topic", "/console/create-topic", "Preview"),
     ("send-message", "/console/send-message?topic=%3Cb%3E", "Preview"),
     ("reset-offsets", "/console/reset-offsets?group=billing", "Preview"),
+    ("limit-delivery", "/console/limit-delivery?group=billing", "Preview"),
     ("hand-over", "/console/hand-over?group=g1", "Preview"),
     ("change-topic", "/console/change-topic", "Preview"),
     ("delete-topic", "/console/delete-topic", "Preview"),

@@ -88,6 +88,43 @@ fn a_file_is_applied_once_exported_and_pruned() {
 }
 
 #[test]
+fn a_delivery_limit_is_set_by_a_file_and_by_the_command_line() {
+    let cluster = Shape::of(1).steady_leaders().auth().start().unwrap();
+    let run = |arguments: &str, input: &str| admin(&cluster, arguments, input, "");
+    let apply = |limits: &str| {
+        let file = format!("consumer_groups:\n  - name: billing\n    limits: {limits}\n");
+        run("apply -f -", &file)
+    };
+    let http = cluster.http(0).signed_in("admin", ADMINS_PASSWORD);
+    let limits = || http.get_ok("/v1/consumer-groups/billing").unwrap()["limits"].clone();
+
+    assert!(apply("{messages: 500}").unwrap().ends_with("changes made: 1\n"));
+    assert_eq!(limits(), json!({ "messages": 500 }));
+    assert_eq!(apply("{messages: 500, bytes: 0}").unwrap(), "no changes\n");
+    let exported = run("export", "").unwrap();
+    assert_eq!(run("apply -f -", &exported).unwrap(), "no changes\n");
+    for (invalid, says) in [("{messages: -1}", "limits"), ("{message: 5}", "`message`")] {
+        let errors = apply(invalid).unwrap_err();
+        assert!(errors.contains("-:3: ") && errors.contains(says), "{errors}");
+    }
+
+    run("consumers billing --put --max-retries 3", "").unwrap();
+    assert_eq!(limits(), json!({ "messages": 500 }));
+    run("consumers billing --put --limit-messages 7 --limit-bytes 9", "").unwrap();
+    assert_eq!(limits(), json!({ "messages": 7, "bytes": 9 }));
+    let errors = run("consumers billing --put --limit-bytes 1MB", "").unwrap_err();
+    assert!(errors.contains("--limit-bytes"), "{errors}");
+    run("consumers billing --put --limit-messages 0", "").unwrap();
+    assert_eq!(limits(), json!({}));
+
+    run("apply -f -", &exported).unwrap();
+    assert_eq!(limits(), json!({ "messages": 500 }));
+    assert!(apply("{}").unwrap().ends_with("changes made: 1\n"));
+    assert_eq!(limits(), json!({}));
+    assert_eq!(apply("{}").unwrap(), "no changes\n");
+}
+
+#[test]
 fn consumer_groups_are_created_changed_and_deleted_over_http() {
     const PATH: &str = "/v1/consumer-groups/billing";
     let cluster = Shape::of(3).steady_leaders().start().unwrap();

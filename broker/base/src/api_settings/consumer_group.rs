@@ -1,8 +1,8 @@
 //! Converts the settings of consumer groups between the API and the metadata.
 
-use flotilla_api::http::{ConsumerGroupSettings, RetryPolicy};
+use flotilla_api::http::{self, ConsumerGroupSettings, RetryPolicy};
 use flotilla_controller::state::limits::QUEUES_PER_TOPIC_MAX;
-use flotilla_controller::subscription_group::SubscriptionGroupConfig;
+use flotilla_controller::subscription_group::{DeliveryLimits, SubscriptionGroupConfig};
 use serde_json::json;
 
 use crate::config::{format_duration, parse_duration};
@@ -37,6 +37,13 @@ pub fn apply(config: &mut SubscriptionGroupConfig, settings: &ConsumerGroupSetti
     }
     if let Some(policy) = &settings.retry_policy {
         config.retry_policy = to_stored_policy(policy).map_err(|reason| format!("retry_policy: {reason}"))?;
+    }
+    if let Some(limits) = settings.limits {
+        let (messages, bytes) = (limits.messages.unwrap_or(0), limits.bytes.unwrap_or(0));
+        if i64::try_from(messages.max(bytes)).is_err() {
+            return Err(format!("limits: must be at most {}", i64::MAX));
+        }
+        config.set_limits(DeliveryLimits { messages, bytes });
     }
     Ok(())
 }
@@ -90,6 +97,7 @@ pub fn to_api(config: &SubscriptionGroupConfig) -> ConsumerGroupSettings {
             multiplier: Some(multiplier),
         },
     };
+    let (limits, if_set) = (config.limits(), |limit: u64| (limit > 0).then_some(limit));
     ConsumerGroupSettings {
         enabled: Some(config.consume_enable),
         ordered: Some(config.consume_message_orderly),
@@ -97,6 +105,10 @@ pub fn to_api(config: &SubscriptionGroupConfig) -> ConsumerGroupSettings {
         max_retries: Some(u32::try_from(config.retry_times_max).unwrap_or(0)),
         retry_queues: Some(config.retry_queues),
         retry_policy: Some(policy),
+        limits: Some(http::DeliveryLimits {
+            messages: if_set(limits.messages),
+            bytes: if_set(limits.bytes),
+        }),
     }
 }
 
@@ -122,6 +134,12 @@ mod tests {
             normalized(json!({ "multiplier": 3 })),
             Ok(json!({ "initial": "5s", "max": "2h", "multiplier": 3 }))
         );
+    }
+
+    #[test]
+    fn a_limit_of_zero_is_reported_as_no_limit() {
+        let settings = serde_json::from_value(json!({ "limits": { "messages": 0, "bytes": 9 } })).unwrap();
+        assert_eq!(json!(normalize(&settings).unwrap().limits), json!({ "bytes": 9 }));
     }
 
     #[test]

@@ -55,6 +55,8 @@ pub struct Metrics {
     pub send_seconds: Histogram,
     /// Time from decoding a pull that found messages to its response.
     pub pull_seconds: Histogram,
+    /// Time that pulls and pops waited for a delivery limit.
+    pub delivery_wait_seconds: Histogram,
     /// Time to fsync a log file.
     pub flush_seconds: Histogram,
     /// Bytes of old log entries that were read within the read budget.
@@ -195,6 +197,10 @@ impl Metrics {
             ),
             send_seconds: seconds("flotilla_send_seconds", "time from decoding a send to its response"),
             pull_seconds: seconds("flotilla_pull_seconds", "time from decoding a pull to its response"),
+            delivery_wait_seconds: seconds(
+                "flotilla_delivery_wait_seconds",
+                "time that a pull or pop waited for the delivery limit of its consumer group",
+            ),
             flush_seconds: seconds("flotilla_flush_seconds", "time to fsync a log file"),
             uncached_read_bytes: counter(
                 "flotilla_uncached_read_bytes_total",

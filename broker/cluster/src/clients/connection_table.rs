@@ -6,12 +6,13 @@
 //!
 //! Invariants: every table is bounded; a connection is in the table exactly while its task runs.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use flotilla_api::remoting::bodies::ConsumeType;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_state::Subscription;
 use parking_lot::Mutex;
@@ -91,6 +92,11 @@ impl PushChannel {
 }
 
 impl Connection {
+    /// Returns whether this is the stream of a gRPC client.
+    pub fn is_grpc(&self) -> bool {
+        self.pushes.is_stream()
+    }
+
     /// Queues a request to the client under a new request number. Returns false if the queue is full.
     pub fn push(&self, mut request: RemotingCommand) -> bool {
         request.opaque = self.next_number();
@@ -164,6 +170,8 @@ pub struct SeenClient {
     pub version: i32,
     /// Consumer groups it listed.
     pub consumer_groups: BTreeSet<String>,
+    /// How it consumes, for each of `consumer_groups`.
+    pub consume_types: BTreeMap<String, ConsumeType>,
     /// Producer groups it listed.
     pub producer_groups: BTreeSet<String>,
     /// Subscriptions by consumer group, or `None` if this heartbeat omitted them.
@@ -498,14 +506,19 @@ impl ConnectionTable {
             .collect()
     }
 
-    /// Calls `visit` with each client's last heartbeat, its address, and the age of that heartbeat.
-    pub fn for_each_client(&self, mut visit: impl FnMut(&SeenClient, SocketAddr, Duration)) {
+    /// Calls `visit` with each client's last heartbeat, its connection, and the age of that heartbeat.
+    pub fn for_each_client(&self, mut visit: impl FnMut(&SeenClient, &Connection, Duration)) {
         let tables = self.tables.lock();
         for client in tables.clients.values() {
             if let Some(connection) = client.connections.last() {
-                visit(&client.seen, connection.peer, client.last_heartbeat.elapsed());
+                visit(&client.seen, connection, client.last_heartbeat.elapsed());
             }
         }
+    }
+
+    /// Returns the ids of all open connections.
+    pub fn open_ids(&self) -> HashSet<u64> {
+        self.tables.lock().connections.keys().copied().collect()
     }
 
     /// Returns the number of connections.
@@ -556,6 +569,7 @@ mod tests {
             language: 0,
             version: 479,
             consumer_groups: BTreeSet::from([consumer_group.to_owned()]),
+            consume_types: BTreeMap::new(),
             producer_groups: BTreeSet::from(["PG".to_owned()]),
             subscriptions: None,
         }

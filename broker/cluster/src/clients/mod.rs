@@ -3,6 +3,7 @@
 
 pub mod ack_bundles;
 pub mod connection_table;
+pub mod delivery_credit;
 pub mod filters;
 pub mod incoming;
 pub mod known_topics;
@@ -22,6 +23,7 @@ pub mod resubscriptions;
 pub(crate) mod round_robin;
 pub mod runtime_stats;
 pub mod send_limits;
+pub mod totals;
 pub mod traffic;
 
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -63,6 +65,8 @@ pub struct Clients {
     pub round_robin: round_robin::RoundRobin,
     /// Enforces the send rate limits of topics.
     pub send_limiter: send_limits::SendLimiter,
+    /// Enforces the delivery limits of consumer groups.
+    pub delivery_limiter: delivery_credit::DeliveryLimiter,
     /// Memory budget for long requests.
     pub request_budget: incoming::RequestBudget,
     /// Memory budget for responses that are being built or sent.
@@ -96,6 +100,7 @@ impl Clients {
             refused_settings: refused_settings::RefusedSettings::default(),
             round_robin: round_robin::RoundRobin::default(),
             send_limiter: send_limits::SendLimiter::default(),
+            delivery_limiter: delivery_credit::DeliveryLimiter::default(),
             request_budget: incoming::RequestBudget::new(memory::budgets().requests),
             response_budget: Arc::new(response_budget::ResponseBudget::new(memory::budgets().responses)),
             traffic: Arc::new(traffic::TrafficStats::new(Instant::now())),

@@ -1,21 +1,25 @@
-//! Counts recent message traffic for admin tools: by topic, and by consumer group and topic, over the last minute, hour
-//! and day.
+//! Counts message traffic by topic, and by consumer group and topic: over the last minute, hour and day for admin tools,
+//! and in total for metrics (`totals.rs`).
 //!
-//! The leader of a queue's Raft group counts incoming messages, and the serving node counts outgoing ones; tools query
-//! every node and add up. The counters are not replicated and are lost on restart.
+//! The leader that proposed a message counts it as incoming, and the serving node counts outgoing ones; tools query every
+//! node and add up. The counters are not replicated and are lost on restart.
 //!
 //! Invariant: the number of individual counters is bounded. Counters that were idle for a day are evicted for new ones,
-//! and traffic without a counter appears only in the totals.
+//! and traffic without a counter appears only in the sums over all topics.
 //!
 //! The node's history is built from the deltas that [`TrafficStats::take_delta`] returns.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
 
+pub use super::totals::TrafficAmount;
+use super::totals::{DeliveryTotals, MessageType, TRANSACTION_BOUNDS, TopicTotals};
+
 /// Maximum topics, and pairs of consumer group and topic, that have their own counter.
-pub const COUNTED_MAX: usize = 20_000;
+pub const COUNTED_MAX: usize = 40_000;
 /// How often a full table is scanned for idle counters.
 const EVICTION_INTERVAL_SECONDS: u64 = 60;
 /// Counters read per lock acquisition. This blocks sends for a few microseconds.
@@ -24,7 +28,6 @@ const COUNTERS_PER_LOCK: usize = 64;
 const MINUTE: SlidingWindow = SlidingWindow::new(10, 6);
 const HOUR: SlidingWindow = SlidingWindow::new(600, 6);
 const DAY: SlidingWindow = SlidingWindow::new(3_600, 24);
-const BUCKETS_MAX: usize = 24;
 
 /// A time window that ends now, divided into buckets that expire one by one.
 #[derive(Clone, Copy, Debug)]
@@ -43,21 +46,6 @@ impl SlidingWindow {
 
     const fn seconds(self) -> u64 {
         self.bucket_seconds * self.buckets as u64
-    }
-}
-
-/// A number of messages and their size.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct TrafficAmount {
-    pub messages: u64,
-    /// Stored bytes.
-    pub bytes: u64,
-}
-
-impl TrafficAmount {
-    pub fn add(&mut self, other: Self) {
-        self.messages += other.messages;
-        self.bytes += other.bytes;
     }
 }
 
@@ -109,17 +97,17 @@ pub struct RecentTraffic {
 }
 
 #[derive(Clone, Debug)]
-struct BucketRing {
+struct BucketRing<const BUCKETS: usize> {
     window: SlidingWindow,
     /// Each bucket's number since the start, and its traffic.
-    buckets: [(u64, TrafficAmount); BUCKETS_MAX],
+    buckets: [(u64, TrafficAmount); BUCKETS],
 }
 
-impl BucketRing {
+impl<const BUCKETS: usize> BucketRing<BUCKETS> {
     fn new(window: SlidingWindow) -> Self {
         Self {
             window,
-            buckets: [(0, TrafficAmount::default()); BUCKETS_MAX],
+            buckets: [(0, TrafficAmount::default()); BUCKETS],
         }
     }
 
@@ -136,7 +124,7 @@ impl BucketRing {
         let bucket = second / self.window.bucket_seconds;
         let oldest = (bucket + 1).saturating_sub(self.window.buckets as u64);
         let mut all = TrafficAmount::default();
-        let recent = self.buckets[..self.window.buckets].iter();
+        let recent = self.buckets.iter();
         recent
             .filter(|(number, _)| (oldest..=bucket).contains(number))
             .for_each(|(_, amount)| all.add(*amount));
@@ -149,19 +137,24 @@ impl BucketRing {
 }
 
 #[derive(Clone, Debug)]
-struct TrafficCounter {
+struct TrafficCounter<T = ()> {
+    totals: T,
     since: u64,
+    /// The second of the last change, also to `totals`.
+    used_at: u64,
     /// Traffic since the last delta was taken.
     delta: TrafficAmount,
-    minute: BucketRing,
-    hour: BucketRing,
-    day: BucketRing,
+    minute: BucketRing<{ MINUTE.buckets }>,
+    hour: BucketRing<{ HOUR.buckets }>,
+    day: BucketRing<{ DAY.buckets }>,
 }
 
-impl TrafficCounter {
+impl<T: Default> TrafficCounter<T> {
     fn new(second: u64) -> Self {
         Self {
+            totals: T::default(),
             since: second,
+            used_at: second,
             delta: TrafficAmount::default(),
             minute: BucketRing::new(MINUTE),
             hour: BucketRing::new(HOUR),
@@ -179,6 +172,10 @@ impl TrafficCounter {
         is_first
     }
 
+    fn was_used(&self, window: SlidingWindow, second: u64) -> bool {
+        second < self.used_at + window.seconds()
+    }
+
     fn recent(&self, second: u64) -> RecentTraffic {
         RecentTraffic {
             minute: self.minute.total(second, self.since),
@@ -189,13 +186,23 @@ impl TrafficCounter {
 }
 
 /// By topic, then by consumer group.
-type Pairs = HashMap<String, HashMap<String, TrafficCounter>>;
+type Pairs = HashMap<Arc<str>, HashMap<Arc<str>, TrafficCounter<DeliveryTotals>>>;
+
+/// A copy of all totals, sorted by name.
+#[derive(Debug, Default)]
+pub struct TrafficTotals {
+    pub topics: Vec<(Arc<str>, TopicTotals)>,
+    /// By topic and consumer group.
+    pub deliveries: Vec<(Arc<str>, Arc<str>, DeliveryTotals)>,
+    /// How often an event got no counter because the table was full.
+    pub uncounted: u64,
+}
 
 #[derive(Debug)]
 struct CounterTables {
     all_in: TrafficCounter,
     all_out: TrafficCounter,
-    incoming: HashMap<String, TrafficCounter>,
+    incoming: HashMap<Arc<str>, TrafficCounter<TopicTotals>>,
     outgoing: Pairs,
     sent_back: Pairs,
     counted: usize,
@@ -206,17 +213,18 @@ struct CounterTables {
     changed_out: Vec<(String, String)>,
     /// Some traffic got no counter because the table was full.
     is_truncated: bool,
+    uncounted: u64,
 }
 
 impl CounterTables {
-    fn has_capacity(&mut self, second: u64) -> bool {
+    /// Makes room for one more counter, if possible.
+    fn reserve_counter(&mut self, second: u64) -> Option<()> {
         if self.counted >= COUNTED_MAX && second >= self.evicted_at + EVICTION_INTERVAL_SECONDS {
             self.evicted_at = second;
-            let is_active = |counter: &TrafficCounter| counter.day.total(second, counter.since).amount.messages > 0;
-            self.incoming.retain(|_, counter| is_active(counter));
+            self.incoming.retain(|_, counter| counter.was_used(DAY, second));
             for pairs in [&mut self.outgoing, &mut self.sent_back] {
                 pairs.retain(|_, groups| {
-                    groups.retain(|_, counter| is_active(counter));
+                    groups.retain(|_, counter| counter.was_used(DAY, second));
                     !groups.is_empty()
                 });
             }
@@ -224,33 +232,52 @@ impl CounterTables {
             let pairs: usize = pairs.map(HashMap::len).sum();
             self.counted = self.incoming.len() + pairs;
         }
-        let has_capacity = self.counted < COUNTED_MAX;
-        self.is_truncated |= !has_capacity;
-        has_capacity
-    }
-
-    /// Adds traffic to a pair's counter. Returns true if it is the first since the last delta was taken.
-    fn add_to_pair(
-        &mut self,
-        pairs: impl Fn(&mut Self) -> &mut Pairs,
-        topic: &str,
-        consumer_group: &str,
-        second: u64,
-        amount: TrafficAmount,
-    ) -> bool {
-        let known = pairs(self).get_mut(topic);
-        if let Some(counter) = known.and_then(|groups| groups.get_mut(consumer_group)) {
-            return counter.add(second, amount);
-        }
-        if !self.has_capacity(second) {
-            return false;
+        if self.counted >= COUNTED_MAX {
+            self.is_truncated = true;
+            self.uncounted += 1;
+            return None;
         }
         self.counted += 1;
-        let groups = pairs(self).entry(topic.to_owned()).or_default();
-        let counter = groups.entry(consumer_group.to_owned());
-        counter
-            .or_insert_with(|| TrafficCounter::new(second))
-            .add(second, amount)
+        Some(())
+    }
+
+    /// Changes a topic's counter, unless it has none and the table is full.
+    fn update_topic<R>(
+        &mut self,
+        topic: &str,
+        second: u64,
+        change: impl FnOnce(&mut TrafficCounter<TopicTotals>) -> R,
+    ) -> Option<R> {
+        if let Some(counter) = self.incoming.get_mut(topic) {
+            counter.used_at = second;
+            return Some(change(counter));
+        }
+        self.reserve_counter(second)?;
+        Some(change(
+            self.incoming.entry(topic.into()).or_insert(TrafficCounter::new(second)),
+        ))
+    }
+
+    /// Changes a pair's counter, unless it has none and the table is full.
+    fn update_pair<R>(
+        &mut self,
+        pairs: impl Fn(&mut Self) -> &mut Pairs,
+        (topic, consumer_group): (&str, &str),
+        second: u64,
+        change: impl FnOnce(&mut TrafficCounter<DeliveryTotals>) -> R,
+    ) -> Option<R> {
+        let known = pairs(self).get_mut(topic);
+        if let Some(counter) = known.and_then(|groups| groups.get_mut(consumer_group)) {
+            counter.used_at = second;
+            return Some(change(counter));
+        }
+        self.reserve_counter(second)?;
+        let groups = pairs(self).entry(topic.into()).or_default();
+        Some(change(
+            groups
+                .entry(consumer_group.into())
+                .or_insert(TrafficCounter::new(second)),
+        ))
     }
 }
 
@@ -276,6 +303,7 @@ impl TrafficStats {
                 changed_in: Vec::new(),
                 changed_out: Vec::new(),
                 is_truncated: false,
+                uncounted: 0,
             }),
         }
     }
@@ -284,48 +312,118 @@ impl TrafficStats {
         now.saturating_duration_since(self.begun).as_secs()
     }
 
-    /// Records messages stored in a topic.
-    pub fn record_incoming(&self, topic: &str, amount: TrafficAmount, now: Instant) {
-        let second = self.second(now);
+    /// Records messages stored in a topic, each with its type and stored size.
+    pub fn record_incoming(&self, topic: &str, messages: &[(MessageType, usize)], now: Instant) {
+        let (second, mut amount) = (self.second(now), TrafficAmount::default());
+        for (_, bytes) in messages {
+            amount.add(TrafficAmount::one(*bytes));
+        }
         let mut tables = self.tables.lock();
         tables.all_in.add(second, amount);
-        let is_first = if let Some(counter) = tables.incoming.get_mut(topic) {
+        let is_first = tables.update_topic(topic, second, |counter| {
+            for (message_type, bytes) in messages {
+                counter.totals.add_message(*message_type, *bytes as u64);
+            }
             counter.add(second, amount)
-        } else if tables.has_capacity(second) {
-            tables.counted += 1;
-            let counter = tables.incoming.entry(topic.to_owned());
-            counter
-                .or_insert_with(|| TrafficCounter::new(second))
-                .add(second, amount)
-        } else {
-            false
-        };
-        if is_first {
+        });
+        if is_first == Some(true) {
             tables.changed_in.push(topic.to_owned());
         }
     }
 
-    /// Records messages delivered to a consumer group.
-    pub fn record_outgoing(&self, consumer_group: &str, topic: &str, amount: TrafficAmount, now: Instant) {
-        let second = self.second(now);
+    /// Records the end of a transaction: with its duration in seconds if it was committed.
+    pub fn record_transaction(&self, topic: &str, committed_after: Option<u64>, now: Instant) {
+        let mut tables = self.tables.lock();
+        tables.update_topic(topic, self.second(now), |counter| match committed_after {
+            Some(seconds) => counter.totals.commits.observe(&TRANSACTION_BOUNDS, seconds),
+            None => counter.totals.rollbacks += 1,
+        });
+    }
+
+    /// Records messages delivered to a consumer group. `retried` is the part that pops delivered before.
+    pub fn record_outgoing(
+        &self,
+        consumer_group: &str,
+        topic: &str,
+        amount: TrafficAmount,
+        retried: TrafficAmount,
+        now: Instant,
+    ) {
+        let (second, pair) = (self.second(now), (topic, consumer_group));
         let mut tables = self.tables.lock();
         tables.all_out.add(second, amount);
-        if tables.add_to_pair(|tables| &mut tables.outgoing, topic, consumer_group, second, amount) {
+        let add = |counter: &mut TrafficCounter<DeliveryTotals>| {
+            counter.totals.delivered.add(amount);
+            counter.totals.retried.add(retried);
+            counter.add(second, amount)
+        };
+        if tables.update_pair(|tables| &mut tables.outgoing, pair, second, add) == Some(true) {
             tables.changed_out.push((topic.to_owned(), consumer_group.to_owned()));
         }
     }
 
+    /// Records that a message of `topic` became a dead letter.
+    pub fn record_dead_letter(&self, consumer_group: &str, topic: &str, now: Instant) {
+        let add = |counter: &mut TrafficCounter<DeliveryTotals>| counter.totals.dead_letters += 1;
+        let mut tables = self.tables.lock();
+        tables.update_pair(
+            |tables| &mut tables.outgoing,
+            (topic, consumer_group),
+            self.second(now),
+            add,
+        );
+    }
+
     /// Records that a consumer group sent a message back.
     pub fn record_send_back(&self, consumer_group: &str, topic: &str, now: Instant) {
-        let one = TrafficAmount { messages: 1, bytes: 0 };
+        let second = self.second(now);
+        let add = |counter: &mut TrafficCounter<DeliveryTotals>| counter.add(second, TrafficAmount::one(0));
         let mut tables = self.tables.lock();
-        tables.add_to_pair(
-            |tables| &mut tables.sent_back,
-            topic,
-            consumer_group,
-            self.second(now),
-            one,
-        );
+        tables.update_pair(|tables| &mut tables.sent_back, (topic, consumer_group), second, add);
+    }
+
+    /// Returns all totals, and removes the counters of topics and consumer groups that do not exist. A consumer that sends
+    /// no heartbeats has no group in the metadata, so a counter that was used in the last minute stays.
+    pub fn totals(
+        &self,
+        has_topic: impl Fn(&str) -> bool,
+        has_group: impl Fn(&str) -> bool,
+        now: Instant,
+    ) -> TrafficTotals {
+        let (second, mut found) = (self.second(now), TrafficTotals::default());
+        let mut topics: Vec<Arc<str>> = {
+            let tables = self.tables.lock();
+            found.uncounted = tables.uncounted;
+            let pairs = tables.outgoing.keys().chain(tables.sent_back.keys());
+            tables.incoming.keys().chain(pairs).cloned().collect()
+        };
+        topics.sort_unstable();
+        topics.dedup();
+        // One topic at a time, because the lock blocks sends.
+        for topic in topics {
+            let exists = has_topic(&topic);
+            let tables = &mut *self.tables.lock();
+            match tables.incoming.get(&topic) {
+                Some(counter) if exists => found.topics.push((topic.clone(), counter.totals.clone())),
+                _ => tables.counted -= usize::from(tables.incoming.remove(&topic).is_some()),
+            }
+            for pairs in [&mut tables.outgoing, &mut tables.sent_back] {
+                let Some(groups) = pairs.get_mut(&topic) else { continue };
+                let before = groups.len();
+                groups.retain(|group, counter| exists && (has_group(group) || counter.was_used(MINUTE, second)));
+                tables.counted -= before - groups.len();
+                if groups.is_empty() {
+                    pairs.remove(&topic);
+                }
+            }
+            let groups = tables.outgoing.get(&topic).into_iter().flatten();
+            let deliveries = groups.map(|(group, counter)| (topic.clone(), group.clone(), counter.totals));
+            found.deliveries.extend(deliveries);
+        }
+        found
+            .deliveries
+            .sort_unstable_by(|left, right| (&left.0, &left.1).cmp(&(&right.0, &right.1)));
+        found
     }
 
     /// Returns the traffic since the last call. Blocks sends only briefly, however many topics there are.
@@ -346,7 +444,7 @@ impl TrafficStats {
         for topics in changed_in.chunks(COUNTERS_PER_LOCK) {
             let mut tables = self.tables.lock();
             for topic in topics {
-                let counter = tables.incoming.get_mut(topic);
+                let counter = tables.incoming.get_mut(topic.as_str());
                 let came_in = counter.map(|counter| std::mem::take(&mut counter.delta));
                 let flow = delta.topics.entry(topic.clone()).or_default();
                 flow.incoming.add(came_in.unwrap_or_default());
@@ -355,8 +453,8 @@ impl TrafficStats {
         for pairs in changed_out.chunks(COUNTERS_PER_LOCK) {
             let mut tables = self.tables.lock();
             for (topic, consumer_group) in pairs {
-                let groups = tables.outgoing.get_mut(topic);
-                let counter = groups.and_then(|groups| groups.get_mut(consumer_group));
+                let groups = tables.outgoing.get_mut(topic.as_str());
+                let counter = groups.and_then(|groups| groups.get_mut(consumer_group.as_str()));
                 let went_out = counter.map(|counter| std::mem::take(&mut counter.delta));
                 let flow = delta.topics.entry(topic.clone()).or_default();
                 flow.outgoing.add(went_out.unwrap_or_default());
@@ -368,11 +466,10 @@ impl TrafficStats {
     /// Returns the incoming traffic of a topic, or with `None` of all topics.
     pub fn topic_incoming(&self, topic: Option<&str>, now: Instant) -> Option<RecentTraffic> {
         let (second, tables) = (self.second(now), self.tables.lock());
-        let counter = match topic {
-            Some(topic) => tables.incoming.get(topic)?,
-            None => &tables.all_in,
-        };
-        Some(counter.recent(second))
+        Some(match topic {
+            Some(topic) => tables.incoming.get(topic)?.recent(second),
+            None => tables.all_in.recent(second),
+        })
     }
 
     /// Returns the traffic delivered from a topic to a consumer group.
@@ -394,99 +491,4 @@ impl TrafficStats {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-
-    fn one(bytes: u64) -> TrafficAmount {
-        TrafficAmount { messages: 1, bytes }
-    }
-
-    fn messages(recent: RecentTraffic) -> [u64; 3] {
-        [recent.minute, recent.hour, recent.day].map(|counted| counted.amount.messages)
-    }
-
-    #[test]
-    fn what_is_long_ago_is_not_counted_any_more() {
-        let begun = Instant::now();
-        let stats = TrafficStats::new(begun);
-        let at = |seconds| begun + Duration::from_secs(seconds);
-        for second in 0..7_200 {
-            stats.record_incoming("T", one(3), at(second));
-        }
-        let now = at(7_199);
-        let recent = stats.topic_incoming(Some("T"), now).unwrap();
-        assert_eq!(messages(recent), [60, 3_600, 7_200]);
-        assert_eq!(recent.day.amount.bytes, 3 * 7_200);
-        assert_eq!((recent.minute.seconds, recent.day.seconds), (60.0, 7_200.0));
-        assert_eq!(messages(stats.topic_incoming(None, now).unwrap()), [60, 3_600, 7_200]);
-        let later = stats.topic_incoming(Some("T"), at(7_199 + 1_800)).unwrap();
-        assert_eq!(messages(later), [0, 1_800, 7_200]);
-        let next_day = stats.topic_incoming(Some("T"), at(7_199 + 90_000)).unwrap();
-        assert_eq!(messages(next_day), [0, 0, 0]);
-        assert_eq!(stats.topic_incoming(Some("U"), now), None);
-    }
-
-    #[test]
-    fn groups_are_counted_apart() {
-        let begun = Instant::now();
-        let stats = TrafficStats::new(begun);
-        stats.record_outgoing("A", "T", one(1), begun);
-        stats.record_outgoing("B", "T", one(1), begun);
-        stats.record_outgoing("A", "T", one(1), begun);
-        assert_eq!(messages(stats.group_outgoing("A", "T", begun).unwrap()), [2, 2, 2]);
-        assert_eq!(messages(stats.total_outgoing(begun)), [3, 3, 3]);
-        assert_eq!(stats.group_outgoing("A", "U", begun), None);
-    }
-
-    #[test]
-    fn what_is_new_is_taken_once() {
-        let begun = Instant::now();
-        let stats = TrafficStats::new(begun);
-        let flow = |messages_in, messages_out| TrafficFlow {
-            incoming: TrafficAmount {
-                messages: messages_in,
-                bytes: 10 * messages_in,
-            },
-            outgoing: TrafficAmount {
-                messages: messages_out,
-                bytes: 10 * messages_out,
-            },
-        };
-        for topic in ["T", "T", "U"] {
-            stats.record_incoming(topic, one(10), begun);
-        }
-        for group in ["A", "B", "B"] {
-            stats.record_outgoing(group, "T", one(10), begun);
-        }
-        stats.record_send_back("A", "T", begun);
-        let new = stats.take_delta();
-        assert_eq!(new.all, flow(3, 3));
-        let topics = [("T", flow(2, 3)), ("U", flow(1, 0))];
-        assert_eq!(new.topics, topics.map(|(name, flow)| (name.to_owned(), flow)).into());
-        assert_eq!(stats.take_delta(), TrafficDelta::default());
-        stats.record_incoming("U", one(10), begun);
-        assert_eq!(stats.take_delta().topics, [("U".to_owned(), flow(1, 0))].into());
-        assert_eq!(messages(stats.topic_incoming(Some("U"), begun).unwrap()), [2, 2, 2]);
-    }
-
-    #[test]
-    fn what_is_counted_one_by_one_has_a_bound() {
-        let begun = Instant::now();
-        let stats = TrafficStats::new(begun);
-        for number in 0..COUNTED_MAX + 5 {
-            stats.record_incoming(&number.to_string(), one(1), begun);
-        }
-        assert_eq!(stats.tables.lock().incoming.len(), COUNTED_MAX);
-        assert!(stats.take_delta().is_truncated);
-        stats.record_incoming("0", one(1), begun);
-        assert!(!stats.take_delta().is_truncated, "it already has a counter");
-        let all = stats.topic_incoming(None, begun).unwrap();
-        assert_eq!(all.day.amount.messages, COUNTED_MAX as u64 + 6);
-        let later = begun + Duration::from_secs(100_000);
-        stats.record_outgoing("G", "new", one(1), later);
-        assert_eq!(messages(stats.group_outgoing("G", "new", later).unwrap()), [1, 1, 1]);
-        assert_eq!(stats.tables.lock().counted, 1, "idle counters were evicted");
-    }
-}
+mod tests;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Instant;
 
 use anyhow::Context;
 use flotilla_api::remoting::bodies::MessageQueue;
@@ -33,6 +34,7 @@ use super::topic_changes::LastCatchUp;
 use crate::access::Access;
 use crate::access::audit::AuditLog;
 use crate::clients::Clients;
+use crate::clients::traffic::TrafficAmount;
 use crate::links::Links;
 
 /// The shared state of a process. A controller has one without replicas, and forwards client requests.
@@ -180,6 +182,14 @@ impl Broker {
             .filter_map(|member| self.peers.node(&member.node));
         let reported = nodes.filter_map(|node| usize::try_from(node.info?.unique_keys_max?).ok());
         reported.fold(UNIQUE_KEYS_MAX, usize::min)
+    }
+
+    /// Counts messages that this node delivers to a consumer group. `retried` is the part that pops delivered before.
+    pub fn record_delivery(&self, consumer_group: &str, topic: &str, all: TrafficAmount, retried: TrafficAmount) {
+        self.metrics.messages_out.inc_by(all.messages);
+        self.metrics.message_bytes_out.inc_by(all.bytes);
+        let traffic = &self.clients.traffic;
+        traffic.record_outgoing(consumer_group, topic, all, retried, Instant::now());
     }
 
     /// Returns the nodes in a client's zone. `named` is the zone that the client has named, if any.

@@ -21,9 +21,10 @@ use flotilla_state::ForwardMark;
 use futures_util::future::join_all;
 
 use super::Broker;
-use super::fields::{put_address, put_name, put_text, take_address, take_name, take_text};
+use super::fields::{put_address, put_duration, put_name, put_text, take_address, take_duration, take_name, take_text};
 use super::history::HistoryScope;
 use super::sends::ForwardedSends;
+use crate::clients::delivery_credit::Demand;
 
 /// An RPC between nodes. A decoded call borrows from its bytes.
 #[derive(Clone, Debug, PartialEq)]
@@ -75,6 +76,10 @@ pub enum PeerCall<'a> {
     Recovery { group: u16, query: &'a [u8] },
     /// Reads messages of a sealed segment for the compaction of its successor. Requires `Feature::Compaction`.
     CompactionPass { group: u16, query: &'a [u8] },
+    /// Reserves time in the delivery schedule of a consumer group. Requires `Feature::DeliveryLimits`.
+    ReserveDelivery { schedule: u64, demand: Demand },
+    /// Fetches how far the node's clients have pulled each queue. Requires `Feature::PullOffsets`.
+    PullOffsets,
 }
 
 /// A request that is forwarded, over one hop, to the leader:
@@ -153,6 +158,8 @@ mod kind {
     pub const PENDING_UPLOADS: u8 = 35;
     pub const BACKUP: u8 = 36;
     pub const COMPACTION_PASS: u8 = 45;
+    pub const RESERVE_DELIVERY: u8 = 46;
+    pub const PULL_OFFSETS: u8 = 47;
 }
 
 /// The kinds that [`PeerCall::decode`] reads. A test compares them with `docs/formats.md`, so a new call cannot work
@@ -180,6 +187,8 @@ pub const KINDS: &[u8] = &[
     kind::PENDING_UPLOADS,
     kind::BACKUP,
     kind::COMPACTION_PASS,
+    kind::RESERVE_DELIVERY,
+    kind::PULL_OFFSETS,
 ];
 
 /// [`HistoryScope`] as a byte.
@@ -288,6 +297,13 @@ impl<'a> PeerCall<'a> {
                 out.put_u8(kind::CHECK_STORAGE);
                 out.put_slice(marker.as_bytes());
             }
+            Self::ReserveDelivery { schedule, demand } => {
+                out.put_u8(kind::RESERVE_DELIVERY);
+                out.put_u64(*schedule);
+                put_duration(&mut out, demand.needed);
+                put_duration(&mut out, demand.wanted);
+            }
+            Self::PullOffsets => out.put_u8(kind::PULL_OFFSETS),
             Self::PendingUploads => out.put_u8(kind::PENDING_UPLOADS),
             Self::Backup { group, request } => {
                 out.put_u8(kind::BACKUP);
@@ -397,6 +413,14 @@ impl<'a> PeerCall<'a> {
                 since: rest.try_get_u64().ok()?,
             },
             kind::CHECK_STORAGE => Self::CheckStorage { marker: text(rest)? },
+            kind::RESERVE_DELIVERY => Self::ReserveDelivery {
+                schedule: rest.try_get_u64().ok()?,
+                demand: Demand {
+                    needed: take_duration(&mut rest)?,
+                    wanted: take_duration(&mut rest)?,
+                },
+            },
+            kind::PULL_OFFSETS => Self::PullOffsets,
             kind::PENDING_UPLOADS => Self::PendingUploads,
             kind::TO_CLIENT => Self::ToClient(ClientRequest::read(call)?),
             kind::SUBSCRIPTIONS => Self::Subscriptions {

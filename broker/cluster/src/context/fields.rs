@@ -1,6 +1,7 @@
 //! Encodes strings, node names and addresses in the calls between nodes.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
+use std::time::Duration;
 
 use bytes::{Buf, BufMut, BytesMut};
 
@@ -40,4 +41,13 @@ pub(super) fn take_text<'a>(rest: &mut &'a [u8]) -> Option<&'a str> {
     let (text, after) = rest.split_at_checked(length)?;
     *rest = after;
     std::str::from_utf8(text).ok()
+}
+
+/// Writes a duration as 8 bytes of microseconds.
+pub(super) fn put_duration(out: &mut BytesMut, duration: Duration) {
+    out.put_u64(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX));
+}
+
+pub(super) fn take_duration(from: &mut &[u8]) -> Option<Duration> {
+    from.try_get_u64().ok().map(Duration::from_micros)
 }

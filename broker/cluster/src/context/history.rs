@@ -341,6 +341,7 @@ mod tests {
             next: 5,
             max_offset: 5 + lag,
             skipped: 0,
+            popped: None,
         }
     }
 

@@ -22,6 +22,21 @@ pub struct QueueLag {
     pub max_offset: i64,
     /// The number of offsets between `next` and `max_offset` that were skipped.
     pub skipped: i64,
+    /// The progress of the group's pops, if it has popped from the queue.
+    pub popped: Option<PopProgress>,
+}
+
+/// How far a consumer group has popped a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PopProgress {
+    /// The first offset that was never delivered.
+    pub cursor: i64,
+    /// The messages from `cursor` on.
+    pub fresh: i64,
+    /// The messages before `cursor` that are not acknowledged.
+    pub unacknowledged: i64,
+    /// Those of them whose invisible time is over.
+    pub expired: i64,
 }
 
 impl QueueLag {
@@ -57,17 +72,17 @@ pub fn of_replica(replica: &Replica, consumer_group: &str, topics: &[String]) ->
     }
     queues.sort_unstable();
     queues.dedup();
-    let mut lags = Vec::with_capacity(queues.len());
+    let (mut lags, now_ms) = (Vec::with_capacity(queues.len()), replica.clock.now_ms());
     for some in queues.chunks(QUEUES_PER_LOCK) {
         replica.state.with(|state| {
             let open = some.iter();
-            lags.extend(open.filter_map(|(topic, queue)| of_queue(state, consumer_group, topic, *queue)));
+            lags.extend(open.filter_map(|(topic, queue)| of_queue(state, consumer_group, topic, *queue, now_ms)));
         });
     }
     lags
 }
 
-fn of_queue(state: &State, consumer_group: &str, topic: &str, queue: u32) -> Option<QueueLag> {
+fn of_queue(state: &State, consumer_group: &str, topic: &str, queue: u32, now_ms: i64) -> Option<QueueLag> {
     let (_, open) = state.topics.queue(topic, queue)?;
     let consumer_offset = state.consumer_offsets.get(consumer_group, topic, queue);
     let next = match consumer_offset {
@@ -77,12 +92,23 @@ fn of_queue(state: &State, consumer_group: &str, topic: &str, queue: u32) -> Opt
         None => open.min_offset,
     };
     let next = open.gaps.at_or_after(next);
+    let skipped_from = |from: i64| (open.max_offset - from).max(0) - open.gaps.count(from..open.max_offset);
+    let popped = state.pops.get(consumer_group, topic, queue).map(|popped| {
+        let cursor = popped.cursor().max(next);
+        PopProgress {
+            cursor,
+            fresh: (open.max_offset - cursor).max(0) - skipped_from(cursor),
+            unacknowledged: popped.len() as i64,
+            expired: popped.visible(now_ms).count() as i64,
+        }
+    });
     Some(QueueLag {
         topic: topic.to_owned(),
         queue,
         consumer_offset,
         next,
         max_offset: open.max_offset,
-        skipped: (open.max_offset - next).max(0) - open.gaps.count(next..open.max_offset),
+        skipped: skipped_from(next),
+        popped,
     })
 }

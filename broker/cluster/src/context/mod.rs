@@ -7,6 +7,7 @@ pub mod calls;
 pub mod consumer_groups;
 pub mod coordinators;
 pub mod cutover;
+pub mod delivery_limit;
 mod directory;
 mod fields;
 pub mod history;

@@ -7,7 +7,7 @@
 //! Nothing here is replicated. A missing observation causes duplicates and a stale one a delay, but neither loses a
 //! message: both kinds of consumers start at the consumer offset and move it only past messages that they consumed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -19,6 +19,9 @@ use xxhash_rust::xxh3::xxh3_64;
 /// How long a queue counts as pulled after a pull or an offset commit. A client with a full buffer stops pulling, but still
 /// commits every 5 s.
 const PULL_LEASE: Duration = Duration::from_secs(11);
+/// How long metrics still count pulled messages as in flight while their client is connected but silent. It is RocketMQ's
+/// default timeout for consuming a message.
+const IN_FLIGHT_MAX: Duration = Duration::from_secs(15 * 60);
 /// How long the last report of an unreachable node counts. Its clients need up to 30 s to find another node.
 const REPORT_LEASE: Duration = Duration::from_secs(45);
 /// How long other nodes are polled about a consumer group after its last pop. Longer than any pop is parked.
@@ -35,7 +38,7 @@ pub fn name_hash(name: &str) -> u64 {
 }
 
 /// A queue as one consumer group consumes it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueueKey {
     pub consumer_group: u64,
     pub topic: u64,
@@ -69,11 +72,20 @@ fn keys(consumer_group: u64, topics: RangeInclusive<u64>) -> RangeInclusive<Leas
 struct Lease {
     pulls_in_flight: u32,
     renewed: Instant,
+    /// Where the last pull ended, if one has.
+    next_offset: Option<i64>,
 }
 
 impl Lease {
     fn is_valid(&self, now: Instant) -> bool {
         self.pulls_in_flight > 0 || now < self.renewed + PULL_LEASE
+    }
+
+    fn idle_for(&self, now: Instant) -> Duration {
+        match self.pulls_in_flight {
+            0 => now.saturating_duration_since(self.renewed),
+            _ => Duration::ZERO,
+        }
     }
 }
 
@@ -96,11 +108,17 @@ pub struct PulledQueues {
 
 /// Keeps a queue pulled while a pull is in flight, however long it is parked.
 #[derive(Debug)]
-pub struct PullGuard<'a>(&'a PulledQueues, LeaseKey);
+pub struct PullGuard<'a> {
+    queues: &'a PulledQueues,
+    key: LeaseKey,
+    /// The offset that the response tells the client to pull next.
+    pub next_offset: Option<i64>,
+}
 
 impl Drop for PullGuard<'_> {
     fn drop(&mut self) {
-        if let Some(lease) = self.0.shard(self.1.0.consumer_group).get_mut(&self.1) {
+        if let Some(lease) = self.queues.shard(self.key.0.consumer_group).get_mut(&self.key) {
+            lease.next_offset = self.next_offset.or(lease.next_offset);
             lease.pulls_in_flight = lease.pulls_in_flight.saturating_sub(1);
             lease.renewed = Instant::now();
         }
@@ -123,10 +141,15 @@ impl PulledQueues {
                 Lease {
                     pulls_in_flight: 1,
                     renewed: now,
+                    next_offset: None,
                 },
             );
         }
-        PullGuard(self, key)
+        PullGuard {
+            queues: self,
+            key,
+            next_offset: None,
+        }
     }
 
     /// An offset commit extends a lease but starts none: tools set offsets, too.
@@ -153,6 +176,17 @@ impl PulledQueues {
             .range(keys(consumer_group, topics))
             .filter(|(_, lease)| lease.is_valid(now));
         valid.map(|(key, _)| key.0).collect()
+    }
+
+    /// Returns how far each of these connections has pulled its queues, and for how long it has not used them.
+    pub fn pull_offsets(&self, connections: &HashSet<u64>, now: Instant) -> Vec<(QueueKey, i64, Duration)> {
+        let mut offsets = Vec::new();
+        for shard in &self.leases {
+            let leases = shard.lock();
+            let open = leases.iter().filter(|(key, _)| connections.contains(&key.1));
+            offsets.extend(open.filter_map(|(key, lease)| Some((key.0, lease.next_offset?, lease.idle_for(now)))));
+        }
+        offsets
     }
 
     /// Returns the sorted numbers of the queues that are pulled on any node, or `None` before the consumer group's
@@ -199,9 +233,12 @@ impl PulledQueues {
         self.watches.lock().keys().copied().collect()
     }
 
-    pub fn remove_expired(&self, now: Instant) {
+    /// Removes expired entries. `connections` are those that are open.
+    pub fn remove_expired(&self, connections: &HashSet<u64>, now: Instant) {
         for shard in &self.leases {
-            shard.lock().retain(|_, lease| lease.is_valid(now));
+            shard.lock().retain(|key, lease| {
+                lease.is_valid(now) || connections.contains(&key.1) && lease.idle_for(now) < IN_FLIGHT_MAX
+            });
         }
         self.watches
             .lock()
@@ -232,6 +269,24 @@ mod tests {
     }
 
     #[test]
+    fn a_pull_offset_outlasts_the_lease_but_not_the_connection() {
+        let (table, key, open) = (PulledQueues::default(), QueueKey::new("G", "T", 3), HashSet::from([1]));
+        for (connection, offset) in [(1, 10), (2, 20)] {
+            table.begin_pull(key, connection, Instant::now()).next_offset = Some(offset);
+        }
+        let offsets = |after| {
+            let now = Instant::now() + after;
+            table.remove_expired(&open, now);
+            let offsets = table.pull_offsets(&open, now).into_iter();
+            offsets.map(|(_, offset, _)| offset).collect::<Vec<_>>()
+        };
+        assert_eq!(
+            [Duration::ZERO, PULL_LEASE, IN_FLIGHT_MAX].map(offsets),
+            [vec![10], vec![10], vec![]]
+        );
+    }
+
+    #[test]
     fn a_report_counts_until_it_is_replaced_or_expires() {
         let (table, now) = (PulledQueues::default(), Instant::now());
         let group = name_hash("G");
@@ -249,7 +304,7 @@ mod tests {
         assert_eq!(pulled(now + REPORT_LEASE), Some(vec![]));
         table.update(&[group], &[("n2".to_owned(), Vec::new())], now);
         assert_eq!(pulled(now), Some(vec![]));
-        table.remove_expired(now + WATCH_LEASE);
+        table.remove_expired(&HashSet::new(), now + WATCH_LEASE);
         assert_eq!(pulled(now), None);
     }
 }

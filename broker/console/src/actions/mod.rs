@@ -9,6 +9,7 @@ mod delete_topic;
 mod evacuate;
 mod finish_upgrade;
 mod form_action;
+mod limit_delivery;
 mod move_queues;
 mod resend_dead_letters;
 mod reset_offsets;
@@ -41,6 +42,7 @@ use flotilla_http::problem::Problem;
 use flotilla_http::response::ReadResult;
 use form_action::{AnyAction, FormFields, FormRoute};
 pub use form_action::{FormAction, Preview};
+pub use limit_delivery::LimitDelivery;
 use maud::{Markup, html};
 pub use move_queues::{Drain, MoveQueue, Rebalance, ReopenGroup};
 pub use resend_dead_letters::ResendDeadLetters;
@@ -62,9 +64,10 @@ const DIGEST_FIELD: &str = "seen";
 /// The fields that identify the target of a form.
 const TARGET_FIELDS: [&str; 6] = ["topic", "queue", "group", "node", "user", "resource"];
 
-const FORMS: [FormRoute; 21] = [
+const FORMS: [FormRoute; 22] = [
     FormRoute::of::<ResendDeadLetters>(),
     FormRoute::of::<ResetOffsets>(),
+    FormRoute::of::<LimitDelivery>(),
     FormRoute::of::<SendMessage>(),
     FormRoute::of::<CreateTopic>(),
     FormRoute::of::<ChangeTopic>(),

@@ -226,6 +226,10 @@ impl Lmq<'_> {
                 }
                 response::PULL_NOT_FOUND | response::PULL_RETRY_IMMEDIATELY | response::PULL_OFFSET_MOVED => {
                     let header = PullMessageResponse::decode(&pulled.fields)?;
+                    // A pull that has waited for the delivery limit makes no progress.
+                    if header.next_begin_offset == next {
+                        break;
+                    }
                     next = header.next_begin_offset.clamp(next, end);
                 }
                 code => return Err(Failure::with_code(code, pulled.remark.unwrap_or_default())),

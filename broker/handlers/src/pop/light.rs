@@ -7,7 +7,8 @@ use flotilla_api::message::peek_properties;
 use flotilla_api::properties;
 use flotilla_api::remoting::codes::response;
 use flotilla_base::error::Failure;
-use flotilla_cluster::context::{Broker, Origin, RoutingKey, consumer_groups};
+use flotilla_cluster::clients::traffic::TrafficAmount;
+use flotilla_cluster::context::{Broker, Origin, RoutingKey, consumer_groups, delivery_limit};
 use flotilla_controller::metadata::Topic;
 use flotilla_service::forward::{self, Idempotency};
 use flotilla_service::leader::light::protocol::{Consumer, LightAction, PopLimits, Source};
@@ -40,27 +41,38 @@ pub async fn receive_light(
         group: options.group.to_owned(),
         source,
     };
-    let limits = PopLimits {
-        messages_max: usize::try_from(options.max).unwrap_or(1),
-        per_name_max,
-        invisible_ms: options.invisible_ms,
-        expression_type: options.expression_type.map(str::to_owned),
-        expression: options.expression.to_owned(),
-    };
-    let action = LightAction::Pop {
-        consumer: consumer.clone(),
-        limits,
-    };
-    let request = action.request(options.topic);
+    let wanted = usize::try_from(options.max).unwrap_or(1).max(1);
     let mut waiter = LightWaiter::new(broker, &topic, options.until);
     let mut ready = None;
     loop {
+        let grant = delivery_limit::acquire(broker, options.group, wanted, Some(options.until), Some(origin)).await;
+        let action = LightAction::Pop {
+            consumer: consumer.clone(),
+            limits: PopLimits {
+                messages_max: grant.messages(),
+                per_name_max,
+                invisible_ms: options.invisible_ms,
+                expression_type: options.expression_type.map(str::to_owned),
+                expression: options.expression.to_owned(),
+            },
+        };
+        let request = action.request(options.topic);
+        let keys = match grant.messages() {
+            0 => Vec::new(),
+            _ => places(broker, &topic, &consumer, ready),
+        };
         let mut failed = None;
-        for key in places(broker, &topic, &consumer, ready) {
+        for key in keys {
             let response = forward::to_owner(broker, key, &request, origin, Idempotency::NonIdempotent).await;
             match response.and_then(|response| decode_messages(&options, response)) {
                 Ok(popped) if popped.is_empty() => {}
-                Ok(popped) => return Ok(popped.into_iter().map(|one| in_scope(one, &consumer)).collect()),
+                Ok(popped) => {
+                    grant.settle(|| TrafficAmount {
+                        messages: popped.len() as u64,
+                        bytes: popped.iter().map(|one| one.record.len() as u64).sum(),
+                    });
+                    return Ok(popped.into_iter().map(|one| in_scope(one, &consumer)).collect());
+                }
                 Err(Failure::Final { code, remark }) if code != response::SYSTEM_BUSY => {
                     return Err(Failure::Final { code, remark });
                 }
@@ -68,6 +80,7 @@ pub async fn receive_light(
                 Err(failure) => failed = Some(failure),
             }
         }
+        drop(grant);
         if let Some(failure) = failed.filter(|_| Instant::now() >= options.until) {
             return Err(failure);
         }

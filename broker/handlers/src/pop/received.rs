@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_api::message::{peek_properties, records};
@@ -12,7 +13,7 @@ use flotilla_api::remoting::headers::pop::{
     INIT_MODE_MIN, PopMessageHeader, PopMessageResponse, REVIVE_QUEUE, REVIVE_QUEUE_ORDERED,
 };
 use flotilla_base::error::Failure;
-use flotilla_cluster::context::{Broker, Origin};
+use flotilla_cluster::context::{Broker, Origin, delivery_limit};
 use flotilla_controller::features::Feature;
 use flotilla_service::leader::pop::pop_request::{PopRequest, RETRIES_OF, SUBSCRIBED_AT};
 use flotilla_state::PopAck;
@@ -22,6 +23,9 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::retries;
+
+/// How long a pop of retries may wait under a delivery limit. Without a wait, it would lose to the pops of new messages.
+const LIMITED_RETRY_WAIT: Duration = Duration::from_secs(1);
 
 /// The parameters of a receive.
 #[derive(Clone, Copy, Debug)]
@@ -146,7 +150,7 @@ pub async fn receive(
     }
 }
 
-/// Pops the requested topic's messages from the consumer group's retry topic, without waiting.
+/// Pops the requested topic's messages from the consumer group's retry topic.
 async fn pop_retries(
     broker: &Arc<Broker>,
     options: &ReceiveOptions<'_>,
@@ -155,9 +159,13 @@ async fn pop_retries(
     // A topic that was deleted or made unreadable delivers no retries either.
     PopRequest::any(options.group, options.topic, -1)?.check(broker).await?;
     let retry_topic = names::retry_topic(options.group);
+    let until = match delivery_limit::of_group(broker, options.group).is_limited() {
+        true => options.until.min(Instant::now() + LIMITED_RETRY_WAIT),
+        false => Instant::now(),
+    };
     let of_retry_topic = ReceiveOptions {
         topic: &retry_topic,
-        until: Instant::now(),
+        until,
         init_mode: INIT_MODE_MIN,
         expression_type: None,
         expression: "*",
@@ -165,7 +173,9 @@ async fn pop_retries(
         ..*options
     };
     let request = build_request(broker, &of_retry_topic).with_field(RETRIES_OF, options.topic);
-    let mut popped = decode_messages(&of_retry_topic, super::pop(broker, request, origin).await?)?;
+    // Interrupted at once, so that it waits for the delivery limit but not for messages.
+    let response = super::pop_interruptible(broker, request, origin, std::future::ready(())).await?;
+    let mut popped = decode_messages(&of_retry_topic, response)?;
     for retry in &mut popped {
         retry.record = retries::as_original(&retry.record, options.topic).map_err(|error| Failure::corrupt(&error))?;
     }

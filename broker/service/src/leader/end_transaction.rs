@@ -4,6 +4,8 @@
 //! of its position. Once committed it is treated as a delayed message, due immediately unless it has a delay, and is
 //! delivered exactly once. A second decision finds no half message and changes nothing.
 
+use std::time::Instant;
+
 use flotilla_api::positions::Position;
 use flotilla_api::properties;
 use flotilla_api::remoting::codes::response;
@@ -88,7 +90,13 @@ pub async fn end(
     match propose::reply(replica, &Command::Waiting(change)).await? {
         Reply::Refused(Refusal::NotWaiting) => Err(not_found()),
         Reply::Refused(refusal) => Err(refusal.into()),
-        _ => Ok(RemotingCommand::response(request, response::SUCCESS)),
+        _ => {
+            let seconds = u64::try_from(replica.clock.now_ms() - half.since_ms).unwrap_or(0) / 1_000;
+            let committed_after = (header.outcome != ROLLBACK).then_some(seconds);
+            let traffic = &broker.clients.traffic;
+            traffic.record_transaction(message.topic, committed_after, Instant::now());
+            Ok(RemotingCommand::response(request, response::SUCCESS))
+        }
     }
 }
 

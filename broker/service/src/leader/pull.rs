@@ -8,8 +8,10 @@ use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::pull::PullMessageResponse;
 use flotilla_base::error::Failure;
+use flotilla_cluster::clients::delivery_credit::Grant;
 use flotilla_cluster::clients::long_poll::WakeReason;
-use flotilla_cluster::context::{Broker, Origin};
+use flotilla_cluster::clients::traffic::TrafficAmount;
+use flotilla_cluster::context::{Broker, Origin, delivery_limit};
 use flotilla_replica::Replica;
 use tokio::time::{Instant, timeout_at};
 
@@ -58,12 +60,13 @@ pub async fn linearizable(
 ) -> Result<RemotingCommand, Failure> {
     let pull = PullRequest::decode(request, &broker.clients.filters)?;
     replica.group.read_index().await?;
+    let grant = admit(broker, replica, &pull, pull.queue_offset, None).await;
     let _reading = broker
         .clients
         .response_budget
         .begin_read(None, || is_caught_up(replica, &pull))
         .await?;
-    let (result, body) = read_once(broker, replica, &pull, pull.queue_offset).await?;
+    let (result, body) = read_once(broker, replica, &pull, pull.queue_offset, grant).await?;
     let prepared = RemotingCommand::response(request, response::SUCCESS);
     Ok(pull_response(prepared, pull.queue_offset, result, body))
 }
@@ -79,14 +82,17 @@ pub async fn long_poll(
     let prepared = RemotingCommand::response(request, response::SUCCESS);
     let budget = &broker.clients.response_budget;
     let begin_read = || budget.begin_read(None, || is_caught_up(replica, &pull));
+    let grant = admit(broker, replica, &pull, pull.queue_offset, None).await;
+    let is_throttled = grant.messages() == 0 && has_backlog(broker, replica, &pull, pull.queue_offset);
     let mut reading = begin_read().await?;
-    let (mut result, mut body) = read_once(broker, replica, &pull, pull.queue_offset).await?;
-    if result.status != PullStatus::Found {
+    let (mut result, mut body) = read_once(broker, replica, &pull, pull.queue_offset, grant).await?;
+    if result.status != PullStatus::Found && !is_throttled {
         // A burst of idle long polls would otherwise hold the whole response budget for a round trip.
         drop(reading);
         replica.group.read_index().await?;
+        let grant = admit(broker, replica, &pull, pull.queue_offset, None).await;
         reading = begin_read().await?;
-        (result, body) = read_once(broker, replica, &pull, pull.queue_offset).await?;
+        (result, body) = read_once(broker, replica, &pull, pull.queue_offset, grant).await?;
     }
     if pull.suspend.is_none() || !result.may_wait(pull.queue_offset) {
         return Ok(pull_response(prepared, pull.queue_offset, result, body));
@@ -114,12 +120,14 @@ pub async fn wait(
     let mut queue_offset = pull.queue_offset;
     let mut woken_at = None;
     loop {
+        // This pull already counts as parked on its connection.
+        let grant = admit(broker, replica, pull, queue_offset, None).await;
         let reading = broker
             .clients
             .response_budget
             .begin_read(origin.connection.as_deref(), || true)
             .await?;
-        let outcome = read_once(broker, replica, pull, queue_offset).await;
+        let outcome = read_once(broker, replica, pull, queue_offset, grant).await;
         let (result, body) = match outcome {
             Err(failure) if may_be_stale(&failure) && Instant::now() < deadline => {
                 // The leader accepted the pull, so this replica is about to catch up.
@@ -183,12 +191,42 @@ pub fn is_caught_up(replica: &Replica, pull: &PullRequest) -> bool {
     segment.is_some_and(|segment| segment.max_offset.saturating_sub(pull.queue_offset) <= RECENT_MESSAGES)
 }
 
-/// Reads the queue once from the local replica.
+/// Uses the same bounds as [`read_once`], which include a gap after a sealed segment. A pull there needs a grant to pass it.
+fn has_backlog(broker: &Broker, replica: &Replica, pull: &PullRequest, queue_offset: i64) -> bool {
+    let segment = offset::segment_at(
+        &broker.directory,
+        replica,
+        &pull.topic,
+        pull.queue_number(),
+        queue_offset,
+    );
+    segment.is_ok_and(|segment| queue_offset < segment.max_offset)
+}
+
+/// Waits for the delivery limit of the consumer group, if there are messages to read. Call it before taking a read permit.
+pub async fn admit(
+    broker: &Arc<Broker>,
+    replica: &Replica,
+    pull: &PullRequest,
+    queue_offset: i64,
+    origin: Option<&Origin>,
+) -> Grant {
+    if pull.is_internal || !delivery_limit::of_group(broker, &pull.consumer_group).is_limited() {
+        return Grant::free(pull.messages_max);
+    }
+    if !has_backlog(broker, replica, pull, queue_offset) {
+        return Grant::free(0);
+    }
+    delivery_limit::acquire(broker, &pull.consumer_group, pull.messages_max, None, origin).await
+}
+
+/// Reads the queue once from the local replica, as far as `grant` allows.
 pub async fn read_once(
     broker: &Broker,
     replica: &Replica,
     pull: &PullRequest,
     queue_offset: i64,
+    grant: Grant,
 ) -> Result<(PullResult, Bytes), Failure> {
     let (queue, filter) = pull.check(broker)?;
     let segment = offset::segment_at(&broker.directory, replica, &pull.topic, queue, queue_offset)?;
@@ -217,28 +255,30 @@ pub async fn read_once(
         false => queue_offset,
     };
     let scanned = match check_bounds(min_offset, max_offset, from) {
-        BoundsCheck::Empty(status, next_offset) => ScanResult {
-            status: if from > queue_offset {
-                PullStatus::NoMatchedMessage
-            } else {
-                status
-            },
-            next_offset,
-            body: Bytes::new(),
-        },
+        BoundsCheck::Empty(_, next) if from > queue_offset => ScanResult::empty(PullStatus::NoMatchedMessage, next),
+        BoundsCheck::Empty(status, next) => ScanResult::empty(status, next),
+        // The client pulls again at once. "No new message" would tell it that it has caught up.
+        BoundsCheck::Readable if grant.messages() == 0 => ScanResult::empty(PullStatus::NoMatchedMessage, from),
         BoundsCheck::Readable => {
             let options = ScanOptions {
-                consumer_group: &pull.consumer_group,
                 topic: &pull.topic,
                 queue,
                 filter: &filter,
                 light_queue: pull.light_queue.as_deref(),
-                messages_max: pull.messages_max,
+                messages_max: grant.messages(),
                 bytes_max: broker.clients.response_budget.max_response_bytes(pull.bytes_max),
             };
             scan(broker, replica, options, from..max_offset).await?
         }
     };
+    if scanned.messages > 0 && !pull.is_internal {
+        let amount = TrafficAmount {
+            messages: scanned.messages as u64,
+            bytes: scanned.body.len() as u64,
+        };
+        grant.settle(|| amount);
+        broker.record_delivery(&pull.consumer_group, &pull.topic, amount, TrafficAmount::default());
+    }
     // Clients interpret this as the end of the whole queue.
     let max_offset = match segment.successor {
         None => max_offset,

@@ -30,6 +30,8 @@ pub struct PullRequest {
     pub commit_offset: Option<i64>,
     /// False for internal pulls, which ignore offset resets.
     pub follows_resets: bool,
+    /// The pull reads for a pop or a send, and delivers nothing itself.
+    pub is_internal: bool,
     /// Restricts the pull to the messages of this light queue.
     pub light_queue: Option<String>,
     /// The client's own subscription, if it announced one to this node.
@@ -80,6 +82,8 @@ impl PullRequest {
             suspend: (header.has(SYS_SUSPEND) && !suspend.is_zero()).then_some(suspend),
             commit_offset: Some(header.commit_offset).filter(|offset| header.has(SYS_COMMIT_OFFSET) && *offset > 0),
             follows_resets: request.fields.get(reset_offset::IS_NOTICED).is_none(),
+            // The pulls of LMQ clients set this field too, but not to an offset.
+            is_internal: request.fields.i64(reset_offset::IS_NOTICED).is_some(),
             light_queue: light_queue.map(str::to_owned),
             own_subscription: None,
             selector,

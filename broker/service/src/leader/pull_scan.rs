@@ -12,7 +12,6 @@ use flotilla_api::filter::{Filter, TagFilter};
 use flotilla_api::message::peek_properties;
 use flotilla_api::remoting::codes::response;
 use flotilla_base::error::Failure;
-use flotilla_cluster::clients::traffic::TrafficAmount;
 use flotilla_cluster::context::Broker;
 use flotilla_replica::entry_reader::{CopyOutcome, EntryReader};
 use flotilla_replica::{Replica, cold};
@@ -37,7 +36,6 @@ const BODY_BYTES: usize = 8 * 1024;
 /// The parameters of a scan.
 #[derive(Clone, Copy, Debug)]
 pub struct ScanOptions<'a> {
-    pub consumer_group: &'a str,
     pub topic: &'a str,
     pub queue: u32,
     pub filter: &'a Filter,
@@ -52,7 +50,20 @@ pub struct ScanOptions<'a> {
 pub struct ScanResult {
     pub status: PullStatus,
     pub next_offset: i64,
+    /// The number of messages in `body`.
+    pub messages: usize,
     pub body: Bytes,
+}
+
+impl ScanResult {
+    pub fn empty(status: PullStatus, next_offset: i64) -> Self {
+        Self {
+            status,
+            next_offset,
+            messages: 0,
+            body: Bytes::new(),
+        }
+    }
 }
 
 /// The outcome for one scanned message.
@@ -141,21 +152,11 @@ pub async fn scan(
         ));
     }
     broker.clients.runtime_stats.record_read(started.elapsed());
-    let body = collector.body;
-    broker.metrics.messages_out.inc_by(found as u64);
-    broker.metrics.message_bytes_out.inc_by(body.len() as u64);
-    if found > 0 {
-        let amount = TrafficAmount {
-            messages: found as u64,
-            bytes: body.len() as u64,
-        };
-        let counters = &broker.clients.traffic;
-        counters.record_outgoing(options.consumer_group, options.topic, amount, Instant::now());
-    }
     Ok(ScanResult {
         status,
         next_offset: next,
-        body: body.freeze(),
+        messages: found,
+        body: collector.body.freeze(),
     })
 }
 

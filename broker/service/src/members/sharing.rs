@@ -7,7 +7,11 @@
 //! request:  (consumer group hash: 8)*
 //! response: (consumer group hash: 8 | topic hash: 8 | queue: 4)*
 //! ```
+//!
+//! For metrics, a node also fetches how far each queue was pulled. That response has `offset: 8 | idle ms: 4` after each queue.
 
+use std::cmp::Reverse;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +22,7 @@ use flotilla_cluster::context::calls::{self, PeerCall};
 use flotilla_cluster::context::pulled_queues::{QueueKey, name_hash};
 use flotilla_cluster::context::{Broker, coordinators};
 use flotilla_controller::features::Feature;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::watch;
 use tokio::time::{Instant, interval, sleep};
 
@@ -56,7 +60,7 @@ pub async fn poll(broker: Arc<Broker>, mut shutdown: watch::Receiver<bool>) {
         tokio::select! {
             biased;
             () = stopped(&mut shutdown) => return,
-            _ = cleanup.tick() => table.remove_expired(Instant::now()),
+            _ = cleanup.tick() => table.remove_expired(&broker.clients.connections.open_ids(), Instant::now()),
             () = table.first_watch.notified() => {}
             () = sleep(POLL_INTERVAL), if !watched.is_empty() => {}
         }
@@ -83,9 +87,7 @@ pub fn serve(broker: &Broker, mut consumer_groups: &[u8]) -> Bytes {
     let (mut response, now) = (BytesMut::new(), Instant::now());
     while let Ok(consumer_group) = consumer_groups.try_get_u64() {
         for key in broker.pulled_queues.local(consumer_group, 0..=u64::MAX, now) {
-            response.put_u64(key.consumer_group);
-            response.put_u64(key.topic);
-            response.put_u32(key.queue);
+            put_key(&mut response, key);
         }
     }
     response.freeze()
@@ -94,12 +96,52 @@ pub fn serve(broker: &Broker, mut consumer_groups: &[u8]) -> Bytes {
 fn decode(mut response: Bytes) -> Option<Vec<QueueKey>> {
     let mut queues = Vec::new();
     while response.has_remaining() {
-        queues.push(QueueKey {
-            consumer_group: response.try_get_u64().ok()?,
-            topic: response.try_get_u64().ok()?,
-            queue: response.try_get_u32().ok()?,
-        });
+        queues.push(take_key(&mut response)?);
     }
     queues.sort_unstable();
     Some(queues)
+}
+
+/// Returns how far each queue was pulled by its latest consumer, at this node or any other that responds.
+pub fn pull_offsets(broker: &Broker) -> BoxFuture<'_, HashMap<QueueKey, i64>> {
+    Box::pin(async move {
+        let mut responses = vec![serve_pull_offsets(broker)];
+        if broker.directory.allows(Feature::PullOffsets) && !broker.replicas.leading().is_empty() {
+            let others = calls::call_other_nodes(broker, &PeerCall::PullOffsets, POLL_TIMEOUT).await;
+            responses.extend(others.into_iter().flatten());
+        }
+        let mut found = Vec::new();
+        for mut from in responses {
+            let next = || Some((take_key(&mut from)?, from.try_get_i64().ok()?, from.try_get_u32().ok()?));
+            found.extend(std::iter::from_fn(next));
+        }
+        // Later entries replace earlier ones.
+        found.sort_unstable_by_key(|(_, offset, idle_ms)| (Reverse(*idle_ms), *offset));
+        found.into_iter().map(|(key, offset, _)| (key, offset)).collect()
+    })
+}
+
+/// Responds to another node's [`pull_offsets`].
+pub fn serve_pull_offsets(broker: &Broker) -> Bytes {
+    let (mut response, open) = (BytesMut::new(), broker.clients.connections.open_ids());
+    for (key, offset, idle) in broker.pulled_queues.pull_offsets(&open, Instant::now()) {
+        put_key(&mut response, key);
+        response.put_i64(offset);
+        response.put_u32(u32::try_from(idle.as_millis()).unwrap_or(u32::MAX));
+    }
+    response.freeze()
+}
+
+fn put_key(out: &mut BytesMut, key: QueueKey) {
+    out.put_u64(key.consumer_group);
+    out.put_u64(key.topic);
+    out.put_u32(key.queue);
+}
+
+fn take_key(from: &mut Bytes) -> Option<QueueKey> {
+    Some(QueueKey {
+        consumer_group: from.try_get_u64().ok()?,
+        topic: from.try_get_u64().ok()?,
+        queue: from.try_get_u32().ok()?,
+    })
 }

@@ -88,8 +88,8 @@ fn simulate_product(seeds: Range<u64>, with: &str, without: &str) {
 #[test]
 fn routine_operations_on_every_kind_of_topic_lose_nothing() {
     let kinds = "fifo,compacted,lite,expiring,tiered,delayed,transactional,lmq,pull,pop";
-    let with =
-        format!("{kinds},create,change,grow,recreate,move,drain,evacuate,bucket-outage,corrupt-uploads,missing-mount");
+    let operations = "create,change,grow,recreate,delivery-limit,move,drain,evacuate";
+    let with = format!("{kinds},{operations},bucket-outage,corrupt-uploads,missing-mount");
     simulate_product(0..6, &with, "backup,recovery,restore,drill,failover,migration");
 }
 
@@ -271,6 +271,11 @@ fn long_polls_wake_up_at_once_and_expire_on_time() {
 #[test]
 fn timers_fire_neither_early_nor_late() {
     play("timers");
+}
+
+#[test]
+fn a_limited_group_gets_its_rate_through_a_kill_and_from_a_single_queue() {
+    play("delivery-limit");
 }
 
 #[test]

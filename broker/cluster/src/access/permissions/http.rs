@@ -85,6 +85,7 @@ pub fn check<'a>(
             "/console/create-topic"
             | "/console/send-message"
             | "/console/reset-offsets"
+            | "/console/limit-delivery"
             | "/console/hand-over"
             | "/console/resend-dead-letters"
             | "/console/rebalance"

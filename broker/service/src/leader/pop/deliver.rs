@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use flotilla_api::limits::PULL_BYTES_MAX;
+use flotilla_api::message::records;
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::pop::{PopMessageResponse, REVIVE_QUEUE, REVIVE_QUEUE_ORDERED};
-use flotilla_api::remoting::pop_handle::PopOffsetInfo;
+use flotilla_api::remoting::pop_handle::{PopOffsetInfo, PoppedOffset};
 use flotilla_base::error::Failure;
 use flotilla_cluster::clients::pop_turns::PopTurn;
 use flotilla_cluster::clients::traffic::TrafficAmount;
@@ -272,18 +273,11 @@ pub(super) async fn propose_selections(
             (false, None) => Ok(PopAttempt::Empty),
         };
     }
-    broker.metrics.messages_out.inc_by(delivered.len() as u64);
-    broker.metrics.message_bytes_out.inc_by(body.len() as u64);
-    let amount = TrafficAmount {
+    let all = TrafficAmount {
         messages: delivered.len() as u64,
         bytes: body.len() as u64,
     };
-    broker.clients.traffic.record_outgoing(
-        &pop_request.group,
-        &pop_request.topic,
-        amount,
-        Instant::now().into_std(),
-    );
+    broker.record_delivery(&pop_request.group, &pop_request.topic, all, retried(&delivered, &body));
     let texts = PopOffsetInfo::of(&delivered);
     let ordered = pop_request.attempt.is_some();
     let mut response = RemotingCommand::response(request, response::SUCCESS);
@@ -300,4 +294,18 @@ pub(super) async fn propose_selections(
     Ok(PopAttempt::Popped(
         response.with_remark("FOUND").with_body(body.freeze()),
     ))
+}
+
+/// Returns the part of a response that was delivered before.
+fn retried(delivered: &[PoppedOffset], body: &[u8]) -> TrafficAmount {
+    let mut retried = TrafficAmount::default();
+    // Most responses have no such message, and are not parsed.
+    if delivered.iter().any(|one| one.attempts > 0) {
+        for (one, message) in delivered.iter().zip(records(body).map_while(Result::ok)) {
+            if one.attempts > 0 {
+                retried.add(TrafficAmount::one(message.size));
+            }
+        }
+    }
+    retried
 }

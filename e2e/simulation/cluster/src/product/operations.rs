@@ -1,4 +1,5 @@
-//! Runs routine operations through the HTTP API. One operator changes topics, while another one changes their placement.
+//! Runs routine operations through the HTTP API. One operator changes topics and consumer groups, while another one
+//! changes the placement.
 
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use tokio::time::sleep;
 
 use super::Feature;
 use super::model::{EXPIRES_AFTER_MS, Kind, Outcome, Topic, Write};
+use super::traffic::{POPPERS, PULLERS};
 use super::world::{Site, World};
 use crate::clients::{REQUEST_TIMEOUT, now};
 
@@ -45,8 +47,9 @@ pub async fn create_topics(world: &World) {
 
 /// Starts the operators on the current runtime.
 pub fn start(world: &World) {
-    use Feature::{Backup, Change, Create, Drain, Evacuate, Grow, Move, Recreate};
-    for among in [[Create, Change, Grow, Recreate], [Move, Drain, Evacuate, Backup]] {
+    use Feature::{Backup, Change, Create, DeliveryLimit, Drain, Evacuate, Grow, Move, Recreate};
+    let settings = vec![Create, Change, Grow, Recreate, DeliveryLimit];
+    for among in [settings, vec![Move, Drain, Evacuate, Backup]] {
         let world = world.clone();
         tokio::spawn(async move {
             loop {
@@ -77,6 +80,7 @@ async fn operate(world: &World, operation: Feature) -> Result<()> {
         Feature::Drain => empty_for_a_while(world, site, &format!("/v1/groups/g{}", number()), "drain").await,
         Feature::Evacuate => empty_for_a_while(world, site, &format!("/v1/nodes/n{}", number()), "evacuate").await,
         Feature::Backup => back_up(world).await,
+        Feature::DeliveryLimit => change_delivery_limit(world, site).await,
         _ => {
             let _only_change = world.topic_changes.lock().await;
             change_topics(world, operation).await
@@ -91,6 +95,22 @@ async fn empty_for_a_while(world: &World, site: Site, path: &str, action: &str) 
     sleep(Duration::from_millis(world.random.below(2_000))).await;
     world.admin(site, "POST", &end, &json!({})).await?;
     started.map(drop)
+}
+
+/// Sets limits around the rate of the producers. Zero removes a limit.
+async fn change_delivery_limit(world: &World, site: Site) -> Result<()> {
+    let random = &world.random;
+    let group = if random.one_in(2) { PULLERS } else { POPPERS };
+    let limit = |min: u64| {
+        if random.one_in(2) {
+            0
+        } else {
+            min + random.below(20 * min)
+        }
+    };
+    let settings = json!({ "limits": { "messages": limit(3), "bytes": limit(2_000) } });
+    let path = format!("/v1/consumer-groups/{group}");
+    world.admin(site, "PUT", &path, &settings).await.map(drop)
 }
 
 /// Takes a restore point of the main site.

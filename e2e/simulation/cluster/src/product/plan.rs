@@ -32,6 +32,8 @@ pub enum Feature {
     Change,
     Grow,
     Recreate,
+    /// The delivery limit of a consumer group is set, changed or removed.
+    DeliveryLimit,
     Move,
     Drain,
     Evacuate,

@@ -268,6 +268,11 @@ impl<'a> Stage<'a> {
         self.check(site, now(), |_| true)?;
         for (feature, group) in [(Feature::Pull, PULLERS), (Feature::Pop, POPPERS)] {
             self.until("consumers catch up", |stage| {
+                // Each time, because an earlier request of an operator may still take effect.
+                if stage.world.plan.has(Feature::DeliveryLimit) {
+                    let path = format!("/v1/consumer-groups/{group}");
+                    stage.admin(site, "PUT", &path, json!({ "limits": {} }))?;
+                }
                 let state = stage.world.state.lock();
                 let consumed = |topic: &&Topic| topic.exists_since.is_some() && topic.kind != Kind::Derived;
                 let mut topics = state

@@ -8,6 +8,7 @@ mod async_flush;
 mod bucket_faults;
 mod compaction;
 mod cutover;
+mod delivery_limit;
 mod disasters;
 mod driver;
 mod failover;
@@ -111,6 +112,9 @@ pub enum Scenario {
     WakeUps,
     /// Delayed messages, retries, invisible times and transaction checks are neither early nor late.
     Timers,
+    /// Pulls and pops at all nodes get their group's delivery limit, within a tenth, while a node is killed. So does a single
+    /// queue with a backlog.
+    DeliveryLimit,
     /// With async flush, two nodes lose power while the third is frozen, or all do after a queue move. Replicas stay equal.
     AsyncFlush,
     /// A cluster in three zones grows to six nodes, loses a zone and shrinks. Its replicas are balanced each time.
@@ -169,6 +173,7 @@ impl Scenario {
             Self::LightQueues => Driver::play(cluster, light_queues::play),
             Self::WakeUps => Driver::play(cluster, wake_ups::play),
             Self::Timers => Driver::play(cluster, timers::play),
+            Self::DeliveryLimit => Driver::play(cluster, delivery_limit::play),
             Self::SixNodes => Driver::play(cluster, |driver| zones::play(driver, 6)),
             Self::ThirtyNodes => Driver::play(cluster, |driver| zones::play(driver, 30)),
             Self::AsyncFlush => Driver::play(cluster, async_flush::play),

@@ -1,0 +1,96 @@
+//! Writes series in the Prometheus text format. The `prometheus` crate allocates every label of every series, which is too
+//! slow for the tens of thousands of series by topic and consumer group.
+
+use std::fmt::{Display, Write as _};
+
+use flotilla_cluster::clients::totals::{Bounds, Histogram};
+
+/// The definition of a metric.
+#[derive(Clone, Copy, Debug)]
+pub struct Family {
+    pub name: &'static str,
+    /// `counter`, `gauge` or `histogram`.
+    pub kind: &'static str,
+    pub labels: &'static [&'static str],
+    pub help: &'static str,
+}
+
+/// Writes the series of one metric.
+pub struct Series<'a> {
+    out: &'a mut String,
+    family: Family,
+    /// Encoded labels that every series has.
+    common: &'a str,
+}
+
+impl<'a> Series<'a> {
+    pub fn begin(out: &'a mut String, family: Family, common: &'a str) -> Self {
+        let Family { name, kind, help, .. } = family;
+        // Writing to a string cannot fail.
+        let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
+        Self { out, family, common }
+    }
+
+    /// Writes a counter or gauge. `labels` has a value for each label of the family.
+    pub fn put(&mut self, labels: &[&str], value: impl Display) {
+        self.line("", labels, None, &value);
+    }
+
+    pub fn put_histogram(&mut self, labels: &[&str], bounds: &Bounds, histogram: &Histogram) {
+        let mut count = 0;
+        for (bound, in_bucket) in bounds.iter().zip(histogram.buckets) {
+            count += in_bucket;
+            // With a decimal point, as RocketMQ writes it: queries select buckets by this text.
+            self.line("_bucket", labels, Some(&format_args!("{bound}.0")), &count);
+        }
+        self.line("_bucket", labels, Some(&"+Inf"), &histogram.count());
+        self.line("_count", labels, None, &histogram.count());
+        self.line("_sum", labels, None, &histogram.sum);
+    }
+
+    fn line(&mut self, suffix: &str, labels: &[&str], bound: Option<&dyn Display>, value: &dyn Display) {
+        debug_assert_eq!(labels.len(), self.family.labels.len(), "{}", self.family.name);
+        self.out.extend([self.family.name, suffix, "{", self.common]);
+        for (name, value) in self.family.labels.iter().zip(labels) {
+            put_label(self.out, name, value);
+        }
+        if let Some(bound) = bound {
+            let _ = write!(self.out, "le=\"{bound}\",");
+        }
+        self.out.pop();
+        let _ = writeln!(self.out, "}} {value}");
+    }
+}
+
+/// Appends a label and a comma.
+pub fn put_label(out: &mut String, name: &str, value: &str) {
+    out.extend([name, "=\""]);
+    match value.bytes().any(|byte| matches!(byte, b'\\' | b'"' | b'\n')) {
+        true => out.push_str(&value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")),
+        false => out.push_str(value),
+    }
+    out.push_str("\",");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_histogram_is_cumulative_and_its_labels_are_escaped() {
+        let family = Family {
+            name: "m",
+            kind: "histogram",
+            labels: &["t"],
+            help: "h",
+        };
+        let (mut out, mut histogram, bounds) = (String::new(), Histogram::default(), [1, 2, 3, 4, 5, 6]);
+        [2, 9].into_iter().for_each(|value| histogram.observe(&bounds, value));
+        Series::begin(&mut out, family, "c=\"1\",").put_histogram(&["a\"\\\n"], &bounds, &histogram);
+        let lines: Vec<&str> = out.lines().collect();
+        assert_eq!(lines[..2], ["# HELP m h", "# TYPE m histogram"]);
+        assert_eq!(lines[4], r#"m_bucket{c="1",t="a\"\\\n",le="3.0"} 1"#);
+        assert_eq!(lines[8], r#"m_bucket{c="1",t="a\"\\\n",le="+Inf"} 2"#);
+        assert_eq!(lines[10], r#"m_sum{c="1",t="a\"\\\n"} 11"#);
+    }
+}
