@@ -293,6 +293,7 @@ fn lag_of_a_pull_at_a_follower(scraped: &Scraped, topic: &str) -> Result<()> {
     let before_sends = Instant::now();
     scraped.send(0, topic, (COMMITTED + in_flight) as usize)?;
     let after_sends = Instant::now();
+    // Makes the messages in flight older than the ready ones, so that the two latencies differ.
     sleep(Duration::from_millis(300));
     scraped.send(0, topic, 5)?;
     let mut client = cluster.client((cluster.queue_leader(topic, 0)? + 1) % NODES)?;
