@@ -57,12 +57,12 @@ pub fn render(broker: &Broker, pull_offsets: &HashMap<QueueKey, i64>) -> Result<
         backlogs.add(name, &queues);
         queue_lags.add(name, queues);
     }
-    families.extend(queue_lags.collect());
     // The encoder rejects a family that has no series yet.
     families.retain(|family| !family.get_metric().is_empty());
     let mut text = String::new();
     let encoded = TextEncoder::new().encode_utf8(&families, &mut text);
     encoded.map_err(|error| Problem::unavailable(format!("failed to encode metrics: {error}")))?;
+    queue_lags.render(&mut text);
     if !broker.is_controller {
         rocketmq::render(broker, &metadata, &backlogs, &mut text);
     }

@@ -63,8 +63,6 @@ fn row(rest: &str) -> Option<(&str, String)> {
         format!("`{label}`")
     } else if let Some((labels, _)) = next.strip_prefix("&[").and_then(|labels| labels.split_once(']')) {
         labels.replace('"', "`")
-    } else if name == "consumer_lag" {
-        "`consumer_group`, `topic`, `queue`".to_owned()
     } else {
         String::new()
     };

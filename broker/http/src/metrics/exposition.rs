@@ -15,6 +15,17 @@ pub struct Family {
     pub help: &'static str,
 }
 
+impl Family {
+    pub(super) const fn gauge(name: &'static str, help: &'static str, labels: &'static [&'static str]) -> Self {
+        Self {
+            name,
+            kind: "gauge",
+            labels,
+            help,
+        }
+    }
+}
+
 /// Writes the series of one metric.
 pub struct Series<'a> {
     out: &'a mut String,
@@ -57,8 +68,11 @@ impl<'a> Series<'a> {
         if let Some(bound) = bound {
             let _ = write!(self.out, "le=\"{bound}\",");
         }
-        self.out.pop();
-        let _ = writeln!(self.out, "}} {value}");
+        // Replaces the last comma, or removes the opening brace if there are no labels.
+        if self.out.pop() == Some(',') {
+            self.out.push('}');
+        }
+        let _ = writeln!(self.out, " {value}");
     }
 }
 

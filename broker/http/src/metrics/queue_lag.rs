@@ -4,11 +4,25 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use flotilla_cluster::context::lags::QueueLag;
-use prometheus::core::Collector;
-use prometheus::proto::MetricFamily;
-use prometheus::{IntGauge, IntGaugeVec, Opts};
 
+use super::exposition::{Family, Series};
 use crate::LABELLED_SERIES_MAX;
+
+const LAG: Family = Family::gauge(
+    "flotilla_consumer_lag",
+    "messages that a consumer group has not consumed yet",
+    &["consumer_group", "queue", "topic"],
+);
+const OMITTED_SERIES: Family = Family::gauge(
+    "flotilla_consumer_lag_omitted_series",
+    "series of consumer lag that this node omits because of the series limit",
+    &[],
+);
+const OMITTED_GROUPS: Family = Family::gauge(
+    "flotilla_consumer_lag_omitted_groups",
+    "consumer groups for which this node omits all series of consumer lag",
+    &[],
+);
 
 /// Whether a series has the largest lag of its consumer group, and that lag.
 type Rank = (bool, i64);
@@ -40,34 +54,14 @@ impl<'a> QueueLags<'a> {
         }
     }
 
-    pub fn collect(self) -> Vec<MetricFamily> {
-        let opts = Opts::new(
-            "flotilla_consumer_lag",
-            "messages that a consumer group has not consumed yet",
-        );
-        let gauges = IntGaugeVec::new(opts, &["consumer_group", "topic", "queue"]);
-        let series = IntGauge::new(
-            "flotilla_consumer_lag_omitted_series",
-            "series of consumer lag that this node omits because of the series limit",
-        );
-        let groups = IntGauge::new(
-            "flotilla_consumer_lag_omitted_groups",
-            "consumer groups for which this node omits all series of consumer lag",
-        );
-        let (Ok(gauges), Ok(series), Ok(groups)) = (gauges, series, groups) else {
-            return Vec::new();
-        };
+    /// Appends the series to `out`.
+    pub fn render(self, out: &mut String) {
+        let mut series = Series::begin(out, LAG, "");
         for (Reverse((_, messages)), name, topic, queue) in self.kept {
-            gauges
-                .with_label_values(&[name, &topic, &queue.to_string()])
-                .set(messages);
+            series.put(&[name, &queue.to_string(), &topic], messages);
         }
-        series.set(self.omitted_series);
-        groups.set(self.omitted_groups);
-        [gauges.collect(), series.collect(), groups.collect()]
-            .into_iter()
-            .flatten()
-            .collect()
+        Series::begin(out, OMITTED_SERIES, "").put(&[], self.omitted_series);
+        Series::begin(out, OMITTED_GROUPS, "").put(&[], self.omitted_groups);
     }
 }
 
@@ -86,6 +80,16 @@ mod tests {
             popped: None,
         };
         (0..count as u32).map(queue).collect()
+    }
+
+    #[test]
+    fn series_have_the_text_of_earlier_releases() {
+        let (mut lags, mut out) = (QueueLags::default(), String::new());
+        lags.add("billing", queues(1, 9));
+        lags.render(&mut out);
+        let series: Vec<&str> = out.lines().filter(|line| !line.starts_with('#')).collect();
+        let lag = r#"flotilla_consumer_lag{consumer_group="billing",queue="0",topic="T"} 9"#;
+        assert_eq!(series[..2], [lag, "flotilla_consumer_lag_omitted_series 0"]);
     }
 
     #[test]
