@@ -2,8 +2,8 @@
 //!
 //! A frame is `magic 4 | flags 1 | block size 1 | [content size 8] | [dictionary 4] | header checksum 1`, then blocks
 //! `size 4, highest bit: uncompressed | data | [checksum 4]` up to one of size 0, then `[content checksum 4]`, all
-//! little-endian. Frames may be concatenated. The frame reader of `lz4_flex` would add a dependency for checksums that
-//! this crate already has.
+//! little-endian. Frames may be concatenated. The frame reader of `lz4_flex` is unsuitable for clients' input: it zeroes
+//! a whole block buffer for every frame, 4 MiB for Java clients, and accepts a frame that is cut off between two blocks.
 //!
 //! Invariant: the cost is linear in the input and output sizes. Every frame and block consumes input, and no block gets
 //! a larger buffer than its bytes can fill.

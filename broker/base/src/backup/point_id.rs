@@ -1,7 +1,8 @@
 //! Converts between times and the ids of restore points. An id is the UTC time of its cut, such as
 //! `20261229T164000.123Z`, so ids sort by time and a list of names suffices to choose or expire a point.
 
-use time::{Date, Month, OffsetDateTime};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 /// Returns the id of a point at this time, in milliseconds since the Unix epoch.
 pub fn from_time(time_ms: i64) -> String {
@@ -26,41 +27,8 @@ pub fn rfc3339(time_ms: i64) -> String {
 
 /// Parses an RFC 3339 time into milliseconds since the Unix epoch. Further digits of the fraction are dropped.
 pub fn parse_rfc3339(text: &str) -> Option<i64> {
-    let (date, rest) = text.split_once(['T', 't', ' '])?;
-    let (clock, zone) = rest.split_at(rest.find(['Z', 'z', '+', '-'])?);
-    let (clock, fraction) = clock.split_once('.').unwrap_or((clock, "0"));
-    let [year, month, day] = fields(date, '-', [4, 2, 2])?;
-    let [hour, minute, second] = fields(clock, ':', [2, 2, 2])?;
-    let east_minutes = match zone.split_at(1) {
-        ("Z" | "z", "") => 0,
-        (sign @ ("+" | "-"), offset) => {
-            let [hours, minutes] = fields(offset, ':', [2, 2])?;
-            let minutes = (hours < 24 && minutes < 60).then_some(i64::from(hours * 60 + minutes))?;
-            if sign == "+" { minutes } else { -minutes }
-        }
-        _ => return None,
-    };
-    if fraction.is_empty() || !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
-        return None;
-    }
-    let ms: i64 = format!("{fraction:0<3.3}").parse().ok()?;
-    let date = Date::from_calendar_date(i32::from(year), Month::try_from(month as u8).ok()?, day as u8).ok()?;
-    let at = date.with_hms(hour as u8, minute as u8, second as u8).ok()?;
-    Some((at.assume_utc().unix_timestamp() - east_minutes * 60) * 1000 + ms)
-}
-
-/// Splits `text` into numbers with exactly these counts of digits.
-fn fields<const N: usize>(text: &str, separator: char, digits: [usize; N]) -> Option<[u16; N]> {
-    let mut parts = text.split(separator);
-    let mut numbers = [0_u16; N];
-    for (number, digits) in numbers.iter_mut().zip(digits) {
-        let part = parts.next()?;
-        if part.len() != digits || !part.bytes().all(|byte| byte.is_ascii_digit()) {
-            return None;
-        }
-        *number = part.parse().ok()?;
-    }
-    parts.next().is_none().then_some(numbers)
+    let at = OffsetDateTime::parse(text, &Rfc3339).ok()?;
+    Some(at.unix_timestamp() * 1000 + i64::from(at.millisecond()))
 }
 
 #[cfg(test)]
