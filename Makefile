@@ -21,13 +21,13 @@ PLANTED ?=
 PLANTED_SECONDS ?= 600
 # A separate target directory: otherwise Cargo would link the crates with planted bugs into the product.
 PLANTED_TARGET := $(CURDIR)/target/planted/target
-# How long `make soak` keeps starting rows, and which rows (default: all): make soak SOAK_ARGS="--rows D1,R9".
+# How long `make soak` keeps starting rows, and which rows (default: all): make soak SOAK_ARGS="--rows torn-writes,all-faults".
 SOAK_MINUTES ?= 60
 SOAK_ARGS ?=
 # Time per target, and the targets, of `make fuzz`.
 FUZZ_SECONDS ?= 60
 FUZZ_TARGETS ?= remoting_frame remoting_header stored_message sql_filter broker_command peer_hello controller_command
-# Extra arguments for the benchmark targets, for example BENCH_ARGS="--rows T1,F1".
+# Extra arguments for the benchmark targets, for example BENCH_ARGS="--rows pipelined,leader-killed".
 BENCH_ARGS ?=
 # Runs of each build or system in a comparison.
 BENCH_RUNS ?= 5
@@ -55,7 +55,7 @@ PREVIOUS_BIN := $(CARGO_TARGET_DIR)/releases/$(PREVIOUS_RELEASE)/flotilla
 # `make install` installs into PREFIX/bin.
 PREFIX ?= /usr/local
 
-.PHONY: help run build install dist first-message fmt fmt-check lint doc test test-programs test-build test-all unit e2e chart chart-golden image-tar e2e-k8s client-view controllers-gone mixed sim sim-product sim-group planted storage nemesis soak scale fuzz bench bench-release bench-peers verify
+.PHONY: help run build install dist first-message fmt fmt-check lint doc test test-programs test-build test-all unit e2e chart chart-golden image-tar e2e-k8s test-failover client-view controllers-gone mixed sim sim-product sim-group planted storage nemesis soak scale fuzz bench bench-release bench-peers verify
 
 help: ## list the targets
 	@grep -E '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## /\1|/' | awk -F'|' '{printf "  make %-16s %s\n", $$1, $$2}'
@@ -140,7 +140,8 @@ e2e-k8s: ## test the chart under official clients, in the current Kubernetes con
 # Like `make soak`, these long runs enforce the upper bounds on wall-clock time; see e2e/src/timing.rs.
 client-view controllers-gone mixed nemesis scale: export FLOTILLA_TIME_BOUNDS := 1
 
-client-view: ## measure failed sends and pauses of official Java clients when a node is killed; takes minutes
+test-failover: client-view ## measure failed sends and pauses of official Java clients when a node is killed; takes minutes
+client-view:
 	@.ci/install test-all
 	$(RELEASE_UNDER_TEST)
 	$(CARGO) test --release --locked --workspace --test alone -- client_view:: --ignored --nocapture

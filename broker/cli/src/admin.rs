@@ -14,6 +14,7 @@ use super::columns::{
 use super::consumer_groups::ConsumerGroupChange;
 use super::dead_letters::{DEAD_LETTERS, DeadLetterSelection, NEXT, RESENT};
 use super::declared::{self, ApplyArgs};
+use super::health::HealthArgs;
 use super::keys::KeysArgs;
 use super::light_queues::LightQueuesArgs;
 use super::links::LinksArgs;
@@ -30,7 +31,6 @@ use super::table::{Output, Tables, parse_time};
 use super::topics::{TopicChange, changed_retention, topic_settings};
 use super::upgrade;
 use super::users::{AclsArgs, TokenArgs, UsersArgs};
-use super::whole::WholeArgs;
 
 /// Inspect and manage a running cluster.
 #[derive(Debug, Args)]
@@ -146,7 +146,8 @@ enum AdminCommand {
         cancel: bool,
     },
     Scale(ScaleArgs),
-    Whole(WholeArgs),
+    #[command(alias = "whole")]
+    Health(HealthArgs),
     Restore(RestoreArgs),
     Recover(RecoverArgs),
     /// Show the replicas of a Raft group, or add, remove or replace one.
@@ -352,7 +353,7 @@ impl AdminCommand {
             ),
             Self::Recover(args) => (args.run(client)?, recover::TABLES),
             Self::Scale(scale) => (scale.run(client)?, &[("items", NODES)]),
-            Self::Whole(whole) => (whole.run(client)?, &[("nodes", NODES)]),
+            Self::Health(health) => (health.run(client)?, &[("nodes", NODES)]),
             Self::Members {
                 group,
                 add,

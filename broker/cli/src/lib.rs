@@ -9,6 +9,7 @@ mod consume;
 mod consumer_groups;
 mod dead_letters;
 mod declared;
+mod health;
 mod keys;
 mod light_queues;
 mod links;
@@ -26,7 +27,6 @@ mod table;
 mod topics;
 mod upgrade;
 mod users;
-mod whole;
 
 pub use admin::AdminArgs;
 pub use backups::BackupsArgs;

@@ -22,7 +22,7 @@ use rows::{ROWS, Row};
 #[derive(Parser)]
 #[command(name = "flotilla-soak", version)]
 pub struct Arguments {
-    /// Only these rows, such as `D1,R9`.
+    /// Only these rows, such as `torn-writes,all-faults`. Ids such as `D1` work too.
     #[arg(long, value_delimiter = ',')]
     rows: Vec<String>,
     /// No row is begun after so many minutes.
@@ -35,12 +35,13 @@ pub struct Arguments {
 
 /// Runs rows until the time is up, or each row once.
 pub fn run(arguments: &Arguments) -> Result<()> {
-    let named = |row: &&Row| arguments.rows.is_empty() || arguments.rows.iter().any(|name| name == row.name);
+    let named =
+        |row: &&Row| arguments.rows.is_empty() || arguments.rows.iter().any(|name| name == row.name || name == row.id);
     let mut rows: Vec<&Row> = ROWS.iter().filter(named).collect();
     let all: Vec<&str> = ROWS.iter().map(|row| row.name).collect();
     ensure!(!rows.is_empty(), "no such row; there are {}", all.join(", "));
     let mut results = Results::read(&arguments.results)?;
-    rows.sort_by_key(|row| results.runs(row.name));
+    rows.sort_by_key(|row| results.runs(row.id));
     let (begin, version) = (Instant::now(), version());
     for (number, row) in (1..).zip(&rows) {
         if begin.elapsed() >= Duration::from_secs(60 * arguments.minutes) {
@@ -53,7 +54,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         for (what, count) in &figures {
             println!("    {what}: {}", with_commas(*count));
         }
-        results.add(row.name, figures, &version);
+        results.add(row.id, figures, &version);
         results.write(&arguments.results)?;
         println!("    passed after {} s", started.elapsed().as_secs());
     }

@@ -6,14 +6,16 @@ use std::process::Command;
 use super::results::Results;
 use crate::timing;
 
-/// Seeds of one row are begun for so long.
+/// How long a row starts new seeds.
 const SEEDS_SECONDS: u64 = 600;
-/// More than that takes.
+/// More seeds than fit into that time.
 const SEEDS_MAX: u64 = 100_000;
-/// Asks a test for its long form.
+/// Selects the long form of a test.
 const FULL: &[(&str, &str)] = &[("FLOTILLA_TEST_SIZE", "full")];
 
 pub(super) struct Row {
+    /// Identifies the row in the results file. `--rows` accepts it too.
+    pub(super) id: &'static str,
     pub(super) name: &'static str,
     pub(super) what: &'static str,
     kind: Kind,
@@ -52,7 +54,7 @@ impl Row {
             Kind::Tests(program, test) => cargo_test(&format!("--test {program} -- {test} --include-ignored")),
             Kind::Suite(selection) => cargo_test(selection),
             Kind::Seeds(more) => {
-                let first = results.total(self.name, SEEDS);
+                let first = results.total(self.id, SEEDS);
                 let last = first + SEEDS_MAX;
                 (
                     std::env::current_exe()?.with_file_name("flotilla-sim").into(),
@@ -65,14 +67,20 @@ impl Row {
             .args(arguments.split_whitespace())
             .env(timing::VARIABLE, "1")
             // Other runs repeat the cases of one fixed seed: see `.cargo/config.toml`.
-            .env("PROPTEST_RNG_SEED", (results.runs(self.name) + 2).to_string())
+            .env("PROPTEST_RNG_SEED", (results.runs(self.id) + 2).to_string())
             .envs(self.settings.iter().copied());
         Ok(command)
     }
 }
 
-const fn storage(name: &'static str, what: &'static str, program: &'static str, test: &'static str) -> Row {
+const fn storage(
+    (id, name): (&'static str, &'static str),
+    what: &'static str,
+    program: &'static str,
+    test: &'static str,
+) -> Row {
     Row {
+        id,
         name,
         what,
         kind: Kind::Tests(program, test),
@@ -81,12 +89,13 @@ const fn storage(name: &'static str, what: &'static str, program: &'static str, 
 }
 
 const fn cluster(
-    name: &'static str,
+    (id, name): (&'static str, &'static str),
     what: &'static str,
     (program, tests): (&'static str, &'static str),
     settings: &'static [(&'static str, &'static str)],
 ) -> Row {
     Row {
+        id,
         name,
         what,
         kind: Kind::Tests(program, tests),
@@ -94,8 +103,9 @@ const fn cluster(
     }
 }
 
-const fn seeds(name: &'static str, what: &'static str, more: &'static str) -> Row {
+const fn seeds((id, name): (&'static str, &'static str), what: &'static str, more: &'static str) -> Row {
     Row {
+        id,
         name,
         what,
         kind: Kind::Seeds(more),
@@ -106,186 +116,245 @@ const fn seeds(name: &'static str, what: &'static str, more: &'static str) -> Ro
 /// In the order in which they are run first.
 pub(super) const ROWS: &[Row] = &[
     Row {
-        name: "W1",
+        id: "W1",
+        name: "time-bounds",
         what: "the wall-clock bounds of all tests with real processes",
         kind: Kind::Suite("--test gate --test together --test alone --"),
         settings: &[],
     },
     Row {
-        name: "W2",
+        id: "W2",
+        name: "unit-tests",
         what: "all unit tests, with their wall-clock bounds and new random cases",
         kind: Kind::Suite("--lib -- --include-ignored"),
         settings: &[],
     },
-    storage("D1", "the log torn at every byte", "storage_torn", ""),
-    storage("D2", "every bit flipped", "storage_damage", "a_flipped_bit"),
-    storage("D3", "garbage and misplaced sectors", "storage_damage", "garbage"),
-    storage("D4", "crashes at every call to the disk", "storage_*", "crash"),
-    storage("D6", "failing calls to the disk", "storage_crash", "a_call_that_fails"),
+    storage(("D1", "torn-writes"), "the log torn at every byte", "storage_torn", ""),
+    storage(
+        ("D2", "bit-flips"),
+        "every bit flipped",
+        "storage_damage",
+        "a_flipped_bit",
+    ),
+    storage(
+        ("D3", "garbage"),
+        "garbage and misplaced sectors",
+        "storage_damage",
+        "garbage",
+    ),
+    storage(
+        ("D4", "disk-crashes"),
+        "a crash at every disk call",
+        "storage_*",
+        "crash",
+    ),
+    storage(
+        ("D6", "disk-errors"),
+        "failing disk calls",
+        "storage_crash",
+        "a_call_that_fails",
+    ),
     Row {
-        name: "S1",
-        what: "protocols in every order of their steps",
+        id: "S1",
+        name: "model-check",
+        what: "protocols in every interleaving",
         kind: Kind::Tests("protocols", ""),
         settings: FULL,
     },
     seeds(
-        "S2",
+        ("S2", "sim-network"),
         "one simulated Raft group over a bad network",
         "--group --faults network",
     ),
-    seeds("S3", "one simulated Raft group that loses its power", "--group"),
-    seeds("S4", "one simulated Raft group on bad disks", "--group --faults disks"),
-    seeds("S5", "simulated clusters", ""),
-    seeds("S6", "simulated clusters with every kind of message", "--kinds"),
+    seeds(
+        ("S3", "sim-power"),
+        "one simulated Raft group with power failures",
+        "--group",
+    ),
+    seeds(
+        ("S4", "sim-disks"),
+        "one simulated Raft group on bad disks",
+        "--group --faults disks",
+    ),
+    seeds(("S5", "sim-clusters"), "simulated clusters", ""),
+    seeds(
+        ("S6", "sim-kinds"),
+        "simulated clusters with every kind of message",
+        "--kinds",
+    ),
     cluster(
-        "D5",
-        "files of living nodes damaged",
+        ("D5", "damaged-files"),
+        "corrupt files on running nodes",
         ("together", "damaged_files::"),
         FULL,
     ),
-    seeds("S9", "the whole product, simulated", "--product --seconds 10"),
-    seeds("S7", "simulated clusters that must do the same twice", "--twice"),
-    cluster("D7", "a full disk", ("together", "full_disk::"), &[]),
+    seeds(
+        ("S9", "sim-product"),
+        "the whole product, simulated",
+        "--product --seconds 10",
+    ),
+    seeds(
+        ("S7", "sim-determinism"),
+        "simulated clusters whose two runs must be identical",
+        "--twice",
+    ),
+    cluster(("D7", "full-disk"), "a full disk", ("together", "full_disk::"), &[]),
     cluster(
-        "C1",
+        ("C1", "console-scale"),
         "the console of 1,000 topics, 100,000 queues and 10,000 clients",
         ("together", "console_scale::"),
         &[],
     ),
-    cluster("G1", "a slow disk", ("alone", "slow_disk::"), &[]),
+    cluster(("G1", "slow-disk"), "a slow disk", ("alone", "slow_disk::"), &[]),
     cluster(
-        "G2",
-        "slow lines that lose packets and connections",
+        ("G2", "slow-network"),
+        "slow links that lose packets and connections",
         ("alone", "slow_network::"),
         &[("SLOW_SECONDS", "90")],
     ),
     cluster(
-        "G3",
+        ("G3", "busy-cpu"),
         "busy processors",
         ("alone", "nemesis::"),
         &[("NEMESIS_FAULTS", "busy"), ("NEMESIS_SECONDS", "300")],
     ),
-    cluster("G4", "little memory", ("alone", "memory_limit::"), FULL),
-    cluster("H", "clients that mean no good", ("alone", "hostile_clients::"), FULL),
+    cluster(("G4", "low-memory"), "little memory", ("alone", "memory_limit::"), FULL),
     cluster(
-        "H2",
-        "gRPC consumers that take their time",
+        ("H", "hostile-clients"),
+        "misbehaving clients",
+        ("alone", "hostile_clients::"),
+        FULL,
+    ),
+    cluster(
+        ("H2", "slow-grpc"),
+        "slow gRPC consumers",
         ("together", "grpc_calls::"),
         &[],
     ),
     cluster(
-        "R4",
+        ("R4", "kills"),
         "processes killed under load",
         ("together", "kill_under_load::"),
         &[("KILL_ONE_ROUNDS", "90"), ("KILL_ALL_ROUNDS", "10")],
     ),
-    cluster("R5", "planned restarts under load", ("alone", "rolling_restart::"), &[]),
-    cluster("R6", "lost disks", ("together", "lost_disk::"), &[]),
     cluster(
-        "R7",
-        "machines cut off",
+        ("R5", "rolling-restart"),
+        "planned restarts under load",
+        ("alone", "rolling_restart::"),
+        &[],
+    ),
+    cluster(("R6", "lost-disks"), "lost disks", ("together", "lost_disk::"), &[]),
+    cluster(
+        ("R7", "random-partitions"),
+        "random network partitions",
         ("alone", "nemesis::"),
         &[("NEMESIS_FAULTS", "cuts"), ("NEMESIS_SECONDS", "600")],
     ),
     cluster(
-        "R8",
-        "stopped processes that go on",
+        ("R8", "pauses"),
+        "paused and resumed processes",
         ("alone", "nemesis::"),
         &[("NEMESIS_FAULTS", "pauses"), ("NEMESIS_SECONDS", "300")],
     ),
     cluster(
-        "R9",
+        ("R9", "all-faults"),
         "all faults at random",
         ("alone", "nemesis::"),
         &[("NEMESIS_SECONDS", "600")],
     ),
     cluster(
-        "R10",
-        "upgrades and ways back while processes are killed",
+        ("R10", "upgrades"),
+        "upgrades and rollbacks while processes are killed",
         ("alone", "rolling_upgrade::"),
         &[("UPGRADE_TURNS", "12")],
     ),
     cluster(
-        "R11",
-        "every kind of cut, several times",
+        ("R11", "every-partition"),
+        "every kind of network partition, several times",
         ("alone", "network_cuts::"),
         FULL,
     ),
-    cluster("R12", "pods that come and go", ("together", "pods::"), FULL),
     cluster(
-        "J1",
+        ("R12", "pod-churn"),
+        "pods that are replaced under load",
+        ("together", "pods::"),
+        FULL,
+    ),
+    cluster(
+        ("J1", "java-clients"),
         "official Java clients in both encodings",
         ("together", "official_client::"),
         FULL,
     ),
     cluster(
-        "J2",
-        "every kind of message with both lines of clients at once",
+        ("J2", "message-types"),
+        "every message type with both client versions at once",
         ("together", "every_kind::"),
         FULL,
     ),
     cluster(
-        "J3",
-        "what both lines of clients notice of a killed node",
+        ("J3", "client-failover"),
+        "the pauses of both client versions when a node is killed",
         ("alone", "client_view::the_death"),
         FULL,
     ),
     cluster(
-        "J4",
-        "a topic that scales out and in again and again",
+        ("J4", "queue-moves"),
+        "a topic that scales out and in repeatedly",
         ("alone", "queue_moves_java::"),
         &[("MOVES_ROUNDS", "3")],
     ),
     cluster(
-        "J5",
+        ("J5", "delivery-limit"),
         "push, POP and gRPC consumers under a delivery limit, for a minute in each case",
         ("together", "delivery_limit::"),
         &[],
     ),
     cluster(
-        "M2",
+        ("M2", "link-dledger"),
         "links from Apache RocketMQ with DLedger",
         ("together", "links::apache::"),
         &[("APACHE_EDITION", "dledger")],
     ),
     cluster(
-        "M3",
+        ("M3", "link-rocketmq4"),
         "links from Apache RocketMQ 4",
         ("together", "links::apache::"),
         &[("APACHE_EDITION", "old")],
     ),
     cluster(
-        "M4",
+        ("M4", "link-speed"),
         "a mirror against the official pull consumer, on 1 GiB",
         ("alone", "link_speed::"),
         FULL,
     ),
     cluster(
-        "M5",
+        ("M5", "migration-dledger"),
         "applications move from Apache RocketMQ with DLedger",
         ("together", "migration::rolling_move"),
         &[("APACHE_EDITION", "dledger")],
     ),
     cluster(
-        "M6",
+        ("M6", "migration-rocketmq4"),
         "applications move from Apache RocketMQ 4",
         ("together", "migration::rolling_move"),
         &[("APACHE_EDITION", "old")],
     ),
     cluster(
-        "A1",
-        "requests made up from the document of the admin API",
+        ("A1", "api-fuzzing"),
+        "requests generated from the OpenAPI document",
         ("together", "schema_tester::"),
         FULL,
     ),
     cluster(
-        "C2",
-        "pictures of every page of the console",
+        ("C2", "console-screenshots"),
+        "screenshots of every console page",
         ("together", "console_pages::"),
         FULL,
     ),
     Row {
-        name: "S8",
+        id: "S8",
+        name: "sim-coverage",
         what: "the first hundred seeds of one simulated Raft group, and how often they reach rare events",
         kind: Kind::Tests("simulation", ""),
         settings: FULL,
@@ -327,6 +396,11 @@ mod tests {
     #[test]
     fn no_two_rows_have_the_same_name() {
         let mut names = std::collections::BTreeSet::new();
-        assert_eq!(ROWS.iter().map(|row| row.name).find(|name| !names.insert(*name)), None);
+        assert_eq!(
+            ROWS.iter()
+                .flat_map(|row| [row.id, row.name])
+                .find(|name| !names.insert(*name)),
+            None
+        );
     }
 }

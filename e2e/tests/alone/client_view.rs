@@ -3,7 +3,7 @@
 //!
 //! Pauses and failed sends count as time bounds. Every run requires that sends succeed again after the fault.
 //!
-//! The short form tests each failure with one client version, the long form with both. `make client-view` runs a longer
+//! The short form tests each failure with one client version, the long form with both. `make test-failover` runs a longer
 //! measurement that produces a table of pauses.
 
 use std::time::Duration;
@@ -163,7 +163,7 @@ fn the_death_of_their_own_node_fails_no_plain_send_but_one_in_flight() {
 }
 
 #[test]
-#[ignore = "a measurement of some minutes: make client-view"]
+#[ignore = "a measurement of some minutes: make test-failover"]
 fn pauses_until_all_goes_on() {
     let _alone = alone();
     for version in VERSIONS {

@@ -89,7 +89,7 @@ fn one_cluster_survives_every_disaster_by_the_runbook() -> Result<()> {
     await_lost_quorums(&cluster)?;
     run(&cluster, here, recover[0])?;
     cluster.await_whole()?;
-    run(&cluster, here, "flotilla admin whole")?;
+    run(&cluster, here, "flotilla admin health")?;
     send_and_check(&cluster, &mut sent, "after the recovery")?;
 
     let rebuild = "Rebuild the controllers";

@@ -554,6 +554,12 @@ impl LocalCluster {
         Ok(status == 201)
     }
 
+    pub(super) fn create_consumer_group(&self, group: &str) -> anyhow::Result<()> {
+        let status = http_status(self.nodes[0].http, "PUT", &format!("/v1/consumer-groups/{group}"), "{}")?;
+        anyhow::ensure!(status / 100 == 2, "creating {group} returned status {status}");
+        Ok(())
+    }
+
     pub(super) fn delete_topic(&self, topic: &str) -> anyhow::Result<()> {
         let status = http_status(self.nodes[0].http, "DELETE", &format!("/v1/topics/{topic}"), "")?;
         anyhow::ensure!(status / 100 == 2, "deleting {topic} returned status {status}");

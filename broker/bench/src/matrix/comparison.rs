@@ -4,6 +4,7 @@
 
 use serde::Serialize;
 
+use super::names;
 use super::row::MatrixRow;
 use crate::statistics;
 
@@ -96,15 +97,15 @@ impl Comparison {
     /// Formats the medians of both binaries, and the median and range of the ratios.
     pub(super) fn table(&self) -> String {
         let mut text = format!(
-            "{:<5} {:<6} {:<25} {:>12} {:>12} {:>6} {:>6} {:>6} {:>5}\n",
+            "{:<24} {:<6} {:<25} {:>12} {:>12} {:>6} {:>6} {:>6} {:>5}\n",
             "row", "body", "measure", "measured", "other", "ratio", "min", "max", "runs"
         );
         for series in &self.series {
             let (measured, other): (Vec<f64>, Vec<f64>) = series.pairs.iter().copied().unzip();
             let ratios = series.ratios();
             text += &format!(
-                "{:<5} {:<6} {:<25} {:>12.3} {:>12.3} {:>6.2} {:>6.2} {:>6.2} {:>5}{}\n",
-                series.row,
+                "{:<24} {:<6} {:<25} {:>12.3} {:>12.3} {:>6.2} {:>6.2} {:>6.2} {:>5}{}\n",
+                names::label(&series.row),
                 series.body,
                 if series.unit.is_empty() {
                     series.measure

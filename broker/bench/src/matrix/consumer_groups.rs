@@ -73,7 +73,7 @@ pub(super) fn commits(cluster: &LocalCluster, seconds: f64) -> anyhow::Result<Ve
     )])
 }
 
-fn group_name(group: u32) -> String {
+pub(super) fn group_name(group: u32) -> String {
     format!("flotilla_bench_group_{group}")
 }
 

@@ -18,11 +18,13 @@ mod light_queues;
 mod links;
 mod machine;
 mod moves;
+mod names;
 mod pops;
 mod queues;
 mod read_costs;
 mod rejoin;
 mod row;
+mod scrapes;
 mod security;
 mod slow_bucket;
 mod tiering;
@@ -56,26 +58,26 @@ pub(crate) struct MatrixArgs {
     /// Number of trials per failover row; the median is reported.
     #[arg(long, default_value_t = 5)]
     trials: usize,
-    /// Run only these rows, for example `T1,T2,F1`.
-    #[arg(long, value_delimiter = ',')]
-    rows: Vec<String>,
-    /// Seconds of full load in row E1, during which no leader may change.
+    /// Run only these rows, for example `pipelined,leader-killed`. Ids such as `G2` work too.
+    #[arg(long, value_delimiter = ',', value_parser = names::parse)]
+    rows: Vec<&'static str>,
+    /// Seconds of full load in row `elections`, during which no leader may change.
     #[arg(long, default_value_t = 60.0, value_parser = super::parse_seconds)]
     load_seconds: f64,
     /// MiB of log to write before the restart, catch-up, move and restore rows.
     #[arg(long, default_value_t = 1024)]
     restart_mib: u64,
-    /// Number of pending delayed messages in rows D1 and D2.
+    /// Number of pending delayed messages in the rows `delayed-burst` and `delayed-restart`.
     #[arg(long, default_value_t = 1_000_000)]
     timers: u64,
-    /// Number of light queues in row N1, and of its messages per run.
+    /// Number of light queues in row `light-queues`, and of its messages per run.
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     names: u64,
     /// Binary to run the nodes with, for comparing builds (default: this binary).
     #[arg(long)]
     program: Option<PathBuf>,
-    /// Compare with another binary in alternating runs, and report the ratios (default rows: G1 to G10 and their
-    /// variants).
+    /// Compare with another binary in alternating runs, and report the ratios (default rows: those that measure the cost
+    /// of a message).
     #[arg(long, value_name = "PROGRAM")]
     against: Option<PathBuf>,
     /// Directory for the nodes' data (default: a temporary directory that is removed afterwards).
@@ -163,6 +165,7 @@ const CLUSTERS: &[(ClusterSetup, &[&str])] = &[
     (ONE_GROUP, &["Q1"]),
     (ONE_GROUP, &["Q1k"]),
     (ONE_GROUP, &["Q2"]),
+    (THREE_GROUPS, &["Q3"]),
     (ONE_GROUP, &["D1"]),
     (ONE_GROUP, &["D2"]),
     (ONE_GROUP, &["P1"]),
@@ -189,6 +192,7 @@ fn clusters() -> impl Iterator<Item = (ClusterSetup, Vec<&'static str>)> {
 }
 
 /// Returns the ids of all rows.
+#[cfg(test)]
 fn rows() -> impl Iterator<Item = &'static str> {
     clusters().flat_map(|(_, rows)| rows)
 }
@@ -199,7 +203,7 @@ fn selected(args: &MatrixArgs) -> Vec<(ClusterSetup, Vec<&'static str>)> {
         setup.backup |= args.backup;
         rows.retain(|row| match args.rows.is_empty() {
             true => args.against.is_none() || row.starts_with('G'),
-            false => args.rows.iter().any(|wanted| wanted == row),
+            false => args.rows.contains(row),
         });
         (!rows.is_empty()).then_some((setup, rows))
     });
@@ -208,13 +212,6 @@ fn selected(args: &MatrixArgs) -> Vec<(ClusterSetup, Vec<&'static str>)> {
 
 /// Runs the selected rows and writes the results.
 pub(crate) fn run(args: &MatrixArgs) -> anyhow::Result<()> {
-    for wanted in &args.rows {
-        anyhow::ensure!(
-            rows().any(|row| row == wanted),
-            "unknown row {wanted}; available rows: {}",
-            rows().collect::<Vec<_>>().join(", ")
-        );
-    }
     args.guards.apply()?;
     let directory = args.directory();
     std::fs::create_dir_all(&directory).with_context(|| format!("failed to create {}", directory.display()))?;
@@ -284,7 +281,7 @@ fn run_on_one_cluster(
     let second_cluster = || LocalCluster::start(args.program.as_deref(), args.folder.as_deref(), ONE_GROUP);
     for name in rows {
         let one_log = matrix.rows.iter().rfind(|row| row.id == "T2").map(|row| row.value);
-        eprintln!("row {name}");
+        eprintln!("row {}", names::label(name));
         let measured = match *name {
             "I1" => faults::idle(&mut cluster, args.seconds),
             "I4" => Ok(vec![row::MatrixRow::new(
@@ -309,6 +306,7 @@ fn run_on_one_cluster(
             "D2" => timers::restart_with_pending(&mut cluster, args.timers),
             "P1" => pops::compare_with_pull(&cluster, args.runs),
             "Q2" => consumer_groups::commits(&cluster, args.seconds),
+            "Q3" => scrapes::many_groups(&cluster, setup.groups).map(|row| vec![row]),
             "S1" => moves::move_every_queue(&cluster, args.restart_mib, args.seconds),
             "R3" => rejoin::empty_follower(&mut cluster, args.restart_mib, args.seconds),
             "B1" => second_cluster().and_then(|(plain, _)| backup::overhead(&cluster, &plain, args.seconds, args.runs)),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::baseline::BaselineRun;
+use super::names;
 use crate::Body;
 
 /// The bound that a value must meet.
@@ -109,7 +110,7 @@ pub(super) fn median_index(values: &[f64]) -> Option<usize> {
 /// Formats the rows as a text table.
 pub(super) fn table(rows: &[MatrixRow]) -> String {
     let mut text = format!(
-        "{:<5} {:<6} {:>12} {:>12} {:<12} {:>9} {:>9} {:>8} {:>8} {:>12} {:>8} {:>8}  {}\n",
+        "{:<24} {:<6} {:>12} {:>12} {:<12} {:>9} {:>9} {:>8} {:>8} {:>12} {:>8} {:>8}  {}\n",
         "row",
         "body",
         "value",
@@ -137,8 +138,8 @@ pub(super) fn table(rows: &[MatrixRow]) -> String {
             _ => bare.frames_per_second,
         });
         text += &format!(
-            "{:<5} {:<6} {:>12.3} {:>12.3} {:<12} {:>9} {:>9} {:>8} {:>8} {:>12} {:>8} {:>8}  {met}\n",
-            row.id,
+            "{:<24} {:<6} {:>12.3} {:>12.3} {:<12} {:>9} {:>9} {:>8} {:>8} {:>12} {:>8} {:>8}  {met}\n",
+            names::label(&row.id),
             row.body,
             row.value,
             row.goal,

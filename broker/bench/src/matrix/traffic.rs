@@ -107,8 +107,9 @@ pub(super) fn run_row(
                     "L1" => report.latency_ms.p50,
                     "L2" => report.latency_ms.p99,
                     "T8" | "T7" | "S2a" | "S2b" => {
-                        let one_log =
-                            one_log.ok_or_else(|| anyhow::anyhow!("this row is relative to T2; add T2 to --rows"))?;
+                        let one_log = one_log.ok_or_else(|| {
+                            anyhow::anyhow!("this row is relative to send-pipelined; add that to --rows")
+                        })?;
                         report.messages_per_second / one_log
                     }
                     _ => report.messages_per_second,

@@ -24,9 +24,9 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::admin_client::AdminClient;
+use super::health::duration;
 use super::stdout;
 use super::users::new_password;
-use super::whole::duration;
 
 /// Maximum size of a file.
 const FILE_BYTES_MAX: u64 = 16 << 20;

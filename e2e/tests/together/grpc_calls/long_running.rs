@@ -49,7 +49,7 @@ async fn renews(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-#[ignore = "two minutes: make soak SOAK_ARGS=\"--rows H2\""]
+#[ignore = "two minutes: make soak SOAK_ARGS=\"--rows slow-grpc\""]
 fn what_a_push_consumer_holds_stays_hidden_while_it_lives() {
     let cluster = start().expect("a node starts");
     run(renews(&cluster)).expect("handles are renewed");
@@ -111,7 +111,7 @@ async fn bears_slow_streams(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-#[ignore = "up to a minute, and half a gigabyte of memory: make soak SOAK_ARGS=\"--rows H2\""]
+#[ignore = "up to a minute, and half a gigabyte of memory: make soak SOAK_ARGS=\"--rows slow-grpc\""]
 fn streams_that_nobody_reads_take_bounded_memory_and_are_cut_off() {
     let cluster = start().expect("a node starts");
     run(bears_slow_streams(&cluster)).expect("the node bears them");

@@ -1,4 +1,4 @@
-//! Implements `flotilla admin whole`, a health check that runs before each step of a rolling restart to verify that the
+//! Implements `flotilla admin health`, a health check that runs before each step of a rolling restart to verify that the
 //! cluster can tolerate stopping one process.
 
 use std::thread::sleep;
@@ -23,7 +23,7 @@ const LAG_BYTES_MAX: u64 = 16 << 20;
 /// Check that every controller responds and every Raft group has a leader and all its replicas. Prints the problems and
 /// fails if any remain after --wait.
 #[derive(Debug, Args)]
-pub struct WholeArgs {
+pub struct HealthArgs {
     /// How long to wait for the cluster to become healthy, such as `2m`.
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = duration)]
     wait: Duration,
@@ -40,7 +40,7 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
     parsed.ok_or_else(|| "expected a duration such as 30s or 2m".to_owned())
 }
 
-impl WholeArgs {
+impl HealthArgs {
     pub(super) fn run(self, client: &AdminClient) -> anyhow::Result<Value> {
         let begun = Instant::now();
         self.run_with_clock(client, || begun.elapsed())
@@ -150,7 +150,7 @@ mod tests {
             }
             None => ABSENT_AFTER,
         };
-        let outcome = WholeArgs {
+        let outcome = HealthArgs {
             wait,
             if_any: true,
             check_version: false,
@@ -165,7 +165,7 @@ mod tests {
         let client = AdminClient::new(&closed.to_string(), None).unwrap();
         let wait = Duration::ZERO;
         let run = |if_any| {
-            WholeArgs {
+            HealthArgs {
                 wait,
                 if_any,
                 check_version: false,
