@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn record_of_the_official_client() {
+    fn official_client_record_round_trips() {
         let bytes = Bytes::from(bytes_of(OFFICIAL));
         let records = split(&bytes).expect("splits");
         assert_eq!(records.len(), 1);
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_kept() {
+    fn batch_count_and_size_limits_are_enforced() {
         assert_eq!(split(&Bytes::new()), Err(BatchError::Empty));
         let mut out = BytesMut::new();
         for _ in 0..=BATCH_MESSAGES_MAX {
@@ -207,7 +207,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn split_of_append(messages in prop::collection::vec((any::<i32>(), prop::collection::vec(any::<u8>(), 0..40), "\\PC{0,10}"), 1..9)) {
+        fn append_and_split_round_trip(messages in prop::collection::vec((any::<i32>(), prop::collection::vec(any::<u8>(), 0..40), "\\PC{0,10}"), 1..9)) {
             let mut out = BytesMut::new();
             for (flag, body, properties) in &messages {
                 append(&mut out, *flag, body, properties).expect("fits");
@@ -218,7 +218,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let bytes = Bytes::from(bytes);
             let _ = split(&bytes);
             let _ = parts(&bytes);

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn id_of_the_official_encoder() {
+    fn message_id_matches_official_encoder() {
         let address: SocketAddr = "10.0.0.1:10911".parse().expect("an address");
         assert_eq!(encode(address, 1024), "0A00000100002A9F0000000000000400");
         assert_eq!(decode("0A00000100002A9F0000000000000400"), Some((address, 1024)));
@@ -81,13 +81,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn decode_of_encode(ip in any::<IpAddr>(), port in any::<u16>(), position in any::<i64>()) {
+        fn encode_decode_round_trip(ip in any::<IpAddr>(), port in any::<u16>(), position in any::<i64>()) {
             let address = SocketAddr::new(ip, port);
             prop_assert_eq!(decode(&encode(address, position)), Some((address, position)));
         }
 
         #[test]
-        fn any_text_is_read(text in any::<String>()) {
+        fn decoding_arbitrary_text_does_not_panic(text in any::<String>()) {
             decode(&text);
         }
     }

@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ordinary_and_prefixed_names() {
+    fn topic_and_group_names_are_validated() {
         assert_eq!(validate_topic("Orders-2_a|%"), Ok(()));
         assert_eq!(validate_topic("  "), Err(NameError::Blank));
         assert_eq!(validate_topic(""), Err(NameError::Blank));
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn system_names() {
+    fn system_topics_and_groups_are_recognized() {
         assert!(is_system_topic("TBW102") && is_system_topic("rmq_sys_wheel_timer") && !is_system_topic("Orders"));
         assert!(is_send_forbidden("SCHEDULE_TOPIC_XXXX") && !is_send_forbidden("TBW102"));
         assert!(is_system_group("CID_RMQ_SYS_X") && !is_system_group("CG"));

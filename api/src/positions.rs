@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn corners() {
+    fn position_accepts_field_maximums_and_rejects_out_of_range_values() {
         let last = Position::new(GROUP_NUMBER_MAX, LOG_INDEX_MAX, SLOT_MAX).expect("in range");
         assert_eq!(last.as_i64(), i64::MAX);
         assert_eq!(Position::new(1, 0, 0).expect("in range").as_i64(), 1 << 51);
@@ -92,7 +92,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn parts_survive_and_order_follows_the_log(
+        fn position_round_trips_and_sorts_in_log_order(
             group in 0..=GROUP_NUMBER_MAX, index in 0..LOG_INDEX_MAX, slot in 0..SLOT_MAX,
         ) {
             let at = Position::new(group, index, slot).expect("in range");

@@ -314,7 +314,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reading_rules() {
+    fn last_duplicate_wins_and_malformed_pairs_are_skipped() {
         let text = "KEYS\u{1}a b\u{2}TAGS\u{1}A\u{2}TAGS\u{1}B\u{2}\u{1}x\u{2}empty\u{1}\u{2}junk\u{2}UNIQ_KEY\u{1}U";
         assert_eq!(get(text, TAGS), Some("B"));
         assert_eq!(get(text, "empty"), None);
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn users_may_send_what_official_clients_would() {
+    fn user_properties_and_keys_follow_official_client_rules() {
         assert_eq!(check_own("colour", " blue "), Ok(()));
         assert_eq!(check_own(DELAY, "3"), Ok(()), "there is no other way to say it");
         for (name, value) in [
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn append_closes_an_open_pair() {
+    fn append_terminates_previous_pair_and_skips_invalid_values() {
         let mut text = String::from("A\u{1}1");
         append(&mut text, "B", "2");
         append(&mut text, "C", "");
@@ -372,7 +372,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn decode_of_encode(pairs in prop::collection::btree_map("[a-zA-Z_]{1,8}", "[^\u{1}\u{2}]{1,12}", 0..8)) {
+        fn encode_decode_round_trip(pairs in prop::collection::btree_map("[a-zA-Z_]{1,8}", "[^\u{1}\u{2}]{1,12}", 0..8)) {
             let text = encode(pairs.iter());
             prop_assert_eq!(&decode(&text), &pairs);
             for (name, value) in &pairs {
@@ -381,7 +381,7 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_read(text in any::<String>(), name in any::<String>()) {
+        fn get_agrees_with_decode_on_arbitrary_text(text in any::<String>(), name in any::<String>()) {
             let all = decode(&text);
             prop_assert_eq!(all.get(&name).map(String::as_str), get(&text, &name));
         }

@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn route_of_a_three_node_cluster() {
+    fn three_node_route_lists_queue_broker_and_send_endpoints() {
         let route = presentation(&[1, 3]).topic_route("10.9.9.9:5000", 8, PERM_READ | PERM_WRITE);
         let expected = concat!(
             r#"{"brokerDatas":[{"brokerAddrs":{"0":"10.0.0.2:10911"},"brokerName":"flotilla-all","cluster":"flotilla","enableActingMaster":false},"#,
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_without_write_permission_has_no_send_endpoints_and_the_template_has_writable_ones() {
+    fn read_only_topic_has_no_send_endpoints_and_template_is_writable() {
         let cluster = presentation(&[1, 3]);
         assert_eq!(cluster.topic_route("a", 4, PERM_READ).queues.len(), 1);
         let template = cluster.template_route("a");
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn cluster_info_names_what_routes_name() {
+    fn cluster_info_lists_the_same_brokers_as_routes() {
         let cluster = presentation(&[1, 3]);
         let info = cluster.cluster_info();
         assert_eq!(info.clusters["flotilla"], ["flotilla-all", "node-1", "node-3"]);
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn behind_an_address_that_lasts_each_queue_is_there_once() {
+    fn stable_address_route_uses_a_single_broker_name() {
         let cluster = RouteView {
             one_name: true,
             ..presentation(&[1, 3])
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_means_one_node_whichever_nodes_are_live() {
+    fn route_roles_are_stable_and_fall_back_when_nodes_fail() {
         let members = ["node-1", "node-2", "node-3", "node-4", "node-5"];
         let roles = |living: &[usize]| RouteRoles::new(members, living.iter().map(|n| endpoint(*n)).collect());
         let names = |endpoints: &[Endpoint]| endpoints.iter().map(|e| e.node.clone()).collect::<Vec<_>>();
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn send_endpoints_are_few_stable_and_spread() {
+    fn send_endpoints_are_bounded_stable_and_balanced() {
         let cluster = presentation(&[1, 3, 4, 5, 6, 7, 8, 9]);
         let mut shown: BTreeMap<String, usize> = BTreeMap::new();
         for client in 0..400 {
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn home_is_where_most_queues_are_led() {
+    fn home_node_is_the_leader_of_the_most_queues() {
         assert_eq!(choose_home("a", [("n1", 1), ("n2", 3), ("n3", 2)]), Some("n2"));
         assert_eq!(choose_home("a", []), None);
         let picks: std::collections::BTreeSet<_> = (0..50)

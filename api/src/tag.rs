@@ -18,7 +18,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hash_is_that_of_java() {
+    fn string_hash_matches_java_hash_code() {
         assert_eq!(java_string_hash("TagA"), 2_598_919);
         assert_eq!(java_string_hash("TagB"), 2_598_920);
         assert_eq!(java_string_hash(""), 0);

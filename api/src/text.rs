@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marked_encodings_are_decoded_and_others_are_errors() {
+    fn utf8_and_utf16_with_bom_are_decoded_and_others_rejected() {
         for bytes in [
             &b"p\xc3\xa4"[..],
             b"\xef\xbb\xbfp\xc3\xa4",
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn blank_lines_go_and_spaces_on_the_line_stay() {
+    fn trim_removes_outer_blank_lines_and_keeps_spaces() {
         for text in ["a b", "a b\n", "\u{feff}a b\r\n\r\n", "\n \r\na b\n\t\n ", "a b\r"] {
             assert_eq!(trim_blank_lines(text), "a b", "{text:?}");
         }

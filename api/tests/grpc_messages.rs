@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 #[test]
-fn messages_are_those_of_the_proto_file() {
+fn generated_messages_match_proto_file() {
     let api = Path::new(env!("CARGO_MANIFEST_DIR"));
     let checked_in = api.join("src/grpc/messages.rs");
     let directory = tempfile::tempdir().unwrap();

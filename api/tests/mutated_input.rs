@@ -99,7 +99,7 @@ fn frames() -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn frames_and_headers() {
+fn mutated_frames_do_not_panic_and_round_trip_if_decoded() {
     try_all(&frames(), |input| {
         let mut buffer = BytesMut::from(input);
         while let Ok(Some(command)) = decode(&mut buffer) {
@@ -120,7 +120,7 @@ fn frames_and_headers() {
 
 /// The lengths that frame a header hide most of it from random changes; here they are made to fit again.
 #[test]
-fn headers_in_a_whole_frame() {
+fn mutated_headers_with_valid_lengths_do_not_panic() {
     try_all(&frames(), |input| {
         let Some((lengths, header)) = input.split_at_checked(8) else {
             return;
@@ -134,7 +134,7 @@ fn headers_in_a_whole_frame() {
 }
 
 #[test]
-fn stored_messages() {
+fn mutated_stored_messages_do_not_panic() {
     let host: SocketAddrV4 = "10.0.0.1:10911".parse().expect("an address");
     let mut valid = Vec::new();
     for topic in ["T".to_owned(), "t".repeat(200)] {
@@ -173,7 +173,7 @@ fn stored_messages() {
 }
 
 #[test]
-fn batches() {
+fn mutated_batches_are_rejected_or_split_completely() {
     let mut out = BytesMut::new();
     for _ in 0..3 {
         batch::append(&mut out, 1, b"body", "UNIQ_KEY\u{1}é\u{2}").expect("within limits");
@@ -192,7 +192,7 @@ fn batches() {
 }
 
 #[test]
-fn properties_and_ids() {
+fn mutated_properties_and_message_ids_do_not_panic() {
     let text = "KEYS\u{1}a b\u{2}TAGS\u{1}é\u{2}UNIQ_KEY\u{1}0A00000100002A9F0000000000000400\u{2}";
     let id = "0A00000100002A9F0000000000000400";
     try_all(&[text.into(), id.into()], |input| {
@@ -210,7 +210,7 @@ fn properties_and_ids() {
 }
 
 #[test]
-fn bodies() {
+fn mutated_json_bodies_do_not_panic() {
     let heartbeat = r#"{"clientID":"c@1","consumerDataSet":[{"consumeFromWhere":4,"consumeType":"CONSUME_PASSIVELY","groupName":"CG",
         "messageModel":"0","subscriptionDataSet":[{"codeSet":["0"],"subString":"A||B","subVersion":"17","topic":"T","tagsSet":null}]}],
         "producerDataSet":[{"groupName":"PG"}],"withoutSub":false}"#;

@@ -115,7 +115,7 @@ fn the_page_lists_all_formats_with_their_versions() {
 /// The tests of [`features`] compare the controllers' kinds with [`features::SINCE`]. TLS, request fields and the
 /// status that processes report have no version in the code.
 #[test]
-fn the_page_lists_what_processes_send_each_other() {
+fn the_page_lists_all_wire_versions_and_call_kinds() {
     let page = page();
     let check = |row: &str, known: Vec<u32>| {
         let items = page.iter().filter(|item| item.row == row);
@@ -133,7 +133,7 @@ fn the_page_lists_what_processes_send_each_other() {
 }
 
 #[test]
-fn all_that_came_after_the_first_release_has_a_feature() {
+fn every_format_added_after_the_first_release_has_a_feature() {
     let page = page();
     let (first, later): (Vec<&Item>, Vec<&Item>) = page.iter().partition(|item| item.level == 1);
     let sum: u32 = first.iter().copied().filter_map(Item::number).sum();

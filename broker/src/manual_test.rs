@@ -91,7 +91,7 @@ fn topic_kinds_are_up_to_date() {
 }
 
 #[test]
-fn links_lead_somewhere() {
+fn manual_has_no_broken_links() {
     let broken = links::broken();
     assert!(broken.is_empty(), "{}", broken.join("\n"));
 }

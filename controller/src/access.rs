@@ -418,7 +418,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_are_read_as_they_are_written() {
+    fn valid_patterns_round_trip_and_invalid_patterns_are_rejected() {
         for text in [
             "*",
             "Topic:*",
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn new_rules_name_what_is_asked_for() {
+    fn new_rule_rejects_invalid_actions_and_resources_with_hint() {
         let new = |resource: &str, actions: &[&str]| {
             let actions: Vec<String> = actions.iter().map(|action| (*action).to_owned()).collect();
             Rule::new(resource, &actions, &["10.0.0.0/8".to_owned()], true, false)
@@ -472,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn networks_contain_what_begins_like_them() {
+    fn network_contains_addresses_with_matching_prefix() {
         let contains = |network: &str, address: &str| {
             let network: Network = network.parse().unwrap();
             network.contains(address.parse().unwrap())

@@ -35,7 +35,7 @@ mod tests {
 
     /// Members recorded by one version are looked for by the next.
     #[test]
-    fn the_slots_of_names_do_not_change() {
+    fn name_to_slot_mapping_is_stable() {
         let slots = ["", "CG", "orders", "%RETRY%x"].map(slot);
         assert_eq!(slots, [2, 48, 59, 47]);
     }

@@ -503,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_new_has_a_row() {
+    fn every_protocol_variant_is_listed_in_feature_table() {
         has_a_row_for_each::<Command>(COMMANDS);
         has_a_row_for_each::<Change>(CHANGES);
         has_a_row_for_each::<Update>("updates of the metadata");
@@ -516,7 +516,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_of_another_level_is_refused_with_both_versions() {
+    fn unsupported_feature_level_error_names_both_versions() {
         assert_eq!(check(0, ""), Ok(()));
         for level in OLDEST..=NEWEST {
             assert_eq!(check(level, "9.9.9"), Ok(()));

@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_follows_by_changes() {
+    fn copy_catches_up_through_incremental_changes() {
         let source = Feed::new(metadata(5));
         let copy = Feed::new(metadata(5));
         assert_eq!(source.since(5), None);
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_from_before_the_ring_gets_all() {
+    fn copy_older_than_ring_gets_full_snapshot() {
         let source = Feed::new(metadata(5));
         source.apply(6, vec![group("a")]);
         let copy = Feed::new(metadata(4));
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_copy_gets_nothing_and_takes_nothing_old() {
+    fn newer_copy_gets_no_update_and_ignores_stale_updates() {
         let source = Feed::new(metadata(5));
         assert_eq!(source.since(6), None);
         let copy = Feed::new(metadata(6));
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_is_taken_of_a_level_that_is_not_understood() {
+    async fn update_with_unsupported_feature_level_is_rejected() {
         let copy = Feed::new(metadata(5));
         let cluster = crate::metadata::Cluster {
             feature_level: features::NEWEST + 1,
@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn overlapping_changes_lead_to_the_same_end() {
+    fn overlapping_updates_converge() {
         let source = Feed::new(metadata(0));
         source.apply(1, vec![topic("t", 1)]);
         let copy = Feed::new(metadata(0));
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn topics_of_many_queues_weigh_more() {
+    fn topics_with_many_queues_use_more_ring_capacity() {
         let feed = Feed::new(metadata(0));
         for epoch in 1..=100 {
             feed.apply(epoch, vec![topic("t", 16_384)]);
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn changed_topics_are_named_once() {
+    fn changed_topics_are_deduplicated() {
         let feed = Feed::new(metadata(5));
         feed.apply(6, vec![topic("b", 1), group("g")]);
         feed.apply(7, vec![topic("a", 1), Change::Topic("b".to_owned(), None)]);
@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn who_watches_users_hears_of_nothing_else() {
+    fn user_watcher_ignores_unrelated_changes() {
         let feed = Feed::new(metadata(5));
         let mut users = feed.subscribe_users();
         feed.apply(6, vec![group("a")]);
@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn watchers_are_told_of_each_epoch() {
+    fn watchers_are_notified_of_each_epoch() {
         let feed = Feed::new(metadata(5));
         let mut watcher = feed.subscribe();
         assert_eq!(*watcher.borrow_and_update(), 5);

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn attributes_are_read_as_tools_send_them() {
+    fn light_group_attributes_parse_with_or_without_plus_prefix() {
         let mut config = SubscriptionGroupConfig::new("G");
         assert_eq!(config.light(), LightGroupSettings::default());
         for (name, value) in [

@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_star_stands_for_any_text() {
+    fn wildcard_matches_any_substring() {
         for (pattern, name) in [("a", "a"), ("a*", "a"), ("*b", "ab"), ("*", "x"), ("a*b*c", "acbbc")] {
             assert!(pattern_matches(pattern, name), "{pattern} {name}");
         }

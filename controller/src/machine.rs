@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flushed_state_is_opened_again() {
+    fn flushed_state_survives_reopen() {
         let directory = TempDir::new().unwrap();
         let mut machine = with_a_topic(&directory);
         assert_eq!(machine.flush().unwrap(), Some(LogId::new(1, 2)));
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_goes_back_to_the_last_flush() {
+    fn crash_reverts_state_to_last_flush() {
         let directory = TempDir::new().unwrap();
         let mut machine = with_a_topic(&directory);
         machine.flush().unwrap();
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_takes_another_states_place() {
+    fn checkpoint_restore_replaces_existing_state() {
         let (directory, other) = (TempDir::new().unwrap(), TempDir::new().unwrap());
         let mut machine = with_a_topic(&directory);
         let copy = directory.path().join("out/state");
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_found() {
+    fn corrupted_state_fails_verify_restore_and_open() {
         let directory = TempDir::new().unwrap();
         let mut machine = with_a_topic(&directory);
         let copy = directory.path().join("out");
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn a_malformed_command_is_refused_and_those_beside_it_are_carried_out() {
+    fn malformed_command_is_rejected_and_rest_of_batch_is_applied() {
         let directory = TempDir::new().unwrap();
         let mut machine = open(&directory);
         let nameless = Command::DeleteTopic { name: String::new() };
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_newer_program_wrote_stops_the_replica_and_changes_nothing() {
+    fn entry_from_newer_binary_fails_apply_and_leaves_state_unchanged() {
         let directory = TempDir::new().unwrap();
         let mut machine = with_a_topic(&directory);
         machine.flush().unwrap();
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_of_a_newer_level_is_not_opened_and_stays_as_it_is() {
+    fn state_with_newer_feature_level_is_rejected_and_left_unchanged() {
         let directory = TempDir::new().unwrap();
         let mut machine = with_a_topic(&directory);
         let raised = Command::RaiseLevel {
@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn watchers_hear_once_an_entry() {
+    fn watchers_are_notified_once_per_entry_with_changes() {
         let directory = TempDir::new().unwrap();
         let mut machine = with_a_topic(&directory);
         let feed = machine.feed.clone();

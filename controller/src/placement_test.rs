@@ -71,7 +71,7 @@ fn three_nodes_lead_three_groups() {
 }
 
 #[test]
-fn groups_wait_for_enough_nodes_and_follow_later_ones() {
+fn groups_are_created_once_enough_nodes_exist_and_as_nodes_join() {
     let mut metadata = cluster(&[("n1", ""), ("n2", "")], Policy::default());
     let mut counters = Counters::default();
     fill(&mut metadata, &mut counters);
@@ -85,7 +85,7 @@ fn groups_wait_for_enough_nodes_and_follow_later_ones() {
 }
 
 #[test]
-fn the_policy_says_how_many() {
+fn policy_determines_group_and_replica_counts() {
     // Nodes, replicas, groups per node, groups; groups made.
     let table = [
         (1, 1, 1, 0, 1),
@@ -115,7 +115,7 @@ fn the_policy_says_how_many() {
 }
 
 #[test]
-fn many_fresh_nodes_carry_alike() {
+fn replicas_and_leaders_are_spread_evenly_over_new_nodes() {
     for count in 3..40 {
         for groups_per_node in 1..4 {
             let names: Vec<String> = (1..=count).map(|number| format!("n{number}")).collect();
@@ -222,7 +222,7 @@ fn queues_are_spread_over_groups() {
 }
 
 #[test]
-fn topics_of_one_queue_spread() {
+fn single_queue_topics_are_spread_evenly() {
     let mut metadata = cluster(&[("n1", ""), ("n2", ""), ("n3", "")], Policy::default());
     fill(&mut metadata, &mut Counters::default());
     let mut placed = Vec::new();

@@ -184,7 +184,7 @@ fn short(moves: &[PlannedMove]) -> Vec<String> {
 }
 
 #[test]
-fn queues_with_pins_of_their_own_go_where_those_say_and_stay_there() {
+fn individually_pinned_queues_move_to_pinned_groups_and_stay() {
     let mut metadata = with_topics(3, &[], &[vec![1; 4]]);
     let topic = Arc::make_mut(metadata.topics.get_mut("t0").unwrap());
     topic.pinned_queues = [(0, vec![3]), (1, vec![1])].into();
@@ -199,7 +199,7 @@ fn queues_with_pins_of_their_own_go_where_those_say_and_stay_there() {
 }
 
 #[test]
-fn queues_spread_over_groups_that_come() {
+fn rebalance_spreads_queues_to_new_groups() {
     let mut metadata = with_topics(4, &[], &[vec![1, 2, 1, 2, 1, 2, 1, 2]]);
     let moves = rebalance(&metadata, idle);
     assert_eq!(short(&moves), ["t0/0 1>3", "t0/1 2>4", "t0/2 1>3", "t0/3 2>4"]);
@@ -216,7 +216,7 @@ fn queues_spread_over_groups_that_come() {
 }
 
 #[test]
-fn topics_of_one_queue_spread_as_well() {
+fn rebalance_spreads_single_queue_topics() {
     let metadata = with_topics(3, &[], &[vec![1], vec![1], vec![1], vec![2]]);
     let moves = rebalance(&metadata, idle);
     assert_eq!(moves.len(), 1, "{moves:?}");
@@ -225,14 +225,14 @@ fn topics_of_one_queue_spread_as_well() {
 }
 
 #[test]
-fn queues_pass_through_a_third_topic_when_that_takes_fewer_moves() {
+fn imbalance_across_balanced_topics_is_fixed_with_one_move() {
     // By itself each topic is even; g1 has 4, g2 3 and g3 2.
     let metadata = with_topics(3, &[], &[vec![1, 2], vec![1, 2], vec![1, 2], vec![1, 3], vec![3]]);
     assert_eq!(rebalance(&metadata, idle).len(), 1);
 }
 
 #[test]
-fn what_is_even_stays() {
+fn balanced_layout_needs_no_moves() {
     for topics in [
         vec![vec![1, 2, 3, 1]],
         vec![vec![3], vec![1], vec![2, 3]],
@@ -246,7 +246,7 @@ fn what_is_even_stays() {
 }
 
 #[test]
-fn a_draining_group_loses_all_and_gets_nothing() {
+fn rebalance_moves_all_queues_off_draining_group() {
     let metadata = with_topics(3, &[1], &[vec![1, 2, 3, 1], vec![1, 1]]);
     let moves = rebalance(&metadata, idle);
     assert_eq!(moves.len(), 4);
@@ -263,7 +263,7 @@ fn after(metadata: &Metadata, moves: &[PlannedMove]) -> Metadata {
 }
 
 #[test]
-fn a_drain_moves_what_is_there_and_nothing_else() {
+fn drain_moves_only_queues_of_drained_group() {
     let mut metadata = with_topics(3, &[], &[vec![1, 2, 3, 1, 1], vec![1, 2, 2], vec![2, 2, 2]]);
     let moves = drain(&metadata, 1);
     assert_eq!(short(&moves), ["t0/0 1>3", "t0/3 1>2", "t0/4 1>3", "t1/0 1>3"]);
@@ -277,7 +277,7 @@ fn a_drain_moves_what_is_there_and_nothing_else() {
 }
 
 #[test]
-fn slots_are_spread_and_drained_and_no_plan_for_queues_is_another_for_them() {
+fn slots_are_rebalanced_and_drained_without_affecting_queue_moves() {
     let topics = [vec![1, 1, 1, 1], vec![1], vec![2]];
     let without = with_topics(3, &[], &topics);
     let mut metadata = without.clone();
@@ -323,7 +323,7 @@ fn pinned_queues_move_among_the_groups_of_their_topic_only() {
 }
 
 #[test]
-fn exchanges_for_the_load_keep_to_the_pins() {
+fn load_balancing_exchanges_respect_pins() {
     let mut metadata = with_topics(2, &[], &[vec![1], vec![1], vec![2], vec![2]]);
     let load = |topic: u64, _: u32| [50, 50, 10, 10][topic as usize - 1];
     assert_eq!(rebalance(&metadata, load).len(), 2);
@@ -336,7 +336,7 @@ fn exchanges_for_the_load_keep_to_the_pins() {
 }
 
 #[test]
-fn a_drain_leaves_what_is_pinned_to_no_other_open_group() {
+fn drain_skips_queues_pinned_to_no_other_open_group() {
     let mut metadata = with_topics(3, &[], &[vec![1, 1], vec![1, 1, 2], vec![1]]);
     pin(&mut metadata, "t0", &[1]);
     pin(&mut metadata, "t1", &[1, 3]);
@@ -348,7 +348,7 @@ fn a_drain_leaves_what_is_pinned_to_no_other_open_group() {
 }
 
 #[test]
-fn loads_are_evened_out_without_a_change_of_the_counts() {
+fn load_is_balanced_without_changing_queue_counts() {
     // The queues of g1 carry ten times as much as the queues of g2.
     let metadata = with_topics(2, &[], &[vec![1, 2, 1, 2, 1, 2, 1, 2]]);
     let load = |_: u64, queue: u32| if queue.is_multiple_of(2) { 100 } else { 10 };
@@ -381,7 +381,7 @@ fn loads_are_evened_out_without_a_change_of_the_counts() {
 }
 
 #[test]
-fn a_plan_tells_what_every_group_has_before_and_after() {
+fn plan_reports_queues_and_load_per_group_before_and_after() {
     let metadata = with_topics(3, &[], &[vec![1, 1, 1, 2]]);
     let mut known = Loads::default();
     let rate = |messages: f64, bytes: f64| Rate { messages, bytes };
@@ -414,7 +414,7 @@ fn a_plan_tells_what_every_group_has_before_and_after() {
 }
 
 #[test]
-fn many_queues_that_carry_little_are_evened_out_as_well() {
+fn load_of_many_low_traffic_queues_is_balanced() {
     // Each carries a hundredth of what its group does.
     let queues: Vec<u16> = (0..200).map(|queue| 1 + queue % 2).collect();
     let metadata = with_topics(2, &[], &[queues]);
@@ -426,7 +426,7 @@ fn many_queues_that_carry_little_are_evened_out_as_well() {
 }
 
 #[test]
-fn one_move_is_made_where_two_do_no_better() {
+fn single_move_is_preferred_to_exchange_if_counts_stay_balanced() {
     // Whichever group has two of the three queues, the counts are even.
     let metadata = with_topics(2, &[], &[vec![1, 2, 1]]);
     let moves = rebalance(&metadata, |_, queue| [40, 0, 60][queue as usize]);
@@ -438,7 +438,7 @@ fn one_move_is_made_where_two_do_no_better() {
 }
 
 #[test]
-fn idle_clusters_and_even_ones_stay_as_they_are() {
+fn low_or_nearly_balanced_load_causes_no_moves() {
     let metadata = with_topics(2, &[], &[vec![1, 2, 1, 2]]);
     let little = |queue: u32| Rate {
         messages: f64::from(7 * (1 - queue % 2)),
@@ -469,7 +469,7 @@ fn idle_clusters_and_even_ones_stay_as_they_are() {
 }
 
 #[test]
-fn a_queue_that_carries_most_of_its_group_stays() {
+fn hot_queue_is_isolated_without_oscillation() {
     let metadata = with_topics(2, &[], &[vec![1, 2, 1, 2, 1, 2]]);
     assert_eq!(
         rebalance(&metadata, |_, queue| [100, 0, 0, 0, 0, 0][queue as usize]),
@@ -492,7 +492,7 @@ fn a_queue_that_carries_most_of_its_group_stays() {
 }
 
 #[test]
-fn what_was_not_measured_counts_by_its_queues() {
+fn unmeasured_group_is_balanced_by_queue_count_only() {
     let metadata = with_topics(3, &[], &[vec![1, 1, 1, 2, 2, 2, 3, 3, 3]]);
     let mut known = loads(&metadata, |_, queue| [10, 20, 90, 30, 30, 30, 1, 1, 1][queue as usize]);
     assert!(!super::rebalance(&metadata, &known, &BTreeSet::new()).moves.is_empty());
@@ -519,7 +519,7 @@ fn what_was_not_measured_counts_by_its_queues() {
 }
 
 #[test]
-fn resting_queues_stay_unless_they_have_to_leave() {
+fn resting_queues_move_only_for_drain_or_pins() {
     let metadata = with_topics(2, &[], &[vec![1, 1, 1, 1]]);
     let resting = BTreeSet::from([(1, 0), (1, 1), (1, 3)]);
     let plan = |metadata: &Metadata| super::rebalance(metadata, &Loads::default(), &resting).moves;
@@ -599,7 +599,7 @@ fn pinned_layouts() -> impl Strategy<Value = Metadata> {
 
 proptest! {
     #[test]
-    fn no_plan_takes_a_queue_out_of_its_pins(metadata in pinned_layouts(), loads in any::<u64>(), drained in 1..=7_u16) {
+    fn plans_never_violate_pins(metadata in pinned_layouts(), loads in any::<u64>(), drained in 1..=7_u16) {
         let load = |topic: u64, queue: u32| (topic.wrapping_mul(loads) >> 7) % 100 * (loads % 2) + u64::from(queue) % 3;
         let moves = rebalance(&metadata, load);
         let drain = drain(&metadata, drained);
@@ -627,7 +627,7 @@ proptest! {
     }
 
     #[test]
-    fn a_plan_leads_to_an_even_layout_and_the_next_is_empty(metadata in layouts(9, 30, 20), loads in any::<u64>()) {
+    fn rebalance_converges_in_one_plan(metadata in layouts(9, 30, 20), loads in any::<u64>()) {
         let load = |topic: u64, queue: u32| match loads % 3 {
             0 => 0,
             _ => (topic.wrapping_mul(loads) >> 7) % 100 + u64::from(queue).wrapping_mul(loads >> 9) % 50,
@@ -652,7 +652,7 @@ proptest! {
     }
 
     #[test]
-    fn slots_and_queues_become_even_each_by_themselves(
+    fn slots_and_queues_are_balanced_independently(
         metadata in layouts(7, 12, 12),
         slots in prop::collection::vec(1..=7_u16, 1..64),
         loads in any::<u64>(),
@@ -673,7 +673,7 @@ proptest! {
     }
 
     #[test]
-    fn loads_that_waver_a_little_keep_nothing_moving(
+    fn load_jitter_does_not_cause_oscillation(
         metadata in layouts(6, 8, 12),
         skew in any::<u64>(),
         noise in prop::collection::vec(any::<u64>(), 40),
@@ -702,12 +702,12 @@ proptest! {
     }
 
     #[test]
-    fn no_other_plan_has_fewer_moves(metadata in layouts(4, 4, 7)) {
+    fn rebalance_uses_minimum_number_of_moves(metadata in layouts(4, 4, 7)) {
         prop_assert_eq!(rebalance(&metadata, idle).len(), fewest_moves(&metadata));
     }
 
     #[test]
-    fn moves_in_flight_are_left_alone(metadata in layouts(5, 8, 9), part in 0_usize..20) {
+    fn rebalance_skips_queues_with_moves_in_flight(metadata in layouts(5, 8, 9), part in 0_usize..20) {
         let moves = rebalance(&metadata, idle);
         let mut metadata = metadata;
         // Some go elsewhere than planned.

@@ -86,7 +86,7 @@ fn completed(topics: Vec<AppliedTopic>) -> Result<Metadata, Obstacle> {
 }
 
 #[test]
-fn every_node_answers_or_is_listed_as_lost() {
+fn rebuild_requires_every_node_to_respond_or_be_listed_as_lost() {
     let lost = ["n3".to_owned()];
     let missing = Obstacle::Missing("n2".to_owned());
     assert_eq!(plan(copy(), &[report("n1")], &lost), Err(missing));
@@ -95,7 +95,7 @@ fn every_node_answers_or_is_listed_as_lost() {
 }
 
 #[test]
-fn the_volume_of_a_lost_node_is_banned_unless_it_answers() {
+fn lost_node_volume_is_banned_unless_node_responds() {
     let (lost, reports) = (["n2", "n3"].map(str::to_owned), ["n1", "n2"].map(report));
     assert!(plan(copy(), &reports, &lost).unwrap().banned_volumes.is_empty());
     let mut upgraded = copy();

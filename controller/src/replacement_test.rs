@@ -92,7 +92,7 @@ impl Cluster {
 }
 
 #[test]
-fn nothing_is_due_while_all_is_well() {
+fn no_replacement_is_due_while_no_node_is_lost() {
     let mut cluster = Cluster::of(6);
     assert_eq!(cluster.due(), []);
     // Away, yet not for long enough.
@@ -101,7 +101,7 @@ fn nothing_is_due_while_all_is_well() {
 }
 
 #[test]
-fn six_nodes_become_three_a_few_groups_at_a_time() {
+fn evacuating_three_of_six_nodes_respects_in_flight_limit() {
     let mut cluster = Cluster::of(6);
     for number in [4, 5, 6] {
         cluster.evacuate(number);
@@ -132,7 +132,7 @@ fn six_nodes_become_three_a_few_groups_at_a_time() {
 }
 
 #[test]
-fn a_lost_node_is_replaced_and_one_that_should_have_replaced_it_too() {
+fn replacement_continues_after_second_node_is_lost() {
     let mut cluster = Cluster::of(5);
     cluster.lose(1);
     assert_eq!(cluster.begin(), 3);
@@ -153,7 +153,7 @@ fn a_lost_node_is_replaced_and_one_that_should_have_replaced_it_too() {
 }
 
 #[test]
-fn who_sees_half_of_all_nodes_lost_does_nothing() {
+fn no_replacement_is_due_when_half_of_nodes_are_lost() {
     let mut cluster = Cluster::of(4);
     cluster.lose(1);
     assert_ne!(cluster.due(), []);
@@ -162,7 +162,7 @@ fn who_sees_half_of_all_nodes_lost_does_nothing() {
 }
 
 #[test]
-fn groups_without_a_majority_hold_up_no_others() {
+fn groups_without_quorum_are_skipped_for_replacement() {
     let mut cluster = Cluster::of(12);
     cluster.evacuate(1);
     cluster.evacuate(5);
@@ -189,7 +189,7 @@ fn groups_without_a_majority_hold_up_no_others() {
 }
 
 #[test]
-fn another_zone_is_preferred() {
+fn replacement_keeps_replicas_in_distinct_zones() {
     let mut cluster = Cluster::of(0);
     for (number, zone) in [(1, "a"), (2, "b"), (3, "c"), (4, "a"), (5, "c")] {
         cluster.add_node(number, zone);

@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_moves_in_an_unhealthy_or_changing_group() {
+    fn no_replica_moves_in_unhealthy_or_reconfiguring_group() {
         let (mut metadata, machines) = cluster(&["m1/", "m1/", "m2/", "m3/"]);
         let living: BTreeSet<String> = metadata.nodes.keys().cloned().collect();
         let sites = Sites::new(&metadata, machines.clone(), []);

@@ -198,14 +198,14 @@ mod tests {
     }
 
     #[test]
-    fn contents_survive_the_file() {
+    fn state_snapshot_round_trips() {
         for contents in [contents(), StateSnapshot::default()] {
             assert_eq!(decode(&encode(&contents).unwrap()).unwrap(), contents);
         }
     }
 
     #[test]
-    fn any_damage_is_found() {
+    fn truncation_and_bit_flips_are_detected() {
         let bytes = encode(&contents()).unwrap();
         for at in 0..bytes.len() {
             let cut = decode(&bytes[..at]).unwrap_err();
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_later_release_wrote_is_no_damage() {
+    fn file_from_newer_release_is_reported_as_newer_not_corrupt() {
         let (json, unknown) = (br#"{"new": 1}"#, br#"{"applied": "later"}"#);
         let later = format!(
             "flotilla controller state 12 crc32c {:08x}\n",
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_replaced_as_a_whole() {
+    fn state_file_is_replaced_atomically() {
         let directory = tempfile::tempdir().unwrap();
         prepare(directory.path()).unwrap();
         assert_eq!(read(directory.path()).unwrap(), None);
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_keeps_what_it_was_made_of() {
+    fn linked_state_file_is_unaffected_by_later_writes() {
         let directory = tempfile::tempdir().unwrap();
         let into = directory.path().join("out/state");
         write(directory.path(), &contents()).unwrap();

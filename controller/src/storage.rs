@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_does_not_know_later_tokens() {
+    fn copy_treats_later_tokens_as_foreign() {
         let mut original = StorageStatus::default();
         assert!(!original.is_foreign(None) && original.is_foreign(Some("a")));
         original.add_token("a".to_owned(), None);

@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tool_changes_only_the_limits_that_it_names() {
+    fn merge_limits_changes_only_specified_limits() {
         let merged = |attributes: &[(&str, &str)]| {
             let mut config = SubscriptionGroupConfig::new("G");
             let attributes = attributes

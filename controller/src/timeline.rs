@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn restored_controllers_do_not_descend_from_what_they_lost_however_far_they_get() {
+    fn restored_metadata_never_descends_from_lost_revisions() {
         let backup = led(&Metadata::default(), 7, 10);
         let same_leader = Metadata {
             epoch: 11,
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_from_before_the_remembered_timelines_is_accepted() {
+    fn copy_older_than_retained_timelines_is_accepted() {
         let mut history = vec![Metadata::default()];
         for id in 1..=3 * TIMELINES_MAX as u64 {
             history.push(led(&history[history.len() - 1], id, 10 * id));

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn the_level_rises_once_every_process_can_follow() {
+    fn upgrade_is_ready_once_every_process_supports_new_level() {
         let new = Some((1, 2));
         assert_eq!(
             outlook(1, &[("c1", new), ("n1", new), ("n2", new)]),
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_older_or_silent_is_waited_for_by_name() {
+    fn upgrade_waits_for_and_names_outdated_or_unreachable_processes() {
         let old = ("n1", Some((1, 1)));
         let waits = outlook(1, &[("c1", Some((1, 2))), old, ("n2", None)]);
         let missing = vec![process("n1", Some((1, 1))), process("n2", None)];

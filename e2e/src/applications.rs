@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn duplicates_pass_and_a_missing_message_does_not() {
+    fn duplicates_are_accepted_and_missing_messages_are_detected() {
         let mut output = Output::default();
         for number in 0..3 {
             output.read(&format!("sent k {number}"));

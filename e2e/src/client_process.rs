@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_that_ends_or_is_silent_gives_an_error_with_what_it_wrote() {
+    fn process_exit_or_timeout_returns_an_error_with_its_stderr() {
         let directory = tempfile::tempdir().unwrap();
         let mut command = Command::new("sh");
         command.args(["-c", "echo trouble >&2; echo ready; read word; echo got $word"]);

@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_read() {
+    fn output_lines_are_parsed() {
         let view = parse("kind sync failed 2 pause 112 error java.lang.X: no way").unwrap();
         assert_eq!((view.kind.as_str(), view.failed), ("sync", 2));
         assert_eq!(

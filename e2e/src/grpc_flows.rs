@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_first_deliveries_of_one_message_group_have_an_order() {
+    fn order_is_checked_only_for_first_deliveries_within_a_message_group() {
         assert!(overtaken(&[1, 0, 6, 0, 6, 18, 7]).is_empty());
         assert_eq!(overtaken(&[0, 12, 1, 6, 6]), [6]);
     }

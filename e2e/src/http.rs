@@ -371,7 +371,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metrics_are_read_to_the_letter() {
+    fn metrics_are_parsed_with_exact_names_and_labels() {
         let text = "# HELP a what it is\n# TYPE a gauge\na 1\na{b=\"c,\\\"}\",d=\"\"} -2.5e3\n\
                     # TYPE h histogram\nh_bucket{le=\"+Inf\"} 3\nh_sum 0.5\nh_count 3\n";
         let metrics = Metrics::parse(text).unwrap();
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn metrics_no_scraper_would_take_are_refused() {
+    fn malformed_metrics_are_rejected() {
         let wrong = [
             "a",
             "a one",

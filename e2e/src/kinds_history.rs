@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_promised_is_found_right() {
+    fn valid_history_passes() {
         let seen = good();
         for texts in [&["later/1", "commit/2"][..], &["commit/2", "later/1", "later/4"]] {
             assert_eq!(check_stored(&seen, &stored(texts)), Vec::<String>::new());
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_there_wrongly_is_found() {
+    fn missing_duplicate_and_unexpected_stored_messages_are_detected() {
         for texts in [
             &["later/1"][..],
             &["later/1", "commit/2", "commit/2"],
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_handed_out_wrongly_is_found() {
+    fn invalid_and_missing_deliveries_are_detected() {
         let all = stored(&["later/1", "commit/2"]);
         for (delivery, clocks_apart, wrong) in [
             (delivery("later/1", 80, 99), 0, 1),

@@ -49,7 +49,7 @@ fn assert_open([a, b, c]: &[UdpSocket; 3], expected: [(bool, bool); 3]) {
 }
 
 #[test]
-fn cuts_drop_silently_what_they_name_and_nothing_else() {
+fn cut_drops_only_traffic_of_the_given_hosts_and_direction() {
     if !available_or_skip() {
         return;
     }
@@ -71,7 +71,7 @@ fn cuts_drop_silently_what_they_name_and_nothing_else() {
 }
 
 #[test]
-fn a_network_is_reached_by_who_made_it_and_leaves_nothing_behind() {
+fn network_is_reachable_by_its_creator_and_cleaned_up_on_drop() {
     if !available_or_skip() {
         return;
     }

@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_failed_download_leaves_go_out() {
+    fn go_is_skipped_only_after_a_failed_download() {
         let refused = "go: a/b@v1.0.0: reading https://proxy.example/a/b/@v/v1.0.0.zip: 403 Forbidden";
         assert_eq!(
             failed_download(&format!("go: downloading a/b\n{refused}\n")),

@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn every_fault_is_found() {
+    fn late_lost_duplicate_and_rejected_messages_are_counted() {
         assert!(checked(&[0, 1, 2], 3, &[]).holds());
         let counted = |order: Order| (order.late, order.lost, order.doubled, order.refused);
         assert_eq!(counted(checked(&[0, 2, 1], 3, &[])), (1, 0, 0, 0));

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_read() {
+    fn output_lines_are_parsed() {
         let got = parse("got 1 2 30 4 fail-1-5").unwrap();
         assert_eq!((got.member, got.queue, got.offset, got.reconsume_times), (1, 2, 30, 4));
         assert_eq!(got.body, "fail-1-5");

@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_ports_are_given_out_twice_while_they_are_reserved() {
+    fn reserved_ports_are_not_allocated_twice() {
         let (mut one, mut other) = (Reserved::default(), Reserved::default());
         let first = one.node().unwrap();
         assert_eq!(first.remoting - 2, first.http - 1);

@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_came_and_how_it_ended_is_told() {
+    fn converse_returns_received_bytes_and_connection_state() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let server = std::thread::spawn(move || {

@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cached_binary_follows_its_archive() {
+    fn cached_binary_is_refreshed_when_its_archive_changes() {
         let directory = tempfile::tempdir().unwrap();
         let (archive, cache) = (directory.path().join("flotilla.zst"), directory.path().join("cache"));
         for content in ["one", "two", "one"] {

@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_of_a_process_is_told() {
+    fn process_memory_and_open_files_are_reported() {
         let own = Usage {
             pid: std::process::id(),
         };

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_for_a_value_and_tells_the_last_error() {
+    fn wait_returns_the_value_or_reports_the_last_error() {
         let mut calls = 0;
         let value = until("three calls", Duration::from_secs(5), || {
             calls += 1;

@@ -92,7 +92,7 @@ mod tests {
 
     /// With one processor the runtime has one thread.
     #[test]
-    fn the_rest_of_a_runtime_with_one_thread_goes_on_while_work_blocks_in_place() {
+    fn in_place_does_not_block_other_tasks_on_a_single_worker() {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .build()
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_runtime_without_other_threads_runs_it_as_it_is() {
+    async fn in_place_runs_inline_on_current_thread_runtime() {
         assert_eq!(in_place(|| 7), 7);
     }
 }

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn membership_survives_its_bytes() {
+    fn membership_round_trips() {
         assert_eq!(
             decode_membership(encode_membership(&membership())).unwrap(),
             membership()
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn any_cut_of_a_membership_is_refused() {
+    fn truncated_membership_is_rejected() {
         let bytes = encode_membership(&membership());
         for end in 0..bytes.len() {
             assert!(decode_membership(bytes.slice(..end)).is_err(), "cut at {end}");

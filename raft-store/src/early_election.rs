@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_longest_logs_stand_and_no_two_together() {
+    fn only_replicas_with_longest_log_campaign_with_distinct_ranks() {
         let ranks = |lasts: [u64; 3]| {
             let all = [1, 2, 3].map(|replica| (replica, Some(LogId::new(4, lasts[replica as usize - 1]))));
             all.map(|own| {
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_follower_keeps_its_turn_and_one_that_is_gone_does_not() {
+    fn timed_out_follower_keeps_its_rank_but_unreachable_one_does_not() {
         assert_eq!(rank(1, None, &[(2, ProbeResult::TimedOut)]), Some(0));
         assert_eq!(rank(2, None, &[(1, ProbeResult::TimedOut)]), Some(1));
         assert_eq!(rank(2, None, &[(1, ProbeResult::Unreachable)]), Some(0));

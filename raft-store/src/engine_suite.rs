@@ -161,14 +161,14 @@ async fn store<D: Disk>(disk: D, directory: PathBuf) -> io::Result<Store<D>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_engines_suite_passes_on_files() {
+async fn openraft_storage_suite_passes_on_file_disk() {
     Suite::test_all(Files)
         .await
         .expect("the suite reports its failures by panicking");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_that_cannot_be_made_costs_no_more_than_itself() {
+async fn snapshot_build_failure_is_not_fatal() {
     let directory = tempfile::tempdir().unwrap();
     let (_log, mut state) = store(FileDisk::default(), directory.path().to_owned()).await.unwrap();
     state.state().apply_membership(LogId::new(1, 1), None).unwrap();
@@ -230,7 +230,7 @@ async fn entries_are_applied_while_a_snapshot_is_copied() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_long_commit_is_applied_whole_although_the_engine_holds_only_its_end() {
+async fn long_commit_is_fully_applied_when_engine_holds_only_its_tail() {
     let directory = tempfile::tempdir().unwrap();
     let (mut log, mut state) = store(FileDisk::default(), directory.path().to_owned()).await.unwrap();
     let end = APPLY_ENTRIES_MAX + 5_000;

@@ -167,7 +167,7 @@ mod tests {
     const FORMAT: Format = Format::new("record", 2);
 
     #[test]
-    fn a_later_version_is_told_from_damage_through_an_io_error() {
+    fn newer_version_is_distinguishable_from_damage_in_io_error() {
         assert_eq!(FORMAT.check(2), Ok(()));
         let error = io::Error::from(FORMAT.check(3).unwrap_err());
         assert!(is_newer(&error));
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_first_byte_without_the_mark_is_of_the_first_version() {
+    fn first_byte_without_version_marker_means_version_one() {
         for (byte, found) in [
             (0, None),
             (0x7f, None),

@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_survive_packing() {
+    fn pack_and_parse_round_trip() {
         let input = [Bytes::from_static(b"one"), Bytes::new(), Bytes::from_static(b"three")];
         let frames = Frames::parse(pack(&input)).unwrap();
         assert_eq!(frames.iter().collect::<Vec<_>>(), input);
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_payload_is_refused_and_any_other_has_no_frames() {
+    fn newer_payload_is_rejected_and_malformed_payload_has_no_frames() {
         let later = Frames::of_entry(Bytes::from_static(&[0x83, 1])).unwrap_err();
         assert_eq!(later, ENTRY.newer(3));
         for payload in [&[][..], &[0x7f, 0xff], &[0, 1], &[0x82, 1]] {
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn any_cut_of_a_payload_is_refused() {
+    fn truncated_payload_is_rejected() {
         let payload = pack(&[Bytes::from_static(b"one"), Bytes::from_static(b"two")]);
         for end in 0..payload.len() {
             assert!(Frames::parse(payload.slice(..end)).is_err(), "cut at {end}");

@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn identity_survives_its_bytes() {
+    fn identity_round_trips() {
         let identity = GroupIdentity {
             cluster: [7; 16],
             group: 3,

@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_assertion_is_a_violation_and_an_error_stays_what_it_is() {
+    fn panic_becomes_a_violation_and_errors_pass_through() {
         let number = 7;
         let error = caught::<()>("locks", || panic!("no lock {number}")).unwrap_err();
         assert!(is_violation(&error));

@@ -26,7 +26,7 @@ mod tests {
     use openraft_rt::testing::Suite;
 
     #[test]
-    fn tokio_keeps_what_the_engine_relies_on() {
+    fn tokio_runtime_passes_openraft_runtime_suite() {
         Suite::<super::TokioRuntime>::test_all();
     }
 }

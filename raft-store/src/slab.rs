@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slab_is_empty_when_its_last_entry_goes() {
+    fn slab_is_reclaimed_when_its_last_entry_is_released() {
         let mut slab = BytesMut::zeroed(SLAB_BYTES);
         let start = slab.as_ptr();
         let [first, second] = [100, 200].map(|bytes| slab.split_to(bytes).freeze().slice(8..));
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn large_buffers_share_a_slab_once_there_were_many() {
+    fn large_buffers_share_a_slab_after_enough_allocations() {
         let mut slab = Slab::default();
         for _ in 0..SLAB_BYTES / SHARED_BYTES_MAX {
             slab.allocate(SHARED_BYTES_MAX);

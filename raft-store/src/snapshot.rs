@@ -319,7 +319,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn manifest_survives_its_bytes() {
+    fn manifest_round_trips() {
         let bytes = manifest().encode();
         assert_eq!(Manifest::decode(bytes.clone()).unwrap(), manifest());
         let mut later = bytes.to_vec();
@@ -328,7 +328,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_name_that_leaves_the_directory_is_refused() {
+    fn manifest_with_unsafe_file_name_is_rejected() {
         for name in ["../vote", "/etc/passwd", "", ".hidden", "a/b"] {
             let mut bad = manifest();
             bad.state[0].0 = name.to_owned();

@@ -191,7 +191,7 @@ mod tests {
 
     /// Panics where the engine does not take them.
     #[test]
-    fn the_engine_takes_all_times_that_settings_may_have() {
+    fn engine_config_accepts_valid_timing_settings() {
         for heartbeat in [1, 2, 7, 60, 100, 399, 1_000] {
             for election_min in [2 * heartbeat + 1, 3 * heartbeat, 250 * heartbeat] {
                 let timing = Timing {

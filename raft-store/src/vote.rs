@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn vote_survives_its_bytes() {
+    fn vote_round_trips() {
         let votes = [
             None,
             Some(StoredVote {

@@ -103,7 +103,7 @@ fn a_lower_file_limit_closes_the_last_file_so_that_it_can_be_removed() {
 }
 
 #[test]
-fn a_nearly_full_disk_gets_no_zeros() {
+fn nearly_full_disk_is_not_prefilled() {
     for (capacity, is_prefilled) in [(1 << 20, true), (128 << 10, false)] {
         let mut driver = Driver::new();
         let disk = driver.disk();
@@ -138,7 +138,7 @@ fn records_are_readable_before_they_are_flushed() {
 }
 
 #[test]
-fn a_read_that_begins_in_the_files_stops_where_memory_begins() {
+fn reads_are_contiguous_across_file_and_memory_boundary() {
     let mut driver = Driver::new();
     let disk = driver.disk();
     driver.run(async {
@@ -156,7 +156,7 @@ fn a_read_that_begins_in_the_files_stops_where_memory_begins() {
 }
 
 #[test]
-fn what_waits_together_shares_one_sync() {
+fn pending_appends_share_one_write_and_sync() {
     let mut driver = Driver::new();
     let disk = driver.disk().with_zero_ahead(0);
     driver.run(async {
@@ -193,7 +193,7 @@ fn appends_out_of_order_are_refused_and_change_nothing() {
 }
 
 #[test]
-fn truncation_within_a_file_and_across_files() {
+fn truncation_within_and_across_files_is_durable() {
     for cut in [0, 1, 30, 66, 100, 150, 198] {
         let mut driver = Driver::new();
         let disk = driver.disk();
@@ -222,7 +222,7 @@ fn truncation_within_a_file_and_across_files() {
 }
 
 #[test]
-fn a_truncation_right_behind_an_append_counts() {
+fn truncation_applies_to_in_flight_appends() {
     let mut driver = Driver::new();
     let disk = driver.disk();
     driver.run(async {
@@ -241,7 +241,7 @@ fn a_truncation_right_behind_an_append_counts() {
 }
 
 #[test]
-fn purge_moves_a_marker_only() {
+fn purge_persists_marker_without_deleting_records() {
     let mut driver = Driver::new();
     let disk = driver.disk();
     driver.run(async {
@@ -256,7 +256,7 @@ fn purge_moves_a_marker_only() {
 }
 
 #[test]
-fn purge_beyond_the_end_moves_the_end() {
+fn purge_beyond_log_end_advances_last_log_id() {
     let mut driver = Driver::new();
     let disk = driver.disk();
     driver.run(async {
@@ -277,7 +277,7 @@ fn purge_beyond_the_end_moves_the_end() {
 }
 
 #[test]
-fn only_whole_files_below_the_raft_start_are_removed() {
+fn only_fully_purged_files_are_removed() {
     let mut driver = Driver::new();
     let disk = driver.disk();
     driver.run(async {
@@ -301,7 +301,7 @@ fn only_whole_files_below_the_raft_start_are_removed() {
 }
 
 #[test]
-fn votes_survive() {
+fn saved_vote_survives_a_power_loss() {
     let mut driver = Driver::new();
     let disk = driver.disk();
     driver.run(async {
@@ -320,7 +320,7 @@ fn votes_survive() {
 }
 
 #[test]
-fn another_group_is_refused() {
+fn opening_log_of_another_group_fails() {
     let mut driver = Driver::new();
     let disk = driver.disk();
     driver.run(async {
@@ -355,12 +355,12 @@ async fn staged(
 }
 
 #[test]
-fn a_snapshots_files_become_the_log() {
+fn snapshot_files_are_installed_as_the_log() {
     snapshots_files_become_the_log(true);
 }
 
 #[test]
-fn a_snapshots_files_become_the_log_without_hard_links() {
+fn snapshot_files_are_installed_as_the_log_without_hard_links() {
     snapshots_files_become_the_log(false);
 }
 
@@ -397,7 +397,7 @@ fn snapshots_files_become_the_log(has_links: bool) {
 }
 
 #[test]
-fn a_log_that_holds_the_snapshots_end_keeps_its_later_entries() {
+fn snapshot_install_keeps_later_entries_of_a_matching_log() {
     let mut driver = Driver::new();
     let (source, target) = (driver.disk(), driver.disk());
     driver.run(async {
@@ -410,7 +410,7 @@ fn a_log_that_holds_the_snapshots_end_keeps_its_later_entries() {
 }
 
 #[test]
-fn damaged_or_foreign_staged_files_are_refused_and_the_log_goes_on() {
+fn invalid_staged_files_are_rejected_and_log_stays_usable() {
     let mut driver = Driver::new();
     let (source, target) = (driver.disk(), driver.disk());
     driver.run(async {
@@ -438,7 +438,7 @@ fn damaged_or_foreign_staged_files_are_refused_and_the_log_goes_on() {
 }
 
 #[test]
-fn a_closed_log_takes_nothing_and_still_reads() {
+fn closed_log_rejects_writes_but_serves_reads() {
     let mut driver = Driver::new();
     let disk = driver.disk();
     driver.run(async {
@@ -459,7 +459,7 @@ fn a_closed_log_takes_nothing_and_still_reads() {
 }
 
 #[test]
-fn the_log_is_filled_with_zeros_ahead() {
+fn log_files_are_prefilled_with_zeros() {
     let mut driver = Driver::new();
     let disk = driver.disk();
     let log = driver.run(filled(&disk, 5));
@@ -478,7 +478,7 @@ fn the_log_is_filled_with_zeros_ahead() {
 }
 
 #[test]
-fn without_waiting_for_syncs_records_are_synced_soon() {
+fn async_flush_syncs_periodically_and_on_close() {
     let mut driver = Driver::new();
     let disk = driver.disk();
     driver.run(async {

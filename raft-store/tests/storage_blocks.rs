@@ -107,7 +107,7 @@ async fn overwrite(disk: &SimulatedDisk, path: &Path, bytes: Vec<u8>) {
 }
 
 #[test]
-fn a_read_needs_only_the_block_that_the_index_names() {
+fn block_read_needs_only_the_indexed_block() {
     let (mut driver, written) = (Driver::new(), Written::all());
     let (disk, log, path) = log_on_disk(&mut driver, &written);
     for (entry, slot) in written

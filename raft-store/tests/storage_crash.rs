@@ -469,7 +469,7 @@ fn a_crash_at_every_call_leaves_the_old_or_the_new_state() {
 }
 
 #[test]
-fn two_crashes_in_a_row_leave_a_good_log() {
+fn log_recovers_from_two_consecutive_crashes() {
     let steps = story();
     let calls = play(&steps, &[], 0, "no crash").mutations;
     let mut random = Random::new(17);
@@ -556,7 +556,7 @@ fn play_with_fault(steps: &[Step], (call, n, fault): (Call, u64, Fault)) {
 }
 
 #[test]
-fn a_call_that_fails_costs_nothing_that_was_reported_to_be_on_disk() {
+fn failed_disk_call_loses_no_data_reported_as_durable() {
     const CALLS: [Call; 12] = [
         Call::Write,
         Call::Sync,

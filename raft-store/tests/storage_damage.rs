@@ -119,7 +119,7 @@ async fn repaired(disk: &SimulatedDisk, path: &Path, peer: &Arc<Peer>, what: &st
 }
 
 #[test]
-fn a_flipped_bit_is_noticed_and_repaired() {
+fn bit_flip_is_detected_and_repaired() {
     let mut driver = Driver::new();
     let (disk, paths) = closed_log(&mut driver);
     let peer = peer();
@@ -186,7 +186,7 @@ fn damage(random: &mut Random, good: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn garbage_and_misplaced_sectors_are_noticed_and_repaired() {
+fn garbage_and_misplaced_sectors_are_detected_and_repaired() {
     let mut driver = Driver::new();
     let (disk, paths) = closed_log(&mut driver);
     let peer = peer();
@@ -211,7 +211,7 @@ fn garbage_and_misplaced_sectors_are_noticed_and_repaired() {
 }
 
 #[test]
-fn a_crash_while_a_log_is_repaired_leaves_it_damaged_or_whole() {
+fn crash_during_repair_leaves_log_repairable() {
     let mut driver = Driver::new();
     let (disk, paths) = closed_log(&mut driver);
     let peer = peer();
@@ -246,7 +246,7 @@ fn a_crash_while_a_log_is_repaired_leaves_it_damaged_or_whole() {
 }
 
 #[test]
-fn a_log_is_not_made_whole_before_the_others_have_committed_what_it_may_have_held() {
+fn rebuild_is_deferred_until_peers_commit_possibly_lost_entries() {
     let mut driver = Driver::new();
     let (disk, paths) = closed_log(&mut driver);
     let last = paths.last().unwrap();
@@ -275,7 +275,7 @@ fn a_log_is_not_made_whole_before_the_others_have_committed_what_it_may_have_hel
 }
 
 #[test]
-fn the_last_record_of_a_log_at_rest_is_damaged_not_torn() {
+fn corrupt_last_record_of_idle_log_is_reported_as_damaged_not_torn() {
     let mut driver = Driver::new();
     let disk = driver.disk().with_zero_ahead(0);
     let path = driver.run(async {
@@ -307,7 +307,7 @@ fn the_last_record_of_a_log_at_rest_is_damaged_not_torn() {
 }
 
 #[test]
-fn a_log_made_whole_has_what_was_committed_in_the_place_of_its_last_entry() {
+fn repair_replaces_uncommitted_last_entry_with_committed_entry() {
     let mut driver = Driver::new();
     let disk = driver.disk().with_zero_ahead(0);
     let path = driver.run(async {
@@ -332,7 +332,7 @@ fn a_log_made_whole_has_what_was_committed_in_the_place_of_its_last_entry() {
 }
 
 #[test]
-fn missing_files_are_noticed_or_derived_again() {
+fn missing_files_are_detected_and_missing_indexes_are_rebuilt() {
     let mut driver = Driver::new();
     let (disk, paths) = closed_log(&mut driver);
     for path in &paths {
@@ -348,7 +348,7 @@ fn missing_files_are_noticed_or_derived_again() {
 }
 
 #[test]
-fn a_reader_never_serves_a_record_damaged_after_the_start() {
+fn record_damaged_after_startup_is_never_served() {
     let mut driver = Driver::new();
     let (disk, paths) = closed_log(&mut driver);
     let log: CommitLog<SimulatedDisk> = driver.run(open(&disk, FILE_BYTES, None)).unwrap();
@@ -368,7 +368,7 @@ fn a_reader_never_serves_a_record_damaged_after_the_start() {
 }
 
 #[test]
-fn a_start_reads_only_what_the_checkpoint_lacks_or_the_state_has_not_applied() {
+fn startup_reads_only_uncheckpointed_or_unapplied_records() {
     let mut driver = Driver::new();
     let disk = driver.disk();
     driver.run(async {

@@ -102,7 +102,7 @@ fn a_crash_at_every_call_loses_nothing_while_appends_change_in_size() {
 }
 
 #[test]
-fn closing_a_failed_log_waits_for_its_zeros() {
+fn closing_a_failed_log_waits_for_in_flight_prefill() {
     let mut closes_that_waited = 0;
     for appends in 1..=16 {
         let (mut driver, mut model) = (Driver::new(), Model::default());
@@ -124,7 +124,7 @@ fn closing_a_failed_log_waits_for_its_zeros() {
 }
 
 #[test]
-fn only_small_appends_get_zeros_even_in_the_first_file() {
+fn only_small_appends_trigger_prefill_even_in_the_first_file() {
     let (mut driver, mut model) = (Driver::new(), Model::default());
     let disk = slow_disk(&driver);
     let log = driver.run(open(&disk, 64 << 20, None)).unwrap();
@@ -144,7 +144,7 @@ fn only_small_appends_get_zeros_even_in_the_first_file() {
 }
 
 #[test]
-fn a_new_log_gets_few_zeros() {
+fn new_log_starts_with_a_small_prefill() {
     let mut driver = Driver::new();
     let disk = driver.disk().with_zero_ahead(16 << 20);
     let log = driver.run(open(&disk, 64 << 20, None)).unwrap();
@@ -155,7 +155,7 @@ fn a_new_log_gets_few_zeros() {
 }
 
 #[test]
-fn async_flush_gets_no_zeros() {
+fn async_flush_disables_prefill() {
     let mut driver = Driver::new();
     let disk = slow_disk(&driver);
     let options = LogOptions {

@@ -84,7 +84,7 @@ impl TornLog {
 }
 
 #[test]
-fn a_tail_torn_at_any_byte_leaves_the_whole_records_before_it() {
+fn tail_torn_at_any_byte_keeps_preceding_complete_records() {
     let mut torn = torn_log(64 << 10);
     let mut recoveries = 0;
     let old = random_bytes(5, torn.bytes.len() * 2);
@@ -114,7 +114,7 @@ fn a_tail_torn_at_any_byte_leaves_the_whole_records_before_it() {
 }
 
 #[test]
-fn any_subset_of_the_last_sectors_leaves_the_records_before_the_first_missing_one() {
+fn lost_tail_sectors_keep_records_before_the_first_lost_sector() {
     let mut torn = torn_log(8 << 10);
     let end = torn.bytes.len();
     let first = end / SECTOR - 8;
@@ -140,7 +140,7 @@ fn any_subset_of_the_last_sectors_leaves_the_records_before_the_first_missing_on
 }
 
 #[test]
-fn the_torn_tail_is_gone_for_good() {
+fn torn_tail_is_truncated_durably() {
     let mut torn = torn_log(8 << 10);
     let lost_at = torn.synced_end + 3000;
     let mut bytes = torn.bytes.clone();
@@ -164,7 +164,7 @@ fn the_torn_tail_is_gone_for_good() {
 }
 
 #[test]
-fn a_synced_record_that_is_unreadable_is_damage_and_nothing_is_cut() {
+fn corrupt_synced_record_is_reported_as_damage_and_not_truncated() {
     let mut torn = torn_log(4 << 10);
     for at in FILE_HEADER_BYTES as usize..torn.synced_end {
         let mut bytes = torn.bytes.clone();
@@ -185,7 +185,7 @@ fn a_synced_record_that_is_unreadable_is_damage_and_nothing_is_cut() {
 }
 
 #[test]
-fn an_entry_known_from_elsewhere_to_be_on_disk_is_not_cut() {
+fn entry_known_to_be_durable_is_not_truncated_as_torn() {
     let mut torn = torn_log(4 << 10);
     let (cut, index) = torn.ends[1];
     let bytes = torn.bytes[..cut - 1].to_vec();

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_holds_one_user() {
+    fn credentials_file_is_parsed_and_errors_omit_the_secret() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("credentials");
         std::fs::write(&file, "\u{feff}\r\nann:a:b c\r\n \r\n").unwrap();

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_type_decides_how_an_expression_is_read() {
+    fn filter_type_selects_the_expression_parser() {
         let tags = Filter::parse(None, "A || B").expect("tags");
         assert_eq!(tags, Filter::parse(Some("TAG"), "B||A").expect("tags"));
         assert_eq!(tags, Filter::parse(Some(""), "A||B").expect("tags"));

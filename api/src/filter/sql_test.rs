@@ -55,7 +55,7 @@ fn numbers_are_compared_as_numbers() {
 }
 
 #[test]
-fn texts_are_compared_as_texts() {
+fn string_and_boolean_operators_evaluate_correctly() {
     let message = [("TAGS", "''tag''"), ("city", "Köln"), ("n", "3.0"), ("flag", "TRUE")];
     for (expression, expected) in [
         ("TAGS IS NOT NULL AND TAGS = '''''tag'''''", YES),
@@ -94,7 +94,7 @@ fn texts_are_compared_as_texts() {
 }
 
 #[test]
-fn between_takes_both_ends() {
+fn between_includes_both_bounds() {
     for (value, inside) in [("1", NO), ("2", YES), ("6", YES), ("10", YES), ("11", NO)] {
         let message = [("a", value), ("low", "2"), ("high", "10")];
         assert_eq!(truth("a BETWEEN 2 AND 10", &message), inside, "{value}");
@@ -142,7 +142,7 @@ fn absent_properties_are_neither_true_nor_false() {
 
 /// By each truth of two conditions.
 #[test]
-fn three_valued_logic() {
+fn not_and_or_follow_three_valued_logic() {
     let name = |truth| match truth {
         Some(true) => "TRUE",
         Some(false) => "FALSE",
@@ -172,7 +172,7 @@ fn three_valued_logic() {
 }
 
 #[test]
-fn precedence_blanks_and_comments() {
+fn parser_handles_precedence_whitespace_and_comments() {
     let message = [("a", "3"), ("b", "5"), ("c", "6"), ("d", "1"), ("_x$1", "y")];
     for (expression, expected) in [
         ("a=3 and b<>4 And c>5 AND d<=4", YES),
@@ -197,7 +197,7 @@ fn precedence_blanks_and_comments() {
 }
 
 #[test]
-fn what_is_no_condition_is_refused_and_it_says_where() {
+fn invalid_expression_is_rejected_with_error_position() {
     let start = "invalid SQL92 expression: ";
     for (expression, expected) in [
         ("", "unexpected end of input, at character 1"),
@@ -301,7 +301,7 @@ fn on_a_small_stack(test: fn()) {
 
 /// Were an operand copied, each depth would double what is made of it.
 #[test]
-fn an_expression_does_not_grow_with_its_depth() {
+fn nested_between_does_not_expand_with_depth() {
     on_a_small_stack(|| {
         for depth in 1..FILTER_DEPTH_MAX / 2 {
             let nested = format!(
@@ -397,14 +397,14 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
-    fn any_text_compiles_or_is_refused(text in any::<String>(), message in any::<String>()) {
+    fn arbitrary_text_does_not_panic(text in any::<String>(), message in any::<String>()) {
         if let Ok(filter) = SqlFilter::parse(&text) {
             let _ = filter.truth(&message);
         }
     }
 
     #[test]
-    fn any_words_compile_or_are_refused(words in prop::collection::vec(word(), 0..24), value in "[0-9.x]{0,4}") {
+    fn random_tokens_compile_and_negate_or_fail_with_a_valid_position(words in prop::collection::vec(word(), 0..24), value in "[0-9.x]{0,4}") {
         let text = words.join(" ");
         match SqlFilter::parse(&text) {
             Ok(filter) => {

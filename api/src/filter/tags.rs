@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expressions() {
+    fn wildcard_and_tag_list_expressions_are_parsed() {
         for all in ["*", "", "  "] {
             let filter = TagFilter::parse(all).expect("parses");
             assert!(filter.may_match(0) && filter.matches(None), "{all:?}");
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_with_equal_hashes_are_told_apart() {
+    fn tags_with_colliding_hashes_are_distinguished() {
         let filter = TagFilter::parse("Aa || x").expect("parses");
         assert!(filter.may_match(java_string_hash("BB")) && !filter.matches(Some("BB")));
         assert!(filter.matches(Some("Aa")) && filter.matches(Some("x")) && !filter.matches(None));

@@ -18,7 +18,7 @@ fn topic_settings_are_all_optional() {
 }
 
 #[test]
-fn queues_say_where_their_messages_are() {
+fn queue_json_includes_leader_rate_and_segments() {
     let queue = Queue {
         queue: 0,
         group: "g1".into(),
@@ -57,7 +57,7 @@ fn queues_say_where_their_messages_are() {
 }
 
 #[test]
-fn a_raft_group_names_its_leader_or_null() {
+fn raft_group_json_has_null_leader_by_default() {
     let written = serde_json::to_value(RaftGroup::default()).expect("writes");
     assert_eq!(written["leader"], json!(null));
     assert_eq!(
@@ -72,7 +72,7 @@ fn a_raft_group_names_its_leader_or_null() {
 }
 
 #[test]
-fn problems_say_what_became_of_a_write() {
+fn problem_json_includes_write_outcome() {
     let problem = Problem::new(503, "no leader").with_outcome(Outcome::Unknown);
     let written = serde_json::to_value(&problem).expect("writes");
     assert_eq!(
@@ -83,7 +83,7 @@ fn problems_say_what_became_of_a_write() {
 }
 
 #[test]
-fn a_move_that_is_only_planned_has_no_number() {
+fn planned_move_json_omits_id_and_state() {
     let planned = Move {
         id: None,
         topic: "T".into(),

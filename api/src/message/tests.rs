@@ -33,7 +33,7 @@ fn official_parts() -> MessageParts<'static> {
 }
 
 #[test]
-fn bytes_of_the_official_server() {
+fn encoding_matches_official_server_bytes() {
     let mut out = BytesMut::new();
     encode(&official_parts(), &mut out).expect("within limits");
     assert_eq!(out[..], official()[..]);
@@ -70,7 +70,7 @@ fn patched_fields_are_read_back_and_nothing_else_changes() {
 }
 
 #[test]
-fn a_message_says_how_often_it_was_consumed_before() {
+fn set_reconsume_times_changes_only_that_field() {
     let mut bytes = official();
     patch::set_reconsume_times(&mut bytes, 3).expect("a whole message");
     let seen = decode(&bytes).expect("decodes");
@@ -84,13 +84,13 @@ fn a_message_says_how_often_it_was_consumed_before() {
 }
 
 #[test]
-fn peeks_agree_with_the_view() {
+fn peek_properties_returns_encoded_properties() {
     let bytes = official();
     assert_eq!(peek_properties(&bytes), Ok("KEYS\u{1}k1\u{2}TAGS\u{1}TagA\u{2}"));
 }
 
 #[test]
-fn long_topics_take_the_second_form_and_limits_are_kept() {
+fn long_topic_uses_v2_format_and_size_limits_are_enforced() {
     let topic = "t".repeat(200);
     let mut out = BytesMut::new();
     encode(
@@ -137,7 +137,7 @@ fn long_topics_take_the_second_form_and_limits_are_kept() {
 }
 
 #[test]
-fn host_bits_of_a_client_do_not_change_the_layout() {
+fn encode_clears_client_ipv6_host_flags() {
     let mut out = BytesMut::new();
     encode(
         &MessageParts {
@@ -169,7 +169,7 @@ fn ipv6_hosts_are_read() {
 }
 
 #[test]
-fn a_body_of_several_records_ends_at_the_first_bad_one() {
+fn record_iteration_ends_with_an_error_at_a_truncated_record() {
     let one = official();
     let mut body = [one.clone(), one.clone(), one].concat();
     assert_eq!(records(&body).filter(Result::is_ok).count(), 3);
@@ -181,7 +181,7 @@ fn a_body_of_several_records_ends_at_the_first_bad_one() {
 
 proptest! {
     #[test]
-    fn decode_of_encode(
+    fn encode_decode_round_trip(
         topic in "[a-zA-Z0-9_%-]{1,160}", body in prop::collection::vec(any::<u8>(), 0..300), properties in "\\PC{0,40}",
         queue in any::<u32>(), flag in any::<i32>(), queue_offset in any::<i64>(), position in any::<i64>(), times in any::<i64>(),
     ) {
@@ -199,7 +199,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_read(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let _ = records(&bytes).count();
         let _ = peek_properties(&bytes);
     }

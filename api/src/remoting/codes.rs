@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_have_names_and_unknown_ones_do_not() {
+    fn only_known_codes_have_names() {
         assert_eq!(request::name(310), Some("SEND_MESSAGE_V2"));
         assert_eq!(request::name(200_050), Some("POP_MESSAGE"));
         assert_eq!(request::name(9999), None);

@@ -240,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn last_of_equal_keys_counts_and_set_replaces() {
+    fn last_duplicate_key_wins_and_set_replaces_all() {
         let mut fields = ExtFields::new();
         fields.push("a", 1i32);
         fields.push("b", "x");
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_read_as_the_official_server_reads_them() {
+    fn value_parsing_matches_official_server() {
         let fields: ExtFields = [
             ("n", "12"),
             ("m", "-5"),

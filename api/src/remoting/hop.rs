@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn every_part_survives() {
+    fn all_command_fields_round_trip() {
         let mut binary = command().with_remark("é");
         binary.encoding = HeaderEncoding::Binary;
         let empty = RemotingCommand::response(&binary, 17).with_remark("");
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_read_from_a_frame_survives() {
+    fn command_decoded_from_a_frame_round_trips() {
         let mut frame = BytesMut::new();
         command().encode(&mut frame);
         let read = super::super::frame::decode(&mut frame).unwrap().unwrap();
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_or_names_no_text_is_refused() {
+    fn truncated_or_malformed_command_is_rejected() {
         let whole = written(&command());
         assert!((0..whole.len()).all(|end| decode(whole.slice(..end)).is_none()));
         for (at, byte) in [

@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_codes() {
+    fn language_names_and_codes_convert_with_fallback_to_other() {
         assert_eq!(
             (name(JAVA), name(GO), name(RUST), name(200)),
             ("JAVA", "GO", "RUST", "OTHER")

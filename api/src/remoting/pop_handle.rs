@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_handle_of_the_official_client_is_read() {
+    fn official_client_handle_is_parsed() {
         let handle = PopHandle::parse("100 1700000000000 60000 3 0 broker-a 1 102").unwrap();
         let expected = PopHandle {
             pop_time: 1_700_000_000_000,
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_handle_is_refused() {
+    fn malformed_handle_is_rejected() {
         let long = format!("100 1 60000 3 0 {} 1 102", "b".repeat(HANDLE_BYTES_MAX));
         for text in [
             "",
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn places_are_told_as_the_official_client_reads_them() {
+    fn pop_offset_info_matches_official_client_format() {
         let place = |queue, offset, attempts| PoppedOffset {
             queue,
             offset,

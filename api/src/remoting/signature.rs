@@ -128,7 +128,7 @@ mod tests {
 
     /// Both signatures were made by the official client.
     #[test]
-    fn requests_are_signed_as_official_clients_do() {
+    fn request_signature_matches_official_clients() {
         let mut request = RemotingCommand::request(105).with_field("topic", "T");
         assert_eq!(signature(&mut request), "vX6jW2Q9g11lvMjNC+gReuZ8fTQ=");
         assert_eq!(signed(&request), b"akT");
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_clients_add_after_signing_is_left_out() {
+    fn fields_added_after_signing_are_excluded_from_signed_content() {
         let mut request = RemotingCommand::request(12)
             .with_field("b", "2")
             .with_field("b", "3")

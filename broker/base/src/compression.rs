@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_or_a_flipped_bit_never_yields_other_data() {
+    fn truncation_or_bit_flip_never_yields_wrong_data() {
         let plain = random(100).repeat(10);
         let frame = compress(&[&plain]).unwrap();
         for at in 0..frame.len() {

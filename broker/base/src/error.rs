@@ -276,7 +276,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_unknown_outcome_says_so() {
+    fn only_unknown_outcome_has_unknown_remark_prefix() {
         let failures = [
             Failure::NotLeader { leader: None },
             Failure::Busy("full".to_owned()),
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn elsewhere_or_later_is_code_14() {
+    fn not_leader_and_busy_map_to_code_14() {
         assert_eq!(
             Failure::from(ProposeError::NotLeader { leader: None })
                 .code_and_remark()

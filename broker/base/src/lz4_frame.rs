@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_reference_program_wrote_is_read() {
+    fn reference_lz4_frames_decompress() {
         // `printf 'hello hello hello hello hello\n' | lz4 -9`, and with `-BX`: lz4 1.9.4.
         let plain = [
             0x04, 0x22, 0x4d, 0x18, 0x64, 0x40, 0xa7, 0x10, 0x00, 0x00, 0x00, 0x6f, 0x68, 0x65, 0x6c, 0x6c, 0x6f, 0x20,
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_may_depend_on_those_before() {
+    fn linked_blocks_decompress_unless_flagged_independent() {
         let plain = b"flotilla flotilla flotilla flotilla flotilla flotilla".repeat(3);
         let (first, second) = plain.split_at(60);
         let blocks = vec![
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_follow_each_other_and_nothing_decompresses_beyond_the_limit() {
+    fn concatenated_frames_decompress_up_to_size_limit() {
         let mut two = fold(b"one", 10);
         two.extend(fold(&[b'x'; 1_000], 300));
         assert_eq!(decompress(&two, 1_003).unwrap().len(), 1_003);
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_before_an_error_is_known() {
+    fn partial_output_is_kept_on_error() {
         let folded = fold(&[b'x'; 1_000], 300);
         let mut plain = Vec::new();
         assert!(super::decompress(&folded, 700, &mut plain).is_err());
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_block_gets_little_room_whatever_its_frame_allows() {
+    fn scratch_buffer_is_sized_by_block_not_frame_maximum() {
         let block = [0x10, b'x'];
         let mut frame = MAGIC.to_le_bytes().to_vec();
         frame.extend([VERSION_1 | FLAG_INDEPENDENT, MIB4]);
@@ -278,7 +278,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..300), headed in any::<bool>()) {
+        fn arbitrary_input_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..300), headed in any::<bool>()) {
             let mut input = if headed { fold(b"", 1)[..15].to_vec() } else { Vec::new() };
             input.extend(bytes);
             let _ = decompress(&input, PLAIN_MAX);

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn known_compressions_are_undone_and_the_rest_left_alone() {
+    fn known_codecs_are_decompressed_and_other_bodies_pass_through() {
         let body = compressed(b"hello");
         assert_eq!(plain_body(SYS_COMPRESSED, &body).unwrap(), "hello");
         assert_eq!(plain_body(SYS_COMPRESSED | 3 << 8, &body).unwrap(), "hello");
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bodies_of_an_answer_are_decompressed_while_there_is_room() {
+    fn response_bodies_are_decompressed_until_budget_is_exhausted() {
         let (large, small) = (compressed(&[b'x'; 600]), compressed(b"small"));
         let mut unfolder = Decompressor::new(1_000);
         assert_eq!(unfolder.body(SYS_COMPRESSED, &large), [b'x'; 600][..]);
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_that_lies_about_itself_is_an_error() {
+    fn invalid_or_oversized_compressed_body_is_an_error() {
         assert!(plain_body(SYS_COMPRESSED, &Bytes::from_static(b"plain")).is_err());
         assert!(plain_body(SYS_COMPRESSED, &compressed(&vec![0; PLAIN_BODY_BYTES_MAX + 1])).is_err());
     }

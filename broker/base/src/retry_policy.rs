@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_a_policy_each_retry_is_a_level_later() {
+    fn default_policy_raises_delay_level_with_each_retry() {
         for (asked, times, level) in [
             (0, 0, 3),
             (0, 1, 4),
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_read_from_its_third_entry_on() {
+    fn customized_policy_starts_at_third_delay() {
         let policy = r#"{"type":"CUSTOMIZED","customizedRetryPolicy":{"next":[1,2,300,400]}}"#;
         let delay = |times| retry_delay(Some(policy), 0, times);
         assert_eq!(delay(0), RetryDelay::Millis(300));
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_is_told_whole() {
+    fn delays_returns_full_retry_schedule() {
         let told = delays(Some(
             r#"{"type":"CUSTOMIZED","customizedRetryPolicy":{"next":[700,900]}}"#,
         ));

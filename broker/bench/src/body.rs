@@ -154,13 +154,13 @@ mod tests {
     }
 
     #[test]
-    fn random_bodies_repeat_no_eight_bytes() {
+    fn random_bodies_have_no_repeated_eight_byte_sequence() {
         let bytes: Vec<u8> = (0..200).flat_map(|_| filled(Body::Random, 125)).collect();
         assert_eq!(bytes.windows(8).collect::<BTreeSet<_>>().len(), bytes.len() - 7);
     }
 
     #[test]
-    fn orders_of_any_size_are_valid_and_different() {
+    fn json_bodies_of_any_size_are_valid_and_unique() {
         let sizes = [ORDER_BYTES_MIN; 1_000].into_iter().chain(ORDER_BYTES_MIN..1_000);
         let mut ids = BTreeSet::new();
         for size in sizes.chain([4 << 20]) {
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn only_orders_have_a_minimum_size() {
+    fn only_json_bodies_have_a_minimum_size() {
         assert!(Body::Random.check_size(0).is_ok() && Body::Json.check_size(ORDER_BYTES_MIN).is_ok());
         assert!(Body::Json.check_size(ORDER_BYTES_MIN - 1).is_err());
     }

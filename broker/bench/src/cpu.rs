@@ -76,14 +76,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stat_line_is_read_behind_the_name() {
+    fn stat_line_is_parsed_after_process_name() {
         let line = "42 (a ) b) S 1 42 42 0 -1 4194560 500 0 0 0 150 50 0 0 20 0 9 0 100 1 1";
         assert_eq!(seconds(line), Some(2.0));
         assert_eq!(seconds("nonsense"), None);
     }
 
     #[test]
-    fn this_process_uses_time_and_memory() {
+    fn cpu_time_and_memory_of_current_process_are_measured() {
         let before = CpuTimes::read(&[std::process::id(), u32::MAX]);
         let mut sum = 0u64;
         while CpuTimes::read(&[]).since(&before).tool < 0.02 {

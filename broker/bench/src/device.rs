@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_written_sectors_of_one_device_are_found() {
+    fn sectors_written_are_parsed_per_device() {
         let table = " 254       0 vda 1 2 3 4 5 6 700 8 0 9 10\n 254       1 vda1 1 2 3 4 5 6 70 8 0 9 10\n";
         assert_eq!(sectors_written(table, [254, 0]), Some(700));
         assert_eq!(sectors_written(table, [254, 1]), Some(70));

@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gaps_are_found_around_a_fault() {
+    fn acknowledgement_gap_is_measured_around_a_fault() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let acks = AckTimes {

@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn agrees_with_the_full_decoder() {
+    fn scan_matches_full_decoder() {
         let mut request = RemotingCommand::request(310);
         request.opaque = -12;
         let mut binary = request.clone();

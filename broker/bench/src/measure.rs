@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn samples_add_up() {
+    fn merging_samples_combines_latencies_and_errors() {
         let (mut left, mut right) = (Sample::new(), Sample::new());
         left.record(Duration::from_micros(100));
         left.record_errors(14, 2);

@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_completed_around_the_highest_seen() {
+    fn wrapped_request_numbers_unwrap_near_highest_seen() {
         let range = 1u64 << OPAQUE_BITS;
         assert_eq!(unwrap_number(5, 0), 5);
         assert_eq!(unwrap_number(3, range - 2), range + 3);

@@ -13,7 +13,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_of_an_even_number_favors_neither_half() {
+    fn median_of_even_count_averages_middle_values() {
         assert_eq!(median(&[]), None);
         assert_eq!(median(&[9.0, 1.0, 2.0]), Some(2.0));
         assert_eq!(median(&[9.0, 1.0, 4.0, 2.0]), Some(3.0));

@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filled_template_is_a_send_request() {
+    fn filled_template_decodes_as_send_request() {
         for encoding in [&["--size", "100"][..], &["--size", "100", "--binary"]] {
             let command = written(encoding);
             let header = SendMessageHeader::decode(&command.fields, true).expect("a header");
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn each_request_has_a_signature_of_its_own() {
+    fn each_request_is_signed_individually() {
         let signer = Signer::new("u", "secret");
         for encoding in [
             &["bench"][..],
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn every_message_has_a_body_of_its_own() {
+    fn every_message_has_a_unique_body() {
         let args = Line::parse_from(["bench", "--size", "400", "--body", "json"]).args;
         let mut ids = std::collections::BTreeSet::new();
         for batch in [1, 3] {
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn records_of_a_batch_have_keys_of_their_own() {
+    fn batch_records_have_unique_keys() {
         let command = written(&["--batch", "3", "--size", "10", "--keys", "--tags", "A"]);
         let records = batch::split(&command.body).expect("a batch");
         let keys: std::collections::BTreeSet<_> = records

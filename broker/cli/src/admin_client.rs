@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_nobody_is_silent() {
+    fn error_response_does_not_count_as_unreachable() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let ask = || {
@@ -245,13 +245,13 @@ mod tests {
     }
 
     #[test]
-    fn names_are_safe_in_paths() {
+    fn path_segments_are_percent_encoded() {
         assert_eq!(path_part("%RETRY%g/1"), "%25RETRY%25g%2F1");
         assert_eq!(path_part("a-b_c.d"), "a-b_c.d");
     }
 
     #[test]
-    fn only_what_is_asked_for_stands_in_a_query() {
+    fn query_string_omits_unset_parameters() {
         let params = MessageQuery {
             topic: Some("a&b".to_owned()),
             queue: Some(3),

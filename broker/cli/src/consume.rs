@@ -496,7 +496,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_cover_every_queue_once() {
+    fn assignments_cover_every_queue_once() {
         for members in 1..6 {
             for queues in 0..12 {
                 let shares: Vec<i32> = (0..members)

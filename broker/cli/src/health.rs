@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_that_falls_silent_is_no_cluster_without_loss() {
+    fn cluster_that_stops_responding_fails_the_check_despite_if_any() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let client = AdminClient::new(&listener.local_addr().unwrap().to_string(), None).unwrap();
         let answering = std::thread::spawn(move || {
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_away_is_named() {
+    fn unavailable_and_lagging_members_are_reported() {
         let member = |alive, role, lag, leaving| {
             let member = json!({
                 "node": "n2", "alive": alive, "role": role, "lag_bytes": lag, "closed": null, "leaving": leaving,

@@ -200,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_any_bytes_up_to_the_size_of_a_body() {
+    fn read_line_accepts_non_utf8_bytes_up_to_the_body_limit() {
         let line = read_line(&b"caf\xe9\r\nnext"[..], true).unwrap();
         assert_eq!(line.unwrap(), &b"caf\xe9"[..]);
         let error = read_line(&b"\xff\xfea\0\n\0"[..], true).unwrap_err();

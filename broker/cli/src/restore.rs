@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waiting_outlasts_the_start_of_the_process_but_not_a_refusal() {
+    fn follow_retries_on_503_and_fails_on_404() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let client = AdminClient::new(&listener.local_addr().unwrap().to_string(), None).unwrap();
         let restored = Restore {

@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_nodes_are_emptied_and_the_others_reopened() {
+    fn highest_numbered_nodes_are_evacuated_and_others_reopened() {
         let nodes = [
             node("mq-node-0", true, true, &["g1"]),
             node("mq-node-1", true, false, &["g1"]),
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_no_node_has_is_refused() {
+    fn name_that_matches_no_node_is_rejected() {
         let nodes = [node("other-node-3", true, false, &["g1"])];
         let refused = scale(3, false).plan(&nodes, &[]).unwrap_err();
         assert!(refused.to_string().contains("other-node-3"), "{refused}");
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_without_a_place_are_not_given_up() {
+    fn scale_down_that_would_drop_replicas_is_rejected() {
         let nodes = [0, 1, 2].map(|number| node(&format!("mq-node-{number}"), true, false, &["g1"]));
         let refused = scale(2, false).plan(&nodes, &[group(3)]).unwrap_err();
         assert!(refused.to_string().contains("2 nodes would be left"), "{refused}");
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_forgotten_once_they_are_off() {
+    fn removed_nodes_are_forgotten_only_after_they_stop() {
         let nodes = [
             node("mq-node-3", true, true, &[]),
             node("mq-node-4", false, true, &[]),

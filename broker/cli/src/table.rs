@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_line_up() {
+    fn columns_are_aligned() {
         let items = [
             json!({"name": "a", "log": {"bytes": 12}}),
             json!({"name": "longer", "log": {}}),

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_beyond_the_levels_of_this_binary_is_refused() {
+    fn cluster_with_a_newer_feature_level_is_rejected() {
         let at = |level: u32| check_version(&parse(&json!({ "version": "9.0.0", "feature_level": level })).unwrap());
         let newest = BinaryVersion::own().newest;
         assert!(at(0).is_ok() && at(newest).is_ok());
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_and_whom_it_waits_for_is_said_in_words() {
+    fn upgrade_columns_show_remaining_time_and_awaited_processes() {
         let mut shown = json!({ "upgrade": { "finishes_in_ms": 86_400_000 - 1, "waits_for": [] } });
         add_upgrade_columns(&mut shown).unwrap();
         assert_eq!(

@@ -316,14 +316,14 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_cluster_needs_nothing() {
+    fn healthy_cluster_gets_no_advice() {
         let cluster = whole();
         assert_eq!(diagnose(&cluster), []);
         assert!(health(&cluster, &[]).starts_with("Healthy"));
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_its_remedy() {
+    fn each_problem_is_reported_with_its_remedy() {
         let (severity, text, sentence) = after(|cluster| cluster.groups[0].leader = None);
         assert_eq!(
             (severity, sentence.as_str()),
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn the_most_important_comes_first() {
+    fn advice_is_sorted_by_severity() {
         let mut cluster = whole();
         cluster.nodes[1].alive = false;
         cluster.groups[0].members[1].alive = false;

@@ -18,7 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 #[tokio::test]
-async fn changes_are_noted_whatever_their_names_and_messages_are_not() {
+async fn changes_are_audited_regardless_of_name_and_messages_are_not() {
     let directory = tempfile::tempdir().unwrap();
     let settings = Settings {
         data: directory.path().to_owned(),

@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_body_is_shown_as_what_it_is() {
+    fn view_is_detected_from_body_content() {
         assert_eq!(View::detect(b"hello\r\n"), View::Text);
         assert_eq!(View::detect(b"17"), View::Text);
         assert_eq!(View::detect(b" {\"a\": 1}"), View::Json);
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn json_gets_lines_and_keeps_every_letter() {
+    fn json_is_indented_without_changing_its_values() {
         let json = r#"{"z":[1.10,{},[ ]],"a":"x\",{ \\","n":123456789012345678901234567890}"#;
         let expected = "{\n  \"z\": [\n    1.10,\n    {},\n    []\n  ],\n  \"a\": \"x\\\",{ \\\\\",\n  \"n\": \
                         123456789012345678901234567890\n}";
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn long_bodies_are_cut_between_letters() {
+    fn long_bodies_are_truncated_at_a_character_boundary() {
         let body = "é".repeat(SHOWN_BYTES_MAX);
         assert_eq!(truncate(body.as_bytes(), 3), "é");
         assert_eq!(truncate(body.as_bytes(), 4), "éé");
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_shown_in_lines() {
+    fn hex_dump_has_16_bytes_per_line() {
         let mut bytes = vec![b'a'; 17];
         bytes[1] = 0;
         let shown = hex(&bytes);
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_show_how_a_body_begins() {
+    fn preview_shows_the_escaped_start_of_a_body() {
         assert_eq!(preview(b"a\n <b>", 100).into_string(), "<bdi>a &lt;b&gt;</bdi>");
         assert_eq!(
             preview(&[b'a'; 101], 100).into_string(),

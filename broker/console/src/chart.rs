@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scales_end_at_round_figures() {
+    fn axis_maximum_is_a_round_number() {
         let counts = [0, 1, 2, 3, 10, 11, 41, 99, 100, 101, 6_001].map(|peak| Unit::Count.axis_max(peak));
         assert_eq!(counts, [2, 2, 2, 4, 10, 20, 60, 100, 100, 200, 8_000]);
         let sizes =
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_has_a_step_for_each_minute_and_gaps_where_nobody_knows() {
+    fn line_has_a_step_per_value_and_gaps_for_missing_data() {
         let values = [Some(0), Some(5), None, Some(10)];
         assert_eq!(steps(&values, 10, false), "M0 100.0H1V50.0H2M3 0.0H4");
         assert_eq!(steps(&values, 10, true), "M0 100V100.0H1V50.0H2V100ZM3 100V0.0H4V100Z");
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chart_says_in_words_what_it_shows_and_users_text_stays_text() {
+    fn chart_has_a_text_alternative_and_escapes_user_text() {
         let line = |name: &str, values: [Option<u64>; 3]| Series {
             name: name.to_owned(),
             values: values.into(),

@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_step_follows_the_state() {
+    fn next_step_depends_on_the_link_topic_state() {
         let options = |topic: &LinkTopic| next_step(&Link::default(), topic).1;
         let mut topic = LinkTopic {
             topic: "T".to_owned(),

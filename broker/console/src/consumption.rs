@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_be_read_is_not_shown_as_nothing() {
+    fn unreadable_retries_are_shown_as_unknown() {
         let reader = |may_lack_copies| GroupConsumption {
             group: ConsumerGroup::default(),
             state: ConsumptionState::Consumed,
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_consumed_left_out_or_waits() {
+    fn message_is_classified_as_consumed_filtered_or_pending() {
         let message = Message {
             topic: "orders".to_owned(),
             offset: 7,

@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_reach_from_five_minutes_to_the_whole_history() {
+    fn time_ranges_span_five_minutes_to_the_full_history() {
         let range = |hours| TimeRange { hours };
         let windows =
             [None, Some(0), Some(6), Some(99)].map(|hours| range(hours).window(HistoryScope::Node, 1_700_000_041_234));
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn charts_link_to_who_remembers_more() {
+    fn chart_links_to_external_dashboard() {
         let console = Console {
             metrics_address: "https://g:3000/d/x?a=\"&b".to_owned(),
         };
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn much_is_shown_by_the_second() {
+    fn high_rates_are_shown_per_second() {
         let of = |messages| {
             let minutes = vec![HistoryMinute {
                 messages_in: Some(messages),
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_queues_have_lines_of_their_own() {
+    fn queues_with_the_highest_lag_get_their_own_series() {
         let left = |ago, queues: &[(u32, u64)]| HistoryMinute {
             lag: Some(queues.iter().map(|(_, lag)| lag).sum()),
             queues: [("T".to_owned(), queues.iter().copied().collect())].into(),

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_read_at_a_glance() {
+    fn counts_sizes_and_times_are_human_readable() {
         assert_eq!(
             [0, 999, 1_000, -1_234_567].map(count),
             ["0", "999", "1,000", "-1,234,567"]
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_are_read_as_browsers_write_them() {
+    fn browser_datetime_input_is_parsed() {
         assert_eq!(parse_timestamp("1970-01-02T00:01"), Some(86_460_000));
         assert_eq!(parse_timestamp("2023-11-14T22:13:20"), Some(1_700_000_000_000));
         for wrong in [

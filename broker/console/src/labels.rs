@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_is_a_sentence() {
+    fn acl_rule_is_described_as_a_sentence() {
         let rule = Rule {
             resource: "Topic:<orders>".to_owned(),
             actions: vec!["Pub".to_owned(), "Get".to_owned()],

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_row_is_on_one_page_and_pages_lead_to_each_other() {
+    fn pagination_shows_every_row_once_and_links_adjacent_pages() {
         let names: Vec<String> = (0..120).map(|number| format!("t{number:03}")).collect();
         let (mut query, mut seen) = (ListQuery::default(), Vec::new());
         loop {
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_stays_on_all_pages_and_is_text() {
+    fn search_term_is_kept_across_pages_and_escaped() {
         let query = ListQuery {
             find: "\"><b&".to_owned(),
             from: 0,

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn roles_lag_and_failures_are_text() {
+    fn grid_shows_roles_lag_and_failures_as_text() {
         let member = |node: &str, role| Member {
             node: node.to_owned(),
             role,

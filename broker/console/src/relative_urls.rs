@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_become_relative_and_text_stays() {
+    fn urls_become_relative_and_text_is_unchanged() {
         let typed = "/a href=\"/b\"";
         let page = |link: &str| {
             let page = html! { a href=(link) { (typed) } input value=(typed); a href="https://g/d" {} };

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_of_users_stays_text() {
+    fn user_text_is_escaped() {
         let shown = |typed| text(typed).into_string();
         assert_eq!(shown("a<b>&\"c\""), "<bdi>a&lt;b&gt;&amp;&quot;c&quot;</bdi>");
         assert_eq!(shown("שלום"), "<bdi>שלום</bdi>");
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn bodies_keep_their_lines() {
+    fn bodies_keep_their_line_breaks() {
         let shown = lines("a\r\n\tb\rc").into_string();
         assert_eq!(shown, "a\n\tb<span class=\"hidden\">U+000D</span>c");
     }

@@ -306,7 +306,7 @@ mod tests {
 
     /// As official clients of 5.x write it, in any order, and some of it twice.
     #[test]
-    fn traces_are_read_as_clients_write_them() {
+    fn client_trace_records_are_parsed_into_steps() {
         let sent = "Pub 1700000000000 DefaultRegion makers orders ID a k 10.0.0.1:10911 5 3 0 0A00 true 10.0.0.9";
         let began = |id, tries| format!("SubBefore 1700000000010 null billing R{tries} {id} {tries} k 10.0.0.8");
         let ended = "SubAfter R1 ID 40 false k 2 1700000000050 billing";
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn no_trace_fills_a_page_or_is_markup() {
+    fn trace_is_bounded_and_escaped() {
         assert_eq!(told(&["anything\u{2}Pub\u{2}\u{1}"]), []);
         let many = |kind: &str| -> String {
             let lines = (0..=STEPS_MAX).map(|number| {

@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_question_is_asked_as_the_api_has_it() {
+    fn permission_form_converts_to_an_api_query() {
         let asked = |action: &str, kind: &str, name: &str, source: &str| {
             let request = PermissionQuery {
                 action: action.to_owned(),

@@ -27,7 +27,7 @@ mod tests {
     }
 
     #[test]
-    fn what_compiles_passes_and_the_rest_is_told_why() {
+    fn valid_filter_passes_and_invalid_filter_reports_reason() {
         let tags = r#"{"clientId":"c","group":"G","subscriptionData":{"expressionType":"TAG"}}"#;
         assert_eq!(answer(tags).0, 0);
         assert_eq!(answer(r#"{"subscriptionData":{}}"#).0, 0);

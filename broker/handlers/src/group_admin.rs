@@ -266,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_tool_sets_it_sees_again() {
+    fn group_config_round_trips_through_wire_format() {
         let body = br#"{"groupName":"G","consumeEnable":false,"retryMaxTimes":3,"retryQueueNums":2,
             "groupRetryPolicy":{"type":"EXPONENTIAL","exponentialRetryPolicy":{"initial":1}}}"#;
         let asked = bodies::SubscriptionGroupConfig::from_bytes(body).unwrap();
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_retry_topic_has_no_more_queues_than_any_topic() {
+    fn retry_queue_count_is_bounded_by_topic_queue_limit() {
         let with = |retry_queue_nums| {
             from_wire(bodies::SubscriptionGroupConfig {
                 group_name: "G".to_owned(),

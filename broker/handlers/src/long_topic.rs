@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_clients_get_what_is_retried_under_its_first_topic() {
+    fn long_retry_topic_is_replaced_by_original_topic_for_old_clients() {
         let retry = "r".repeat(255);
         assert!(is_unreadable(&retry, 409) && !is_unreadable(&retry, 479) && !is_unreadable("T", 317));
         let host = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 10_911);

@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tools_see_sums_and_rates_of_what_they_name() {
+    fn stats_by_name_returns_sums_and_rates() {
         let begun = Instant::now();
         let counters = TrafficStats::new(begun);
         let amount = TrafficAmount {

@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_requester_gets_what_the_replier_sent_and_where_it_came_from() {
+    fn pushed_reply_carries_body_properties_and_origin_hosts() {
         let sent = "CORRELATION_ID\u{1}x\u{2}REPLY_TO_CLIENT\u{1}c\u{2}";
         let header = SendMessageHeader {
             producer_group: "PG",

@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_keeps_what_the_producer_said_and_where_it_was_first() {
+    fn retry_keeps_producer_properties_and_records_origin() {
         let first = failed("T", "first", SENT).for_retry(RetryDelay::Level(3));
         assert_eq!(
             first,
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_client_sends_back_itself_does_not_grow() {
+    fn client_retry_send_drops_transient_properties() {
         let copy = sent_by_client(&format!(
             "{SENT}DELAY\u{1}4\u{2}MIN_OFFSET\u{1}0\u{2}MAX_OFFSET\u{1}9\u{2}CONSUME_START_TIME\u{1}1\u{2}REAL_TOPIC\u{1}%RETRY%G\u{2}"
         ));
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_message_can_be_retried_and_buried() {
+    fn longest_properties_can_be_retried_and_dead_lettered() {
         let (topic, group) = ("t".repeat(TOPIC_BYTES_MAX), "g".repeat(GROUP_BYTES_MAX));
         let empty = send_properties::stored("UNIQ_KEY\u{1}U\u{2}long\u{1}x\u{2}", &"c".repeat(127));
         let long = "x".repeat(NEW_PROPERTIES_BYTES_MAX - empty.len() + 1);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_be_stored_but_not_buried_has_no_room() {
+    fn properties_too_long_to_dead_letter_fail_size_check() {
         for (name, bytes) in [("long", 32_650), (properties::RETRY_TOPIC, 17_000)] {
             let sent = properties::encode([(name, "x".repeat(bytes))]);
             assert!(send_properties::stored(&sent, "c").len() <= PROPERTIES_BYTES_MAX);
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_letter_knows_where_it_was_first_and_can_go_there_again() {
+    fn dead_letter_records_origin_and_can_be_resent() {
         let retried = failed("T", "first", SENT).for_retry(RetryDelay::Level(3));
         let dead = failed("%RETRY%G", "last", &retried).for_dead_letter();
         assert_eq!(topic_of_dead_letter(&dead), Some("T"));

@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_dies_when_its_consumer_gave_up() {
+    fn retries_are_exhausted_at_consumer_limit() {
         // Concurrent consumers say the count of the next retry, with a level for it.
         let concurrent = |times: i32| format!("DELAY\u{1}{}\u{2}", times + 2);
         assert!(!is_exhausted(1, 16, &concurrent(1)));
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn the_consumers_limit_counts_if_its_version_means_it() {
+    fn consumer_retry_limit_applies_only_for_newer_client_versions() {
         let settings = SubscriptionGroupConfig {
             retry_times_max: 5,
             ..SubscriptionGroupConfig::new("G")

@@ -319,7 +319,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_name_is_enough_only_while_no_home_dies_with_its_node() {
+    fn addresses_are_stable_only_if_all_nodes_have_one_and_none_is_leaving() {
         let address = SocketAddr::from(([10, 0, 0, 9], 10_911));
         let node = |name: &str, home, leaving| NodeView {
             name: name.to_owned(),

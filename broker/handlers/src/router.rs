@@ -389,7 +389,7 @@ mod tests {
 
     /// A request's future is moved when it begins: what it may need later is on the heap.
     #[test]
-    fn the_state_of_a_send_is_small() {
+    fn request_future_is_at_most_2_kib() {
         fn size<A, B, C, F>(_: impl Fn(A, B, C) -> F) -> usize {
             size_of::<F>()
         }

@@ -242,13 +242,13 @@ mod tests {
     use flotilla_cluster::clients::runtime_stats::RuntimeStats;
 
     #[test]
-    fn bytes_are_written_as_tools_read_them() {
+    fn bytes_are_formatted_for_admin_tools() {
         let texts = [0, 1_023, 1_024, 1_536, 5 << 30, u64::MAX].map(format_bytes);
         assert_eq!(texts, ["0 B", "1023 B", "1.0 KiB", "1.5 KiB", "5.0 GiB", "16.0 EiB"]);
     }
 
     #[test]
-    fn times_are_written_as_tools_read_them() {
+    fn uptime_and_send_latency_are_formatted_for_admin_tools() {
         let text = format_uptime(Duration::from_secs(2 * 86_400 + 3 * 3_600 + 4 * 60 + 5));
         assert_eq!(text, "[ 2 days, 3 hours, 4 minutes, 5 seconds ]");
         let now = Instant::now();

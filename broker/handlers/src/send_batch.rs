@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_are_answered_as_one_batch() {
+    fn part_responses_merge_into_one_batch_response() {
         let ids = |responses| {
             merge_responses(responses).map(|response| response.fields.get(MESSAGE_ID).unwrap_or_default().to_owned())
         };

@@ -287,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_owner_is_asked_before_the_deadline_or_not_at_all() {
+    fn remaining_time_fails_as_retryable_after_deadline() {
         let now = Instant::now();
         let second = Duration::from_secs(1);
         assert_eq!(remaining_time(None, now), Ok(forward::FORWARD_TIMEOUT));

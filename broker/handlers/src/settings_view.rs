@@ -100,7 +100,7 @@ mod tests {
 
     /// `exportConfigs` fails if one of them is missing.
     #[test]
-    fn what_tools_cannot_do_without_is_there() {
+    fn broker_config_includes_keys_required_by_admin_tools() {
         let told = format_properties(&local_entries(&Settings::default()));
         for key in [
             "brokerId",

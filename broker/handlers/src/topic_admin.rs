@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_topic_takes_the_larger_number_and_no_template_bit() {
+    fn new_topic_uses_larger_queue_count_and_clears_inherit_bit() {
         let config = updated_config(None, &header(Some("+message.type=FIFO,+reserve.time=-1"))).unwrap();
         assert_eq!((config.queues, config.perm, config.kind), (8, 6, TopicKind::Fifo));
         assert_eq!(to_wire(config).attributes["reserve.time"], "-1");
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn attributes_of_a_list_are_changes() {
+    fn attribute_map_converts_to_change_list() {
         let attributes = [("+message.type", "FIFO"), ("reserve.time", "-1"), ("-queue.type", "")];
         let attributes = attributes.map(|(key, value)| (key.to_owned(), value.to_owned()));
         assert_eq!(
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn attributes_change_one_by_one() {
+    fn attribute_changes_are_validated_and_applied_individually() {
         let fifo = updated_config(None, &header(Some("+message.type=FIFO"))).unwrap();
         let normal = updated_config(Some(fifo.clone()), &header(Some("-message.type"))).unwrap();
         assert_eq!(normal.kind, TopicKind::Normal);
@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn tools_see_the_kind_whichever_interface_set_it() {
+    fn message_type_attribute_reflects_kind_set_by_any_interface() {
         let name = |config: &TopicConfig| to_wire(config.clone()).attributes[MESSAGE_TYPE].clone();
         let mut config = updated_config(None, &header(Some("+message.type=priority"))).unwrap();
         config.set_kind(TopicKind::Unspecified);
@@ -489,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn pages() {
+    fn page_defaults_to_all_and_caps_requested_size() {
         assert_eq!(page(None, None), (0, usize::MAX));
         assert_eq!(page(Some(0), Some(9_999)), (0, 2_000));
         assert_eq!(page(Some(40), Some(20)), (40, 20));

@@ -371,7 +371,7 @@ mod tests {
 
     /// Both bodies come from the official tool.
     #[test]
-    fn what_a_tool_sets_it_sees_again() {
+    fn user_and_acl_round_trip_through_wire_format() {
         let info = br#"{"password":"p","userType":"Normal","username":"u"}"#;
         let change = user_change(&UserInfo::from_bytes(info).unwrap()).unwrap();
         assert_eq!((change.password.as_deref(), change.is_super), (Some("p"), Some(false)));
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_input_is_told_as_invalid() {
+    fn invalid_policy_entry_returns_invalid_parameter() {
         let entry = |action: &str, resource: &str, source: &str, decision: &str| PolicyEntryInfo {
             actions: vec![action.to_owned()],
             decision: decision.to_owned(),

@@ -289,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_operation_gets_a_rule_or_is_listed_here() {
+    fn every_operation_has_a_permission_rule_or_is_listed_as_super_only() {
         let mut found = Vec::new();
         for operation in super::super::routes::table().operations {
             let mut may = |actions: &[Action], _: Resource<'_>| {

@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_form_says_what_it_sets_and_no_password() {
+    fn form_is_described_without_the_password() {
         let fields = [("user", "ann"), ("super", "yes"), ("password", "s3cret")];
         let fields = BTreeMap::from(fields.map(|(name, value)| (name.to_owned(), value.to_owned())));
         assert_eq!(

@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_answers_the_newer_segments_counts_and_of_none_nothing_is_made_up() {
+    fn newest_segment_report_wins_and_missing_report_is_incomplete() {
         let one = |client: &str, complete| (vec![client.to_owned()], complete);
         assert_eq!(told(vec![answer(1, true, "a")], false), one("a", true));
         assert_eq!(

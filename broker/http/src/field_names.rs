@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn other_names_are_reported() {
+    fn other_unknown_names_produce_a_warning() {
         let known = r#"{"retention":null,"properties":{"tags":"a"},"rules":[]}"#;
         assert_eq!(check(&["wait"], known), Ok(None));
         let warning = "ignored unknown body field `%22%0A%C3%A4`, body field `tags`, query parameter `_`";
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn the_names_of_a_request_are_bounded() {
+    fn unknown_names_per_request_are_bounded() {
         let body = |names: usize| {
             let fields = (0..names).map(|number| (format!("{number}{}", "ä".repeat(100)), json!(1)));
             Value::Object(fields.collect()).to_string()

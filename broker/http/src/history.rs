@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_added_up_by_minute_also_after_a_restart_and_with_clocks_apart() {
+    fn nodes_are_summed_per_minute_despite_restarts_and_clock_skew() {
         let steady = vec![came_in(1, 10), came_in(2, 10), came_in(3, 10)];
         let restarted = vec![came_in(3, 4)];
         let ahead = vec![came_in(2, 1), came_in(3, 1), came_in(4, 1)];
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn disks_are_not_added_up_and_what_nobody_knows_is_not_made_up() {
+    fn disk_usage_is_not_summed_and_missing_metrics_stay_missing() {
         let one = aggregate([vec![came_in(1, 10)]].into_iter());
         assert_eq!((one[0].disk_used_bytes, one[0].messages_out), (Some(5), None));
         let two = aggregate([vec![came_in(1, 10)], vec![came_in(1, 10)]].into_iter());
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_counts_once_also_when_two_nodes_led_it() {
+    fn queue_lag_is_counted_once_across_two_leaders() {
         let parts = [left(9, &[(0, 7), (1, 2)]), left(13, &[(0, 8), (2, 5)]), left(100, &[])];
         let told = aggregate(parts.map(|part| vec![part]).into_iter());
         assert_eq!(told[0].lag, Some(8 + 2 + 5 + 100));
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_of_other_releases_are_understood_or_left_out() {
+    fn history_of_other_releases_is_parsed_or_skipped() {
         let newer = json!([{ "at": 60_000, "nodes": 1, "messages_in": 3, "later": {} }]).to_string();
         let told: Vec<HistoryMinute> = serde_json::from_str(&newer).unwrap();
         assert_eq!(told[0].messages_in, Some(3));

@@ -104,7 +104,7 @@ mod tests {
 
     /// As nodes of earlier releases write them and read them.
     #[test]
-    fn both_kinds_look_alike_on_their_way() {
+    fn reads_and_writes_share_one_wire_format() {
         let parts = [
             (LeaderRequest::Read(LeaderRead::Group), json!({ "part": "group" })),
             (LeaderRequest::Write(LeaderWrite::Digest), json!({ "part": "digest" })),

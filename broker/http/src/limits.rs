@@ -244,7 +244,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_silent_connection_is_closed_and_a_busy_one_is_not() {
+    async fn idle_connection_times_out_and_active_one_does_not() {
         let idle_max = Duration::from_millis(200);
         let permits = Arc::new(Semaphore::new(1));
         let (mut client, server) = duplex(64);
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_that_takes_nothing_is_closed() {
+    async fn write_times_out_when_the_client_does_not_read() {
         let permits = Arc::new(Semaphore::new(1));
         let (_client, server) = duplex(64);
         let permit = permits.acquire_owned().await.unwrap();

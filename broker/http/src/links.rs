@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_settings_are_named() {
+    fn validation_error_names_the_invalid_setting() {
         assert_eq!(error(|_| {}), None);
         let starts = |field: &str, error: Option<String>| assert!(error.unwrap().starts_with(field), "{field}");
         starts("source", error(|settings| settings.source.clear()));

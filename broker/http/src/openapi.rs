@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_read_the_names_in_their_paths() {
+    fn path_parameters_match_the_path_template() {
         let document = crate::openapi();
         for (path, methods) in document["paths"].as_object().unwrap() {
             let in_path = path
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_says_what_it_is() {
+    fn every_field_has_a_description() {
         let document = crate::openapi();
         let mut bare = Vec::new();
         for (name, schema) in document["components"]["schemas"].as_object().unwrap() {

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn senders_are_told_apart_directly_and_behind_proxies() {
+    fn request_origin_is_classified_with_and_without_proxies() {
         for (host, forwarded, site, origin, expected) in [
             ("n1:9880", "", "", "", NoPage),
             ("n1:9880", "", "none", "", NoPage),

@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_field_that_may_be_missing_is_never_null() {
+    fn optional_field_is_not_nullable_unless_marked() {
         let mut schema = json!({
             "type": "object",
             "required": ["always"],
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_listed_with_their_meanings() {
+    fn enum_values_are_listed_with_their_descriptions() {
         let value = |name, meaning| json!({ "type": "string", "const": name, "description": meaning });
         let mut schema =
             json!({ "description": "Its\nstate.", "oneOf": [value("on", "It runs."), value("off", "It rests.")] });

@@ -16,7 +16,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn literals_and_names_resolve() {
+    async fn ip_literals_and_host_names_resolve() {
         assert_eq!(resolve("10.1.2.3", 5).await, Some("10.1.2.3:5".parse().unwrap()));
         assert_eq!(
             resolve("localhost", 5).await.map(|address| address.ip().is_loopback()),

@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn time_out_of_the_routes_shortens_the_wait() {
+    fn time_already_withdrawn_shortens_remaining_wait() {
         let seconds = Duration::from_secs;
         assert_eq!(remaining(seconds(35), seconds(0)), seconds(35));
         assert_eq!(remaining(seconds(35), seconds(20)), seconds(15));

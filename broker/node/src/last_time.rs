@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_restart_does_not_end_the_doubt() {
+    async fn expiry_stays_suspended_across_restarts_after_clock_jump() {
         flotilla_base::process::clock::freeze();
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join(FILE);

@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_old_port_is_two_below_even_when_the_system_chooses() {
+    async fn vip_port_is_two_below_system_assigned_remoting_port() {
         let settings = Settings {
             ports: Ports::chosen_by_system(),
             ..Settings::default()
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_port_in_use_is_named() {
+    async fn bind_error_includes_port_in_use() {
         let settings = Settings {
             ports: Ports::chosen_by_system(),
             ..Settings::default()
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_closed_port_refuses_clients_and_opens_beside_old_connections() {
+    async fn reserved_port_refuses_until_opened_and_rebinds_despite_old_connections() {
         let address = Ipv4Addr::LOCALHOST.into();
         let first = ReservedPort::bind(address, 0).unwrap();
         let port = first.number().unwrap();
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_address_of_the_machine_is_of_both_kinds() {
+    async fn ipv6_wildcard_listener_accepts_ipv4_connections() {
         let listener = bind(Ipv6Addr::UNSPECIFIED.into(), 0).unwrap();
         let port = listener.local_addr().unwrap().port();
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn short_old_messages_fill_a_round_too() {
+    async fn small_old_messages_count_against_round_budget() {
         for _ in 0..ROUND_BYTES / 1024 {
             assert!(poll!(Box::pin(acquire_old(1024))).is_ready());
         }
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_round_takes_a_few_long_messages_and_all_short_ones() {
+    async fn round_throttles_large_messages_but_not_small_ones() {
         let mut waiting: Vec<_> = (0..7).map(|_| Box::pin(acquire(ROUND_BYTES / 2))).collect();
         for left in [5, 3, 1, 0] {
             let mut still = Vec::new();

@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn large_entries_stay_while_they_are_used_and_there_is_room() {
+    fn large_entries_are_cached_until_unused_or_over_capacity() {
         let large = entry(2, ENTRY_BYTES_MIN);
         let cache = EntryCache::new(2 * large.bytes_len());
         for useless in [entry(2, 100), entry(1, ENTRY_BYTES_MIN), entry(5, ENTRY_BYTES_MIN)] {

@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn place_and_time_are_filled_in() {
+    fn put_sets_queue_offset_position_and_store_time() {
         let located = LocatedMessage {
             queue: QueueId::new(1, 2),
             queue_offset: 17,
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn other_commands_are_no_messages() {
+    fn non_message_commands_yield_no_message() {
         let frame = flotilla_state::Command::Trim { log_index: 1 }.encode();
         assert!(message(&frame).is_none());
         assert!(message(&[]).is_none());

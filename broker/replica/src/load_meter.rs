@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_steady_rate_is_known_after_seconds_and_stays_over_days() {
+    fn steady_rate_converges_in_seconds_and_stays_accurate() {
         let begun = Instant::now();
         for (upto, within) in [(10, 0.1), (60, 0.02), (3_600, 0.01), (86_400, 0.01)] {
             let meter = LoadMeter::default();
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_first_is_not_taken_for_a_rate_and_what_ended_fades() {
+    fn initial_burst_does_not_inflate_rate_and_idle_rate_decays() {
         let (meter, begun) = (LoadMeter::default(), Instant::now());
         meter.begin(begun);
         meter.record_batches(&[batch("t", 0, 100)], begun);
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_leader_measures_and_begins_anew_each_time() {
+    fn rates_are_measured_only_while_leader_and_reset_on_reelection() {
         let (meter, begun) = (LoadMeter::default(), Instant::now());
         meter.record_batches(&[batch("t", 0, 5)], begun);
         assert_eq!(meter.rates(begun), None);
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_that_moves_is_measured_from_then_on() {
+    fn moved_queue_rate_is_measured_from_the_move() {
         let (from, to, begun) = (LoadMeter::default(), LoadMeter::default(), Instant::now());
         for meter in [&from, &to] {
             meter.begin(begun);
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn queues_at_rest_are_forgotten_and_no_more_are_kept_than_is_said() {
+    fn idle_queues_are_evicted_and_tracked_queues_are_capped() {
         let (meter, begun) = (LoadMeter::default(), Instant::now());
         meter.begin(begun);
         for queue in 0..QUEUES_MAX as u32 + 10 {

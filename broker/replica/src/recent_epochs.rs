@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_epoch_is_expected_only_after_it_had_time_to_spread() {
+    fn epoch_is_expected_only_after_propagation_delay() {
         let (start, mut epochs) = (Instant::now(), RecentEpochs::default());
         let mut expected = |ms, epoch| {
             epochs.record(start + Duration::from_millis(ms), epoch);

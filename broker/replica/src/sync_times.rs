@@ -48,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_as_quick_as_the_quickest_of_the_last_syncs() {
+    fn shortest_returns_minimum_of_recent_sync_times() {
         let times = SyncTimes::default();
         let quickest = |took| {
             times.add(ms(took));

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn delayed_messages_leave_room_for_half_messages() {
+    fn delayed_messages_leave_capacity_for_half_messages() {
         assert!(budget(499, 0).keeps_delayed() && !budget(500, 0).keeps_delayed());
         assert_eq!(budget(500, 0).page_in_capacity(), 250);
         assert_eq!(budget(750, 0).page_in_capacity(), 0);
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn half_messages_leave_room_for_due_messages() {
+    fn half_messages_leave_capacity_for_due_messages() {
         assert!(budget(749, 749).admits_half(true) && !budget(750, 750).admits_half(true));
         assert_eq!(budget(750, 750).page_in_capacity(), 125);
     }

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_without_a_zone_differs_from_one_that_is_not_listed() {
+    fn machine_without_a_zone_differs_from_an_unlisted_machine() {
         let endpoints = json!([{ "nodeName": "m1", "zone": "a" }, { "nodeName": "m2" }]);
         let slices = json!({ "items": [{ "endpoints": null }, { "endpoints": endpoints }] });
         assert_eq!(zone_of(&slices, "m1").as_deref(), Some("a"));

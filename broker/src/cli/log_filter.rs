@@ -58,7 +58,7 @@ mod tests {
 
     /// One test, because tracing's maximum level is global.
     #[test]
-    fn debug_reaches_the_named_crates_and_leaves_openraft_quiet() {
+    fn debug_filter_enables_named_crates_but_not_openraft() {
         with_filter("debug", || {
             assert!(enabled!(target: "flotilla_tasks::waiting", Level::DEBUG));
             assert!(!span_enabled!(target: "openraft::core", Level::DEBUG));

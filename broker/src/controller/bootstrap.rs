@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_begins_at_the_level_of_its_oldest_initial_member() {
+    fn initial_feature_level_is_the_lowest_among_members() {
         let mut responses = [answer("c2", None), answer("c3", None)];
         for (_, status) in &mut responses {
             status.as_mut().unwrap().program = BinaryVersion::own();
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_else_founds() {
+    fn only_the_first_controller_bootstraps() {
         let responses = [answer("c1", None), answer("c3", None)];
         let verdict = decide(&settings("c2"), "v-c2", &members(), &responses);
         assert_eq!(verdict, BootstrapDecision::Wait(vec!["c1".to_owned()]));
@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn another_cluster_is_no_company() {
+    fn controller_of_another_cluster_blocks_bootstrap() {
         let mut stranger = answer("c2", None);
         if let Some(status) = &mut stranger.1 {
             status.cluster = "other".to_owned();

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn queues_whose_moves_were_cancelled_move_again_but_not_at_once() {
+    fn cancelled_drain_moves_are_retried_after_a_delay() {
         let mut controllers = Controllers::with_queues(6);
         let mut drains = DrainTracker::default();
         let begun = Instant::now();
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_did_not_take_a_queue_gets_none_while_another_one_may() {
+    fn drain_avoids_a_failed_target_while_another_is_available() {
         let mut controllers = Controllers::with_queues(6);
         controllers.drain_to_queues(2);
         let targets = |controllers: &Controllers| {
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_group_has_nothing_to_move_and_neither_has_what_pins_keep() {
+    fn drain_plans_no_moves_for_empty_groups_or_pinned_queues() {
         let mut controllers = Controllers::with_queues(1);
         controllers.drain_to_queues(2);
         controllers.drain_to_queues(1);
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_try_is_one_command() {
+    fn drain_attempt_is_limited_to_one_command() {
         let mut controllers = Controllers::with_queues(3 * MOVES_PER_COMMAND_MAX as u32 + 30);
         controllers.drain_to_queues(1);
         let moves = controllers.out_of(1);

@@ -66,7 +66,7 @@ async fn check_unknown_questions(process: &ControllerProcess) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_unknown_question_is_refused_and_an_unknown_command_ends_the_controller_with_its_state_kept() {
+async fn unknown_request_is_rejected_and_unknown_command_stops_the_controller() {
     timeouts::relax();
     let directory = tempfile::tempdir().unwrap();
     let settings = ControllerSettings {
@@ -106,7 +106,7 @@ async fn an_unknown_question_is_refused_and_an_unknown_command_ends_the_controll
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_takes_nothing_of_an_update_with_an_unknown_change_and_ends_at_an_unknown_level() {
+async fn node_rejects_update_with_unknown_change_and_stops_at_unknown_level() {
     const UPDATE: &str =
         r#"{"update":{"changes":{"epoch":2,"changes":[{"node":["n9",null]},{"tomorrow":["T",null]}]}}}"#;
     serde_json::from_str::<Response>(&UPDATE.replace("tomorrow", "topic")).expect("only the kind is unknown");

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nodes_of_a_cluster_do_not_object_once_the_controller_has_joined_it() {
+    fn cluster_conflicts_clear_once_the_controller_joins_that_cluster() {
         let objections = Objections::new(Arc::new(Feed::new(Metadata::default())));
         assert_eq!(objections.current(), None);
         for node in 0..2 * OBJECTIONS_MAX {
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn an_objection_expires() {
+    fn conflict_expires() {
         let objections = Objections::new(Arc::new(Feed::new(Metadata::default())));
         objections.record("n1", Objection::NewerMetadata);
         assert!(objections.current().unwrap().contains("went backwards"));

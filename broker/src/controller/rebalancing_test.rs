@@ -270,7 +270,7 @@ fn noise(second: u64, queue: u32) -> f64 {
 }
 
 #[test]
-fn queues_flow_to_groups_that_come_and_nothing_moves_before_they_are_well() {
+fn queues_move_to_new_groups_only_once_all_groups_are_healthy() {
     let mut cluster = Cluster::of(2);
     cluster.put("t", 12);
     cluster.run(HOUR, idle);
@@ -306,7 +306,7 @@ fn queues_flow_to_groups_that_come_and_nothing_moves_before_they_are_well() {
 }
 
 #[test]
-fn a_queue_that_moved_rests_and_others_go_in_its_place() {
+fn moved_queue_is_not_moved_again_during_its_cooldown() {
     let mut cluster = Cluster::of(2);
     cluster.put("t", 12);
     cluster.add_node();
@@ -359,7 +359,7 @@ fn concurrent_moves_are_limited_including_manual_ones() {
 }
 
 #[test]
-fn the_pace_is_what_the_settings_say() {
+fn rebalancing_follows_configured_limits_and_thresholds() {
     let mut cluster = Cluster::of(1);
     cluster.put("t", 40);
     cluster.pace = RebalancePace {
@@ -389,7 +389,7 @@ fn the_pace_is_what_the_settings_say() {
 }
 
 #[test]
-fn load_is_evened_out_once_it_was_uneven_for_minutes_and_then_nothing_moves() {
+fn sustained_load_imbalance_is_rebalanced_and_then_stable() {
     let mut cluster = Cluster::of(2);
     cluster.put("t", 16);
     // All that carry much lie in one group.
@@ -423,7 +423,7 @@ fn load_is_evened_out_once_it_was_uneven_for_minutes_and_then_nothing_moves() {
 }
 
 #[test]
-fn a_burst_moves_nothing() {
+fn short_load_bursts_trigger_no_moves() {
     let mut cluster = Cluster::of(2);
     cluster.put("t", 8);
     let first = cluster.open_group("t", 0);
@@ -439,7 +439,7 @@ fn a_burst_moves_nothing() {
 }
 
 #[test]
-fn one_hot_queue_does_not_go_to_and_fro() {
+fn single_hot_queue_does_not_oscillate() {
     let mut cluster = Cluster::of(3);
     cluster.put("t", 12);
     let load = |second: u64, _: &str, queue: u32| {
@@ -458,7 +458,7 @@ fn one_hot_queue_does_not_go_to_and_fro() {
 }
 
 #[test]
-fn plans_for_the_load_keep_their_distance_whatever_happens() {
+fn load_plans_keep_the_minimum_interval_under_shifting_load() {
     let mut cluster = Cluster::of(2);
     cluster.put("t", 24);
     // Every seven minutes some other queues carry everything.
@@ -505,7 +505,7 @@ fn the_policy_waits_for_a_drain_and_fills_the_group_again_when_it_is_reopened() 
 }
 
 #[test]
-fn who_leads_next_keeps_to_the_pauses_of_who_led_before() {
+fn new_leader_honors_the_cooldown_of_the_previous_leader() {
     let mut cluster = Cluster::of(2);
     cluster.put("t", 16);
     let first = cluster.open_group("t", 0);
@@ -525,7 +525,7 @@ fn who_leads_next_keeps_to_the_pauses_of_who_led_before() {
 }
 
 #[test]
-fn what_is_not_measured_is_not_taken_for_idle() {
+fn unmeasured_groups_are_not_treated_as_idle() {
     let mut cluster = Cluster::of(3);
     cluster.put("t", 12);
     let load = |_: u64, _: &str, queue: u32| f64::from(queue % 3 + 1) * 10.0;

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_lost_after_the_time_and_not_once_it_answered() {
+    fn node_is_lost_after_the_timeout_and_a_response_resets_it() {
         let mut absences = AbsenceTracker::default();
         let begun = Instant::now();
         let mut lost = |second: u64, n2: bool| {
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_of_the_controller_is_no_silence_of_a_node() {
+    fn controller_pause_does_not_count_as_node_absence() {
         let mut absences = AbsenceTracker::default();
         let begun = Instant::now();
         let mut lost = |second: u64| {
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_policy_none_is_lost() {
+    fn no_node_is_lost_without_a_replacement_policy() {
         let mut absences = AbsenceTracker::default();
         let begun = Instant::now();
         for hours in [0, 1_000] {

@@ -239,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_goes_on_over_restarts_and_begins_anew_when_somebody_goes_back() {
+    fn upgrade_timer_survives_restarts_and_resets_on_rollback() {
         let hour = Duration::from_secs(3600);
         let process = |program| Process {
             name: "n1".to_owned(),

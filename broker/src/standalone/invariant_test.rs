@@ -11,7 +11,7 @@ use super::*;
 const GROUP: u16 = 1;
 
 #[test]
-fn a_replica_that_violates_an_invariant_stops_and_the_others_go_on() {
+fn invariant_violation_stops_only_the_affected_replica() {
     break_one_replica(&Client::RETRYING);
 }
 

@@ -236,7 +236,7 @@ fn check_stopped(bench: &Bench, groups: usize, formats: &[Format], kept: &Path) 
 }
 
 #[test]
-fn what_a_later_release_wrote_stops_a_replica_and_nothing_is_changed() {
+fn data_from_a_newer_release_stops_the_replica_and_is_unmodified() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
     // One of them is left as it is.

@@ -114,7 +114,7 @@ fn write_certificate(tls: &Tls) -> CertificateDer<'static> {
 }
 
 #[test]
-fn each_mode_takes_its_clients_and_a_new_certificate_drops_nobody() {
+fn tls_modes_accept_their_clients_and_reload_keeps_connections() {
     let directory = tempfile::tempdir().unwrap();
     let runtime = Runtime::new().unwrap();
     let options = StandaloneOptions::for_test(directory.path().join("data"), 1, 1);

@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn an_append_frame_has_these_bytes() {
+    fn append_frame_matches_golden_bytes() {
         let mut header = header();
         header.keys = KeyHashes::none();
         header.keys.push(0x0102_0304_0506_0708);
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mark_of_a_message_through_another_node_has_these_bytes() {
+    fn forward_mark_matches_golden_bytes() {
         for (repeated, byte) in [(false, 1), (true, 2)] {
             let mut header = marked(repeated);
             header.keys = KeyHashes::none();
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_survives_its_bytes_and_an_unknown_one_is_refused() {
+    fn forward_mark_round_trips_and_unknown_mark_is_rejected() {
         for header in [header(), marked(false), marked(true)] {
             let frame = header.frame(&[5; 100]);
             let append = Append::parse(&frame).unwrap();
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn any_cut_into_the_header_is_refused() {
+    fn truncated_append_frame_is_rejected() {
         for header in [header(), marked(true)] {
             let frame = header.frame(&[5; STORED_MESSAGE_BYTES_MIN]);
             for end in 0..frame.len() {
@@ -330,7 +330,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_damaged_append_is_read_as_it_stands_or_refused(
+        fn corrupt_append_frame_round_trips_or_is_rejected(
             is_marked in any::<bool>(),
             damage in prop::collection::vec((0..80_usize, any::<u8>()), 0..4),
             cut in prop::option::of(any::<prop::sample::Index>()),

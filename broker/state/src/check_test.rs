@@ -129,7 +129,7 @@ fn found(check: impl FnOnce() -> CheckResult) -> String {
 }
 
 #[test]
-fn violations_are_named() {
+fn check_reports_each_invariant_violation() {
     let bench = filled();
     for (expected, change) in BROKEN {
         let mut state = bench.state.clone();
@@ -140,7 +140,7 @@ fn violations_are_named() {
 }
 
 #[test]
-fn a_batch_that_is_not_where_its_queue_ends_is_found_after_every_entry() {
+fn entry_check_detects_batch_that_mismatches_queue_end() {
     let mut bench = filled();
     bench.append(&[("T", 1, 8)]);
     let mut effects = Effects::default();

@@ -340,7 +340,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_survive_their_bytes() {
+    fn values_round_trip() {
         let attributes = BTreeMap::from([("a".to_owned(), "1".to_owned()), ("b".to_owned(), String::new())]);
         let mut encoder = Encoder::new();
         encoder.u8(7).bool(true).u32(8).i32(-9).u64(u64::MAX).i64(i64::MIN);
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn varints_and_deltas_survive_their_bytes() {
+    fn varints_and_deltas_round_trip() {
         let values = [0, 1, 0x7f, 0x80, 0x3fff, 0x4000, 1 << 63, u64::from(u32::MAX), u64::MAX];
         for (last, value) in values.into_iter().flat_map(|last| values.map(|value| (last, value))) {
             let mut encoder = Encoder::new();
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_and_leftovers_are_refused() {
+    fn invalid_values_and_trailing_bytes_are_rejected() {
         let mut encoder = Encoder::new();
         encoder.text("abc");
         let bytes = encoder.finish();

@@ -369,14 +369,14 @@ fn join() -> Join {
 }
 
 #[test]
-fn every_command_survives_its_bytes() {
+fn every_command_round_trips() {
     for command in every_command() {
         assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(&command));
     }
 }
 
 #[test]
-fn every_cut_and_every_extension_is_refused() {
+fn truncated_or_extended_commands_are_rejected() {
     for command in every_command() {
         let mut bytes = command.encode().to_vec();
         for end in 0..bytes.len() {
@@ -396,7 +396,7 @@ fn every_cut_and_every_extension_is_refused() {
 }
 
 #[test]
-fn the_bytes_of_commands_do_not_change() {
+fn commands_match_golden_bytes() {
     let bytes = |command: Command| command.encode().to_vec();
     assert_eq!(bytes(Command::Trim { log_index: 20 }), [13, 1, 0, 0, 0, 0, 0, 0, 0, 20]);
     assert_eq!(
@@ -428,7 +428,7 @@ fn the_bytes_of_commands_do_not_change() {
 }
 
 #[test]
-fn the_bytes_of_a_pop_do_not_change() {
+fn pop_command_matches_golden_bytes() {
     let mut golden = vec![30, 1, 0, 1, b'G', 0, 1, b'T', 0, 0, 0, 3, 0, 0, 0, 1];
     golden.extend([2, 0, 0, 0, 0, 0, 0, 0, 2]); // basis
     golden.extend([0, 0, 0, 0, 0, 0, 0, 5]); // after
@@ -459,7 +459,7 @@ fn the_bytes_of_a_pop_do_not_change() {
 }
 
 #[test]
-fn the_bytes_of_a_heartbeat_do_not_change() {
+fn join_command_matches_golden_bytes() {
     let mut heartbeat = join();
     heartbeat.groups.truncate(1);
     let mut golden = vec![9, 1];
@@ -478,7 +478,7 @@ fn the_bytes_of_a_heartbeat_do_not_change() {
 }
 
 #[test]
-fn the_bytes_of_an_opening_do_not_change() {
+fn open_command_matches_golden_bytes() {
     let opening = |consumers| {
         let state = QueueState {
             last_store_time: 3,
@@ -526,7 +526,7 @@ fn the_bytes_of_an_opening_do_not_change() {
 }
 
 #[test]
-fn the_kinds_left_out_are_refused() {
+fn unassigned_command_kinds_are_rejected() {
     for kind in [0, 1, 4, 11, 12, 15] {
         let frame = [kind, 1, 0, 1, b'n', 0, 0, 0, 0];
         assert_eq!(Command::decode(&frame), Err(Malformed), "{kind}");
@@ -534,7 +534,7 @@ fn the_kinds_left_out_are_refused() {
 }
 
 #[test]
-fn the_bytes_of_an_assignment_do_not_change() {
+fn assign_topic_command_matches_golden_bytes() {
     let mut config = TopicConfig::new("T", 8);
     config.kind = TopicKind::Fifo;
     config.retention_ms = Some(259);
@@ -560,7 +560,7 @@ fn the_bytes_of_an_assignment_do_not_change() {
 }
 
 #[test]
-fn every_kind_of_topic_has_its_byte() {
+fn topic_kinds_have_stable_encodings() {
     for (kind, byte) in TopicKind::ALL.into_iter().zip(0..) {
         let mut config = TopicConfig::new("T", 1);
         config.kind = kind;
@@ -575,7 +575,7 @@ fn every_kind_of_topic_has_its_byte() {
 }
 
 #[test]
-fn an_assignment_of_more_queues_than_a_topic_may_have_is_refused() {
+fn assignment_over_queue_limit_is_rejected() {
     let queues = |count| (0..count).map(|queue| open(queue, 1, 0)).collect::<Vec<_>>();
     let most = assign(
         TopicConfig::new("T", QUEUES_PER_TOPIC_MAX),
@@ -599,7 +599,7 @@ fn assign(config: TopicConfig, open: Vec<OpenQueue>) -> Command {
 }
 
 #[test]
-fn another_version_is_refused() {
+fn unknown_command_version_is_rejected() {
     let mut bytes = Command::Trim { log_index: 1 }.encode().to_vec();
     bytes[1] = 2;
     assert_eq!(Command::decode(&bytes), Err(Malformed));
@@ -607,7 +607,7 @@ fn another_version_is_refused() {
 
 proptest! {
     #[test]
-    fn any_bytes_decode_or_are_refused(kind in 0_u8..20, bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_round_trip_or_are_rejected(kind in 0_u8..20, bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let mut frame = vec![kind, 1];
         frame.extend(bytes);
         if let Ok(command) = Command::decode(&frame) {

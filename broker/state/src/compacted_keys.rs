@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_key_is_the_whole_text() {
+    fn compaction_key_is_the_unsplit_keys_property() {
         let key = |keys: &str| key_of(&properties::encode([("KEYS", keys)])).map(str::to_owned);
         assert_eq!(key("a b").as_deref(), Some("a b"));
         assert_eq!((key("  "), key_of("")), (None, None));

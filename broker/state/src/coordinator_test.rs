@@ -71,7 +71,7 @@ fn leave(client: &str, node: &str, groups: &[&str]) -> Command {
 }
 
 #[test]
-fn the_first_heartbeat_changes_and_the_next_does_not() {
+fn repeated_heartbeat_does_not_change_state() {
     let mut bench = coordinating();
     let mut heartbeat = join("c1", "n1", &[subscription("T", "*", 1)]);
     assert!(bench.state.coordinator.would_change(&heartbeat));
@@ -85,7 +85,7 @@ fn the_first_heartbeat_changes_and_the_next_does_not() {
 }
 
 #[test]
-fn a_client_on_another_node_is_the_same_member() {
+fn client_rejoining_through_another_node_remains_one_member() {
     let mut bench = coordinating();
     joined(&mut bench, &join("c1", "n1", &[]));
     let moved = join("c1", "n2", &[]);
@@ -105,7 +105,7 @@ fn a_client_on_another_node_is_the_same_member() {
 }
 
 #[test]
-fn a_new_version_alone_is_recorded_without_a_rebalance() {
+fn client_version_change_is_recorded_without_rebalance() {
     let mut bench = coordinating();
     joined(&mut bench, &join("c1", "n1", &[]));
     let mut upgraded = join("c1", "n1", &[]);
@@ -120,7 +120,7 @@ fn a_new_version_alone_is_recorded_without_a_rebalance() {
 }
 
 #[test]
-fn a_greater_version_replaces_a_subscription() {
+fn subscription_is_replaced_only_by_newer_version() {
     let mut bench = coordinating();
     joined(&mut bench, &join("c1", "n1", &[subscription("T", "A", 10)]));
     let expression = |bench: &Bench| {
@@ -162,7 +162,7 @@ fn added_and_removed_topics_cause_a_rebalance() {
 }
 
 #[test]
-fn a_heartbeat_without_subscriptions_leaves_them_alone() {
+fn heartbeat_without_subscriptions_keeps_existing_ones() {
     let mut bench = coordinating();
     joined(&mut bench, &join("c1", "n1", &[subscription("T", "*", 1)]));
     let mut short = join("c1", "n1", &[]);
@@ -182,7 +182,7 @@ fn a_heartbeat_without_subscriptions_leaves_them_alone() {
 }
 
 #[test]
-fn leaving_names_groups_or_all() {
+fn leave_removes_member_from_listed_groups_or_all_groups() {
     let mut bench = coordinating();
     joined(&mut bench, &join("c1", "n1", &[subscription("T", "*", 1)]));
     joined(&mut bench, &join("c2", "n1", &[subscription("T", "*", 1)]));
@@ -198,7 +198,7 @@ fn leaving_names_groups_or_all() {
 }
 
 #[test]
-fn a_full_group_refuses_new_members_and_keeps_the_old() {
+fn full_group_rejects_new_members_but_accepts_existing_ones() {
     let mut bench = coordinating();
     for number in 0..MEMBERS_PER_GROUP_MAX {
         joined(&mut bench, &join(&format!("c{number}"), "n1", &[]));

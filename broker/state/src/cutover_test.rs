@@ -42,7 +42,7 @@ fn apply(bench: &mut Bench, step: CutoverStep) -> Reply {
 }
 
 #[test]
-fn a_promoted_queue_skips_once_and_takes_each_late_message_once() {
+fn promotion_adds_gap_once_and_stores_drained_messages_once() {
     let mut bench = mirrored();
     for _ in 0..2 {
         assert_eq!(apply(&mut bench, CutoverStep::Promote { gap: 100 }), Reply::Done);
@@ -66,7 +66,7 @@ fn a_promoted_queue_skips_once_and_takes_each_late_message_once() {
 }
 
 #[test]
-fn a_message_that_went_to_the_source_is_not_stored_again_after_the_promotion() {
+fn message_forwarded_to_source_is_deduplicated_after_promotion() {
     let mut bench = mirrored();
     for sequence in [5, 4] {
         let forwarded = CutoverStep::Forwarded { source: 2, sequence };
@@ -86,7 +86,7 @@ fn a_message_that_went_to_the_source_is_not_stored_again_after_the_promotion() {
 }
 
 #[test]
-fn only_a_message_that_the_group_has_passed_is_taken_over() {
+fn takeover_applies_only_to_messages_behind_the_pop_cursor() {
     let mut bench = mirrored();
     let reset = OffsetUpdate {
         group: "G".to_owned(),

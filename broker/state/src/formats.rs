@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_that_is_known_is_let_through_and_what_comes_after_it_is_not() {
+    fn known_formats_are_accepted_and_newer_ones_rejected() {
         for (kind, format) in FRAMES {
             let known = format.known as u8;
             assert_eq!(check_frame(&[*kind, known]), Ok(()));
@@ -227,7 +227,7 @@ mod tests {
 
     /// All replicas have refused them alike, and go on doing so.
     #[test]
-    fn what_no_release_wrote_is_left_to_its_reader() {
+    fn format_check_leaves_malformed_frames_to_the_decoder() {
         for frame in [&[][..], &[1], &[0, 1], &[4, 1], &[11, 1], &[12, 200], &[2, 0]] {
             assert_eq!(check_frame(frame), Ok(()), "{frame:?}");
         }

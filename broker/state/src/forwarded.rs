@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn both_versions_have_these_bytes_and_one_digest() {
+    fn both_record_versions_match_golden_bytes_and_share_a_digest() {
         let items = [(9, 0), (8, 1)].map(|(sequence, slot)| ForwardedItem {
             ingress: 3,
             sequence,
@@ -457,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_seen_before_is_answered_with_what_was_stored() {
+    fn duplicate_sequence_returns_stored_position() {
         let mut bench = Bench::default();
         bench.entry(7, &[mark(1, 10), mark(1, 11), mark(2, 10)]);
         assert_eq!(bench.state.seen(&mark(1, 11)), SequenceStatus::Stored(at(7, 1)));
@@ -477,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_too_old_is_forgotten_only_when_it_was_sent_before() {
+    fn expired_sequence_is_reported_forgotten_only_on_retry() {
         let mut bench = Bench::default();
         bench.entry(1, &[mark(1, 5)]);
         bench.entry(2, &[mark(1, 5 + SEQUENCES_PER_INGRESS)]);
@@ -501,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ingress_silent_for_longest_makes_room() {
+    fn least_recently_active_ingress_is_evicted_at_capacity() {
         let mut bench = Bench::default();
         for ingress in 0..INGRESSES_MAX as u64 {
             bench.entry(ingress + 1, &[mark(ingress, 1), mark((ingress + 1) % 3, 100 + ingress)]);

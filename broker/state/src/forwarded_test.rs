@@ -34,7 +34,7 @@ fn repeated(log_index: u64, slot: u16, queue_offset: i64) -> Reply {
 }
 
 #[test]
-fn a_message_sent_again_is_answered_with_where_it_is_and_stored_once() {
+fn retried_message_is_stored_once_and_returns_original_position() {
     let mut bench = Bench::default();
     bench.assign_topic("T", 1);
     assert_eq!(bench.append(&[("T", 0, 10)]), [appended(0)]);
@@ -53,7 +53,7 @@ fn a_message_sent_again_is_answered_with_where_it_is_and_stored_once() {
 }
 
 #[test]
-fn a_message_sent_again_within_its_entry_is_stored_once() {
+fn message_retried_within_one_entry_is_stored_once() {
     let mut bench = Bench::default();
     bench.assign_topic("T", 1);
     let replies = bench.forward(&[mark(1, 7), mark(1, 8), again(mark(1, 7))]);
@@ -67,7 +67,7 @@ fn batch(mark: ForwardMark) -> [ForwardMark; 3] {
 }
 
 #[test]
-fn a_batch_sent_again_is_recognised_as_a_whole() {
+fn retried_batch_is_fully_deduplicated() {
     let mut bench = Bench::default();
     bench.assign_topic("T", 1);
     let replies = bench.forward(&[&[mark(1, 0)], &batch(mark(1, 1))[..]].concat());
@@ -83,7 +83,7 @@ fn a_batch_sent_again_is_recognised_as_a_whole() {
 }
 
 #[test]
-fn a_batch_sent_again_within_its_entry_is_stored_once() {
+fn batch_retried_within_one_entry_is_stored_once() {
     let mut bench = Bench::default();
     bench.assign_topic("T", 1);
     let replies = bench.forward(&[batch(mark(1, 0)), batch(again(mark(1, 0)))].concat());
@@ -104,7 +104,7 @@ fn a_batch_sent_again_within_its_entry_is_stored_once() {
 }
 
 #[test]
-fn a_refused_message_is_new_when_it_is_sent_again() {
+fn rejected_message_is_treated_as_new_on_retry() {
     let mut bench = Bench::default();
     assert_eq!(bench.forward(&[mark(1, 0)]), [Reply::Refused(Refusal::TopicNotExist)]);
     assert_eq!(bench.state, State::default());
@@ -114,7 +114,7 @@ fn a_refused_message_is_new_when_it_is_sent_again() {
 }
 
 #[test]
-fn a_message_sent_again_too_late_is_refused() {
+fn retry_outside_deduplication_window_is_rejected() {
     let mut bench = Bench::default();
     bench.assign_topic("T", 1);
     for sequence in 0..=SEQUENCES_PER_INGRESS {
@@ -147,7 +147,7 @@ fn first_ingress_dropped() -> Bench {
 }
 
 #[test]
-fn a_message_of_a_dropped_ingress_sent_again_is_refused() {
+fn retry_from_evicted_ingress_is_rejected() {
     let mut bench = first_ingress_dropped();
     let forgotten = Reply::Refused(Refusal::Forgotten);
     assert_eq!(bench.forward(&[again(mark(1, 0))]), [forgotten]);
@@ -156,7 +156,7 @@ fn a_message_of_a_dropped_ingress_sent_again_is_refused() {
 }
 
 #[test]
-fn an_ingress_that_comes_back_has_forgotten_what_it_sent_before() {
+fn returning_ingress_cannot_retry_sequences_from_before_eviction() {
     let mut bench = first_ingress_dropped();
     assert!(matches!(bench.forward(&[mark(1, 1)])[..], [Reply::Appended { .. }]));
     let forgotten = Reply::Refused(Refusal::Forgotten);
@@ -164,14 +164,14 @@ fn an_ingress_that_comes_back_has_forgotten_what_it_sent_before() {
 }
 
 #[test]
-fn an_ingress_that_comes_back_is_reloaded_without_what_was_dropped() {
+fn returning_ingress_reloads_without_evicted_sequences() {
     let mut bench = first_ingress_dropped();
     assert!(matches!(bench.forward(&[mark(1, 1)])[..], [Reply::Appended { .. }]));
     bench.check_records();
 }
 
 #[test]
-fn an_ingress_dropped_and_back_within_an_entry_is_reloaded_as_it_was() {
+fn ingress_evicted_and_readded_in_one_entry_reloads_unchanged() {
     let mut bench = Bench::default();
     bench.assign_topic("T", 1);
     let mut marks: Vec<_> = (1..=INGRESSES_MAX as u64 + 1).map(|ingress| mark(ingress, 0)).collect();

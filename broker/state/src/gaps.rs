@@ -124,7 +124,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn gaps_answer_like_a_list_of_offsets(
+        fn gap_queries_match_offset_list_model(
             ranges in prop::collection::vec((0_i64..40, 0_i64..6), 0..8),
             from in 0_i64..50,
             to in 0_i64..50,

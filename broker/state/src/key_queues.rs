@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn multiples_use_the_plain_remainder() {
+    fn growth_by_multiples_maps_keys_by_plain_modulo() {
         for config in [grown(&[16]), grown(&[2, 8, 16])] {
             for hash in (-50..50).chain([i32::MIN, i32::MAX]) {
                 assert_eq!(queue_of(&config, hash), hash.rem_euclid(16) as u32);
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mapping_of_the_proxy_outlasts_a_change_of_settings() {
+    fn proxy_mapping_survives_topic_config_change() {
         let (mut present, mut changed) = (grown(&[100]), grown(&[100]));
         use_proxy_mapping(&mut present);
         record_growth(Some(&present), &mut changed);
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn users_cannot_change_the_earlier_counts() {
+    fn users_cannot_change_earlier_queue_counts() {
         let present = grown(&[2, 2, 3, 8]);
         let mut changed = grown(&[5, 8]);
         record_growth(Some(&present), &mut changed);
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_refuses_only_the_keys_that_have_left_it() {
+    fn queue_rejects_only_keys_remapped_to_another_queue() {
         let mut bench = Bench::default();
         let mut topic = assignment("T", 1, Some(0));
         assert_eq!(bench.assign(topic.clone()), Reply::Done);

@@ -315,7 +315,7 @@ fn consumer_offsets_are_stored_as_given() {
 }
 
 #[test]
-fn offsets_of_unknown_queues_are_left_out_of_a_larger_update() {
+fn batch_offset_update_skips_unknown_queues() {
     let mut bench = Bench::default();
     assert_eq!(bench.assign(assignment("T", 3, [0, 2])), Reply::Done);
     let of = |topic: &str, queue| OffsetUpdate {
@@ -334,7 +334,7 @@ fn offsets_of_unknown_queues_are_left_out_of_a_larger_update() {
 }
 
 #[test]
-fn deleting_a_topic_forgets_its_offsets_and_locks_but_no_others() {
+fn deleting_topic_removes_only_its_offsets_and_locks() {
     let mut bench = Bench::default();
     bench.assign_topic("T", 1);
     bench.assign_topic("TT", 1);
@@ -355,7 +355,7 @@ fn deleting_a_topic_forgets_its_offsets_and_locks_but_no_others() {
 }
 
 #[test]
-fn a_late_delete_leaves_a_topic_made_again_with_its_offsets_and_locks() {
+fn stale_delete_keeps_recreated_topic_with_its_offsets_and_locks() {
     let mut bench = Bench::default();
     let mut again = assignment("T", 1, [0]);
     again.uid = UID + 1;
@@ -380,7 +380,7 @@ fn a_late_delete_leaves_a_topic_made_again_with_its_offsets_and_locks() {
 }
 
 #[test]
-fn a_lock_is_held_for_a_lease_after_its_last_renewal() {
+fn lock_expires_one_lease_after_last_renewal() {
     let mut bench = Bench::default();
     bench.assign_topic("T", 4);
     assert_eq!(bench.apply(lock("c1", &[0, 1], 1_000)), locked(&[0, 1]));
@@ -404,7 +404,7 @@ fn a_lock_is_held_for_a_lease_after_its_last_renewal() {
 }
 
 #[test]
-fn a_locks_fence_grows_with_every_owner_and_not_by_renewal() {
+fn lock_fence_increases_on_owner_change_but_not_on_renewal() {
     let mut bench = Bench::default();
     bench.assign_topic("T", 4);
     let fence = |bench: &Bench| bench.state.locks.get("CG", "T", 0).unwrap().fence;
@@ -418,7 +418,7 @@ fn a_locks_fence_grows_with_every_owner_and_not_by_renewal() {
 }
 
 #[test]
-fn an_older_clock_does_not_shorten_a_lock() {
+fn renewal_with_earlier_timestamp_does_not_shorten_lock() {
     let mut bench = Bench::default();
     bench.assign_topic("T", 4);
     bench.apply(lock("c1", &[0], 100_000));
@@ -432,7 +432,7 @@ fn an_older_clock_does_not_shorten_a_lock() {
 }
 
 #[test]
-fn only_the_holder_unlocks() {
+fn only_lock_holder_can_unlock() {
     let mut bench = Bench::default();
     bench.assign_topic("T", 4);
     bench.apply(lock("c1", &[0, 1], 0));
@@ -449,7 +449,7 @@ fn only_the_holder_unlocks() {
 }
 
 #[test]
-fn expired_locks_are_swept_when_there_are_too_many() {
+fn expired_locks_are_swept_at_capacity() {
     let mut bench = Bench::default();
     let queues: Vec<u32> = (0..QUEUES_PER_TOPIC_MAX).collect();
     bench.assign_topic("T", QUEUES_PER_TOPIC_MAX);
@@ -472,7 +472,7 @@ fn expired_locks_are_swept_when_there_are_too_many() {
 }
 
 #[test]
-fn forgetting_a_subscription_group_takes_members_and_locks_and_offsets_if_asked() {
+fn deleting_group_removes_members_locks_and_optionally_offsets() {
     let mut bench = Bench::default();
     bench.assign_slots();
     bench.assign_topic("T", 1);
@@ -512,7 +512,7 @@ fn forgetting_a_subscription_group_takes_members_and_locks_and_offsets_if_asked(
 }
 
 #[test]
-fn a_lock_of_another_group_stays_when_a_group_is_forgotten() {
+fn deleting_group_keeps_locks_of_other_groups() {
     let mut bench = Bench::default();
     bench.assign_topic("T", 4);
     bench.apply(lock("c1", &[0], 0));
@@ -525,7 +525,7 @@ fn a_lock_of_another_group_stays_when_a_group_is_forgotten() {
 }
 
 #[test]
-fn a_digest_point_is_an_effect_only() {
+fn digest_point_emits_effect_without_changing_state() {
     let mut bench = Bench::default();
     let before = bench.state.clone();
     assert_eq!(bench.apply(Command::DigestPoint { nonce: 4 }), Reply::Done);

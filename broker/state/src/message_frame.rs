@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn heads_have_these_bytes_and_are_read_again() {
+    fn frame_heads_match_golden_bytes_and_round_trip() {
         let append = append();
         assert_eq!(parse(&append).unwrap().0, None);
         for (head, bytes) in heads() {
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn any_cut_and_an_unknown_version_are_refused() {
+    fn truncated_frame_and_unknown_version_are_rejected() {
         for (head, _) in heads() {
             let mut out = BytesMut::new();
             head.put(&mut out);

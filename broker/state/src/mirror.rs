@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_next_offset_of_the_source_is_stored() {
+    fn mirror_accepts_only_the_next_source_offset() {
         let (mut bench, uid) = linked();
         assert_eq!(bench.append(&[("T", 0, 5)]), [Reply::Refused(Refusal::Mirrored)]);
         let mut mirror = |offset| bench.message(("T", 0, 7), FrameHead::Mirror { uid, offset });
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn the_source_makes_gaps_and_a_recovery_does_not() {
+    fn mirror_applies_source_gaps_but_not_recovery_gaps() {
         let (mut bench, uid) = linked();
         let skip = |from, to| {
             Command::SkipMirrored(MirrorSkip {

@@ -153,14 +153,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_that_come_in_order_leave_no_room() {
+    fn ascending_inserts_leave_little_spare_capacity() {
         let chunks: ChunkedMap<u64> = (0..100_000).map(|key| (key, ())).collect();
         let room: usize = chunks.chunks.values().map(Vec::capacity).sum();
         assert!(room < 100_000 + CHUNK_MAX, "room for {room}");
     }
 
     #[test]
-    fn keys_that_come_the_other_way_round_share_pieces() {
+    fn descending_inserts_share_chunks() {
         let keys = (0..10_000).rev().chain((20_000..30_000).rev());
         let chunks: ChunkedMap<u64> = keys.map(|key| (key, ())).collect();
         assert!(
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn few_that_stay_take_little() {
+    fn sparse_chunks_shrink_after_removals() {
         let mut chunks: ChunkedMap<u64> = (0..100_000).map(|key| (key, ())).collect();
         for key in (0..100_000).filter(|key| key % 50 != 0) {
             chunks.remove(key);
@@ -182,7 +182,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_what_a_plain_map_is(
+        fn chunked_map_matches_btree_map(
             steps in prop::collection::vec((0..600_u64, any::<bool>()), 0..800),
             from in 0..600_u64,
             length in 0..600_u64,

@@ -143,7 +143,7 @@ impl Copier {
 }
 
 #[test]
-fn parts_have_about_the_size_that_is_asked_for_and_everything_in_them() {
+fn delta_splits_into_parts_of_requested_size_without_loss() {
     let mut bench = owning();
     for number in 0..100 {
         bench.apply(offset(&format!("G{number:03}"), number));
@@ -159,7 +159,7 @@ fn parts_have_about_the_size_that_is_asked_for_and_everything_in_them() {
 }
 
 #[test]
-fn only_what_changed_is_sent_after_the_first_time() {
+fn delta_contains_only_changed_groups() {
     let mut bench = owning();
     for group in ["A", "B", "C"] {
         bench.apply(offset(group, 1));
@@ -173,7 +173,7 @@ fn only_what_changed_is_sent_after_the_first_time() {
 }
 
 #[test]
-fn a_sealed_queue_keeps_its_state_until_it_is_delivered_and_forgets_it_bit_by_bit() {
+fn sealed_queue_keeps_state_until_delivered_then_drops_it_in_batches() {
     let (mut old, mut new) = (owning(), Bench::default());
     let groups = GROUPS_FORGOTTEN_PER_COMMAND_MAX + 10;
     for number in 0..groups {
@@ -204,7 +204,7 @@ fn a_sealed_queue_keeps_its_state_until_it_is_delivered_and_forgets_it_bit_by_bi
 }
 
 #[test]
-fn what_was_copied_for_a_move_that_is_given_up_is_forgotten() {
+fn aborted_move_discards_copied_state() {
     let (mut old, mut new) = (owning(), Bench::default());
     old.apply(offset("G", 3));
     new.apply(reserve(2));
@@ -221,7 +221,7 @@ fn what_was_copied_for_a_move_that_is_given_up_is_forgotten() {
 }
 
 #[test]
-fn a_queue_that_comes_back_does_not_mix_with_what_was_kept_of_it() {
+fn returning_queue_discards_stale_local_state() {
     let (mut a, mut b) = (owning(), Bench::default());
     a.apply(offset("A", 1));
     b.apply(reserve(2));
@@ -337,7 +337,7 @@ fn command(act: &Act, old: &Bench) -> Command {
 
 proptest! {
     #[test]
-    fn the_queue_opens_with_what_was_sealed(acts in acts()) {
+    fn moved_queue_opens_with_state_at_seal(acts in acts()) {
         let (mut old, mut new) = (owning(), Bench::default());
         new.apply(reserve(2));
         let mut copies = 0..;

@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_have_these_bytes() {
+    fn record_keys_match_golden_bytes() {
         let key = KeyBuilder::new(CONSUMER_OFFSET).name("CG").name("T").u32(3).finish();
         assert_eq!(key, [7, 2, b'C', b'G', 1, b'T', 0, 0, 0, 3]);
         assert_eq!(
@@ -225,13 +225,13 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_id_is_topic_and_number() {
+    fn queue_id_packs_topic_and_queue_number() {
         let id = QueueId::new(u32::MAX, 7);
         assert_eq!((id.topic(), id.queue()), (u32::MAX, 7));
     }
 
     #[test]
-    fn the_end_of_a_prefix_carries() {
+    fn after_prefix_carries_on_byte_overflow() {
         assert_eq!(after_prefix(vec![1, 0xff]), [2]);
         assert_eq!(after_prefix(vec![1, 2]), [1, 3]);
     }

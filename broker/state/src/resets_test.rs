@@ -51,7 +51,7 @@ fn stored(bench: &Bench) -> (Option<i64>, Option<i64>) {
 }
 
 #[test]
-fn what_consumers_say_counts_again_once_they_are_where_they_should_be() {
+fn offset_commits_are_ignored_until_consumer_reaches_reset_offset() {
     let mut bench = owning();
     assert_eq!(bench.apply(reset(7)), Reply::Done);
     assert_eq!(bench.effects.resets, [("T".to_owned(), 1)], "long polls are woken");
@@ -68,7 +68,7 @@ fn what_consumers_say_counts_again_once_they_are_where_they_should_be() {
 }
 
 #[test]
-fn one_that_nobody_notices_can_be_ended() {
+fn end_reset_clears_pending_reset() {
     let mut bench = owning();
     bench.apply(reset(7));
     let end = Command::EndReset {
@@ -83,7 +83,7 @@ fn one_that_nobody_notices_can_be_ended() {
 }
 
 #[test]
-fn it_goes_with_its_queue() {
+fn pending_reset_moves_with_its_queue() {
     let (mut old, mut new) = (owning(), Bench::default());
     old.apply(reset(7));
     assert!(old.state.bytes_of_queue("T", 1) > 0);
@@ -108,7 +108,7 @@ fn it_goes_with_its_queue() {
 }
 
 #[test]
-fn it_is_gone_with_its_topic_and_its_group() {
+fn deleting_topic_or_group_removes_pending_reset() {
     let forget = Command::ForgetSubscriptionGroup {
         group: "G".to_owned(),
         clean_offsets: false,
@@ -123,7 +123,7 @@ fn it_is_gone_with_its_topic_and_its_group() {
 }
 
 #[test]
-fn a_queue_that_is_not_here_has_none() {
+fn reset_of_unknown_topic_is_rejected() {
     let mut bench = Bench::default();
     assert_eq!(bench.apply(reset(7)), Reply::Refused(Refusal::TopicNotExist));
     assert_eq!(bench.state.resets, Resets::default());
@@ -131,7 +131,7 @@ fn a_queue_that_is_not_here_has_none() {
 }
 
 #[test]
-fn overdue_ones_make_room() {
+fn overdue_resets_are_evicted_at_capacity() {
     let (mut resets, mut effects) = (Resets::default(), Effects::default());
     let at = |at_ms| Reset { offset: 7, at_ms };
     for number in 0..RESETS_MAX {

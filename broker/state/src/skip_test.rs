@@ -93,7 +93,7 @@ fn a_recovery_adds_its_gap_once() {
 }
 
 #[test]
-fn known_ends_raise_only_their_queues_and_come_before_the_gap() {
+fn known_ends_advance_only_matching_queues_before_gap_is_added() {
     let mut bench = bench();
     let ends = vec![
         known_end(UID, 0, 2),
@@ -166,7 +166,7 @@ fn gaps_are_bounded_and_dropped_only_before_the_first_message() {
 }
 
 #[test]
-fn messages_relayed_after_a_recovery_are_not_taken_for_duplicates() {
+fn messages_relayed_after_recovery_are_not_treated_as_duplicates() {
     let (mut survivor, mut target) = (bench(), Bench::default());
     let wait = FrameHead::Wait {
         what: WaitKind::Time,
@@ -227,7 +227,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 proptest! {
     #[test]
-    fn a_queue_with_gaps_is_what_a_list_of_offsets_says(steps in prop::collection::vec(step(), 1..60)) {
+    fn queue_with_gaps_matches_offset_list_model(steps in prop::collection::vec(step(), 1..60)) {
         let (mut here, mut other) = (Bench::default(), Bench::default());
         here.assign(assignment("T", 2, [0]));
         // The retained messages of the open segment: offset, log index, and whether it is archived.

@@ -130,7 +130,7 @@ fn names(bench: &Bench) -> Vec<&str> {
 }
 
 #[test]
-fn members_go_with_their_slot_and_nobody_is_told() {
+fn members_move_with_their_slot_without_notification() {
     let (mut old, mut new) = (owning(), Bench::default());
     let (same, other) = (other_group(true), other_group(false));
     assert_eq!(old.apply(join("c1", &[CG, &same, &other])), joined(true));
@@ -171,7 +171,7 @@ fn members_go_with_their_slot_and_nobody_is_told() {
 }
 
 #[test]
-fn a_heartbeat_at_another_node_changes_nothing_while_its_slot_moves() {
+fn heartbeat_via_another_node_changes_nothing_during_slot_move() {
     let Command::Join(at_first) = join("c1", &[CG]) else {
         unreachable!()
     };
@@ -195,7 +195,7 @@ fn a_heartbeat_at_another_node_changes_nothing_while_its_slot_moves() {
 }
 
 #[test]
-fn nobody_joins_where_no_slot_is() {
+fn join_is_rejected_without_local_slot() {
     let mut bench = Bench::default();
     assert_eq!(bench.apply(join("c1", &[CG])), Reply::Refused(Refusal::TopicNotExist));
     let others = (0..SLOTS).filter(|number| *number != slot(CG));
@@ -205,7 +205,7 @@ fn nobody_joins_where_no_slot_is() {
 }
 
 #[test]
-fn a_slot_on_its_way_is_known_until_it_is_open_elsewhere() {
+fn source_reports_moving_slot_until_delivery_is_confirmed() {
     let (mut old, mut new) = (owning(), Bench::default());
     let other = other_group(false);
     old.apply(join("c1", &[CG, &other]));
@@ -240,7 +240,7 @@ fn a_slot_on_its_way_is_known_until_it_is_open_elsewhere() {
 }
 
 #[test]
-fn a_group_forgotten_while_its_slot_is_on_its_way_does_not_arrive() {
+fn group_deleted_during_slot_move_is_not_transferred() {
     let (mut old, mut new) = (owning(), Bench::default());
     let same = other_group(true);
     old.apply(join("c1", &[CG, &same]));
@@ -259,7 +259,7 @@ fn a_group_forgotten_while_its_slot_is_on_its_way_does_not_arrive() {
 }
 
 #[test]
-fn what_goes_along_is_weighed() {
+fn slot_size_counts_only_its_own_consumer_groups() {
     let mut bench = owning();
     let weigh = |bench: &Bench| bench.state.bytes_of_queue(TOPIC, slot(CG));
     assert_eq!(weigh(&bench), 0);
@@ -311,7 +311,7 @@ proptest! {
     /// Three Raft groups, one slot: at most one of them takes members in and out, and wherever the slot is, its members
     /// are the clients whose joins and leaves were carried out, in that order.
     #[test]
-    fn there_is_one_writer_and_no_member_is_lost_or_doubled(acts in acts()) {
+    fn slot_moves_keep_one_writer_and_never_lose_or_duplicate_members(acts in acts()) {
         let mut groups = [owning(), Bench::default(), Bench::default()];
         let mut members: BTreeSet<String> = BTreeSet::new();
         let mut said: Vec<(usize, Command)> = Vec::new();

@@ -93,7 +93,7 @@ fn messages_of_one_entry_and_queue_are_one_batch() {
 }
 
 #[test]
-fn store_time_never_goes_back_in_a_queue() {
+fn store_time_is_monotonic_within_a_queue() {
     let mut bench = Bench::default();
     bench.assign_topic("A", 1);
     assert_eq!(
@@ -106,7 +106,7 @@ fn store_time_never_goes_back_in_a_queue() {
 }
 
 #[test]
-fn a_message_for_what_is_not_there_is_refused_and_takes_no_offset() {
+fn append_to_unknown_topic_or_queue_is_rejected_and_uses_no_offset() {
     let mut bench = Bench::default();
     bench.assign_topic("A", 1);
     assert_eq!(bench.append(&[("X", 0, 10)]), refused(Refusal::TopicNotExist));
@@ -136,7 +136,7 @@ fn a_topic_without_write_permission_refuses_messages() {
 }
 
 #[test]
-fn another_generation_is_refused() {
+fn append_with_wrong_generation_is_rejected() {
     let mut bench = Bench::default();
     let third = OpenQueue {
         generation: 3,
@@ -173,7 +173,7 @@ fn another_generation_is_refused() {
 }
 
 #[test]
-fn a_queue_of_another_group_is_refused_and_takes_no_offset() {
+fn append_to_queue_of_another_group_is_rejected_and_uses_no_offset() {
     let mut bench = Bench::default();
     assert_eq!(bench.assign(assignment("A", 4, [1, 3])), Reply::Done);
     assert_eq!(numbers(&bench, "A"), [1, 3]);
@@ -194,7 +194,7 @@ fn a_queue_of_another_group_is_refused_and_takes_no_offset() {
 }
 
 #[test]
-fn a_topic_without_queues_here_is_known_and_takes_no_message() {
+fn topic_without_local_queues_exists_but_rejects_appends() {
     let mut bench = Bench::default();
     assert_eq!(bench.assign(assignment("A", 2, [])), Reply::Done);
     assert_eq!(numbers(&bench, "A"), [0; 0]);
@@ -225,7 +225,7 @@ fn a_newer_assignment_opens_further_queues_and_keeps_messages() {
 }
 
 #[test]
-fn an_open_queue_stays_as_it_is() {
+fn assignment_does_not_modify_open_queue() {
     let mut bench = Bench::default();
     bench.assign_topic("A", 1);
     bench.append(&[("A", 0, 10)]);
@@ -295,7 +295,7 @@ fn an_assignment_that_is_not_newer_changes_nothing() {
 }
 
 #[test]
-fn another_topic_of_the_name_is_refused_until_the_first_is_deleted() {
+fn topic_with_same_name_is_rejected_until_original_is_deleted() {
     let mut bench = Bench::default();
     bench.assign_topic("A", 2);
     bench.append(&[("A", 0, 10)]);
@@ -341,7 +341,7 @@ fn the_queue_count_grows_and_never_shrinks() {
 }
 
 #[test]
-fn a_queue_that_cannot_be_is_not_opened() {
+fn assignment_with_invalid_queues_is_rejected() {
     let mut bench = Bench::default();
     let mut refuse = |queues, open| {
         let wrong = Assignment {
@@ -359,7 +359,7 @@ fn a_queue_that_cannot_be_is_not_opened() {
 }
 
 #[test]
-fn only_queues_that_are_here_count_towards_the_limit() {
+fn only_local_queues_count_towards_queue_limit() {
     let mut bench = Bench::default();
     bench.assign_topic("A", 2);
     assert_eq!(bench.assign(assignment("B", 9, [4])), Reply::Done);
@@ -378,7 +378,7 @@ fn only_queues_that_are_here_count_towards_the_limit() {
 }
 
 #[test]
-fn a_queue_named_twice_is_one_queue() {
+fn duplicate_queue_in_assignment_is_opened_once() {
     let mut bench = Bench::default();
     let twice = Assignment {
         open: vec![opened(0, 5), opened(0, 9)],
@@ -390,7 +390,7 @@ fn a_queue_named_twice_is_one_queue() {
 }
 
 #[test]
-fn a_topic_made_again_has_new_queues() {
+fn recreated_topic_starts_with_new_queues() {
     let mut bench = Bench::default();
     bench.assign_topic("A", 1);
     bench.append(&[("A", 0, 10)]);
@@ -407,7 +407,7 @@ fn a_topic_made_again_has_new_queues() {
 }
 
 #[test]
-fn a_trim_moves_each_queue_behind_the_entry() {
+fn trim_advances_min_offset_of_each_queue() {
     let mut bench = Bench::default();
     bench.assign_topic("A", 3);
     bench.append(&[("A", 0, 10), ("A", 0, 10), ("A", 1, 10)]);
@@ -425,7 +425,7 @@ fn a_trim_moves_each_queue_behind_the_entry() {
 }
 
 #[test]
-fn a_trim_passes_over_queues_of_other_groups() {
+fn trim_skips_queues_of_other_groups() {
     let mut bench = Bench::default();
     assert_eq!(bench.assign(assignment("A", 5, [1, 4])), Reply::Done);
     bench.append(&[("A", 4, 10), ("A", 1, 10)]);
@@ -439,7 +439,7 @@ fn a_trim_passes_over_queues_of_other_groups() {
 }
 
 #[test]
-fn a_trim_beyond_the_log_is_refused_and_an_old_one_changes_nothing() {
+fn trim_beyond_log_is_rejected_and_stale_trim_is_ignored() {
     let mut bench = Bench::default();
     bench.assign_topic("A", 1);
     bench.append(&[("A", 0, 10)]);
@@ -456,7 +456,7 @@ fn a_trim_beyond_the_log_is_refused_and_an_old_one_changes_nothing() {
 }
 
 #[test]
-fn a_queue_is_recorded_once_nothing_came_for_long() {
+fn queue_record_is_written_once_queue_becomes_idle() {
     let mut bench = Bench::default();
     bench.assign_topic("A", 2);
     bench.append(&[("A", 0, 1), ("A", 1, 1)]);
@@ -481,7 +481,7 @@ fn a_queue_is_recorded_once_nothing_came_for_long() {
 }
 
 #[test]
-fn a_queue_records_bytes_do_not_change() {
+fn queue_record_matches_golden_bytes() {
     let queue = Segment {
         generation: 1,
         start: 1,
@@ -512,7 +512,7 @@ fn a_queue_records_bytes_do_not_change() {
 }
 
 #[test]
-fn the_records_of_an_assignment_do_not_change() {
+fn assignment_records_match_golden_bytes() {
     let mut bench = Bench::default();
     bench.assign_topic("other", 1);
     let mut assigned = Assignment {
@@ -552,7 +552,7 @@ fn the_records_of_an_assignment_do_not_change() {
 }
 
 #[test]
-fn a_deleted_topics_records_go() {
+fn deleting_topic_removes_its_records() {
     let mut bench = Bench::default();
     bench.assign_topic("A", 1);
     assert_eq!(bench.assign(assignment("B", 3, [0, 2])), Reply::Done);
@@ -574,7 +574,7 @@ fn a_deleted_topics_records_go() {
 }
 
 #[test]
-fn records_that_do_not_fit_together_are_refused() {
+fn inconsistent_records_are_rejected_on_load() {
     let mut bench = Bench::default();
     assert_eq!(bench.assign(assignment("A", 3, [2])), Reply::Done);
     let records: Vec<_> = bench

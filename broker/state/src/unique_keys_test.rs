@@ -50,7 +50,7 @@ fn known(reply: Reply, raft_group: u16, log_index: u64, queue_offset: i64) {
 }
 
 #[test]
-fn a_message_sent_again_is_stored_once_while_its_key_is_remembered() {
+fn resent_message_is_deduplicated_while_its_key_is_in_the_window() {
     let mut bench = bench();
     assert_eq!(send(&mut bench, "a"), stored(0));
     let entry = bench.log_index;
@@ -63,7 +63,7 @@ fn a_message_sent_again_is_stored_once_while_its_key_is_remembered() {
 }
 
 #[test]
-fn a_topic_that_remembers_no_more_forgets_all() {
+fn disabling_deduplication_clears_unique_keys() {
     let mut bench = bench();
     assert_eq!(send(&mut bench, "a"), stored(0));
     assert_eq!(bench.assign(topic(0, 2, true)), Reply::Done);
@@ -74,7 +74,7 @@ fn a_topic_that_remembers_no_more_forgets_all() {
 }
 
 #[test]
-fn keys_go_along_with_their_queue_and_say_where_the_messages_are() {
+fn unique_keys_move_with_queue_and_keep_original_positions() {
     const GENERATION: u32 = 2;
     const OLD_GROUP: u16 = 7;
     let step = MoveStep {
@@ -114,7 +114,7 @@ fn keys_go_along_with_their_queue_and_say_where_the_messages_are() {
 }
 
 #[test]
-fn at_the_logged_limit_the_largest_window_loses_keys_and_a_new_queue_still_deduplicates() {
+fn key_limit_evicts_from_largest_window_and_admits_new_queue() {
     let (mut keys, mut effects) = (UniqueKeys::default(), Effects::default());
     let key = |hash: u64| {
         let (log_index, slot, queue_offset, store_time) = (1, 0, hash as i64, TIME);

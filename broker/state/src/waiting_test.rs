@@ -73,14 +73,14 @@ fn seal(bench: &mut Bench) {
 }
 
 #[test]
-fn an_id_is_a_place_in_the_log() {
+fn waiting_id_encodes_log_index_and_slot() {
     let id = WaitingId::new(1 << 39, 2_047);
     assert_eq!((id.log_index(), id.slot()), (1 << 39, 2_047));
     assert!(WaitingId::new(5, 2_047) < WaitingId::new(6, 0));
 }
 
 #[test]
-fn a_message_that_waits_is_in_no_queue_until_it_is_delivered_once() {
+fn waiting_message_enters_queue_only_on_delivery_and_only_once() {
     let mut bench = bench();
     let id = wait(&mut bench, 0, WaitKind::Time, 100);
     assert_eq!(bench.state.topics.queue("T", 0).unwrap().1.max_offset, 0);
@@ -101,7 +101,7 @@ fn a_message_that_waits_is_in_no_queue_until_it_is_delivered_once() {
 }
 
 #[test]
-fn the_most_urgent_queue_comes_first_and_each_in_order_of_time() {
+fn due_queues_and_their_messages_are_ordered_by_due_time() {
     let mut bench = bench();
     let late = wait(&mut bench, 0, WaitKind::Time, 300);
     let first = wait(&mut bench, 0, WaitKind::Time, 200);
@@ -148,7 +148,7 @@ fn a_half_message_is_delivered_only_when_committed_and_only_once() {
 }
 
 #[test]
-fn producers_are_asked_a_bounded_number_of_times() {
+fn transaction_checks_are_bounded() {
     let mut bench = bench();
     let id = wait(&mut bench, 0, WaitKind::Half, 100);
     let ask = |bench: &mut Bench, counted| {
@@ -177,7 +177,7 @@ fn producers_are_asked_a_bounded_number_of_times() {
 }
 
 #[test]
-fn what_is_due_for_a_queue_that_left_goes_through_its_outbox() {
+fn due_messages_of_moved_queue_are_dispatched_through_outbox() {
     let mut bench = bench();
     let ids = [
         wait(&mut bench, 0, WaitKind::Time, 100),
@@ -218,7 +218,7 @@ fn what_is_due_for_a_queue_that_left_goes_through_its_outbox() {
 }
 
 #[test]
-fn a_number_of_a_source_is_stored_once_also_when_the_queue_moves() {
+fn relayed_sequence_is_deduplicated_across_queue_move() {
     let relay = |bench: &mut Bench, source, sequence| {
         bench.message(
             ("T", 0, 7),
@@ -271,7 +271,7 @@ fn a_number_of_a_source_is_stored_once_also_when_the_queue_moves() {
 }
 
 #[test]
-fn what_waits_keeps_its_entry_until_it_is_carried_forward() {
+fn waiting_message_blocks_trim_until_carried_forward() {
     let mut bench = bench();
     bench.append(&[("T", 1, 1)]);
     let id = wait(&mut bench, 0, WaitKind::Time, 100);
@@ -300,7 +300,7 @@ fn what_waits_keeps_its_entry_until_it_is_carried_forward() {
 }
 
 #[test]
-fn a_deleted_topic_takes_what_waits_for_it_along() {
+fn deleting_topic_removes_its_waiting_messages() {
     let mut bench = bench();
     wait(&mut bench, 0, WaitKind::Time, 100);
     wait(&mut bench, 1, WaitKind::Half, 100);
@@ -344,7 +344,7 @@ fn moves() -> impl Strategy<Value = Vec<Move>> {
 
 proptest! {
     #[test]
-    fn every_message_ends_once_and_records_say_what_is(moves in moves()) {
+    fn waiting_messages_resolve_at_most_once_and_records_match_state(moves in moves()) {
         let mut bench = bench();
         let mut ids = Vec::new();
         let (mut delivered, mut taken_back) = (0, 0);
@@ -396,7 +396,7 @@ proptest! {
 }
 
 #[test]
-fn what_is_due_of_several_queues_comes_in_order_of_time() {
+fn due_messages_of_several_queues_are_merged_by_due_time() {
     let mut bench = bench();
     let times = [(0, 50), (1, 20), (0, 10), (1, 40), (0, 30), (1, 10), (1, 35)];
     for (queue, due_ms) in times {
@@ -416,7 +416,7 @@ fn what_is_due_of_several_queues_comes_in_order_of_time() {
 }
 
 #[test]
-fn what_a_wrong_clock_had_wait_waits_until_another_time() {
+fn set_due_reschedules_waiting_message() {
     let mut bench = bench();
     let id = wait(&mut bench, 0, WaitKind::Time, 900_000_000);
     assert_eq!(due(&bench, 10), []);

@@ -6,7 +6,7 @@ use super::*;
 /// What RocksDB says that it does with tables and files, where others than these may be unreadable for the RocksDB of the
 /// first release. A new version of RocksDB that has other defaults fails here.
 #[test]
-fn the_form_of_files_is_that_of_the_first_release() {
+fn file_format_matches_first_release() {
     const OPTIONS: [&str; 16] = [
         "format_version=7",
         "checksum=kXXH3",
@@ -49,7 +49,7 @@ fn the_form_of_files_is_that_of_the_first_release() {
 }
 
 #[test]
-fn a_store_of_a_later_form_is_left_alone() {
+fn store_with_newer_format_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("kv");
     drop(Kv::open(&path, &KvSettings::default()).unwrap());
@@ -66,7 +66,7 @@ fn a_store_of_a_later_form_is_left_alone() {
 }
 
 #[test]
-fn a_directory_without_its_head_is_damaged_not_new() {
+fn store_without_current_file_is_reported_as_damaged() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("kv");
     let kv = Kv::open(&path, &KvSettings::default()).unwrap();
@@ -89,7 +89,7 @@ fn a_directory_without_its_head_is_damaged_not_new() {
 }
 
 #[test]
-fn a_damaged_store_is_found_and_not_opened_again_once_given_up() {
+fn scrub_detects_damage_and_abandoned_store_does_not_reopen() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("kv");
     let kv = Kv::open(&path, &KvSettings::default()).unwrap();
@@ -146,7 +146,7 @@ fn the_scrub_finds_damage_behind_the_block_cache() {
 }
 
 #[test]
-fn a_store_that_cannot_merge_a_damaged_table_takes_no_writes_until_it_is_reopened() {
+fn failed_compaction_of_damaged_table_rejects_writes_until_reopen() {
     const TABLES_MAX: u32 = 100;
     let directory = tempfile::tempdir().unwrap();
     let kv = Kv::open(directory.path(), &KvSettings::default()).unwrap();
@@ -178,7 +178,7 @@ fn a_store_that_cannot_merge_a_damaged_table_takes_no_writes_until_it_is_reopene
 }
 
 #[test]
-fn a_store_that_lacks_a_file_is_damaged() {
+fn store_without_manifest_is_reported_as_damaged() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("kv");
     drop(Kv::open(&path, &KvSettings::default()).unwrap());
@@ -191,7 +191,7 @@ fn a_store_that_lacks_a_file_is_damaged() {
 
 /// As on a volume without hard links.
 #[test]
-fn a_copy_holds_all_records_of_its_snapshot_and_is_a_store() {
+fn snapshot_copy_opens_as_store_with_all_records() {
     let directory = tempfile::tempdir().unwrap();
     let kv = Kv::open(&directory.path().join("kv"), &KvSettings::default()).unwrap();
     let records = |from: u32, to: u32| (from..to).map(|number| (number.to_be_bytes().to_vec(), vec![7; 100]));
@@ -238,7 +238,7 @@ fn a_cursor_stays_in_its_range() {
 
 /// Each way to the store comes first after a record was gathered.
 #[test]
-fn what_is_gathered_is_there_for_whatever_comes_next() {
+fn buffered_writes_are_visible_to_subsequent_operations() {
     let directory = tempfile::tempdir().unwrap();
     let open = |name: &str| Kv::open(&directory.path().join(name), &KvSettings::default()).unwrap();
     let kv = open("kv");
@@ -271,7 +271,7 @@ fn what_is_gathered_is_there_for_whatever_comes_next() {
 }
 
 #[test]
-fn what_is_gathered_has_a_bound() {
+fn write_buffer_is_bounded_by_records_and_bytes() {
     let directory = tempfile::tempdir().unwrap();
     let kv = Kv::open(directory.path(), &KvSettings::default()).unwrap();
     for number in 0..BUFFER_RECORDS_MAX {
@@ -301,7 +301,7 @@ fn held_records_are_bounded_and_visible_to_reads() {
 }
 
 #[test]
-fn a_read_that_must_not_wait_for_the_disk_waits_for_no_write() {
+fn memory_only_read_does_not_block_on_writes() {
     let directory = tempfile::tempdir().unwrap();
     let kv = Kv::open(directory.path(), &KvSettings::default()).unwrap();
     let read = |scope| {
@@ -318,7 +318,7 @@ fn a_read_that_must_not_wait_for_the_disk_waits_for_no_write() {
 }
 
 #[test]
-fn a_part_of_an_entry_is_never_written() {
+fn partial_entry_is_never_written() {
     let directory = tempfile::tempdir().unwrap();
     let open = || Kv::open(directory.path(), &KvSettings::default()).unwrap();
     let kv = open();

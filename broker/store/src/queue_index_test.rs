@@ -26,7 +26,7 @@ fn batch(queue: QueueId, first_offset: i64, store_time: i64, messages: &[(u16, i
 }
 
 #[test]
-fn a_record_has_these_bytes() {
+fn index_record_matches_golden_bytes() {
     let batch = batch(QueueId::new(1, 2), 3, 4, &[(5, -1), (6, 7)]);
     let golden = [
         0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 4, 0, 2, 0, 5, 0xff, 0xff, 0xff, 0xff, 0, 6, 0, 0, 0, 7,
@@ -39,7 +39,7 @@ fn a_record_has_these_bytes() {
 }
 
 #[test]
-fn queues_do_not_see_each_other() {
+fn queue_indexes_are_isolated() {
     let directory = tempfile::tempdir().unwrap();
     let kv = Kv::open(directory.path(), &settings()).unwrap();
     let mut out = WriteBatch::default();
@@ -57,7 +57,7 @@ fn queues_do_not_see_each_other() {
 }
 
 #[test]
-fn a_long_run_of_deletion_markers_is_left_to_a_blocking_thread() {
+fn memory_only_lookup_would_block_on_long_run_of_deletion_markers() {
     let directory = tempfile::tempdir().unwrap();
     let kv = Kv::open(directory.path(), &settings()).unwrap();
     let (queue, mut out) = (QueueId::new(1, 1), WriteBatch::default());
@@ -102,7 +102,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn the_index_answers_as_the_model_does(
+    fn index_lookups_match_reference_model(
         batches in prop::collection::vec((0_i64..5, 1_u64..4, prop::collection::vec(any::<i32>(), 1..6)), 1..40),
         trimmed in 0_usize..40,
         questions in prop::collection::vec((0_i64..200, 0_usize..20), 20),

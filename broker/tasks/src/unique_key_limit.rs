@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_is_logged_before_it_matters_and_until_it_is_met() {
+    fn limit_is_logged_only_when_key_count_nears_or_exceeds_it() {
         assert!(!needs_entry(0, 4_000_000, 1_000) && !needs_entry(500, 4_000_000, 1_000));
         assert!(needs_entry(501, 4_000_000, 1_000));
         assert!(needs_entry(1_001, 1_000, 1_000) && !needs_entry(1_000, 1_000, 1_000));

@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sleeps_end_when_something_is_due_and_clocks_may_jump() {
+    fn sleep_ends_at_due_time_and_is_bounded_after_clock_jump() {
         assert_eq!(NextRun::At(1_500).sleep(1_000), Some(Duration::from_millis(500)));
         assert_eq!(NextRun::At(1_500).sleep(2_000), Some(Duration::ZERO));
         assert_eq!(NextRun::At(i64::MAX).sleep(-5), Some(SLEEP_MAX));

@@ -60,7 +60,7 @@ const BROKEN: [Broken; 9] = [
 ];
 
 #[test]
-fn violations_are_named() {
+fn check_reports_each_invariant_violation() {
     let mut check = Check::with_groups();
     check.done(super::super::tests::put_topic("t", 3, &[]));
     for (expected, change) in BROKEN {

@@ -655,7 +655,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_survive_their_frames() {
+    fn commands_round_trip_through_frames() {
         for command in some_commands() {
             let frame = command.encode();
             assert_eq!(frame[0], VERSION);
@@ -664,7 +664,7 @@ mod tests {
     }
 
     #[test]
-    fn the_form_of_a_frame_does_not_change() {
+    fn frame_encoding_is_stable() {
         let frame = b"\x01{\"register_node\":{\"name\":\"n1\",\"volume\":\"v\",\"zone\":\"\",\"peer\":\"h:10912\"}}";
         let command = Command::RegisterNode {
             name: "n1".to_owned(),
@@ -677,7 +677,7 @@ mod tests {
     }
 
     #[test]
-    fn other_bytes_are_refused() {
+    fn truncated_or_unknown_frames_are_rejected() {
         let frame = Command::DeleteTopic { name: "t".to_owned() }.encode();
         let is_unknown = |frame: &[u8]| matches!(Command::decode(frame), Err(CommandDecodeError::Unknown(_)));
         for end in 0..frame.len() {
@@ -692,7 +692,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_damaged_command_is_refused_or_read_as_what_would_be_written(
+        fn corrupted_command_is_rejected_or_round_trips(
             number in 0..some_commands().len(),
             damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
         ) {
@@ -708,7 +708,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_texts_are_bounded() {
+    fn name_length_and_attribute_count_are_bounded() {
         let delete = |name: String| Command::decode(&Command::DeleteTopic { name }.encode()).is_ok();
         assert!(!delete(String::new()));
         assert!(delete("n".repeat(NAME_BYTES_MAX)));

@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn later_queues_are_appended() {
+    fn new_source_queues_are_appended() {
         let mut check = linked();
         check.unchanged(mirror("T", &["b"]));
         check.done(mirror("T", &["a", "b"]));
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_side_overwrites_the_other() {
+    fn local_and_mirrored_topics_cannot_overwrite_each_other() {
         let mut check = linked();
         check.apply(put_topic("Own", 1, &[]));
         assert!(is_conflict(check.apply(mirror("Own", &["b"]))));
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_topic_can_be_copied_again() {
+    fn deleted_topic_can_be_mirrored_again() {
         let mut check = linked();
         check.done(delete_topic("T"));
         assert!(check.state.metadata.linked_topics.is_empty());

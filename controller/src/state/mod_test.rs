@@ -157,7 +157,7 @@ fn prefer(raft_group: u16, node: &str) -> Command {
 }
 
 #[test]
-fn a_cluster_is_founded_once() {
+fn cluster_is_bootstrapped_once() {
     let mut check = Check::default();
     check.refused(register("n1", "v"), Refusal::NotFounded);
     check.refused(put_topic("t", 1, &[]), Refusal::NotFounded);
@@ -174,7 +174,7 @@ fn a_cluster_is_founded_once() {
 }
 
 #[test]
-fn a_controller_with_another_disk_gets_another_id() {
+fn controller_with_new_volume_gets_new_replica_id() {
     let mut check = Check::founded(Policy::default());
     let replica = |reply| match reply {
         Reply::Controller { replica, .. } => replica,
@@ -194,7 +194,7 @@ fn a_controller_with_another_disk_gets_another_id() {
 }
 
 #[test]
-fn nodes_lead_to_groups() {
+fn registering_nodes_creates_groups() {
     let mut check = Check::founded(Policy::default());
     check.done(register("n1", "v"));
     check.done(register("n2", "v"));
@@ -216,7 +216,7 @@ fn nodes_lead_to_groups() {
 }
 
 #[test]
-fn the_coordinator_slots_are_no_topic_of_users() {
+fn coordinator_slots_topic_is_reserved_and_hidden_from_users() {
     let mut check = Check::with_groups();
     let before = check.state.metadata.topics[TOPIC].clone();
     for if_absent in [true, false] {
@@ -240,7 +240,7 @@ fn the_coordinator_slots_are_no_topic_of_users() {
 }
 
 #[test]
-fn a_policy_leads_to_groups() {
+fn policy_change_creates_groups_but_never_removes_them() {
     let mut check = Check::founded(Policy {
         replicas: 9,
         ..Policy::default()
@@ -273,7 +273,7 @@ fn a_policy_leads_to_groups() {
 }
 
 #[test]
-fn a_lost_disk_renews_the_replicas_of_its_node() {
+fn node_with_new_volume_gets_new_replica_ids() {
     let mut check = Check::with_groups();
     assert_eq!(check.replicas("n2"), [2, 4, 9]);
     let bootstrap_ids = check.bootstrap_replicas();
@@ -300,7 +300,7 @@ fn a_lost_disk_renews_the_replicas_of_its_node() {
 }
 
 #[test]
-fn nodes_are_bounded() {
+fn node_count_is_bounded() {
     let mut state = State::default();
     let policy = Policy {
         groups: 1,
@@ -382,7 +382,7 @@ fn topics_are_created_and_grow() {
 }
 
 #[test]
-fn a_topic_made_again_is_another() {
+fn recreated_topic_gets_new_id() {
     let mut check = Check::with_groups();
     check.refused(delete_topic("t"), Refusal::TopicNotExist);
     check.done(put_topic("t", 4, &[]));
@@ -394,7 +394,7 @@ fn a_topic_made_again_is_another() {
 }
 
 #[test]
-fn queues_keep_to_their_pins() {
+fn queues_are_placed_in_pinned_groups() {
     let mut check = Check::with_groups();
     check.refused(put_topic("t", 4, &[2, 9]), Refusal::GroupNotExist);
     check.done(put_topic("t", 3, &[3, 2, 2]));
@@ -404,7 +404,7 @@ fn queues_keep_to_their_pins() {
 }
 
 #[test]
-fn queues_are_bounded() {
+fn queue_count_is_bounded() {
     let mut check = Check::with_groups();
     check.refused(put_topic("t", 0, &[]), Refusal::QueueOutOfRange);
     check.refused(put_topic("t", QUEUES_PER_TOPIC_MAX + 1, &[]), Refusal::QueueOutOfRange);
@@ -426,7 +426,7 @@ fn queues_are_bounded() {
 }
 
 #[test]
-fn topics_are_bounded() {
+fn topic_count_is_bounded() {
     let mut state = Check::with_groups().state;
     for number in 0..TOPICS_MAX as u64 {
         state.apply(put_topic(&format!("t{number}"), 1, &[]), 100 + number);
@@ -439,7 +439,7 @@ fn topics_are_bounded() {
 }
 
 #[test]
-fn subscription_groups_come_and_go() {
+fn subscription_groups_are_created_updated_and_deleted() {
     let mut check = Check::founded(Policy::default());
     let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
     check.done(put_groups(names(&["a", "b", "a"]), true));
@@ -460,7 +460,7 @@ fn subscription_groups_come_and_go() {
 }
 
 #[test]
-fn request_modes_outlive_other_settings() {
+fn request_modes_survive_subscription_group_update() {
     let mut check = Check::founded(Policy::default());
     let set = |topic: &str, mode| Command::SetRequestMode {
         group: "a".to_owned(),
@@ -511,7 +511,7 @@ fn subscription_groups_are_bounded() {
 }
 
 #[test]
-fn a_preferred_leader_has_a_replica() {
+fn preferred_leader_must_have_a_replica() {
     let mut check = Check::with_groups();
     check.done(register("n4", "v"));
     check.done(prefer(1, "n3"));
@@ -639,7 +639,7 @@ fn check_ids(state: &State, given: &mut BTreeMap<u64, (u16, String, String)>, to
 }
 
 #[test]
-fn any_commands_keep_copies_equal_and_ids_apart() {
+fn random_commands_keep_copies_consistent_and_ids_unique() {
     let mut moved = 0;
     for seed in 1..=60 {
         println!("seed {seed}");
@@ -675,7 +675,7 @@ fn any_commands_keep_copies_equal_and_ids_apart() {
 }
 
 #[test]
-fn the_feature_level_rises_and_never_falls() {
+fn feature_level_only_increases() {
     let mut state = State::default();
     state.apply(found("c", "1", Policy::default()), 1);
     let raise = |level| Command::RaiseLevel {

@@ -113,7 +113,7 @@ impl Check {
 }
 
 #[test]
-fn a_move_ends_one_segment_and_opens_the_next_there() {
+fn move_seals_source_segment_and_opens_next_in_target_group() {
     let mut check = with_topic();
     let epoch = check.state.metadata().topics["t"].epoch;
     assert_eq!(check.started(&[(0, 2), (1, 3)]), [1, 2]);
@@ -173,7 +173,7 @@ fn a_segment_without_messages_is_not_kept() {
 }
 
 #[test]
-fn moves_are_started_all_or_none() {
+fn batch_of_moves_starts_atomically() {
     let mut check = with_topic();
     let refused = [
         (request("u", 0, 2), Refusal::TopicNotExist),
@@ -248,7 +248,7 @@ fn a_deleted_topic_cancels_its_moves() {
 }
 
 #[test]
-fn a_topic_that_changes_keeps_its_segments() {
+fn topic_update_preserves_segments() {
     let mut check = with_topic();
     check.started(&[(0, 2), (1, 3)]);
     check.done(opened(1, 5));
@@ -317,7 +317,7 @@ fn a_draining_group_gets_no_queues() {
 }
 
 #[test]
-fn coordinator_slots_move_as_queues_do_and_are_counted_nowhere() {
+fn coordinator_slots_move_like_queues_without_affecting_queue_counts() {
     let mut check = with_topic();
     let slot = |slot, to| Command::StartMoves {
         moves: vec![request(coordinator_slots::TOPIC, slot, to)],
@@ -342,7 +342,7 @@ fn coordinator_slots_move_as_queues_do_and_are_counted_nowhere() {
 }
 
 #[test]
-fn pins_are_kept_until_others_are_named() {
+fn topic_pins_persist_until_explicitly_replaced() {
     let mut check = Check::with_groups();
     let pinned = |check: &Check| check.state.metadata().topics["t"].pinned.clone();
     let put = |queues: u32, groups: Option<&[u16]>| Command::PutTopic {
@@ -371,7 +371,7 @@ fn pins_are_kept_until_others_are_named() {
 }
 
 #[test]
-fn a_queue_can_be_pinned_apart_from_its_topic() {
+fn queue_pins_override_topic_pins() {
     let mut check = Check::with_groups();
     check.done(put_topic("t", 3, &[1, 2]));
     let pin = |queue: u32, groups: &[u16]| Command::PinQueue {
@@ -431,7 +431,7 @@ fn moves_are_bounded() {
 }
 
 #[test]
-fn the_last_moves_that_ended_can_be_looked_at() {
+fn ended_move_history_is_bounded_and_keeps_most_recent() {
     let mut check = with_topic();
     let kept = MOVES_ENDED_KEPT_MAX as u64;
     // Queue 1 stays on its way, with the smallest id.
@@ -455,7 +455,7 @@ fn the_last_moves_that_ended_can_be_looked_at() {
 }
 
 #[test]
-fn what_was_written_before_queues_moved_is_read() {
+fn state_without_queue_move_fields_deserializes() {
     let group: RaftGroup =
         serde_json::from_str(r#"{"name":"g1","creation":3,"members":[],"preferred":"n1","founder":1}"#).unwrap();
     assert!(!group.draining);

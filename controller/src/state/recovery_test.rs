@@ -98,7 +98,7 @@ fn a_replaced_volume_is_banned_and_its_node_stays() {
 }
 
 #[test]
-fn lost_nodes_leave_and_groups_regrow_on_new_ones() {
+fn lost_nodes_are_removed_and_replicas_are_restored_on_new_nodes() {
     let mut check = cluster();
     check.done(start(&check, Some("n1"), &["n2", "n3"]));
     assert_eq!(check.state.metadata.nodes.len(), 1);
@@ -114,7 +114,7 @@ fn lost_nodes_leave_and_groups_regrow_on_new_ones() {
 }
 
 #[test]
-fn a_group_without_any_replica_starts_anew_on_another_node() {
+fn group_without_surviving_replica_is_recreated_on_another_node() {
     let mut check = cluster();
     let all = ["n1", "n2", "n3"];
     check.refused(start(&check, None, &all), Refusal::TooFewNodes("g1".to_owned()));
@@ -130,7 +130,7 @@ fn a_group_without_any_replica_starts_anew_on_another_node() {
 }
 
 #[test]
-fn no_move_starts_until_both_groups_are_done() {
+fn move_is_rejected_until_both_groups_finish_recovery() {
     let mut check = cluster();
     check.done(start(&check, Some("n1"), &[]));
     let groups = check.queues("t");

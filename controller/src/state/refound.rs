@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn new_controllers_reuse_nothing_that_their_predecessors_allocated_after_the_copy() {
+    fn rebuilt_controllers_do_not_reuse_ids_allocated_after_metadata_copy() {
         let mut old = Check::with_groups();
         old.done(Command::RaiseLevel {
             level: features::NEWEST,

@@ -81,7 +81,7 @@ fn a_replica_is_replaced_in_two_steps() {
 }
 
 #[test]
-fn what_cannot_be_is_refused() {
+fn invalid_replica_and_node_commands_are_rejected() {
     let mut check = four_nodes();
     let refused = [
         (change(9, Some("n4"), None), Refusal::GroupNotExist),
@@ -120,7 +120,7 @@ fn what_cannot_be_is_refused() {
 }
 
 #[test]
-fn an_evacuated_node_gets_nothing_and_can_be_forgotten() {
+fn evacuating_node_gets_no_replicas_and_can_be_removed() {
     let mut check = Check::with_groups();
     check.refused(evacuate("n1", true), Refusal::TooFewNodes("g1".to_owned()));
     check.done(register("n4", "v"));
@@ -165,7 +165,7 @@ fn new_groups_are_not_made_for_nodes_that_are_evacuated() {
 }
 
 #[test]
-fn a_leaving_replica_whose_disk_is_lost_still_goes() {
+fn leaving_replica_is_still_removed_after_volume_loss() {
     let mut check = four_nodes();
     check.done(change(1, Some("n4"), Some("n1")));
     let before = check.group(1).on("n1").expect("leaving").id;
@@ -178,7 +178,7 @@ fn a_leaving_replica_whose_disk_is_lost_still_goes() {
 }
 
 #[test]
-fn a_damaged_replica_starts_anew_unless_it_is_the_last() {
+fn damaged_replica_is_renewed_unless_it_is_the_last() {
     let renew = |group, replica| Command::RenewReplica { group, replica };
     let mut check = four_nodes();
     let damaged = check.group(1).on("n1").expect("a replica").id;
@@ -221,7 +221,7 @@ fn end_group(check: &Check, raft_group: u16) -> Command {
 }
 
 #[test]
-fn with_a_node_goes_a_group_once_it_is_empty_and_the_next_node_brings_another() {
+fn node_removal_ends_a_group_once_drained_and_new_node_adds_one() {
     let mut check = four_nodes();
     check.done(put_topic("t", 4, &[]));
     assert_eq!(check.queues("t"), [1, 2, 3, 4]);
@@ -260,7 +260,7 @@ fn with_a_node_goes_a_group_once_it_is_empty_and_the_next_node_brings_another() 
 }
 
 #[test]
-fn a_group_that_is_reopened_or_bound_to_stays_without_its_node() {
+fn pinned_or_undrained_group_survives_node_removal() {
     let mut check = four_nodes();
     check.done(put_topic("t", 4, &[4]));
     empty_and_remove(&mut check, "n4");
@@ -275,7 +275,7 @@ fn a_group_that_is_reopened_or_bound_to_stays_without_its_node() {
 }
 
 #[test]
-fn a_node_in_place_of_one_that_is_empty_already_brings_a_group() {
+fn node_replacing_an_evacuated_node_gets_new_group() {
     let mut check = four_nodes();
     check.done(evacuate("n4", true));
     empty(&mut check, "n4");
@@ -288,7 +288,7 @@ fn a_node_in_place_of_one_that_is_empty_already_brings_a_group() {
 }
 
 #[test]
-fn a_node_that_comes_back_empty_leads_a_group_and_there_are_no_more_than_before() {
+fn returning_empty_node_leads_new_group_and_another_group_ends() {
     let mut check = four_nodes();
     check.done(evacuate("n4", true));
     empty(&mut check, "n4");
@@ -300,7 +300,7 @@ fn a_node_that_comes_back_empty_leads_a_group_and_there_are_no_more_than_before(
 }
 
 #[test]
-fn a_node_that_was_lost_founds_no_group() {
+fn lost_node_does_not_bootstrap_new_group() {
     let mut check = four_nodes();
     empty(&mut check, "n4");
     check.done(register("n5", "v"));

@@ -86,7 +86,7 @@ fn downloads_are_spread_by_size_and_no_group_ends_for_lack_of_nodes() {
 }
 
 #[test]
-fn more_nodes_than_before_get_new_groups() {
+fn restore_onto_more_nodes_creates_additional_groups() {
     let mut cluster = Restored::new();
     for name in ["a", "b", "c", "d", "e"] {
         cluster.register(name, name);

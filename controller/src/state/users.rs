@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_super_user_stays() {
+    fn last_super_user_cannot_be_deleted_demoted_or_disabled() {
         let mut check = Check::with_groups();
         check.done(create("root", true));
         check.done(create("app", false));
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_user_is_made_once() {
+    fn initial_user_is_created_once() {
         let mut check = Check::with_groups();
         let first = |name: &str| match create(name, true) {
             Command::CreateUser {
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_takes_the_place_of_the_one_for_the_same_resource() {
+    fn rule_replaces_existing_rule_for_same_resource() {
         let mut check = Check::with_groups();
         check.refused(put("app", vec![rule("*", false, true)], false), Refusal::UserNotExist);
         check.done(create("app", false));
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn users_and_rules_are_bounded() {
+    fn rule_count_is_bounded_and_invalid_users_and_rules_are_rejected() {
         let mut check = Check::with_groups();
         check.done(create("app", false));
         let some = |from: usize, count: usize| {

@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn attributes_are_numbers_within_bounds() {
+    fn attribute_values_are_validated_and_clamped() {
         let mut attributes = Attributes::default();
         assert_eq!(
             (attributes.unique_keys(), attributes.send_limits()),
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn they_are_stored_as_a_map_and_read_again() {
+    fn attributes_round_trip_as_json_map() {
         let mut attributes = Attributes::default();
         attributes.insert(MESSAGE_TYPE, "FIFO");
         attributes.set_number(MESSAGES, 9);

@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn the_policy_that_the_first_release_stored_stays_without_effect() {
+    fn cleanup_policy_from_first_release_does_not_enable_compaction() {
         let mut config = TopicConfig::new("T", 2);
         config.attributes.insert(CLEANUP_POLICY, COMPACTION);
         assert_eq!(config.compaction(), None);
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn policy_and_queues_are_fixed_and_nothing_expires() {
+    fn compacted_topic_rejects_policy_queue_and_retention_changes() {
         let (plain, present) = (TopicConfig::new("T", 2), compacted());
         assert_eq!(present.check_settings(None), Ok(()));
         assert_eq!(present.check_settings(Some(&present)), Ok(()));

@@ -60,7 +60,7 @@ fn clean_history_passes() {
 }
 
 #[test]
-fn gap_in_a_read_is_found() {
+fn gap_in_a_read_is_detected() {
     let mut history = clean();
     queue(&mut history, 0, 1).messages.remove(4);
     only(&history, |v| {
@@ -107,7 +107,7 @@ fn only_the_offsets_that_a_recovery_skipped_may_be_missing() {
 }
 
 #[test]
-fn read_that_stops_before_the_end_is_found() {
+fn truncated_read_is_detected() {
     let mut history = clean();
     queue(&mut history, 0, 0).messages.pop();
     only(&history, |v| {
@@ -123,7 +123,7 @@ fn read_that_stops_before_the_end_is_found() {
 }
 
 #[test]
-fn lost_tail_is_found_as_loss_and_as_an_end_that_went_back() {
+fn lost_tail_is_detected_as_loss_and_end_offset_regression() {
     let mut history = clean();
     let read = queue(&mut history, 1, 0);
     read.messages.pop();
@@ -151,7 +151,7 @@ fn lost_tail_is_found_as_loss_and_as_an_end_that_went_back() {
 }
 
 #[test]
-fn acked_message_that_was_replaced_is_found() {
+fn replaced_acked_message_is_detected() {
     let mut history = clean();
     for dump in 0..2 {
         queue(&mut history, dump, 0).messages[3].1 = "p/8".to_owned();
@@ -163,7 +163,7 @@ fn acked_message_that_was_replaced_is_found() {
 }
 
 #[test]
-fn message_that_changes_between_reads_is_found() {
+fn message_changed_between_reads_is_detected() {
     let mut history = clean();
     queue(&mut history, 0, 1).messages[2].1 = "p/7".to_owned();
     found(&history, |v| {
@@ -178,7 +178,7 @@ fn message_that_changes_between_reads_is_found() {
 }
 
 #[test]
-fn consumer_that_received_something_else_is_found() {
+fn mismatch_between_received_and_stored_message_is_detected() {
     let mut history = clean();
     history.receives[6].value = "p/4".to_owned();
     only(&history, |v| {
@@ -187,7 +187,7 @@ fn consumer_that_received_something_else_is_found() {
 }
 
 #[test]
-fn refused_message_that_was_stored_is_found() {
+fn stored_message_of_a_failed_send_is_detected() {
     let mut history = clean();
     history.sends[5].outcome = Outcome::Failed;
     only(
@@ -197,7 +197,7 @@ fn refused_message_that_was_stored_is_found() {
 }
 
 #[test]
-fn value_from_nowhere_is_found() {
+fn never_sent_value_is_detected() {
     let mut history = clean();
     history.sends.remove(5);
     only(
@@ -207,7 +207,7 @@ fn value_from_nowhere_is_found() {
 }
 
 #[test]
-fn unknown_send_may_be_stored_or_not_but_not_more_often_than_tried() {
+fn send_with_unknown_outcome_is_stored_at_most_once_per_attempt() {
     let mut history = clean();
     history.sends[19].outcome = Outcome::Unknown;
     assert!(check(&history).violations.is_empty());
@@ -242,7 +242,7 @@ fn unknown_send_may_be_stored_or_not_but_not_more_often_than_tried() {
 }
 
 #[test]
-fn two_acks_for_one_place_are_found() {
+fn two_acks_for_one_offset_are_detected() {
     let mut history = clean();
     history.sends[7].outcome = history.sends[5].outcome;
     found(
@@ -252,7 +252,7 @@ fn two_acks_for_one_place_are_found() {
 }
 
 #[test]
-fn reordering_is_found_and_concurrent_sends_are_free() {
+fn reordering_is_detected_except_between_concurrent_sends() {
     let mut history = clean();
     // p/4 and p/6 are neighbours in queue 0; swap them everywhere.
     for dump in 0..2 {
@@ -273,7 +273,7 @@ fn reordering_is_found_and_concurrent_sends_are_free() {
 }
 
 #[test]
-fn consumer_offset_that_goes_back_is_found() {
+fn consumer_offset_regression_is_detected() {
     let mut history = clean();
     history.consumer_offsets.push(OffsetSample { queue: 1, offset: 4 });
     only(&history, |v| {
@@ -289,7 +289,7 @@ fn consumer_offset_that_goes_back_is_found() {
 }
 
 #[test]
-fn message_that_no_consumer_received_is_found() {
+fn undelivered_message_is_detected() {
     let mut history = clean();
     history.receives.remove(3);
     only(
@@ -299,7 +299,7 @@ fn message_that_no_consumer_received_is_found() {
 }
 
 #[test]
-fn an_end_behind_what_was_known_is_found() {
+fn stale_end_offset_is_detected() {
     let mut history = clean();
     // Five messages of queue 0 were acknowledged before the query, and one while it was in flight.
     history.ends.push(EndSample {

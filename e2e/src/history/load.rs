@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_of_every_kind_are_read() {
+    fn send_and_receive_lines_are_parsed() {
         let mut history = History::default();
         for line in [
             r#"{"op":"send","producer":"ordered-0","value":"ordered-0/1","keyed":true,"result":"ok","queue":2,"offset":9,"begin":1,"end":2}"#,

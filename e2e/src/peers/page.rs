@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_keep_three_digits() {
+    fn numbers_are_rounded_to_three_digits() {
         let numbers = [0.614, 8.5, 79.24, 527.4, 1_414.0, 119_400.0, 1_234_567.0];
         assert_eq!(
             numbers.map(rounded),
@@ -174,14 +174,14 @@ mod tests {
     }
 
     #[test]
-    fn the_median_of_an_even_number_of_runs_favors_neither_half() {
+    fn median_of_an_even_run_count_averages_the_middle_values() {
         let [mut own, peer] = sample_systems();
         own.runs[SINGLE].extend(&peer.runs[SINGLE]);
         assert_eq!(own.median(SINGLE, P50.1), Some(1.5));
     }
 
     #[test]
-    fn the_results_name_what_flotilla_loses() {
+    fn results_list_the_metrics_where_a_peer_wins() {
         let text = results(&sample_systems(), "Method.");
         assert!(text.contains("| Flotilla | quorum fsync | 12,300 (8.00) |"), "{text}");
         assert!(

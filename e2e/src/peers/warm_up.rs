@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates_are_flat_once_three_passes_set_no_record() {
+    fn rates_are_flat_after_three_passes_without_a_new_peak() {
         let is_flat = |rates: &[f64]| are_flat(&rates.iter().map(|rate| vec![50.0, *rate]).collect::<Vec<_>>());
         assert!(!is_flat(&[90.0, 90.0, 90.0]));
         assert!(!is_flat(&[16.0, 20.0, 25.0, 25.0, 25.0]));

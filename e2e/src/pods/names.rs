@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn questions_get_the_address_or_that_there_is_none() {
+    fn dns_query_returns_the_address_or_nxdomain() {
         let names = Names::default();
         names.set("a.b", Ipv4Addr::new(10, 1, 2, 3));
         let mut question = vec![7, 9, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 1, b'A', 1, b'b', 0, 0, 1, 0, 1];

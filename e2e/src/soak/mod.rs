@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_found_in_the_output_of_tests() {
+    fn metrics_are_parsed_from_test_output() {
         let found = figure("test a_test ... figure: D1 tails torn: at a byte: 65536");
         assert_eq!(found, Some(("tails torn: at a byte".to_owned(), 65_536)));
         assert_eq!(figure("test a_test ... ok"), None);

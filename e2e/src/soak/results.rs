@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_again_and_added_to() {
+    fn results_accumulate_and_round_trip() {
         let mut results = Results::default();
         results.add("D1", vec![("torn tails".to_owned(), 65_536)], "abc");
         results.add("D1", vec![("torn tails".to_owned(), 1_000_000)], "def");

@@ -130,12 +130,7 @@ pub(super) const ROWS: &[Row] = &[
         settings: &[],
     },
     storage(("D1", "torn-writes"), "the log torn at every byte", "storage_torn", ""),
-    storage(
-        ("D2", "bit-flips"),
-        "every bit flipped",
-        "storage_damage",
-        "a_flipped_bit",
-    ),
+    storage(("D2", "bit-flips"), "every bit flipped", "storage_damage", "bit_flip"),
     storage(
         ("D3", "garbage"),
         "garbage and misplaced sectors",
@@ -152,7 +147,7 @@ pub(super) const ROWS: &[Row] = &[
         ("D6", "disk-errors"),
         "failing disk calls",
         "storage_crash",
-        "a_call_that_fails",
+        "failed_disk_call",
     ),
     Row {
         id: "S1",
@@ -295,7 +290,7 @@ pub(super) const ROWS: &[Row] = &[
     cluster(
         ("J3", "client-failover"),
         "the pauses of both client versions when a node is killed",
-        ("alone", "client_view::the_death"),
+        ("alone", "client_view::killed_"),
         FULL,
     ),
     cluster(
@@ -331,13 +326,13 @@ pub(super) const ROWS: &[Row] = &[
     cluster(
         ("M5", "migration-dledger"),
         "applications move from Apache RocketMQ with DLedger",
-        ("together", "migration::rolling_move"),
+        ("together", "migration::rolling_migration"),
         &[("APACHE_EDITION", "dledger")],
     ),
     cluster(
         ("M6", "migration-rocketmq4"),
         "applications move from Apache RocketMQ 4",
-        ("together", "migration::rolling_move"),
+        ("together", "migration::rolling_migration"),
         &[("APACHE_EDITION", "old")],
     ),
     cluster(
@@ -369,7 +364,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_file_of_the_tests_is_run_and_rows_name_what_is_there() {
+    fn every_test_file_is_declared_and_rows_reference_existing_modules() {
         let programs = ["gate", "together", "alone"];
         for program in programs {
             let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests").join(program);
@@ -394,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn no_two_rows_have_the_same_name() {
+    fn row_names_are_unique() {
         let mut names = std::collections::BTreeSet::new();
         assert_eq!(
             ROWS.iter()

@@ -135,7 +135,7 @@ fn retries_automatically(kind: &KindView) -> bool {
 }
 
 #[test]
-fn the_death_of_a_leader_is_a_pause_and_no_error() {
+fn killed_leader_causes_a_pause_but_no_client_errors() {
     let _alone = alone();
     for version in sized(&VERSIONS[..1], &VERSIONS) {
         for kind in lose(version, Victim::Leader, Fault::Killed, LOOK_ON).expect("the run completes") {
@@ -146,7 +146,7 @@ fn the_death_of_a_leader_is_a_pause_and_no_error() {
 }
 
 #[test]
-fn the_death_of_their_own_node_fails_no_plain_send_but_one_in_flight() {
+fn killed_home_node_fails_only_in_flight_plain_sends() {
     let _alone = alone();
     for version in sized(&VERSIONS[1..], &VERSIONS) {
         let kinds = lose(version, Victim::Home, Fault::Killed, LOOK_ON).expect("the run completes");
@@ -164,7 +164,7 @@ fn the_death_of_their_own_node_fails_no_plain_send_but_one_in_flight() {
 
 #[test]
 #[ignore = "a measurement of some minutes: make test-failover"]
-fn pauses_until_all_goes_on() {
+fn clients_resume_within_route_poll_interval_after_node_failure() {
     let _alone = alone();
     for version in VERSIONS {
         for victim in [Victim::Leader, Victim::Alternate, Victim::Home] {

@@ -53,7 +53,7 @@ fn connections(cluster: &Cluster) -> Result<usize> {
 }
 
 #[test]
-fn clients_that_send_byte_by_byte_are_cut_off() {
+fn clients_sending_byte_by_byte_are_disconnected() {
     /// The frame may take 15 s, and is looked at every 10 s.
     const CUT_OFF_WITHIN: Duration = Duration::from_secs(40);
     let _alone = alone();
@@ -106,7 +106,7 @@ fn clients_that_send_byte_by_byte_are_cut_off() {
 }
 
 #[test]
-fn a_flood_of_connections_keeps_nobody_from_being_served() {
+fn connection_flood_does_not_block_other_clients() {
     const CONNECTIONS_MIN: u64 = 1_000;
     let _alone = alone();
     let (cluster, usage) = start(1);
@@ -157,7 +157,7 @@ fn a_flood_of_connections_keeps_nobody_from_being_served() {
 }
 
 #[test]
-fn old_messages_for_thousands_cost_a_bounded_amount() {
+fn mass_reads_of_old_messages_use_bounded_resources() {
     const MESSAGES: usize = 2_000;
     const BODY_BYTES: usize = 16 << 10;
     /// The 512 MiB of answers that a node makes at most, and what they are copied from.
@@ -223,7 +223,7 @@ fn old_messages_for_thousands_cost_a_bounded_amount() {
 }
 
 #[test]
-fn more_sends_than_a_node_takes_are_held_back_or_refused_in_bounded_memory() {
+fn send_overload_is_throttled_or_rejected_in_bounded_memory() {
     const SENDERS: usize = 64;
     const IN_FLIGHT: usize = 200;
     const BODY_BYTES: usize = 16 << 10;

@@ -51,7 +51,7 @@ fn connections(cluster: &Cluster) -> anyhow::Result<usize> {
 }
 
 #[test]
-fn idle_connections_cost_little_and_slow_nobody_down() {
+fn idle_connections_use_little_memory_and_do_not_slow_active_clients() {
     let _alone = alone();
     // The node starts with as few as a shell gives.
     resources::allow_open_files(OPEN_FILES_OF_A_SHELL, None).expect("fewer open files");

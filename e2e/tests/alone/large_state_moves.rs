@@ -179,7 +179,7 @@ impl Known {
 }
 
 #[test]
-fn a_queue_of_which_much_is_known_moves_with_a_short_pause() {
+fn queue_with_large_state_moves_with_a_short_pause() {
     let _alone = alone();
     let cluster = Cluster::start(3).expect("nodes start");
     let mut known = Known::fill(&cluster, GROUPS).expect("much is known");
@@ -232,7 +232,7 @@ fn die_at(cluster: &mut Cluster, traffic: &Traffic, point: &str, [from, to]: [&s
 }
 
 #[test]
-fn state_sent_ahead_arrives_in_full_whichever_process_dies() {
+fn state_sent_ahead_of_a_move_arrives_complete_after_any_process_crash() {
     let _alone = alone();
     let mut cluster = Cluster::start(3).expect("nodes start");
     let mut known = Known::fill(&cluster, GROUPS_WITH_DEATHS).expect("much is known");

@@ -53,7 +53,7 @@ fn victims(members: &BTreeMap<String, BTreeSet<usize>>) -> [usize; 2] {
 }
 
 #[test]
-fn groups_without_a_majority_take_nothing_and_the_others_go_on() {
+fn raft_groups_without_quorum_reject_sends_and_others_stay_available() {
     let _alone = alone();
     let mut cluster = Shape::of(3).fixed_replicas().start().expect("three nodes start");
     cluster.add_node().expect("a fourth node");

@@ -55,7 +55,7 @@ fn bench(directory: &Path, name_server: &str, mode: &str, arguments: &[&str]) ->
 }
 
 #[test]
-fn a_small_container_is_enough_under_load_with_cold_reads() -> Result<()> {
+fn node_stays_within_memory_limit_under_load_with_cold_reads() -> Result<()> {
     let _alone = alone();
     let directory = tempfile::Builder::new().prefix("flotilla-memory-").tempdir()?;
     let group = match MemoryGroup::new("node", SMALL_POD) {

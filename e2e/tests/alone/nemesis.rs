@@ -222,7 +222,7 @@ fn run(cluster: &mut Cluster, length: Duration) -> Result<()> {
 
 #[test]
 #[ignore = "a minute or more, as root: make nemesis"]
-fn whatever_happens_nothing_acknowledged_is_lost_moved_or_changed() {
+fn acknowledged_messages_survive_random_faults_unchanged() {
     let _alone = alone();
     let length = Duration::from_secs(setting("NEMESIS_SECONDS", 60));
     // Here, so that it is alive when an assertion fails: then its logs stay.

@@ -203,7 +203,7 @@ fn run(cluster: &mut Cluster, totals: &mut Totals) -> Result<Report> {
 }
 
 #[test]
-fn a_topic_scales_out_and_in_and_clients_of_both_lines_notice_nothing() {
+fn topic_scale_out_and_in_is_transparent_to_both_client_versions() {
     let _alone = alone();
     // Here, so that it is alive when an assertion fails: then its logs stay.
     let mut cluster = Shape::of(2).start().expect("two nodes start");

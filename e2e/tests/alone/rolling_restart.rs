@@ -197,7 +197,7 @@ fn refuse_a_stranger(cluster: &mut Cluster) -> Result<()> {
 }
 
 #[test]
-fn closing_a_running_cluster_fails_no_send() {
+fn enabling_tls_and_authentication_on_a_running_cluster_fails_no_send() {
     let _alone = alone();
     let mut cluster = Cluster::start(3).expect("three nodes start");
     let report = run(&mut cluster).expect("the run completes");

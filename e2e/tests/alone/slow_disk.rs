@@ -40,7 +40,7 @@ fn send_until(cluster: &Cluster, through: usize, mut done: impl FnMut() -> bool)
 }
 
 #[test]
-fn a_node_whose_disk_is_slow_leads_no_more_until_it_is_quick_again() {
+fn node_with_slow_disk_gives_up_leadership_until_the_disk_recovers() {
     let _alone = alone();
     let cluster = Cluster::start(3).expect("three nodes start");
     cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");

@@ -40,7 +40,7 @@ fn rate(pipelines: &[Pipeline], length: Duration) -> f64 {
 }
 
 #[test]
-fn slow_lines_cost_no_leader_and_no_message() {
+fn slow_network_causes_no_failover_or_message_loss() {
     let _alone = alone();
     if !Path::new("/dev/net/tun").exists() {
         return skip::unexpected("this machine has no /dev/net/tun");

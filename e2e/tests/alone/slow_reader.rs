@@ -90,7 +90,7 @@ fn do_not_read(cluster: &Cluster, messages_are: &str) {
 }
 
 #[test]
-fn clients_that_do_not_read_cost_a_bounded_amount_and_hold_up_nobody() {
+fn slow_readers_use_bounded_memory_and_do_not_block_other_clients() {
     let _alone = alone();
     let mut cluster = Cluster::start(1).expect("start");
     cluster.http(0).create_topic(TOPIC, 2).expect("topic");

@@ -37,7 +37,7 @@ impl ConfigFile {
 }
 
 #[test]
-fn a_node_s_configuration_is_checked_and_every_bad_key_is_named() {
+fn node_config_validation_reports_every_invalid_key() {
     let file = ConfigFile::of("broker");
     let controllers = "controllers = [\"c1.example.net:9878\", \"c2.example.net:9878\"]\n";
     file.is_valid(
@@ -65,7 +65,7 @@ fn a_node_s_configuration_is_checked_and_every_bad_key_is_named() {
 }
 
 #[test]
-fn a_controller_s_configuration_is_checked_and_every_bad_key_is_named() {
+fn controller_config_validation_reports_every_invalid_key() {
     let file = ConfigFile::of("controller");
     let peers = "peers = [\"c1=c1.example.net:9878\", \"c2=c2.example.net:9878\", \"c3=c3.example.net:9878\"]\n";
     file.is_valid(

@@ -119,7 +119,7 @@ fn check(topic: &str, pair: (Aspect, Aspect), refused: Option<String>) -> Result
 }
 
 #[test]
-fn every_pair_works_or_is_refused_with_its_reason() -> Result<()> {
+fn every_operation_on_every_topic_kind_works_or_is_rejected_with_a_reason() -> Result<()> {
     let bucket = tempfile::tempdir()?;
     let environment = tiering::environment(storage::directory_environment(bucket.path()));
     let cluster = Shape::of(1).start_with_environment(environment)?;
@@ -168,7 +168,7 @@ fn send_back(cluster: &Cluster, group: &str, topic: &str, delay_level: i32) -> R
 }
 
 #[test]
-fn a_retention_without_a_time_keeps_it_unless_it_is_empty() -> Result<()> {
+fn retention_update_without_time_keeps_the_time_unless_update_is_empty() -> Result<()> {
     let bucket = tempfile::tempdir()?;
     let cluster = Shape::of(1).start_with_environment(storage::directory_environment(bucket.path()))?;
     for (retention, expected) in [

@@ -403,7 +403,7 @@ fn killed_leader(scraped: &mut Scraped, topic: &str) -> Result<()> {
 }
 
 #[test]
-fn the_sum_over_the_nodes_counts_each_message_once() {
+fn metrics_summed_over_nodes_count_each_message_once() {
     let mut scraped = Scraped {
         cluster: Cluster::steady(NODES).expect("start three nodes"),
         last_scrapes: BTreeMap::new(),

@@ -144,7 +144,7 @@ fn a_topic_is_created_changed_and_deleted_for_all_nodes_at_once() {
 }
 
 #[test]
-fn what_is_wrong_with_a_request_is_told_in_a_problem_document_and_changes_nothing() {
+fn invalid_request_returns_problem_document_and_changes_nothing() {
     let cluster = one();
     let http = cluster.http(0);
     http.create_topic("t", 2).expect("topic");
@@ -198,7 +198,7 @@ fn what_is_wrong_with_a_request_is_told_in_a_problem_document_and_changes_nothin
 }
 
 #[test]
-fn a_message_sent_at_a_follower_is_found_the_same_at_every_node() {
+fn message_sent_through_a_follower_is_identical_on_every_node() {
     let cluster = steady_three();
     let nodes = all(&cluster);
     nodes[0].create_topic("found", 2).expect("topic");
@@ -251,7 +251,7 @@ fn a_message_sent_at_a_follower_is_found_the_same_at_every_node() {
 
 /// The other sends share log entries with the deliveries.
 #[test]
-fn a_delayed_message_in_a_busy_queue_has_no_store_time_before_it_was_due() {
+fn delayed_message_store_time_is_not_before_its_due_time_in_a_busy_queue() {
     const DELAYED: usize = 100;
     let cluster = steady_three();
     let http = cluster.http(0);
@@ -284,7 +284,7 @@ fn a_delayed_message_in_a_busy_queue_has_no_store_time_before_it_was_due() {
 }
 
 #[test]
-fn messages_of_one_ordering_key_share_a_queue_from_the_first_on() {
+fn messages_with_same_ordering_key_share_a_queue_from_the_first_send() {
     let cluster = one();
     let http = cluster.http(0);
     // The first message of each topic creates it.
@@ -310,7 +310,7 @@ fn assert_equal_digests(http: &Http, group: &str) {
 }
 
 #[test]
-fn leadership_goes_where_it_is_told_and_digests_stay_equal() {
+fn leadership_transfers_to_requested_node_and_digests_stay_equal() {
     let cluster = steady_three();
     let nodes = all(&cluster);
     nodes[0].create_topic("moves", 1).expect("topic");
@@ -337,7 +337,7 @@ fn leadership_goes_where_it_is_told_and_digests_stay_equal() {
 }
 
 #[test]
-fn digests_are_answered_for_two_callers_while_replicas_go_and_come() {
+fn concurrent_digest_requests_get_responses_during_membership_changes() {
     let cluster = steady_three();
     let nodes = all(&cluster);
     let await_voters = |count: usize| {

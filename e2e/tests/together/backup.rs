@@ -158,7 +158,7 @@ fn a_crash_at_any_step_leaves_sends_and_the_backup_intact() -> Result<()> {
 }
 
 #[test]
-fn retention_overtakes_an_unreachable_bucket_and_expired_objects_are_deleted() -> Result<()> {
+fn retention_proceeds_during_bucket_outage_and_expired_objects_are_deleted() -> Result<()> {
     const FILLER: &str = "filler";
     const EXPIRING: &str = "a message that expires";
     /// More than a log file holds.

@@ -505,7 +505,7 @@ fn cluster_id(cluster: &Cluster) -> Result<[u8; 16]> {
 }
 
 #[test]
-fn bad_bytes_cost_their_own_connection_and_nothing_else() {
+fn malformed_frames_affect_only_their_own_connection() {
     let cluster = Cluster::start(1).expect("start");
     let (node, controller) = (cluster.nodes()[0].ports, cluster.controllers()[0].ports);
     let usages = ["n1", "c1"].map(|name| Usage::of(&cluster, name).expect("the process"));

@@ -135,7 +135,7 @@ fn run(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-fn both_lines_share_the_queues_of_one_group_and_consume_every_message_once() {
+fn both_client_versions_share_a_consumer_group_and_consume_each_message_once() {
     let cluster = Cluster::steady(3).expect("three nodes start");
     run(&cluster).expect("the run completes");
 }

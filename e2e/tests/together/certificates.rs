@@ -74,7 +74,7 @@ fn commands(cluster: &Cluster, host: &str, file: &Path) -> [String; 2] {
 }
 
 #[test]
-fn usual_certificates_are_served_and_trusted() -> Result<()> {
+fn common_openssl_certificates_are_served_and_trusted() -> Result<()> {
     let mut cluster = Shape::of(1).start()?;
     cluster.http(0).create_topic("t", 1)?;
     let directory = follow_guide(&cluster)?;
@@ -141,7 +141,7 @@ fn a_certificate_with_only_a_public_name_is_verified_under_that_name() -> Result
 }
 
 #[test]
-fn errors_name_the_cause_and_a_command_that_converts_the_file() -> Result<()> {
+fn certificate_errors_report_the_cause_and_a_conversion_command() -> Result<()> {
     let mut cluster = Shape::of(1).start()?;
     let directory = follow_guide(&cluster)?;
     shell(

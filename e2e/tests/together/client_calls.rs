@@ -98,7 +98,7 @@ fn replies_follow(cluster: &Cluster, client: &str) -> bool {
 }
 
 #[test]
-fn clients_are_reached_over_whichever_node_they_are_connected_to() {
+fn requests_reach_clients_connected_to_any_node() {
     let cluster = Cluster::steady(3).expect("three nodes start");
     cluster.http(0).create_topic(TOPIC, 1).expect("topic");
 
@@ -148,7 +148,7 @@ fn clients_are_reached_over_whichever_node_they_are_connected_to() {
 }
 
 #[test]
-fn groups_that_disagree_are_told_and_offsets_set_hold_against_what_consumers_say() {
+fn subscription_mismatch_is_reported_and_offset_reset_overrides_stale_commits() {
     let cluster = Cluster::steady(3).expect("three nodes start");
     let http = cluster.http(0);
     http.create_topic(TOPIC, 1).expect("topic");

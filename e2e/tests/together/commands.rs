@@ -26,7 +26,7 @@ fn await_lag(cluster: &Cluster, group: &str, topic: &str, lag: f64) {
 }
 
 #[test]
-fn messages_are_produced_and_consumed_from_a_shell() {
+fn cli_produces_and_consumes_messages() {
     let cluster = steady_three();
     cluster.http(0).create_topic("shell", 1).expect("topic");
     let ports = cluster.nodes()[(owner(&cluster, "shell", 0).1 + 1) % 3].ports;
@@ -92,7 +92,7 @@ fn messages_are_produced_and_consumed_from_a_shell() {
 }
 
 #[test]
-fn a_cluster_is_looked_at_and_changed_from_a_shell() {
+fn admin_cli_inspects_and_modifies_a_cluster() {
     let cluster = steady_three();
     let leader = cluster.leader(GROUP).expect("leader");
     let next = &cluster.nodes()[(leader + 1) % 3];
@@ -182,7 +182,7 @@ fn a_cluster_is_looked_at_and_changed_from_a_shell() {
 }
 
 #[test]
-fn a_topic_keeps_the_settings_that_a_command_does_not_name() {
+fn topic_command_preserves_unspecified_settings() {
     let cluster = one();
     let http = cluster.http(0);
     let admin = format!("admin --http {}", at(cluster.nodes()[0].ports.http));
@@ -218,7 +218,7 @@ fn options_that_would_be_ignored_are_refused() {
 }
 
 #[test]
-fn a_cluster_that_does_not_respond_is_not_whole() {
+fn health_command_fails_for_an_unreachable_cluster() {
     let mut cluster = one();
     let whole = format!("admin --http {} whole", at(cluster.nodes()[0].ports.http));
     succeeds_with_progress(&format!("{whole} --wait 2m"), "");
@@ -227,7 +227,7 @@ fn a_cluster_that_does_not_respond_is_not_whole() {
 }
 
 #[test]
-fn waiting_for_moves_prints_how_they_ended() {
+fn waiting_for_moves_prints_their_outcome() {
     let cluster = one();
     moves::topic_in(&cluster.http(0), "t", 2, "g2").expect("topic");
     let admin = format!("admin --http {} -o json", at(cluster.nodes()[0].ports.http));
@@ -241,7 +241,7 @@ fn waiting_for_moves_prints_how_they_ended() {
 }
 
 #[test]
-fn a_reader_that_has_exited_is_no_error() {
+fn closed_stdout_pipe_is_not_an_error() {
     let cluster = one();
     let http = at(cluster.nodes()[0].ports.http);
     for format in ["json", "table"] {

@@ -78,7 +78,7 @@ fn await_one_segment(cluster: &Cluster, queue: usize) -> Result<()> {
 }
 
 #[test]
-fn readers_and_lookups_agree_with_a_map_through_kills_and_moves() -> Result<()> {
+fn reads_and_lookups_match_the_model_across_kills_and_moves() -> Result<()> {
     let mut cluster = Shape::of(3).controllers(1).start()?;
     compaction::create(&cluster.http(0), TOPIC, 2)?;
     let calls = Calls::start(&cluster)?;
@@ -213,7 +213,7 @@ fn a_superseded_message_in_flight_counts_as_acknowledged() -> Result<()> {
 }
 
 #[test]
-fn a_drained_raft_group_ends_and_no_deleted_key_returns() -> Result<()> {
+fn drained_raft_group_is_removed_without_resurrecting_deleted_keys() -> Result<()> {
     const QUEUES: u32 = 4;
     let mut cluster = Shape::of(4).controllers(1).start()?;
     let (http, mut model) = (cluster.http(0), KeyModel::default());
@@ -281,7 +281,7 @@ fn a_link_copies_the_remaining_messages_and_compacts_the_copy() -> Result<()> {
 }
 
 #[test]
-fn keys_are_managed_by_the_command_and_bad_input_is_refused() -> Result<()> {
+fn cli_manages_keys_and_rejects_invalid_input() -> Result<()> {
     let cluster = ONE_NODE.start()?;
     let (http, mut client) = (cluster.http(0), cluster.client(0)?);
     let admin = |arguments: &str| format!("admin --http {} -o json {arguments}", at(cluster.nodes()[0].ports.http));

@@ -120,7 +120,7 @@ fn replica_directory(cluster: &Cluster, node: usize) -> PathBuf {
 }
 
 #[test]
-fn mixed_bodies_take_less_log_and_are_read_back_from_disk_despite_corrupt_blocks() -> Result<()> {
+fn mixed_bodies_are_compressed_and_stay_readable_despite_corrupt_blocks() -> Result<()> {
     // Only reads may find the corruption.
     let no_scrub = vec![("FLOTILLA_LOG_SCRUB_SECONDS", "0".to_owned())];
     let mut cluster = Shape::of(3).controllers(1).start_with_environment(no_scrub)?;

@@ -58,7 +58,7 @@ fn links(path: &str, page: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn every_link_leads_to_a_page_and_what_users_typed_is_text_on_all_of_them() {
+fn all_links_resolve_and_user_input_is_escaped_on_every_page() {
     let cluster = one();
     let http = cluster.http(0);
     assert!(page(&http, "/", 200).text.contains("No topics yet"));
@@ -184,7 +184,7 @@ fn finds_by_time(http: &Http) {
 }
 
 #[test]
-fn what_is_missing_has_a_page_that_says_so_and_the_api_stays_as_it_is() {
+fn missing_resources_render_an_error_page_and_api_errors_are_unchanged() {
     let cluster = one();
     let http = cluster.http(0);
     for path in [
@@ -269,7 +269,7 @@ impl Browser {
 }
 
 #[test]
-fn forms_say_what_will_happen_and_then_have_it_happen() {
+fn forms_preview_the_action_and_apply_it_on_confirmation() {
     let cluster = steady_three();
     let http = cluster.http(0);
     let browser = Browser::at(cluster.nodes()[0].ports.http);
@@ -372,7 +372,7 @@ fn refuses_plans_that_changed(http: &Http, browser: &Browser) {
 }
 
 #[test]
-fn forms_of_other_sites_and_wrong_ones_change_nothing() {
+fn cross_site_and_invalid_form_submissions_change_nothing() {
     let cluster = one();
     let http = cluster.http(0);
     let browser = Browser::at(cluster.nodes()[0].ports.http);

@@ -328,7 +328,7 @@ fn address(cluster: &Cluster, node: usize) -> String {
 }
 
 #[test]
-fn people_do_everything_by_mouse_or_keyboard_and_pages_outlive_leaders() {
+fn actions_work_by_mouse_and_keyboard_and_pages_update_after_failover() {
     let mut cluster = Shape::of(3).steady_leaders().start().expect("three nodes start");
     let http = cluster.http(0);
     http.create_topic("read", 1).expect("topic");

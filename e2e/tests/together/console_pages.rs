@@ -113,7 +113,7 @@ fn fill(cluster: &Cluster) -> (String, Consumer) {
 }
 
 #[test]
-fn everybody_can_read_every_page_and_nothing_that_was_typed_runs() {
+fn every_page_is_accessible_and_user_input_is_never_executed() {
     let checker = Checker::install().expect("axe-core installs");
     let cluster = one();
     let (id, _consumer) = fill(&cluster);

@@ -41,7 +41,7 @@ const PAGES: [&str; 14] = [
 
 #[test]
 #[ignore = "a measurement of some minutes: make soak SOAK_ARGS=\"--rows console-scale\""]
-fn pages_of_a_large_cluster_are_quick_and_small() {
+fn reports_page_load_time_and_memory_for_a_large_cluster() {
     // A hundredth of it, to try this test.
     let part: usize = setting("CONSOLE_SCALE_PART", 1);
     let (topics, clients) = (TOPICS / part, CLIENTS / part);

@@ -100,7 +100,7 @@ fn restart_and_fail_over(cluster: &mut Cluster) {
 }
 
 #[test]
-fn without_controllers_everything_but_new_topics_goes_on() {
+fn controller_outage_blocks_only_topic_creation() {
     let mut cluster = start();
     cluster.await_copies_on_disk().expect("copies on disk");
     cluster.kill_controllers().expect("kill all controllers");
@@ -160,7 +160,7 @@ fn without_controllers_everything_but_new_topics_goes_on() {
 }
 
 #[test]
-fn a_lost_majority_of_controllers_refuses_topics_until_it_is_back() {
+fn topic_creation_is_rejected_until_controller_quorum_returns() {
     let mut cluster = start();
     let leader = cluster.leading_controller().expect("a leading controller");
     for (round, survivor) in [leader, (leader + 1) % 3].into_iter().enumerate() {
@@ -222,7 +222,7 @@ fn wipe(cluster: &mut Cluster, controller: usize) {
 }
 
 #[test]
-fn a_controller_with_a_wiped_disk_rejoins_under_a_new_id_and_counts() {
+fn wiped_controller_rejoins_with_new_id_and_counts_toward_quorum() {
     let mut cluster = start();
     let id = get(&cluster.http(0), "/v1/cluster")["id"].clone();
     // The first is the one that founds clusters: it must not found a second one.
@@ -242,7 +242,7 @@ fn a_controller_with_a_wiped_disk_rejoins_under_a_new_id_and_counts() {
 }
 
 #[test]
-fn when_the_leading_controller_dies_another_leads_and_topics_go_on() {
+fn killed_controller_leader_is_replaced_and_topic_creation_continues() {
     let mut cluster = start();
     let mut times = Vec::new();
     for round in 0..4 {
@@ -261,7 +261,7 @@ fn when_the_leading_controller_dies_another_leads_and_topics_go_on() {
 }
 
 #[test]
-fn a_silent_leading_controller_is_replaced_and_wakes_up_without_harm() {
+fn paused_controller_leader_is_replaced_and_resumes_safely() {
     let cluster = start();
     let leader = cluster.leading_controller().expect("a leading controller");
     cluster.controllers()[leader].pause().expect("pause");
@@ -285,7 +285,7 @@ fn a_silent_leading_controller_is_replaced_and_wakes_up_without_harm() {
 }
 
 #[test]
-fn the_only_controller_with_an_empty_disk_is_not_ready_and_no_running_node_follows() {
+fn wiped_sole_controller_is_not_ready_and_nodes_keep_their_cluster_id() {
     let mut cluster = Shape::of(3).controllers(1).start().expect("three nodes start");
     cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
     cluster.await_copies_on_disk().expect("copies on disk");

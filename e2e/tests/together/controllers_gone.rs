@@ -75,12 +75,12 @@ fn without_controllers(span: Duration) {
 }
 
 #[test]
-fn official_clients_start_and_go_on_without_controllers() {
+fn official_clients_start_and_keep_working_without_controllers() {
     without_controllers(Duration::ZERO);
 }
 
 #[test]
 #[ignore = "ten minutes: make controllers-gone"]
-fn official_clients_go_on_without_controllers_for_ten_minutes() {
+fn official_clients_keep_working_without_controllers_for_ten_minutes() {
     without_controllers(Duration::from_secs(600));
 }

@@ -294,7 +294,7 @@ fn last_one_leaves(cluster: &Cluster, mut consumers: Vec<Consumer>) -> Result<()
 }
 
 #[test]
-fn slots_leave_a_group_and_come_back_and_consumers_do_not_notice() {
+fn slot_moves_between_raft_groups_are_transparent_to_consumers() {
     let cluster = Cluster::steady(3).expect("nodes start");
     assert_eq!(slots(&cluster).expect("slots"), [22, 21, 21]);
     let consumers = join(&cluster, &[0, 1, 2]);
@@ -436,7 +436,7 @@ fn no_member_is_lost_or_duplicated_whichever_process_dies_while_slots_move() {
 /// The leader of a drained group dies between the seal and the opening. Consumers are at the two other nodes: its death
 /// alone changes no member, and what it applies again when it is back reaches nobody.
 #[test]
-fn a_move_that_its_leader_did_not_survive_is_no_reason_to_share_out_queues_again() {
+fn leader_crash_during_slot_move_triggers_no_consumer_rebalance() {
     let mut cluster = Cluster::start(3).expect("nodes start");
     let group = cluster.groups().expect("groups").remove(0);
     let leader = cluster.leader(&group).expect("leader");
@@ -453,7 +453,7 @@ fn a_move_that_its_leader_did_not_survive_is_no_reason_to_share_out_queues_again
 }
 
 #[test]
-fn the_topic_of_the_slots_does_not_exist_for_clients() {
+fn coordinator_slot_topic_is_hidden_from_clients() {
     let cluster = Cluster::standalone().expect("the process starts");
     let http = cluster.http(0);
     http.create_topic("hello", 1).expect("topic");

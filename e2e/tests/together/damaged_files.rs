@@ -149,7 +149,7 @@ fn a_node_with_damaged_files_repairs_itself() {
 }
 
 #[test]
-fn damage_under_a_running_node_is_found_and_repaired_and_never_served() {
+fn corruption_on_a_running_node_is_detected_repaired_and_never_served() {
     let cluster = start();
     let mut random = StdRng::seed_from_u64(5);
     let before = view(&cluster, 1).expect("read");
@@ -179,7 +179,7 @@ fn damage_under_a_running_node_is_found_and_repaired_and_never_served() {
 }
 
 #[test]
-fn a_controller_with_damaged_files_takes_part_again() {
+fn controller_with_damaged_files_rejoins() {
     let mut cluster = Cluster::start(3).expect("three nodes start");
     let mut random = StdRng::seed_from_u64(7);
     let plan = [

@@ -38,7 +38,7 @@ fn admin(cluster: &Cluster, arguments: &str, input: &str, password: &str) -> Res
 }
 
 #[test]
-fn a_file_is_applied_once_exported_and_pruned() {
+fn declared_file_is_applied_idempotently_exported_and_pruned() {
     let cluster = Shape::of(1).steady_leaders().auth().start().unwrap();
     let run = |arguments: &str, input: &str| admin(&cluster, arguments, input, "first");
     let http = cluster.http(0).signed_in("admin", ADMINS_PASSWORD);

@@ -274,7 +274,7 @@ fn pop_one(popper: &mut Popper, pop: &PopAsk) -> Result<Popped> {
 }
 
 #[test]
-fn a_message_above_the_byte_limit_is_delivered_and_the_next_waits_until_the_limit_is_removed() -> Result<()> {
+fn message_above_byte_limit_is_delivered_and_next_waits_until_limit_is_removed() -> Result<()> {
     // The first message uses up the limit for more than a day.
     let cluster = large_then_small(100_000)?;
     for group in [GROUP, PULL_GROUP] {
@@ -340,7 +340,7 @@ fn update_group(cluster: &Cluster, attributes: Value) -> Result<RemotingCommand>
 }
 
 #[test]
-fn a_tool_changes_only_the_limits_that_it_names() -> Result<()> {
+fn admin_tool_changes_only_the_specified_limits() -> Result<()> {
     let cluster = one();
     set_limits(&cluster, GROUP, json!({ "messages": 500, "bytes": 9_000 }))?;
     for (attributes, limits) in [

@@ -68,7 +68,7 @@ fn soon_without_members(cluster: &Cluster, names: &[(String, String)]) {
 }
 
 #[test]
-fn who_hangs_up_is_soon_no_member() {
+fn disconnected_client_is_promptly_removed_from_its_consumer_group() {
     let cluster = Cluster::steady(3).expect("three nodes start");
     let port = |node: usize| cluster.nodes()[node % 3].ports.remoting;
 

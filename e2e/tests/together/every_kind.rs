@@ -140,7 +140,7 @@ fn judge(runs: &Runs) -> Result<BTreeMap<String, i64>> {
 }
 
 #[test]
-fn every_kind_survives_the_death_of_leaders() {
+fn every_message_kind_survives_leader_kills() {
     let _alone = is_full().then(|| ALONE.lock());
     let mut cluster = Shape::of(3).configure(Vec::new()).expect("three nodes are configured");
     // Most delayed messages and retries then wait on disk.
@@ -159,7 +159,7 @@ fn every_kind_survives_the_death_of_leaders() {
 }
 
 #[test]
-fn every_kind_survives_that_its_queues_move() {
+fn every_message_kind_survives_queue_moves() {
     let _alone = is_full().then(|| ALONE.lock());
     let cluster = Cluster::steady(3).expect("three nodes start");
     let runs = start(&cluster, 1).expect("the programs start");

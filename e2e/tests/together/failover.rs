@@ -92,7 +92,7 @@ fn killed_leader_is_replaced_and_nothing_acknowledged_is_lost() {
 }
 
 #[test]
-fn silent_leader_is_replaced_and_wakes_up_without_harm() {
+fn paused_leader_is_replaced_and_resumes_safely() {
     let cluster = start();
     let mut acked = Vec::new();
     let mut times = Vec::new();

@@ -214,7 +214,7 @@ fn kept_is_archived(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-fn a_full_disk_refuses_sends_and_nothing_else() {
+fn full_disk_rejects_sends_but_serves_reads_and_allows_restart() {
     let Some(disk) = disk() else { return };
     let (mut cluster, ballast) = start(1, &disk);
     store_kept(&cluster).expect("kept messages");
@@ -372,7 +372,7 @@ fn deleting_a_topic_frees_disks_that_are_smaller_than_a_log_file() {
 /// The active files grew while there was space, nothing is written any more, and the full node leads only one of the
 /// three Raft groups.
 #[test]
-fn a_disk_that_fills_up_suddenly_gets_the_space_of_idle_active_files_back() {
+fn suddenly_full_disk_reclaims_space_from_idle_active_files() {
     const SENT_BYTES: u64 = 120 << 20;
     let Some(disk) = disk() else { return };
     let mut cluster = start_with_large_files(3, &[], "").expect("start");
@@ -404,7 +404,7 @@ fn a_disk_that_fills_up_suddenly_gets_the_space_of_idle_active_files_back() {
 }
 
 #[test]
-fn deletion_under_pressure_never_lets_the_disk_run_out() {
+fn deletion_under_disk_pressure_prevents_a_full_disk() {
     let Some(disk) = disk() else { return };
     let cluster = start_with_large_files(1, std::slice::from_ref(&disk), DELETE_POLICY).expect("start");
     let least_free = send_bytes(&cluster, &disk, 2 * DISK_BYTES).expect("send");
@@ -441,7 +441,7 @@ fn a_tiered_message_that_is_too_small_for_an_object_does_not_fill_the_disk() -> 
 }
 
 #[test]
-fn leaders_delete_for_a_follower_whose_disk_is_short_of_space() {
+fn leaders_delete_data_when_a_follower_is_low_on_disk_space() {
     let Some(disk) = disk() else { return };
     let cluster = start_with_large_files(3, std::slice::from_ref(&disk), DELETE_POLICY).expect("start");
     // Leaders do not reject sends for a follower's sake, so each burst fits into its free space.

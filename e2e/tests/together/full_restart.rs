@@ -143,7 +143,7 @@ fn start(cluster: &mut Cluster, order: &[Start], acknowledged: &mut Acknowledged
 }
 
 #[test]
-fn everything_acknowledged_is_there_whatever_starts_first() {
+fn acknowledged_messages_survive_full_restart_in_any_start_order() {
     let mut cluster = three();
     cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
     let mut acknowledged = Acknowledged {
@@ -173,7 +173,7 @@ fn everything_acknowledged_is_there_whatever_starts_first() {
 }
 
 #[test]
-fn a_planned_stop_of_everything_is_no_different() {
+fn acknowledged_messages_survive_graceful_full_restart() {
     let mut cluster = three();
     cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
     let mut acknowledged = Acknowledged {

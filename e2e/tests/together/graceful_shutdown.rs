@@ -52,7 +52,7 @@ fn run(cluster: &mut Cluster) -> Result<(Duration, Duration)> {
 }
 
 #[test]
-fn a_node_waits_for_clients_of_other_nodes() {
+fn shutdown_waits_for_clients_of_other_nodes() {
     let mut cluster = Shape::of(3)
         .leave_seconds(TIMEOUT.as_secs())
         .start()

@@ -689,7 +689,7 @@ async fn all_cases(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-fn any_call_is_answered_as_the_protocol_says() {
+fn invalid_and_boundary_calls_return_protocol_status_codes() {
     let mut cluster = Cluster::start(1).expect("a node starts");
     cluster.terminate(0).expect("it stops");
     let behind_balancers = ("FLOTILLA_GRPC_PROXY_PROTOCOL", "true".to_owned());

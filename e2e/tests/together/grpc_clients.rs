@@ -465,7 +465,7 @@ fn cases(cluster: &Cluster, program: &Program, trusted: Option<&Path>) -> Result
 }
 
 #[test]
-fn one_process_serves_official_clients_in_every_language() {
+fn standalone_serves_official_clients_in_every_language() {
     let programs = Program::all().expect("the clients are installed");
     let cluster = Cluster::standalone_named(CLUSTER_NAME).expect("standalone starts");
     let certificate = certificate(&cluster, 0).expect("a certificate");
@@ -576,7 +576,7 @@ fn await_consumed(client: &GrpcClient) -> Result<usize> {
 }
 
 #[test]
-fn clients_go_on_while_queues_move_and_their_leader_dies() {
+fn clients_keep_working_during_queue_moves_and_leader_failover() {
     const FROM: &str = "g2";
     let programs = Program::all().expect("the clients are installed");
     let mut cluster = Cluster::start(3).expect("three nodes start");

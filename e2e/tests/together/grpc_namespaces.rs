@@ -273,7 +273,7 @@ async fn commits_a_transaction_from_before_the_namespaced_topic(cluster: &Cluste
 }
 
 #[test]
-fn every_call_resolves_its_names() -> Result<()> {
+fn every_call_resolves_namespaced_names() -> Result<()> {
     let cluster = start(1)?;
     admin::send(&cluster.http(0), &encoded("live%orders"), json!({ "body": "first" }));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

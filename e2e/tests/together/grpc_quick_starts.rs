@@ -59,7 +59,7 @@ fn output(command: &mut Command, home: &Path) -> String {
 }
 
 #[test]
-fn first_messages_are_sent_as_the_manual_says() {
+fn documented_quick_starts_work_in_every_language() {
     let programs = Program::all().expect("the clients are installed");
     let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/clients.md");
     let manual = fs::read_to_string(manual).expect("the manual");

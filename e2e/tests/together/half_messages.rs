@@ -15,7 +15,7 @@ const PRODUCERS: &str = "payers";
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
-fn the_property_alone_holds_a_message_until_its_commit() -> Result<()> {
+fn tran_msg_property_alone_holds_a_message_until_commit() -> Result<()> {
     let mut cluster = Cluster::start(3)?;
     cluster.http(0).create_topic(TOPIC, 1)?;
     let leader = cluster.queue_leader(TOPIC, 0)?;

@@ -126,7 +126,7 @@ fn impossible(sent: Half) -> Vec<(RemotingCommand, i32, &'static str)> {
 }
 
 #[test]
-fn what_cannot_be_meant_is_refused_with_its_reason_and_changes_nothing() {
+fn invalid_requests_are_rejected_with_a_reason_and_change_nothing() {
     let cluster = Cluster::standalone().expect("starts");
     let http = cluster.http(0);
     http.create_topic(TOPIC, 1).expect("topic");

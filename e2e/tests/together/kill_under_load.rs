@@ -132,7 +132,7 @@ fn run(cluster: &mut Cluster) -> Result<history::Report> {
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_moved_or_changed_by_kills_under_load() {
+fn acknowledged_messages_survive_kills_under_load_unchanged() {
     // Here, so that it is alive when an assertion fails: then its logs stay.
     let mut cluster = Cluster::start(3).expect("three nodes start");
     let report = run(&mut cluster).expect("the run completes");

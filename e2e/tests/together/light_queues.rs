@@ -63,7 +63,7 @@ fn resident_after_restart(cluster: &mut Cluster) -> Result<u64> {
 }
 
 #[test]
-fn names_take_no_memory_and_a_consumer_offset_takes_little() -> Result<()> {
+fn light_queue_names_use_no_memory_and_consumer_offsets_use_little() -> Result<()> {
     let names = if timing::enforced() { 2_000_000 } else { 200_000 };
     let one = resident(&filled(names, 1)?)?;
     let mut cluster = filled(names, names)?;
@@ -122,7 +122,7 @@ fn await_in_order(client: &GrpcClient, consumer: &str, producer: &str) -> Result
 }
 
 #[test]
-fn java_lite_consumers_get_every_message_in_order_through_a_kill_a_move_and_lost_wake_ups() -> Result<()> {
+fn java_lite_consumers_get_all_messages_in_order_despite_kill_move_and_lost_wakeups() -> Result<()> {
     const NAMES: [&str; 3] = ["ann", "bob", "eve"];
     const CONSUMERS: [&str; 3] = ["pushed", "simple", "wildcard"];
     let mut cluster = Shape::of(3).controllers(1).start()?;

@@ -69,12 +69,12 @@ fn await_gauge(cluster: &Cluster, name: &str, value: f64) -> Result<()> {
 
 /// The source has three nodes, so its routes repeat the queues under broker names that are only writable.
 #[test]
-fn every_kind_of_message_is_equal_at_every_offset_despite_kills_and_a_move() -> Result<()> {
+fn mirror_matches_source_for_every_message_kind_despite_kills_and_a_move() -> Result<()> {
     every_kind::check(&mut Cluster::start(3)?)
 }
 
 #[test]
-fn a_topic_that_was_created_again_diverges_until_it_is_deleted_here() -> Result<()> {
+fn recreated_source_topic_is_diverged_until_its_mirror_is_deleted() -> Result<()> {
     let (source, target) = pair()?;
     let (http, mut here) = (target.http(0), target.client(0)?);
     links::put(&http, &json!({ "source": [source.name_servers()] }))?;
@@ -105,7 +105,7 @@ fn a_topic_that_was_created_again_diverges_until_it_is_deleted_here() -> Result<
 }
 
 #[test]
-fn a_topic_that_was_created_again_between_two_pulls_diverges() -> Result<()> {
+fn source_topic_recreated_between_two_pulls_diverges() -> Result<()> {
     let (source, target) = pair()?;
     let (http, path) = (target.http(0), format!("/v1/topics/{TOPIC}"));
     // At this rate a mirror holds the eleventh message for several seconds, during which it does not pull.
@@ -122,7 +122,7 @@ fn a_topic_that_was_created_again_between_two_pulls_diverges() -> Result<()> {
 }
 
 #[test]
-fn new_topics_queues_and_groups_follow_and_consumed_messages_stay_behind() -> Result<()> {
+fn link_copies_new_topics_queues_and_groups_and_skips_consumed_messages() -> Result<()> {
     let (source, target) = pair()?;
     let (http, there) = (target.http(0), source.http(0));
     let (status, body) = there.put("/v1/consumer-groups/billing", &json!({}))?;
@@ -159,7 +159,7 @@ fn new_topics_queues_and_groups_follow_and_consumed_messages_stay_behind() -> Re
 }
 
 #[test]
-fn bad_settings_give_a_reason_and_change_no_topic() -> Result<()> {
+fn invalid_link_settings_report_a_reason_and_change_no_topic() -> Result<()> {
     let source = Shape::of(1).auth().start()?;
     let target = Shape::of(1).start()?;
     let http = target.http(0);
@@ -232,7 +232,7 @@ fn a_link_with_tls_copies_only_from_a_source_that_it_trusts() -> Result<()> {
 }
 
 #[test]
-fn the_command_checks_creates_follows_and_deletes_a_link() -> Result<()> {
+fn cli_checks_creates_pauses_resumes_and_deletes_a_link() -> Result<()> {
     let (source, target) = pair()?;
     let command = |rest: &str| format!("admin --http {} links {LINK} {rest}", at(target.nodes()[0].ports.http));
     let from = format!("--source {} --topics orders,pay*", source.name_servers());

@@ -56,7 +56,7 @@ fn assert_locks_all(client: &mut Client, client_id: &str) {
 }
 
 #[test]
-fn locks_are_given_back_and_taken_where_the_queue_went() {
+fn locks_are_released_and_acquired_on_a_moved_queue() {
     let mut cluster = Shape::of(3).controllers(1).start().expect("three nodes start");
     let groups = cluster.groups().expect("groups");
     let http = cluster.http(0);

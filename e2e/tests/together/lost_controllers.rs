@@ -206,7 +206,7 @@ fn empty_controllers_wait_for_their_rebuild_with_tls_and_authentication() -> Res
 }
 
 #[test]
-fn nodes_that_meet_an_empty_cluster_keep_serving_and_complete_their_copies_from_the_raft_groups() -> Result<()> {
+fn nodes_survive_empty_controllers_and_rebuild_completes_metadata_from_raft_groups() -> Result<()> {
     let mut cluster = three();
     let id = cluster_id(&cluster.http(0))?;
     cluster.http(0).create_topic(TOPIC, QUEUES)?;
@@ -252,7 +252,7 @@ fn nodes_that_meet_an_empty_cluster_keep_serving_and_complete_their_copies_from_
 }
 
 #[test]
-fn restored_controllers_change_nothing_even_after_their_log_has_passed_the_nodes() -> Result<()> {
+fn stale_restored_controllers_change_nothing_even_when_their_log_passes_the_nodes() -> Result<()> {
     let mut cluster = three();
     let http = cluster.http(0);
     let backup = copy_controllers(&mut cluster)?;
@@ -313,7 +313,7 @@ fn restored_controllers_change_nothing_even_after_their_log_has_passed_the_nodes
 }
 
 #[test]
-fn a_lost_majority_of_controllers_names_the_rebuild_which_ends_it() -> Result<()> {
+fn lost_controller_quorum_is_reported_and_resolved_by_a_rebuild() -> Result<()> {
     let mut cluster = three();
     cluster.http(0).create_topic(TOPIC, QUEUES)?;
     for controller in &mut cluster.controllers_mut()[..2] {
@@ -334,7 +334,7 @@ fn a_lost_majority_of_controllers_names_the_rebuild_which_ends_it() -> Result<()
 }
 
 #[test]
-fn a_raft_group_without_a_quorum_says_so_everywhere_and_keeps_its_members() -> Result<()> {
+fn raft_group_quorum_loss_is_reported_everywhere_and_blocks_member_removal() -> Result<()> {
     let mut cluster = three();
     cluster.http(0).create_topic(TOPIC, QUEUES)?;
     let views = [cluster.http(0), cluster.controllers()[0].http()];
@@ -389,7 +389,7 @@ fn a_raft_group_without_a_quorum_says_so_everywhere_and_keeps_its_members() -> R
 }
 
 #[test]
-fn the_settings_of_an_earlier_restore_do_not_repeat_it_beside_running_nodes() -> Result<()> {
+fn leftover_restore_settings_do_not_repeat_the_restore_while_nodes_run() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let variables = storage::directory_environment(directory.path());
     let original = Shape::of(1).start_with_environment(variables.clone())?;

@@ -86,7 +86,7 @@ fn lose_the_disk_of(cluster: &mut Cluster, victim: usize) {
 }
 
 #[test]
-fn every_disk_lost_in_turn_costs_nothing() {
+fn losing_each_disk_in_sequence_loses_no_data() {
     let mut cluster = Cluster::start(3).expect("three nodes start");
     cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
     send(&cluster, 0, "before").expect("send");
@@ -106,7 +106,7 @@ fn every_disk_lost_in_turn_costs_nothing() {
 }
 
 #[test]
-fn a_node_that_lost_its_disk_counts_for_a_majority_again() {
+fn node_that_lost_its_disk_counts_toward_quorum_again() {
     let mut cluster = Cluster::start(3).expect("three nodes start");
     cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
     send(&cluster, 0, "before").expect("send");
@@ -134,7 +134,7 @@ fn a_node_that_lost_its_disk_counts_for_a_majority_again() {
 
 /// Clients with an older route still name it. They try another node if they are refused, but not while they wait for an answer.
 #[test]
-fn a_node_that_does_not_know_its_cluster_yet_refuses_clients() -> Result<()> {
+fn node_rejects_clients_until_it_has_joined_its_cluster() -> Result<()> {
     let mut cluster = Cluster::start(3)?;
     cluster.kill_controllers()?;
     cluster.kill(0)?;

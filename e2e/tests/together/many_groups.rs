@@ -83,7 +83,7 @@ fn queues_and_leaders_spread_and_every_node_serves_every_queue() {
 }
 
 #[test]
-fn killing_a_node_stops_nothing_that_another_one_leads() {
+fn killing_a_node_does_not_stall_raft_groups_led_by_other_nodes() {
     let mut cluster = three();
     cluster.http(0).create_topic(TOPIC, 3).expect("topic");
     // After an election the victim could lead two Raft groups. Long timeouts would hide one that the kill causes.
@@ -114,7 +114,7 @@ fn killing_a_node_stops_nothing_that_another_one_leads() {
 }
 
 #[test]
-fn more_nodes_bring_more_groups_and_new_topics_lie_on_all_of_them() {
+fn added_nodes_get_new_raft_groups_and_new_topics_use_them() {
     let mut cluster = Shape::of(3).steady_leaders().start().expect("three nodes start");
     cluster.http(0).create_topic("old", 6).expect("topic");
     let before = send_everywhere(&cluster, "old", 6);

@@ -184,7 +184,7 @@ fn migrate(mut after_step: impl FnMut(&mut Cluster, &mut ApacheCluster) -> Resul
 }
 
 #[test]
-fn rolling_move_by_the_guide_fails_no_send() -> Result<()> {
+fn rolling_migration_following_the_guide_fails_no_send() -> Result<()> {
     let _alone = ALONE.lock();
     let failed = migrate(|_, _| Ok(()))?;
     time_bound!(failed.is_empty(), "{} sends failed: {:?}", failed.len(), failed.first());
@@ -192,7 +192,7 @@ fn rolling_move_by_the_guide_fails_no_send() -> Result<()> {
 }
 
 #[test]
-fn rolling_move_keeps_the_order_although_leaders_and_masters_are_killed() -> Result<()> {
+fn rolling_migration_preserves_order_despite_leader_and_master_kills() -> Result<()> {
     let _alone = ALONE.lock();
     let mut step = 0;
     let kill = |cluster: &mut Cluster, source: &mut ApacheCluster| {
@@ -222,7 +222,7 @@ fn await_bodies(cluster: &Cluster, source: &ApacheCluster, topic: &str, expected
 
 /// The source has ACLs, which restrict the reading of its retry topics.
 #[test]
-fn what_waits_at_the_source_or_comes_late_arrives_once() -> Result<()> {
+fn pending_and_late_source_messages_arrive_exactly_once() -> Result<()> {
     let _alone = ALONE.lock();
     const TOPIC: &str = "late";
     let java = Java::build("5.3.3")?;

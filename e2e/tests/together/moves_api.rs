@@ -23,7 +23,7 @@ fn all_moves(http: &Http) -> Value {
 }
 
 #[test]
-fn a_dry_run_says_at_every_node_what_would_move_and_why_and_moves_nothing() {
+fn dry_run_reports_planned_moves_and_reasons_on_every_node_and_moves_nothing() {
     let cluster = steady_three();
     let nodes = all(&cluster);
     moves::topic_in(&nodes[0], "uneven", 6, "g2").expect("topic");
@@ -56,7 +56,7 @@ fn a_dry_run_says_at_every_node_what_would_move_and_why_and_moves_nothing() {
 }
 
 #[test]
-fn moves_that_cannot_be_are_refused_and_change_nothing() {
+fn invalid_moves_are_rejected_and_change_nothing() {
     let cluster = one();
     let http = cluster.http(0);
     moves::topic_in(&http, "t", 2, "g2").expect("topic");
@@ -123,7 +123,7 @@ fn moves_that_cannot_be_are_refused_and_change_nothing() {
 }
 
 #[test]
-fn a_move_is_shown_from_its_start_and_ends_with_its_topic() {
+fn move_is_listed_immediately_and_ends_when_its_topic_is_deleted() {
     let cluster = one();
     let http = cluster.http(0);
     moves::topic_in(&http, "t", 2, "g2").expect("topic");
@@ -148,7 +148,7 @@ fn a_move_is_shown_from_its_start_and_ends_with_its_topic() {
 }
 
 #[test]
-fn moves_are_asked_for_from_a_shell() {
+fn cli_requests_queue_moves() {
     let cluster = one();
     let http = cluster.http(0);
     moves::topic_in(&http, "t", 2, "g2").expect("topic");
@@ -195,7 +195,7 @@ fn moves_are_asked_for_from_a_shell() {
 }
 
 #[test]
-fn pinned_queues_stay_in_the_groups_that_their_topic_names() {
+fn pinned_queues_stay_in_the_raft_groups_configured_for_their_topic() {
     let cluster = steady_three();
     let http = cluster.http(1);
     let put = |settings: Value| http.put("/v1/topics/t", &settings).expect("put");
@@ -231,7 +231,7 @@ fn pinned_queues_stay_in_the_groups_that_their_topic_names() {
 }
 
 #[test]
-fn one_queue_is_pinned_apart_from_its_topic() {
+fn single_queue_is_pinned_independently_of_its_topic() {
     let cluster = steady_three();
     let http = cluster.http(1);
     let admin = format!("admin --http {}", at(cluster.nodes()[1].ports.http));
@@ -271,7 +271,7 @@ fn one_queue_is_pinned_apart_from_its_topic() {
 }
 
 #[test]
-fn a_draining_group_whose_moves_were_not_started_becomes_empty_by_itself() {
+fn draining_raft_group_with_unstarted_moves_empties_automatically() {
     let cluster = steady_three();
     let http = cluster.http(0);
     moves::topic_in(&http, "t", 3, "g1").expect("topic");

@@ -58,7 +58,7 @@ fn await_parked(cluster: &Cluster, node: usize, pulls: f64, limit: Duration) {
 }
 
 #[test]
-fn messages_and_progress_are_read_and_written_through_it() {
+fn node_without_replica_serves_sends_pulls_and_consumer_offsets() {
     let (cluster, leader, outsider) = start();
     let mut client = cluster.client(outsider).expect("connect");
     for number in 0..40 {
@@ -111,7 +111,7 @@ fn messages_and_progress_are_read_and_written_through_it() {
 }
 
 #[test]
-fn a_waiting_pull_is_woken_by_a_later_message() {
+fn long_poll_is_woken_by_a_later_message() {
     let (cluster, leader, outsider) = start();
     for sender in [leader, outsider] {
         let pull = wait_for_a_message(&cluster, outsider, leader);
@@ -128,7 +128,7 @@ fn a_waiting_pull_is_woken_by_a_later_message() {
 }
 
 #[test]
-fn a_waiting_pull_ends_at_the_owner_when_the_connection_closes() {
+fn long_poll_is_cancelled_at_the_owner_when_the_connection_closes() {
     let (cluster, leader, outsider) = start();
     let pulls: Vec<_> = (0..5)
         .map(|_| {
@@ -142,7 +142,7 @@ fn a_waiting_pull_ends_at_the_owner_when_the_connection_closes() {
 }
 
 #[test]
-fn a_waiting_pull_outlives_the_leader_it_waits_at() {
+fn long_poll_survives_leader_failover() {
     let (mut cluster, leader, outsider) = start();
     let pull = wait_for_a_message(&cluster, outsider, leader);
     cluster.kill(leader).expect("kill the leader");

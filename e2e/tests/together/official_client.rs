@@ -68,7 +68,7 @@ fn run_matrix(
 }
 
 #[test]
-fn one_process_serves_every_official_java_client_over_tls() {
+fn standalone_serves_every_official_java_client_over_tls() {
     let cluster = Cluster::standalone_named("DefaultCluster").expect("standalone starts");
     let question = RemotingCommand::request(request::GET_BROKER_CLUSTER_INFO);
     let answer = cluster.client(0).expect("connect").call(question).expect("an answer");
@@ -93,14 +93,14 @@ fn one_process_serves_every_official_java_client_over_tls() {
 }
 
 #[test]
-fn three_processes_serve_every_official_java_client() {
+fn three_nodes_serve_every_official_java_client() {
     let cluster = Cluster::steady(3).expect("three nodes start");
     let encodings: &[Encoding] = sized(&[Encoding::Binary], &Encoding::ALL);
     run_matrix(&cluster, &VERSIONS, encodings, false, &[]).expect("every case passes");
 }
 
 #[test]
-fn three_processes_serve_the_newest_official_java_client() {
+fn three_nodes_serve_the_newest_official_java_client() {
     let cluster = Cluster::steady(3).expect("three nodes start");
     run_matrix(&cluster, &[NEWEST_VERSION], &[Encoding::Json], false, &[]).expect("every case passes");
 }

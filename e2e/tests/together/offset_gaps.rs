@@ -51,7 +51,7 @@ fn offsets(list: &Value) -> Vec<i64> {
 }
 
 #[test]
-fn readers_step_over_a_gap_before_and_after_a_move() -> Result<()> {
+fn readers_skip_a_gap_before_and_after_a_move() -> Result<()> {
     let mut cluster = Shape::of(3).controllers(1).steady_leaders().start()?;
     let http = cluster.http(0);
     moves::topic_in(&http, TOPIC, 3, "g1")?;

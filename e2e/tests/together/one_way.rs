@@ -13,7 +13,7 @@ const TOPIC: &str = "orders";
 const GROUP: &str = "billing";
 
 #[test]
-fn the_last_offset_commit_outlasts_its_client_and_a_lost_quorum() -> Result<()> {
+fn one_way_offset_commit_survives_client_disconnect_and_quorum_loss() -> Result<()> {
     let mut cluster = Cluster::start(3)?;
     cluster.http(0).create_topic(TOPIC, 1)?;
     let leader = cluster.queue_leader(TOPIC, 0)?;

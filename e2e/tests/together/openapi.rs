@@ -63,7 +63,7 @@ fn is_as_described(document: &Value, operation: &Value, answer: &Answer) -> bool
 }
 
 #[test]
-fn every_operation_of_the_document_is_served_as_described_and_no_other_method_is() {
+fn every_openapi_operation_is_served_as_documented_and_other_methods_are_rejected() {
     // A Raft group on each node; the last node is emptied and switched off, to be forgotten.
     let bucket = tempfile::tempdir().expect("a directory");
     let variables = storage::directory_environment(bucket.path());

@@ -87,7 +87,7 @@ fn order(pipelines: Vec<Pipeline>, stop: bool) -> Order {
 }
 
 #[test]
-fn pipelined_sends_are_stored_in_the_order_they_came_here_and_one_hop_away() {
+fn pipelined_sends_are_stored_in_order_whether_local_or_forwarded() {
     let (cluster, ..) = start(Cluster::steady);
     let order = order(pipelines(&cluster, MESSAGES), false);
     let of_a_node = MESSAGES + NARROW as u64 * (MESSAGES / WINDOW);
@@ -141,7 +141,7 @@ fn moves_keep_the_order_of_pipelined_sends() {
 }
 
 #[test]
-fn a_leader_that_hands_over_keeps_the_order_of_pipelined_sends() {
+fn leadership_transfer_preserves_the_order_of_pipelined_sends() {
     let (cluster, group, _) = start(Cluster::steady);
     let pipelines = pipelines(&cluster, u64::MAX);
     await_rounds(&pipelines, 4).expect("service");
@@ -159,7 +159,7 @@ fn a_leader_that_hands_over_keeps_the_order_of_pipelined_sends() {
 }
 
 #[test]
-fn sends_that_shared_a_call_are_stored_once_and_as_their_own_when_the_leader_is_killed() {
+fn batched_forwarded_sends_are_stored_once_with_their_origin_after_leader_kill() {
     let (mut cluster, group, _) = start(Cluster::start);
     let leader = cluster.leaders().expect("leaders")[&group];
     let others: Vec<_> = (0..cluster.len()).filter(|node| *node != leader).collect();

@@ -59,7 +59,7 @@ fn show(what: &str, view: &mut ClientView) -> Result<Vec<KindView>> {
 }
 
 #[test]
-fn a_pod_that_vanishes_returns_at_another_address() -> Result<()> {
+fn lost_pod_rejoins_at_a_new_address() -> Result<()> {
     let (mut pods, mut view) = start()?;
     pods.lose(1)?;
     pods.replace(1)?;
@@ -76,7 +76,7 @@ fn a_pod_that_vanishes_returns_at_another_address() -> Result<()> {
 
 /// While the first pod leaves, clients learn the addresses of the others, and keep them until their next route refresh.
 #[test]
-fn clients_recover_from_a_pod_that_vanishes_just_after_another_has_left() -> Result<()> {
+fn clients_recover_from_pod_loss_right_after_another_pod_shuts_down() -> Result<()> {
     let (mut pods, mut view) = start()?;
     pods.delete(0)?;
     pods.replace(0)?;
@@ -95,7 +95,7 @@ fn clients_recover_from_a_pod_that_vanishes_just_after_another_has_left() -> Res
 }
 
 #[test]
-fn all_pods_return_in_another_order() -> Result<()> {
+fn all_pods_restart_in_a_different_order() -> Result<()> {
     let (mut pods, mut view) = start()?;
     for number in 0..3 {
         pods.lose(number)?;
@@ -121,7 +121,7 @@ fn all_pods_return_in_another_order() -> Result<()> {
 
 /// Kubernetes takes pods away without a look at the pods that are away already, and names may be gone just then.
 #[test]
-fn pods_taken_away_in_order_cost_no_send_and_no_majority() -> Result<()> {
+fn graceful_pod_deletion_fails_no_send_and_preserves_quorum() -> Result<()> {
     let (mut pods, mut view) = start()?;
     pods.delete(0)?;
     pods.replace(0)?;

@@ -74,7 +74,7 @@ fn bodies(messages: &[Popped]) -> BTreeSet<String> {
 }
 
 #[test]
-fn messages_are_hidden_come_back_and_are_acknowledged_through_any_node() {
+fn popped_messages_are_hidden_redelivered_and_acknowledged_through_any_node() {
     let cluster = Cluster::steady(3).expect("three nodes start");
     (0..cluster.len()).for_each(|node| acknowledged_together(&cluster, node));
     concurrent_pops_share_a_backlog(&cluster);

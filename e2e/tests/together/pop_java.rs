@@ -108,7 +108,7 @@ fn await_consumed(consumers: &PopConsumers, sent: &BTreeMap<String, u32>) -> Res
 }
 
 #[test]
-fn failed_messages_come_again_and_others_once() {
+fn failed_messages_are_redelivered_and_others_are_delivered_once() {
     let cluster = Cluster::steady(3).expect("three nodes start");
     let topic = "java-pops";
     cluster.http(0).create_topic(topic, QUEUES).expect("topic");
@@ -135,7 +135,7 @@ fn failed_messages_come_again_and_others_once() {
 }
 
 #[test]
-fn a_move_and_a_dead_leader_make_no_more_than_what_was_in_flight_come_twice() {
+fn move_and_leader_failover_redeliver_only_in_flight_messages() {
     let mut cluster = Cluster::start(3).expect("three nodes start");
     let topic = "java-pops-on";
     moves::topic_in(&cluster.http(0), topic, QUEUES, "g2").expect("topic");

@@ -69,7 +69,7 @@ fn leadership_returns_to_the_nodes_that_were_killed() {
 }
 
 #[test]
-fn leadership_stays_where_an_operator_put_it_and_returns_there() {
+fn leadership_stays_on_and_returns_to_the_operator_chosen_node() {
     let mut cluster = Shape::of(3).steady_leaders().start().expect("three nodes start");
     cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
     let target = (cluster.leader(GROUP).expect("leader") + 1) % 3;

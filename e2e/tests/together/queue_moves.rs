@@ -84,7 +84,7 @@ fn round(cluster: &Cluster, group: &str) -> Result<Vec<Moved>> {
 }
 
 #[test]
-fn queues_leave_a_group_and_come_back_and_nobody_notices() {
+fn queue_moves_between_raft_groups_are_transparent_to_clients() {
     let (cluster, traffic) = with_traffic(Cluster::steady(3).expect("nodes start"));
     let begin = Instant::now();
     let groups = cluster.groups().expect("groups");
@@ -160,7 +160,7 @@ fn die_at(cluster: &mut Cluster, traffic: &Traffic, point: &str, random: &mut St
 }
 
 #[test]
-fn a_move_ends_without_loss_whichever_process_dies_at_any_step() {
+fn move_completes_without_loss_after_any_process_crash_at_any_step() {
     let seed = u64::from(std::process::id());
     progress::line(format!("seed {seed}"));
     let mut random = StdRng::seed_from_u64(seed);
@@ -190,7 +190,7 @@ fn bytes_between_nodes(cluster: &Cluster) -> Result<f64> {
 }
 
 #[test]
-fn a_move_takes_no_stored_byte_along() {
+fn move_copies_no_stored_messages() {
     let cluster = Cluster::steady(3).expect("three nodes start");
     cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
     let mut client = cluster.client(0).expect("connect");

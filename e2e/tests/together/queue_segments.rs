@@ -62,7 +62,7 @@ fn by_time(client: &mut Client, time: i64, boundary: &str) -> i64 {
 }
 
 #[test]
-fn it_is_one_queue_through_every_node() {
+fn multi_segment_queue_appears_as_one_queue_through_every_node() {
     let cluster = Cluster::steady(3).expect("three nodes start");
     let http = cluster.http(0);
     http.create_topic(TOPIC, 1).expect("topic");

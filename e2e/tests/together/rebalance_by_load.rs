@@ -78,7 +78,7 @@ fn finish(cluster: &Cluster, traffic: Traffic, begin: Instant) {
 }
 
 #[test]
-fn a_rebalance_evens_out_the_measured_rates_and_its_dry_run_says_how() {
+fn rebalance_evens_out_measured_rates_and_dry_run_reports_the_plan() {
     let cluster = Cluster::steady(2).expect("two nodes start");
     let http = cluster.http(0);
     http.create_topic(TOPIC, QUEUES).expect("topic");
@@ -165,7 +165,7 @@ fn a_rebalance_evens_out_the_measured_rates_and_its_dry_run_says_how() {
 }
 
 #[test]
-fn queues_flow_to_nodes_that_join_with_no_command() {
+fn queues_move_automatically_to_joining_nodes() {
     let mut cluster = Shape::of(2)
         .auto_rebalance()
         .steady_leaders()

@@ -204,7 +204,7 @@ fn send_keyed(
 }
 
 #[test]
-fn lost_nodes_stay_out_and_their_positions_touch_no_other_message() -> Result<()> {
+fn lost_nodes_cannot_rejoin_and_stale_positions_match_no_other_message() -> Result<()> {
     let mut cluster = Cluster::start(3)?;
     moves::topic_in(&cluster.http(0), TOPIC, 1, "g2")?;
     moves::topic_in(&cluster.http(0), "payments", 1, "g3")?;

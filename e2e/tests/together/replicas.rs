@@ -126,7 +126,7 @@ fn latencies(traffic: &Traffic, begin: Instant) -> (Duration, Duration) {
 }
 
 #[test]
-fn six_nodes_become_three_under_load() {
+fn cluster_shrinks_from_six_nodes_to_three_under_load() {
     let mut cluster = Cluster::start(6).expect("six nodes start");
     fill(&cluster, "ballast", setting("STORED_MIB", STORED_MIB)).expect("fill");
     cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
@@ -211,7 +211,7 @@ fn group(cluster: &Cluster, name: &str) -> Result<Option<Value>> {
 }
 
 #[test]
-fn a_node_that_goes_takes_a_raft_group_along_and_one_that_comes_brings_one() {
+fn removing_a_node_retires_a_raft_group_and_adding_a_node_creates_one() {
     let mut cluster = Cluster::start(4).expect("four nodes start");
     cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
     let traffic = Traffic::through(&cluster, 0..3, TOPIC, QUEUES);
@@ -270,7 +270,7 @@ fn a_node_that_goes_takes_a_raft_group_along_and_one_that_comes_brings_one() {
 }
 
 #[test]
-fn a_node_lost_for_good_is_replaced_by_the_policy_and_comes_back_as_an_empty_one() {
+fn permanently_lost_node_is_replaced_by_policy_and_rejoins_empty() {
     let shape = Shape::of(4).fixed_replicas().replace_after("3s");
     let mut cluster = shape.start().expect("four nodes start");
     fill(&cluster, "ballast", 16).expect("fill");
@@ -362,7 +362,7 @@ fn die_at(cluster: &mut Cluster, traffic: &Traffic, point: &str, random: &mut St
 }
 
 #[test]
-fn an_evacuation_ends_without_loss_whichever_process_dies() {
+fn evacuation_completes_without_loss_after_any_process_crash() {
     let seed = u64::from(std::process::id());
     progress::line(format!("seed {seed}"));
     let mut random = StdRng::seed_from_u64(seed);
@@ -383,7 +383,7 @@ fn an_evacuation_ends_without_loss_whichever_process_dies() {
 }
 
 #[test]
-fn a_node_comes_back_at_another_address() {
+fn node_rejoins_at_a_new_address() {
     let mut cluster = Cluster::start(3).expect("three nodes start");
     cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
     let before = node(&cluster, "n2", 0).expect("the node");
@@ -418,7 +418,7 @@ fn a_node_comes_back_at_another_address() {
 }
 
 #[test]
-fn replicas_and_nodes_are_changed_from_a_shell_and_what_cannot_be_is_refused() {
+fn cli_changes_replicas_and_nodes_and_rejects_invalid_changes() {
     let cluster = Shape::of(3).replicas(2).start().expect("three nodes start");
     let http = cluster.http(0);
     // Which two of the three nodes have it depends on which of them came first.

@@ -37,7 +37,7 @@ fn prepare(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-fn one_node_comes_back_with_everything_it_acknowledged() {
+fn single_node_keeps_all_acknowledged_state_across_restart() {
     let mut cluster = Cluster::start(1).expect("the node starts");
     prepare(&cluster).expect("topic");
     for round in 0..6 {
@@ -56,7 +56,7 @@ fn one_node_comes_back_with_everything_it_acknowledged() {
 }
 
 #[test]
-fn three_nodes_restarted_in_turn_stay_alike() {
+fn three_nodes_stay_consistent_across_a_rolling_restart() {
     let mut cluster = Cluster::start(3).expect("three nodes start");
     prepare(&cluster).expect("topic");
     for round in 0..3 {

@@ -68,7 +68,7 @@ fn move_queues_until(cluster: &Cluster, stop: &AtomicBool) -> Result<()> {
 }
 
 #[test]
-fn every_kind_of_message_is_restored_on_fewer_nodes_from_a_point_amid_moves() {
+fn every_message_kind_is_restored_on_fewer_nodes_from_a_point_taken_during_moves() {
     const QUEUES: u32 = 4;
     let s3 = S3Server::start().expect("the S3 server starts");
     let shape = |nodes| Shape::of(nodes).controllers(1).steady_leaders().auth();
@@ -127,7 +127,7 @@ fn every_kind_of_message_is_restored_on_fewer_nodes_from_a_point_amid_moves() {
 }
 
 #[test]
-fn an_earlier_point_has_a_deleted_topic_and_nothing_expires_until_the_restore_is_finished() {
+fn earlier_point_restores_deleted_topic_and_expiry_waits_until_restore_finishes() {
     let s3 = S3Server::start().expect("the S3 server starts");
     let original = ONE_NODE
         .start_with_environment(s3.environment())
@@ -387,7 +387,7 @@ fn a_trimmed_and_archived_log_is_restored_on_more_nodes() {
 }
 
 #[test]
-fn a_wrong_cluster_id_point_or_key_is_named_and_can_be_corrected() {
+fn wrong_cluster_id_restore_point_or_key_is_reported_and_can_be_corrected() {
     let shape = ONE_NODE.auth();
     let backup = Backup::take(shape).expect("a backup");
     let RestorePoint { cluster_id, point, .. } = &backup.point;

@@ -256,7 +256,7 @@ fn check_apache() -> Result<Vec<(String, Values)>> {
 }
 
 #[test]
-fn the_same_queries_give_the_same_results_as_with_apache_rocketmq() -> Result<()> {
+fn prometheus_queries_return_the_same_results_as_apache_rocketmq() -> Result<()> {
     let bytes = check_apache().context("Apache RocketMQ")?;
     let cluster = Cluster::steady(3)?;
     for (topic, queues) in TOPICS {

@@ -69,7 +69,7 @@ fn await_lost_quorums(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-fn one_cluster_survives_every_disaster_by_the_runbook() -> Result<()> {
+fn runbook_recovers_a_cluster_from_every_disaster() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let (here, bucket) = (directory.path(), directory.path().join("bucket"));
     fs::create_dir(&bucket)?;

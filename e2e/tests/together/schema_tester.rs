@@ -44,7 +44,7 @@ fn try_api(tester: &Path, cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-fn no_request_made_from_the_document_is_answered_otherwise_than_it_says() {
+fn fuzzed_requests_get_only_documented_responses() {
     let tester = schemathesis().expect("schemathesis installs");
     let cluster = Cluster::steady(3).expect("three nodes start");
     cluster.http(0).create_topic("tried", 4).expect("a topic to find");

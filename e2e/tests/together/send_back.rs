@@ -87,7 +87,7 @@ fn id_of(message: &StoredMessage) -> String {
 }
 
 #[test]
-fn what_cannot_be_sent_back_is_told_so() {
+fn invalid_send_back_is_rejected_with_a_reason() {
     let mut scene = Scene::new();
     let message = scene.stored("hello");
     let (code, remark) = scene.send_back("nobody", message.position, &[]);
@@ -122,7 +122,7 @@ fn what_cannot_be_sent_back_is_told_so() {
 }
 
 #[test]
-fn settings_of_the_group_say_how_often_and_how_long() {
+fn consumer_group_settings_control_retry_count_and_delays() {
     let mut scene = Scene::new();
     let first = scene.stored("retried");
     let policy = json!({ "type": "CUSTOMIZED", "customizedRetryPolicy": { "next": [1, 1, 700, 1500] } });
@@ -177,7 +177,7 @@ fn settings_of_the_group_say_how_often_and_how_long() {
 }
 
 #[test]
-fn dead_letters_are_listed_page_by_page_and_sent_again() {
+fn dead_letters_are_paginated_and_resent() {
     let mut scene = Scene::new();
     scene.group("readers", json!({}));
     let base = "/v1/consumer-groups/readers/dead-letters";

@@ -154,7 +154,7 @@ fn a_data_directory_that_cannot_be_used_is_refused() {
 }
 
 #[test]
-fn what_another_process_uses_is_refused() {
+fn directory_or_port_in_use_by_another_process_is_rejected() {
     let cluster = Cluster::start(1).expect("start");
     cluster.http(0).create_topic(TOPIC, 1).expect("topic");
     let mut client = cluster.client(0).expect("connect");
@@ -207,7 +207,7 @@ fn what_another_process_uses_is_refused() {
 }
 
 #[test]
-fn a_directory_of_somebody_else_is_refused_and_left_as_it_is() {
+fn foreign_data_directory_is_rejected_and_left_unchanged() {
     let mut cluster = Cluster::start(1).expect("start");
     let other = Cluster::start(1).expect("another cluster");
     cluster.http(0).create_topic(TOPIC, 1).expect("topic");
@@ -324,7 +324,7 @@ fn a_directory_of_somebody_else_is_refused_and_left_as_it_is() {
 }
 
 #[test]
-fn all_that_is_wrong_with_a_file_is_told_at_once() {
+fn all_config_file_errors_are_reported_at_once() {
     let directory = tempfile::tempdir().expect("directory");
     let data = directory.path().join("data");
     let data = quoted(&data);

@@ -77,7 +77,7 @@ fn state_gauge(http: &Http, state: &str) -> Result<()> {
 }
 
 #[test]
-fn the_check_names_each_wrong_setting() -> Result<()> {
+fn storage_check_reports_each_invalid_setting() -> Result<()> {
     let s3 = S3Server::start()?;
     let mut cluster = Shape::of(1).start_with_environment(s3.environment())?;
     let (http, port) = (cluster.controllers()[0].http(), cluster.controllers()[0].ports.http);
@@ -128,7 +128,7 @@ fn the_check_names_each_wrong_setting() -> Result<()> {
 }
 
 #[test]
-fn the_check_finds_a_directory_that_is_missing_or_not_shared() -> Result<()> {
+fn storage_check_detects_a_missing_or_unshared_directory() -> Result<()> {
     let (parent, local) = (tempfile::tempdir()?, tempfile::tempdir()?);
     // The controllers create it.
     let shared = parent.path().join("backups");
@@ -147,7 +147,7 @@ fn the_check_finds_a_directory_that_is_missing_or_not_shared() -> Result<()> {
 }
 
 #[test]
-fn ownership_survives_outages_lost_responses_a_failover_and_a_rebuild_of_the_controllers() -> Result<()> {
+fn bucket_ownership_survives_outages_lost_responses_failover_and_controller_rebuild() -> Result<()> {
     let s3 = S3Server::start()?;
     let variables = storage::with(s3.environment(), &[SHORT_DELETE_DELAY]);
     let mut cluster = Shape::of(1).controllers(3).start_with_environment(variables)?;

@@ -150,7 +150,7 @@ fn first_messages(cluster: &Cluster) -> Result<Vec<(i64, String)>> {
 }
 
 #[test]
-fn reads_answer_as_before_and_a_new_replica_copies_no_tiered_message() -> Result<()> {
+fn tiering_preserves_read_results_and_new_replica_copies_no_tiered_message() -> Result<()> {
     let s3 = S3Server::start()?;
     let shape = Shape::of(3).controllers(1);
     let mut cluster = shape.start_with_environment(tiering::environment(s3.environment()))?;
@@ -223,7 +223,7 @@ fn reads_answer_as_before_and_a_new_replica_copies_no_tiered_message() -> Result
 }
 
 #[test]
-fn official_clients_notice_nothing_of_tiering_moves_and_kills() -> Result<()> {
+fn tiering_moves_and_kills_are_transparent_to_official_clients() -> Result<()> {
     let s3 = S3Server::start()?;
     let shape = Shape::of(3).controllers(1);
     let mut cluster = shape.start_with_environment(tiering::environment(s3.environment()))?;
@@ -329,7 +329,7 @@ fn no_send_fails_while_the_bucket_is_down_and_a_deleted_topic_leaves_no_object()
 }
 
 #[test]
-fn a_damaged_or_missing_object_is_an_error_that_names_the_offsets() -> Result<()> {
+fn damaged_or_missing_object_returns_an_error_with_the_affected_offsets() -> Result<()> {
     let s3 = S3Server::start()?;
     let cluster = ONE_NODE.start_with_environment(tiering::environment(s3.environment()))?;
     let sent = tier_some(&cluster)?;
@@ -364,7 +364,7 @@ fn a_damaged_or_missing_object_is_an_error_that_names_the_offsets() -> Result<()
 }
 
 #[test]
-fn a_restore_point_keeps_its_objects_and_a_restored_cluster_deletes_them_only_after_adopting() -> Result<()> {
+fn restore_point_pins_objects_and_restored_cluster_deletes_them_only_after_adoption() -> Result<()> {
     let s3 = S3Server::start()?;
     let without_backup = tiering::environment(s3.environment());
     let with_backup = storage::with(without_backup.clone(), &[("FLOTILLA_BACKUP_ENABLED", "true")]);
@@ -416,7 +416,7 @@ fn a_shorter_retention_removes_tiered_messages_and_their_objects() -> Result<()>
 }
 
 #[test]
-fn too_few_messages_for_an_object_leave_the_log_and_a_size_limit_keeps_what_fits() -> Result<()> {
+fn messages_too_few_for_an_object_are_archived_and_size_limit_keeps_those_that_fit() -> Result<()> {
     const MIB: usize = 1 << 20;
     let s3 = S3Server::start()?;
     let four_mib = [("FLOTILLA_STORAGE_OBJECT_BYTES_MIN", "4194304")];

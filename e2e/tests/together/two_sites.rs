@@ -68,7 +68,7 @@ fn source_with(messages: &[&str]) -> Result<Cluster> {
 }
 
 #[test]
-fn sends_go_to_the_source_and_a_consumer_group_comes_and_goes_back() -> Result<()> {
+fn sends_are_forwarded_to_the_source_and_consumer_group_switches_over_and_back() -> Result<()> {
     let source = source_with(&["a"])?;
     let cluster = Cluster::start(3)?;
     let guide = Guide {
@@ -134,7 +134,7 @@ fn restart_leaders(main: &mut Cluster, standby: &mut Cluster) -> Result<()> {
 }
 
 #[test]
-fn a_standby_site_takes_over_with_lag_fetches_the_rest_once_and_hands_back() -> Result<()> {
+fn lagging_standby_site_fails_over_drains_remaining_messages_once_and_fails_back() -> Result<()> {
     let mut main = source_with(&["a", "b"])?;
     main.client(0)?.set_consumer_offset(GRPC_GROUP, TOPIC, 0, 1)?;
     let mut standby = Cluster::start(3)?;
@@ -200,7 +200,7 @@ fn a_standby_site_takes_over_with_lag_fetches_the_rest_once_and_hands_back() -> 
 }
 
 #[test]
-fn a_failback_that_leaves_the_old_link_in_place_copies_nothing_in_a_circle() -> Result<()> {
+fn failback_with_the_old_link_in_place_causes_no_replication_loop() -> Result<()> {
     let (main, standby) = (source_with(&["a"])?, Cluster::standalone_named("standby")?);
     let http = standby.http(0);
     links::put(&http, &json!({ "source": [main.name_servers()], "read_only": true }))?;

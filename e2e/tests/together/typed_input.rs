@@ -151,7 +151,7 @@ fn settings_are_read_as_the_type_of_their_key() {
 }
 
 #[test]
-fn standalone_names_the_settings_that_it_ignores() {
+fn standalone_reports_ignored_settings() {
     let variables = [("FLOTILLA_TLS_MODE", "enforcing"), ("FLOTILLA_AUTH_ENABLED", "true")];
     // The invalid flag ends the process before it listens.
     let (succeeded, _, errors) = run("standalone --groups 0", &variables);
@@ -161,7 +161,7 @@ fn standalone_names_the_settings_that_it_ignores() {
 }
 
 #[test]
-fn what_an_editor_adds_to_a_file_is_not_part_of_a_password() {
+fn characters_added_by_an_editor_are_stripped_from_password_files() {
     let cluster = Shape::of(1).controllers(1).replicas(1).auth().start().expect("cluster");
     let address = at(cluster.nodes()[0].ports.http);
     let directory = tempfile::tempdir().expect("directory");

@@ -89,12 +89,12 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_machine_costs_one_yield() {
+    fn gather_yields_once_on_an_idle_machine() {
         assert_eq!([yields(0, 0), yields(5, 0), yields(5, 1)], [1, 1, 1]);
     }
 
     #[test]
-    fn a_busy_machine_delays_a_batch_only_within_the_bounds() {
+    fn gather_yields_are_bounded_on_a_busy_machine() {
         assert_eq!(yields(50, 1), YIELDS_MAX as usize);
         assert_eq!(yields(500, 1), 8);
         assert_eq!(yields(500, 0), 3);
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_lost_time_slice_suspends_the_yields_to_other_threads() {
+    fn thread_yields_back_off_only_after_a_lost_time_slice() {
         let backoffs = [0, 1, 3, 60_000].map(|ms| backoff_after(Duration::from_millis(ms)).as_millis());
         assert_eq!(backoffs, [0, 0, 96, 1_000]);
     }

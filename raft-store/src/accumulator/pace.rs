@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lone_caller_waits_for_nothing() {
+    fn single_caller_is_proposed_immediately() {
         assert_eq!(
             BatchPacer::default().next_proposal(waiting(1), 0, MOMENT),
             ProposeAt::Now
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn callers_that_were_answered_together_are_waited_for_until_most_are_back() {
+    fn batch_lingers_until_most_previous_callers_return() {
         let pace = after(40, 20);
         assert_eq!(
             pace.next_proposal(waiting(49), 0, MOMENT),
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_that_stand_for_many_callers_are_waited_for() {
+    fn batch_lingers_for_frames_with_many_callers() {
         let batch = |frames| PendingBatch {
             size: BatchSize {
                 callers: 32 * frames,
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn few_messages_wait_for_the_entry_in_flight_unless_that_is_late() {
+    fn small_batch_waits_for_in_flight_entry_unless_it_is_late() {
         let pace = after(1, 0);
         assert_eq!(
             pace.next_proposal(waiting(EAGER_FRAMES - 1), 1, MOMENT),
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn full_batches_follow_each_other() {
+    fn full_batches_are_pipelined_up_to_the_in_flight_limit() {
         let full = PendingBatch {
             is_full: true,
             ..waiting(1_024)
@@ -312,14 +312,14 @@ mod tests {
     }
 
     #[test]
-    fn callers_that_wait_for_their_answers_come_to_share_entries() {
+    fn closed_loop_callers_converge_to_shared_entries() {
         let step = Duration::from_micros(15);
         let (frames, _) = run((0..64).map(|place| place * step), |place| Some(MOMENT + place * step));
         assert!(frames >= 48, "{frames} of 64 callers in an entry");
     }
 
     #[test]
-    fn callers_that_come_evenly_are_hardly_ever_held() {
+    fn evenly_spaced_callers_are_rarely_delayed() {
         for gap_us in [5, 10, 20, 40] {
             let gap = Duration::from_micros(gap_us);
             let (_, held) = run((0..2_000_000 / gap_us as u32).map(|place| place * gap), |_| None);
@@ -329,7 +329,7 @@ mod tests {
 
     /// Of 200 stalls of 5 ms, at 5,000 callers a second.
     #[test]
-    fn callers_that_come_evenly_are_hardly_ever_held_after_a_stall() {
+    fn evenly_spaced_callers_are_rarely_delayed_after_a_stall() {
         let (mut pace, mut now, mut held) = (BatchPacer::default(), Duration::ZERO, 0);
         for frames in iter::repeat_n([25].into_iter().chain([4; 130]), 200).flatten() {
             if let ProposeAt::After(rest) = pace.next_proposal(waiting(frames), 0, now) {

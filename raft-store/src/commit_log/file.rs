@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn header_survives_its_bytes_and_no_flipped_bit_passes() {
+    fn header_round_trips_and_detects_bit_flips() {
         let identity = GroupIdentity {
             cluster: [9; 16],
             group: 2,

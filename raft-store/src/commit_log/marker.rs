@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marker_survives_its_bytes() {
+    fn marker_round_trips() {
         for purged in [None, Some(LogId::new(2, 9))] {
             let marker = Marker {
                 generation: 3,

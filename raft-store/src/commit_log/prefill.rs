@@ -327,7 +327,7 @@ mod tests {
     const LEAD: PrefillWindow = PrefillWindow { bytes: 1000, step: 500 };
 
     #[test]
-    fn steps_never_touch_what_the_writer_claimed() {
+    fn prefill_steps_never_overlap_range_claimed_by_writer() {
         let space = FileSpace::new(100);
         assert_eq!(space.next_step(LEAD, 4096), Some((100, 500)));
         futures_executor::block_on(async {
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn one_whole_step_follows_each_that_the_writer_used_up() {
+    fn prefill_advances_one_full_step_per_consumed_step() {
         let space = FileSpace::new(0);
         space.set(0, LEAD.bytes);
         for end in (100..3000).step_by(100) {
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn appends_are_large_only_while_most_of_them_are() {
+    fn average_append_is_large_only_under_sustained_large_appends() {
         let average = AverageAppend::default();
         average.record(16 << 20);
         assert!(!average.is_large());
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_held_file_is_left_alone() {
+    fn held_file_is_not_prefilled() {
         let space = FileSpace::new(0);
         futures_executor::block_on(space.hold());
         assert_eq!(space.next_step(LEAD, 4096), None);

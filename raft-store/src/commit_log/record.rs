@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn header_survives_its_bytes() {
+    fn header_round_trips() {
         let mut bytes = BytesMut::new();
         header().encode(7, &mut bytes);
         assert_eq!(bytes.len(), RECORD_HEADER_BYTES);
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_version_or_kind_is_not_damage() {
+    fn newer_version_or_kind_is_not_reported_as_damage() {
         for (place, value, newer) in [(48, 3, LOG_RECORD_KINDS.newer(3)), (49, 1, LOG_RECORD.newer(2))] {
             let mut bytes = BytesMut::new();
             header().encode(7, &mut bytes);
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn another_group_or_place_or_any_flipped_bit_is_refused() {
+    fn wrong_group_wrong_offset_or_bit_flip_is_rejected() {
         let mut bytes = BytesMut::new();
         header().encode(7, &mut bytes);
         assert_eq!(RecordHeader::decode(8, 4096, &bytes), Err(Unreadable::Damaged));

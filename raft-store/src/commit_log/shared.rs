@@ -318,7 +318,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everybody_is_told_that_the_pointers_contradict_each_other() {
+    fn log_failure_preserves_invariant_violation_and_error_kind() {
         let found = InvariantViolation {
             table: "log pointers",
             key: "flushed".to_owned(),

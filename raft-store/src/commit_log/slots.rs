@@ -162,7 +162,7 @@ mod tests {
     };
 
     #[test]
-    fn slot_survives_its_bytes_and_no_flipped_bit_passes() {
+    fn slot_round_trips_and_detects_bit_flips() {
         let bytes = encode(IDENTITY, 77, b"value");
         assert_eq!(decode(&bytes), Some((IDENTITY, 77, Bytes::from_static(b"value"))));
         for bit in 0..8 * SLOT_BYTES {

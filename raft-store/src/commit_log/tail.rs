@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn unflushed_records_stay_whatever_the_budget() {
+    fn unflushed_records_are_not_evicted_even_over_budget() {
         let mut tail = tail(0);
         tail.evict(Some(14));
         assert_eq!(tail.first_index(), Some(15));

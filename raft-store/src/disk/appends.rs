@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zeros_cover_their_range_and_nothing_else() {
+    fn zero_fill_changes_only_the_requested_range() {
         use crate::disk::{Disk as _, DiskFile as _, files::FileDisk};
 
         let directory = tempfile::tempdir().expect("a directory");
@@ -175,7 +175,7 @@ mod tests {
 
     /// Appends of all sizes, and cuts, to a file that also has a reader and zeros ahead.
     #[test]
-    fn the_file_has_what_was_appended() {
+    fn direct_appends_are_read_back_unchanged() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("log");
         let file = OpenOptions::new().read(true).write(true).create_new(true).open(path);

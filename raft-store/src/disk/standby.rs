@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn the_worker_appends_itself_unless_another_log_appends() {
+    fn append_runs_on_worker_unless_another_log_is_appending() {
         async fn is_on_worker(standby: &Standby) -> bool {
             let append = || (thread::current().name() != Some("log-writer"), Duration::ZERO);
             standby.append(1, append).await.expect("an append").0
@@ -322,7 +322,7 @@ mod tests {
 
     /// More often than there are spares: each takes over from the other.
     #[test]
-    fn tasks_and_timers_go_on_whenever_a_call_stalls() {
+    fn tasks_and_timers_keep_running_when_a_call_stalls() {
         with_standby(async |standby| {
             for _ in 0..2 * SPARES + 1 {
                 let (tell, told) = mpsc::channel();

@@ -34,7 +34,7 @@ fn assembled(blocks: &[(u16, u16, usize, &[u8])]) -> Bytes {
 }
 
 #[test]
-fn every_frame_is_found_in_the_whole_payload_and_in_its_block() {
+fn every_frame_is_readable_from_full_payload_and_from_its_block() {
     let (mut random, mut packer) = (Random::new(1), BlockPacker::default());
     for case in 0..300 {
         let frames: Vec<Bytes> = (0..random.below(60))
@@ -60,7 +60,7 @@ fn every_frame_is_found_in_the_whole_payload_and_in_its_block() {
 }
 
 #[test]
-fn the_bytes_of_a_payload_are_as_documented() {
+fn payload_layout_matches_documented_format() {
     let mut expected = b"\x82\0\x02".to_vec();
     expected.extend(b"\0\x01\0\0\0\x0c");
     expected.put_u32(crc32c::crc32c(b"\0\0\0\0\0\x06\0\0\0\x02ab"));
@@ -92,7 +92,7 @@ fn blocks_have_about_the_same_stored_size_however_well_they_compress() {
 }
 
 #[test]
-fn incompressible_frames_are_stored_as_they_are_and_read_without_a_copy() {
+fn incompressible_frames_are_stored_uncompressed_and_read_zero_copy() {
     let mut random = Random::new(3);
     let frames: Vec<Bytes> = (0..20).map(|_| noise(&mut random, 1_024)).collect();
     let payload = packed(&frames);
@@ -103,14 +103,14 @@ fn incompressible_frames_are_stored_as_they_are_and_read_without_a_copy() {
 }
 
 #[test]
-fn the_largest_entry_of_zeros_survives() {
+fn maximum_size_entry_of_zeros_round_trips() {
     let frames = [Bytes::from(vec![0; FRAMES_BYTES_MAX])];
     let parsed = Frames::parse(packed(&frames)).unwrap();
     assert!(parsed.get(0).as_ref() == Some(&frames[0]));
 }
 
 #[test]
-fn a_cut_payload_is_rejected_and_a_changed_one_causes_no_panic() {
+fn truncated_payload_is_rejected_and_bit_flips_do_not_panic() {
     let mut random = Random::new(4);
     let frames: Vec<Bytes> = (0..20).map(|_| text(&mut random, 400)).collect();
     let payload = packed(&frames);
@@ -124,7 +124,7 @@ fn a_cut_payload_is_rejected_and_a_changed_one_causes_no_panic() {
 }
 
 #[test]
-fn sizes_beyond_the_bounds_and_slots_that_disagree_are_rejected() {
+fn invalid_sizes_and_inconsistent_slots_are_rejected() {
     let one = b"\0\0\0\x01a".as_slice();
     assert!(Frames::parse(assembled(&[(1, 0, 5, one), (2, 1, 5, one)])).is_ok());
     let half = [&(9_u32 << 20).to_be_bytes()[..], &vec![0; 9 << 20]].concat();

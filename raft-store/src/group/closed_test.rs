@@ -186,7 +186,7 @@ async fn frames_after_one_more(config: &GroupConfig, state: Counter) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_forced_replica_commits_its_whole_log_alone() {
+async fn forced_replica_commits_its_entire_log_as_sole_voter() {
     for flush_sync in [true, false] {
         let directory = tempfile::tempdir().unwrap();
         let (config, mut state) = (config(directory.path(), flush_sync), Counter::default());
@@ -276,7 +276,7 @@ async fn an_import_resumes_and_applies_only_the_entries_after_its_checkpoint() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_import_needs_no_entries_but_those_it_has_must_meet_the_checkpoint() {
+async fn import_must_be_empty_or_contiguous_with_the_checkpoint() {
     for (indexes, is_complete) in [(0..0, true), (31..35, true), (11..30, false), (32..35, false)] {
         let directory = tempfile::tempdir().unwrap();
         let config = config(directory.path(), true);

@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn append_request_survives_the_wire() {
+    fn append_request_round_trips() {
         let Ok(Wire::Append(read)) = decode_request(frame().into()) else {
             panic!("not an append request")
         };
@@ -341,7 +341,7 @@ mod tests {
 
     /// As the first release reads and writes them: it takes part in a Raft group with this program.
     #[test]
-    fn frames_keep_their_bytes() {
+    fn frame_wire_format_is_stable() {
         type Reply = RaftResponse<TokioRuntime, u8>;
         type Request = AppendEntriesRequest<Types<TokioRuntime, u8>>;
         let hex = |frame: &[u8]| frame.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn any_cut_frame_is_refused() {
+    fn truncated_frame_is_rejected() {
         let frame = frame();
         for end in 0..frame.len() {
             assert!(
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn no_byte_in_any_place_makes_a_reader_panic() {
+    fn single_byte_corruption_does_not_panic_decoders() {
         type Reply = RaftResponse<TokioRuntime, u8>;
         let id = || Some(convert::engine_log_id(crate::log_id::LogId::new(3, 8)));
         let transfer = TransferLeaderRequest::<Types<TokioRuntime, u8>>::new(EngineVote::new_committed(3, 2), 5, id());

@@ -169,7 +169,7 @@ async fn a_transfer_resumes_in_the_log_and_in_the_state() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_leader_with_other_log_files_continues_the_transfer() {
+async fn transfer_resumes_from_new_leader_with_different_log_files() {
     let root = TempDir::new().unwrap();
     let first = snapshot(&root, "a", 300_000, 1, (30, ENTRIES - 10)).await;
     let second = snapshot(&root, "b", 170_000, 1, (1, ENTRIES)).await;
@@ -181,7 +181,7 @@ async fn another_leader_with_other_log_files_continues_the_transfer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_log_of_another_history_and_the_tables_of_another_replica_are_not_kept() {
+async fn transfer_discards_divergent_log_and_tables_of_another_replica() {
     let root = TempDir::new().unwrap();
     let lost = snapshot(&root, "a", 300_000, 1, (1, ENTRIES)).await;
     let recovered = snapshot(&root, "b", 300_000, 2, (1, ENTRIES)).await;

@@ -44,7 +44,7 @@ fn frames() -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn no_bytes_of_a_peer_make_a_reader_panic() {
+fn mutated_peer_frames_do_not_panic_decoders() {
     let frames = frames();
     let mut random = Random::new(20_261_217);
     let mut read = 0;

@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn records_survive_the_wire() {
+    fn fetch_request_and_response_round_trip() {
         let Ok(Ok(read)) = decode_fetch_response(lent().into()) else {
             panic!("records")
         };
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_and_damaged_frames_are_refused_or_read() {
+    fn truncated_frames_are_rejected_and_corrupt_frames_do_not_panic() {
         let frame = lent();
         for end in 0..frame.len() {
             assert!(

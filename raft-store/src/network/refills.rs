@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_or_stalled_replica_holds_nothing() {
+    fn failed_or_stalled_replica_does_not_block_purge() {
         let (refills, now) = (Refills::<TokioInstant>::new(), TokioInstant::now());
         drop(refills.hold(7, 100));
         assert_eq!(refills.purge_limit(500, |_| None, now), 500);
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_entries_from_before_a_learner_joined_are_paced() {
+    fn only_entries_from_before_a_learner_joined_are_rate_limited() {
         let refills = Refills::<TokioInstant>::new();
         refills.pace(&[7], 100);
         refills.pace(&[7], 200);

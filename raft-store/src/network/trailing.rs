@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_trails_until_it_is_needed_or_competes_again() {
+    fn follower_stops_trailing_when_needed_or_after_response_limit() {
         let mut trailing = TrailingTracker::default();
         assert_eq!(begins_after(&mut trailing), BEGINS_AFTER);
         assert_eq!(trailing.record_response(false, true), ReplicationMode::Needed);
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn one_waiting_consumer_ends_it_for_long() {
+    fn waiting_consumer_suspends_trailing_for_many_responses() {
         let mut trailing = TrailingTracker::default();
         begins_after(&mut trailing);
         assert_eq!(trailing.record_response(true, false), ReplicationMode::Prompt);

@@ -30,7 +30,7 @@ mod tests {
     use crate::network::{codec, files, records};
 
     #[test]
-    fn every_reader_says_that_a_frame_is_newer() {
+    fn all_decoders_report_newer_frame_version() {
         let newer = Bytes::from_static(&[0x82, 1, 99]);
         let expected = Some(Unreadable::Newer(FRAME.newer(2)));
         assert_eq!(codec::decode_request::<TokioRuntime, u8>(newer.clone()).err(), expected);

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn pem_is_read_however_it_was_saved() {
+    fn pem_parsing_tolerates_encodings_and_line_endings() {
         let marked = format!("\u{feff}{}", PEM.replace('\n', "\r\n"));
         for saved in [
             marked.clone().into_bytes(),
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_what_the_file_holds() {
+    fn invalid_certificate_file_errors_report_the_cause() {
         for (saved, cause) in [
             (Vec::new(), "empty"),
             (PEM.as_bytes()[..35].to_vec(), "truncated"),

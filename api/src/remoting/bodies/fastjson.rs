@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_numeric_keys_lose_and_regain_their_quotes() {
+    fn only_numeric_keys_are_unquoted_and_requoted() {
         let addresses = BTreeMap::from([(0_i64, ""), (1, "\"x,1:\\"), (10, "{2:")]);
         let body = (BTreeMap::from([("7", addresses)]), [1_i64, 2], "3");
         let unquoted = with_unquoted_keys(&body);

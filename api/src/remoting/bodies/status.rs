@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_client_says_of_its_queues_is_passed_on_as_it_is() {
+    fn client_queue_table_is_forwarded_verbatim() {
         let queues =
             r#"{{"brokerName":"b}\"{","queueId":0,"topic":"T"}:5,{"brokerName":"b","queueId":1,"topic":"T"}:7}"#;
         let said = format!("{{\"consumerTable\":{{}},\"messageQueueTable\":{queues}}}");
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_of_groups() {
+    fn consume_stats_list_serializes_in_fastjson_format() {
         let queue = MessageQueue {
             broker_name: "b".to_owned(),
             queue: 0,

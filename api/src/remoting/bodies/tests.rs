@@ -23,7 +23,7 @@ const HEARTBEAT: &str = concat!(
 );
 
 #[test]
-fn heartbeat_of_a_java_5_client() {
+fn java_5_heartbeat_round_trips() {
     let mut heartbeat = HeartbeatData::from_bytes(HEARTBEAT.as_bytes()).expect("reads");
     assert_eq!(heartbeat.client_id, "127.0.0.1@1234#5678");
     assert_eq!(heartbeat.producers[0].group_name, "PG");
@@ -48,7 +48,7 @@ fn heartbeat_of_a_java_5_client() {
 }
 
 #[test]
-fn heartbeat_of_a_cpp_client() {
+fn cpp_heartbeat_is_decoded() {
     let body = r#"{"clientID":"c","consumerDataSet":[{"consumeFromWhere":4,"consumeType":1,"groupName":"CG","messageModel":"0",
         "subscriptionDataSet":[{"codeSet":["0"],"subString":"*","subVersion":"1700000000000","topic":"T","tagsSet":null}]}]}"#;
     let heartbeat = HeartbeatData::from_bytes(body.as_bytes()).expect("reads");
@@ -66,7 +66,7 @@ fn heartbeat_of_a_cpp_client() {
 }
 
 #[test]
-fn heartbeat_of_a_go_client_and_odd_values() {
+fn go_heartbeat_is_decoded_with_defaults_for_unknown_values() {
     let body = r#"{"clientID":"g","producerDataSet":[],"consumerDataSet":[{"groupName":"CG","consumeType":"SOMETHING_NEW","messageModel":null,
         "consumeFromWhere":77,"subscriptionDataSet":[{"topic":"T","codeSet":["2598919"],"subVersion":1700000000000000000,"expressionType":""}],
         "unitMode":"true"}],"unknown":{"a":1}}"#;
@@ -86,7 +86,7 @@ fn heartbeat_of_a_go_client_and_odd_values() {
 }
 
 #[test]
-fn locks() {
+fn lock_batch_bodies_match_wire_format() {
     let body = r#"{"clientId":"cid","consumerGroup":"CG","mqSet":[{"brokerName":"broker-a","queueId":0,"topic":"T"}],"onlyThisBroker":false}"#;
     let request = LockBatchRequest::from_bytes(body.as_bytes()).expect("reads");
     assert_eq!(
@@ -102,7 +102,7 @@ fn locks() {
 }
 
 #[test]
-fn route_of_the_official_name_server() {
+fn official_name_server_route_round_trips() {
     let body = concat!(
         r#"{"brokerDatas":[{"brokerAddrs":{"0":"127.0.0.1:10911","1":"127.0.0.1:10921"},"brokerName":"broker-a","cluster":"DefaultCluster","#,
         r#""enableActingMaster":false}],"filterServerTable":{},"queueDatas":[{"brokerName":"broker-a","perm":6,"readQueueNums":8,"#,
@@ -123,7 +123,7 @@ fn route_of_the_official_name_server() {
 }
 
 #[test]
-fn cluster_with_quoted_keys() {
+fn cluster_info_with_quoted_keys_round_trips() {
     let body = concat!(
         r#"{"brokerAddrTable":{"broker-a":{"brokerAddrs":{"0":"127.0.0.1:10911"},"brokerName":"broker-a","cluster":"DefaultCluster","#,
         r#""enableActingMaster":false}},"clusterAddrTable":{"DefaultCluster":["broker-a"]}}"#
@@ -135,7 +135,7 @@ fn cluster_with_quoted_keys() {
 }
 
 #[test]
-fn topic_and_group_configurations() {
+fn topic_and_group_configs_match_wire_format() {
     let topic = concat!(
         r#"{"attributes":{"message.type":"FIFO"},"order":false,"perm":6,"readQueueNums":8,"topicFilterType":"SINGLE_TAG","#,
         r#""topicName":"T","topicSysFlag":0,"writeQueueNums":8}"#
@@ -189,7 +189,7 @@ fn topic_and_group_configurations() {
 }
 
 #[test]
-fn tables_by_queue_are_written_in_the_dialect() {
+fn queue_keyed_tables_serialize_in_fastjson_format() {
     let reset = ResetOffsets {
         offsets: vec![(queue(), 5)],
     };
@@ -235,7 +235,7 @@ fn tables_by_queue_are_written_in_the_dialect() {
 }
 
 #[test]
-fn connections_and_small_tables() {
+fn connection_list_and_stats_bodies_match_wire_format() {
     let connection = Connection {
         client_addr: "127.0.0.1:5000".into(),
         client_id: "cid".into(),
@@ -294,7 +294,7 @@ fn connections_and_small_tables() {
 }
 
 #[test]
-fn assignments_are_asked_for_and_told_as_java_does() {
+fn assignment_request_and_response_match_java_format() {
     let asked = concat!(
         r#"{"clientId":"cid","consumerGroup":"CG","messageModel":"CLUSTERING","#,
         r#""strategyName":"AVG","topic":"T"}"#
@@ -331,7 +331,7 @@ fn assignments_are_asked_for_and_told_as_java_does() {
 }
 
 #[test]
-fn acknowledgements_of_several_messages_have_short_and_long_names() {
+fn batch_ack_accepts_short_and_long_field_names() {
     let short = concat!(
         r#"{"acks":[{"b":"BQI=","c":"CG","it":60000,"pt":1700000000000,"q":1,"r":"0","rq":3,"so":100,"t":"T"}],"#,
         r#""brokerName":"broker-a"}"#
@@ -348,7 +348,7 @@ fn acknowledgements_of_several_messages_have_short_and_long_names() {
 
 proptest! {
     #[test]
-    fn any_change_of_a_heartbeat_is_read(changes in prop::collection::vec((0..HEARTBEAT.len(), any::<u8>()), 1..4)) {
+    fn mutated_heartbeat_does_not_panic(changes in prop::collection::vec((0..HEARTBEAT.len(), any::<u8>()), 1..4)) {
         let mut body = HEARTBEAT.as_bytes().to_vec();
         for (at, byte) in changes {
             body[at] = byte;

@@ -44,7 +44,7 @@ const ROUTE_JSON: &str = "{\"code\":105,\"extFields\":{\"topic\":\"T\",\"acceptS
     \"language\":\"JAVA\",\"opaque\":7,\"serializeTypeCurrentRPC\":\"JSON\",\"version\":479}";
 
 #[test]
-fn request_of_the_official_encoder_in_json() {
+fn json_request_matches_official_encoder() {
     let frame = json_frame(ROUTE_JSON, b"");
     assert_eq!(frame[..8], bytes_of("0000009f 0000009b")[..]);
     assert_eq!(written(&route_request()), frame);
@@ -52,7 +52,7 @@ fn request_of_the_official_encoder_in_json() {
 }
 
 #[test]
-fn response_of_the_official_encoder_in_json() {
+fn json_response_matches_official_encoder() {
     let response = RemotingCommand::response(&route_request(), 0).with_body(&b"{}"[..]);
     let header = "{\"code\":0,\"flag\":1,\"language\":\"JAVA\",\"opaque\":7,\"serializeTypeCurrentRPC\":\"JSON\",\"version\":479}";
     let frame = json_frame(header, b"{}");
@@ -62,7 +62,7 @@ fn response_of_the_official_encoder_in_json() {
 }
 
 #[test]
-fn request_of_the_official_encoder_in_binary() {
+fn binary_request_matches_official_encoder() {
     let frame = bytes_of(
         "00000045 01000041 0069 00 01df 00000007 00000000 00000000 0000002c 0005 746f706963 00000001 54
          0016 6163636570745374616e646172644a736f6e4f6e6c79 00000004 74727565",
@@ -75,7 +75,7 @@ fn request_of_the_official_encoder_in_binary() {
 }
 
 #[test]
-fn send_of_the_official_client() {
+fn official_client_send_frame_round_trips() {
     let header = "{\"code\":310,\"extFields\":{\"a\":\"PG\",\"b\":\"T\",\"c\":\"TBW102\",\"d\":\"4\",\"e\":\"1\",\"f\":\"0\",\
         \"g\":\"1\",\"h\":\"0\",\"i\":\"UNIQ_KEY\\u0001X\\u0002TAGS\\u0001A\\u0002\",\"j\":\"0\",\"k\":\"false\",\"m\":\"false\",\
         \"n\":\"broker-a\"},\"flag\":0,\"language\":\"JAVA\",\"opaque\":1,\"serializeTypeCurrentRPC\":\"JSON\",\"version\":479}";
@@ -87,7 +87,7 @@ fn send_of_the_official_client() {
 }
 
 #[test]
-fn what_other_clients_write_is_read() {
+fn json_header_variants_of_other_clients_are_decoded() {
     // Any order, unknown keys, nested values, unquoted numbers and truth values, a null remark, a newline at the end.
     let header = "{ \"extFields\" : {\"queueId\":3,\"ok\":true,\"no\":null,\"deep\":{\"a\":[1,{}]},\"x\":-5.5},\n\
         \"remark\":null,\"flag\":\"0\",\"unknown\":[{\"a\":\"]\"}],\"version\":333,\"language\":\"COBOL\",\"code\":\"310\",\"opaque\":-3}\n";
@@ -119,7 +119,7 @@ fn what_other_clients_write_is_read() {
 }
 
 #[test]
-fn unknown_codes_survive_both_encodings() {
+fn unknown_codes_round_trip_in_both_encodings() {
     for encoding in [HeaderEncoding::Json, HeaderEncoding::Binary] {
         let mut command = RemotingCommand::request(31_234).with_remark("why").with_field("k", "v");
         command.encoding = encoding;
@@ -131,7 +131,7 @@ fn unknown_codes_survive_both_encodings() {
 }
 
 #[test]
-fn partial_frames_wait_and_several_frames_follow_each_other() {
+fn decoder_buffers_partial_frames_and_splits_consecutive_frames() {
     let frame = written(&route_request().with_body(&b"body"[..]));
     let mut buffer = BytesMut::new();
     for byte in &frame[..frame.len() - 1] {
@@ -150,7 +150,7 @@ fn partial_frames_wait_and_several_frames_follow_each_other() {
 }
 
 #[test]
-fn what_cannot_be_a_frame_is_an_error() {
+fn malformed_frames_are_rejected() {
     for (hex, error) in [
         ("00000003 000000", FrameError::Lengths),
         ("01000001 00000000", FrameError::TooLong(0x0100_0005)),
@@ -187,14 +187,14 @@ fn what_cannot_be_a_frame_is_an_error() {
 }
 
 #[test]
-fn a_half_received_frame_does_not_reserve_what_it_announces() {
+fn partial_frame_does_not_allocate_its_declared_length() {
     let mut buffer = bytes_of("00fffffc 00000000");
     assert_eq!(decode(&mut buffer), Ok(None));
     assert!(buffer.capacity() <= 2 * FRAME_RESERVE_BYTES_MAX);
 }
 
 #[test]
-fn flags() {
+fn one_way_and_response_flags_are_set() {
     let request = RemotingCommand::request(15).mark_one_way();
     assert!(request.is_one_way() && !request.is_response());
     assert!(RemotingCommand::response(&request, 0).is_response());
@@ -221,7 +221,7 @@ fn is_read_in_place(header: &str) -> bool {
 }
 
 #[test]
-fn a_send_that_is_read_in_place_is_the_same_send() {
+fn in_place_send_decoding_matches_generic_decoding() {
     assert!(is_read_in_place(SEND));
     for (old, new) in [
         (r#""opaque":7"#, r#""opaque":-2147483648"#),
@@ -253,7 +253,7 @@ fn a_send_that_is_read_in_place_is_the_same_send() {
 const ACK: &str = r#"{"code":200051,"extFields":{"queueId":"1","offset":"102","bname":"b","topic":"T","consumerGroup":"G","extraInfo":"100 1700000000000 60000 3 0 b 1 102"},"flag":0,"language":"JAVA","opaque":7,"serializeTypeCurrentRPC":"JSON","version":479}"#;
 
 #[test]
-fn an_acknowledgement_that_is_read_in_place_is_the_same_acknowledgement() {
+fn in_place_ack_decoding_matches_generic_decoding() {
     let is_read = |header: &str| {
         let frame = json_frame(header, b"");
         let Some(ack) = read_ack(&frame) else {
@@ -289,7 +289,7 @@ fn an_acknowledgement_that_is_read_in_place_is_the_same_acknowledgement() {
 
 proptest! {
     #[test]
-    fn decode_of_encode(
+    fn encode_decode_round_trip(
         code in 0..i32::from(i16::MAX), opaque in any::<i32>(), binary in any::<bool>(), remark in prop::option::of("\\PC{1,20}"),
         fields in prop::collection::vec(("\\PC{1,8}", ".{1,12}"), 0..10), body in prop::collection::vec(any::<u8>(), 0..64),
     ) {
@@ -302,7 +302,7 @@ proptest! {
     }
 
     #[test]
-    fn any_header_is_read(header in prop::collection::vec(any::<u8>(), 0..120), kind in 0u32..3, body in 0usize..20) {
+    fn arbitrary_header_bytes_do_not_panic(header in prop::collection::vec(any::<u8>(), 0..120), kind in 0u32..3, body in 0usize..20) {
         let mut frame = BytesMut::new();
         frame.put_u32((4 + header.len() + body) as u32);
         frame.put_u32((kind << 24) | header.len() as u32);
@@ -313,7 +313,7 @@ proptest! {
 }
 
 #[test]
-fn a_header_of_bytes_that_are_no_text_does_not_grow_beyond_a_frame() {
+fn invalid_utf8_header_cannot_expand_beyond_frame_limit() {
     let header = |bad: usize| {
         let text = [b"{\"remark\":\"", &vec![0xff; bad][..], b"\"}"].concat();
         let mut frame = BytesMut::new();

@@ -44,7 +44,7 @@ fn send_v2_reads_and_writes_the_official_fields() {
 }
 
 #[test]
-fn send_v1_is_the_same_header_under_long_names() {
+fn send_v1_header_round_trips_with_long_field_names() {
     let fields = official_send();
     let header = SendMessageHeader::decode(&fields, true).expect("decodes");
     let mut v1 = ExtFields::new();
@@ -71,7 +71,7 @@ fn a_send_with_a_malformed_number_fails() {
 }
 
 #[test]
-fn pull_of_a_java_5_consumer() {
+fn java_5_pull_header_round_trips() {
     let fields: ExtFields = [
         ("queueId", "0"),
         ("maxMsgBytes", "262144"),
@@ -107,7 +107,7 @@ fn pull_of_a_java_5_consumer() {
 }
 
 #[test]
-fn responses_carry_what_java_needs() {
+fn pull_and_send_responses_include_fields_required_by_java() {
     let mut fields = ExtFields::new();
     PullMessageResponse {
         suggest_which_broker_id: 0,
@@ -166,7 +166,7 @@ fn optional_numbers_that_do_not_parse_count_as_missing() {
 }
 
 #[test]
-fn a_pop_may_lack_what_has_a_default() {
+fn pop_header_decodes_without_optional_fields() {
     let fields: ExtFields = [
         ("consumerGroup", "CG"),
         ("topic", "T"),
@@ -183,7 +183,7 @@ fn a_pop_may_lack_what_has_a_default() {
 }
 
 #[test]
-fn the_frame_of_a_stored_message_is_that_of_any_response_with_its_fields() {
+fn send_response_encode_frame_matches_generic_encoding() {
     use crate::remoting::{HeaderEncoding, RemotingCommand};
 
     let escaped = "\"\u{1}ä\\".repeat(200);

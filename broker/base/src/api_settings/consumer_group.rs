@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_retry_policy_is_reported_as_it_was_set() {
+    fn retry_policy_is_normalized_with_defaults() {
         assert_eq!(normalized(json!({})), Ok(json!({})));
         assert_eq!(
             normalized(json!({ "delays": ["1000ms", "90s"] })),

@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn copied_and_shared_entries_survive_their_object() {
+    fn copied_and_shared_entries_round_trip() {
         for payload_bytes in [600, 2 * SHARED_BYTES_MIN] {
             let objects = sealed(payload_bytes);
             assert!(objects[1].len() < objects[0].len() / 4);
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_that_does_not_shrink_or_exceeds_the_bound_is_stored_as_it_is() {
+    fn incompressible_or_oversized_body_is_stored_uncompressed() {
         let random: Bytes = (0..1_000).map(|_| rand::random::<u8>()).collect();
         for body in [Bytes::new(), random, vec![0; COMPRESSED_BODY_BYTES_MAX + 1].into()] {
             let object = || ObjectWriter::of(body.clone());
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn another_name_a_cut_or_a_flipped_bit_is_damage() {
+    fn wrong_name_truncation_or_bit_flip_is_reported_as_damaged() {
         for object in sealed(600) {
             assert_eq!(open("b", &object), Err(Unreadable::Damaged));
             for at in 0..object.len() {
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_malformed_or_oversized_frame_is_damage_despite_a_valid_checksum() {
+    fn malformed_or_oversized_frame_is_rejected_despite_valid_checksum() {
         let oversized = compression::compress(&[&vec![0; COMPRESSED_BODY_BYTES_MAX + 1]]).unwrap();
         let start = [0; PLAIN_START_BYTES];
         for content in [vec![0; 3], vec![0; 100], [&start[..], &oversized].concat()] {
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_version_is_not_damage() {
+    fn newer_format_version_is_reported_as_newer_not_damaged() {
         let mut later = b"FLbk\x03body".to_vec();
         let crc = checksum("a", &later);
         later.extend(crc.to_be_bytes());

@@ -38,7 +38,7 @@ mod tests {
     const TIME_MS: i64 = 1_700_000_000_120;
 
     #[test]
-    fn an_id_is_its_time() {
+    fn point_id_round_trips_with_timestamp() {
         assert_eq!(from_time(TIME_MS), "20231114T221320.120Z");
         assert_eq!(to_time("20231114T221320.120Z"), Some(TIME_MS));
         for other in [
@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_read_in_every_zone() {
+    fn rfc3339_timestamps_parse_with_any_utc_offset() {
         for text in [
             "2023-11-14T22:13:20.120Z",
             "2023-11-14t22:13:20.12z",

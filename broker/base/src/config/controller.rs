@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_read_back_as_they_were_printed() {
+    fn settings_round_trip_through_toml() {
         assert_eq!(read("").unwrap(), ControllerSettings::default());
         assert_eq!(ControllerPolicy::default().pace(), RebalancePace::default());
         let settings = ControllerSettings {
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn all_faults_are_reported_at_once() {
+    fn validation_errors_are_reported_together() {
         let errors = read(
             "node = \"c9\"\ncolour = 1\ncluster = \"a b\"\npeers = [\"c1\", \"c2=h:1\", \"c2=h:2\"]\n\
              [ports]\nhttp = 9878\n[policy]\nreplicas = 0\nreplace_after = \"soon\"\nrebalance_rest = \"long\"",

@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_survive_their_text() {
+    fn durations_round_trip_through_text() {
         for (ms, text) in [(259_200_000, "3d"), (5_400_000, "90m"), (1_500, "1500ms"), (0, "0ms")] {
             assert_eq!(format_duration(ms), text);
             assert_eq!(parse_duration(text), Some(ms));

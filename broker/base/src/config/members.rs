@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_are_read_and_refused() {
+    fn valid_members_parse_and_malformed_members_are_rejected() {
         let member = ControllerPeer::parse("n1=host:10912").unwrap();
         assert_eq!((member.name.as_str(), member.address.as_str()), ("n1", "host:10912"));
         for wrong in [

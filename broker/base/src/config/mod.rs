@@ -519,7 +519,7 @@ mod tests {
     const CONTROLLERS: &str = "controllers = [\"c1:9878\"]\n";
 
     #[test]
-    fn a_file_with_controllers_alone_gives_the_defaults() {
+    fn file_with_only_controllers_loads_defaults() {
         let settings = Settings {
             controllers: vec!["c1:9878".into()],
             ..Settings::default()
@@ -531,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn printed_settings_read_back_as_they_were() {
+    fn settings_round_trip_through_toml() {
         let settings = Settings {
             node: "n2".into(),
             controllers: vec!["c1:1".into(), "c2:2".into()],
@@ -541,7 +541,7 @@ mod tests {
     }
 
     #[test]
-    fn all_faults_are_reported_at_once() {
+    fn validation_errors_are_reported_together() {
         let errors = load(
             "node = \"n 9\"\nlisten = \"nowhere\"\ncolour = 1\n[ports]\nhttp = \"x\"\nremoting = 10912\n[log]\nflush = \"never\"\n\
              [policy]\nelection_min_ms = 50",
@@ -564,7 +564,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_shown_what_leads_here_from_where_they_are() {
+    fn client_address_overrides_advertised_host_and_port() {
         let shown = |client_address: &str| {
             let settings = Settings {
                 advertise: "n1.example.net".into(),
@@ -582,7 +582,7 @@ mod tests {
     }
 
     #[test]
-    fn grpc_clients_are_shown_a_name_as_it_is() {
+    fn grpc_address_overrides_client_address_and_keeps_hostname() {
         let mut settings = Settings {
             advertise: "n1.example.net".into(),
             client_address: "10.1.2.3:31910".into(),
@@ -596,7 +596,7 @@ mod tests {
     }
 
     #[test]
-    fn the_zone_is_that_of_the_machine_unless_it_is_set() {
+    fn zone_defaults_to_machine_zone() {
         let text = format!("{CONTROLLERS}zones = [\"m1=a\", \"m2=b\"]\nmachine = \"m2\"\n");
         assert_eq!(load(&text).unwrap().zone(), "b");
         assert_eq!(load(&format!("{text}zone = \"c\"")).unwrap().zone(), "c");
@@ -611,7 +611,7 @@ mod tests {
     }
 
     #[test]
-    fn charts_link_to_pages_only() {
+    fn console_metrics_address_must_be_an_http_url() {
         let host = |address: &str| {
             let errors = load(&format!("{CONTROLLERS}console.metrics_address = '{address}'")).err();
             let console = Console {
@@ -649,7 +649,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_accepted_if_unambiguous_and_otherwise_explained() {
+    fn addresses_are_normalized_or_rejected_with_a_reason() {
         let settings = load("controllers = ['a:1;b:1; ', ' [fd00::5]:1 , fd00::6:1']").unwrap();
         assert_eq!(settings.controllers, ["a:1", "b:1", "[fd00::5]:1", "fd00::6:1"]);
         for (given, host) in [
@@ -674,7 +674,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_win_over_the_file() {
+    fn flags_override_config_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("broker.toml");
         std::fs::write(&path, format!("{CONTROLLERS}[ports]\nhttp = 1\nname_server = 7")).unwrap();

@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_name_a_bucket_or_a_directory() {
+    fn storage_url_parses_to_bucket_or_directory() {
         let location = |url| read(&[("storage.url", url)]).unwrap().storage.location().unwrap();
         let s3 = |prefix: &str| StorageLocation::S3 {
             bucket: "mq".to_owned(),
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_value_is_reported_under_its_key_and_secrets_are_not_quoted() {
+    fn invalid_value_error_names_key_and_omits_secrets() {
         for (key, value) in [
             ("storage.url", "https://mq.example.com"),
             ("storage.url", "s3://key:hunter2@mq/a"),

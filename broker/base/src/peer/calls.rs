@@ -489,7 +489,7 @@ mod tests {
     use crate::tls::peers::PeerTls;
 
     #[test]
-    fn the_first_release_knows_every_kind() {
+    fn call_kinds_match_first_release() {
         let known: Vec<u8> = (0..=u8::MAX)
             .filter(|byte| CallKind::from_byte(*byte).is_some())
             .collect();
@@ -527,7 +527,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unknown_kind_is_refused_and_the_connection_goes_on() {
+    async fn unknown_call_kind_is_rejected_and_connection_stays_open() {
         let [(mut asking, mut responses), (sender, receiver)] = connected().await;
         let served = Arc::new(AtomicU64::new(0));
         let counted = served.clone();
@@ -556,7 +556,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_caller_by_address_gets_controller_responses_beyond_a_frame_and_nothing_else() {
+    async fn by_address_caller_gets_multi_frame_responses_to_controller_calls_only() {
         let [(sender, receiver), served] = connected().await;
         let large = Bytes::from(b"0123456".repeat(PEER_FRAME_BYTES_MAX / 6));
         let response = large.clone();
@@ -578,7 +578,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn more_long_polls_than_the_queue_holds_are_all_cancelled() {
+    async fn long_poll_cancellations_are_not_lost_when_writer_queue_is_full() {
         let [(sender, receiver), (_back, mut requests)] = connected().await;
         let (calls, mut polls) = (CallConnection::start(sender, receiver), Vec::new());
         for _ in 0..2 * WRITER_QUEUE_MAX {
@@ -596,7 +596,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_silent_node_is_asked_how_it_is_and_nothing_else_until_it_answers() {
+    async fn unresponsive_node_gets_only_info_calls_until_it_responds() {
         let [(sender, receiver), (mut back, mut asked)] = connected().await;
         let calls = CallConnection::start(sender, receiver);
         let call = async |kind, timeout| {

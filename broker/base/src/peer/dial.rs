@@ -93,7 +93,7 @@ mod tests {
     use crate::process::timeouts::HANG;
 
     #[tokio::test]
-    async fn any_try_may_be_the_one_that_ends() {
+    async fn any_hedged_attempt_can_complete_the_connect() {
         for answered in 0..CONNECT_ATTEMPTS {
             let (begun, all_begun) = (Cell::new(0), Notify::new());
             let one_try = || async {
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refusal_ends_the_connect_after_one_try() {
+    async fn connection_refused_fails_after_one_attempt() {
         let begun = Cell::new(0);
         let refused = || async {
             begun.set(begun.get() + 1);

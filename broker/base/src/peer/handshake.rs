@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_hello_arrives_as_it_was_sent() {
+    async fn hello_round_trips() {
         for sent in [
             hello(Channel::Calls),
             hello(Channel::Raft(Purpose::Append)),
@@ -408,7 +408,7 @@ mod tests {
 
     /// What the first release writes and reads.
     #[test]
-    fn without_a_program_the_bytes_are_those_of_the_first_release() {
+    fn hello_without_binary_version_matches_first_release_encoding() {
         let mut expected = b"FLTP\0\x01\x10".to_vec();
         expected.extend_from_slice(&hello(Channel::Calls).identity.to_bytes());
         expected.extend_from_slice(b"\0\0\0\0\0\0\0\x07\x02n1\x02n2");
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_later_release_adds_is_left_unread() {
+    fn hello_extension_from_newer_release_is_ignored() {
         let mut bytes = written(&introduced(Channel::Calls));
         bytes.truncate(bytes.len() - 2);
         bytes.extend_from_slice(b"\0\x03new");
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_of_another_level_is_refused() {
+    fn peer_without_support_for_feature_level_is_rejected() {
         let (silent, introduced) = (hello(Channel::Calls), introduced(Channel::Calls));
         let own = BinaryVersion::own();
         assert_eq!(silent.check_level(0), Ok(()));
@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refusal_names_its_reason() {
+    async fn handshake_refusal_reports_reason() {
         let (mut dialler, mut listener) = tokio::io::duplex(256);
         let dialled = tokio::spawn(async move { hello(Channel::Calls).send(&mut dialler).await });
         Hello::receive(&mut listener).await.unwrap().unwrap();
@@ -455,7 +455,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_not_a_peer_is_told_so() {
+    async fn non_peer_protocol_is_rejected_as_bad_magic() {
         let (mut dialler, mut listener) = tokio::io::duplex(256);
         dialler.write_all(b"GET / HTTP/1.1\r\n").await.unwrap();
         assert_eq!(
@@ -492,7 +492,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_a_hello_or_refused(
+        fn arbitrary_bytes_parse_as_hello_or_are_rejected(
             start in prop::sample::select(vec![&b""[..], b"FLTP", b"FLTP\0\x01", b"FLTP\0\x01\x10", b"FLTP\0\x02\x10"]),
             rest in prop::collection::vec(any::<u8>(), 0..600),
         ) {
@@ -508,7 +508,7 @@ mod tests {
         }
 
         #[test]
-        fn a_damaged_hello_is_read_as_it_stands_or_refused(
+        fn corrupted_hello_is_rejected_or_reencodes_to_same_bytes(
             damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
         ) {
             let mut bytes = written(&hello(Channel::Calls));
@@ -523,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hello_cut_short_is_none() {
+    fn truncated_hello_is_not_parsed() {
         for sent in [hello(Channel::Calls), introduced(Channel::Calls)] {
             let bytes = written(&sent);
             for end in 0..bytes.len() {
@@ -534,7 +534,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_survive_their_bytes() {
+    fn refusal_codes_round_trip() {
         for refusal in HandshakeRefusal::ALL {
             assert_eq!(HandshakeRefusal::from_byte(refusal.to_byte()), Some(refusal));
         }

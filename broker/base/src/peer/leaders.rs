@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_term_wins_and_a_follower_without_a_leader_changes_nothing() {
+    fn newer_term_wins_and_leaderless_report_in_same_term_is_ignored() {
         let leaders = LeaderCache::default();
         leaders.record(1, 3, Some("n1"));
         leaders.record(1, 2, Some("n2"));
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_nobody_names_any_more_is_forgotten() {
+    fn unconfirmed_leader_expires() {
         let leaders = LeaderCache::default();
         let before = Instant::now();
         leaders.record(1, 1, Some("n1"));
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_waits_hears_of_a_forgotten_leader() {
+    async fn waiter_is_notified_of_invalidated_leader() {
         let leaders = LeaderCache::default();
         leaders.record(1, 1, Some("n1"));
         let seen = leaders.of(1);

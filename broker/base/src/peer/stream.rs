@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn frames_of_many_parts_arrive_whole_and_in_order() {
+    async fn multipart_frames_arrive_intact_and_in_order() {
         let (mut sender, _receiver, accepted) = pair().await;
         let (_back, mut receiver) = split(Either::Right(accepted), IntCounter::new("a", "b").unwrap());
         let large = Bytes::from(vec![7; 3 << 20]);
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_frame_cut_short_or_too_large_is_an_error() {
+    async fn truncated_or_oversized_frame_is_an_error() {
         let (_sender, mut receiver, mut accepted) = pair().await;
         accepted.write_all(&[0, 0, 0, 9, 1, 2]).await.unwrap();
         drop(accepted);
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_ends_when_it_is_told_to() {
+    async fn send_fails_once_close_flag_is_set() {
         let (mut sender, _receiver, accepted) = pair().await;
         let (_back, mut receiver) = split(Either::Right(accepted), IntCounter::new("a", "b").unwrap());
         let ended = Arc::new(AtomicBool::new(false));

@@ -75,7 +75,7 @@ fn refused(tls: &PeerTls, reason: &str) -> u64 {
 }
 
 #[tokio::test]
-async fn each_mode_connects_with_its_neighbours() {
+async fn only_same_or_adjacent_tls_modes_connect() {
     let directory = tempfile::tempdir().unwrap();
     let authority = Authority::new();
     let of = |mode| match mode {
@@ -119,7 +119,7 @@ async fn repeated_rejections_are_all_counted_but_logged_once() {
 }
 
 #[tokio::test]
-async fn a_certificate_of_another_cluster_is_refused_and_a_new_one_drops_nobody() {
+async fn foreign_certificate_is_rejected_and_renewal_keeps_open_connections() {
     let directory = tempfile::tempdir().unwrap();
     let admit = |authority: &Authority, name: &str| authority.admit(&directory.path().join(name), TlsMode::Enforcing);
     let (ours, theirs) = (Authority::new(), Authority::new());
@@ -167,7 +167,7 @@ fn renew(tls: &PeerTls, authority: &Authority, directory: &Path) {
 }
 
 #[tokio::test]
-async fn a_clock_that_is_behind_the_own_certificate_keeps_nobody_out() {
+async fn clock_behind_own_certificate_still_accepts_equally_new_peers() {
     let directory = tempfile::tempdir().unwrap();
     let mut authority = Authority::new();
     let mut admit = |year: i32| {
@@ -235,7 +235,7 @@ async fn a_certificate_that_peers_would_reject_is_not_loaded() {
 }
 
 #[tokio::test]
-async fn a_renewal_from_the_future_waits_and_keeps_nobody_out() {
+async fn not_yet_valid_renewal_is_deferred_and_accepts_old_and_renewed_peers() {
     let directory = tempfile::tempdir().unwrap();
     let mut authority = Authority::new();
     let admit = |authority: &Authority, name: &str| authority.admit(&directory.path().join(name), TlsMode::Enforcing);
@@ -263,7 +263,7 @@ async fn a_renewal_from_the_future_waits_and_keeps_nobody_out() {
 }
 
 #[tokio::test]
-async fn a_rejected_certificate_does_not_hold_back_a_new_authority() {
+async fn new_authority_is_loaded_even_if_certificate_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let (own, old) = (directory.path().join("n2"), Authority::new());
     let other = Authority::new().admit(&directory.path().join("n1"), TlsMode::Enforcing);

@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_is_right() {
+    fn clock_verdict_follows_majority() {
         let judge = |own: i64, others: &[i64], clocks| {
             let others: Vec<ClockReading> = others.iter().map(|origin_ms| read(*origin_ms, 5)).collect();
             compare_readings(read(own, 0), &others, clocks)
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_took_long_says_little() {
+    fn slow_peer_response_widens_skew_tolerance() {
         let late = read(TOLERANCE_MS + 400, 500);
         assert_eq!(compare_readings(read(0, 0), &[late, late], 3), ClockVerdict::Correct);
         let quick = read(TOLERANCE_MS + 400, 1);
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_clock_is_not_followed_and_nothing_is_removed_by_it() {
+    fn skewed_wall_clock_is_ignored_and_suspends_expiry() {
         freeze();
         let clock = Clock::with_peers();
         let tell = |ahead_ms| {
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_is_followed_where_nobody_is_left_to_ask() {
+    fn clock_step_is_accepted_without_peers_unless_already_judged_wrong() {
         freeze();
         let clock = Clock::with_peers();
         let is_followed = || (wall_ms() - clock.now_ms()).abs() < STEP_MS;
@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_majority_a_start_goes_by_the_earliest_clock() {
+    fn startup_without_majority_uses_earliest_clock() {
         freeze();
         let goes_by = |clock: &Clock, ahead_ms: i64| (wall_ms() + ahead_ms - clock.now_ms()).abs() < STEP_MS;
         for (other_ms, expected_ms) in [(-DAYS, -DAYS), (DAYS, 0)] {
@@ -517,7 +517,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_start_long_after_the_last_run_nothing_is_removed_for_a_while() {
+    fn startup_after_long_downtime_pauses_expiry() {
         freeze();
         let started = |after_ms: i64| {
             let clock = Clock::single_machine();
@@ -542,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn alone_a_step_is_followed_after_a_while_and_nothing_removed_for_longer() {
+    fn single_machine_accepts_clock_step_after_delay_and_pauses_expiry() {
         freeze();
         let clock = Clock::single_machine();
         assert_eq!(clock.compare(3), ClockVerdict::Correct);

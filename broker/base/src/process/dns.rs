@@ -302,7 +302,7 @@ mod tests {
     const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 1, 2, 3));
 
     #[tokio::test]
-    async fn the_last_good_address_is_used_while_nobody_answers() {
+    async fn cached_address_is_used_while_lookup_hangs() {
         static MUTE: AtomicBool = AtomicBool::new(false);
         static ASKED: AtomicUsize = AtomicUsize::new(0);
         let names = Resolver::new(|_| {
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_that_goes_leaves_its_address_and_says_so() {
+    async fn removed_name_keeps_cached_address_and_is_reported_absent() {
         static GONE: AtomicBool = AtomicBool::new(false);
         let names = Resolver::new(|host| match GONE.load(Ordering::Relaxed) || host == "b" {
             true => LookupResult::NotFound,
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_process_is_found_where_it_came_from() {
+    async fn unresolvable_name_falls_back_to_recorded_source_ip() {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let address = format!("nowhere.invalid:{}", listener.local_addr().unwrap().port());
         assert!(connect(&address).await.is_err());
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_address_that_refuses_is_looked_up_anew() {
+    async fn invalidate_marks_cached_address_stale() {
         let names = Resolver::new(|_| LookupResult::Addresses(Arc::new([HERE])));
         assert_eq!(*names.addresses("a").await.unwrap(), [HERE]);
         assert!(names.entry("a").borrow().resolved_at.is_some());
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn literals_and_names_of_this_machine_are_known() {
+    async fn ip_literals_and_localhost_resolve() {
         assert_eq!(*addresses("10.1.2.3").await.unwrap(), [HERE]);
         assert_eq!(host_and_port("[fd00::5]:7"), Some(("fd00::5", 7)));
         assert!(addresses("localhost").await.unwrap().iter().any(IpAddr::is_loopback));

@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn the_smallest_limit_around_the_process_counts() {
+    fn smallest_limit_in_cgroup_hierarchy_applies() {
         let version_2 = [
             ("/sys/fs/cgroup/pods/memory.max", "900"),
             ("/sys/fs/cgroup/pods/one/memory.max", "max"),
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_that_sees_only_its_own_group_finds_it() {
+    fn container_limit_is_read_from_cgroup_root() {
         let files = [("/sys/fs/cgroup/memory/memory.limit_in_bytes", "500")];
         assert_eq!(
             limit_of("4:memory:/kubepods/pod7/c1\n1:name=systemd:/", &files),
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shared_out_leaves_a_third_even_of_little() {
+    fn budgets_use_at_most_two_thirds_of_memory_limit() {
         for limit in [512 * MIB, 1024 * MIB, 64 * 1024 * MIB] {
             let budgets = MemoryBudgets::of(limit);
             let stores = budgets.block_cache + budgets.memtables;

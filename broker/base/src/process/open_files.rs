@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_leave_room_for_files() {
+    fn connection_limit_reserves_descriptors_for_files() {
         assert_eq!(at_most(16_384, None), 16_384);
         assert_eq!(at_most(16_384, Some(1 << 20)), 16_384);
         assert_eq!(at_most(20_000, Some(20_000)), 17_952);
@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_is_raised() {
+    fn soft_limit_is_raised_to_hard_limit() {
         raise_limit();
         let limit = getrlimit(Resource::Nofile);
         assert_eq!(limit.current, limit.maximum);

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_connection_waits_until_the_task_of_an_earlier_one_begins() {
+    async fn accept_blocks_at_pending_limit_until_a_connection_task_starts() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let port = ThrottledListener::new(listener);

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_reaches_nobody_is_not_ready_however_long_it_waits() {
+    fn isolated_node_stays_unready_until_reconnected() {
         let mut readiness = Readiness::new(Instant::now());
         assert!(
             seen(&mut readiness, 0..600, &[cut_off("g1")])
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn an_election_changes_nothing_and_a_lost_majority_does() {
+    fn readiness_tolerates_election_but_not_quorum_loss() {
         let mut readiness = Readiness::new(Instant::now());
         assert_eq!(seen(&mut readiness, 0..1, &[whole("g1"), whole("g2")]), [true]);
         let observations = [whole("g1"), cut_off("g2")];
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_of_those_that_start_one_after_another_does_not_wait_for_the_others() {
+    fn first_node_of_sequential_startup_becomes_ready_without_peers() {
         let alone = GroupObservation {
             others_are_absent: true,
             ..cut_off("g1")
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_cannot_elect_does_not_take_the_clients_of_the_others() {
+    fn leaderless_group_does_not_block_readiness_if_another_is_healthy() {
         let stuck = GroupObservation {
             has_leader: false,
             ..whole("g2")
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stopped_replica_counts_only_while_its_group_has_a_leader() {
+    fn stopped_replica_blocks_readiness_only_while_group_has_leader() {
         let stopped = GroupObservation {
             has_violation: true,
             is_reached: false,
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_lacks_what_others_have_is_not_ready() {
+    fn node_is_not_ready_until_first_caught_up() {
         let behind = GroupObservation {
             is_caught_up: false,
             ..whole("g1")

@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_one_that_would_take_the_majority_is_needed() {
+    fn voter_is_needed_if_stopping_it_would_lose_quorum() {
         const CASES: &[(&[VoterStatus], bool)] = &[
             (&[], false),
             (&[Staying], false),

@@ -79,7 +79,7 @@ mod tests {
     use crate::process::timeouts::HANG;
 
     #[tokio::test]
-    async fn a_task_that_panics_is_noticed_and_one_that_ends_is_not() {
+    async fn task_panic_is_reported_and_normal_exit_is_not() {
         let mut tasks = TaskGroup::default();
         tasks.spawn(async {});
         tasks.join("the task that ends").await;

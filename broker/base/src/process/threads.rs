@@ -185,13 +185,13 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "of the work")]
-    fn a_panic_is_the_callers() {
+    fn panic_propagates_to_caller() {
         let (raft, thread) = raft_thread();
         let _ = raft.block_on(thread.run::<()>(async { panic!("of the work") }));
     }
 
     #[test]
-    fn work_ends_when_nobody_waits_for_it() {
+    fn work_is_cancelled_when_its_future_is_dropped() {
         let (raft, thread) = raft_thread();
         let (held, dropped) = oneshot::channel::<()>();
         let work = thread.run(async move {

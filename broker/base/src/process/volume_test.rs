@@ -33,7 +33,7 @@ fn a_volume_in_use_is_refused() {
 }
 
 #[tokio::test]
-async fn who_has_the_directory_hears_that_another_one_wants_it() {
+async fn volume_holder_is_notified_of_new_claim() {
     let directory = tempfile::tempdir().unwrap();
     let first = Volume::open(directory.path(), &owner("n1")).unwrap();
     fs::write(directory.path().join(CLAIM), "").unwrap();
@@ -76,7 +76,7 @@ fn a_foreign_volume_is_refused() {
 }
 
 #[test]
-fn a_label_of_a_later_release_is_refused_and_its_program_stays_named() {
+fn label_keeps_newest_binary_version_and_newer_format_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("volume.json");
     drop(Volume::open(directory.path(), &owner("n1")).unwrap());
@@ -107,13 +107,13 @@ fn a_label_of_a_later_release_is_refused_and_its_program_stays_named() {
 }
 
 #[test]
-fn releases_are_compared_by_number() {
+fn versions_are_compared_numerically() {
     assert!(parse_version("0.10.0") > parse_version("0.9.9"));
     assert!(parse_version("1.0.0") > parse_version("0.10.0"));
 }
 
 #[test]
-fn a_directory_that_is_closed_to_the_first_release_opens() {
+fn volume_reopens_after_blocking_first_release() {
     let directory = tempfile::tempdir().unwrap();
     let version = || fs::read_to_string(directory.path().join("version")).unwrap();
     for _ in 0..2 {
@@ -136,7 +136,7 @@ fn data_without_a_label_is_refused() {
 }
 
 #[test]
-fn a_lost_log_is_not_started_over_and_another_replica_starts_empty() {
+fn lost_log_is_an_error_and_new_replica_id_starts_empty() {
     let directory = tempfile::tempdir().unwrap();
     let path = Path::new("groups/g1");
     let mut volume = Volume::open(directory.path(), &owner("n1")).unwrap();
@@ -156,7 +156,7 @@ fn a_lost_log_is_not_started_over_and_another_replica_starts_empty() {
 }
 
 #[test]
-fn a_crash_between_two_replicas_does_not_let_the_first_one_start_empty() {
+fn crash_during_replica_replacement_does_not_restart_old_replica_empty() {
     let directory = tempfile::tempdir().unwrap();
     let path = Path::new("groups/g1");
     let mut volume = Volume::open(directory.path(), &owner("n1")).unwrap();
@@ -177,7 +177,7 @@ fn a_crash_between_two_replicas_does_not_let_the_first_one_start_empty() {
 }
 
 #[test]
-fn a_wiped_volume_has_another_id_and_a_kept_one_its_bootstrap() {
+fn reopened_volume_keeps_bootstrap_record_and_wiped_volume_gets_new_id() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("data");
     let mut volume = Volume::open(&path, &owner("n1")).unwrap();

@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cluster_that_only_tiers_is_not_idle() {
+    async fn idle_time_counts_tiered_objects_as_activity() {
         let root = Bucket::in_memory();
         assert_eq!(idle_time(&root, "a", "b").await, Ok(None));
         root.put("a/tiered/1/object", Bytes::new()).await.unwrap();

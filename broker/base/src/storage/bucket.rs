@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_directory_stores_objects_and_is_unreachable_once_it_is_gone() {
+    async fn directory_bucket_stores_objects_and_is_unreachable_once_removed() {
         let directory = tempfile::tempdir().unwrap();
         let settings = StorageSettings {
             url: format!("file://{}", directory.path().display()),

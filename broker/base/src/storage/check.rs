@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_the_same_bucket_has_the_marker_and_nothing_stays_behind() {
+    async fn check_detects_unshared_bucket_and_leaves_no_objects() {
         let (shared, other) = (Bucket::in_memory(), Bucket::in_memory());
         let marker = write_marker(&shared.within("id"), "n1").await.unwrap();
         assert_eq!(run(Some(&shared), "id", "n2", &marker).await, None);

@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_response_names_the_setting_to_check_and_repeats_no_secret() {
+    fn response_error_names_setting_to_check_and_omits_secrets() {
         for (status, code, kind, names) in [
             (404, "NoSuchKey", Missing, "does not exist"),
             (404, "NoSuchBucket", Rejected, "storage.url"),

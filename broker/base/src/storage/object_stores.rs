@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bucket_is_part_of_the_host_name_where_that_can_work() {
+    fn virtual_hosted_style_is_used_unless_path_style_or_ip_endpoint() {
         for (endpoint, path_style, expected) in [
             ("", false, "https://mq.s3.eu-west-1.amazonaws.com"),
             ("", true, "https://s3.eu-west-1.amazonaws.com"),

@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_keeps_its_own_certificate() {
+    fn self_signed_certificate_is_reused_unless_damaged_or_host_changes() {
         let directory = tempfile::tempdir().unwrap();
         let mut settings = settings(directory.path());
         let text = |settings: &Settings| {
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_come_in_every_usual_form() {
+    fn pkcs8_sec1_and_pkcs1_keys_load_and_invalid_keys_are_rejected() {
         let directory = tempfile::tempdir().unwrap();
         let (certificate, key) = (directory.path().join("tls.crt"), directory.path().join("tls.key"));
         let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn files_that_change_are_taken_once_they_fit() {
+    fn changed_certificate_is_reloaded_once_key_matches() {
         let directory = tempfile::tempdir().unwrap();
         let mut settings = settings(directory.path());
         settings.tls.certificate = directory.path().join("tls.crt");

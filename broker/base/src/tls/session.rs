@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn long_requests_and_answers_go_through_as_the_socket_takes_them() {
+    async fn large_request_and_response_transfer_under_backpressure() {
         let (server, client) = configs();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

@@ -382,7 +382,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_library_understands_requests_that_are_longer_than_its_windows() {
+    async fn server_accepts_requests_larger_than_flow_control_window() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (responses, ids) = tokio::join!(exchange(address, 40), serve(listener, 50_000));

@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_pause_is_bounded_by_its_bucket() {
+    fn longest_pause_is_upper_bound_of_its_histogram_bucket() {
         let lines = [("0.002", 0), ("0.004", 7), ("0.008", 9), ("0.016", 9), ("+Inf", 9)];
         let lines = lines.map(|(bound, count)| format!("{PAUSE_BUCKET}{bound}\"}} {count}\n"));
         assert_eq!(longest_pause_ms(&lines.concat()), 8.0);

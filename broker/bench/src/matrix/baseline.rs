@@ -281,7 +281,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_are_answered_and_every_thread_ends() {
+    fn every_frame_gets_a_response_and_all_threads_exit() {
         let directory = tempfile::tempdir().unwrap();
         // A closed loop ends on time, so a stall can leave it without a response. A fixed rate waits for every one.
         BaselineRun::measure(directory.path(), BaselineLoad::closed(64, 1)).unwrap();
@@ -296,7 +296,7 @@ mod tests {
 
     #[test]
     #[ignore = "a time bound: make soak"]
-    fn one_second_yields_a_latency_a_rate_and_cpu_time_in_real_time() {
+    fn baseline_measures_latency_rate_and_cpu_time_in_real_time() {
         let directory = tempfile::tempdir().unwrap();
         let bare = Baseline::measure(directory.path()).unwrap();
         assert!(bare.lone_ms > 0.0 && bare.frames_per_second > 0.0, "{bare:?}");
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_behind_a_full_window_are_sent_later_and_count_from_when_they_were_due() {
+    fn latency_of_frames_delayed_by_full_window_counts_from_due_time() {
         let (client, mut server) = socket_pair().unwrap();
         let answering = thread::spawn(move || {
             while server.read_exact(&mut [0; FRAME_BYTES]).is_ok() {

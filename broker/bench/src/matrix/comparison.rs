@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn ratios_relate_adjacent_runs_and_know_their_direction() {
+    fn ratios_compare_paired_runs_and_respect_metric_direction() {
         let mut comparison = Comparison::default();
         for (measured, other) in [(10.0, 20.0), (30.0, 60.0), (40.0, 10.0)] {
             comparison.add(&cpu(measured, 800.0), &cpu(other, 1_000.0));

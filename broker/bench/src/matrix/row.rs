@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_run_counts() {
+    fn row_value_is_the_median_run() {
         assert_eq!(median_index(&[3.0, 1.0, 2.0]), Some(2));
         assert_eq!(median_index(&[2.0, 1.0]), Some(1));
         assert_eq!(median_index(&[]), None);

@@ -320,7 +320,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_traffic_row_has_a_shape() {
+    fn every_traffic_row_has_a_workload() {
         for name in super::super::rows() {
             let other = name.starts_with(['A', 'B', 'D', 'E', 'F', 'G', 'I', 'K', 'M', 'N', 'O', 'P', 'R', 'Q'])
                 || ["C2", "C3", "S1"].contains(&name);

@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_without_a_value_is_checked() {
+    fn key_without_a_value_is_validated() {
         for text in [
             "topics: [{name: t, retention: {bytes: 1,073,741,824}}]",
             "topics: [{name: t, retention: {time:365d}}]",

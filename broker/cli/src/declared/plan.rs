@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn the_caller_changes_last() {
+    fn calling_user_is_updated_last() {
         let text = "users: [{name: admin, super: false}, {name: root, super: true, password_env: P}]";
         let (diff, errors) = planned(text, true);
         let headings: Vec<&str> = diff.lines().filter(|line| !line.starts_with(' ')).collect();
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dry_run_refuses_what_the_server_would() {
+    fn dry_run_rejects_the_same_changes_as_the_server() {
         for (topic, reason) in [
             ("{name: b, queues: 2}", "must keep its number of queues"),
             ("{name: b, type: normal}", "to or from lite"),

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn the_closest_rule_that_fits_decides() {
+    fn most_specific_matching_rule_decides() {
         use Action::{Create, Get, List, Pub, Sub, Update};
         use Resource::{Cluster, Group, Topic};
         let cases: &[(&[&str], Action, Resource<'_>, bool)] = &[

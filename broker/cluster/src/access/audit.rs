@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_change_is_one_line_in_the_file_and_in_the_topic() {
+    async fn change_is_logged_as_one_line_to_file_and_topic() {
         let directory = tempfile::tempdir().unwrap();
         let trail = trail(directory.path(), "audit");
         trail.record("ops", [10, 0, 0, 1].into(), "PUT", "two\nlines", "", "done");
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn refusals_do_not_fill_the_log() {
+    async fn excess_rejections_are_summarized_in_one_line() {
         let directory = tempfile::tempdir().unwrap();
         let trail = trail(directory.path(), "");
         let on = format!("/v1/topics/{}", "t".repeat(TOPIC_BYTES_MAX));
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn who_finds_no_room_goes_on() {
+    fn full_queue_drops_and_counts_lines_without_blocking() {
         let directory = tempfile::tempdir().unwrap();
         let trail = trail(directory.path(), "");
         for _ in 0..QUEUED_LINES_MAX + 3 {
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_few_and_the_newest_lines_stay() {
+    fn rotation_bounds_file_count_and_keeps_newest_lines() {
         let directory = tempfile::tempdir().unwrap();
         let mut file = RotatingFile::new(directory.path());
         let line = Bytes::from(vec![b'x'; AUDIT_FILE_BYTES_MAX as usize / 2]);

@@ -67,7 +67,7 @@ fn all_of(resource: &str) -> Rule {
 }
 
 #[test]
-fn who_is_recognised_may_what_the_rules_of_the_moment_say() {
+fn authorization_uses_current_user_state_and_rules() {
     let mut check = Check::new();
     let mut changes = check.access.changes();
     let caller = check.authenticate("password", HERE).unwrap();
@@ -100,7 +100,7 @@ fn who_is_recognised_may_what_the_rules_of_the_moment_say() {
 }
 
 #[test]
-fn a_new_password_counts_at_once() {
+fn password_change_takes_effect_immediately() {
     let mut check = Check::new();
     assert!(check.authenticate("password", HERE).is_ok());
     check.put("other", |_| {});
@@ -112,7 +112,7 @@ fn a_new_password_counts_at_once() {
 }
 
 #[test]
-fn guessing_ends_and_who_was_here_before_goes_on() {
+fn guessing_is_throttled_and_old_password_does_not_lock_out_new_one() {
     let mut check = Check::new();
     assert!(check.authenticate("password", HERE).is_ok());
     let responses = |check: &Check, address| {
@@ -136,7 +136,7 @@ fn guessing_ends_and_who_was_here_before_goes_on() {
 }
 
 #[test]
-fn a_token_counts_until_its_end_and_while_its_user_keeps_its_password() {
+fn token_is_valid_until_expiry_or_user_credentials_change() {
     let mut check = Check::new();
     let make = |check: &Check, password| check.access.issue_token("app", password, HERE, 1_000);
     assert_eq!(make(&check, "guess"), Err(AccessDenied::WrongCredentials));
@@ -159,7 +159,7 @@ fn a_token_counts_until_its_end_and_while_its_user_keeps_its_password() {
 }
 
 #[test]
-fn a_token_that_was_changed_or_is_newer_is_refused() {
+fn tampered_or_newer_version_token_is_rejected() {
     let check = Check::new();
     let token = check.access.issue_token("app", "password", HERE, 1_000).unwrap();
     let shown = |text: &str, address| check.access.verify_token(text, address, 0);
@@ -185,7 +185,7 @@ fn a_token_that_was_changed_or_is_newer_is_refused() {
 }
 
 #[test]
-fn nothing_shows_a_secret() {
+fn debug_output_omits_secrets() {
     let check = Check::new();
     check.authenticate("password", HERE).unwrap();
     let shown = format!("{:?} {:?}", check.access, check.feed);

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_beyond_the_first_are_told_together() {
+    fn rejections_over_limit_are_suppressed_and_counted_per_address() {
         let refusals = RejectionLimiter::default();
         let (here, there) = ([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
         let logged = (0..LOGGED_PER_ADDRESS_MAX + 7)
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn many_addresses_fill_no_more_than_a_few() {
+    fn logged_lines_and_tracked_addresses_are_bounded() {
         let refusals = RejectionLimiter::default();
         let all = 3 * TRACKED_MAX as u32;
         let addresses = (0..all).map(|number| Ipv4Addr::from_bits(number + 1).into());

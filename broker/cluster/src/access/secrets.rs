@@ -364,7 +364,7 @@ mod tests {
     const NEW: &str = "fedcba9876543210fedcba9876543210";
 
     #[test]
-    fn a_secret_is_opened_by_its_key_and_for_its_user() {
+    fn secret_decrypts_only_with_its_key_and_user() {
         let old = keys_of(OLD);
         let sealed = old.seal("u", "password").unwrap();
         assert!(!sealed.0.contains("password"));
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn stored_text_that_is_no_secret_is_refused() {
+    fn truncated_or_newer_version_secret_is_rejected() {
         let keys = keys_of(OLD);
         let sealed = keys.seal("u", "password").unwrap().0;
         for end in 0..sealed.len() {
@@ -422,7 +422,7 @@ mod tests {
 
     /// Both from the official Java client.
     #[test]
-    fn signatures_are_those_of_the_clients() {
+    fn signature_verification_matches_java_client() {
         let signature = BASE64.decode("vX6jW2Q9g11lvMjNC+gReuZ8fTQ=").unwrap();
         let secret = Secret::new(b"sk", b"tokens");
         assert!(secret.verify_signature(&[b"ak", b"T"], &signature));
@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_file_is_made_once_and_for_nobody_else() {
+    fn key_file_is_created_once_with_owner_only_permissions() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("auth.key");
         create_key_file(&path).unwrap();

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_waits_after_too_many_failures_and_others_do_not() {
+    fn throttling_applies_per_user_and_per_address() {
         let (failures, start) = (AuthThrottle::default(), Instant::now());
         let (here, there) = ("10.0.0.1".parse().unwrap(), "10.0.0.2".parse().unwrap());
         for _ in 0..USER_FAILURES_MAX {
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_counted_is_bounded() {
+    fn failure_table_is_bounded_and_groups_ipv6_by_network() {
         let (failures, start) = (AuthThrottle::default(), Instant::now());
         for number in 0..TRACKED_MAX as u32 {
             failures.record_failure(IpAddr::V4(number.into()), "a", start);

@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shares_of_nodes_follow_their_demand() {
+    fn node_shares_of_delivery_limit_follow_demand() {
         let limits = DeliveryLimits {
             messages: 500,
             bytes: 0,
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_above_the_byte_limit_is_delivered_and_then_paid_for() {
+    fn message_above_byte_limit_is_delivered_and_charged_as_debt() {
         let limits = DeliveryLimits {
             messages: 0,
             bytes: 1_000,

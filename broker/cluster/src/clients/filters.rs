@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_use_is_compiled_once_and_the_rest_is_dropped() {
+    fn cache_keeps_used_filters_and_evicts_unused_ones() {
         let filters = CompiledFilters::default();
         let used = sql(&filters, "a = 0");
         let unused = sql(&filters, "b = 0");
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_and_tags_are_not_kept() {
+    fn invalid_filters_and_tag_filters_are_not_cached() {
         let filters = CompiledFilters::default();
         assert!(filters.get(Some(SQL92), "a >").is_err());
         assert!(filters.get(None, "A || B").is_ok());

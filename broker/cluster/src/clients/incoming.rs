@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn short_frames_are_free_and_long_ones_wait_for_their_share() {
+    fn only_large_frames_need_a_budget_permit() {
         let budget = RequestBudget::new(0);
         let mut incoming = ReadBuffer::default();
         incoming.bytes.extend_from_slice(&frame(100));
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_sends_much_gets_a_large_buffer_and_only_while_it_does() {
+    fn read_buffer_grows_under_load_and_shrinks_when_empty() {
         let mut incoming = ReadBuffer::default();
         assert_eq!(incoming.spare_capacity().remaining_mut(), FIRST_READ_BYTES);
         incoming.bytes.extend_from_slice(&frame(100));
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_longer_frame_may_take_longer() {
+    fn frame_timeout_grows_with_frame_length() {
         let mut incoming = ReadBuffer::default();
         assert_eq!(incoming.time_allowed(), FRAME_TIME);
         incoming.bytes.extend_from_slice(&frame(100)[..50]);
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_that_is_too_long_asks_for_nothing() {
+    fn oversized_frame_is_rejected_without_requesting_a_permit() {
         let mut incoming = ReadBuffer::default();
         incoming.bytes.extend_from_slice(&[0xff; 4]);
         assert!(incoming.take().is_err());

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn places_of_a_deleted_topic_are_no_places_of_the_next_one() {
+    fn offsets_of_deleted_topic_are_stale_after_recreation() {
         let known = KnownTopics::default();
         assert!(!known.knows("T"));
         assert!(!known.is_stale(queue(0), 7), "nothing is known of a new client");

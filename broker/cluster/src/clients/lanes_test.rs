@@ -64,7 +64,7 @@ fn sends_in_flight_on_the_old_connection_precede_sends_on_a_new_one() {
 }
 
 #[test]
-fn sends_that_go_the_same_way_do_not_wait() {
+fn sends_to_same_target_do_not_wait() {
     let lanes = Lanes::default();
     let mut tickets: Vec<_> = (0..100).map(|_| lanes.ticket("T", 1)).collect();
     assert!(tickets.iter_mut().all(|ticket| asks(ticket, 1)));
@@ -79,7 +79,7 @@ fn sends_that_go_the_same_way_do_not_wait() {
 }
 
 #[test]
-fn after_a_refusal_the_first_goes_alone_and_the_others_follow_once_it_is_stored() {
+fn after_rejection_first_send_is_retried_alone_before_the_rest() {
     let lanes = Lanes::default();
     let mut tickets: Vec<_> = (0..4).map(|_| lanes.ticket("T", 1)).collect();
     tickets[..3].iter_mut().for_each(|ticket| assert!(asks(ticket, 1)));
@@ -101,7 +101,7 @@ fn after_a_refusal_the_first_goes_alone_and_the_others_follow_once_it_is_stored(
 }
 
 #[test]
-fn one_that_a_later_one_overtook_does_not_go_again() {
+fn overtaken_send_is_retried_only_if_its_outcome_is_unknown() {
     let lanes = Lanes::default();
     let (mut first, mut second) = (lanes.ticket("T", 1), lanes.ticket("T", 1));
     assert!(asks(&mut first, 1) && asks(&mut second, 1));
@@ -120,7 +120,7 @@ fn one_that_a_later_one_overtook_does_not_go_again() {
 }
 
 #[test]
-fn who_is_not_handed_on_holds_those_behind_it() {
+fn held_send_blocks_later_sends_until_dispatched_or_dropped() {
     let lanes = Lanes::default();
     let (mut first, mut second) = (lanes.ticket("T", 1), lanes.ticket("T", 1));
     assert!(asks(&mut first, 1));
@@ -136,7 +136,7 @@ fn who_is_not_handed_on_holds_those_behind_it() {
 }
 
 #[test]
-fn a_send_that_is_handed_on_releases_no_hold_of_another() {
+fn dispatching_a_send_does_not_release_hold_of_another() {
     let lanes = Lanes::default();
     let [mut first, mut second, mut third, mut fourth] = std::array::from_fn(|_| lanes.ticket("T", 1));
     assert!(asks(&mut first, 1) && asks(&mut second, 1));
@@ -150,7 +150,7 @@ fn a_send_that_is_handed_on_releases_no_hold_of_another() {
 }
 
 #[test]
-fn no_more_than_so_many_wait() {
+fn waiting_sends_per_lane_are_bounded() {
     let lanes = Lanes::default();
     let mut first = lanes.ticket("T", 1);
     assert!(asks(&mut first, 1));
@@ -315,7 +315,7 @@ fn run(seed: u64, count: usize) -> (usize, usize) {
 }
 
 #[test]
-fn whatever_happens_what_is_stored_is_in_order_and_everyone_ends() {
+fn sends_stay_ordered_and_complete_under_random_faults() {
     let (mut stored, mut refused) = (0, 0);
     for seed in 0..500 {
         let run = run(seed, 200);

@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_the_queue_that_grew_past_the_offset_wakes() {
+    async fn pull_wakes_only_when_its_queue_grows_past_its_offset() {
         let pulls = Arc::new(ParkedPulls::new(LongPollBudget::new(10)));
         let mut parked = pulls.park("T", 1).unwrap();
         pulls.appended("T", 0, 9);
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_dropped_pull_leaves_nothing_behind() {
+    async fn dropped_pull_is_removed_from_table() {
         let pulls = Arc::new(ParkedPulls::new(LongPollBudget::new(10)));
         let first = pulls.park("T", 0).unwrap();
         let second = pulls.park("T", 0).unwrap();
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_pull_too_many_is_refused() {
+    async fn pull_over_parking_limit_is_rejected() {
         let pulls = Arc::new(ParkedPulls::new(LongPollBudget::new(1)));
         let first = pulls.park("T", 0).unwrap();
         assert_eq!(pulls.park("T", 0).err(), Some(TooManyParked));
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn release_wakes_those_waiting_and_those_to_come() {
+    async fn release_all_wakes_current_and_future_pulls() {
         let pulls = Arc::new(ParkedPulls::new(LongPollBudget::new(10)));
         let mut before = pulls.park("T", 0).unwrap();
         pulls.release_all();

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_was_told_can_take_notice() {
+    fn reset_is_taken_once_and_only_after_notification() {
         let reset = NotifiedResets::default();
         assert_eq!(
             reset.take("G", "T", 0, 7),
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_listen_goes_its_own_way() {
+    fn ignored_reset_is_dropped_after_max_notifications() {
         let reset = NotifiedResets::default();
         for _ in 0..NOTIFICATIONS_MAX {
             assert_eq!(reset.take("G", "T", 0, 40), None);
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_were_told_are_not_remembered_without_limit() {
+    fn notified_resets_table_is_bounded() {
         let reset = NotifiedResets::default();
         for number in 0..=ENTRIES_MAX {
             reset.record(&format!("G{number}"), "T", 0, 7);

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_answer_goes_to_who_asked_with_its_number() {
+    async fn responses_are_matched_to_calls_by_request_number() {
         let owed = PendingResponses::default();
         let calls = join_all([3, 4].map(|number| owed.call(number, || true, LONG)));
         let responses = async {
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_does_not_come_is_not_waited_for_for_ever() {
+    async fn call_fails_on_send_failure_timeout_or_disconnect() {
         let owed = PendingResponses::default();
         assert_eq!(owed.call(1, || false, LONG).await, Err(ClientCallError::NotSent));
         assert_eq!(
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_owes_a_bounded_number() {
+    async fn pending_responses_per_connection_are_bounded() {
         let owed = PendingResponses::default();
         let number = |at: usize| i32::try_from(at).unwrap();
         let mut calls: Vec<_> = (0..PENDING_RESPONSES_MAX)

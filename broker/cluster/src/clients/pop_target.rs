@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pops_follow_the_first_of_their_run() {
+    fn pops_prefer_same_raft_group_until_run_ends() {
         let (target, now) = (PopTarget::default(), Instant::now());
         let first = |owners: &[u16], now: Instant| {
             let mut owners = owners.to_vec();

@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn one_at_a_time() {
+    async fn queue_lock_is_exclusive() {
         let turns = PopTurns::default();
         let held = turns.try_lock("G", "T", 0).unwrap();
         assert!(turns.try_lock("G", "T", 0).is_none());
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_that_shares_the_lock_leaves_the_pipeline_alone() {
+    fn queue_on_same_lock_stripe_does_not_break_pipeline() {
         let turns = PopTurns::default();
         let stripe = |queue: u32| turns.turn("G", "T", queue).0 as usize % TURNS;
         let other = (1..).find(|queue| stripe(*queue) == stripe(0)).unwrap();
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn burials_are_bounded_by_number_and_bytes() {
+    fn dead_letter_reservations_are_bounded_by_count_and_bytes() {
         let turns = PopTurns::default();
         let many: Vec<_> = (0..1_024).map(|_| turns.try_reserve_dead_letter(1).unwrap()).collect();
         assert!(turns.try_reserve_dead_letter(1).is_none());

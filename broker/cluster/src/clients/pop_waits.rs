@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn places_are_bounded_counted_and_given_back() {
+    fn waiter_slots_are_bounded_counted_and_released() {
         let waits = Arc::new(PopWaits::new(LongPollBudget::new(2)));
         let one = waits.register("T", "G", None).unwrap();
         let other = waits.register("T", "G", None).unwrap();

@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn pulls_from_before_a_change_are_told_apart() {
+    fn pulls_from_before_subscription_change_are_detected() {
         let mut changes = Resubscriptions::default();
         let (first, same) = (subscribed("T", "y", 10), subscribed("T", "y", 20));
         assert!(

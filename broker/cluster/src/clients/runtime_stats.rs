@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_of_what_came_lately() {
+    fn rates_cover_only_their_recent_window() {
         let begun = Instant::now();
         let pace = RuntimeStats::new(begun, EVENING_MS);
         let at = |seconds| begun + Duration::from_secs(seconds);
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn days_are_told_apart() {
+    fn daily_totals_roll_over_at_day_boundary() {
         let begun = Instant::now();
         let pace = RuntimeStats::new(begun, EVENING_MS);
         let at = |hours: u64| begun + Duration::from_secs(3_600 * hours);
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn sends_are_counted_by_how_long_they_took() {
+    fn sends_are_counted_in_latency_buckets() {
         let begun = Instant::now();
         let pace = RuntimeStats::new(begun, EVENING_MS);
         for _ in 0..990 {

@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_takes_its_part_and_a_second_ahead() {
+    fn node_admits_its_share_of_limit_plus_one_second_burst() {
         let (limiter, begin) = (SendLimiter::default(), Instant::now());
         let limits = SendLimits {
             messages: 100,
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn one_client_does_not_take_what_another_may() {
+    fn client_limit_applies_to_each_client_separately() {
         let (limiter, begin) = (SendLimiter::default(), Instant::now());
         let limits = SendLimits {
             client_bytes: 1_000,
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_over_the_limit_is_taken_and_paid_for() {
+    fn batch_over_limit_is_admitted_and_charged_as_debt() {
         let (limiter, begin) = (SendLimiter::default(), Instant::now());
         let limits = SendLimits {
             messages: 10,

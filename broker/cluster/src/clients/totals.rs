@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_has_the_type_that_rocketmq_gives_it() {
+    fn message_type_matches_rocketmq_classification() {
         let label = |pairs: &[(&str, &str)]| MessageType::of(&properties::encode(pairs.iter().copied())).label();
         let (delay, key) = (("TIMER_DELAY_MS", "5"), ("__SHARDINGKEY", "k"));
         assert_eq!(label(&[("TAGS", "DELAY"), ("TRAN_MSG", "false")]), "normal");

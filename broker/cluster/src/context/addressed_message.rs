@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_have_these_bytes_and_no_cut_of_them_is_read() {
+    fn encoding_matches_golden_bytes_and_truncation_is_rejected() {
         let mut bytes = Vec::new();
         MESSAGE.put(&mut bytes);
         let golden = b"\0\0\0\x01\0\0\0\x02\xff\xff\xff\xff\0\0\0\x04\0\0\0\0\0\0\0\x05\
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_within_a_character_is_refused() {
+    fn length_that_splits_utf8_character_is_rejected() {
         let mut bytes = Vec::new();
         MESSAGE.put(&mut bytes);
         (bytes[27], bytes[31]) = (1, 2);
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn the_request_for_a_message_says_the_same_in_both_forms() {
+    fn message_round_trips_through_v1_and_v2_send_requests() {
         for code in [codes::SEND_MESSAGE, codes::SEND_MESSAGE_V2] {
             let mut asked = RemotingCommand::request(code).mark_one_way();
             asked.opaque = 77;

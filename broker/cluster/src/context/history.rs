@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_new_counts_for_the_minute_in_which_it_came() {
+    fn samples_are_attributed_to_their_minute() {
         let history = History::default();
         history.add(sample(&[]), BEGUN + 1_000);
         history.add(sample(&[("T", 3)]), BEGUN + 30_000);
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn hours_are_kept_and_a_clock_that_was_ahead_is_forgotten() {
+    fn minute_history_is_bounded_and_handles_clock_jumps() {
         let history = History::default();
         for minute in 0..MINUTES_MAX + 10 {
             history.add(sample(&[("T", 1)]), BEGUN + minute * MINUTE_MS + 30_000);
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn the_quietest_topics_go_once_a_minute_is_over() {
+    fn least_active_topics_are_evicted_when_minute_ends() {
         let history = History::default();
         let names: Vec<String> = (0..=HISTORY_TOPICS_MAX).map(|number| format!("t{number}")).collect();
         let topics: Vec<(&str, u64)> = names.iter().map(String::as_str).zip(1..).collect();
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_that_found_no_room_is_unknown_and_not_at_rest() {
+    fn topic_missing_from_truncated_sample_is_unknown_not_zero() {
         let history = History::default();
         let mut looked = sample(&[("T", 3)]);
         looked.traffic.is_truncated = true;
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn consumer_groups_are_kept_with_their_queues_while_there_is_room() {
+    fn consumer_group_lag_is_recorded_per_queue() {
         let history = History::default();
         history.add(sample(&[]), BEGUN);
         let unseen = history.query(HistoryScope::ConsumerGroup("A"), 0).remove(0);
@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn consumer_groups_furthest_behind_stay() {
+    fn consumer_groups_with_largest_lag_are_retained() {
         let history = History::default();
         let mut lags = LagSnapshot::default();
         for number in 0..5 * HISTORY_GROUPS_MAX {

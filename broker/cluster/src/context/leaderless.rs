@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_continuously_leaderless_group_is_given_up() {
+    fn only_continuously_leaderless_group_is_reported() {
         let begin = Instant::now();
         let groups = LeaderlessGroups::default();
         let look = |seconds, found| groups.observe(1, found, begin + Duration::from_secs(seconds));

@@ -446,7 +446,7 @@ mod tests {
     use flotilla_base::tls::peers::PeerTls;
 
     #[test]
-    fn a_copy_survives_and_a_broken_one_is_left_to_the_controllers() {
+    fn saved_copy_round_trips_and_corrupt_copy_is_ignored() {
         let directory = tempfile::tempdir().unwrap();
         assert_eq!(load(directory.path()).unwrap(), None);
         let metadata = Metadata {
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn the_directory_is_closed_before_the_level_is_known() {
+    fn volume_version_is_raised_when_feature_level_is_applied() {
         let directory = tempfile::tempdir().unwrap();
         let of_level = |epoch, level| {
             let mut metadata = Metadata {
@@ -491,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_of_a_newer_feature_level_is_refused_and_stays_as_it_is() {
+    fn copy_with_newer_feature_level_is_rejected_and_unchanged() {
         let directory = tempfile::tempdir().unwrap();
         let mut metadata = Metadata::default();
         metadata.cluster.feature_level = features::NEWEST + 1;

@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_of_what_is_known_counts() {
+    fn lookups_use_newest_known_segments() {
         let moved = MovedQueues::default();
         let topic_now = topic(&[(1, 1)]);
         assert_eq!(moved.open(&topic_now, 0), None);
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_is_hearsay_until_it_took_a_message_or_is_published() {
+    fn segment_is_unconfirmed_until_written_or_published() {
         let moved = MovedQueues::default();
         let topic_now = topic(&[(1, 1)]);
         assert!(!moved.is_unconfirmed(&topic_now, 0));
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn the_metadata_takes_over_once_it_is_as_new() {
+    fn published_metadata_supersedes_cached_segments() {
         let moved = MovedQueues::default();
         moved.record(&topic(&[(1, 1)]), 0, successor(4, 2, 10));
         let published = topic(&[(1, 1), (4, 2)]);

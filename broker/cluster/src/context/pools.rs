@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pool_has_one_target_a_bound_and_one_taker() {
+    fn pools_are_per_target_bounded_and_taken_once() {
         let (pools, old, new) = (Pools::default(), target(1), target(2));
         assert!(add(&pools, &old));
         assert!(add(&pools, &new));

@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_counts_until_it_is_replaced_or_expires() {
+    fn peer_report_is_valid_until_replaced_or_expired() {
         let (table, now) = (PulledQueues::default(), Instant::now());
         let group = name_hash("G");
         let pulled = |now| table.anywhere(group, name_hash("T"), now);

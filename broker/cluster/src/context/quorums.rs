@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_only_new_replicas_report_hides_no_loss() {
+    fn leader_reported_only_by_new_replicas_does_not_hide_quorum_loss() {
         let open = Some(true);
         let one_down = message_with_leader([(1, open), (4, open), (3, None)], Some("n1"), &["n2"]).unwrap();
         assert!(one_down.contains("--lost-nodes n3`"), "{one_down}");
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_may_have_a_quorum_that_this_process_cannot_see() {
+    fn quorum_loss_is_not_reported_if_leader_may_have_quorum() {
         let open = Some(true);
         let confirms = message_with_leader([(1, open), (4, open), (3, None)], Some("n1"), &["n1", "n2"]);
         assert_eq!(confirms, None);

@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn every_outcome_survives_its_way_back() {
+    fn failure_replies_round_trip() {
         let outcomes = [
             Failure::NotLeader { leader: None },
             Failure::NotLeader {
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn what_became_of_a_request_for_a_client_survives_its_way() {
+    fn client_call_outcomes_round_trip() {
         for outcome in [
             ClientCallOutcome::Absent,
             ClientCallOutcome::Sent,
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn what_became_of_a_step_survives_its_way() {
+    fn step_outcomes_round_trip() {
         for outcome in [
             Ok(()),
             Err(Failure::refused("no")),
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn members_survive_their_bytes() {
+    fn members_round_trip() {
         let members = ["a", "b"]
             .map(|client_id| (client_id.to_owned(), "G".to_owned()))
             .to_vec();

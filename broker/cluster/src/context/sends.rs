@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sends_survive_their_hop() {
+    fn forwarded_sends_round_trip_and_truncation_is_rejected() {
         let hosts = Hosts {
             client: SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, 9), 40_000),
             store_host: SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, 2), 10_911),
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn what_became_of_each_survives_its_way_back_and_what_is_cut_off_is_unknown() {
+    fn send_outcomes_round_trip_and_truncated_ones_are_unknown() {
         let plain = Stored {
             position: 1,
             queue_offset: 2,

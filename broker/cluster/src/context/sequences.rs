@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_group_is_counted_by_itself() {
+    fn sequences_are_consecutive_per_raft_group() {
         let sequences = Sequences::new();
         let drawn: Vec<u64> = [1, 1, 2, 1, 2].map(|group| sequences.next(group).sequence).into();
         assert_eq!(drawn, [0, 1, 0, 2, 1]);

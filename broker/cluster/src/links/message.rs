@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_differs_only_in_where_it_is_stored() {
+    fn copied_message_differs_only_in_storage_fields() {
         let messages = split(body().freeze()).unwrap();
         assert_eq!((messages.len(), messages[1].offset, messages[1].store_time), (2, 8, 11));
         let frame = messages[1].frame(HEAD, &TO, 11).unwrap();

@@ -381,7 +381,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_readable_queues_are_numbered_and_in_the_producers_order() {
+    fn only_readable_queues_are_listed_in_producer_order() {
         let broker = |name: &str, perm, queues| QueueData {
             broker_name: name.to_owned(),
             perm,

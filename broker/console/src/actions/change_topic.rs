@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_differs_is_asked_for_and_told() {
+    fn only_changed_settings_are_requested_and_reported() {
         assert_eq!(form(|_| {}), TopicSettings::default());
         let wanted = form(|form| form.queues = "9".to_owned());
         assert_eq!(

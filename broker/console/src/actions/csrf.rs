@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_form_is_taken_from_its_own_page_only() {
+    fn form_requires_same_origin_and_matching_token() {
         let token = token(&HeaderMap::new());
         let own = format!("other=1; {}", cookie(&token).split(';').next().unwrap());
         assert_eq!(super::token(&headers("", &own)), token);

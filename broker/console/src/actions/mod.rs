@@ -367,7 +367,7 @@ mod tests {
     use flotilla_cluster::access::permissions;
 
     #[test]
-    fn every_form_asks_for_rights_and_is_open_to_those_who_have_them() {
+    fn every_form_requires_permissions_but_not_a_super_user() {
         for form in FORMS {
             let refused = (form.needs)(&mut |_, _| Err(AccessDenied::Unauthenticated));
             assert!(refused.is_err(), "{} needs nothing", form.path);

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queues_are_shared_as_the_official_client_shares_them() {
+    fn queue_allocation_matches_official_client() {
         let all = |strategy: AllocationStrategy, members, queues| {
             let shares = (0..members).map(|index| strategy.allocate(index, members, queues));
             shares.collect::<Vec<_>>()
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn members_pop_the_queues_of_those_behind_them() {
+    fn pop_allocation_includes_queues_of_following_members() {
         assert_eq!(AllocationStrategy::Average.allocate_for_pop(3, 4, 8, 1), [0, 1, 6, 7]);
         assert_eq!(
             AllocationStrategy::Average.allocate_for_pop(0, 4, 8, 2),

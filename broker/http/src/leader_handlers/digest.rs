@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn digests_count_only_at_the_newest_point() {
+    fn digests_are_compared_only_at_the_highest_index() {
         let mut comparison = Comparison::new(10, members(&[(1, 1), (2, 2), (3, 3)]).into_iter());
         comparison.add(1, at(10));
         comparison.add(2, at(7));
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_a_replica_that_left_nor_its_successor_is_awaited() {
+    fn removed_replica_and_its_replacement_are_not_awaited() {
         let mut comparison = Comparison::new(10, members(&[(1, 1), (2, 2), (3, 3)]).into_iter());
         comparison.add(1, at(10));
         comparison.retain_members(&members(&[(1, 1), (2, 2), (4, 3)]));

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn series_have_the_text_of_earlier_releases() {
+    fn series_format_matches_earlier_releases() {
         let (mut lags, mut out) = (QueueLags::default(), String::new());
         lags.add("billing", queues(1, 9));
         lags.render(&mut out);

@@ -252,7 +252,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_have_the_names_that_rocketmq_gives_them() {
+    fn version_labels_match_rocketmq_names() {
         let names = [407, 474, 475, 0, i32::MIN].map(|version| client_labels((0, version, false)).1);
         assert_eq!(names, ["v4_9_7", "v5_3_1_snapshot", "v5_3_1", "unknown", "unknown"]);
     }

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_handle_survives_its_text_and_no_other_text_is_one() {
+    fn handle_round_trips_and_rejects_corrupt_text() {
         let handle = ReceiptHandle {
             group: "G".to_owned(),
             queue: 3,

@@ -316,7 +316,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_handle_of_a_hidden_message_is_one() {
+    fn expired_or_malformed_receipt_handle_is_rejected() {
         let text = "5 1700 60000 0 0 c 2 5";
         let read = |text: &str, now_ms| {
             let read = parse_unexpired(text, now_ms).map(|(handle, offset)| (handle.queue, offset));

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn signatures_of_all_clients_are_read() {
+    fn signature_formats_of_all_clients_are_parsed() {
         // Made by an official client.
         let signature = "f6e35e41d49c330dbb25d81f5b43971fda68e07e";
         let expected = Signer::new("u", "secretKey").signature(&[b"20261121T093532Z"]);
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_missing_is_empty() {
+    fn malformed_authorization_yields_empty_credentials() {
         for parameters in [
             "",
             "Basic dTpw",

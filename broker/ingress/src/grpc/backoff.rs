@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn nodejs_gets_milliseconds_in_the_place_of_seconds() {
+    fn nodejs_backoff_has_milliseconds_in_the_seconds_field() {
         let read = |schedule: RetrySchedule| match BackoffSupport::ExponentialInMillis.strategy(&schedule) {
             Strategy::ExponentialBackoff(backoff) => (
                 backoff.initial.unwrap().seconds,

@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_long_message_waits_for_room_and_a_short_one_does_not() {
+    async fn only_large_messages_wait_for_the_request_budget() {
         let (budget, window) = (RequestBudget::new(0), window());
         let admit = |length| Box::pin(BudgetedBody::admit(Silent, length, budget.clone(), window.clone()));
         let (_, first) = admit(FRAME_BYTES_MAX).await.unwrap();

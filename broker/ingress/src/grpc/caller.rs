@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn deadlines_of_any_length_are_read() {
+    fn grpc_timeouts_of_any_duration_are_parsed() {
         assert_eq!(parse_timeout("3S"), Some(Duration::from_secs(3)));
         assert_eq!(parse_timeout("3000m"), Some(Duration::from_secs(3)));
         assert_eq!(
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_that_die_of_unknown_codes_are_told_others() {
+    fn old_rust_client_gets_compatible_status_codes() {
         let old = caller(&[("x-mq-language", "RUST"), ("x-mq-client-version", "5.0.0")]);
         let new = caller(&[("x-mq-language", "RUST"), ("x-mq-client-version", "5.1.0")]);
         for (code, known) in [

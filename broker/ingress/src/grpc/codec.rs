@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_one_whole_plain_message_is_read_without_the_library() {
+    fn decode_single_accepts_only_one_complete_uncompressed_message() {
         let message = super::super::names::resource("orders");
         let whole = framed(&message);
         assert_eq!(decode_single(&whole), Some(message));

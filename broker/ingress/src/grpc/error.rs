@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unknown_outcome_is_told_from_a_refusal() {
+    fn unknown_outcome_and_rejection_map_to_different_codes() {
         let code = |failure: Failure| GrpcError::from(failure).code;
         assert_eq!(code(Failure::Unknown("late".to_owned())), Code::ProxyTimeout);
         assert_eq!(code(Failure::Busy("full".to_owned())), Code::TooManyRequests);
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_agree_share_their_status() {
+    fn combined_status_is_the_common_code_or_multiple_results() {
         let status = |code: Code| {
             Some(GrpcError::new(code, "x").text).map(|message| grpc::Status {
                 code: code.into(),

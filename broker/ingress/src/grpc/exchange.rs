@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_look_at_a_body_finds_it_if_it_is_whole_and_takes_nothing_away() {
+    async fn peek_returns_a_complete_body_without_consuming_it() {
         let cases: [(&[&'static str], bool, bool); 6] = [
             (&["whole"], true, true),
             (&["whole", ""], true, true),
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_length_of_a_message_is_found_across_frames_and_takes_nothing_away() {
+    async fn message_length_is_read_across_frames_without_consuming_data() {
         let cases: [(&[&'static str], Option<usize>); 4] = [
             (&["\0\0\0\x01\x02rest"], Some(258)),
             (&["\0\0", "\0\x01", "\x02re", "st"], Some(258)),
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_work_is_done_for_a_call_that_its_client_gave_up() {
+    async fn call_reset_by_the_client_is_not_processed() {
         let (_, mut respond, _open) = call(|_| {}).await;
         assert_eq!(unless_reset(&mut respond, async { 7 }).await.ok(), Some(7));
         let (_, mut respond, _open) = call(|stream| stream.send_reset(Reason::CANCEL)).await;

@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_offset_option_is_a_start_or_is_refused() {
+    fn offset_option_maps_to_a_start_or_is_rejected() {
         let read = |offset_type| {
             let offset_type = Some(offset_type);
             start(Some(OffsetOption { offset_type })).map_err(|error| error.code)

@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sent_is_received() {
+    fn message_round_trips_through_a_stored_record() {
         let system = SystemProperties {
             message_id: "01ABCD".to_owned(),
             tag: Some("red".to_owned()),
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_of_remoting_producers_are_shown_plain() {
+    fn remoting_message_is_decompressed_and_hides_system_properties() {
         let properties = "UNIQ_KEY\u{1}U\u{2}WAIT\u{1}true\u{2}CLUSTER\u{1}c\u{2}own\u{1}x\u{2}";
         let stored = {
             use std::io::Write;
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_half_message_says_whom_to_ask() {
+    fn half_message_stores_producer_group_and_check_immunity() {
         let system = SystemProperties {
             message_id: "U".to_owned(),
             orphaned_transaction_recovery_duration: Some(flotilla_api::grpc::Duration { seconds: 9, nanos: 0 }),

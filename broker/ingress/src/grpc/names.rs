@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_the_server_and_impossible_ones_are_refused() {
+    fn reserved_and_invalid_names_are_rejected() {
         let told = |name: &str| topic(Some(resource(name))).map_err(|error| error.code);
         assert_eq!(told("Orders"), Ok("Orders".to_owned()));
         for name in ["", " ", "a.b", "TBW102", "rmq_sys_x", &"t".repeat(128)] {
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn times_survive_their_messages() {
+    fn timestamps_and_durations_round_trip() {
         for ms in [0, 1, 1_700_000_000_123, -1] {
             assert_eq!(time_ms(timestamp(ms)), ms);
         }

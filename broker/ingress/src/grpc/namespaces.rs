@@ -274,7 +274,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_spelled_as_by_the_remoting_client() {
+    fn qualified_names_match_the_remoting_client_format() {
         for (own, full) in [
             ("orders", "live%orders"),
             ("lively", "live%lively"),

@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn both_versions_are_taken_off_and_nothing_more() {
+    async fn v1_and_v2_headers_are_stripped_and_payload_is_kept() {
         let source = Some(Some("10.1.2.3:5000".parse().unwrap()));
         let text = b"PROXY TCP4 10.1.2.3 10.0.0.1 5000 8081\r\nPRI *";
         assert_eq!(taken(text).await, (source, b"PRI *".to_vec()));
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_no_header_is_refused() {
+    async fn malformed_header_is_rejected() {
         for bytes in [
             &b"PROXY TCP4 nowhere\r\n"[..],
             &[b"PROXY TCP4 ".as_slice(), &[b'x'; 200]].concat(),
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_is_told_by_its_first_bytes() {
+    fn header_is_detected_by_its_prefix() {
         assert!(may_be_header(b"PROXY TCP4") && may_be_header(b"PRO") && may_be_header(SIGNATURE));
         assert!(!may_be_header(b"PRI *") && !may_be_header(&[0x16, 3, 1]) && !may_be_header(b""));
     }

@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_invisible_duration_is_refused_in_the_words_of_the_official_proxy() {
+    fn invalid_invisible_duration_gets_the_official_proxy_error() {
         let refused = |text: &str| Err::<i64, _>(GrpcError::new(Code::IllegalInvisibleTime, text));
         let small = refused("the invisibleTime is too small. min is 10000 ms");
         let large = refused("the invisibleTime is too large. max is 43200000 ms");
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_consumer_is_answered_before_it_gives_up() {
+    fn poll_duration_ends_before_the_client_deadline() {
         let ms = Duration::from_millis;
         let wait = |requested: Option<u64>, time_left: Option<u64>| {
             poll_duration(requested.map(ms), time_left.map(ms), ms(3_000)).map_err(|error| error.code)

@@ -229,7 +229,7 @@ mod tests {
     use flotilla_base::peer::NodeInfo;
 
     #[test]
-    fn only_a_name_that_follows_the_node_is_resolved() {
+    fn only_the_peer_hostname_of_an_active_node_is_resolved() {
         let resolved = |grpc: &str, http: [u8; 4], leaving| {
             resolved_address(&NodeView {
                 name: "n1".to_owned(),
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn every_queue_is_shown_and_the_first_at_every_node() {
+    fn route_lists_every_queue_and_queue_zero_on_every_node() {
         let all = |queues, nodes| queue_placements(queues, nodes).collect::<Vec<_>>();
         assert_eq!(all(1, 3), [(0, 0), (0, 1), (0, 2)]);
         assert_eq!(all(4, 2), [(0, 0), (0, 1), (1, 1), (2, 0), (3, 1)]);
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_say_of_which_kind_they_are() {
+    fn endpoint_scheme_matches_the_address_type() {
         let read = |address: &str| {
             let endpoints = endpoints(address)?;
             Some((

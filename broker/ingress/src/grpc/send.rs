@@ -533,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_decompresses_to_what_it_says_and_no_further() {
+    fn gzip_body_must_decompress_to_its_declared_length() {
         let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         encoder.write_all(&[b'x'; 100]).unwrap();
         let compressed = encoder.finish().unwrap();

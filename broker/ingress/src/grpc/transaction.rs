@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transaction_id_names_its_half_message() {
+    fn transaction_id_round_trips_and_rejects_malformed_text() {
         let half = HalfMessage {
             id: 7,
             position: i64::MAX,

@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_gives_back_what_it_got_by_one_attempt() {
+    fn held_messages_are_released_by_client_attempt_or_group() {
         let unacked = UnackedMessages::default();
         for (offset, client_id, attempt) in [(1, "c", "a"), (2, "c", "b"), (3, "d", "a")] {
             let holder = Holder {
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_holds_its_share_leaves_others_theirs() {
+    fn client_at_its_fair_share_does_not_block_other_clients() {
         let unacked = UnackedMessages::default();
         let holder = |client_id: &str| Holder {
             client_id: Arc::from(client_id),

@@ -238,7 +238,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_takes_nothing_of_a_long_answer_is_cut_off() {
+    async fn client_stalled_on_a_large_response_is_disconnected() {
         let budget = Arc::new(ResponseBudget::new(2 * FREE_FRAME_BYTES));
         let unsent = UnsentResponses::new(budget.clone());
         let connection = ConnectionCalls::new();

@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_names_what_it_is_about() {
+    fn target_names_are_extracted_from_change_requests() {
         let reset = RemotingCommand::request(codes::INVOKE_BROKER_TO_RESET_OFFSET);
         let reset = reset.with_field("topic", "orders").with_field("group", "billing");
         assert_eq!(target_names(&reset), "orders billing");
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_a_user_says_what_it_sets_and_no_password() {
+    fn access_change_is_described_without_the_password() {
         let set =
             |code, body: &'static str| describe_access_change(&RemotingCommand::request(code).with_body(body)).unwrap();
         let user = |body| set(codes::AUTH_UPDATE_USER, body);

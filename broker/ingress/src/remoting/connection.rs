@@ -556,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn unsent_bytes_are_counted_and_leave_in_order() {
+    fn write_buffer_counts_bytes_and_preserves_order() {
         let all = Arc::new(ResponseBudget::new(1 << 20));
         let mut unsent = WriteBuffer::new(all.clone());
         let mut expected = BytesMut::new();
@@ -578,7 +578,7 @@ mod tests {
     }
 
     #[test]
-    fn while_too_many_answers_wait_each_connection_gets_one_at_a_time() {
+    fn high_response_backlog_limits_a_connection_to_one_response() {
         let all = Arc::new(ResponseBudget::new(2_000));
         let mut unsent = WriteBuffer::new(all.clone());
         unsent.push(Some(command(1)));
@@ -594,7 +594,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_plausible_length_is_let_in() {
+    fn implausible_first_length_byte_is_rejected() {
         assert!(check_first_byte(0).is_ok());
         assert!(check_first_byte(b'G').is_err());
         assert!(check_first_byte(0x16).is_err());

@@ -368,7 +368,7 @@ mod tests {
 
     /// Many are in flight at a time.
     #[test]
-    fn to_look_at_who_asks_takes_no_room() {
+    fn access_check_barely_grows_the_request_future() {
         fn size<A, B, C, D, F>(_: impl Fn(A, B, C, D) -> F) -> usize {
             size_of::<F>()
         }

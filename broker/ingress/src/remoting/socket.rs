@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn answers_that_a_client_has_no_room_for_are_not_sent() {
+    async fn has_sent_all_is_false_when_the_client_buffer_is_full() {
         let (mut wire, _client) = connected().await;
         wire.write(&[IoSlice::new(b"short")]).unwrap();
         assert!(wire.has_sent_all());

@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_least_recently_used_block_goes_and_a_failure_is_not_cached() {
+    async fn lru_block_is_evicted_and_failures_are_not_cached() {
         let bucket = Bucket::in_memory();
         let blocks = upload(&bucket, false).await;
         let cache = BlockCache::new(Some(bucket.clone()), 25_000);

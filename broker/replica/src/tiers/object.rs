@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_end_at_a_gap_a_clock_correction_a_segment_and_their_size() {
+    fn blocks_split_at_gap_clock_correction_segment_and_size_limit() {
         check_blocks(ObjectBuilder::finish);
         check_blocks(ObjectBuilder::finish_compressed);
     }
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_or_a_flipped_bit_is_damage_in_both_versions() {
+    fn truncation_or_bit_flip_fails_checksum_in_both_versions() {
         let versions: [(Finish, u8); 2] = [(ObjectBuilder::finish, 1), (ObjectBuilder::finish_compressed, 2)];
         for (finish, version) in versions {
             let (stored, part) = block_of(&[7; 500], finish);
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_that_does_not_shrink_or_exceeds_the_bound_is_stored_as_it_is() {
+    fn incompressible_or_oversized_block_is_stored_uncompressed() {
         let random = (0..1_000_u64).flat_map(|number| xxh3_64(&number.to_be_bytes()).to_be_bytes());
         for (message, version) in [
             (random.collect(), PLAIN),

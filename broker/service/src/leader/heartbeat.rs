@@ -249,7 +249,7 @@ mod tests {
         {"groupName":"bad group"}],"producerDataSet":[{"groupName":"PG"}]}"#;
 
     #[test]
-    fn what_cannot_exist_is_left_out_and_told() {
+    fn invalid_heartbeat_entries_are_skipped_and_reported() {
         let (data, left_out) = decode(&RemotingCommand::request(34).with_body(BODY.as_bytes())).unwrap();
         let (code, remark) = left_out.unwrap().code_and_remark();
         assert_eq!(code, response::INVALID_PARAMETER);
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_of_many_groups_is_taken_in() {
+    fn heartbeat_at_size_limits_is_accepted() {
         let max = GROUPS_PER_CLIENT_MAX;
         for (consumers, producers) in [(groups(500, 3), 500), (groups(max, 2), max)] {
             let data = decoded(&consumers, &groups(producers, 0)).unwrap();
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_says_too_much_is_refused_before_anything_is_kept() {
+    fn heartbeat_over_size_limits_is_rejected() {
         let large: Vec<String> = (0..70)
             .map(|number| group(number, 1, &"a".repeat(TEXT_BYTES_MAX)))
             .collect();
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn the_answer_keeps_clients_sending_their_subscriptions() {
+    fn heartbeat_response_keeps_clients_sending_subscriptions() {
         let response = heartbeat_response(&RemotingCommand::request(34));
         assert_eq!(response.fields.get("IS_SUPPORT_HEART_BEAT_V2"), Some("true"));
         assert_eq!(response.fields.get("IS_SUB_CHANGE"), Some("true"));
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_subscribed_to_counts_and_nothing_else() {
+    fn subscription_digest_ignores_order_and_version() {
         let one = [subscription("T", "*", 1), subscription("U", "a", 1)];
         let same = [subscription("U", "a", 2), subscription("T", "*", 2)];
         assert_eq!(digest(&one), digest(&same));

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_send_is_accepted_only_where_its_readers_look() {
+    fn lite_send_is_accepted_only_on_queue_of_its_name() {
         let (config, sent) = (lite("T"), properties::encode([(properties::LITE_TOPIC, "room")]));
         let queue = queue_of_message(&config, &sent).unwrap();
         assert_eq!(check_send(&config, "P", queue, &sent), Ok(()));
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_server_writes_to_the_topic_of_all_lmqs() {
+    fn only_inner_producer_can_send_to_shared_lmq_topic() {
         let config = lite(light_names::LMQ_TOPIC);
         let sent = properties::encode([(properties::LITE_TOPIC, "%LMQ%a")]);
         let queue = queue_of_message(&config, &sent).unwrap();
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scoped_group_travels_as_two_fields() {
+    fn scoped_group_round_trips_as_two_request_fields() {
         let mut request = RemotingCommand::request(0).with_field("consumerGroup", "G/a");
         assert!(group_of_request(&request, "G/a", "T").is_err());
         split_group(&mut request, "G/a");

@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queues_are_answered_as_they_were_asked_for() {
+    fn lock_response_echoes_granted_queues_as_requested() {
         let body = br#"{"clientId":"c","consumerGroup":"G","mqSet":[
             {"brokerName":"old-name","queueId":0,"topic":"T"},{"brokerName":"n","queueId":1,"topic":"T"},
             {"brokerName":"n","queueId":-1,"topic":"T"}],"onlyThisBroker":false}"#;

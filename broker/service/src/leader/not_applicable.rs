@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_makes_no_sense_here_is_told_with_its_reason() {
+    fn not_applicable_request_is_rejected_with_reason() {
         for code in [25, 50, 103, 205, 907, 1005, 1007, 2003] {
             let (rc, remark) = failure(code).code_and_remark();
             assert_eq!(rc, 3);
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_code_is_answered_with_the_official_text() {
+    fn unknown_code_is_rejected_with_official_remark() {
         let (code, remark) = failure(9_999).code_and_remark();
         assert_eq!((code, remark.as_str()), (3, " request type 9999 not supported"));
     }

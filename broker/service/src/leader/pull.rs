@@ -321,7 +321,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_may_be_unheard_of_is_asked_of_the_leader() {
+    fn only_missing_topic_or_subscription_failures_may_be_stale() {
         assert!(may_be_stale(&Failure::no_topic("T")));
         assert!(may_be_stale(&Failure::with_code(24, "")));
         assert!(!may_be_stale(&Failure::with_code(16, "")));

@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pull_says_whether_its_client_looks_at_the_filter_itself() {
+    fn only_tag_expression_type_marks_pull_as_client_filtered() {
         for (kind, by_tags) in [(Some("TAG"), true), (Some("SQL92"), false), (None, false)] {
             let pull = decode(&request(SYS_SUSPEND, None, kind)).unwrap();
             assert_eq!(pull.selector, of_version_11(by_tags), "{kind:?}");
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn bits_and_limits_of_a_pull() {
+    fn pull_flags_are_decoded_and_limits_are_capped() {
         let pull = decode(&request(SYS_SUSPEND | SYS_COMMIT_OFFSET, None, None)).unwrap();
         assert_eq!(
             pull.suspend,
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_subscription_is_not_put_in_the_place_of_the_one_asked_for() {
+    fn older_subscription_does_not_replace_requested_version() {
         let known = |version| Subscription {
             topic: "T".to_owned(),
             expression_type: "TAG".to_owned(),

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bounds_decide_as_in_the_official_broker() {
+    fn bounds_check_matches_official_broker() {
         // (min, max, offset) -> status, next, code
         let table = [
             ((0, 0, 0), PullStatus::NoMessageInQueue, 0, 19),
@@ -139,14 +139,14 @@ mod tests {
     }
 
     #[test]
-    fn found_and_filtered_answers() {
+    fn found_and_filtered_statuses_map_to_response_codes() {
         assert_eq!(PullStatus::Found.code(3), 0);
         assert_eq!(PullStatus::NoMatchedMessage.code(3), 20);
         assert_eq!(PullStatus::MessageWasRemoving.code(0), 20);
     }
 
     #[test]
-    fn only_the_end_of_the_queue_waits_and_only_past_it_needs_the_leader() {
+    fn pull_waits_only_at_queue_end_and_needs_leader_only_past_it() {
         let result = |min_offset, max_offset, offset| match check_bounds(min_offset, max_offset, offset) {
             BoundsCheck::Empty(status, next_offset) => PullResult {
                 status,

@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_handle_is_read_as_it_was_given() {
+    fn recall_handle_round_trips() {
         let text = handle().encode("flotilla");
         let plain = String::from_utf8(URL_SAFE.decode(&text).unwrap()).unwrap();
         assert!(plain.starts_with("v1 T flotilla 1700000000001 7F000001@"), "{plain}");
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_handle_that_a_client_built_names_the_key_alone() {
+    fn client_built_handle_has_key_but_no_position() {
         let text = "djEgVCBicm9rZXItYSAxNzAwMDAwMDAwMDAwIDdGMDAwMDAx";
         let built = RecallHandle {
             until_ms: 1_700_000_000_000,
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_handle_is_refused() {
+    fn malformed_recall_handle_is_rejected() {
         for plain in [
             "",
             "v1",

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn its_frame_is_an_append_to_its_queue() {
+    fn relayed_message_frame_appends_to_its_queue() {
         let head = FrameHead::Deliver { id: WaitingId(77) };
         let stored = message();
         let frame = frame(&head, &stored, 6, 99).unwrap();

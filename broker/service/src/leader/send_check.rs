@@ -146,14 +146,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_checked_with_their_codes() {
+    fn invalid_and_reserved_topic_names_return_distinct_codes() {
         assert_eq!(check_name("a topic").unwrap_err().code_and_remark().0, 29);
         assert_eq!(check_name("SCHEDULE_TOPIC_XXXX").unwrap_err().code_and_remark().0, 16);
         assert_eq!(check_name("%RETRY%G"), Ok(()));
     }
 
     #[test]
-    fn what_official_producers_refuse_is_refused() {
+    fn message_limits_match_official_producers() {
         let limits = MessageLimits::new(10, "PG");
         let check = |sys_flag, body: &[u8], properties: usize| {
             let checked = limits.check(sys_flag, body, &"x".repeat(properties));
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_cannot_send_under_the_name_of_copies() {
+    fn client_cannot_send_as_inner_producer_group() {
         for (code, field) in [
             (codes::SEND_MESSAGE, "producerGroup"),
             (codes::SEND_MESSAGE_V2, "a"),
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_taken_once_can_be_stored_again() {
+    fn inner_producer_is_exempt_from_new_message_limits() {
         let properties = "x".repeat(PROPERTIES_BYTES_MAX);
         let limits = MessageLimits::new(10, names::CLIENT_INNER_PRODUCER);
         assert_eq!(limits.check(0, b"eleven byte", &properties), Ok(()));

@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn levels_are_those_of_rocketmq() {
+    fn delay_levels_match_rocketmq() {
         assert_eq!(kind(&[("DELAY", "1")]), later(1_000));
         assert_eq!(kind(&[("DELAY", "3")]), later(10_000));
         assert_eq!(kind(&[("DELAY", "18")]), later(7_200_000));
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_taken_in_order() {
+    fn delay_properties_apply_in_precedence_order() {
         let all = [
             ("TIMER_DELIVER_MS", "1700000000007"),
             ("TIMER_DELAY_MS", "5"),
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn the_past_is_now_and_a_century_is_refused() {
+    fn past_due_time_is_immediate_and_century_delay_is_rejected() {
         assert_eq!(kind(&[("TIMER_DELIVER_MS", "5")]), Ok(SendKind::Plain));
         assert_eq!(kind(&[("TIMER_DELAY_MS", "-5")]), Ok(SendKind::Plain));
         assert_eq!(kind(&[("TIMER_DELAY_MS", "0")]), Ok(SendKind::Plain));
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn the_property_makes_a_half_message_with_or_without_the_flag() {
+    fn transaction_property_marks_half_message_with_or_without_flag() {
         let half = |properties: &[(&str, &str)], sys_flag, times| {
             kind_of(&properties::encode(properties.iter().copied()), sys_flag, times, NOW)
         };
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_for_a_special_kind_takes_no_other_kind_that_waits() {
+    fn topic_kind_restricts_delayed_and_half_messages() {
         let (later, half) = (SendKind::Delayed { due_ms: 1 }, SendKind::Half { check_ms: 1 });
         for (topic, takes_later, takes_half) in [
             (TopicKind::Unspecified, true, true),

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn of_equal_names_the_last_one_with_a_value_is_found() {
+    fn last_non_empty_duplicate_property_wins() {
         let scanned =
             ScannedProperties::scan("TAGS\u{1}A\u{2}KEYS\u{1}k\u{2}TAGS\u{1}B\u{2}TAGS\u{1}\u{2}UNIQ_KEY\u{1}U");
         let found = (scanned.tags, scanned.keys, scanned.unique_key);
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_broker_adds_follows_what_was_sent() {
+    fn broker_properties_are_appended_after_sent_properties() {
         let sent = "UNIQ_KEY\u{1}U\u{2}TAGS\u{1}A";
         let expected = "UNIQ_KEY\u{1}U\u{2}TAGS\u{1}A\u{2}MSG_REGION\u{1}DefaultRegion\u{2}TRACE_ON\u{1}true\u{2}\
             CLUSTER\u{1}c1\u{2}";
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_never_lacks_a_unique_key() {
+    fn missing_unique_key_is_generated() {
         for stored in [stored("", "c1"), stored_in_batch("TAGS\u{1}A\u{2}")] {
             let key = properties::get(&stored, properties::UNIQUE_KEY).unwrap();
             assert_eq!(key.len(), 32);

@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_id_of_another_message_is_stale() {
+    fn position_is_stale_only_if_id_names_another_message() {
         const KEY: &str = "7F00000100002A9F18B4AAC200000001";
         const OTHER_KEY: &str = "7F00000100002A9F18B4AAC200000002";
         let offset_id = |position| message_id::encode("10.0.0.1:10911".parse().unwrap(), position);

@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn matches_of_all_queues_come_newest_first_within_the_time() {
+    fn search_returns_matches_of_all_queues_newest_first_in_time_range() {
         let has_tag = |time: i64| time % 333 == 0;
         assert_eq!(
             search(700, 0..=i64::MAX, has_tag),

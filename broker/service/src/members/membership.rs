@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_member_absent_all_the_time_is_gone() {
+    fn only_continuously_absent_member_is_removed() {
         let mut absent = AbsenceTracker::default();
         let start = Instant::now();
         let members = || vec![member("stays"), member("gone"), member("back")];

@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_week_of_points_names_few_runs() {
+    fn week_of_restore_points_references_few_runs() {
         let mut chain = Chain::default();
         chain.set_checkpoint(checkpoint(1, 0));
         for minute in 1..=10_080 {

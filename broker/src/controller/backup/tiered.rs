@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_waits_for_the_restore_points_up_to_shortly_after_its_time() {
+    fn list_precedes_only_restore_points_beyond_the_margin() {
         let (at, margin) = (ListedAt::of(&at_epoch(7), 5_000), Duration::from_secs(1));
         assert_eq!(ListedAt::parse(&at.new_list_name()), Some(at));
         assert_eq!(ListedAt::parse("unused/notes.txt"), None);

@@ -50,7 +50,7 @@ fn decoded(bytes: &[u8]) -> Result<Vec<NamedConsumerGroup>, Malformed> {
 
 proptest! {
     #[test]
-    fn groups_survive_their_bytes_and_their_bytes_are_foreseen(
+    fn consumer_groups_round_trip_and_match_size_estimate(
         shapes in prop::collection::vec((prop::collection::vec("[a-z]{1,40}", 0..6), prop::collection::vec("[A-Z]{1,9}", 0..4)), 0..5),
     ) {
         let groups: Vec<NamedConsumerGroup> = shapes.iter().zip(0..)

@@ -164,7 +164,7 @@ fn the_consumer_offset_is_the_lowest_unacknowledged() {
 }
 
 #[test]
-fn what_is_over_comes_back_in_place_and_counts_its_attempts() {
+fn expired_message_is_redelivered_with_incremented_attempts() {
     let mut bench = bench(2);
     assert_eq!(pop(&mut bench, 9, 100, 50), [0, 1]);
     assert_eq!(pop(&mut bench, 9, 149, 50), [0_i64; 0]);
@@ -179,7 +179,7 @@ fn what_is_over_comes_back_in_place_and_counts_its_attempts() {
 }
 
 #[test]
-fn a_pop_chosen_from_what_is_not_so_any_more_is_refused() {
+fn pop_based_on_stale_state_is_rejected() {
     let mut bench = bench(4);
     let first = choose(&bench, 2, 100, 50);
     assert_eq!(bench.apply(Command::Pop(first.clone())), Reply::Done);
@@ -213,7 +213,7 @@ fn a_pop_chosen_from_what_is_not_so_any_more_is_refused() {
 }
 
 #[test]
-fn the_newest_handle_alone_changes_when_a_message_comes_back() {
+fn only_latest_handle_can_change_invisible_time() {
     let mut bench = bench(1);
     pop(&mut bench, 1, 100, 50);
     assert_eq!(change(&mut bench, 0, 100, 110, 5), Reply::Done);
@@ -226,7 +226,7 @@ fn the_newest_handle_alone_changes_when_a_message_comes_back() {
 }
 
 #[test]
-fn an_ordered_batch_blocks_the_queue_until_it_is_dealt_with() {
+fn ordered_batch_blocks_queue_until_acknowledged() {
     let mut bench = bench(5);
     let ordered = |bench: &Bench, now, attempt: &str| Pop {
         attempt: Some(attempt.to_owned()),
@@ -254,7 +254,7 @@ fn an_ordered_batch_blocks_the_queue_until_it_is_dealt_with() {
 }
 
 #[test]
-fn an_ordered_pop_goes_on_from_the_first_that_is_not_acknowledged() {
+fn ordered_pop_resumes_from_first_unacknowledged_message() {
     let mut bench = bench(5);
     let ordered = |bench: &mut Bench, attempt: &str, now, again: &[i64], fresh: &[i64], after| {
         let pop = Pop {
@@ -303,7 +303,7 @@ fn an_ordered_pop_goes_on_from_the_first_that_is_not_acknowledged() {
 }
 
 #[test]
-fn an_offset_that_is_set_forgets_what_is_in_flight() {
+fn changing_consumer_offset_clears_in_flight_messages() {
     let mut bench = bench(5);
     pop(&mut bench, 4, 100, 50);
     let set = |offset| {
@@ -324,7 +324,7 @@ fn an_offset_that_is_set_forgets_what_is_in_flight() {
 }
 
 #[test]
-fn after_a_reset_all_comes_again_from_its_target_on() {
+fn offset_reset_redelivers_all_messages_from_target() {
     let mut bench = bench(5);
     let reset = |offset| Command::ResetConsumerOffsets {
         resets: vec![OffsetUpdate {
@@ -411,7 +411,7 @@ fn claiming_a_dead_message_is_exclusive() {
 }
 
 #[test]
-fn one_consumer_group_does_not_take_all_the_room() {
+fn in_flight_messages_are_limited_per_consumer_group() {
     let mut bench = bench(3);
     pop(&mut bench, 1, 100, 50);
     assert_eq!(bench.state.pops.room(GROUP), POP_IN_FLIGHT_PER_GROUP_MAX - 1);
@@ -432,7 +432,7 @@ fn one_consumer_group_does_not_take_all_the_room() {
 }
 
 #[test]
-fn what_is_in_flight_is_bounded() {
+fn in_flight_messages_are_limited_per_queue() {
     let messages = POP_IN_FLIGHT_PER_QUEUE_MAX + 1;
     let mut bench = bench(messages);
     let all = Pop {
@@ -453,7 +453,7 @@ fn what_is_in_flight_is_bounded() {
 }
 
 #[test]
-fn topics_and_groups_that_go_take_it_along() {
+fn deleting_topic_or_group_clears_in_flight_messages() {
     for goes in [
         delete_topic(TOPIC, UID),
         Command::ForgetSubscriptionGroup {
@@ -541,7 +541,7 @@ impl Model {
 
 proptest! {
     #[test]
-    fn no_message_is_lost_or_handed_out_while_invisible(actions in actions()) {
+    fn no_message_is_lost_or_delivered_while_invisible(actions in actions()) {
         let mut bench = bench(1);
         let mut model = Model::default();
         let (mut generation, mut sent) = (1, 1);
@@ -590,7 +590,7 @@ proptest! {
 }
 
 #[test]
-fn what_was_handed_out_by_a_clock_that_ran_ahead_comes_back_in_time() {
+fn clock_set_back_corrects_visibility_of_in_flight_messages() {
     const AHEAD: i64 = 900_000_000;
     let mut bench = bench(3);
     assert_eq!(pop(&mut bench, 1, 1_000, 60_000), [0]);

@@ -51,7 +51,7 @@ fn archived(bench: &Bench) -> Vec<(u32, i64)> {
 }
 
 #[test]
-fn messages_go_there_in_order_and_once() {
+fn messages_are_archived_in_order_and_once() {
     let mut bench = bench();
     let gap = Reply::Refused(Refusal::NotNextToArchive);
     assert_eq!(archive(&mut bench, "kept", 0, 1), gap);
@@ -75,7 +75,7 @@ fn messages_go_there_in_order_and_once() {
 }
 
 #[test]
-fn the_log_goes_up_to_the_first_message_that_only_it_has() {
+fn log_is_freed_up_to_first_unarchived_message() {
     let mut bench = bench();
     assert_eq!(free(&mut bench, ASSIGNED + 2), ASSIGNED, "nothing was archived");
     archive(&mut bench, "kept", 0, 0);
@@ -104,7 +104,7 @@ fn the_log_goes_up_to_the_first_message_that_only_it_has() {
 }
 
 #[test]
-fn what_waits_holds_the_log() {
+fn waiting_message_prevents_freeing_its_log_entry() {
     let mut bench = Bench::default();
     bench.assign_topic("kept", 1);
     bench.message(
@@ -126,7 +126,7 @@ fn what_waits_holds_the_log() {
 }
 
 #[test]
-fn what_is_forgotten_leaves_the_archive() {
+fn expiry_trim_and_topic_deletion_remove_archived_messages() {
     let mut bench = bench();
     for offset in 0..3 {
         archive(&mut bench, "kept", 0, offset);

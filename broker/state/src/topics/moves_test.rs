@@ -83,7 +83,7 @@ fn move_queue(from: &mut Bench, to: &mut Bench, generation: u32) -> i64 {
 }
 
 #[test]
-fn a_queue_goes_on_where_it_ended() {
+fn moved_queue_continues_at_next_offset() {
     let (mut old, mut new) = (owning(), Bench::default());
     assert_eq!(
         send(&mut old, 10),
@@ -116,7 +116,7 @@ fn a_queue_goes_on_where_it_ended() {
 }
 
 #[test]
-fn times_that_ran_ahead_go_back_where_a_queue_was_and_where_it_is() {
+fn clock_set_back_corrects_store_times_on_source_and_target() {
     let (mut old, mut new) = (owning(), Bench::default());
     send(&mut old, 900_000_000);
     move_queue(&mut old, &mut new, 5);
@@ -135,7 +135,7 @@ fn times_that_ran_ahead_go_back_where_a_queue_was_and_where_it_is() {
 }
 
 #[test]
-fn offsets_and_locks_go_with_the_queue() {
+fn offsets_and_locks_move_with_the_queue() {
     let (mut old, mut new) = (owning(), Bench::default());
     send(&mut old, 10);
     let update = |offset| {
@@ -171,7 +171,7 @@ fn offsets_and_locks_go_with_the_queue() {
 }
 
 #[test]
-fn a_move_can_be_given_up_until_it_is_sealed() {
+fn move_can_be_aborted_only_before_seal() {
     let (mut old, mut new) = (owning(), Bench::default());
     send(&mut old, 10);
     assert_eq!(apply(&mut new, reserve(2)), Reply::Done);
@@ -204,7 +204,7 @@ fn a_move_can_be_given_up_until_it_is_sealed() {
 }
 
 #[test]
-fn what_was_not_reserved_is_not_opened_and_what_is_not_here_is_not_sealed() {
+fn open_requires_reservation_and_seal_requires_local_queue() {
     let mut bench = owning();
     let opening = Command::Open(SegmentOpening {
         step: MoveStep { queue: 0, ..step(2) },
@@ -237,7 +237,7 @@ fn what_was_not_reserved_is_not_opened_and_what_is_not_here_is_not_sealed() {
 }
 
 #[test]
-fn an_assignment_does_not_bring_back_what_left() {
+fn assignment_does_not_reopen_moved_queue() {
     let (mut old, mut new) = (owning(), Bench::default());
     send(&mut old, 10);
     move_queue(&mut old, &mut new, 2);
@@ -250,7 +250,7 @@ fn an_assignment_does_not_bring_back_what_left() {
 }
 
 #[test]
-fn segments_that_came_and_went_are_read_trimmed_and_forgotten_one_by_one() {
+fn sealed_segments_are_read_trimmed_and_removed_individually() {
     let (mut a, mut b) = (owning(), Bench::default());
     let mut ends = Vec::new();
     for generation in 2..6 {
@@ -299,7 +299,7 @@ fn segments_that_came_and_went_are_read_trimmed_and_forgotten_one_by_one() {
 }
 
 #[test]
-fn a_deleted_topic_takes_its_sealed_segments_along() {
+fn deleting_topic_removes_its_sealed_segments() {
     let (mut old, mut new) = (owning(), Bench::default());
     send(&mut old, 10);
     move_queue(&mut old, &mut new, 2);
@@ -358,7 +358,7 @@ fn acts() -> impl Strategy<Value = Vec<Act>> {
 proptest! {
     /// Three groups, one queue: at no time do two of them take messages, and offsets are given once each, in order.
     #[test]
-    fn there_is_one_writer_and_one_history(acts in acts()) {
+    fn queue_moves_keep_one_writer_and_consecutive_offsets(acts in acts()) {
         let mut groups = [owning(), Bench::default(), Bench::default()];
         let mut said: Vec<(usize, Command)> = Vec::new();
         // The move in progress: generation, source, destination, and whether the old group cancelled it.

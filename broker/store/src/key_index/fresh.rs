@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_versions_have_these_bytes_and_are_read_again() {
+    fn both_entry_versions_match_golden_bytes_and_round_trip() {
         let key = |hash, slot, queue, queue_offset| IndexedKey {
             hash,
             slot,

@@ -104,7 +104,7 @@ impl Store {
 }
 
 #[test]
-fn keys_are_found_newest_first_wherever_they_lie() {
+fn keys_are_found_newest_first_across_fresh_entries_and_runs() {
     with_each_layout(|mut store| {
         store.apply(5, &[(7, 0, 10), (8, 1, 12), (7, 2047, 11)]);
         store.apply(6, &[(7, 0, 13)]);
@@ -131,7 +131,7 @@ fn keys_are_found_newest_first_wherever_they_lie() {
 }
 
 #[test]
-fn a_search_ends_when_it_was_told_enough() {
+fn search_stops_when_callback_returns_false() {
     let store = Store::new(RunLayout::ByBucket);
     store.apply(1, &[(7, 0, 1)]);
     store.apply(2, &[(7, 0, 2)]);
@@ -151,7 +151,7 @@ fn a_search_ends_when_it_was_told_enough() {
 }
 
 #[test]
-fn a_trim_takes_fresh_entries_and_whole_runs() {
+fn trim_removes_fresh_entries_and_fully_trimmed_runs() {
     with_each_layout(|mut store| {
         for log_index in 1..=4 {
             store.apply(log_index, &[(7, 0, log_index as i64)]);
@@ -176,7 +176,7 @@ fn a_trim_takes_fresh_entries_and_whole_runs() {
 }
 
 #[test]
-fn a_table_without_its_record_is_replaced_by_the_next_run() {
+fn orphaned_table_is_replaced_by_next_run() {
     with_each_layout(|store| {
         store.apply(1, &[(7, 0, 1), (8, 1, 2)]);
         store.apply(2, &[(7, 0, 3), (9, 1, 4)]);
@@ -206,7 +206,7 @@ fn a_table_without_its_record_is_replaced_by_the_next_run() {
 }
 
 #[test]
-fn entries_may_come_and_go_while_a_run_is_made() {
+fn lookups_stay_correct_during_concurrent_run_creation() {
     let store = Store::new(RunLayout::ByBucket);
     for log_index in 1..=200 {
         store.apply(log_index, &[(7, 0, log_index as i64)]);
@@ -228,7 +228,7 @@ fn entries_may_come_and_go_while_a_run_is_made() {
 }
 
 #[test]
-fn only_runs_of_the_asked_time_are_searched() {
+fn only_runs_overlapping_time_range_are_searched() {
     let mut store = Store::new(RunLayout::ByBucket);
     for log_index in 1..=6 {
         store.apply(log_index, &[(7, 0, log_index as i64)]);
@@ -247,7 +247,7 @@ fn only_runs_of_the_asked_time_are_searched() {
 }
 
 #[test]
-fn a_left_over_name_of_a_table_in_use_harms_nothing() {
+fn leftover_hard_link_does_not_corrupt_live_table() {
     let mut store = Store::new(RunLayout::ByBucket);
     store.apply(1, &[(7, 0, 1)]);
     store.make_run();
@@ -266,7 +266,7 @@ fn a_left_over_name_of_a_table_in_use_harms_nothing() {
 }
 
 #[test]
-fn runs_of_both_versions_lie_side_by_side_and_each_key_finds_only_its_messages() {
+fn lookups_are_exact_across_runs_of_both_layouts() {
     let mut store = Store::new(RunLayout::ByHash);
     let hash_of = |number: i64| (number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     // More keys than buckets.

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_scan_never_raises_a_front_past_a_message_that_arrived_meanwhile() {
+    fn scan_does_not_advance_front_past_concurrently_added_message() {
         let (queue, mut fronts) = (QueueId::new(1, 0), PagedFronts::default());
         let at = |due_ms| PagedKey::first(queue, due_ms);
         fronts.lower(at(10));

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_pushed_out_is_left_to_the_store() {
+    fn lookup_of_evicted_entry_misses_the_tail() {
         let entries = ENTRIES_MAX as u64 + 1;
         let (tail, end) = (tail_of(entries), 2 * entries as i64);
         assert_eq!(positions(&tail, 1..end, 2), None);

@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pending_bytes_shrink_to_nothing_as_entries_are_uploaded() {
+    fn pending_bytes_shrink_to_zero_as_entries_are_uploaded() {
         let file = |first_index, last_index, first_offset| LogFileInfo {
             name: String::new(),
             first_index,

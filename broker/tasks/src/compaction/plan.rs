@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moved_queue_is_copied_adopted_and_dropped_before_tombstones_go() {
+    fn moved_queue_is_copied_adopted_and_dropped_before_tombstone_removal() {
         let mut moved = local(100, true);
         assert_eq!(next_step(&moved, &listed(&[(1, 1, 0)])), Step::Wait);
         let three = listed(&[(1, 1, 0), (2, 3, 40), (5, 2, 100)]);

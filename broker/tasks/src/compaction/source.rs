@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_query_is_read_again_and_a_cut_one_is_refused() {
+    fn pass_query_round_trips_and_truncation_is_rejected() {
         let query = PassQuery {
             segment: MoveStep {
                 topic: "T".to_owned(),

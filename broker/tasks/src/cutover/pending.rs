@@ -287,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_request_that_the_source_never_answers_may_go_uncounted() {
+    fn only_unsupported_or_forbidden_count_request_does_not_block() {
         let refused = |code| SourceError::Refused {
             code,
             remark: String::new(),

@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn source_queues_have_distinct_cursors_that_outlast_other_brokers() {
+    fn source_queue_cursors_are_distinct_and_independent_of_other_brokers() {
         let queues: Vec<SourceQueue> = (0..2_000)
             .map(|number| SourceQueue {
                 broker_name: format!("broker-{number}"),

@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_is_replaced_and_struck_off() {
+    fn replaced_replica_is_removed_from_membership_then_ended() {
         let wanted = group(&[-1, 2, 3, 4]);
         // A staying replica leads.
         assert_eq!(next(&wanted, 2, &status(&[1, 2, 3], &[])), set(&[2, 3, 4]));
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_goes_transfers_its_leadership_first() {
+    fn leaving_leader_transfers_leadership_first() {
         let wanted = group(&[-1, 2, 3, 4]);
         assert_eq!(next(&wanted, 1, &status(&[1, 2, 3], &[])), set(&[2, 3, 4, 1]));
         assert_eq!(
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_disk_is_another_replica() {
+    fn replica_with_lost_disk_is_replaced_by_new_id() {
         assert_eq!(next(&group(&[7, 2, 3]), 2, &status(&[1, 2, 3], &[])), set(&[7, 2, 3]));
         // The disk of a leaving replica is lost: the old id goes, then the new id, which never took part.
         let wanted = group(&[-7, 2, 3, 4]);
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_struck_off_before_it_is_committed() {
+    fn replica_is_not_ended_before_membership_is_committed() {
         let wanted = group(&[-1, 2, 3, 4]);
         let unsettled = GroupStatus {
             members_settled: false,
@@ -136,12 +136,12 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_learner_goes() {
+    fn learner_missing_from_metadata_is_removed() {
         assert_eq!(next(&group(&[1, 2, 3]), 1, &status(&[1, 2, 3], &[4])), set(&[1, 2, 3]));
     }
 
     #[test]
-    fn a_replica_that_nobody_knows_does_nothing() {
+    fn replica_missing_from_metadata_takes_no_step() {
         assert_eq!(next(&group(&[1, 2, 3]), 9, &status(&[1, 2, 3], &[])), None);
     }
 }

@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_slow_beside_much_quicker_ones_alone() {
+    fn disk_is_slow_only_relative_to_much_faster_disks() {
         assert!(is_slow(ms(100), ms(1)) && is_slow(ms(100), ms(25)));
         assert!(!is_slow(ms(24), ms(1)) && !is_slow(ms(100), ms(26)));
     }

@@ -477,14 +477,14 @@ mod tests {
     }
 
     #[test]
-    fn overlaps_are_dropped_and_a_hole_ends_the_round() {
+    fn keep_consecutive_drops_duplicates_and_stops_at_gap() {
         let mut pulled = messages(&[4, 5, 6, 6, 7, 9, 10]);
         keep_consecutive(&mut pulled);
         assert_eq!(pulled, messages(&[4, 5, 6, 7]));
     }
 
     #[test]
-    fn the_response_decides_the_step() {
+    fn pull_response_determines_next_step() {
         let step = |offsets: &[i64], next, max| {
             let messages = messages(offsets);
             next_step(

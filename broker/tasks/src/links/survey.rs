@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn queues_that_consumers_and_producers_count_differently_cannot_move() {
+    fn topic_with_mismatched_read_and_write_queues_cannot_move() {
         assert_eq!(route_objection(&route(&[(4, 4), (0, 4)])), None);
         assert!(route_objection(&route(&[(4, 8)])).unwrap().contains("8 write queues"));
         assert!(route_objection(&route(&[(0, 4)])).is_some());
@@ -492,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn the_topics_of_servers_are_left_out() {
+    fn internal_topics_are_recognized() {
         let cluster = ClusterInfo {
             brokers: BTreeMap::from([("broker-a".to_owned(), BrokerData::default())]),
             clusters: BTreeMap::from([("C".to_owned(), Vec::new())]),

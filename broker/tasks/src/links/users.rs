@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn stars_earlier_entries_and_a_limited_administrator_grant_nothing() {
+    fn wildcards_overridden_entries_and_limited_admin_grant_nothing() {
         let acl = r#"{"plainAccessConfigs":[{"accessKey":"shop","secretKey":"12345678","admin":true,
             "topicPerms":["*=PUB|SUB","orders*=PUB","orders=PUB","orders=DENY","a=SUB"]}]}"#;
         let mut accounts = Accounts::default();
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_needs_a_password_and_rules_that_can_be_read() {
+    fn user_without_password_or_valid_rules_is_rejected() {
         let users =
             r#"[{"username":"a","password":"p","userType":"Normal"},{"username":"b"},{"username":"c","password":"p"}]"#;
         let acls = r#"[{"subject":"User:a","policies":[{"entries":[{"resource":"Topic:t","actions":["Pub"],"decision":"Allow"}]}]},

@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_that_a_move_would_take_along_are_counted() {
+    fn message_bytes_counts_appends_but_not_move_commands() {
         let header = AppendHeader {
             topic: "T",
             queue: 0,

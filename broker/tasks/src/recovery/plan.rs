@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_to_recover_is_no_success_while_nodes_are_down_or_stopping() {
+    fn empty_plan_is_an_error_while_nodes_are_down_or_stopping() {
         let mut all = reports(&[1, 2, 3, 4, 5].map(|id| (id, 2, 9)));
         assert_eq!(plan(&[], &all), Ok(RecoveryPlan::default()));
         all.remove("n5");

@@ -164,7 +164,7 @@ fn a_seal_for_a_cancelled_move_is_followed_by_a_new_segment() {
 }
 
 #[test]
-fn a_compacted_queue_gets_back_the_segments_whose_copies_are_lost() {
+fn compacted_queue_restores_segments_whose_copies_are_lost() {
     let mut moved = topic(7, &[(5, HERE, 0)]);
     let survivor = Survivor::default();
     assert_eq!(survivor.of(&moved).lacking_keys(), []);

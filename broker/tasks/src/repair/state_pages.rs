@@ -130,7 +130,7 @@ mod tests {
     use flotilla_cluster::context::replies::not_understood;
 
     #[test]
-    fn only_an_unchanged_response_is_a_page() {
+    fn record_page_round_trips_and_corruption_is_rejected() {
         let page = RecordPage {
             applied: Some(LogId::new(2, 7)),
             records: vec![(b"a".to_vec(), b"one".to_vec()), (b"b".to_vec(), Vec::new())],

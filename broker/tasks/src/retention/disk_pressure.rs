@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn log_files_follow_the_free_space_and_the_size_limit() {
+    fn log_file_size_follows_free_space_and_size_limit() {
         let mib = |free: u64, log: u64, limit: u64| file_bytes_for(free << 20, log << 20, limit << 20) >> 20;
         assert_eq!(mib(8192, 0, 0), 1024);
         assert_eq!(mib(96, 0, 0), 12);

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_full_by_its_share_or_by_what_is_left() {
+    fn disk_is_full_by_used_percent_or_free_bytes() {
         let level = |used_percent, free_bytes| DiskUsage {
             used_percent,
             free_bytes,

@@ -123,14 +123,14 @@ mod tests {
     }
 
     #[test]
-    fn bytes_over_the_limit_go_in_proportion() {
+    fn bytes_over_limit_are_trimmed_proportionally() {
         assert_eq!(LOG.by_bytes(0), None);
         assert_eq!(LOG.by_bytes(400), None);
         assert_eq!(LOG.by_bytes(300), Some(1500));
     }
 
     #[test]
-    fn what_is_in_the_archive_is_older_and_goes_first() {
+    fn archive_is_trimmed_before_log() {
         let log = LogExtent {
             trimmed: 3,
             archived_after: 200,
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_costs_a_tenth_of_the_log() {
+    fn disk_pressure_trims_about_a_tenth_of_log() {
         assert_eq!(LOG.by_disk(&[1100, 1200, 1300]), Some(1200));
         assert_eq!(LOG.by_disk(&[1100, 1300]), Some(1100), "in whole files");
         assert_eq!(LOG.by_disk(&[2000]), Some(2000), "at least one");
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn an_oversized_file_goes_only_if_sends_are_rejected() {
+    fn oversized_file_is_expendable_only_if_sends_are_rejected() {
         let files = files(&[0, 5000]);
         assert!(expendable_files(&files, 5001, 100, false).is_empty());
         assert_eq!(expendable_files(&files, 5001, 100, true), [10]);

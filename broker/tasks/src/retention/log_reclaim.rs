@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_closed_that_are_needed_applied_and_not_written_to() {
+    fn closed_files_are_unfreed_applied_and_inactive() {
         let file = |first_index, last_index| LogFileInfo {
             name: String::new(),
             first_index,
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_node_is_named_unless_nothing_is_to_be_written() {
+    fn node_without_space_is_reported_unless_write_is_empty() {
         let free = || vec![("n1".to_owned(), 1 << 30), ("n2".to_owned(), 1000)];
         assert_eq!(node_without_space(free(), 1).as_deref(), Some("n2"));
         assert_eq!(node_without_space(free(), 1 << 30).as_deref(), Some("n1"));
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn ever_more_files_are_looked_at_together() {
+    fn prefix_lengths_double_up_to_file_count() {
         let of = |all| prefix_lengths(all).collect::<Vec<_>>();
         assert_eq!([of(0), of(1), of(2), of(7)], [vec![], vec![], vec![2], vec![2, 4, 7]]);
     }

@@ -364,7 +364,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_topic_that_fills_the_log_reads_all_of_it() {
+    fn topic_is_dense_only_if_it_fills_enough_of_log() {
         let is_dense = |log_indexes: &[u64], slots: &[u16]| {
             let located = |log_index, slot| LocatedMessage {
                 queue: QueueId(0),
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn few_messages_are_uploaded_when_they_are_late_or_any_size_will_do() {
+    fn small_object_is_ready_when_overdue_or_without_minimum_size() {
         let few = Counted {
             after: 0,
             upto: 1,
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_file_waits_for_an_overdue_upload_only_for_a_while() {
+    fn log_file_waits_for_overdue_upload_until_stall_timeout() {
         let day = 86_400_000;
         for is_uploading in [false, true] {
             assert!(is_upload_expected(0, day, is_uploading));

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_entries_over_the_limit_go() {
+    fn oldest_entries_over_limit_are_trimmed() {
         let entries = [30, 30, 30, 80];
         assert_eq!(over_to(170, entries), None);
         assert_eq!(over_to(169, entries), Some(1));
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn long_new_messages_say_nothing_about_short_old_ones() {
+    fn large_new_messages_do_not_skew_size_of_small_old_ones() {
         // Ten million messages of 200 bytes, a hundred in an entry, then 1,024 of a megabyte.
         let entries = || repeat_n(20_000, 100_000).chain(repeat_n(1_000_000, 1_024));
         assert_eq!(over_to(10_000_000_000, entries()), None);
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn little_more_than_the_limit_is_kept_and_never_less() {
+    fn retained_bytes_are_at_most_one_span_above_limit_and_never_below() {
         // 12,000 entries fit, and a span has 46.
         for (entries, expected) in [
             (12_001, None),

@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_takes_is_forgotten_and_bytes_are_counted() {
+    fn buffer_tracks_bytes_and_evicts_untaken_messages() {
         let mut held = buffer(0..10);
         held.put((9, WaitingId(7)), BytesMut::zeroed(50));
         assert_eq!(held.bytes, 950);
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn it_reads_ahead_while_there_is_room() {
+    fn prefetch_reads_ahead_while_buffer_has_capacity() {
         let mut buffer = PrefetchBuffer::default();
         let begin = (i64::MIN, WaitingId(0));
         assert_eq!(
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn it_begins_anew_when_nothing_is_taken() {
+    fn prefetch_restarts_when_no_message_is_taken() {
         let mut held = buffer(0..10);
         held.read_to = (5, WaitingId(3));
         held.taken_ms = 100;

@@ -130,7 +130,7 @@ mod tests {
         "UNIQ_KEY\u{1}U\u{2}DELAY\u{1}3\u{2}TAGS\u{1}A\u{2}TIMER_DELAY_MS\u{1}5\u{2}RETRY_TOPIC\u{1}O\u{2}";
 
     #[test]
-    fn it_is_delivered_as_it_was_sent() {
+    fn rendered_message_keeps_original_fields_and_properties() {
         let stored = stored(SENT);
         let position = Position::new(1, 9, 4).unwrap();
         let delayed = rendered(&message::view(&stored).unwrap(), WaitKind::Time, position).unwrap();
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_half_message_tells_its_producer_how_often_it_was_asked() {
+    fn transaction_check_message_carries_check_count() {
         let stored = stored(SENT);
         let asked = for_check(&message::view(&stored).unwrap(), 3, 77, 99).unwrap();
         let seen = message::decode(&asked).unwrap();

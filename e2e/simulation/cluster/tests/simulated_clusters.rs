@@ -32,7 +32,7 @@ fn digests() -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn what_waits_comes_once_and_in_time_and_what_is_acknowledged_never_again() {
+fn pending_messages_arrive_once_on_time_and_acked_ones_are_not_redelivered() {
     let mut many = Many::new(Path::new(env!("CARGO_BIN_EXE_flotilla-sim")), 0..SEEDS);
     many.arguments = ["--kinds", "--seconds", "5"].map(str::to_owned).into();
     let mut total = Summary::default();
@@ -94,7 +94,7 @@ fn routine_operations_on_every_kind_of_topic_lose_nothing() {
 }
 
 #[test]
-fn a_recovery_loses_only_what_the_survivor_lacks() {
+fn recovery_loses_only_entries_missing_on_the_survivor() {
     simulate_product(
         0..2,
         "recovery,compacted,tiered,move,dead-letters",
@@ -103,7 +103,7 @@ fn a_recovery_loses_only_what_the_survivor_lacks() {
 }
 
 #[test]
-fn a_restore_point_restores_and_a_drill_harms_nobody() {
+fn restore_succeeds_and_drill_leaves_the_cluster_unaffected() {
     simulate_product(0..1, "restore,drill,tiered", "recovery,failover,migration");
 }
 
@@ -134,32 +134,32 @@ fn play(scenario: &str) {
 }
 
 #[test]
-fn a_queue_that_came_back_tells_where_it_begins() {
+fn queue_moved_back_reports_its_min_offset_after_expiry() {
     play("returned-queue");
 }
 
 #[test]
-fn a_topic_that_was_created_again_is_never_confused_with_the_old_one() {
+fn recreated_topic_is_never_confused_with_the_deleted_one() {
     play("recreated-topic");
 }
 
 #[test]
-fn a_new_leader_deletes_nothing_by_an_earlier_retention_time() {
+fn new_leader_does_not_apply_a_stale_retention_time() {
     play("raised-retention");
 }
 
 #[test]
-fn one_wrong_clock_deletes_nobodys_messages_and_delays_none() {
+fn one_skewed_clock_neither_deletes_nor_delays_messages() {
     play("wrong-clock");
 }
 
 #[test]
-fn one_topic_that_keeps_for_long_does_not_keep_the_log_of_all() {
+fn long_retention_topic_does_not_pin_the_shared_log() {
     play("long-kept");
 }
 
 #[test]
-fn a_killed_leader_is_a_short_pause_and_no_error() {
+fn leader_kill_causes_a_short_pause_and_no_errors() {
     play("leader-killed");
 }
 
@@ -169,7 +169,7 @@ fn a_silent_leader_is_replaced_in_time_and_acknowledges_nothing() {
 }
 
 #[test]
-fn a_cut_link_delays_only_the_sends_that_need_it() {
+fn network_cut_delays_only_the_sends_that_cross_it() {
     play("link-cut");
 }
 
@@ -179,27 +179,27 @@ fn a_killed_controller_is_replaced_in_time() {
 }
 
 #[test]
-fn groups_without_a_quorum_refuse_sends_in_time_and_the_others_go_on() {
+fn quorum_loss_rejects_sends_in_time_and_other_groups_continue() {
     play("quorum-lost");
 }
 
 #[test]
-fn a_queue_has_one_writer_after_the_source_of_its_move_loses_its_majority() {
+fn queue_has_one_writer_after_move_source_loses_quorum() {
     play("move-source-lost");
 }
 
 #[test]
-fn a_queue_has_one_writer_after_the_target_of_its_move_loses_its_majority() {
+fn queue_has_one_writer_after_move_target_loses_quorum() {
     play("move-target-lost");
 }
 
 #[test]
-fn a_queue_has_one_writer_after_both_groups_of_its_move_lose_their_majority() {
+fn queue_has_one_writer_after_move_source_and_target_lose_quorum() {
     play("move-both-lost");
 }
 
 #[test]
-fn controllers_that_are_lost_during_a_move_are_rebuilt_without_a_loss() {
+fn controllers_lost_during_a_move_are_rebuilt_without_data_loss() {
     play("controllers-lost");
 }
 
@@ -214,22 +214,22 @@ fn a_node_with_a_slow_disk_gives_up_leadership_in_time() {
 }
 
 #[test]
-fn a_queue_move_is_a_short_pause_and_no_error() {
+fn queue_move_causes_a_short_pause_and_no_errors() {
     play("queue-moves");
 }
 
 #[test]
-fn a_kill_during_a_queue_move_is_a_short_pause() {
+fn kill_during_a_queue_move_causes_a_short_pause() {
     play("queue-move-kills");
 }
 
 #[test]
-fn a_network_cut_during_a_queue_move_is_a_bounded_pause() {
+fn network_cut_during_a_queue_move_causes_a_bounded_pause() {
     play("queue-move-cuts");
 }
 
 #[test]
-fn a_kill_during_an_evacuation_is_a_short_pause() {
+fn kill_during_an_evacuation_causes_a_short_pause() {
     play("evacuation");
 }
 
@@ -249,7 +249,7 @@ fn a_mirror_equals_its_source_after_kills_moves_and_cuts() {
 }
 
 #[test]
-fn a_cutover_loses_no_acknowledged_send_and_promotes_without_a_failed_one() {
+fn cutover_loses_no_acked_send_and_promotion_fails_no_send() {
     play("cutover");
 }
 
@@ -274,7 +274,7 @@ fn timers_fire_neither_early_nor_late() {
 }
 
 #[test]
-fn a_limited_group_gets_its_rate_through_a_kill_and_from_a_single_queue() {
+fn delivery_limit_rate_is_met_across_a_kill_and_on_a_single_queue() {
     play("delivery-limit");
 }
 
@@ -284,7 +284,7 @@ fn power_losses_with_async_flush_leave_equal_replicas() {
 }
 
 #[test]
-fn clients_of_a_breaking_cluster_see_the_truth_and_a_seed_decides_everything() {
+fn client_histories_are_consistent_under_faults_and_deterministic() {
     let first = digests();
     assert_eq!(first.len(), SEEDS as usize);
     assert_eq!(first, digests());

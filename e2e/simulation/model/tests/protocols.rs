@@ -74,22 +74,22 @@ const CHANGE: Raft = Raft {
 };
 
 #[test]
-fn queues_that_move_lose_nothing_and_never_have_two_writers() {
+fn queue_moves_lose_nothing_and_never_have_two_writers() {
     holds("moving queues", MOVES);
 }
 
 #[test]
-fn a_raft_group_keeps_what_it_committed() {
+fn raft_group_keeps_committed_entries() {
     holds("a Raft group", RAFT);
 }
 
 #[test]
-fn a_raft_group_keeps_what_it_committed_while_its_members_change() {
+fn raft_group_keeps_committed_entries_during_membership_changes() {
     holds("a Raft group whose members change", CHANGE);
 }
 
 #[test]
-fn a_queue_that_is_opened_too_early_is_found() {
+fn opening_a_queue_too_early_is_detected() {
     let careless = Moves {
         opens_too_early: true,
         ..MOVES
@@ -104,7 +104,7 @@ fn a_queue_that_is_opened_too_early_is_found() {
 }
 
 #[test]
-fn mistakes_of_a_raft_group_are_found() {
+fn injected_raft_bugs_are_detected() {
     for (mistake, raft) in [
         (Mistake::ConfirmsTooEarly, RAFT),
         (Mistake::ForgetsVotes, RAFT),

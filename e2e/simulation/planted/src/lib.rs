@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_bug_has_its_place_in_the_product() {
+    fn every_planted_bug_applies_to_the_current_source() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
         let files: BTreeSet<_> = PLANTED.iter().map(|bug| bug.file).collect();
         let wrong: Vec<String> = files
@@ -117,13 +117,13 @@ mod tests {
     }
 
     #[test]
-    fn names_are_told_once() {
+    fn bug_names_are_unique() {
         let names: BTreeSet<_> = PLANTED.iter().map(|bug| bug.name).collect();
         assert_eq!(names.len(), PLANTED.len());
     }
 
     #[test]
-    fn white_space_does_not_matter_and_nothing_else_is_ignored() {
+    fn matching_ignores_only_whitespace() {
         assert_eq!(places("a\n  .b();\na.b()", "a.b()"), [0..8, 10..15]);
         assert_eq!(places("a.c()", "a.b()"), []);
     }

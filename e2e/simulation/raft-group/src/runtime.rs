@@ -118,19 +118,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_keeps_what_the_engine_relies_on() {
+    fn runtime_passes_the_openraft_test_suite() {
         Suite::<SimRuntime>::test_all();
     }
 
     #[test]
     #[should_panic(expected = "nothing can happen any more")]
-    fn a_deadlock_is_told_at_once() {
+    fn deadlock_panics_immediately() {
         SimRuntime::with_seed(1).block_on(std::future::pending::<()>());
     }
 
     #[test]
     #[should_panic(expected = "time stands still")]
-    fn a_busy_loop_is_told() {
+    fn busy_loop_panics() {
         SimRuntime::with_seed(1).block_on(async {
             loop {
                 SimRuntime::sleep(Duration::ZERO).await;

@@ -213,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_overtaken_fsync_loses_nothing() {
+    fn out_of_order_fsync_completion_loses_no_data() {
         let mut content = Content::of(Vec::new());
         content.write(0, &[Bytes::from_static(b"old")]);
         let first = content.start_sync();

@@ -504,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_synced_may_be_lost_by_sectors() {
+    fn unsynced_writes_may_be_lost_per_sector() {
         let mut seen = std::collections::BTreeSet::new();
         for seed in 0..200 {
             let disk = disk();
@@ -524,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn names_need_a_sync_of_their_directory() {
+    fn new_file_is_lost_without_a_directory_sync() {
         block_on(async {
             let disk = disk();
             disk.create(&path("a")).await.unwrap();
@@ -534,7 +534,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_sync_saves_nothing_later_either() {
+    fn retry_after_a_failed_sync_does_not_persist_the_data() {
         block_on(async {
             let disk = disk();
             let file = disk.create(&path("a")).await.unwrap();
@@ -550,7 +550,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kill_loses_nothing_that_was_written() {
+    fn process_kill_keeps_unsynced_writes() {
         block_on(async {
             let disk = disk();
             let file = disk.create(&path("a")).await.unwrap();

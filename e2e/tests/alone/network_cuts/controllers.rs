@@ -76,7 +76,7 @@ fn leader_trial(scene: &Scene, topic: &str, direction: Direction, figures: &mut 
 }
 
 #[test]
-fn a_leading_controller_that_is_cut_off_is_replaced() {
+fn partitioned_controller_leader_is_replaced() {
     let Some(scene) = Scene::set() else { return };
     let mut figures = Figures::default();
     for number in 0..sized(1, TRIALS) {
@@ -90,7 +90,7 @@ fn a_leading_controller_that_is_cut_off_is_replaced() {
 }
 
 #[test]
-fn nodes_that_reach_no_controller_go_on() {
+fn nodes_partitioned_from_all_controllers_keep_serving() {
     let Some(scene) = Scene::set() else { return };
     let mut figures = Figures::default();
     for direction in Direction::ALL {

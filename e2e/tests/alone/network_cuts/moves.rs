@@ -103,7 +103,7 @@ fn trial(scene: &Scene, point: &str, cut: Cut, queue: u32) -> Result<()> {
 }
 
 #[test]
-fn a_move_ends_despite_any_partition_at_any_step() {
+fn move_completes_despite_any_partition_at_any_step() {
     let Some(scene) = Scene::set() else { return };
     let seed = std::process::id() as usize;
     progress::line(format!("seed {seed}"));

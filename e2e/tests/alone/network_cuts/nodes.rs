@@ -83,7 +83,7 @@ fn what_it_told(scene: &Scene, victim: usize, begin: Instant, end: Instant) -> V
 }
 
 #[test]
-fn a_node_that_is_cut_off_acknowledges_nothing_and_the_others_go_on() {
+fn partitioned_node_acknowledges_no_sends_and_others_keep_serving() {
     let Some(scene) = Scene::set() else { return };
     let mut figures = Figures::default();
     for number in 0..sized(1, TRIALS) {

@@ -108,7 +108,7 @@ fn trial(scene: &Scene, nodes: [usize; 2], direction: Direction, is_long: bool, 
 }
 
 #[test]
-fn two_nodes_that_do_not_reach_each_other_do_not_stop_the_queues_they_lead() {
+fn partition_between_two_nodes_does_not_stall_the_queues_they_lead() {
     let Some(scene) = Scene::set() else { return };
     let mut figures = Figures::default();
     for direction in [Direction::Both, Direction::Outgoing] {

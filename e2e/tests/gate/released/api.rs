@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn what_grows_is_welcome() {
+    fn backward_compatible_api_changes_are_accepted() {
         let (old, mut new) = (document(), document());
         new["paths"]["/c"] = json!({});
         let put = &mut new["paths"]["/a/{b}"]["put"];
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_that_callers_would_miss_is_named() {
+    fn breaking_api_changes_are_reported() {
         let body = "/paths/~1a~1{b}/put/requestBody/content/application~1json/schema";
         for (place, value, told) in [
             ("/paths/~1a~1{b}", json!({}), "put /a/{b}: is gone"),

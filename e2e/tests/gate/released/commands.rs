@@ -63,7 +63,7 @@ impl<'a> Arguments<'a> {
 }
 
 #[test]
-fn what_users_of_a_command_would_miss_is_named() {
+fn breaking_command_line_changes_are_reported() {
     let help = |usage: &str| format!("Does it\n\nUsage: {usage}\n\nOptions:\n  -o, --output <FORMAT>  how\n");
     let lost = |usage: &str| compare("flotilla a [OPTIONS] <X> [Y]", ["--output"].into_iter(), &help(usage));
     for fine in ["a [OPTIONS] <X> [Y]", "a [OPTIONS] [X] [Y]", "a [OPTIONS] <X> [Y] [Z]"] {

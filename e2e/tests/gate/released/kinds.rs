@@ -106,7 +106,7 @@ fn check_releases(start: impl Fn(&Release, &str, &Expected) -> Result<Cluster>) 
 }
 
 #[test]
-fn every_kind_of_topic_opens() -> Result<()> {
+fn every_topic_kind_of_earlier_releases_is_readable() -> Result<()> {
     check_releases(|release, bucket, _| {
         let unpack = |directory: &Path| {
             release.unpack(ARCHIVE, "data", directory)?;
@@ -117,7 +117,7 @@ fn every_kind_of_topic_opens() -> Result<()> {
 }
 
 #[test]
-fn every_kind_of_topic_is_restored() -> Result<()> {
+fn every_topic_kind_of_earlier_releases_is_restored() -> Result<()> {
     check_releases(|_, bucket, expected| {
         Cluster::standalone_with(
             &["--storage", bucket, "--restore", &expected.cluster_id],

@@ -178,7 +178,7 @@ fn open(release: &Release) -> Result<()> {
 }
 
 #[test]
-fn data_of_earlier_releases_is_whole_and_their_routes_and_metrics_are_served() {
+fn earlier_release_data_is_intact_and_routes_and_metrics_are_still_served() {
     for release in Release::all().expect("releases") {
         open(&release).unwrap_or_else(|error| panic!("{}: {error:#}", release.name));
     }
@@ -217,7 +217,7 @@ fn delayed_messages_of_the_previous_release_move_to_disk_and_arrive() -> Result<
 }
 
 #[test]
-fn commands_and_configuration_files_of_earlier_releases_are_taken() {
+fn commands_and_config_files_of_earlier_releases_are_accepted() {
     for release in Release::all().expect("releases") {
         let missing = commands::missing(&release.json("cli.json").expect("commands")).expect("help");
         assert!(missing.is_empty(), "{}:\n{}", release.name, missing.join("\n"));

@@ -59,7 +59,7 @@ fn delete_acl_deletes_every_listed_resource() -> Result<()> {
 }
 
 #[test]
-fn admin_acls_shows_and_deletes_what_its_options_name() -> Result<()> {
+fn admin_acls_lists_and_deletes_rules_selected_by_its_options() -> Result<()> {
     let cluster = start_with_user()?;
     let http = cluster.http(0);
     let admin = format!("admin --http {}", at(cluster.nodes()[0].ports.http));

@@ -108,7 +108,7 @@ fn a_specific_deny_overrides_a_broad_allow_of_an_alternative_action() -> Result<
 }
 
 #[test]
-fn rules_see_ipv6_addresses_and_only_trusted_proxies_name_one() -> Result<()> {
+fn rules_match_ipv6_and_accept_source_address_only_from_trusted_proxies() -> Result<()> {
     let rules = json!([{ "resource": "*", "actions": ["All"], "decision": "allow", "sources": ["::1", "fd00::/8"] }]);
     let settings = [
         ("FLOTILLA_LISTEN", "::"),
@@ -151,7 +151,7 @@ fn rules_see_ipv6_addresses_and_only_trusted_proxies_name_one() -> Result<()> {
 }
 
 #[test]
-fn a_message_of_an_lmq_is_read_and_sent_back_only_with_the_permission_for_that_lmq() -> Result<()> {
+fn lmq_read_and_send_back_require_permission_for_that_lmq() -> Result<()> {
     let rules = json!([
         { "resource": "*", "actions": ["All"], "decision": "allow" },
         { "resource": "Topic:salary", "actions": ["Sub"], "decision": "deny" },

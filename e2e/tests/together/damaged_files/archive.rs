@@ -175,7 +175,7 @@ fn compactions_that_fail_on_two_nodes_do_not_stop_the_raft_group() -> Result<()>
 }
 
 #[test]
-fn the_scrub_finds_different_damage_on_all_three_nodes_and_they_repair_each_other() -> Result<()> {
+fn scrub_finds_distinct_damage_on_all_three_nodes_and_peers_repair_it() -> Result<()> {
     let mut fixture = Fixture::start(2)?;
     // A compaction must not remove a table while it is changed.
     ALL.iter().try_for_each(|node| fixture.cluster.pause(*node))?;
@@ -191,7 +191,7 @@ fn the_scrub_finds_different_damage_on_all_three_nodes_and_they_repair_each_othe
 }
 
 #[test]
-fn damaged_replicas_serve_alone_and_send_no_snapshot_over_the_last_intact_copy() -> Result<()> {
+fn damaged_replicas_keep_serving_and_never_overwrite_the_last_intact_copy() -> Result<()> {
     let mut fixture = Fixture::start(0)?;
     fixture.cluster.kill(2)?;
     fixture.send(5)?;

@@ -50,7 +50,7 @@ async fn renews(cluster: &Cluster) -> Result<()> {
 
 #[test]
 #[ignore = "two minutes: make soak SOAK_ARGS=\"--rows slow-grpc\""]
-fn what_a_push_consumer_holds_stays_hidden_while_it_lives() {
+fn messages_held_by_a_live_push_consumer_stay_invisible() {
     let cluster = start().expect("a node starts");
     run(renews(&cluster)).expect("handles are renewed");
 }
@@ -112,7 +112,7 @@ async fn bears_slow_streams(cluster: &Cluster) -> Result<()> {
 
 #[test]
 #[ignore = "up to a minute, and half a gigabyte of memory: make soak SOAK_ARGS=\"--rows slow-grpc\""]
-fn streams_that_nobody_reads_take_bounded_memory_and_are_cut_off() {
+fn unread_streams_use_bounded_memory_and_are_closed() {
     let cluster = start().expect("a node starts");
     run(bears_slow_streams(&cluster)).expect("the node bears them");
 }

@@ -144,7 +144,7 @@ async fn rejects_excess(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-fn calls_beyond_the_limit_of_waiting_ones_get_too_many_requests() {
+fn calls_beyond_the_waiting_limit_get_too_many_requests() {
     let cluster = start().expect("a node starts");
     run(rejects_excess(&cluster)).expect("only the excess is rejected");
 }

@@ -51,7 +51,7 @@ fn a_zlib_body_labelled_gzip_is_delivered_decompressed() -> Result<()> {
 
 /// The Go client does not repeat this call: after a failure it sends an acknowledgement.
 #[test]
-fn a_first_dead_letter_outlasts_slow_controllers() -> Result<()> {
+fn first_dead_letter_forward_succeeds_despite_slow_controllers() -> Result<()> {
     let cluster = start(1)?;
     run(async {
         let caller = Caller::connect(address(&cluster, 0), "go".to_owned()).await?;
@@ -104,7 +104,7 @@ async fn routed(cluster: &Cluster, language: &'static str, access_point: &Endpoi
 }
 
 #[test]
-fn behind_a_load_balancer_clients_that_keep_their_first_route_get_the_address_they_used() -> Result<()> {
+fn route_caching_clients_behind_a_load_balancer_get_the_address_they_dialed() -> Result<()> {
     let mut cluster = start(1)?;
     let own = endpoints(AddressScheme::IPv4, "127.0.0.1", address(&cluster, 0).port());
     let used = endpoints(AddressScheme::DomainName, "mq.example.com", 8081);

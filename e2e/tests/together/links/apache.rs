@@ -38,7 +38,7 @@ impl every_kind::Source for ApacheCluster {
 }
 
 #[test]
-fn every_kind_of_message_of_two_masters_is_equal_at_every_offset() -> Result<()> {
+fn mirror_matches_two_masters_for_every_message_kind_at_every_offset() -> Result<()> {
     every_kind::check(&mut ApacheCluster::start(2)?)
 }
 
@@ -92,7 +92,7 @@ fn an_imported_user_keeps_its_secret_and_its_rules() -> Result<()> {
 }
 
 #[test]
-fn a_source_that_lost_its_tail_has_diverged_even_after_it_has_grown_again() -> Result<()> {
+fn source_that_lost_its_tail_is_diverged_even_after_regrowing() -> Result<()> {
     const TOPIC: &str = "orders";
     let mut source = ApacheCluster::start(1)?;
     source.create_topic(TOPIC, 1)?;

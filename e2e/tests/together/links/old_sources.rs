@@ -220,7 +220,7 @@ fn an_expired_first_message_of_rocketmq_5_is_skipped_and_retries_return() -> Res
 }
 
 #[test]
-fn accounts_that_the_source_does_not_reveal_are_named() -> Result<()> {
+fn unreadable_plain_acl_accounts_of_the_source_are_reported() -> Result<()> {
     let source = ApacheCluster::start_edition(Edition::PlainAcl, 1, true, "")?;
     let target = Shape::of(1).auth().start()?;
     let credentials = json!({ "user": ADMIN.0, "password": ADMIN.1 });

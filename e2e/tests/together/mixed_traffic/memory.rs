@@ -55,7 +55,7 @@ impl Memory {
 }
 
 #[test]
-fn growth_is_seen_and_noise_is_not() {
+fn memory_growth_is_detected_and_noise_is_ignored() {
     let of = |largest: Vec<u64>| Memory { largest };
     let noisy = of((0..60).map(|look| (100 + 40 * (look % 3)) << 20).collect());
     assert!(noisy.is_flat());

@@ -40,7 +40,7 @@ fn run(plan: Plan, memory: Option<u64>) {
 }
 
 #[test]
-fn every_kind_at_once_survives_random_kills() {
+fn mixed_traffic_survives_random_kills() {
     let plan = Plan {
         // Queues move in the second.
         rounds: 2,
@@ -51,7 +51,7 @@ fn every_kind_at_once_survives_random_kills() {
 
 #[test]
 #[ignore = "an hour: make mixed"]
-fn every_kind_at_once_survives_a_random_kill_a_minute() {
+fn mixed_traffic_survives_one_random_kill_per_minute() {
     let plan = Plan {
         rounds: setting("MIXED_MINUTES", 60),
         round: Duration::from_secs(60),

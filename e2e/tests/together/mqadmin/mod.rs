@@ -220,11 +220,11 @@ fn run_all(version: &str) -> Result<()> {
 }
 
 #[test]
-fn every_command_of_mqadmin_does_what_the_table_says() {
+fn every_mqadmin_command_behaves_as_documented() {
     run_all(MQADMIN_VERSION).expect("every command as documented");
 }
 
 #[test]
-fn every_command_of_the_newest_mqadmin_does_what_the_table_says() {
+fn every_command_of_the_newest_mqadmin_behaves_as_documented() {
     run_all(NEWEST_VERSION).expect("every command as documented");
 }

@@ -79,7 +79,7 @@ fn finish(cluster: &Cluster, topic: &str, begun: Begun) {
 }
 
 #[test]
-fn a_dead_leader_loses_and_repeats_nothing() {
+fn leader_failover_neither_loses_nor_redelivers_popped_messages() {
     let mut cluster = Cluster::start(3).expect("three nodes start");
     let topic = "leader-dies";
     moves::topic_in(&cluster.http(0), topic, 2, "g2").expect("topic");
@@ -134,7 +134,7 @@ fn consume(address: SocketAddr, ask: &PopAsk, stop: &AtomicBool, got: &Sender<(u
 }
 
 #[test]
-fn members_that_pop_at_once_get_every_message_though_leaders_die() {
+fn concurrent_pop_consumers_get_every_message_despite_leader_kills() {
     let mut cluster = Cluster::start(3).expect("three nodes start");
     let (topic, queues, members, some) = ("all-at-once", 6, 6, 1_500);
     cluster.http(0).create_topic(topic, queues).expect("topic");
@@ -191,7 +191,7 @@ fn members_that_pop_at_once_get_every_message_though_leaders_die() {
 }
 
 #[test]
-fn a_queue_that_moves_loses_and_repeats_nothing() {
+fn queue_move_neither_loses_nor_redelivers_popped_messages() {
     let cluster = Cluster::steady(3).expect("three nodes start");
     let (topic, http) = ("moves", cluster.http(0));
     moves::topic_in(&http, topic, 2, "g1").expect("topic");

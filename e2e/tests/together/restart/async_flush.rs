@@ -108,7 +108,7 @@ fn check(cluster: &Cluster, kept: &[Acked]) -> Result<()> {
 }
 
 #[test]
-fn a_paused_replica_drops_what_the_quorum_lost_before_it_leads() -> Result<()> {
+fn paused_replica_discards_entries_lost_by_the_quorum_before_leading() -> Result<()> {
     let (mut cluster, mut kept) = start()?;
     cluster.pause(2)?;
     for node in [0, 1] {

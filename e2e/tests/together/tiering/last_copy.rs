@@ -38,7 +38,7 @@ fn with_backup(s3: &S3Server) -> Result<Cluster> {
 }
 
 #[test]
-fn uploads_that_are_damaged_on_the_way_are_repeated() -> Result<()> {
+fn uploads_corrupted_in_transit_are_retried() -> Result<()> {
     let s3 = S3Server::start()?;
     s3.set_fault(BucketFault::Corrupts { every: 2 });
     let original = with_backup(&s3)?;
@@ -52,7 +52,7 @@ fn uploads_that_are_damaged_on_the_way_are_repeated() -> Result<()> {
 }
 
 #[test]
-fn moto_accepts_checksums_and_pages_and_a_new_consumer_group_replays_no_bucket() -> Result<()> {
+fn moto_passes_storage_check_and_new_consumer_group_skips_tiered_messages() -> Result<()> {
     let moto = Moto::start()?;
     let cluster = ONE_NODE.start_with_environment(tiering::environment(moto.environment()))?;
     let sent = tier_some(&cluster)?;
@@ -77,7 +77,7 @@ fn moto_accepts_checksums_and_pages_and_a_new_consumer_group_replays_no_bucket()
 }
 
 #[test]
-fn an_empty_mount_point_is_not_taken_for_the_bucket() -> Result<()> {
+fn empty_mount_point_is_not_mistaken_for_the_bucket() -> Result<()> {
     let volumes = tempfile::tempdir()?;
     let [mount_point, elsewhere] = ["bucket", "elsewhere"].map(|name| volumes.path().join(name));
     let mut cluster =
@@ -99,7 +99,7 @@ fn an_empty_mount_point_is_not_taken_for_the_bucket() -> Result<()> {
 }
 
 #[test]
-fn archived_objects_are_reported_until_the_last_one_is_back() -> Result<()> {
+fn missing_and_archived_objects_are_reported_until_all_are_readable() -> Result<()> {
     let s3 = S3Server::start()?;
     let cluster = ONE_NODE.start_with_environment(tiering::environment(s3.environment()))?;
     tier_some(&cluster)?;
@@ -160,7 +160,7 @@ fn a_drill_adopts_the_directory_of_a_running_cluster_only_by_force() -> Result<(
 }
 
 #[test]
-fn a_service_that_truncates_listings_fails_the_check_and_restores_only_a_named_point() -> Result<()> {
+fn truncated_listings_fail_storage_check_and_restore_requires_an_explicit_point() -> Result<()> {
     let s3 = S3Server::start()?;
     let original = ONE_NODE.start_with_environment(s3.environment())?;
     let take = || RestorePoint::take(&original.http(0));
@@ -181,7 +181,7 @@ fn a_service_that_truncates_listings_fails_the_check_and_restores_only_a_named_p
 }
 
 #[test]
-fn a_backup_does_not_build_on_archived_objects_although_they_cannot_be_deleted() -> Result<()> {
+fn backup_does_not_depend_on_undeletable_archived_objects() -> Result<()> {
     let s3 = S3Server::start()?;
     let short = [
         ("FLOTILLA_STORAGE_DELETE_DELAY", "3s"),
@@ -253,7 +253,7 @@ fn a_hung_mount_stops_neither_other_topics_nor_a_shutdown() -> Result<()> {
 }
 
 #[test]
-fn a_query_by_key_says_what_it_has_not_searched() -> Result<()> {
+fn query_by_key_reports_unsearched_messages() -> Result<()> {
     let s3 = S3Server::start()?;
     let cluster = ONE_NODE.start_with_environment(tiering::environment(s3.environment()))?;
     let (http, topic) = (cluster.http(0), format!("/v1/topics/{TOPIC}"));
@@ -285,7 +285,7 @@ fn a_query_by_key_says_what_it_has_not_searched() -> Result<()> {
 }
 
 #[test]
-fn a_tiered_message_that_awaits_a_retry_does_not_hold_back_local_ones_during_an_outage() -> Result<()> {
+fn tiered_message_awaiting_retry_does_not_block_local_messages_during_outage() -> Result<()> {
     let s3 = S3Server::start()?;
     let cluster = ONE_NODE.start_with_environment(tiering::environment(s3.environment()))?;
     let (http, mut client) = (cluster.http(0), cluster.client(0)?);
@@ -343,7 +343,7 @@ fn a_link_copies_new_messages_while_the_bucket_of_its_source_is_down() -> Result
 }
 
 #[test]
-fn a_query_by_tag_and_a_reset_by_time_say_that_they_lack_tiered_messages() -> Result<()> {
+fn query_by_tag_and_reset_by_time_report_unavailable_tiered_messages() -> Result<()> {
     let s3 = S3Server::start()?;
     let mut cluster = ONE_NODE.start_with_environment(tiering::environment(s3.environment()))?;
     let (http, mut client) = (cluster.http(0), cluster.client(0)?);

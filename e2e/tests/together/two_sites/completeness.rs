@@ -84,7 +84,7 @@ pub(super) fn replace_dead_letters(cluster: &Cluster, bodies: &[&str]) -> Result
 }
 
 #[test]
-fn a_standby_site_has_the_dead_letters_before_a_failover_also_after_a_purge() -> Result<()> {
+fn standby_site_copies_dead_letters_before_failover_even_after_a_purge() -> Result<()> {
     let main = source_with(&["a"])?;
     let standby = standby_of(&main)?;
     let mut all = Vec::new();
@@ -132,7 +132,7 @@ fn a_failover_and_its_failback_copy_each_dead_letter_once() -> Result<()> {
 }
 
 #[test]
-fn a_link_that_failed_over_without_topics_is_compared_too() -> Result<()> {
+fn link_failed_over_without_topics_is_compared_with_its_source_before_deletion() -> Result<()> {
     let (main, standby) = (Cluster::start(1)?, Cluster::standalone_named("standby")?);
     let http = standby.http(0);
     main.http(0)
@@ -152,7 +152,7 @@ fn a_link_that_failed_over_without_topics_is_compared_too() -> Result<()> {
 }
 
 #[test]
-fn a_link_stays_while_a_message_waits_at_its_flotilla_source() -> Result<()> {
+fn link_deletion_is_rejected_while_source_has_delayed_or_half_messages() -> Result<()> {
     let main = source_with(&["a"])?;
     let standby = standby_of(&main)?;
     let (http, mut there) = (standby.http(0), main.client(0)?);
@@ -192,7 +192,7 @@ fn a_standby_site_lowers_its_retention_only_for_the_topic_that_it_has_copied() -
 }
 
 #[test]
-fn queues_settings_and_dead_letters_from_after_the_failover_arrive_before_the_link_goes() -> Result<()> {
+fn post_failover_queues_settings_and_dead_letters_are_copied_before_link_deletion() -> Result<()> {
     let main = source_with(&["a"])?;
     let standby = standby_of(&main)?;
     let (http, dead_letters) = (standby.http(0), format!("%DLQ%{GROUP}"));
@@ -216,7 +216,7 @@ fn queues_settings_and_dead_letters_from_after_the_failover_arrive_before_the_li
 
 /// A consumer group has no offsets if its topic was deleted, or if it stopped before its first commit.
 #[test]
-fn the_retries_of_a_consumer_group_without_offsets_arrive_before_the_link_goes() -> Result<()> {
+fn retries_of_a_consumer_group_without_offsets_are_copied_before_link_deletion() -> Result<()> {
     let main = source_with(&["a"])?;
     let standby = standby_of(&main)?;
     let http = standby.http(0);
@@ -287,12 +287,12 @@ fn a_new_topic_is_not_drained_in_part(late: &[&str]) -> Result<()> {
 }
 
 #[test]
-fn a_topic_that_was_created_again_at_the_source_is_not_drained_in_part() -> Result<()> {
+fn topic_recreated_at_the_source_is_not_partially_drained() -> Result<()> {
     a_new_topic_is_not_drained_in_part(&[])
 }
 
 #[test]
-fn a_topic_that_was_created_again_after_a_late_message_is_not_drained_in_part() -> Result<()> {
+fn topic_recreated_after_a_late_message_is_not_partially_drained() -> Result<()> {
     a_new_topic_is_not_drained_in_part(&["late"])
 }
 
@@ -350,7 +350,7 @@ fn a_standby_site_copies_light_queues_and_follows_settings() -> Result<()> {
 }
 
 #[test]
-fn a_failover_repeats_only_the_messages_that_a_pop_consumer_has_not_acknowledged() -> Result<()> {
+fn failover_redelivers_only_unacknowledged_pop_messages() -> Result<()> {
     let main = source_with(&["a"])?;
     let standby = standby_of(&main)?;
     for body in ["stuck", "b", "c"] {

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn large_or_rare_appends_and_a_busy_worker_make_no_streak() {
+    fn large_or_rare_appends_or_a_busy_worker_prevent_a_streak() {
         let changes: [fn(&mut Append); 3] = [
             |append| append.busy += 2 * BUSY_MAX,
             |append| append.bytes = BYTES_MAX + 1,

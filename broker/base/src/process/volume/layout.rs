@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_of_an_earlier_layout_is_brought_up_once() {
+    fn older_layout_is_migrated_once() {
         let steps = [Migration {
             from: 1,
             run: |folder| fs::rename(folder.join("old"), folder.join("new")),
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn other_layouts_are_refused() {
+    fn unsupported_layout_versions_are_rejected() {
         for text in [
             "flotilla volume 1\n",
             "flotilla volume 0\n",

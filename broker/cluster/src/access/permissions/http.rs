@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_rule_takes_a_super_user() {
+    fn unlisted_route_requires_super_user() {
         assert!(takes_a_super_user("GET", "/v1/elsewhere"));
         assert!(takes_a_super_user("DELETE", "/v1/messages"));
         assert!(takes_a_super_user("GET", ""));

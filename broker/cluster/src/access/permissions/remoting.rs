@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn no_rule_opens_the_topic_of_all_lmqs() {
+    fn shared_lmq_topic_requires_super_user() {
         let query = RemotingCommand::request(codes::QUERY_MESSAGE).with_field("topic", light::LMQ_TOPIC);
         for request in [pull(light::LMQ_TOPIC), query] {
             assert_eq!(needs(&request)[0], "[] Topic(\"rmq_sys_lmq\")");
@@ -306,12 +306,12 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_rule_takes_a_super_user() {
+    fn unlisted_request_code_requires_super_user() {
         assert_eq!(needs(&RemotingCommand::request(9_999)), ["[] Cluster"]);
     }
 
     #[test]
-    fn a_new_code_gets_a_rule_or_is_listed_here() {
+    fn super_user_only_request_codes_match_expected_list() {
         let takes_a_super_user = |code: &i32| {
             let mut only_super = false;
             let mut may = |actions: &[Action], _: Resource<'_>| {

@@ -77,7 +77,7 @@ fn a_change_during_a_check_is_not_lost() {
 }
 
 #[test]
-fn a_blocked_name_waits_for_its_time_or_for_an_acknowledgement_of_its_group() {
+fn blocked_name_waits_for_due_time_or_ack_from_its_group() {
     let sessions = LightSessions::default();
     let session = subscribed(&sessions, &["a", "b"]);
     session.recheck(false);
@@ -109,7 +109,7 @@ fn an_unsubscribed_name_does_not_return() {
 }
 
 #[test]
-fn an_older_whole_set_removes_nothing() {
+fn stale_replace_removes_no_subscriptions() {
     let sessions = LightSessions::default();
     let session = subscribed(&sessions, &["a", "b"]);
     assert!(session.removed_by(SetChange::Add, &set(&["b"]), 20).is_empty());

@@ -11,7 +11,7 @@ fn messages(recent: RecentTraffic) -> [u64; 3] {
 }
 
 #[test]
-fn what_is_long_ago_is_not_counted_any_more() {
+fn old_traffic_expires_from_each_window() {
     let begun = Instant::now();
     let stats = TrafficStats::new(begun);
     let at = |seconds| begun + Duration::from_secs(seconds);
@@ -32,7 +32,7 @@ fn what_is_long_ago_is_not_counted_any_more() {
 }
 
 #[test]
-fn groups_are_counted_apart() {
+fn consumer_groups_are_counted_separately() {
     let begun = Instant::now();
     let stats = TrafficStats::new(begun);
     stats.record_outgoing("A", "T", one(1), TrafficAmount::default(), begun);
@@ -44,7 +44,7 @@ fn groups_are_counted_apart() {
 }
 
 #[test]
-fn what_is_new_is_taken_once() {
+fn take_delta_returns_new_traffic_once() {
     let begun = Instant::now();
     let stats = TrafficStats::new(begun);
     let flow = |messages_in, messages_out| TrafficFlow {
@@ -75,7 +75,7 @@ fn what_is_new_is_taken_once() {
 }
 
 #[test]
-fn what_is_counted_one_by_one_has_a_bound() {
+fn counters_are_bounded_and_idle_ones_are_evicted() {
     let begun = Instant::now();
     let stats = TrafficStats::new(begun);
     for number in 0..COUNTED_MAX + 5 {
@@ -94,7 +94,7 @@ fn what_is_counted_one_by_one_has_a_bound() {
 }
 
 #[test]
-fn totals_end_with_their_topic_or_consumer_group() {
+fn totals_are_removed_with_their_topic_or_consumer_group() {
     let begun = Instant::now();
     let stats = TrafficStats::new(begun);
     for topic in ["kept", "deleted"] {

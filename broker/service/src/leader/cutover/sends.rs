@@ -439,7 +439,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_forwarded_message_does_not_wait_again_and_is_marked_once() {
+    fn forwarded_message_drops_delivery_options_and_is_marked_once() {
         let stored = properties::encode([
             ("UNIQ_KEY", "U"),
             ("DELAY", "3"),

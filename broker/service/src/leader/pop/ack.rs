@@ -216,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_question_carries_a_bounded_number_of_offsets() {
+    fn ack_request_offset_count_is_bounded() {
         let mut ack = PopAck {
             group: "CG".to_owned(),
             topic: "T".to_owned(),
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bit_set_is_offsets_from_its_start() {
+    fn batch_ack_bit_set_decodes_relative_to_start_offset() {
         let body = br#"{"acks":[{"b":"BQI=","c":"CG","it":60000,"pt":7,"q":1,"r":"0","rq":3,"so":100,"t":"T"}]}"#;
         let acks = decode_batch(body).unwrap();
         let expected = PopAck {
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_acknowledges_so_many_messages_and_no_more() {
+    fn batch_ack_message_count_is_bounded() {
         let entry = |messages: usize| {
             let bits = BASE64.encode(vec![0xff_u8; messages / 8]);
             format!(r#"{{"b":"{bits}","c":"CG","it":1,"pt":7,"q":1,"r":"0","rq":3,"so":0,"t":"T"}}"#)
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_acknowledged_is_refused() {
+    fn empty_or_invalid_batch_ack_is_rejected() {
         let code = |entry: &str| {
             let body = format!(r#"{{"acks":[{entry}]}}"#);
             decode_batch(body.as_bytes()).unwrap_err().code_and_remark().0
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_handle_is_of_its_message_only() {
+    fn handle_must_match_queue_and_offset() {
         let text = "100 5 60000 0 0 b 1 102";
         assert_eq!(
             parse_handle(text, 1, 102).map(|(handle, queue)| (handle.pop_time, queue)),

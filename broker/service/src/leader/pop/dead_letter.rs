@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_stored_message_can_be_buried() {
+    fn longest_stored_properties_can_be_dead_lettered() {
         let stored = |bytes: usize| send_properties::stored(&properties::encode([("long", "x".repeat(bytes))]), "c");
         let short = properties_of_copy(&stored(1), "T", "id", "c");
         assert_eq!(properties::get(&short, properties::DLQ_ORIGIN_TOPIC), Some("T"));

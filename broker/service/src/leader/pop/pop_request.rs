@@ -233,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pop_waits_from_when_it_was_made() {
+    fn remaining_wait_is_measured_from_request_creation() {
         let ms = Duration::from_millis;
         assert_eq!(remaining_wait(Some(15_000), Some(1_000), 1_200), Some(ms(14_800)));
         assert_eq!(remaining_wait(Some(15_000), None, 9), Some(ms(15_000)));
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_out_of_range_is_an_invalid_parameter() {
+    fn out_of_range_pop_fields_are_rejected() {
         let request = |name: &str, value: &str| {
             let mut request = RemotingCommand::request(200_050);
             let fields = [("consumerGroup", "G"), ("topic", "T"), ("queueId", "-1")];

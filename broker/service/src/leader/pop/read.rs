@@ -347,7 +347,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_said_to_be_gone_is_passed_over() {
+    fn read_advances_only_on_offset_moved_or_retry_immediately() {
         let response = |code: i32, next: i64| {
             let mut response = RemotingCommand::response(&RemotingCommand::request(codes::PULL_MESSAGE), code);
             let header = PullMessageResponse {

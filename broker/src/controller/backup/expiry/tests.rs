@@ -91,7 +91,7 @@ async fn contents(expiry: &Expiry) -> (usize, String) {
 }
 
 #[tokio::test]
-async fn the_newest_point_stays_with_all_that_it_needs() {
+async fn newest_restore_point_and_its_objects_are_retained() {
     let mut expiry = expiry(Duration::ZERO);
     put_point(&expiry, HOUR_MS, "a", "a.0").await;
     put_point(&expiry, 2 * HOUR_MS, "b", "a.0").await;
@@ -108,7 +108,7 @@ async fn the_newest_point_stays_with_all_that_it_needs() {
 }
 
 #[tokio::test]
-async fn only_the_owner_deletes() {
+async fn deletion_requires_bucket_ownership() {
     let mut expiry = expiry(Duration::ZERO);
     put_point(&expiry, HOUR_MS, "a", "a.0").await;
     put_point(&expiry, 2 * HOUR_MS, "b", "b.0").await;
@@ -135,7 +135,7 @@ async fn a_checkpoint_that_lacks_a_part_counts_as_missing() {
 }
 
 #[test]
-fn the_delay_counts_from_the_last_use() {
+fn deletion_delay_starts_when_an_object_becomes_unused() {
     let mut usage = Usage::default();
     let listed = HashSet::from(["run.0".to_owned()]);
     let (used, unused) = (HashSet::from(["run".to_owned()]), HashSet::new());

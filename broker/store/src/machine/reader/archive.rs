@@ -351,7 +351,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_is_freed_once_it_is_much_and_not_again_for_nothing() {
+    fn archive_compaction_triggers_only_on_enough_new_garbage() {
         let room = |taken: u64, needed: u64| ArchiveUsage {
             disk_bytes: taken << 30,
             live_bytes: needed << 30,
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn room_is_freed_in_parts() {
+    fn archive_compaction_is_split_into_parts() {
         // A byte at each place up to here, and much in a single one behind them.
         let (dense, big) = (u128::from(5 * PART_BYTES / 2), 1 << 100);
         let before = |place: u128| place.min(dense) as u64 + u64::from(place > big) * 3 * PART_BYTES;

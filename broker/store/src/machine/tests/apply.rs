@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn every_frame_gets_one_reply_and_rubbish_is_refused() {
+fn every_frame_gets_one_reply_and_malformed_frames_are_rejected() {
     let root = tempfile::tempdir().unwrap();
     let mut node = Node::open(root.path().join("n"));
     let rubbish = [
@@ -61,7 +61,7 @@ fn readers_see_an_entry_and_waiters_are_notified() {
 }
 
 #[test]
-fn readers_know_the_queues_that_are_here() {
+fn reader_reports_local_topics_and_queues() {
     let root = tempfile::tempdir().unwrap();
     let directory = root.path().join("n");
     let mut node = Node::open(directory.clone());
@@ -112,7 +112,7 @@ fn readers_know_the_queues_that_are_here() {
 }
 
 #[test]
-fn a_message_for_a_queue_of_another_group_is_refused_and_nobody_is_told() {
+fn append_to_queue_of_another_group_is_rejected_without_notification() {
     let root = tempfile::tempdir().unwrap();
     let mut node = Node::open(root.path().join("n"));
     node.apply(&[assign(assignment("A", 3, &[(0, 0), (2, 0)]))]);
@@ -184,7 +184,7 @@ fn a_queue_may_start_at_any_offset() {
 }
 
 #[test]
-fn a_further_queue_leaves_the_others_their_messages() {
+fn adding_a_queue_keeps_messages_of_existing_queues() {
     let root = tempfile::tempdir().unwrap();
     let directory = root.path().join("n");
     let mut node = Node::open(directory.clone());
@@ -217,7 +217,7 @@ fn a_further_queue_leaves_the_others_their_messages() {
 }
 
 #[test]
-fn a_topic_made_again_within_an_entry_has_only_what_came_after() {
+fn topic_recreated_within_one_entry_keeps_only_later_messages() {
     let root = tempfile::tempdir().unwrap();
     let directory = root.path().join("n");
     let mut node = Node::open(directory.clone());
@@ -260,7 +260,7 @@ fn a_topic_made_again_within_an_entry_has_only_what_came_after() {
 }
 
 #[test]
-fn a_trim_takes_the_index_with_it_and_tells() {
+fn trim_removes_index_entries_and_notifies() {
     let root = tempfile::tempdir().unwrap();
     let mut node = Node::open(root.path().join("n"));
     node.apply_all(&sample_log()[..16]);
@@ -326,7 +326,7 @@ fn equal_logs_give_equal_digests_and_others_do_not() {
 }
 
 #[test]
-fn a_state_that_violates_an_invariant_reports_it_and_writes_nothing() {
+fn invariant_violation_is_reported_and_writes_nothing() {
     let root = tempfile::tempdir().unwrap();
     let mut node = Node::open(root.path().join("n"));
     node.apply_all(&sample_log());

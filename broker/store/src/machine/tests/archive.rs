@@ -49,7 +49,7 @@ fn with_key(node: &Node, key: &str) -> Vec<i64> {
 }
 
 #[test]
-fn readers_notice_nothing_when_the_log_goes() {
+fn archived_messages_stay_readable_after_log_is_freed() {
     let root = tempfile::tempdir().unwrap();
     let mut node = Node::open(root.path().join("n"));
     let log = log();
@@ -92,7 +92,7 @@ fn readers_notice_nothing_when_the_log_goes() {
 }
 
 #[test]
-fn what_would_be_lost_with_the_log_is_known() {
+fn reader_reports_unarchived_messages() {
     let root = tempfile::tempdir().unwrap();
     let mut node = Node::open(root.path().join("n"));
     let log = log();
@@ -121,7 +121,7 @@ fn what_would_be_lost_with_the_log_is_known() {
 }
 
 #[test]
-fn a_crash_at_any_entry_leads_to_the_same_state() {
+fn replay_after_crash_at_any_entry_yields_same_state() {
     let root = tempfile::tempdir().unwrap();
     let log = log();
     let mut whole = Node::open(root.path().join("whole"));
@@ -141,7 +141,7 @@ fn a_crash_at_any_entry_leads_to_the_same_state() {
 }
 
 #[test]
-fn what_is_forgotten_leaves_nothing() {
+fn trim_and_sweep_remove_all_archive_records() {
     let root = tempfile::tempdir().unwrap();
     let mut node = Node::open(root.path().join("n"));
     node.apply_all(&log());
@@ -166,7 +166,7 @@ fn what_is_forgotten_leaves_nothing() {
 }
 
 #[test]
-fn room_comes_back_from_the_store_and_its_checkpoints() {
+fn archive_compaction_reclaims_space_from_store_and_checkpoints() {
     const MESSAGES: u16 = 1_000;
     let root = tempfile::tempdir().unwrap();
     let mut node = Node::open(root.path().join("n"));

@@ -152,7 +152,7 @@ impl Node {
 }
 
 #[test]
-fn superseded_messages_go_with_all_their_records() {
+fn superseded_messages_are_removed_with_all_their_records() {
     let root = tempfile::tempdir().unwrap();
     let mut node = Node::open(root.path().join("n"));
     let log = log();
@@ -187,7 +187,7 @@ fn superseded_messages_go_with_all_their_records() {
 }
 
 #[test]
-fn the_pass_of_an_earlier_leader_changes_nothing() {
+fn stale_compaction_pass_changes_nothing() {
     let root = tempfile::tempdir().unwrap();
     let mut node = Node::open(root.path().join("n"));
     node.apply_all(&log()[..3]);
@@ -204,7 +204,7 @@ fn the_pass_of_an_earlier_leader_changes_nothing() {
 }
 
 #[test]
-fn retention_has_nothing_to_do_however_old_the_keys_are() {
+fn retention_never_expires_compacted_keys() {
     let root = tempfile::tempdir().unwrap();
     let mut node = Node::open(root.path().join("n"));
     node.apply_all(&log()[..5]);
@@ -264,7 +264,7 @@ fn lookups_do_not_scan_the_deletion_markers_of_earlier_values() {
 }
 
 #[test]
-fn keys_with_the_same_hash_are_told_apart() {
+fn keys_with_colliding_hashes_are_distinguished() {
     let root = tempfile::tempdir().unwrap();
     let mut node = Node::open(root.path().join("n"));
     node.apply_all(&log()[..2]);
@@ -317,7 +317,7 @@ fn copies_are_invisible_until_they_are_adopted() {
 }
 
 #[test]
-fn a_crash_at_any_entry_of_a_compaction_leads_to_the_same_state() {
+fn replay_after_crash_during_compaction_yields_same_state() {
     let root = tempfile::tempdir().unwrap();
     let log = log();
     let mut whole = Node::open(root.path().join("whole"));

@@ -119,7 +119,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn lookups_step_over_gaps(steps in prop::collection::vec(step(), 1..30)) {
+    fn lookups_skip_gaps(steps in prop::collection::vec(step(), 1..30)) {
         let root = tempfile::tempdir().unwrap();
         let directory = root.path().join("n");
         let mut node = Node::open(directory.clone());

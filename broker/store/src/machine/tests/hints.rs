@@ -51,14 +51,14 @@ fn wide_log() -> Vec<Vec<Bytes>> {
 }
 
 #[test]
-fn retention_with_hints_searches_nothing() {
+fn retention_with_hints_needs_no_index_search() {
     for command in [expire("T", 2), expire("T", 3), trim(2), trim(3)] {
         assert_eq!(searches(&wide_log(), 0, &command), (0, 50));
     }
 }
 
 #[test]
-fn only_a_queue_that_was_emptied_and_has_grown_since_is_searched() {
+fn only_emptied_and_refilled_queue_needs_index_search() {
     let mut log = wide_log();
     log.push(vec![message("T", 7, 30, "k")]);
     assert_eq!(searches(&log, 1, &expire("T", 2)), (0, 50));
@@ -66,7 +66,7 @@ fn only_a_queue_that_was_emptied_and_has_grown_since_is_searched() {
 }
 
 #[test]
-fn tiered_and_archived_messages_need_no_search_either() {
+fn hints_avoid_index_search_for_tiered_and_archived_messages() {
     let free = Command::FreeLog { log_index: 5 }.encode();
     assert_eq!(searches(&log(), 0, &free), (0, 1));
     assert_eq!(searches(&log(), 0, &trim(5)), (0, 2));

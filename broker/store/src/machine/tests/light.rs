@@ -58,7 +58,7 @@ async fn page(node: &Node, prefix: &str, after: &str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_name_is_found_and_counted_among_others() {
+async fn light_queues_are_found_counted_and_listed_by_name() {
     let root = TempDir::new().unwrap();
     let node = with_messages(&root, &["a", "ab", "b", "a", "ab", "a"]);
     for (name, from, expected) in [("a", 0, Some(0)), ("a", 1, Some(3)), ("b", 3, None), ("c", 0, None)] {
@@ -79,7 +79,7 @@ async fn a_name_is_found_and_counted_among_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reading_one_name_reads_no_record_of_another() {
+async fn light_queue_lookup_reads_no_records_of_other_names() {
     let root = TempDir::new().unwrap();
     let node = with_messages(&root, &["a", "b", "c"]);
     // A reader that reaches one of these records fails.

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn offsets_are_found_by_time_as_the_protocol_says() {
+fn offset_by_time_returns_lower_and_upper_boundaries() {
     let root = tempfile::tempdir().unwrap();
     let mut node = Node::open(root.path().join("n"));
     node.apply(&[assign_topic("A", 2)]);
@@ -42,7 +42,7 @@ fn offsets_are_found_by_time_as_the_protocol_says() {
 }
 
 #[test]
-fn times_that_ran_ahead_go_back_and_messages_are_found_by_when_they_came() {
+fn lookup_by_time_follows_arrival_order_after_clock_set_back() {
     const AHEAD: i64 = 900_000_000;
     let root = tempfile::tempdir().unwrap();
     let mut node = Node::open(root.path().join("n"));
@@ -83,7 +83,7 @@ fn times_that_ran_ahead_go_back_and_messages_are_found_by_when_they_came() {
 }
 
 #[test]
-fn messages_are_found_by_key_newest_first_within_the_time() {
+fn key_lookup_returns_newest_first_within_time_range() {
     let root = tempfile::tempdir().unwrap();
     let mut node = Node::open(root.path().join("n"));
     node.apply(&[assign_topic("A", 2), assign_topic("B", 1)]);
@@ -122,7 +122,7 @@ fn messages_are_found_by_key_newest_first_within_the_time() {
 }
 
 #[test]
-fn every_key_is_found_once_while_keys_are_sorted_again_and_again() {
+fn every_key_is_found_once_across_many_runs() {
     let root = tempfile::tempdir().unwrap();
     let directory = root.path().join("n");
     let mut node = Node::open(directory.clone());
@@ -188,7 +188,7 @@ fn the_trim_point_is_the_entry_before_the_oldest_message_to_keep() {
 }
 
 #[test]
-fn a_topic_forgets_its_messages_while_others_keep_theirs() {
+fn retention_applies_per_topic() {
     let root = tempfile::tempdir().unwrap();
     let mut node = Node::open(root.path().join("n"));
     let mut short = assignment("S", 3, &[(0, 0), (1, 0)]);
@@ -250,7 +250,7 @@ fn a_topic_forgets_its_messages_while_others_keep_theirs() {
 }
 
 #[test]
-fn messages_of_all_queues_are_measured_in_the_order_of_the_log() {
+fn stored_after_lists_messages_of_all_queues_in_log_order() {
     let root = tempfile::tempdir().unwrap();
     let mut node = Node::open(root.path().join("n"));
     let mut limited = assignment("S", 3, &[(0, 0), (1, 0), (2, 0)]);

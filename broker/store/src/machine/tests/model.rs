@@ -46,7 +46,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn queues_are_what_a_plain_model_says(steps in prop::collection::vec(step(), 1..40)) {
+    fn queues_match_reference_model(steps in prop::collection::vec(step(), 1..40)) {
         let root = tempfile::tempdir().unwrap();
         let folder = root.path().join("n");
         let mut node = Node::open(folder.clone());

@@ -72,7 +72,7 @@ fn deliverable(node: &Node, now_ms: i64) -> Vec<i64> {
 }
 
 #[test]
-fn paged_messages_take_neither_memory_nor_the_log_and_are_sorted_by_due_time() {
+fn paged_messages_free_memory_and_log_and_sort_by_due_time() {
     let root = TempDir::new().unwrap();
     let mut node = with_topic(&root);
     node.apply(&[paged(300), paged(-5), in_memory(200)]);
@@ -143,7 +143,7 @@ fn a_message_that_was_paged_in_and_out_again_can_be_paged_in() {
 }
 
 #[test]
-fn a_read_from_before_the_remembered_removals_is_rejected() {
+fn read_older_than_tracked_removals_is_rejected() {
     let root = TempDir::new().unwrap();
     let mut node = with_topic(&root);
     for _ in 0..=PAGED_REMOVALS_MAX / 1_024 + 1 {

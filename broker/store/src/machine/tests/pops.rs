@@ -53,7 +53,7 @@ fn log() -> (Vec<Vec<Bytes>>, Vec<usize>) {
 }
 
 #[test]
-fn a_crash_leaves_the_messages_in_flight_whenever_the_buffer_was_drained() {
+fn in_flight_messages_survive_crash_regardless_of_buffer_drain_point() {
     let root = tempfile::tempdir().unwrap();
     let (log, in_flight) = log();
     for end in 3..=log.len() {
@@ -79,7 +79,7 @@ fn a_crash_leaves_the_messages_in_flight_whenever_the_buffer_was_drained() {
 }
 
 #[test]
-fn a_message_that_is_acknowledged_soon_adds_nothing_to_the_batch() {
+fn quickly_acknowledged_message_adds_nothing_to_write_batch() {
     let (mut out, mut held) = (WriteBatch::default(), HeldRecords::new());
     let mut effects = Effects::default();
     effects.create_short_lived(b"a".to_vec(), Vec::new());

@@ -11,7 +11,7 @@ use super::*;
 use crate::kv::Kv;
 
 #[test]
-fn deltas_wait_for_the_feature_level_and_change_no_digest() {
+fn delta_encoding_requires_feature_level_and_preserves_digest() {
     let root = tempfile::tempdir().unwrap();
     let sent = |sequence| vec![forwarded_message("A", 0, 5, sequence, false)];
     let log = [vec![assign_topic("A", 1)], sent(1), sent(2)];
@@ -49,7 +49,7 @@ fn deltas_wait_for_the_feature_level_and_change_no_digest() {
 }
 
 #[test]
-fn a_state_closed_in_order_reopens_as_it_was() {
+fn state_reopens_unchanged_after_clean_shutdown() {
     let root = tempfile::tempdir().unwrap();
     let directory = root.path().join("n");
     let mut node = Node::open(directory.clone());
@@ -104,7 +104,7 @@ fn a_state_closed_in_order_reopens_as_it_was() {
 }
 
 #[test]
-fn a_crash_leaves_a_prefix_and_applying_again_leads_to_the_same_digest() {
+fn crash_leaves_a_prefix_and_replay_yields_same_digest() {
     let root = tempfile::tempdir().unwrap();
     let log = sample_log();
     let mut node = Node::open(root.path().join("whole"));
@@ -129,7 +129,7 @@ fn a_crash_leaves_a_prefix_and_applying_again_leads_to_the_same_digest() {
 }
 
 #[test]
-fn a_state_that_nobody_flushes_reaches_the_disk_by_the_bytes_of_its_entries() {
+fn state_is_flushed_automatically_at_replay_bytes_limit() {
     let root = tempfile::tempdir().unwrap();
     let log = sample_log();
     let mut node = Node::open(root.path().join("n"));
@@ -145,7 +145,7 @@ fn a_state_that_nobody_flushes_reaches_the_disk_by_the_bytes_of_its_entries() {
 }
 
 #[test]
-fn a_damaged_state_is_set_aside_and_a_checkpoint_takes_its_place() {
+fn damaged_state_is_set_aside_and_restored_from_checkpoint() {
     let root = tempfile::tempdir().unwrap();
     let directory = root.path().join("n");
     let log = sample_log();
@@ -188,7 +188,7 @@ fn a_damaged_state_is_set_aside_and_a_checkpoint_takes_its_place() {
 }
 
 #[test]
-fn a_state_without_its_head_is_not_taken_for_a_new_one() {
+fn state_without_current_file_is_treated_as_damaged() {
     let root = tempfile::tempdir().unwrap();
     let directory = Node::closed(&root, &sample_log());
     fs::remove_file(directory.join("live/CURRENT")).unwrap();
@@ -223,7 +223,7 @@ fn set_records(directory: &Path, wanted: &BTreeMap<Vec<u8>, Vec<u8>>) {
 }
 
 #[test]
-fn records_of_a_later_release_are_refused_and_stay_as_they_are() {
+fn records_of_newer_release_are_rejected_and_left_unchanged() {
     let root = tempfile::tempdir().unwrap();
     let directory = Node::closed(&root, &sample_log());
     let ours = records(&directory);

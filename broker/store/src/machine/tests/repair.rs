@@ -88,7 +88,7 @@ fn every_kind_of_immutable_record_is_repaired_exactly() {
 }
 
 #[test]
-fn a_message_that_no_replica_has_is_not_skipped_until_retention_removes_it() {
+fn repair_fails_until_retention_removes_message_lost_on_all_replicas() {
     let root = tempfile::tempdir().unwrap();
     let mut own = node(&root, "own", 1, Some(&archived(100)));
     let (alike, mut trimmed) = (
@@ -102,7 +102,7 @@ fn a_message_that_no_replica_has_is_not_skipped_until_retention_removes_it() {
 }
 
 #[test]
-fn a_store_that_does_not_open_fills_the_gaps_of_a_damaged_peer() {
+fn unopenable_store_supplies_missing_records_of_damaged_peer() {
     let root = tempfile::tempdir().unwrap();
     let (own, peer) = (
         node(&root, "own", 1, Some(&[])),

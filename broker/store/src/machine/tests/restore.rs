@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_restored_state_is_the_senders() {
+fn restored_state_matches_sender() {
     let root = tempfile::tempdir().unwrap();
     let log = sample_log();
     let mut sender = Node::open(root.path().join("sender"));
@@ -56,7 +56,7 @@ fn a_restored_state_is_the_senders() {
 }
 
 #[test]
-fn a_snapshot_that_cannot_be_opened_leaves_the_state_as_it_was() {
+fn unopenable_snapshot_leaves_state_unchanged() {
     let root = tempfile::tempdir().unwrap();
     let mut node = Node::open(root.path().join("n"));
     node.apply_all(&sample_log());
@@ -71,7 +71,7 @@ fn a_snapshot_that_cannot_be_opened_leaves_the_state_as_it_was() {
 }
 
 #[test]
-fn a_crash_between_the_renames_of_a_restore_leaves_one_whole_state() {
+fn crash_between_restore_renames_leaves_one_complete_state() {
     let root = tempfile::tempdir().unwrap();
     let directory = Node::closed(&root, &sample_log());
     fs::rename(directory.join("live"), directory.join("live.old")).unwrap();
@@ -92,7 +92,7 @@ fn refuse_links(checkpoint: &Path) {
 }
 
 #[test]
-fn without_hard_links_a_state_is_copied_while_more_is_applied() {
+fn snapshot_is_copied_concurrently_with_applies_without_hard_links() {
     let root = tempfile::tempdir().unwrap();
     let log = sample_log();
     let mut sender = Node::open(root.path().join("sender"));
@@ -112,7 +112,7 @@ fn without_hard_links_a_state_is_copied_while_more_is_applied() {
 }
 
 #[test]
-fn without_hard_links_there_is_a_checkpoint_to_fall_back_to() {
+fn fallback_checkpoint_is_created_without_hard_links() {
     let root = tempfile::tempdir().unwrap();
     let log = sample_log();
     let mut node = Node::open(root.path().join("n"));
@@ -132,7 +132,7 @@ fn without_hard_links_there_is_a_checkpoint_to_fall_back_to() {
 }
 
 #[test]
-fn a_state_rolls_back_only_to_where_its_log_can_be_replayed() {
+fn rollback_uses_only_points_from_which_log_can_be_replayed() {
     let root = tempfile::tempdir().unwrap();
     let log = sample_log();
     let mut node = Node::open(root.path().join("n"));

@@ -78,7 +78,7 @@ fn min_offset(node: &Node, topic: &str) -> i64 {
 }
 
 #[test]
-fn a_lookup_names_the_block_and_never_skips_it() {
+fn lookup_of_tiered_offset_reports_its_block() {
     let root = tempfile::tempdir().unwrap();
     let mut node = tiered(&root);
     for (offset, object) in [(0, "0..3"), (2, "0..3"), (3, "3..4")] {
@@ -112,7 +112,7 @@ fn a_trim_spares_tiered_messages_and_stops_at_the_first_local_one() {
 }
 
 #[test]
-fn objects_expire_as_a_whole() {
+fn objects_expire_only_when_all_their_messages_expire() {
     let root = tempfile::tempdir().unwrap();
     let mut node = tiered(&root);
     assert!(!node.reader.can_expire("kept", 2).unwrap() && node.reader.can_expire("kept", 3).unwrap());
@@ -131,7 +131,7 @@ fn objects_expire_as_a_whole() {
 }
 
 #[test]
-fn a_cut_keeps_the_rest_of_a_batch() {
+fn partial_offload_keeps_rest_of_batch() {
     let root = tempfile::tempdir().unwrap();
     let mut node = Node::open(root.path().join("n"));
     node.apply_all(&log()[..5]);
@@ -140,7 +140,7 @@ fn a_cut_keeps_the_rest_of_a_batch() {
 }
 
 #[test]
-fn a_crash_at_any_entry_leads_to_the_same_blocks() {
+fn replay_after_crash_at_any_entry_yields_same_blocks() {
     let root = tempfile::tempdir().unwrap();
     let (log, expected) = (log(), tiered(&root).digest(1));
     for flushed in 0..=log.len() {

@@ -28,7 +28,7 @@ async fn write_steadily(leader: &Node, count: u32) {
 }
 
 #[test]
-fn concurrent_proposals_share_entries_that_follow_each_other_without_a_pause() {
+fn concurrent_proposals_are_batched_into_back_to_back_entries() {
     SimRuntime::with_seed(1).block_on(async {
         let (_network, nodes, leader) = founded(1, false).await;
         let leader = &nodes[leader];
@@ -47,7 +47,7 @@ fn concurrent_proposals_share_entries_that_follow_each_other_without_a_pause() {
 }
 
 #[test]
-fn a_follower_trails_concurrent_callers_and_catches_up_soon() {
+fn follower_trails_under_concurrent_writes_and_catches_up() {
     SimRuntime::with_seed(1).block_on(async {
         let (_network, nodes, leader) = founded(1, true).await;
         let syncs_before: Vec<u64> = nodes.iter().map(Node::syncs).collect();

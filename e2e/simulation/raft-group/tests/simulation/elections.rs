@@ -81,7 +81,7 @@ async fn pause_on_slow_disks(seed: u64, leaves: Leaves) -> Duration {
 
 /// A vote takes two syncs, here as long as an election timeout.
 #[test]
-fn slow_disks_do_not_make_one_election_follow_the_other() {
+fn slow_disks_do_not_cause_repeated_elections() {
     for leaves in [Leaves::Transfers, Leaves::Stops, Leaves::IsKilled] {
         let pause = |seed| SimRuntime::with_seed(seed).block_on(pause_on_slow_disks(seed, leaves));
         let mut pauses: Vec<Duration> = (0..40).map(pause).collect();
@@ -123,7 +123,7 @@ fn a_replica_that_resigned_votes_but_is_not_elected() {
 
 /// The stall outlasts the leader's lease, and not the followers' timers.
 #[test]
-fn a_short_stall_costs_no_election() {
+fn short_stall_triggers_no_election() {
     for seed in 0..8 {
         SimRuntime::with_seed(seed).block_on(async move {
             let (network, nodes, place) = founded(seed, false).await;
@@ -143,7 +143,7 @@ fn a_short_stall_costs_no_election() {
 
 /// Of five replicas one is lost, and the leader reaches only one of the other three. They need that one's vote.
 #[test]
-fn a_leader_without_a_majority_lets_its_last_follower_vote() {
+fn leader_without_quorum_lets_its_last_follower_vote() {
     for seed in 0..8 {
         SimRuntime::with_seed(seed).block_on(async move {
             let (network, mut nodes, leader) = founded_by(5, seed, false).await;
@@ -159,7 +159,7 @@ fn a_leader_without_a_majority_lets_its_last_follower_vote() {
 
 /// The follower returns without its last entry and cannot be elected. Only a heartbeat tells the leader of that.
 #[test]
-fn a_leader_without_a_majority_goes_on_when_a_follower_returns() {
+fn leader_without_quorum_resumes_when_a_follower_returns() {
     for seed in 0..8 {
         SimRuntime::with_seed(seed).block_on(async move {
             let (network, mut nodes, place) = founded(seed, false).await;
@@ -183,7 +183,7 @@ fn a_leader_without_a_majority_goes_on_when_a_follower_returns() {
 
 /// As with TLS on a busy machine, or between distant ones.
 #[test]
-fn a_leader_is_elected_and_stays_though_a_handshake_takes_longer_than_an_election_timeout() {
+fn stable_leader_is_elected_when_handshakes_exceed_the_election_timeout() {
     for seed in 0..20 {
         SimRuntime::with_seed(seed).block_on(async move {
             let (network, mut nodes, old) = founded(seed, false).await;

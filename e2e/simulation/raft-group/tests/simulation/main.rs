@@ -74,7 +74,7 @@ fn acked_writes_survive_crashes_of_any_subset() {
 }
 
 #[test]
-fn a_seed_decides_everything() {
+fn same_seed_gives_the_same_digest() {
     for seed in 0..3 {
         assert_eq!(trial(seed).digest, trial(seed).digest, "seed {seed}");
     }
@@ -116,7 +116,7 @@ async fn write(leader: &Node) {
 }
 
 #[test]
-fn a_follower_that_trails_saves_flushes() {
+fn trailing_follower_reduces_fsyncs() {
     let syncs_of_followers = |may_trail| {
         SimRuntime::with_seed(1).block_on(async move {
             let (_network, nodes, leader) = founded(1, may_trail).await;
@@ -131,7 +131,7 @@ fn a_follower_that_trails_saves_flushes() {
 }
 
 #[test]
-fn followers_apply_entries_together_only_if_they_may_trail_and_then_apply_the_last_one_soon() {
+fn followers_batch_applies_only_if_trailing_is_allowed_and_catch_up() {
     for may_trail in [true, false] {
         SimRuntime::with_seed(1).block_on(async move {
             let (_network, nodes, leader) = founded(1, may_trail).await;
@@ -168,7 +168,7 @@ async fn write_until_one_trails(nodes: &[Node], leader: usize) -> usize {
 
 /// The earlier of the two followers' timers counts, though only one of them can win.
 #[test]
-fn a_follower_that_trails_delays_no_failover_from_a_silent_leader() {
+fn trailing_follower_does_not_delay_failover_from_a_hung_leader() {
     let mean_failover = |may_trail| {
         let failover = |seed| {
             SimRuntime::with_seed(seed).block_on(async move {
@@ -197,7 +197,7 @@ fn a_follower_that_trails_delays_no_failover_from_a_silent_leader() {
 
 /// The follower with the lower id is not always the one that can win.
 #[test]
-fn a_follower_that_trails_delays_no_failover() {
+fn trailing_follower_does_not_delay_failover() {
     for (seed, is_leader_lost) in (0..8).flat_map(|seed| [(seed, true), (seed, false)]) {
         SimRuntime::with_seed(seed).block_on(async move {
             let (network, mut nodes, leader) = founded(seed, true).await;
@@ -219,7 +219,7 @@ fn a_follower_that_trails_delays_no_failover() {
 
 /// Such a follower cannot know that it acknowledged more than it has. All sleeps pass in virtual time, the same in every run.
 #[test]
-fn a_follower_whose_disk_lost_the_last_entry_gets_it_back_from_the_same_leader() {
+fn follower_recovers_its_lost_last_entry_from_the_same_leader() {
     SimRuntime::with_seed(1).block_on(async {
         let (network, mut nodes, leader) = founded(1, false).await;
         let group = nodes[leader].group().expect("runs").clone();
