@@ -27,7 +27,7 @@ pub const TOPIC_BYTES_MAX: usize = 127;
 /// Maximum length of a topic name with a retry or dead-letter prefix.
 pub const PREFIXED_TOPIC_BYTES_MAX: usize = 255;
 /// Maximum length of a group name, chosen so that the name of its retry topic is valid.
-pub const GROUP_BYTES_MAX: usize = PREFIXED_TOPIC_BYTES_MAX - crate::names::RETRY_PREFIX.len();
+pub const GROUP_BYTES_MAX: usize = PREFIXED_TOPIC_BYTES_MAX - "%RETRY%".len();
 /// Maximum number of fields in a header. Real clients send fewer than 30.
 pub const EXT_FIELDS_MAX: usize = 1024;
 /// Maximum nesting depth of an unknown header value that is skipped.

@@ -4,6 +4,7 @@ use crate::limits::{GROUP_BYTES_MAX, PREFIXED_TOPIC_BYTES_MAX, TOPIC_BYTES_MAX};
 
 /// Prefix of a consumer group's retry topic.
 pub const RETRY_PREFIX: &str = "%RETRY%";
+const _: () = assert!(RETRY_PREFIX.len() + GROUP_BYTES_MAX == PREFIXED_TOPIC_BYTES_MAX);
 /// Prefix of the topic that holds a consumer group's dead letters.
 pub const DLQ_PREFIX: &str = "%DLQ%";
 /// Prefix of system topics.

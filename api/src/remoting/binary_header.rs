@@ -6,8 +6,8 @@
 
 use bytes::{Buf, BufMut, BytesMut};
 
+use super::command::{FrameError, HeaderEncoding, RemotingCommand};
 use super::ext_fields::{ExtFields, Span};
-use super::frame::{FrameError, HeaderEncoding, RemotingCommand};
 use crate::limits::EXT_FIELDS_MAX;
 
 const FIXED_BYTES: usize = 2 + 1 + 2 + 4 + 4 + 4;

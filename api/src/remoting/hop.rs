@@ -5,8 +5,8 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use super::command::{HeaderEncoding, RemotingCommand};
 use super::ext_fields::{ExtFields, Span};
-use super::frame::{HeaderEncoding, RemotingCommand};
 use crate::limits::EXT_FIELDS_MAX;
 
 const FIXED_BYTES: usize = 2 + 8 * 4;

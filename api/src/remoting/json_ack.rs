@@ -2,7 +2,7 @@
 //! each popped message. Unlike the other keys of the header, its fields come in any order.
 
 use super::codes::request as codes;
-use super::frame::Envelope;
+use super::command::Envelope;
 use super::headers::pop::AckMessageHeader;
 use super::json_header::find_quote_or_backslash;
 use super::json_send::read_envelope;

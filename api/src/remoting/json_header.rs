@@ -9,8 +9,8 @@ use std::borrow::Cow;
 
 use bytes::BytesMut;
 
+use super::command::{FrameError, HeaderEncoding, RemotingCommand, VERSION};
 use super::ext_fields::{ExtFields, Span};
-use super::frame::{FrameError, HeaderEncoding, RemotingCommand, VERSION};
 use super::headers::send::SendMessageResponse;
 use super::language;
 use crate::limits::{EXT_FIELDS_MAX, FRAME_BYTES_MAX, HEADER_DEPTH_MAX};

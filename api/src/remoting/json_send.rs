@@ -5,7 +5,7 @@
 //! the time of [`super::json_header`], which decodes all other headers.
 
 use super::codes::request as codes;
-use super::frame::Envelope;
+use super::command::Envelope;
 use super::headers::send::{PROPERTIES_INDEX, SEND_FIELDS, SendMessageHeader, v2_field_index};
 use super::json_header::{find_quote_or_backslash, unescape_into};
 

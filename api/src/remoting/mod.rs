@@ -3,6 +3,7 @@
 mod binary_header;
 pub mod bodies;
 pub mod codes;
+mod command;
 pub mod ext_fields;
 pub mod frame;
 pub mod headers;
@@ -14,5 +15,5 @@ pub mod language;
 pub mod pop_handle;
 pub mod signature;
 
+pub use command::{FrameError, HeaderEncoding, RemotingCommand};
 pub use ext_fields::{ExtFields, HeaderError};
-pub use frame::{FrameError, HeaderEncoding, RemotingCommand};

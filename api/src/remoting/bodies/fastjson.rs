@@ -10,25 +10,6 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde_json::ser::{CharEscape, CompactFormatter, Formatter, Serializer};
 
-use super::offsets::MessageQueue;
-
-/// Writes `{queue:value,...}`.
-pub(super) fn table_by_queue<'a, V: Serialize + 'a>(
-    out: &mut String,
-    table: impl IntoIterator<Item = (&'a MessageQueue, &'a V)>,
-) {
-    out.push('{');
-    for (i, (queue, value)) in table.into_iter().enumerate() {
-        if i > 0 {
-            out.push(',');
-        }
-        push_json(out, queue);
-        out.push(':');
-        push_json(out, value);
-    }
-    out.push('}');
-}
-
 /// Writes plain JSON.
 pub(super) fn push_json(out: &mut String, value: &impl Serialize) {
     out.push_str(&serde_json::to_string(value).expect("these types always serialize to JSON"));

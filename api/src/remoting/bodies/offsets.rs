@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::fastjson::{push_json, table_by_queue};
+use super::fastjson::push_json;
 use super::json_body;
 use super::tolerant::{number, or_default, truth};
 
@@ -179,3 +179,17 @@ pub struct ConsumerOffsets {
 }
 
 json_body!(LockBatchRequest, LockBatchResponse, ConsumerOffsets);
+
+/// Writes `{queue:value,...}`.
+fn table_by_queue<'a, V: Serialize + 'a>(out: &mut String, table: impl IntoIterator<Item = (&'a MessageQueue, &'a V)>) {
+    out.push('{');
+    for (i, (queue, value)) in table.into_iter().enumerate() {
+        if i > 0 {
+            out.push(',');
+        }
+        push_json(out, queue);
+        out.push(':');
+        push_json(out, value);
+    }
+    out.push('}');
+}

@@ -2,6 +2,8 @@ use proptest::prelude::*;
 
 use super::super::headers::send::SendMessageHeader;
 use super::*;
+use crate::limits::EXT_FIELDS_MAX;
+use crate::remoting::language;
 
 fn bytes_of(hex: &str) -> BytesMut {
     let hex: String = hex.split_whitespace().collect();

@@ -6,8 +6,8 @@
 
 use super::{ExtFields, HeaderError, header};
 use crate::remoting::codes::request as codes;
+use crate::remoting::command::RemotingCommand;
 use crate::remoting::ext_fields::parse_bool;
-use crate::remoting::frame::RemotingCommand;
 
 /// The wire names of selected fields of a send request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
