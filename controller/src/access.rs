@@ -10,7 +10,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 pub use crate::deprecated::access::*;
-use crate::state::limits::{NAME_BYTES_MAX, RULES_PER_USER_MAX, SEALED_SECRET_BYTES_MAX, SOURCES_PER_RULE_MAX};
+use crate::limits::{NAME_BYTES_MAX, RULES_PER_USER_MAX, SEALED_SECRET_BYTES_MAX, SOURCES_PER_RULE_MAX};
 
 /// A user that can authenticate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -101,7 +101,7 @@ pub mod state_command {
 pub mod state_limits {
     #[doc(hidden)]
     #[deprecated(since = "0.3.0", note = "renamed to `MOVES_IN_FLIGHT_MAX`")]
-    pub const MOVES_UNDER_WAY_MAX: usize = crate::state::limits::MOVES_IN_FLIGHT_MAX;
+    pub const MOVES_UNDER_WAY_MAX: usize = crate::limits::MOVES_IN_FLIGHT_MAX;
 }
 
 pub mod topic {

@@ -14,9 +14,11 @@
 pub mod access;
 pub mod balance;
 pub mod coordinator_slots;
+pub mod counters;
 pub mod features;
 pub mod feed;
 pub mod light;
+pub mod limits;
 pub mod link;
 pub mod machine;
 pub mod metadata;

@@ -8,6 +8,10 @@
 //! two copies with the same epoch are equal. Group numbers, topic ids, move ids, generations of moved queues and
 //! replica ids are never reused.
 
+mod links;
+mod recovery;
+mod restore;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -22,7 +26,7 @@ use crate::recovery::Recovery;
 use crate::restore::Restore;
 use crate::storage::StorageStatus;
 use crate::subscription_group::SubscriptionGroupConfig;
-use crate::timeline::Timelines;
+use crate::timeline::{Revision, Timelines};
 use crate::topic::TopicConfig;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -271,6 +275,19 @@ impl Cluster {
 }
 
 impl Metadata {
+    /// Returns the version of this metadata.
+    pub fn revision(&self) -> Revision {
+        Revision {
+            epoch: self.epoch,
+            timeline: self.timelines.current(),
+        }
+    }
+
+    /// Returns whether this metadata is the one of `revision`, or a successor of it.
+    pub fn descends_from(&self, revision: Revision) -> bool {
+        self.timelines.contains(revision, self.epoch)
+    }
+
     /// Returns the `host:port` at which other processes reach a node or controller.
     pub fn address(&self, name: &str) -> Option<&str> {
         let node = self.nodes.get(name).map(|node| node.peer.as_str());

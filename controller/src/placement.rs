@@ -11,9 +11,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
+use crate::counters::{Counters, QueueCounts};
 pub use crate::deprecated::placement::*;
 use crate::metadata::{Metadata, Policy, RaftGroup, Replica, Segment};
-use crate::state::{Counters, QueueCounts};
 
 /// Returns the Raft groups that the policy requires but that do not exist yet. Ending groups and evacuating nodes are
 /// not counted. The result is empty while there are fewer nodes than replicas per group. The `newcomer` node gets

@@ -6,8 +6,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::metadata::Metadata;
-
 /// Number of timelines that the metadata remembers.
 const TIMELINES_MAX: usize = 64;
 
@@ -59,22 +57,17 @@ impl Timelines {
         }
         next
     }
-}
 
-impl Metadata {
-    /// Returns the version of this metadata.
-    pub fn revision(&self) -> Revision {
-        Revision {
-            epoch: self.epoch,
-            timeline: self.timelines.recent.last().map_or(0, |timeline| timeline.id),
-        }
+    /// Returns the id of the newest timeline; 0 before the first one.
+    pub(crate) fn current(&self) -> u64 {
+        self.recent.last().map_or(0, |timeline| timeline.id)
     }
 
-    /// Returns whether this metadata is the one of `revision`, or a successor of it.
-    pub fn descends_from(&self, revision: Revision) -> bool {
-        let Timelines { checked_from, recent } = &self.timelines;
+    /// Returns whether `revision` is part of this history, which has reached `epoch`.
+    pub(crate) fn contains(&self, revision: Revision, epoch: u64) -> bool {
+        let Self { checked_from, recent } = self;
         let ids = [0].into_iter().chain(recent.iter().map(|timeline| timeline.id));
-        let ends = recent.iter().map(|timeline| timeline.parent_epoch).chain([self.epoch]);
+        let ends = recent.iter().map(|timeline| timeline.parent_epoch).chain([epoch]);
         let mut timelines = ids.zip(ends);
         revision.epoch < *checked_from || timelines.any(|(id, end)| id == revision.timeline && revision.epoch <= end)
     }
@@ -83,6 +76,7 @@ impl Metadata {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::metadata::Metadata;
 
     /// Returns `metadata` after the leader `id` has changed it up to `epoch`.
     fn led(metadata: &Metadata, id: u64, epoch: u64) -> Metadata {

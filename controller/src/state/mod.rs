@@ -23,8 +23,6 @@ use crate::subscription_group::{RequestMode, SubscriptionGroupConfig};
 use crate::topic::TopicConfig;
 
 pub mod command;
-pub mod counters;
-pub mod limits;
 pub mod reply;
 
 mod check;
@@ -40,7 +38,6 @@ mod restore;
 mod users;
 
 pub use command::{Command, CommandDecodeError};
-pub use counters::{Counters, FIRST_GENERATION, QueueCounts};
 use limits::{
     CONTROLLERS_MAX, QUEUES_MAX, QUEUES_PER_TOPIC_MAX, REPLICAS_MAX, REQUEST_MODES_PER_GROUP_MAX,
     SUBSCRIPTION_GROUPS_MAX, SUBSCRIPTION_GROUPS_PER_COMMAND_MAX, TOPICS_MAX,
@@ -51,7 +48,9 @@ pub use nodes::check_evacuation;
 pub(crate) use refound::MARGIN;
 pub use reply::{Refusal, Reply};
 
+pub use crate::counters::{self, Counters, FIRST_GENERATION, QueueCounts};
 pub use crate::deprecated::state::*;
+pub use crate::limits;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "PersistedState")]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::limits::GROUP_NUMBER_MAX;
+use crate::limits::GROUP_NUMBER_MAX;
 use crate::metadata::Topic;
 
 /// The generation of a queue's first segment.
@@ -13,19 +13,19 @@ pub const FIRST_GENERATION: u32 = 1;
 /// The last allocated id of each kind; 0 before the first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counters {
-    pub(super) controller: u64,
-    pub(super) replica: u64,
-    pub(super) topic: u64,
-    pub(super) group: u16,
+    pub(crate) controller: u64,
+    pub(crate) replica: u64,
+    pub(crate) topic: u64,
+    pub(crate) group: u16,
     #[serde(default)]
-    pub(super) queue_move: u64,
+    pub(crate) queue_move: u64,
     #[serde(default)]
-    pub(super) generation: u32,
+    pub(crate) generation: u32,
 }
 
 impl Counters {
     /// Allocates a Raft id for a controller.
-    pub(super) fn next_controller(&mut self) -> u64 {
+    pub(crate) fn next_controller(&mut self) -> u64 {
         self.controller += 1;
         self.controller
     }
@@ -37,7 +37,7 @@ impl Counters {
     }
 
     /// Allocates a topic id.
-    pub(super) fn next_topic(&mut self) -> u64 {
+    pub(crate) fn next_topic(&mut self) -> u64 {
         self.topic += 1;
         self.topic
     }
@@ -52,14 +52,14 @@ impl Counters {
     }
 
     /// Allocates a move id.
-    pub(super) fn next_move(&mut self) -> u64 {
+    pub(crate) fn next_move(&mut self) -> u64 {
         self.queue_move += 1;
         self.queue_move
     }
 
     /// Allocates the generation of the segment that a move opens, larger than all earlier ones. Returns `None` once
     /// they are exhausted.
-    pub(super) fn next_generation(&mut self) -> Option<u32> {
+    pub(crate) fn next_generation(&mut self) -> Option<u32> {
         self.generation = self.generation.max(FIRST_GENERATION).checked_add(1)?;
         Some(self.generation)
     }
@@ -93,7 +93,7 @@ impl QueueCounts {
         self.open.get(&raft_group).copied().unwrap_or(0)
     }
 
-    pub(super) fn add(&mut self, topic: &Topic) {
+    pub(crate) fn add(&mut self, topic: &Topic) {
         if topic.is_coordinator_slots() {
             return;
         }
@@ -103,7 +103,7 @@ impl QueueCounts {
         }
     }
 
-    pub(super) fn remove(&mut self, topic: &Topic) {
+    pub(crate) fn remove(&mut self, topic: &Topic) {
         if topic.is_coordinator_slots() {
             return;
         }
