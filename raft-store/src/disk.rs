@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 mod appends;
 pub mod files;
+mod positioned;
 pub mod read_budget;
 pub mod standby;
 

@@ -28,6 +28,7 @@ use openraft::{AsyncRuntime, Instant, Raft};
 pub use status::{GroupStatus, MemberStatus};
 use tokio::sync::watch;
 
+pub use crate::accumulator::Proposed;
 use crate::accumulator::{Accumulator, EntryPosition};
 use crate::apply::Applier;
 pub use crate::apply::StopReason;
@@ -40,7 +41,6 @@ use crate::early_election::EarlyElection;
 use crate::error::{ProposeError, ReadError};
 use crate::flushed_mark::FlushedMark;
 use crate::leadership::{LeaderContact, Leadership, LeadershipWatch};
-use crate::log_id::LogId;
 use crate::network::fetch;
 use crate::network::pipeline::Followers;
 use crate::network::records;
@@ -50,17 +50,6 @@ use crate::state_machine::StateMachine;
 pub use crate::timing::Timing;
 use crate::transport::{FrameReceiver, FrameSender, Purpose, Transport};
 use crate::type_config::Types;
-
-/// The position of the proposed frames in the log, and their replies in order.
-#[derive(Debug)]
-pub struct Proposed<R> {
-    /// The entry.
-    pub log_id: LogId,
-    /// Slot of the first frame.
-    pub first_slot: u16,
-    /// One reply per frame.
-    pub replies: Vec<R>,
-}
 
 /// The polling interval while waiting for the engine to make progress.
 const STEP_POLL: Duration = Duration::from_millis(5);

@@ -33,6 +33,7 @@ pub mod vote;
 
 mod accumulator;
 mod apply;
+mod batching;
 mod bytes_reader;
 mod convert;
 mod decoded;

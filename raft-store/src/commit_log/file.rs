@@ -20,7 +20,6 @@ use std::sync::atomic::AtomicBool;
 use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::{Mutex, MutexGuard};
 
-use super::open_files::Part;
 use super::prefill::FileSpace;
 use super::record::{u32_at, u64_at};
 use crate::disk::Disk;
@@ -166,6 +165,22 @@ impl<D: Disk> LogFile<D> {
     pub fn position(&self, log_offset: u64) -> u64 {
         FILE_HEADER_BYTES + (log_offset - self.header.first_offset)
     }
+}
+
+/// Which of a log file's two files a handle is for.
+#[derive(Clone, Copy)]
+pub(super) enum Part {
+    Records,
+    Index,
+}
+
+/// Consecutive records of one file.
+pub(super) struct RecordRange<D: Disk> {
+    pub file: Arc<LogFile<D>>,
+    pub first_index: u64,
+    /// The log offset of the first record, and the length of each.
+    pub log_offset: u64,
+    pub lengths: Vec<usize>,
 }
 
 #[cfg(test)]

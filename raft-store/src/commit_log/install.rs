@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::file::{FILE_HEADER_BYTES, LogFile, parse_file_name};
-use super::positions::{self, Positions};
+use super::positions;
 use super::recovery::{read_file_header, remove_files};
 use super::scan::scan;
 use super::shared::LogShared;
-use super::state::{FileEntry, generation_name};
+use super::state::{FileEntry, Positions, generation_name};
 use super::{LinkedFile, OpenError, writer};
 use crate::disk::{Disk, DiskFile, link_or_copy};
 use crate::invariant::InvariantViolation;

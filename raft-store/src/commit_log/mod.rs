@@ -1,9 +1,9 @@
 //! The CommitLog: the Raft log of one group, whose files also store the messages.
 //!
 //! A single writer appends records to files of bounded size, with group commit. Appended records are readable
-//! immediately. Reading order: [`record`] and `file` (formats), `state` (the in-memory view; `check`), `writer`,
+//! immediately. Reading order: [`record`] and `file` (formats), `state` (the in-memory view; `check`), `ops`, `writer`,
 //! `recovery`, `read`, `stored`; `slots`, `marker`, `index`, `checkpoint` (auxiliary files), `positions`, `open_files`,
-//! `prefill`, `staged`, `install`; `repair`, `scrub` and `rebuild` (corruption).
+//! `prefill`, `prefiller`, `staged`, `install`; `source`, `repair`, `scrub` and `rebuild` (corruption).
 //!
 //! ```text
 //! DIR/vote                                    two slots: term and vote
@@ -44,8 +44,10 @@ mod index;
 mod install;
 mod marker;
 mod open_files;
+mod ops;
 mod positions;
 mod prefill;
+mod prefiller;
 mod read;
 mod rebuild;
 pub mod record;
@@ -55,6 +57,7 @@ mod scan;
 mod scrub;
 mod shared;
 mod slots;
+mod source;
 pub(crate) mod staged;
 mod state;
 mod stored;
@@ -62,12 +65,13 @@ mod tail;
 mod writer;
 
 pub use file::FILE_HEADER_BYTES;
+use ops::{WriterAction, WriterOp};
 use read::Reader;
 pub use rebuild::RebuiltFile;
 pub use record::{Record, RecordKind};
-pub use repair::{FetchedRecords, RecordSource};
 pub use scrub::ScrubProgress;
-use shared::{LogShared, WriterAction, WriterOp};
+use shared::LogShared;
+pub use source::{FetchedRecords, RecordSource};
 pub(crate) use stored::StoredRecord;
 
 pub use crate::deprecated::commit_log::*;
@@ -255,7 +259,7 @@ impl<D: Disk> CommitLog<D> {
     pub fn append(&self, records: Vec<Record>, done: Completion) -> io::Result<()> {
         let shared = self.shared();
         shared.submit(|state| {
-            let mut ops = state.append(shared, records)?;
+            let mut ops = state.append(shared.file_layout(), records)?;
             match ops.last_mut() {
                 Some(op) => op.done = Some(done),
                 None => {
@@ -379,7 +383,7 @@ impl<D: Disk> CommitLog<D> {
             state.waiters.entry(index).or_default().push(sender);
             receiver
         };
-        receiver.await.unwrap_or_else(|_| Err(shared::closed()))
+        receiver.await.unwrap_or_else(|_| Err(ops::closed()))
     }
 
     /// Reads a prefix of the records `from..to`: the record at `from` if it exists, and at most about `max_bytes` after
@@ -554,13 +558,13 @@ impl<D: Disk> CommitLog<D> {
             .lock()
             .failure
             .as_ref()
-            .map(shared::LogFailure::message)
+            .map(ops::LogFailure::message)
     }
 
     /// Returns the invariant violation that closed the log, if any.
     pub fn violation(&self) -> Option<InvariantViolation> {
         let state = self.shared().state.lock();
-        state.failure.as_ref().and_then(shared::LogFailure::violation)
+        state.failure.as_ref().and_then(ops::LogFailure::violation)
     }
 
     /// Completes all queued operations and waits until the writer and the prefill task have ended. Later writes fail;

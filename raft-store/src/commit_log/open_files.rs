@@ -9,18 +9,11 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-use super::file::LogFile;
+use super::file::{LogFile, Part};
 use crate::disk::Disk;
 
 /// Handles of one log, besides those of the writer.
 pub(super) const OPEN_FILES_MAX: usize = 64;
-
-/// Which of a log file's two files a handle is for.
-#[derive(Clone, Copy)]
-pub(super) enum Part {
-    Records,
-    Index,
-}
 
 pub(super) struct OpenFiles<D: Disk>(Mutex<VecDeque<(Weak<LogFile<D>>, Part)>>);
 

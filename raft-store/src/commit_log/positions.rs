@@ -9,36 +9,11 @@ use std::sync::Arc;
 
 use super::file::{FILE_HEADER_BYTES, LogFile};
 use super::index;
+use super::ops::{WriterAction, WriterOp};
 use super::scan::scan;
-use super::shared::{LogShared, WriterAction, WriterOp};
+use super::shared::LogShared;
+use super::state::Positions;
 use crate::disk::{Disk, DiskFile};
-
-/// The log rolls after this many records, so that the positions of a file take at most 2 MiB.
-pub(super) const FILE_RECORDS_MAX: usize = 1 << 19;
-
-/// Where the records of a log file start, relative to its first record.
-#[derive(Debug)]
-pub(super) enum Positions {
-    InMemory(Vec<u32>),
-    /// The index file has the positions of this many records.
-    InIndex(usize),
-}
-
-impl Positions {
-    pub fn records(&self) -> usize {
-        match self {
-            Self::InMemory(offsets) => offsets.len(),
-            Self::InIndex(records) => *records,
-        }
-    }
-
-    pub fn in_memory(&self) -> Option<&Vec<u32>> {
-        match self {
-            Self::InMemory(offsets) => Some(offsets),
-            Self::InIndex(_) => None,
-        }
-    }
-}
 
 /// Returns all positions of a file, verified. Rebuilds a corrupt index.
 pub(super) async fn load<D: Disk>(shared: &Arc<LogShared<D>>, file: &Arc<LogFile<D>>) -> io::Result<Vec<u32>> {

@@ -1,8 +1,8 @@
 //! Prefills log files with zeros ahead of the writer, so that an fsync after an append writes no metadata.
 //!
-//! A background task fills the active file in steps and prepares the next one. [`FileSpace`] coordinates it with the
-//! writer: a range is either being zeroed or claimed by the writer, and a claimed range is never zeroed. Each step is
-//! fsynced separately, so the writer's fsync never finds a backlog of zeros.
+//! The task in `prefiller.rs` fills the active file in steps and prepares the next one. [`FileSpace`] coordinates it
+//! with the writer: a range is either being zeroed or claimed by the writer, and a claimed range is never zeroed. Each
+//! step is fsynced separately, so the writer's fsync never finds a backlog of zeros.
 //!
 //! An append queues on the disk behind a step in flight. Steps are therefore small while appends are small, and run one
 //! at a time as the writer uses up the zeros. Only a new file gets its first zeros all at once.
@@ -12,29 +12,19 @@
 //! Prefilling is only an optimization. It stops when the disk is nearly full, without failing the log. With async
 //! flush no append waits for an fsync, so the task does not run.
 
-use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::file::LogFile;
-use super::shared::LogShared;
-use crate::disk::{Disk, DiskFile};
+use crate::disk::Disk;
 
 /// The minimum and maximum size of a step.
 const STEP_BYTES_MIN: u64 = 128 << 10;
 const STEP_BYTES_MAX: u64 = 1 << 20;
-/// How far the zeros stay ahead of small appends. They are wasted if the appends become large.
-const ZEROS_AHEAD_BYTES: u64 = 1 << 20;
 /// A step covers about this many appends.
 const APPENDS_PER_STEP: u64 = 32;
-
-/// Prefilling leaves this many times [`Disk::zero_ahead`] free on the disk. Reclaiming space needs some of it, and every
-/// log on the disk would otherwise take a window when it opens.
-const FREE_WINDOWS_MIN: u64 = 16;
 
 /// The average append size from which no zeros are written: about the size of the metadata that an append then writes.
 const LARGE_APPEND_BYTES: u64 = 16 << 10;
@@ -56,11 +46,11 @@ impl AverageAppend {
         self.0.store(sum / AVERAGED_APPENDS, Ordering::Relaxed);
     }
 
-    fn is_large(&self) -> bool {
+    pub fn is_large(&self) -> bool {
         self.0.load(Ordering::Relaxed) >= LARGE_APPEND_BYTES
     }
 
-    fn step_bytes(&self) -> u64 {
+    pub fn step_bytes(&self) -> u64 {
         let bytes = APPENDS_PER_STEP * self.0.load(Ordering::Relaxed);
         bytes.next_power_of_two().clamp(STEP_BYTES_MIN, STEP_BYTES_MAX)
     }
@@ -68,28 +58,9 @@ impl AverageAppend {
 
 /// How far prefilling stays ahead of the writer, and its step size. Both are 0 if it is disabled.
 #[derive(Clone, Copy, Debug)]
-struct PrefillWindow {
-    bytes: u64,
-    step: u64,
-}
-
-impl PrefillWindow {
-    fn of<D: Disk>(shared: &LogShared<D>) -> Self {
-        let limit = shared.disk.zero_ahead();
-        let (bytes, step) = (limit.min(ZEROS_AHEAD_BYTES), shared.average_append.step_bytes());
-        Self {
-            bytes,
-            step: step.min(bytes / 2),
-        }
-    }
-}
-
-/// Wakes the prefill task once the writer has used up a step.
-pub(super) fn wake_if_due<D: Disk>(shared: &LogShared<D>, space: &FileSpace) {
-    let due = space.ranges.lock().due(PrefillWindow::of(shared), shared.file_bytes());
-    if due.is_some() && !shared.average_append.is_large() {
-        shared.fill.notify_one();
-    }
+pub(super) struct PrefillWindow {
+    pub bytes: u64,
+    pub step: u64,
 }
 
 /// Tracks which ranges of a file belong to the writer and which to the prefill task.
@@ -180,8 +151,13 @@ impl FileSpace {
         ranges.zeroed.max(ranges.claimed)
     }
 
+    /// Returns whether a step is due.
+    pub fn is_due(&self, window: PrefillWindow, file_bytes: u64) -> bool {
+        self.ranges.lock().due(window, file_bytes).is_some()
+    }
+
     /// Begins the step that is due, if there is one.
-    fn next_step(&self, window: PrefillWindow, file_bytes: u64) -> Option<(u64, u64)> {
+    pub fn next_step(&self, window: PrefillWindow, file_bytes: u64) -> Option<(u64, u64)> {
         let mut ranges = self.ranges.lock();
         let (from, to) = ranges.due(window, file_bytes)?;
         ranges.zeroed = from;
@@ -189,7 +165,7 @@ impl FileSpace {
         Some((from, to))
     }
 
-    fn end_step(&self, filled: bool) {
+    pub fn end_step(&self, filled: bool) {
         let mut ranges = self.ranges.lock();
         if let Some(to) = ranges.filling.take() {
             if filled {
@@ -209,115 +185,6 @@ pub(super) struct PreparedFile<D: Disk> {
     pub path: PathBuf,
     pub directory: PathBuf,
     pub zeroed: u64,
-}
-
-/// The next action of the prefill task.
-pub(super) enum PrefillTask<D: Disk> {
-    Fill(Arc<LogFile<D>>, u64, u64),
-    Prepare(PathBuf),
-    Wait,
-    Stop,
-}
-
-/// Runs the prefill task until the writer stops.
-pub(super) async fn run<D: Disk>(shared: Arc<LogShared<D>>) {
-    loop {
-        let outcome = match next_task(&shared) {
-            PrefillTask::Fill(file, from, to) => fill_step(&shared, &file, from, to).await,
-            PrefillTask::Prepare(directory) => prepare(&shared, directory).await,
-            PrefillTask::Wait => {
-                shared.fill.notified().await;
-                Ok(())
-            }
-            PrefillTask::Stop => return,
-        };
-        if let Err(error) = outcome {
-            shared.fail(&error);
-        }
-    }
-}
-
-fn next_task<D: Disk>(shared: &LogShared<D>) -> PrefillTask<D> {
-    let window = PrefillWindow::of(shared);
-    let file_bytes = shared.file_bytes();
-    let state = shared.state.lock();
-    if state.failure.is_some() || state.writer_ended {
-        return PrefillTask::Stop;
-    }
-    let Some(active) = state.active.clone().filter(|_| !shared.average_append.is_large()) else {
-        return PrefillTask::Wait;
-    };
-    if let Some((from, to)) = active.space.next_step(window, file_bytes) {
-        return PrefillTask::Fill(active, from, to);
-    }
-    let nearly_full = active.space.allocated() >= file_bytes.saturating_sub(window.bytes / 2);
-    if nearly_full && state.prepared.is_none() && !state.prepare_failed {
-        return PrefillTask::Prepare(active.directory.clone());
-    }
-    PrefillTask::Wait
-}
-
-async fn fill_step<D: Disk>(shared: &LogShared<D>, file: &LogFile<D>, from: u64, to: u64) -> io::Result<()> {
-    // Without a handle, the writer has moved on to the next file.
-    let Some(handle) = file.handle() else {
-        file.space.end_step(false);
-        return Ok(());
-    };
-    let outcome = zero(shared, handle.as_ref(), from, to).await;
-    file.space.end_step(outcome.is_ok());
-    match outcome {
-        Err(error) if is_full(&error) => Ok(()),
-        other => other,
-    }
-}
-
-async fn prepare<D: Disk>(shared: &LogShared<D>, directory: PathBuf) -> io::Result<()> {
-    let path = directory.join(format!("prepared-{}.tmp", shared.next_temporary()));
-    let window = PrefillWindow::of(shared);
-    let goal = window.bytes.min(shared.file_bytes());
-    let outcome = async {
-        let file = shared.disk.create(&path).await?;
-        let mut zeroed = 0;
-        while zeroed < goal {
-            let to = (zeroed + window.step).min(goal);
-            zero(shared, &file, zeroed, to).await?;
-            zeroed = to;
-        }
-        Ok(file)
-    }
-    .await;
-    match outcome {
-        Ok(file) => {
-            shared.state.lock().prepared = Some(PreparedFile {
-                file,
-                path,
-                directory,
-                zeroed: goal,
-            })
-        }
-        // The directory is gone if a snapshot replaced the log meanwhile.
-        Err(error) if is_full(&error) || error.kind() == io::ErrorKind::NotFound => {
-            shared.state.lock().prepare_failed = true;
-        }
-        Err(error) => return Err(error),
-    }
-    Ok(())
-}
-
-async fn zero<D: Disk>(shared: &LogShared<D>, file: &D::File, from: u64, to: u64) -> io::Result<()> {
-    let space = shared.disk.space(&shared.directory).await;
-    if space.is_ok_and(|space| space.free < FREE_WINDOWS_MIN * shared.disk.zero_ahead()) {
-        return Err(io::ErrorKind::StorageFull.into());
-    }
-    shared.zeroed_bytes.fetch_add(to - from, Ordering::Relaxed);
-    file.zero_for_appends(from..to).await
-}
-
-fn is_full(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge
-    )
 }
 
 #[cfg(test)]

@@ -6,11 +6,8 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
-use super::file::LogFile;
-use super::open_files::Part;
-use super::record::{PAYLOAD_BYTES_MAX, RECORD_HEADER_BYTES, Record, RecordHeader};
+use super::file::{LogFile, Part, RecordRange};
+use super::record::{PAYLOAD_BYTES_MAX, RECORD_HEADER_BYTES, Record, parse};
 use super::shared::LogShared;
 use super::state::CommitLogState;
 use super::{index, positions, repair};
@@ -22,15 +19,6 @@ const READ_BYTES_MAX: usize = 4 << 20;
 
 /// Positions read from an index file at once.
 const POSITIONS_MAX: usize = 4_096;
-
-/// Consecutive records of one file.
-pub(super) struct RecordRange<D: Disk> {
-    pub file: Arc<LogFile<D>>,
-    pub first_index: u64,
-    /// The log offset of the first record, and the length of each.
-    pub log_offset: u64,
-    pub lengths: Vec<usize>,
-}
 
 /// The records that a read wants from one file.
 pub(super) struct Located<D: Disk> {
@@ -216,9 +204,4 @@ async fn read_range<D: Disk>(shared: &LogShared<D>, range: &RecordRange<D>, read
         at += length;
     }
     Ok(records)
-}
-
-pub(super) fn parse(seed: u32, log_offset: u64, bytes: Bytes) -> Result<Record, Unreadable> {
-    let header = RecordHeader::decode(seed, log_offset, &bytes)?;
-    header.record_in(&bytes).ok_or(Unreadable::Damaged)
 }

@@ -17,9 +17,10 @@ use super::file::{FILE_HEADER_BYTES, FileHeader, LogFile, file_name, index_name,
 use super::marker::Marker;
 use super::record::Record;
 use super::recovery::{damaged, open_without_files, read_file_header, read_index, rewrite_slots};
-use super::repair::{RecordSource, encode_record};
+use super::repair::encode_record;
 use super::scan::{scan, scan_remainder};
 use super::shared::LogShared;
+use super::source::RecordSource;
 use super::state::generation_name;
 use super::{LogOptions, OpenError};
 use crate::disk::{Disk, DiskFile};
@@ -345,7 +346,7 @@ async fn save_vote<D: Disk>(
     };
     let idle = shared.state.lock().idle.take();
     let Some(mut idle) = idle else {
-        return Err(OpenError::Io(super::shared::closed()));
+        return Err(OpenError::Io(super::ops::closed()));
     };
     idle.vote.write(&vote::encode(Some(vote))).await?;
     let mut state = shared.state.lock();

@@ -235,6 +235,12 @@ pub(super) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_be_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }
 
+/// Decodes and verifies the record that is stored at this log offset.
+pub(super) fn parse(seed: u32, log_offset: u64, bytes: Bytes) -> Result<Record, Unreadable> {
+    let header = RecordHeader::decode(seed, log_offset, &bytes)?;
+    header.record_in(&bytes).ok_or(Unreadable::Damaged)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -22,12 +22,12 @@ use std::sync::atomic::Ordering;
 use super::file::{FILE_HEADER_BYTES, FileHeader, LogFile, file_name, index_name, parse_file_name};
 use super::index::{self, FileIndex, IndexSummary};
 use super::marker::Marker;
-use super::positions::Positions;
+use super::ops::IdleWriter;
 use super::record::checksum_seed;
 use super::scan::{FileScan, scan_after, scan_remainder};
-use super::shared::{IdleWriter, LogShared};
+use super::shared::LogShared;
 use super::slots::Slots;
-use super::state::{CommitLogState, FileEntry, generation_name};
+use super::state::{CommitLogState, FileEntry, Positions, generation_name};
 use super::tail::Tail;
 use super::writer::write_index;
 use super::{LogOptions, OpenError, checkpoint};
@@ -157,7 +157,7 @@ pub(super) async fn open_without_files<D: Disk>(
 /// Makes the vote and the marker durable with the values that were read.
 pub(super) async fn rewrite_slots<D: Disk>(shared: &LogShared<D>) -> io::Result<()> {
     let idle = shared.state.lock().idle.take();
-    let mut idle = idle.ok_or_else(super::shared::closed)?;
+    let mut idle = idle.ok_or_else(super::ops::closed)?;
     idle.vote.write_again().await?;
     idle.marker.write_again().await?;
     shared.state.lock().idle = Some(idle);

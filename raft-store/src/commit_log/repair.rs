@@ -4,51 +4,25 @@
 //! place. A crash during the repair leaves a corrupt record that the next read repairs. The copy must have the log id
 //! and length that this log expects; otherwise the record is left unchanged and the reader gets the error.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::future::BoxFuture;
 
-use super::read::{RecordRange, parse};
-use super::record::{RECORD_HEADER_BYTES, Record, RecordHeader};
-use super::shared::{LogShared, WriterAction, WriterOp};
+use super::file::RecordRange;
+use super::ops::{WriterAction, WriterOp};
+use super::record::{RECORD_HEADER_BYTES, Record, RecordHeader, parse};
+use super::shared::LogShared;
 use crate::disk::{Disk, DiskFile};
 use crate::log_id::LogId;
-use crate::vote::StoredVote;
 
 /// The maximum number of unrepaired records that are tracked. Further ones are counted each time they are read.
 const TRACKED_MAX: usize = 4_096;
 
 /// `EIO`: the disk could not read a sector.
 const EIO: i32 = 5;
-
-/// Records fetched from another replica.
-#[derive(Clone, Debug, Default)]
-pub struct FetchedRecords {
-    /// That replica's vote. None of its records has a later term.
-    pub vote: Option<StoredVote>,
-    /// Consecutive committed records.
-    pub records: Vec<Record>,
-}
-
-/// A source of replacements for locally unreadable records.
-pub trait RecordSource: Send + Sync + 'static {
-    /// Fetches a non-empty prefix of the committed records `from..to` from another replica.
-    fn borrow(&self, from: u64, to: u64) -> BoxFuture<'_, io::Result<FetchedRecords>>;
-}
-
-/// The corruption found since the log was opened.
-#[derive(Debug, Default)]
-pub(super) struct CorruptionStats {
-    pub found: AtomicU64,
-    pub repaired: AtomicU64,
-    /// The log indexes of corrupt records that are not repaired yet. Locked during a repair, because many readers may
-    /// hit the same record.
-    pub unrepaired: tokio::sync::Mutex<BTreeSet<u64>>,
-}
 
 /// Returns whether a read error indicates corrupt data on disk.
 fn is_corruption(error: &io::Error) -> bool {

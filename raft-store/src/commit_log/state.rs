@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
@@ -13,14 +14,41 @@ use tokio::sync::oneshot;
 use super::file::{FILE_HEADER_BYTES, FileHeader, LogFile};
 use super::index::FileIndex;
 use super::marker::Marker;
-use super::positions::{FILE_RECORDS_MAX, Positions};
+use super::ops::{IdleWriter, LogFailure, WriterAction, WriterOp, WriterQueue};
 use super::prefill::PreparedFile;
 use super::record::{PAYLOAD_BYTES_MAX, Record};
-use super::shared::{IdleWriter, LogFailure, LogShared, WriterAction, WriterOp, WriterQueue};
 use super::tail::Tail;
 use crate::disk::Disk;
+use crate::identity::GroupIdentity;
 use crate::log_id::LogId;
 use crate::vote::StoredVote;
+
+/// The log rolls after this many records, so that the positions of a file take at most 2 MiB.
+pub(super) const FILE_RECORDS_MAX: usize = 1 << 19;
+
+/// Where the records of a log file start, relative to its first record.
+#[derive(Debug)]
+pub(super) enum Positions {
+    InMemory(Vec<u32>),
+    /// The index file has the positions of this many records.
+    InIndex(usize),
+}
+
+impl Positions {
+    pub fn records(&self) -> usize {
+        match self {
+            Self::InMemory(offsets) => offsets.len(),
+            Self::InIndex(records) => *records,
+        }
+    }
+
+    pub fn in_memory(&self) -> Option<&Vec<u32>> {
+        match self {
+            Self::InMemory(offsets) => Some(offsets),
+            Self::InIndex(_) => None,
+        }
+    }
+}
 
 /// A log file and the positions of its records. Holds at least one record.
 pub(super) struct FileEntry<D: Disk> {
@@ -46,6 +74,14 @@ impl<D: Disk> FileEntry<D> {
     pub fn end_offset(&self) -> u64 {
         self.file.header.first_offset + u64::from(self.end)
     }
+}
+
+/// Determines when an append starts a new file, and that file's directory and header.
+#[derive(Clone, Copy)]
+pub(super) struct FileLayout<'a> {
+    pub directory: &'a Path,
+    pub identity: GroupIdentity,
+    pub file_bytes: u64,
 }
 
 pub(super) type Waiters = BTreeMap<u64, Vec<oneshot::Sender<io::Result<()>>>>;
@@ -99,14 +135,14 @@ impl<D: Disk> CommitLogState<D> {
     }
 
     /// Appends `records` and returns the writes to queue. The caller adds the completion to the last one.
-    pub fn append(&mut self, shared: &LogShared<D>, records: Vec<Record>) -> io::Result<Vec<WriterOp<D>>> {
+    pub fn append(&mut self, layout: FileLayout<'_>, records: Vec<Record>) -> io::Result<Vec<WriterOp<D>>> {
         self.check_order(&records)?;
         let mut ops: Vec<WriterOp<D>> = Vec::new();
         for record in records {
             let bytes = u32::try_from(record.stored_bytes()).expect("payloads are bounded");
             let fits = self.files.back().is_some_and(|entry| {
-                let free = shared
-                    .file_bytes()
+                let free = layout
+                    .file_bytes
                     .saturating_sub(FILE_HEADER_BYTES + u64::from(entry.end));
                 !entry.sealed
                     && entry.next_index() == record.log_id.index
@@ -114,7 +150,7 @@ impl<D: Disk> CommitLogState<D> {
                     && u64::from(bytes) <= free
             });
             if !fits {
-                self.add_file(shared, record.log_id.index);
+                self.add_file(layout, record.log_id.index);
             }
             let entry = self.files.back_mut().expect("just added");
             let log_offset = entry.end_offset();
@@ -178,17 +214,17 @@ impl<D: Disk> CommitLogState<D> {
         Ok(())
     }
 
-    fn add_file(&mut self, shared: &LogShared<D>, first_index: u64) {
+    fn add_file(&mut self, layout: FileLayout<'_>, first_index: u64) {
         if let Some(entry) = self.files.back_mut() {
             entry.sealed = true;
         }
         let header = FileHeader {
-            identity: shared.identity,
+            identity: layout.identity,
             first_offset: self.end_offset,
             first_index,
             previous: self.last,
         };
-        let directory = shared.directory.join(generation_name(self.marker.generation));
+        let directory = layout.directory.join(generation_name(self.marker.generation));
         let file = Arc::new(LogFile::new(&directory, header, 0));
         self.files.push_back(FileEntry {
             file,

@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::read::{RecordRange, locate, parse};
-use super::record::{RECORD_HEADER_BYTES, RecordHeader, RecordKind};
+use super::file::RecordRange;
+use super::read::locate;
+use super::record::{RECORD_HEADER_BYTES, RecordHeader, RecordKind, parse};
 use super::shared::LogShared;
 use crate::disk::{Disk, DiskFile};
 

@@ -10,13 +10,16 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use tokio::sync::oneshot;
 
 use super::file::{FILE_HEADER_BYTES, LogFile};
 use super::marker::Marker;
+use super::ops::{IdleWriter, LogFailure, WriterAction, WriterOp, WriterQueue, closed, complete_all};
 use super::record::{RECORD_HEADER_BYTES, Record, RecordHeader};
-use super::shared::{IdleWriter, LogFailure, LogShared, WriterAction, WriterOp, WriterQueue, closed, complete_all};
+use super::shared::LogShared;
 use super::slots::Slots;
-use super::{Completion, checkpoint, prefill};
+use super::state::CommitLogState;
+use super::{Completion, checkpoint, prefiller};
 use crate::disk::{BLOCK_BYTES, Disk, DiskFile};
 use crate::log_id::LogId;
 use crate::vote;
@@ -43,7 +46,73 @@ struct WriteGroup<D: Disk> {
     bytes: u64,
 }
 
-pub(super) struct LogWriter<D: Disk> {
+impl<D: Disk> LogShared<D> {
+    /// Atomically changes the state and queues the resulting operations. The first call starts the writer and its
+    /// helpers.
+    pub fn submit<T>(
+        self: &Arc<Self>,
+        change: impl FnOnce(&mut CommitLogState<D>) -> io::Result<(T, Vec<WriterOp<D>>)>,
+    ) -> io::Result<T> {
+        let mut state = self.state.lock();
+        if let Some(failure) = &state.failure {
+            return Err(failure.to_error());
+        }
+        if state.closing {
+            return Err(closed());
+        }
+        let (result, ops) = change(&mut state)?;
+        if let Err(found) = state.check() {
+            drop(state);
+            let error = found.into();
+            self.fail(&error);
+            return Err(error);
+        }
+        state.queue.extend(ops);
+        let idle = state.idle.take();
+        drop(state);
+        if let Some(idle) = idle {
+            self.start(idle);
+        }
+        self.wake.notify_one();
+        Ok(result)
+    }
+
+    /// Submits one operation with [`LogShared::submit`] and waits until it is on disk.
+    pub async fn submit_and_wait(
+        self: &Arc<Self>,
+        change: impl FnOnce(&mut CommitLogState<D>) -> io::Result<Option<WriterOp<D>>>,
+    ) -> io::Result<()> {
+        let (sender, receiver) = oneshot::channel();
+        let waits = self.submit(|state| {
+            let Some(mut op) = change(state)? else {
+                return Ok((false, Vec::new()));
+            };
+            op.done = Some(Box::new(move |outcome| {
+                // The caller may have stopped waiting; the operation completed regardless.
+                let _ = sender.send(outcome);
+            }));
+            Ok((true, vec![op]))
+        })?;
+        if waits {
+            receiver.await.unwrap_or_else(|_| Err(closed()))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn start(self: &Arc<Self>, idle: IdleWriter<D>) {
+        let writer = LogWriter::new(self.clone(), idle);
+        self.spawn_writing(run(writer));
+        if self.options.sync && self.disk.zero_ahead() > 0 {
+            self.spawn_writing(prefiller::run(self.clone()));
+        }
+        if !self.options.sync {
+            self.disk.spawn_writer(sync_periodically(self.clone()));
+        }
+    }
+}
+
+struct LogWriter<D: Disk> {
     shared: Arc<LogShared<D>>,
     vote: Slots<D::File>,
     marker: Slots<D::File>,
@@ -239,7 +308,7 @@ impl<D: Disk> LogWriter<D> {
             self.unsynced_bytes += bytes;
             self.shared.state.lock().unsynced = true;
         }
-        prefill::wake_if_due(&self.shared, &file.space);
+        prefiller::wake_if_due(&self.shared, &file.space);
         Ok(())
     }
 
@@ -479,7 +548,7 @@ impl<D: Disk> LogShared<D> {
 }
 
 /// Runs the writer until the log is closed or fails.
-pub(super) async fn run<D: Disk>(mut writer: LogWriter<D>) {
+async fn run<D: Disk>(mut writer: LogWriter<D>) {
     let _end = WriterGuard(writer.shared.clone());
     while let Some(mut queue) = writer.next().await {
         let mut outcome = Ok(());
@@ -499,7 +568,7 @@ pub(super) async fn run<D: Disk>(mut writer: LogWriter<D>) {
 }
 
 /// Queues periodic fsyncs. Used with async flush.
-pub(super) async fn sync_periodically<D: Disk>(shared: Arc<LogShared<D>>) {
+async fn sync_periodically<D: Disk>(shared: Arc<LogShared<D>>) {
     loop {
         shared.disk.pause(UNSYNCED_TIME_MAX).await;
         let written = {

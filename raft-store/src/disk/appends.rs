@@ -16,7 +16,7 @@ use rustix::fs::OFlags;
 use rustix::io::Errno;
 
 use super::BLOCK_BYTES;
-use super::files::{read_exact_at, write_all_at};
+use super::positioned::{read_exact_at, write_all_at};
 
 const BLOCK: usize = BLOCK_BYTES as usize;
 /// The maximum size of one write call.

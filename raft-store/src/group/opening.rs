@@ -11,8 +11,9 @@ use tokio::sync::watch;
 
 use super::status::stop_reason;
 use super::{Engine, EngineTypes, Group, GroupConfig, GroupShared, StopReason};
-use crate::accumulator::{Accumulator, Batching};
+use crate::accumulator::Accumulator;
 use crate::apply::Applier;
+use crate::batching::Batching;
 use crate::blocking;
 use crate::commit_log::{CommitLog, OpenError, RebuiltFile, Record, RecordKind};
 use crate::convert;

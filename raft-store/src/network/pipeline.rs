@@ -17,7 +17,7 @@ use openraft::{AnyError, AsyncRuntime};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
-use crate::accumulator::Batching;
+use crate::batching::Batching;
 use crate::network::codec::{self, RaftResponse};
 use crate::network::commits::CommitNotifier;
 use crate::network::refills::Refills;
