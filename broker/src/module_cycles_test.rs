@@ -1,4 +1,4 @@
-//! Checks that the modules of each crate in this directory import each other in one direction. Cargo does so for crates.
+//! Checks that the modules of each product crate import each other in one direction. Cargo does so for crates.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -58,6 +58,9 @@ fn imports(path: &Path, module: &Module, found: &mut BTreeSet<(Module, Module)>)
 fn no_modules_import_each_other_in_a_cycle() {
     let broker = Path::new(env!("CARGO_MANIFEST_DIR"));
     assert_no_cycle(&broker.join("src"));
+    for name in ["api", "api/client", "controller", "raft-store"] {
+        assert_no_cycle(&broker.join("..").join(name).join("src"));
+    }
     for entry in fs::read_dir(broker).unwrap() {
         let source = entry.unwrap().path().join("src");
         if source.exists() {
@@ -78,5 +81,16 @@ fn assert_no_cycle(source: &Path) {
             break;
         }
     }
-    assert!(left.is_empty(), "{left:?}");
+    let lines: Vec<_> = left
+        .iter()
+        .map(|(from, to)| format!("  {} imports {}", from.join("::"), to.join("::")))
+        .collect();
+    assert!(
+        left.is_empty(),
+        "modules in {} import each other in a cycle:\n{}\n\
+         Move what both sides need into the lower module or a new one, or move the code that needs the upper module \
+         into it. An inline `crate::` or `super::` path only hides the cycle.",
+        source.display(),
+        lines.join("\n")
+    );
 }
