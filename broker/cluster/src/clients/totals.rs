@@ -70,7 +70,13 @@ pub enum MessageType {
 impl MessageType {
     /// Classifies a stored message. Delayed and committed messages keep the properties that made them wait.
     pub fn of(stored_properties: &str) -> Self {
-        let types = properties::iter(stored_properties).filter_map(|(name, value)| match name {
+        // The leader runs this for every message, so it parses only the pairs whose first letters can match.
+        let bytes = stored_properties.as_bytes();
+        let separators = memchr::memchr_iter(properties::PAIR_SEPARATOR as u8, bytes);
+        let starts = [0].into_iter().chain(separators.map(|at| at + 1));
+        let starts = starts.filter(|at| matches!(bytes[*at..], [b'_' | b'D', ..] | [b'T', b'I' | b'R', ..]));
+        let pairs = starts.filter_map(|at| properties::iter(&stored_properties[at..]).next());
+        let types = pairs.filter_map(|(name, value)| match name {
             properties::TRANSACTION_PREPARED if value.eq_ignore_ascii_case("true") => Some(Self::Transaction),
             properties::SHARDING_KEY => Some(Self::Fifo),
             properties::DELAY
@@ -140,7 +146,9 @@ mod tests {
         let label = |pairs: &[(&str, &str)]| MessageType::of(&properties::encode(pairs.iter().copied())).label();
         let (delay, key) = (("TIMER_DELAY_MS", "5"), ("__SHARDINGKEY", "k"));
         assert_eq!(label(&[("TAGS", "DELAY"), ("TRAN_MSG", "false")]), "normal");
-        assert_eq!(label(&[delay]), "delay");
+        for name in ["DELAY", "TIMER_DELAY_SEC", "TIMER_DELAY_MS", "TIMER_DELIVER_MS"] {
+            assert_eq!(label(&[("TAGS", "a"), (name, "5")]), "delay", "{name}");
+        }
         assert_eq!(label(&[delay, key]), "fifo");
         assert_eq!(label(&[delay, key, ("TRAN_MSG", "true")]), "transaction");
     }
