@@ -57,6 +57,7 @@ pub fn render(broker: &Broker, pull_offsets: &HashMap<QueueKey, i64>) -> Result<
         backlogs.add(name, &queues);
         queue_lags.add(name, queues);
     }
+    backlogs.look_up_ages();
     // The encoder rejects a family that has no series yet.
     families.retain(|family| !family.get_metric().is_empty());
     let mut text = String::new();

@@ -448,6 +448,55 @@ impl<'a> QueueIndex<'a> {
     }
 }
 
+/// Finds batches in the indexes of many queues. It shares one cursor, because creating and positioning a cursor is most of
+/// the cost of a lookup.
+pub(crate) struct BatchFinder<'a> {
+    /// Its cursor covers all queues. After a lookup it is at the result, or past the queue.
+    index: QueueIndex<'a>,
+    last: Option<(QueueId, i64)>,
+}
+
+impl<'a> BatchFinder<'a> {
+    /// A seek costs more than this many steps.
+    const STEPS_MAX: usize = 8;
+
+    pub fn new(kv: &'a Kv) -> Self {
+        let cursor = kv.cursor(vec![QUEUE_INDEX], after_prefix(vec![QUEUE_INDEX]));
+        let queue = QueueId(0);
+        Self {
+            index: QueueIndex { cursor, queue },
+            last: None,
+        }
+    }
+
+    /// Returns the batch or block that holds an offset, or else the queue's next one. Fastest in ascending order.
+    pub fn find(&mut self, queue: QueueId, offset: i64) -> io::Result<Option<BatchStart>> {
+        let key = index_key(queue, offset.max(0));
+        let last = self.last.replace((queue, offset));
+        let is_ahead = last.is_some_and(|(last_queue, last_offset)| last_queue == queue && last_offset <= offset);
+        for _ in 0..if is_ahead { Self::STEPS_MAX } else { 0 } {
+            match self.current(queue)? {
+                Some(batch) if batch.end_offset() <= offset => {}
+                found => return Ok(found.map(|batch| batch.start())),
+            }
+            self.index.cursor.step()?;
+        }
+        if !self.index.cursor.seek_back(&key)? {
+            self.index.cursor.seek(&key)?;
+        } else if self.current(queue)?.is_none_or(|batch| batch.end_offset() <= offset) {
+            self.index.cursor.step()?;
+        }
+        Ok(self.current(queue)?.map(|batch| batch.start()))
+    }
+
+    fn current(&self, queue: QueueId) -> io::Result<Option<IndexRecord<'_>>> {
+        match self.index.cursor.item() {
+            Some((key, _)) if key[1..].starts_with(&queue.0.to_be_bytes()) => self.index.batch(),
+            _ => Ok(None),
+        }
+    }
+}
+
 fn corrupt_record() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "queue index record is corrupt")
 }

@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, HashMap};
 
 use flotilla_api::names::RETRY_PREFIX;
 use flotilla_cluster::context::lags::QueueLag;
-use flotilla_cluster::context::pulled_queues::{QueueKey, name_hash};
+use flotilla_cluster::context::pulled_queues::QueueKey;
 use flotilla_cluster::context::{Broker, RoutingKey};
-use flotilla_service::leader::progress::store_time;
 
 /// Maximum pairs of consumer group and topic. Each takes about 1 KiB of a scrape.
 pub const BACKLOGS_MAX: usize = 50_000;
+/// The number of pending lookups at which they are made.
+const LOOKUPS_MAX: usize = 65_536;
 
 /// The unconsumed messages of a consumer group in the queues of a topic that this node leads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,13 +25,21 @@ pub struct Backlog {
     pub queueing_ms: i64,
 }
 
+/// A message whose age counts for a backlog.
+struct Lookup {
+    /// The index in [`Backlogs::found`].
+    backlog: usize,
+    queue: u32,
+    offset: i64,
+    is_undelivered: bool,
+}
+
 pub struct Backlogs<'a> {
     broker: &'a Broker,
     pull_offsets: &'a HashMap<QueueKey, i64>,
-    now_ms: i64,
-    /// Ages by topic hash, queue and offset. Each costs an index lookup, and many groups are often at the same offset.
-    ages: HashMap<(u64, u32, i64), i64>,
-    /// By consumer group and topic.
+    /// Collected, because the store makes many lookups much faster together than one by one.
+    lookups: Vec<Lookup>,
+    /// By consumer group and topic. The ages are complete after [`Self::look_up_ages`].
     pub found: Vec<(&'a str, String, Backlog)>,
     pub omitted: usize,
 }
@@ -40,8 +49,7 @@ impl<'a> Backlogs<'a> {
         Self {
             broker,
             pull_offsets,
-            now_ms: broker.clock.now_ms(),
-            ages: HashMap::new(),
+            lookups: Vec::new(),
             found: Vec::new(),
             omitted: 0,
         }
@@ -49,50 +57,88 @@ impl<'a> Backlogs<'a> {
 
     /// Adds all queues of a consumer group.
     pub fn add(&mut self, consumer_group: &'a str, queues: &[QueueLag]) {
-        let mut topics: BTreeMap<&str, Backlog> = BTreeMap::new();
+        let mut topics: BTreeMap<&str, Option<usize>> = BTreeMap::new();
         // RocketMQ leaves out the retry topic.
         for queue in queues.iter().filter(|queue| !queue.topic.starts_with(RETRY_PREFIX)) {
-            let backlog = topics.entry(&queue.topic).or_default();
+            let at = *topics
+                .entry(&queue.topic)
+                .or_insert_with(|| self.begin(consumer_group, &queue.topic));
             // As in RocketMQ, a group without an offset has no lag. A broadcasting group never has one.
-            if queue.consumer_offset.is_none() || queue.messages() == 0 || self.found.len() >= BACKLOGS_MAX {
+            let Some(at) = at.filter(|_| queue.consumer_offset.is_some() && queue.messages() > 0) else {
                 continue;
-            }
+            };
             let pulled = self
                 .pull_offsets
                 .get(&QueueKey::new(consumer_group, &queue.topic, queue.queue));
             let (ready, in_flight, undelivered_from) = split(queue, pulled.copied());
+            let (.., backlog) = &mut self.found[at];
             backlog.ready += ready;
             backlog.in_flight += in_flight;
-            backlog.lag_ms = backlog.lag_ms.max(self.age_ms(queue, queue.next));
-            backlog.queueing_ms = backlog.queueing_ms.max(self.age_ms(queue, undelivered_from));
+            for (offset, is_undelivered) in [(queue.next, false), (undelivered_from, true)] {
+                self.lookups.extend((offset < queue.max_offset).then_some(Lookup {
+                    backlog: at,
+                    queue: queue.queue,
+                    offset,
+                    is_undelivered,
+                }));
+            }
+            if self.lookups.len() >= LOOKUPS_MAX {
+                self.look_up_ages();
+            }
         }
-        let room = BACKLOGS_MAX - self.found.len();
-        self.omitted += topics.len().saturating_sub(room);
-        let kept = topics.into_iter().take(room);
-        self.found
-            .extend(kept.map(|(topic, backlog)| (consumer_group, topic.to_owned(), backlog)));
     }
 
-    /// Returns the age of the message at an offset, or 0 at the end of the queue.
-    fn age_ms(&mut self, lag: &QueueLag, offset: i64) -> i64 {
-        if offset >= lag.max_offset {
-            return 0;
+    /// Adds an empty backlog and returns its index, unless the limit is reached.
+    fn begin(&mut self, consumer_group: &'a str, topic: &str) -> Option<usize> {
+        if self.found.len() >= BACKLOGS_MAX {
+            self.omitted += 1;
+            return None;
         }
-        let (broker, now_ms, topic, queue) = (self.broker, self.now_ms, lag.topic.as_str(), lag.queue);
-        *self.ages.entry((name_hash(topic), queue, offset)).or_insert_with(|| {
-            let local = broker.replica_of(RoutingKey::Segment(topic, queue, offset));
-            let exact = local.and_then(|replica| store_time(&replica, topic, queue, offset).ok().flatten());
-            // An earlier segment may have no replica here. Its messages are older than those of the open segment.
-            let at_most = || {
-                let open = broker.replica_of(RoutingKey::Queue(topic, queue))?;
-                let bounds = open.state.queue_bounds(topic, queue)?;
-                [bounds.min_store_time, bounds.last_store_time]
-                    .into_iter()
-                    .find(|at| *at > 0)
-            };
-            exact.or_else(at_most).map_or(0, |at| (now_ms - at).max(0))
-        })
+        self.found.push((consumer_group, topic.to_owned(), Backlog::default()));
+        Some(self.found.len() - 1)
     }
+
+    /// Makes the pending lookups, and adds their results to the backlogs.
+    pub fn look_up_ages(&mut self) {
+        let (broker, now_ms) = (self.broker, self.broker.clock.now_ms());
+        let mut by_raft_group: BTreeMap<_, Vec<Lookup>> = BTreeMap::new();
+        for lookup in self.lookups.drain(..) {
+            let key = RoutingKey::Segment(&self.found[lookup.backlog].1, lookup.queue, lookup.offset);
+            by_raft_group
+                .entry(broker.directory.owner(key))
+                .or_default()
+                .push(lookup);
+        }
+        for (raft_group, lookups) in by_raft_group {
+            let wanted = lookups.iter();
+            let wanted = wanted.map(|lookup| (self.found[lookup.backlog].1.as_str(), lookup.queue, lookup.offset));
+            let local = raft_group.and_then(|raft_group| broker.replicas.get(raft_group));
+            let local = local.filter(|replica| replica.is_caught_up());
+            let exact = local.and_then(|replica| replica.state.store_times(&wanted.collect::<Vec<_>>()).ok());
+            let mut exact = exact.into_iter().flatten();
+            for lookup in lookups {
+                let (_, topic, backlog) = &mut self.found[lookup.backlog];
+                let stored = exact.next().flatten();
+                let stored = stored.or_else(|| open_segment_time(broker, topic, lookup.queue));
+                let age_ms = if lookup.is_undelivered {
+                    &mut backlog.queueing_ms
+                } else {
+                    &mut backlog.lag_ms
+                };
+                *age_ms = stored.map_or(0, |at| now_ms - at).max(*age_ms);
+            }
+        }
+    }
+}
+
+/// Returns the earliest store time in a queue's open segment. It stands in for the older messages of an earlier segment
+/// that has no replica here.
+fn open_segment_time(broker: &Broker, topic: &str, queue: u32) -> Option<i64> {
+    let open = broker.replica_of(RoutingKey::Queue(topic, queue))?;
+    let bounds = open.state.queue_bounds(topic, queue)?;
+    [bounds.min_store_time, bounds.last_store_time]
+        .into_iter()
+        .find(|at| *at > 0)
 }
 
 /// Returns the ready and the in-flight messages of a queue, and the first offset that was never delivered.

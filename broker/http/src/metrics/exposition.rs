@@ -44,35 +44,53 @@ impl<'a> Series<'a> {
 
     /// Writes a counter or gauge. `labels` has a value for each label of the family.
     pub fn put(&mut self, labels: &[&str], value: impl Display) {
-        self.line("", labels, None, &value);
+        self.out.extend([self.family.name, "{", self.common]);
+        put_labels(self.out, self.family, labels);
+        self.end_line(&value);
+    }
+
+    /// Like [`Self::put`], with the result of [`put_labels`]. Encoding labels is most of the cost of a line.
+    pub fn put_encoded(&mut self, labels: &str, value: impl Display) {
+        self.line("", labels, &value);
     }
 
     pub fn put_histogram(&mut self, labels: &[&str], bounds: &Bounds, histogram: &Histogram) {
-        let mut count = 0;
-        for (bound, in_bucket) in bounds.iter().zip(histogram.buckets) {
+        let (mut encoded, mut count) = (String::new(), 0);
+        put_labels(&mut encoded, self.family, labels);
+        let without_bound = encoded.len();
+        for (bound, in_bucket) in bounds.iter().map(Some).chain([None]).zip(histogram.buckets) {
             count += in_bucket;
-            // With a decimal point, as RocketMQ writes it: queries select buckets by this text.
-            self.line("_bucket", labels, Some(&format_args!("{bound}.0")), &count);
+            let _ = match bound {
+                // With a decimal point, as RocketMQ writes it: queries select buckets by this text.
+                Some(bound) => write!(encoded, "le=\"{bound}.0\","),
+                None => write!(encoded, "le=\"+Inf\","),
+            };
+            self.line("_bucket", &encoded, &count);
+            encoded.truncate(without_bound);
         }
-        self.line("_bucket", labels, Some(&"+Inf"), &histogram.count());
-        self.line("_count", labels, None, &histogram.count());
-        self.line("_sum", labels, None, &histogram.sum);
+        self.line("_count", &encoded, &count);
+        self.line("_sum", &encoded, &histogram.sum);
     }
 
-    fn line(&mut self, suffix: &str, labels: &[&str], bound: Option<&dyn Display>, value: &dyn Display) {
-        debug_assert_eq!(labels.len(), self.family.labels.len(), "{}", self.family.name);
-        self.out.extend([self.family.name, suffix, "{", self.common]);
-        for (name, value) in self.family.labels.iter().zip(labels) {
-            put_label(self.out, name, value);
-        }
-        if let Some(bound) = bound {
-            let _ = write!(self.out, "le=\"{bound}\",");
-        }
+    fn line(&mut self, suffix: &str, labels: &str, value: &dyn Display) {
+        self.out.extend([self.family.name, suffix, "{", self.common, labels]);
+        self.end_line(value);
+    }
+
+    fn end_line(&mut self, value: &dyn Display) {
         // Replaces the last comma, or removes the opening brace if there are no labels.
         if self.out.pop() == Some(',') {
             self.out.push('}');
         }
         let _ = writeln!(self.out, " {value}");
+    }
+}
+
+/// Appends a value for each label of the family.
+pub fn put_labels(out: &mut String, family: Family, values: &[&str]) {
+    debug_assert_eq!(values.len(), family.labels.len(), "{}", family.name);
+    for (name, value) in family.labels.iter().zip(values) {
+        put_label(out, name, value);
     }
 }
 

@@ -13,7 +13,7 @@ use flotilla_controller::metadata::Metadata;
 use flotilla_state::waiting::WaitingId;
 
 use super::backlog::{Backlog, Backlogs};
-use super::exposition::{Family, Series, put_label};
+use super::exposition::{Family, Series, put_label, put_labels};
 use super::families;
 
 /// Waiting messages read per lock acquisition. The lock blocks the Raft group's apply.
@@ -109,10 +109,20 @@ impl Page<'_> {
             (families::LAG_LATENCY_WITH_UNIT, |backlog| backlog.lag_ms),
             (families::QUEUEING_LATENCY, |backlog| backlog.queueing_ms),
         ];
+        let encoded = backlogs.iter().map(|(group, topic, backlog)| {
+            let mut labels = String::new();
+            put_labels(
+                &mut labels,
+                families::LAG,
+                &[group, topic, is_system(group, topic), flag(false)],
+            );
+            (labels, *backlog)
+        });
+        let encoded: Vec<_> = encoded.collect();
         for (family, part) in parts {
             let mut series = self.begin(family);
-            for (group, topic, backlog) in backlogs {
-                series.put(&[group, topic, is_system(group, topic), flag(false)], part(*backlog));
+            for (labels, backlog) in &encoded {
+                series.put_encoded(labels, part(*backlog));
             }
         }
     }

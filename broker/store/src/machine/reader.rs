@@ -11,6 +11,7 @@ pub mod light;
 pub mod links;
 pub mod paged;
 pub mod repair;
+mod store_times;
 pub mod tiers;
 pub mod waiting;
 

@@ -42,6 +42,29 @@ fn offset_by_time_returns_lower_and_upper_boundaries() {
 }
 
 #[test]
+fn store_times_of_many_messages_equal_single_lookups() {
+    let root = tempfile::tempdir().unwrap();
+    let mut node = Node::open(root.path().join("n"));
+    node.apply(&[assign_topic("A", 3), assign_topic("B", 1)]);
+    for time in 1..=40 {
+        let a = |queue| message("A", queue, time, "k");
+        node.apply(&[a(0), a(0), a(2)]);
+        node.apply(&[message("B", 0, time, "k")]);
+    }
+    // Adjacent offsets are found by steps, distant ones by seeks.
+    for stride in [1, 3, 29] {
+        let queues = [("B", 0), ("A", 2), ("A", 1), ("A", 0), ("unknown", 0)].into_iter();
+        let offsets = || (0..83).rev().step_by(stride).chain([0, 0]);
+        let wanted = queues.flat_map(|(topic, queue)| offsets().map(move |offset| (topic, queue, offset)));
+        let wanted: Vec<_> = wanted.collect();
+        let single = |&(topic, queue, offset)| Some(located(&node.reader, topic, queue, offset, 1).first()?.3);
+        let expected: Vec<_> = wanted.iter().map(single).collect();
+        assert!(expected.contains(&Some(1)) && expected.contains(&None));
+        assert_eq!(node.reader.store_times(&wanted).unwrap(), expected);
+    }
+}
+
+#[test]
 fn lookup_by_time_follows_arrival_order_after_clock_set_back() {
     const AHEAD: i64 = 900_000_000;
     let root = tempfile::tempdir().unwrap();
