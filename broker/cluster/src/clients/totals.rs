@@ -75,7 +75,9 @@ impl MessageType {
         let separators = memchr::memchr_iter(properties::PAIR_SEPARATOR as u8, bytes);
         let starts = [0].into_iter().chain(separators.map(|at| at + 1));
         let starts = starts.filter(|at| matches!(bytes[*at..], [b'_' | b'D', ..] | [b'T', b'I' | b'R', ..]));
-        let pairs = starts.filter_map(|at| properties::iter(&stored_properties[at..]).next());
+        // One pair at a time: the iterator skips malformed pairs, so on the whole rest it would take quadratic time.
+        let pairs = starts.filter_map(|at| stored_properties[at..].split(properties::PAIR_SEPARATOR).next());
+        let pairs = pairs.flat_map(properties::iter);
         let types = pairs.filter_map(|(name, value)| match name {
             properties::TRANSACTION_PREPARED if value.eq_ignore_ascii_case("true") => Some(Self::Transaction),
             properties::SHARDING_KEY => Some(Self::Fifo),
@@ -151,5 +153,7 @@ mod tests {
         }
         assert_eq!(label(&[delay, key]), "fifo");
         assert_eq!(label(&[delay, key, ("TRAN_MSG", "true")]), "transaction");
+        let malformed = "D\u{2}".repeat(1 << 18) + "DELAY\u{1}3";
+        assert_eq!(MessageType::of(&malformed), MessageType::Delay);
     }
 }
