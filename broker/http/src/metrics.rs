@@ -53,7 +53,10 @@ pub fn render(broker: &Broker, pull_offsets: &HashMap<QueueKey, i64>) -> Result<
     for name in metadata.subscription_groups.keys() {
         let topics = lags::topics_of(broker, name);
         let queues = led.iter().flat_map(|replica| lags::of_replica(replica, name, &topics));
-        let queues: Vec<_> = queues.collect();
+        let mut queues: Vec<_> = queues.collect();
+        // A queue that moves between the reads of two replicas is open in both. Its later segment ends last.
+        queues.sort_unstable_by(|a, b| (&a.topic, a.queue, b.max_offset).cmp(&(&b.topic, b.queue, a.max_offset)));
+        queues.dedup_by(|a, b| a.queue == b.queue && a.topic == b.topic);
         backlogs.add(name, &queues);
         queue_lags.add(name, queues);
     }

@@ -9,7 +9,7 @@ use flotilla_cluster::context::{Broker, RoutingKey};
 
 /// Maximum pairs of consumer group and topic. Each takes about 1 KiB of a scrape.
 pub const BACKLOGS_MAX: usize = 50_000;
-/// The number of pending lookups at which they are made.
+/// Maximum pending lookups, which bounds the memory of a scrape.
 const LOOKUPS_MAX: usize = 65_536;
 
 /// The unconsumed messages of a consumer group in the queues of a topic that this node leads.
@@ -114,7 +114,7 @@ impl<'a> Backlogs<'a> {
             let wanted = wanted.map(|lookup| (self.found[lookup.backlog].1.as_str(), lookup.queue, lookup.offset));
             let local = raft_group.and_then(|raft_group| broker.replicas.get(raft_group));
             let local = local.filter(|replica| replica.is_caught_up());
-            let exact = local.and_then(|replica| replica.state.store_times(&wanted.collect::<Vec<_>>()).ok());
+            let exact = local.map(|replica| replica.state.store_times(&wanted.collect::<Vec<_>>()));
             let mut exact = exact.into_iter().flatten();
             for lookup in lookups {
                 let (_, topic, backlog) = &mut self.found[lookup.backlog];

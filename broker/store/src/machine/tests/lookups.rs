@@ -60,7 +60,7 @@ fn store_times_of_many_messages_equal_single_lookups() {
         let single = |&(topic, queue, offset)| Some(located(&node.reader, topic, queue, offset, 1).first()?.3);
         let expected: Vec<_> = wanted.iter().map(single).collect();
         assert!(expected.contains(&Some(1)) && expected.contains(&None));
-        assert_eq!(node.reader.store_times(&wanted).unwrap(), expected);
+        assert_eq!(node.reader.store_times(&wanted), expected);
     }
 }
 
