@@ -35,6 +35,7 @@ at run time.
 {{- $replaces = or $replaces (ne $now (dig "metadata" "annotations" "checksum/pods" "" $set)) }}
 {{- end }}
 {{- if and $replaces (gt $wait 0) }}
+{{- /* `admin health` under its old name: a rollback runs the image of an earlier release. */}}
 {{- $arguments := list "admin" "whole" "--wait" (printf "%ds" $wait) }}
 {{- /* Without a ready node there is no quorum to protect. Images before 0.3.0 lack the flag and always accept that. */}}
 {{- if not (or (dig "status" "readyReplicas" 0 $nodes) (include "flotilla.oldImage" .)) }}

@@ -14,7 +14,7 @@ use crate::progress;
 
 /// How long the servers may take to start, and a run to end after its duration.
 const TIMEOUT: Duration = Duration::from_secs(240);
-/// As in row G10.
+/// As in the row `json`.
 const ORDER_BYTES: usize = 400;
 /// The generator sends these orders in turn. Together they are far larger than the window of any compressor here.
 const ORDERS: usize = 100_000;

@@ -64,7 +64,7 @@ const NAMES: &[(&str, &str)] = &[
     ("D1", "delayed-burst"),
     ("D2", "delayed-restart"),
     ("M1", "mirror"),
-    ("S1", "queue-moves"),
+    ("S1", "moves-under-load"),
 ];
 
 /// Returns the id of the row that has this name or id.

@@ -1,4 +1,4 @@
-//! Cases that need a minute or more, or much memory: row H2 of `make soak`.
+//! Cases that need a minute or more, or much memory: row `slow-grpc` of `make soak`.
 
 use std::time::{Duration, Instant};
 
