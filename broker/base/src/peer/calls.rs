@@ -585,6 +585,8 @@ mod tests {
             let poll = calls.enqueue((CallKind::LongPoll, Bytes::new()).into(), Instant::now() + HANG);
             polls.push(poll.await.unwrap());
             requests.receive().await.unwrap().unwrap();
+            // The peer sends no probe responses, so on a slow machine it would count as unresponsive during this loop.
+            calls.pending.lock().unanswered_since = None;
         }
         drop(polls);
         for _ in 0..2 * WRITER_QUEUE_MAX {
