@@ -45,7 +45,10 @@ fn file_format_matches_first_release() {
     let table = files.iter().find(|path| path.extension().is_some_and(|e| e == "sst"));
     let table = std::fs::read(table.unwrap()).unwrap();
     // Before the magic number at the end.
-    assert_eq!(table[table.len() - 12..table.len() - 8], TABLE_VERSION.to_le_bytes());
+    assert_eq!(
+        table[table.len() - 12..table.len() - 8],
+        options::TABLE_VERSION.to_le_bytes()
+    );
 }
 
 #[test]

@@ -36,6 +36,7 @@ mod refound;
 mod replicas;
 mod restore;
 mod users;
+mod validation;
 
 pub use command::{Command, CommandDecodeError};
 use limits::{

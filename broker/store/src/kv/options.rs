@@ -1,0 +1,108 @@
+//! Configures RocksDB: the table format, and the memory that the stores of a process share.
+
+use std::sync::OnceLock;
+
+use rocksdb::{
+    BlockBasedIndexType, BlockBasedOptions, Cache, ChecksumType, DBCompressionType, DataBlockIndexType, LogLevel,
+    Options, WriteBufferManager,
+};
+
+/// RocksDB table format version. The first release wrote it, and RocksDB 10.4 reads nothing higher. Raise it only when
+/// every release that a cluster may roll back to can read the new version.
+pub(super) const TABLE_VERSION: i32 = 7;
+
+/// Bits per key in a table's Bloom filter.
+pub(super) const BLOOM_BITS: f64 = 10.0;
+
+/// One in this many entries of a table's index is stored whole, and the others as differences. RocksDB's default of 1
+/// makes the indexes, which stay in the block cache, several times as large.
+const INDEX_RESTART_INTERVAL: i32 = 16;
+
+/// Memory shared by all stores of this process.
+struct SharedBudget {
+    /// Blocks, index blocks and filters.
+    blocks: Cache,
+    /// Limits the memtable memory of all stores. Above the limit, the store that is being written to flushes.
+    memtables: WriteBufferManager,
+}
+
+static MEMORY: OnceLock<SharedBudget> = OnceLock::new();
+
+/// Bytes of the block cache, and of the memtables, in a process that never calls [`limit_memory`].
+const DEFAULT_BUDGET_BYTES: usize = 256 << 20;
+
+/// Sets the bytes that all stores of this process share. Has no effect after the first call or once a store was opened.
+pub fn limit_memory(block_cache: usize, memtables: usize) {
+    MEMORY.get_or_init(|| SharedBudget::new(block_cache, memtables));
+}
+
+fn shared_budget() -> &'static SharedBudget {
+    MEMORY.get_or_init(|| SharedBudget::new(DEFAULT_BUDGET_BYTES, DEFAULT_BUDGET_BYTES))
+}
+
+impl SharedBudget {
+    fn new(block_cache: usize, memtables: usize) -> Self {
+        Self {
+            blocks: Cache::new_lru_cache(block_cache),
+            memtables: WriteBufferManager::new_write_buffer_manager(memtables, false),
+        }
+    }
+}
+
+/// Memory and file limits of one store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KvSettings {
+    /// Size of a memtable in bytes.
+    pub memtable_bytes: usize,
+    /// Maximum number of memtables, including the active one.
+    pub memtables_max: i32,
+    /// Maximum number of open files.
+    pub open_files_max: i32,
+}
+
+impl Default for KvSettings {
+    fn default() -> Self {
+        Self {
+            memtable_bytes: 16 << 20,
+            memtables_max: 3,
+            open_files_max: 400,
+        }
+    }
+}
+
+pub(super) fn options(settings: &KvSettings) -> Options {
+    let mut blocks = BlockBasedOptions::default();
+    blocks.set_block_cache(&shared_budget().blocks);
+    blocks.set_bloom_filter(BLOOM_BITS, false);
+    blocks.set_cache_index_and_filter_blocks(true);
+    blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
+    // A newer RocksDB may default to a version that an older one cannot read.
+    blocks.set_format_version(TABLE_VERSION);
+    blocks.set_checksum_type(ChecksumType::XXH3);
+    blocks.set_index_type(BlockBasedIndexType::BinarySearch);
+    blocks.set_index_block_restart_interval(INDEX_RESTART_INTERVAL);
+    blocks.set_data_block_index_type(DataBlockIndexType::BinarySearch);
+
+    // Evicts the index and filter of a table that a compaction has replaced. Every new table brings them into the
+    // cache, which writes alone would otherwise fill with dead blocks. The Rust binding has no setter for this option.
+    let mut options = Options::default()
+        .get_options_from_string("uncache_aggressiveness=1")
+        .expect("RocksDB has this option since 9.4");
+    options.create_if_missing(true);
+    options.set_block_based_table_factory(&blocks);
+    options.set_compression_type(DBCompressionType::None);
+    options.set_write_buffer_size(settings.memtable_bytes);
+    options.set_write_buffer_manager(&shared_budget().memtables);
+    options.set_max_write_buffer_number(settings.memtables_max);
+    options.set_max_open_files(settings.open_files_max);
+    options.set_max_background_jobs(2);
+    // Almost all writes come from apply, one at a time, so the cheaper memtable without concurrent inserts is enough.
+    options.set_allow_concurrent_memtable_write(false);
+    options.set_bytes_per_sync(1 << 20);
+    options.set_log_level(LogLevel::Warn);
+    options.set_keep_log_file_num(2);
+    options.set_max_log_file_size(1 << 20);
+    options.set_stats_dump_period_sec(0);
+    options.set_stats_persist_period_sec(0);
+    options
+}
