@@ -1,5 +1,7 @@
 //! Looks up the store times of many messages at once, for the metrics of the lag's age.
 
+use tracing::warn;
+
 use super::{SegmentView, StateReader};
 use crate::queue_index::BatchFinder;
 
@@ -22,14 +24,15 @@ impl StateReader {
             }
         }
         lookups.sort_unstable_by_key(|(offset, view, _)| (view.queue.0, *offset));
-        let mut times = vec![None; wanted.len()];
+        let (mut times, mut failure) = (vec![None; wanted.len()], None);
         for some in lookups.chunks(LOOKUPS_PER_LOCK) {
             let Ok(kv) = self.shared.kv() else { break };
             // Created after the views, so that it sees every batch that they count as indexed.
             let mut finder = BatchFinder::new(&kv);
             for (offset, view, number) in some {
                 let indexed = (*offset < view.indexed_end()).then(|| finder.find(view.queue, *offset));
-                let Ok(indexed) = indexed.unwrap_or(Ok(None)) else {
+                let indexed = indexed.unwrap_or(Ok(None));
+                let Ok(indexed) = indexed.map_err(|error| failure = Some(error)) else {
                     finder = BatchFinder::new(&kv);
                     continue;
                 };
@@ -39,6 +42,9 @@ impl StateReader {
                     last.map(|(_, batch)| batch.store_time)
                 });
             }
+        }
+        if let Some(error) = failure {
+            warn!(%error, "failed to look up store times; the age of some consumer lag is overestimated");
         }
         times
     }
