@@ -4,15 +4,15 @@
 //! send.
 
 use std::collections::BTreeMap;
-use std::io::Write as _;
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use flotilla_api::message;
-use flotilla_api::remoting::frame::{self, RemotingCommand};
+use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::signature::Signer;
+use flotilla_client::blocking::{self, BlockingClient};
 
 use crate::history::{Dump, QueueDump};
 use crate::{retry, timing, wait};
@@ -21,8 +21,6 @@ use crate::{retry, timing, wait};
 pub const CALL: Duration = Duration::from_secs(10);
 /// How long a read of a whole topic may wait for a node that lags behind.
 const CATCH_UP: Duration = Duration::from_secs(30);
-/// Bytes read from the socket at a time.
-const READ_BYTES: usize = 64 * 1024;
 /// Messages asked for at a time.
 const PULL_MESSAGES: i32 = 32;
 
@@ -50,10 +48,8 @@ const PULL_WITH_SUBSCRIPTION: i32 = 4;
 
 /// One connection to one node.
 pub struct Client {
-    stream: TcpStream,
-    buffer: BytesMut,
-    next_opaque: i32,
-    signer: Option<Signer>,
+    connection: BlockingClient,
+    timeout: Duration,
     /// Whether idempotent requests are retried after a transient failure.
     retries: bool,
 }
@@ -76,22 +72,17 @@ impl Client {
 
     /// Connects to the remoting address of a node. `timeout` applies to the connection attempt and to each call.
     pub fn connect_to(address: SocketAddr, timeout: Duration) -> Result<Self> {
-        let stream = TcpStream::connect_timeout(&address, timeout).with_context(|| format!("connect to {address}"))?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(timeout))?;
-        stream.set_write_timeout(Some(timeout))?;
+        let stream = blocking::connect(address, timeout).with_context(|| format!("connect to {address}"))?;
         Ok(Self {
-            stream,
-            buffer: BytesMut::new(),
-            next_opaque: 1,
-            signer: None,
+            connection: BlockingClient::new(stream, None),
+            timeout,
             retries: false,
         })
     }
 
     /// Signs all subsequent requests.
     pub fn sign_in(&mut self, user: &str, password: &str) {
-        self.signer = Some(Signer::new(user, password));
+        self.connection.signer = Some(Signer::new(user, password));
     }
 
     /// Sends a request and waits for its response.
@@ -111,16 +102,16 @@ impl Client {
 
     /// Sends a request and returns its id.
     pub fn ask(&mut self, request: RemotingCommand) -> Result<i32> {
-        Ok(self.ask_together([request])?[0])
+        self.connection.send(request).context("write the request")
     }
 
     /// Sends several requests in one write, and waits for their responses.
     pub fn call_together(&mut self, requests: Vec<RemotingCommand>) -> Result<Vec<RemotingCommand>> {
-        let asked = self.ask_together(requests)?;
+        let asked = self.connection.send_all(requests).context("write the requests")?;
         let mut answers = Vec::new();
         while answers.len() < asked.len() {
-            let answer = self.next().context("wait for answers")?;
-            if answer.is_response() && asked.contains(&answer.opaque) {
+            let answer = self.connection.receive(self.timeout).context("wait for answers")?;
+            if asked.contains(&answer.opaque) {
                 answers.push(answer);
             }
         }
@@ -129,58 +120,24 @@ impl Client {
         Ok(answers)
     }
 
-    fn ask_together(&mut self, requests: impl IntoIterator<Item = RemotingCommand>) -> Result<Vec<i32>> {
-        let (mut asked, mut out) = (Vec::new(), BytesMut::new());
-        for mut request in requests {
-            request.opaque = self.next_opaque;
-            self.next_opaque = self.next_opaque.wrapping_add(1);
-            if let Some(signer) = &self.signer {
-                signer.sign(&mut request);
-            }
-            request.encode(&mut out);
-            asked.push(request.opaque);
-        }
-        self.stream.write_all(&out).context("write the request")?;
-        Ok(asked)
-    }
-
     /// Waits for the response to the request with id `opaque`.
     pub fn answer(&mut self, opaque: i32) -> Result<RemotingCommand> {
-        loop {
-            let answer = self.next().context("wait for the answer")?;
-            if answer.is_response() && answer.opaque == opaque {
-                return Ok(answer);
-            }
-        }
-    }
-
-    fn next(&mut self) -> Result<RemotingCommand> {
-        loop {
-            if let Some(frame) = frame::decode(&mut self.buffer)? {
-                return Ok(frame);
-            }
-            let mut bytes = [0; READ_BYTES];
-            let count = retry::read(&mut self.stream, &mut bytes)?;
-            ensure!(count > 0, "the node closed the connection");
-            self.buffer.extend_from_slice(&bytes[..count]);
-        }
+        self.connection
+            .response_to(opaque, self.timeout)
+            .context("wait for the answer")
     }
 
     /// Waits for a server request with this code, discarding all others.
     pub fn asked(&mut self, code: i32) -> Result<RemotingCommand> {
-        loop {
-            let frame = self.next().context("wait for a request")?;
-            if !frame.is_response() && frame.code == code {
-                return Ok(frame);
-            }
-        }
+        let is_wanted = |frame: &RemotingCommand| !frame.is_response() && frame.code == code;
+        self.connection
+            .wait_for(self.timeout, is_wanted)
+            .context("wait for a request")
     }
 
     /// Responds to a server request.
     pub fn reply(&mut self, answer: &RemotingCommand) -> Result<()> {
-        let mut out = BytesMut::new();
-        answer.encode(&mut out);
-        self.stream.write_all(&out).context("write the answer")
+        self.connection.write(answer).context("write the answer")
     }
 
     /// Sends one message to a queue; returns its queue offset.

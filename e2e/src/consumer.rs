@@ -2,21 +2,21 @@
 //! official client but more often, and records the nodes' notifications. It uses broadcasting mode, so that no retry
 //! topic is created for its groups.
 
-use std::io::{ErrorKind, Write as _};
-use std::net::TcpStream;
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::{self, RemotingCommand};
+use flotilla_client::blocking::{self, BlockingClient};
 use parking_lot::Mutex;
 use serde_json::json;
 
-use crate::{retry, timing};
+use crate::timing;
 
 /// Between two heartbeats at one node, and before a lost connection is made anew.
 const BEAT: Duration = Duration::from_millis(300);
@@ -126,32 +126,28 @@ pub fn heartbeat(client_id: &str, groups: &[String], topic: &str) -> RemotingCom
 /// A connection to one node, made again when it is lost.
 struct Connection {
     port: u16,
-    stream: Option<TcpStream>,
-    received: BytesMut,
+    client: Option<BlockingClient>,
     last: Option<Instant>,
-    opaque: i32,
 }
 
 impl Connection {
     fn to(port: u16) -> Self {
         Self {
             port,
-            stream: None,
-            received: BytesMut::new(),
+            client: None,
             last: None,
-            opaque: 0,
         }
     }
 
     /// Takes what has come, and sends a heartbeat when it is time.
     fn beat(&mut self, heartbeat: &RemotingCommand, told: &Mutex<Told>) {
         if self.receive(told, None).is_err() {
-            self.stream = None;
+            self.client = None;
         }
         if self.last.is_none_or(|last| last.elapsed() >= BEAT) {
             self.last = Some(Instant::now());
             if self.send(heartbeat).is_err() {
-                self.stream = None;
+                self.client = None;
             }
         }
     }
@@ -176,41 +172,29 @@ impl Connection {
     }
 
     fn send(&mut self, request: &RemotingCommand) -> Result<i32> {
-        let stream = match &mut self.stream {
-            Some(stream) => stream,
+        let client = match &mut self.client {
+            Some(client) => client,
             None => {
-                self.received.clear();
                 let address = ([127, 0, 0, 1], self.port).into();
-                let stream = TcpStream::connect_timeout(&address, timing::timeout(BEAT)).context("connect")?;
-                stream.set_nodelay(true)?;
-                stream.set_read_timeout(Some(LOOK))?;
+                let stream = blocking::connect(address, timing::timeout(BEAT)).context("connect")?;
                 stream.set_write_timeout(Some(timing::timeout(ANSWER)))?;
-                self.stream.insert(stream)
+                self.client.insert(BlockingClient::new(stream, None))
             }
         };
-        self.opaque += 1;
-        let mut request = request.clone();
-        request.opaque = self.opaque;
-        let mut out = BytesMut::new();
-        request.encode(&mut out);
-        stream.write_all(&out).context("write")?;
-        Ok(self.opaque)
+        client.send(request.clone()).context("write")
     }
 
     /// Takes what has come for a moment; returns the answer to `wanted` if it is there.
     fn receive(&mut self, told: &Mutex<Told>, wanted: Option<i32>) -> Result<Option<RemotingCommand>> {
-        let Some(stream) = &mut self.stream else {
+        let Some(client) = &mut self.client else {
             std::thread::sleep(LOOK);
             return Ok(None);
         };
-        let mut bytes = [0; 16 * 1024];
-        match retry::read(stream, &mut bytes) {
-            Ok(0) => anyhow::bail!("the node closed the connection"),
-            Ok(count) => self.received.extend_from_slice(&bytes[..count]),
-            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {}
-            Err(error) => return Err(error).context("read"),
+        match client.fill(LOOK) {
+            Err(error) if error.kind() == ErrorKind::TimedOut => {}
+            filled => filled.context("read")?,
         }
-        while let Some(frame) = frame::decode(&mut self.received)? {
+        while let Some(frame) = frame::decode(&mut client.input)? {
             let mut told = told.lock();
             if !frame.is_response() {
                 if frame.code == request::NOTIFY_CONSUMER_IDS_CHANGED {

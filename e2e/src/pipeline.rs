@@ -3,25 +3,23 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
-use std::io::Write as _;
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
-use bytes::BytesMut;
+use anyhow::{Context as _, Result};
 use flotilla_api::remoting::frame;
+use flotilla_client::blocking::{self, BlockingClient};
 
 use crate::client::{Client, send_request};
 use crate::cluster::Cluster;
 use crate::history::Dump;
-use crate::{progress, retry, time_bound, timing};
+use crate::{progress, time_bound, timing};
 
 /// How long nothing may come while answers are due.
 const TIMEOUT: Duration = Duration::from_secs(10);
-const READ_BYTES: usize = 64 * 1024;
 const LONG_BYTES: usize = 5_000;
 
 /// The workload of one connection.
@@ -115,38 +113,33 @@ fn body(plan: &Plan, queue: u32, number: u64) -> String {
 }
 
 fn run(plan: &Plan, stop: &AtomicBool, answered: &AtomicU64) -> Result<BTreeMap<u32, Sent>> {
-    let mut stream = TcpStream::connect(plan.address).context("connect")?;
-    stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(timing::timeout(TIMEOUT)))?;
-    stream.set_write_timeout(Some(timing::timeout(TIMEOUT)))?;
+    let timeout = timing::timeout(TIMEOUT);
+    let mut client = BlockingClient::new(blocking::connect(plan.address, timeout).context("connect")?, None);
     let mut sent: BTreeMap<u32, Sent> = (0..plan.queues).map(|queue| (queue, Sent::default())).collect();
     let mut in_flight: HashMap<i32, (u32, u64)> = HashMap::new();
     let mut room = vec![plan.window; plan.queues as usize];
-    let mut opaque = 0;
-    let mut input = BytesMut::new();
     loop {
-        let mut output = BytesMut::new();
+        let (mut requests, mut numbers) = (Vec::new(), Vec::new());
         for (queue, sent) in &mut sent {
             let room = &mut room[*queue as usize];
             while *room > 0 && sent.count < plan.messages_max && !stop.load(Ordering::Relaxed) {
-                let mut request = send_request(&plan.topic, (*queue).into(), body(plan, *queue, sent.count));
-                opaque += 1;
-                request.opaque = opaque;
-                request.encode(&mut output);
-                in_flight.insert(opaque, (*queue, sent.count));
+                requests.push(send_request(
+                    &plan.topic,
+                    (*queue).into(),
+                    body(plan, *queue, sent.count),
+                ));
+                numbers.push((*queue, sent.count));
                 sent.count += 1;
                 *room -= 1;
             }
         }
-        stream.write_all(&output).context("write requests")?;
+        let ids = client.send_all(requests).context("write requests")?;
+        in_flight.extend(ids.into_iter().zip(numbers));
         if in_flight.is_empty() {
             return Ok(sent);
         }
-        let mut bytes = [0; READ_BYTES];
-        let count = retry::read(&mut stream, &mut bytes).context("wait for answers")?;
-        ensure!(count > 0, "the node closed the connection");
-        input.extend_from_slice(&bytes[..count]);
-        while let Some(answer) = frame::decode(&mut input).context("read an answer")? {
+        client.fill(timeout).context("wait for answers")?;
+        while let Some(answer) = frame::decode(&mut client.input).context("read an answer")? {
             let Some((queue, number)) = in_flight.remove(&answer.opaque) else {
                 continue;
             };

@@ -3,7 +3,6 @@
 //! A node gives up on a request after a few seconds without a leader or a quorum. "It never does" is an upper bound on
 //! wall-clock time, so `make soak` makes one attempt only.
 
-use std::io::{self, Read};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -21,15 +20,5 @@ pub fn while_transient<T>(mut request: impl FnMut() -> Result<T>, is_transient: 
             return Ok(response);
         }
         std::thread::sleep(BACKOFF);
-    }
-}
-
-/// Like [`Read::read`]. On Linux a read with a timeout fails with `EINTR` when the process was frozen and resumed.
-pub(crate) fn read(stream: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
-    loop {
-        match stream.read(buffer) {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            result => return result,
-        }
     }
 }

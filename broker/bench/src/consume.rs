@@ -21,7 +21,7 @@ use super::RunArgs;
 use super::measure::{DISCONNECTED, MeasurementSpan, RunProgress, Sample, monitor_run, now_ms};
 use super::report::BenchReport;
 use super::target::{BenchTarget, TargetArgs};
-use crate::remoting_client::RemotingClient;
+use crate::stream::connect_remoting;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const SUSPEND: Duration = Duration::from_secs(15);
@@ -119,7 +119,7 @@ pub(crate) fn run(args: &ConsumeArgs) -> anyhow::Result<BenchReport> {
 /// Fetches the start offset and the current end offset of a queue.
 fn fetch_bounds(address: SocketAddr, topic: &str, queue: u32, from_start: bool) -> anyhow::Result<QueueCursor> {
     let mut caller =
-        RemotingClient::connect(address, CALL_TIMEOUT).with_context(|| format!("failed to connect to {address}"))?;
+        connect_remoting(address, CALL_TIMEOUT).with_context(|| format!("failed to connect to {address}"))?;
     let mut fetch_offset = |code| -> anyhow::Result<i64> {
         let mut command = RemotingCommand::request(code);
         QueueHeader {
@@ -175,7 +175,7 @@ fn pull_all(
     shared: &ConsumeState,
     sample: &mut Sample,
 ) -> std::io::Result<()> {
-    let mut caller = RemotingClient::connect(address, CALL_TIMEOUT)?;
+    let mut caller = connect_remoting(address, CALL_TIMEOUT)?;
     let mut in_flight = BTreeMap::new();
     if shared.args.stop_at_end {
         remove_finished(queues, shared);

@@ -15,7 +15,7 @@ use super::report::{AckGaps, BenchReport};
 use super::target::{BenchTarget, TargetArgs};
 use super::template::SendTemplate;
 use super::{Body, RunArgs, SendArgs};
-use crate::remoting_client::RemotingClient;
+use crate::stream::{RemotingClient, connect_remoting};
 
 const GAP_LISTED: Duration = Duration::from_millis(100);
 /// Backoff after a rejected attempt, so that the tool does not take CPU time from an election.
@@ -132,7 +132,7 @@ pub(crate) fn send_one_by_one(
         let address = target.addresses[address_index % target.addresses.len()];
         let mut caller = match connection.take() {
             Some(caller) => caller,
-            None => match RemotingClient::connect(address, timeout) {
+            None => match connect_remoting(address, timeout) {
                 Ok(caller) => caller,
                 Err(_) => {
                     sample.record_errors(DISCONNECTED, 1);

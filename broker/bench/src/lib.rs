@@ -28,7 +28,6 @@ mod measure;
 mod open_loop;
 mod pop;
 mod remoting;
-mod remoting_client;
 mod report;
 pub mod statistics;
 mod stream;

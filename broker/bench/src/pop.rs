@@ -22,7 +22,7 @@ use super::consume::ConsumeArgs;
 use super::measure::{DISCONNECTED, MeasurementSpan, RunProgress, Sample, monitor_run, now_ms};
 use super::report::BenchReport;
 use super::target::BenchTarget;
-use crate::remoting_client::RemotingClient;
+use crate::stream::{RemotingClient, connect_remoting};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Invisibility time; much longer than processing a batch takes.
@@ -140,7 +140,7 @@ fn consume(address: SocketAddr, shared: &PopState) -> Sample {
     while !shared.is_over() {
         let connected = match caller.take() {
             Some(connected) => Ok(connected),
-            None => RemotingClient::connect(address, CALL_TIMEOUT),
+            None => connect_remoting(address, CALL_TIMEOUT),
         };
         let popped = connected.and_then(|mut connected| {
             pop(&mut connected, shared, &mut sample)?;

@@ -6,11 +6,13 @@ use std::net::TcpStream;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use flotilla_client::blocking::{self, BlockingClient, Socket};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::ClientConnection;
 use tokio_util::either::Either;
 
+use crate::credentials::signer;
 use crate::trust;
 
 const READ_BYTES: usize = 64 * 1024;
@@ -29,9 +31,7 @@ pub(crate) struct BlockingStream {
 impl BlockingStream {
     /// Connects within `timeout`, which also applies to each write.
     pub(crate) fn connect(address: SocketAddr, timeout: Duration) -> io::Result<Self> {
-        let socket = TcpStream::connect_timeout(&address, timeout)?;
-        socket.set_nodelay(true)?;
-        socket.set_write_timeout(Some(timeout))?;
+        let socket = blocking::connect(address, timeout)?;
         let session = match trust::tls() {
             None => None,
             Some(config) => {
@@ -53,6 +53,22 @@ impl BlockingStream {
             begin: 0,
         })
     }
+}
+
+impl Socket for BlockingStream {
+    fn tcp(&self) -> &TcpStream {
+        &self.socket
+    }
+}
+
+/// For setup requests, and for modes that need no event loop.
+pub(crate) type RemotingClient = BlockingClient<BlockingStream>;
+
+pub(crate) fn connect_remoting(address: SocketAddr, timeout: Duration) -> io::Result<RemotingClient> {
+    Ok(BlockingClient::new(
+        BlockingStream::connect(address, timeout)?,
+        signer().cloned(),
+    ))
 }
 
 impl Read for BlockingStream {

@@ -13,7 +13,7 @@ use flotilla_api::remoting::headers::topic::CreateTopicHeader;
 use flotilla_api::route::{PERM_READ, PERM_WRITE};
 use flotilla_client::trust::Trust;
 
-use crate::remoting_client::RemotingClient;
+use crate::stream::{RemotingClient, connect_remoting};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a new topic may take to appear in the routes.
@@ -66,7 +66,7 @@ impl BenchTarget {
     /// Queries the name server, creating the topic if requested.
     pub(crate) fn discover(args: &TargetArgs) -> anyhow::Result<BenchTarget> {
         let name_server = resolve(&args.name_server)?;
-        let mut caller = RemotingClient::connect(name_server, TIMEOUT)
+        let mut caller = connect_remoting(name_server, TIMEOUT)
             .with_context(|| format!("failed to connect to name server {}", args.name_server))?;
         let mut found = fetch_route(&mut caller, &args.topic)?;
         if let Some(queues) = args.create_topic
@@ -185,8 +185,8 @@ fn create_topic(caller: &mut RemotingClient, topic: &str, queues: u32) -> anyhow
             force: None,
         }
         .encode(&mut create.fields);
-        let mut broker = RemotingClient::connect(resolve(address)?, TIMEOUT)
-            .with_context(|| format!("failed to connect to {address}"))?;
+        let mut broker =
+            connect_remoting(resolve(address)?, TIMEOUT).with_context(|| format!("failed to connect to {address}"))?;
         broker.call_checked(create, TIMEOUT)?;
         created = true;
     }

@@ -21,7 +21,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use flotilla_api::http::RaftGroup;
 use flotilla_client::trust::Trust;
 use rustix::process::{Pid, Signal, kill_process};
@@ -289,34 +289,18 @@ impl LocalCluster {
 
     /// Creates the load user. Until then only the initial user has any permissions.
     fn create_load_user(&self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + START_TIMEOUT;
         for (path, document) in security::load_user() {
-            loop {
-                let status = http_status(self.nodes[0].http, "PUT", &path, &document.to_string());
-                if matches!(status, Ok(200 | 201)) {
-                    break;
-                }
-                anyhow::ensure!(Instant::now() < deadline, "PUT {path} failed: {status:?}");
-                std::thread::sleep(POLL_INTERVAL);
-            }
+            wait_for("the load user", START_TIMEOUT, POLL_INTERVAL, || {
+                self.change(0, "PUT", &path, &document.to_string())
+            })?;
         }
         Ok(())
     }
 
     /// Waits until a message is acknowledged.
     pub(super) fn wait_for_ack(&self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + START_TIMEOUT;
-        loop {
-            if self.send_probe().is_ok() {
-                return Ok(());
-            }
-            anyhow::ensure!(
-                Instant::now() < deadline,
-                "the cluster acknowledged no message within {START_TIMEOUT:?}; see the logs in {}",
-                self.directory.display()
-            );
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        let what = format!("an acknowledged message; see the logs in {}", self.directory.display());
+        wait_for(&what, START_TIMEOUT, POLL_INTERVAL, || self.send_probe())
     }
 
     fn send_probe(&self) -> anyhow::Result<()> {
@@ -339,7 +323,7 @@ impl LocalCluster {
         };
         let deadline = Instant::now() + Duration::from_secs(2);
         let (_, acks) = send_one_by_one(&args, &target, &|acks| acks.count() > 0 || Instant::now() > deadline)?;
-        anyhow::ensure!(acks.count() > 0, "no acknowledgement");
+        ensure!(acks.count() > 0, "no acknowledgement");
         Ok(())
     }
 
@@ -353,46 +337,32 @@ impl LocalCluster {
 
     /// Returns the index of the leader, according to the reachable node with the highest term.
     pub(super) fn leader(&self) -> anyhow::Result<usize> {
-        let deadline = Instant::now() + START_TIMEOUT;
-        loop {
+        wait_for("a leader", START_TIMEOUT, POLL_INTERVAL, || {
             let running = (0..NODES).filter(|index| self.nodes[*index].process.is_some());
-            let newest = running
-                .filter_map(|index| self.raft_group(index).ok())
-                .max_by_key(|group| group.term);
-            let leader = newest.and_then(|group| group.leader);
-            if let Some(index) = self.nodes.iter().position(|node| Some(&node.name) == leader.as_ref()) {
-                return Ok(index);
-            }
-            anyhow::ensure!(
-                Instant::now() < deadline,
-                "timed out waiting for a node to report a leader"
-            );
-            std::thread::sleep(POLL_INTERVAL);
-        }
+            let groups = running.filter_map(|index| self.raft_group(index).ok());
+            let leader = groups.max_by_key(|group| group.term).and_then(|group| group.leader);
+            let index = self.nodes.iter().position(|node| Some(&node.name) == leader.as_ref());
+            index.context("no node reports one")
+        })
     }
 
     /// Waits until every replica has all committed entries.
     pub(super) fn wait_until_caught_up(&self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + START_TIMEOUT;
-        loop {
-            let leader = self.leader()?;
-            let caught_up = self.raft_group(leader).is_ok_and(|group| {
-                group.members.len() == NODES
-                    && group
-                        .members
-                        .iter()
-                        .all(|member| member.matched_index >= group.committed_index)
-            });
-            let answering = (0..NODES).all(|index| self.raft_group(index).is_ok_and(|group| group.leader.is_some()));
-            if caught_up && answering {
-                return Ok(());
-            }
-            anyhow::ensure!(
-                Instant::now() < deadline,
-                "timed out waiting for the replicas to catch up"
+        wait_for("the replicas to catch up", START_TIMEOUT, POLL_INTERVAL, || {
+            let group = self.raft_group(self.leader()?)?;
+            let current = group
+                .members
+                .iter()
+                .filter(|member| member.matched_index >= group.committed_index);
+            ensure!(
+                group.members.len() == NODES && current.count() == NODES,
+                "a replica lags"
             );
-            std::thread::sleep(POLL_INTERVAL);
-        }
+            for index in 0..NODES {
+                self.raft_group(index)?.leader.context("a node knows no leader")?;
+            }
+            Ok(())
+        })
     }
 
     /// Returns the terms of all Raft groups, ordered by group name.
@@ -433,21 +403,18 @@ impl LocalCluster {
 
     /// Waits until a node has a replica other than `before` that is a voter and has all committed entries.
     pub(super) fn wait_for_new_voter(&self, observer: usize, index: usize, before: u64) -> anyhow::Result<()> {
-        let deadline = Instant::now() + REJOIN_TIMEOUT;
-        loop {
-            let joined = self.member(observer, index).is_ok_and(|member| {
+        wait_for(
+            "the wiped node to become a voter",
+            REJOIN_TIMEOUT,
+            COPY_POLL_INTERVAL,
+            || {
+                let member = self.member(observer, index)?;
                 let is_new = member["replica"].as_u64().is_some_and(|replica| replica != before);
-                is_new && member["role"] == "follower"
-            });
-            if joined {
-                return self.wait_until_caught_up();
-            }
-            anyhow::ensure!(
-                Instant::now() < deadline,
-                "timed out waiting for the wiped node to become a voter"
-            );
-            std::thread::sleep(COPY_POLL_INTERVAL);
-        }
+                ensure!(is_new && member["role"] == "follower", "its replica is {member}");
+                Ok(())
+            },
+        )?;
+        self.wait_until_caught_up()
     }
 
     fn member(&self, observer: usize, index: usize) -> anyhow::Result<Value> {
@@ -485,7 +452,7 @@ impl LocalCluster {
         )?;
         let taken = start.elapsed();
         let moved: Value = serde_json::from_slice(body_of(&response)?)?;
-        anyhow::ensure!(
+        ensure!(
             moved["state"] == "done",
             "failed to move queue {queue} to {group}: {moved}"
         );
@@ -520,26 +487,20 @@ impl LocalCluster {
 
     /// Returns the index of the leading controller, as reported by the first node.
     pub(super) fn leading_controller(&self) -> anyhow::Result<usize> {
-        let deadline = Instant::now() + START_TIMEOUT;
-        loop {
-            let status = http_get(self.nodes[0].http, "/v1/cluster")
-                .and_then(|body| Ok(serde_json::from_slice::<flotilla_api::http::Cluster>(&body)?));
-            let leading = status.ok().and_then(|status| {
-                let leading = status
-                    .controllers
-                    .into_iter()
-                    .find(|controller| controller.leader)?
-                    .node;
-                self.controllers
-                    .iter()
-                    .position(|controller| controller.name == leading)
-            });
-            if let Some(index) = leading {
-                return Ok(index);
-            }
-            anyhow::ensure!(Instant::now() < deadline, "timed out waiting for a controller leader");
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        wait_for("a controller leader", START_TIMEOUT, POLL_INTERVAL, || {
+            let status: flotilla_api::http::Cluster =
+                serde_json::from_slice(&http_get(self.nodes[0].http, "/v1/cluster")?)?;
+            let leader = status
+                .controllers
+                .into_iter()
+                .find(|one| one.leader)
+                .map(|one| one.node);
+            let index = self
+                .controllers
+                .iter()
+                .position(|one| Some(&one.name) == leader.as_ref());
+            index.context("no controller leads")
+        })
     }
 
     /// Kills a controller with SIGKILL.
@@ -554,23 +515,26 @@ impl LocalCluster {
         Ok(status == 201)
     }
 
-    pub(super) fn create_consumer_group(&self, group: &str) -> anyhow::Result<()> {
-        let status = http_status(self.nodes[0].http, "PUT", &format!("/v1/consumer-groups/{group}"), "{}")?;
-        anyhow::ensure!(status / 100 == 2, "creating {group} returned status {status}");
+    /// Sends a request to a node, and fails unless it succeeds.
+    fn change(&self, index: usize, method: &str, path: &str, body: &str) -> anyhow::Result<()> {
+        let status = http_status(self.nodes[index].http, method, path, body)?;
+        ensure!(status / 100 == 2, "{method} {path} returned status {status}");
         Ok(())
     }
 
+    pub(super) fn create_consumer_group(&self, group: &str) -> anyhow::Result<()> {
+        self.change(0, "PUT", &format!("/v1/consumer-groups/{group}"), "{}")
+    }
+
     pub(super) fn delete_topic(&self, topic: &str) -> anyhow::Result<()> {
-        let status = http_status(self.nodes[0].http, "DELETE", &format!("/v1/topics/{topic}"), "")?;
-        anyhow::ensure!(status / 100 == 2, "deleting {topic} returned status {status}");
-        Ok(())
+        self.change(0, "DELETE", &format!("/v1/topics/{topic}"), "")
     }
 
     /// Transfers leadership of the Raft group to the given node.
     pub(super) fn transfer_leader(&self, index: usize) -> anyhow::Result<()> {
         let (node, path) = (&self.nodes[index], format!("/v1/groups/{RAFT_GROUP}/leader"));
         let status = http_status(node.http, "POST", &path, &format!("{{\"node\": \"{}\"}}", node.name))?;
-        anyhow::ensure!(status == 200, "leadership transfer failed with HTTP status {status}");
+        ensure!(status == 200, "leadership transfer failed with HTTP status {status}");
         Ok(())
     }
 
@@ -610,6 +574,22 @@ impl Drop for LocalCluster {
     }
 }
 
+/// Repeats `check` until it succeeds. Returns its last error if that takes longer than `timeout`.
+fn wait_for<T>(
+    what: &str,
+    timeout: Duration,
+    interval: Duration,
+    mut check: impl FnMut() -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        match check() {
+            Err(_) if Instant::now() < deadline => std::thread::sleep(interval),
+            outcome => return outcome.with_context(|| format!("timed out waiting for {what}")),
+        }
+    }
+}
+
 /// Returns the first of `count` consecutive free ports.
 fn free_ports(count: u16) -> anyhow::Result<u16> {
     let free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
@@ -623,7 +603,7 @@ fn free_ports(count: u16) -> anyhow::Result<u16> {
 /// Sends a GET request and returns the response body.
 fn http_get(port: u16, path: &str) -> anyhow::Result<Vec<u8>> {
     let response = http(port, "GET", path, "")?;
-    anyhow::ensure!(
+    ensure!(
         response.starts_with(b"HTTP/1.1 200"),
         "GET {path} did not return status 200"
     );

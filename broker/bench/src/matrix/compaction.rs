@@ -12,7 +12,7 @@ use flotilla_api::{batch, properties};
 use super::cluster::LocalCluster;
 use super::row::{Goal, MatrixRow};
 use super::traffic;
-use crate::remoting_client::RemotingClient;
+use crate::stream::connect_remoting;
 use crate::{Body, SendArgs, cpu, send};
 
 const COMPACTED: &str = "compacted";
@@ -77,7 +77,7 @@ fn key(number: u64) -> String {
 
 /// Sends [`MANY_KEYS`] messages of 128 bytes, with `keys` different keys in turn.
 fn write(cluster: &LocalCluster, keys: u64) -> anyhow::Result<()> {
-    let mut client = RemotingClient::connect(cluster.remoting(cluster.leader()?).parse()?, TIMEOUT)?;
+    let mut client = connect_remoting(cluster.remoting(cluster.leader()?).parse()?, TIMEOUT)?;
     for first in (0..MANY_KEYS).step_by(BATCH_MESSAGES as usize) {
         let (mut records, mut body) = (BytesMut::new(), [0; 128]);
         for number in first..first + BATCH_MESSAGES {

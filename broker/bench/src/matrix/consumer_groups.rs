@@ -10,7 +10,7 @@ use super::cluster::LocalCluster;
 use super::row::{Goal, MatrixRow};
 use super::traffic;
 use crate::cpu::CpuTimes;
-use crate::remoting_client::RemotingClient;
+use crate::stream::{RemotingClient, connect_remoting};
 use crate::target::BenchTarget;
 
 const TOPIC: &str = "progress";
@@ -33,7 +33,7 @@ pub(super) fn commits(cluster: &LocalCluster, seconds: f64) -> anyhow::Result<Ve
     let target = BenchTarget::discover(&cluster.target(TOPIC, 0))?;
     let mut callers = Vec::new();
     for address in &target.addresses {
-        callers.push(RemotingClient::connect(*address, TIMEOUT)?);
+        callers.push(connect_remoting(*address, TIMEOUT)?);
     }
     // Every group commits before the measurement starts, because the first commit creates the group.
     let mut sent = 0_u32;
@@ -91,7 +91,7 @@ fn commit_request(group: u32, offset: i64) -> RemotingCommand {
 
 /// Waits until the last committed offset is visible, since one-way commits have no response.
 fn await_offset(target: &BenchTarget, group: u32, offset: i64) -> anyhow::Result<()> {
-    let mut caller = RemotingClient::connect(target.addresses[0], TIMEOUT)?;
+    let mut caller = connect_remoting(target.addresses[0], TIMEOUT)?;
     let deadline = Instant::now() + VISIBLE_TIMEOUT;
     loop {
         let mut command = RemotingCommand::request(request::QUERY_CONSUMER_OFFSET);

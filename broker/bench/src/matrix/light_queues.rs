@@ -12,7 +12,7 @@ use super::faults;
 use super::row::{Goal, MatrixRow};
 use crate::Body;
 use crate::cpu::CpuTimes;
-use crate::remoting_client::RemotingClient;
+use crate::stream::connect_remoting;
 
 const TOPIC: &str = "lite";
 /// A prime above any number of names, so that a run reaches every name once, in scattered order.
@@ -62,7 +62,7 @@ fn largest_mib(cluster: &LocalCluster) -> f64 {
 
 /// Sends `messages` messages of 128 bytes to `names` light queues. Returns the nodes' CPU time per message.
 fn send_cpu_us(cluster: &LocalCluster, messages: u64, names: u64) -> anyhow::Result<f64> {
-    let mut client = RemotingClient::connect(cluster.remoting(cluster.leader()?).parse()?, TIMEOUT)?;
+    let mut client = connect_remoting(cluster.remoting(cluster.leader()?).parse()?, TIMEOUT)?;
     let before = CpuTimes::read(&cluster.pids());
     let window = WINDOW.min(messages);
     for number in 0..messages + window {

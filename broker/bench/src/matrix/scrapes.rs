@@ -14,8 +14,8 @@ use flotilla_api::remoting::headers::send::SendMessageHeader;
 use super::cluster::{LocalCluster, NODES};
 use super::consumer_groups::group_name;
 use super::row::{Goal, MatrixRow};
-use crate::remoting_client::RemotingClient;
 use crate::statistics;
+use crate::stream::{RemotingClient, connect_remoting};
 use crate::target::resolve;
 
 const TOPICS: u32 = 2_000;
@@ -42,7 +42,7 @@ pub(super) fn many_groups(cluster: &LocalCluster, raft_groups: usize) -> anyhow:
     // The connections stay open, because only the pulls of connected clients count as in flight.
     let mut clients = Vec::new();
     for node in 0..NODES {
-        clients.push(RemotingClient::connect(resolve(&cluster.remoting(node))?, TIMEOUT)?);
+        clients.push(connect_remoting(resolve(&cluster.remoting(node))?, TIMEOUT)?);
     }
     let queues = |count: u32| (0..count).flat_map(|number| (0..QUEUES).map(move |queue| (number, queue)));
     for _ in 0..MESSAGES_PER_QUEUE {

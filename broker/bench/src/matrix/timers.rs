@@ -15,7 +15,7 @@ use super::cluster::{LocalCluster, NODES};
 use super::row::{Goal, MatrixRow};
 use super::traffic;
 use crate::measure::now_ms;
-use crate::remoting_client::RemotingClient;
+use crate::stream::connect_remoting;
 use crate::target::BenchTarget;
 use crate::{DueWindow, SendArgs, send};
 
@@ -181,7 +181,7 @@ pub(super) fn count_stored(target: &BenchTarget, topic: &str) -> anyhow::Result<
             committed: None,
         };
         header.encode(&mut command.fields);
-        let response = RemotingClient::connect(queue.address, TIMEOUT)?.call_checked(command, TIMEOUT)?;
+        let response = connect_remoting(queue.address, TIMEOUT)?.call_checked(command, TIMEOUT)?;
         stored += u64::try_from(OffsetResponse::decode(&response.fields)?.offset)?;
     }
     Ok(stored)
@@ -201,7 +201,7 @@ fn wait_for_target(cluster: &LocalCluster, topic: &str) -> anyhow::Result<BenchT
 fn read(target: &BenchTarget, topic: &str) -> anyhow::Result<DeliveryStats> {
     let mut found = DeliveryStats::default();
     for queue in &target.read_queues {
-        let mut caller = RemotingClient::connect(queue.address, TIMEOUT)?;
+        let mut caller = connect_remoting(queue.address, TIMEOUT)?;
         let mut offset = 0;
         loop {
             let mut command = RemotingCommand::request(request::PULL_MESSAGE);
