@@ -159,6 +159,9 @@ pub struct Status {
     /// The machine that it runs on; empty if unknown.
     #[serde(default)]
     pub machine: String,
+    /// The latest errors of its background tasks that keep failing.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub failing_tasks: BTreeMap<String, String>,
 }
 
 /// An upgrade that can be finished because every process supports a higher feature level.

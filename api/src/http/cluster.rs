@@ -1,5 +1,7 @@
 //! Response types for the cluster overview.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -63,6 +65,10 @@ pub struct Controller {
     pub version: Option<String>,
     /// Feature levels that it supports. Null if it has never reported them.
     pub feature_levels: Option<FeatureLevels>,
+    /// The latest error of each background task that has been failing for 30 s, by `task` or `task/Raft group`. At most
+    /// 16; omitted if there are none.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub failing_tasks: BTreeMap<String, String>,
 }
 
 /// The range of feature levels that a version supports.

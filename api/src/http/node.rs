@@ -1,5 +1,7 @@
 //! Response types for nodes and their replicas.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -44,6 +46,10 @@ pub struct Node {
     pub version: Option<String>,
     /// Feature levels that it supports. Null if it has never reported them.
     pub feature_levels: Option<FeatureLevels>,
+    /// The latest error of each background task that has been failing for 30 s, by `task` or `task/Raft group`. At most
+    /// 16; omitted if there are none.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub failing_tasks: BTreeMap<String, String>,
     /// True if no leader was reachable, so the response may be stale.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stale: bool,

@@ -169,6 +169,8 @@ impl fmt::Display for Failure {
     }
 }
 
+impl std::error::Error for Failure {}
+
 impl From<ProposeError> for Failure {
     fn from(error: ProposeError) -> Self {
         match error {

@@ -42,6 +42,7 @@ pub fn diagnose(cluster: &Cluster) -> Vec<Advice> {
     all.extend(cluster.nodes.iter().flat_map(check_node));
     all.extend(check_controllers(&cluster.controllers));
     all.extend(check_spread(cluster));
+    all.extend(check_tasks(cluster));
     if let Some(upgrade) = &cluster.upgrade {
         let late: Vec<&str> = upgrade.waits_for.iter().map(|late| late.process.as_str()).collect();
         if !late.is_empty() {
@@ -154,6 +155,17 @@ fn check_spread(cluster: &Cluster) -> Vec<Advice> {
         }
     }
     all
+}
+
+fn check_tasks(cluster: &Cluster) -> impl Iterator<Item = Advice> {
+    let nodes = cluster.nodes.iter().map(|one| (&one.node, &one.failing_tasks));
+    let controllers = cluster.controllers.iter().map(|one| (&one.node, &one.failing_tasks));
+    nodes.chain(controllers).flat_map(|(process, tasks)| {
+        tasks.iter().map(move |(task, error)| {
+            let what = format!("The background task {task} keeps failing on {process}: {error}");
+            advice(Severity::Warning, what, "Remove the cause. The task retries by itself.")
+        })
+    })
 }
 
 fn check_replica(group: &str, member: &Member) -> Option<Advice> {
@@ -338,6 +350,9 @@ mod tests {
             text.starts_with("Quorum lost") && text.ends_with("flotilla admin recover"),
             "{text}"
         );
+        let failing = [("upgrade".to_owned(), "no disk".to_owned())].into();
+        let (_, text, _) = after(|cluster| cluster.controllers[0].failing_tasks = failing);
+        assert!(text.contains("task upgrade keeps failing on c1: no disk"), "{text}");
         let (severity, text, sentence) = after(|cluster| cluster.nodes[1].alive = false);
         assert!(severity == Severity::Warning && text.contains("evacuate n2"), "{text}");
         assert!(sentence.contains("reduced redundancy"), "{sentence}");

@@ -77,6 +77,10 @@ fn describe_controllers(responses: Vec<PolledController>) -> Vec<Controller> {
             voter: voters.contains_key(&controller.replica) && !lost,
             blocked: status.as_ref().and_then(|status| status.blocked.clone()),
             alive: status.is_some(),
+            failing_tasks: status
+                .as_ref()
+                .map(|status| status.failing_tasks.clone())
+                .unwrap_or_default(),
             epoch: status.as_ref().map(|status| status.epoch),
             version: program.map(|program| program.version.clone()),
             feature_levels: program.map(upgrade::feature_levels),

@@ -65,6 +65,10 @@ fn describe_node(
         replicas,
         version: program.map(|program| program.version.clone()),
         feature_levels: program.map(upgrade::feature_levels),
+        failing_tasks: info
+            .filter(|_| seen.live)
+            .map(|info| info.failing_tasks.clone())
+            .unwrap_or_default(),
         stale: false,
     }
 }

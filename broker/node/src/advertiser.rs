@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_base::peer::{NodeInfo, Peers};
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_cluster::context::Broker;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -30,6 +32,8 @@ pub struct NodeAdvertiser {
     pub ports: BoundPorts,
     /// The advertised information.
     pub info: NodeInfo,
+    pub leaving: watch::Receiver<bool>,
+    pub withdrawn: watch::Receiver<Option<Instant>>,
 }
 
 impl NodeAdvertiser {
@@ -61,24 +65,24 @@ impl NodeAdvertiser {
         }
         self.peers.set_local(self.info.clone());
     }
+}
 
-    /// Refreshes periodically until `stop`, and advertises changes of `leaving` and `withdrawn`.
-    pub async fn run(
-        mut self,
-        mut leaving: watch::Receiver<bool>,
-        mut withdrawn: watch::Receiver<Option<Instant>>,
-        mut stop: watch::Receiver<bool>,
-    ) {
-        loop {
-            tokio::select! {
-                () = tokio::time::sleep(REFRESH_INTERVAL) => {}
-                Ok(()) = leaving.changed() => {}
-                Ok(()) = withdrawn.changed() => {}
-                _ = stop.wait_for(|stop| *stop) => return,
-            }
-            self.info.withdrawn = withdrawn.borrow_and_update().is_some();
-            self.info.leaving = *leaving.borrow_and_update();
-            self.refresh().await;
+impl Task<Broker> for NodeAdvertiser {
+    const SCHEDULE: Schedule = Schedule::every(REFRESH_INTERVAL, "advertiser").during_restore();
+
+    async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
+        self.info.failing_tasks = broker.metrics.tasks.failing();
+        self.info.withdrawn = self.withdrawn.borrow_and_update().is_some();
+        self.info.leaving = *self.leaving.borrow_and_update();
+        self.refresh().await;
+        Ok(Next::Interval)
+    }
+
+    async fn wake(&mut self, _: &Broker) {
+        tokio::select! {
+            Ok(()) = self.leaving.changed() => {}
+            Ok(()) = self.withdrawn.changed() => {}
+            else => std::future::pending().await,
         }
     }
 }

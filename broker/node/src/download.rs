@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use flotilla_base::backup::{BackupError, BackupReader, CheckpointFile, CheckpointRef, FilePart, GroupBackup};
 use flotilla_base::peer::DownloadInfo;
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_base::process::{fail_point, memory};
 use flotilla_cluster::context::{Broker, topic_changes};
 use flotilla_controller::features::Feature;
@@ -27,7 +27,6 @@ use flotilla_raft_store::log_id::LogId;
 use flotilla_raft_store::state_machine::StateMachine;
 use flotilla_store::machine::{Events, Machine, MachineSettings};
 use futures_util::{StreamExt, stream};
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::{error, info, warn};
 
@@ -47,23 +46,23 @@ const CHECKPOINT: &str = "checkpoint";
 /// The file of the checkpoint that is being written, in the Raft group's directory.
 const PARTIAL: &str = "checkpoint.part";
 
-/// Downloads until the restore needs no more downloads, or until `stop`.
-pub async fn run(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
-    let mut epochs = broker.metadata.subscribe();
-    while broker.metadata.read(Metadata::is_restoring) {
-        let round = async {
-            match Download::next(&broker) {
-                Some(download) => download.attempt().await,
-                // The sender lives as long as the broker.
-                None => drop(epochs.changed().await),
-            }
-        };
-        tokio::select! {
-            () = round => {}
-            () = stopped(&mut stop) => return,
+/// Ends once the restore needs no more downloads.
+pub struct Downloads;
+
+impl Task<Broker> for Downloads {
+    const SCHEDULE: Schedule = Schedule::on_metadata_change("restore-downloads").during_restore();
+
+    async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
+        if !broker.metadata.read(Metadata::is_restoring) {
+            broker.replicas.downloads.lock().clear();
+            return Ok(Next::Never);
         }
+        let Some(download) = Download::next(broker) else {
+            return Ok(Next::WHEN_WOKEN);
+        };
+        download.attempt().await;
+        Ok(Next::NOW)
     }
-    broker.replicas.downloads.lock().clear();
 }
 
 /// The download of one Raft group.

@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_base::peer::NodeView;
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::Broker;
 use flotilla_controller::features::Feature;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tracing::info;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -24,30 +24,35 @@ const TURN_WAIT_MAX: Duration = Duration::from_secs(60);
 /// The shortest wait for clients. gRPC clients that stay on a load balancer are asked to reconnect only when it begins.
 const LEAVE_MIN: Duration = Duration::from_secs(2);
 
-/// Keeps `withdrawn` up to date until `stop`: the time since which this node has been out of the routes ahead of its
-/// shutdown.
-pub async fn run(broker: Arc<Broker>, withdrawn: watch::Sender<Option<Instant>>, mut stop: watch::Receiver<bool>) {
-    let ahead = broker.settings.policy.leave_ahead;
-    let mut expected_until = Instant::now();
-    loop {
-        tokio::select! {
-            () = sleep(CHECK_INTERVAL), if ahead > 0 => {}
-            () = stopped(&mut stop) => return,
+pub struct EarlyWithdrawal {
+    /// The time since which this node has been out of the routes ahead of its shutdown.
+    pub withdrawn: watch::Sender<Option<Instant>>,
+    pub expected_until: Instant,
+}
+
+impl Task<Broker> for EarlyWithdrawal {
+    const SCHEDULE: Schedule = Schedule::every(CHECK_INTERVAL, "early-withdrawal")
+        .delayed()
+        .during_restore();
+
+    async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
+        let (ahead, nodes, now) = (broker.settings.policy.leave_ahead, broker.peers.nodes(), Instant::now());
+        if ahead == 0 {
+            return Ok(Next::Never);
         }
-        let (nodes, now) = (broker.peers.nodes(), Instant::now());
         if broker.condition.is_stopping() || is_next(&nodes, ahead) {
-            expected_until = now + TURN_WAIT_MAX;
+            self.expected_until = now + TURN_WAIT_MAX;
         }
         let withdraws =
-            now < expected_until && others_suffice(&nodes) && broker.directory.allows(Feature::EarlyWithdrawal);
-        let was_withdrawn = withdrawn.borrow().is_some();
-        if withdraws != was_withdrawn {
-            withdrawn.send_replace(withdraws.then_some(now));
+            now < self.expected_until && others_suffice(&nodes) && broker.directory.allows(Feature::EarlyWithdrawal);
+        if withdraws != self.withdrawn.borrow().is_some() {
+            self.withdrawn.send_replace(withdraws.then_some(now));
             match withdraws {
                 true => info!("withdrawing from client routes ahead of a restart"),
                 false => info!("no longer withdrawn from client routes ahead of a restart"),
             }
         }
+        Ok(Next::Interval)
     }
 }
 

@@ -9,11 +9,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context;
 use flotilla_base::process::clock::{Clock, ClockVerdict};
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_base::process::volume::write_durably;
+use flotilla_cluster::context::Broker;
 use flotilla_raft_store::blocking;
-use tokio::sync::watch;
 use tracing::warn;
 
 /// Contains milliseconds since the Unix epoch, in decimal.
@@ -31,43 +32,43 @@ pub(super) fn load(directory: &Path, clock: &Clock) {
     }
 }
 
-/// Saves the time periodically until `stop`.
-pub(super) async fn run(clock: Arc<Clock>, directory: PathBuf, mut stop: watch::Receiver<bool>) {
-    let mut has_warned = false;
-    loop {
-        if !has_warned
-            && clock.verdict() == ClockVerdict::Correct
-            && let Some(late_ms) = clock.started_late_ms()
+pub(super) struct ClockCheckpoint {
+    pub directory: PathBuf,
+    pub has_warned: bool,
+}
+
+impl Task<Broker> for ClockCheckpoint {
+    const SCHEDULE: Schedule = Schedule::every(SAVE_INTERVAL, "clock-checkpoint").during_restore();
+
+    async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
+        if !self.has_warned
+            && broker.clock.verdict() == ClockVerdict::Correct
+            && let Some(late_ms) = broker.clock.started_late_ms()
         {
-            has_warned = true;
+            self.has_warned = true;
             warn!(
                 late_ms,
                 "node was down for a long time or its clock is ahead; suspending time-based retention for an hour"
             );
         }
-        let pause = match save(&clock, &directory).await {
-            true => SAVE_INTERVAL,
-            false => POLL_INTERVAL,
-        };
-        tokio::select! {
-            () = tokio::time::sleep(pause) => {}
-            () = stopped(&mut stop) => return,
-        }
+        let is_saved = save(&broker.clock, &self.directory).await?;
+        Ok(if is_saved {
+            Next::Interval
+        } else {
+            Next::After(POLL_INTERVAL)
+        })
     }
 }
 
 /// Saves the current time. Returns false if the clock is suspect.
-async fn save(clock: &Clock, directory: &Path) -> bool {
+async fn save(clock: &Clock, directory: &Path) -> anyhow::Result<bool> {
     if !clock.allows_expiry() {
-        return false;
+        return Ok(false);
     }
     let (path, time) = (directory.join(FILE), clock.now_ms().to_string());
-    match blocking::spawn(move || write_durably(&path, time.as_bytes())).await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => warn!(%error, "failed to persist the clock checkpoint; check that the volume is writable"),
-        Err(error) => warn!(%error, "failed to run the clock checkpoint task"),
-    }
-    true
+    let written = blocking::spawn(move || write_durably(&path, time.as_bytes())).await?;
+    written.context("failed to persist the clock checkpoint; check that the volume is writable")?;
+    Ok(true)
 }
 
 #[cfg(test)]
@@ -85,14 +86,14 @@ mod tests {
             clock.compare(1);
             clock
         };
-        assert!(save(&start(), directory.path()).await, "a new volume");
+        assert!(save(&start(), directory.path()).await.unwrap(), "a new volume");
         let saved: i64 = fs::read_to_string(&file).unwrap().parse().unwrap();
         assert!(start().allows_expiry());
         // As if the clock were ten days ahead from now on.
         fs::write(&file, (saved - 10 * 24 * 3_600_000).to_string()).unwrap();
         for _ in 0..2 {
             let clock = start();
-            assert!(!clock.allows_expiry() && !save(&clock, directory.path()).await);
+            assert!(!clock.allows_expiry() && !save(&clock, directory.path()).await.unwrap());
         }
         fs::write(&file, "1 what").unwrap();
         assert!(start().allows_expiry(), "a damaged note is none");

@@ -37,7 +37,8 @@ use flotilla_base::peer::controllers::ControllerClient;
 use flotilla_base::peer::{NodeInfo, NodeView, serve_peers};
 use flotilla_base::process::clock::Clock;
 use flotilla_base::process::metrics::Metrics;
-use flotilla_base::process::tasks::TaskGroup;
+use flotilla_base::process::readiness::Readiness;
+use flotilla_base::process::tasks::{TaskGroup, stopped};
 use flotilla_base::process::volume::{ClusterLabel, Owner, Role, Volume};
 use flotilla_base::tls::peers::PeerTls;
 use flotilla_base::tls::{ClientTls, WithTls};
@@ -76,9 +77,6 @@ pub struct Node {
     ports: BoundPorts,
     leaving: watch::Sender<bool>,
     withdrawn: watch::Receiver<Option<tokio::time::Instant>>,
-    stop_clients: watch::Sender<bool>,
-    stop_replicas: watch::Sender<bool>,
-    stop_all: watch::Sender<bool>,
     displaced: watch::Sender<bool>,
     clients: TaskGroup,
     replicas: TaskGroup,
@@ -117,9 +115,9 @@ impl Node {
         let peer_tls =
             PeerTls::open(&settings.tls, metrics.clone()).context("failed to load the peer TLS certificate")?;
         let stage = Arc::new(OnceLock::new());
-        let switch = || watch::Sender::new(false);
-        let (leaving, stop_clients, stop_replicas, stop_all) = (switch(), switch(), switch(), switch());
-        let mut tasks = TaskGroup::default();
+        let leaving = watch::Sender::new(false);
+        let (withdraws, withdrawn) = watch::channel(None);
+        let mut tasks = TaskGroup::new(&metrics);
         let peering = Arc::new(NodePeerHandler {
             node: settings.node.clone(),
             broker: stage.clone(),
@@ -128,16 +126,16 @@ impl Node {
             listeners.peer,
             peer_tls.clone(),
             peering,
-            stop_all.subscribe(),
+            tasks.stop_signal(),
         ));
-        tls.spawn_reloader(&mut tasks, &stop_all);
-        peer_tls.spawn_reloader(&mut tasks, &stop_all);
+        tls.spawn_reloader(&mut tasks);
+        peer_tls.spawn_reloader(&mut tasks);
         let http = WithTls {
             socket: listeners.http,
             tls: tls.http(),
         };
         let routes = flotilla_console::router_with_api(stage.clone());
-        tasks.spawn(flotilla_http::serve(http, routes, Arc::default(), stop_all.subscribe()));
+        tasks.spawn(flotilla_http::serve(http, routes, Arc::default(), tasks.stop_signal()));
 
         let registration = Registration {
             name: settings.node.clone(),
@@ -163,6 +161,8 @@ impl Node {
                 program: BinaryVersion::own(),
                 ..NodeInfo::default()
             },
+            leaving: leaving.subscribe(),
+            withdrawn: withdrawn.clone(),
         };
         advertiser.refresh().await;
         let remoting = [
@@ -178,34 +178,37 @@ impl Node {
             unreachable!("the broker of a process is created only once");
         }
         let directory = volume.directory().to_owned();
-        let stop = || stop_all.subscribe();
-        tasks.spawn(last_time::run(broker.clock.clone(), directory.clone(), stop()));
+        let checkpoint = last_time::ClockCheckpoint {
+            directory: directory.clone(),
+            has_warned: false,
+        };
+        tasks.start(&broker, checkpoint);
         tasks.spawn(metadata_copy::persist_changes(
             broker.metadata.clone(),
             directory,
-            stop(),
+            tasks.stop_signal(),
         ));
         let displaced = watch::Sender::new(false);
-        tasks.spawn(metadata_copy::keep_registered(
-            broker.clone(),
-            registration,
-            displaced.clone(),
-            stop(),
-        ));
-        spawn_common(&mut tasks, &broker, appeared, &stop_all);
-        tasks.spawn(metadata_copy::follow(broker.clone(), stop()));
-        tasks.spawn(history::run(broker.clone(), stop()));
-        tasks.spawn(download::run(broker.clone(), stop()));
-        spawn::for_node(&mut tasks, &broker, &stop_all);
+        tasks.start(
+            &broker,
+            metadata_copy::Registrar {
+                registration,
+                displaced: displaced.clone(),
+            },
+        );
+        spawn_common(&mut tasks, &broker, appeared);
+        tasks.start(&broker, history::Sampling::default());
+        tasks.start(&broker, download::Downloads);
+        spawn::for_node(&mut tasks, &broker);
 
         // Start forwarding first, so that a restarted node can serve clients before its replicas are open.
-        let mut clients = TaskGroup::default();
+        let mut clients = TaskGroup::new(&broker.metrics);
         for listener in remoting {
             let listener = WithTls {
                 socket: listener,
                 tls: tls.remoting(),
             };
-            clients.spawn(serve_remoting(listener, broker.clone(), stop_clients.subscribe()));
+            clients.spawn(serve_remoting(listener, broker.clone(), clients.stop_signal()));
         }
         if let Some(listener) = grpc {
             let listener = WithTls {
@@ -216,19 +219,23 @@ impl Node {
                 listener,
                 broker.clone(),
                 leaving.subscribe(),
-                stop_clients.subscribe(),
+                clients.stop_signal(),
             ));
         }
         advertiser.info.ready = true;
         advertiser.refresh().await;
-        let (withdraws, withdrawn) = watch::channel(None);
-        tasks.spawn(early_withdrawal::run(broker.clone(), withdraws, stop()));
-        tasks.spawn(advertiser.run(leaving.subscribe(), withdrawn.clone(), stop()));
+        let withdrawal = early_withdrawal::EarlyWithdrawal {
+            withdrawn: withdraws,
+            expected_until: tokio::time::Instant::now(),
+        };
+        tasks.start(&broker, withdrawal);
+        tasks.start(&broker, advertiser);
         let mut manager = ReplicaManager::new(broker.clone(), volume);
         manager.reconcile().await;
-        tasks.spawn(readiness_check::run(broker.clone(), stop()));
-        let mut replicas = TaskGroup::default();
-        replicas.spawn(manager.run(stop_replicas.subscribe()));
+        let readiness = Readiness::new(tokio::time::Instant::now());
+        tasks.start(&broker, readiness_check::ReadinessCheck(readiness));
+        let mut replicas = TaskGroup::new(&broker.metrics);
+        replicas.spawn(manager.run(replicas.stop_signal()));
         info!(
             node_id = broker.node,
             remoting = ports.remoting,
@@ -241,9 +248,6 @@ impl Node {
             ports,
             leaving,
             withdrawn,
-            stop_clients,
-            stop_replicas,
-            stop_all,
             displaced,
             clients,
             replicas,
@@ -318,12 +322,9 @@ impl Node {
             }
             self.resign().await;
         }
-        self.stop_clients.send_replace(true);
-        self.clients.join("client ports").await;
-        self.stop_replicas.send_replace(true);
-        self.replicas.join("replicas").await;
-        self.stop_all.send_replace(true);
-        self.tasks.join("tasks").await;
+        self.clients.stop("client ports").await;
+        self.replicas.stop("replicas").await;
+        self.tasks.stop("tasks").await;
         info!(node_id = self.broker.node, "stopped");
     }
 
@@ -369,15 +370,9 @@ impl Node {
 }
 
 /// Spawns the background tasks that nodes and controllers both need to serve clients.
-pub fn spawn_common(
-    tasks: &mut TaskGroup,
-    broker: &Arc<Broker>,
-    appeared: NewGroupReceiver,
-    stop_all: &watch::Sender<bool>,
-) {
-    let stop = || stop_all.subscribe();
-    spawn::for_ingress(tasks, broker, appeared, stop_all);
-    tasks.spawn(audit::run(broker.clone(), stop()));
+pub fn spawn_common(tasks: &mut TaskGroup, broker: &Arc<Broker>, appeared: NewGroupReceiver) {
+    spawn::for_ingress(tasks, broker, appeared);
+    tasks.spawn(audit::run(broker.clone(), tasks.stop_signal()));
     let on_probe = {
         let broker = Arc::downgrade(broker);
         move |info: &NodeInfo, requested_at: Instant| {
@@ -393,9 +388,13 @@ pub fn spawn_common(
             }
         }
     };
-    tasks.spawn(broker.peers.clone().probe(on_probe, stop()));
-    let (broker, stop) = (broker.clone(), stop());
-    tasks.spawn(async move { broker.leaderships.reported.run_expiry(stop).await });
+    let (probes, mut stop) = (broker.peers.clone().probe(on_probe), tasks.stop_signal());
+    tasks.spawn(async move {
+        tokio::select! {
+            () = probes => {}
+            () = stopped(&mut stop) => {}
+        }
+    });
 }
 
 /// Returns the controllers' cluster if it differs from `ours`. If no controller responds, the volume's cluster is

@@ -6,42 +6,40 @@ use std::time::Duration;
 
 use flotilla_base::process::dns;
 use flotilla_base::process::readiness::{ALL_GROUPS, GroupObservation, Readiness};
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::{Broker, quorums};
 use flotilla_controller::metadata::RaftGroup;
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tracing::{info, warn};
 
 /// Interval between checks before and after the node becomes ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const READY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Keeps the readiness of this node up to date until `stop`.
-pub async fn run(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
-    let mut readiness = Readiness::new(Instant::now());
-    loop {
+pub struct ReadinessCheck(pub Readiness);
+
+impl Task<Broker> for ReadinessCheck {
+    const SCHEDULE: Schedule = Schedule::every(POLL_INTERVAL, "readiness").during_restore();
+
+    async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
         // Otherwise a node whose own Raft groups are new, or already downloaded, would count as ready.
         let reason = match broker.metadata.read(|metadata| metadata.is_restoring()) {
             true => Some("the cluster is being restored; see `flotilla admin restore`".to_owned()),
-            false => readiness.check(&all_group_health(&broker), Instant::now()),
+            false => self.0.check(&all_group_health(broker), Instant::now()),
         };
-        let reason = reason.map(|reason| match quorums::all_lost(&broker).first() {
+        let reason = reason.map(|reason| match quorums::all_lost(broker).first() {
             Some(lost) => format!("{reason}; {}", lost.message()),
             None => reason,
         });
         let is_ready = reason.is_none();
-        let after_ms = readiness.age(Instant::now()).as_millis() as u64;
+        let after_ms = self.0.age(Instant::now()).as_millis() as u64;
         let before = broker.condition.set_not_ready(reason.clone());
         match (before, reason) {
             (Some(_), None) => info!(node_id = broker.node, after_ms, "node is ready"),
             (None, Some(reason)) => warn!(node_id = broker.node, reason, "node is no longer ready"),
             _ => {}
         }
-        tokio::select! {
-            () = sleep(if is_ready { READY_POLL_INTERVAL } else { POLL_INTERVAL }) => {}
-            () = stopped(&mut stop) => return,
-        }
+        Ok(Next::After(if is_ready { READY_POLL_INTERVAL } else { POLL_INTERVAL }))
     }
 }
 

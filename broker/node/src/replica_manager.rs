@@ -28,6 +28,7 @@ use anyhow::Context;
 use flotilla_base::process::fail_point;
 use flotilla_base::process::tasks::{TaskGroup, stopped};
 use flotilla_base::process::volume::{OpenedReplica, Volume, VolumeError, remove_group};
+use flotilla_cluster::context::OnReplica;
 use flotilla_cluster::context::{Broker, topic_changes};
 use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::RaftGroup;
@@ -417,13 +418,12 @@ impl ReplicaManager {
         let mut running = RunningReplica {
             replica: replica.clone(),
             is_hidden: forced.is_some(),
-            stop: watch::Sender::new(false),
-            tasks: TaskGroup::default(),
+            tasks: TaskGroup::new(&self.broker.metrics),
         };
         let broker = self.broker.clone();
         if running.is_hidden {
             broker.replicas.insert_hidden(replica.clone());
-            spawn::for_recovery(&mut running.tasks, &broker, &replica, &running.stop);
+            spawn::for_recovery(&mut running.tasks, &Arc::new(OnReplica { broker, replica }));
         } else {
             running.serve(&broker);
             if group.founder == id && !replica.group.is_initialized() {

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use flotilla_base::process::fail_point;
 use flotilla_base::process::tasks::TaskGroup;
-use flotilla_cluster::context::Broker;
+use flotilla_cluster::context::{Broker, OnReplica};
 use flotilla_replica::Replica;
 use flotilla_tasks::spawn;
-use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tracing::warn;
@@ -21,7 +20,6 @@ pub(super) struct RunningReplica {
     pub(super) replica: Arc<Replica>,
     /// Whether it is hidden from requests, because its Raft group is being recovered.
     pub(super) is_hidden: bool,
-    pub(super) stop: watch::Sender<bool>,
     pub(super) tasks: TaskGroup,
 }
 
@@ -36,7 +34,8 @@ impl RunningReplica {
     pub(super) fn serve(&mut self, broker: &Arc<Broker>) {
         self.is_hidden = false;
         broker.replicas.insert(self.replica.clone());
-        spawn::for_replica(&mut self.tasks, broker, &self.replica, &self.stop);
+        let (broker, replica) = (broker.clone(), self.replica.clone());
+        spawn::for_replica(&mut self.tasks, &Arc::new(OnReplica { broker, replica }));
     }
 
     /// Closes the replica. Returns its shutdown task, which may still write to its files after a timeout.
@@ -46,7 +45,7 @@ impl RunningReplica {
         broker.clients.parked.wake_all();
         broker.clients.pop_waits.wake_all();
         broker.clients.light_sessions.end_group(self.replica.number);
-        self.stop.send_replace(true);
+        self.tasks.signal_stop();
         let replica = self.replica.clone();
         let mut shutdown = tokio::spawn(async move {
             fail_point::stall_while(fail_point::REPLICA_SHUTDOWN_STALLS).await;

@@ -7,10 +7,12 @@ use bytes::Bytes;
 use flotilla_base::config::controller::ControllerPorts;
 use flotilla_base::peer::stub::StubPeer;
 use flotilla_base::peer::{CallKind, Channel, Hello, PeerLink, calls_identity};
+use flotilla_base::process::runner::{Next, Task};
 use flotilla_base::process::timeouts::{self, HANG};
 use flotilla_cluster::context::as_client::AsClient;
 use flotilla_controller::features::{self, BinaryVersion};
 use flotilla_controller::protocol::{Request, Response, Status};
+use tokio::sync::watch;
 
 use super::*;
 
@@ -130,7 +132,7 @@ async fn node_rejects_update_with_unknown_change_and_stops_at_unknown_level() {
     let metrics = Arc::new(Metrics::new());
     let tls = PeerTls::disabled(metrics.clone());
     let (_running, stop) = watch::channel(false);
-    tokio::spawn(serve_peers(listener, tls.clone(), Arc::new(controller), stop.clone()));
+    tokio::spawn(serve_peers(listener, tls.clone(), Arc::new(controller), stop));
 
     let directory = tempfile::tempdir().unwrap();
     let settings = Settings {
@@ -150,9 +152,9 @@ async fn node_rejects_update_with_unknown_change_and_stops_at_unknown_level() {
     let clock = Arc::new(Clock::single_machine());
     let (broker, _appeared) = Broker::new(settings, as_client, feed.clone(), controllers, metrics, clock).unwrap();
 
-    timeout(HANG, metadata_copy::follow(Arc::new(broker), stop))
-        .await
-        .unwrap();
+    let (mut follower, broker) = (metadata_copy::Follower::new(&broker), Arc::new(broker));
+    let rounds = async { while follower.round(&broker).await.unwrap() != Next::Never {} };
+    timeout(HANG, rounds).await.unwrap();
     let reason = timeout(HANG, feed.refused()).await.unwrap().to_string();
     for part in ["9.9.9", env!("CARGO_PKG_VERSION")] {
         assert!(reason.contains(part), "no {part} in {reason}");

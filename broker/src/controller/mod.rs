@@ -25,6 +25,7 @@ mod seed;
 mod seed_error;
 mod server;
 mod storage_owner;
+mod task_scope;
 mod upgrade;
 
 use std::net::IpAddr;
@@ -42,6 +43,7 @@ use flotilla_base::process::clock::Clock;
 use flotilla_base::process::health::ProcessHealth;
 use flotilla_base::process::memory;
 use flotilla_base::process::metrics::Metrics;
+use flotilla_base::process::readiness::Readiness;
 use flotilla_base::process::tasks::TaskGroup;
 use flotilla_base::process::volume::{Owner, Role, Volume};
 use flotilla_base::storage::{Bucket, Ownership};
@@ -64,8 +66,8 @@ use parking_lot::Mutex;
 use quorum::QuorumMonitor;
 use rebalancer::Rebalancer;
 use server::ControllerServer;
+use task_scope::OnController;
 use tokio::net::TcpListener;
-use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::{info, warn};
 use upgrade::{UpgradeMonitor, UpgradeTimer};
@@ -120,8 +122,6 @@ pub struct ControllerProcess {
     peers: Arc<Peers>,
     quorum: QuorumMonitor,
     feed: Arc<Feed>,
-    stop_clients: watch::Sender<bool>,
-    stop_all: watch::Sender<bool>,
     clients: TaskGroup,
     tasks: TaskGroup,
     /// Keeps the data directory locked while the controller runs.
@@ -201,23 +201,23 @@ impl ControllerProcess {
             feed.clone(),
             others.clone(),
             objections.clone(),
+            metrics.tasks.clone(),
         ));
-        let (stop_clients, stop_all) = (watch::Sender::new(false), watch::Sender::new(false));
-        let mut tasks = TaskGroup::default();
+        let mut tasks = TaskGroup::new(&metrics);
         tasks.spawn(serve_peers(
             listeners.controller,
             peer_tls.clone(),
             server.clone(),
-            stop_all.subscribe(),
+            tasks.stop_signal(),
         ));
-        peer_tls.spawn_reloader(&mut tasks, &stop_all);
+        peer_tls.spawn_reloader(&mut tasks);
         let stage = Arc::new(OnceLock::new());
         let startup = Arc::new(ProcessHealth::default());
         let name_server = match listeners.ingress {
             Some((http, name_server)) => {
                 let tls = ClientTls::open(&ingress_settings(&settings), metrics.clone());
                 let tls = tls.context("failed to load the client TLS certificate")?;
-                tls.spawn_reloader(&mut tasks, &stop_all);
+                tls.spawn_reloader(&mut tasks);
                 let http = WithTls {
                     socket: http,
                     tls: tls.http(),
@@ -226,7 +226,7 @@ impl ControllerProcess {
                     http,
                     flotilla_console::router_with_api(stage.clone()),
                     startup.clone(),
-                    stop_all.subscribe(),
+                    tasks.stop_signal(),
                 ));
                 Some(WithTls {
                     socket: name_server,
@@ -287,12 +287,12 @@ impl ControllerProcess {
             timer: Mutex::new(UpgradeTimer::default()),
         });
         server.set_upgrade(upgrade.clone());
-        tasks.spawn(upgrade.run(stop_all.subscribe()));
-        tasks.spawn(upgrade::block_downgrade(
-            feed.clone(),
-            settings.data.clone(),
-            stop_all.subscribe(),
-        ));
+        let scope = Arc::new(OnController {
+            group: group.clone(),
+            feed: feed.clone(),
+        });
+        tasks.start(&scope, upgrade::UpgradeCheck(upgrade));
+        tasks.start(&scope, upgrade::DowngradeBlock(settings.data.clone()));
         let reconciler = reconciler::Reconciler {
             group: group.clone(),
             feed: feed.clone(),
@@ -302,14 +302,16 @@ impl ControllerProcess {
             balance: settings.policy.balance_replicas,
             members: members.clone(),
             nodes,
+            state: reconciler::ReconcilerState::default(),
         };
-        tasks.spawn(reconciler::sync_addresses(
-            peers.clone(),
-            feed.clone(),
-            members.clone(),
-            stop_all.subscribe(),
-        ));
-        tasks.spawn(reconciler.run(stop_all.subscribe()));
+        tasks.start(
+            &scope,
+            reconciler::AddressSync {
+                peers: peers.clone(),
+                configured: members.clone(),
+            },
+        );
+        tasks.start(&scope, reconciler);
         if let Some(bucket) = Bucket::open(&settings.storage, &metrics) {
             server.set_bucket(bucket.clone());
             let backup = backup::BackupTask {
@@ -332,8 +334,10 @@ impl ControllerProcess {
                 bucket: bucket.clone(),
                 tls: peer_tls.clone(),
             };
-            tasks.spawn(sweeper.run(stop_all.subscribe()));
-            tasks.spawn(backup.run(stop_all.subscribe()));
+            tasks.start(&scope, sweeper);
+            if settings.backup.enabled {
+                tasks.start(&scope, backup);
+            }
             let owner = storage_owner::StorageOwner {
                 group: group.clone(),
                 feed: feed.clone(),
@@ -341,8 +345,9 @@ impl ControllerProcess {
                 bucket,
                 settings: settings.storage.clone(),
                 ownership: ownership.clone(),
+                progress: None,
             };
-            tasks.spawn(owner.run(stop_all.subscribe()));
+            tasks.start(&scope, owner);
         }
         let quorum = QuorumMonitor {
             name: settings.node.clone(),
@@ -352,10 +357,15 @@ impl ControllerProcess {
             server,
             objections: objections.clone(),
         };
-        let watch = quorum
-            .clone()
-            .watch(stage.clone(), startup, metrics.clone(), stop_all.subscribe());
-        tasks.spawn(watch);
+        let readiness = quorum::ReadinessCheck {
+            quorum: quorum.clone(),
+            stage: stage.clone(),
+            startup,
+            readiness: Readiness::new(tokio::time::Instant::now()),
+            has_leader: metrics.controller_gauge(),
+            is_blocked: metrics.blocked_gauge(),
+        };
+        tasks.start(&scope, readiness);
         let mut process = Self {
             name: settings.node.clone(),
             ports,
@@ -364,9 +374,7 @@ impl ControllerProcess {
             peers,
             quorum,
             feed,
-            stop_clients,
-            stop_all,
-            clients: TaskGroup::default(),
+            clients: TaskGroup::new(&metrics),
             tasks,
             _volume: volume,
         };
@@ -416,15 +424,17 @@ impl ControllerProcess {
         if stage.set(broker.clone()).is_err() {
             unreachable!("the broker of a process is created only once");
         }
-        spawn_common(&mut self.tasks, &broker, appeared, &self.stop_all);
+        spawn_common(&mut self.tasks, &broker, appeared);
         if settings.policy.auto_rebalance {
             let rebalancer = Rebalancer {
                 group: self.group.clone(),
                 gate: self.gate.clone(),
                 broker: broker.clone(),
                 pace: settings.policy.pace(),
+                state: rebalancer::RebalancerState::default(),
             };
-            self.tasks.spawn(rebalancer.run(self.stop_all.subscribe()));
+            let (group, feed) = (self.group.clone(), self.feed.clone());
+            self.tasks.start(&Arc::new(OnController { group, feed }), rebalancer);
         }
         // Clients cannot be routed until a node is known to be live.
         let first_node = async {
@@ -436,11 +446,8 @@ impl ControllerProcess {
             // All nodes may be down.
             let _ = timeout(FIRST_NODE_TIMEOUT, first_node).await;
         }
-        self.clients.spawn(serve_remoting(
-            name_server,
-            broker.clone(),
-            self.stop_clients.subscribe(),
-        ));
+        self.clients
+            .spawn(serve_remoting(name_server, broker.clone(), self.clients.stop_signal()));
         Ok(())
     }
 
@@ -482,13 +489,11 @@ impl ControllerProcess {
     }
 
     async fn shut_down(mut self) {
-        self.stop_clients.send_replace(true);
-        self.clients.join("client ports").await;
+        self.clients.stop("client ports").await;
         if timeout(CLOSE_TIMEOUT, self.group.shutdown()).await.is_err() {
             warn!("timed out closing the controller replica");
         }
-        self.stop_all.send_replace(true);
-        self.tasks.join("tasks").await;
+        self.tasks.stop("tasks").await;
         info!(node_id = self.name, "controller stopped");
     }
 }

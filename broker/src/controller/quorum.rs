@@ -8,20 +8,20 @@ use flotilla_base::config::ControllerPeer;
 use flotilla_base::peer::controllers::ControllerClient;
 use flotilla_base::process::dns;
 use flotilla_base::process::health::ProcessHealth;
-use flotilla_base::process::metrics::Metrics;
 use flotilla_base::process::readiness::{GroupObservation, Readiness};
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_base::process::shutdown_guard::{self, VoterStatus, is_needed};
-use flotilla_base::process::tasks::stopped;
 use flotilla_cluster::context::quorums::REBUILD_ADVICE;
 use flotilla_controller::protocol::Status;
 use futures_util::future::join_all;
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use prometheus::IntGauge;
+use tokio::time::{Instant, timeout};
 use tracing::{error, info};
 
 use super::ControllerGroup;
 use super::objections::Objections;
 use super::server::ControllerServer;
+use crate::controller::task_scope::OnController;
 
 /// Interval between checks for changes that raise no event.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -41,44 +41,47 @@ pub struct QuorumMonitor {
     pub(super) objections: Arc<Objections>,
 }
 
-impl QuorumMonitor {
-    /// Updates the leader metric and readiness until `stop`. `startup` gets the reason while there is no broker.
-    pub async fn watch(
-        self,
-        stage: flotilla_http::BrokerCell,
-        startup: Arc<ProcessHealth>,
-        metrics: Arc<Metrics>,
-        mut stop: watch::Receiver<bool>,
-    ) {
-        let (gauge, blocked) = (metrics.controller_gauge(), metrics.blocked_gauge());
-        let mut readiness = Readiness::new(Instant::now());
-        loop {
-            let seen = self.group.leadership();
-            gauge.set(i64::from(seen.leader.is_some()));
-            let reason = readiness.check(&[self.group_health(seen.leader.is_some())], Instant::now());
-            let reason = reason.map(|reason| match seen.leader {
+/// Updates the leader metric and readiness.
+pub struct ReadinessCheck {
+    pub quorum: QuorumMonitor,
+    pub stage: flotilla_http::BrokerCell,
+    /// Gets the reason while there is no broker.
+    pub startup: Arc<ProcessHealth>,
+    pub readiness: Readiness,
+    pub has_leader: IntGauge,
+    pub is_blocked: IntGauge,
+}
+
+impl Task<OnController> for ReadinessCheck {
+    const SCHEDULE: Schedule = Schedule::every(POLL_INTERVAL, "controller-readiness").during_restore();
+
+    async fn round(&mut self, scope: &Arc<OnController>) -> Outcome {
+        let seen = scope.group.leadership();
+        self.has_leader.set(i64::from(seen.leader.is_some()));
+        let reason = self
+            .readiness
+            .check(&[self.quorum.group_health(seen.leader.is_some())], Instant::now());
+        let reason = reason.map(|reason| match seen.leader {
                 Some(_) => reason,
                 None => format!(
                     "{reason}; quorum lost: start the other controllers; if most have lost their data, then {REBUILD_ADVICE}"
                 ),
             });
-            let objection = self.objections.current();
-            match (&objection, blocked.get()) {
-                (Some(objection), 0) => error!("{objection}"),
-                (None, 1) => info!("no node objects to the controllers' metadata any more"),
-                _ => {}
-            }
-            blocked.set(i64::from(objection.is_some()));
-            let health = stage.get().map_or(&*startup, |broker| &broker.condition);
-            health.set_not_ready(objection.or(reason));
-            tokio::select! {
-                _ = self.group.leadership_changed(&seen) => {}
-                () = sleep(POLL_INTERVAL) => {}
-                () = stopped(&mut stop) => return,
-            }
+        let objection = self.quorum.objections.current();
+        match (&objection, self.is_blocked.get()) {
+            (Some(objection), 0) => error!("{objection}"),
+            (None, 1) => info!("no node objects to the controllers' metadata any more"),
+            _ => {}
         }
+        self.is_blocked.set(i64::from(objection.is_some()));
+        let health = self.stage.get().map_or(&*self.startup, |broker| &broker.condition);
+        health.set_not_ready(objection.or(reason));
+        let _ = timeout(POLL_INTERVAL, scope.group.leadership_changed(&seen)).await;
+        Ok(Next::NOW)
     }
+}
 
+impl QuorumMonitor {
     fn group_health(&self, has_leader: bool) -> GroupObservation {
         let mut others = self.members.iter().filter(|member| member.name != self.name);
         GroupObservation {

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context;
 use flotilla_base::config::RebalancePace;
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::Broker;
 use flotilla_controller::metadata::Metadata;
 use flotilla_controller::planning::Loads;
@@ -14,70 +15,56 @@ use flotilla_controller::state::{Command, Reply};
 use flotilla_http::gather_loads;
 use flotilla_raft_store::blocking;
 use flotilla_replica::CAUGHT_UP_LAG_MAX;
-use tokio::sync::watch;
 use tokio::time::Instant;
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 
 use super::ControllerGroup;
 use super::change_gate::ChangeGate;
 use super::rebalancing::{ClusterView, GroupView, MoveBatch, RebalancePolicy};
+use crate::controller::task_scope::OnController;
 
 /// Interval between rounds.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between load measurements.
 const LOADS_INTERVAL: Duration = Duration::from_secs(15);
 
-#[derive(Debug)]
 pub struct Rebalancer {
     pub(super) group: ControllerGroup,
     pub(super) gate: Arc<ChangeGate>,
     /// Gives access to the nodes.
     pub(super) broker: Arc<Broker>,
     pub(super) pace: RebalancePace,
+    pub(super) state: RebalancerState,
 }
 
 /// State kept while this controller leads.
 #[derive(Default)]
-struct RebalancerState {
+pub struct RebalancerState {
     rebalancing: RebalancePolicy,
     loads: Option<(Arc<Loads>, Instant)>,
 }
 
-impl Rebalancer {
-    /// Rebalances while this controller leads, until `stop`.
-    pub async fn run(self, mut stop: watch::Receiver<bool>) {
-        let mut state = RebalancerState::default();
-        loop {
-            tokio::select! {
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
-                () = stopped(&mut stop) => return,
-            }
-            if !self.group.is_leader() {
-                state = RebalancerState::default();
-                continue;
-            }
-            tokio::select! {
-                () = self.tick(&mut state) => {}
-                () = stopped(&mut stop) => return,
-            }
-        }
-    }
+impl Task<OnController> for Rebalancer {
+    const SCHEDULE: Schedule = Schedule::every(POLL_INTERVAL, "rebalancer")
+        .delayed()
+        .on_leader()
+        .during_restore();
 
-    async fn tick(&self, state: &mut RebalancerState) {
+    async fn round(&mut self, _: &Arc<OnController>) -> Outcome {
         // Entries from earlier leaders must be applied before planning.
         if self.group.read_index().await.is_err() || self.gate.pass().await.is_err() {
-            return;
+            return Ok(Next::Interval);
         }
         let stale = |(_, at): &(Arc<Loads>, Instant)| at.elapsed() >= LOADS_INTERVAL;
-        if state.loads.as_ref().is_none_or(stale) {
+        if self.state.loads.as_ref().is_none_or(stale) {
             let loads = gather_loads(&self.broker).await;
-            state.loads = Some((Arc::new(loads), Instant::now()));
+            self.state.loads = Some((Arc::new(loads), Instant::now()));
         }
-        let loads = state.loads.as_ref().map(|(loads, _)| loads.clone());
+        let loads = self.state.loads.as_ref().map(|(loads, _)| loads.clone());
         let metadata = self.broker.metadata.snapshot();
         let groups = self.groups(&metadata);
         let (pace, now_ms) = (self.pace, self.broker.clock.now_ms());
-        let mut rebalancing = std::mem::take(&mut state.rebalancing);
+        let mut rebalancing = std::mem::take(&mut self.state.rebalancing);
         // Planning can be slow with many queues.
         let decided = blocking::spawn(move || {
             let view = ClusterView {
@@ -91,19 +78,22 @@ impl Rebalancer {
             let start = rebalancing.next_moves(&view);
             (rebalancing, start)
         });
-        match decided.await {
-            Ok((rebalancing, start)) => {
-                state.rebalancing = rebalancing;
-                if let Some(start) = start
-                    && !self.start(start).await
-                {
-                    state.rebalancing.discard_plan();
-                }
-            }
-            Err(error) => warn!(%error, "failed to plan automatic rebalance"),
+        let (rebalancing, start) = decided.await.context("failed to plan automatic rebalance")?;
+        self.state.rebalancing = rebalancing;
+        if let Some(start) = start
+            && !self.start(start).await
+        {
+            self.state.rebalancing.discard_plan();
         }
+        Ok(Next::Interval)
     }
 
+    fn suspend(&mut self, _: &OnController) {
+        self.state = RebalancerState::default();
+    }
+}
+
+impl Rebalancer {
     fn groups(&self, metadata: &Metadata) -> BTreeMap<u16, GroupView> {
         let groups = metadata.groups.iter().map(|(number, group)| {
             let replicas = self.broker.peers.replicas(*number).into_iter();

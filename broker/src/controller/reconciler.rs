@@ -13,7 +13,7 @@ use flotilla_base::config::controller::BalanceReplicas;
 use flotilla_base::peer::Peers;
 use flotilla_base::process::clock::wall_ms;
 use flotilla_base::process::fail_point;
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::sites;
 use flotilla_controller::features::{BinaryVersion, Feature};
 use flotilla_controller::feed::Feed;
@@ -22,7 +22,6 @@ use flotilla_controller::protocol::BootstrapRecord;
 use flotilla_controller::replacement;
 use flotilla_controller::state::{Command, Reply};
 use flotilla_raft_store::blocking;
-use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tracing::{debug, info, warn};
 
@@ -32,6 +31,7 @@ use super::change_gate::ChangeGate;
 use super::drains::{self, DrainTracker};
 use super::replacements::AbsenceTracker;
 use super::restore::PlacementTimer;
+use crate::controller::task_scope::OnController;
 
 /// Interval between reconciliation rounds.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -52,43 +52,41 @@ pub struct Reconciler {
     pub(super) members: Vec<ControllerPeer>,
     /// Source of node liveness, once initialized. `None` if the nodes run in this process.
     pub(super) nodes: Option<flotilla_http::BrokerCell>,
+    pub(super) state: ReconcilerState,
 }
 
 /// State kept between rounds while this controller leads.
 #[derive(Debug, Default)]
-struct ReconcilerState {
+pub struct ReconcilerState {
     drains: DrainTracker,
     absences: AbsenceTracker,
     balancer: Balancer,
     placement: PlacementTimer,
 }
 
-impl Reconciler {
-    /// Reconciles while this controller leads, until `stop`.
-    pub async fn run(self, mut stop: watch::Receiver<bool>) {
-        let mut leadership = self.group.leadership();
-        let mut state = ReconcilerState::default();
-        loop {
-            if leadership.is_leader {
-                tokio::select! {
-                    () = self.reconcile(&mut state) => {}
-                    () = stopped(&mut stop) => return,
-                }
-            } else {
-                state = ReconcilerState::default();
-            }
-            let pause = match self.feed.read(|metadata| metadata.unplaced_downloads().is_empty()) {
-                true => POLL_INTERVAL,
-                false => PLACEMENT_POLL_INTERVAL,
-            };
-            tokio::select! {
-                () = tokio::time::sleep(pause) => leadership = self.group.leadership(),
-                now = self.group.leadership_changed(&leadership) => leadership = now,
-                () = stopped(&mut stop) => return,
-            }
-        }
+impl Task<OnController> for Reconciler {
+    const SCHEDULE: Schedule = Schedule::every(POLL_INTERVAL, "controller-reconciler")
+        .on_leader()
+        .during_restore();
+
+    async fn round(&mut self, _: &Arc<OnController>) -> Outcome {
+        let mut state = std::mem::take(&mut self.state);
+        self.reconcile(&mut state).await;
+        self.state = state;
+        let is_placed = self.feed.read(|metadata| metadata.unplaced_downloads().is_empty());
+        Ok(Next::After(if is_placed {
+            POLL_INTERVAL
+        } else {
+            PLACEMENT_POLL_INTERVAL
+        }))
     }
 
+    fn suspend(&mut self, _: &OnController) {
+        self.state = ReconcilerState::default();
+    }
+}
+
+impl Reconciler {
     async fn reconcile(&self, state: &mut ReconcilerState) {
         // Entries from earlier leaders must be applied before anything is considered missing.
         if self.group.read_index().await.is_err() || self.gate.pass().await.is_err() {
@@ -261,29 +259,28 @@ impl Reconciler {
     }
 }
 
-/// Keeps the controller addresses in the peer table up to date, until `stop`. Configured addresses take precedence over
-/// those in the metadata, which may be stale.
-pub async fn sync_addresses(
-    peers: Arc<Peers>,
-    feed: Arc<Feed>,
-    configured: Vec<ControllerPeer>,
-    mut stop: watch::Receiver<bool>,
-) {
-    let mut epochs = feed.subscribe();
-    loop {
+/// Keeps the controller addresses in the peer table up to date. Configured addresses take precedence over those in the
+/// metadata, which may be stale.
+pub struct AddressSync {
+    pub peers: Arc<Peers>,
+    pub configured: Vec<ControllerPeer>,
+}
+
+impl Task<OnController> for AddressSync {
+    const SCHEDULE: Schedule = Schedule::on_metadata_change("controller-addresses").during_restore();
+
+    async fn round(&mut self, scope: &Arc<OnController>) -> Outcome {
+        let (peers, feed) = (&self.peers, &scope.feed);
         let mut addresses: BTreeMap<String, String> = feed.read(|metadata| {
             let controllers = metadata.controllers.iter();
             controllers
                 .map(|(name, controller)| (name.clone(), controller.address.clone()))
                 .collect()
         });
-        let configured = configured.iter();
+        let configured = self.configured.iter();
         addresses.extend(configured.map(|member| (member.name.clone(), member.address.clone())));
         peers.set_members(addresses);
         peers.set_version_handshake(feed.read(|metadata| metadata.cluster.allows(Feature::Introduction)));
-        tokio::select! {
-            changed = epochs.changed() => if changed.is_err() { return },
-            () = stopped(&mut stop) => return,
-        }
+        Ok(Next::WHEN_WOKEN)
     }
 }

@@ -11,6 +11,7 @@ use flotilla_base::config::{ControllerPeer, ControllerSettings};
 use flotilla_base::peer::controllers::ControllerClient;
 use flotilla_base::peer::{CallKind, Channel, HandshakeRefusal, Hello, PeerHandler, PeerReceiver, PeerSender};
 use flotilla_base::process::fail_point;
+use flotilla_base::process::task_health::TaskHealth;
 use flotilla_base::process::volume::Volume;
 use flotilla_base::storage::{Bucket, check};
 use flotilla_controller::features::BinaryVersion;
@@ -59,6 +60,7 @@ pub struct ControllerServer {
     feed: Arc<Feed>,
     others: Arc<ControllerClient>,
     objections: Arc<Objections>,
+    tasks: Arc<TaskHealth>,
     gate: OnceLock<Arc<ChangeGate>>,
     bootstrap: OnceLock<BootstrapRecord>,
     /// The replica and its Raft id.
@@ -79,6 +81,7 @@ impl ControllerServer {
         feed: Arc<Feed>,
         others: Arc<ControllerClient>,
         objections: Arc<Objections>,
+        tasks: Arc<TaskHealth>,
     ) -> Self {
         let bootstrap = OnceLock::new();
         if let Some(known) = volume.bootstrap() {
@@ -93,6 +96,7 @@ impl ControllerServer {
             feed,
             others,
             objections,
+            tasks,
             gate: OnceLock::new(),
             bootstrap,
             group: OnceLock::new(),
@@ -206,6 +210,7 @@ impl ControllerServer {
             feature_version: cluster.feature_version,
             upgraded: self.upgrade.get().and_then(|upgrade| upgrade.upgraded()),
             blocked: self.objections.current(),
+            failing_tasks: self.tasks.failing(),
             is_empty: self.feed.read(|metadata| metadata.groups.is_empty()),
             stopping: self.stopping.load(Ordering::Relaxed),
             configured: self.members.iter().map(|member| member.name.clone()).collect(),

@@ -8,19 +8,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_base::config::{StorageLocation, StorageSettings};
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_base::process::volume::new_id;
 use flotilla_base::storage::{Bucket, OWNER_OBJECT, Ownership, StorageError, StorageErrorKind, conflict_message};
 use flotilla_controller::features::Feature;
 use flotilla_controller::feed::Feed;
 use flotilla_controller::state::{Command, Reply};
 use flotilla_controller::storage::StorageStatus;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, error, info, warn};
 
 use super::ControllerGroup;
 use super::change_gate::ChangeGate;
+use crate::controller::task_scope::OnController;
 
 /// A conflict must be noticed well before either cluster deletes an object that the other still needs.
 const REWRITES_PER_DELETE_DELAY: u32 = 6;
@@ -44,60 +44,52 @@ pub struct StorageOwner {
     pub(super) bucket: Bucket,
     pub(super) settings: StorageSettings,
     pub(super) ownership: Ownership,
+    /// `None` until the first round of a leadership.
+    pub(super) progress: Option<Progress>,
 }
 
 /// State kept between rounds while this controller leads.
 #[derive(Debug, Default)]
-struct Progress {
+pub struct Progress {
     /// A token that is logged, but not known to be written.
     unwritten: Option<String>,
     last_written: Option<Instant>,
 }
 
-impl StorageOwner {
-    /// Runs rounds while this controller leads, until `stop`.
-    pub async fn run(self, mut stop: watch::Receiver<bool>) {
-        let mut leadership = self.group.leadership();
-        loop {
-            let is_leader = leadership.is_leader;
-            let changed = tokio::select! {
-                () = self.lead(), if is_leader => None,
-                changed = self.group.leadership_changed(&leadership) => Some(changed),
-                () = stopped(&mut stop) => None,
-            };
-            self.ownership.set_valid_until(None);
-            let Some(changed) = changed else { return };
-            leadership = changed;
-        }
-    }
+impl Task<OnController> for StorageOwner {
+    const SCHEDULE: Schedule = Schedule::on_metadata_change("bucket-owner")
+        .on_leader()
+        .requires(Feature::Storage)
+        .during_restore();
 
-    async fn lead(&self) {
-        let mut epochs = self.feed.subscribe();
-        while !self.feed.read(|metadata| metadata.cluster.allows(Feature::Storage)) {
-            if epochs.changed().await.is_err() {
-                return;
-            }
+    /// Failures are recorded in the metadata, where `flotilla admin storage` and the alerts find them.
+    async fn round(&mut self, _: &Arc<OnController>) -> Outcome {
+        if self.progress.is_none() {
+            self.create_directory().await;
         }
-        self.create_directory().await;
-        let bucket = self
-            .bucket
-            .within(&self.feed.read(|metadata| metadata.cluster.id.clone()));
+        let cluster_id = self.feed.read(|metadata| metadata.cluster.id.clone());
         let rewrite_interval = self.settings.delete_delay() / REWRITES_PER_DELETE_DELAY;
         let read_interval = rewrite_interval.min(READ_INTERVAL_MAX);
-        let mut progress = Progress::default();
-        loop {
-            let started = Instant::now();
-            if self.round(&bucket, rewrite_interval, &mut progress).await.is_some() {
-                let until = started + read_interval + OWNERSHIP_GRACE;
-                self.ownership.set_valid_until(Some(until));
-                sleep(read_interval).await;
-            } else {
-                let conflict = self.status().conflict;
-                sleep(if conflict { read_interval } else { RETRY_INTERVAL }).await;
-            }
+        let (started, mut progress) = (Instant::now(), self.progress.take().unwrap_or_default());
+        let confirmed = self
+            .confirm(&self.bucket.within(&cluster_id), rewrite_interval, &mut progress)
+            .await;
+        self.progress = Some(progress);
+        if confirmed.is_some() {
+            self.ownership
+                .set_valid_until(Some(started + read_interval + OWNERSHIP_GRACE));
         }
+        let has_result = confirmed.is_some() || self.status().conflict;
+        Ok(Next::After(if has_result { read_interval } else { RETRY_INTERVAL }))
     }
 
+    fn suspend(&mut self, _: &OnController) {
+        self.progress = None;
+        self.ownership.set_valid_until(None);
+    }
+}
+
+impl StorageOwner {
     /// Creates the last component of a `file://` URL, but only before its first use. Later, a missing directory means
     /// that its volume is not mounted.
     async fn create_directory(&self) {
@@ -138,7 +130,7 @@ impl StorageOwner {
     }
 
     /// Reads the object, and rewrites it if that is due. Returns `None` unless it is confirmed to be this cluster's.
-    async fn round(&self, bucket: &Bucket, rewrite_interval: Duration, progress: &mut Progress) -> Option<()> {
+    async fn confirm(&self, bucket: &Bucket, rewrite_interval: Duration, progress: &mut Progress) -> Option<()> {
         let read = bucket.get(OWNER_OBJECT).await;
         // After the read: a deposed leader must not take its successor's token for that of another cluster.
         self.group.read_index().await.ok()?;

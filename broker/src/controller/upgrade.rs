@@ -4,14 +4,14 @@
 //! Every controller tracks how long no older version has been running, and a starting controller adopts that time from
 //! the others, so neither elections nor rolling restarts reset it.
 
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context;
 use flotilla_base::config::ControllerPeer;
 use flotilla_base::peer::controllers::ControllerClient;
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_base::process::volume::block_first_release;
 use flotilla_cluster::context::node_versions;
 use flotilla_controller::features::{self, BinaryVersion, Feature};
@@ -22,12 +22,12 @@ use flotilla_controller::upgrade::{Process, UpgradeStatus, controllers};
 use flotilla_raft_store::blocking;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use tokio::sync::watch;
 use tokio::time::Instant;
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 
 use super::ControllerGroup;
 use super::change_gate::ChangeGate;
+use crate::controller::task_scope::OnController;
 
 /// Interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -88,21 +88,19 @@ impl UpgradeTimer {
     }
 }
 
-impl UpgradeMonitor {
-    /// Runs the timer until `stop`, and raises the level when it expires if this controller leads.
-    pub async fn run(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
-        loop {
-            tokio::select! {
-                () = self.tick() => {}
-                () = stopped(&mut stop) => return,
-            }
-            tokio::select! {
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
-                () = stopped(&mut stop) => return,
-            }
-        }
-    }
+/// Runs the timer, and raises the level when it expires if this controller leads.
+pub struct UpgradeCheck(pub Arc<UpgradeMonitor>);
 
+impl Task<OnController> for UpgradeCheck {
+    const SCHEDULE: Schedule = Schedule::every(POLL_INTERVAL, "upgrade").during_restore();
+
+    async fn round(&mut self, _: &Arc<OnController>) -> Outcome {
+        self.0.tick().await;
+        Ok(Next::Interval)
+    }
+}
+
+impl UpgradeMonitor {
     /// Returns the upgrade progress for the controller's status.
     pub fn upgraded(&self) -> Option<UpgradeReady> {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
@@ -202,27 +200,20 @@ impl UpgradeMonitor {
     }
 }
 
-/// Marks the data directory as incompatible with the first release once the feature level allows it. Returns when that
-/// is done, or at `stop`.
-pub async fn block_downgrade(feed: Arc<Feed>, directory: PathBuf, mut stop: watch::Receiver<bool>) {
-    let mut epochs = feed.subscribe();
-    loop {
-        epochs.borrow_and_update();
-        if feed.read(|metadata| metadata.cluster.allows(Feature::ClosedFolders)) {
-            let directory = directory.clone();
-            let closed = blocking::spawn(move || block_first_release(&directory)).await;
-            match closed.map_err(io::Error::other).flatten() {
-                Ok(()) => return,
-                // Retried on the next metadata change.
-                Err(error) => {
-                    warn!(%error, "failed to mark data directory as incompatible with the first release; retrying")
-                }
-            }
-        }
-        tokio::select! {
-            changed = epochs.changed() => if changed.is_err() { return },
-            () = stopped(&mut stop) => return,
-        }
+/// Marks this data directory as incompatible with the first release.
+pub struct DowngradeBlock(pub PathBuf);
+
+impl Task<OnController> for DowngradeBlock {
+    const SCHEDULE: Schedule = Schedule::on_metadata_change("downgrade-block")
+        .requires(Feature::ClosedFolders)
+        .during_restore()
+        .backoff(POLL_INTERVAL);
+
+    async fn round(&mut self, _: &Arc<OnController>) -> Outcome {
+        let directory = self.0.clone();
+        let marked = blocking::spawn(move || block_first_release(&directory)).await?;
+        marked.context("failed to mark data directory as incompatible with the first release")?;
+        Ok(Next::Never)
     }
 }
 

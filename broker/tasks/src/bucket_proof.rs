@@ -11,16 +11,15 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use bytes::{Buf, Bytes};
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_base::storage::{Bucket, OWNER_OBJECT, StorageError};
+use flotilla_cluster::context::OnReplica;
 use flotilla_cluster::context::{Broker, topic_changes};
 use flotilla_replica::Replica;
 use flotilla_replica::tiers::BucketFindings;
 use flotilla_store::machine::ObjectQuery;
 use futures_util::TryStreamExt;
 use futures_util::future::{BoxFuture, try_join_all};
-use tokio::sync::watch;
-use tokio::time::sleep;
 use tracing::warn;
 
 /// An object is read back in parts of this size, which bounds the memory.
@@ -96,31 +95,28 @@ pub(crate) async fn confirm_object(broker: &Arc<Broker>, name: &str, parts: Vec<
     Ok(())
 }
 
-/// Checks the tiered topics while this replica leads, until `stop`.
-pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Receiver<bool>) {
-    let interval = (broker.settings.storage.delete_delay() / CHECKS_PER_DELETE_DELAY).max(CHECK_INTERVAL_MIN);
-    let mut seen = replica.group.leadership();
-    loop {
-        let check = async {
-            // Uploads and the controllers report a bucket that fails.
-            let is_complete = check_topics(&broker, &replica)
-                .await
-                .is_ok_and(|found| found.is_empty());
-            sleep(if is_complete {
-                interval
-            } else {
-                interval.min(RECHECK_INTERVAL_MAX)
-            })
-            .await;
-        };
-        tokio::select! {
-            () = check, if seen.is_leader => {}
-            now = replica.group.leadership_changed(&seen) => {
-                seen = now;
-                *replica.bucket_findings.lock() = BucketFindings::default();
-            }
-            () = stopped(&mut stop) => return,
+/// Checks the tiered topics.
+pub struct TieredCheck;
+
+impl Task<OnReplica> for TieredCheck {
+    const SCHEDULE: Schedule = Schedule::every(RECHECK_INTERVAL_MAX, "tiered-check")
+        .on_leader()
+        .during_restore()
+        .quiet();
+
+    async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
+        let OnReplica { broker, replica } = &**scope;
+        let interval = (broker.settings.storage.delete_delay() / CHECKS_PER_DELETE_DELAY).max(CHECK_INTERVAL_MIN);
+        let recheck = Next::After(interval.min(RECHECK_INTERVAL_MAX));
+        match check_topics(broker, replica).await {
+            Ok(incomplete) if incomplete.is_empty() => Ok(Next::After(interval)),
+            Ok(_) => Ok(recheck),
+            Err(error) => recheck.despite([error.context("failed to check tiered topics")]),
         }
+    }
+
+    fn suspend(&mut self, scope: &OnReplica) {
+        *scope.replica.bucket_findings.lock() = BucketFindings::default();
     }
 }
 

@@ -2,24 +2,21 @@
 //! locks, consumer state and index records that nobody needs any more.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context;
 use flotilla_base::error::Failure;
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::clients::light::SessionKey;
 use flotilla_cluster::context::Broker;
+use flotilla_cluster::context::OnReplica;
 use flotilla_handlers::light::subscriptions;
 use flotilla_handlers::offset;
-use flotilla_raft_store::blocking;
 use flotilla_replica::{Replica, propose};
 use flotilla_service::leader::pop::light::LIGHT_BATCHES_IN_FLIGHT_MAX;
 use flotilla_state::light::{self, LightCleanup, LightLock};
 use flotilla_state::{Command, Reply};
-use tokio::sync::watch;
-use tokio::time::sleep;
-use tracing::{debug, warn};
 
 /// How often the node checks whether the leaders of subscribed topics have changed.
 const REGISTER_INTERVAL: Duration = Duration::from_millis(500);
@@ -34,38 +31,40 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// Index records scanned per batch. The sweep continues while more than a tenth of a batch is removed.
 const SWEEP_BATCH: usize = 10_000;
 
-/// Runs until `stop`.
-pub async fn run(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
-    tokio::select! {
-        () = keep_registered(&broker) => {}
-        () = keep_clean(&broker) => {}
-        () = keep_swept(&broker) => {}
-        () = stopped(&mut stop) => {}
-    }
-}
+pub struct Registration;
 
-async fn keep_registered(broker: &Arc<Broker>) {
-    loop {
-        sleep(REGISTER_INTERVAL).await;
+impl Task<Broker> for Registration {
+    const SCHEDULE: Schedule = Schedule::every(REGISTER_INTERVAL, "light-registration").during_restore();
+
+    async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
         subscriptions::register_with_new_leaders(broker).await;
+        Ok(Next::Interval)
     }
 }
 
-async fn keep_clean(broker: &Arc<Broker>) {
-    let mut absent: BTreeMap<u16, BTreeSet<LightLock>> = BTreeMap::new();
-    loop {
-        sleep(CLEANUP_INTERVAL).await;
+/// Holds the locks whose holders were absent in the last round, by Raft group.
+#[derive(Default)]
+pub struct Cleanup(BTreeMap<u16, BTreeSet<LightLock>>);
+
+impl Task<Broker> for Cleanup {
+    const SCHEDULE: Schedule = Schedule::every(CLEANUP_INTERVAL, "light-cleanup")
+        .delayed()
+        .during_restore()
+        .quiet();
+
+    async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
         broker.clients.light_sessions.expire();
-        let mut before = std::mem::take(&mut absent);
+        let (mut before, mut outcome) = (std::mem::take(&mut self.0), Ok(Next::Interval));
         for replica in broker.replicas.leading() {
             let now = locks_without_session(broker, &replica);
             let before = before.remove(&replica.number).unwrap_or_default();
             let unlocks: Vec<Command> = now.intersection(&before).map(unlock).collect();
-            absent.insert(replica.number, now);
+            self.0.insert(replica.number, now);
             if let Err(failure) = clean_up(broker, &replica, &unlocks).await {
-                debug!(group = replica.name, ?failure, "failed to clean up light queues");
+                outcome = Err(format!("failed to clean up the light queues of {}: {failure}", replica.name).into());
             }
         }
+        outcome
     }
 }
 
@@ -129,29 +128,26 @@ fn cleanups(replica: &Replica, now_ms: i64) -> Vec<LightCleanup> {
     })
 }
 
-async fn keep_swept(broker: &Broker) {
-    let mut positions: BTreeMap<u16, Vec<u8>> = BTreeMap::new();
-    loop {
-        sleep(SWEEP_INTERVAL).await;
-        let mut before = std::mem::take(&mut positions);
-        for replica in broker.replicas.all() {
-            let from = before.remove(&replica.number).unwrap_or_default();
-            match sweep(broker, &replica, from).await {
-                Ok(next) => drop(positions.insert(replica.number, next)),
-                Err(error) => warn!(group = replica.name, %error, "failed to sweep the index of light queues"),
-            }
-        }
-    }
-}
+/// Deletes index records of removed messages. Holds the key at which to resume.
+#[derive(Default)]
+pub struct Sweep(Vec<u8>);
 
-/// Deletes index records of removed messages, starting at the key `from`. Returns the key at which to resume.
-async fn sweep(broker: &Broker, replica: &Arc<Replica>, mut from: Vec<u8>) -> io::Result<Vec<u8>> {
-    let mut removed = SWEEP_BATCH;
-    // A replica that is being closed waits until nobody holds its state.
-    while removed > SWEEP_BATCH / 10 && broker.replicas.contains(replica) {
-        let (state, start) = (replica.state.clone(), std::mem::take(&mut from));
-        let swept = blocking::spawn(move || state.sweep_light_index(&start, SWEEP_BATCH)).await;
-        (from, removed) = swept.map_err(io::Error::other)??;
+impl Task<OnReplica> for Sweep {
+    const SCHEDULE: Schedule = Schedule::every(SWEEP_INTERVAL, "light-index-sweep")
+        .delayed()
+        .during_restore();
+
+    async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
+        let from = std::mem::take(&mut self.0);
+        let swept = scope
+            .replica
+            .read_state(move |state| state.sweep_light_index(&from, SWEEP_BATCH));
+        let (next, removed) = swept.await.context("failed to sweep the index of light queues")?;
+        self.0 = next;
+        Ok(if removed > SWEEP_BATCH / 10 {
+            Next::NOW
+        } else {
+            Next::Interval
+        })
     }
-    Ok(from)
 }

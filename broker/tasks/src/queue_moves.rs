@@ -22,7 +22,8 @@ use copy::{PART_BYTES, StateCopy};
 use flotilla_base::error::Failure;
 use flotilla_base::peer::controllers::ControllerError;
 use flotilla_base::process::fail_point;
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_cluster::context::OnReplica;
 use flotilla_cluster::context::{Broker, topic_changes};
 use flotilla_controller::feed::Feed;
 use flotilla_controller::metadata::Metadata;
@@ -36,7 +37,6 @@ use flotilla_state::{Assignment, Command, MoveStep, QueueState, Reply, State};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use steps::propose_locally;
 pub use steps::{propose_in_group, relay, serve};
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info, warn};
 
@@ -98,29 +98,30 @@ impl MoveTask {
     }
 }
 
-/// Executes the moves of this replica's queues while it leads, until `stop`.
-pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, stop: watch::Receiver<bool>) {
-    tokio::join!(
-        run_moves(&broker, &replica, stop.clone()),
-        run_cleanup(&broker, &replica, stop)
-    );
-}
+/// Executes the moves of the leader's queues. A round lasts while any is pending.
+pub struct Moves;
 
-async fn run_moves(broker: &Arc<Broker>, replica: &Arc<Replica>, mut stop: watch::Receiver<bool>) {
-    let mut epochs = broker.metadata.subscribe();
-    let mut ticker = tokio::time::interval(POLL_INTERVAL);
-    ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut in_flight = FuturesUnordered::new();
-    // Queues with a task in flight, and the task's initial priority.
-    let mut busy: BTreeMap<(u64, u32), MovePriority> = BTreeMap::new();
-    // Tasks in backoff, and when to retry them. Other tasks run in the meantime.
-    let mut backoff: BTreeMap<(u64, u32), Instant> = BTreeMap::new();
-    loop {
-        let seen = replica.group.leadership();
-        if seen.is_leader {
+impl Task<OnReplica> for Moves {
+    const SCHEDULE: Schedule = Schedule::every(POLL_INTERVAL, "queue-moves")
+        .and_on_metadata_change()
+        .on_leader()
+        .during_restore();
+
+    async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
+        let OnReplica { broker, replica } = &**scope;
+        let mut epochs = broker.metadata.subscribe();
+        let mut in_flight = FuturesUnordered::new();
+        // Queues with a task in flight, and the task's initial priority.
+        let mut busy: BTreeMap<(u64, u32), MovePriority> = BTreeMap::new();
+        // Tasks in backoff, and when to retry them. Other tasks run in the meantime.
+        let mut backoff: BTreeMap<(u64, u32), Instant> = BTreeMap::new();
+        loop {
             let now = Instant::now();
             backoff.retain(|_, until| *until > now);
             let mut tasks = pending_moves(&broker.metadata, replica);
+            if tasks.is_empty() && busy.is_empty() {
+                return Ok(Next::Interval);
+            }
             tasks.sort_by_key(|task| (task.priority, task.id));
             for task in tasks {
                 let key = task.key();
@@ -131,40 +132,33 @@ async fn run_moves(broker: &Arc<Broker>, replica: &Arc<Replica>, mut stop: watch
                 busy.insert(key, task.priority);
                 in_flight.push(async move { (task.key(), execute_move(broker, replica, &task).await) });
             }
-        } else {
-            // The next leader continues the tasks.
-            in_flight = FuturesUnordered::new();
-            busy.clear();
-            backoff.clear();
-        }
-        let woken = backoff.values().min().copied();
-        tokio::select! {
-            Some((key, ended)) = in_flight.next(), if !in_flight.is_empty() => {
-                busy.remove(&key);
-                if !ended {
-                    backoff.insert(key, Instant::now() + RETRY_BACKOFF);
+            tokio::select! {
+                Some((key, ended)) = in_flight.next() => {
+                    busy.remove(&key);
+                    if !ended {
+                        backoff.insert(key, Instant::now() + RETRY_BACKOFF);
+                    }
                 }
+                Ok(()) = epochs.changed() => {}
+                () = sleep_until(backoff.values().min().copied().unwrap_or(now + POLL_INTERVAL)) => {}
             }
-            changed = epochs.changed() => if changed.is_err() { return },
-            _ = replica.group.leadership_changed(&seen) => {}
-            () = sleep_until(woken.unwrap_or_else(Instant::now)), if woken.is_some() => {}
-            _ = ticker.tick() => broker.directory.prune(),
-            () = stopped(&mut stop) => return,
         }
     }
 }
 
-async fn run_cleanup(broker: &Arc<Broker>, replica: &Arc<Replica>, mut stop: watch::Receiver<bool>) {
-    let mut ticker = tokio::time::interval(DROP_INTERVAL);
-    ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            _ = ticker.tick() => if replica.group.is_leader() {
-                release_stale_reservations(broker, replica).await;
-                drop_segments(broker, replica).await;
-            },
-            () = stopped(&mut stop) => return,
-        }
+pub struct Cleanup;
+
+impl Task<OnReplica> for Cleanup {
+    const SCHEDULE: Schedule = Schedule::every(DROP_INTERVAL, "segment-cleanup")
+        .delayed()
+        .on_leader()
+        .during_restore();
+
+    async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
+        let OnReplica { broker, replica } = &**scope;
+        release_stale_reservations(broker, replica).await;
+        drop_segments(broker, replica).await;
+        Ok(Next::Interval)
     }
 }
 
@@ -224,7 +218,7 @@ fn sealed(replica: &Replica, step: &MoveStep) -> Option<SealedSegment> {
     replica.state.with(|state| sealed_for(state, step).cloned())
 }
 
-/// Advances the move `id` out of a Raft group that is being recovered, and therefore does not [`run`] its moves.
+/// Advances the move `id` out of a Raft group that is being recovered, and therefore runs no [`Moves`].
 pub(super) async fn resume(broker: &Arc<Broker>, replica: &Arc<Replica>, id: u64) {
     let tasks = pending_moves(&broker.metadata, replica);
     if let Some(task) = tasks.iter().find(|task| task.id == Some(id)) {

@@ -4,13 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::process::tasks::stopped;
-use flotilla_cluster::context::Broker;
+use anyhow::Context;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_cluster::context::OnReplica;
 use flotilla_controller::features::Feature;
-use flotilla_replica::{Replica, propose};
+use flotilla_replica::propose;
 use flotilla_state::Command;
-use tokio::sync::watch;
-use tracing::debug;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -19,34 +18,24 @@ fn needs_entry(keys: usize, limit: usize, wanted: usize) -> bool {
     keys > wanted || limit != wanted && keys > limit.min(wanted) / 2
 }
 
-/// Keeps the limit current while this replica leads, until `stop`.
-pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Receiver<bool>) {
-    loop {
-        let round = async {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            adjust(&broker, &replica).await;
-        };
-        tokio::select! {
-            () = round => {}
-            () = stopped(&mut stop) => return,
-        }
-    }
-}
+pub struct UniqueKeyLimit;
 
-async fn adjust(broker: &Broker, replica: &Replica) {
-    if !replica.group.is_leader() || !broker.directory.allows(Feature::Budgets) {
-        return;
-    }
-    let (keys, limit) = replica.state.unique_key_usage();
-    let wanted = broker.unique_key_limit(replica.number);
-    if needs_entry(keys, limit, wanted)
-        && let Err(error) = propose::one(replica, &Command::LimitUniqueKeys { keys: wanted as u64 }).await
-    {
-        debug!(
-            group = replica.name,
-            ?error,
-            "failed to log the limit of deduplication keys"
-        );
+impl Task<OnReplica> for UniqueKeyLimit {
+    const SCHEDULE: Schedule = Schedule::every(POLL_INTERVAL, "unique-key-limit")
+        .on_leader()
+        .requires(Feature::Budgets)
+        .during_restore()
+        .quiet();
+
+    async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
+        let OnReplica { broker, replica } = &**scope;
+        let (keys, limit) = replica.state.unique_key_usage();
+        let wanted = broker.unique_key_limit(replica.number);
+        if needs_entry(keys, limit, wanted) {
+            let logged = propose::one(replica, &Command::LimitUniqueKeys { keys: wanted as u64 }).await;
+            logged.context("failed to log the limit of deduplication keys")?;
+        }
+        Ok(Next::Interval)
     }
 }
 

@@ -19,121 +19,152 @@ mod rendering;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::process::tasks::stopped;
-use flotilla_cluster::context::Broker;
-use flotilla_replica::Replica;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_base::process::tasks::TaskGroup;
+use flotilla_cluster::context::OnReplica;
+use flotilla_controller::features::Feature;
 use prefetch::PrefetchCache;
 use tokio::sync::watch;
 
 /// Maximum sleep before a due time, because the clock may be adjusted.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
-/// Backoff after a failure.
+/// Backoff after a failure, and while the clock or the disk is not ready.
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
+const BACKOFF: Next = Next::After(RETRY_BACKOFF);
+/// Pause of a task that waits for memory.
+const SOON: Next = Next::Within(Duration::from_millis(20));
+/// Interval between checks for messages to page out. Nothing waits for that.
+const PAGE_OUT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Pause of a task that waits for memory, and of one that nothing waits for.
-const SOON: Duration = Duration::from_millis(20);
-const IDLE: Duration = Duration::from_secs(5);
-
-/// When a task runs next.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum NextRun {
-    /// Immediately, because more is due.
-    Now,
-    /// At this time, in milliseconds since the Unix epoch, or on a change.
-    At(i64),
-    OnChange,
-    /// After a backoff.
-    Backoff,
-    /// After a short pause, or on a change.
-    Soon,
-    /// After a long pause.
-    Idle,
+/// Schedules the next round for a time in milliseconds since the Unix epoch, or for the next change.
+fn next_at(due_ms: Option<i64>, now_ms: i64) -> Next {
+    due_ms.map_or(Next::WHEN_WOKEN, |due_ms| {
+        let ms = u64::try_from(due_ms.saturating_sub(now_ms)).unwrap_or(0);
+        Next::Within(Duration::from_millis(ms).min(SLEEP_MAX))
+    })
 }
 
-impl NextRun {
-    fn at(due_ms: Option<i64>) -> Self {
-        due_ms.map_or(Self::OnChange, Self::At)
-    }
-
-    /// Returns how long to sleep from `now_ms`, or `None` to sleep until a change.
-    fn sleep(self, now_ms: i64) -> Option<Duration> {
-        match self {
-            Self::Now => Some(Duration::ZERO),
-            Self::At(due_ms) => {
-                let ms = u64::try_from(due_ms.saturating_sub(now_ms)).unwrap_or(0);
-                Some(Duration::from_millis(ms).min(SLEEP_MAX))
-            }
-            Self::OnChange => None,
-            Self::Backoff => Some(RETRY_BACKOFF),
-            Self::Soon => Some(SOON),
-            Self::Idle => Some(IDLE),
-        }
-    }
+/// Starts the tasks of a replica.
+pub fn start(tasks: &mut TaskGroup, scope: &Arc<OnReplica>) {
+    let prefetched = Arc::new(PrefetchCache::default());
+    let changes = || Changes(scope.replica.waiting.subscribe());
+    tasks.start(scope, Delivery(changes(), prefetched.clone()));
+    tasks.start(scope, Prefetch(changes(), prefetched));
+    tasks.start(scope, Relay(changes()));
+    tasks.start(scope, Checks(changes()));
+    tasks.start(scope, PageIn(changes()));
+    tasks.start(scope, PageOut);
 }
 
-/// One of the leader's tasks.
-#[derive(Clone, Copy, Debug)]
-enum WaitingTask<'a> {
-    Deliver(&'a PrefetchCache),
-    Prefetch(&'a PrefetchCache),
-    Relay,
-    Check,
-    PageIn,
-    PageOut,
+/// Most of these tasks are quiet, because a leader may be overloaded, and the owner of a moved queue may have none.
+const fn schedule(name: &'static str) -> Schedule {
+    Schedule::every(RETRY_BACKOFF, name).on_leader().during_restore()
 }
 
-impl WaitingTask<'_> {
-    async fn round(self, broker: &Arc<Broker>, replica: &Arc<Replica>) -> NextRun {
-        match self {
-            Self::Deliver(prefetched) => delivery::round(broker, replica, prefetched).await,
-            Self::Prefetch(prefetched) => prefetched.round(replica).await,
-            Self::Relay => relay::round(broker, replica).await,
-            Self::Check => checks::round(broker, replica).await,
-            Self::PageIn => page_in::round(broker, replica).await,
-            Self::PageOut => page_out::round(broker, replica).await,
-        }
+/// The changes of a replica's waiting messages.
+struct Changes(watch::Receiver<()>);
+
+impl Changes {
+    fn mark_seen(&mut self) {
+        self.0.mark_unchanged();
     }
 
-    /// Repeats the task until `stop`.
-    async fn run(self, broker: &Arc<Broker>, replica: &Arc<Replica>, mut stop: watch::Receiver<bool>) {
-        let mut changes = replica.waiting.subscribe();
-        loop {
-            changes.borrow_and_update();
-            let seen = replica.group.leadership();
-            let next = match seen.is_leader {
-                true => tokio::select! {
-                    next = self.round(broker, replica) => next,
-                    () = stopped(&mut stop) => return,
-                },
-                false => {
-                    if let Self::Prefetch(prefetched) = self {
-                        prefetched.clear();
-                    }
-                    NextRun::OnChange
-                }
-            };
-            let sleep = next.sleep(broker.clock.now_ms());
-            tokio::select! {
-                () = tokio::time::sleep(sleep.unwrap_or_default()), if sleep.is_some() => {}
-                changed = changes.changed(), if !matches!(next, NextRun::Backoff | NextRun::Idle) => if changed.is_err() { return },
-                _ = replica.group.leadership_changed(&seen) => {}
-                () = stopped(&mut stop) => return,
-            }
-        }
+    async fn next(&mut self) {
+        // The sender lives as long as the replica.
+        let _ = self.0.changed().await;
     }
 }
 
-/// Runs all tasks until `stop`.
-pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, stop: watch::Receiver<bool>) {
-    let prefetched = PrefetchCache::default();
-    tokio::join!(
-        WaitingTask::Deliver(&prefetched).run(&broker, &replica, stop.clone()),
-        WaitingTask::Prefetch(&prefetched).run(&broker, &replica, stop.clone()),
-        WaitingTask::Relay.run(&broker, &replica, stop.clone()),
-        WaitingTask::PageIn.run(&broker, &replica, stop.clone()),
-        WaitingTask::PageOut.run(&broker, &replica, stop.clone()),
-        WaitingTask::Check.run(&broker, &replica, stop),
-    );
+struct Delivery(Changes, Arc<PrefetchCache>);
+
+impl Task<OnReplica> for Delivery {
+    const SCHEDULE: Schedule = schedule("delayed-delivery").quiet();
+
+    async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
+        self.0.mark_seen();
+        delivery::round(&scope.broker, &scope.replica, &self.1).await
+    }
+
+    async fn wake(&mut self, _: &OnReplica) {
+        self.0.next().await;
+    }
+}
+
+struct Prefetch(Changes, Arc<PrefetchCache>);
+
+impl Task<OnReplica> for Prefetch {
+    const SCHEDULE: Schedule = schedule("delayed-prefetch").quiet();
+
+    async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
+        self.0.mark_seen();
+        Ok(self.1.round(&scope.replica).await)
+    }
+
+    async fn wake(&mut self, _: &OnReplica) {
+        self.0.next().await;
+    }
+
+    fn suspend(&mut self, _: &OnReplica) {
+        self.1.clear();
+    }
+}
+
+struct Relay(Changes);
+
+impl Task<OnReplica> for Relay {
+    const SCHEDULE: Schedule = schedule("delayed-relay").quiet();
+
+    async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
+        self.0.mark_seen();
+        relay::round(&scope.broker, &scope.replica).await
+    }
+
+    async fn wake(&mut self, _: &OnReplica) {
+        self.0.next().await;
+    }
+}
+
+struct Checks(Changes);
+
+impl Task<OnReplica> for Checks {
+    const SCHEDULE: Schedule = schedule("transaction-checks").quiet();
+
+    async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
+        self.0.mark_seen();
+        checks::round(&scope.broker, &scope.replica).await
+    }
+
+    async fn wake(&mut self, _: &OnReplica) {
+        self.0.next().await;
+    }
+}
+
+struct PageIn(Changes);
+
+impl Task<OnReplica> for PageIn {
+    const SCHEDULE: Schedule = schedule("delayed-page-in");
+
+    async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
+        self.0.mark_seen();
+        page_in::round(&scope.broker, &scope.replica).await
+    }
+
+    async fn wake(&mut self, _: &OnReplica) {
+        self.0.next().await;
+    }
+}
+
+struct PageOut;
+
+impl Task<OnReplica> for PageOut {
+    const SCHEDULE: Schedule = Schedule::every(PAGE_OUT_INTERVAL, "delayed-page-out")
+        .on_leader()
+        .requires(Feature::Paging)
+        .during_restore();
+
+    async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
+        page_out::round(&scope.broker, &scope.replica).await
+    }
 }
 
 #[cfg(test)]
@@ -142,9 +173,9 @@ mod tests {
 
     #[test]
     fn sleep_ends_at_due_time_and_is_bounded_after_clock_jump() {
-        assert_eq!(NextRun::At(1_500).sleep(1_000), Some(Duration::from_millis(500)));
-        assert_eq!(NextRun::At(1_500).sleep(2_000), Some(Duration::ZERO));
-        assert_eq!(NextRun::At(i64::MAX).sleep(-5), Some(SLEEP_MAX));
-        assert_eq!(NextRun::at(None).sleep(0), None);
+        assert_eq!(next_at(Some(1_500), 1_000), Next::Within(Duration::from_millis(500)));
+        assert_eq!(next_at(Some(1_500), 2_000), Next::NOW);
+        assert_eq!(next_at(Some(i64::MAX), -5), Next::Within(SLEEP_MAX));
+        assert_eq!(next_at(None, 0), Next::WHEN_WOKEN);
     }
 }

@@ -198,6 +198,13 @@ spec:
           annotations:
             summary: {{ `{{ $labels.pod }} keeps failing to compact a queue, so its log grows` | quote }}
             runbook_url: "{{ $runbook }}#flotillacompactionfailing"
+        - alert: FlotillaTaskFailing
+          expr: flotilla_task_failing{ {{- $of -}} } > 0
+          for: 15m
+          labels: { severity: warning }
+          annotations:
+            summary: {{ `The background task {{ $labels.task }} keeps failing on {{ $labels.pod }}` | quote }}
+            runbook_url: "{{ $runbook }}#flotillataskfailing"
         - alert: FlotillaLinkDown
           expr: min by (link) (flotilla_link_up{ {{- $of -}} }) == 0
           for: 5m

@@ -24,6 +24,7 @@ mod declared;
 mod delivery_limit;
 mod disconnected_clients;
 mod every_kind;
+mod failing_tasks;
 mod failover;
 mod full_disk;
 mod full_restart;

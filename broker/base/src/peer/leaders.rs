@@ -13,12 +13,8 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::process::tasks::stopped;
-
 /// How long a leader is kept without confirmation: a few probe intervals.
 const CONFIRMED_FOR: Duration = Duration::from_secs(4);
-/// Interval between checks for unconfirmed leaders.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub struct LeaderCache {
@@ -104,17 +100,7 @@ impl LeaderCache {
         });
     }
 
-    /// Expires unconfirmed leaders until `stop`.
-    pub async fn run_expiry(&self, mut stop: watch::Receiver<bool>) {
-        loop {
-            tokio::select! {
-                () = tokio::time::sleep(POLL_INTERVAL) => self.expire_unconfirmed(Instant::now()),
-                () = stopped(&mut stop) => return,
-            }
-        }
-    }
-
-    fn expire_unconfirmed(&self, now: Instant) {
+    pub fn expire_unconfirmed(&self, now: Instant) {
         for known in self.groups.read().values() {
             known.send_if_modified(|CachedLeader { leadership, confirmed }| {
                 let lately = confirmed.is_some_and(|at| now.duration_since(at) <= CONFIRMED_FOR);

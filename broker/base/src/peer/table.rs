@@ -15,7 +15,7 @@ use flotilla_raft_store::identity::GroupIdentity;
 use flotilla_raft_store::transport::Purpose;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tracing::{debug, info};
 
 use super::calls::{CallRequest, PendingCall};
@@ -90,6 +90,9 @@ pub struct NodeInfo {
     /// The Raft groups that it downloads for a restore, by number.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub downloads: BTreeMap<u16, DownloadInfo>,
+    /// The latest errors of its background tasks that keep failing.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub failing_tasks: BTreeMap<String, String>,
 }
 
 /// The progress of a Raft group's download from a backup.
@@ -484,21 +487,13 @@ impl Peers {
         Ok(info)
     }
 
-    /// Probes all other members until `stop`. Calls `on_response` with each response and the time of its request.
-    pub async fn probe(
-        self: Arc<Self>,
-        on_response: impl Fn(&NodeInfo, Instant) + Clone + Send + 'static,
-        stop: watch::Receiver<bool>,
-    ) {
+    /// Probes all other members until the future is dropped. Calls `on_response` with each response and the time of its request.
+    pub async fn probe(self: Arc<Self>, on_response: impl Fn(&NodeInfo, Instant) + Clone + Send + 'static) {
         let mut probed = BTreeMap::new();
         let mut probes = tokio::task::JoinSet::new();
         let mut ticks = tokio::time::interval(PROBE_INTERVAL);
-        let mut stopped = stop.clone();
         loop {
-            tokio::select! {
-                _ = ticks.tick() => {}
-                _ = stopped.wait_for(|stop| *stop) => return,
-            }
+            ticks.tick().await;
             let members: Vec<String> = self
                 .nodes
                 .read()
@@ -514,9 +509,9 @@ impl Peers {
                 stays
             });
             for name in members {
-                probed.entry(name).or_insert_with_key(|name| {
-                    probes.spawn(self.clone().probe_one(name.clone(), on_response.clone(), stop.clone()))
-                });
+                probed
+                    .entry(name)
+                    .or_insert_with_key(|name| probes.spawn(self.clone().probe_one(name.clone(), on_response.clone())));
             }
             while let Some(ended) = probes.try_join_next() {
                 // A member whose probe task died would appear dead forever.
@@ -529,20 +524,12 @@ impl Peers {
         }
     }
 
-    async fn probe_one(
-        self: Arc<Self>,
-        name: String,
-        on_response: impl Fn(&NodeInfo, Instant),
-        mut stop: watch::Receiver<bool>,
-    ) {
+    async fn probe_one(self: Arc<Self>, name: String, on_response: impl Fn(&NodeInfo, Instant)) {
         let mut was_live = false;
         let mut ticks = tokio::time::interval(PROBE_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            tokio::select! {
-                _ = ticks.tick() => {}
-                _ = stop.wait_for(|stop| *stop) => return,
-            }
+            ticks.tick().await;
             let requested_at = Instant::now();
             let response = self.fetch_info(&name, requested_at + PROBE_TIMEOUT).await;
             let is_live = self.is_live(&name);

@@ -5,12 +5,15 @@
 //! `/metrics` is scraped; see `broker/http/src/metrics.rs`. Label cardinality is bounded: request codes, purposes and
 //! outcomes are closed sets, and consumer lag has its own limit.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus::{
     Gauge, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
     exponential_buckets,
 };
+
+use super::task_health::TaskHealth;
 
 /// The metrics of one node.
 #[derive(Debug)]
@@ -120,6 +123,8 @@ pub struct Metrics {
     pub link_lag_seconds: IntGaugeVec,
     pub link_diverged: IntGaugeVec,
     pub link_skipped_messages: IntCounterVec,
+    /// The rounds and failures of background tasks.
+    pub tasks: Arc<TaskHealth>,
     certificate_expiry: IntGaugeVec,
 }
 
@@ -323,6 +328,18 @@ impl Metrics {
             backup_pause_seconds: seconds(
                 "flotilla_backup_pause_seconds",
                 "time for which a restore point held back the sends of a Raft group led by this node",
+            ),
+            tasks: TaskHealth::new(
+                counters_by(
+                    "flotilla_task_rounds_total",
+                    "rounds of a background task; the result is ok or failed",
+                    &["task", "result"],
+                ),
+                gauges(
+                    "flotilla_task_failing",
+                    "instances of a background task, at most one per replica, that have been failing for 30 s",
+                    "task",
+                ),
             ),
             link_up: gauges(
                 "flotilla_link_up",

@@ -5,6 +5,7 @@
 //! panic there only closes the request's connection.
 
 use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -13,6 +14,10 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tracing::warn;
+
+use super::metrics::Metrics;
+use super::runner::{self, Scope, Task};
+use super::task_health::TaskHealth;
 
 /// How long tasks may take to finish after the shutdown signal.
 const STOP_WAIT_MAX: Duration = Duration::from_secs(15);
@@ -23,15 +28,43 @@ pub async fn stopped(shutdown: &mut watch::Receiver<bool>) {
     let _ = shutdown.wait_for(|stop| *stop).await;
 }
 
-/// A set of supervised tasks. Dropping it aborts them.
-#[derive(Debug, Default)]
+/// A set of supervised tasks that stop together. Dropping it aborts them.
+#[derive(Debug)]
 pub struct TaskGroup {
     running: JoinSet<()>,
     panicked: watch::Sender<bool>,
+    stop: watch::Sender<bool>,
+    health: Arc<TaskHealth>,
 }
 
 impl TaskGroup {
-    /// Spawns a supervised task.
+    pub fn new(metrics: &Metrics) -> Self {
+        Self {
+            running: JoinSet::new(),
+            panicked: watch::Sender::default(),
+            stop: watch::Sender::default(),
+            health: metrics.tasks.clone(),
+        }
+    }
+
+    /// Repeats a background task until the shutdown signal.
+    pub fn start<S: Scope>(&mut self, scope: &Arc<S>, task: impl Task<S>) {
+        let mut stop = self.stop_signal();
+        let stop = async move { stopped(&mut stop).await };
+        self.spawn(runner::run(scope.clone(), task, self.health.clone(), stop));
+    }
+
+    /// Returns the shutdown signal.
+    pub fn stop_signal(&self) -> watch::Receiver<bool> {
+        self.stop.subscribe()
+    }
+
+    /// Sends the shutdown signal.
+    pub fn signal_stop(&self) {
+        self.stop.send_replace(true);
+    }
+
+    /// Spawns a server, or another task that has work to finish at the [`Self::stop_signal`].
     pub fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
         self.spawn_boxed(Box::pin(task));
     }
@@ -58,8 +91,9 @@ impl TaskGroup {
         let _ = panicked.wait_for(|panicked| *panicked).await;
     }
 
-    /// Waits for the tasks after the shutdown signal, and aborts any that take too long.
-    pub async fn join(&mut self, what: &str) {
+    /// Sends the shutdown signal and waits for the tasks. Aborts any that take too long.
+    pub async fn stop(&mut self, what: &str) {
+        self.signal_stop();
         let joined = async { while self.running.join_next().await.is_some() {} };
         if timeout(STOP_WAIT_MAX, joined).await.is_err() {
             warn!(what, "tasks did not stop in time; aborting them");
@@ -80,9 +114,9 @@ mod tests {
 
     #[tokio::test]
     async fn task_panic_is_reported_and_normal_exit_is_not() {
-        let mut tasks = TaskGroup::default();
+        let mut tasks = TaskGroup::new(&Metrics::new());
         tasks.spawn(async {});
-        tasks.join("the task that ends").await;
+        tasks.stop("the task that ends").await;
         assert!(!tasks.has_panicked());
         tasks.spawn(std::future::pending());
         tasks.spawn(async { panic!("as the test wants") });

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, net};
 
+use anyhow::Context;
 use flotilla_client::tls::files::invalid_file;
 use flotilla_client::tls::provider;
 use flotilla_client::tls::x509::Certificate;
 use flotilla_raft_store::blocking;
 use parking_lot::RwLock;
 use rcgen::{CertificateParams, DistinguishedName, DnType};
-use tokio::sync::watch;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
@@ -24,7 +24,7 @@ use super::key_pair::KeyPair;
 use crate::config::Settings;
 use crate::process::clock::wall_ms;
 use crate::process::metrics::Metrics;
-use crate::process::tasks::stopped;
+use crate::process::runner::{Next, Outcome, Schedule, Task};
 
 /// Interval between checks of the files for changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -75,13 +75,8 @@ impl ServerCertificate {
         Arc::new(config)
     }
 
-    /// Reloads the certificate whenever it changes, until `stop`.
-    pub async fn watch(self: Arc<Self>, stop: watch::Receiver<bool>) {
-        watch_files("clients", move || self.reload(), stop).await;
-    }
-
     /// Loads the files if they have changed. A certificate that clients accept is never replaced by one that they reject.
-    fn reload(&self) -> io::Result<()> {
+    pub(super) fn reload(&self) -> io::Result<()> {
         let found = KeyPair::read(&self.certificate, &self.key)?;
         if found.certified.cert == self.current.read().certified.cert {
             return Ok(());
@@ -119,32 +114,26 @@ impl ResolvesServerCert for ServerCertificate {
     }
 }
 
-/// Calls `reload` periodically until `stop`. `whom` identifies the certificate in logs.
-pub(super) async fn watch_files(
-    whom: &str,
-    reload: impl Fn() -> io::Result<()> + Send + Sync + 'static,
-    mut stop: watch::Receiver<bool>,
-) {
-    let reload = Arc::new(reload);
-    let mut last_error = None;
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
-            () = stopped(&mut stop) => return,
-        }
-        let reload = reload.clone();
+/// Reloads a certificate, by calling the function. `IS_PEER` selects the peer or the client certificate.
+pub(super) struct Reloader<const IS_PEER: bool>(pub Arc<dyn Fn() -> io::Result<()> + Send + Sync>);
+
+impl<const IS_PEER: bool> Task<()> for Reloader<IS_PEER> {
+    const SCHEDULE: Schedule = Schedule::every(
+        POLL_INTERVAL,
+        if IS_PEER {
+            "peer-certificate"
+        } else {
+            "client-certificate"
+        },
+    )
+    .delayed();
+
+    async fn round(&mut self, _: &Arc<()>) -> Outcome {
+        let reload = self.0.clone();
         // The disk may stall.
-        let result = blocking::spawn(move || reload()).await;
-        let failure = result.unwrap_or_else(|ended| Err(io::Error::other(ended)));
-        let failure = failure.err().map(|error| error.to_string());
-        if let Some(error) = failure.as_ref().filter(|_| failure != last_error) {
-            // One of the files may not be there yet.
-            warn!(
-                error,
-                whom, "failed to reload TLS certificate; keeping the previous one"
-            );
-        }
-        last_error = failure;
+        let reloaded = blocking::spawn(move || reload()).await?;
+        reloaded.context("failed to reload TLS certificate; keeping the previous one")?;
+        Ok(Next::Interval)
     }
 }
 

@@ -24,7 +24,6 @@ use prometheus::IntCounter;
 pub use session::TlsSession;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::server::TlsStream;
@@ -86,9 +85,10 @@ impl ClientTls {
     }
 
     /// Spawns a task that reloads the certificate whenever it changes.
-    pub fn spawn_reloader(&self, tasks: &mut TaskGroup, stop: &watch::Sender<bool>) {
+    pub fn spawn_reloader(&self, tasks: &mut TaskGroup) {
         if let Some(certificate) = self.certificate.clone() {
-            tasks.spawn(certificate.watch(stop.subscribe()));
+            let reload = Arc::new(move || certificate.reload());
+            tasks.start(&Arc::new(()), certificate::Reloader::<false>(reload));
         }
     }
 

@@ -22,7 +22,6 @@ use flotilla_client::tls::x509::Certificate;
 use parking_lot::{Mutex, RwLock};
 use socket2::SockRef;
 use tokio::net::TcpStream;
-use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -41,7 +40,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tokio_util::either::Either;
 use tracing::{info, warn};
 
-use super::certificate::watch_files;
+use super::certificate::Reloader;
 use super::halves::TlsHalf;
 use super::key_pair::KeyPair;
 use super::{HANDSHAKE, refuse};
@@ -361,10 +360,10 @@ impl PeerTls {
     }
 
     /// Spawns a task that reloads the files whenever they change.
-    pub fn spawn_reloader(self: &Arc<Self>, tasks: &mut TaskGroup, stop: &watch::Sender<bool>) {
+    pub fn spawn_reloader(self: &Arc<Self>, tasks: &mut TaskGroup) {
         if self.mode != TlsMode::Disabled {
             let tls = self.clone();
-            tasks.spawn(watch_files("nodes", move || tls.reload(), stop.subscribe()));
+            tasks.start(&Arc::new(()), Reloader::<true>(Arc::new(move || tls.reload())));
         }
     }
 

@@ -18,12 +18,13 @@ mod token;
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 use std::time::Instant;
 
 pub use acl::Resource;
 use flotilla_base::config::Auth;
 use flotilla_base::peer::controllers::ControllerClient;
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 pub use flotilla_controller::access::Action;
 use flotilla_controller::access::{Rule, SealedSecret, User};
 use flotilla_controller::feed::Feed;
@@ -375,25 +376,34 @@ impl Access {
     }
 }
 
-/// Creates the first user if necessary, then reloads the keys whenever their file changes, until `stop`.
-pub async fn run(access: Arc<Access>, controllers: Arc<ControllerClient>, mut stop: watch::Receiver<bool>) {
-    tokio::select! {
-        made = access.create_first_user(&controllers) => {
-            if let Err(error) = made {
-                warn!(error = format!("{error:#}"), "failed to create first user");
-            }
+/// Creates the first user if necessary, then reloads the keys whenever their file changes.
+pub struct KeyReloader {
+    pub access: Arc<Access>,
+    /// Taken by the first round.
+    pub controllers: Option<Arc<ControllerClient>>,
+}
+
+impl Task<()> for KeyReloader {
+    const SCHEDULE: Schedule = Schedule::every(Duration::from_secs(5), "key-file");
+
+    async fn round(&mut self, _: &Arc<()>) -> Outcome {
+        let access = &self.access;
+        if let Some(controllers) = self.controllers.take()
+            && let Err(error) = access.create_first_user(&controllers).await
+        {
+            warn!(error = format!("{error:#}"), "failed to create first user");
         }
-        () = stopped(&mut stop) => return,
+        let in_use = || {
+            access.metadata.read(|metadata| {
+                let links = metadata.links.values();
+                let of_links = links.filter_map(|link| Some(link.settings.credentials.as_ref()?.secret.clone()));
+                let of_users = metadata.users.values().map(|user| user.secret.clone());
+                of_users.chain(of_links).collect()
+            })
+        };
+        access.keys.reload(in_use).await?;
+        Ok(Next::Interval)
     }
-    let in_use = || {
-        access.metadata.read(|metadata| {
-            let links = metadata.links.values();
-            let of_links = links.filter_map(|link| Some(link.settings.credentials.as_ref()?.secret.clone()));
-            let of_users = metadata.users.values().map(|user| user.secret.clone());
-            of_users.chain(of_links).collect()
-        })
-    };
-    access.keys.watch_file(in_use, stop).await;
 }
 
 #[cfg(test)]

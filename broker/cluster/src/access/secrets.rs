@@ -10,16 +10,14 @@ use std::io::{self, Write};
 use std::iter::once;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use flotilla_api::limits::PASSWORD_BYTES_MAX;
 use flotilla_api::remoting::signature;
 use flotilla_api::text::{BYTE_ORDER_MARK, decode, trim_blank_lines};
 use flotilla_base::config::Auth;
-use flotilla_base::process::tasks::stopped;
 use flotilla_controller::access::SealedSecret;
 use flotilla_controller::metadata::Metadata;
 use flotilla_raft_store::blocking;
@@ -30,8 +28,7 @@ use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::hmac::{self, HMAC_SHA256};
 use ring::rand::{SecureRandom, SystemRandom};
 use subtle::ConstantTimeEq;
-use tokio::sync::watch;
-use tracing::{info, warn};
+use tracing::info;
 
 /// The format of a sealed secret.
 pub const SECRET_FORMAT: Format = Format::new("secret of a user", 1);
@@ -41,8 +38,6 @@ pub const KEY_VARIABLE: &str = "FLOTILLA_AUTH_KEY";
 const KEY_CHARACTERS_MIN: usize = 32;
 const KEYS_MAX: usize = 16;
 const RANDOM: &str = "the system random number generator works";
-/// Interval at which the key file is polled for changes.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The encryption keys of this process.
 pub struct KeyRing {
@@ -103,30 +98,23 @@ impl KeyRing {
         Ok(Self { file, keys })
     }
 
-    /// Reloads the key file whenever it changes, until `stop`. `in_use` returns the secrets in the metadata.
-    pub async fn watch_file(&self, in_use: impl Fn() -> Vec<SealedSecret>, mut stop: watch::Receiver<bool>) {
+    /// Reloads the key file, if there is one and it has changed. `in_use` returns the secrets in the metadata.
+    pub async fn reload(&self, in_use: impl Fn() -> Vec<SealedSecret>) -> anyhow::Result<()> {
         if self.file.as_os_str().is_empty() {
-            return;
+            return Ok(());
         }
-        let mut last_error = None;
-        loop {
-            tokio::select! {
-                () = tokio::time::sleep(RELOAD_INTERVAL) => {}
-                () = stopped(&mut stop) => return,
-            }
-            let file = self.file.clone();
-            // The read may block on a stalled disk.
-            let read = blocking::spawn(move || read_keys(&file)).await;
-            let fault = match read.unwrap_or_else(|ended| Err(io::Error::other(ended).into())) {
-                Ok(keys) if keys.is_empty() => Some("the file contains no key".to_owned()),
-                Ok(keys) => self.replace(keys, &in_use).err(),
-                Err(error) => Some(format!("{error:#}")),
-            };
-            if let Some(error) = fault.as_ref().filter(|_| fault != last_error) {
-                warn!(error, file = %self.file.display(), "failed to reload key file; keeping the current keys");
-            }
-            last_error = fault;
-        }
+        let file = self.file.clone();
+        // The read may block on a stalled disk.
+        let reloaded = match blocking::spawn(move || read_keys(&file)).await? {
+            Ok(keys) if keys.is_empty() => Err(anyhow!("the file contains no key")),
+            read => read.and_then(|keys| self.replace(keys, &in_use).map_err(|fault| anyhow!(fault))),
+        };
+        reloaded.with_context(|| {
+            format!(
+                "failed to reload key file {}; keeping the current keys",
+                self.file.display()
+            )
+        })
     }
 
     /// Fails if that would drop a key which a secret in use needs.

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flotilla_api::names;
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_controller::state::Command;
 use flotilla_controller::subscription_group::SubscriptionGroupConfig;
 use flotilla_controller::topic::TopicConfig;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tracing::debug;
 
@@ -109,20 +109,22 @@ fn request_creation(broker: &Broker, group: &str, with_retry_topic: bool) -> Opt
     (queued && with_retry_topic).then_some(retry_topic)
 }
 
-/// Creates the records of queued groups until `stop`.
-pub async fn run_creator(broker: Arc<Broker>, mut appeared: NewGroupReceiver, mut stop: watch::Receiver<bool>) {
-    let mut batch = Vec::new();
-    loop {
-        batch.clear();
-        tokio::select! {
-            received = appeared.0.recv_many(&mut batch, BATCH_MAX) => if received == 0 { return },
-            () = stopped(&mut stop) => return,
+/// Creates the records of queued groups.
+impl Task<Broker> for NewGroupReceiver {
+    const SCHEDULE: Schedule = Schedule::every(Duration::ZERO, "group-creation").during_restore();
+
+    async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
+        let mut batch = Vec::new();
+        if self.0.recv_many(&mut batch, BATCH_MAX).await == 0 {
+            return Ok(Next::Never);
         }
-        let created = create_records(&broker, &batch).await;
+        // Not a failure of the task: it retries nothing, and the next heartbeat queues these groups again.
+        let created = create_records(broker, &batch).await;
         if let Err(error) = &created {
             debug!(%error, groups = batch.len(), "failed to create consumer group records");
         }
         *broker.consumer_groups.failed_at.lock() = created.err().map(|_| Instant::now());
+        Ok(Next::NOW)
     }
 }
 

@@ -10,8 +10,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use anyhow::Context;
 use flotilla_base::config::Settings;
 use flotilla_base::peer::controllers::{ControllerClient, ControllerError};
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_base::process::tasks::stopped;
 use flotilla_base::process::volume::{block_first_release, write_durably};
 use flotilla_controller::features::{self, Feature, WrongLevel};
@@ -20,6 +22,7 @@ use flotilla_controller::metadata::{Cluster, Metadata, Node as NodeRecord, Updat
 use flotilla_controller::protocol::{Request, Response};
 use flotilla_controller::state::{Command, Refusal};
 use flotilla_raft_store::blocking;
+use prometheus::IntGauge;
 use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -224,78 +227,75 @@ pub fn apply_update(broker: &Broker, update: Update) -> bool {
     broker.metadata.take(update)
 }
 
-/// Follows the controllers until `stop`. Polls them in turn, so that a partitioned controller cannot keep this node
-/// behind. If a request fails, fetches changes from other nodes.
-pub async fn follow(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
-    let gauge = broker.metrics.following_gauge();
-    gauge.set(1);
-    let mut last_error = String::new();
-    let mut next = 0_usize;
-    let mut reachable = true;
-    let mut consecutive_failures = 0;
-    loop {
+/// Follows the controllers. Polls them in turn, so that a partitioned controller cannot keep this node behind. If a
+/// request fails, fetches changes from other nodes.
+pub struct Follower {
+    /// The index of the next controller.
+    next: usize,
+    consecutive_failures: usize,
+    /// 1 while a controller is reachable.
+    gauge: IntGauge,
+}
+
+impl Follower {
+    pub fn new(broker: &Broker) -> Self {
+        let gauge = broker.metrics.following_gauge();
+        gauge.set(1);
+        Self {
+            next: 0,
+            consecutive_failures: 0,
+            gauge,
+        }
+    }
+}
+
+impl Task<Broker> for Follower {
+    const SCHEDULE: Schedule = Schedule::every(RETRY_BACKOFF, "metadata-follower").during_restore();
+
+    async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
         let addresses = broker.controllers.addresses();
-        let Some(address) = addresses.get(next % addresses.len().max(1)) else {
-            return;
+        let Some(address) = addresses.get(self.next % addresses.len().max(1)) else {
+            return Ok(Next::Never);
         };
-        next += 1;
-        let request = changes_request(&broker, WATCH_WAIT, false);
-        let asked = broker
-            .controllers
-            .send_to(address, &request, Instant::now() + WATCH_WAIT + WATCH_MARGIN);
-        let response = tokio::select! {
-            answer = asked => answer,
-            () = stopped(&mut stop) => return,
-        };
-        consecutive_failures = match response {
-            Ok(Response::Update(_)) => 0,
-            _ => consecutive_failures + 1,
-        };
-        match response {
+        let request = changes_request(broker, WATCH_WAIT, false);
+        let deadline = Instant::now() + WATCH_WAIT + WATCH_MARGIN;
+        let response = broker.controllers.send_to(address, &request, deadline).await;
+        let reason = match response {
             Ok(Response::Update(update)) => {
-                if let Some(update) = update
-                    && apply_update(&broker, update)
-                {
-                    // Stay with a controller that has changes.
-                    next -= 1;
+                // Stay with a controller that has changes.
+                self.next += usize::from(!update.is_some_and(|update| apply_update(broker, update)));
+                self.consecutive_failures = 0;
+                if self.gauge.get() == 0 {
+                    self.gauge.set(1);
+                    info!(reachable = true, "reconnected to a controller");
                 }
+                return Ok(Next::NOW);
             }
-            other => {
-                debug!(address, ?other, "failed to fetch metadata changes from controller");
-                last_error = match &other {
-                    Ok(Response::Unavailable(reason)) => reason.clone(),
-                    Ok(other) => format!("unexpected response {other:?}"),
-                    Err(error) => error.to_string(),
-                };
-                if other.is_err_and(|error| error.kind() == io::ErrorKind::InvalidData)
+            Ok(Response::Unavailable(reason)) => reason,
+            Ok(other) => format!("unexpected response {other:?}"),
+            Err(error) => {
+                if error.kind() == io::ErrorKind::InvalidData
                     && let Some(refusal) = check_controller_level(&broker.controllers, address).await
                 {
                     broker.metadata.refuse(refusal);
-                    return;
+                    return Ok(Next::Never);
                 }
-                let synced = async {
-                    sync_from_peers(&broker).await;
-                    sleep(RETRY_BACKOFF).await;
-                };
-                tokio::select! {
-                    () = synced => {}
-                    () = stopped(&mut stop) => return,
-                }
+                error.to_string()
             }
+        };
+        // Not a failure of the task: the gauge and the console already report unreachable controllers.
+        debug!(address, reason, "failed to fetch metadata changes from controller");
+        self.next += 1;
+        self.consecutive_failures += 1;
+        sync_from_peers(broker).await;
+        if self.consecutive_failures >= addresses.len() && self.gauge.get() == 1 {
+            self.gauge.set(0);
+            info!(
+                reachable = false,
+                reason, "lost contact with all controllers; serving from the local metadata copy"
+            );
         }
-        let now_reachable = consecutive_failures < addresses.len();
-        if now_reachable != reachable {
-            reachable = now_reachable;
-            gauge.set(i64::from(reachable));
-            match reachable {
-                true => info!(reachable, "reconnected to a controller"),
-                false => info!(
-                    reachable,
-                    reason = last_error,
-                    "lost contact with all controllers; serving from the local metadata copy"
-                ),
-            }
-        }
+        Ok(Next::Interval)
     }
 }
 
@@ -333,38 +333,36 @@ async fn sync_from_peers(broker: &Broker) {
     }
 }
 
-/// Registers this node again whenever its record in the metadata is out of date, until `stop`. If another volume has
-/// taken its name, signals `displaced` instead, because two processes must not serve under one name.
-pub async fn keep_registered(
-    broker: Arc<Broker>,
-    registration: Registration,
-    displaced: watch::Sender<bool>,
-    mut stop: watch::Receiver<bool>,
-) {
-    let mut epochs = broker.metadata.subscribe();
-    loop {
-        let record = broker
-            .metadata
-            .read(|metadata| metadata.nodes.get(&registration.name).cloned());
-        if record
-            .as_ref()
-            .is_some_and(|record| record.volume != registration.volume)
-        {
-            displaced.send_replace(true);
-            return;
-        }
-        let known = record.is_some_and(|record| registration.matches(&record));
-        if !known && let Err(error) = broker.controllers.propose(registration.command()).await {
-            debug!(%error, "failed to register node; retrying");
-            tokio::select! {
-                () = sleep(RETRY_BACKOFF) => continue,
-                () = stopped(&mut stop) => return,
+/// Registers this node again whenever its record in the metadata is out of date. If another volume has taken its name,
+/// signals `displaced` instead, because two processes must not serve under one name.
+pub struct Registrar {
+    pub registration: Registration,
+    pub displaced: watch::Sender<bool>,
+}
+
+impl Task<Broker> for Registrar {
+    const SCHEDULE: Schedule = Schedule::on_metadata_change("registration")
+        .during_restore()
+        .backoff(RETRY_BACKOFF)
+        .quiet();
+
+    async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
+        let own = &self.registration;
+        match broker.metadata.read(|metadata| metadata.nodes.get(&own.name).cloned()) {
+            Some(record) if record.volume != own.volume => {
+                self.displaced.send_replace(true);
+                return Ok(Next::Never);
+            }
+            Some(record) if own.matches(&record) => {}
+            _ => {
+                _ = broker
+                    .controllers
+                    .propose(own.command())
+                    .await
+                    .context("failed to register node")?
             }
         }
-        tokio::select! {
-            changed = epochs.changed() => if changed.is_err() { return },
-            () = stopped(&mut stop) => return,
-        }
+        Ok(Next::WHEN_WOKEN)
     }
 }
 
@@ -378,16 +376,15 @@ pub async fn banned(broker: &Broker) -> Refusal {
     Refusal::VolumeBanned(volume.to_owned())
 }
 
-/// Keeps the peer table in sync with the metadata until `stop`.
-pub async fn sync_peers(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
-    let mut epochs = broker.metadata.subscribe();
-    loop {
-        epochs.borrow_and_update();
-        set_peers(&broker);
-        tokio::select! {
-            changed = epochs.changed() => if changed.is_err() { return },
-            () = stopped(&mut stop) => return,
-        }
+/// Keeps the peer table in sync with the metadata.
+pub struct PeerSync;
+
+impl Task<Broker> for PeerSync {
+    const SCHEDULE: Schedule = Schedule::on_metadata_change("peer-table").during_restore();
+
+    async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
+        set_peers(broker);
+        Ok(Next::WHEN_WOKEN)
     }
 }
 

@@ -30,6 +30,7 @@ pub mod sampling;
 pub mod sends;
 mod sequences;
 pub mod sites;
+mod task_scopes;
 pub mod topic_changes;
 pub mod topic_rules;
 
@@ -37,3 +38,4 @@ pub use broker::Broker;
 pub use directory::{Directory, RoutingKey};
 pub use leaderships::Leaderships;
 pub use origin::{Hosts, Origin, store_host};
+pub use task_scopes::OnReplica;

@@ -5,7 +5,7 @@
 //! that the caller can use it anywhere. A node that was unreachable checks with a controller before it reports a topic
 //! as missing ([`confirmed_topic`]).
 //!
-//! The leader of each Raft group reconciles its log with the metadata ([`reconcile_assignments`]), so after any crash
+//! The leader of each Raft group reconciles its log with the metadata ([`Assignments`]), so after any crash
 //! the next leader continues. A group never regresses, because assignments carry the metadata epoch.
 
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use flotilla_base::error::Failure;
 use flotilla_base::peer::controllers::ControllerError;
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_controller::features::Feature;
 use flotilla_controller::feed::Feed;
 use flotilla_controller::metadata::Topic;
@@ -27,12 +27,11 @@ use flotilla_replica::Replica;
 use flotilla_state::key_queues;
 use flotilla_state::{Assignment, Command, OpenQueue, Reply};
 use futures_util::future::join_all;
-use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
 use super::topic_rules::{self, SettingsRefused};
-use super::{Broker, RoutingKey, metadata_copy};
+use super::{Broker, OnReplica, RoutingKey, metadata_copy};
 use crate::context::calls::{self, PeerCall};
 use crate::context::leader_retry::LeaderRetry;
 use crate::context::replies::is_yes;
@@ -326,52 +325,44 @@ pub async fn wait_for_topic_version(broker: &Broker, raft_group: u16, topic: &st
     false
 }
 
-/// Logs the assignments that the metadata gives to this replica's group while the replica leads, until `stop`.
-pub async fn reconcile_assignments(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Receiver<bool>) {
-    let mut epochs = broker.metadata.subscribe();
-    let mut seen = replica.group.leadership();
-    // The epoch up to which the group was reconciled during this uninterrupted leadership.
-    let mut compared = None;
-    let mut full_compare = tokio::time::interval(COMPARE_INTERVAL);
-    full_compare.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        if seen.is_leader {
-            if compared.is_none() {
-                // Stale metadata would restore deleted topics. Without a controller it is still the best available.
-                catch_up(&broker).await;
-            }
-            let epoch = *epochs.borrow_and_update();
-            if compared != Some(epoch) {
-                let changed = compared.and_then(|since| broker.metadata.changed_topics_since(since));
-                match reconcile_topics(&broker.metadata, &replica, changed).await {
-                    Ok(()) => {
-                        compared = Some(epoch);
-                        *replica.reconciled_term.lock() = Some(seen.term);
-                    }
-                    Err(reason) => {
-                        compared = None;
-                        debug!(group = replica.name, reason, "failed to assign queues; retrying");
-                        sleep(RETRY_BACKOFF).await;
-                    }
-                }
-            }
-        } else {
-            // A leader can regain its quorum in the same term.
-            *replica.reconciled_term.lock() = None;
+/// Logs the assignments that the metadata gives to the leader's Raft group.
+#[derive(Default)]
+pub struct Assignments {
+    /// The epoch up to which the group was reconciled during this leadership, and when it was last compared in full.
+    compared: Option<(u64, tokio::time::Instant)>,
+}
+
+impl Task<OnReplica> for Assignments {
+    const SCHEDULE: Schedule = Schedule::on_metadata_change("assignments")
+        .on_leader()
+        .during_restore()
+        .backoff(RETRY_BACKOFF)
+        .quiet();
+
+    async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
+        let OnReplica { broker, replica } = &**scope;
+        let term = replica.group.leadership().term;
+        let compared = self.compared.take().filter(|(_, at)| at.elapsed() < COMPARE_INTERVAL);
+        let full_at = compared.map_or_else(tokio::time::Instant::now, |(_, at)| at);
+        if compared.is_none() {
+            // Stale metadata would restore deleted topics. Without a controller it is still the best available.
+            catch_up(broker).await;
         }
-        if seen.is_leader && compared.is_none() {
-            seen = replica.group.leadership();
-            if *stop.borrow() {
-                return;
-            }
-            continue;
+        let epoch = broker.metadata.epoch();
+        if compared.is_none_or(|(since, _)| since != epoch) {
+            let changed = compared.and_then(|(since, _)| broker.metadata.changed_topics_since(since));
+            let reconciled = reconcile_topics(&broker.metadata, replica, changed).await;
+            reconciled.map_err(|reason| format!("failed to assign queues: {reason}"))?;
+            *replica.reconciled_term.lock() = Some(term);
         }
-        tokio::select! {
-            changed = epochs.changed() => if changed.is_err() { return },
-            now = replica.group.leadership_changed(&seen) => (seen, compared) = (now, None),
-            _ = full_compare.tick() => compared = None,
-            () = stopped(&mut stop) => return,
-        }
+        self.compared = Some((epoch, full_at));
+        Ok(Next::Within(COMPARE_INTERVAL.saturating_sub(full_at.elapsed())))
+    }
+
+    fn suspend(&mut self, scope: &OnReplica) {
+        self.compared = None;
+        // A leader can regain its quorum in the same term.
+        *scope.replica.reconciled_term.lock() = None;
     }
 }
 

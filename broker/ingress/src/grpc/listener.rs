@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use flotilla_base::process::memory::budgets;
 use flotilla_base::process::port::ThrottledListener;
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::tasks::{TaskGroup, stopped};
 use flotilla_base::tls::{PortTls, WithTls};
 use flotilla_cluster::clients::canonical;
 use flotilla_cluster::clients::connection_table::SocketGuard;
@@ -61,13 +61,14 @@ pub fn serve_grpc(
             decompressed_budget: RequestBudget::new(budgets().requests / DECOMPRESSED_BUDGET_DIVISOR),
             queued_budget: Arc::new(Semaphore::new(budgets().queued_calls)),
             leaving,
-            closed: closed.clone(),
+            closed,
         });
         let port = ThrottledListener::new(listener);
         let mut connections = JoinSet::new();
-        connections.spawn(renewal::run_renewals(server.clone(), closed.clone()));
-        connections.spawn(renewal::run_cleanup(server.clone(), closed.clone()));
-        connections.spawn(unsent.watch(closed));
+        let mut tasks = TaskGroup::new(&server.broker.metrics);
+        tasks.start(&server, renewal::Renewals);
+        tasks.start(&server, renewal::Departures::default());
+        tasks.start(&unsent, super::unsent::StallCheck);
         loop {
             tokio::select! {
                 (stream, peer, newcomer) = port.accept() => match server.broker.clients.connections.admit_socket() {
@@ -85,6 +86,7 @@ pub fn serve_grpc(
         }
         drop(port);
         port_closed.send_replace(true);
+        tasks.abort().await;
         let finished = async { while connections.join_next().await.is_some() {} };
         if timeout(STOP_WAIT_MAX, finished).await.is_err() {
             debug!("shutdown wait timed out; closing the remaining gRPC connections");

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_base::error::Failure;
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::Scope;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::{Broker, RoutingKey};
 use flotilla_handlers::pop::{self, PoppedMessage};
 use flotilla_service::members::membership;
 use futures_util::future::{join_all, ready};
 use futures_util::stream::{self, StreamExt};
-use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::debug;
 
@@ -30,29 +30,32 @@ const ABSENT_MAX: Duration = Duration::from_secs(15);
 const REDELIVERY_DELAY_MS: i64 = 1_000;
 const CONCURRENCY_MAX: usize = 64;
 
-/// Renews the messages that are due, until `stop`.
-pub(super) async fn run_renewals(server: Arc<GrpcServer>, mut stop: watch::Receiver<bool>) {
-    while next_tick(&mut stop).await {
-        let due = server.unacked.due_for_renewal(Instant::now());
-        by_raft_group(&server, due, renew).await;
+/// Renews the messages that are due.
+pub(super) struct Renewals;
+
+impl Task<GrpcServer> for Renewals {
+    const SCHEDULE: Schedule = Schedule::every(CHECK_INTERVAL, "grpc-renewals");
+
+    async fn round(&mut self, server: &Arc<GrpcServer>) -> Outcome {
+        by_raft_group(server, server.unacked.due_for_renewal(Instant::now()), renew).await;
+        Ok(Next::Interval)
     }
 }
 
-/// Releases the messages of departed clients, until `stop`.
-pub(super) async fn run_cleanup(server: Arc<GrpcServer>, mut stop: watch::Receiver<bool>) {
-    let mut absent = HashMap::new();
-    while next_tick(&mut stop).await {
-        release_departed(&server, &mut absent).await;
+/// Releases the messages of departed clients. Holds since when each client has been absent.
+#[derive(Default)]
+pub(super) struct Departures(HashMap<Arc<str>, Instant>);
+
+impl Task<GrpcServer> for Departures {
+    const SCHEDULE: Schedule = Schedule::every(CHECK_INTERVAL, "grpc-departures");
+
+    async fn round(&mut self, server: &Arc<GrpcServer>) -> Outcome {
+        release_departed(server, &mut self.0).await;
+        Ok(Next::Interval)
     }
 }
 
-/// Waits for the next check. Returns false on `stop`.
-async fn next_tick(stop: &mut watch::Receiver<bool>) -> bool {
-    tokio::select! {
-        () = tokio::time::sleep(CHECK_INTERVAL) => true,
-        () = stopped(stop) => false,
-    }
-}
+impl Scope for GrpcServer {}
 
 /// Runs `work` on each message, and skips the rest of a Raft group's messages once it returns false. A group without a
 /// leader does not delay the others.

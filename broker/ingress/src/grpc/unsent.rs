@@ -11,12 +11,13 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::Scope;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::clients::incoming::FREE_FRAME_BYTES;
 use flotilla_cluster::clients::response_budget::ResponseBudget;
 use http_body::{Body, Frame};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::remoting::connection::{STALLED_MAX, STALLED_MAX_WHEN_HIGH};
@@ -30,26 +31,30 @@ pub(super) struct UnsentResponses {
     calls: Mutex<Vec<Weak<ActiveCall>>>,
 }
 
+impl Scope for UnsentResponses {}
+
+/// Disconnects stalled clients.
+pub(super) struct StallCheck;
+
+impl Task<UnsentResponses> for StallCheck {
+    const SCHEDULE: Schedule = Schedule::every(CHECK_INTERVAL, "grpc-stalls");
+
+    async fn round(&mut self, unsent: &Arc<UnsentResponses>) -> Outcome {
+        unsent.disconnect_stalled(if unsent.budget.is_high() {
+            STALLED_MAX_WHEN_HIGH
+        } else {
+            STALLED_MAX
+        });
+        Ok(Next::Interval)
+    }
+}
+
 impl UnsentResponses {
     pub(super) fn new(budget: Arc<ResponseBudget>) -> Arc<Self> {
         Arc::new(Self {
             budget,
             calls: Mutex::default(),
         })
-    }
-
-    /// Disconnects stalled clients until `stop`.
-    pub(super) async fn watch(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
-        loop {
-            tokio::select! {
-                () = tokio::time::sleep(CHECK_INTERVAL) => {}
-                () = stopped(&mut stop) => return,
-            }
-            self.disconnect_stalled(match self.budget.is_high() {
-                true => STALLED_MAX_WHEN_HIGH,
-                false => STALLED_MAX,
-            });
-        }
     }
 
     fn disconnect_stalled(&self, stalled_max: Duration) {

@@ -17,12 +17,11 @@ use std::time::Duration;
 
 use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::clients::connection_table::{ConnectionTable, DepartedClient};
 use flotilla_cluster::context::calls::{self, PeerCall};
 use flotilla_cluster::context::replies::{self, Membership, decode_optional_flag};
 use flotilla_cluster::context::{Broker, Origin, RoutingKey, coordinators};
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
 
@@ -186,34 +185,30 @@ async fn leave(broker: &Arc<Broker>, client_id: &str, consumer_group: &str) {
     }
 }
 
-/// Periodically removes absent members from the Raft groups that this node leads, until `shutdown`.
-pub async fn expire(broker: Arc<Broker>, mut shutdown: watch::Receiver<bool>) {
-    let mut absent = AbsenceTracker::default();
-    let mut ticks = tokio::time::interval(SWEEP_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            _ = ticks.tick() => {}
-            () = stopped(&mut shutdown) => return,
-        }
+/// Removes absent members from the Raft groups that this node leads.
+#[derive(Default)]
+pub struct Expiry(AbsenceTracker);
+
+impl Task<Broker> for Expiry {
+    const SCHEDULE: Schedule = Schedule::every(SWEEP_INTERVAL, "member-expiry").during_restore();
+
+    async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
         let led = broker.replicas.leading();
         if led.is_empty() {
-            absent = AbsenceTracker::default();
-            continue;
+            *self = Self::default();
+        } else if let Some(alive) = connected_members(broker).await {
+            // If a member's slot moves, its timer restarts in the slot's new Raft group.
+            let members = led.iter().flat_map(|replica| replica.state.members());
+            for (client_id, group) in self.0.compare(members.collect(), &alive, Instant::now()) {
+                info!(
+                    client_id,
+                    consumer_group = group,
+                    "removing consumer group member that is not connected to any node"
+                );
+                leave(broker, &client_id, &group).await;
+            }
         }
-        let Some(alive) = connected_members(&broker).await else {
-            continue;
-        };
-        // If a member's slot moves, its timer restarts in the slot's new Raft group.
-        let members = led.iter().flat_map(|replica| replica.state.members());
-        for (client_id, group) in absent.compare(members.collect(), &alive, Instant::now()) {
-            info!(
-                client_id,
-                consumer_group = group,
-                "removing consumer group member that is not connected to any node"
-            );
-            leave(&broker, &client_id, &group).await;
-        }
+        Ok(Next::Interval)
     }
 }
 

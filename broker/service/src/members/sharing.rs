@@ -17,14 +17,13 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_api::remoting::bodies::MessageModel;
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::calls::{self, PeerCall};
 use flotilla_cluster::context::pulled_queues::{QueueKey, name_hash};
 use flotilla_cluster::context::{Broker, coordinators};
 use flotilla_controller::features::Feature;
 use futures_util::future::{BoxFuture, join_all};
-use tokio::sync::watch;
-use tokio::time::{Instant, interval, sleep};
+use tokio::time::Instant;
 
 /// For up to this long after a client begins to pull a queue, pops at other nodes still deliver its messages, too.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -48,22 +47,36 @@ pub async fn pulled_queues(broker: &Broker, consumer_group: &str, topic: &str) -
     known().unwrap_or_default()
 }
 
-/// Polls the other nodes until `shutdown`.
-pub async fn poll(broker: Arc<Broker>, mut shutdown: watch::Receiver<bool>) {
-    let table = &broker.pulled_queues;
-    let mut cleanup = interval(CLEANUP_INTERVAL);
-    loop {
-        let watched = table.watched();
-        if !watched.is_empty() {
-            refresh(&broker, &watched).await;
+/// Polls the other nodes while consumer groups pop here.
+pub struct Poller;
+
+impl Task<Broker> for Poller {
+    const SCHEDULE: Schedule = Schedule::every(POLL_INTERVAL, "pulled-queues").during_restore();
+
+    async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
+        let watched = broker.pulled_queues.watched();
+        if watched.is_empty() {
+            return Ok(Next::WHEN_WOKEN);
         }
-        tokio::select! {
-            biased;
-            () = stopped(&mut shutdown) => return,
-            _ = cleanup.tick() => table.remove_expired(&broker.clients.connections.open_ids(), Instant::now()),
-            () = table.first_watch.notified() => {}
-            () = sleep(POLL_INTERVAL), if !watched.is_empty() => {}
-        }
+        refresh(broker, &watched).await;
+        Ok(Next::Interval)
+    }
+
+    async fn wake(&mut self, broker: &Broker) {
+        broker.pulled_queues.first_watch.notified().await;
+    }
+}
+
+pub struct Cleanup;
+
+impl Task<Broker> for Cleanup {
+    const SCHEDULE: Schedule = Schedule::every(CLEANUP_INTERVAL, "pulled-queues-cleanup").during_restore();
+
+    async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
+        broker
+            .pulled_queues
+            .remove_expired(&broker.clients.connections.open_ids(), Instant::now());
+        Ok(Next::Interval)
     }
 }
 

@@ -26,7 +26,6 @@ pub struct Leaders(pub Arc<Peers>);
 impl Leaders {
     /// Probes the nodes of the metadata until the future is dropped.
     pub async fn probe(&self, feed: &Feed) {
-        let (_running, stop) = watch::channel(false);
         let follow_metadata = async {
             let mut epochs = feed.subscribe();
             loop {
@@ -40,7 +39,7 @@ impl Leaders {
         tokio::select! {
             biased;
             () = follow_metadata => {}
-            () = self.0.clone().probe(|_, _| {}, stop) => {}
+            () = self.0.clone().probe(|_, _| {}) => {}
         }
     }
 

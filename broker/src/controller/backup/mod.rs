@@ -14,12 +14,13 @@ mod uploads;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::controller::task_scope::OnController;
 pub use control::BackupControl;
 use expiry::{Expiry, Usage};
 use flotilla_base::backup::BackupReader;
 use flotilla_base::config::ControllerSettings;
 use flotilla_base::peer::Peers;
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_base::storage::Bucket;
 use flotilla_base::tls::peers::PeerTls;
 use flotilla_controller::features::Feature;
@@ -28,7 +29,6 @@ use leaders::Leaders;
 pub use points::Authority;
 use points::PointTaker;
 pub use tiered::TieredSweeper;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{debug, info, warn};
 use uploads::Uploads;
@@ -53,17 +53,21 @@ pub struct BackupTask {
     pub control: Arc<BackupControl>,
 }
 
-impl BackupTask {
-    /// Backs up the cluster whenever this controller leads, until `stop`.
-    pub async fn run(self, mut stop: watch::Receiver<bool>) {
-        if !self.settings.backup.enabled {
-            return;
-        }
-        while run_if_leader(&self.authority, &mut stop, self.lead()).await {
-            self.control.reset();
-        }
+impl Task<OnController> for BackupTask {
+    const SCHEDULE: Schedule = Schedule::every(UPLOAD_INTERVAL, "backup").on_leader().during_restore();
+
+    /// Lasts as long as the leadership, like its connections to the nodes. The backup's status reports failures.
+    async fn round(&mut self, _: &Arc<OnController>) -> Outcome {
+        self.lead().await;
+        Ok(Next::Interval)
     }
 
+    fn suspend(&mut self, _: &OnController) {
+        self.control.reset();
+    }
+}
+
+impl BackupTask {
     /// Never returns.
     async fn lead(&self) {
         let (cluster_id, id_bytes) = self.wait_for_feature_level().await;
@@ -156,21 +160,6 @@ impl BackupTask {
             }
             let _ = timeout_at(wake, self.control.requested()).await;
         }
-    }
-}
-
-/// Waits until the leadership changes, and meanwhile runs `lead` if this controller leads. Returns false at `stop`.
-async fn run_if_leader(
-    authority: &Authority,
-    stop: &mut watch::Receiver<bool>,
-    lead: impl Future<Output = ()>,
-) -> bool {
-    let seen = authority.group.leadership();
-    tokio::select! {
-        biased;
-        () = stopped(stop) => false,
-        _ = authority.group.leadership_changed(&seen) => true,
-        () = lead, if seen.is_leader => true,
     }
 }
 

@@ -15,6 +15,7 @@ use anyhow::ensure;
 use flotilla_base::backup::{BackupReader, new_name, point_id};
 use flotilla_base::config::ControllerSettings;
 use flotilla_base::peer::Peers;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task, TaskError};
 use flotilla_base::storage::{Bucket, ObjectInfo, TIERED_DIRECTORY, adoption};
 use flotilla_base::tls::peers::PeerTls;
 use flotilla_controller::features::Feature;
@@ -31,7 +32,8 @@ use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
 
 use super::leaders::Leaders;
-use super::{Authority, SWEEP_INTERVAL_MAX, run_if_leader};
+use super::{Authority, SWEEP_INTERVAL_MAX};
+use crate::controller::task_scope::OnController;
 
 /// The subdirectory of a cluster's directory that holds the lists, each with one name per line.
 const LISTS: &str = "unused";
@@ -123,12 +125,20 @@ fn is_retained(metadata: &Metadata, name: &ObjectName<'_>, uploaded_ms: u64, now
     topics.any(|topic| now_ms.unsigned_abs() < uploaded_ms.saturating_add(topic.config.kept_for_ms(u64::MAX)))
 }
 
-impl TieredSweeper {
-    /// Sweeps whenever this controller leads, until `stop`.
-    pub async fn run(self, mut stop: watch::Receiver<bool>) {
-        while run_if_leader(&self.authority, &mut stop, self.lead()).await {}
-    }
+impl Task<OnController> for TieredSweeper {
+    // Each sweep checks for a restore itself, in metadata that a quorum has confirmed.
+    const SCHEDULE: Schedule = Schedule::every(SWEEP_INTERVAL_MIN, "tiered-sweep")
+        .on_leader()
+        .during_restore();
 
+    /// Lasts as long as the leadership, like its connections to the nodes.
+    async fn round(&mut self, _: &Arc<OnController>) -> Outcome {
+        self.lead().await;
+        Ok(Next::Interval)
+    }
+}
+
+impl TieredSweeper {
     /// Never returns.
     async fn lead(&self) {
         let interval = (self.settings.storage.delete_delay() / 2).clamp(SWEEP_INTERVAL_MIN, SWEEP_INTERVAL_MAX);

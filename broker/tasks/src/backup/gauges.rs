@@ -8,11 +8,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flotilla_base::peer::controllers::{ControllerError, EPOCH_TIMEOUT};
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::Broker;
 use flotilla_controller::features::Feature;
 use flotilla_controller::protocol::{BackupStatus, Request, Response};
-use tokio::sync::watch;
 
 use super::entries::pending_bytes;
 
@@ -31,40 +30,41 @@ pub async fn fetch_status(broker: &Broker) -> Result<BackupStatus, ControllerErr
     }
 }
 
-/// Updates the gauges until `stop`.
-pub async fn run(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
-    if broker.bucket.is_none() {
-        return;
-    }
-    tokio::select! {
-        biased;
-        () = stopped(&mut stop) => {}
-        () = update_forever(&broker) => {}
+pub struct Gauges {
+    /// The age in milliseconds at some moment; `None` while backup is disabled.
+    age: Option<(u64, Instant)>,
+    uploaded: BTreeMap<u16, u64>,
+}
+
+impl Gauges {
+    pub fn new(broker: &Broker) -> Self {
+        Self {
+            age: broker.settings.backup.enabled.then(|| (0, Instant::now())),
+            uploaded: BTreeMap::new(),
+        }
     }
 }
 
-async fn update_forever(broker: &Broker) {
-    // The age in milliseconds at some moment; `None` while backup is disabled.
-    let mut age: Option<(u64, Instant)> = broker.settings.backup.enabled.then(|| (0, Instant::now()));
-    let mut uploaded: BTreeMap<u16, u64> = BTreeMap::new();
-    loop {
+impl Task<Broker> for Gauges {
+    const SCHEDULE: Schedule = Schedule::every(POLL_INTERVAL, "backup-gauges").during_restore();
+
+    async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
+        let Self { age, uploaded } = self;
         if broker.directory.allows(Feature::Backup)
             && let Ok(status) = fetch_status(broker).await
         {
             let reported = status.age_ms.map(|ms| (ms, Instant::now()));
-            let known = reported.or(age).unwrap_or((0, Instant::now()));
-            age = status.enabled.then_some(known);
+            let known = reported.or(*age).unwrap_or((0, Instant::now()));
+            *age = status.enabled.then_some(known);
             // A new leader knows nothing until it has read the bucket.
             uploaded.extend(status.uploaded);
         }
         let seconds = age.map_or(0.0, |(ms, at)| (Duration::from_millis(ms) + at.elapsed()).as_secs_f64());
         broker.metrics.backup_age_seconds.set(seconds);
-        let pending = pending_tiered(broker) + if age.is_some() { pending(broker, &uploaded) } else { 0 };
-        broker
-            .metrics
-            .storage_pending_bytes
-            .set(i64::try_from(pending).unwrap_or(i64::MAX));
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let pending = pending_tiered(broker) + if age.is_some() { pending(broker, uploaded) } else { 0 };
+        let pending = i64::try_from(pending).unwrap_or(i64::MAX);
+        broker.metrics.storage_pending_bytes.set(pending);
+        Ok(Next::Interval)
     }
 }
 

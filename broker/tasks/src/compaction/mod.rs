@@ -15,7 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task, TaskError};
+use flotilla_cluster::context::OnReplica;
 use flotilla_cluster::context::{Broker, topic_changes};
 use flotilla_controller::metadata::Metadata;
 use flotilla_controller::state::Command as ControllerCommand;
@@ -35,66 +36,54 @@ use crate::retention::disk_usage::has_space_for;
 
 /// Interval between rounds, unless a segment has more to do.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Minimum interval between warnings.
-const WARN_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The offset before which this leader has removed all tombstones, by topic uid, queue and generation. Without it, every
-/// search for expired tombstones would pass the RocksDB deletion markers of all earlier ones.
-type TombstoneStarts = HashMap<(u64, u32, u32), i64>;
-
-/// Compacts this replica's queues while it leads, until `stop`.
-pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Receiver<bool>) {
-    let (mut warn_at, mut starts) = (Instant::now(), TombstoneStarts::new());
-    loop {
-        let round = async {
-            if !round(&broker, &replica, &mut warn_at, &mut starts).await {
-                sleep(POLL_INTERVAL).await;
-            }
-        };
-        tokio::select! {
-            () = round => {}
-            () = stopped(&mut stop) => return,
-        }
-    }
+/// Takes one step per segment and round.
+#[derive(Default)]
+pub struct Compaction {
+    /// The offset before which this leader has removed all tombstones, by topic uid, queue and generation. Without it,
+    /// every search for expired tombstones would pass the RocksDB deletion markers of all earlier ones.
+    tombstone_starts: HashMap<(u64, u32, u32), i64>,
 }
 
-/// Takes one step for each segment. Returns true if any of them may have more to do at once.
-async fn round(broker: &Arc<Broker>, replica: &Replica, warn_at: &mut Instant, starts: &mut TombstoneStarts) -> bool {
-    // Only the segments that this round visits keep their entries.
-    let known = std::mem::take(starts);
-    if !replica.is_reconciled_leader() || !replica.clock.allows_expiry() || broker.directory.suspends_retention() {
-        return false;
-    }
-    // The metadata may lack a segment whose keys only a lost replica had copied. The recovery lists it again.
-    if broker.metadata.read(Metadata::is_recovering) {
-        return false;
-    }
-    let mut has_more = false;
-    for segment in replica.state.compacted_segments() {
-        let started = Instant::now();
-        let id = (segment.step.uid, segment.step.queue, segment.step.generation);
-        let mut tombstones_from = known.get(&id).copied().unwrap_or_default();
-        let taken = take_step(broker, replica, &segment, &mut tombstones_from).await;
-        starts.insert(id, tombstones_from);
-        match taken {
-            Ok(false) => {}
-            Ok(true) => {
-                has_more = true;
-                // Leaves a fifth of the time to other users of the disk. A step also waits for each of its log entries.
-                sleep(started.elapsed() / 4).await;
-            }
-            Err(_) if !replica.group.is_leader() => return false,
-            Err(error) => {
-                broker.metrics.compaction_errors.inc();
-                if started >= *warn_at {
-                    *warn_at = started + WARN_INTERVAL;
+impl Task<OnReplica> for Compaction {
+    const SCHEDULE: Schedule = Schedule::every(POLL_INTERVAL, "compaction").on_reconciled_leader();
+
+    async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
+        let OnReplica { broker, replica } = &**scope;
+        // Only the segments that this round visits keep their entries.
+        let known = std::mem::take(&mut self.tombstone_starts);
+        // During a recovery, the metadata may lack a segment whose keys only a lost replica had copied.
+        if !replica.clock.allows_expiry() || broker.metadata.read(Metadata::is_recovering) {
+            return Ok(Next::Interval);
+        }
+        let (mut next, mut errors) = (Next::Interval, Vec::new());
+        for segment in replica.state.compacted_segments() {
+            let started = Instant::now();
+            let id = (segment.step.uid, segment.step.queue, segment.step.generation);
+            let mut tombstones_from = known.get(&id).copied().unwrap_or_default();
+            let taken = take_step(broker, replica, &segment, &mut tombstones_from).await;
+            self.tombstone_starts.insert(id, tombstones_from);
+            match taken {
+                Ok(false) => {}
+                Ok(true) => {
+                    next = Next::NOW;
+                    // Leaves a fifth of the time to other users of the disk. A step also waits for each of its log entries.
+                    sleep(started.elapsed() / 4).await;
+                }
+                Err(_) if !replica.group.is_leader() => break,
+                Err(error) => {
+                    broker.metrics.compaction_errors.inc();
                     let MoveStep { topic, queue, .. } = &segment.step;
-                    warn!(group = replica.name, topic, queue, %error, "failed to compact queue; retrying");
+                    errors.push(format!("failed to compact queue {queue} of {topic}: {error}"));
                 }
             }
         }
+        next.despite(errors)
     }
-    has_more
+
+    fn suspend(&mut self, _: &OnReplica) {
+        self.tombstone_starts.clear();
+    }
 }
 
 /// Returns true if the segment may have more to do at once.

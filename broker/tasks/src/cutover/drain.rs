@@ -39,15 +39,17 @@ struct DrainingQueue {
 }
 
 /// Promotes the queues that are still mirrored.
-pub(super) async fn promote_queues(broker: &Broker) {
+pub(super) async fn promote_queues(broker: &Broker) -> Vec<String> {
     let queues = draining_queues(broker, false);
     let promotions: Vec<_> = queues.iter().map(|queue| queue.promote(broker)).collect();
+    let mut errors = Vec::new();
     for (outcome, DrainingQueue { topic, queue, .. }) in run_all(promotions).await.into_iter().zip(&queues) {
         match outcome {
             Ok(()) => info!(%topic, queue, "promoted queue"),
-            Err(failure) => warn!(%topic, queue, %failure, "failed to promote queue; retrying"),
+            Err(failure) => errors.push(format!("failed to promote queue {queue} of {topic}: {failure}")),
         }
     }
+    errors
 }
 
 /// Copies late messages to the promoted queues.
@@ -106,7 +108,7 @@ fn draining_queues(broker: &Broker, promoted: bool) -> Vec<DrainingQueue> {
     let topics: Vec<(String, Arc<Link>, Arc<LinkedTopic>)> = broker.metadata.read(|metadata| {
         let linked = metadata.linked_topics.iter();
         linked
-            .filter(|(_, linked)| linked.phase == LinkPhase::Draining && !metadata.suspends_retention())
+            .filter(|(_, linked)| linked.phase == LinkPhase::Draining)
             .filter_map(|(name, linked)| {
                 Some((name.clone(), metadata.links.get(&linked.link)?.clone(), linked.clone()))
             })

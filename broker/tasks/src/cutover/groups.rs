@@ -70,8 +70,7 @@ impl Activity {
 pub(super) async fn round(broker: &Arc<Broker>, observations: &mut Observations) {
     let links: Vec<Arc<Link>> = broker.metadata.read(|metadata| {
         broker.cutover.prune(metadata);
-        let links = metadata.links.values().filter(|_| !metadata.suspends_retention());
-        links.cloned().collect()
+        metadata.links.values().cloned().collect()
     });
     let mut previous = std::mem::take(observations);
     let mut rounds = Vec::new();

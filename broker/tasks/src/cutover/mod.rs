@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use flotilla_base::error::Failure;
 use flotilla_base::peer::controllers::ControllerError;
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task, TaskError};
 use flotilla_cluster::context::{Broker, topic_changes};
 use flotilla_controller::link::LinkChange;
 use flotilla_controller::state::Command;
@@ -38,47 +38,60 @@ const GROUP_INTERVAL: Duration = Duration::from_secs(2);
 /// How often promoted queues are checked for late messages.
 const DRAIN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs a node's tasks until `stop`.
-pub async fn run(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
-    let groups = async {
-        let mut observations = groups::Observations::default();
-        loop {
-            // The round after the last link's deletion removes what is left of it.
-            if observations.is_empty() {
-                wait_for_link(&broker).await;
-            }
-            groups::round(&broker, &mut observations).await;
-            sleep(GROUP_INTERVAL).await;
+/// Compares consumer groups with the source, and switches them over.
+#[derive(Default)]
+pub struct GroupSwitches(groups::Observations);
+
+impl Task<Broker> for GroupSwitches {
+    const SCHEDULE: Schedule = Schedule::every(GROUP_INTERVAL, "cutover-groups");
+
+    async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
+        // The round after the last link's deletion removes what is left of it.
+        if self.0.is_empty() && has_no_links(broker) {
+            return wait_for_link(broker).await;
         }
-    };
-    // Draining may wait for an unreachable source, which must not delay a forced promotion.
-    let promotions = async {
-        let mut epochs = broker.metadata.subscribe();
-        loop {
-            wait_for_link(&broker).await;
-            drain::promote_queues(&broker).await;
-            let _ = timeout(DRAIN_INTERVAL, epochs.changed()).await;
-        }
-    };
-    let drains = async {
-        loop {
-            wait_for_link(&broker).await;
-            drain::drain_queues(&broker).await;
-            sleep(DRAIN_INTERVAL).await;
-        }
-    };
-    tokio::select! {
-        () = groups => {}
-        () = promotions => {}
-        () = drains => {}
-        () = stopped(&mut stop) => {}
+        groups::round(broker, &mut self.0).await;
+        Ok(Next::Interval)
     }
 }
 
-/// Keeps a cluster without links from waking these tasks.
-async fn wait_for_link(broker: &Broker) {
+/// Separate from [`Drains`], which may wait for an unreachable source and must not delay a forced promotion.
+pub struct Promotions;
+
+impl Task<Broker> for Promotions {
+    const SCHEDULE: Schedule = Schedule::every(DRAIN_INTERVAL, "cutover-promotions").and_on_metadata_change();
+
+    async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
+        if has_no_links(broker) {
+            return Ok(Next::WHEN_WOKEN);
+        }
+        Next::Interval.despite(drain::promote_queues(broker).await)
+    }
+}
+
+pub struct Drains;
+
+impl Task<Broker> for Drains {
+    const SCHEDULE: Schedule = Schedule::every(DRAIN_INTERVAL, "cutover-drains");
+
+    async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
+        if has_no_links(broker) {
+            return wait_for_link(broker).await;
+        }
+        drain::drain_queues(broker).await;
+        Ok(Next::Interval)
+    }
+}
+
+fn has_no_links(broker: &Broker) -> bool {
+    broker.metadata.read(|metadata| metadata.links.is_empty())
+}
+
+/// Keeps a cluster without links from waking these tasks. Ends the round, so that the next one checks its conditions.
+async fn wait_for_link(broker: &Broker) -> Outcome {
     let mut epochs = broker.metadata.subscribe();
-    while broker.metadata.read(|metadata| metadata.links.is_empty()) && epochs.changed().await.is_ok() {}
+    while has_no_links(broker) && epochs.changed().await.is_ok() {}
+    Ok(Next::NOW)
 }
 
 /// Collects the state of a link from the leaders of all Raft groups.

@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use flotilla_base::process::clock::Clock;
 use flotilla_base::process::clock::ClockVerdict;
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::Broker;
-use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::leadership_transfer::transfer_one;
@@ -22,37 +21,47 @@ const INITIAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// time.
 const STABLE_CHECKS: u32 = 3;
 
-/// Monitors the clock until `stop`.
-pub async fn watch(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
-    let (mut reported, mut seen) = (ClockVerdict::Correct, (ClockVerdict::Unknown, 0));
-    let mut turn = 0;
-    loop {
-        let verdict = broker.clock.compare(clock_count(&broker));
-        seen = match is_same_kind(verdict, seen.0) {
-            true => (verdict, seen.1 + 1),
-            false => (verdict, 1),
+pub struct ClockCheck {
+    reported: ClockVerdict,
+    /// The last verdict, and the consecutive checks that have found its kind.
+    seen: (ClockVerdict, u32),
+    transfers: usize,
+}
+
+impl ClockCheck {
+    pub const NEW: Self = Self {
+        reported: ClockVerdict::Correct,
+        seen: (ClockVerdict::Unknown, 0),
+        transfers: 0,
+    };
+}
+
+impl Task<Broker> for ClockCheck {
+    const SCHEDULE: Schedule = Schedule::every(POLL_INTERVAL, "clock-check").during_restore();
+
+    async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
+        let verdict = broker.clock.compare(clock_count(broker));
+        let earlier = if is_same_kind(verdict, self.seen.0) {
+            self.seen.1
+        } else {
+            0
         };
-        if seen.1 >= STABLE_CHECKS && broker.clock.is_settled() {
-            if !is_same_kind(verdict, reported) {
-                report(&broker, verdict);
-                reported = verdict;
+        self.seen = (verdict, earlier + 1);
+        if !broker.clock.is_settled() {
+            return Ok(Next::After(INITIAL_POLL_INTERVAL));
+        }
+        if self.seen.1 >= STABLE_CHECKS {
+            if !is_same_kind(verdict, self.reported) {
+                report(broker, verdict);
+                self.reported = verdict;
             }
             if matches!(verdict, ClockVerdict::Wrong(_)) {
-                turn += 1;
-                transfer_one(&broker, turn, "local clock is wrong", |node| {
-                    may_lead(&broker.clock, node)
-                })
-                .await;
+                self.transfers += 1;
+                let is_suitable = |node: &str| may_lead(&broker.clock, node);
+                transfer_one(broker, self.transfers, "local clock is wrong", is_suitable).await;
             }
         }
-        let pause = match broker.clock.is_settled() {
-            true => POLL_INTERVAL,
-            false => INITIAL_POLL_INTERVAL,
-        };
-        tokio::select! {
-            () = tokio::time::sleep(pause) => {}
-            () = stopped(&mut stop) => return,
-        }
+        Ok(Next::Interval)
     }
 }
 

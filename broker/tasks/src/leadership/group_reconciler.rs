@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flotilla_base::process::fail_point;
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_cluster::context::OnReplica;
 use flotilla_cluster::context::{Broker, topic_changes};
 use flotilla_controller::feed::Feed;
 use flotilla_controller::metadata::RaftGroup;
 use flotilla_controller::state::Command;
 use flotilla_replica::Replica;
-use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
@@ -31,57 +31,51 @@ const CAUGHT_UP_FOR: Duration = Duration::from_secs(10);
 /// How long a round waits for a membership change. The change continues after the timeout.
 const MEMBER_CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Reconciles the group while this replica leads, until `stop`. On leaders and followers alike, also compares the
-/// replica with the others.
-pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Receiver<bool>) {
-    let mut caught_up_since = None;
-    let mut seen = None;
-    let mut ticks = tokio::time::interval(POLL_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            _ = ticks.tick() => {}
-            () = group_changed(&broker.metadata, &replica, seen.as_ref()) => {}
-            () = stopped(&mut stop) => return,
-        }
-        seen = desired_group(&broker.metadata, &replica);
+/// On leaders and followers alike, also compares the replica with the others. A membership change may transfer the
+/// leadership, and must not be cancelled by that.
+#[derive(Default)]
+pub struct GroupReconciler {
+    /// Since when the preferred node could lead.
+    caught_up_since: Option<Instant>,
+    seen: Option<RaftGroup>,
+}
+
+impl Task<OnReplica> for GroupReconciler {
+    const SCHEDULE: Schedule = Schedule::every(POLL_INTERVAL, "membership").during_restore().quiet();
+
+    async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
+        let OnReplica { broker, replica } = &**scope;
+        self.seen = desired_group(&broker.metadata, replica);
         let epoch = broker.metadata.epoch();
         broker.replicas.epochs.lock().record(Instant::now(), epoch);
         let others = broker.peers.replicas(replica.number).into_iter();
         replica.update_caught_up(others.filter(|(node, _)| *node != broker.node).map(|(_, info)| info));
-        if !replica.group.is_leader() {
-            caught_up_since = None;
-            continue;
-        }
-        let Some(group) = seen.clone() else {
-            continue;
+        let Some(group) = self.seen.as_ref().filter(|_| replica.group.is_leader()) else {
+            self.caught_up_since = None;
+            return Ok(Next::Interval);
         };
         // Stale metadata could name a replica whose disk is lost, so act only on the latest.
-        if next_step(&replica, &group).is_some() && topic_changes::catch_up(&broker).await {
-            let Some(group) = desired_group(&broker.metadata, &replica) else {
-                continue;
+        if next_step(replica, group).is_some() && topic_changes::catch_up(broker).await {
+            let latest = desired_group(&broker.metadata, replica);
+            let Some((step, group)) = latest.and_then(|group| Some((next_step(replica, &group)?, group))) else {
+                return Ok(Next::Interval);
             };
-            let Some(step) = next_step(&replica, &group) else {
-                continue;
-            };
-            tokio::select! {
-                done = execute_step(&broker, &replica, &group, step) => if done { ticks.reset_immediately() },
+            return tokio::select! {
+                outcome = execute_step(broker, replica, &group, step) => outcome,
                 // The replica that the change is waiting for may be lost too.
-                () = group_changed(&broker.metadata, &replica, Some(&group)) => {}
-                () = stopped(&mut stop) => return,
-            }
-            continue;
+                () = group_changed(&broker.metadata, replica, Some(&group)) => Ok(Next::NOW),
+            };
         }
         if group.ending {
-            end_if_empty(&broker, &replica, &group).await;
+            end_if_empty(broker, replica, group).await;
         }
-        if !preferred_may_lead(&broker, &replica, &group) {
-            caught_up_since = None;
-            continue;
+        if !preferred_may_lead(broker, replica, group) {
+            self.caught_up_since = None;
+            return Ok(Next::Interval);
         }
-        let since = *caught_up_since.get_or_insert_with(Instant::now);
+        let since = *self.caught_up_since.get_or_insert_with(Instant::now);
         if since.elapsed() >= CAUGHT_UP_FOR && may_transfer(&broker.replicas) {
-            caught_up_since = None;
+            self.caught_up_since = None;
             info!(
                 group = replica.name,
                 to = group.preferred,
@@ -91,6 +85,11 @@ pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Re
                 warn!(group = replica.name, %error, "failed to transfer leadership back to the preferred node");
             }
         }
+        Ok(Next::Interval)
+    }
+
+    async fn wake(&mut self, scope: &OnReplica) {
+        group_changed(&scope.broker.metadata, &scope.replica, self.seen.as_ref()).await;
     }
 }
 
@@ -117,8 +116,7 @@ fn next_step(replica: &Replica, group: &RaftGroup) -> Option<MembershipStep> {
     member_change::next(group, replica.id, &status)
 }
 
-/// Executes a step. Returns true if it completed.
-async fn execute_step(broker: &Broker, replica: &Replica, group: &RaftGroup, step: MembershipStep) -> bool {
+async fn execute_step(broker: &Broker, replica: &Replica, group: &RaftGroup, step: MembershipStep) -> Outcome {
     let name = &replica.name;
     let change = async {
         match step {
@@ -153,11 +151,13 @@ async fn execute_step(broker: &Broker, replica: &Replica, group: &RaftGroup, ste
         }
     };
     match timeout(MEMBER_CHANGE_TIMEOUT, change).await {
-        Ok(Ok(())) => return true,
-        Ok(Err(error)) => debug!(group = name, error, "failed to change Raft group membership"),
-        Err(_) => info!(group = name, "Raft group membership change is still in progress"),
+        Ok(Ok(())) => Ok(Next::NOW),
+        Ok(Err(error)) => Next::Interval.despite([format!("failed to change Raft group membership: {error}")]),
+        Err(_) => {
+            info!(group = name, "Raft group membership change is still in progress");
+            Ok(Next::NOW)
+        }
     }
-    false
 }
 
 /// Removes a Raft group that is marked for removal from the metadata, if it holds no stored or waiting messages. None

@@ -1,5 +1,6 @@
 //! Reconciles a Raft group's members and leader with the metadata, and moves leadership off unhealthy nodes.
 
+pub mod cache_expiry;
 pub mod clock_check;
 pub mod group_reconciler;
 pub mod leadership_transfer;

@@ -9,9 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_base::peer::Peers;
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::Broker;
-use tokio::sync::watch;
 
 use super::leadership_transfer::transfer_one;
 
@@ -22,35 +21,37 @@ const SLOW_FSYNC: Duration = Duration::from_millis(25);
 const TIMES_SLOWER: u32 = 4;
 /// Consecutive checks, each with new fsyncs, that must find the disk slow.
 const SLOW_CHECKS: u32 = 5;
-/// Transfers this node's leaderships while its disk is slow, until `stop`.
-pub async fn watch(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
-    let (mut slow_checks, mut seen, mut turn) = (0, 0, 0);
-    let mut ticks = tokio::time::interval(POLL_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            _ = ticks.tick() => {}
-            () = stopped(&mut stop) => return,
-        }
+
+/// Transfers this node's leaderships while its disk is slow.
+#[derive(Default)]
+pub struct SlowDiskCheck {
+    slow_checks: u32,
+    /// The number of fsyncs at the last check.
+    syncs: usize,
+    transfers: usize,
+}
+
+impl Task<Broker> for SlowDiskCheck {
+    const SCHEDULE: Schedule = Schedule::every(POLL_INTERVAL, "slow-disk-check").during_restore();
+
+    async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
         let count = broker.replicas.syncs.count();
-        let is_new = std::mem::replace(&mut seen, count) != count;
+        let is_new = std::mem::replace(&mut self.syncs, count) != count;
         let Some(own) = broker.replicas.syncs.shortest().filter(|_| is_new) else {
-            continue;
+            return Ok(Next::Interval);
         };
-        let others = broker
-            .peers
-            .nodes()
-            .into_iter()
-            .filter(|node| node.live && !node.is_local);
+        let others = broker.peers.nodes().into_iter();
+        let others = others.filter(|node| node.live && !node.is_local);
         let quickest = others.filter_map(|node| time_of(node.info?.sync_us)).min();
         let seems_slow = quickest.is_some_and(|quickest| is_slow(own, quickest));
-        slow_checks = if seems_slow { slow_checks + 1 } else { 0 };
-        if slow_checks >= SLOW_CHECKS {
-            turn += 1;
+        self.slow_checks = if seems_slow { self.slow_checks + 1 } else { 0 };
+        if self.slow_checks >= SLOW_CHECKS {
+            self.transfers += 1;
             let quicker = |node: &str| sync_time(&broker.peers, node).is_some_and(|theirs| is_slow(own, theirs));
             let reason = format!("local disk is slow: fsync takes {} ms", own.as_millis());
-            transfer_one(&broker, turn, &reason, quicker).await;
+            transfer_one(broker, self.transfers, &reason, quicker).await;
         }
+        Ok(Next::Interval)
     }
 }
 

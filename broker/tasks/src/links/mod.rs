@@ -12,14 +12,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::{Broker, RoutingKey};
 use flotilla_cluster::links::{Links, SurveyResult};
 use flotilla_controller::link::{Link, LinkPhase, LinkSettings};
 use flotilla_controller::metadata::Metadata;
 use mirror::MirrorJob;
 use pace::Pace;
-use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tracing::{info, warn};
@@ -29,40 +28,47 @@ const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
 const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
 const SURVEY_BACKOFF: Duration = Duration::from_secs(2);
 
-/// Starts and stops the tasks of links until `stop`.
-pub async fn run(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
-    let mut epochs = broker.metadata.subscribe();
-    let mut running = Running::default();
-    loop {
-        let has_links = running.reconcile(&broker);
-        let urgent_change = async {
-            loop {
-                let changed = epochs.changed().await;
-                if changed.is_err() || !has_links || running.has_missed_pause(&broker) {
-                    return changed;
-                }
-            }
-        };
-        tokio::select! {
-            biased;
-            () = stopped(&mut stop) => return,
-            () = sleep(RECONCILE_INTERVAL), if has_links => {}
-            Ok(()) = urgent_change => {}
+impl Task<Broker> for LinkTasks {
+    const SCHEDULE: Schedule = Schedule::every(RECONCILE_INTERVAL, "links");
+
+    async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
+        Ok(if self.reconcile(broker) {
+            Next::Interval
+        } else {
+            Next::WHEN_WOKEN
+        })
+    }
+
+    fn suspend(&mut self, broker: &Broker) {
+        for (name, mut running) in std::mem::take(&mut self.links) {
+            running.stop(broker, &name);
         }
+    }
+
+    /// Waits for the first link, or for one that is paused or resumed.
+    async fn wake(&mut self, broker: &Broker) {
+        let mut epochs = broker.metadata.subscribe();
+        let is_first = || {
+            let metadata = &broker.metadata;
+            self.links.is_empty()
+                && metadata.read(|metadata| !metadata.links.is_empty() && !metadata.suspends_retention())
+        };
+        while !is_first() && !self.has_missed_pause(broker) && epochs.changed().await.is_ok() {}
     }
 }
 
 /// A task that ends when this is dropped.
-struct Task(JoinHandle<()>);
+struct Spawned(JoinHandle<()>);
 
-impl Drop for Task {
+impl Drop for Spawned {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
+/// Starts and stops the tasks of links.
 #[derive(Default)]
-struct Running {
+pub struct LinkTasks {
     /// By link.
     links: BTreeMap<String, RunningLink>,
 }
@@ -72,12 +78,12 @@ struct RunningLink {
     settings: LinkSettings,
     paused: bool,
     pace: Arc<Pace>,
-    survey: Option<Task>,
+    survey: Option<Spawned>,
     /// By topic id and queue.
-    mirrors: BTreeMap<(u64, u32), (MirrorJob, Task)>,
+    mirrors: BTreeMap<(u64, u32), (MirrorJob, Spawned)>,
 }
 
-impl Running {
+impl LinkTasks {
     /// Returns whether a link was paused or resumed. An operator may change the source right after a pause.
     fn has_missed_pause(&self, broker: &Broker) -> bool {
         broker.metadata.read(|metadata| {
@@ -97,9 +103,8 @@ impl Running {
             return false;
         }
         let metadata = broker.metadata.snapshot();
-        let is_suspended = metadata.suspends_retention();
         self.links.retain(|name, running| {
-            let link = metadata.links.get(name).filter(|_| !is_suspended);
+            let link = metadata.links.get(name);
             let is_current =
                 link.is_some_and(|link| link.settings == running.settings && link.paused == running.paused);
             if !is_current {
@@ -108,7 +113,7 @@ impl Running {
             is_current
         });
         broker.links.retain_sources(|name| metadata.links.contains_key(name));
-        for link in metadata.links.values().filter(|_| !is_suspended) {
+        for link in metadata.links.values() {
             let running = self.links.entry(link.name.clone()).or_insert_with(|| RunningLink {
                 settings: link.settings.clone(),
                 paused: link.paused,
@@ -131,7 +136,7 @@ impl RunningLink {
             broker.links.surveys.lock().remove(&link.name);
         } else if self.survey.as_ref().is_none_or(|task| task.0.is_finished()) {
             let surveys = keep_surveying(broker.clone(), link.name.clone());
-            self.survey = Some(Task(tokio::spawn(surveys)));
+            self.survey = Some(Spawned(tokio::spawn(surveys)));
         }
     }
 
@@ -162,7 +167,7 @@ impl RunningLink {
                         queue,
                         from: from.clone(),
                     };
-                    let task = Task(tokio::spawn(mirror::run(broker.clone(), job.clone())));
+                    let task = Spawned(tokio::spawn(mirror::run(broker.clone(), job.clone())));
                     (job, task)
                 });
                 self.mirrors.insert((here.uid, queue), mirror);

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_base::process::fail_point;
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task, TaskError};
+use flotilla_cluster::context::OnReplica;
 use flotilla_cluster::context::{Broker, topic_changes};
 use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::{Metadata, Topic};
@@ -19,7 +20,7 @@ use flotilla_replica::{Replica, propose};
 use flotilla_state::limits::OFFSETS_PER_COMMAND_MAX;
 use flotilla_state::{Command, OffsetSkip, OffsetUpdate, Reply, State};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::queries::{self, Arrival, Consumers};
@@ -31,27 +32,26 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between rounds.
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Reconciles a forced replica until its recovery is done, or until `stop`.
-pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Receiver<bool>) {
-    let rounds = async {
-        let mut last_reason = String::new();
-        let mut leadership = replica.group.leadership();
-        while let Err(reason) = round(&broker, &replica).await {
-            if reason != last_reason {
-                info!(group = replica.name, reason, "recovery of Raft group is not done yet");
-                last_reason = reason;
-            }
-            // The first round usually comes just before the replica has elected itself.
-            tokio::select! {
-                biased;
-                now = replica.group.leadership_changed(&leadership) => leadership = now,
-                () = sleep(ROUND_INTERVAL) => {}
-            }
+/// Reconciles a forced replica until its recovery is done. Holds why it is not done yet.
+#[derive(Default)]
+pub struct Reconciliation(String);
+
+impl Task<OnReplica> for Reconciliation {
+    const SCHEDULE: Schedule = Schedule::every(ROUND_INTERVAL, "recovery").during_restore().quiet();
+
+    async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
+        let OnReplica { broker, replica } = &**scope;
+        let leadership = replica.group.leadership();
+        let Err(reason) = round(broker, replica).await else {
+            return Ok(Next::Never);
+        };
+        if reason != self.0 {
+            info!(group = replica.name, reason, "recovery of Raft group is not done yet");
+            self.0.clone_from(&reason);
         }
-    };
-    tokio::select! {
-        () = rounds => {}
-        () = stopped(&mut stop) => {}
+        // The first round usually comes just before the replica has elected itself.
+        let _ = timeout(ROUND_INTERVAL, replica.group.leadership_changed(&leadership)).await;
+        Next::NOW.despite([reason])
     }
 }
 

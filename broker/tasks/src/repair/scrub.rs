@@ -11,11 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_base::process::metrics::Metrics;
-use flotilla_base::process::tasks::stopped;
-use flotilla_cluster::context::Broker;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_cluster::context::OnReplica;
 use flotilla_raft_store::blocking;
 use flotilla_replica::Replica;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 
@@ -28,44 +27,52 @@ const RECORD_BYTES_FACTOR: u64 = 2;
 /// Backoff after an error that could not be repaired.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(5);
 
-/// Scrubs the replica until `stop`.
-pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Receiver<bool>) {
-    let round = Duration::from_secs(broker.settings.log.scrub_seconds);
-    if round.is_zero() {
-        return;
-    }
-    let random = rand::random();
-    tokio::select! {
-        () = log_rounds(&broker.metrics, &replica, round, random) => {}
-        () = state_rounds(&broker.metrics, &replica, round, random) => {}
-        () = stopped(&mut stop) => {}
+#[derive(Default)]
+pub struct LogScrub {
+    has_started: bool,
+}
+
+impl Task<OnReplica> for LogScrub {
+    const SCHEDULE: Schedule = Schedule::every(PAUSE_AFTER_ERROR, "log-scrub").during_restore();
+
+    async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
+        let OnReplica { broker, replica } = &**scope;
+        let (round, started) = (Duration::from_secs(broker.settings.log.scrub_seconds), Instant::now());
+        if std::mem::replace(&mut self.has_started, true) {
+            scrub_log(&broker.metrics, replica, round, 0).await;
+            return Ok(Next::After(round.saturating_sub(started.elapsed())));
+        }
+        let first = replica.state.freed();
+        let last = replica.group.status().last.map_or(0, |id| id.index);
+        scrub_log(
+            &broker.metrics,
+            replica,
+            round,
+            rand::random_range(first..=last.max(first)),
+        )
+        .await;
+        Ok(Next::NOW)
     }
 }
 
-async fn log_rounds(metrics: &Metrics, replica: &Replica, round: Duration, random: u64) {
-    let first = replica.state.freed();
-    let last = replica.group.status().last.map_or(0, |id| id.index);
-    scrub_log(
-        metrics,
-        replica,
-        round,
-        first + random % (last.saturating_sub(first) + 1),
-    )
-    .await;
-    loop {
-        let next = Instant::now() + round;
-        scrub_log(metrics, replica, round, 0).await;
-        sleep_until(next).await;
-    }
+#[derive(Default)]
+pub struct StateScrub {
+    has_started: bool,
 }
 
-async fn state_rounds(metrics: &Metrics, replica: &Replica, round: Duration, random: u64) {
-    let from = replica.state.table_start(random as usize).unwrap_or_default();
-    scrub_state(metrics, replica, round, from).await;
-    loop {
-        let next = Instant::now() + round;
-        scrub_state(metrics, replica, round, Vec::new()).await;
-        sleep_until(next).await;
+impl Task<OnReplica> for StateScrub {
+    const SCHEDULE: Schedule = Schedule::every(PAUSE_AFTER_ERROR, "state-scrub").during_restore();
+
+    async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
+        let OnReplica { broker, replica } = &**scope;
+        let (round, started) = (Duration::from_secs(broker.settings.log.scrub_seconds), Instant::now());
+        if std::mem::replace(&mut self.has_started, true) {
+            scrub_state(&broker.metrics, replica, round, Vec::new()).await;
+            return Ok(Next::After(round.saturating_sub(started.elapsed())));
+        }
+        let from = replica.state.table_start(rand::random::<u64>() as usize);
+        scrub_state(&broker.metrics, replica, round, from.unwrap_or_default()).await;
+        Ok(Next::NOW)
     }
 }
 

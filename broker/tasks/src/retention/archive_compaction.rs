@@ -8,13 +8,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::process::tasks::stopped;
-use flotilla_cluster::context::Broker;
+use anyhow::Context;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_cluster::context::OnReplica;
 use flotilla_raft_store::blocking;
 use flotilla_replica::Replica;
 use flotilla_store::machine::ArchiveUsage;
-use tokio::sync::watch;
-use tracing::warn;
 
 use super::disk_usage::DiskUsage;
 
@@ -30,33 +29,28 @@ const PRESSURE_RECLAIMABLE_BYTES_MIN: u64 = 1 << 20;
 /// The same at other times, for the delayed messages of deleted topics and emptied queues.
 const PAGED_RECLAIMABLE_BYTES_MIN: u64 = 256 << 20;
 
-/// Sweeps and compacts the archive until `stop`.
-pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Receiver<bool>) {
-    let mut progress = CompactionProgress::default();
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
-            () = stopped(&mut stop) => return,
-        }
-        let done = tokio::select! {
-            done = sweep_and_compact(&broker.settings.data, &replica, &mut progress) => done,
-            () = stopped(&mut stop) => return,
-        };
-        if let Err(error) = done {
-            warn!(group = replica.name, %error, "failed to compact archive");
-        }
-    }
-}
-
-/// Progress carried over between rounds.
+/// Sweeps and compacts the archive.
 #[derive(Default)]
-struct CompactionProgress {
+pub struct ArchiveCompaction {
     usage: ArchiveUsage,
     /// Keys up to this one have been scanned.
     keys_to: Vec<u8>,
 }
 
-async fn sweep_and_compact(data: &Path, replica: &Replica, progress: &mut CompactionProgress) -> io::Result<()> {
+impl Task<OnReplica> for ArchiveCompaction {
+    const SCHEDULE: Schedule = Schedule::every(POLL_INTERVAL, "archive-compaction")
+        .delayed()
+        .during_restore();
+
+    async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
+        let OnReplica { broker, replica } = &**scope;
+        let compacted = sweep_and_compact(&broker.settings.data, replica, self).await;
+        compacted.context("failed to compact archive")?;
+        Ok(Next::Interval)
+    }
+}
+
+async fn sweep_and_compact(data: &Path, replica: &Replica, progress: &mut ArchiveCompaction) -> io::Result<()> {
     let mut removed = SWEEP_BATCH_KEYS;
     while removed > SWEEP_BATCH_KEYS / 10 {
         let (state, from) = (replica.state.clone(), std::mem::take(&mut progress.keys_to));

@@ -6,9 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::Broker;
 use flotilla_replica::Replica;
-use tokio::sync::watch;
+use tokio::time::Instant;
 use tracing::warn;
 
 use super::disk_usage::DiskUsage;
@@ -27,23 +28,22 @@ const FILE_BYTES_MIN: u64 = 2 << 20;
 /// The file size of a small log with a tiered topic. A new replica copies whole files, also the tiered messages in them.
 const TIERED_FILE_BYTES: u64 = 16 << 20;
 
-/// Monitors disk usage until `stop`.
-pub async fn watch_disk(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
-    let mut ticks = tokio::time::interval(POLL_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut resize_at = tokio::time::Instant::now();
-    loop {
-        let now = tokio::select! {
-            now = ticks.tick() => now,
-            _ = stop.wait_for(|stop| *stop) => return,
-        };
-        check_disk(&broker);
-        if now >= resize_at {
-            resize_at = now + FILE_SIZE_INTERVAL;
+/// Holds when the size of log files was last updated.
+#[derive(Default)]
+pub struct DiskCheck(Option<Instant>);
+
+impl Task<Broker> for DiskCheck {
+    const SCHEDULE: Schedule = Schedule::every(POLL_INTERVAL, "disk-check").during_restore();
+
+    async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
+        check_disk(broker);
+        if self.0.is_none_or(|at| at.elapsed() >= FILE_SIZE_INTERVAL) {
+            self.0 = Some(Instant::now());
             for replica in broker.replicas.all() {
-                replica.group.limit_log_file_bytes(log_file_bytes(&broker, &replica));
+                replica.group.limit_log_file_bytes(log_file_bytes(broker, &replica));
             }
         }
+        Ok(Next::Interval)
     }
 }
 

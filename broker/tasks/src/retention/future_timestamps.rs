@@ -5,19 +5,20 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context;
 use flotilla_api::message;
 use flotilla_base::backup::point_id::rfc3339;
 use flotilla_base::process::clock::ClockVerdict;
-use flotilla_base::process::tasks::stopped;
-use flotilla_cluster::context::Broker;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_cluster::context::OnReplica;
 use flotilla_controller::features::Feature;
 use flotilla_replica::entry_reader::{self, EntryReader};
 use flotilla_replica::{Replica, propose};
 use flotilla_service::leader::send_kind::{FIRST_CHECK_MS, due_when_committed};
 use flotilla_state::Command;
+use flotilla_state::waiting::paged::PagedKey;
 use flotilla_state::waiting::{DueCorrection, WaitKind, WaitingId};
 use flotilla_store::machine::WaitingMessage;
-use tokio::sync::watch;
 use tracing::{info, warn};
 
 use crate::waiting::page_in;
@@ -27,25 +28,32 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum waiting messages corrected per round.
 const WAITING_MAX: usize = 256;
 
-/// Checks for future timestamps while this replica leads, until `stop`.
-pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Receiver<bool>) {
-    let (mut from, mut paged_from) = (WaitingId(0), None);
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
-            () = stopped(&mut stop) => return,
+/// Holds where the searches among the messages in memory and on disk continue.
+#[derive(Default)]
+pub struct FutureTimestamps {
+    from: u64,
+    paged_from: Option<PagedKey>,
+}
+
+impl Task<OnReplica> for FutureTimestamps {
+    const SCHEDULE: Schedule = Schedule::every(POLL_INTERVAL, "future-timestamps")
+        .on_leader()
+        .requires(Feature::TimesGoBack)
+        .during_restore();
+
+    async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
+        let OnReplica { broker, replica } = &**scope;
+        if broker.clock.verdict() == ClockVerdict::Correct {
+            let searched = page_in::future_messages(broker, replica, self.paged_from).await;
+            self.from = correct_timestamps(replica, WaitingId(self.from)).await.0;
+            self.paged_from = searched.context("failed to search for future timestamps")?;
         }
-        let is_right = broker.clock.verdict() == ClockVerdict::Correct;
-        if is_right && replica.group.is_leader() && broker.directory.allows(Feature::TimesGoBack) {
-            // Another leader may have added messages behind the place that the search had reached.
-            let term = replica.group.leadership().term;
-            let resumed = paged_from.and_then(|(key, found_in)| (found_in == term).then_some(key));
-            match page_in::future_messages(&broker, &replica, resumed).await {
-                Ok(next) => paged_from = next.map(|key| (key, term)),
-                Err(error) => warn!(group = replica.name, %error, "failed to search for future timestamps"),
-            }
-            from = correct_timestamps(&replica, from).await;
-        }
+        Ok(Next::Interval)
+    }
+
+    fn suspend(&mut self, _: &OnReplica) {
+        // Another leader may add messages behind the key that the search has reached.
+        self.paged_from = None;
     }
 }
 

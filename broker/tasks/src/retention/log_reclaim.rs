@@ -12,8 +12,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use flotilla_base::process::tasks::stopped;
+use anyhow::Context;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::Broker;
+use flotilla_cluster::context::OnReplica;
 use flotilla_controller::features::Feature;
 use flotilla_raft_store::blocking;
 use flotilla_raft_store::commit_log::LogFileInfo;
@@ -22,7 +24,6 @@ use flotilla_replica::entry_reader::EntryReader;
 use flotilla_replica::propose;
 use flotilla_state::Command;
 use flotilla_store::machine::UnarchivedMessages;
-use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::archiving::{THROTTLE_FACTOR, archive, locate};
@@ -40,31 +41,29 @@ const SAMPLES_MAX: u64 = 256;
 /// Interval between scans of the files that follow a mostly live oldest file, unless a disk is short of space.
 const PREFIX_SCAN_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Reclaims log files while this replica leads, until `stop`.
-pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Receiver<bool>) {
-    let mut cache = ScanCache::default();
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
-            () = stopped(&mut stop) => return,
+/// Not during a restore: reclaiming also drops half messages that have outlived the retention time.
+#[derive(Default)]
+pub struct LogReclaim(ScanCache);
+
+impl Task<OnReplica> for LogReclaim {
+    const SCHEDULE: Schedule = Schedule::every(POLL_INTERVAL, "log-reclaim")
+        .delayed()
+        .on_reconciled_leader()
+        .requires(Feature::Archive);
+
+    async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
+        let OnReplica { broker, replica } = &**scope;
+        let reclaimed = reclaim_oldest(broker, replica, &mut self.0).await;
+        if let Ok(true) = reclaimed {
+            return Ok(Next::NOW);
         }
-        // Reclaiming also drops half messages that have outlived the retention time.
-        let is_enforced = broker.directory.allows(Feature::Archive) && !broker.directory.suspends_retention();
-        while is_enforced && replica.is_reconciled_leader() {
-            let done = tokio::select! {
-                done = reclaim_oldest(&broker, &replica, &mut cache) => done,
-                () = stopped(&mut stop) => return,
-            };
-            match done {
-                Ok(true) => {}
-                Ok(false) => break,
-                Err(error) => {
-                    warn!(group = replica.name, %error, "failed to reclaim old log file");
-                    break;
-                }
-            }
-        }
-        replica.reclaim_bytes.store(0, Ordering::Relaxed);
+        self.suspend(scope);
+        reclaimed.context("failed to reclaim old log file")?;
+        Ok(Next::Interval)
+    }
+
+    fn suspend(&mut self, scope: &OnReplica) {
+        scope.replica.reclaim_bytes.store(0, Ordering::Relaxed);
     }
 }
 

@@ -14,15 +14,15 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flotilla_base::config::OnDiskPressure;
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::Broker;
+use flotilla_cluster::context::OnReplica;
 use flotilla_controller::features::Feature;
 use flotilla_raft_store::blocking;
 use flotilla_replica::{Replica, propose};
 use flotilla_state::{Command, Reply};
-use tokio::sync::watch;
 use tokio::time::Instant;
-use tracing::{info, warn};
+use tracing::info;
 
 use super::disk_usage::{DiskUsage, has_space_for};
 use super::log_extent::{LogExtent, expendable_files};
@@ -46,35 +46,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum number of entries worth trimming if they contain no messages.
 const TRIM_ENTRIES_MIN: u64 = 64;
 
-/// Enforces retention for one replica until `stop`.
-pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Receiver<bool>) {
-    // Without waiting for `watch_disk`: the leader's entry that closes an oversized active file may be the next and last one.
-    let file_bytes = disk_pressure::log_file_bytes(&broker, &replica);
-    replica.group.limit_log_file_bytes(file_bytes);
-    let now = Instant::now();
-    let mut retention = LogRetention {
-        broker,
-        replica,
-        removed_to: 0,
-        compacted_to: 0,
-        release: None,
-        remove_at: now,
-        decide_at: now,
-        free_at: now,
-        delete_at: now,
-        last_deletion: None,
-    };
-    loop {
-        let round = async { tokio::time::sleep(retention.round().await).await };
-        tokio::select! {
-            () = round => {}
-            () = stopped(&mut stop) => return,
-        }
-    }
-}
-
 /// The progress of one replica's retention.
-struct LogRetention {
+pub struct LogRetention {
     broker: Arc<Broker>,
     replica: Arc<Replica>,
     /// The log is purged up to this index.
@@ -108,37 +81,61 @@ fn is_due(at: &mut Instant, interval: Duration) -> bool {
     due
 }
 
-impl LogRetention {
-    /// Does the work that is due. Returns the pause before the next round.
-    async fn round(&mut self) -> Duration {
-        let (broker, replica) = (self.broker.clone(), self.replica.clone());
+impl Task<OnReplica> for LogRetention {
+    // Every replica deletes the files that it no longer needs. The leader's decisions have their own conditions.
+    const SCHEDULE: Schedule = Schedule::every(ROUND_PAUSE, "log-retention")
+        .during_restore()
+        .retries_within(DECISION_INTERVAL.saturating_add(DELETE_BACKOFF));
+
+    async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
+        let OnReplica { broker, replica } = &**scope;
+        let mut errors = Vec::new();
         if !broker.directory.suspends_retention()
             && replica.is_reconciled_leader()
             && is_due(&mut self.decide_at, DECISION_INTERVAL)
-            && let Err(error) = expire(&broker, &replica).await
+            && let Err(error) = expire(broker, replica).await
         {
-            warn!(group = replica.name, %error, "failed to trim log");
+            errors.push(format!("failed to trim log: {error}"));
         }
         if let Err(error) = self.remove_files().await {
-            warn!(group = replica.name, %error, "failed to remove log files; retrying");
-            return ROUND_PAUSE;
+            errors.push(format!("failed to remove log files: {error}"));
+            return Next::Interval.despite(errors);
         }
         if let Err(error) = self.report_pressure().await {
-            warn!(group = replica.name, %error, "failed to reclaim the space of expired messages");
+            errors.push(format!("failed to reclaim the space of expired messages: {error}"));
             self.delete_at = Instant::now() + DELETE_BACKOFF;
         }
-        let pressure_at = disk_pressure::reported(&broker, &replica);
+        let pressure_at = disk_pressure::reported(broker, replica);
         if let Some(pressure_at) = pressure_at
             && replica.group.is_leader()
             && let Err(error) = self.relieve_pressure(pressure_at).await
         {
-            warn!(group = replica.name, %error, "failed to free disk space");
+            errors.push(format!("failed to free disk space: {error}"));
             self.delete_at = Instant::now() + DELETE_BACKOFF;
         }
         let is_low = DiskUsage::of(&broker.settings.data).is_some_and(|level| level.free_bytes < LOW_FREE_BYTES);
-        match is_low || pressure_at.is_some() {
-            true => URGENT_ROUND_PAUSE,
-            false => ROUND_PAUSE,
+        let is_urgent = is_low || pressure_at.is_some();
+        Next::After(if is_urgent { URGENT_ROUND_PAUSE } else { ROUND_PAUSE }).despite(errors)
+    }
+}
+
+impl LogRetention {
+    pub fn new(OnReplica { broker, replica }: &OnReplica) -> Self {
+        // Without waiting for `DiskCheck`: the leader's entry that closes an oversized active file may be the next and last one.
+        let file_bytes = disk_pressure::log_file_bytes(broker, replica);
+        replica.group.limit_log_file_bytes(file_bytes);
+        let now = Instant::now();
+        Self {
+            broker: broker.clone(),
+            replica: replica.clone(),
+            removed_to: 0,
+            compacted_to: 0,
+            release: None,
+            remove_at: now,
+            decide_at: now,
+            free_at: now,
+            delete_at: now,
+            last_deletion: None,
         }
     }
 
@@ -236,7 +233,7 @@ impl LogRetention {
     async fn relieve_pressure(&mut self, pressure_at: u64) -> io::Result<()> {
         let replica = self.replica.clone();
         if is_due(&mut self.free_at, FREE_INTERVAL) {
-            // `watch_disk` may not have seen the free space that came with the report, and would lower the limit too late.
+            // `DiskCheck` may not have seen the free space that came with the report, and would lower the limit too late.
             let file_bytes = disk_pressure::log_file_bytes(&self.broker, &replica);
             replica.group.limit_log_file_bytes(file_bytes);
             // A log rolls only on an append, and a full disk may see none. This entry closes an oversized active file on

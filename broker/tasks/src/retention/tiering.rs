@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use flotilla_base::config::StorageSettings;
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::Broker;
+use flotilla_cluster::context::OnReplica;
 use flotilla_controller::features::Feature;
 use flotilla_raft_store::blocking;
 use flotilla_raft_store::frames::FRAMES_MAX;
@@ -27,9 +28,8 @@ use flotilla_state::topics::tiers::Offload;
 use flotilla_state::{Command, Refusal, Reply};
 use flotilla_store::machine::{LocatedMessage, TieredTopic, UnarchivedMessages};
 use flotilla_store::queue_index::InBucket;
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
-use tracing::{debug, warn};
+use tokio::time::Instant;
+use tracing::debug;
 
 use super::disk_pressure;
 use crate::bucket_proof;
@@ -91,22 +91,6 @@ impl Counted {
     }
 }
 
-/// Uploads while this replica leads, until `stop`.
-pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Receiver<bool>) {
-    let mut topics = BTreeMap::new();
-    loop {
-        let work = async {
-            if !round(&broker, &replica, &mut topics).await {
-                sleep(POLL_INTERVAL).await;
-            }
-        };
-        tokio::select! {
-            () = work => {}
-            () = stopped(&mut stop) => return,
-        }
-    }
-}
-
 /// Returns whether uploads have reached the log file that starts at the entry `log_index`, and will soon take more of
 /// the messages that are `left` in it.
 pub async fn is_emptying(replica: &Replica, left: &[UnarchivedMessages], log_index: u64) -> io::Result<bool> {
@@ -145,49 +129,62 @@ fn is_upload_expected(age_ms: u64, local_ms: u64, is_uploading: bool) -> bool {
     age_ms.saturating_sub(local_ms) <= timeout_ms
 }
 
-/// Uploads at most one object per topic. Returns true if it uploaded any.
-async fn round(broker: &Arc<Broker>, replica: &Replica, topics: &mut BTreeMap<u64, Progress>) -> bool {
-    let directory = &broker.directory;
-    let is_active = replica.group.is_leader() && directory.allows(Feature::Tiering) && !directory.suspends_retention();
-    let tiered = match is_active {
-        true => replica.state.tiered_topics(),
-        false => Vec::new(),
-    };
-    let (mut earlier, mut has_uploaded) = (std::mem::take(topics), false);
-    for topic in tiered {
-        let Some(local_ms) = topic.local_retention_ms else {
-            continue;
-        };
-        let known = earlier.remove(&topic.uid).filter(|known| known.local_ms == local_ms);
-        let progress = topics.entry(topic.uid).or_insert(known.unwrap_or(Progress {
-            local_ms,
-            check_at: Instant::now(),
-            counted: None,
-            backlog: Backlog::default(),
-        }));
-        if Instant::now() < progress.check_at {
-            continue;
+/// Uploads at most one object per topic and round. Holds the progress by topic uid.
+#[derive(Default)]
+pub struct Tiering(BTreeMap<u64, Progress>);
+
+impl Task<OnReplica> for Tiering {
+    const SCHEDULE: Schedule = Schedule::every(POLL_INTERVAL, "tiering")
+        .on_leader()
+        .requires(Feature::Tiering)
+        .retries_within(FAILURE_BACKOFF.saturating_mul(2));
+
+    async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
+        let OnReplica { broker, replica } = &**scope;
+        let topics = &mut self.0;
+        let (mut earlier, mut next, mut errors) = (std::mem::take(topics), Next::Interval, Vec::new());
+        for topic in replica.state.tiered_topics() {
+            let Some(local_ms) = topic.local_retention_ms else {
+                continue;
+            };
+            let known = earlier.remove(&topic.uid).filter(|known| known.local_ms == local_ms);
+            let progress = topics.entry(topic.uid).or_insert(known.unwrap_or(Progress {
+                local_ms,
+                check_at: Instant::now(),
+                counted: None,
+                backlog: Backlog::default(),
+            }));
+            if Instant::now() < progress.check_at {
+                continue;
+            }
+            let due_ms = replica.clock.now_ms().saturating_sub_unsigned(local_ms);
+            let pause = match offload_next(broker, replica, &topic, due_ms, progress).await {
+                Ok(true) => {
+                    next = Next::NOW;
+                    Duration::ZERO
+                }
+                Ok(false) => Duration::from_millis(local_ms / 10).min(CHECK_INTERVAL_MAX),
+                Err(error) => {
+                    let name = &topic.name;
+                    errors.push(format!(
+                        "failed to move messages to the bucket; those of {name} stay local: {error:#}"
+                    ));
+                    FAILURE_BACKOFF
+                }
+            };
+            progress.check_at = Instant::now() + pause;
         }
-        let due_ms = replica.clock.now_ms().saturating_sub_unsigned(local_ms);
-        let pause = match offload_next(broker, replica, &topic, due_ms, progress).await {
-            Ok(true) => {
-                has_uploaded = true;
-                Duration::ZERO
-            }
-            Ok(false) => Duration::from_millis(local_ms / 10).min(CHECK_INTERVAL_MAX),
-            Err(error) => {
-                let error = format!("{error:#}");
-                warn!(group = replica.name, topic = %topic.name, %error, "failed to move messages to the bucket; they stay local");
-                FAILURE_BACKOFF
-            }
+        *replica.tiering_backlog.lock() = Backlog {
+            bytes: topics.values().map(|topic| topic.backlog.bytes).sum(),
+            due_since_ms: topics.values().filter_map(|topic| topic.backlog.due_since_ms).min(),
         };
-        progress.check_at = Instant::now() + pause;
+        next.despite(errors)
     }
-    *replica.tiering_backlog.lock() = Backlog {
-        bytes: topics.values().map(|topic| topic.backlog.bytes).sum(),
-        due_since_ms: topics.values().filter_map(|topic| topic.backlog.due_since_ms).min(),
-    };
-    has_uploaded
+
+    fn suspend(&mut self, scope: &OnReplica) {
+        self.0.clear();
+        *scope.replica.tiering_backlog.lock() = Backlog::default();
+    }
 }
 
 /// Moves the topic's oldest local messages to the bucket, if enough were stored up to `due_ms`. Returns true if it did.

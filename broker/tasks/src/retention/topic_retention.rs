@@ -12,8 +12,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::process::tasks::stopped;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::Broker;
+use flotilla_cluster::context::OnReplica;
 use flotilla_controller::features::Feature;
 use flotilla_raft_store::blocking;
 use flotilla_replica::Replica;
@@ -21,9 +22,8 @@ use flotilla_replica::entry_reader::EntryReader;
 use flotilla_replica::propose;
 use flotilla_state::Command;
 use flotilla_store::machine::{ExpiredMessages, LocatedMessage, ObjectQuery, SizeLimitedTopic, TopicExtent};
-use tokio::sync::watch;
 use tokio::time::Instant;
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 
 use super::topic_bytes::TopicBytes;
 
@@ -50,33 +50,29 @@ struct MeasuredTopic {
     complete: Option<TopicExtent>,
 }
 
-/// Enforces topic retention while this replica leads, until `stop`.
-pub async fn run(broker: Arc<Broker>, replica: Arc<Replica>, mut stop: watch::Receiver<bool>) {
-    let mut measured = Vec::new();
-    let (mut is_behind, mut last_check) = (false, Instant::now());
-    loop {
-        let pause = if is_behind { ROUND_PAUSE } else { POLL_INTERVAL };
-        tokio::select! {
-            () = tokio::time::sleep(pause) => {}
-            () = stopped(&mut stop) => return,
+#[derive(Default)]
+pub struct TopicRetention {
+    measured: Vec<MeasuredTopic>,
+    checked_at: Option<Instant>,
+}
+
+impl Task<OnReplica> for TopicRetention {
+    const SCHEDULE: Schedule = Schedule::every(POLL_INTERVAL, "topic-retention")
+        .on_reconciled_leader()
+        .requires(Feature::TopicRetention);
+
+    async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
+        let OnReplica { broker, replica } = &**scope;
+        self.measured = refresh_topics(std::mem::take(&mut self.measured), replica.state.size_limited_topics());
+        let mut errors = Vec::new();
+        let is_behind = measure_all(replica, &mut self.measured, &mut errors).await;
+        if !is_behind || self.checked_at.is_none_or(|at| at.elapsed() >= POLL_INTERVAL) {
+            self.checked_at = Some(Instant::now());
+            if let Err(error) = expire_messages(broker, replica, &self.measured).await {
+                errors.push(format!("failed to enforce topic retention: {error}"));
+            }
         }
-        let is_enforced = broker.directory.allows(Feature::TopicRetention) && !broker.directory.suspends_retention();
-        if !replica.is_reconciled_leader() || !is_enforced {
-            is_behind = false;
-            continue;
-        }
-        measured = refresh_topics(measured, replica.state.size_limited_topics());
-        is_behind = tokio::select! {
-            is_behind = round(&replica, &mut measured) => is_behind,
-            () = stopped(&mut stop) => return,
-        };
-        if is_behind && last_check.elapsed() < POLL_INTERVAL {
-            continue;
-        }
-        last_check = Instant::now();
-        if let Err(error) = expire_messages(&broker, &replica, &measured).await {
-            warn!(group = replica.name, %error, "failed to enforce topic retention");
-        }
+        Next::After(if is_behind { ROUND_PAUSE } else { POLL_INTERVAL }).despite(errors)
     }
 }
 
@@ -96,7 +92,7 @@ fn refresh_topics(before: Vec<MeasuredTopic>, topics: Vec<SizeLimitedTopic>) -> 
 }
 
 /// Measures more messages of each topic. Returns true if unmeasured messages remain.
-async fn round(replica: &Replica, measured: &mut [MeasuredTopic]) -> bool {
+async fn measure_all(replica: &Replica, measured: &mut [MeasuredTopic], errors: &mut Vec<String>) -> bool {
     // The size of the log does not bound that of a topic, because entries are compressed.
     let mut wanted: Vec<&mut MeasuredTopic> = measured.iter_mut().collect();
     wanted.retain(|known| known.complete != Some(known.topic.extent));
@@ -105,9 +101,7 @@ async fn round(replica: &Replica, measured: &mut [MeasuredTopic]) -> bool {
         match measure(replica, known, topics).await {
             Ok(true) => known.complete = Some(known.topic.extent),
             Ok(false) => is_behind = true,
-            Err(error) => {
-                warn!(group = replica.name, topic = %known.topic.topic, %error, "failed to measure topic size")
-            }
+            Err(error) => errors.push(format!("failed to measure the size of {}: {error}", known.topic.topic)),
         }
     }
     is_behind

@@ -7,12 +7,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use anyhow::Context;
 use flotilla_api::message;
 use flotilla_api::positions::Position;
 use flotilla_api::remoting::codes::request as codes;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::transaction::CheckTransactionHeader;
 use flotilla_api::{message_id, properties};
+use flotilla_base::process::runner::{Next, Outcome};
 use flotilla_cluster::context::Broker;
 use flotilla_replica::entry_reader::{self, EntryReader};
 use flotilla_replica::{Replica, propose};
@@ -22,7 +24,7 @@ use flotilla_state::waiting::{WaitingChange, WaitingId};
 use flotilla_store::machine::WaitingMessage;
 use tracing::warn;
 
-use super::{NextRun, rendering};
+use super::{next_at, rendering};
 
 /// Maximum half messages checked in one round.
 const CHECKS_MAX: usize = 64;
@@ -30,10 +32,10 @@ const CHECKS_MAX: usize = 64;
 pub const CHECK_INTERVAL_MS: i64 = 30_000;
 
 /// Checks the half messages that are due.
-pub(super) async fn round(broker: &Arc<Broker>, replica: &Replica) -> NextRun {
+pub(super) async fn round(broker: &Arc<Broker>, replica: &Replica) -> Outcome {
     let (due, next_ms) = replica.state.checks_due(broker.clock.now_ms(), CHECKS_MAX);
     if due.is_empty() {
-        return NextRun::at(next_ms);
+        return Ok(next_at(next_ms, replica.clock.now_ms()));
     }
     let mut reader = EntryReader::new(replica);
     let (mut checked, mut postponed): (Vec<WaitingId>, Vec<WaitingId>) = (Vec::new(), Vec::new());
@@ -63,11 +65,10 @@ pub(super) async fn round(broker: &Arc<Broker>, replica: &Replica) -> NextRun {
         {
             continue;
         }
-        if propose::reply(replica, &Command::Waiting(change)).await.is_err() {
-            return NextRun::Backoff;
-        }
+        let logged = propose::reply(replica, &Command::Waiting(change)).await;
+        logged.context("failed to log transaction checks")?;
     }
-    NextRun::Now
+    Ok(Next::NOW)
 }
 
 /// Returns the producer group of a half message and the check request to send to it.

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use anyhow::Context;
 use bytes::Bytes;
+use flotilla_base::process::runner::{Next, Outcome};
 use flotilla_cluster::context::Broker;
 use flotilla_replica::Replica;
 use flotilla_replica::entry_reader::EntryReader;
@@ -12,7 +14,7 @@ use flotilla_store::machine::DueMessage;
 use tracing::warn;
 
 use super::prefetch::PrefetchCache;
-use super::{NextRun, rendering};
+use super::{BACKOFF, next_at, rendering};
 
 /// Maximum messages in one entry.
 const MESSAGES_MAX: usize = 2_000;
@@ -20,33 +22,31 @@ const MESSAGES_MAX: usize = 2_000;
 const BYTES_MAX: usize = 1024 * 1024;
 
 /// Delivers one log entry's worth of due messages.
-pub(super) async fn round(broker: &Broker, replica: &Replica, prefetched: &PrefetchCache) -> NextRun {
+pub(super) async fn round(broker: &Broker, replica: &Replica, prefetched: &PrefetchCache) -> Outcome {
     // A message that is delivered too early cannot be taken back.
     if !broker.clock.is_settled() {
-        return NextRun::Backoff;
+        return Ok(BACKOFF);
     }
     let now = broker.clock.now_ms();
     let due = replica.state.due_here(now, MESSAGES_MAX);
     prefetched.evict_before(due.now.first().map_or(now, |first| first.waiting.message.due_ms));
     if due.now.is_empty() {
-        return NextRun::at(due.next_ms);
+        return Ok(next_at(due.next_ms, replica.clock.now_ms()));
     }
     // A delivery needs free disk space, like any other append.
     if broker.condition.is_disk_full() {
-        return NextRun::Backoff;
+        return Ok(BACKOFF);
     }
     let (delivered, frames): (Vec<&DueMessage>, Vec<Bytes>) =
         frames(replica, prefetched, &due.now).await.into_iter().unzip();
     if frames.is_empty() {
-        return NextRun::Backoff;
+        return Err("failed to read any of the due messages".into());
     }
     // A queue's messages in one entry get the store time of the first, and that of an earlier send may precede their
     // due time.
-    let Ok(proposed) = replica.group.propose_first(frames).await else {
-        // This replica lost leadership or is overloaded. The next leader or the next round delivers the messages.
-        return NextRun::Backoff;
-    };
-    let mut next = NextRun::Now;
+    let proposed = replica.group.propose_first(frames).await;
+    let proposed = proposed.context("failed to log due messages")?;
+    let mut outcome = Ok(Next::NOW);
     for (due, reply) in delivered.iter().zip(proposed.replies) {
         match reply {
             Reply::Appended { store_time, .. } => {
@@ -62,11 +62,11 @@ pub(super) async fn round(broker: &Broker, replica: &Replica, prefetched: &Prefe
                     other => format!("unexpected reply {other:?}"),
                 };
                 warn!(group = replica.name, topic = %due.waiting.topic, reason, "failed to deliver waiting message; retrying");
-                next = NextRun::Backoff;
+                outcome = Err(reason.into());
             }
         }
     }
-    next
+    outcome
 }
 
 /// Builds frames for as many of `due` as fit into an entry, in order. Skips unreadable messages, so that they block no

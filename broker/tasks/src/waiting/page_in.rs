@@ -5,7 +5,9 @@
 use std::io;
 use std::ops::ControlFlow;
 
+use anyhow::Context;
 use bytes::Bytes;
+use flotilla_base::process::runner::{Next, Outcome};
 use flotilla_cluster::context::Broker;
 use flotilla_replica::Replica;
 use flotilla_state::records::QueueId;
@@ -13,9 +15,8 @@ use flotilla_state::set_back::is_ahead;
 use flotilla_state::waiting::paged::{PagedChange, PagedKey, PagedMessage, PagedRead};
 use flotilla_state::{Command, FrameHead, Refusal, Reply};
 use flotilla_store::machine::{PagedFront, StateReader};
-use tracing::warn;
 
-use super::{NextRun, carry};
+use super::{SOON, carry, next_at};
 
 /// Maximum messages in one entry, and its bytes. The last message may exceed them.
 const MESSAGES_MAX: usize = 2_000;
@@ -97,13 +98,16 @@ fn topic_of(state: &StateReader, queue: QueueId) -> Option<String> {
 }
 
 /// Pages in one entry's worth of messages, or says when that is next needed.
-pub(super) async fn round(broker: &Broker, replica: &Replica) -> NextRun {
+pub(super) async fn round(broker: &Broker, replica: &Replica) -> Outcome {
     let (now_ms, window_ms) = (broker.clock.now_ms(), broker.settings.policy.delay_memory_ms());
     // Starting at half of the window makes a steady stream of messages arrive in batches.
     let lead_ms = window_ms / 2;
     let (fronts, next_ms) = replica.state.paged_fronts(now_ms + lead_ms);
     if fronts.is_empty() {
-        return NextRun::at(next_ms.map(|next_ms| next_ms - lead_ms));
+        return Ok(next_at(
+            next_ms.map(|next_ms| next_ms - lead_ms),
+            replica.clock.now_ms(),
+        ));
     }
     let budget = broker.replicas.waiting_budget(replica);
     let mut wanted = plan(&fronts, budget.page_in_capacity(), budget.is_full(), now_ms);
@@ -111,7 +115,7 @@ pub(super) async fn round(broker: &Broker, replica: &Replica) -> NextRun {
         wanted.clear();
     }
     if wanted.is_empty() {
-        return NextRun::Soon;
+        return Ok(SOON);
     }
     let read = replica.read_state(move |state| {
         let (mut entry, mut failure) = (PageInEntry::default(), None);
@@ -140,15 +144,8 @@ pub(super) async fn round(broker: &Broker, replica: &Replica) -> NextRun {
     let done = done.await;
     // Delivery waits for fronts, which the scans have raised.
     replica.waiting.send_replace(());
-    match done {
-        Ok(()) => NextRun::Now,
-        Err(error) => {
-            if replica.group.is_leader() {
-                warn!(group = replica.name, %error, "failed to page in delayed messages; retrying");
-            }
-            NextRun::Backoff
-        }
-    }
+    done.context("failed to page in delayed messages")?;
+    Ok(Next::NOW)
 }
 
 /// Takes one step in paging in the messages that a leader with a wrong clock has stamped with a future time. Starts at

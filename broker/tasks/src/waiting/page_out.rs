@@ -6,9 +6,10 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use anyhow::Context;
 use flotilla_api::{message, properties};
+use flotilla_base::process::runner::{Next, Outcome};
 use flotilla_cluster::context::Broker;
-use flotilla_controller::features::Feature;
 use flotilla_replica::Replica;
 use flotilla_replica::entry_reader::{self, EntryReader};
 use flotilla_state::FrameHead;
@@ -16,9 +17,8 @@ use flotilla_state::set_back::is_ahead;
 use flotilla_state::waiting::{WaitKind, WaitingId, WaitingRecord};
 use flotilla_store::machine::WaitingMessage;
 use tokio::time::sleep;
-use tracing::warn;
 
-use super::{NextRun, carry};
+use super::carry;
 
 /// Maximum messages in one entry, and its bytes. The last message may exceed them.
 const MESSAGES_MAX: usize = 2_000;
@@ -30,21 +30,19 @@ const WINDOWS: i64 = 2;
 const PASS_BACKOFF: Duration = Duration::from_secs(60);
 
 /// Passes over all waiting messages once, if any is due much later.
-pub(super) async fn round(broker: &Broker, replica: &Replica) -> NextRun {
+pub(super) async fn round(broker: &Broker, replica: &Replica) -> Outcome {
     let window_ms = broker.settings.policy.delay_memory_ms();
     let after_ms = broker.clock.now_ms() + WINDOWS * window_ms;
     let distant = || replica.state.with(|state| state.waiting.has_scheduled_after(after_ms));
-    if broker.directory.allows(Feature::Paging) && distant() {
-        match pass(broker, replica, after_ms).await {
+    if distant() {
+        let passed = pass(broker, replica, after_ms).await;
+        passed.context("failed to page out delayed messages")?;
+        if distant() {
             // Those that must stay in memory would be read from the log again and again.
-            Ok(()) if distant() => sleep(PASS_BACKOFF).await,
-            Err(error) if replica.group.is_leader() => {
-                warn!(group = replica.name, %error, "failed to page out delayed messages; retrying");
-            }
-            Ok(()) | Err(_) => {}
+            return Ok(Next::After(PASS_BACKOFF));
         }
     }
-    NextRun::Idle
+    Ok(Next::Interval)
 }
 
 async fn pass(broker: &Broker, replica: &Replica, after_ms: i64) -> io::Result<()> {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::BytesMut;
 use flotilla_base::process::memory;
+use flotilla_base::process::runner::Next;
 use flotilla_replica::Replica;
 use flotilla_replica::entry_reader::EntryReader;
 use flotilla_state::waiting::WaitingId;
@@ -16,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::task::yield_now;
 use tracing::debug;
 
-use super::{NextRun, rendering};
+use super::{next_at, rendering};
 
 /// Maximum time by which a message is prefetched ahead of its due time.
 const AHEAD_MS: i64 = 10_000;
@@ -146,10 +147,10 @@ impl PrefetchCache {
     }
 
     /// Prefetches the next batch, if it is time and the buffer has capacity.
-    pub(super) async fn round(&self, replica: &Replica) -> NextRun {
+    pub(super) async fn round(&self, replica: &Replica) -> Next {
         let (now, half) = (replica.clock.now_ms(), memory::budgets().due_soon / 2);
         let (after, max) = match self.0.lock().step(now, half) {
-            PrefetchStep::Wait(until_ms) => return NextRun::At(until_ms),
+            PrefetchStep::Wait(until_ms) => return next_at(Some(until_ms), now),
             PrefetchStep::Read(after, max) => (after, max),
         };
         let until_ms = now + AHEAD_MS;
@@ -169,13 +170,13 @@ impl PrefetchCache {
         if soon.is_empty() {
             self.0.lock().read_to = read_to;
             let next_ms = replica.state.next_due(until_ms);
-            return NextRun::at(next_ms.map(|next_ms| next_ms - AHEAD_MS / 2));
+            return next_at(next_ms.map(|next_ms| next_ms - AHEAD_MS / 2), replica.clock.now_ms());
         }
         let is_all = self.read(replica, soon, half).await;
         if is_all {
             self.0.lock().read_to = read_to;
         }
-        NextRun::Now
+        Next::NOW
     }
 
     fn missing(&self, mut batch: Vec<WaitingMessage>) -> Vec<WaitingMessage> {

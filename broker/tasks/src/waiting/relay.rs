@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_base::process::runner::{Next, Outcome};
 use flotilla_cluster::context::{Broker, Origin, RoutingKey};
 use flotilla_replica::entry_reader::EntryReader;
 use flotilla_replica::{Replica, propose};
@@ -20,9 +21,8 @@ use flotilla_state::waiting::WaitingChange;
 use flotilla_state::{Command, Reply};
 use flotilla_store::machine::{RemoteDueMessages, WaitingMessage};
 use futures_util::future::join_all;
-use tracing::debug;
 
-use super::{NextRun, rendering};
+use super::{BACKOFF, next_at, rendering};
 
 /// Timeout of a request to one owner, so that it does not hold up the others.
 const RELAY_TIMEOUT: Duration = Duration::from_millis(1_000);
@@ -32,25 +32,23 @@ const QUEUES_MAX: usize = 16;
 const BYTES_MAX: usize = 1024 * 1024;
 
 /// Advances the outbox of each moved queue with due messages by one step.
-pub(super) async fn round(broker: &Arc<Broker>, replica: &Arc<Replica>) -> NextRun {
+pub(super) async fn round(broker: &Arc<Broker>, replica: &Arc<Replica>) -> Outcome {
     if !broker.clock.is_settled() {
-        return NextRun::Backoff;
+        return Ok(BACKOFF);
     }
     let bounds = (QUEUES_MAX, OUTBOX_MESSAGES_MAX);
     let turn = rand::random_range(0..usize::MAX);
     let (due, next_ms) = replica.state.due_elsewhere(broker.clock.now_ms(), bounds, turn);
     if due.is_empty() {
-        return NextRun::at(next_ms);
+        return Ok(next_at(next_ms, replica.clock.now_ms()));
     }
     let steps = join_all(due.into_iter().map(|due| step(broker, replica, due))).await;
-    match steps.into_iter().all(|done| done) {
-        true => NextRun::Now,
-        false => NextRun::Backoff,
-    }
+    steps.into_iter().collect::<Result<(), String>>()?;
+    Ok(Next::NOW)
 }
 
-/// Fills or sends one outbox. Returns true on success.
-async fn step(broker: &Arc<Broker>, replica: &Arc<Replica>, due: RemoteDueMessages) -> bool {
+/// Fills or sends one outbox.
+async fn step(broker: &Arc<Broker>, replica: &Arc<Replica>, due: RemoteDueMessages) -> Result<(), String> {
     let RemoteDueMessages {
         queue,
         topic,
@@ -65,19 +63,15 @@ async fn step(broker: &Arc<Broker>, replica: &Arc<Replica>, due: RemoteDueMessag
                 uid,
                 queue: queue.queue(),
             };
-            match send_all(broker, replica, to, first, &messages).await {
-                Ok(()) => WaitingChange::Settle { queue, first },
-                Err(reason) => {
-                    debug!(group = replica.name, %topic, queue = queue.queue(), reason, "failed to relay waiting messages");
-                    return false;
-                }
-            }
+            let sent = send_all(broker, replica, to, first, &messages).await;
+            sent.map_err(|reason| format!("failed to relay waiting messages of {topic}: {reason}"))?;
+            WaitingChange::Settle { queue, first }
         }
     };
-    matches!(
-        propose::reply(replica, &Command::Waiting(change)).await,
-        Ok(Reply::Done)
-    )
+    match propose::reply(replica, &Command::Waiting(change)).await {
+        Ok(Reply::Done) => Ok(()),
+        other => Err(format!("failed to log the outbox of {topic}: {other:?}")),
+    }
 }
 
 /// The queue that messages are relayed to.
