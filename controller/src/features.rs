@@ -107,6 +107,8 @@ pub enum Feature {
     DeliveryLimits,
     /// Nodes ask each other how far their clients have pulled.
     PullOffsets,
+    /// The errors of calls for recovery, backup and compaction have the encoding of forwarded requests, instead of text.
+    TypedErrors,
 }
 
 impl Feature {
@@ -154,7 +156,8 @@ impl Feature {
             | Self::Zones
             | Self::Compression
             | Self::DeliveryLimits
-            | Self::PullOffsets => 4,
+            | Self::PullOffsets
+            | Self::TypedErrors => 4,
         }
     }
 }
@@ -315,6 +318,7 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     (QUERIES, "light_progress", Feature::Completeness),
     (QUERIES, "segments", Feature::Completeness),
     (COMMANDS, "relist_segments", Feature::Completeness),
+    ("errors of calls to a leader", "typed", Feature::TypedErrors),
     ("long polls between nodes", "more than 2048 at a time", Feature::Budgets),
     ("long polls between nodes", "pulls at a follower", Feature::Zones),
 ];

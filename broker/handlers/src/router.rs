@@ -14,7 +14,7 @@ use flotilla_base::error::{Failure, catch_panic};
 use flotilla_base::process::metrics::observe_times;
 use flotilla_cluster::context::as_client::AsClient;
 use flotilla_cluster::context::new_message::{NewMessage, Produced};
-use flotilla_cluster::context::{Broker, Origin, RoutingKey};
+use flotilla_cluster::context::{Broker, Origin};
 use flotilla_cluster::links::source::GET_TIMER_METRICS;
 use flotilla_service::forward::bundle::{Bundle, Bundler, CompletedSend, UnbundledSend};
 use flotilla_service::forward::{self, Idempotency};
@@ -37,12 +37,6 @@ use crate::{
 /// Serves the requests that this process's leaders make as clients.
 pub static AS_CLIENT: AsClient = AsClient {
     request: |broker, request| Box::pin(async move { dispatch(broker, request, &Origin::local(broker)).await }),
-    to_leader: |broker, raft_group, request| {
-        Box::pin(async move {
-            let (key, origin) = (RoutingKey::Group(raft_group), Origin::local(broker));
-            forward::to_owner(broker, key, &request, &origin, Idempotency::Idempotent).await
-        })
-    },
     produce: |broker, message| {
         Box::pin(async move { produce::produce(broker, message, &Origin::local(broker), None).await })
     },

@@ -30,7 +30,7 @@ use tokio::time::{Instant, sleep};
 use super::LIST_ITEMS_MAX;
 use super::execute::read_all;
 use super::leader_handlers::consumers::{ByGroup, CoordinatedGroup, SlotReport};
-use super::leader_request::LeaderRead;
+use super::leader_handlers::requests::reads;
 use super::problem::Problem;
 use super::response::ReadResult;
 
@@ -127,10 +127,10 @@ async fn add_light_queues(broker: &Arc<Broker>, group: &mut ConsumerGroup) {
     if !broker.metadata.read(has_lite_topics) {
         return;
     }
-    let part = LeaderRead::LightProgress {
+    let part = reads::LightProgress {
         consumer_group: group.name.clone(),
     };
-    for (_, found) in read_all::<Option<Vec<ConsumerQueue>>>(broker, &broker.directory.group_numbers(), &part).await {
+    for (_, found) in read_all(broker, &broker.directory.group_numbers(), &part).await {
         let queues = found.and_then(|found| found.value);
         let lag = queues
             .as_ref()
@@ -145,7 +145,7 @@ async fn add_light_queues(broker: &Arc<Broker>, group: &mut ConsumerGroup) {
 
 /// Fetches the members and subscriptions of one consumer group, or of all.
 async fn fetch_members(broker: &Arc<Broker>, consumer_group: Option<&str>) -> ReadResult<ByGroup<CoordinatedGroup>> {
-    let part = LeaderRead::Members {
+    let part = reads::Members {
         consumer_group: consumer_group.map(str::to_owned),
     };
     let wanted = match consumer_group {
@@ -201,13 +201,7 @@ fn merge_newest(responses: Vec<SlotReport>, wanted: &[u32], all_queried: bool) -
 async fn fetch_progress(broker: &Arc<Broker>, topics: ByGroup<Vec<String>>) -> ReadResult<ByGroup<Vec<ConsumerQueue>>> {
     let mut table: ByGroup<Vec<ConsumerQueue>> = BTreeMap::new();
     let mut stale = false;
-    for (_, found) in read_all::<ByGroup<_>>(
-        broker,
-        &broker.directory.group_numbers(),
-        &LeaderRead::Progress { topics },
-    )
-    .await
-    {
+    for (_, found) in read_all(broker, &broker.directory.group_numbers(), &reads::Progress { topics }).await {
         stale |= found.as_ref().is_none_or(|found| found.stale);
         for (name, queues) in found.into_iter().flat_map(|found| found.value) {
             table.entry(name).or_default().extend::<Vec<_>>(queues);

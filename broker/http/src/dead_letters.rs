@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use axum::http::StatusCode;
+use flotilla_api::http::Messages;
 use flotilla_api::http::{
-    DeadLetter, DeadLetterPlace, DeadLetterQuery, DeadLetterResend, DeadLetters, Items, Message, ResentDeadLetter,
+    DeadLetter, DeadLetterPlace, DeadLetterQuery, DeadLetterResend, DeadLetters, Message, ResentDeadLetter,
     ResentDeadLetters,
 };
 use flotilla_api::{message_id, names, properties};
@@ -21,7 +22,7 @@ use flotilla_service::forward::FORWARD_TIMEOUT;
 
 use super::admission::Principal;
 use super::execute::read;
-use super::leader_request::LeaderRead;
+use super::leader_handlers::requests::reads;
 use super::local_metadata::epoch;
 use super::problem::Problem;
 use super::response::ApiResponse;
@@ -155,20 +156,23 @@ async fn find(
                         stale,
                     });
                 }
-                let part = LeaderRead::Place {
+                let part = reads::Place {
                     topic: name.clone(),
                     queue: cursor.queue,
                     offset: cursor.offset,
                     max: Some(max - found.len()),
                 };
-                let here: ReadResult<Items<Message>> = match read(broker, segment.group, &part).await {
+                let here = match read(broker, segment.group, &part).await {
                     Ok(here) => here,
                     // Retention removed the segment.
                     Err(problem) if problem.document.status == StatusCode::NOT_FOUND.as_u16() => break,
                     Err(problem) => return Err(problem),
                 };
                 stale |= here.stale;
-                let items = here.value.items;
+                let items = match here.value {
+                    Messages::List(list) => list.items,
+                    Messages::One(message) => vec![message],
+                };
                 let Some(last) = items.last() else { break };
                 cursor.offset = last.offset + 1;
                 body_bytes += items.iter().map(|message| message.body_base64.len()).sum::<usize>();

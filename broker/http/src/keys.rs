@@ -14,8 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::execute::read;
 use super::input::{JsonBody, PathParams, QueryParams};
-use super::leader_handlers::keys::SegmentValue;
-use super::leader_request::LeaderRead;
+use super::leader_handlers::requests::reads;
 use super::messages;
 use super::problem::Problem;
 use super::response::{ApiResponse, ReadResult};
@@ -114,13 +113,13 @@ async fn latest(
     let newest = segments.last().map_or(0, |segment| segment.generation);
     let mut found = ReadResult::fresh(None);
     for segment in segments.into_iter().rev() {
-        let part = LeaderRead::LatestValue {
+        let part = reads::LatestValue {
             topic: path.topic.clone(),
             queue,
             generation: segment.generation,
             key: path.key.clone(),
         };
-        let answer = read::<Option<SegmentValue>>(broker, segment.group, &part).await?;
+        let answer = read(broker, segment.group, &part).await?;
         let Some(held) = answer.value else {
             topic_changes::catch_up(broker).await;
             return Ok(None);

@@ -22,7 +22,6 @@ pub mod history;
 pub mod input;
 pub mod keys;
 mod leader_handlers;
-mod leader_request;
 pub mod light_queues;
 mod limits;
 pub mod links;

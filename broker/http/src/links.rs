@@ -28,8 +28,8 @@ use tokio::time::timeout;
 
 use super::execute;
 use super::input::{JsonBody, PathParams, QueryParams};
-use super::leader_handlers::links::{LinkReport, TopicProgress};
-use super::leader_request::LeaderRead;
+use super::leader_handlers::links::TopicProgress;
+use super::leader_handlers::requests::reads;
 use super::local_metadata::{epoch, wait_for_epoch};
 use super::problem::Problem;
 use super::response::{ApiResponse, ReadResult};
@@ -152,8 +152,8 @@ pub async fn list(broker: &Arc<Broker>) -> Vec<Link> {
 /// Returns a link with the progress that the leaders report.
 pub(super) async fn view(broker: &Arc<Broker>, name: &str) -> Result<Link, Problem> {
     let link = stored_link(broker, name)?;
-    let read = LeaderRead::Link { link: name.to_owned() };
-    let reports = execute::read_all::<LinkReport>(broker, &broker.directory.group_numbers(), &read).await;
+    let read = reads::Link { link: name.to_owned() };
+    let reports = execute::read_all(broker, &broker.directory.group_numbers(), &read).await;
     let (mut surveyed, mut progress) = (None, BTreeMap::<String, TopicProgress>::new());
     for report in reports.into_iter().filter_map(|(_, report)| report) {
         surveyed = surveyed.or(report.value.survey);

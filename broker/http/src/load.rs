@@ -9,9 +9,8 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt};
 use tokio::time::timeout_at;
 
-use super::execute::at_leader;
-use super::leader_handlers::load::LoadReport;
-use super::leader_request::{LeaderRead, LeaderRequest};
+use super::execute::read;
+use super::leader_handlers::requests::reads;
 
 /// Timeout for the reports of all leaders together.
 const GATHER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -23,10 +22,7 @@ pub fn gather(broker: &Arc<Broker>) -> BoxFuture<'_, Loads> {
     Box::pin(async move {
         let deadline = tokio::time::Instant::now() + GATHER_TIMEOUT;
         let requests = broker.directory.groups().into_iter().map(|(group, _)| async move {
-            let response = at_leader(broker, group, &LeaderRequest::Read(LeaderRead::Load))
-                .await
-                .ok()?;
-            let report: LoadReport = serde_json::from_value(response.body).ok()?;
+            let report = read(broker, group, &reads::Load {}).await.ok()?.value?;
             Some((group, report))
         });
         let mut responses = stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS_MAX);

@@ -22,7 +22,7 @@ use futures_util::future::join_all;
 use super::admission::Principal;
 use super::execute::read;
 use super::leader_handlers::messages::{KeyMatches, MESSAGES_MAX};
-use super::leader_request::LeaderRead;
+use super::leader_handlers::requests::reads;
 use super::light_queues;
 use super::local_metadata::epoch;
 use super::messages_by_time::{self, TimeOrder};
@@ -109,7 +109,7 @@ async fn by_id(broker: &Arc<Broker>, id: &str, topic: Option<&str>) -> Result<Re
     let group = position.map(|position| position.group());
     let group = group.filter(|group| broker.metadata.read(|metadata| metadata.groups.contains_key(group)));
     if let (Some(group), Some(position)) = (group, position) {
-        let part = LeaderRead::Position {
+        let part = reads::Position {
             position: position.as_i64(),
         };
         let ReadResult { value, stale } = read(broker, group, &part).await?;
@@ -142,7 +142,7 @@ async fn by_key(
         .directory
         .topic(name)
         .ok_or_else(|| Problem::not_found(format!("topic {name} does not exist")))?;
-    let part = LeaderRead::Key {
+    let part = reads::Key {
         topic: name.to_owned(),
         key: key.to_owned(),
         max,
@@ -150,7 +150,7 @@ async fn by_key(
     };
     let (mut all, mut stale, mut failure) = (Items::all(Vec::<Message>::new()), false, None);
     let groups = broker.directory.groups_of(&topic);
-    for found in join_all(groups.iter().map(|group| read::<KeyMatches>(broker, *group, &part))).await {
+    for found in join_all(groups.iter().map(|group| read(broker, *group, &part))).await {
         match found {
             Ok(ReadResult { value, stale: is_stale }) => {
                 all.truncated |= matches!(value, KeyMatches::Partial { .. });

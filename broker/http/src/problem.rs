@@ -5,6 +5,7 @@ use axum::response::{IntoResponse, Response};
 use flotilla_api::http::{Outcome, Problem as Document};
 use flotilla_base::error::Failure;
 use flotilla_base::peer::controllers::ControllerError;
+use flotilla_cluster::context::leader_call::CallError;
 use flotilla_cluster::context::topic_rules::SettingsRefused;
 use flotilla_raft_store::error::{ProposeError, ReadError};
 use flotilla_state::Refusal;
@@ -83,6 +84,16 @@ impl Problem {
         self.not_leader
             || (self.document.status == StatusCode::SERVICE_UNAVAILABLE.as_u16()
                 && self.document.outcome != Some(Outcome::Unknown))
+    }
+}
+
+impl CallError for Problem {
+    fn as_failure(&self) -> Failure {
+        match self.is_retryable() {
+            true if self.not_leader => Failure::NotLeader { leader: None },
+            true => Failure::Unavailable(String::new()),
+            false => Failure::refused(""),
+        }
     }
 }
 

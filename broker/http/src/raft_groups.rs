@@ -12,7 +12,7 @@ use tracing::info;
 use super::LIST_ITEMS_MAX;
 use super::execute::{read, read_all, write};
 use super::leader_handlers::raft_group::mark_leaving;
-use super::leader_request::{LeaderRead, LeaderWrite};
+use super::leader_handlers::requests::{reads, writes};
 use super::local_metadata::group_number;
 use super::problem::Problem;
 use super::response::ApiResponse;
@@ -30,7 +30,7 @@ pub async fn groups(broker: &Arc<Broker>) -> ReadResult<Items<RaftGroup>> {
 /// `GET /v1/groups/{group}`.
 pub async fn group(broker: &Arc<Broker>, group: &str) -> Result<ReadResult<RaftGroup>, Problem> {
     let number = group_number(broker, group)?;
-    let mut found = match read(broker, number, &LeaderRead::Group).await {
+    let mut found = match read(broker, number, &reads::Group {}).await {
         Ok(found) => found,
         Err(problem) if problem.is_retryable() => unreachable_group(broker, number),
         Err(problem) => return Err(problem),
@@ -47,7 +47,7 @@ pub async fn all_groups(broker: &Arc<Broker>) -> ReadResult<Vec<RaftGroup>> {
     let numbers: Vec<u16> = broker.directory.group_numbers();
     let mut stale = false;
     let mut groups = Vec::new();
-    let found = read_all(broker, &numbers, &LeaderRead::Group).await;
+    let found = read_all(broker, &numbers, &reads::Group {}).await;
     let metadata = broker.metadata.snapshot();
     let open = open_queues(&metadata);
     let sites = sites::of(broker, &metadata);
@@ -132,7 +132,7 @@ fn unreachable_group(broker: &Broker, number: u16) -> ReadResult<RaftGroup> {
 /// `POST /v1/groups/{group}/digest`.
 pub async fn compare(broker: &Arc<Broker>, group: &str) -> Result<ApiResponse<DigestAnswer>, Problem> {
     let number = group_number(broker, group).map_err(Problem::refused)?;
-    write(broker, number, LeaderWrite::Digest).await
+    write(broker, number, writes::Digest {}).await
 }
 
 /// `POST /v1/groups/{group}/leader`: transfers leadership to the node and makes it the preferred leader.
@@ -146,7 +146,7 @@ pub async fn transfer_leader(
         group: number,
         node: node.clone(),
     };
-    let response = write(broker, number, LeaderWrite::TransferLeader { node }).await?;
+    let response = write(broker, number, writes::TransferLeader { node }).await?;
     // Without a controller the transfer still happens, but is not permanent.
     if let Err(error) = broker.controllers.propose(prefer).await {
         info!(group, %error, "failed to record the new leader as preferred leader; leadership may move back");

@@ -18,7 +18,7 @@ use futures_util::future::{BoxFuture, join_all};
 use tokio::time::timeout;
 
 use super::execute::read_all;
-use super::leader_request::LeaderRead;
+use super::leader_handlers::requests::reads;
 use super::local_metadata::epoch;
 use super::problem::Problem;
 use super::response::{ApiResponse, ReadResult};
@@ -121,7 +121,7 @@ pub(super) async fn missing_messages(broker: &Arc<Broker>) -> ReadResult<Option<
     } else {
         Vec::new()
     };
-    let reads = read_all::<Vec<String>>(broker, &groups, &LeaderRead::IncompleteTopics);
+    let reads = read_all(broker, &groups, &reads::IncompleteTopics {});
     let Ok(reports) = timeout(BUCKET_TIMEOUT, reads).await else {
         return ReadResult {
             value: None,

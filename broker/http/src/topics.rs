@@ -29,8 +29,7 @@ use super::LIST_ITEMS_MAX;
 use super::execute::{read, read_all};
 use super::input::{OptionalJsonBody, RequestInput, RequestSchema};
 use super::leader_handlers;
-use super::leader_handlers::segments::SegmentBounds;
-use super::leader_request::LeaderRead;
+use super::leader_handlers::requests::reads;
 use super::local_metadata::epoch;
 use super::local_metadata::wait_for_epoch;
 use super::problem::Problem;
@@ -246,14 +245,14 @@ pub async fn delete(broker: &Arc<Broker>, topic: &str) -> Result<ApiResponse<()>
 /// `GET /v1/topics/{topic}/queues`.
 pub async fn queues(broker: &Arc<Broker>, name: &str) -> Result<ReadResult<Queues>, Problem> {
     let topic = find(&broker.directory, name)?;
-    let part = LeaderRead::Queues { topic: name.to_owned() };
+    let part = reads::Queues { topic: name.to_owned() };
     let mut stale = false;
     let mut rates: BTreeMap<u32, Rate> = BTreeMap::new();
     let mut known: BTreeMap<u32, BTreeMap<u32, (i64, i64)>> = BTreeMap::new();
     let mut compacted: BTreeMap<u32, BTreeMap<u32, i64>> = BTreeMap::new();
     let mut skipped: BTreeMap<u32, Vec<Range<i64>>> = BTreeMap::new();
     let mut tiered: BTreeMap<u32, (i64, u64)> = BTreeMap::new();
-    for (_, found) in read_all::<SegmentBounds>(broker, &broker.directory.groups_of(&topic), &part).await {
+    for (_, found) in read_all(broker, &broker.directory.groups_of(&topic), &part).await {
         stale |= found.as_ref().is_none_or(|found| found.stale);
         let bounds = found.map(|found| found.value).unwrap_or_default();
         rates.extend(bounds.rates);
@@ -363,7 +362,7 @@ async fn read_in_segment(
 ) -> Result<ReadResult<Messages>, Problem> {
     let owner = broker.directory.owner(RoutingKey::Segment(topic, queue, offset));
     let owner = owner.ok_or_else(|| Problem::not_found(format!("queue {queue} of {topic} does not exist")))?;
-    let part = LeaderRead::Place {
+    let part = reads::Place {
         topic: topic.to_owned(),
         queue,
         offset,

@@ -6,7 +6,7 @@ use flotilla_api::http::{Items, WaitingMessage, WaitingQuery};
 use flotilla_cluster::context::Broker;
 
 use super::execute::read_all;
-use super::leader_request::LeaderRead;
+use super::leader_handlers::requests::reads;
 use super::problem::Problem;
 use super::response::ReadResult;
 
@@ -23,7 +23,7 @@ pub async fn list(
         return Err(Problem::not_found(format!("topic {topic} does not exist")));
     }
     let max = query.max.unwrap_or(LISTED_MAX).clamp(1, LISTED_MAX);
-    let part = LeaderRead::Waiting {
+    let part = reads::Waiting {
         topic: topic.to_owned(),
         undecided: query.undecided,
         max,
@@ -31,7 +31,7 @@ pub async fn list(
     // Query all Raft groups: a message waits in the group that accepted it, even if its queue has moved since.
     let groups: Vec<u16> = broker.directory.group_numbers();
     let (mut messages, mut stale) = (Vec::<WaitingMessage>::new(), false);
-    for (_, found) in read_all::<Vec<WaitingMessage>>(broker, &groups, &part).await {
+    for (_, found) in read_all(broker, &groups, &part).await {
         stale |= found.as_ref().is_none_or(|found| found.stale);
         messages.extend(found.into_iter().flat_map(|found| found.value));
     }

@@ -19,8 +19,6 @@ type Upcall<'a, T> = BoxFuture<'a, Result<T, Failure>>;
 pub struct AsClient {
     /// Serves a remoting request.
     pub request: for<'a> fn(&'a Arc<Broker>, RemotingCommand) -> Upcall<'a, RemotingCommand>,
-    /// Executes an idempotent request between nodes at the leader of a Raft group.
-    pub to_leader: for<'a> fn(&'a Arc<Broker>, u16, RemotingCommand) -> Upcall<'a, RemotingCommand>,
     /// Stores a message.
     pub produce: for<'a> fn(&'a Arc<Broker>, NewMessage<'a>) -> Upcall<'a, Produced>,
 }
@@ -30,7 +28,6 @@ impl AsClient {
     /// Fails every call, as in a cluster without leaders.
     pub const NO_LEADER: Self = Self {
         request: |_, _| Box::pin(async { Err(Failure::NotLeader { leader: None }) }),
-        to_leader: |_, _, _| Box::pin(async { Err(Failure::NotLeader { leader: None }) }),
         produce: |_, _| Box::pin(async { Err(Failure::NotLeader { leader: None }) }),
     };
 }

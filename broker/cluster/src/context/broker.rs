@@ -19,6 +19,7 @@ use flotilla_raft_store::disk::read_budget::ReadBudget;
 use flotilla_replica::tiers::cache::BlockCache;
 use flotilla_replica::{Replica, Replicas};
 use flotilla_state::limits::UNIQUE_KEYS_MAX;
+use rand::seq::IndexedRandom;
 
 use super::as_client::AsClient;
 use super::consumer_groups::{GroupCreator, NewGroupReceiver};
@@ -169,6 +170,19 @@ impl Broker {
         self.replicas
             .get(self.directory.owner(key)?)
             .filter(|replica| replica.is_caught_up())
+    }
+
+    /// Picks another node with a replica of the Raft group, preferably a live one. That node knows the leader.
+    pub fn other_member(&self, raft_group: u16) -> Option<String> {
+        let mut members: Vec<String> = self.metadata.read(|metadata| {
+            let raft_group = metadata.groups.get(&raft_group)?;
+            Some(raft_group.members.iter().map(|replica| replica.node.clone()).collect())
+        })?;
+        members.retain(|node| *node != self.node);
+        if members.iter().any(|node| self.peers.is_live(node)) {
+            members.retain(|node| self.peers.is_live(node));
+        }
+        members.choose(&mut rand::rng()).cloned()
     }
 
     /// Returns how many deduplication keys every replica of a Raft group has memory for, as far as their nodes report it.

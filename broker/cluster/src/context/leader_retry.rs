@@ -7,14 +7,18 @@
 //!
 //! Retries end at the deadline, or early if the Raft group has had no leader for a long time.
 
+use std::io;
 use std::time::Duration;
 
 use flotilla_base::error::Failure;
+use flotilla_base::peer;
 use flotilla_raft_store::leadership::Leadership;
 use tokio::time::{Instant, timeout};
 
 use super::{Broker, RoutingKey};
 
+/// How long a request is held while there is no leader: the clients' 3 s timeout less a margin.
+pub const FORWARD_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// How long a request is retried if its Raft group has had no leader for a long time.
 const FAIL_FAST_TIMEOUT: Duration = Duration::from_millis(300);
 /// Initial and maximum backoff between attempts.
@@ -44,6 +48,14 @@ pub enum NextAttempt {
 pub struct AttemptTarget<'a> {
     pub group: u16,
     pub leadership: &'a Leadership,
+}
+
+/// Classifies an RPC error: not sent, or outcome unknown.
+pub fn classify_rpc_error(node: &str, error: &io::Error) -> Failure {
+    match peer::surely_not_sent(error) {
+        true => Failure::NotLeader { leader: None },
+        false => Failure::Unknown(format!("RPC to {node} failed: {error}")),
+    }
 }
 
 impl LeaderRetry {
@@ -98,7 +110,7 @@ impl LeaderRetry {
     }
 
     /// Returns when to retry after the leader `seen` definitely did not execute the request, or `None` to give up.
-    pub fn after_backoff(&self, broker: &Broker, raft_group: u16, leadership: &Leadership) -> Option<NextAttempt> {
+    fn after_backoff(&self, broker: &Broker, raft_group: u16, leadership: &Leadership) -> Option<NextAttempt> {
         let left = self.deadline.saturating_duration_since(Instant::now());
         let fails_fast = |from| broker.leaderships.has_no_leader_for_long(raft_group) && Instant::now() > from;
         let over = left <= self.backoff || self.fail_fast_from.is_some_and(fails_fast);

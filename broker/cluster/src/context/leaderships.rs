@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use flotilla_base::error::Failure;
 use flotilla_base::peer::leaders::LeaderCache;
 use flotilla_raft_store::leadership::Leadership;
 use flotilla_replica::{Replica, Replicas};
@@ -75,6 +76,19 @@ impl Leaderships {
         let mut now = seen.clone();
         while now.leader.is_none() || now.leader == seen.leader {
             now = self.changed(raft_group, &now).await;
+        }
+    }
+
+    /// Updates the leader hint of a Raft group from a node's response.
+    pub fn record_response(&self, raft_group: u16, node: &str, failure: Option<&Failure>) {
+        match failure {
+            Some(Failure::NotLeader { leader: Some(leader) }) if leader != node => {
+                self.reported.hint(raft_group, leader)
+            }
+            // Only the leader returns these.
+            Some(Failure::Moved(_) | Failure::Busy(_)) => {}
+            Some(_) => self.reported.invalidate(raft_group, node),
+            None => self.reported.hint(raft_group, node),
         }
     }
 

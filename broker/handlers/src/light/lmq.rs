@@ -15,11 +15,12 @@ use flotilla_api::remoting::headers::offset::{QueryConsumerOffsetHeader, UpdateC
 use flotilla_api::remoting::headers::pull::{PullMessageResponse, SYS_SUBSCRIPTION};
 use flotilla_api::{filter, properties};
 use flotilla_base::error::{Failure, check_group};
+use flotilla_cluster::context::envelopes::body_of;
 use flotilla_cluster::context::{Broker, Origin, RoutingKey};
 use flotilla_controller::metadata::{Metadata, Topic};
 use flotilla_service::forward::{self, Idempotency};
 use flotilla_service::leader::consumer_offset::not_found;
-use flotilla_service::leader::light::protocol::{Consumer, LightAction, Source, decode};
+use flotilla_service::leader::light::protocol::{Consumer, InTopic, Source, calls};
 use flotilla_service::leader::light_scope::{is_lmq, scoped_group};
 use flotilla_service::leader::offset::offset_response;
 use flotilla_service::leader::pull::pull_response;
@@ -128,8 +129,8 @@ impl Lmq<'_> {
     async fn consumer_offset(&self, request: &RemotingCommand) -> Result<i64, Failure> {
         let header = QueryConsumerOffsetHeader::decode(&request.fields)?;
         let (queue, scoped_group) = (self.queue, self.scoped_group(header.consumer_group)?);
-        let action = LightAction::Offset { queue, scoped_group };
-        match call_queue::<Option<i64>>(self.broker, &self.topic, queue, action).await? {
+        let action = calls::Offset { queue, scoped_group };
+        match call_queue(self.broker, &self.topic, queue, action).await? {
             Some(offset) => Ok(offset),
             None if header.set_zero_if_not_found == Some(false) => Err(not_found()),
             None => Ok(self.bounds().await?.0),
@@ -142,13 +143,16 @@ impl Lmq<'_> {
         if offset < 0 {
             return Err(Failure::invalid(format!("consumer offset {offset} is negative")));
         }
-        let action = LightAction::Commit {
+        let action = calls::Commit {
             queue: self.queue,
             scoped_group: self.scoped_group(header.consumer_group)?,
             offset,
         };
-        let (key, commit) = (RoutingKey::Queue(LMQ_TOPIC, self.queue), action.request(LMQ_TOPIC));
-        decode::<()>(forward::to_owner(self.broker, key, &commit, origin, Idempotency::NonIdempotent).await?)?;
+        let (key, commit) = (
+            RoutingKey::Queue(LMQ_TOPIC, self.queue),
+            InTopic(LMQ_TOPIC, action).request(),
+        );
+        body_of(forward::to_owner(self.broker, key, &commit, origin, Idempotency::NonIdempotent).await?)?;
         Ok(RemotingCommand::response(request, response::SUCCESS))
     }
 

@@ -10,15 +10,14 @@ pub(crate) mod wait;
 use std::sync::Arc;
 
 use flotilla_base::error::Failure;
-use flotilla_cluster::context::{Broker, Origin, RoutingKey, topic_changes};
+use flotilla_cluster::context::leader_call::{self, LeaderCall};
+use flotilla_cluster::context::{Broker, RoutingKey, topic_changes};
 use flotilla_controller::metadata::Topic;
-use flotilla_service::forward::{self, Idempotency};
-use flotilla_service::leader::light::protocol::{Description, LightAction, decode};
+use flotilla_service::leader::light::protocol::{Description, InTopic, LightAction, calls};
 use flotilla_service::leader::light_scope::not_lite;
 use flotilla_state::light;
 use flotilla_store::machine::{LightExtent, LightLookup, LightQuery};
 use futures_util::future::try_join_all;
-use serde::de::DeserializeOwned;
 
 /// Queues that a listing queries at a time.
 const QUEUES_AT_ONCE: usize = 16;
@@ -33,38 +32,25 @@ pub async fn lite_topic(broker: &Arc<Broker>, name: &str) -> Result<Arc<Topic>, 
     }
 }
 
-/// Executes an idempotent action at the leader that owns `key`.
-async fn call<T: DeserializeOwned>(
-    broker: &Arc<Broker>,
-    topic: &Topic,
-    key: RoutingKey<'_>,
-    action: LightAction,
-) -> Result<T, Failure> {
-    let (request, origin) = (action.request(&topic.config.name), Origin::local(broker));
-    decode(forward::to_owner(broker, key, &request, &origin, Idempotency::Idempotent).await?)
-}
-
-/// Like [`call`], at the owner of a queue.
-async fn call_queue<T: DeserializeOwned>(
+/// Executes an idempotent action at the owner of a queue.
+async fn call_queue<A: LeaderCall<Family = LightAction>>(
     broker: &Arc<Broker>,
     topic: &Topic,
     queue: u32,
-    action: LightAction,
-) -> Result<T, Failure> {
-    call(broker, topic, RoutingKey::Queue(&topic.config.name, queue), action).await
+    action: A,
+) -> Result<A::Response, Failure> {
+    let name = &topic.config.name;
+    leader_call::call(broker, RoutingKey::Queue(name, queue), InTopic(name, action)).await
 }
 
-/// Like [`call`], at the owners of all queues.
-async fn call_all<T: DeserializeOwned>(
+/// Like [`call_queue`], at the owners of all queues.
+async fn call_all<A: LeaderCall<Family = LightAction> + Clone>(
     broker: &Arc<Broker>,
     topic: &Topic,
-    action: LightAction,
-) -> Result<Vec<T>, Failure> {
-    let mut calls = Vec::new();
-    for raft_group in broker.directory.open_groups_of(&topic.config.name) {
-        calls.push(call(broker, topic, RoutingKey::Group(raft_group), action.clone()));
-    }
-    try_join_all(calls).await
+    action: A,
+) -> Result<Vec<A::Response>, Failure> {
+    let name = &topic.config.name;
+    leader_call::call_each(broker, broker.directory.open_groups_of(name), InTopic(name, action)).await
 }
 
 /// Returns the queue that stores a light queue.
@@ -86,8 +72,8 @@ pub async fn list(
         for &queue in some {
             let (prefix, after) = (prefix.to_owned(), after.to_owned());
             let query = LightQuery::Page { prefix, after, max };
-            let action = LightAction::Index { queue, query };
-            pages.push(call_queue::<Vec<LightExtent>>(broker, topic, queue, action));
+            let action = calls::Index { queue, query };
+            pages.push(call_queue(broker, topic, queue, action));
         }
         found.extend(try_join_all(pages).await?.into_iter().flatten());
         found.sort_by(|one: &LightExtent, other| one.name.cmp(&other.name));
@@ -99,7 +85,7 @@ pub async fn list(
 /// Returns the first and the last offset of a light queue, if it has messages.
 async fn extent(broker: &Arc<Broker>, topic: &Topic, name: &str) -> Result<Option<LightExtent>, Failure> {
     let (queue, query) = (queue_of(topic, name), LightQuery::Names(vec![LightLookup::of(name)]));
-    let mut found: Vec<LightExtent> = call_queue(broker, topic, queue, LightAction::Index { queue, query }).await?;
+    let mut found: Vec<LightExtent> = call_queue(broker, topic, queue, calls::Index { queue, query }).await?;
     Ok(found.pop())
 }
 
@@ -107,5 +93,5 @@ async fn extent(broker: &Arc<Broker>, topic: &Topic, name: &str) -> Result<Optio
 pub async fn describe(broker: &Arc<Broker>, topic: &Topic, name: &str) -> Result<Description, Failure> {
     flotilla_api::light::validate(&topic.config.name, name).map_err(Failure::invalid)?;
     let (queue, name) = (queue_of(topic, name), name.to_owned());
-    call_queue(broker, topic, queue, LightAction::Describe { queue, name }).await
+    call_queue(broker, topic, queue, calls::Describe { queue, name }).await
 }

@@ -9,15 +9,16 @@ use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::error::Failure;
 use flotilla_cluster::clients::light::{ClientKey, SetChange};
+use flotilla_cluster::context::leader_call::call;
 use flotilla_cluster::context::{Broker, RoutingKey};
 use flotilla_controller::light::LightGroupSettings;
 use flotilla_controller::metadata::Topic;
-use flotilla_service::leader::light::protocol::{LightAction, Start, Subscribe};
+use flotilla_service::leader::light::protocol::{InTopic, Start, Subscription, calls};
 use flotilla_service::members::client_calls;
 use futures_util::future::join_all;
 use tracing::debug;
 
-use super::{call, call_all, queue_of};
+use super::{call_all, queue_of};
 
 /// The highest quota that a consumer group can set.
 pub const QUOTA_MAX: usize = 10_000;
@@ -52,12 +53,12 @@ pub async fn sync(
     let settings = settings(broker, &client.consumer_group);
     let group = client.consumer_group.clone();
     if settings.is_wildcard {
-        let recheck = LightAction::Recheck {
+        let recheck = calls::Recheck {
             group,
             is_urgent: false,
         };
         // The first receive scans all names anyway.
-        if let Err(failure) = call_all::<()>(broker, topic, recheck).await {
+        if let Err(failure) = call_all(broker, topic, recheck).await {
             debug!(?client, ?failure, "failed to recheck light queues");
         }
         return Ok(());
@@ -68,7 +69,7 @@ pub async fn sync(
         let remark = format!("the client would subscribe to {size} light queues, at most {quota} are allowed");
         return Err(Failure::with_code(response::LITE_SUBSCRIPTION_QUOTA_EXCEEDED, remark));
     }
-    let wanted = Subscribe {
+    let wanted = Subscription {
         group,
         client_id: client.client_id.clone(),
         change,
@@ -120,7 +121,7 @@ async fn register_again(broker: &Arc<Broker>, topic: &Topic, client: &ClientKey,
     let Some((names, synced_ms)) = sets.get(client) else {
         return;
     };
-    let whole = Subscribe {
+    let whole = Subscription {
         group: client.consumer_group.clone(),
         client_id: client.client_id.clone(),
         change: SetChange::Replace,
@@ -149,7 +150,7 @@ fn leaders(broker: &Broker, topic: &Topic) -> u64 {
 }
 
 /// Sends each leader its part of a change, and tells the clients that lost an exclusive name.
-async fn register(broker: &Arc<Broker>, topic: &Topic, wanted: &Subscribe) -> Result<(), Failure> {
+async fn register(broker: &Arc<Broker>, topic: &Topic, wanted: &Subscription) -> Result<(), Failure> {
     let name = topic.config.name.as_str();
     let mut by_queue: BTreeMap<u32, BTreeSet<String>> = BTreeMap::new();
     for one in &wanted.names {
@@ -175,14 +176,14 @@ async fn register(broker: &Arc<Broker>, topic: &Topic, wanted: &Subscribe) -> Re
     }
     let mut calls = Vec::with_capacity(parts.len());
     for (key, names) in parts {
-        let part = Subscribe {
+        let part = Subscription {
             group: wanted.group.clone(),
             client_id: wanted.client_id.clone(),
             names,
             ..*wanted
         };
-        let action = LightAction::Subscribe(part);
-        calls.push(call::<Vec<(String, String)>>(broker, topic, key, action));
+        let action = calls::Subscribe { request: part };
+        calls.push(call(broker, key, InTopic(&topic.config.name, action)));
     }
     let (mut lost, mut failed) = (Vec::new(), None);
     for outcome in join_all(calls).await {

@@ -10,7 +10,7 @@ use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::Broker;
 use flotilla_controller::metadata::Topic;
-use flotilla_service::leader::light::protocol::LightAction;
+use flotilla_service::leader::light::protocol::calls;
 use serde_json::{Value, json};
 
 use super::{call_all, call_queue, describe, list, lite_topic, queue_of, subscriptions};
@@ -59,11 +59,11 @@ pub async fn serve(broker: &Arc<Broker>, request: &RemotingCommand) -> Result<Re
         }
         _ => {
             let topic = bound_topic(broker, group).await?;
-            let recheck = LightAction::Recheck {
+            let recheck = calls::Recheck {
                 group: group.to_owned(),
                 is_urgent: true,
             };
-            call_all::<()>(broker, &topic, recheck).await?;
+            call_all(broker, &topic, recheck).await?;
             // The tool fails on a response with any body.
             return Ok(RemotingCommand::response(request, response::SUCCESS));
         }
@@ -151,11 +151,11 @@ async fn client_info(
     client_id: &str,
     max: usize,
 ) -> Result<Value, Failure> {
-    let action = LightAction::ClientNames {
+    let action = calls::ClientNames {
         group: group.to_owned(),
         client_id: client_id.to_owned(),
     };
-    let parts = call_all::<Option<Vec<String>>>(broker, topic, action).await?;
+    let parts = call_all(broker, topic, action).await?;
     let is_known = parts.iter().any(Option::is_some);
     let parent = &topic.config.name;
     let names = parts.into_iter().flatten().flatten();
@@ -202,8 +202,8 @@ async fn group_lags(broker: &Arc<Broker>, topic: &Topic, group: &str, max: usize
     let mut lags = Vec::new();
     for (queue, names) in by_queue {
         let group = group.to_owned();
-        let action = LightAction::Lags { queue, group, names };
-        lags.extend(call_queue::<Vec<(String, u64)>>(broker, topic, queue, action).await?);
+        let action = calls::Lags { queue, group, names };
+        lags.extend(call_queue(broker, topic, queue, action).await?);
     }
     lags.retain(|(_, lag)| *lag > 0);
     lags.sort_by_key(|(_, lag)| std::cmp::Reverse(*lag));

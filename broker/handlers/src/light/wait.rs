@@ -3,14 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_api::remoting::bodies;
 use flotilla_api::remoting::codes::response;
 use flotilla_base::error::Failure;
 use flotilla_cluster::clients::pop_waits::PopWait;
+use flotilla_cluster::context::envelopes::body_of;
 use flotilla_cluster::context::leader_retry::{BACKOFF_MAX, BACKOFF_MIN};
 use flotilla_cluster::context::{Broker, Origin, RoutingKey};
 use flotilla_controller::metadata::Topic;
 use flotilla_service::forward;
-use flotilla_service::leader::light::protocol::{Consumer, LightAction, decode};
+use flotilla_service::leader::light::protocol::{Consumer, InTopic, calls};
 use flotilla_service::leader::light::serve;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -106,11 +108,11 @@ impl<'a> LightWaiter<'a> {
         let (key, origin) = (RoutingKey::Group(raft_group), Origin::local(broker));
         loop {
             let left = self.until.saturating_duration_since(Instant::now());
-            let action = LightAction::Wait {
+            let action = calls::Wait {
                 consumer: consumer.clone(),
                 timeout_ms: u64::try_from(left.as_millis()).unwrap_or(u64::MAX),
             };
-            let (request, seen) = (action.request(topic), broker.leaderships.of(raft_group));
+            let (request, seen) = (InTopic(topic, action).request(), broker.leaderships.of(raft_group));
             let waited = async {
                 match broker.leaderships.led(raft_group) {
                     Some(replica) => Box::pin(serve(broker, &replica, &request)).await,
@@ -121,7 +123,7 @@ impl<'a> LightWaiter<'a> {
                 response = waited => response,
                 () = broker.leaderships.leader_replaced(raft_group, &seen) => continue,
             };
-            match response.and_then(decode::<bool>) {
+            match response.and_then(|response| Ok(bodies::from_bytes::<bool>(&body_of(response)?)?)) {
                 Ok(true) => return raft_group,
                 Ok(false) => {}
                 Err(failure) => debug!(topic, raft_group, ?failure, "failed to wait for light queues"),

@@ -11,7 +11,7 @@ use flotilla_cluster::clients::traffic::TrafficAmount;
 use flotilla_cluster::context::{Broker, Origin, RoutingKey, consumer_groups, delivery_limit};
 use flotilla_controller::metadata::Topic;
 use flotilla_service::forward::{self, Idempotency};
-use flotilla_service::leader::light::protocol::{Consumer, LightAction, PopLimits, Source};
+use flotilla_service::leader::light::protocol::{Consumer, InTopic, PopLimits, Source, calls};
 use flotilla_service::leader::light_scope;
 use flotilla_service::leader::pop::pop_request::PopRequest;
 use flotilla_state::light;
@@ -46,7 +46,7 @@ pub async fn receive_light(
     let mut ready = None;
     loop {
         let grant = delivery_limit::acquire(broker, options.group, wanted, Some(options.until), Some(origin)).await;
-        let action = LightAction::Pop {
+        let action = calls::Pop {
             consumer: consumer.clone(),
             limits: PopLimits {
                 messages_max: grant.messages(),
@@ -56,7 +56,7 @@ pub async fn receive_light(
                 expression: options.expression.to_owned(),
             },
         };
-        let request = action.request(options.topic);
+        let request = InTopic(options.topic, action).request();
         let keys = match grant.messages() {
             0 => Vec::new(),
             _ => places(broker, &topic, &consumer, ready),

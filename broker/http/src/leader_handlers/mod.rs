@@ -7,30 +7,89 @@ pub mod links;
 pub mod load;
 pub mod messages;
 pub mod raft_group;
+pub mod requests;
 pub mod segments;
 pub mod waiting;
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
+use flotilla_api::remoting::bodies;
+use flotilla_base::peer::CallKind;
 use flotilla_cluster::context::Broker;
+use flotilla_cluster::context::leader_call::{CallFamily, LeaderCall};
+use flotilla_controller::features::Feature;
 use flotilla_replica::Replica;
 use flotilla_replica::offset_commits::OffsetCommits;
 use flotilla_service::leader::{light, offset};
 use flotilla_tasks::bucket_proof;
 use futures_util::future::BoxFuture;
+use requests::{LeaderRead, LeaderRequest, LeaderWrite, reads, writes};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::leader_request::{LeaderRead, LeaderRequest, LeaderWrite};
 use crate::local_metadata::epoch;
 use crate::problem::Problem;
 use crate::response::ApiResponse;
 
+/// Timeout of a write, including the wait for a leader.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a read waits for a leader before it falls back to the local replica.
+const FRESH_READ_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+impl CallFamily for LeaderRequest {
+    type Reply = ApiResponse;
+    type Error = Problem;
+
+    const FAILS_FAST: bool = false;
+
+    fn feature(&self) -> Option<Feature> {
+        match self {
+            Self::Read(LeaderRead::IncompleteTopics | LeaderRead::LightProgress { .. }) => Some(Feature::Completeness),
+            Self::Read(LeaderRead::LatestValue { .. }) => Some(Feature::Compaction),
+            _ => None,
+        }
+    }
+
+    fn timeout(&self) -> Duration {
+        if self.is_write() {
+            WRITE_TIMEOUT
+        } else {
+            FRESH_READ_TIMEOUT
+        }
+    }
+
+    fn is_idempotent(&self) -> bool {
+        !self.is_write()
+    }
+
+    fn serve<'a>(
+        &'a self,
+        broker: &'a Arc<Broker>,
+        replica: &'a Arc<Replica>,
+        deadline: tokio::time::Instant,
+    ) -> BoxFuture<'a, Result<ApiResponse, Problem>> {
+        Box::pin(serve(broker, replica, self, deadline.into_std()))
+    }
+
+    fn encode(&self, _: &Broker, raft_group: u16) -> (CallKind, Bytes) {
+        let request = [&raft_group.to_be_bytes()[..], &bodies::to_bytes(self)].concat();
+        (CallKind::Admin, request.into())
+    }
+
+    fn decode(reply: Bytes) -> Result<ApiResponse, Problem> {
+        match serde_json::from_slice(&reply) {
+            Ok(LeaderReply::Answer(response)) => Ok(response),
+            Ok(LeaderReply::Problem(problem)) => Err(problem),
+            Err(error) => Err(Problem::unavailable(format!("malformed response from the leader: {error}")).unknown()),
+        }
+    }
+}
+
 /// Serves a request on this node, which leads the Raft group.
-pub(super) async fn serve(
+async fn serve(
     broker: &Arc<Broker>,
     replica: &Arc<Replica>,
     part: &LeaderRequest,
@@ -68,8 +127,10 @@ async fn serve_write(
     deadline: Instant,
 ) -> Result<ApiResponse, Problem> {
     let value = match part {
-        LeaderWrite::Digest => to_json(digest::compare(broker, replica, deadline).await?),
-        LeaderWrite::TransferLeader { node } => to_json(raft_group::transfer(broker, replica, node).await?),
+        LeaderWrite::Digest => to_json::<writes::Digest>(digest::compare(broker, replica, deadline).await?),
+        LeaderWrite::TransferLeader { node } => {
+            to_json::<writes::TransferLeader>(raft_group::transfer(broker, replica, node).await?)
+        }
     };
     Ok(ApiResponse::ok(value, epoch(broker)))
 }
@@ -89,50 +150,54 @@ pub(super) async fn serve_read(
         offset::check_not_replaced(replica, broker.directory.topic(topic).as_deref())?;
     }
     Ok(match part {
-        LeaderRead::Group => to_json(raft_group::describe_group(broker, replica)),
-        LeaderRead::Queues { topic } => to_json(segments::bounds(replica, topic)),
+        LeaderRead::Group => to_json::<reads::Group>(raft_group::describe_group(broker, replica)),
+        LeaderRead::Queues { topic } => to_json::<reads::Queues>(segments::bounds(replica, topic)),
         LeaderRead::Waiting { topic, undecided, max } => {
-            to_json(waiting::in_group(replica, topic, *undecided, *max).await?)
+            to_json::<reads::Waiting>(waiting::in_group(replica, topic, *undecided, *max).await?)
         }
-        LeaderRead::Link { link } => to_json(links::report(broker, replica, link)),
+        LeaderRead::Link { link } => to_json::<reads::Link>(links::report(broker, replica, link)),
         LeaderRead::IncompleteTopics => {
             let incomplete = bucket_proof::incomplete_topics(broker, replica).await;
-            to_json(incomplete.map_err(|error| Problem::unavailable(format!("{error:#}")))?)
+            to_json::<reads::IncompleteTopics>(incomplete.map_err(|error| Problem::unavailable(format!("{error:#}")))?)
         }
         LeaderRead::LightProgress { consumer_group } => {
-            to_json(light::lag::of_consumer_group(broker, replica, consumer_group).await?)
+            to_json::<reads::LightProgress>(light::lag::of_consumer_group(broker, replica, consumer_group).await?)
         }
-        LeaderRead::Load => to_json(load::report(replica)),
-        LeaderRead::Members { consumer_group } => to_json(consumers::members(replica, consumer_group.as_deref())),
-        LeaderRead::Progress { topics } => to_json(consumers::local_progress(replica, topics)),
+        LeaderRead::Load => to_json::<reads::Load>(load::report(replica)),
+        LeaderRead::Members { consumer_group } => {
+            to_json::<reads::Members>(consumers::members(replica, consumer_group.as_deref()))
+        }
+        LeaderRead::Progress { topics } => to_json::<reads::Progress>(consumers::local_progress(replica, topics)),
         LeaderRead::Place {
             topic,
             queue,
             offset,
             max,
-        } => to_json(messages::by_offset(broker, replica, topic, *queue, *offset, *max).await?),
+        } => to_json::<reads::Place>(messages::by_offset(broker, replica, topic, *queue, *offset, *max).await?),
         LeaderRead::Key { topic, key, max, since } => {
-            to_json(messages::with_key(replica, topic, key, *since, *max).await?)
+            to_json::<reads::Key>(messages::with_key(replica, topic, key, *since, *max).await?)
         }
         LeaderRead::LatestValue {
             topic,
             queue,
             generation,
             key,
-        } => to_json(keys::in_segment(replica, topic, *queue, *generation, key).await?),
-        LeaderRead::Position { position } => to_json(messages::at_position(replica, *position).await?),
+        } => to_json::<reads::LatestValue>(keys::in_segment(replica, topic, *queue, *generation, key).await?),
+        LeaderRead::Position { position } => {
+            to_json::<reads::Position>(messages::at_position(replica, *position).await?)
+        }
     })
 }
 
 /// Converts a value to the untyped JSON that nodes exchange.
-fn to_json(value: impl Serialize) -> Value {
+fn to_json<C: LeaderCall>(value: C::Response) -> Value {
     serde_json::to_value(value).expect("responses between nodes have only string or numeric keys")
 }
 
 /// The leader's reply to a forwarded request.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum LeaderReply {
+enum LeaderReply {
     Answer(ApiResponse),
     Problem(Problem),
 }

@@ -25,9 +25,7 @@ use tokio::sync::oneshot;
 use tokio::task::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
-use super::{
-    FORWARD_TIMEOUT, Idempotency, classify_rpc_error, send_rpc, superseded, timeout_failure, update_leader_hint,
-};
+use super::{FORWARD_TIMEOUT, Idempotency, classify_rpc_error, send_rpc, superseded, timeout_failure};
 use crate::leader::send::{DecodedBundles, send_bundles};
 
 /// Dispatches a bundle immediately.
@@ -185,6 +183,6 @@ async fn call(
         true => None,
         false => outcomes.iter().find_map(|outcome| outcome.as_ref().err()),
     };
-    update_leader_hint(&broker.leaderships, group, leader, failure);
+    broker.leaderships.record_response(group, leader, failure);
     outcomes
 }

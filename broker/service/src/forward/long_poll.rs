@@ -15,7 +15,7 @@ use flotilla_cluster::context::{Broker, Origin, RoutingKey};
 use flotilla_raft_store::leadership::Leadership;
 use tokio::time::Instant;
 
-use super::{FORWARD_TIMEOUT, GroupRequest, any_member, call, rpc_of, send_rpc};
+use super::{FORWARD_TIMEOUT, GroupRequest, call, rpc_of, send_rpc};
 
 /// Forwards a long poll that lasts up to `timeout`.
 pub async fn long_poll_at_owner(
@@ -74,7 +74,7 @@ pub async fn long_poll_at_owner(
                 mark: None,
             };
             let target = leadership.leader.as_deref().map(str::to_owned);
-            let node = target.or_else(|| any_member(broker, group));
+            let node = target.or_else(|| broker.other_member(group));
             let node = node.ok_or(Failure::NotLeader { leader: None })?;
             tokio::select! {
                 answered = call(broker, &node, group_request, true, deadline, None) => answered,

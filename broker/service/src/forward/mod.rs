@@ -31,26 +31,23 @@ use flotilla_api::names;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::send::SendFields;
 use flotilla_base::error::Failure;
-use flotilla_base::peer::{self, CallRequest};
+use flotilla_base::peer::CallRequest;
 use flotilla_cluster::clients::lanes::{LaneError, LaneTicket, SendRoute};
 use flotilla_cluster::context::calls::{ForwardedRequest, PeerCall};
-use flotilla_cluster::context::leader_retry::AttemptTarget;
+pub use flotilla_cluster::context::leader_retry::FORWARD_TIMEOUT;
+use flotilla_cluster::context::leader_retry::{AttemptTarget, classify_rpc_error};
 use flotilla_cluster::context::replies::decode_reply;
 use flotilla_cluster::context::{Broker, Directory, Leaderships, Origin, RoutingKey};
 use flotilla_controller::features::Feature;
 use flotilla_raft_store::leadership::Leadership;
 use flotilla_state::ForwardMark;
 use futures_util::poll;
-use rand::seq::IndexedRandom;
 use tokio::task::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
 use crate::leader;
 
 pub use self::long_poll::long_poll_at_owner;
-
-/// How long a request is held while there is no leader: the clients' 3 s timeout less a margin.
-pub const FORWARD_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// How long to wait for the previous leader's response after a new leader is known.
 const OLD_LEADER_GRACE: Duration = Duration::from_millis(100);
@@ -296,7 +293,7 @@ async fn attempt(
                 call(broker, leader, group_request, false, deadline, ticket).await
             }
             // Also if this node has a replica: it may not have heard from the other replicas yet.
-            _ => match any_member(broker, group) {
+            _ => match broker.other_member(group) {
                 Some(member) => call(broker, &member, group_request, false, deadline, ticket).await,
                 None => Err(Failure::NotLeader { leader: None }),
             },
@@ -312,20 +309,6 @@ async fn attempt(
         () = superseded(&broker.leaderships, group, leadership), if idempotency != Idempotency::Idempotent && !leadership.is_leader => {
             Err(Failure::Unknown("a new leader was elected before the response arrived".to_owned()))
         }
-    }
-}
-
-/// Picks another node with a replica of the Raft group, preferably a live one. That node knows the leader.
-fn any_member(broker: &Broker, raft_group: u16) -> Option<String> {
-    let mut members: Vec<String> = broker.metadata.read(|metadata| {
-        let raft_group = metadata.groups.get(&raft_group)?;
-        Some(raft_group.members.iter().map(|replica| replica.node.clone()).collect())
-    })?;
-    members.retain(|node| *node != broker.node);
-    let live: Vec<&String> = members.iter().filter(|node| broker.peers.is_live(node)).collect();
-    match live.len() {
-        0 => members.choose(&mut rand::rng()).cloned(),
-        _ => live.choose(&mut rand::rng()).map(|node| (*node).clone()),
     }
 }
 
@@ -385,7 +368,7 @@ async fn call(
         .and_then(decode_reply);
     // A follower can serve a pull too.
     if !waits || outcome.is_err() {
-        update_leader_hint(&broker.leaderships, group, node, outcome.as_ref().err());
+        broker.leaderships.record_response(group, node, outcome.as_ref().err());
     }
     outcome
 }
@@ -409,25 +392,4 @@ async fn send_rpc(
     };
     tickets.iter_mut().for_each(|ticket| ticket.mark_dispatched());
     placed?.response().await
-}
-
-/// Classifies an RPC error: not sent, or outcome unknown.
-fn classify_rpc_error(node: &str, error: &io::Error) -> Failure {
-    match peer::surely_not_sent(error) {
-        true => Failure::NotLeader { leader: None },
-        false => Failure::Unknown(format!("RPC to {node} failed: {error}")),
-    }
-}
-
-/// Updates the leader hint of a Raft group from a node's response.
-fn update_leader_hint(leaderships: &Leaderships, raft_group: u16, node: &str, failure: Option<&Failure>) {
-    match failure {
-        Some(Failure::NotLeader { leader: Some(leader) }) if leader != node => {
-            leaderships.reported.hint(raft_group, leader)
-        }
-        // Only the leader returns these.
-        Some(Failure::Moved(_) | Failure::Busy(_)) => {}
-        Some(_) => leaderships.reported.invalidate(raft_group, node),
-        None => leaderships.reported.hint(raft_group, node),
-    }
 }

@@ -1,5 +1,5 @@
 //! Serves requests at the leader of a Raft group, with one module per request family. Requests from this node and from
-//! other nodes arrive only through [`crate::forward`].
+//! other nodes arrive through [`crate::forward`], or as [typed calls](flotilla_cluster::context::leader_call).
 //!
 //! Responses come from the applied state after a ReadIndex, or from the reply to a proposed command. Committed messages
 //! never change, so any replica serves them to its own node's clients.

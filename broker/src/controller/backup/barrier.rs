@@ -11,7 +11,7 @@ use anyhow::Context;
 use flotilla_base::backup::EntryId;
 use flotilla_base::process::fail_point;
 use flotilla_controller::metadata::Metadata;
-use flotilla_tasks::backup::protocol::BackupCall;
+use flotilla_tasks::backup::protocol::calls;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
@@ -42,11 +42,10 @@ pub async fn cut(
     }
     let id = rand::random::<u64>();
     let limit_ms = pause_max.as_millis() as u64;
-    let (pause, resume) = (BackupCall::Pause { id, limit_ms }, BackupCall::Resume { id });
     let (mut pauses, mut resumes) = (Vec::new(), Vec::new());
     for (group, node) in &targets {
-        pauses.push(leaders.call::<()>(node, *group, &pause, CONFIRM_TIMEOUT));
-        resumes.push(leaders.call::<EntryId>(node, *group, &resume, CONFIRM_TIMEOUT));
+        pauses.push(leaders.call(node, *group, calls::Pause { id, limit_ms }, CONFIRM_TIMEOUT));
+        resumes.push(leaders.call(node, *group, calls::Resume { id }, CONFIRM_TIMEOUT));
     }
     let while_paused = async {
         for paused in join_all(pauses).await {

@@ -10,12 +10,12 @@ use anyhow::{Context, anyhow};
 use flotilla_base::peer::{LIVENESS_TIMEOUT, Peers};
 use flotilla_base::process::clock::wall_ms;
 use flotilla_cluster::context::calls::PeerCall;
+use flotilla_cluster::context::envelopes::TextEnvelope;
+use flotilla_cluster::context::leader_call::LeaderCall;
 use flotilla_controller::feed::Feed;
 use flotilla_controller::metadata::RaftGroup;
 use flotilla_controller::timeline::Revision;
 use flotilla_tasks::backup::protocol::BackupCall;
-use serde::de::DeserializeOwned;
-use tokio::sync::watch;
 
 /// The difference from the nodes' clocks at which the local one counts as wrong. Their readings are up to 2 s old.
 const CLOCK_TOLERANCE_MS: u64 = 10_000;
@@ -69,14 +69,14 @@ impl Leaders {
     }
 
     /// Calls the replica on `node`. Fails early if the node stops responding to probes.
-    pub async fn call<T: DeserializeOwned>(
+    pub async fn call<C: LeaderCall<Family = BackupCall>>(
         &self,
         node: &str,
         raft_group: u16,
-        call: &BackupCall,
+        call: C,
         timeout: Duration,
-    ) -> anyhow::Result<T> {
-        let request = serde_json::to_vec(call)?;
+    ) -> anyhow::Result<C::Response> {
+        let request = serde_json::to_vec(&call.into_family())?;
         let call = PeerCall::Backup {
             group: raft_group,
             request: &request,
@@ -87,10 +87,10 @@ impl Leaders {
             response = self.0.call_kind(node, kind, payload, Instant::now() + timeout) => response.map_err(|error| error.to_string()),
             () = self.unresponsive(node) => Err("the node stopped responding".to_owned()),
         };
-        let outcome = response.and_then(|response| {
-            let decoded = serde_json::from_slice::<Result<T, String>>(&response);
-            decoded.unwrap_or_else(|error| Err(format!("malformed response: {error}")))
-        });
+        let response =
+            response.and_then(|reply| TextEnvelope::Json.decode(reply).map_err(|failure| failure.to_string()));
+        let outcome = response
+            .and_then(|body| serde_json::from_slice(&body).map_err(|error| format!("malformed response: {error}")));
         outcome.map_err(|reason| anyhow!("Raft group {} on {node}: {reason}", RaftGroup::name_of(raft_group)))
     }
 

@@ -15,7 +15,7 @@ use anyhow::ensure;
 use flotilla_base::backup::{BackupReader, new_name, point_id};
 use flotilla_base::config::ControllerSettings;
 use flotilla_base::peer::Peers;
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task, TaskError};
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_base::storage::{Bucket, ObjectInfo, TIERED_DIRECTORY, adoption};
 use flotilla_base::tls::peers::PeerTls;
 use flotilla_controller::features::Feature;
@@ -24,10 +24,9 @@ use flotilla_controller::protocol::cluster_id_bytes;
 use flotilla_controller::recovery::RecoverySource;
 use flotilla_controller::timeline::Revision;
 use flotilla_replica::tiers::name::ObjectName;
-use flotilla_tasks::backup::protocol::BackupCall;
+use flotilla_tasks::backup::protocol::calls;
 use futures_util::TryStreamExt;
 use futures_util::future::try_join_all;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
 
@@ -312,7 +311,7 @@ impl TieredSweeper {
                 .iter()
                 .filter_map(|name| Some((name.clone(), *before_recovery.get(name)?)));
             let before_recovery = times.collect();
-            match call_leader(leaders, group, &BackupCall::Unused { names, before_recovery }).await {
+            match call_leader(leaders, group, calls::Unused { names, before_recovery }).await {
                 Ok(names) => unused.extend(names),
                 Err(error) => warn!(error = format!("{error:#}"), "failed to find unused tiered messages"),
             }
@@ -337,7 +336,7 @@ impl TieredSweeper {
     }
 }
 
-async fn call_leader(leaders: &Leaders, group: u16, call: &BackupCall) -> anyhow::Result<Vec<String>> {
+async fn call_leader(leaders: &Leaders, group: u16, call: calls::Unused) -> anyhow::Result<Vec<String>> {
     leaders.call(&leaders.of(group)?, group, call, CALL_TIMEOUT).await
 }
 

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use flotilla_base::backup::{CheckpointRef, ENTRIES, EntryId, STATE, new_name, numbered_name};
+use flotilla_base::backup::{ENTRIES, EntryId, STATE, new_name, numbered_name};
 use flotilla_base::storage::Bucket;
 use flotilla_controller::metadata::RaftGroup;
-use flotilla_tasks::backup::protocol::{BackupCall, CheckpointRequest, EntriesRequest, EntriesResponse};
+use flotilla_tasks::backup::protocol::{CheckpointRequest, EntriesRequest, EntriesResponse, calls};
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
@@ -88,8 +88,10 @@ impl Uploads {
     async fn entries(&self, group: u16, chain: &mut Chain, cut: Option<EntryId>) -> anyhow::Result<(bool, u64)> {
         let (node, name) = (self.leaders.of(group)?, RaftGroup::name_of(group));
         let request: EntriesRequest = chain.begin_upload(new_name(ENTRIES, &name), cut);
-        let call = BackupCall::Entries(request.clone());
-        let response: EntriesResponse = self.leaders.call(&node, group, &call, ENTRIES_TIMEOUT).await?;
+        let call = calls::Entries {
+            request: request.clone(),
+        };
+        let response = self.leaders.call(&node, group, call, ENTRIES_TIMEOUT).await?;
         let (written, applied) = match response {
             EntriesResponse::Uploaded { written, applied } => (written, applied),
             EntriesResponse::Lacks { index } => {
@@ -113,12 +115,13 @@ impl Uploads {
 
     async fn checkpoint(&self, group: u16, chain: &mut Chain) -> anyhow::Result<()> {
         let (node, name) = (self.leaders.of(group)?, RaftGroup::name_of(group));
-        let call = BackupCall::Checkpoint(CheckpointRequest {
+        let request = CheckpointRequest {
             name: new_name(STATE, &name),
             time_ms: self.leaders.now_ms(),
             previous: chain.checkpoint().cloned(),
-        });
-        let checkpoint: CheckpointRef = self.leaders.call(&node, group, &call, CHECKPOINT_TIMEOUT).await?;
+        };
+        let call = calls::Checkpoint { request };
+        let checkpoint = self.leaders.call(&node, group, call, CHECKPOINT_TIMEOUT).await?;
         self.check_shared(&node, &checkpoint.name).await?;
         let (index, bytes) = (checkpoint.applied.index, checkpoint.bytes);
         info!(group = name, node, index, bytes, "uploaded a checkpoint");

@@ -14,12 +14,14 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use bytes::Bytes;
 use flotilla_base::backup::{BackupReader, EntryId};
+use flotilla_base::error::Failure;
 use flotilla_cluster::context::Broker;
+use flotilla_cluster::context::envelopes::TextEnvelope;
+use flotilla_cluster::context::leader_call::LeaderCall;
 use flotilla_controller::features::Feature;
 use flotilla_replica::Replica;
 use futures_util::future::BoxFuture;
-use protocol::{BackupCall, EntriesResponse};
-use serde::Serialize;
+use protocol::{BackupCall, EntriesResponse, calls};
 use uploader::Uploader;
 
 use crate::bucket_proof;
@@ -36,7 +38,7 @@ pub fn serve<'a>(broker: &'a Arc<Broker>, raft_group: u16, request: &'a [u8]) ->
             },
             None => Err(anyhow!("the node has no open replica")),
         };
-        served.unwrap_or_else(|error| encode(&Err::<(), _>(format!("{error:#}"))))
+        TextEnvelope::Json.encode(broker, served.map_err(|error| Failure::refused(format!("{error:#}"))))
     })
 }
 
@@ -49,38 +51,30 @@ async fn serve_on(broker: &Arc<Broker>, replica: &Replica, request: &[u8]) -> an
     Ok(match call {
         BackupCall::Pause { id, limit_ms } => {
             replica.group.pause(id, Duration::from_millis(limit_ms))?;
-            success(())
+            calls::Pause::respond(&())
         }
         BackupCall::Resume { id } => {
             let pause = replica.group.resume(id).context("the replica was not paused")?;
             let seconds = pause.duration.as_secs_f64();
             broker.metrics.backup_pause_seconds.observe(seconds);
-            success(EntryId::from(replica.group.confirm_cut(pause).await?))
+            calls::Resume::respond(&EntryId::from(replica.group.confirm_cut(pause).await?))
         }
         BackupCall::Entries(request) => {
             let response = entries::upload(replica, uploader(&cluster_id), request).await?;
             if matches!(response, EntriesResponse::Uploaded { written: Some(_), .. }) {
                 bucket_proof::confirm_bucket(broker).await?;
             }
-            success(response)
+            calls::Entries::respond(&response)
         }
         BackupCall::Unused { names, before_recovery } => {
             let unused = unused::select(replica, cluster_id, names).await?;
-            success(unused::without_orphans(broker, replica, unused, &before_recovery))
+            calls::Unused::respond(&unused::without_orphans(broker, replica, unused, &before_recovery))
         }
         BackupCall::Checkpoint(request) => {
             let _only_one = broker.replicas.uploads.checkpoint.lock().await;
             bucket_proof::confirm_bucket(broker).await?;
             let reader = BackupReader::new(bucket.clone(), &cluster_id);
-            success(checkpoint::upload(replica, &reader, uploader(&cluster_id), request).await?)
+            calls::Checkpoint::respond(&checkpoint::upload(replica, &reader, uploader(&cluster_id), request).await?)
         }
     })
-}
-
-fn success<T: Serialize>(value: T) -> Bytes {
-    encode(&Ok(value))
-}
-
-fn encode<T: Serialize>(response: &Result<T, String>) -> Bytes {
-    Bytes::from(serde_json::to_vec(response).expect("a response has no map"))
 }

@@ -1,29 +1,32 @@
-//! Defines the calls of the leading controller to the leader of a Raft group. A call is JSON, and so is its response: a
-//! `Result` of the type that is named here, or of an error message.
+//! Defines the calls of the leading controller to the leader of a Raft group. The controller makes them over its own
+//! connections, and retries whole restore points (`broker/src/controller/backup/leaders.rs`).
 
 use std::collections::BTreeMap;
 
 use flotilla_base::backup::{CheckpointRef, EntryId, EntryRun};
+use flotilla_cluster::leader_calls;
 use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum BackupCall {
-    /// Holds back new proposals for at most `limit_ms`. Returns `()`.
-    Pause { id: u64, limit_ms: u64 },
-    /// Ends that pause. Returns the [`EntryId`] of the cut once it is committed.
-    Resume { id: u64 },
-    /// Uploads a few objects of log entries. Returns an [`EntriesResponse`].
-    Entries(EntriesRequest),
-    /// Uploads a checkpoint of the applied state. Returns its [`CheckpointRef`].
-    Checkpoint(CheckpointRequest),
-    /// Returns those of these objects with tiered messages that the Raft group will never read again.
-    Unused {
-        names: Vec<String>,
-        /// Those that may be older than a recovery, with the times of their uploads. Release 0.3.0 ignores this.
-        #[serde(default)]
-        before_recovery: BTreeMap<String, u64>,
-    },
+leader_calls! {
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum BackupCall in mod calls {
+        /// Holds back new proposals for at most `limit_ms`.
+        Pause { id: u64, limit_ms: u64 } => (),
+        /// Ends that pause. Returns the [`EntryId`] of the cut once it is committed.
+        Resume { id: u64 } => EntryId,
+        /// Uploads a few objects of log entries.
+        Entries(EntriesRequest) => EntriesResponse,
+        /// Uploads a checkpoint of the applied state.
+        Checkpoint(CheckpointRequest) => CheckpointRef,
+        /// Returns those of these objects with tiered messages that the Raft group will never read again.
+        Unused {
+            names: Vec<String>,
+            /// Those that may be older than a recovery, with the times of their uploads. Release 0.3.0 ignores this.
+            #[serde(default)]
+            before_recovery: BTreeMap<String, u64>,
+        } => Vec<String>,
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,8 +15,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task, TaskError};
+use flotilla_base::error::Failure;
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::OnReplica;
+use flotilla_cluster::context::RoutingKey;
+use flotilla_cluster::context::leader_call::call_leader;
 use flotilla_cluster::context::{Broker, topic_changes};
 use flotilla_controller::metadata::Metadata;
 use flotilla_controller::state::Command as ControllerCommand;
@@ -27,9 +30,8 @@ use flotilla_store::machine::CompactedSegment;
 use plan::Step;
 pub use source::serve;
 use source::{PASS_BYTES_MAX, PassInput, PassQuery};
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
-use tracing::{info, warn};
+use tracing::info;
 
 use crate::retention::disk_pressure;
 use crate::retention::disk_usage::has_space_for;
@@ -117,9 +119,7 @@ async fn take_step(
         Step::Copy(earlier, offsets) => {
             let (from, to) = (offsets.start, offsets.end);
             let input = match earlier {
-                Some(earlier) => {
-                    source::read_from_group(broker, earlier.group, &query(earlier.generation, offsets)).await?
-                }
+                Some(earlier) => read_from_group(broker, earlier.group, query(earlier.generation, offsets)).await?,
                 None => PassInput {
                     body: Bytes::new(),
                     next: to,
@@ -157,6 +157,17 @@ async fn take_step(
             Ok(input.next > segment.compacted_to && archive(broker, replica, segment, input).await? && has_more)
         }
     }
+}
+
+/// Reads from a sealed segment of another Raft group.
+async fn read_from_group(broker: &Arc<Broker>, raft_group: u16, query: PassQuery) -> io::Result<PassInput> {
+    // Waiting for an election would hold up the other segments of this round.
+    let input = match broker.leaderships.of(raft_group).leader {
+        Some(_) => call_leader(broker, RoutingKey::Group(raft_group), &query).await,
+        None => Err(Failure::NotLeader { leader: None }),
+    };
+    let name = broker.directory.group_name(raft_group);
+    input.map_err(|failure| io::Error::other(format!("failed to read the earlier segment in {name}: {failure}")))
 }
 
 /// Returns whether a pass may have ended at its size limit. Otherwise it is better to let more messages gather, because

@@ -2,21 +2,28 @@
 //!
 //! ```text
 //! request  | topic | topic uid: 8 | queue: 4 | generation: 4 | from: 8 | to: 8 | lag in ms: 8 |
-//! reply    | 0: 1 | next offset: 8 | messages |  or  | 1: 1 | error text |
+//! response | next offset: 8 | messages |
 //! ```
 
 use std::io;
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
+use flotilla_base::error::Failure;
+use flotilla_base::peer::CallKind;
 use flotilla_cluster::context::Broker;
-use flotilla_cluster::context::calls::{self, PeerCall};
+use flotilla_cluster::context::calls::PeerCall;
+use flotilla_cluster::context::envelopes::TextEnvelope;
+use flotilla_cluster::context::leader_call::CallFamily;
+use flotilla_controller::features::Feature;
 use flotilla_replica::Replica;
 use flotilla_replica::entry_reader::{CopyOutcome, EntryReader};
 use flotilla_state::MoveStep;
 use flotilla_state::codec::{Decoder, Encoder, Malformed};
 use futures_util::future::BoxFuture;
+use tokio::time::Instant;
 
 /// Maximum bytes of messages in one pass, unless a single message is larger. This bounds the memory of compaction.
 pub const PASS_BYTES_MAX: usize = 4 << 20;
@@ -45,14 +52,14 @@ pub struct PassInput {
 }
 
 impl PassQuery {
-    fn encode(&self) -> Vec<u8> {
+    fn to_bytes(&self) -> Vec<u8> {
         let (mut out, step) = (Encoder::new(), &self.segment);
         out.text(&step.topic).u64(step.uid).u32(step.queue).u32(step.generation);
         out.i64(self.offsets.start).i64(self.offsets.end).u64(self.lag_ms);
         out.finish()
     }
 
-    fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
+    fn from_bytes(bytes: &[u8]) -> Result<Self, Malformed> {
         let mut from = Decoder::new(bytes);
         let query = Self {
             segment: MoveStep {
@@ -116,59 +123,62 @@ pub async fn read(replica: &Replica, query: &PassQuery) -> io::Result<PassInput>
 
 /// Like [`read`], but fails until the replica has applied the seal. Before that it may lack the last messages, or hold a
 /// value whose tombstone another replica has already removed.
-async fn read_sealed(replica: &Replica, query: &PassQuery) -> io::Result<PassInput> {
-    let step = &query.segment;
-    let segment = replica
-        .state
-        .compacted_segment(&step.topic, step.queue, step.generation);
+async fn read_sealed(replica: &Replica, query: &PassQuery) -> Result<PassInput, Failure> {
+    let (step, state) = (&query.segment, &replica.state);
+    let segment = state.compacted_segment(&step.topic, step.queue, step.generation);
     if !segment.is_some_and(|segment| segment.step == *step && segment.bounds.successor.is_some()) {
-        let reason = format!("{} does not have the sealed segment", replica.name);
-        return Err(io::Error::other(reason));
+        return Err(Failure::refused(format!(
+            "{} does not have the sealed segment",
+            replica.name
+        )));
     }
-    read(replica, query).await
+    read(replica, query).await.map_err(|error| Failure::storage(&error))
 }
 
-/// Reads from a sealed segment of another Raft group.
-pub async fn read_from_group(broker: &Broker, group: u16, query: &PassQuery) -> io::Result<PassInput> {
-    if let Some(replica) = broker.leaderships.led(group) {
-        return read_sealed(&replica, query).await;
+impl CallFamily for PassQuery {
+    type Reply = PassInput;
+    type Error = Failure;
+
+    fn feature(&self) -> Option<Feature> {
+        Some(Feature::Compaction)
     }
-    let name = broker.directory.group_name(group);
-    let failed = |reason: String| io::Error::other(format!("failed to read the earlier segment in {name}: {reason}"));
-    let leader = broker.leaderships.of(group).leader;
-    let leader = leader.ok_or_else(|| failed("the Raft group has no leader".to_owned()))?;
-    let query = query.encode();
-    let call = PeerCall::CompactionPass { group, query: &query };
-    let reply = calls::call_node(broker, &leader, &call, Instant::now() + READ_TIMEOUT).await;
-    let mut reply = reply.map_err(|error| failed(error.to_string()))?;
-    if !matches!(reply.try_get_u8(), Ok(0)) {
-        return Err(failed(String::from_utf8_lossy(&reply).into_owned()));
+
+    fn timeout(&self) -> Duration {
+        READ_TIMEOUT
     }
-    let next = reply.try_get_i64().map_err(|error| failed(error.to_string()))?;
-    Ok(PassInput { body: reply, next })
+
+    fn serve<'a>(
+        &'a self,
+        _: &'a Arc<Broker>,
+        replica: &'a Arc<Replica>,
+        _: Instant,
+    ) -> BoxFuture<'a, Result<PassInput, Failure>> {
+        Box::pin(read_sealed(replica, self))
+    }
+
+    fn encode(&self, _: &Broker, group: u16) -> (CallKind, Bytes) {
+        let query = &self.to_bytes();
+        let call = PeerCall::CompactionPass { group, query };
+        (call.kind(), call.encode())
+    }
+
+    fn decode(reply: Bytes) -> Result<PassInput, Failure> {
+        let mut body = TextEnvelope::Binary.decode(reply)?;
+        let next = body.try_get_i64().map_err(Failure::malformed)?;
+        Ok(PassInput { body, next })
+    }
 }
 
 /// Serves [`PeerCall::CompactionPass`].
 pub fn serve<'a>(broker: &'a Broker, group: u16, query: &'a [u8]) -> BoxFuture<'a, Bytes> {
     Box::pin(async move {
-        let input = match (broker.replicas.get(group), PassQuery::decode(query)) {
+        let input = match (broker.replicas.get(group), PassQuery::from_bytes(query)) {
             (Some(replica), Ok(query)) => read_sealed(&replica, &query).await,
-            (None, _) => Err(io::Error::other(format!("{} has no open replica", broker.node))),
-            (_, Err(_)) => Err(io::Error::other("malformed request")),
+            (None, _) => Err(Failure::Unavailable(format!("{} has no open replica", broker.node))),
+            (_, Err(error)) => Err(Failure::malformed(error)),
         };
-        let mut reply = BytesMut::new();
-        match input {
-            Ok(PassInput { body, next }) => {
-                reply.put_u8(0);
-                reply.put_i64(next);
-                reply.put_slice(&body);
-            }
-            Err(error) => {
-                reply.put_u8(1);
-                reply.put_slice(error.to_string().as_bytes());
-            }
-        }
-        reply.freeze()
+        let response = input.map(|input| [&input.next.to_be_bytes()[..], &input.body].concat().into());
+        TextEnvelope::Binary.encode(broker, response)
     })
 }
 
@@ -188,8 +198,8 @@ mod tests {
             offsets: 4..5,
             lag_ms: 6,
         };
-        let bytes = query.encode();
-        assert_eq!(PassQuery::decode(&bytes), Ok(query));
-        assert_eq!(PassQuery::decode(&bytes[..bytes.len() - 1]), Err(Malformed));
+        let bytes = query.to_bytes();
+        assert_eq!(PassQuery::from_bytes(&bytes), Ok(query));
+        assert_eq!(PassQuery::from_bytes(&bytes[..bytes.len() - 1]), Err(Malformed));
     }
 }

@@ -21,15 +21,13 @@ use std::time::Duration;
 
 use flotilla_base::error::Failure;
 use flotilla_base::peer::controllers::ControllerError;
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task, TaskError};
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_cluster::context::leader_call;
 use flotilla_cluster::context::{Broker, topic_changes};
 use flotilla_controller::link::LinkChange;
 use flotilla_controller::state::Command;
-use flotilla_handlers::link_gate::call_all;
-use flotilla_service::leader::cutover::{CutoverCall, LinkReport};
+use flotilla_service::leader::cutover::{LinkReport, calls};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
 
 /// Queues or consumer groups that a task serves at a time.
 const CONCURRENCY: usize = 16;
@@ -96,9 +94,9 @@ async fn wait_for_link(broker: &Broker) -> Outcome {
 
 /// Collects the state of a link from the leaders of all Raft groups.
 pub async fn report(broker: &Arc<Broker>, link: &str) -> Result<LinkReport, Failure> {
-    let call = CutoverCall::Report { link: link.to_owned() };
+    let call = calls::Report { link: link.to_owned() };
     let mut whole = LinkReport::default();
-    for part in call_all::<LinkReport>(broker, &call).await? {
+    for part in leader_call::call_each(broker, broker.directory.group_numbers(), call).await? {
         whole.promoted.extend(part.promoted);
         whole.groups.extend(part.groups);
     }

@@ -8,12 +8,12 @@ use flotilla_api::remoting::bodies::{ConsumerConnection, ConsumerOffsets};
 use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::error::Failure;
+use flotilla_cluster::context::leader_call;
 use flotilla_cluster::context::{Broker, RoutingKey};
 use flotilla_cluster::links::source::{REQUEST_TIMEOUT, Source, is_flotilla, json, request, success};
 use flotilla_controller::link::{LinkPhase, LinkedTopic, SourceQueue};
-use flotilla_handlers::link_gate;
 use flotilla_handlers::topic_admin::EXACT_FIELD;
-use flotilla_service::leader::cutover::{AllPops, CutoverCall, PopsByQueue, QueueOffset};
+use flotilla_service::leader::cutover::{AllPops, PopsByQueue, QueueOffset, calls};
 use flotilla_state::light;
 use futures_util::future::join_all;
 
@@ -244,13 +244,13 @@ pub(super) async fn store(
     }
     for (owner, offsets) in by_owner {
         for offsets in offsets.chunks(OFFSETS_PER_CALL) {
-            let call = CutoverCall::StoreOffsets {
+            let call = calls::StoreOffsets {
                 group: group.to_owned(),
                 offsets: offsets.to_vec(),
                 as_reset,
                 pops: known.pops_beyond(group, offsets),
             };
-            is_reached &= link_gate::call::<bool>(broker, RoutingKey::Group(owner), &call).await?;
+            is_reached &= leader_call::call(broker, RoutingKey::Group(owner), call).await?;
         }
     }
     Ok(is_reached)

@@ -13,11 +13,11 @@ use flotilla_api::remoting::headers::pop::{AckMessageHeader, INIT_MODE_MIN, PopM
 use flotilla_api::{names, properties};
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::RoutingKey;
+use flotilla_cluster::context::leader_call;
 use flotilla_cluster::links::message::split;
 use flotilla_cluster::links::source::{REQUEST_TIMEOUT, Source, SourceError, is_flotilla};
 use flotilla_controller::link::SourceQueue;
-use flotilla_handlers::link_gate;
-use flotilla_service::leader::cutover::CutoverCall;
+use flotilla_service::leader::cutover::calls;
 use flotilla_service::leader::pop::store_dead_letter;
 use tracing::warn;
 
@@ -148,12 +148,12 @@ async fn redeliver(
         return store_dead_letter(round.broker, group, wire).await;
     };
     let owned = RoutingKey::Queue(topic, original.1);
-    let call = CutoverCall::TakeOver {
+    let call = calls::TakeOver {
         group: group.to_owned(),
         message: original,
         attempts: retry.reconsume_times.max(1).unsigned_abs(),
     };
-    link_gate::call(round.broker, owned, &call).await
+    leader_call::call(round.broker, owned, call).await
 }
 
 /// What acknowledges a popped message at the source.

@@ -4,13 +4,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use flotilla_api::names;
+use flotilla_api::remoting::bodies;
 use flotilla_base::error::Failure;
+use flotilla_cluster::context::{Origin, envelopes};
 use flotilla_cluster::context::{RoutingKey, topic_changes};
 use flotilla_cluster::links::message::SourceMessage;
 use flotilla_cluster::links::source::Pull;
 use flotilla_controller::link::SourceQueue;
 use flotilla_controller::topic::TopicConfig;
-use flotilla_handlers::link_gate;
+use flotilla_service::forward::{self, Idempotency};
 use flotilla_service::leader::cutover::copy_request;
 use flotilla_state::cutover::FIRST_COPY_SOURCE;
 use flotilla_state::key_hash;
@@ -197,7 +199,9 @@ async fn copy_queue(
 /// Returns the next source offset to copy.
 async fn append(round: &LinkRound<'_>, topic: &str, cursor: u16, messages: &[SourceMessage]) -> Result<i64, Failure> {
     let request = copy_request(topic, cursor, messages);
-    link_gate::execute(round.broker, RoutingKey::Queue(topic, 0), &request).await
+    let (key, origin) = (RoutingKey::Queue(topic, 0), Origin::local(round.broker));
+    let response = forward::to_owner(round.broker, key, &request, &origin, Idempotency::Idempotent).await?;
+    Ok(bodies::from_bytes(&envelopes::body_of(response)?)?)
 }
 
 #[cfg(test)]

@@ -6,17 +6,18 @@ use std::time::Duration;
 use flotilla_api::{names, properties};
 use flotilla_base::error::Failure;
 use flotilla_cluster::clients::known_topics::ConsumerGroupQueue;
+use flotilla_cluster::context::leader_call;
 use flotilla_cluster::context::{Broker, Origin};
 use flotilla_cluster::links::source::{Pulled, REQUEST_TIMEOUT, Source, success};
 use flotilla_controller::features::Feature;
 use flotilla_controller::link::{Link, LinkPhase, SourceQueue};
 use flotilla_handlers::{consumer_stats, reset_offset};
-use flotilla_service::leader::cutover::{CutoverCall, sends};
+use flotilla_service::leader::cutover::{calls, sends};
 use flotilla_service::leader::reset_offset::IS_NOTICED;
 use tokio::time::sleep;
 
 use super::round::LinkRound;
-use super::{call_all, offsets, promotion, set_active, try_all};
+use super::{offsets, promotion, set_active, try_all};
 
 /// How long to let a pop by the link finish (`pops.rs`), which advances the offsets at the source.
 const POP_GRACE: Duration = Duration::from_secs(1);
@@ -83,10 +84,8 @@ pub async fn revert(broker: &Arc<Broker>, link: &Link, group: &str) -> Result<Re
 /// Counts the retries of a consumer group here that are waiting or not consumed.
 pub(super) async fn count_retries(broker: &Arc<Broker>, group: &str) -> Result<u64, Failure> {
     let group = group.to_owned();
-    Ok(call_all::<u64>(broker, &CutoverCall::CountRetries { group })
-        .await?
-        .into_iter()
-        .sum())
+    let counts = leader_call::call_each(broker, broker.directory.group_numbers(), calls::CountRetries { group });
+    Ok(counts.await?.into_iter().sum())
 }
 
 async fn commit_all(source: &Source, group: &str, stored: &[SourceOffset]) -> Result<(), Failure> {

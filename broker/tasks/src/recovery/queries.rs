@@ -2,20 +2,27 @@
 //! that are hidden from clients respond too, so that Raft groups can be recovered together.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use flotilla_api::remoting::bodies;
+use flotilla_base::error::Failure;
+use flotilla_base::peer::CallKind;
 use flotilla_cluster::context::Broker;
-use flotilla_cluster::context::calls::{self, PeerCall};
-use flotilla_controller::metadata::{Segment, Topic};
-use flotilla_controller::queue_move::QueueMove;
+use flotilla_cluster::context::RoutingKey;
+use flotilla_cluster::context::calls::PeerCall;
+use flotilla_cluster::context::envelopes::TextEnvelope;
+use flotilla_cluster::context::leader_call::within;
+use flotilla_cluster::context::leader_call::{self, CallFamily, LeaderCall};
+use flotilla_cluster::leader_calls;
+use flotilla_controller::features::Feature;
+use flotilla_controller::metadata::Segment;
 use flotilla_replica::Replica;
 use flotilla_state::{State, message_frame};
 use futures_util::future::BoxFuture;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
-use tokio::time::timeout;
+use tokio::time::Instant;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum bytes of names in a response to [`Query::Consumers`], which must fit in one frame.
@@ -25,28 +32,28 @@ const UNAPPLIED_ENTRIES_MAX: usize = 4_096;
 /// The message model of consumer groups whose offsets the cluster stores.
 const CLUSTERING: u8 = 1;
 
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum Query {
-    /// The store time of the replica's newest message. The only query that needs no leader.
-    LastStoreTime,
-    /// The [`Arrival`] of a move in its target.
-    Arrival {
-        topic: String,
-        uid: u64,
-        queue: u32,
-        generation: u32,
-    },
-    /// The [`Consumers`] that the Raft group knows.
-    Consumers,
-    /// The segments of a queue that the Raft group holds. Requires `Feature::Completeness`.
-    Segments { topic: String, uid: u64, queue: u32 },
+leader_calls! {
+    #[derive(Debug, Serialize, Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    pub enum Query in mod calls {
+        /// The store time of the replica's newest message. The only query that needs no leader.
+        LastStoreTime => Option<i64>,
+        Arrival {
+            topic: String,
+            uid: u64,
+            queue: u32,
+            generation: u32,
+        } => super::Arrival,
+        Consumers => super::Consumers,
+        /// The segments of a queue that the Raft group holds.
+        Segments { topic: String, uid: u64, queue: u32 } => Vec<Segment>,
+    }
 }
 
 /// How far a move has come in its target Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Arrival {
+pub enum Arrival {
     /// The segment is open, and starts at this offset.
     Opened(i64),
     /// The move was cancelled.
@@ -55,84 +62,93 @@ pub(super) enum Arrival {
 }
 
 /// The consumer groups that have an offset in a topic or subscribe to it, by topic.
-pub(super) type Consumers = BTreeMap<String, BTreeSet<String>>;
+pub type Consumers = BTreeMap<String, BTreeSet<String>>;
+
+impl CallFamily for Query {
+    type Reply = Bytes;
+    type Error = Failure;
+
+    const REACHES_HIDDEN: bool = true;
+
+    fn feature(&self) -> Option<Feature> {
+        Some(if matches!(self, Self::Segments { .. }) {
+            Feature::Completeness
+        } else {
+            Feature::Recovery
+        })
+    }
+
+    fn timeout(&self) -> Duration {
+        QUERY_TIMEOUT
+    }
+
+    fn serve<'a>(
+        &'a self,
+        _: &'a Arc<Broker>,
+        replica: &'a Arc<Replica>,
+        _: Instant,
+    ) -> BoxFuture<'a, Result<Bytes, Failure>> {
+        Box::pin(respond(replica, self))
+    }
+
+    fn encode(&self, _: &Broker, group: u16) -> (CallKind, Bytes) {
+        let query = &bodies::to_bytes(self);
+        let call = PeerCall::Recovery { group, query };
+        (call.kind(), call.encode())
+    }
+
+    fn decode(reply: Bytes) -> Result<Bytes, Failure> {
+        TextEnvelope::Json.decode(reply)
+    }
+}
 
 /// Returns the store time of the newest message in a node's replica, if there is one and the node responds.
 pub(super) async fn last_store_time(broker: &Broker, node: &str, raft_group: u16) -> Option<i64> {
-    let time = query_node::<Option<i64>>(broker, node, raft_group, Query::LastStoreTime).await;
-    time.ok().flatten()
-}
-
-pub(super) async fn arrival(broker: &Broker, queue_move: &QueueMove) -> Result<Arrival, String> {
-    let query = Query::Arrival {
-        topic: queue_move.topic.clone(),
-        uid: queue_move.topic_id,
-        queue: queue_move.queue,
-        generation: queue_move.generation,
-    };
-    query_leader(broker, queue_move.to, query).await
-}
-
-pub(super) async fn consumers(broker: &Broker, raft_group: u16) -> Result<Consumers, String> {
-    query_leader(broker, raft_group, Query::Consumers).await
-}
-
-/// Returns the segments of a queue in one Raft group, each with the end that it has now.
-pub(super) async fn segments(
-    broker: &Broker,
-    raft_group: u16,
-    topic: &Topic,
-    queue: u32,
-) -> Result<Vec<Segment>, String> {
-    let (topic, uid) = (topic.config.name.clone(), topic.id);
-    query_leader(broker, raft_group, Query::Segments { topic, uid, queue }).await
-}
-
-async fn query_leader<T: DeserializeOwned>(broker: &Broker, raft_group: u16, query: Query) -> Result<T, String> {
-    let name = broker.directory.group_name(raft_group);
-    let leader = match broker.leaderships.led_even_if_hidden(raft_group) {
-        Some(_) => Some(broker.node.clone()),
-        None => broker.leaderships.of(raft_group).leader.as_deref().map(str::to_owned),
-    };
-    let leader = leader.ok_or_else(|| format!("{name} has no leader"))?;
-    let response = query_node(broker, &leader, raft_group, query).await;
-    response.map_err(|reason| format!("failed to query {name} on {leader}: {reason}"))
-}
-
-async fn query_node<T: DeserializeOwned>(broker: &Broker, node: &str, group: u16, query: Query) -> Result<T, String> {
-    let query = serde_json::to_vec(&query).map_err(|error| error.to_string())?;
-    let response = if node == broker.node {
-        serve(broker, group, &query).await
+    let reply = if node == broker.node {
+        serve(broker, raft_group, &bodies::to_bytes(&Query::LastStoreTime)).await
     } else {
-        let call = PeerCall::Recovery { group, query: &query };
-        let response = calls::call_node(broker, node, &call, Instant::now() + QUERY_TIMEOUT).await;
-        response.map_err(|error| error.to_string())?
+        let (kind, request) = Query::LastStoreTime.encode(broker, raft_group);
+        let deadline = (Instant::now() + QUERY_TIMEOUT).into_std();
+        broker.peers.call_kind(node, kind, request, deadline).await.ok()?
     };
-    serde_json::from_slice::<Result<T, String>>(&response).map_err(|error| error.to_string())?
+    bodies::from_bytes(&Query::decode(reply).ok()?).ok()?
+}
+
+/// Queries the leader of a Raft group.
+pub(super) async fn query<C: LeaderCall<Family = Query>>(
+    broker: &Arc<Broker>,
+    raft_group: u16,
+    query: C,
+) -> Result<C::Response, String> {
+    let response = leader_call::call(broker, RoutingKey::Group(raft_group), query).await;
+    response.map_err(|failure| format!("failed to query {}: {failure}", broker.directory.group_name(raft_group)))
 }
 
 /// Handles [`PeerCall::Recovery`].
 pub fn serve<'a>(broker: &'a Broker, raft_group: u16, query: &'a [u8]) -> BoxFuture<'a, Bytes> {
     Box::pin(async move {
-        let response = respond(broker, raft_group, query).await;
-        serde_json::to_vec(&response).map_or_else(|_| Bytes::new(), Bytes::from)
+        let outcome = match (
+            broker.replicas.get_even_if_hidden(raft_group),
+            bodies::from_bytes(query),
+        ) {
+            (Some(replica), Ok(query)) => respond(&replica, &query).await,
+            (None, _) => Err(Failure::Unavailable(format!("{} has no open replica", broker.node))),
+            (_, Err(error)) => Err(error.into()),
+        };
+        TextEnvelope::Json.encode(broker, outcome)
     })
 }
 
-async fn respond(broker: &Broker, raft_group: u16, query: &[u8]) -> Result<Value, String> {
-    let query: Query = serde_json::from_slice(query).map_err(|error| error.to_string())?;
-    let replica = broker.replicas.get_even_if_hidden(raft_group);
-    let replica = replica.ok_or_else(|| "the replica is not open".to_owned())?;
+async fn respond(replica: &Replica, query: &Query) -> Result<Bytes, Failure> {
     let mut unapplied = None;
     if matches!(query, Query::LastStoreTime) {
-        unapplied = unapplied_store_time(&replica).await;
+        unapplied = unapplied_store_time(replica).await;
     } else {
-        let confirmed = timeout(QUERY_TIMEOUT, replica.group.read_index()).await;
-        let confirmed = confirmed.map_err(|_| "timed out confirming the leadership".to_owned())?;
-        confirmed.map_err(|error| error.to_string())?;
+        let confirmed = async { Ok(replica.group.read_index().await?) };
+        within(Instant::now() + QUERY_TIMEOUT, confirmed).await?;
     }
-    Ok(replica.state.with(|state| match &query {
-        Query::LastStoreTime => json!(newest_store_time(state).max(unapplied)),
+    Ok(replica.state.with(|state| match query {
+        Query::LastStoreTime => calls::LastStoreTime::respond(&newest_store_time(state).max(unapplied)),
         Query::Arrival {
             topic,
             uid,
@@ -146,9 +162,9 @@ async fn respond(broker: &Broker, raft_group: u16, query: &[u8]) -> Result<Value
                 None if intent.is_some_and(|intent| intent.barred >= *generation) => Arrival::Barred,
                 None => Arrival::Pending,
             };
-            json!(arrival)
+            calls::Arrival::respond(&arrival)
         }
-        Query::Consumers => json!(known_consumers(state)),
+        Query::Consumers => calls::Consumers::respond(&known_consumers(state)),
         Query::Segments { topic, uid, queue } => {
             let topic = state.topics.get(topic).filter(|topic| topic.uid == *uid);
             let sealed = topic
@@ -159,11 +175,11 @@ async fn respond(broker: &Broker, raft_group: u16, query: &[u8]) -> Result<Value
                 .chain(topic.and_then(|topic| topic.queue(*queue)))
                 .map(|segment| Segment {
                     generation: segment.generation,
-                    group: raft_group,
+                    group: replica.number,
                     start: segment.start,
                     end: Some(segment.max_offset),
                 });
-            json!(held.collect::<Vec<_>>())
+            calls::Segments::respond(&held.collect::<Vec<_>>())
         }
     }))
 }

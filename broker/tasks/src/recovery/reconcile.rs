@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_base::process::fail_point;
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task, TaskError};
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::OnReplica;
 use flotilla_cluster::context::{Broker, topic_changes};
 use flotilla_controller::features::Feature;
@@ -19,11 +19,10 @@ use flotilla_controller::state::Command as ControllerCommand;
 use flotilla_replica::{Replica, propose};
 use flotilla_state::limits::OFFSETS_PER_COMMAND_MAX;
 use flotilla_state::{Command, OffsetSkip, OffsetUpdate, Reply, State};
-use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use super::queries::{self, Arrival, Consumers};
+use super::queries::{Arrival, Consumers, calls, query};
 use super::segments::{TopicRepair, earlier_segments};
 use crate::queue_moves;
 
@@ -37,7 +36,7 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 pub struct Reconciliation(String);
 
 impl Task<OnReplica> for Reconciliation {
-    const SCHEDULE: Schedule = Schedule::every(ROUND_INTERVAL, "recovery").during_restore().quiet();
+    const SCHEDULE: Schedule = Schedule::every(ROUND_INTERVAL, "recovery").during_restore();
 
     async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
         let OnReplica { broker, replica } = &**scope;
@@ -45,13 +44,14 @@ impl Task<OnReplica> for Reconciliation {
         let Err(reason) = round(broker, replica).await else {
             return Ok(Next::Never);
         };
+        // Not a failure: in a restore, a Raft group waits here for the slowest download.
         if reason != self.0 {
             info!(group = replica.name, reason, "recovery of Raft group is not done yet");
-            self.0.clone_from(&reason);
+            self.0 = reason;
         }
         // The first round usually comes just before the replica has elected itself.
         let _ = timeout(ROUND_INTERVAL, replica.group.leadership_changed(&leadership)).await;
-        Next::NOW.despite([reason])
+        Ok(Next::NOW)
     }
 }
 
@@ -112,7 +112,7 @@ fn with_repair<T>(replica: &Replica, metadata: &Metadata, topic: &Topic, read: i
 
 /// Lists the segments of a compacted queue again from which this Raft group had copied keys that the survivor lacks. Their
 /// own survivors may still hold them, and would otherwise delete them as unlisted.
-async fn relist_segments(broker: &Broker, replica: &Replica, metadata: &Metadata) -> Result<(), String> {
+async fn relist_segments(broker: &Arc<Broker>, replica: &Replica, metadata: &Metadata) -> Result<(), String> {
     let mut relisted = 0;
     for topic in metadata
         .topics
@@ -122,7 +122,8 @@ async fn relist_segments(broker: &Broker, replica: &Replica, metadata: &Metadata
         for (queue, first) in with_repair(replica, metadata, topic, |repair| repair.lacking_keys()) {
             let mut held = Vec::new();
             for raft_group in metadata.groups.keys() {
-                held.extend(queries::segments(broker, *raft_group, topic, queue).await?);
+                let (topic, uid) = (topic.config.name.clone(), topic.id);
+                held.extend(query(broker, *raft_group, calls::Segments { topic, uid, queue }).await?);
             }
             let earlier = earlier_segments(first, held);
             if earlier.is_empty() {
@@ -182,7 +183,13 @@ async fn settle_moves(broker: &Arc<Broker>, replica: &Arc<Replica>, metadata: &M
 async fn settle_move(broker: &Arc<Broker>, replica: &Arc<Replica>, id: u64, known: &QueueMove) -> Result<(), String> {
     let successor = replica.state.moved_to(&known.topic, known.queue);
     let is_sealed = successor.is_some_and(|successor| successor.generation == known.generation);
-    let outcome = match queries::arrival(broker, known).await? {
+    let arrival = calls::Arrival {
+        topic: known.topic.clone(),
+        uid: known.topic_id,
+        queue: known.queue,
+        generation: known.generation,
+    };
+    let outcome = match query(broker, known.to, arrival).await? {
         // Once the move is published, the next round repeats its seal if that was lost.
         Arrival::Opened(start) => MoveOutcome::Opened {
             end_offset: start,
@@ -242,10 +249,10 @@ async fn skip_offsets(replica: &Replica, recovery: &GroupRecovery) -> Result<(),
 
 /// Starts the consumer groups of a topic at the first retained message of each queue in which they have no offset. A
 /// client would otherwise start at the end, and skip what arrived before it connects.
-async fn restore_consumer_offsets(broker: &Broker, replica: &Replica, metadata: &Metadata) -> Result<(), String> {
+async fn restore_consumer_offsets(broker: &Arc<Broker>, replica: &Replica, metadata: &Metadata) -> Result<(), String> {
     let mut consumers = Consumers::new();
     for raft_group in metadata.groups.keys() {
-        for (topic, groups) in queries::consumers(broker, *raft_group).await? {
+        for (topic, groups) in query(broker, *raft_group, calls::Consumers {}).await? {
             consumers.entry(topic).or_default().extend(groups);
         }
     }

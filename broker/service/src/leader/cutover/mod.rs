@@ -9,10 +9,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flotilla_api::names;
 use flotilla_api::remoting::bodies;
+use flotilla_api::remoting::codes::response::SUCCESS;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::error::Failure;
+use flotilla_base::peer::CallKind;
 use flotilla_cluster::context::cutover::{GroupStatus, consumes_at_source};
+use flotilla_cluster::context::envelopes;
+use flotilla_cluster::context::leader_call::within;
+use flotilla_cluster::context::leader_call::{CallFamily, LeaderCall};
 use flotilla_cluster::context::{Broker, RoutingKey};
+use flotilla_cluster::leader_calls;
 use flotilla_cluster::links::message::{self, Destination, SourceMessage};
 use flotilla_controller::features::Feature;
 use flotilla_replica::offset_commits::OffsetCommits;
@@ -23,8 +29,10 @@ use flotilla_state::mirror::DRAIN_SOURCE;
 use flotilla_state::pop::PopQueue;
 use flotilla_state::records::QueueId;
 use flotilla_state::{Command, FrameHead, OffsetUpdate, Reply, State};
+use futures_util::future::BoxFuture;
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::{offset, partial_response};
 
@@ -56,34 +64,35 @@ pub struct AllPops {
     pub groups: BTreeMap<String, PopsByQueue>,
 }
 
-/// A request to the leader of a Raft group. Each can be repeated.
-#[derive(Debug, Serialize, Deserialize)]
-pub enum CutoverCall {
-    /// Tells a consumer group's coordinator that a consumer is waiting.
-    Demand { group: String, topic: String },
-    /// Stores offsets from the source, capped at the mirror's end. Returns whether none had to be capped.
-    StoreOffsets {
-        group: String,
-        offsets: Vec<QueueOffset>,
-        /// Consumers here may hold older offsets.
-        as_reset: bool,
-        /// An entry is used only if its first unacknowledged offset is the queue's consumer offset.
-        /// Release 0.3.0 ignores them.
-        #[serde(default)]
-        pops: PopsByQueue,
-    },
-    /// See [`CutoverStep::TakeOver`].
-    TakeOver {
-        group: String,
-        message: QueueOffset,
-        attempts: u32,
-    },
-    /// Returns the number of a consumer group's retries that are waiting or not consumed yet.
-    CountRetries { group: String },
-    /// Returns the number of delayed messages, half messages and retries that wait for each topic. Needs feature level 4.
-    CountWaiting,
-    /// Returns a [`LinkReport`].
-    Report { link: String },
+leader_calls! {
+    /// A request to the leader of a Raft group. Each can be repeated.
+    #[derive(Debug, Serialize, Deserialize)]
+    pub enum CutoverCall in mod calls {
+        /// Tells a consumer group's coordinator that a consumer is waiting.
+        Demand { group: String, topic: String } => (),
+        /// Stores offsets from the source, capped at the mirror's end. Returns whether none had to be capped.
+        StoreOffsets {
+            group: String,
+            offsets: Vec<QueueOffset>,
+            /// Consumers here may hold older offsets.
+            as_reset: bool,
+            /// An entry is used only if its first unacknowledged offset is the queue's consumer offset.
+            /// Release 0.3.0 ignores them.
+            #[serde(default)]
+            pops: PopsByQueue,
+        } => bool,
+        /// See [`CutoverStep::TakeOver`].
+        TakeOver {
+            group: String,
+            message: QueueOffset,
+            attempts: u32,
+        } => (),
+        /// Returns the number of a consumer group's retries that are waiting or not consumed yet.
+        CountRetries { group: String } => u64,
+        /// Returns the number of delayed messages, half messages and retries that wait for each topic.
+        CountWaiting => BTreeMap<String, usize>,
+        Report { link: String } => LinkReport,
+    }
 }
 
 /// The state of a link in one or more Raft groups.
@@ -104,15 +113,51 @@ pub struct PromotedQueue {
     pub error: Option<String>,
 }
 
+impl CutoverCall {
+    fn request(&self) -> RemotingCommand {
+        RemotingCommand::request(CALL_CODE).with_body(bodies::to_bytes(self))
+    }
+}
+
+impl CallFamily for CutoverCall {
+    type Reply = Bytes;
+    type Error = Failure;
+
+    fn feature(&self) -> Option<Feature> {
+        Some(if matches!(self, Self::CountWaiting) {
+            Feature::Completeness
+        } else {
+            Feature::Links
+        })
+    }
+
+    fn serve<'a>(
+        &'a self,
+        broker: &'a Arc<Broker>,
+        replica: &'a Arc<Replica>,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<Bytes, Failure>> {
+        Box::pin(async move { envelopes::body_of(within(deadline, serve(broker, replica, &self.request())).await?) })
+    }
+
+    fn encode(&self, broker: &Broker, raft_group: u16) -> (CallKind, Bytes) {
+        envelopes::encode_remoting(broker, raft_group, self.request())
+    }
+
+    fn decode(reply: Bytes) -> Result<Bytes, Failure> {
+        envelopes::decode_remoting(reply)
+    }
+}
+
 pub async fn serve(
     broker: &Broker,
     replica: &Arc<Replica>,
     request: &RemotingCommand,
 ) -> Result<RemotingCommand, Failure> {
-    Ok(match bodies::from_bytes::<CutoverCall>(&request.body)? {
+    let body = match bodies::from_bytes::<CutoverCall>(&request.body)? {
         CutoverCall::Demand { group, topic } => {
             broker.cutover.record_demand(&group, &topic);
-            partial_response(request, &())
+            calls::Demand::respond(&())
         }
         CutoverCall::StoreOffsets {
             group,
@@ -121,7 +166,7 @@ pub async fn serve(
             pops,
         } => {
             let is_reached = store_offsets(broker, replica, &group, offsets, &pops, as_reset).await?;
-            partial_response(request, &is_reached)
+            calls::StoreOffsets::respond(&is_reached)
         }
         CutoverCall::TakeOver {
             group,
@@ -136,21 +181,22 @@ pub async fn serve(
             };
             let (uid, _) = open_queue(replica, &topic, queue)?;
             propose_step(replica, &topic, uid, queue, step).await?;
-            partial_response(request, &())
+            calls::TakeOver::respond(&())
         }
         CutoverCall::CountRetries { group } => {
             OffsetCommits::read_barrier(replica).await?;
-            partial_response(request, &replica.state.with(|state| count_retries(state, &group)))
+            calls::CountRetries::respond(&replica.state.with(|state| count_retries(state, &group)))
         }
         CutoverCall::CountWaiting => {
             replica.group.read_index().await?;
-            partial_response(request, &replica.state.with(count_waiting))
+            calls::CountWaiting::respond(&replica.state.with(count_waiting))
         }
         CutoverCall::Report { link } => {
             replica.group.read_index().await?;
-            partial_response(request, &report(broker, replica, &link))
+            calls::Report::respond(&report(broker, replica, &link))
         }
-    })
+    };
+    Ok(RemotingCommand::response(request, SUCCESS).with_body(body))
 }
 
 /// Logs a step for one queue.

@@ -5,12 +5,12 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_base::error::Failure;
+use flotilla_cluster::context::leader_call::call_each;
 use flotilla_state::light;
 use flotilla_store::machine::{LightExtent, LightLookup, LightQuery};
-use futures_util::future::try_join_all;
 
 use super::LedTopic;
-use super::protocol::{Description, LightAction, decode};
+use super::protocol::{Description, InTopic, calls};
 
 /// Maximum consumer groups and subscribers in a description.
 const DESCRIBED_MAX: usize = 1_000;
@@ -31,17 +31,9 @@ pub(super) async fn elsewhere(
     let segments = broker.directory.segments(topic.name, queue);
     let mut groups: BTreeSet<u16> = segments.iter().map(|segment| segment.group).collect();
     groups.remove(&topic.replica.number);
-    let mut calls = Vec::with_capacity(groups.len());
-    for raft_group in groups {
-        let query = query.clone();
-        let request = LightAction::LocalIndex { queue, query }.request(topic.name);
-        calls.push((broker.as_client.to_leader)(broker, raft_group, request));
-    }
-    let mut found = Vec::new();
-    for response in try_join_all(calls).await? {
-        found.extend(decode::<Vec<LightExtent>>(response)?);
-    }
-    Ok(found)
+    let query = query.clone();
+    let parts = call_each(broker, groups, InTopic(topic.name, calls::LocalIndex { queue, query })).await?;
+    Ok(parts.concat())
 }
 
 /// Queries all segments of a queue that is open here. The result is sorted by name.

@@ -10,17 +10,26 @@ mod subscribe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use flotilla_api::remoting::bodies;
+use flotilla_api::remoting::codes::response::SUCCESS;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::error::Failure;
+use flotilla_base::peer::CallKind;
 use flotilla_cluster::clients::light::SessionKey;
 use flotilla_cluster::context::Broker;
+use flotilla_cluster::context::envelopes;
+use flotilla_cluster::context::leader_call::within;
+use flotilla_cluster::context::leader_call::{CallFamily, LeaderCall};
+use flotilla_controller::features::Feature;
 use flotilla_replica::Replica;
 use flotilla_replica::offset_commits::OffsetCommits;
 use flotilla_state::OffsetUpdate;
-use protocol::{LightAction, LightRequest};
+use futures_util::future::BoxFuture;
+use protocol::{LightAction, LightRequest, calls};
+use tokio::time::Instant;
 
-use super::{offset, partial_response};
+use super::offset;
 
 /// A lite topic at one of its leaders.
 #[derive(Clone, Copy)]
@@ -51,6 +60,36 @@ impl<'a> LedTopic<'a> {
     }
 }
 
+impl CallFamily for LightRequest {
+    type Reply = Bytes;
+    type Error = Failure;
+
+    fn feature(&self) -> Option<Feature> {
+        Some(Feature::LightQueues)
+    }
+
+    fn is_idempotent(&self) -> bool {
+        !matches!(self.action, LightAction::Pop { .. } | LightAction::Commit { .. })
+    }
+
+    fn serve<'a>(
+        &'a self,
+        broker: &'a Arc<Broker>,
+        replica: &'a Arc<Replica>,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<Bytes, Failure>> {
+        Box::pin(async move { envelopes::body_of(within(deadline, serve(broker, replica, &self.request())).await?) })
+    }
+
+    fn encode(&self, broker: &Broker, raft_group: u16) -> (CallKind, Bytes) {
+        envelopes::encode_remoting(broker, raft_group, self.request())
+    }
+
+    fn decode(reply: Bytes) -> Result<Bytes, Failure> {
+        envelopes::decode_remoting(reply)
+    }
+}
+
 /// Serves a [`LightRequest`].
 pub async fn serve(
     broker: &Arc<Broker>,
@@ -72,41 +111,39 @@ pub async fn serve(
         queues: queues.ok_or_else(|| Failure::Unavailable(format!("topic {name} is not in this Raft group yet")))?,
     };
     let sessions = &broker.clients.light_sessions;
-    Ok(match action {
-        LightAction::Subscribe(change) => partial_response(request, &subscribe::subscribe(topic, &change).await?),
+    let body = match action {
+        LightAction::Subscribe(change) => calls::Subscribe::respond(&subscribe::subscribe(topic, &change).await?),
         LightAction::Recheck { group, is_urgent } => {
             match is_urgent {
                 true => sessions.recheck(replica.number, &name, Some(&group)),
                 false => sessions.open(topic.session_key(&group, None))?.recheck(false),
             }
-            partial_response(request, &())
+            calls::Recheck::respond(&())
         }
-        LightAction::Pop { consumer, limits } => receive::pop(topic, &consumer, limits, request).await?,
+        LightAction::Pop { consumer, limits } => return receive::pop(topic, &consumer, limits, request).await,
         LightAction::Wait { consumer, timeout_ms } => {
             let is_ready = receive::wait(topic, &consumer, Duration::from_millis(timeout_ms)).await?;
-            partial_response(request, &is_ready)
+            calls::Wait::respond(&is_ready)
         }
         LightAction::LocalIndex { queue, query } => {
-            partial_response(request, &index::local(topic, queue, query).await?)
+            calls::LocalIndex::respond(&index::local(topic, queue, query).await?)
         }
-        LightAction::Index { queue, query } => partial_response(request, &index::whole(topic, queue, query).await?),
+        LightAction::Index { queue, query } => calls::Index::respond(&index::whole(topic, queue, query).await?),
         LightAction::Lags { queue, group, names } => {
-            partial_response(request, &index::lags(topic, queue, &group, &names).await?)
+            calls::Lags::respond(&index::lags(topic, queue, &group, &names).await?)
         }
-        LightAction::Describe { queue, name } => {
-            partial_response(request, &index::describe(topic, queue, &name).await?)
-        }
+        LightAction::Describe { queue, name } => calls::Describe::respond(&index::describe(topic, queue, &name).await?),
         LightAction::ClientNames { group, client_id } => {
             let session = sessions.get(topic.session_key(&group, Some(&client_id)));
             let names: Option<Vec<String>> =
                 session.map(|session| session.names().iter().map(ToString::to_string).collect());
-            partial_response(request, &names)
+            calls::ClientNames::respond(&names)
         }
         LightAction::Offset { queue, scoped_group } => {
             OffsetCommits::read_barrier(replica).await?;
             let stored = replica.state.consumer_offset(&scoped_group, &name, queue);
             topic.check_open(queue)?;
-            partial_response(request, &stored)
+            calls::Offset::respond(&stored)
         }
         LightAction::Commit {
             queue,
@@ -121,7 +158,8 @@ pub async fn serve(
                 offset,
             };
             OffsetCommits::commit(replica, update, !request.is_one_way()).await?;
-            partial_response(request, &())
+            calls::Commit::respond(&())
         }
-    })
+    };
+    Ok(RemotingCommand::response(request, SUCCESS).with_body(body))
 }

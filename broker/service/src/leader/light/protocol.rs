@@ -4,12 +4,11 @@
 use std::collections::BTreeSet;
 
 use flotilla_api::remoting::bodies;
-use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_base::error::Failure;
 use flotilla_cluster::clients::light::SetChange;
+use flotilla_cluster::context::leader_call::LeaderCall;
+use flotilla_cluster::leader_calls;
 use flotilla_store::machine::{LightExtent, LightQuery};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// The request code. The router does not serve it, so clients cannot send it.
@@ -22,44 +21,45 @@ pub struct LightRequest {
     pub action: LightAction,
 }
 
-/// What a leader is to do. Each variant names its response. `group` is a consumer group.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum LightAction {
-    /// Changes a client's names: the client id and name of each exclusive subscription that was lost or refused.
-    Subscribe(Subscribe),
-    /// Makes a consumer group's subscribers check all their names: nothing. Unless `is_urgent`, this only renews the
-    /// session of a consumer group that subscribes to all names, and may be put off.
-    Recheck { group: String, is_urgent: bool },
-    /// Delivers messages.
-    Pop { consumer: Consumer, limits: PopLimits },
-    /// Waits for a message: whether there may be one.
-    Wait { consumer: Consumer, timeout_ms: u64 },
-    /// Queries the index of the Raft group's own segments: a list of [`LightExtent`].
-    LocalIndex { queue: u32, query: LightQuery },
-    /// Like `LocalIndex`, for all segments of a queue that is open here.
-    Index { queue: u32, query: LightQuery },
-    /// Counts what a consumer group has not acknowledged in these light queues: a list of names and counts.
-    Lags {
-        queue: u32,
-        group: String,
-        names: Vec<String>,
-    },
-    /// Returns a [`Description`].
-    Describe { queue: u32, name: String },
-    /// Returns the names that a client subscribes to here, if it has a session.
-    ClientNames { group: String, client_id: String },
-    /// Returns the consumer offset of a scoped group, if it has one.
-    Offset { queue: u32, scoped_group: String },
-    /// Stores the consumer offset of a scoped group: nothing.
-    Commit {
-        queue: u32,
-        scoped_group: String,
-        offset: i64,
-    },
+leader_calls! {
+    /// What a leader is to do. `group` is a consumer group.
+    #[derive(Clone, Debug, Serialize, Deserialize)]
+    pub enum LightAction in mod calls {
+        /// Changes a client's names. Returns the client id and name of each exclusive subscription that was lost or refused.
+        Subscribe(Subscription) => Vec<(String, String)>,
+        /// Makes a consumer group's subscribers check all their names. Unless `is_urgent`, this only renews the
+        /// session of a consumer group that subscribes to all names, and may be put off.
+        Recheck { group: String, is_urgent: bool } => (),
+        /// Delivers messages, with the response of POP_MESSAGE.
+        Pop { consumer: Consumer, limits: PopLimits } => (),
+        /// Waits for a message. Returns whether there may be one.
+        Wait { consumer: Consumer, timeout_ms: u64 } => bool,
+        /// Queries the index of the Raft group's own segments.
+        LocalIndex { queue: u32, query: LightQuery } => Vec<LightExtent>,
+        /// Like `LocalIndex`, for all segments of a queue that is open here.
+        Index { queue: u32, query: LightQuery } => Vec<LightExtent>,
+        /// Counts what a consumer group has not acknowledged in these light queues, by name.
+        Lags {
+            queue: u32,
+            group: String,
+            names: Vec<String>,
+        } => Vec<(String, u64)>,
+        Describe { queue: u32, name: String } => Description,
+        /// Returns the names that a client subscribes to here, if it has a session.
+        ClientNames { group: String, client_id: String } => Option<Vec<String>>,
+        /// Returns the consumer offset of a scoped group, if it has one.
+        Offset { queue: u32, scoped_group: String } => Option<i64>,
+        /// Stores the consumer offset of a scoped group.
+        Commit {
+            queue: u32,
+            scoped_group: String,
+            offset: i64,
+        } => (),
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Subscribe {
+pub struct Subscription {
     pub group: String,
     pub client_id: String,
     pub change: SetChange,
@@ -131,21 +131,29 @@ pub struct Description {
     pub subscribers: Vec<(String, String)>,
 }
 
-impl LightAction {
-    /// Builds the request for this action in a topic.
-    pub fn request(self, topic: &str) -> RemotingCommand {
-        let request = LightRequest {
-            topic: topic.to_owned(),
-            action: self,
-        };
-        RemotingCommand::request(CODE).with_body(bodies::to_bytes(&request))
+/// An action in the topic with this name.
+#[derive(Clone, Debug)]
+pub struct InTopic<'a, A>(pub &'a str, pub A);
+
+impl<A: LeaderCall<Family = LightAction>> LeaderCall for InTopic<'_, A> {
+    type Family = LightRequest;
+    type Response = A::Response;
+
+    fn into_family(self) -> LightRequest {
+        let (topic, action) = (self.0.to_owned(), self.1.into_family());
+        LightRequest { topic, action }
     }
 }
 
-/// Decodes a JSON response.
-pub fn decode<T: DeserializeOwned>(response: RemotingCommand) -> Result<T, Failure> {
-    match response.code {
-        response::SUCCESS => Ok(bodies::from_bytes(&response.body)?),
-        code => Err(Failure::with_code(code, response.remark.unwrap_or_default())),
+impl<A: LeaderCall<Family = LightAction>> InTopic<'_, A> {
+    /// Builds the remoting request, for an action that is forwarded like a client's pop, long poll or commit.
+    pub fn request(self) -> RemotingCommand {
+        self.into_family().request()
+    }
+}
+
+impl LightRequest {
+    pub(super) fn request(&self) -> RemotingCommand {
+        RemotingCommand::request(CODE).with_body(bodies::to_bytes(self))
     }
 }

@@ -11,7 +11,7 @@ use flotilla_replica::propose;
 use flotilla_state::{Command, OffsetUpdate, light};
 use flotilla_store::machine::LightLookup;
 
-use super::protocol::{Start, Subscribe};
+use super::protocol::{Start, Subscription};
 use super::{LedTopic, index};
 use crate::leader::offset;
 
@@ -69,8 +69,8 @@ impl<'a> Scope<'a> {
 }
 
 /// Applies a change. Returns the client id and name of each exclusive subscription that was lost or refused.
-pub(super) async fn subscribe(topic: LedTopic<'_>, wanted: &Subscribe) -> Result<Vec<(String, String)>, Failure> {
-    let Subscribe {
+pub(super) async fn subscribe(topic: LedTopic<'_>, wanted: &Subscription) -> Result<Vec<(String, String)>, Failure> {
+    let Subscription {
         group,
         client_id,
         change,
