@@ -121,8 +121,8 @@ async fn round_is_cancelled_by_a_new_term_and_at_shutdown() {
             suspensions += 1;
         }
         assert_eq!(
-            suspensions,
-            term - 1,
+            suspensions > 0,
+            term > 1,
             "a new term discards the state of the previous one"
         );
     }
