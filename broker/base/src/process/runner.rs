@@ -102,9 +102,11 @@ impl Schedule {
         }
     }
 
-    /// Like [`Self::every`], for a task that runs only when the metadata has changed.
+    /// Like [`Self::every`], for a task that runs only when the metadata has changed, and a second after a failed round.
     pub const fn on_metadata_change(name: &'static str) -> Self {
-        Self::every(Duration::MAX, name).and_on_metadata_change()
+        Self::every(Duration::MAX, name)
+            .and_on_metadata_change()
+            .backoff(Duration::from_secs(1))
     }
 
     pub const fn and_on_metadata_change(mut self) -> Self {
