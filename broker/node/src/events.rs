@@ -14,7 +14,6 @@ use flotilla_cluster::clients::connection_table::ConnectionTable;
 use flotilla_cluster::clients::light::LightSessions;
 use flotilla_cluster::clients::long_poll::ParkedPulls;
 use flotilla_cluster::clients::pop_waits::PopWaits;
-use flotilla_cluster::clients::totals::MessageType;
 use flotilla_cluster::clients::traffic::TrafficStats;
 use flotilla_cluster::context::Broker;
 use flotilla_controller::features::Feature;
@@ -62,7 +61,7 @@ impl NodeEvents {
                 .filter_map(|(slot, _)| frames.slice(usize::from(*slot)));
             for message in frames.filter_map(entry_reader::message) {
                 let stored = peek_properties(message).unwrap_or_default();
-                messages.push((MessageType::of(stored), message.len()));
+                messages.push((crate::message_type::of(stored), message.len()));
                 if let Some(consumer_group) = dead_letters_of {
                     let origin = properties::get(stored, properties::DLQ_ORIGIN_TOPIC).unwrap_or(&batch.topic);
                     self.counters.record_dead_letter(consumer_group, origin, now);

@@ -18,6 +18,7 @@ pub mod events;
 mod history;
 mod last_time;
 mod listeners;
+mod message_type;
 mod metadata_report;
 mod peer_calls;
 mod peer_handler;

@@ -1,7 +1,6 @@
 //! Defines the totals that `traffic.rs` keeps beside its recent traffic, in the shape of RocketMQ's metrics.
 
 use flotilla_api::message::records;
-use flotilla_api::properties;
 
 /// Inclusive upper bounds of the buckets of `rocketmq_message_size`, in bytes.
 pub const SIZE_BOUNDS: Bounds = [1 << 10, 4 << 10, 512 << 10, 1 << 20, 2 << 20, 4 << 20];
@@ -68,28 +67,6 @@ pub enum MessageType {
 }
 
 impl MessageType {
-    /// Classifies a stored message. Delayed and committed messages keep the properties that made them wait.
-    pub fn of(stored_properties: &str) -> Self {
-        // The leader runs this for every message, so it parses only the pairs whose first letters can match.
-        let bytes = stored_properties.as_bytes();
-        let separators = memchr::memchr_iter(properties::PAIR_SEPARATOR as u8, bytes);
-        let starts = [0].into_iter().chain(separators.map(|at| at + 1));
-        let starts = starts.filter(|at| matches!(bytes[*at..], [b'_' | b'D', ..] | [b'T', b'I' | b'R', ..]));
-        // One pair at a time: the iterator skips malformed pairs, so on the whole rest it would take quadratic time.
-        let pairs = starts.filter_map(|at| stored_properties[at..].split(properties::PAIR_SEPARATOR).next());
-        let pairs = pairs.flat_map(properties::iter);
-        let types = pairs.filter_map(|(name, value)| match name {
-            properties::TRANSACTION_PREPARED if value.eq_ignore_ascii_case("true") => Some(Self::Transaction),
-            properties::SHARDING_KEY => Some(Self::Fifo),
-            properties::DELAY
-            | properties::TIMER_DELAY_SEC
-            | properties::TIMER_DELAY_MS
-            | properties::TIMER_DELIVER_MS => Some(Self::Delay),
-            _ => None,
-        });
-        types.min().unwrap_or(Self::Normal)
-    }
-
     pub fn label(self) -> &'static str {
         match self {
             Self::Transaction => "transaction",
@@ -141,19 +118,5 @@ mod tests {
             sizes.observe(&SIZE_BOUNDS, bytes);
         }
         assert_eq!((sizes.buckets, sizes.count()), ([2, 1, 0, 0, 0, 0, 1], 4));
-    }
-
-    #[test]
-    fn message_type_matches_rocketmq_classification() {
-        let label = |pairs: &[(&str, &str)]| MessageType::of(&properties::encode(pairs.iter().copied())).label();
-        let (delay, key) = (("TIMER_DELAY_MS", "5"), ("__SHARDINGKEY", "k"));
-        assert_eq!(label(&[("TAGS", "DELAY"), ("TRAN_MSG", "false")]), "normal");
-        for name in ["DELAY", "TIMER_DELAY_SEC", "TIMER_DELAY_MS", "TIMER_DELIVER_MS"] {
-            assert_eq!(label(&[("TAGS", "a"), (name, "5")]), "delay", "{name}");
-        }
-        assert_eq!(label(&[delay, key]), "fifo");
-        assert_eq!(label(&[delay, key, ("TRAN_MSG", "true")]), "transaction");
-        let malformed = "D\u{2}".repeat(1 << 18) + "DELAY\u{1}3";
-        assert_eq!(MessageType::of(&malformed), MessageType::Delay);
     }
 }
