@@ -5,7 +5,7 @@ use axum::response::{IntoResponse, Response};
 use flotilla_api::http::{Outcome, Problem as Document};
 use flotilla_base::error::Failure;
 use flotilla_base::peer::controllers::ControllerError;
-use flotilla_cluster::context::leader_call::CallError;
+use flotilla_cluster::context::leader_retry::CallError;
 use flotilla_cluster::context::topic_rules::SettingsRefused;
 use flotilla_raft_store::error::{ProposeError, ReadError};
 use flotilla_state::Refusal;

@@ -268,31 +268,11 @@ impl<'a> PeerCall<'a> {
                 out.put_u64(*version);
                 out.put_slice(topic.as_bytes());
             }
-            Self::Step { group, step } => {
-                out.put_u8(kind::STEP);
-                out.put_u16(*group);
-                out.put_slice(step);
-            }
-            Self::RelayedStep { group, step } => {
-                out.put_u8(kind::RELAYED_STEP);
-                out.put_u16(*group);
-                out.put_slice(step);
-            }
-            Self::StatePage { group, request } => {
-                out.put_u8(kind::STATE_PAGE);
-                out.put_u16(*group);
-                out.put_slice(request);
-            }
-            Self::Recovery { group, query } => {
-                out.put_u8(kind::RECOVERY);
-                out.put_u16(*group);
-                out.put_slice(query);
-            }
-            Self::CompactionPass { group, query } => {
-                out.put_u8(kind::COMPACTION_PASS);
-                out.put_u16(*group);
-                out.put_slice(query);
-            }
+            Self::Step { group, step } => put_for_group(&mut out, kind::STEP, *group, step),
+            Self::RelayedStep { group, step } => put_for_group(&mut out, kind::RELAYED_STEP, *group, step),
+            Self::StatePage { group, request } => put_for_group(&mut out, kind::STATE_PAGE, *group, request),
+            Self::Recovery { group, query } => put_for_group(&mut out, kind::RECOVERY, *group, query),
+            Self::CompactionPass { group, query } => put_for_group(&mut out, kind::COMPACTION_PASS, *group, query),
             Self::CheckStorage { marker } => {
                 out.put_u8(kind::CHECK_STORAGE);
                 out.put_slice(marker.as_bytes());
@@ -305,11 +285,7 @@ impl<'a> PeerCall<'a> {
             }
             Self::PullOffsets => out.put_u8(kind::PULL_OFFSETS),
             Self::PendingUploads => out.put_u8(kind::PENDING_UPLOADS),
-            Self::Backup { group, request } => {
-                out.put_u8(kind::BACKUP);
-                out.put_u16(*group);
-                out.put_slice(request);
-            }
+            Self::Backup { group, request } => put_for_group(&mut out, kind::BACKUP, *group, request),
             Self::Metadata { since } => {
                 out.put_u8(kind::METADATA);
                 out.put_u64(*since);
@@ -440,6 +416,13 @@ impl<'a> PeerCall<'a> {
             _ => return None,
         })
     }
+}
+
+/// Writes a call whose payload is for one Raft group, and is encoded by the caller.
+fn put_for_group(out: &mut BytesMut, kind: u8, group: u16, payload: &[u8]) {
+    out.put_u8(kind);
+    out.put_u16(group);
+    out.put_slice(payload);
 }
 
 impl<'a> ForwardedRequest<'a> {

@@ -21,7 +21,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use super::leader_retry::{AttemptTarget, FORWARD_TIMEOUT, LeaderRetry, classify_rpc_error};
+use super::leader_retry::{CallError, FORWARD_TIMEOUT, LeaderRetry, classify_rpc_error};
 use super::{Broker, RoutingKey};
 
 /// A request to the leader of a Raft group.
@@ -110,17 +110,6 @@ pub trait CallFamily: Send + Sync {
     fn decode(reply: Bytes) -> Result<Self::Reply, Self::Error>;
 }
 
-pub trait CallError: From<Failure> + Send {
-    /// Returns the failure that is retried under the same conditions.
-    fn as_failure(&self) -> Failure;
-}
-
-impl CallError for Failure {
-    fn as_failure(&self) -> Failure {
-        self.clone()
-    }
-}
-
 /// Makes a call to the leader that owns `key`, and parses its response.
 pub async fn call<C>(broker: &Arc<Broker>, key: RoutingKey<'_>, call: C) -> Result<C::Response, Failure>
 where
@@ -159,28 +148,14 @@ pub fn call_leader<'a, F: CallFamily>(
             return Err(Failure::refused(reason).into());
         }
         let retry = LeaderRetry::until(Instant::now() + call.timeout());
-        let mut retry = if F::FAILS_FAST {
+        let retry = if F::FAILS_FAST {
             retry
         } else {
             retry.without_fail_fast()
         };
-        loop {
-            let group = broker.directory.owner(key).ok_or(Failure::NotLeader { leader: None })?;
-            let leadership = &broker.leaderships.of(group);
-            let error = match attempt(broker, group, leadership, call, retry.deadline()).await {
-                Ok(reply) => return Ok(reply),
-                Err(error) => error,
-            };
-            // An operator's write has a long timeout, and its Raft group may have been removed meanwhile.
-            if !call.is_idempotent() && broker.metadata.read(|metadata| !metadata.groups.contains_key(&group)) {
-                return Err(error);
-            }
-            let target = AttemptTarget { group, leadership };
-            match retry.after_failure(broker, key, target, &error.as_failure(), call.is_idempotent()) {
-                Some(next) => retry.wait(broker, next).await,
-                None => return Err(error),
-            }
-        }
+        let deadline = retry.deadline();
+        let once = |group, leadership| async move { attempt(broker, group, &leadership, call, deadline).await };
+        retry.run_call(broker, key, call.is_idempotent(), once).await
     })
 }
 

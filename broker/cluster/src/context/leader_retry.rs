@@ -50,6 +50,18 @@ pub struct AttemptTarget<'a> {
     pub leadership: &'a Leadership,
 }
 
+/// The error of an attempt.
+pub trait CallError: From<Failure> + Send {
+    /// Returns the failure that is retried under the same conditions.
+    fn as_failure(&self) -> Failure;
+}
+
+impl CallError for Failure {
+    fn as_failure(&self) -> Failure {
+        self.clone()
+    }
+}
+
 /// Classifies an RPC error: not sent, or outcome unknown.
 pub fn classify_rpc_error(node: &str, error: &io::Error) -> Failure {
     match peer::surely_not_sent(error) {
@@ -128,26 +140,38 @@ impl LeaderRetry {
 
     /// Runs the idempotent `attempt` until it succeeds or retries end. Sends have their own loop, because they must
     /// stay in order (`flotilla_service::forward`).
-    pub async fn run<T, F: Future<Output = Result<T, Failure>>>(
+    pub fn run<T, F: Future<Output = Result<T, Failure>>>(
+        self,
+        broker: &Broker,
+        key: RoutingKey<'_>,
+        attempt: impl FnMut(u16, Leadership) -> F,
+    ) -> impl Future<Output = Result<T, Failure>> {
+        self.run_call(broker, key, true, attempt)
+    }
+
+    /// Like [`Self::run`], for any error type, and for an `attempt` that may not be idempotent.
+    pub(super) async fn run_call<T, E: CallError, F: Future<Output = Result<T, E>>>(
         mut self,
         broker: &Broker,
         key: RoutingKey<'_>,
+        idempotent: bool,
         mut attempt: impl FnMut(u16, Leadership) -> F,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, E> {
         loop {
             let group = broker.directory.owner(key).ok_or(Failure::NotLeader { leader: None })?;
-            let leadership = broker.leaderships.of(group);
-            let failure = match attempt(group, leadership.clone()).await {
+            let leadership = &broker.leaderships.of(group);
+            let error = match attempt(group, leadership.clone()).await {
                 Ok(response) => return Ok(response),
-                Err(failure) => failure,
+                Err(error) => error,
             };
-            let target = AttemptTarget {
-                group,
-                leadership: &leadership,
-            };
-            match self.after_failure(broker, key, target, &failure, true) {
+            // An operator's write has a long timeout, and its Raft group may have been removed meanwhile.
+            if !idempotent && broker.metadata.read(|metadata| !metadata.groups.contains_key(&group)) {
+                return Err(error);
+            }
+            let target = AttemptTarget { group, leadership };
+            match self.after_failure(broker, key, target, &error.as_failure(), idempotent) {
                 Some(next) => self.wait(broker, next).await,
-                None => return Err(failure),
+                None => return Err(error),
             }
         }
     }
