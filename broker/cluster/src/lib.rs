@@ -4,3 +4,4 @@ pub mod access;
 pub mod clients;
 pub mod context;
 pub mod links;
+mod rate_window;

@@ -6,16 +6,17 @@
 //!
 //! Invariant: a request costs a few relaxed atomics, and a lock is taken once per interval.
 
-use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::rate_window::RateWindow;
+
 /// Length of a sampling interval.
-const INTERVAL_SECONDS: u64 = 10;
+const INTERVAL_SECONDS: i64 = 10;
 /// The windows over which rates are computed, in seconds.
-const SPANS: [u64; 3] = [10, 60, 600];
+const SPANS: [i64; 3] = [10, 60, 600];
 /// Intervals kept: the longest window, the interval before it, and the current one.
 const INTERVALS_MAX: usize = 62;
 const DAY: Duration = Duration::from_secs(86_400);
@@ -24,6 +25,9 @@ const DAY: Duration = Duration::from_secs(86_400);
 const BUCKET_BOUNDS_MS: [u64; 12] = [1, 10, 50, 100, 200, 500, 1_000, 2_000, 3_000, 4_000, 5_000, 10_000];
 /// Finer buckets, four per power of two of microseconds.
 const FINE_BUCKETS: usize = 4 * 32;
+
+/// The totals at the start of each interval, in seconds since the process started.
+type Intervals = RateWindow<Totals, INTERVAL_SECONDS, INTERVALS_MAX>;
 
 /// Counters since the process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,7 +46,7 @@ pub struct Totals {
 pub struct RuntimeStats {
     begun: Instant,
     /// Start of the next interval, in seconds after `begun`.
-    next_at: AtomicU64,
+    next_at: AtomicI64,
     samples: Mutex<Samples>,
     missed: AtomicU64,
     failed: AtomicU64,
@@ -54,7 +58,7 @@ pub struct RuntimeStats {
 
 #[derive(Debug)]
 struct Samples {
-    intervals: VecDeque<(u64, Totals)>,
+    intervals: Intervals,
     midnight: Instant,
     this_morning: Totals,
     yesterday_morning: Totals,
@@ -106,11 +110,13 @@ impl SendHistogram {
 impl RuntimeStats {
     /// Starts collecting at `now`, whose Unix time is `now_ms`.
     pub fn new(now: Instant, now_ms: i64) -> Self {
+        let mut intervals = Intervals::default();
+        *intervals.bucket_at(0) = Totals::default();
         Self {
             begun: now,
-            next_at: AtomicU64::new(INTERVAL_SECONDS),
+            next_at: AtomicI64::new(INTERVAL_SECONDS),
             samples: Mutex::new(Samples {
-                intervals: VecDeque::from([(0, Totals::default())]),
+                intervals,
                 midnight: now + until_midnight(now_ms),
                 this_morning: Totals::default(),
                 yesterday_morning: Totals::default(),
@@ -125,29 +131,23 @@ impl RuntimeStats {
 
     /// Samples the totals if a new interval has begun. Call it before counting a request.
     pub fn sample(&self, totals: impl FnOnce() -> Totals, now: Instant) {
-        let second = now.saturating_duration_since(self.begun).as_secs();
+        let second = now.saturating_duration_since(self.begun).as_secs() as i64;
         if second < self.next_at.load(Ordering::Relaxed) {
             return;
         }
         let mut samples = self.samples.lock();
-        let (interval, totals) = (second / INTERVAL_SECONDS, totals());
-        let Some(last) = samples
-            .intervals
-            .back()
-            .map(|(number, _)| *number)
-            .filter(|last| *last < interval)
-        else {
+        let (start, totals) = (Intervals::start_of(second), totals());
+        // Another thread may have sampled while this one waited for the lock.
+        let last = self.next_at.load(Ordering::Relaxed) - INTERVAL_SECONDS;
+        if start <= last {
             return;
-        };
-        samples.intervals.push_back((interval, totals));
-        if samples.intervals.len() > INTERVALS_MAX {
-            samples.intervals.pop_front();
         }
-        self.next_at.store((interval + 1) * INTERVAL_SECONDS, Ordering::Relaxed);
-        let minute = |interval: u64| interval * INTERVAL_SECONDS / 60;
-        match minute(interval) - minute(last) {
+        *samples.intervals.bucket_at(start) = totals;
+        self.next_at.store(start + INTERVAL_SECONDS, Ordering::Relaxed);
+        let minute = start / 60;
+        match minute - last / 60 {
             0 => {}
-            1 => self.sends[minute(interval) as usize % 2].clear(),
+            1 => self.sends[minute as usize % 2].clear(),
             _ => self.sends.iter().for_each(SendHistogram::clear),
         }
         if now >= samples.midnight {
@@ -200,7 +200,7 @@ impl RuntimeStats {
         let fine = (0..FINE_BUCKETS).map(|bucket| both(&|times| times.fine[bucket].load(Ordering::Relaxed)));
         let fine: Vec<u64> = fine.collect();
         RuntimeSnapshot {
-            rates: SPANS.map(|span| samples.rates(span, totals, uptime.as_secs())),
+            rates: SPANS.map(|span| samples.rates(span, totals, uptime.as_secs() as i64)),
             this_morning: samples.this_morning,
             yesterday_morning: samples.yesterday_morning,
             send_buckets: std::array::from_fn(|bucket| both(&|times| times.buckets[bucket].load(Ordering::Relaxed))),
@@ -214,12 +214,15 @@ impl RuntimeStats {
 }
 
 impl Samples {
-    fn rates(&self, span: u64, totals: Totals, second: u64) -> [f64; 4] {
-        let first = (second / INTERVAL_SECONDS).saturating_sub(span / INTERVAL_SECONDS);
-        let before = self.intervals.iter().find(|(number, _)| *number >= first);
+    fn rates(&self, span: i64, totals: Totals, second: i64) -> [f64; 4] {
+        let first = (Intervals::start_of(second) - span).max(0);
+        let before = self
+            .intervals
+            .starting_in(first..=i64::MAX)
+            .min_by_key(|(start, _)| *start);
         // Without a sample there has been no request in the window.
         let before = before.map_or(totals, |(_, before)| *before);
-        let seconds = (second + 1 - first * INTERVAL_SECONDS) as f64;
+        let seconds = (second + 1 - first) as f64;
         let rate = |of: fn(Totals) -> u64| of(totals).saturating_sub(of(before)) as f64 / seconds;
         [
             rate(|totals| totals.stored),

@@ -17,37 +17,19 @@ use parking_lot::Mutex;
 
 pub use super::totals::TrafficAmount;
 use super::totals::{DeliveryTotals, MessageType, TRANSACTION_BOUNDS, TopicTotals};
+use crate::rate_window::RateWindow;
 
 /// Maximum topics, and pairs of consumer group and topic, that have their own counter.
 pub const COUNTED_MAX: usize = 40_000;
 /// How often a full table is scanned for idle counters.
-const EVICTION_INTERVAL_SECONDS: u64 = 60;
+const EVICTION_INTERVAL_SECONDS: i64 = 60;
 /// Counters read per lock acquisition. This blocks sends for a few microseconds.
 const COUNTERS_PER_LOCK: usize = 64;
 
-const MINUTE: SlidingWindow = SlidingWindow::new(10, 6);
-const HOUR: SlidingWindow = SlidingWindow::new(600, 6);
-const DAY: SlidingWindow = SlidingWindow::new(3_600, 24);
-
-/// A time window that ends now, divided into buckets that expire one by one.
-#[derive(Clone, Copy, Debug)]
-struct SlidingWindow {
-    bucket_seconds: u64,
-    buckets: usize,
-}
-
-impl SlidingWindow {
-    const fn new(bucket_seconds: u64, buckets: usize) -> Self {
-        Self {
-            bucket_seconds,
-            buckets,
-        }
-    }
-
-    const fn seconds(self) -> u64 {
-        self.bucket_seconds * self.buckets as u64
-    }
-}
+// In seconds since the start.
+type LastMinute = RateWindow<TrafficAmount, 10, 6>;
+type LastHour = RateWindow<TrafficAmount, 600, 6>;
+type LastDay = RateWindow<TrafficAmount, 3_600, 24>;
 
 /// Incoming and outgoing traffic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -96,91 +78,67 @@ pub struct RecentTraffic {
     pub day: WindowTotal,
 }
 
-#[derive(Clone, Debug)]
-struct BucketRing<const BUCKETS: usize> {
-    window: SlidingWindow,
-    /// Each bucket's number since the start, and its traffic.
-    buckets: [(u64, TrafficAmount); BUCKETS],
-}
-
-impl<const BUCKETS: usize> BucketRing<BUCKETS> {
-    fn new(window: SlidingWindow) -> Self {
-        Self {
-            window,
-            buckets: [(0, TrafficAmount::default()); BUCKETS],
-        }
-    }
-
-    fn add(&mut self, second: u64, amount: TrafficAmount) {
-        let bucket = second / self.window.bucket_seconds;
-        let slot = &mut self.buckets[bucket as usize % self.window.buckets];
-        if slot.0 != bucket {
-            *slot = (bucket, TrafficAmount::default());
-        }
-        slot.1.add(amount);
-    }
-
-    fn total(&self, second: u64, since: u64) -> WindowTotal {
-        let bucket = second / self.window.bucket_seconds;
-        let oldest = (bucket + 1).saturating_sub(self.window.buckets as u64);
-        let mut all = TrafficAmount::default();
-        let recent = self.buckets.iter();
-        recent
-            .filter(|(number, _)| (oldest..=bucket).contains(number))
-            .for_each(|(_, amount)| all.add(*amount));
-        let begun = (oldest * self.window.bucket_seconds).max(since);
-        WindowTotal {
-            amount: all,
-            seconds: (second + 1 - begun.min(second)).min(self.window.seconds()) as f64,
-        }
+impl WindowTotal {
+    /// Sums up the window that ends at `second`, for a counter that was created at `since`.
+    fn of<const BUCKET_SECONDS: i64, const BUCKETS: usize>(
+        window: &RateWindow<TrafficAmount, BUCKET_SECONDS, BUCKETS>,
+        second: i64,
+        since: i64,
+    ) -> Self {
+        let covered = RateWindow::<TrafficAmount, BUCKET_SECONDS, BUCKETS>::ending_at(second);
+        let begun = since.clamp(*covered.start(), second);
+        let mut amount = TrafficAmount::default();
+        window.starting_in(covered).for_each(|(_, bucket)| amount.add(*bucket));
+        let seconds = (second + 1 - begun) as f64;
+        Self { amount, seconds }
     }
 }
 
 #[derive(Clone, Debug)]
 struct TrafficCounter<T = ()> {
     totals: T,
-    since: u64,
+    since: i64,
     /// The second of the last change, also to `totals`.
-    used_at: u64,
+    used_at: i64,
     /// Traffic since the last delta was taken.
     delta: TrafficAmount,
-    minute: BucketRing<{ MINUTE.buckets }>,
-    hour: BucketRing<{ HOUR.buckets }>,
-    day: BucketRing<{ DAY.buckets }>,
+    minute: LastMinute,
+    hour: LastHour,
+    day: LastDay,
 }
 
 impl<T: Default> TrafficCounter<T> {
-    fn new(second: u64) -> Self {
+    fn new(second: i64) -> Self {
         Self {
             totals: T::default(),
             since: second,
             used_at: second,
             delta: TrafficAmount::default(),
-            minute: BucketRing::new(MINUTE),
-            hour: BucketRing::new(HOUR),
-            day: BucketRing::new(DAY),
+            minute: LastMinute::default(),
+            hour: LastHour::default(),
+            day: LastDay::default(),
         }
     }
 
     /// Adds traffic. Returns true if it is the first since the last delta was taken.
-    fn add(&mut self, second: u64, amount: TrafficAmount) -> bool {
+    fn add(&mut self, second: i64, amount: TrafficAmount) -> bool {
         let is_first = self.delta == TrafficAmount::default();
         self.delta.add(amount);
-        self.minute.add(second, amount);
-        self.hour.add(second, amount);
-        self.day.add(second, amount);
+        self.minute.bucket_at(second).add(amount);
+        self.hour.bucket_at(second).add(amount);
+        self.day.bucket_at(second).add(amount);
         is_first
     }
 
-    fn was_used(&self, window: SlidingWindow, second: u64) -> bool {
-        second < self.used_at + window.seconds()
+    fn was_used(&self, within_seconds: i64, second: i64) -> bool {
+        second < self.used_at + within_seconds
     }
 
-    fn recent(&self, second: u64) -> RecentTraffic {
+    fn recent(&self, second: i64) -> RecentTraffic {
         RecentTraffic {
-            minute: self.minute.total(second, self.since),
-            hour: self.hour.total(second, self.since),
-            day: self.day.total(second, self.since),
+            minute: WindowTotal::of(&self.minute, second, self.since),
+            hour: WindowTotal::of(&self.hour, second, self.since),
+            day: WindowTotal::of(&self.day, second, self.since),
         }
     }
 }
@@ -206,7 +164,7 @@ struct CounterTables {
     outgoing: Pairs,
     sent_back: Pairs,
     counted: usize,
-    evicted_at: u64,
+    evicted_at: i64,
     /// Topics with incoming traffic since the last delta.
     changed_in: Vec<String>,
     /// Pairs of topic and consumer group with outgoing traffic since the last delta.
@@ -218,13 +176,14 @@ struct CounterTables {
 
 impl CounterTables {
     /// Makes room for one more counter, if possible.
-    fn reserve_counter(&mut self, second: u64) -> Option<()> {
+    fn reserve_counter(&mut self, second: i64) -> Option<()> {
         if self.counted >= COUNTED_MAX && second >= self.evicted_at + EVICTION_INTERVAL_SECONDS {
             self.evicted_at = second;
-            self.incoming.retain(|_, counter| counter.was_used(DAY, second));
+            self.incoming
+                .retain(|_, counter| counter.was_used(LastDay::LENGTH, second));
             for pairs in [&mut self.outgoing, &mut self.sent_back] {
                 pairs.retain(|_, groups| {
-                    groups.retain(|_, counter| counter.was_used(DAY, second));
+                    groups.retain(|_, counter| counter.was_used(LastDay::LENGTH, second));
                     !groups.is_empty()
                 });
             }
@@ -245,7 +204,7 @@ impl CounterTables {
     fn update_topic<R>(
         &mut self,
         topic: &str,
-        second: u64,
+        second: i64,
         change: impl FnOnce(&mut TrafficCounter<TopicTotals>) -> R,
     ) -> Option<R> {
         if let Some(counter) = self.incoming.get_mut(topic) {
@@ -263,7 +222,7 @@ impl CounterTables {
         &mut self,
         pairs: impl Fn(&mut Self) -> &mut Pairs,
         (topic, consumer_group): (&str, &str),
-        second: u64,
+        second: i64,
         change: impl FnOnce(&mut TrafficCounter<DeliveryTotals>) -> R,
     ) -> Option<R> {
         let known = pairs(self).get_mut(topic);
@@ -308,8 +267,8 @@ impl TrafficStats {
         }
     }
 
-    fn second(&self, now: Instant) -> u64 {
-        now.saturating_duration_since(self.begun).as_secs()
+    fn second(&self, now: Instant) -> i64 {
+        now.saturating_duration_since(self.begun).as_secs() as i64
     }
 
     /// Records messages stored in a topic, each with its type and stored size.
@@ -410,7 +369,9 @@ impl TrafficStats {
             for pairs in [&mut tables.outgoing, &mut tables.sent_back] {
                 let Some(groups) = pairs.get_mut(&topic) else { continue };
                 let before = groups.len();
-                groups.retain(|group, counter| exists && (has_group(group) || counter.was_used(MINUTE, second)));
+                groups.retain(|group, counter| {
+                    exists && (has_group(group) || counter.was_used(LastMinute::LENGTH, second))
+                });
                 tables.counted -= before - groups.len();
                 if groups.is_empty() {
                     pairs.remove(&topic);

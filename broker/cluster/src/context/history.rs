@@ -7,7 +7,7 @@
 //! dropped.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
 use std::sync::Arc;
 
@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 
 use super::lags::QueueLag;
 use crate::clients::traffic::{TrafficDelta, TrafficFlow};
+use crate::rate_window::RateWindow;
 
 /// Milliseconds per minute.
 pub const MINUTE_MS: i64 = 60_000;
@@ -131,8 +132,6 @@ impl LagSnapshot {
 
 #[derive(Debug, Default)]
 struct BucketStats {
-    /// Buckets since the Unix epoch.
-    number: i64,
     all: TrafficFlow,
     leads: u64,
     disk: Option<(u64, u64)>,
@@ -145,9 +144,9 @@ struct BucketStats {
 
 impl BucketStats {
     /// Returns this bucket's statistics for `scope`. Those of a consumer group are filled in later from `lags`.
-    fn report(&self, scope: HistoryScope<'_>, bucket_ms: i64) -> HistoryMinute {
+    fn report(&self, scope: HistoryScope<'_>, start_ms: i64) -> HistoryMinute {
         let base = HistoryMinute {
-            at: self.number * bucket_ms,
+            at: start_ms,
             nodes: 1,
             ..HistoryMinute::default()
         };
@@ -198,39 +197,30 @@ fn keep_greatest<K: Eq + Hash, V>(table: &mut HashMap<K, V>, max: usize, value: 
 /// The statistics of this node, at two resolutions.
 #[derive(Debug, Default)]
 pub struct History {
-    minutes: Mutex<BucketLog<MINUTE_MS, MINUTES_MAX>>,
+    minutes: Mutex<BucketLog<MINUTE_MS, { MINUTES_MAX as usize + 1 }>>,
     /// Has no consumer lag, which is sampled only once a minute.
-    recent: Mutex<BucketLog<RECENT_BUCKET_MS, RECENT_BUCKETS_MAX>>,
+    recent: Mutex<BucketLog<RECENT_BUCKET_MS, { RECENT_BUCKETS_MAX as usize + 1 }>>,
 }
 
-/// The last `BUCKETS_MAX` buckets of `BUCKET_MS` milliseconds each.
+/// `BUCKETS` buckets of `BUCKET_MS` milliseconds each. The last one is ahead of the clock, which may be set back a little.
 #[derive(Debug, Default)]
-struct BucketLog<const BUCKET_MS: i64, const BUCKETS_MAX: i64> {
-    /// Oldest first.
-    buckets: VecDeque<BucketStats>,
+struct BucketLog<const BUCKET_MS: i64, const BUCKETS: usize> {
+    /// Boxed, so that the hundreds of buckets are not moved over the stack at startup.
+    buckets: RateWindow<Box<BucketStats>, BUCKET_MS, BUCKETS>,
     sampled_ms: Option<i64>,
 }
 
-impl<const BUCKET_MS: i64, const BUCKETS_MAX: i64> BucketLog<BUCKET_MS, BUCKETS_MAX> {
+impl<const BUCKET_MS: i64, const BUCKETS: usize> BucketLog<BUCKET_MS, BUCKETS> {
     fn bucket_at(&mut self, at_ms: i64) -> &mut BucketStats {
-        let number = at_ms.div_euclid(BUCKET_MS);
         // Buckets far in the future come from a clock that was ahead.
-        let kept = number - BUCKETS_MAX + 1..=number + 1;
-        self.buckets.retain(|bucket| kept.contains(&bucket.number));
-        let index = self.buckets.binary_search_by_key(&number, |bucket| bucket.number);
-        let index = index.unwrap_or_else(|index| {
-            for bucket in &mut self.buckets {
+        self.buckets.expire(at_ms + BUCKET_MS);
+        if self.buckets.get(at_ms).is_none() {
+            for bucket in self.buckets.values_mut() {
                 let messages = |flow: &TrafficFlow| flow.incoming.messages + flow.outgoing.messages;
                 bucket.is_truncated |= keep_greatest(&mut bucket.topics, HISTORY_TOPICS_MAX, messages);
             }
-            let bucket = BucketStats {
-                number,
-                ..BucketStats::default()
-            };
-            self.buckets.insert(index, bucket);
-            index
-        });
-        &mut self.buckets[index]
+        }
+        self.buckets.bucket_at(at_ms)
     }
 
     fn add(&mut self, sample: &NodeSample, now_ms: i64) {
@@ -246,10 +236,11 @@ impl<const BUCKET_MS: i64, const BUCKETS_MAX: i64> BucketLog<BUCKET_MS, BUCKETS_
         }
     }
 
-    fn since(&self, since_ms: i64) -> impl Iterator<Item = &BucketStats> {
-        self.buckets
-            .iter()
-            .filter(move |bucket| bucket.number * BUCKET_MS >= since_ms)
+    /// Returns the buckets that began at `since_ms` or later with their starts, oldest first.
+    fn since(&self, since_ms: i64) -> impl Iterator<Item = (i64, &BucketStats)> {
+        let mut buckets: Vec<_> = self.buckets.starting_in(since_ms..=i64::MAX).collect();
+        buckets.sort_unstable_by_key(|(start_ms, _)| *start_ms);
+        buckets.into_iter().map(|(start_ms, bucket)| (start_ms, &**bucket))
     }
 }
 
@@ -272,7 +263,7 @@ impl History {
         let log = self.minutes.lock();
         let minutes: Vec<(HistoryMinute, Option<Arc<LagSnapshot>>)> = log
             .since(since_ms)
-            .map(|minute| (minute.report(scope, MINUTE_MS), minute.lags.clone()))
+            .map(|(start_ms, minute)| (minute.report(scope, start_ms), minute.lags.clone()))
             .collect();
         drop(log);
         // Outside the lock, because there can be many queues.
@@ -287,7 +278,9 @@ impl History {
     pub fn query_recent(&self, scope: HistoryScope<'_>, since_ms: i64) -> Vec<HistoryMinute> {
         let log = self.recent.lock();
         let buckets = log.since(since_ms);
-        buckets.map(|bucket| bucket.report(scope, RECENT_BUCKET_MS)).collect()
+        buckets
+            .map(|(start_ms, bucket)| bucket.report(scope, start_ms))
+            .collect()
     }
 }
 
@@ -421,7 +414,7 @@ mod tests {
         // Nobody knows whether the dropped topic had any.
         assert_eq!((told("t0"), told("t1"), told("other")), (None, Some(2), None));
         let kept = history.minutes.lock();
-        assert_eq!(kept.buckets[0].topics.len(), HISTORY_TOPICS_MAX);
+        assert_eq!(kept.buckets.get(BEGUN).unwrap().topics.len(), HISTORY_TOPICS_MAX);
     }
 
     #[test]
@@ -476,7 +469,7 @@ mod tests {
         assert_eq!((last.lag, last.queues.len()), (Some(3 * 801), 0), "only the sum");
         assert_eq!((told(0).nodes, told(0).lag), (0, None), "it went");
         let kept = history.minutes.lock();
-        let queues = kept.buckets[0].lags.as_ref().map(|lags| lags.queues);
+        let queues = kept.buckets.get(BEGUN).unwrap().lags.as_ref().map(|lags| lags.queues);
         assert_eq!(queues, Some(HISTORY_QUEUES_MAX / 3 * 3));
     }
 }
