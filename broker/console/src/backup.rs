@@ -6,14 +6,13 @@ use flotilla_api::http::{
     Backup, BackupQuery, Items, Recovery, RecoveryState, Restore, RestoreState, Storage, StorageState,
 };
 use flotilla_cluster::context::Broker;
-use flotilla_http::problem::Problem;
 use flotilla_http::response::ReadResult;
 use flotilla_http::{backups, recovery, restore, storage};
 use maud::{Markup, html};
 
 use super::actions::{self, FinishRestore, TakeBackup};
 use super::humanize::{count, size, timestamp};
-use super::layout::{Page, problem_body};
+use super::layout::{Page, PageResult, problem_body};
 use super::links;
 use super::list::table;
 use super::text::text;
@@ -21,7 +20,7 @@ use super::text::text;
 /// Number of restore points shown. Each costs a request to the bucket.
 const POINTS_MAX: u32 = 20;
 
-pub async fn show(broker: Arc<Broker>, (): ()) -> Result<ReadResult<Page>, Problem> {
+pub async fn show(broker: Arc<Broker>, (): ()) -> PageResult {
     let restore = restore::status(&broker);
     let recovery = broker.metadata.read(recovery::latest);
     let storage = storage::storage(&broker).await.ok().map(|read| read.value);

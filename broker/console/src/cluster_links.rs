@@ -6,20 +6,16 @@ use flotilla_api::http::{Link, LinkSide, LinkTopic, LinkTopicState};
 use flotilla_cluster::context::Broker;
 use flotilla_http::input::QueryParams;
 use flotilla_http::links as api;
-use flotilla_http::problem::Problem;
 use flotilla_http::response::ReadResult;
 use maud::{Markup, html};
 
 use super::humanize::{count, duration};
-use super::layout::Page;
+use super::layout::{Page, PageResult};
 use super::links;
 use super::list::{ListQuery, ROWS_MAX, table};
 use super::text::text;
 
-pub async fn show(
-    broker: Arc<Broker>,
-    QueryParams(query): QueryParams<ListQuery>,
-) -> Result<ReadResult<Page>, Problem> {
+pub async fn show(broker: Arc<Broker>, QueryParams(query): QueryParams<ListQuery>) -> PageResult {
     let all = api::list(&broker).await;
     let body = html! {
         @if all.is_empty() {

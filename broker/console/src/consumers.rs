@@ -7,15 +7,13 @@ use flotilla_api::http::{ConsumerGroup, ConsumerGroupPath, ConsumerQueue};
 use flotilla_cluster::context::Broker;
 use flotilla_http::consumer_groups;
 use flotilla_http::input::{PathParams, QueryParams};
-use flotilla_http::problem::Problem;
-use flotilla_http::response::ReadResult;
 use maud::{Markup, html};
 
 use super::actions::{self, LimitDelivery, ResetOffsets};
 use super::history_charts::TimeRange;
 use super::humanize::{count, span};
 use super::labels::delivery_limit;
-use super::layout::Page;
+use super::layout::{Page, PageResult};
 use super::links;
 use super::list::{self, ListQuery, ROWS_MAX};
 use super::text::text;
@@ -24,10 +22,7 @@ use super::{history_charts, page_url};
 /// Maximum number of members shown.
 const MEMBERS_MAX: usize = 100;
 
-pub async fn list(
-    broker: Arc<Broker>,
-    QueryParams(query): QueryParams<ListQuery>,
-) -> Result<ReadResult<Page>, Problem> {
+pub async fn list(broker: Arc<Broker>, QueryParams(query): QueryParams<ListQuery>) -> PageResult {
     let found = consumer_groups::page(&broker, &query.find, query.from, ROWS_MAX).await;
     Ok(found.map(|(groups, all)| {
         let body = html! {
@@ -74,7 +69,7 @@ pub async fn one(
         PathParams<ConsumerGroupPath>,
         (QueryParams<ListQuery>, QueryParams<TimeRange>),
     ),
-) -> Result<ReadResult<Page>, Problem> {
+) -> PageResult {
     let (group, last_hour) = tokio::join!(
         consumer_groups::with_light_queues(&broker, &name),
         history_charts::consumer_group(&broker, &name, reach)

@@ -115,10 +115,7 @@ async fn copies(
         stale,
     }) = messages::find(broker, query).await
     else {
-        return ReadResult {
-            value: None,
-            stale: true,
-        };
+        return ReadResult::stale(None);
     };
     let newest = found.items.first();
     let value = newest.map(|newest| (found.items.len(), newest.message_id.clone()));

@@ -6,12 +6,10 @@ use flotilla_api::http::{ConsumerGroupPath, DeadLetter, DeadLetterPlace, DeadLet
 use flotilla_cluster::context::Broker;
 use flotilla_http::dead_letters;
 use flotilla_http::input::{PathParams, QueryParams};
-use flotilla_http::problem::Problem;
-use flotilla_http::response::ReadResult;
 use maud::html;
 
 use super::actions::{self, ResendDeadLetters};
-use super::layout::Page;
+use super::layout::{Page, PageResult};
 use super::links;
 use super::messages;
 
@@ -24,7 +22,7 @@ pub async fn list(
         PathParams<ConsumerGroupPath>,
         QueryParams<DeadLetterPlace>,
     ),
-) -> Result<ReadResult<Page>, Problem> {
+) -> PageResult {
     let query = DeadLetterQuery {
         queue: Some(position.queue),
         offset: Some(position.offset),
@@ -62,9 +60,6 @@ pub async fn list(
                 }
             }
         };
-        Page {
-            is_live: false,
-            ..Page::live(links::CONSUMERS, format!("Dead letters of {name}"), body)
-        }
+        Page::fixed(links::CONSUMERS, format!("Dead letters of {name}"), body)
     }))
 }

@@ -5,23 +5,18 @@ use std::sync::Arc;
 use flotilla_api::http::{Member, RaftGroup, RaftGroupPath, Role};
 use flotilla_cluster::context::Broker;
 use flotilla_http::input::{PathParams, QueryParams};
-use flotilla_http::problem::Problem;
 use flotilla_http::raft_groups;
-use flotilla_http::response::ReadResult;
 use maud::{Markup, html};
 
 use super::actions::{self, Drain, ReopenGroup, TransferLeadership};
 use super::humanize::{count, size, timestamp};
-use super::labels::role;
-use super::layout::Page;
+use super::labels::{leader, role};
+use super::layout::{Page, PageResult};
 use super::links;
 use super::list::{ListQuery, table};
 use super::text::text;
 
-pub async fn list(
-    broker: Arc<Broker>,
-    QueryParams(query): QueryParams<ListQuery>,
-) -> Result<ReadResult<Page>, Problem> {
+pub async fn list(broker: Arc<Broker>, QueryParams(query): QueryParams<ListQuery>) -> PageResult {
     let groups = raft_groups::all_groups(&broker).await;
     Ok(groups.map(|groups| {
         let (groups, all) = query.rows(groups, |group| &group.name);
@@ -43,10 +38,6 @@ pub async fn list(
         };
         Page::live(links::RAFT_GROUPS, "Raft groups", body)
     }))
-}
-
-fn leader(leader: Option<&str>) -> Markup {
-    html! { @match leader { Some(node) => (text(node)), None => span.state.broken { "none" } } }
 }
 
 fn row(group: &RaftGroup) -> Markup {
@@ -72,10 +63,7 @@ fn row(group: &RaftGroup) -> Markup {
     }
 }
 
-pub async fn one(
-    broker: Arc<Broker>,
-    PathParams(RaftGroupPath { group }): PathParams<RaftGroupPath>,
-) -> Result<ReadResult<Page>, Problem> {
+pub async fn one(broker: Arc<Broker>, PathParams(RaftGroupPath { group }): PathParams<RaftGroupPath>) -> PageResult {
     let group = raft_groups::group(&broker, &group).await?;
     Ok(group.map(|group| {
         let state = match &group {

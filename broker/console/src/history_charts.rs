@@ -135,22 +135,18 @@ impl<'a> ChartData<'a> {
 
     /// Renders the chart of messages in and out.
     fn messages(&self) -> Markup {
-        let (incoming, outgoing) = (
-            |minute: &HistoryMinute| minute.messages_in,
-            |minute: &HistoryMinute| minute.messages_out,
-        );
+        let incoming = self.rates(|minute| minute.messages_in);
+        let outgoing = self.rates(|minute| minute.messages_out);
         let titles = ["Messages per minute", "Messages per second"];
-        self.throughput_chart(titles, Unit::Count, [self.rates(incoming), self.rates(outgoing)])
+        self.throughput_chart(titles, Unit::Count, [incoming, outgoing])
     }
 
     /// Renders the chart of bytes in and out.
     fn bytes(&self) -> Markup {
-        let (incoming, outgoing) = (
-            |minute: &HistoryMinute| minute.bytes_in,
-            |minute: &HistoryMinute| minute.bytes_out,
-        );
+        let incoming = self.rates(|minute| minute.bytes_in);
+        let outgoing = self.rates(|minute| minute.bytes_out);
         let titles = ["Bytes per minute", "Bytes per second"];
-        self.throughput_chart(titles, Unit::Bytes, [self.rates(incoming), self.rates(outgoing)])
+        self.throughput_chart(titles, Unit::Bytes, [incoming, outgoing])
     }
 
     fn throughput_chart(

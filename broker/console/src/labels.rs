@@ -1,8 +1,6 @@
 //! Provides display labels for rules, replica roles, topic types, retention times and delivery limits.
 
-use flotilla_api::http::Role;
-use flotilla_api::http::TopicType;
-use flotilla_api::http::{Decision, DeliveryLimits, Rule};
+use flotilla_api::http::{Decision, DeliveryLimits, Role, Rule, TopicType};
 use flotilla_base::config::parse_duration;
 use maud::{Markup, html};
 
@@ -68,6 +66,11 @@ pub fn delivery_limit(limits: DeliveryLimits) -> String {
         (None, Some(bytes)) => format!("{bytes} bytes per second"),
         (Some(messages), Some(bytes)) => format!("{messages} messages and {bytes} bytes per second"),
     }
+}
+
+/// Renders the node that leads a Raft group.
+pub fn leader(leader: Option<&str>) -> Markup {
+    html! { @match leader { Some(node) => (text(node)), None => span.state.broken { "none" } } }
 }
 
 /// Returns the label of a replica's role.

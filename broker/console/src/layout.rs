@@ -58,10 +58,21 @@ impl Page {
             status: StatusCode::OK,
         }
     }
+
+    /// Creates a page that changes only when it is reloaded.
+    pub fn fixed(area: &'static str, title: impl Into<String>, body: Markup) -> Self {
+        Self {
+            is_live: false,
+            ..Self::live(area, title, body)
+        }
+    }
 }
 
+/// A page and whether its data may be stale, or the reason why it cannot be shown.
+pub type PageResult = Result<ReadResult<Page>, Problem>;
+
 /// Builds the HTTP response for a page or an error.
-pub fn respond(broker: Option<&Arc<Broker>>, shown: Result<ReadResult<Page>, Problem>) -> Response {
+pub fn respond(broker: Option<&Arc<Broker>>, shown: PageResult) -> Response {
     let ReadResult { value: page, stale } = shown.unwrap_or_else(|problem| ReadResult::fresh(problem_page(&problem)));
     let headers = [
         (header::CONTENT_TYPE, "text/html; charset=utf-8"),
@@ -73,13 +84,8 @@ pub fn respond(broker: Option<&Arc<Broker>>, shown: Result<ReadResult<Page>, Pro
     (page.status, headers, render_layout(broker, &page, stale).into_string()).into_response()
 }
 
-/// Returns the HTTP status of a problem.
-pub fn status_of(problem: &Problem) -> StatusCode {
-    StatusCode::from_u16(problem.document.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
-}
-
 fn problem_page(problem: &Problem) -> Page {
-    let status = status_of(problem);
+    let status = problem.status();
     let title = match status {
         StatusCode::NOT_FOUND => "Not found".to_owned(),
         StatusCode::SERVICE_UNAVAILABLE => "Temporarily unavailable".to_owned(),

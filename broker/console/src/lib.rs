@@ -54,9 +54,8 @@ use flotilla_http::BrokerCell;
 use flotilla_http::input::RequestInput;
 use flotilla_http::local_metadata::read_fresh;
 use flotilla_http::problem::Problem;
-use flotilla_http::response::ReadResult;
 use futures_util::future::BoxFuture;
-use layout::Page;
+use layout::PageResult;
 use relative_urls::make_urls_relative;
 
 /// Returns all that a process serves on its HTTP port: the API and the console.
@@ -100,7 +99,7 @@ fn pages() -> Router<BrokerCell> {
 fn page<I, F>(show: impl FnOnce(Arc<Broker>, I) -> F + Clone + Send + Sync + 'static) -> MethodRouter<BrokerCell>
 where
     I: RequestInput,
-    F: Future<Output = Result<ReadResult<Page>, Problem>> + Send + 'static,
+    F: Future<Output = PageResult> + Send + 'static,
 {
     page_route(Arc::new(move |broker_cell, mut parts| {
         let show = show.clone();
@@ -113,8 +112,7 @@ where
 }
 
 /// Reads the input of a page and builds it. Its types are erased, so that axum's routing is compiled only once.
-type PageHandler =
-    Arc<dyn Fn(BrokerCell, Parts) -> BoxFuture<'static, Result<ReadResult<Page>, Problem>> + Send + Sync>;
+type PageHandler = Arc<dyn Fn(BrokerCell, Parts) -> BoxFuture<'static, PageResult> + Send + Sync>;
 
 fn page_route(show: PageHandler) -> MethodRouter<BrokerCell> {
     get(move |State(broker_cell): State<BrokerCell>, parts: Parts| async move {
@@ -128,7 +126,7 @@ fn problem(problem: Problem) -> Response {
     layout::respond(None, Err(problem))
 }
 
-async fn not_found(_: Arc<Broker>, (): ()) -> Result<ReadResult<Page>, Problem> {
+async fn not_found(_: Arc<Broker>, (): ()) -> PageResult {
     Err(Problem::not_found("This page does not exist."))
 }
 

@@ -6,12 +6,10 @@ use flotilla_api::http::{LightQueue, LightQueueDetails, LightQueueQuery, TopicPa
 use flotilla_cluster::context::Broker;
 use flotilla_http::input::{PathParams, QueryParams};
 use flotilla_http::light_queues;
-use flotilla_http::problem::Problem;
-use flotilla_http::response::ReadResult;
 use maud::{Markup, html};
 
 use super::humanize::count;
-use super::layout::Page;
+use super::layout::{Page, PageResult};
 use super::list::{ROWS_MAX, table};
 use super::text::text;
 use super::{encoded, links};
@@ -19,7 +17,7 @@ use super::{encoded, links};
 pub async fn list(
     broker: Arc<Broker>,
     (PathParams(TopicPath { topic }), QueryParams(query)): (PathParams<TopicPath>, QueryParams<LightQueueQuery>),
-) -> Result<ReadResult<Page>, Problem> {
+) -> PageResult {
     let prefix = query.prefix.clone().unwrap_or_default();
     let query = LightQueueQuery {
         max: Some(ROWS_MAX),
@@ -47,10 +45,7 @@ pub async fn list(
             @if let Some(next) = &next { nav.pager aria-label="Pagination" { a rel="next" href=(next) { "Next →" } } }
             @if let Some(exact) = &exact { (details(exact)) }
         };
-        Page {
-            is_live: false,
-            ..Page::live(links::TOPICS, format!("Light queues of {topic}"), body)
-        }
+        Page::fixed(links::TOPICS, format!("Light queues of {topic}"), body)
     }))
 }
 

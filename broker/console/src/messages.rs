@@ -18,10 +18,10 @@ use maud::{Markup, html};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::actions::number;
+use super::actions::{non_empty, number};
 use super::body::{self, View};
 use super::humanize::{count, parse_timestamp, size, timestamp};
-use super::layout::{Page, problem_body, status_of};
+use super::layout::{Page, PageResult, problem_body};
 use super::links;
 use super::links::MESSAGES;
 use super::list::table;
@@ -61,7 +61,7 @@ enum SearchResult {
 pub async fn show(
     broker: Arc<Broker>,
     (principal, QueryParams(search)): (Principal, QueryParams<Search>),
-) -> Result<ReadResult<Page>, Problem> {
+) -> PageResult {
     let (found, problem) = match find(&broker, &principal, &search).await {
         Ok(found) => (found, None),
         Err(problem) => (ReadResult::fresh(SearchResult::Nothing), Some(problem)),
@@ -82,9 +82,8 @@ pub async fn show(
             "Messages"
         };
         Page {
-            is_live: false,
-            status: problem.as_ref().map_or(StatusCode::OK, status_of),
-            ..Page::live(links::MESSAGES, title, body)
+            status: problem.as_ref().map_or(StatusCode::OK, Problem::status),
+            ..Page::fixed(links::MESSAGES, title, body)
         }
     }))
 }
@@ -107,13 +106,12 @@ async fn find(
     principal: &Principal,
     search: &Search,
 ) -> Result<ReadResult<SearchResult>, Problem> {
-    let given = |text: &str| Some(text.trim()).filter(|text| !text.is_empty()).map(str::to_owned);
-    let (topic, key, id) = (given(&search.topic), given(&search.key), given(&search.id));
+    let (topic, key, id) = (non_empty(&search.topic), non_empty(&search.key), non_empty(&search.id));
     let (queue, offset) = (
         number::<u32>("Queue", &search.queue)?,
         number::<i64>("Offset", &search.offset)?,
     );
-    if let Some(time) = given(&search.time) {
+    if let Some(time) = non_empty(&search.time) {
         let since = parse_timestamp(&time)
             .ok_or_else(|| Problem::malformed("Time: expected a value such as 2026-01-31T14:05."))?;
         let topic = topic.filter(|_| key.is_none() && id.is_none() && offset.is_none());

@@ -5,21 +5,17 @@ use std::sync::Arc;
 use flotilla_cluster::context::Broker;
 use flotilla_http::input::QueryParams;
 use flotilla_http::moves;
-use flotilla_http::problem::Problem;
 use flotilla_http::response::ReadResult;
 use maud::html;
 
 use super::actions::{self, MoveQueue, Rebalance};
 use super::humanize::count;
-use super::layout::Page;
+use super::layout::{Page, PageResult};
 use super::links;
 use super::list::ListQuery;
 use super::move_tables::{is_in_flight, table_of};
 
-pub async fn list(
-    broker: Arc<Broker>,
-    QueryParams(query): QueryParams<ListQuery>,
-) -> Result<ReadResult<Page>, Problem> {
+pub async fn list(broker: Arc<Broker>, QueryParams(query): QueryParams<ListQuery>) -> PageResult {
     let mut all = moves::list(&broker).moves;
     // Moves in flight first, then the newest.
     all.sort_by_key(|one| (!is_in_flight(one), std::cmp::Reverse(one.id)));

@@ -6,15 +6,13 @@ use flotilla_api::http::{Node, NodePath};
 use flotilla_cluster::context::Broker;
 use flotilla_http::input::{PathParams, QueryParams};
 use flotilla_http::nodes;
-use flotilla_http::problem::Problem;
-use flotilla_http::response::ReadResult;
 use maud::{Markup, html};
 
 use super::actions::{self, Evacuate, RemoveNode, ReopenNode};
 use super::history_charts::{self, TimeRange};
 use super::humanize::{size, span};
 use super::labels::role;
-use super::layout::Page;
+use super::layout::{Page, PageResult};
 use super::links;
 use super::list::{ListQuery, table};
 use super::page_url;
@@ -48,7 +46,7 @@ pub async fn one(
         PathParams<NodePath>,
         (QueryParams<ListQuery>, QueryParams<TimeRange>),
     ),
-) -> Result<ReadResult<Page>, Problem> {
+) -> PageResult {
     let (node, charts) = tokio::join!(nodes::one(&broker, &name), history_charts::node(&broker, &name, reach));
     Ok(node?.map(|mut node| {
         let (replicas, all) = query.rows(std::mem::take(&mut node.replicas), |replica| &replica.group);

@@ -6,20 +6,15 @@ use flotilla_api::http::{Controller, Node, Role};
 use flotilla_cluster::context::Broker;
 use flotilla_http::cluster;
 use flotilla_http::input::QueryParams;
-use flotilla_http::problem::Problem;
-use flotilla_http::response::ReadResult;
 use maud::{Markup, html};
 
-use super::layout::Page;
+use super::layout::{Page, PageResult};
 use super::links;
 use super::list::{ListQuery, table};
 use super::node;
 use super::text::text;
 
-pub async fn list(
-    broker: Arc<Broker>,
-    QueryParams(query): QueryParams<ListQuery>,
-) -> Result<ReadResult<Page>, Problem> {
+pub async fn list(broker: Arc<Broker>, QueryParams(query): QueryParams<ListQuery>) -> PageResult {
     let cluster = cluster::cluster(&broker).await;
     Ok(cluster.map(|cluster| {
         let (nodes, all) = query.rows(cluster.nodes, |node| &node.node);

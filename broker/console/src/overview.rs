@@ -5,18 +5,16 @@ use std::sync::Arc;
 use flotilla_api::http::ConsumerGroup;
 use flotilla_cluster::context::Broker;
 use flotilla_http::input::QueryParams;
-use flotilla_http::problem::Problem;
 use flotilla_http::response::ReadResult;
 use flotilla_http::{cluster, consumer_groups, topics};
 use maud::{Markup, html};
 
 use super::advice::{self, Advice, Severity};
-use super::consumers;
 use super::history_charts::{self, TimeRange};
 use super::humanize::{count, size};
-use super::layout::Page;
-use super::placement;
+use super::layout::{Page, PageResult};
 use super::text::text;
+use super::{consumers, links, placement};
 
 /// Maximum number of problems shown. A network failure can cause one per replica.
 const ADVICE_MAX: usize = 20;
@@ -25,10 +23,7 @@ const CONSUMER_GROUPS_MAX: usize = 50;
 /// Maximum number of lagging consumer groups shown.
 const BACKLOGS_MAX: usize = 5;
 
-pub async fn show(
-    broker: Arc<Broker>,
-    QueryParams(reach): QueryParams<TimeRange>,
-) -> Result<ReadResult<Page>, Problem> {
+pub async fn show(broker: Arc<Broker>, QueryParams(reach): QueryParams<TimeRange>) -> PageResult {
     let known = broker.metadata.read(|metadata| metadata.subscription_groups.len());
     let described = if known > CONSUMER_GROUPS_MAX {
         0
@@ -59,26 +54,22 @@ pub async fn show(
         false => format!("{alive} of {}", cluster.nodes.len()),
     };
     let figures = [
-        ("/console/nodes", "Nodes", nodes),
-        ("/console/groups", "Raft groups", count(cluster.groups.len() as u64)),
-        ("/console/topics", "Topics", count(all_topics as u64)),
+        (links::NODES, "Nodes", nodes),
+        (links::RAFT_GROUPS, "Raft groups", count(cluster.groups.len() as u64)),
+        (links::TOPICS, "Topics", count(all_topics as u64)),
+        (links::CONSUMERS, "Consumer groups", count(all_consumer_groups as u64)),
         (
-            "/console/consumers",
-            "Consumer groups",
-            count(all_consumer_groups as u64),
-        ),
-        (
-            "/console/groups",
+            links::RAFT_GROUPS,
             "Messages in",
             format!("{}/s", count(rates().map(|rate| rate.messages).sum::<u64>())),
         ),
         (
-            "/console/groups",
+            links::RAFT_GROUPS,
             "Bytes in",
             format!("{}/s", size(rates().map(|rate| rate.bytes).sum())),
         ),
-        ("/console/groups", "Log size, one replica", size(log_bytes)),
-        ("/console/groups", "Waiting messages", count(waiting)),
+        (links::RAFT_GROUPS, "Log size, one replica", size(log_bytes)),
+        (links::RAFT_GROUPS, "Waiting messages", count(waiting)),
     ];
     let body = html! {
         (health(&advice::health(&cluster, &advice), &advice))

@@ -6,22 +6,18 @@ use flotilla_api::http::{FeatureLevels, Upgrade};
 use flotilla_base::config::load::to_toml;
 use flotilla_cluster::context::Broker;
 use flotilla_http::input::QueryParams;
-use flotilla_http::problem::Problem;
 use flotilla_http::response::ReadResult;
 use flotilla_http::{nodes, upgrade};
 use maud::{Markup, html};
 
 use super::actions::{self, FinishUpgrade};
 use super::humanize::span;
-use super::layout::Page;
+use super::layout::{Page, PageResult};
 use super::links;
 use super::list::{ListQuery, table};
 use super::text::{lines, text};
 
-pub async fn show(
-    broker: Arc<Broker>,
-    QueryParams(query): QueryParams<ListQuery>,
-) -> Result<ReadResult<Page>, Problem> {
+pub async fn show(broker: Arc<Broker>, QueryParams(query): QueryParams<ListQuery>) -> PageResult {
     let controllers = upgrade::poll_controllers(&broker).await;
     let upgrade = upgrade::upgrade_status(&broker, &controllers);
     let (id, feature_level) = broker.metadata.read(|metadata| {
@@ -53,10 +49,7 @@ pub async fn show(
         p { "The effective configuration of this process, as TOML. For another process, open this page on that process." }
         pre tabindex="0" { (lines(&own)) }
     };
-    Ok(ReadResult::fresh(Page {
-        is_live: false,
-        ..Page::live(links::SETTINGS, "Settings", body)
-    }))
+    Ok(ReadResult::fresh(Page::fixed(links::SETTINGS, "Settings", body)))
 }
 
 /// The name, kind, version and supported feature levels of a process.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use flotilla_api::http::{Queue, Topic, TopicPath};
 use flotilla_cluster::context::Broker;
 use flotilla_http::input::{PathParams, QueryParams};
-use flotilla_http::problem::Problem;
 use flotilla_http::response::ReadResult;
 use flotilla_http::topics;
 use maud::{Markup, html};
@@ -13,17 +12,14 @@ use maud::{Markup, html};
 use super::actions::{self, CreateTopic};
 use super::history_charts::TimeRange;
 use super::humanize::{count, size};
-use super::labels::{retention_time, topic_kind};
-use super::layout::Page;
+use super::labels::{leader, retention_time, topic_kind};
+use super::layout::{Page, PageResult};
 use super::links;
 use super::list::{ListQuery, ROWS_MAX, table};
 use super::text::text;
-use super::{encoded, history_charts, messages, page_url, segment_bar};
+use super::{history_charts, messages, page_url, segment_bar};
 
-pub async fn list(
-    broker: Arc<Broker>,
-    QueryParams(query): QueryParams<ListQuery>,
-) -> Result<ReadResult<Page>, Problem> {
+pub async fn list(broker: Arc<Broker>, QueryParams(query): QueryParams<ListQuery>) -> PageResult {
     let (topics, all) = topics::page(&broker, &query.find, query.from, ROWS_MAX);
     let body = html! {
         p { (actions::link::<CreateTopic>("Create a topic", &[])) }
@@ -67,7 +63,7 @@ pub async fn one(
         PathParams<TopicPath>,
         (QueryParams<ListQuery>, QueryParams<TimeRange>),
     ),
-) -> Result<ReadResult<Page>, Problem> {
+) -> PageResult {
     let topic = topics::one(&broker, &name)?;
     let (queues, charts) = tokio::join!(
         topics::queues(&broker, &name),
@@ -97,7 +93,7 @@ pub async fn one(
                 }
                 @for (name, value) in &topic.attributes { div { dt { (text(name)) } dd { (text(value)) } } }
             }
-            p { a.action href=(format!("{}?topic={}", links::MESSAGES, encoded(&name))) { "Newest messages" } " " (actions::topic_links(&topic)) }
+            p { a.action href=(links::newest_address(&name)) { "Newest messages" } " " (actions::topic_links(&topic)) }
             @if topic.compaction.is_some() {
                 form.search method="get" action=(links::MESSAGES) role="search" {
                     input type="hidden" name="topic" value=(name);
@@ -135,9 +131,7 @@ fn queue_row(topic: &str, queue: &Queue) -> Markup {
             td.number { (count(queue.max_offset)) }
             td.number { (queue.rate.map_or("–".to_owned(), |rate| count(rate.messages))) }
             td { (links::raft_group(&queue.group)) }
-            td {
-                @match &queue.leader { Some(node) => (text(node)), None => span.state.broken { "none" } }
-            }
+            td { (leader(queue.leader.as_deref())) }
             td.segments { (segment_bar::draw(queue)) }
         }
     }

@@ -5,26 +5,22 @@ use std::sync::Arc;
 use flotilla_api::http::{CheckAnswer, CheckQuery, Rule, User, UserPath};
 use flotilla_cluster::context::Broker;
 use flotilla_http::input::{PathParams, QueryParams};
-use flotilla_http::problem::Problem;
 use flotilla_http::response::ReadResult;
 use flotilla_http::users;
 use maud::{Markup, html};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::actions::{self, DeleteRule, DeleteUser, PutRule, PutUser, choice, field};
+use super::actions::{self, DeleteRule, DeleteUser, PutRule, PutUser, choice, field, non_empty};
 use super::humanize::count;
 use super::labels::{ACTIONS, describe_rule};
-use super::layout::{Page, problem_body};
+use super::layout::{Page, PageResult, problem_body};
 use super::links;
 use super::list::{ListQuery, table};
 use super::page_url;
 use super::text::text;
 
-pub async fn list(
-    broker: Arc<Broker>,
-    QueryParams(query): QueryParams<ListQuery>,
-) -> Result<ReadResult<Page>, Problem> {
+pub async fn list(broker: Arc<Broker>, QueryParams(query): QueryParams<ListQuery>) -> PageResult {
     let (users, all) = query.rows(users::list(&broker).items, |user| &user.user);
     let body = html! {
         @if !broker.access.is_enabled() {
@@ -75,7 +71,7 @@ impl PermissionQuery {
                 "Cluster" => "Cluster".to_owned(),
                 kind => format!("{kind}:{name}"),
             },
-            source: Some(self.source.trim().to_owned()).filter(|source| !source.is_empty()),
+            source: non_empty(&self.source),
         })
     }
 }
@@ -83,7 +79,7 @@ impl PermissionQuery {
 pub async fn one(
     broker: Arc<Broker>,
     (PathParams(UserPath { user: name }), QueryParams(request)): (PathParams<UserPath>, QueryParams<PermissionQuery>),
-) -> Result<ReadResult<Page>, Problem> {
+) -> PageResult {
     let user = users::one(&broker, &name)?;
     let rules = users::rules(&broker, &name)?.rules;
     let response = request.to_query().map(|asked| users::check(&broker, &name, &asked));
@@ -110,10 +106,11 @@ pub async fn one(
             Some(Err(problem)) => (problem_body(problem)),
         }
     };
-    Ok(ReadResult::fresh(Page {
-        is_live: false,
-        ..Page::live(links::USERS, format!("User {name}"), body)
-    }))
+    Ok(ReadResult::fresh(Page::fixed(
+        links::USERS,
+        format!("User {name}"),
+        body,
+    )))
 }
 
 fn rules_table(user: &str, rules: &[Rule]) -> Markup {

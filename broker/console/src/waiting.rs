@@ -5,13 +5,11 @@ use std::sync::Arc;
 use flotilla_api::http::{TopicPath, WaitingMessage, WaitingQuery, WaitsFor};
 use flotilla_cluster::context::Broker;
 use flotilla_http::input::{PathParams, QueryParams};
-use flotilla_http::problem::Problem;
-use flotilla_http::response::ReadResult;
 use flotilla_http::waiting;
 use maud::{Markup, html};
 
 use super::humanize::{count, size, timestamp};
-use super::layout::Page;
+use super::layout::{Page, PageResult};
 use super::links;
 use super::list::{ListQuery, table};
 use super::text::text;
@@ -19,7 +17,7 @@ use super::text::text;
 pub async fn list(
     broker: Arc<Broker>,
     (PathParams(TopicPath { topic: name }), QueryParams(query)): (PathParams<TopicPath>, QueryParams<ListQuery>),
-) -> Result<ReadResult<Page>, Problem> {
+) -> PageResult {
     let found = waiting::list(&broker, &name, WaitingQuery::default()).await?;
     Ok(found.map(|found| {
         let is_whole = found.items.len() < waiting::LISTED_MAX;
@@ -34,10 +32,7 @@ pub async fn list(
             @if all > 0 { (table("Waiting messages", &columns, &html! { @for message in &shown { (row(message)) } })) }
             (query.pager(&links::waiting_address(&name), all))
         };
-        Page {
-            is_live: false,
-            ..Page::live(links::TOPICS, format!("Waiting messages of {name}"), body)
-        }
+        Page::fixed(links::TOPICS, format!("Waiting messages of {name}"), body)
     }))
 }
 

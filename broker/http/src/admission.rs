@@ -21,10 +21,9 @@ use flotilla_base::process::health::ProcessHealth;
 use flotilla_cluster::access::permissions::{PermissionCheck, http as needs};
 use flotilla_cluster::access::{Access, AccessDenied, Action, AuthenticatedUser, BearerToken, Resource};
 use flotilla_cluster::context::Broker;
-use schemars::SchemaGenerator;
 
 use super::BrokerCell;
-use super::input::{RequestInput, RequestSchema};
+use super::input::RequestInput;
 use super::limits::ClientAddress;
 use super::old_chart;
 use super::origin::{PROXY_ADVICE, Sender, sender};
@@ -239,10 +238,6 @@ impl RequestInput for Principal {
             Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "the request bypassed authentication").refused()
         })
     }
-
-    fn describe(_: &mut SchemaGenerator) -> RequestSchema {
-        RequestSchema::default()
-    }
 }
 
 /// Unverified `Authorization: Basic` credentials, for operations that do not accept a token.
@@ -263,10 +258,6 @@ impl RequestInput for BasicCredentials {
             password,
             address,
         })
-    }
-
-    fn describe(_: &mut SchemaGenerator) -> RequestSchema {
-        RequestSchema::default()
     }
 }
 

@@ -13,11 +13,10 @@ use flotilla_api::http::{Decision, NewRules, RuleQuery, UserSettings};
 use flotilla_cluster::access::audit::{AuditDetail, AuditEvent, NO_CHANGE, REFUSED, UNKNOWN};
 use flotilla_cluster::access::audit_detail;
 use flotilla_cluster::context::Broker;
-use schemars::SchemaGenerator;
 
 use super::BrokerCell;
 use super::admission::{AuthThrottled, claimed_user};
-use super::input::{RequestInput, RequestSchema};
+use super::input::RequestInput;
 use super::limits::ClientAddress;
 use super::problem::Problem;
 
@@ -83,10 +82,6 @@ fn audit_event(broker: &Broker, request: &Request) -> Option<AuditEvent> {
 impl RequestInput for AuditDetail {
     async fn read(parts: &mut Parts, _: &Result<Bytes, BytesRejection>) -> Result<Self, Problem> {
         Ok(parts.extensions.get::<Self>().cloned().unwrap_or_default())
-    }
-
-    fn describe(_: &mut SchemaGenerator) -> RequestSchema {
-        RequestSchema::default()
     }
 }
 

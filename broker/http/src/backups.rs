@@ -3,7 +3,6 @@
 use std::io;
 use std::time::Instant;
 
-use axum::http::StatusCode;
 use flotilla_api::http::{Backup, BackupQuery, Items};
 use flotilla_api::limits::BACKUP_WAIT_MAX;
 use flotilla_base::backup::{BackupError, BackupReader, Manifest, PointPage};
@@ -16,10 +15,6 @@ use super::local_metadata::epoch;
 use super::problem::Problem;
 use super::response::{ApiResponse, ReadResult};
 use super::upgrade::poll_controllers;
-
-fn conflict(detail: &str) -> Problem {
-    Problem::new(StatusCode::CONFLICT, detail)
-}
 
 fn unavailable(error: BackupError) -> Problem {
     Problem::unavailable(error.to_string())
@@ -48,11 +43,15 @@ pub async fn list(broker: &Broker, query: BackupQuery) -> Result<ReadResult<Item
 pub async fn take(broker: &Broker) -> Result<ApiResponse<Backup>, Problem> {
     let reader = reader(broker).map_err(Problem::refused)?;
     if !broker.directory.allows(Feature::Backup) {
-        return Err(conflict("backups need feature level 3; finish the upgrade first").refused());
+        return Err(Problem::conflict(
+            "backups need feature level 3; finish the upgrade first",
+        ));
     }
     // Also waits for an election.
     if !fetch_status(broker).await?.enabled {
-        return Err(conflict("backup is disabled; set `backup.enabled = true` on the controllers").refused());
+        return Err(Problem::conflict(
+            "backup is disabled; set `backup.enabled = true` on the controllers",
+        ));
     }
     let address = leader_address(broker).await;
     let address = address.ok_or_else(|| Problem::unavailable("the controllers have no leader").refused())?;

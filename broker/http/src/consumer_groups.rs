@@ -9,15 +9,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_api::http::ConsumerGroupSettings;
-use flotilla_api::http::{ConsumerGroup, ConsumerQueue, Items};
+use flotilla_api::http::{ConsumerGroup, ConsumerGroupSettings, ConsumerQueue, Items};
 use flotilla_api::remoting::bodies::GroupList;
 use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::api_settings::consumer_group;
 use flotilla_base::error::Failure;
-use flotilla_cluster::context::Directory;
-use flotilla_cluster::context::{Broker, Origin, RoutingKey};
+use flotilla_cluster::context::{Broker, Directory, Origin, RoutingKey};
 use flotilla_controller::coordinator_slots::{SLOTS, TOPIC, slot};
 use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::Metadata;
@@ -28,7 +26,7 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::LIST_ITEMS_MAX;
-use super::execute::read_all;
+use super::execute::{read_all, read_each};
 use super::leader_handlers::consumers::{ByGroup, CoordinatedGroup, SlotReport};
 use super::leader_handlers::requests::reads;
 use super::problem::Problem;
@@ -110,10 +108,10 @@ pub async fn one(broker: &Arc<Broker>, consumer_group: &str) -> Result<ReadResul
         .subscription_group(consumer_group)
         .map(|_| consumer_group.to_owned());
     let mut described = describe(broker, recorded, coordinated).await;
-    let mut group = described.value.pop().ok_or_else(|| {
-        let detail = format!("consumer group {consumer_group} does not exist");
-        Problem::not_found(detail)
-    })?;
+    let mut group = described
+        .value
+        .pop()
+        .ok_or_else(|| Problem::missing("consumer group", consumer_group))?;
     group.subscriptions_differ = Some(subscriptions::differ(broker, consumer_group).await);
     Ok(ReadResult {
         value: group,
@@ -130,7 +128,7 @@ async fn add_light_queues(broker: &Arc<Broker>, group: &mut ConsumerGroup) {
     let part = reads::LightProgress {
         consumer_group: group.name.clone(),
     };
-    for (_, found) in read_all(broker, &broker.directory.group_numbers(), &part).await {
+    for found in read_each(broker, &broker.directory.group_numbers(), &part).await {
         let queues = found.and_then(|found| found.value);
         let lag = queues
             .as_ref()
@@ -157,13 +155,8 @@ async fn fetch_members(broker: &Arc<Broker>, consumer_group: Option<&str>) -> Re
     let deadline = Instant::now() + SLOTS_WAIT_MAX;
     loop {
         let raft_groups = owner.map_or_else(|| broker.directory.group_numbers(), |owner| vec![owner]);
-        let mut stale = false;
-        let mut responses = Vec::new();
-        for (_, found) in read_all(broker, &raft_groups, &part).await {
-            stale |= found.as_ref().is_none_or(|found| found.stale);
-            responses.extend(found.map(|found| found.value));
-        }
-        let (value, complete) = merge_newest(responses, &wanted, owner.is_none());
+        let ReadResult { value, stale } = read_all(broker, &raft_groups, &part).await;
+        let (value, complete) = merge_newest(value, &wanted, owner.is_none());
         if complete || stale || Instant::now() >= deadline {
             return ReadResult {
                 value,
@@ -200,12 +193,10 @@ fn merge_newest(responses: Vec<SlotReport>, wanted: &[u32], all_queried: bool) -
 /// Fetches the offsets and lag of consumer groups from all Raft groups.
 async fn fetch_progress(broker: &Arc<Broker>, topics: ByGroup<Vec<String>>) -> ReadResult<ByGroup<Vec<ConsumerQueue>>> {
     let mut table: ByGroup<Vec<ConsumerQueue>> = BTreeMap::new();
-    let mut stale = false;
-    for (_, found) in read_all(broker, &broker.directory.group_numbers(), &reads::Progress { topics }).await {
-        stale |= found.as_ref().is_none_or(|found| found.stale);
-        for (name, queues) in found.into_iter().flat_map(|found| found.value) {
-            table.entry(name).or_default().extend::<Vec<_>>(queues);
-        }
+    let ReadResult { value, stale } =
+        read_all(broker, &broker.directory.group_numbers(), &reads::Progress { topics }).await;
+    for (name, queues) in value.into_iter().flatten() {
+        table.entry(name).or_default().extend(queues);
     }
     ReadResult { value: table, stale }
 }

@@ -12,7 +12,7 @@ use flotilla_tasks::cutover::{promotion, revert};
 use tracing::warn;
 
 use super::input::{JsonBody, OptionalJsonBody, PathParams};
-use super::links::{REASONS_MAX, conflict, stored_link, view};
+use super::links::{REASONS_MAX, stored_link, view};
 use super::local_metadata::epoch;
 use super::problem::Problem;
 use super::response::ApiResponse;
@@ -66,12 +66,12 @@ async fn promote(broker: &Arc<Broker>, name: &str, request: PromoteRequest) -> R
     let link = stored_link(broker, name).map_err(Problem::refused)?;
     if broker.directory.suspends_retention() {
         let detail = "links are suspended until `flotilla admin restore --finish`";
-        return Err(conflict(detail.to_owned()));
+        return Err(Problem::conflict(detail));
     }
     let mut chosen = view(broker, name).await.map_err(Problem::refused)?.topics;
     let is_foreign = |wanted: &&String| chosen.iter().all(|topic| topic.topic != **wanted);
     if let Some(foreign) = request.topics.iter().find(is_foreign) {
-        return Err(conflict(format!("topic {foreign} is not part of link {name}")));
+        return Err(Problem::conflict(format!("topic {foreign} is not part of link {name}")));
     }
     // It still makes the consumer groups active here.
     let is_failover_without_topics = request.force && chosen.is_empty();
@@ -92,7 +92,7 @@ async fn promote(broker: &Arc<Broker>, name: &str, request: PromoteRequest) -> R
         reasons.extend(diverged.map(|topic| format!("topic {} has diverged", topic.topic)));
         if !reasons.is_empty() {
             reasons.truncate(REASONS_MAX);
-            return Err(conflict(format!(
+            return Err(Problem::conflict(format!(
                 "nothing was promoted: {}. Try again when that has changed, or use `force` if the source is lost",
                 reasons.join("; ")
             )));
@@ -111,7 +111,7 @@ async fn revert_group(broker: &Arc<Broker>, name: &str, group: &str) -> Result<A
     let link = stored_link(broker, name).map_err(Problem::refused)?;
     match revert::revert(broker, &link, group).await {
         Ok(Ok(())) => Ok(ApiResponse::ok(view(broker, name).await?, epoch(broker))),
-        Ok(Err(reason)) => Err(conflict(format!(
+        Ok(Err(reason)) => Err(Problem::conflict(format!(
             "consumer group {group} cannot return to the source: {reason}"
         ))),
         // Some offsets may have been written.

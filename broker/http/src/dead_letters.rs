@@ -7,9 +7,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use axum::http::StatusCode;
-use flotilla_api::http::Messages;
 use flotilla_api::http::{
-    DeadLetter, DeadLetterPlace, DeadLetterQuery, DeadLetterResend, DeadLetters, Message, ResentDeadLetter,
+    DeadLetter, DeadLetterPlace, DeadLetterQuery, DeadLetterResend, DeadLetters, Message, Messages, ResentDeadLetter,
     ResentDeadLetters,
 };
 use flotilla_api::{message_id, names, properties};
@@ -25,8 +24,7 @@ use super::execute::read;
 use super::leader_handlers::requests::reads;
 use super::local_metadata::epoch;
 use super::problem::Problem;
-use super::response::ApiResponse;
-use super::response::ReadResult;
+use super::response::{ApiResponse, ReadResult};
 
 /// Maximum number of dead letters listed or resent per request.
 const DEAD_LETTERS_MAX: usize = 100;
@@ -42,23 +40,19 @@ pub async fn list(
     let cursor = start_cursor(page.queue, page.offset);
     let max = page.max.unwrap_or(DEAD_LETTERS_MAX).clamp(1, DEAD_LETTERS_MAX);
     let found = find(broker, consumer_group, cursor, max).await?;
-    let items = found.value.0.into_iter().map(|message| DeadLetter {
+    let describe = |message: Message| DeadLetter {
         original_topic: original_topic(&message),
         original_message_id: first_property(
             &message,
             &[properties::DLQ_ORIGIN_MESSAGE_ID, properties::ORIGIN_MESSAGE_ID],
         ),
         message,
-    });
-    let value = DeadLetters {
-        items: items.collect(),
-        next: found.value.1,
-        stale: false,
     };
-    Ok(ReadResult {
-        value,
-        stale: found.stale,
-    })
+    Ok(found.map(|(messages, next)| DeadLetters {
+        items: messages.into_iter().map(describe).collect(),
+        next,
+        stale: false,
+    }))
 }
 
 /// `POST /v1/consumer-groups/{group}/dead-letters/resend`.
@@ -133,13 +127,9 @@ async fn find(
     let name = names::dlq_topic(consumer_group);
     let Some(topic) = broker.directory.topic(&name) else {
         if broker.directory.subscription_group(consumer_group).is_none() {
-            let detail = format!("consumer group {consumer_group} does not exist");
-            return Err(Problem::not_found(detail));
+            return Err(Problem::missing("consumer group", consumer_group));
         }
-        return Ok(ReadResult {
-            value: (Vec::new(), None),
-            stale: false,
-        });
+        return Ok(ReadResult::fresh((Vec::new(), None)));
     };
     let (mut found, mut stale) = (Vec::new(), false);
     let mut body_bytes = 0;
@@ -165,7 +155,7 @@ async fn find(
                 let here = match read(broker, segment.group, &part).await {
                     Ok(here) => here,
                     // Retention removed the segment.
-                    Err(problem) if problem.document.status == StatusCode::NOT_FOUND.as_u16() => break,
+                    Err(problem) if problem.status() == StatusCode::NOT_FOUND => break,
                     Err(problem) => return Err(problem),
                 };
                 stale |= here.stale;

@@ -35,20 +35,30 @@ async fn read_json(broker: &Arc<Broker>, raft_group: u16, part: LeaderRead) -> R
         Err(problem) => return Err(problem),
     };
     let replica = broker.replicas.get(raft_group).ok_or(problem)?;
-    let value = serve_read(broker, &replica, &part).await?;
-    Ok(ReadResult { value, stale: true })
+    serve_read(broker, &replica, &part).await.map(ReadResult::stale)
 }
 
 /// Runs [`read`] on several Raft groups concurrently. Yields `None` for a group that cannot be read at all.
+pub async fn read_each<C: LeaderCall<Family = LeaderRead> + Clone + Sync>(
+    broker: &Arc<Broker>,
+    groups: &[u16],
+    part: &C,
+) -> Vec<Option<ReadResult<C::Response>>> {
+    let try_read = |group: u16| async move { read(broker, group, part).await.ok() };
+    join_all(groups.iter().copied().map(try_read)).await
+}
+
+/// Returns the responses of the Raft groups that can be read. The result is stale if one of them is stale or missing.
 pub async fn read_all<C: LeaderCall<Family = LeaderRead> + Clone + Sync>(
     broker: &Arc<Broker>,
     groups: &[u16],
     part: &C,
-) -> Vec<(u16, Option<ReadResult<C::Response>>)> {
-    let reads = groups
-        .iter()
-        .map(|group| async move { (*group, read(broker, *group, part).await.ok()) });
-    join_all(reads).await
+) -> ReadResult<Vec<C::Response>> {
+    let found = read_each(broker, groups, part).await;
+    ReadResult {
+        stale: found.iter().any(|found| found.as_ref().is_none_or(|found| found.stale)),
+        value: found.into_iter().flatten().map(|found| found.value).collect(),
+    }
 }
 
 /// Runs a write on the leader of a Raft group.

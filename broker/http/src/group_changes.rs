@@ -15,7 +15,7 @@ use flotilla_controller::subscription_group::SubscriptionGroupConfig;
 use flotilla_handlers::group_admin;
 
 use super::consumer_groups;
-use super::local_metadata::{epoch, wait_for_epoch};
+use super::local_metadata::{change_metadata, epoch};
 use super::problem::Problem;
 use super::response::ApiResponse;
 
@@ -27,7 +27,7 @@ pub async fn put(
 ) -> Result<ApiResponse<ConsumerGroup>, Problem> {
     validate_group(name).map_err(|error| Problem::malformed(error.to_string()).refused())?;
     if is_system_group(name) {
-        return Err(Problem::new(StatusCode::CONFLICT, format!("{name} is a system consumer group")).refused());
+        return Err(Problem::conflict(format!("{name} is a system consumer group")));
     }
     topic_changes::catch_up(broker).await;
     let (status, mut config) = match broker.directory.subscription_group(name) {
@@ -35,14 +35,12 @@ pub async fn put(
         None => (StatusCode::CREATED, SubscriptionGroupConfig::new(name)),
     };
     consumer_group::apply(&mut config, settings).map_err(|reason| Problem::malformed(reason).refused())?;
-    delivery_limit::check_allowed(broker, config.limits())
-        .map_err(|reason| Problem::new(StatusCode::CONFLICT, reason).refused())?;
+    delivery_limit::check_allowed(broker, config.limits()).map_err(Problem::conflict)?;
     let command = Command::PutSubscriptionGroups {
         configs: vec![config],
         if_absent: false,
     };
-    let changed_at = broker.controllers.propose(command).await?.epoch();
-    wait_for_epoch(broker, changed_at).await?;
+    let changed_at = change_metadata(broker, command).await?;
     // The leader of each queue enforces the settings with its own copy of the metadata.
     topic_changes::wait_for_propagation(broker, changed_at).await;
     let group = consumer_groups::one(broker, name).await?.value;
@@ -59,7 +57,7 @@ pub async fn delete(broker: &Arc<Broker>, name: &str) -> Result<ApiResponse<()>,
     }
     if !group.value.members.is_empty() {
         let detail = format!("consumer group {name} has connected members; stop them first");
-        return Err(Problem::new(StatusCode::CONFLICT, detail).refused());
+        return Err(Problem::conflict(detail));
     }
     let header = DeleteGroupHeader {
         consumer_group: name,

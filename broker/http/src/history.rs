@@ -102,7 +102,7 @@ pub async fn find(broker: &Arc<Broker>, query: HistoryQuery) -> Result<ReadResul
 fn ensure_exists(is_known: bool, what: &str, name: &str) -> Result<(), Problem> {
     match is_known {
         true => Ok(()),
-        false => Err(Problem::not_found(format!("{what} {name} does not exist"))),
+        false => Err(Problem::missing(what, name)),
     }
 }
 

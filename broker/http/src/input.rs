@@ -33,8 +33,10 @@ pub trait RequestInput: Sized + Send + 'static {
         body: &Result<Bytes, BytesRejection>,
     ) -> impl Future<Output = Result<Self, Problem>> + Send;
 
-    /// Describes the input for the OpenAPI document.
-    fn describe(schemas: &mut SchemaGenerator) -> RequestSchema;
+    /// Describes the input for the OpenAPI document. By default, it is neither a parameter nor a body.
+    fn describe(_: &mut SchemaGenerator) -> RequestSchema {
+        RequestSchema::default()
+    }
 }
 
 /// Path parameters.
@@ -52,10 +54,6 @@ pub struct OptionalJsonBody<B>(pub B);
 impl RequestInput for () {
     async fn read(_: &mut Parts, _: &Result<Bytes, BytesRejection>) -> Result<Self, Problem> {
         Ok(())
-    }
-
-    fn describe(_: &mut SchemaGenerator) -> RequestSchema {
-        RequestSchema::default()
     }
 }
 
@@ -171,18 +169,14 @@ fn parameters<P: JsonSchema>(location: &str, schemas: &mut SchemaGenerator) -> R
     let mut described = P::json_schema(schemas).to_value();
     schema::simplify(&mut described);
     let required = described["required"].take();
-    let is_required = |name: &str| {
-        required
-            .as_array()
-            .is_some_and(|names| names.iter().any(|one| one == name))
-    };
     let fields = described["properties"]
         .as_object_mut()
         .map(std::mem::take)
         .unwrap_or_default();
     let parameters = fields.into_iter().map(|(name, mut field)| {
         let description = field.as_object_mut().and_then(|field| field.remove("description"));
-        json!({ "name": name, "in": location, "required": is_required(&name), "description": description, "schema": field })
+        let is_required = schema::is_listed(&required, &name);
+        json!({ "name": name, "in": location, "required": is_required, "description": description, "schema": field })
     });
     RequestSchema {
         parameters: parameters.collect(),

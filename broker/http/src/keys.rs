@@ -18,7 +18,7 @@ use super::leader_handlers::requests::reads;
 use super::messages;
 use super::problem::Problem;
 use super::response::{ApiResponse, ReadResult};
-use super::route_table::{OperationDoc, RouteTable};
+use super::route_table::{RouteTable, about};
 
 const PATH: &str = "/v1/topics/{topic}/keys/{key}";
 /// The body of a tombstone. Official consumers cannot read an empty one.
@@ -32,22 +32,22 @@ pub fn routes(table: RouteTable) -> RouteTable {
     table
         .read(
             PATH,
-            OperationDoc {
-                id: "key",
-                summary: "Get the latest message of a key in a compacted topic. 404 if the key has no value, 409 if the \
-                          topic is not compacted",
-                responses: &[(200, "the message")],
-            },
+            about(
+                "key",
+                "Get the latest message of a key in a compacted topic. 404 if the key has no value, 409 if the \
+                 topic is not compacted",
+                &[(200, "the message")],
+            ),
             |broker, (PathParams(path), QueryParams(query))| async move { get(&broker, path, query).await },
         )
         .write(
             Method::PUT,
             PATH,
-            OperationDoc {
-                id: "putKey",
-                summary: "Set the value of a key in a compacted topic, by sending a message to the key's queue",
-                responses: &[(200, "the location of the message")],
-            },
+            about(
+                "putKey",
+                "Set the value of a key in a compacted topic, by sending a message to the key's queue",
+                &[(200, "the location of the message")],
+            ),
             |broker, (PathParams(path), (QueryParams(query), JsonBody(new)))| async move {
                 put(&broker, path, query, new).await
             },
@@ -55,11 +55,11 @@ pub fn routes(table: RouteTable) -> RouteTable {
         .write(
             Method::DELETE,
             PATH,
-            OperationDoc {
-                id: "deleteKey",
-                summary: "Delete a key of a compacted topic, by sending a tombstone with its value's tag to the key's queue",
-                responses: &[(200, "the location of the tombstone")],
-            },
+            about(
+                "deleteKey",
+                "Delete a key of a compacted topic, by sending a tombstone with its value's tag to the key's queue",
+                &[(200, "the location of the tombstone")],
+            ),
             |broker, (PathParams(path), QueryParams(query))| async move { delete(&broker, path, query).await },
         )
 }
@@ -68,7 +68,7 @@ pub fn routes(table: RouteTable) -> RouteTable {
 async fn queue_of(broker: &Arc<Broker>, path: &KeyPath, requested: Option<u32>) -> Result<u32, Problem> {
     let name = &path.topic;
     let topic = topic_changes::confirmed_topic(broker, name).await;
-    let topic = topic.ok_or_else(|| Problem::not_found(format!("topic {name} does not exist")))?;
+    let topic = topic.ok_or_else(|| Problem::missing("topic", name))?;
     if !topic.config.is_compacted() {
         let detail = format!("topic {name} is not compacted; search it with GET /v1/messages?topic=&key= instead");
         return Err(Problem::new(StatusCode::CONFLICT, detail));
@@ -166,7 +166,7 @@ async fn delete(broker: &Arc<Broker>, path: KeyPath, query: KeyQuery) -> Result<
     // A consumer that filters by tag must get the delete of a value that it got.
     let tag = match get(broker, path.clone(), query).await {
         Ok(latest) => latest.value.tag.filter(|tag| !tag.trim().is_empty()),
-        Err(problem) if problem.document.status == StatusCode::NOT_FOUND.as_u16() => None,
+        Err(problem) if problem.status() == StatusCode::NOT_FOUND => None,
         Err(problem) => return Err(problem.refused()),
     };
     let tombstone = SendRequest {

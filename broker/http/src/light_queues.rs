@@ -15,7 +15,7 @@ use flotilla_store::machine::LightExtent;
 use super::input::{PathParams, QueryParams};
 use super::problem::Problem;
 use super::response::ReadResult;
-use super::route_table::{OperationDoc, RouteTable};
+use super::route_table::{RouteTable, about};
 
 /// The default and the maximum length of a list.
 const LISTED_DEFAULT: usize = 100;
@@ -26,29 +26,29 @@ pub fn routes(table: RouteTable) -> RouteTable {
     table
         .read(
             "/v1/topics/{topic}/light-queues",
-            OperationDoc {
-                id: "lightQueues",
-                summary: "List the light queues of a lite topic that have messages",
-                responses: &[(200, "a list, sorted by name")],
-            },
+            about(
+                "lightQueues",
+                "List the light queues of a lite topic that have messages",
+                &[(200, "a list, sorted by name")],
+            ),
             |broker, (PathParams(TopicPath { topic }), QueryParams(query))| async move {
                 list(&broker, &topic, query).await
             },
         )
         .read(
             "/v1/topics/{topic}/light-queues/{name}",
-            OperationDoc {
-                id: "lightQueue",
-                summary: "Get a light queue with its message count and consumer groups. 404 if it has no messages",
-                responses: &[(200, "the light queue")],
-            },
+            about(
+                "lightQueue",
+                "Get a light queue with its message count and consumer groups. 404 if it has no messages",
+                &[(200, "the light queue")],
+            ),
             |broker, PathParams(LightQueuePath { topic, name })| async move { one(&broker, &topic, &name).await },
         )
 }
 
 async fn lite_topic(broker: &Arc<Broker>, name: &str) -> Result<Arc<Topic>, Problem> {
     let topic = topic_changes::confirmed_topic(broker, name).await;
-    let topic = topic.ok_or_else(|| Problem::not_found(format!("topic {name} does not exist")))?;
+    let topic = topic.ok_or_else(|| Problem::missing("topic", name))?;
     match topic.config.is_lite() {
         true => Ok(topic),
         false => Err(Problem::malformed(format!(

@@ -30,7 +30,7 @@ use super::execute;
 use super::input::{JsonBody, PathParams, QueryParams};
 use super::leader_handlers::links::TopicProgress;
 use super::leader_handlers::requests::reads;
-use super::local_metadata::{epoch, wait_for_epoch};
+use super::local_metadata::{change_metadata, epoch};
 use super::problem::Problem;
 use super::response::{ApiResponse, ReadResult};
 use super::route_table::{RouteTable, about};
@@ -134,7 +134,7 @@ fn describe(settings: &LinkSettings) -> String {
 
 pub(super) fn stored_link(broker: &Broker, name: &str) -> Result<Arc<stored::Link>, Problem> {
     let link = broker.metadata.read(|metadata| metadata.links.get(name).cloned());
-    link.ok_or_else(|| Problem::not_found(format!("link {name} does not exist")))
+    link.ok_or_else(|| Problem::missing("link", name))
 }
 
 pub async fn list(broker: &Arc<Broker>) -> Vec<Link> {
@@ -155,9 +155,9 @@ pub(super) async fn view(broker: &Arc<Broker>, name: &str) -> Result<Link, Probl
     let read = reads::Link { link: name.to_owned() };
     let reports = execute::read_all(broker, &broker.directory.group_numbers(), &read).await;
     let (mut surveyed, mut progress) = (None, BTreeMap::<String, TopicProgress>::new());
-    for report in reports.into_iter().filter_map(|(_, report)| report) {
-        surveyed = surveyed.or(report.value.survey);
-        for (topic, part) in report.value.topics {
+    for report in reports.value {
+        surveyed = surveyed.or(report.survey);
+        for (topic, part) in report.topics {
             progress.entry(topic).or_default().add(part);
         }
     }
@@ -292,15 +292,10 @@ fn is_address(text: &str) -> bool {
     text.len() <= NAME_BYTES_MAX && is_host(host) && port.parse::<u16>().is_ok_and(|port| port > 0)
 }
 
-pub(super) fn conflict(detail: String) -> Problem {
-    Problem::new(StatusCode::CONFLICT, detail).refused()
-}
-
 async fn change(broker: &Broker, name: &str, change: LinkChange) -> Result<(), Problem> {
     let name = name.to_owned();
-    let reply = broker.controllers.propose(Command::ChangeLink { name, change }).await?;
-    wait_for_epoch(broker, reply.epoch()).await?;
-    topic_changes::wait_for_propagation(broker, reply.epoch()).await;
+    let changed_at = change_metadata(broker, Command::ChangeLink { name, change }).await?;
+    topic_changes::wait_for_propagation(broker, changed_at).await;
     Ok(())
 }
 
@@ -310,7 +305,7 @@ async fn put(broker: &Arc<Broker>, name: &str, given: LinkSettings) -> Result<Ap
     topic_changes::catch_up(broker).await;
     if !broker.directory.allows(Feature::Links) {
         let level = Feature::Links.level();
-        return Err(conflict(format!(
+        return Err(Problem::conflict(format!(
             "links need feature level {level}; finish the upgrade first"
         )));
     }
@@ -331,8 +326,8 @@ async fn put(broker: &Arc<Broker>, name: &str, given: LinkSettings) -> Result<Ap
     conflicts.retain(|topic| metadata.topics.contains_key(topic) && is_foreign(topic));
     conflicts.retain(|topic| before.is_none_or(|before| !before.settings.matches(topic)));
     if !conflicts.is_empty() {
-        conflicts.truncate(20);
-        return Err(conflict(format!(
+        conflicts.truncate(REASONS_MAX);
+        return Err(Problem::conflict(format!(
             "these topics already exist here: {}; delete them here, or leave them out of `topics`",
             conflicts.join(", ")
         )));
@@ -378,7 +373,7 @@ async fn delete(broker: &Arc<Broker>, name: &str, force: bool) -> Result<ApiResp
     topic_changes::catch_up(broker).await;
     let mut link = view(broker, name).await?;
     if !force && let Some(topic) = link.topics.iter().find(|topic| topic.state != LinkTopicState::Draining) {
-        return Err(conflict(format!(
+        return Err(Problem::conflict(format!(
             "topic {} is not promoted, so its source may still get messages; promote it, or use `force`",
             topic.topic
         )));
@@ -390,7 +385,10 @@ async fn delete(broker: &Arc<Broker>, name: &str, force: bool) -> Result<ApiResp
         let mut reasons = completeness::differences(broker, &stored).await;
         if !reasons.is_empty() {
             reasons.truncate(REASONS_MAX);
-            return Err(conflict(format!("{}; wait, or use `force`", reasons.join("; "))));
+            return Err(Problem::conflict(format!(
+                "{}; wait, or use `force`",
+                reasons.join("; ")
+            )));
         }
     }
     change(broker, name, LinkChange::Delete).await?;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use flotilla_base::peer::controllers::ControllerError;
 use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_controller::state::Command;
 
 use super::problem::Problem;
 use super::response::ReadResult;
@@ -28,7 +29,14 @@ pub fn epoch(broker: &Broker) -> u64 {
 /// Returns the number of the Raft group called `name`.
 pub fn group_number(broker: &Broker, name: &str) -> Result<u16, Problem> {
     let number = broker.metadata.read(|metadata| metadata.group_number(name));
-    number.ok_or_else(|| Problem::not_found(format!("Raft group {name} does not exist")))
+    number.ok_or_else(|| Problem::missing("Raft group", name))
+}
+
+/// Proposes a command to the controllers and waits until the local metadata has it. Returns the epoch of the change.
+pub async fn change_metadata(broker: &Broker, command: Command) -> Result<u64, ControllerError> {
+    let epoch = broker.controllers.propose(command).await?.epoch();
+    wait_for_epoch(broker, epoch).await?;
+    Ok(epoch)
 }
 
 /// Waits until the local metadata reaches `epoch`.

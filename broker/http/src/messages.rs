@@ -27,9 +27,8 @@ use super::light_queues;
 use super::local_metadata::epoch;
 use super::messages_by_time::{self, TimeOrder};
 use super::problem::Problem;
-use super::response::ApiResponse;
-use super::response::ReadResult;
-use super::topics::read_from_offset;
+use super::response::{ApiResponse, ReadResult};
+use super::topics::{self, read_from_offset};
 
 /// The producer group of messages sent over HTTP.
 const PRODUCER_GROUP: &str = "flotilla-http";
@@ -138,10 +137,7 @@ async fn by_key(
     since: Option<i64>,
     max: usize,
 ) -> Result<ReadResult<Items<Message>>, Problem> {
-    let topic = broker
-        .directory
-        .topic(name)
-        .ok_or_else(|| Problem::not_found(format!("topic {name} does not exist")))?;
+    let topic = topics::find(&broker.directory, name)?;
     let part = reads::Key {
         topic: name.to_owned(),
         key: key.to_owned(),

@@ -26,9 +26,7 @@ use flotilla_raft_store::blocking;
 use tokio::time::timeout;
 
 use super::leader_handlers;
-use super::local_metadata::epoch;
-use super::local_metadata::group_number;
-use super::local_metadata::wait_for_epoch;
+use super::local_metadata::{change_metadata, epoch, group_number, wait_for_epoch};
 use super::problem::Problem;
 use super::response::ApiResponse;
 use super::{LIST_ITEMS_MAX, load};
@@ -123,7 +121,7 @@ pub async fn move_queue(
         Some(MoveState::Done) => StatusCode::OK,
         Some(MoveState::Cancelled) => {
             let detail = format!("move {id} was cancelled: {}", found.reason);
-            return Err(Problem::new(StatusCode::CONFLICT, detail).refused());
+            return Err(Problem::conflict(detail));
         }
         _ => StatusCode::ACCEPTED,
     };
@@ -245,7 +243,7 @@ async fn check_can_drain(broker: &Broker, group: &str, number: u16) -> Result<()
     let (_, held) = run_planner(broker, inspect).await?;
     if held > 0 {
         let detail = format!("no queue can leave {group}: {held} queues are pinned to no other open group");
-        return Err(Problem::new(StatusCode::CONFLICT, detail).refused());
+        return Err(Problem::conflict(detail));
     }
     Ok(())
 }
@@ -263,8 +261,7 @@ async fn set_draining(broker: &Arc<Broker>, raft_group: u16, draining: bool) -> 
         group: raft_group,
         draining,
     };
-    let reply = broker.controllers.propose(command).await?;
-    wait_for_epoch(broker, reply.epoch()).await?;
+    change_metadata(broker, command).await?;
     Ok(())
 }
 

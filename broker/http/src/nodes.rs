@@ -11,13 +11,10 @@ use flotilla_cluster::context::{Broker, quorums, topic_changes};
 use flotilla_controller::metadata::{Metadata, RaftGroup};
 use flotilla_controller::state::{self, Command};
 
-use super::local_metadata::epoch;
-use super::local_metadata::group_number;
-use super::local_metadata::wait_for_epoch;
+use super::local_metadata::{change_metadata, epoch, group_number};
 use super::problem::Problem;
 use super::raft_groups;
-use super::response::ApiResponse;
-use super::response::ReadResult;
+use super::response::{ApiResponse, ReadResult};
 use super::{LIST_ITEMS_MAX, upgrade};
 
 /// Describes all nodes. `groups` must contain all Raft groups.
@@ -95,10 +92,7 @@ fn replica(group: &RaftGroup, node: &str, evacuating: bool, groups: &[http::Raft
 /// `GET /v1/nodes`.
 pub async fn list(broker: &Arc<Broker>) -> ReadResult<Items<Node>> {
     let groups = raft_groups::all_groups(broker).await;
-    ReadResult {
-        value: Items::at_most(LIST_ITEMS_MAX, all(broker, &groups.value)),
-        stale: groups.stale,
-    }
+    groups.map(|groups| Items::at_most(LIST_ITEMS_MAX, all(broker, &groups)))
 }
 
 /// `GET /v1/nodes/{node}`.
@@ -106,13 +100,9 @@ pub async fn one(broker: &Arc<Broker>, node: &str) -> Result<ReadResult<Node>, P
     let groups = raft_groups::all_groups(broker).await;
     let found = all(broker, &groups.value).into_iter().find(|shown| shown.node == node);
     Ok(ReadResult {
-        value: found.ok_or_else(|| node_not_found(node))?,
+        value: found.ok_or_else(|| Problem::missing("node", node))?,
         stale: groups.stale,
     })
-}
-
-fn node_not_found(node: &str) -> Problem {
-    Problem::not_found(format!("node {node} does not exist"))
 }
 
 /// `POST /v1/nodes/{node}/evacuate` and `…/reopen`: 202 while replicas remain on an evacuating node.
@@ -128,8 +118,7 @@ pub async fn set_evacuating(
         node: node.clone(),
         evacuating,
     };
-    let reply = broker.controllers.propose(command).await?;
-    wait_for_epoch(broker, reply.epoch()).await?;
+    change_metadata(broker, command).await?;
     let ReadResult { value, .. } = one(broker, &node).await.map_err(Problem::unknown)?;
     let done = !evacuating || value.evacuated;
     let status = if done { StatusCode::OK } else { StatusCode::ACCEPTED };
@@ -151,7 +140,7 @@ async fn check_can_bootstrap(broker: &Arc<Broker>, node: &str) -> Result<(), Pro
     });
     if is_empty && !broker.peers.is_live(node) {
         let detail = format!("{node} has no replicas and is not running; start it first");
-        return Err(Problem::new(StatusCode::CONFLICT, detail).refused());
+        return Err(Problem::conflict(detail));
     }
     Ok(())
 }
@@ -162,14 +151,13 @@ pub async fn remove(broker: &Arc<Broker>, node: String) -> Result<ApiResponse<Re
     let is_running = broker.peers.node(&node).is_some_and(|seen| seen.live);
     let is_known = broker.metadata.read(|metadata| metadata.nodes.contains_key(&node));
     if !is_known {
-        return Err(node_not_found(&node).refused());
+        return Err(Problem::missing("node", &node).refused());
     }
     if is_running {
         let detail = format!("{node} is running and would register again; stop it first");
-        return Err(Problem::new(StatusCode::CONFLICT, detail).refused());
+        return Err(Problem::conflict(detail));
     }
-    let reply = broker.controllers.propose(Command::RemoveNode { node }).await?;
-    wait_for_epoch(broker, reply.epoch()).await?;
+    change_metadata(broker, Command::RemoveNode { node }).await?;
     Ok(ApiResponse::ok(RemovedNode {}, epoch(broker)))
 }
 
@@ -212,15 +200,14 @@ async fn change_members(
     let number = group_number(broker, group).map_err(Problem::refused)?;
     // Only a quorum can change the members.
     if let Some(lost) = quorums::lost(broker, number) {
-        return Err(Problem::new(StatusCode::CONFLICT, lost.message()).refused());
+        return Err(Problem::conflict(lost.message()));
     }
     let command = Command::ChangeMembers {
         group: number,
         add,
         remove,
     };
-    let reply = broker.controllers.propose(command).await?;
-    wait_for_epoch(broker, reply.epoch()).await?;
+    change_metadata(broker, command).await?;
     let ReadResult { value, .. } = raft_groups::group(broker, group).await.map_err(Problem::unknown)?;
     Ok(ApiResponse::new(StatusCode::ACCEPTED, value, epoch(broker)))
 }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use axum::http::StatusCode;
 use flotilla_api::http::{Items, OffsetReset, ResetOffset};
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::headers::consumer::ResetOffsetHeader;
@@ -76,7 +75,7 @@ fn problem(failure: Failure) -> Problem {
     };
     match code {
         response::TOPIC_NOT_EXIST | response::SUBSCRIPTION_GROUP_NOT_EXIST => Problem::not_found(remark).refused(),
-        response::CONSUMER_NOT_ONLINE => Problem::new(StatusCode::CONFLICT, remark).refused(),
+        response::CONSUMER_NOT_ONLINE => Problem::conflict(remark),
         response::INVALID_PARAMETER => Problem::malformed(remark).refused(),
         // RocketMQ has one code for a wrong offset and for a failed read.
         response::SYSTEM_ERROR if !remark.starts_with(READ_FAILED) => Problem::malformed(remark).refused(),

@@ -39,10 +39,19 @@ impl Problem {
         Self::new(StatusCode::NOT_FOUND, detail)
     }
 
+    /// Creates a 404 error for a named object, such as a topic.
+    pub fn missing(kind: &str, name: &str) -> Self {
+        Self::not_found(format!("{kind} {name} does not exist"))
+    }
+
+    /// Creates a 409 error for a write that the current state does not allow. Nothing was done.
+    pub fn conflict(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::CONFLICT, detail).refused()
+    }
+
     /// Creates a 409 error for state that changed after the user previewed it.
     pub fn changed() -> Self {
-        let detail = "The state has changed since the preview. Review it again.";
-        Self::new(StatusCode::CONFLICT, detail).refused()
+        Self::conflict("The state has changed since the preview. Review it again.")
     }
 
     /// Creates a 503 error.
@@ -79,11 +88,15 @@ impl Problem {
         }
     }
 
+    /// Returns the HTTP status.
+    pub fn status(&self) -> StatusCode {
+        StatusCode::from_u16(self.document.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
+    }
+
     /// Returns whether a retry is safe and may succeed: nothing was done, or the request was a read.
     pub fn is_retryable(&self) -> bool {
         self.not_leader
-            || (self.document.status == StatusCode::SERVICE_UNAVAILABLE.as_u16()
-                && self.document.outcome != Some(Outcome::Unknown))
+            || (self.status() == StatusCode::SERVICE_UNAVAILABLE && self.document.outcome != Some(Outcome::Unknown))
     }
 }
 
@@ -134,7 +147,7 @@ impl From<Refusal> for Problem {
 
 impl From<SettingsRefused> for Problem {
     fn from(SettingsRefused(reason): SettingsRefused) -> Self {
-        Self::new(StatusCode::CONFLICT, reason).refused()
+        Self::conflict(reason)
     }
 }
 
@@ -206,8 +219,7 @@ impl From<Failure> for Problem {
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let status = StatusCode::from_u16(self.document.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let body = serde_json::to_vec(&self.document).unwrap_or_default();
-        (status, [(header::CONTENT_TYPE, Document::CONTENT_TYPE)], body).into_response()
+        (self.status(), [(header::CONTENT_TYPE, Document::CONTENT_TYPE)], body).into_response()
     }
 }

@@ -10,21 +10,18 @@ use flotilla_controller::state::{Command as ControllerCommand, QueueCounts};
 use tracing::info;
 
 use super::LIST_ITEMS_MAX;
-use super::execute::{read, read_all, write};
+use super::execute::{read, read_each, write};
 use super::leader_handlers::raft_group::mark_leaving;
 use super::leader_handlers::requests::{reads, writes};
 use super::local_metadata::group_number;
 use super::problem::Problem;
-use super::response::ApiResponse;
-use super::response::ReadResult;
+use super::response::{ApiResponse, ReadResult};
 
 /// `GET /v1/groups`.
 pub async fn groups(broker: &Arc<Broker>) -> ReadResult<Items<RaftGroup>> {
-    let ReadResult { value, stale } = all_groups(broker).await;
-    ReadResult {
-        value: Items::at_most(LIST_ITEMS_MAX, value),
-        stale,
-    }
+    all_groups(broker)
+        .await
+        .map(|groups| Items::at_most(LIST_ITEMS_MAX, groups))
 }
 
 /// `GET /v1/groups/{group}`.
@@ -47,11 +44,11 @@ pub async fn all_groups(broker: &Arc<Broker>) -> ReadResult<Vec<RaftGroup>> {
     let numbers: Vec<u16> = broker.directory.group_numbers();
     let mut stale = false;
     let mut groups = Vec::new();
-    let found = read_all(broker, &numbers, &reads::Group {}).await;
+    let found = read_each(broker, &numbers, &reads::Group {}).await;
     let metadata = broker.metadata.snapshot();
     let open = open_queues(&metadata);
     let sites = sites::of(broker, &metadata);
-    for (number, found) in found {
+    for (number, found) in numbers.into_iter().zip(found) {
         let mut found = found.unwrap_or_else(|| unreachable_group(broker, number));
         add_placement(&mut found.value, &metadata, number, &open, &sites);
         add_losses(&mut found, broker, &metadata, number);
@@ -126,7 +123,7 @@ fn unreachable_group(broker: &Broker, number: u16) -> ReadResult<RaftGroup> {
         members: members.collect(),
         ..RaftGroup::default()
     };
-    ReadResult { value, stale: true }
+    ReadResult::stale(value)
 }
 
 /// `POST /v1/groups/{group}/digest`.

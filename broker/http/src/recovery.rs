@@ -14,7 +14,7 @@ use flotilla_state::skip::GAP_MAX;
 use flotilla_tasks::recovery::plan::{self, PlanError};
 use tracing::warn;
 
-use super::local_metadata::{epoch, wait_for_epoch};
+use super::local_metadata::{change_metadata, epoch};
 use super::problem::Problem;
 use super::response::ApiResponse;
 
@@ -59,7 +59,7 @@ pub async fn recover(broker: &Arc<Broker>, request: RecoveryRequest) -> Result<A
              upgrade --finish` first",
             Feature::Recovery.level()
         );
-        return Err(Problem::new(StatusCode::CONFLICT, detail).refused());
+        return Err(Problem::conflict(detail));
     }
     let lost_nodes = request.lost_nodes.into_iter().collect();
     let plan = plan::make(broker, &lost_nodes).await.map_err(|error| {
@@ -95,8 +95,7 @@ pub async fn recover(broker: &Arc<Broker>, request: RecoveryRequest) -> Result<A
                 offset_gap,
                 now_ms: broker.clock.now_ms(),
             };
-            let started = broker.controllers.propose(start).await?;
-            wait_for_epoch(broker, started.epoch()).await?;
+            change_metadata(broker, start).await?;
             broker.metadata.read(latest)
         }
     };

@@ -71,6 +71,11 @@ impl<T> ReadResult<T> {
         Self { value, stale: false }
     }
 
+    /// Wraps a value that is not confirmed to be up to date.
+    pub fn stale(value: T) -> Self {
+        Self { value, stale: true }
+    }
+
     /// Transforms the value and keeps the staleness flag.
     pub fn map<U>(self, into: impl FnOnce(T) -> U) -> ReadResult<U> {
         ReadResult {

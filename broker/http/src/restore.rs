@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use axum::http::StatusCode;
 use flotilla_api::http::{Restore, RestoreState};
 use flotilla_base::peer::DownloadInfo;
 use flotilla_cluster::context::{Broker, topic_changes};
@@ -93,11 +92,11 @@ pub async fn finish(broker: &Arc<Broker>, force: bool) -> Result<ApiResponse<Res
     match restore.state {
         RestoreState::Downloading => {
             let detail = "the restore is still downloading; follow it with `flotilla admin restore`";
-            return Err(Problem::new(StatusCode::CONFLICT, detail).refused());
+            return Err(Problem::conflict(detail));
         }
         RestoreState::Restored => {
             if let Some(detail) = restore.error.filter(|_| !force) {
-                return Err(Problem::new(StatusCode::CONFLICT, detail).refused());
+                return Err(Problem::conflict(detail));
             }
             if stale && !force {
                 let detail = "the leaders have not found their tiered messages in the bucket yet; try again, or run \

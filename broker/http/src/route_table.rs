@@ -21,11 +21,9 @@ use serde_json::{Value, json};
 use super::BrokerCell;
 use super::field_names::KnownNames;
 use super::input::{RequestInput, RequestSchema, check_names, known_names, to_utf8};
-use super::local_metadata::epoch;
-use super::local_metadata::read_fresh;
+use super::local_metadata::{epoch, read_fresh};
 use super::problem::Problem;
-use super::response::ApiResponse;
-use super::response::ReadResult;
+use super::response::{ApiResponse, ReadResult};
 
 /// Reads the input of an operation and runs it. Its types are erased, so that axum's routing is compiled only once.
 type Handler =

@@ -35,21 +35,21 @@ pub fn simplify(schema: &mut Value) {
     merge_constants(fields);
     merge_nullable_enum(fields);
     let required = fields.get("required").cloned().unwrap_or_default();
-    let is_required = |name: &String| {
-        required
-            .as_array()
-            .is_some_and(|names| names.iter().any(|one| one == name))
-    };
     if let Some(Value::Object(properties)) = fields.get_mut("properties") {
         for (name, property) in properties {
             simplify(property);
             if let Value::Object(property) = property
-                && !is_required(name)
+                && !is_listed(&required, name)
             {
                 remove_null(property);
             }
         }
     }
+}
+
+/// Returns whether a list such as `required` exists and has this name.
+pub fn is_listed(names: &Value, name: &str) -> bool {
+    names.as_array().into_iter().flatten().any(|one| one == name)
 }
 
 /// Removes the bounds that follow only from a number's Rust type. Explicit bounds stay.

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use axum::http::StatusCode;
 use bytes::Bytes;
 use flotilla_api::http::{Adoption, Storage, StorageCheck, StorageCheckResult, StorageState};
 use flotilla_base::storage::check::{self, CHECK_TIMEOUT};
@@ -17,7 +16,7 @@ use flotilla_tasks::bucket_proof;
 use futures_util::future::{BoxFuture, join_all};
 use tokio::time::timeout;
 
-use super::execute::read_all;
+use super::execute::read_each;
 use super::leader_handlers::requests::reads;
 use super::local_metadata::epoch;
 use super::problem::Problem;
@@ -121,18 +120,12 @@ pub(super) async fn missing_messages(broker: &Arc<Broker>) -> ReadResult<Option<
     } else {
         Vec::new()
     };
-    let reads = read_all(broker, &groups, &reads::IncompleteTopics {});
+    let reads = read_each(broker, &groups, &reads::IncompleteTopics {});
     let Ok(reports) = timeout(BUCKET_TIMEOUT, reads).await else {
-        return ReadResult {
-            value: None,
-            stale: true,
-        };
+        return ReadResult::stale(None);
     };
-    let stale = reports.iter().any(|(_, report)| report.is_none());
-    let mut topics = reports
-        .into_iter()
-        .filter_map(|(_, report)| report)
-        .flat_map(|report| report.value);
+    let stale = reports.iter().any(Option::is_none);
+    let mut topics = reports.into_iter().flatten().flat_map(|report| report.value);
     ReadResult {
         value: topics.next(),
         stale,
@@ -176,11 +169,10 @@ pub async fn adopt(broker: &Arc<Broker>, request: Adoption, force: bool) -> Resu
         let detail = "cluster_id: must be 32 hexadecimal digits; `flotilla admin restore` shows the id";
         return Err(Problem::malformed(detail).refused());
     }
-    let refused = |detail: String| Problem::new(StatusCode::CONFLICT, detail).refused();
     let restore = broker.metadata.read(|metadata| metadata.restore.clone());
     let (Some(root), Some(restore)) = (&broker.bucket, restore) else {
-        return Err(refused(
-            "only a cluster that was restored from a backup, and has storage.url, can adopt another".to_owned(),
+        return Err(Problem::conflict(
+            "only a cluster that was restored from a backup, and has storage.url, can adopt another",
         ));
     };
     let failed = |error: StorageError| Problem::unavailable(error.message);
@@ -195,7 +187,7 @@ pub async fn adopt(broker: &Arc<Broker>, request: Adoption, force: bool) -> Resu
                 broker.settings.storage.delete_delay(),
             );
             if let Some(idle) = idle.map_err(failed)?.filter(|idle| *idle < needed) {
-                return Err(refused(format!(
+                return Err(Problem::conflict(format!(
                     "cluster {old} wrote to the bucket {} s ago, and would lose tiered messages if it still runs; try again \
                      once it has been stopped for storage.delete_delay ({} s), or use `force` if it is gone for good",
                     idle.as_secs(),
@@ -204,13 +196,13 @@ pub async fn adopt(broker: &Arc<Broker>, request: Adoption, force: bool) -> Resu
             }
         }
         Some(adopter) if *old == source => {
-            return Err(refused(format!(
+            return Err(Problem::conflict(format!(
                 "cluster {adopter} has adopted {old}, and would lose tiered messages; if it is gone for good, delete {} and try again",
                 root.within(old).url_of(OWNER_OBJECT)
             )));
         }
         _ => {
-            return Err(refused(format!(
+            return Err(Problem::conflict(format!(
                 "this cluster was restored from {source}; it can adopt only that cluster, and after it those that it had adopted"
             )));
         }
@@ -223,7 +215,7 @@ pub async fn adopt(broker: &Arc<Broker>, request: Adoption, force: bool) -> Resu
 pub async fn check_all(broker: &Arc<Broker>) -> Result<ApiResponse<StorageCheck>, Problem> {
     topic_changes::catch_up(broker).await;
     if !is_upgraded(broker) {
-        return Err(Problem::new(StatusCode::CONFLICT, NOT_UPGRADED).refused());
+        return Err(Problem::conflict(NOT_UPGRADED));
     }
     let metadata = broker.metadata.snapshot();
     let bucket = broker.bucket.as_ref().map(|root| root.within(&metadata.cluster.id));

@@ -30,11 +30,9 @@ use super::execute::{read, read_all};
 use super::input::{OptionalJsonBody, RequestInput, RequestSchema};
 use super::leader_handlers;
 use super::leader_handlers::requests::reads;
-use super::local_metadata::epoch;
-use super::local_metadata::wait_for_epoch;
+use super::local_metadata::{change_metadata, epoch};
 use super::problem::Problem;
-use super::response::ApiResponse;
-use super::response::ReadResult;
+use super::response::{ApiResponse, ReadResult};
 
 /// `GET /v1/topics`.
 pub fn list(broker: &Broker) -> Items<Topic> {
@@ -60,10 +58,8 @@ pub fn one(broker: &Broker, topic: &str) -> Result<Topic, Problem> {
     Ok(to_api_topic(broker, &*find(&broker.directory, topic)?))
 }
 
-fn find(directory: &Directory, topic: &str) -> Result<Arc<metadata::Topic>, Problem> {
-    directory
-        .topic(topic)
-        .ok_or_else(|| Problem::not_found(format!("topic {topic} does not exist")))
+pub(super) fn find(directory: &Directory, topic: &str) -> Result<Arc<metadata::Topic>, Problem> {
+    directory.topic(topic).ok_or_else(|| Problem::missing("topic", topic))
 }
 
 fn to_api_topic(broker: &Broker, topic: &metadata::Topic) -> Topic {
@@ -142,8 +138,7 @@ pub async fn put_queue(
         queue,
         groups: group_numbers(&broker.metadata, &settings.groups)?,
     };
-    let reply = broker.controllers.propose(command).await?;
-    wait_for_epoch(broker, reply.epoch()).await?;
+    change_metadata(broker, command).await?;
     Ok(ApiResponse::ok(one(broker, &topic)?, epoch(broker)))
 }
 
@@ -191,7 +186,7 @@ pub async fn create(
 ) -> Result<ApiResponse<Topic>, Problem> {
     let exists = |now: Option<&TopicConfig>| {
         let text = format!("Topic {topic} already exists.");
-        now.map(|_| Problem::new(StatusCode::CONFLICT, text).refused())
+        now.map(|_| Problem::conflict(text))
     };
     put_unless(broker, topic, settings, false, exists).await
 }
@@ -207,7 +202,7 @@ async fn put_unless(
     // The retention of LMQs is that of their topic.
     let is_lmq_topic = topic == flotilla_api::light::LMQ_TOPIC && broker.directory.topic(topic).is_some();
     if is_system_topic(topic) && !is_lmq_topic {
-        return Err(Problem::new(StatusCode::CONFLICT, format!("{topic} is a system topic")).refused());
+        return Err(Problem::conflict(format!("{topic} is a system topic")));
     }
     topic_changes::catch_up(broker).await;
     let groups = settings.groups.as_ref();
@@ -246,15 +241,13 @@ pub async fn delete(broker: &Arc<Broker>, topic: &str) -> Result<ApiResponse<()>
 pub async fn queues(broker: &Arc<Broker>, name: &str) -> Result<ReadResult<Queues>, Problem> {
     let topic = find(&broker.directory, name)?;
     let part = reads::Queues { topic: name.to_owned() };
-    let mut stale = false;
+    let ReadResult { value: reports, stale } = read_all(broker, &broker.directory.groups_of(&topic), &part).await;
     let mut rates: BTreeMap<u32, Rate> = BTreeMap::new();
     let mut known: BTreeMap<u32, BTreeMap<u32, (i64, i64)>> = BTreeMap::new();
     let mut compacted: BTreeMap<u32, BTreeMap<u32, i64>> = BTreeMap::new();
     let mut skipped: BTreeMap<u32, Vec<Range<i64>>> = BTreeMap::new();
     let mut tiered: BTreeMap<u32, (i64, u64)> = BTreeMap::new();
-    for (_, found) in read_all(broker, &broker.directory.groups_of(&topic), &part).await {
-        stale |= found.as_ref().is_none_or(|found| found.stale);
-        let bounds = found.map(|found| found.value).unwrap_or_default();
+    for bounds in reports {
         rates.extend(bounds.rates);
         for (queue, end, bytes) in bounds.tiered {
             let all = tiered.entry(queue).or_default();

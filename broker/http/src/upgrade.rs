@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use axum::http::StatusCode;
 use flotilla_api::http::{FeatureLevel, FeatureLevels, LateProcess, Upgrade};
 use flotilla_base::peer::controllers::{ControllerError, PROPOSE_TIMEOUT};
 use flotilla_cluster::context::node_versions::{nodes, probe_nodes};
@@ -16,8 +15,7 @@ use flotilla_controller::state::Reply;
 use flotilla_controller::upgrade::{self, Process, UpgradeStatus};
 use futures_util::future::join_all;
 
-use super::local_metadata::epoch;
-use super::local_metadata::wait_for_epoch;
+use super::local_metadata::{epoch, wait_for_epoch};
 use super::problem::Problem;
 use super::response::ApiResponse;
 
@@ -82,7 +80,7 @@ pub async fn finish(broker: &Arc<Broker>) -> Result<ApiResponse<FeatureLevel>, P
     let controllers = poll_controllers(broker).await;
     let outlook = outlook(&broker.metadata, &controllers, probe_nodes(broker).await);
     if let Some(obstacle) = outlook.obstacle() {
-        return Err(Problem::new(StatusCode::CONFLICT, obstacle).refused());
+        return Err(Problem::conflict(obstacle));
     }
     // At this point every controller understands the request; one of the first release would not.
     if outlook != UpgradeStatus::Newest {

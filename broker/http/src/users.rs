@@ -19,8 +19,7 @@ use futures_util::future::join_all;
 
 use super::LIST_ITEMS_MAX;
 use super::admission::BasicCredentials;
-use super::local_metadata::epoch;
-use super::local_metadata::wait_for_epoch;
+use super::local_metadata::{epoch, wait_for_epoch};
 use super::problem::Problem;
 use super::response::ApiResponse;
 
@@ -46,7 +45,7 @@ pub fn one(broker: &Broker, name: &str) -> Result<User, Problem> {
 }
 
 fn find(broker: &Broker, name: &str) -> Result<Arc<access::User>, Problem> {
-    users::user(broker, name).ok_or_else(|| Problem::not_found(format!("user {name} does not exist")))
+    users::user(broker, name).ok_or_else(|| Problem::missing("user", name))
 }
 
 fn to_api_user(name: &str, user: &access::User) -> User {
@@ -245,7 +244,7 @@ impl From<UserChangeError> for Problem {
     fn from(why: UserChangeError) -> Self {
         match why {
             UserChangeError::Invalid(fault) => Self::malformed(fault).refused(),
-            UserChangeError::NoKey(why) => Self::new(StatusCode::CONFLICT, why.to_string()).refused(),
+            UserChangeError::NoKey(why) => Self::conflict(why.to_string()),
             UserChangeError::NoController(error) => error.into(),
         }
     }

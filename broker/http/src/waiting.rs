@@ -9,6 +9,7 @@ use super::execute::read_all;
 use super::leader_handlers::requests::reads;
 use super::problem::Problem;
 use super::response::ReadResult;
+use super::topics;
 
 /// Maximum number of messages returned.
 pub const LISTED_MAX: usize = 256;
@@ -19,9 +20,7 @@ pub async fn list(
     topic: &str,
     query: WaitingQuery,
 ) -> Result<ReadResult<Items<WaitingMessage>>, Problem> {
-    if broker.directory.topic(topic).is_none() {
-        return Err(Problem::not_found(format!("topic {topic} does not exist")));
-    }
+    topics::find(&broker.directory, topic)?;
     let max = query.max.unwrap_or(LISTED_MAX).clamp(1, LISTED_MAX);
     let part = reads::Waiting {
         topic: topic.to_owned(),
@@ -30,15 +29,10 @@ pub async fn list(
     };
     // Query all Raft groups: a message waits in the group that accepted it, even if its queue has moved since.
     let groups: Vec<u16> = broker.directory.group_numbers();
-    let (mut messages, mut stale) = (Vec::<WaitingMessage>::new(), false);
-    for (_, found) in read_all(broker, &groups, &part).await {
-        stale |= found.as_ref().is_none_or(|found| found.stale);
-        messages.extend(found.into_iter().flat_map(|found| found.value));
-    }
-    messages.sort_by_key(|message| message.born_at);
-    messages.truncate(max);
-    Ok(ReadResult {
-        value: Items::all(messages),
-        stale,
-    })
+    Ok(read_all(broker, &groups, &part).await.map(|found| {
+        let mut messages: Vec<WaitingMessage> = found.into_iter().flatten().collect();
+        messages.sort_by_key(|message| message.born_at);
+        messages.truncate(max);
+        Items::all(messages)
+    }))
 }

@@ -9,12 +9,12 @@ use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::{backups, restore};
 use maud::{Markup, html};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::super::links;
 use super::{FormAction, Preview};
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct TakeBackup {}
 
@@ -32,10 +32,9 @@ impl FormAction for TakeBackup {
     }
 
     async fn preview(&self, _: &Arc<Broker>, _: &Principal) -> Result<Preview, Problem> {
-        Ok(Preview {
-            summary: html! { "Sends will pause briefly, and the messages since the last restore point will be uploaded." },
-            details: html! {},
-        })
+        Ok(Preview::new(
+            html! { "Sends will pause briefly, and the messages since the last restore point will be uploaded." },
+        ))
     }
 
     async fn execute(self, broker: &Arc<Broker>, _: &Principal) -> Result<String, Problem> {
@@ -44,7 +43,7 @@ impl FormAction for TakeBackup {
     }
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct FinishRestore {}
 
@@ -63,10 +62,9 @@ impl FormAction for FinishRestore {
 
     async fn preview(&self, broker: &Arc<Broker>, _: &Principal) -> Result<Preview, Problem> {
         restore::get(broker).await?;
-        Ok(Preview {
-            summary: html! { "Restored messages that are older than their topic's retention time will be deleted." },
-            details: html! {},
-        })
+        Ok(Preview::new(
+            html! { "Restored messages that are older than their topic's retention time will be deleted." },
+        ))
     }
 
     async fn execute(self, broker: &Arc<Broker>, _: &Principal) -> Result<String, Problem> {

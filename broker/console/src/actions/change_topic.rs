@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use axum::http::StatusCode;
 use flotilla_api::http::{Retention, SendLimits, Topic, TopicSettings};
 use flotilla_base::api_settings::parse_local_retention;
 use flotilla_cluster::access::permissions::PermissionCheck;
@@ -12,7 +11,7 @@ use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::topics;
 use maud::{Markup, html};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::super::humanize::{count, size};
 use super::super::labels::{retention_time, topic_kind};
@@ -21,9 +20,9 @@ use super::super::list::table;
 use super::super::page_url;
 use super::super::text::text;
 use super::create_topic::{KINDS, kind_field, parse_kind, parse_retention, retention_field};
-use super::{FormAction, Preview, field, link, number};
+use super::{FormAction, Preview, field, limit_text, link, non_empty, number, parse_limit};
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct ChangeTopic {
     topic: String,
@@ -42,19 +41,18 @@ pub struct ChangeTopic {
 impl ChangeTopic {
     /// Renders a link to the form, prefilled with the current settings.
     pub fn link(topic: &Topic) -> Markup {
-        let shown = |limit: Option<u64>| limit.map(|limit| limit.to_string()).unwrap_or_default();
         let kind = KINDS.iter().find(|(_, kind)| *kind == topic.kind);
         let filled = [
             ("topic", topic.topic.clone()),
             ("queues", topic.queues.to_string()),
             ("kind", kind.map_or("", |(name, _)| name).to_owned()),
             ("retention", topic.retention.time.clone().unwrap_or_default()),
-            ("retention_bytes", shown(topic.retention.bytes)),
+            ("retention_bytes", limit_text(topic.retention.bytes)),
             ("local_retention", topic.retention.local.clone().unwrap_or_default()),
-            ("messages", shown(topic.limits.messages)),
-            ("bytes", shown(topic.limits.bytes)),
-            ("client_messages", shown(topic.limits.client_messages)),
-            ("client_bytes", shown(topic.limits.client_bytes)),
+            ("messages", limit_text(topic.limits.messages)),
+            ("bytes", limit_text(topic.limits.bytes)),
+            ("client_messages", limit_text(topic.limits.client_messages)),
+            ("client_bytes", limit_text(topic.limits.client_bytes)),
             ("unique_keys", topic.unique_keys.to_string()),
         ];
         let filled: Vec<(&str, &str)> = filled.iter().map(|(name, value)| (*name, value.as_str())).collect();
@@ -63,21 +61,20 @@ impl ChangeTopic {
 
     /// Returns only the settings that differ from `now`, so that concurrent changes to the others are preserved.
     fn settings(&self, now: &Topic) -> Result<TopicSettings, Problem> {
-        let limit = |label, typed: &str| Ok::<_, Problem>(number::<u64>(label, typed)?.filter(|limit| *limit > 0));
-        let local = Some(self.local_retention.trim()).filter(|time| !time.is_empty());
-        if let Some(time) = local {
+        let local = non_empty(&self.local_retention);
+        if let Some(time) = &local {
             parse_local_retention(time).map_err(|fault| Problem::malformed(fault).refused())?;
         }
         let retention = Retention {
             time: parse_retention(&self.retention)?,
-            bytes: limit("Retention size", &self.retention_bytes)?,
-            local: local.map(str::to_owned),
+            bytes: parse_limit("Retention size", &self.retention_bytes)?,
+            local,
         };
         let limits = SendLimits {
-            messages: limit("Messages per second", &self.messages)?,
-            bytes: limit("Bytes per second", &self.bytes)?,
-            client_messages: limit("Messages per second per client", &self.client_messages)?,
-            client_bytes: limit("Bytes per second per client", &self.client_bytes)?,
+            messages: parse_limit("Messages per second", &self.messages)?,
+            bytes: parse_limit("Bytes per second", &self.bytes)?,
+            client_messages: parse_limit("Messages per second per client", &self.client_messages)?,
+            client_bytes: parse_limit("Bytes per second per client", &self.client_bytes)?,
         };
         let kind = Some(parse_kind(&self.kind)).filter(|_| !self.kind.is_empty());
         Ok(TopicSettings {
@@ -170,11 +167,11 @@ impl FormAction for ChangeTopic {
                 "{} has {} queues; the queue count can only be increased.",
                 now.topic, now.queues
             );
-            return Err(Problem::new(StatusCode::CONFLICT, detail).refused());
+            return Err(Problem::conflict(detail));
         }
         let changes = changes(&now, &wanted, broker.default_retention_ms());
         if changes.is_empty() {
-            return Err(Problem::new(StatusCode::CONFLICT, "The topic already has these settings.").refused());
+            return Err(Problem::conflict("The topic already has these settings."));
         }
         let rows = html! {
             @for (what, before, after) in &changes {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use axum::http::StatusCode;
 use flotilla_api::http::{Compaction, Retention, TopicSettings, TopicType};
 use flotilla_api::names::validate_topic;
 use flotilla_base::config::parse_duration;
@@ -13,14 +12,14 @@ use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::topics;
 use maud::{Markup, html};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::super::humanize::count;
 use super::super::labels::{retention_time, topic_kind};
 use super::super::links;
 use super::super::page_url;
 use super::super::text::text;
-use super::{FormAction, Preview, choice, field, number};
+use super::{FormAction, Preview, choice, field, non_empty, number};
 
 /// Topic types by form value. The last one is not offered for new topics.
 pub const KINDS: [(&str, TopicType); 6] = [
@@ -59,14 +58,14 @@ pub fn retention_field(value: &str, broker: &Broker) -> Markup {
 
 /// Validates a retention time. Returns `None` if the field is empty.
 pub fn parse_retention(typed: &str) -> Result<Option<String>, Problem> {
-    let time = Some(typed.trim()).filter(|time| !time.is_empty());
-    if let Some(time) = time.filter(|time| parse_duration(time).is_none()) {
+    let time = non_empty(typed);
+    if let Some(time) = time.as_deref().filter(|time| parse_duration(time).is_none()) {
         return Err(Problem::malformed(format!("Retention time: {time} is not a duration such as 72h.")).refused());
     }
-    Ok(time.map(str::to_owned))
+    Ok(time)
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct CreateTopic {
     topic: String,
@@ -83,7 +82,7 @@ impl CreateTopic {
         let topic = self.topic.trim();
         validate_topic(topic).map_err(|error| malformed(format!("Name: {error}")))?;
         if topics::one(broker, topic).is_ok() {
-            return Err(Problem::new(StatusCode::CONFLICT, format!("Topic {topic} already exists.")).refused());
+            return Err(Problem::conflict(format!("Topic {topic} already exists.")));
         }
         let time = parse_retention(&self.retention)?;
         let compaction = (self.cleanup == "compact").then(Compaction::default);
@@ -134,14 +133,11 @@ impl FormAction for CreateTopic {
             Some(_) => "latest per key".to_owned(),
             None => retention_time(time.as_deref(), broker.default_retention_ms()),
         };
-        Ok(Preview {
-            summary: html! {
-                "Topic " (text(self.topic.trim())) " will be created with " (count(settings.queues.unwrap_or_default()))
-                " queues. Type: " (topic_kind(settings.kind.unwrap_or_default())) ". Retention: "
-                (text(&kept)) "."
-            },
-            details: html! {},
-        })
+        Ok(Preview::new(html! {
+            "Topic " (text(self.topic.trim())) " will be created with " (count(settings.queues.unwrap_or_default()))
+            " queues. Type: " (topic_kind(settings.kind.unwrap_or_default())) ". Retention: "
+            (text(&kept)) "."
+        }))
     }
 
     async fn execute(self, broker: &Arc<Broker>, _: &Principal) -> Result<String, Problem> {

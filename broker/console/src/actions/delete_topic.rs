@@ -10,14 +10,14 @@ use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::{consumer_groups, topics};
 use maud::{Markup, html};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::super::humanize::count;
 use super::super::links;
 use super::super::list::{ROWS_MAX, table};
 use super::{FormAction, Preview, field};
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct DeleteTopic {
     topic: String,

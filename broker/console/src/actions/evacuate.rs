@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use axum::http::StatusCode;
 use flotilla_api::http::Node;
 use flotilla_cluster::access::AccessDenied;
 use flotilla_cluster::access::permissions::PermissionCheck;
@@ -12,7 +11,7 @@ use flotilla_http::nodes;
 use flotilla_http::problem::Problem;
 use flotilla_http::raft_groups;
 use maud::{Markup, html};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::super::humanize::size;
 use super::super::links;
@@ -26,11 +25,7 @@ async fn find_node(broker: &Arc<Broker>, name: &str) -> Result<Node, Problem> {
     Ok(node.map_err(Problem::refused)?.value)
 }
 
-fn conflict<T>(detail: String) -> Result<T, Problem> {
-    Err(Problem::new(StatusCode::CONFLICT, detail).refused())
-}
-
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct Evacuate {
     node: String,
@@ -57,7 +52,7 @@ impl FormAction for Evacuate {
     async fn preview(&self, broker: &Arc<Broker>, _: &Principal) -> Result<Preview, Problem> {
         let node = find_node(broker, &self.node).await?;
         if node.evacuating {
-            return conflict(format!("{} is already being evacuated.", node.node));
+            return Err(Problem::conflict(format!("{} is already being evacuated.", node.node)));
         }
         nodes::check_evacuation(broker, &node.node)?;
         let all = raft_groups::all_groups(broker).await.value;
@@ -94,7 +89,7 @@ impl FormAction for Evacuate {
     }
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct ReopenNode {
     node: String,
@@ -116,16 +111,13 @@ impl FormAction for ReopenNode {
     async fn preview(&self, broker: &Arc<Broker>, _: &Principal) -> Result<Preview, Problem> {
         let node = find_node(broker, &self.node).await?;
         if !node.evacuating {
-            return conflict(format!("{} is not being evacuated.", node.node));
+            return Err(Problem::conflict(format!("{} is not being evacuated.", node.node)));
         }
-        Ok(Preview {
-            summary: html! {
-                (text(&node.node)) " will accept replicas again. "
-                @if node.replicas.is_empty() { "It will get a new Raft group." }
-                @else { "Replicas that are already moving will still leave." }
-            },
-            details: html! {},
-        })
+        Ok(Preview::new(html! {
+            (text(&node.node)) " will accept replicas again. "
+            @if node.replicas.is_empty() { "It will get a new Raft group." }
+            @else { "Replicas that are already moving will still leave." }
+        }))
     }
 
     async fn execute(self, broker: &Arc<Broker>, _: &Principal) -> Result<String, Problem> {
@@ -135,7 +127,7 @@ impl FormAction for ReopenNode {
     }
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct RemoveNode {
     node: String,
@@ -162,18 +154,16 @@ impl FormAction for RemoveNode {
     async fn preview(&self, broker: &Arc<Broker>, _: &Principal) -> Result<Preview, Problem> {
         let node = find_node(broker, &self.node).await?;
         if node.alive {
-            return conflict(format!(
-                "{} is running and would register again. Stop it first.",
-                node.node
-            ));
+            let detail = format!("{} is running and would register again. Stop it first.", node.node);
+            return Err(Problem::conflict(detail));
         }
         if !node.replicas.is_empty() {
-            return conflict(format!("{} still has replicas. Evacuate it first.", node.node));
+            let detail = format!("{} still has replicas. Evacuate it first.", node.node);
+            return Err(Problem::conflict(detail));
         }
-        Ok(Preview {
-            summary: html! { "Node " (text(&node.node)) " will be removed from the cluster. It has no replicas." },
-            details: html! {},
-        })
+        Ok(Preview::new(
+            html! { "Node " (text(&node.node)) " will be removed from the cluster. It has no replicas." },
+        ))
     }
 
     async fn execute(self, broker: &Arc<Broker>, _: &Principal) -> Result<String, Problem> {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use axum::http::StatusCode;
 use flotilla_cluster::access::AccessDenied;
 use flotilla_cluster::access::permissions::PermissionCheck;
 use flotilla_cluster::context::Broker;
@@ -10,12 +9,12 @@ use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::{cluster, upgrade};
 use maud::{Markup, html};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::super::links;
 use super::{FormAction, Preview, change_cluster};
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct FinishUpgrade {}
 
@@ -34,10 +33,9 @@ impl FormAction for FinishUpgrade {
 
     async fn preview(&self, broker: &Arc<Broker>, _: &Principal) -> Result<Preview, Problem> {
         let cluster = cluster::cluster(broker).await.value;
-        let conflict = |detail: String| Problem::new(StatusCode::CONFLICT, detail).refused();
-        let upgrade = cluster.upgrade;
-        let upgrade = upgrade
-            .ok_or_else(|| conflict("No upgrade is pending: no process supports a higher feature level.".to_owned()))?;
+        let upgrade = cluster
+            .upgrade
+            .ok_or_else(|| Problem::conflict("No upgrade is pending: no process supports a higher feature level."))?;
         let late: Vec<&str> = upgrade.waits_for.iter().map(|late| late.process.as_str()).collect();
         if !late.is_empty() {
             let detail = format!(
@@ -45,14 +43,11 @@ impl FormAction for FinishUpgrade {
                 upgrade.next_level,
                 late.join(", ")
             );
-            return Err(conflict(detail));
+            return Err(Problem::conflict(detail));
         }
-        Ok(Preview {
-            summary: html! {
-                "The feature level will be raised from " (cluster.feature_level) " to " (upgrade.next_level) " or higher. Downgrading to an older version is then no longer possible."
-            },
-            details: html! {},
-        })
+        Ok(Preview::new(html! {
+            "The feature level will be raised from " (cluster.feature_level) " to " (upgrade.next_level) " or higher. Downgrading to an older version is then no longer possible."
+        }))
     }
 
     async fn execute(self, broker: &Arc<Broker>, _: &Principal) -> Result<String, Problem> {

@@ -10,14 +10,13 @@ use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use futures_util::future::BoxFuture;
 use maud::{Markup, html};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// Form values by field name.
 pub type FormFields = BTreeMap<String, String>;
 
 /// An operation that is performed through a form. Its fields hold the raw text that the user entered.
-pub trait FormAction: Default + Serialize + DeserializeOwned + Send + Sync + 'static {
+pub trait FormAction: Default + DeserializeOwned + Send + Sync + 'static {
     /// URL path of the form.
     const PATH: &'static str;
     /// URL path of the navigation section that the form belongs to.
@@ -64,6 +63,16 @@ pub struct Preview {
     pub summary: Markup,
     /// Details, shown below the buttons.
     pub details: Markup,
+}
+
+impl Preview {
+    /// Creates a preview without details.
+    pub fn new(summary: Markup) -> Self {
+        Self {
+            summary,
+            details: html! {},
+        }
+    }
 }
 
 /// A [`FormAction`] without its type, so that the handling of a submission is compiled once and not for every form.

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use axum::http::StatusCode;
 use flotilla_api::http::{ConsumerGroup, ConsumerGroupSettings, DeliveryLimits};
 use flotilla_cluster::access::permissions::PermissionCheck;
 use flotilla_cluster::access::{self, AccessDenied, Resource};
@@ -11,14 +10,14 @@ use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::{consumer_groups, group_changes};
 use maud::{Markup, html};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::super::labels::delivery_limit;
 use super::super::links;
 use super::super::page_url;
-use super::{FormAction, Preview, field, link, number};
+use super::{FormAction, Preview, field, limit_text, link, parse_limit};
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct LimitDelivery {
     group: String,
@@ -30,8 +29,7 @@ impl LimitDelivery {
     /// Renders a link to the form, prefilled with the current limits.
     pub fn link(group: &ConsumerGroup) -> Markup {
         let limits = group.settings.limits.unwrap_or_default();
-        let shown = |limit: Option<u64>| limit.map(|limit| limit.to_string()).unwrap_or_default();
-        let (messages, bytes) = (shown(limits.messages), shown(limits.bytes));
+        let (messages, bytes) = (limit_text(limits.messages), limit_text(limits.bytes));
         let filled = [
             ("group", group.name.as_str()),
             ("messages", messages.as_str()),
@@ -41,10 +39,9 @@ impl LimitDelivery {
     }
 
     fn limits(&self) -> Result<DeliveryLimits, Problem> {
-        let limit = |label, typed: &str| Ok::<_, Problem>(number::<u64>(label, typed)?.filter(|limit| *limit > 0));
         Ok(DeliveryLimits {
-            messages: limit("Messages per second", &self.messages)?,
-            bytes: limit("Bytes per second", &self.bytes)?,
+            messages: parse_limit("Messages per second", &self.messages)?,
+            bytes: parse_limit("Bytes per second", &self.bytes)?,
         })
     }
 }
@@ -73,15 +70,12 @@ impl FormAction for LimitDelivery {
         let now = group.value.settings.limits.unwrap_or_default();
         if wanted == now {
             let detail = "The consumer group already has this delivery limit.";
-            return Err(Problem::new(StatusCode::CONFLICT, detail).refused());
+            return Err(Problem::conflict(detail));
         }
-        Ok(Preview {
-            summary: html! {
-                "The delivery limit of " (links::consumer_group(name)) " will change from " (delivery_limit(now))
-                " to " (delivery_limit(wanted)) ". Its consumers can keep running."
-            },
-            details: html! {},
-        })
+        Ok(Preview::new(html! {
+            "The delivery limit of " (links::consumer_group(name)) " will change from " (delivery_limit(now))
+            " to " (delivery_limit(wanted)) ". Its consumers can keep running."
+        }))
     }
 
     async fn precondition(&self, broker: &Arc<Broker>) -> Result<String, Problem> {

@@ -17,10 +17,12 @@ mod send_message;
 mod transfer_leadership;
 mod users;
 
+use std::sync::Arc;
+
 use axum::Router;
 use axum::extract::rejection::FormRejection;
 use axum::extract::{DefaultBodyLimit, Extension, Form, Query, State};
-use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
+use axum::http::{HeaderMap, HeaderValue, Uri, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 pub use backup::{FinishRestore, TakeBackup};
@@ -29,17 +31,17 @@ pub use create_topic::CreateTopic;
 pub use delete_topic::DeleteTopic;
 pub use evacuate::{Evacuate, RemoveNode, ReopenNode};
 pub use finish_upgrade::FinishUpgrade;
-use flotilla_api::http::{Outcome, Topic, TopicType};
+use flotilla_api::http::{Outcome, RaftGroup, Topic, TopicType};
 use flotilla_cluster::access::audit::AuditDetail;
 use flotilla_cluster::access::permissions::PermissionCheck;
 use flotilla_cluster::access::{self, AccessDenied, Resource};
 use flotilla_cluster::context::{Broker, topic_changes};
-use flotilla_http::BrokerCell;
 use flotilla_http::admission::Principal;
 use flotilla_http::audit::{self, FormStep};
 use flotilla_http::local_metadata::read_fresh;
 use flotilla_http::problem::Problem;
 use flotilla_http::response::ReadResult;
+use flotilla_http::{BrokerCell, raft_groups};
 use form_action::{AnyAction, FormFields, FormRoute};
 pub use form_action::{FormAction, Preview};
 pub use limit_delivery::LimitDelivery;
@@ -53,7 +55,7 @@ pub use users::{DeleteRule, DeleteUser, PutRule, PutUser};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::encoded;
-use super::layout::{self, Page, problem_body, status_of};
+use super::layout::{self, Page, PageResult, problem_body};
 use super::links;
 
 /// Maximum size of a submitted form. The preview page echoes its fields.
@@ -137,7 +139,7 @@ async fn show(
             broker,
             &csrf::field_value(&headers, &token, broker.peers.cluster()),
         );
-        Ok(ReadResult::fresh(page(route, StatusCode::OK, body)))
+        Ok(ReadResult::fresh(page(route, body)))
     });
     respond(&broker_cell, &token, page)
 }
@@ -221,11 +223,8 @@ async fn handle_submission(
     principal.check(|may| action.authorize(may)).map_err(Problem::refused)?;
     let outcome = match button.as_str() {
         "change" => {
-            return Ok(SubmitOutcome::Page(ReadResult::fresh(page(
-                route,
-                StatusCode::OK,
-                self::form(route, &*action, broker, token),
-            ))));
+            let body = self::form(route, &*action, broker, token);
+            return Ok(SubmitOutcome::Page(ReadResult::fresh(page(route, body))));
         }
         "confirm" => {
             let done = async {
@@ -248,13 +247,7 @@ async fn handle_submission(
             };
             let preview = read_fresh(broker, preview).await;
             preview.map(|preview| {
-                let confirm = |preview| {
-                    page(
-                        route,
-                        StatusCode::OK,
-                        confirmation(route, &*action, &preview, &fields, token),
-                    )
-                };
+                let confirm = |preview| page(route, confirmation(route, &*action, &preview, &fields, token));
                 SubmitOutcome::Page(preview.map(confirm))
             })
         }
@@ -262,11 +255,11 @@ async fn handle_submission(
     // Preserve the user's input.
     outcome.or_else(|problem| {
         let body = html! { (problem_body(&problem)) (self::form(route, &*(route.parse)(fields)?, broker, token)) };
-        Ok(SubmitOutcome::Page(ReadResult::fresh(page(
-            route,
-            status_of(&problem),
-            body,
-        ))))
+        let page = Page {
+            status: problem.status(),
+            ..page(route, body)
+        };
+        Ok(SubmitOutcome::Page(ReadResult::fresh(page)))
     })
 }
 
@@ -278,16 +271,12 @@ fn digest(seen: &str) -> String {
     }
 }
 
-fn page(route: FormRoute, status: StatusCode, body: Markup) -> Page {
-    Page {
-        is_live: false,
-        status,
-        ..Page::live(route.area, route.title, body)
-    }
+fn page(route: FormRoute, body: Markup) -> Page {
+    Page::fixed(route.area, route.title, body)
 }
 
 /// Builds a page response that also sets the CSRF cookie.
-fn respond(broker_cell: &BrokerCell, token: &str, page: Result<ReadResult<Page>, Problem>) -> Response {
+fn respond(broker_cell: &BrokerCell, token: &str, page: PageResult) -> Response {
     let mut response = layout::respond(broker_cell.get(), page);
     let cookie = HeaderValue::try_from(csrf::cookie(token)).expect("letters and digits");
     response.headers_mut().append(header::SET_COOKIE, cookie);
@@ -354,11 +343,31 @@ pub fn choice(name: &str, label: &str, value: &str, options: &[(&str, &str)]) ->
     }
 }
 
+/// Returns the text of a field without surrounding spaces, or `None` if the field is empty.
+pub fn non_empty(text: &str) -> Option<String> {
+    Some(text.trim()).filter(|text| !text.is_empty()).map(str::to_owned)
+}
+
 /// Parses a number. Returns `None` if the field is empty.
 pub fn number<T: std::str::FromStr>(label: &str, text: &str) -> Result<Option<T>, Problem> {
-    let text = text.trim();
-    let parsed = (!text.is_empty()).then(|| text.parse()).transpose();
-    parsed.map_err(|_| Problem::malformed(format!("{label}: {text} is not a valid number.")).refused())
+    let parsed = non_empty(text).map(|text| text.parse()).transpose();
+    parsed.map_err(|_| Problem::malformed(format!("{label}: {} is not a valid number.", text.trim())).refused())
+}
+
+/// Parses a limit. An empty field or zero means no limit.
+fn parse_limit(label: &str, text: &str) -> Result<Option<u64>, Problem> {
+    Ok(number::<u64>(label, text)?.filter(|limit| *limit > 0))
+}
+
+/// Formats a limit for its field.
+fn limit_text(limit: Option<u64>) -> String {
+    limit.map(|limit| limit.to_string()).unwrap_or_default()
+}
+
+/// Returns the Raft group that a field names.
+async fn find_raft_group(broker: &Arc<Broker>, name: &str) -> Result<RaftGroup, Problem> {
+    let group = raft_groups::group(broker, name.trim()).await;
+    Ok(group.map_err(Problem::refused)?.value)
 }
 
 #[cfg(test)]

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use axum::http::StatusCode;
 use flotilla_api::http::{MoveQuery, Moves};
 use flotilla_cluster::access::AccessDenied;
 use flotilla_cluster::access::permissions::PermissionCheck;
@@ -10,17 +9,16 @@ use flotilla_cluster::context::Broker;
 use flotilla_controller::planning::Loads;
 use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
-use flotilla_http::raft_groups;
 use flotilla_http::{load, moves, topics};
 use maud::{Markup, html};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use tokio::sync::OnceCell;
 
 use super::super::humanize::count;
 use super::super::links;
 use super::super::move_tables;
 use super::super::page_url;
-use super::{FormAction, Preview, change_cluster, field, number};
+use super::{FormAction, Preview, change_cluster, field, find_raft_group, number};
 
 /// Lists the moves of a plan without its load metrics, which change constantly.
 fn steps(plan: &Moves) -> String {
@@ -39,7 +37,7 @@ fn preview(plan: &Moves, rest: Markup) -> Preview {
     }
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct Rebalance {
     /// Measured once per request, so that the plan that is compared is the plan that is shown or started.
@@ -71,11 +69,7 @@ impl FormAction for Rebalance {
     async fn preview(&self, broker: &Arc<Broker>, _: &Principal) -> Result<Preview, Problem> {
         let plan = self.run(broker, true).await?;
         if plan.moves.is_empty() {
-            return Err(Problem::new(
-                StatusCode::CONFLICT,
-                "The queues are balanced; there is nothing to move.",
-            )
-            .refused());
+            return Err(Problem::conflict("The queues are balanced; there is nothing to move."));
         }
         Ok(preview(&plan, html! {}))
     }
@@ -90,7 +84,7 @@ impl FormAction for Rebalance {
     }
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct MoveQueue {
     topic: String,
@@ -127,23 +121,21 @@ impl FormAction for MoveQueue {
         let queues = topics::queues(broker, topic).await.map_err(Problem::refused)?.value;
         let missing = || Problem::not_found(format!("{topic} has no queue {number}.")).refused();
         let queue = queues.queues.get(number as usize).ok_or_else(missing)?;
-        let group = raft_groups::group(broker, self.group.trim()).await;
-        let group = group.map_err(Problem::refused)?.value;
-        let refused = |detail: String| Err(Problem::new(StatusCode::CONFLICT, detail).refused());
-        match &group.leader {
-            _ if group.name == queue.group => return refused(format!("The queue is already in {}.", group.name)),
-            _ if group.draining => return refused(format!("{} is draining and accepts no queues.", group.name)),
-            None => return refused(format!("{} has no leader.", group.name)),
-            Some(_) => {}
+        let group = find_raft_group(broker, &self.group).await?;
+        let obstacle = match &group.leader {
+            _ if group.name == queue.group => Some(format!("The queue is already in {}.", group.name)),
+            _ if group.draining => Some(format!("{} is draining and accepts no queues.", group.name)),
+            None => Some(format!("{} has no leader.", group.name)),
+            Some(_) => None,
+        };
+        if let Some(detail) = obstacle {
+            return Err(Problem::conflict(detail));
         }
-        Ok(Preview {
-            summary: html! {
-                "Queue " (number) " of " (links::topic(topic)) " will move from " (links::raft_group(&queue.group)) " to "
-                (links::raft_group(&group.name)) ". No messages are copied: new messages are stored in the target group and existing ones stay where they are. \
-                    Producers pause briefly."
-            },
-            details: html! {},
-        })
+        Ok(Preview::new(html! {
+            "Queue " (number) " of " (links::topic(topic)) " will move from " (links::raft_group(&queue.group)) " to "
+            (links::raft_group(&group.name)) ". No messages are copied: new messages are stored in the target group and existing ones stay where they are. \
+                Producers pause briefly."
+        }))
     }
 
     async fn execute(self, broker: &Arc<Broker>, _: &Principal) -> Result<String, Problem> {
@@ -153,7 +145,7 @@ impl FormAction for MoveQueue {
     }
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct Drain {
     group: String,
@@ -197,7 +189,7 @@ impl FormAction for Drain {
     }
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct ReopenGroup {
     group: String,
@@ -222,18 +214,14 @@ impl FormAction for ReopenGroup {
     }
 
     async fn preview(&self, broker: &Arc<Broker>, _: &Principal) -> Result<Preview, Problem> {
-        let group = raft_groups::group(broker, self.group.trim()).await;
-        let group = group.map_err(Problem::refused)?.value;
+        let group = find_raft_group(broker, &self.group).await?;
         if !group.draining {
             let detail = format!("{} is not draining.", group.name);
-            return Err(Problem::new(StatusCode::CONFLICT, detail).refused());
+            return Err(Problem::conflict(detail));
         }
-        Ok(Preview {
-            summary: html! {
-                (links::raft_group(&group.name)) " will accept queues again. Moves that have started will still complete. Rebalance to assign queues to it."
-            },
-            details: html! {},
-        })
+        Ok(Preview::new(html! {
+            (links::raft_group(&group.name)) " will accept queues again. Moves that have started will still complete. Rebalance to assign queues to it."
+        }))
     }
 
     async fn execute(self, broker: &Arc<Broker>, _: &Principal) -> Result<String, Problem> {

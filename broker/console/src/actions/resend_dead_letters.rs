@@ -12,7 +12,7 @@ use flotilla_http::admission::Principal;
 use flotilla_http::dead_letters;
 use flotilla_http::problem::Problem;
 use maud::{Markup, html};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::super::humanize::count;
 use super::super::links;
@@ -23,7 +23,7 @@ use super::{FormAction, Preview, field, number};
 /// Maximum number of failed dead letters listed in an error.
 const FAILURES_LISTED_MAX: usize = 5;
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct ResendDeadLetters {
     group: String,

@@ -11,7 +11,7 @@ use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::{consumer_groups, offset_reset};
 use maud::{Markup, html};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::super::humanize::{count, parse_timestamp};
 use super::super::links;
@@ -20,7 +20,7 @@ use super::super::page_url;
 use super::super::text::text;
 use super::{FormAction, Preview, choice, field, number};
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct ResetOffsets {
     group: String,

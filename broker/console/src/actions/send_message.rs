@@ -10,14 +10,14 @@ use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::{messages, topics};
 use maud::{Markup, html};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::super::body::{self, View};
 use super::super::humanize::size;
 use super::super::links;
-use super::{FormAction, Preview, field, number};
+use super::{FormAction, Preview, field, non_empty, number};
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct SendMessage {
     topic: String,
@@ -37,10 +37,10 @@ impl SendMessage {
         Ok(SendRequest {
             // Browsers submit line breaks as CRLF.
             body: Some(self.body.replace("\r\n", "\n")),
-            tag: Some(self.tag.trim().to_owned()).filter(|tag| !tag.is_empty()),
+            tag: non_empty(&self.tag),
             keys: self.keys.split_whitespace().map(str::to_owned).collect(),
             queue,
-            light_queue: Some(self.light_queue.trim().to_owned()).filter(|name| !name.is_empty()),
+            light_queue: non_empty(&self.light_queue),
             ..SendRequest::default()
         })
     }

@@ -2,23 +2,22 @@
 
 use std::sync::Arc;
 
-use axum::http::StatusCode;
 use flotilla_api::http::Role;
+use flotilla_cluster::access::AccessDenied;
 use flotilla_cluster::access::permissions::PermissionCheck;
-use flotilla_cluster::access::{self, AccessDenied, Resource};
 use flotilla_cluster::context::Broker;
 use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::raft_groups;
 use maud::{Markup, html};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::super::links;
 use super::super::page_url;
 use super::super::text::text;
-use super::{FormAction, Preview, field};
+use super::{FormAction, Preview, change_cluster, field, find_raft_group};
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct TransferLeadership {
     group: String,
@@ -38,32 +37,26 @@ impl FormAction for TransferLeadership {
     }
 
     fn authorize(&self, may: &mut PermissionCheck<'_>) -> Result<(), AccessDenied> {
-        may(&[access::Action::Update], Resource::Cluster)
+        change_cluster(may)
     }
 
     async fn preview(&self, broker: &Arc<Broker>, _: &Principal) -> Result<Preview, Problem> {
         let node = self.node.trim();
-        let group = raft_groups::group(broker, self.group.trim())
-            .await
-            .map_err(Problem::refused)?
-            .value;
-        let refused = |detail: String| Err(Problem::new(StatusCode::CONFLICT, detail).refused());
+        let group = find_raft_group(broker, &self.group).await?;
         match group.members.iter().find(|member| member.node == node) {
-            None => return refused(format!("{node} has no replica of {}.", group.name)),
+            None => return Err(Problem::conflict(format!("{node} has no replica of {}.", group.name))),
             Some(member) if member.role == Role::Learner => {
-                return refused(format!("The replica on {node} is a learner and is still catching up."));
+                let detail = format!("The replica on {node} is a learner and is still catching up.");
+                return Err(Problem::conflict(detail));
             }
-            Some(member) if !member.alive => return refused(format!("{node} is unreachable.")),
+            Some(member) if !member.alive => return Err(Problem::conflict(format!("{node} is unreachable."))),
             Some(_) => {}
         }
-        Ok(Preview {
-            summary: html! {
-                (text(node)) " will lead " (links::raft_group(&group.name))
-                @if let Some(leader) = group.leader.filter(|leader| leader != node) { " instead of " (text(&leader)) }
-                " and become its preferred leader. No messages are lost; clients may pause briefly."
-            },
-            details: html! {},
-        })
+        Ok(Preview::new(html! {
+            (text(node)) " will lead " (links::raft_group(&group.name))
+            @if let Some(leader) = group.leader.filter(|leader| leader != node) { " instead of " (text(&leader)) }
+            " and become its preferred leader. No messages are lost; clients may pause briefly."
+        }))
     }
 
     async fn execute(self, broker: &Arc<Broker>, _: &Principal) -> Result<String, Problem> {

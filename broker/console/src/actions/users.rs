@@ -12,13 +12,16 @@ use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::users;
 use maud::{Markup, html};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::super::labels::describe_rule;
 use super::super::links;
 use super::super::page_url;
 use super::super::text::text;
 use super::{FormAction, Preview, choice, field};
+
+/// When a rule applies, by the value of the field `default`.
+const SCOPES: [(&str, &str); 2] = [("", "Always"), ("yes", "Only if no other rule matches")];
 
 /// Returns a user's rule for a resource.
 fn find_rule(broker: &Broker, user: &str, resource: &str, is_default: bool) -> Result<Option<Rule>, Problem> {
@@ -31,14 +34,13 @@ fn find_rule(broker: &Broker, user: &str, resource: &str, is_default: bool) -> R
     Ok(rules.find(|rule| rule.resource == resource && rule.default == is_default))
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct PutUser {
     user: String,
     #[serde(rename = "super")]
     is_super: String,
     enabled: String,
-    #[serde(skip_serializing)]
     password: String,
 }
 
@@ -80,16 +82,13 @@ impl FormAction for PutUser {
             (true, false) => "a regular user",
         };
         let after = may(self.is_super == "yes", self.enabled != "no");
-        Ok(Preview {
-            summary: html! {
-                @match before.map(|user| may(user.is_super, user.enabled)) {
-                    None => { "User " (text(name)) " will be created as " (after) "." },
-                    Some(before) if before == after => { "User " (text(name)) " will remain " (before) ". Only the password changes, if you enter one." },
-                    Some(before) => { "User " (text(name)) " will change from " (before) " to " (after) "." },
-                }
-            },
-            details: html! {},
-        })
+        Ok(Preview::new(html! {
+            @match before.map(|user| may(user.is_super, user.enabled)) {
+                None => { "User " (text(name)) " will be created as " (after) "." },
+                Some(before) if before == after => { "User " (text(name)) " will remain " (before) ". Only the password changes, if you enter one." },
+                Some(before) => { "User " (text(name)) " will change from " (before) " to " (after) "." },
+            }
+        }))
     }
 
     async fn precondition(&self, broker: &Arc<Broker>) -> Result<String, Problem> {
@@ -112,7 +111,7 @@ impl FormAction for PutUser {
     }
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct DeleteUser {
     user: String,
@@ -133,12 +132,9 @@ impl FormAction for DeleteUser {
 
     async fn preview(&self, broker: &Arc<Broker>, _: &Principal) -> Result<Preview, Problem> {
         let user = users::one(broker, self.user.trim()).map_err(Problem::refused)?;
-        Ok(Preview {
-            summary: html! {
-                "User " (text(&user.user)) " will be deleted, with its " (user.rules) " rules. Clients that authenticate as this user will be rejected."
-            },
-            details: html! {},
-        })
+        Ok(Preview::new(html! {
+            "User " (text(&user.user)) " will be deleted, with its " (user.rules) " rules. Clients that authenticate as this user will be rejected."
+        }))
     }
 
     async fn execute(self, broker: &Arc<Broker>, _: &Principal) -> Result<String, Problem> {
@@ -147,7 +143,7 @@ impl FormAction for DeleteUser {
     }
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct PutRule {
     user: String,
@@ -186,14 +182,13 @@ impl FormAction for PutRule {
 
     fn fields(&self, _: &Broker) -> Markup {
         let decisions = [("allow", "Allow"), ("deny", "Deny")];
-        let scopes = [("", "Always"), ("yes", "Only if no other rule matches")];
         html! {
             (field("user", "User", &self.user, ""))
             (field("resource", "Resource", &self.resource, "Topic:orders, Topic:orders-* for a prefix, Group:billing, Cluster:*, or * for everything."))
             (field("actions", "Actions", &self.actions, "Any of Pub (send), Sub (consume), Get, List, Create, Update, Delete; or All."))
             (choice("decision", "Decision", &self.decision, &decisions))
             (field("sources", "Source addresses", &self.sources, "For example 10.1.0.0/16. Leave empty for any address."))
-            (choice("default", "Applies", &self.default, &scopes))
+            (choice("default", "Applies", &self.default, &SCOPES))
         }
     }
 
@@ -205,13 +200,10 @@ impl FormAction for PutRule {
         let (user, rule) = (self.user.trim(), self.rule());
         let rule = api_settings::rule::normalize(&rule).map_err(|fault| Problem::malformed(fault).refused())?;
         let before = find_rule(broker, user, &rule.resource, rule.default)?;
-        Ok(Preview {
-            summary: html! {
-                "User " (text(user)) " " (describe_rule(&rule)) "."
-                @if let Some(before) = before { " This replaces the rule that it " (describe_rule(&before)) "." }
-            },
-            details: html! {},
-        })
+        Ok(Preview::new(html! {
+            "User " (text(user)) " " (describe_rule(&rule)) "."
+            @if let Some(before) = before { " This replaces the rule that it " (describe_rule(&before)) "." }
+        }))
     }
 
     async fn precondition(&self, broker: &Arc<Broker>) -> Result<String, Problem> {
@@ -229,7 +221,7 @@ impl FormAction for PutRule {
     }
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default)]
 pub struct DeleteRule {
     user: String,
@@ -243,11 +235,10 @@ impl FormAction for DeleteRule {
     const TITLE: &'static str = "Delete a rule";
 
     fn fields(&self, _: &Broker) -> Markup {
-        let scopes = [("", "Always"), ("yes", "Only if no other rule matches")];
         html! {
             (field("user", "User", &self.user, ""))
             (field("resource", "Resource", &self.resource, "Exactly as written in the rule."))
-            (choice("default", "Applies", &self.default, &scopes))
+            (choice("default", "Applies", &self.default, &SCOPES))
         }
     }
 
@@ -260,12 +251,9 @@ impl FormAction for DeleteRule {
         let rule = find_rule(broker, user, resource, self.default == "yes")?;
         let missing = || Problem::not_found(format!("{user} has no rule for {resource}.")).refused();
         let rule = rule.ok_or_else(missing)?;
-        Ok(Preview {
-            summary: html! {
-                "This rule will be deleted: " (text(user)) " " (describe_rule(&rule)) ". Requests that no other rule allows will be denied."
-            },
-            details: html! {},
-        })
+        Ok(Preview::new(html! {
+            "This rule will be deleted: " (text(user)) " " (describe_rule(&rule)) ". Requests that no other rule allows will be denied."
+        }))
     }
 
     async fn precondition(&self, broker: &Arc<Broker>) -> Result<String, Problem> {

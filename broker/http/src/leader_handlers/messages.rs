@@ -159,6 +159,14 @@ pub(super) async fn read_located(
     shown.await.map_err(|error| storage(std::io::Error::other(error)))
 }
 
+/// Returns the keys in the encoded properties of a message.
+pub(super) fn keys_of(encoded: &str) -> Vec<String> {
+    let keys = properties::get(encoded, properties::KEYS)
+        .unwrap_or_default()
+        .split(' ');
+    keys.filter(|key| !key.is_empty()).map(str::to_owned).collect()
+}
+
 /// Converts a stored message to its API form. `group` is the name of the Raft group that stores it.
 pub fn to_api_message(group: String, stored: wire::StoredMessage, decompressor: &mut Decompressor) -> Message {
     let body = decompressor.body(stored.sys_flag, &stored.body);
@@ -169,14 +177,7 @@ pub fn to_api_message(group: String, stored: wire::StoredMessage, decompressor: 
         offset: stored.queue_offset,
         body_base64: BASE64.encode(body),
         tag: properties::get(&stored.properties, properties::TAGS).map(str::to_owned),
-        keys: properties::get(&stored.properties, properties::KEYS)
-            .map(|keys| {
-                keys.split(' ')
-                    .filter(|key| !key.is_empty())
-                    .map(str::to_owned)
-                    .collect()
-            })
-            .unwrap_or_default(),
+        keys: keys_of(&stored.properties),
         light_queue: properties::get(&stored.properties, properties::LITE_TOPIC).map(str::to_owned),
         properties: properties::decode(&stored.properties),
         born_at: stored.born_timestamp,

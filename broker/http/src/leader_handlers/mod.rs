@@ -108,14 +108,8 @@ async fn serve(
             _ => Ok::<_, Problem>(replica.group.read_index().await?),
         }
     };
-    match timeout(left, confirmed).await {
-        Ok(confirmed) => confirmed?,
-        Err(_) => {
-            return Err(Problem::unavailable(
-                "timed out waiting for a quorum to confirm the read",
-            ));
-        }
-    }
+    let timed_out = |_| Problem::unavailable("timed out waiting for a quorum to confirm the read");
+    timeout(left, confirmed).await.map_err(timed_out)??;
     let value = serve_read(broker, replica, part).await?;
     Ok(ApiResponse::ok(value, epoch(broker)))
 }

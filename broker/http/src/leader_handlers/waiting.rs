@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::ControlFlow;
 
+use super::messages::keys_of;
 use crate::problem::Problem;
 
 /// Returns up to `max` waiting messages of a topic; with `undecided`, only undecided half messages.
@@ -85,10 +86,7 @@ fn describe(
 ) -> io::Result<Option<WaitingMessage>> {
     let message = wire::view(stored).map_err(io::Error::other)?;
     let position = Position::new(*number, place.log_index(), place.slot());
-    let property = |name| properties::get(message.properties, name);
-    let text = |name| property(name).map(str::to_owned);
-    let keys = property(properties::KEYS).unwrap_or_default();
-    let keys = keys.split(' ').filter(|key| !key.is_empty());
+    let text = |name| properties::get(message.properties, name).map(str::to_owned);
     Ok(position.map(|position| WaitingMessage {
         message_id: message_id::encode(message.store_host, position.as_i64()),
         unique_key: text(properties::UNIQUE_KEY),
@@ -105,7 +103,7 @@ fn describe(
         checks: checks.into(),
         producer_group: text(properties::PRODUCER_GROUP),
         tag: text(properties::TAGS),
-        keys: keys.map(str::to_owned).collect(),
+        keys: keys_of(message.properties),
         born_at: message.born_timestamp,
         body_bytes: message.body.len(),
     }))
