@@ -1,7 +1,5 @@
 package flotilla.e2e;
 
-import java.io.BufferedReader;
-import java.io.InputStreamReader;
 import java.nio.charset.StandardCharsets;
 import java.util.HashMap;
 import java.util.Map;
@@ -61,8 +59,8 @@ public final class Applications {
         consumer.subscribe(isShop ? "invoices" : "orders", "*");
         consumer.registerMessageListener((MessageListenerOrderly) (messages, context) -> {
             for (MessageExt message : messages) {
-                String body = new String(message.getBody(), StandardCharsets.UTF_8);
-                print("got " + message.getTopic() + " " + body);
+                String body = Inbox.body(message);
+                Program.print("got " + message.getTopic() + " " + body);
                 if (!isShop && !send("invoices", body)) {
                     return ConsumeOrderlyStatus.SUSPEND_CURRENT_QUEUE_A_MOMENT;
                 }
@@ -84,8 +82,7 @@ public final class Applications {
 
     private static void run() throws Exception {
         Map<String, Applications> running = new HashMap<>();
-        BufferedReader input = new BufferedReader(new InputStreamReader(System.in));
-        for (String line = input.readLine(); line != null; line = input.readLine()) {
+        for (String line : Program.input()) {
             String[] words = line.split(" ");
             if (words[0].equals("finish")) {
                 for (Applications instance : running.values()) {
@@ -101,7 +98,7 @@ public final class Applications {
                 }
                 running.put(name, new Applications(words[1], words[2], words[3]));
             }
-            print("done");
+            Program.print("done");
         }
     }
 
@@ -111,7 +108,7 @@ public final class Applications {
             int number = NEXT.getOrDefault(key, 0);
             if (send("orders", key + " " + number)) {
                 NEXT.put(key, number + 1);
-                print("sent " + key + " " + number);
+                Program.print("sent " + key + " " + number);
             }
             try {
                 Thread.sleep(20);
@@ -126,7 +123,7 @@ public final class Applications {
             producer.send(new Message(topic, body.getBytes(StandardCharsets.UTF_8)), BY_KEY, body.split(" ")[0]);
             return true;
         } catch (Exception e) {
-            print("failed " + topic + " " + body + " " + e.toString().replace('\n', ' '));
+            Program.print("failed " + topic + " " + body + " " + e.toString().replace('\n', ' '));
             return false;
         }
     }
@@ -134,10 +131,5 @@ public final class Applications {
     private void stopSending() throws InterruptedException {
         isSending = false;
         sender.join();
-    }
-
-    private static synchronized void print(String line) {
-        System.out.println(line);
-        System.out.flush();
     }
 }

@@ -1,8 +1,5 @@
 package flotilla.e2e;
 
-import java.io.BufferedReader;
-import java.io.InputStreamReader;
-import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
 import java.util.Collection;
 import java.util.HashMap;
@@ -47,8 +44,7 @@ public final class Calls {
         producer.setCompressMsgBodyOverHowmuch(Integer.MAX_VALUE);
         producer.start();
         reader.start();
-        BufferedReader input = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
-        for (String line = input.readLine(); line != null; line = input.readLine()) {
+        for (String line : Program.input()) {
             String[] words = line.split("\t", -1);
             List<String> answer = new ArrayList<>(List.of("ok"));
             try {

@@ -1,8 +1,5 @@
 package flotilla.e2e;
 
-import java.io.BufferedReader;
-import java.io.InputStreamReader;
-import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
@@ -11,17 +8,12 @@ import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicBoolean;
 import org.apache.rocketmq.client.consumer.DefaultLitePullConsumer;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
-import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
-import org.apache.rocketmq.client.consumer.listener.ConsumeOrderlyStatus;
-import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
-import org.apache.rocketmq.client.consumer.listener.MessageListenerOrderly;
 import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.SendCallback;
 import org.apache.rocketmq.client.producer.SendResult;
 import org.apache.rocketmq.client.producer.selector.SelectMessageQueueByHash;
 import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
-import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.common.message.MessageQueue;
 import org.apache.rocketmq.remoting.RPCHook;
 
@@ -167,20 +159,19 @@ public final class ClientView {
         // Start-up is over: faults are measured with the default timeout.
         producer.getDefaultMQProducerImpl().getMqClientFactory().getClientConfig()
             .setMqClientApiTimeout(producer.getMqClientApiTimeout());
-        print("home " + address(producer, queueName) + doors);
-        BufferedReader input = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
-        for (String line = input.readLine(); line != null; line = input.readLine()) {
+        Program.print("home " + address(producer, queueName) + doors);
+        for (String line : Program.input()) {
             if (line.equals("mark")) {
                 kinds.forEach(Kind::mark);
             } else if (line.equals("report")) {
-                kinds.forEach(kind -> print(kind.report()));
-                print("end");
+                kinds.forEach(kind -> Program.print(kind.report()));
+                Program.print("end");
             } else if (line.equals("silent")) {
-                print("silent " + kinds.stream().mapToLong(Kind::silent).max().orElse(0) / 1_000_000);
+                Program.print("silent " + kinds.stream().mapToLong(Kind::silent).max().orElse(0) / 1_000_000);
             } else if (line.equals("stop")) {
                 stop.set(true);
             } else if (line.equals("owed")) {
-                print(ledger.toString());
+                Program.print(ledger.toString());
             }
         }
         stop.set(true);
@@ -189,7 +180,7 @@ public final class ClientView {
     private void acknowledged(String text) {
         ledger.acknowledged(text);
         if (LISTS_ACKNOWLEDGED) {
-            print("acknowledged " + text);
+            Program.print("acknowledged " + text);
         }
     }
 
@@ -203,7 +194,7 @@ public final class ClientView {
 
     private void sender(String name, Send send) {
         Kind kind = kind(name);
-        Thread thread = new Thread(() -> {
+        Program.startDaemon(name, () -> {
             for (long number = 0; !stop.get(); number++) {
                 try {
                     send.send(kind, name + "/" + RUN + "/" + number);
@@ -212,9 +203,7 @@ public final class ClientView {
                 }
                 java.util.concurrent.locks.LockSupport.parkNanos(PERIOD_MILLIS * 1_000_000);
             }
-        }, name);
-        thread.setDaemon(true);
-        thread.start();
+        });
     }
 
     private Kind kind(String name) {
@@ -234,18 +223,12 @@ public final class ClientView {
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.subscribe(topic, "*");
         if (orderly) {
-            consumer.registerMessageListener((MessageListenerOrderly) (messages, context) -> {
-                messages.forEach(message -> kind.succeeded(message.getQueueId()));
-                return ConsumeOrderlyStatus.SUCCESS;
-            });
+            consumer.registerMessageListener(Listeners.orderly(message -> kind.succeeded(message.getQueueId())));
         } else {
-            consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
-                for (MessageExt message : messages) {
-                    kind.succeeded(message.getQueueId());
-                    ledger.received(Inbox.body(message));
-                }
-                return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
-            });
+            consumer.registerMessageListener(Listeners.concurrent(message -> {
+                kind.succeeded(message.getQueueId());
+                ledger.received(Inbox.body(message));
+            }));
         }
         consumer.start();
     }
@@ -260,17 +243,10 @@ public final class ClientView {
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.subscribe(topic, "*");
         consumer.start();
-        Thread thread = new Thread(() -> {
+        Program.startDaemon("litepull", () -> {
             while (!stop.get()) {
                 consumer.poll(500).forEach(message -> kind.succeeded(message.getQueueId()));
             }
-        }, "litepull");
-        thread.setDaemon(true);
-        thread.start();
-    }
-
-    private static synchronized void print(String line) {
-        System.out.println(line);
-        System.out.flush();
+        });
     }
 }

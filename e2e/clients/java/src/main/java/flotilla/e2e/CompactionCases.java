@@ -70,7 +70,7 @@ final class CompactionCases {
         Expect.eventually("the consumer has every value", 45_000, () -> {
             for (MessageExt message : consumer.poll(100)) {
                 if (message.getUserProperty("TOMBSTONE") == null) {
-                    restored.put(message.getKeys(), new String(message.getBody(), StandardCharsets.UTF_8));
+                    restored.put(message.getKeys(), Inbox.body(message));
                 } else {
                     restored.remove(message.getKeys());
                 }

@@ -39,8 +39,7 @@ final class DelayCases {
 
     private static void levels(World world) throws Exception {
         String topic = world.topic(4);
-        Inbox inbox = new Inbox();
-        world.recording(world.group(), topic, "*", inbox);
+        Inbox inbox = world.inbox(topic, "*");
         DefaultMQProducer producer = world.producer();
         List<String> bodies = new ArrayList<>();
         long begin = System.currentTimeMillis();
@@ -72,8 +71,7 @@ final class DelayCases {
 
     private static void anyTime(World world) throws Exception {
         String topic = world.topic(2);
-        Inbox inbox = new Inbox();
-        world.recording(world.group(), topic, "*", inbox);
+        Inbox inbox = world.inbox(topic, "*");
         DefaultMQProducer producer = world.producer();
         List<String> bodies = new ArrayList<>();
         List<Long> sentMs = new ArrayList<>();
@@ -83,7 +81,7 @@ final class DelayCases {
             deliverAt(message, base + afterMs);
             producer.send(message);
             sentMs.add(System.currentTimeMillis());
-            bodies.add(Inbox.body(toExt(message)));
+            bodies.add(Inbox.body(message));
         }
         Message relative = World.message(topic, "t", "relative");
         MessageAccessor.putProperty(relative, "TIMER_DELAY_MS", "1200");
@@ -104,12 +102,6 @@ final class DelayCases {
             Timing.bound(late < sentLate + LATE_MS_MAX, "stored " + late + " ms after its time");
             Expect.equal(Long.toString(due), message.getProperty("TIMER_DELIVER_MS"), "time it was sent with");
         }
-    }
-
-    private static MessageExt toExt(Message message) {
-        MessageExt ext = new MessageExt();
-        ext.setBody(message.getBody());
-        return ext;
     }
 
     private static void pastAndFuture(World world) throws Exception {
@@ -152,8 +144,7 @@ final class DelayCases {
 
     private static void recalled(World world) throws Exception {
         String topic = world.topic(2);
-        Inbox inbox = new Inbox();
-        world.recording(world.group(), topic, "*", inbox);
+        Inbox inbox = world.inbox(topic, "*");
         DefaultMQProducer producer = world.producer();
         // Route and connection first: a message that is due cannot be recalled.
         producer.send(World.message(topic, "t", "at once"));

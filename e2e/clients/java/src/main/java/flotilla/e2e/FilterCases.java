@@ -16,8 +16,6 @@ import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.common.message.MessageQueue;
-import org.apache.rocketmq.remoting.CommandCustomHeader;
-import org.apache.rocketmq.remoting.RPCHook;
 import org.apache.rocketmq.remoting.protocol.RemotingCommand;
 
 /** SQL92 filters: of every kind of consumer, rarely true, wrong, and over many properties. */
@@ -52,10 +50,7 @@ final class FilterCases {
     private static DefaultMQPushConsumer recording(World world, DefaultMQPushConsumer consumer, String topic, String sql,
         Inbox inbox) throws Exception {
         consumer.subscribe(topic, MessageSelector.bySql(sql));
-        consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
-            messages.forEach(inbox::add);
-            return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
-        });
+        consumer.registerMessageListener(Listeners.concurrent(inbox::add));
         return world.start(consumer);
     }
 
@@ -86,7 +81,7 @@ final class FilterCases {
     }
 
     /** Counts the pulls of one topic. */
-    private static final class PullCount implements RPCHook {
+    private static final class PullCount implements RequestHook {
         private final String topic;
         final AtomicInteger pulls = new AtomicInteger();
 
@@ -96,21 +91,9 @@ final class FilterCases {
 
         @Override
         public void doBeforeRequest(String address, RemotingCommand request) {
-            CommandCustomHeader header = request.readCustomHeader();
-            if (header == null || !header.getClass().getSimpleName().equals("PullMessageRequestHeader")) {
-                return;
+            if (RequestHook.isPull(request) && topic.equals(RequestHook.field(request, "getTopic"))) {
+                pulls.incrementAndGet();
             }
-            try {
-                if (topic.equals(header.getClass().getMethod("getTopic").invoke(header))) {
-                    pulls.incrementAndGet();
-                }
-            } catch (ReflectiveOperationException e) {
-                throw new IllegalStateException(e);
-            }
-        }
-
-        @Override
-        public void doAfterResponse(String address, RemotingCommand request, RemotingCommand response) {
         }
     }
 
@@ -208,12 +191,7 @@ final class FilterCases {
         DefaultLitePullConsumer consumer = world.litePullConsumer(world.group());
         consumer.subscribe(topic, MessageSelector.bySql("n >= 30"));
         world.start(consumer);
-        Inbox inbox = new Inbox();
-        Expect.eventually("all polled", ARRIVAL_MS, () -> {
-            consumer.poll(100).forEach(inbox::add);
-            return inbox.size() >= expected.size();
-        });
-        inbox.expectExactly(expected, 0);
+        LitePullCases.poll(consumer, new Inbox(), expected);
     }
 
     private static void pull(World world) throws Exception {
@@ -229,10 +207,7 @@ final class FilterCases {
         Expect.eventually("a heartbeat", ARRIVAL_MS, () -> consumer.pull(queue, two, 0, 32) != null);
         PullResult result = consumer.pull(queue, two, 0, 32);
         Expect.equal(PullStatus.FOUND, result.getPullStatus(), "status");
-        List<Long> offsets = new ArrayList<>();
-        for (MessageExt message : result.getMsgFoundList()) {
-            offsets.add(message.getQueueOffset());
-        }
+        List<Long> offsets = result.getMsgFoundList().stream().map(MessageExt::getQueueOffset).toList();
         Expect.equal(List.of(3L, 11L), offsets, "offsets");
         Expect.equal(20L, result.getNextBeginOffset(), "where to go on");
         PullResult none = consumer.pull(queue, MessageSelector.bySql("n > 100"), 0, 32);

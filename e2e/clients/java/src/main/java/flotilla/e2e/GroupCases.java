@@ -9,11 +9,8 @@ import java.util.TreeSet;
 import java.util.concurrent.ConcurrentHashMap;
 import org.apache.rocketmq.client.consumer.DefaultMQPullConsumer;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
-import org.apache.rocketmq.client.consumer.listener.ConsumeOrderlyStatus;
-import org.apache.rocketmq.client.consumer.listener.MessageListenerOrderly;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.selector.SelectMessageQueueByHash;
-import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.common.message.MessageQueue;
 
 /** Consumer groups: sharing queues, handing over, and progress that outlives a consumer. */
@@ -96,14 +93,9 @@ final class GroupCases {
         List<DefaultMQPushConsumer> consumers = new ArrayList<>();
         for (int i = 0; i < 2; i++) {
             DefaultMQPushConsumer consumer = world.pushConsumer(group);
-            consumer.subscribe(topic, "*");
-            consumer.registerMessageListener((MessageListenerOrderly) (messages, context) -> {
-                for (MessageExt message : messages) {
-                    received.computeIfAbsent(message.getTags(), none -> new ArrayList<>()).add(Inbox.body(message));
-                }
-                return ConsumeOrderlyStatus.SUCCESS;
-            });
-            consumers.add(world.start(consumer));
+            consumers.add(world.startOrderly(consumer, topic, Listeners.orderly(message -> {
+                received.computeIfAbsent(message.getTags(), none -> new ArrayList<>()).add(Inbox.body(message));
+            })));
         }
         awaitShared(consumers.get(0), consumers.get(1), topic, 4);
         Map<String, List<String>> sent = new ConcurrentHashMap<>();
@@ -118,7 +110,7 @@ final class GroupCases {
         Expect.equal(sent, received, "all in order, each once");
     }
 
-    private static void sendByKey(DefaultMQProducer producer, String topic, List<String> keys,
+    static void sendByKey(DefaultMQProducer producer, String topic, List<String> keys,
         Map<String, List<String>> sent, int from, int to) throws Exception {
         for (int i = from; i < to; i++) {
             for (String key : keys) {
@@ -159,10 +151,8 @@ final class GroupCases {
     private static void independent(World world) throws Exception {
         String topic = world.topic(4);
         List<String> bodies = PushCases.send(world.producer(), topic, "t", "each", 40);
-        Inbox one = new Inbox();
-        Inbox other = new Inbox();
-        world.recording(world.group(), topic, "*", one);
-        world.recording(world.group(), topic, "*", other);
+        Inbox one = world.inbox(topic, "*");
+        Inbox other = world.inbox(topic, "*");
         one.expectExactly(bodies, ARRIVAL_MS);
         other.expectExactly(bodies, ARRIVAL_MS);
     }

@@ -7,6 +7,7 @@ import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageExt;
 
 /** What one or more consumers received, in order of arrival. */
@@ -28,9 +29,7 @@ final class Inbox {
     }
 
     synchronized List<String> bodies() {
-        List<String> bodies = new ArrayList<>();
-        messages.forEach(message -> bodies.add(body(message)));
-        return bodies;
+        return messages.stream().map(Inbox::body).toList();
     }
 
     synchronized Long arrivedNanos(String body) {
@@ -47,7 +46,7 @@ final class Inbox {
         Expect.equal(wanted.size(), found.size(), "messages received, each once");
     }
 
-    static String body(MessageExt message) {
+    static String body(Message message) {
         return new String(message.getBody(), StandardCharsets.UTF_8);
     }
 }

@@ -29,8 +29,7 @@ final class LightQueueCases {
         DefaultMQProducer producer = world.producer();
         send(producer, topic, own + "," + other, "both");
         send(producer, topic, other, "other");
-        Inbox inbox = new Inbox();
-        world.recording(world.group(), own, "*", inbox);
+        Inbox inbox = world.inbox(own, "*");
         inbox.expectExactly(List.of("both"), 45_000);
         send(producer, topic, own, "later");
         inbox.expectExactly(List.of("both", "later"), 45_000);

@@ -9,8 +9,6 @@ import org.apache.rocketmq.client.exception.MQClientException;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.common.message.MessageQueue;
-import org.apache.rocketmq.remoting.CommandCustomHeader;
-import org.apache.rocketmq.remoting.RPCHook;
 import org.apache.rocketmq.remoting.protocol.RemotingCommand;
 
 /** DefaultLitePullConsumer: subscribed and assigned. */
@@ -28,7 +26,7 @@ final class LitePullCases {
         matrix.add("lite_pull_consumers_share_queues", LitePullCases::share);
     }
 
-    private static Inbox poll(DefaultLitePullConsumer consumer, Inbox inbox, List<String> bodies) throws Exception {
+    static Inbox poll(DefaultLitePullConsumer consumer, Inbox inbox, List<String> bodies) throws Exception {
         Expect.eventually(bodies.size() + " messages polled", ARRIVAL_MS, () -> {
             consumer.poll(100).forEach(inbox::add);
             return inbox.size() >= bodies.size();
@@ -56,7 +54,7 @@ final class LitePullCases {
     }
 
     /** Where the only pull task of a client stands; the client itself does not tell. */
-    private static final class PullWatch implements RPCHook {
+    private static final class PullWatch implements RequestHook {
         private record Pull(long from, Thread thread) {
         }
 
@@ -70,21 +68,9 @@ final class LitePullCases {
 
         @Override
         public void doBeforeRequest(String address, RemotingCommand request) {
-            // Its package is another one in 5.x.
-            CommandCustomHeader header = request.readCustomHeader();
-            if (header == null || !header.getClass().getSimpleName().equals("PullMessageRequestHeader")) {
-                return;
+            if (RequestHook.isPull(request)) {
+                last = new Pull((Long) RequestHook.field(request, "getQueueOffset"), Thread.currentThread());
             }
-            try {
-                long from = (Long) header.getClass().getMethod("getQueueOffset").invoke(header);
-                last = new Pull(from, Thread.currentThread());
-            } catch (ReflectiveOperationException e) {
-                throw new IllegalStateException(e);
-            }
-        }
-
-        @Override
-        public void doAfterResponse(String address, RemotingCommand request, RemotingCommand response) {
         }
     }
 

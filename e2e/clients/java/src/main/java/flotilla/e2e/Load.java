@@ -1,10 +1,7 @@
 package flotilla.e2e;
 
-import java.io.BufferedReader;
 import java.io.BufferedWriter;
 import java.io.IOException;
-import java.io.InputStreamReader;
-import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
@@ -12,17 +9,12 @@ import java.util.List;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicLong;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
-import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
-import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
-import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely;
 import org.apache.rocketmq.client.exception.MQBrokerException;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.SendResult;
 import org.apache.rocketmq.client.producer.SendStatus;
 import org.apache.rocketmq.client.producer.selector.SelectMessageQueueByHash;
-import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.Message;
-import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.remoting.RPCHook;
 import org.apache.rocketmq.remoting.exception.RemotingConnectException;
 
@@ -68,19 +60,14 @@ public final class Load {
 
     private void run() throws Exception {
         RPCHook signer = SignedClients.hook(System.getProperty("credentials", "-"));
-        DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(group, signer, new AllocateMessageQueueAveragely());
-        Program.direct(consumer);
-        consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
+        DefaultMQPushConsumer consumer = Program.pushConsumer(group, signer);
         consumer.subscribe(topic, "*");
-        consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
-            for (MessageExt message : messages) {
-                String value = Inbox.body(message);
-                write("{\"op\":\"receive\",\"consumer\":\"c\",\"value\":\"" + value + "\",\"queue\":" + message.getQueueId()
-                    + ",\"offset\":" + message.getQueueOffset() + "}");
-                received.incrementAndGet();
-            }
-            return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
-        });
+        consumer.registerMessageListener(Listeners.concurrent(message -> {
+            String value = Inbox.body(message);
+            write("{\"op\":\"receive\",\"consumer\":\"c\",\"value\":\"" + value + "\",\"queue\":" + message.getQueueId()
+                + ",\"offset\":" + message.getQueueOffset() + "}");
+            received.incrementAndGet();
+        }));
         consumer.start();
         DefaultMQProducer producer = new DefaultMQProducer("load-" + group, signer);
         Program.direct(producer);
@@ -94,19 +81,19 @@ public final class Load {
             sender.start();
             senders.add(sender);
         }
-        Thread reporter = new Thread(this::report, "report");
-        reporter.setDaemon(true);
-        reporter.start();
+        Program.startDaemon("report", this::report);
 
-        BufferedReader input = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
-        for (String line = input.readLine(); line != null && !line.equals("exit"); line = input.readLine()) {
+        for (String line : Program.input()) {
+            if (line.equals("exit")) {
+                break;
+            }
             if (line.equals("stop")) {
                 stop.set(true);
                 for (Thread sender : senders) {
                     sender.join();
                 }
                 printCounts();
-                print("stopped");
+                Program.print("stopped");
             }
         }
         stop.set(true);
@@ -119,7 +106,7 @@ public final class Load {
             history.close();
         }
         printCounts();
-        print("done");
+        Program.print("done");
     }
 
     private void send(DefaultMQProducer producer, String name, boolean keyed) {
@@ -192,12 +179,7 @@ public final class Load {
 
     /** Reads and prints under one lock, so that older counts do not follow newer ones. */
     private synchronized void printCounts() {
-        print("acked " + acked + " unknown " + unknown + " failed " + failed + " received " + received);
-    }
-
-    private static synchronized void print(String line) {
-        System.out.println(line);
-        System.out.flush();
+        Program.print("acked " + acked + " unknown " + unknown + " failed " + failed + " received " + received);
     }
 
     private static String escape(String text) {

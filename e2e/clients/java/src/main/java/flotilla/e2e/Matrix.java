@@ -85,7 +85,7 @@ public final class Matrix {
         pool.shutdown();
         if (!pool.awaitTermination(Integer.getInteger("timeout.seconds", Timing.ENFORCED ? 240 : 900), TimeUnit.SECONDS)) {
             failed.incrementAndGet();
-            print("FAIL matrix: cases still running at the deadline");
+            Program.print("FAIL matrix: cases still running at the deadline");
         }
     }
 
@@ -96,10 +96,10 @@ public final class Matrix {
                 one.body.run(world);
             }
             passed.incrementAndGet();
-            print("PASS " + one.name + " (" + (System.nanoTime() - begin) / 1_000_000 + " ms)");
+            Program.print("PASS " + one.name + " (" + (System.nanoTime() - begin) / 1_000_000 + " ms)");
         } catch (Throwable e) {
             failed.incrementAndGet();
-            print("FAIL " + one.name + ": " + describe(e));
+            Program.print("FAIL " + one.name + ": " + describe(e));
         }
     }
 
@@ -115,10 +115,5 @@ public final class Matrix {
             }
         }
         return text.toString().replace('\n', ' ');
-    }
-
-    private static synchronized void print(String line) {
-        System.out.println(line);
-        System.out.flush();
     }
 }

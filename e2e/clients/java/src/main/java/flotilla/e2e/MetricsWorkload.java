@@ -10,14 +10,11 @@ import java.util.function.Predicate;
 import org.apache.rocketmq.client.consumer.DefaultMQPullConsumer;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
-import org.apache.rocketmq.client.consumer.listener.ConsumeOrderlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
-import org.apache.rocketmq.client.consumer.listener.MessageListenerOrderly;
 import org.apache.rocketmq.client.producer.LocalTransactionState;
 import org.apache.rocketmq.client.producer.SendStatus;
 import org.apache.rocketmq.client.producer.TransactionListener;
 import org.apache.rocketmq.client.producer.TransactionMQProducer;
-import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageAccessor;
 import org.apache.rocketmq.common.message.MessageExt;
@@ -86,9 +83,9 @@ public final class MetricsWorkload {
         DefaultMQPushConsumer failing = consumer("failers", "failing");
         failing.setMaxReconsumeTimes(2);
         Inbox failed = listen(failing, message -> false);
-        Inbox popped = listen(popping(consumer("poppers", "popped")),
+        Inbox popped = listen(PopConsumers.popping(consumer("poppers", "popped"), INVISIBLE_MS),
             message -> number(message) >= 4 || message.getReconsumeTimes() > 0);
-        Inbox held = listen(popping(consumer("holders", "held")), message -> {
+        Inbox held = listen(PopConsumers.popping(consumer("holders", "held"), INVISIBLE_MS), message -> {
             new Semaphore(0).acquireUninterruptibly();
             return true;
         });
@@ -139,19 +136,10 @@ public final class MetricsWorkload {
     }
 
     private static DefaultMQPushConsumer consumer(String group, String... topics) throws Exception {
-        DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(group);
-        Program.direct(consumer);
-        consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
+        DefaultMQPushConsumer consumer = Program.pushConsumer(group, null);
         for (String topic : topics) {
             consumer.subscribe(topic, "*");
         }
-        return consumer;
-    }
-
-    private static DefaultMQPushConsumer popping(DefaultMQPushConsumer consumer) throws Exception {
-        // This program is compiled with 4.9 as well.
-        DefaultMQPushConsumer.class.getMethod("setClientRebalance", boolean.class).invoke(consumer, false);
-        DefaultMQPushConsumer.class.getMethod("setPopInvisibleTime", long.class).invoke(consumer, INVISIBLE_MS);
         return consumer;
     }
 
@@ -169,10 +157,7 @@ public final class MetricsWorkload {
 
     private static Inbox listenOrderly(DefaultMQPushConsumer consumer) throws Exception {
         Inbox inbox = new Inbox();
-        consumer.registerMessageListener((MessageListenerOrderly) (messages, context) -> {
-            messages.forEach(inbox::add);
-            return ConsumeOrderlyStatus.SUCCESS;
-        });
+        consumer.registerMessageListener(Listeners.orderly(inbox::add));
         consumer.start();
         return inbox;
     }

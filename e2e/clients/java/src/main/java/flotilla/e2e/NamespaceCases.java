@@ -4,7 +4,6 @@ import java.util.List;
 import java.util.concurrent.CopyOnWriteArrayList;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
-import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageExt;
@@ -32,8 +31,7 @@ final class NamespaceCases {
         List<String> got = new CopyOnWriteArrayList<>();
         DefaultMQPushConsumer consumer = world.pushConsumer(group);
         consumer.setNamespace(namespace);
-        consumer.subscribe(topic, "*");
-        consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
+        world.start(consumer, topic, (messages, context) -> {
             for (MessageExt message : messages) {
                 got.add(message.getTopic() + " " + Inbox.body(message) + " " + message.getReconsumeTimes());
             }
@@ -41,7 +39,6 @@ final class NamespaceCases {
             return messages.get(0).getReconsumeTimes() == 0
                 ? ConsumeConcurrentlyStatus.RECONSUME_LATER : ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
         });
-        world.start(consumer);
         outside.send(World.message(topic, "t", "outside"));
         Message message = World.message(topic, "t", "inside");
         inside.send(message);

@@ -9,7 +9,6 @@ import org.apache.rocketmq.client.QueryResult;
 import org.apache.rocketmq.client.consumer.DefaultMQPullConsumer;
 import org.apache.rocketmq.client.exception.MQClientException;
 import org.apache.rocketmq.client.impl.MQClientAPIImpl;
-import org.apache.rocketmq.client.impl.factory.MQClientInstance;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.common.message.MessageQueue;
@@ -40,17 +39,9 @@ final class NewestToolCases {
         }
     }
 
-    private static MQClientInstance instance(DefaultMQProducer producer) {
-        return producer.getDefaultMQProducerImpl().getmQClientFactory();
-    }
-
-    private static String broker(DefaultMQProducer producer, String topic) throws Exception {
-        return instance(producer).findBrokerAddressInPublish(producer.fetchPublishMessageQueues(topic).get(0).getBrokerName());
-    }
-
     private static List<MessageExt> tagged(DefaultMQProducer producer, String topic, String tag, int max, long begin, long end)
         throws Exception {
-        Object admin = instance(producer).getMQAdminImpl();
+        Object admin = ToolCases.instance(producer).getMQAdminImpl();
         return ((QueryResult) call(admin, "queryMessage", null, topic, tag, max, begin, end, false, "T", null)).getMessageList();
     }
 
@@ -80,8 +71,8 @@ final class NewestToolCases {
         String kept = world.topic(1);
         List<String> topics = List.of(world.topic(1), world.topic(1), world.env.unique("missing"));
         DefaultMQProducer producer = world.producer();
-        MQClientAPIImpl api = instance(producer).getMQClientAPIImpl();
-        String address = broker(producer, kept);
+        MQClientAPIImpl api = ToolCases.instance(producer).getMQClientAPIImpl();
+        String address = ToolCases.broker(producer, kept);
         for (List<String> invalid : List.of(List.of(kept, "TBW102"), List.<String>of())) {
             Expect.fails(MQClientException.class, "deleting " + invalid,
                 () -> call(api, "deleteTopicInBrokerList", address, invalid, CALL_MS));
@@ -104,8 +95,8 @@ final class NewestToolCases {
             consumer.getOffsetStore().updateConsumeOffsetToBroker(queue, 2, false);
             world.stop(consumer);
         }
-        MQClientAPIImpl api = instance(producer).getMQClientAPIImpl();
-        String address = broker(producer, topic);
+        MQClientAPIImpl api = ToolCases.instance(producer).getMQClientAPIImpl();
+        String address = ToolCases.broker(producer, topic);
         call(api, "deleteSubscriptionGroupList", address, groups.subList(0, 2), true, CALL_MS);
         call(api, "deleteSubscriptionGroupList", address, groups.subList(2, 3), false, CALL_MS);
         List<Boolean> hasOffset = new ArrayList<>();

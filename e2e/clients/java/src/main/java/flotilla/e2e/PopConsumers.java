@@ -1,15 +1,12 @@
 package flotilla.e2e;
 
-import java.io.BufferedReader;
-import java.io.InputStreamReader;
-import java.nio.charset.StandardCharsets;
+import java.io.OutputStream;
 import java.util.ArrayList;
 import java.util.List;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
 import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragelyByCircle;
-import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.MessageExt;
 
 /**
@@ -35,25 +32,19 @@ public final class PopConsumers {
         for (int number = 0; number < Integer.getInteger("members"); number++) {
             members.add(start(number));
         }
-        print("started");
-        BufferedReader input = new BufferedReader(new InputStreamReader(System.in));
-        while (input.readLine() != null) {
-            // The end of the input ends the program.
-        }
+        Program.print("started");
+        // The end of the input ends the program.
+        System.in.transferTo(OutputStream.nullOutputStream());
         members.forEach(DefaultMQPushConsumer::shutdown);
     }
 
     private static DefaultMQPushConsumer start(int number) throws Exception {
-        DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(System.getProperty("group"));
-        Program.direct(consumer);
+        DefaultMQPushConsumer consumer = Program.pushConsumer(System.getProperty("group"), null);
         consumer.setInstanceName("member-" + number);
-        consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.setAwaitTerminationMillisWhenShutdown(Timing.timeout(30_000));
         String pull = System.getProperty("pull");
         if (pull == null) {
-            // This program is compiled with 4.9 as well.
-            set(consumer, "setClientRebalance", boolean.class, false);
-            set(consumer, "setPopInvisibleTime", long.class, Long.getLong("invisible.ms", 60_000));
+            popping(consumer, Long.getLong("invisible.ms", 60_000));
         } else if (pull.equals("circle")) {
             consumer.setAllocateMessageQueueStrategy(new AllocateMessageQueueAveragelyByCircle());
         }
@@ -62,8 +53,8 @@ public final class PopConsumers {
         }
         consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
             for (MessageExt message : messages) {
-                String body = new String(message.getBody(), StandardCharsets.UTF_8);
-                print("got " + number + " " + message.getQueueId() + " " + message.getQueueOffset() + " "
+                String body = Inbox.body(message);
+                Program.print("got " + number + " " + message.getQueueId() + " " + message.getQueueOffset() + " "
                     + message.getReconsumeTimes() + " " + body);
                 String[] words = body.split("-");
                 if (words[0].equals("fail") && message.getReconsumeTimes() < Integer.parseInt(words[1])) {
@@ -76,13 +67,11 @@ public final class PopConsumers {
         return consumer;
     }
 
-    private static void set(DefaultMQPushConsumer consumer, String name, Class<?> type, Object value)
-        throws Exception {
-        DefaultMQPushConsumer.class.getMethod(name, type).invoke(consumer, value);
-    }
-
-    private static synchronized void print(String line) {
-        System.out.println(line);
-        System.out.flush();
+    /** Lets the server assign the consumer's queues, so that it pops them. */
+    static DefaultMQPushConsumer popping(DefaultMQPushConsumer consumer, long invisibleMs) throws Exception {
+        // This program is compiled with 4.9 as well.
+        DefaultMQPushConsumer.class.getMethod("setClientRebalance", boolean.class).invoke(consumer, false);
+        DefaultMQPushConsumer.class.getMethod("setPopInvisibleTime", long.class).invoke(consumer, invisibleMs);
+        return consumer;
     }
 }

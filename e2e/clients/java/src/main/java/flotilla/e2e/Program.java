@@ -1,8 +1,15 @@
 package flotilla.e2e;
 
+import java.io.BufferedReader;
+import java.io.InputStreamReader;
 import java.net.InetAddress;
 import java.net.ServerSocket;
+import java.nio.charset.StandardCharsets;
 import org.apache.rocketmq.client.ClientConfig;
+import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
+import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely;
+import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
+import org.apache.rocketmq.remoting.RPCHook;
 import org.apache.rocketmq.remoting.netty.NettyClientConfig;
 import org.apache.rocketmq.remoting.netty.NettyRemotingClient;
 import org.apache.rocketmq.remoting.protocol.RemotingCommand;
@@ -23,6 +30,31 @@ final class Program {
         Timing.extendTimeouts(client);
         client.setNamesrvAddr(System.getProperty("namesrv"));
         client.setPollNameServerInterval(Integer.getInteger("routes.ms", client.getPollNameServerInterval()));
+    }
+
+    /** Returns a {@link #direct} push consumer whose group starts at the first offset. The hook may be null. */
+    static DefaultMQPushConsumer pushConsumer(String group, RPCHook hook) {
+        DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(group, hook, new AllocateMessageQueueAveragely());
+        direct(consumer);
+        consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
+        return consumer;
+    }
+
+    /** The lines of the standard input, as they arrive. */
+    static Iterable<String> input() {
+        return new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8)).lines()::iterator;
+    }
+
+    static synchronized void print(String line) {
+        System.out.println(line);
+        System.out.flush();
+    }
+
+    static Thread startDaemon(String name, Runnable work) {
+        Thread thread = new Thread(work, name);
+        thread.setDaemon(true);
+        thread.start();
+        return thread;
     }
 
     /** Ends the process with the program: threads of an official client that did not start would keep it. */

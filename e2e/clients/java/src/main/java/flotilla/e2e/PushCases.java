@@ -12,12 +12,8 @@ import java.util.concurrent.atomic.AtomicInteger;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.consumer.listener.ConsumeOrderlyStatus;
-import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
-import org.apache.rocketmq.client.consumer.listener.MessageListenerOrderly;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
-import org.apache.rocketmq.client.producer.selector.SelectMessageQueueByHash;
 import org.apache.rocketmq.common.message.MessageExt;
-import org.apache.rocketmq.remoting.RPCHook;
 import org.apache.rocketmq.remoting.protocol.RemotingCommand;
 
 /** DefaultMQPushConsumer alone in its group: concurrent, orderly, broadcasting, filtered, waiting, failing. */
@@ -59,8 +55,7 @@ final class PushCases {
     private static void concurrent(World world) throws Exception {
         String topic = world.topic(8);
         List<String> bodies = send(world.producer(), topic, "t", "concurrent", 200);
-        Inbox inbox = new Inbox();
-        world.recording(world.group(), topic, "*", inbox);
+        Inbox inbox = world.inbox(topic, "*");
         inbox.expectExactly(bodies, ARRIVAL_MS);
         for (MessageExt message : inbox.all()) {
             Expect.equal("t", message.getTags(), "tag");
@@ -107,8 +102,7 @@ final class PushCases {
         Map<Integer, AtomicBoolean> busy = new ConcurrentHashMap<>();
         AtomicInteger overlaps = new AtomicInteger();
         DefaultMQPushConsumer consumer = world.pushConsumer(world.group());
-        consumer.subscribe(topic, "*");
-        consumer.registerMessageListener((MessageListenerOrderly) (messages, context) -> {
+        world.startOrderly(consumer, topic, (messages, context) -> {
             AtomicBoolean queue = busy.computeIfAbsent(context.getMessageQueue().getQueueId(), none -> new AtomicBoolean());
             if (!queue.compareAndSet(false, true)) {
                 overlaps.incrementAndGet();
@@ -119,15 +113,8 @@ final class PushCases {
             queue.set(false);
             return ConsumeOrderlyStatus.SUCCESS;
         });
-        world.start(consumer);
         Map<String, List<String>> sent = new HashMap<>();
-        for (int i = 0; i < 50; i++) {
-            for (String key : keys) {
-                String body = key + " " + i;
-                producer.send(World.message(topic, key, body), new SelectMessageQueueByHash(), key);
-                sent.computeIfAbsent(key, none -> new ArrayList<>()).add(body);
-            }
-        }
+        GroupCases.sendByKey(producer, topic, keys, sent, 0, 50);
         Expect.eventually("all keys arrive", ARRIVAL_MS,
             () -> keys.stream().allMatch(key -> received.containsKey(key) && received.get(key).size() >= 50));
         Expect.equal(sent, received, "messages by key, in order, each once");
@@ -140,8 +127,7 @@ final class PushCases {
         List<String> attempts = new ArrayList<>();
         DefaultMQPushConsumer consumer = world.pushConsumer(world.group());
         consumer.setSuspendCurrentQueueTimeMillis(200);
-        consumer.subscribe(topic, "*");
-        consumer.registerMessageListener((MessageListenerOrderly) (messages, context) -> {
+        world.startOrderly(consumer, topic, (messages, context) -> {
             synchronized (attempts) {
                 String body = Inbox.body(messages.get(0));
                 attempts.add(body);
@@ -149,7 +135,6 @@ final class PushCases {
                 return firstTryOfStepTwo ? ConsumeOrderlyStatus.SUSPEND_CURRENT_QUEUE_A_MOMENT : ConsumeOrderlyStatus.SUCCESS;
             }
         });
-        world.start(consumer);
         List<String> expected = new ArrayList<>(bodies);
         expected.add(3, "step 2");
         Expect.eventually("all steps", ARRIVAL_MS, () -> {
@@ -167,12 +152,7 @@ final class PushCases {
         for (Inbox inbox : inboxes) {
             DefaultMQPushConsumer consumer = world.pushConsumer(group);
             setBroadcasting(consumer);
-            consumer.subscribe(topic, "*");
-            consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
-                messages.forEach(inbox::add);
-                return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
-            });
-            world.start(consumer);
+            world.recording(consumer, topic, "*", inbox);
             GroupCases.awaitQueues(consumer, topic, 4);
         }
         List<String> bodies = send(world.producer(), topic, "t", "all", 50);
@@ -206,8 +186,7 @@ final class PushCases {
                 }
             }
         }
-        Inbox inbox = new Inbox();
-        world.recording(world.group(), topic, "A || B", inbox);
+        Inbox inbox = world.inbox(topic, "A || B");
         inbox.expectExactly(expected, ARRIVAL_MS);
         send(producer, topic, "C", "noise", 10);
         producer.send(World.message(topic, "A", "last"));
@@ -222,8 +201,7 @@ final class PushCases {
         List<String> expected = send(producer, topic, "Aa", "wanted", 5);
         send(producer, topic, "BB", "unwanted", 5);
         expected.addAll(send(producer, topic, "Aa", "wanted too", 5));
-        Inbox inbox = new Inbox();
-        world.recording(world.group(), topic, "Aa", inbox);
+        Inbox inbox = world.inbox(topic, "Aa");
         inbox.expectExactly(expected, ARRIVAL_MS);
     }
 
@@ -232,15 +210,13 @@ final class PushCases {
         List<String> bodies = send(world.producer(), topic, "t", "try", 6);
         Map<String, AtomicInteger> attempts = new ConcurrentHashMap<>();
         DefaultMQPushConsumer consumer = world.pushConsumer(world.group());
-        consumer.subscribe(topic, "*");
-        consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
+        world.start(consumer, topic, (messages, context) -> {
             String body = Inbox.body(messages.get(0));
             int attempt = attempts.computeIfAbsent(body, none -> new AtomicInteger()).incrementAndGet();
             context.setDelayLevelWhenNextConsume(1);
             return body.equals("try 3") && attempt == 1
                 ? ConsumeConcurrentlyStatus.RECONSUME_LATER : ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
         });
-        world.start(consumer);
         Expect.eventually("the failed message comes again", 40_000,
             () -> attempts.size() == bodies.size() && attempts.get("try 3").get() >= 2);
         Expect.equal(Set.copyOf(bodies), attempts.keySet(), "bodies");
@@ -263,7 +239,7 @@ final class PushCases {
     }
 
     /** Counts the heartbeats that the creating thread sends. */
-    private static final class OwnHeartbeats implements RPCHook {
+    private static final class OwnHeartbeats implements RequestHook {
         private static final int HEART_BEAT = 34;
         private final Thread owner = Thread.currentThread();
         int count;
@@ -273,10 +249,6 @@ final class PushCases {
             if (request.getCode() == HEART_BEAT && Thread.currentThread() == owner) {
                 count++;
             }
-        }
-
-        @Override
-        public void doAfterResponse(String address, RemotingCommand request, RemotingCommand response) {
         }
     }
 

@@ -7,7 +7,6 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
-import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
 import org.apache.rocketmq.client.exception.RequestTimeoutException;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.RequestCallback;
@@ -34,8 +33,7 @@ final class RequestReplyCases {
     private static void replier(World world, String topic) throws Exception {
         DefaultMQProducer producer = world.producer();
         DefaultMQPushConsumer consumer = world.pushConsumer(world.group());
-        consumer.subscribe(topic, "*");
-        consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
+        world.start(consumer, topic, (messages, context) -> {
             for (MessageExt message : messages) {
                 try {
                     Message reply = MessageUtil.createReplyMessage(message, ("re: " + Inbox.body(message)).getBytes(StandardCharsets.UTF_8));
@@ -46,7 +44,6 @@ final class RequestReplyCases {
             }
             return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
         });
-        world.start(consumer);
         GroupCases.awaitQueues(consumer, topic, 4);
     }
 
@@ -57,7 +54,7 @@ final class RequestReplyCases {
             public void onSuccess(Message message) {
                 // 5.3.3 calls once for the send, without a reply, and once for the reply.
                 if (message != null) {
-                    reply.complete(new String(message.getBody(), StandardCharsets.UTF_8));
+                    reply.complete(Inbox.body(message));
                 }
             }
 

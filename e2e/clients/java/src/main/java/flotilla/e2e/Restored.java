@@ -153,7 +153,7 @@ public final class Restored {
     private Message message(String name) {
         // The client compresses bodies above 4 KiB.
         String body = kind(name).equals("compressed") ? name + " ".repeat(8_192) : name;
-        return new Message(topic, kind(name), body.getBytes(StandardCharsets.UTF_8));
+        return World.message(topic, kind(name), body);
     }
 
     private void send(TransactionMQProducer producer, String name) throws Exception {
@@ -177,7 +177,7 @@ public final class Restored {
     }
 
     private static String name(Message message) {
-        return new String(message.getBody(), StandardCharsets.UTF_8).strip();
+        return Inbox.body(message).strip();
     }
 
     private static String kind(String name) {

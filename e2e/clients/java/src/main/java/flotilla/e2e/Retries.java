@@ -1,6 +1,5 @@
 package flotilla.e2e;
 
-import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.HashMap;
@@ -16,11 +15,8 @@ import org.apache.rocketmq.client.consumer.PullResult;
 import org.apache.rocketmq.client.consumer.PullStatus;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
-import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.SendStatus;
-import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
-import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.common.message.MessageQueue;
 import org.apache.rocketmq.remoting.RPCHook;
@@ -65,12 +61,7 @@ public final class Retries {
         }
 
         private static Long position(RemotingCommand request) {
-            Object header = request.readCustomHeader();
-            try {
-                return (Long) header.getClass().getMethod("getOffset").invoke(header);
-            } catch (ReflectiveOperationException e) {
-                throw new IllegalStateException(e);
-            }
+            return (Long) RequestHook.field(request, "getOffset");
         }
     }
 
@@ -102,9 +93,7 @@ public final class Retries {
 
     private void run() throws Exception {
         SentBack sentBack = new SentBack();
-        DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(group, sentBack, new AllocateMessageQueueAveragely());
-        Program.direct(consumer);
-        consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
+        DefaultMQPushConsumer consumer = Program.pushConsumer(group, sentBack);
         consumer.setMaxReconsumeTimes(retriesMax);
         consumer.subscribe(topic, "*");
         consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
@@ -121,8 +110,7 @@ public final class Retries {
         producer.start();
         System.out.println("started");
         int failed = send(producer);
-        System.out.println("sent " + sent.size());
-        System.out.flush();
+        Program.print("sent " + sent.size());
         DefaultMQPullConsumer reader = new DefaultMQPullConsumer(group + "-reader");
         Program.direct(reader);
         reader.start();
@@ -145,7 +133,7 @@ public final class Retries {
             int vain = i % (retriesMax + 2);
             String body = vain + " times in vain, " + i;
             try {
-                SendStatus status = producer.send(new Message(topic, "t", body.getBytes(StandardCharsets.UTF_8))).getSendStatus();
+                SendStatus status = producer.send(World.message(topic, "t", body)).getSendStatus();
                 if (status != SendStatus.SEND_OK) {
                     throw new IllegalStateException(status.toString());
                 }
@@ -257,7 +245,7 @@ public final class Retries {
             verdict.fault("doubled", kind, what);
             return 0;
         }
-        Verdict.print("excused " + kind + ": " + what);
+        Program.print("excused " + kind + ": " + what);
         return 1;
     }
 

@@ -8,8 +8,6 @@ import java.util.concurrent.CopyOnWriteArrayList;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.consumer.listener.ConsumeOrderlyStatus;
-import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
-import org.apache.rocketmq.client.consumer.listener.MessageListenerOrderly;
 import org.apache.rocketmq.client.exception.MQBrokerException;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.SendResult;
@@ -58,9 +56,7 @@ final class RetryCases {
         }
 
         List<Integer> times(String body) {
-            List<Integer> times = new ArrayList<>();
-            byBody.getOrDefault(body, List.of()).forEach(delivery -> times.add(delivery.times));
-            return times;
+            return byBody.getOrDefault(body, List.of()).stream().map(Delivery::times).toList();
         }
     }
 
@@ -92,14 +88,12 @@ final class RetryCases {
         Deliveries deliveries = new Deliveries();
         DefaultMQPushConsumer consumer = world.pushConsumer(group);
         consumer.setMaxReconsumeTimes(3);
-        consumer.subscribe(topic, "*");
-        consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
+        world.start(consumer, topic, (messages, context) -> {
             messages.forEach(deliveries::add);
             context.setDelayLevelWhenNextConsume(1);
             return Inbox.body(messages.get(0)).equals("bad")
                 ? ConsumeConcurrentlyStatus.RECONSUME_LATER : ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
         });
-        world.start(consumer);
         Expect.eventually("four deliveries of the bad one", ARRIVAL_MS, () -> deliveries.times("bad").size() == 4);
         Expect.eventually("a dead letter", ARRIVAL_MS, () -> world.env.count("%DLQ%" + group) == 1);
         Expect.always("no more deliveries", 2 * SECOND_MS, () -> deliveries.times("bad").size() == 4);
@@ -140,13 +134,11 @@ final class RetryCases {
         PushCases.send(world.producer(), topic, "t", "once", 1);
         Deliveries deliveries = new Deliveries();
         DefaultMQPushConsumer consumer = world.pushConsumer(group);
-        consumer.subscribe(topic, "*");
-        consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
+        world.start(consumer, topic, (messages, context) -> {
             messages.forEach(deliveries::add);
             return messages.get(0).getReconsumeTimes() == 0
                 ? ConsumeConcurrentlyStatus.RECONSUME_LATER : ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
         });
-        world.start(consumer);
         Expect.eventually("it comes again", ARRIVAL_MS, () -> deliveries.times("once 0").size() == 2);
         List<Delivery> tries = deliveries.byBody.get("once 0");
         long waited = tries.get(1).atMs - tries.get(0).atMs;
@@ -163,13 +155,11 @@ final class RetryCases {
         PushCases.send(world.producer(), topic, "t", "hopeless", 1);
         Deliveries deliveries = new Deliveries();
         DefaultMQPushConsumer consumer = world.pushConsumer(group);
-        consumer.subscribe(topic, "*");
-        consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
+        world.start(consumer, topic, (messages, context) -> {
             messages.forEach(deliveries::add);
             context.setDelayLevelWhenNextConsume(-1);
             return ConsumeConcurrentlyStatus.RECONSUME_LATER;
         });
-        world.start(consumer);
         Expect.eventually("a dead letter", ARRIVAL_MS, () -> world.env.count("%DLQ%" + group) == 1);
         MessageExt dead = onlyDeadLetter(world, group);
         Expect.equal("hopeless 0", Inbox.body(dead), "body of the dead letter");
@@ -186,14 +176,12 @@ final class RetryCases {
         consumer.setMaxReconsumeTimes(2);
         consumer.setSuspendCurrentQueueTimeMillis(100);
         consumer.setConsumeMessageBatchMaxSize(1);
-        consumer.subscribe(topic, "*");
-        consumer.registerMessageListener((MessageListenerOrderly) (messages, context) -> {
+        world.startOrderly(consumer, topic, (messages, context) -> {
             String body = Inbox.body(messages.get(0));
             attempts.add(body);
             return body.equals("step 2")
                 ? ConsumeOrderlyStatus.SUSPEND_CURRENT_QUEUE_A_MOMENT : ConsumeOrderlyStatus.SUCCESS;
         });
-        world.start(consumer);
         List<String> expected = new ArrayList<>(bodies);
         expected.add(3, "step 2");
         expected.add(3, "step 2");
@@ -211,12 +199,7 @@ final class RetryCases {
         String group = knownGroup(world, topic);
         Deliveries deliveries = new Deliveries();
         DefaultMQPushConsumer consumer = world.pushConsumer(group);
-        consumer.subscribe(topic, "*");
-        consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
-            messages.forEach(deliveries::add);
-            return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
-        });
-        world.start(consumer);
+        world.start(consumer, topic, Listeners.concurrent(deliveries::add));
         GroupCases.awaitQueues(consumer, topic, 1);
         DefaultMQProducer producer = world.producer();
         for (int times = 1; times <= 3; times++) {
@@ -261,13 +244,11 @@ final class RetryCases {
         Deliveries deliveries = new Deliveries();
         DefaultMQPushConsumer consumer = world.pushConsumer(group);
         consumer.setMaxReconsumeTimes(2);
-        consumer.subscribe(topic, "*");
-        consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
+        world.start(consumer, topic, (messages, context) -> {
             messages.forEach(deliveries::add);
             context.setDelayLevelWhenNextConsume(1);
             return ConsumeConcurrentlyStatus.RECONSUME_LATER;
         });
-        world.start(consumer);
         Expect.eventually("a dead letter", 2 * ARRIVAL_MS, () -> world.env.count("%DLQ%" + group) == 1);
         Expect.equal(List.of(0, 1, 2), deliveries.times("long"), "deliveries");
         for (Delivery one : deliveries.byBody.get("long")) {

@@ -236,8 +236,7 @@ final class SendCases {
         }
         Expect.that(stored.getStoreSize() < body.length / 4, "compressed by the client: " + stored.getStoreSize() + " bytes stored");
         Expect.that(Arrays.equals(body, stored.getBody()), "body of " + body.length + " bytes");
-        Inbox inbox = new Inbox();
-        world.recording(world.group(), topic, "*", inbox);
+        Inbox inbox = world.inbox(topic, "*");
         Expect.eventually("the push consumer gets it", 45_000, () -> inbox.size() == 1);
         Expect.that(Arrays.equals(body, inbox.all().get(0).getBody()), "body pushed");
     }
@@ -261,21 +260,11 @@ final class SendCases {
         DefaultMQProducer producer = world.prepareProducer();
         producer.setVipChannelEnabled(true);
         world.start(producer);
-        List<String> bodies = new ArrayList<>();
-        for (int i = 0; i < 10; i++) {
-            producer.send(World.message(topic, "vip", "vip " + i));
-            bodies.add("vip " + i);
-        }
+        List<String> bodies = PushCases.send(producer, topic, "vip", "vip", 10);
         Inbox inbox = new Inbox();
         var consumer = world.pushConsumer(world.group());
         consumer.setVipChannelEnabled(true);
-        consumer.subscribe(topic, "*");
-        consumer.registerMessageListener(
-            (org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently) (messages, context) -> {
-                messages.forEach(inbox::add);
-                return org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
-            });
-        world.start(consumer);
+        world.recording(consumer, topic, "*", inbox);
         inbox.expectExactly(bodies, 45_000);
     }
 
@@ -284,8 +273,7 @@ final class SendCases {
         DefaultMQProducer producer = world.producer();
         producer.send(World.message(topic, "", "first"));
         Expect.equal(1L, world.env.count(topic), "messages in the new topic");
-        Inbox inbox = new Inbox();
-        world.recording(world.group(), topic, "*", inbox);
+        Inbox inbox = world.inbox(topic, "*");
         inbox.expectExactly(List.of("first"), 45_000);
     }
 
@@ -294,9 +282,7 @@ final class SendCases {
         world.env.createTopicByRemoting(topic, 5);
         DefaultMQProducer producer = world.producer();
         Expect.eventually("5 queues", 10_000, () -> world.env.queues(topic).size() == 5);
-        for (int i = 0; i < 10; i++) {
-            producer.send(World.message(topic, "", "made " + i));
-        }
+        PushCases.send(producer, topic, "", "made", 10);
         world.env.dump(topic, 10);
     }
 }

@@ -1,11 +1,5 @@
 package flotilla.e2e;
 
-import java.io.BufferedReader;
-import java.io.IOException;
-import java.io.InputStreamReader;
-import java.io.UncheckedIOException;
-import java.nio.charset.StandardCharsets;
-
 /**
  * How long a program sends: {@code count} messages, for {@code seconds}, or until its input says {@code stop}, whichever
  * comes first. Made when the first message is about to be sent.
@@ -16,24 +10,11 @@ final class Sending {
     private volatile boolean stopped;
 
     Sending() {
-        Thread reader = new Thread(this::read, "input");
-        reader.setDaemon(true);
-        reader.start();
+        Program.startDaemon("input", () -> Program.input().forEach(line -> stopped |= line.equals("stop")));
     }
 
     /** Whether one more is to be sent after so many. */
     boolean goesOn(int sent) {
         return !stopped && sent < count && System.currentTimeMillis() < endMs;
-    }
-
-    private void read() {
-        BufferedReader input = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
-        try {
-            for (String line = input.readLine(); line != null; line = input.readLine()) {
-                stopped |= line.equals("stop");
-            }
-        } catch (IOException e) {
-            throw new UncheckedIOException(e);
-        }
     }
 }

@@ -1,7 +1,5 @@
 package flotilla.e2e;
 
-import java.io.BufferedReader;
-import java.io.InputStreamReader;
 import java.nio.charset.StandardCharsets;
 import java.util.HashMap;
 import java.util.Map;
@@ -9,8 +7,6 @@ import org.apache.rocketmq.acl.common.AclClientRPCHook;
 import org.apache.rocketmq.acl.common.SessionCredentials;
 import org.apache.rocketmq.client.consumer.DefaultMQPullConsumer;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
-import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
-import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
 import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely;
 import org.apache.rocketmq.client.exception.MQBrokerException;
 import org.apache.rocketmq.client.exception.MQClientException;
@@ -45,17 +41,16 @@ public final class SignedClients {
     }
 
     private static void serve() throws Exception {
-        BufferedReader input = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
-        for (String line = input.readLine(); line != null; line = input.readLine()) {
+        for (String line : Program.input()) {
             String[] words = line.split(" ");
             if (words[0].equals("send")) {
-                print("sent " + words[1] + " " + send(words));
+                Program.print("sent " + words[1] + " " + send(words));
             } else if (words[0].equals("return")) {
                 sendBack(words[1], Long.parseLong(words[2]), Integer.parseInt(words[3]));
-                print("sent " + words[1] + " SEND_OK");
+                Program.print("sent " + words[1] + " SEND_OK");
             } else {
                 consume(words[1]);
-                print("consuming " + words[1]);
+                Program.print("consuming " + words[1]);
             }
         }
     }
@@ -129,17 +124,8 @@ public final class SignedClients {
         consumer.setUseTLS(credentials.endsWith("@tls"));
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.subscribe(System.getProperty("topic"), "*");
-        consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
-            for (MessageExt message : messages) {
-                print("got " + credentials + " " + new String(message.getBody(), StandardCharsets.UTF_8));
-            }
-            return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
-        });
+        consumer.registerMessageListener(
+            Listeners.concurrent(message -> Program.print("got " + credentials + " " + Inbox.body(message))));
         consumer.start();
-    }
-
-    private static synchronized void print(String line) {
-        System.out.println(line);
-        System.out.flush();
     }
 }

@@ -1,6 +1,7 @@
 package flotilla.e2e;
 
 import java.util.ArrayList;
+import java.util.Collections;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -28,15 +29,18 @@ final class ToolCases {
         matrix.add("consumers_tell_how_they_are", ToolCases::runningInfo);
     }
 
-    private static MQClientInstance instance(DefaultMQProducer producer) {
+    static MQClientInstance instance(DefaultMQProducer producer) {
         return producer.getDefaultMQProducerImpl().getmQClientFactory();
     }
 
+    /** Returns the address of the broker of a topic's first queue. */
+    static String broker(DefaultMQProducer producer, String topic) throws Exception {
+        return instance(producer).findBrokerAddressInPublish(producer.fetchPublishMessageQueues(topic).get(0).getBrokerName());
+    }
+
     private static void reset(DefaultMQProducer producer, String topic, String group, long timestamp) throws Exception {
-        MessageQueue any = producer.fetchPublishMessageQueues(topic).get(0);
-        MQClientInstance instance = instance(producer);
-        String address = instance.findBrokerAddressInPublish(any.getBrokerName());
-        instance.getMQClientAPIImpl().invokeBrokerToResetOffset(address, topic, group, timestamp, true, CALL_MS);
+        String address = broker(producer, topic);
+        instance(producer).getMQClientAPIImpl().invokeBrokerToResetOffset(address, topic, group, timestamp, true, CALL_MS);
     }
 
     private static long committed(World world, DefaultMQPullConsumer reader, String topic) throws Exception {
@@ -45,14 +49,6 @@ final class ToolCases {
             sum += Math.max(0, reader.fetchConsumeOffset(queue, true));
         }
         return sum;
-    }
-
-    private static int times(List<String> bodies, String body) {
-        int times = 0;
-        for (String one : bodies) {
-            times += one.equals(body) ? 1 : 0;
-        }
-        return times;
     }
 
     private static void sentBack(World world) throws Exception {
@@ -67,12 +63,7 @@ final class ToolCases {
         reset(producer, topic, group, 0);
         Expect.eventually("everything arrives a second time", RESET_MS, () -> {
             List<String> arrived = inbox.bodies();
-            for (String body : bodies) {
-                if (times(arrived, body) < 2) {
-                    return false;
-                }
-            }
-            return true;
+            return bodies.stream().allMatch(body -> Collections.frequency(arrived, body) >= 2);
         });
         List<String> more = PushCases.send(producer, topic, "t", "more", MESSAGES);
         Expect.eventually("and it goes on", ARRIVAL_MS, () -> inbox.bodies().containsAll(more));

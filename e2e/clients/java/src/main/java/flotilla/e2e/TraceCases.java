@@ -3,7 +3,6 @@ package flotilla.e2e;
 import java.util.List;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
-import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
 import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.SendResult;
@@ -36,17 +35,11 @@ final class TraceCases {
         String topic = world.topic(2);
         String group = world.group();
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(group, null, new AllocateMessageQueueAveragely(), true, null);
-        consumer.setNamesrvAddr(world.env.nameServers);
-        Timing.extendTimeouts(consumer);
-        consumer.setInstanceName(world.env.unique("instance"));
+        world.configure(consumer);
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
-        consumer.subscribe(topic, "*");
-        consumer.registerMessageListener(
-            (MessageListenerConcurrently) (messages, context) -> ConsumeConcurrentlyStatus.CONSUME_SUCCESS);
-        world.start(consumer);
+        world.start(consumer, topic, (messages, context) -> ConsumeConcurrentlyStatus.CONSUME_SUCCESS);
         DefaultMQProducer producer = new DefaultMQProducer(world.env.unique("producer"), true, null);
-        producer.setNamesrvAddr(world.env.nameServers);
-        producer.setInstanceName(world.env.unique("instance"));
+        world.configure(producer);
         world.start(producer);
         SendResult result = producer.send(World.message(topic, "t", "traced"));
         expectTrace(producer, result.getMsgId(), "Pub");

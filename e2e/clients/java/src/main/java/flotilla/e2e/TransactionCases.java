@@ -57,8 +57,7 @@ final class TransactionCases {
 
     private static TransactionMQProducer producer(World world, String group, TransactionListener listener) throws Exception {
         TransactionMQProducer producer = new TransactionMQProducer(group);
-        producer.setNamesrvAddr(world.env.nameServers);
-        producer.setInstanceName(world.env.unique("instance"));
+        world.configure(producer);
         producer.setTransactionListener(listener);
         world.start(producer);
         return producer;
@@ -73,8 +72,7 @@ final class TransactionCases {
 
     private static void decided(World world) throws Exception {
         String topic = world.topic(4);
-        Inbox inbox = new Inbox();
-        world.recording(world.group(), topic, "*", inbox);
+        Inbox inbox = world.inbox(topic, "*");
         TransactionMQProducer producer = producer(world, world.env.unique("transactions"), new ByTag());
         List<String> committed = new ArrayList<>();
         for (int i = 0; i < 20; i++) {
@@ -98,8 +96,7 @@ final class TransactionCases {
 
     private static void asked(World world) throws Exception {
         String topic = world.topic(2);
-        Inbox inbox = new Inbox();
-        world.recording(world.group(), topic, "*", inbox);
+        Inbox inbox = world.inbox(topic, "*");
         ByTag listener = new ByTag();
         TransactionMQProducer producer = producer(world, world.env.unique("transactions"), listener);
         List<String> committed = new ArrayList<>();
@@ -118,8 +115,7 @@ final class TransactionCases {
     private static void answeredByAnother(World world) throws Exception {
         String topic = world.topic(1);
         String group = world.env.unique("transactions");
-        Inbox inbox = new Inbox();
-        world.recording(world.group(), topic, "*", inbox);
+        Inbox inbox = world.inbox(topic, "*");
         // On a busy machine it is asked before it has stopped.
         TransactionMQProducer first = producer(world, group, new ByTag() {
             @Override
@@ -139,8 +135,7 @@ final class TransactionCases {
 
     private static void delayed(World world) throws Exception {
         String topic = world.topic(1);
-        Inbox inbox = new Inbox();
-        world.recording(world.group(), topic, "*", inbox);
+        Inbox inbox = world.inbox(topic, "*");
         TransactionMQProducer producer = producer(world, world.env.unique("transactions"), new ByTag());
         Message message = World.message(topic, "commit", "delayed");
         DelayCases.deliverAt(message, System.currentTimeMillis() + 2_000);

@@ -25,7 +25,7 @@ final class Verdict {
         if (!FAULTS.contains(fault)) {
             throw new IllegalArgumentException(fault);
         }
-        print(fault + " " + kind + ": " + what);
+        Program.print(fault + " " + kind + ": " + what);
         count(kind, fault, 1);
     }
 
@@ -35,20 +35,16 @@ final class Verdict {
 
     /** {@code further} are figures of the program itself. */
     void end(String further) {
-        kinds.forEach((kind, counts) -> print("kind " + kind + " messages=" + counts.getOrDefault("messages", 0) + faults(counts)));
+        kinds.forEach((kind, counts) ->
+            Program.print("kind " + kind + " messages=" + counts.getOrDefault("messages", 0) + faults(counts)));
         Map<String, Integer> all = new LinkedHashMap<>();
         kinds.values().forEach(counts -> counts.forEach((what, number) -> all.merge(what, number, Integer::sum)));
-        print("result" + faults(all) + " " + further);
+        Program.print("result" + faults(all) + " " + further);
     }
 
     private static String faults(Map<String, Integer> counts) {
         StringBuilder text = new StringBuilder();
         FAULTS.forEach(fault -> text.append(' ').append(fault).append('=').append(counts.getOrDefault(fault, 0)));
         return text.toString();
-    }
-
-    static synchronized void print(String line) {
-        System.out.println(line);
-        System.out.flush();
     }
 }

@@ -1,6 +1,5 @@
 package flotilla.e2e;
 
-import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
@@ -16,7 +15,6 @@ import org.apache.rocketmq.client.producer.SendResult;
 import org.apache.rocketmq.client.producer.SendStatus;
 import org.apache.rocketmq.client.producer.TransactionListener;
 import org.apache.rocketmq.client.producer.TransactionMQProducer;
-import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageAccessor;
 import org.apache.rocketmq.common.message.MessageExt;
@@ -50,9 +48,7 @@ public final class Waits {
     }
 
     private void run() throws Exception {
-        DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(System.getProperty("group"));
-        Program.direct(consumer);
-        consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
+        DefaultMQPushConsumer consumer = Program.pushConsumer(System.getProperty("group"), null);
         consumer.subscribe(topic, "*");
         consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
             synchronized (arrived) {
@@ -75,8 +71,7 @@ public final class Waits {
             send(producer, random, sent);
             Thread.sleep(pauseMs);
         }
-        System.out.println("sent " + sent);
-        System.out.flush();
+        Program.print("sent " + sent);
         long deadline = System.currentTimeMillis() + patienceMs;
         while (missing().size() > 0 && System.currentTimeMillis() < deadline) {
             Thread.sleep(100);
@@ -91,7 +86,7 @@ public final class Waits {
     private void send(TransactionMQProducer producer, Random random, int i) {
         String kind = List.of("timer", "level", "commit", "rollback", "asked-commit", "asked-rollback").get(i % 6);
         String body = kind + " " + i;
-        Message message = new Message(topic, kind, body.getBytes(StandardCharsets.UTF_8));
+        Message message = World.message(topic, kind, body);
         long now = System.currentTimeMillis();
         try {
             if (kind.equals("timer")) {
@@ -174,7 +169,7 @@ public final class Waits {
     private final class ByBody implements TransactionListener {
         @Override
         public LocalTransactionState executeLocalTransaction(Message message, Object argument) {
-            return word(new String(message.getBody(), StandardCharsets.UTF_8));
+            return word(Inbox.body(message));
         }
 
         @Override

@@ -16,10 +16,6 @@ import java.util.function.Predicate;
 import org.apache.rocketmq.client.consumer.DefaultLitePullConsumer;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.MessageSelector;
-import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
-import org.apache.rocketmq.client.consumer.listener.ConsumeOrderlyStatus;
-import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
-import org.apache.rocketmq.client.consumer.listener.MessageListenerOrderly;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.RequestCallback;
 import org.apache.rocketmq.client.producer.SendResult;
@@ -142,7 +138,7 @@ public final class Ways {
             if (isInOrder) {
                 judgeOrder(verdict);
             }
-            Verdict.print(name + ": " + arrivals.size() + " messages, " + repeated + " deliveries again, silent for "
+            Program.print(name + ": " + arrivals.size() + " messages, " + repeated + " deliveries again, silent for "
                 + silentMs + " ms at most");
         }
 
@@ -180,10 +176,8 @@ public final class Ways {
         Program.direct(producer);
         producer.start();
         reply(producer);
-        Thread requester = new Thread(() -> ask(producer), "ask");
-        requester.setDaemon(true);
-        requester.start();
-        Verdict.print("started");
+        Thread requester = Program.startDaemon("ask", () -> ask(producer));
+        Program.print("started");
 
         Sending howLong = new Sending();
         for (int number = 0; howLong.goesOn(number); number++) {
@@ -192,7 +186,7 @@ public final class Ways {
         }
         sending = false;
         long sentMs = System.currentTimeMillis();
-        Verdict.print("sent " + sent.size());
+        Program.print("sent " + sent.size());
         while (System.currentTimeMillis() < sentMs + patienceMs
             && (readers.stream().anyMatch(Reader::isMissingAny) || lastAnswerMs.get() <= sentMs)) {
             Thread.sleep(100);
@@ -239,7 +233,7 @@ public final class Ways {
             throw e;
         } catch (Exception e) {
             // It may have been stored all the same.
-            Verdict.print("failed " + names + " by key " + key + ": " + e);
+            Program.print("failed " + names + " by key " + key + ": " + e);
             if (key < 0) {
                 failed++;
             } else {
@@ -252,20 +246,15 @@ public final class Ways {
     }
 
     private DefaultMQPushConsumer consumer(String name, String instance) {
-        DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(group + "-" + name);
-        Program.direct(consumer);
+        DefaultMQPushConsumer consumer = Program.pushConsumer(group + "-" + name, null);
         consumer.setInstanceName(name + "-" + instance);
-        consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.setConsumeThreadMin(2);
         consumer.setConsumeThreadMax(2);
         return consumer;
     }
 
     private void record(DefaultMQPushConsumer consumer, Reader reader) throws Exception {
-        consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
-            messages.forEach(reader::add);
-            return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
-        });
+        consumer.registerMessageListener(Listeners.concurrent(reader::add));
         consumer.start();
     }
 
@@ -285,10 +274,7 @@ public final class Ways {
     private void orderly(Reader reader, int member) throws Exception {
         DefaultMQPushConsumer consumer = consumer("orderly", Integer.toString(member));
         consumer.subscribe(topic, "*");
-        consumer.registerMessageListener((MessageListenerOrderly) (messages, context) -> {
-            messages.forEach(reader::add);
-            return ConsumeOrderlyStatus.SUCCESS;
-        });
+        consumer.registerMessageListener(Listeners.orderly(reader::add));
         consumer.start();
     }
 
@@ -299,29 +285,24 @@ public final class Ways {
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.subscribe(topic, "*");
         consumer.start();
-        Thread poller = new Thread(() -> {
+        Program.startDaemon("poll", () -> {
             while (true) {
                 consumer.poll(1_000).forEach(reader::add);
             }
-        }, "poll");
-        poller.setDaemon(true);
-        poller.start();
+        });
     }
 
     private void reply(DefaultMQProducer producer) throws Exception {
         DefaultMQPushConsumer consumer = consumer("repliers", "0");
         consumer.subscribe(requests, "*");
-        consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
-            for (MessageExt message : messages) {
-                try {
-                    producer.send(MessageUtil.createReplyMessage(message, ("re: " + Inbox.body(message)).getBytes()), ANSWER_MS);
-                } catch (Exception e) {
-                    // Whoever asked waits no longer than it takes to ask again.
-                    Verdict.print("no reply to " + Inbox.body(message) + ": " + e);
-                }
+        consumer.registerMessageListener(Listeners.concurrent(message -> {
+            try {
+                producer.send(MessageUtil.createReplyMessage(message, ("re: " + Inbox.body(message)).getBytes()), ANSWER_MS);
+            } catch (Exception e) {
+                // Whoever asked waits no longer than it takes to ask again.
+                Program.print("no reply to " + Inbox.body(message) + ": " + e);
             }
-            return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
-        });
+        }));
         consumer.start();
         // A request expires if the replier finds its queues only at the next rebalance.
         GroupCases.awaitQueues(consumer, requests, 2);
@@ -355,7 +336,7 @@ public final class Ways {
             } catch (InterruptedException e) {
                 return;
             } catch (Exception e) {
-                Verdict.print("not asked: " + e);
+                Program.print("not asked: " + e);
             }
         }
     }

@@ -8,8 +8,8 @@ import org.apache.rocketmq.client.ClientConfig;
 import org.apache.rocketmq.client.consumer.DefaultLitePullConsumer;
 import org.apache.rocketmq.client.consumer.DefaultMQPullConsumer;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
-import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
+import org.apache.rocketmq.client.consumer.listener.MessageListenerOrderly;
 import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
@@ -87,10 +87,30 @@ final class World implements AutoCloseable {
     DefaultMQPushConsumer recording(DefaultMQPushConsumer consumer, String topic, String expression, Inbox inbox)
         throws Exception {
         consumer.subscribe(topic, expression);
-        consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
-            messages.forEach(inbox::add);
-            return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
-        });
+        consumer.registerMessageListener(Listeners.concurrent(inbox::add));
+        return start(consumer);
+    }
+
+    /** Starts a concurrent push consumer in a new group, and returns what it gets. */
+    Inbox inbox(String topic, String expression) throws Exception {
+        Inbox inbox = new Inbox();
+        recording(group(), topic, expression, inbox);
+        return inbox;
+    }
+
+    /** Starts a concurrent consumer of all messages of a topic. */
+    DefaultMQPushConsumer start(DefaultMQPushConsumer consumer, String topic, MessageListenerConcurrently listener)
+        throws Exception {
+        consumer.subscribe(topic, "*");
+        consumer.registerMessageListener(listener);
+        return start(consumer);
+    }
+
+    /** Starts an orderly consumer of all messages of a topic. */
+    DefaultMQPushConsumer startOrderly(DefaultMQPushConsumer consumer, String topic, MessageListenerOrderly listener)
+        throws Exception {
+        consumer.subscribe(topic, "*");
+        consumer.registerMessageListener(listener);
         return start(consumer);
     }
 
@@ -135,7 +155,8 @@ final class World implements AutoCloseable {
         return new Message(topic, tag, body.getBytes(java.nio.charset.StandardCharsets.UTF_8));
     }
 
-    private void configure(ClientConfig client) {
+    /** Gives a client that has not started the name servers, timeouts and an instance of its own. */
+    void configure(ClientConfig client) {
         client.setNamesrvAddr(env.nameServers);
         Timing.extendTimeouts(client);
         client.setInstanceName(env.unique("instance"));
