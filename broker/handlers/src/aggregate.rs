@@ -13,14 +13,14 @@ use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::calls::{self, PeerCall};
-use flotilla_cluster::context::{Broker, Origin, RoutingKey};
+use flotilla_cluster::context::{Broker, Origin};
 use flotilla_controller::features::Feature;
-use flotilla_service::forward::{self, Idempotency};
 use flotilla_service::leader;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 
 use super::node_stats::local_part;
+use crate::leaders;
 
 /// How long another node may take to report its part.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,16 +46,7 @@ pub async fn group_responses(
 ) -> Result<Vec<RemotingCommand>, Failure> {
     let responses = if broker.directory.allows(Feature::WholeAnswers) {
         let groups = groups.into_iter();
-        join_all(groups.map(|group| {
-            forward::to_owner(
-                broker,
-                RoutingKey::Group(group),
-                request,
-                origin,
-                Idempotency::Idempotent,
-            )
-        }))
-        .await
+        join_all(groups.map(|group| leaders::to_group(broker, group, request, origin))).await
     } else {
         let mut responses = Vec::new();
         for replica in groups.into_iter().filter_map(|group| broker.leaderships.led(group)) {

@@ -1,8 +1,6 @@
 //! Handles VIEW_BROKER_STATS_DATA, which reports recent traffic. Topic and consumer group statistics cover the whole
 //! cluster; broker statistics cover this node. Tools add up the results of all brokers.
 
-use std::time::Instant;
-
 use flotilla_api::remoting::bodies::{BrokerStats, BrokerStatsItem};
 use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
@@ -11,21 +9,16 @@ use flotilla_base::error::Failure;
 use flotilla_cluster::context::Broker;
 
 use super::aggregate;
-use super::node_stats::{stats_by_name, stats_not_found};
+use super::node_stats::{local_stats, stats_not_found};
 use crate::route;
 
 /// Returns the requested statistic, or code 1 if it is unsupported or has no samples yet.
 pub async fn view(broker: &Broker, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
     let header = StatsHeader::decode(&request.fields)?;
-    let counted = if header.name.starts_with("BROKER_") {
-        stats_by_name(
-            &broker.clients.traffic,
-            &broker.cluster,
-            header.name,
-            header.key,
-            Instant::now(),
-        )
-    } else if route::reports_totals(broker) {
+    if header.name.starts_with("BROKER_") {
+        return local_stats(broker, request);
+    }
+    let counted = if route::reports_totals(broker) {
         cluster_stats(broker, header.name, header.key).await
     } else {
         None

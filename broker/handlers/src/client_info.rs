@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_api::message_id;
-use flotilla_api::remoting::bodies::{ConsumerList, ConsumerStatus};
+use flotilla_api::remoting::bodies::ConsumerStatus;
 use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::consumer::{ConsumeDirectlyHeader, ConsumerStatusHeader, RunningInfoHeader};
 use flotilla_base::error::Failure;
+use flotilla_cluster::context::envelopes::body_of;
 use flotilla_cluster::context::{Broker, Origin};
 use flotilla_service::members::client_calls;
 use futures_util::stream::{self, StreamExt};
@@ -42,11 +43,8 @@ pub async fn consume_directly(
     let client_id = client_id.ok_or_else(|| Failure::malformed("clientId is missing"))?;
     let mut view = RemotingCommand::request(codes::VIEW_MESSAGE_BY_ID);
     view.fields.push("offset", position_to_consume(request)?);
-    let found = message::route(broker, &view, origin).await?;
-    if found.code != response::SUCCESS {
-        return Err(Failure::with_code(found.code, found.remark.unwrap_or_default()));
-    }
-    let mut client_request = RemotingCommand::request(request.code).with_body(found.body);
+    let found = body_of(message::route(broker, &view, origin).await?)?;
+    let mut client_request = RemotingCommand::request(request.code).with_body(found);
     ConsumeDirectlyHeader {
         broker_name: Some(&broker.queue_name()),
         ..header
@@ -93,7 +91,7 @@ pub async fn consumer_status(
     let header = ConsumerStatusHeader::decode(&request.fields)?;
     let group = header.consumer_group;
     let one = header.client.filter(|client_id| !client_id.is_empty());
-    let members = members(broker, group, origin).await?;
+    let members = consumer_list::client_ids(broker, group, origin).await?;
     let selected = members
         .into_iter()
         .filter(|client_id| one.is_none_or(|one| one == client_id));
@@ -111,17 +109,11 @@ pub async fn consumer_status(
     let mut status = ConsumerStatus::default();
     let mut failed = None;
     for (client_id, client_response) in responses {
-        match client_response {
-            Ok(client_response) if client_response.code == response::SUCCESS => {
-                if let Some(queues) = ConsumerStatus::queues_of_client(&client_response.body) {
+        match client_response.and_then(body_of) {
+            Ok(body) => {
+                if let Some(queues) = ConsumerStatus::queues_of_client(&body) {
                     status.consumers.insert(client_id, queues.to_owned());
                 }
-            }
-            Ok(client_response) => {
-                failed = Some(Failure::with_code(
-                    client_response.code,
-                    client_response.remark.unwrap_or_default(),
-                ))
             }
             Err(failure) => failed = Some(failure),
         }
@@ -133,16 +125,5 @@ pub async fn consumer_status(
             Err(Failure::with_code(response::SYSTEM_ERROR, remark))
         }
         _ => Ok(RemotingCommand::response(request, response::SUCCESS).with_body(status.to_bytes())),
-    }
-}
-
-/// Returns the client ids of a consumer group, or an empty list if it has no members.
-async fn members(broker: &Arc<Broker>, consumer_group: &str, origin: &Origin) -> Result<Vec<String>, Failure> {
-    let mut list_request = RemotingCommand::request(codes::GET_CONSUMER_LIST_BY_GROUP);
-    list_request.fields.push("consumerGroup", consumer_group);
-    match consumer_list::route(broker, &list_request, origin).await {
-        Ok(response) if response.code == response::SUCCESS => Ok(ConsumerList::from_bytes(&response.body)?.client_ids),
-        Ok(_) | Err(Failure::Final { .. }) => Ok(Vec::new()),
-        Err(failure) => Err(failure),
     }
 }

@@ -10,8 +10,8 @@ use flotilla_cluster::clients::known_topics::ConsumerGroupQueue;
 use flotilla_cluster::context::pulled_queues::QueueKey;
 use flotilla_cluster::context::{Broker, Origin, RoutingKey, consumer_groups, topic_changes};
 use flotilla_service::forward::{self, Idempotency};
-use flotilla_service::leader;
 use flotilla_service::leader::consumer_offset::not_found;
+use flotilla_service::leader::offset::{offset_response, queue_number};
 use tokio::time::Instant;
 
 use super::offset;
@@ -24,7 +24,7 @@ pub async fn route(
     idempotency: Idempotency,
 ) -> Result<RemotingCommand, Failure> {
     let header = QueueHeader::decode(&request.fields)?;
-    let owned = RoutingKey::Queue(header.topic, u32::try_from(header.queue).unwrap_or(u32::MAX));
+    let owned = RoutingKey::Queue(header.topic, queue_number(header.queue));
     if topic_changes::confirmed_owner(broker, owned).await.is_none() {
         if idempotency == Idempotency::Idempotent {
             return Err(not_found());
@@ -43,11 +43,7 @@ pub async fn route(
             return Ok(response.with_remark("the offset belongs to a deleted topic of the same name"));
         }
         if let Some(connection) = &origin.connection {
-            let queue = QueueKey::new(
-                update.consumer_group,
-                update.topic,
-                leader::offset::queue_number(update.queue),
-            );
+            let queue = QueueKey::new(update.consumer_group, update.topic, queue_number(update.queue));
             broker.pulled_queues.renew(queue, connection.id, Instant::now());
         }
         consumer_groups::ensure_exists(broker, update.consumer_group, false).await;
@@ -59,7 +55,7 @@ pub async fn route(
         let consumer_queue = ConsumerGroupQueue {
             group: query.consumer_group,
             topic: query.topic,
-            queue: u32::try_from(query.queue).unwrap_or(u32::MAX),
+            queue: queue_number(query.queue),
         };
         connection.known_topics.record_start(consumer_queue, topic.id, None);
     }
@@ -73,13 +69,13 @@ pub async fn route(
     }
     // The owner knows only its own segment. The first segment determines whether the queue still starts at offset 0.
     let query = QueryConsumerOffsetHeader::decode(&request.fields)?;
-    let queue = u32::try_from(header.queue).unwrap_or(u32::MAX);
+    let queue = queue_number(header.queue);
     let moved = broker.directory.segments(header.topic, queue).len() > 1;
     if moved
         && query.set_zero_if_not_found != Some(false)
         && offset::min_offset(broker, header.topic, queue).await? == 0
     {
-        return Ok(leader::offset::offset_response(request, 0));
+        return Ok(offset_response(request, 0));
     }
     response
 }
@@ -95,7 +91,7 @@ fn is_outdated(broker: &Broker, update: &UpdateConsumerOffsetHeader<'_>, origin:
     let consumer_queue = ConsumerGroupQueue {
         group: update.consumer_group,
         topic: update.topic,
-        queue: u32::try_from(update.queue).unwrap_or(u32::MAX),
+        queue: queue_number(update.queue),
     };
     let is_consumer = || {
         broker

@@ -12,12 +12,11 @@ use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::consumer::{ConsumeStatsHeader, ConsumerGroupHeader, ProducerGroupHeader};
 use flotilla_api::remoting::language;
 use flotilla_base::error::Failure;
-use flotilla_cluster::context::{Broker, Origin, RoutingKey, coordinators};
-use flotilla_service::forward::{self, Idempotency};
+use flotilla_cluster::context::{Broker, Origin, coordinators};
 use flotilla_service::leader::members::connection_list;
 
 use super::{aggregate, broker_stats};
-use crate::route;
+use crate::{leaders, route};
 
 /// Handles GET_CONSUME_STATS: a consumer group's lag in each queue, and its consumption rate. Autoscalers add up the lag
 /// that all brokers report, so only one node of a route reports it.
@@ -73,16 +72,7 @@ pub async fn consumer_connections(
     });
     match known.flatten() {
         Some(known) => Ok(connection_list(&broker.clients, request, known)),
-        None => {
-            forward::to_owner(
-                broker,
-                RoutingKey::Members(group),
-                request,
-                origin,
-                Idempotency::Idempotent,
-            )
-            .await
-        }
+        None => leaders::to_coordinator(broker, group, request, origin).await,
     }
 }
 

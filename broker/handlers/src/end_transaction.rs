@@ -7,9 +7,10 @@ use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::transaction::{COMMIT, EndTransactionHeader, ROLLBACK};
 use flotilla_base::error::Failure;
-use flotilla_cluster::context::{Broker, Origin, RoutingKey};
-use flotilla_service::forward::{self, Idempotency};
+use flotilla_cluster::context::{Broker, Origin};
 use flotilla_service::leader::end_transaction::not_found;
+
+use crate::leaders;
 
 /// Handles END_TRANSACTION at the ingress node.
 pub async fn route(
@@ -25,12 +26,5 @@ pub async fn route(
     let group = Position::from_i64(header.position).map(Position::group);
     let known = |group: &u16| broker.metadata.read(|metadata| metadata.groups.contains_key(group));
     let group = group.filter(known).ok_or_else(not_found)?;
-    forward::to_owner(
-        broker,
-        RoutingKey::Group(group),
-        request,
-        origin,
-        Idempotency::Idempotent,
-    )
-    .await
+    leaders::to_group(broker, group, request, origin).await
 }

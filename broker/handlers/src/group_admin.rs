@@ -13,16 +13,16 @@ use flotilla_api::remoting::headers::admin::{DeleteGroupHeader, GroupPageHeader,
 use flotilla_api::remoting::headers::consumer::GroupHeader;
 use flotilla_base::error::{Failure, check_group};
 use flotilla_base::peer::controllers::ControllerError;
-use flotilla_cluster::context::{Broker, Directory, Origin, RoutingKey, delivery_limit, topic_changes};
+use flotilla_cluster::context::{Broker, Directory, Origin, delivery_limit, topic_changes};
 use flotilla_controller::feed::Feed;
 use flotilla_controller::state::limits::QUEUES_PER_TOPIC_MAX;
 use flotilla_controller::state::{Command as ControllerCommand, Refusal};
 use flotilla_controller::subscription_group::SubscriptionGroupConfig;
-use flotilla_service::forward::{self, Idempotency};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::topic_admin::page;
+use crate::leaders;
 
 /// How long the deletion of a consumer group waits for queue moves in progress.
 const MOVES_TIMEOUT: Duration = Duration::from_secs(2);
@@ -151,14 +151,7 @@ async fn remove_from_raft_groups(
     let groups = broker.directory.groups().into_iter();
     let forgotten = groups.map(async |(number, _)| {
         // The removal is idempotent.
-        let forgotten = forward::to_owner(
-            broker,
-            RoutingKey::Group(number),
-            request,
-            origin,
-            Idempotency::Idempotent,
-        )
-        .await;
+        let forgotten = leaders::to_group(broker, number, request, origin).await;
         let is_there = broker.metadata.read(|metadata| metadata.groups.contains_key(&number));
         // A Raft group that was deleted meanwhile has nothing to remove.
         if is_there { forgotten.map(drop) } else { Ok(()) }

@@ -23,6 +23,8 @@ use flotilla_service::members::membership;
 use futures_util::future::join_all;
 use tokio::sync::Semaphore;
 
+use crate::leaders;
+
 /// Limits the membership changes in flight in this process. Further changes wait and stall their connections.
 static MEMBERSHIP_CHANGES: Semaphore = Semaphore::const_new(4_096);
 
@@ -96,15 +98,9 @@ async fn join_all_groups(
     parts: Vec<(String, RemotingCommand)>,
     origin: Origin,
 ) -> Result<Option<RemotingCommand>, Failure> {
-    let joined = parts.iter().map(|(group, part)| {
-        forward::to_owner(
-            &broker,
-            RoutingKey::Members(group),
-            part,
-            &origin,
-            Idempotency::Idempotent,
-        )
-    });
+    let joined = parts
+        .iter()
+        .map(|(group, part)| leaders::to_coordinator(&broker, group, part, &origin));
     let joined = join_all(joined).await;
     // If the client left while its heartbeat was in flight, the heartbeat has added it again.
     if origin.connection.is_some() {

@@ -16,6 +16,7 @@ pub mod end_transaction;
 pub mod group_admin;
 pub mod heartbeat;
 mod kv_config;
+mod leaders;
 pub mod light;
 pub mod link_gate;
 mod lock;

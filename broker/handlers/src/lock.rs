@@ -14,6 +14,7 @@ use flotilla_base::error::Failure;
 use flotilla_cluster::context::{Broker, Origin, RoutingKey};
 use flotilla_service::forward::{self, Idempotency};
 use flotilla_service::leader::lock::decode;
+use flotilla_service::leader::offset::queue_number;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
@@ -84,7 +85,7 @@ pub async fn route(
 }
 
 fn routing_key(queue: &MessageQueue) -> RoutingKey<'_> {
-    RoutingKey::Queue(&queue.topic, u32::try_from(queue.queue).unwrap_or(u32::MAX))
+    RoutingKey::Queue(&queue.topic, queue_number(queue.queue))
 }
 
 /// The parameters shared by the requests to all owners.

@@ -12,13 +12,12 @@ use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::query::{QueryMessageHeader, QueryMessageResponse, ViewMessageHeader};
 use flotilla_base::error::Failure;
-use flotilla_cluster::context::{Broker, Origin, RoutingKey};
-use flotilla_service::forward::{self, Idempotency};
+use flotilla_cluster::context::{Broker, Origin};
 use flotilla_service::leader::message::PARTIAL_FIELD;
 use flotilla_service::leader::message::{messages_max, not_found, view_by_id};
 
 use super::aggregate;
-use crate::route;
+use crate::{leaders, route};
 
 /// Sets the store host of the messages to the address under which tools know all queues. A tool reports a message as
 /// consumed only if the consumer offset is past it and the address of the queue's broker equals the store host.
@@ -66,14 +65,7 @@ pub async fn route(
             return Ok(found);
         }
     }
-    forward::to_owner(
-        broker,
-        RoutingKey::Group(group),
-        request,
-        origin,
-        Idempotency::Idempotent,
-    )
-    .await
+    leaders::to_group(broker, group, request, origin).await
 }
 
 /// Handles QUERY_MESSAGE: the messages of a topic with a key or a tag, newest first. Tools concatenate the results of

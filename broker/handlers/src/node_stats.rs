@@ -48,7 +48,7 @@ pub(super) fn stats_not_found(header: &StatsHeader<'_>) -> Failure {
     Failure::with_code(response::SYSTEM_ERROR, remark)
 }
 
-fn local_stats(broker: &Broker, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
+pub(super) fn local_stats(broker: &Broker, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
     let header = StatsHeader::decode(&request.fields)?;
     let counted = stats_by_name(
         &broker.clients.traffic,
@@ -63,13 +63,7 @@ fn local_stats(broker: &Broker, request: &RemotingCommand) -> Result<RemotingCom
     ))
 }
 
-pub(super) fn stats_by_name(
-    counters: &TrafficStats,
-    cluster: &str,
-    name: &str,
-    key: &str,
-    now: Instant,
-) -> Option<BrokerStats> {
+fn stats_by_name(counters: &TrafficStats, cluster: &str, name: &str, key: &str, now: Instant) -> Option<BrokerStats> {
     let messages = |amount: TrafficAmount| amount.messages;
     let bytes = |amount: TrafficAmount| amount.bytes;
     let group = || {

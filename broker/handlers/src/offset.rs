@@ -15,6 +15,8 @@ use flotilla_service::leader::offset::{
     SEGMENT_FIELD, offset_request, offset_response, queue_number, timestamp_response,
 };
 
+use crate::leaders;
+
 /// Routes an offset query to the queue's owner, or to the owners of the relevant segments. A missing queue counts as
 /// empty.
 pub async fn route(
@@ -115,14 +117,7 @@ async fn query_segment(
 ) -> Result<RemotingCommand, Failure> {
     let mut request = request.clone();
     request.fields.set(SEGMENT_FIELD, i64::from(segment.generation));
-    forward::to_owner(
-        broker,
-        RoutingKey::Group(segment.group),
-        &request,
-        origin,
-        Idempotency::Idempotent,
-    )
-    .await
+    leaders::to_group(broker, segment.group, &request, origin).await
 }
 
 fn parse_offset(response: &RemotingCommand) -> Option<i64> {

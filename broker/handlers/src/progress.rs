@@ -15,10 +15,10 @@ use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::consumer::{CloneOffsetHeader, ConsumeTimeSpanHeader, GroupHeader};
 use flotilla_base::error::{Failure, check_group};
-use flotilla_cluster::context::{Broker, Origin, RoutingKey, store_host};
+use flotilla_cluster::context::envelopes::body_of;
+use flotilla_cluster::context::{Broker, Origin, store_host};
 use flotilla_replica::Replicas;
 use flotilla_replica::offset_commits::OffsetCommits;
-use flotilla_service::forward::{self, Idempotency};
 use flotilla_service::leader::cutover::{AllPops, PopProgress};
 use flotilla_service::leader::progress::progress;
 use futures_util::future::join_all;
@@ -26,7 +26,7 @@ use serde::Serialize;
 
 use super::topic_admin::EXACT_FIELD;
 use super::{aggregate, consumer_stats, offset};
-use crate::route;
+use crate::{leaders, route};
 
 /// Handles QUERY_CONSUME_TIME_SPAN: the range of store times in each queue, and the consumer group's progress within
 /// it. Tools concatenate the results of all brokers.
@@ -176,20 +176,10 @@ pub async fn clone_offsets(
     check_group(header.source)?;
     check_group(header.destination)?;
     // Cloning is idempotent.
-    let cloned = broker.directory.groups().into_iter().map(|(number, _)| {
-        forward::to_owner(
-            broker,
-            RoutingKey::Group(number),
-            request,
-            origin,
-            Idempotency::Idempotent,
-        )
-    });
-    for cloned in join_all(cloned).await {
-        let response = cloned?;
-        if response.code != response::SUCCESS {
-            return Err(Failure::with_code(response.code, response.remark.unwrap_or_default()));
-        }
+    let groups = broker.directory.groups().into_iter();
+    let cloned = groups.map(|(number, _)| leaders::to_group(broker, number, request, origin));
+    for response in join_all(cloned).await {
+        body_of(response?)?;
     }
     Ok(RemotingCommand::response(request, response::SUCCESS))
 }

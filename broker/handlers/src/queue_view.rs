@@ -7,9 +7,10 @@ use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::query::QueryQueueHeader;
 use flotilla_base::error::Failure;
+use flotilla_cluster::context::envelopes::body_of;
 use flotilla_cluster::context::{Broker, Origin, RoutingKey, topic_changes};
 use flotilla_service::forward::{self, Idempotency};
-use flotilla_service::leader::offset::offset_request;
+use flotilla_service::leader::offset::{offset_request, queue_number};
 
 use super::offset;
 
@@ -20,7 +21,7 @@ pub async fn route(
     origin: &Origin,
 ) -> Result<RemotingCommand, Failure> {
     let header = QueryQueueHeader::decode(&request.fields)?;
-    let queue = u32::try_from(header.queue).unwrap_or(u32::MAX);
+    let queue = queue_number(header.queue);
     if topic_changes::confirmed_owner(broker, RoutingKey::Queue(header.topic, queue))
         .await
         .is_none()
@@ -37,10 +38,7 @@ pub async fn route(
     let mut entries = match index < max {
         true => {
             let found = forward::to_owner(broker, owned, &query, origin, Idempotency::Idempotent).await?;
-            if found.code != response::SUCCESS {
-                return Err(Failure::with_code(found.code, found.remark.unwrap_or_default()));
-            }
-            QueueEntries::from_bytes(&found.body)?
+            QueueEntries::from_bytes(&body_of(found)?)?
         }
         false => QueueEntries::default(),
     };

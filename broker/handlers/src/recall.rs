@@ -6,10 +6,12 @@ use flotilla_api::positions::Position;
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::error::Failure;
-use flotilla_cluster::context::{Broker, Origin, RoutingKey, topic_changes};
-use flotilla_service::forward::{self, Idempotency};
+use flotilla_cluster::context::{Broker, Origin};
 use flotilla_service::leader::recall::{decode_handle, illegal, recall_response};
 use futures_util::future::join_all;
+
+use crate::leaders;
+use crate::topic_admin::existing_topic;
 
 /// Handles RECALL_MESSAGE at the ingress node.
 pub async fn route(
@@ -18,9 +20,7 @@ pub async fn route(
     origin: &Origin,
 ) -> Result<RemotingCommand, Failure> {
     let handle = decode_handle(request)?;
-    if topic_changes::confirmed_topic(broker, &handle.topic).await.is_none() {
-        return Err(Failure::no_topic(&handle.topic));
-    }
+    existing_topic(broker, &handle.topic).await?;
     handle.check_time(broker.clock.now_ms())?;
     let known: Vec<u16> = broker
         .metadata
@@ -31,15 +31,8 @@ pub async fn route(
         Some(_) => return Err(illegal("recall failed, handle is invalid")),
         None => known,
     };
-    let requests = groups.into_iter().map(|group| {
-        forward::to_owner(
-            broker,
-            RoutingKey::Group(group),
-            request,
-            origin,
-            Idempotency::Idempotent,
-        )
-    });
+    let groups = groups.into_iter();
+    let requests = groups.map(|group| leaders::to_group(broker, group, request, origin));
     let mut merged = recall_response(request, &handle);
     for outcome in join_all(requests).await {
         let outcome = outcome?;

@@ -22,7 +22,8 @@ use flotilla_api::remoting::language;
 use flotilla_base::error::{Failure, check_group};
 use flotilla_cluster::clients::Clients;
 use flotilla_cluster::clients::known_topics::ConsumerGroupQueue;
-use flotilla_cluster::context::{Broker, Origin, RoutingKey, topic_changes};
+use flotilla_cluster::context::envelopes::body_of;
+use flotilla_cluster::context::{Broker, Origin, RoutingKey};
 use flotilla_service::forward::{self, Idempotency};
 use flotilla_service::leader::offset::offset_request;
 use flotilla_service::leader::pull_result::PullStatus;
@@ -32,6 +33,7 @@ use futures_util::stream::{self, StreamExt, TryStreamExt};
 use tokio::time::{Instant, sleep};
 
 use super::{consumer_offset, consumer_stats, offset};
+use crate::topic_admin::existing_topic;
 
 /// Queues queried or reset concurrently.
 const CONCURRENT_QUEUES_MAX: usize = 32;
@@ -88,8 +90,7 @@ async fn plan(
     origin: &Origin,
 ) -> Result<(Option<ConsumerConnection>, Vec<(u32, i64)>), Failure> {
     check_group(header.consumer_group)?;
-    let topic = topic_changes::confirmed_topic(broker, header.topic).await;
-    let queues = topic.ok_or_else(|| Failure::no_topic(header.topic))?.config.queues;
+    let queues = existing_topic(broker, header.topic).await?.config.queues;
     if broker.directory.subscription_group(header.consumer_group).is_none() {
         let remark = format!("subscription group [{}] not exist", header.consumer_group);
         return Err(Failure::with_code(response::SUBSCRIPTION_GROUP_NOT_EXIST, remark));
@@ -246,10 +247,7 @@ async fn reset_at_owner(
     let owned = RoutingKey::Queue(header.topic, queue);
     // A reset to an exact offset is idempotent.
     let response = forward::to_owner(broker, owned, &reset_request, origin, Idempotency::Idempotent).await?;
-    match response.code {
-        response::SUCCESS => Ok(()),
-        code => Err(Failure::with_code(code, response.remark.unwrap_or_default())),
-    }
+    body_of(response).map(drop)
 }
 
 /// Notifies the members of a broadcasting group to reset their own offsets.

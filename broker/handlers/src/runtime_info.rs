@@ -50,51 +50,35 @@ pub fn totals(broker: &Broker) -> Totals {
 
 pub fn report(broker: &Broker, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
     let totals = totals(broker);
-    let mut table = BTreeMap::new();
+    let mut table = Table::default();
     put_traffic(
         &broker.clients.runtime_stats.snapshot(totals, Instant::now()),
         totals,
         &mut table,
     );
     let bytes = broker.metrics.message_bytes_in.get();
-    put(&mut table, "putMessageSizeTotal", bytes);
-    put(
-        &mut table,
-        "putMessageAverageSize",
-        bytes as f64 / totals.stored.max(1) as f64,
-    );
+    table.put("putMessageSizeTotal", bytes);
+    table.put("putMessageAverageSize", bytes as f64 / totals.stored.max(1) as f64);
     let replicas = broker.replicas.all();
-    put(
-        &mut table,
-        "earliestMessageTimeStamp",
-        first_store_time(&replicas).unwrap_or(-1),
-    );
+    table.put("earliestMessageTimeStamp", first_store_time(&replicas).unwrap_or(-1));
     put_logs(&replicas, &mut table);
     put_disk(&broker.settings, &mut table);
     for pool in THREAD_POOLS {
-        put(&mut table, &format!("{pool}ThreadPoolQueueSize"), 0);
-        put(&mut table, &format!("{pool}ThreadPoolQueueHeadWaitTimeMills"), 0);
-        put(
-            &mut table,
-            &format!("{pool}ThreadPoolQueueCapacity"),
-            REQUESTS_IN_FLIGHT_MAX,
-        );
+        table.put(&format!("{pool}ThreadPoolQueueSize"), 0);
+        table.put(&format!("{pool}ThreadPoolQueueHeadWaitTimeMills"), 0);
+        table.put(&format!("{pool}ThreadPoolQueueCapacity"), REQUESTS_IN_FLIGHT_MAX);
     }
-    put(&mut table, "EndTransactionQueueSize", 0);
-    put(
-        &mut table,
-        "EndTransactionThreadPoolQueueCapacity",
-        REQUESTS_IN_FLIGHT_MAX,
-    );
+    table.put("EndTransactionQueueSize", 0);
+    table.put("EndTransactionThreadPoolQueueCapacity", REQUESTS_IN_FLIGHT_MAX);
     let waiting = broker
         .replicas
         .leading()
         .iter()
         .map(|replica| replica.state.waiting_count().0)
         .sum::<usize>();
-    put(&mut table, "timerCongestNum", waiting);
+    table.put("timerCongestNum", waiting);
     for name in ["timerEnqueueTps", "timerDequeueTps"] {
-        put(&mut table, name, "0.0");
+        table.put(name, "0.0");
     }
     let nothing = [
         "timerReadBehind",
@@ -103,21 +87,28 @@ pub fn report(broker: &Broker, request: &RemotingCommand) -> Result<RemotingComm
         "dispatchMaxBuffer",
     ];
     for name in nothing.into_iter().chain(["startAcceptSendRequestTimeStamp"]) {
-        put(&mut table, name, 0);
+        table.put(name, 0);
     }
     // RocketMQ reports the same value when it has no transient store pool.
-    put(&mut table, "remainTransientStoreBufferNumbs", i32::MAX);
-    put(&mut table, "brokerVersionDesc", "V5_3_3");
-    put(&mut table, "brokerVersion", 479);
-    put(&mut table, "brokerActive", true);
-    Ok(RemotingCommand::response(request, response::SUCCESS).with_body(KvTable { table }.to_bytes()))
+    table.put("remainTransientStoreBufferNumbs", i32::MAX);
+    table.put("brokerVersionDesc", "V5_3_3");
+    table.put("brokerVersion", 479);
+    table.put("brokerActive", true);
+    let body = KvTable { table: table.0 };
+    Ok(RemotingCommand::response(request, response::SUCCESS).with_body(body.to_bytes()))
 }
 
-fn put(table: &mut BTreeMap<String, String>, name: &str, value: impl ToString) {
-    table.insert(name.to_owned(), value.to_string());
+/// The reported fields, by name.
+#[derive(Default)]
+struct Table(BTreeMap<String, String>);
+
+impl Table {
+    fn put(&mut self, name: &str, value: impl ToString) {
+        self.0.insert(name.to_owned(), value.to_string());
+    }
 }
 
-fn put_traffic(traffic: &RuntimeSnapshot, totals: Totals, table: &mut BTreeMap<String, String>) {
+fn put_traffic(traffic: &RuntimeSnapshot, totals: Totals, table: &mut Table) {
     let rates = |rate: fn(&[f64; 4]) -> f64| {
         traffic
             .rates
@@ -127,37 +118,33 @@ fn put_traffic(traffic: &RuntimeSnapshot, totals: Totals, table: &mut BTreeMap<S
     };
     let handed_out = rates(|rates| rates[1]);
     // The name was misspelt before 5.0.
-    put(table, "getTransferedTps", &handed_out);
-    put(table, "getTransferredTps", handed_out);
-    put(table, "putTps", rates(|rates| rates[0]));
-    put(table, "getFoundTps", rates(|rates| rates[2]));
-    put(table, "getMissTps", rates(|rates| rates[3]));
-    put(table, "getTotalTps", rates(|rates| rates[2] + rates[3]));
+    table.put("getTransferedTps", &handed_out);
+    table.put("getTransferredTps", handed_out);
+    table.put("putTps", rates(|rates| rates[0]));
+    table.put("getFoundTps", rates(|rates| rates[2]));
+    table.put("getMissTps", rates(|rates| rates[3]));
+    table.put("getTotalTps", rates(|rates| rates[2] + rates[3]));
 
-    put(table, "msgPutTotalYesterdayMorning", traffic.yesterday_morning.stored);
-    put(table, "msgPutTotalTodayMorning", traffic.this_morning.stored);
-    put(table, "msgPutTotalTodayNow", totals.stored);
-    put(
-        table,
-        "msgGetTotalYesterdayMorning",
-        traffic.yesterday_morning.delivered,
-    );
-    put(table, "msgGetTotalTodayMorning", traffic.this_morning.delivered);
-    put(table, "msgGetTotalTodayNow", totals.delivered);
+    table.put("msgPutTotalYesterdayMorning", traffic.yesterday_morning.stored);
+    table.put("msgPutTotalTodayMorning", traffic.this_morning.stored);
+    table.put("msgPutTotalTodayNow", totals.stored);
+    table.put("msgGetTotalYesterdayMorning", traffic.yesterday_morning.delivered);
+    table.put("msgGetTotalTodayMorning", traffic.this_morning.delivered);
+    table.put("msgGetTotalTodayNow", totals.delivered);
 
     let classes = SEND_LATENCY_BUCKETS.iter().zip(traffic.send_buckets);
     let classes: Vec<String> = classes.map(|(name, count)| format!("{name}:{count}")).collect();
-    put(table, "putMessageDistributeTime", classes.join(" "));
-    put(table, "putLatency99", format!("{:.2}", traffic.send_ms[0]));
-    put(table, "putLatency999", format!("{:.2}", traffic.send_ms[1]));
-    put(table, "putMessageEntireTimeMax", traffic.longest_send_ms);
-    put(table, "getMessageEntireTimeMax", traffic.longest_read_ms);
-    put(table, "putMessageTimesTotal", totals.stored);
-    put(table, "putMessageFailedTimes", traffic.failed_sends);
+    table.put("putMessageDistributeTime", classes.join(" "));
+    table.put("putLatency99", format!("{:.2}", traffic.send_ms[0]));
+    table.put("putLatency999", format!("{:.2}", traffic.send_ms[1]));
+    table.put("putMessageEntireTimeMax", traffic.longest_send_ms);
+    table.put("getMessageEntireTimeMax", traffic.longest_read_ms);
+    table.put("putMessageTimesTotal", totals.stored);
+    table.put("putMessageFailedTimes", traffic.failed_sends);
 
     let since = i64::try_from(traffic.uptime.as_millis()).unwrap_or_default();
-    put(table, "bootTimestamp", wall_ms() - since);
-    put(table, "runtime", format_uptime(traffic.uptime));
+    table.put("bootTimestamp", wall_ms() - since);
+    table.put("runtime", format_uptime(traffic.uptime));
 }
 
 fn format_uptime(time: Duration) -> String {
@@ -169,7 +156,7 @@ fn format_uptime(time: Duration) -> String {
     )
 }
 
-fn put_logs(replicas: &[Arc<Replica>], table: &mut BTreeMap<String, String>) {
+fn put_logs(replicas: &[Arc<Replica>], table: &mut Table) {
     let (mut start, mut end, mut unflushed, mut unapplied) = (0, 0, 0, 0);
     for replica in replicas {
         let status = replica.group.status();
@@ -184,14 +171,14 @@ fn put_logs(replicas: &[Arc<Replica>], table: &mut BTreeMap<String, String>) {
         unflushed += bytes_of(last.saturating_sub(index(status.flushed)));
         unapplied += bytes_of(index(status.committed).saturating_sub(index(status.applied)));
     }
-    put(table, "commitLogMinOffset", start);
-    put(table, "commitLogMaxOffset", end);
-    put(table, "dispatchBehindBytes", unapplied);
-    put(table, "remainHowManyDataToFlush", format_bytes(unflushed));
-    put(table, "remainHowManyDataToCommit", format_bytes(0));
+    table.put("commitLogMinOffset", start);
+    table.put("commitLogMaxOffset", end);
+    table.put("dispatchBehindBytes", unapplied);
+    table.put("remainHowManyDataToFlush", format_bytes(unflushed));
+    table.put("remainHowManyDataToCommit", format_bytes(0));
 }
 
-fn put_disk(settings: &Settings, table: &mut BTreeMap<String, String>) {
+fn put_disk(settings: &Settings, table: &mut Table) {
     let directory = &settings.data;
     let space = rustix::fs::statvfs(directory).ok().filter(|space| space.f_blocks > 0);
     let (total, free) = space.map_or((0, 0), |space| {
@@ -203,15 +190,14 @@ fn put_disk(settings: &Settings, table: &mut BTreeMap<String, String>) {
         total => 1.0 - free as f64 / total as f64,
     };
     for name in ["commitLogDiskRatio", "consumeQueueDiskRatio"] {
-        put(table, name, format!("{used:.4}"));
+        table.put(name, format!("{used:.4}"));
     }
-    put(
-        table,
+    table.put(
         &format!("commitLogDiskRatio_{}", directory.display()),
         format!("{used:.4}"),
     );
     let capacity = format!("Total : {}, Free : {}.", format_bytes(total), format_bytes(free));
-    put(table, "commitLogDirCapacity", capacity);
+    table.put("commitLogDirCapacity", capacity);
 }
 
 /// Formats a byte count as RocketMQ does; tools parse it.
@@ -254,9 +240,9 @@ mod tests {
         let now = Instant::now();
         let pace = RuntimeStats::new(now, 0);
         pace.record_sends(Duration::from_millis(20), true, 1);
-        let mut table = BTreeMap::new();
+        let mut table = Table::default();
         put_traffic(&pace.snapshot(Totals::default(), now), Totals::default(), &mut table);
-        assert!(table["putMessageDistributeTime"].starts_with("[<=0ms]:0 [0~10ms]:0 [10~50ms]:1 "));
-        assert_eq!(table["putTps"], "0.00 0.00 0.00");
+        assert!(table.0["putMessageDistributeTime"].starts_with("[<=0ms]:0 [0~10ms]:0 [10~50ms]:1 "));
+        assert_eq!(table.0["putTps"], "0.00 0.00 0.00");
     }
 }

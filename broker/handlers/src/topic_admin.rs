@@ -15,6 +15,7 @@ use flotilla_base::error::{Failure, check_topic};
 use flotilla_base::peer::controllers::ControllerError;
 use flotilla_cluster::context::{Broker, Directory, Origin, topic_changes};
 use flotilla_controller::feed::Feed;
+use flotilla_controller::metadata::Topic;
 use flotilla_controller::state::Refusal;
 use flotilla_controller::topic::attributes::{CLEANUP_POLICY, COMPACTION, LINK_PHASE, RESERVE_TIME};
 use flotilla_controller::topic::{MESSAGE_TYPE, PERM_READ, PERM_WRITE, TopicConfig, TopicKind, attribute_error};
@@ -30,6 +31,12 @@ pub const EXACT_FIELD: &str = "flotillaExact";
 /// The attributes for the settings that RocketMQ cannot express. 0 stands for none.
 pub const RETENTION_MS: &str = "flotilla.retention.ms";
 const RETENTION_BYTES: &str = "flotilla.retention.bytes";
+
+/// Looks up a topic, at the controllers if it is unknown here. Fails if it does not exist.
+pub async fn existing_topic(broker: &Arc<Broker>, name: &str) -> Result<Arc<Topic>, Failure> {
+    let topic = topic_changes::confirmed_topic(broker, name).await;
+    topic.ok_or_else(|| Failure::no_topic(name))
+}
 
 /// Converts a topic's configuration to its remoting form.
 fn to_wire(topic: TopicConfig) -> bodies::TopicConfig {
@@ -273,8 +280,7 @@ async fn delete_if_present(broker: &Arc<Broker>, topic: &str) -> Result<(), Fail
 /// Handles GET_TOPIC_CONFIG. An unknown topic is looked up at the controllers.
 pub async fn topic_config(broker: &Arc<Broker>, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
     let name = TopicHeader::decode(&request.fields)?.topic;
-    let topic = topic_changes::confirmed_topic(broker, name).await;
-    let topic = topic.ok_or_else(|| Failure::no_topic(name))?;
+    let topic = existing_topic(broker, name).await?;
     let (config, mut wire) = (&topic.config, to_wire(topic.config.clone()));
     if request.fields.contains(EXACT_FIELD) {
         let limits = [
@@ -366,8 +372,7 @@ pub async fn stats(
     origin: &Origin,
 ) -> Result<RemotingCommand, Failure> {
     let name = TopicHeader::decode(&request.fields)?.topic;
-    let topic = topic_changes::confirmed_topic(broker, name).await;
-    let topic = topic.ok_or_else(|| Failure::no_topic(name))?;
+    let topic = existing_topic(broker, name).await?;
     let parts: Vec<StatsPart> = aggregate::from_groups(broker, topic.groups(), request, origin).await?;
     let mut table = TopicStatsTable::default();
     for part in parts {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::leader_call::{self, LeaderCall};
-use flotilla_cluster::context::{Broker, RoutingKey, topic_changes};
+use flotilla_cluster::context::{Broker, RoutingKey};
 use flotilla_controller::metadata::Topic;
 use flotilla_service::leader::light::protocol::{Description, InTopic, LightAction, calls};
 use flotilla_service::leader::light_scope::not_lite;
@@ -19,13 +19,14 @@ use flotilla_state::light;
 use flotilla_store::machine::{LightExtent, LightLookup, LightQuery};
 use futures_util::future::try_join_all;
 
+use crate::topic_admin::existing_topic;
+
 /// Queues that a listing queries at a time.
 const QUEUES_AT_ONCE: usize = 16;
 
 /// Looks up a topic, and fails unless it is a lite topic.
 pub async fn lite_topic(broker: &Arc<Broker>, name: &str) -> Result<Arc<Topic>, Failure> {
-    let topic = topic_changes::confirmed_topic(broker, name).await;
-    let topic = topic.ok_or_else(|| Failure::no_topic(name))?;
+    let topic = existing_topic(broker, name).await?;
     match topic.config.is_lite() {
         true => Ok(topic),
         false => Err(not_lite(name)),

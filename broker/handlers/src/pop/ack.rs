@@ -9,7 +9,8 @@ use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::pop::PopMessageResponse;
 use flotilla_base::error::Failure;
 use flotilla_cluster::clients::ack_bundles::{OpenedBundle, PendingAck};
-use flotilla_cluster::context::{Broker, Origin, RoutingKey, topic_changes};
+use flotilla_cluster::context::envelopes::body_of;
+use flotilla_cluster::context::{Broker, Origin, RoutingKey};
 use flotilla_controller::features::Feature;
 use flotilla_service::forward::{self, Idempotency};
 use flotilla_service::leader::pop::ack::{BATCH_ENTRIES_MAX, OFFSETS_MAX, ack_request, decode_ack, decode_batch};
@@ -17,6 +18,8 @@ use flotilla_service::leader::pop::pop_request::PopRequest;
 use flotilla_state::PopAck;
 use futures_util::future::join_all;
 use tokio::time::timeout;
+
+use crate::topic_admin::existing_topic;
 
 /// How long a bundle waits for the remaining acknowledgements of its pop.
 const BUNDLE_LINGER: Duration = Duration::from_millis(2);
@@ -97,18 +100,14 @@ async fn forward_ack(broker: &Arc<Broker>, ack: &PopAck) -> Result<(), Failure> 
         .map(|request| forward::to_owner(broker, owned, request, &origin, Idempotency::Idempotent))
         .collect();
     for response in join_all(forwarded).await {
-        let response = response?;
-        if response.code != response::SUCCESS {
-            return Err(Failure::with_code(response.code, response.remark.unwrap_or_default()));
-        }
+        body_of(response?)?;
     }
     Ok(())
 }
 
 /// Rejects an unknown topic or queue with the same errors as RocketMQ.
 pub async fn check_queue_exists(broker: &Arc<Broker>, topic: &str, queue: u32) -> Result<(), Failure> {
-    let known = topic_changes::confirmed_topic(broker, topic).await;
-    let queues = known.ok_or_else(|| Failure::no_topic(topic))?.config.queues;
+    let queues = existing_topic(broker, topic).await?.config.queues;
     if queue >= queues {
         let remark = format!("queueId[{queue}] is illegal, topic:[{topic}] queues:[{queues}]");
         return Err(Failure::with_code(response::MESSAGE_ILLEGAL, remark));

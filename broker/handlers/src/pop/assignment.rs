@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use flotilla_api::names::RETRY_PREFIX;
 use flotilla_api::remoting::bodies::{
-    Assignments, ConsumerList, MessageModel, MessageQueue, QueryAssignment, QueueAssignment, RequestMode,
+    Assignments, MessageModel, MessageQueue, QueryAssignment, QueueAssignment, RequestMode,
 };
-use flotilla_api::remoting::codes::{request as codes, response};
+use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::consumer::ConsumerGroupHeader;
 use flotilla_base::error::{Failure, check_group};
 use flotilla_cluster::context::{Broker, Origin, topic_changes};
 use flotilla_controller::subscription_group::RequestMode as Mode;
@@ -76,7 +75,8 @@ async fn assign(
     let Some(strategy) = AllocationStrategy::from_name(&assignment_query.strategy_name) else {
         return Ok(None);
     };
-    let members = members(broker, &assignment_query.consumer_group, origin).await?;
+    let mut members = consumer_list::client_ids(broker, &assignment_query.consumer_group, origin).await?;
+    members.sort_unstable();
     let Some(index) = members.iter().position(|member| *member == assignment_query.client_id) else {
         // The client's first heartbeat is still in flight.
         return Ok(None);
@@ -92,21 +92,4 @@ async fn assign(
             list(numbered(popped), RequestMode::Pop)
         }
     })
-}
-
-/// Returns the sorted client ids of a consumer group, or an empty list if it has no members.
-async fn members(broker: &Arc<Broker>, group: &str, origin: &Origin) -> Result<Vec<String>, Failure> {
-    let mut request = RemotingCommand::request(codes::GET_CONSUMER_LIST_BY_GROUP);
-    ConsumerGroupHeader { consumer_group: group }.encode(&mut request.fields);
-    let response = match consumer_list::route(broker, &request, origin).await {
-        Ok(response) => response,
-        Err(Failure::Final { .. }) => return Ok(Vec::new()),
-        Err(failure) => return Err(failure),
-    };
-    if response.code != response::SUCCESS {
-        return Ok(Vec::new());
-    }
-    let mut members = ConsumerList::from_bytes(&response.body)?.client_ids;
-    members.sort_unstable();
-    Ok(members)
 }

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use flotilla_api::remoting::codes::{request as codes, response};
+use flotilla_api::remoting::codes::request as codes;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::pop::ChangeInvisibleTimeHeader;
 use flotilla_base::error::Failure;
+use flotilla_cluster::context::envelopes::body_of;
 use flotilla_cluster::context::{Broker, Origin, RoutingKey};
 use flotilla_service::forward::{self, Idempotency};
 use flotilla_service::leader::light_scope;
@@ -32,10 +33,7 @@ pub async fn extend_invisible_time(broker: &Arc<Broker>, ack: &PopAck, invisible
     request.fields.push(KEEPS_HANDLE, "true");
     let owned = RoutingKey::Queue(&ack.topic, ack.queue);
     let response = forward::to_owner(broker, owned, &request, &Origin::local(broker), Idempotency::Idempotent).await?;
-    match response.code {
-        response::SUCCESS => Ok(()),
-        code => Err(Failure::with_code(code, response.remark.unwrap_or_default())),
-    }
+    body_of(response).map(drop)
 }
 
 /// Handles CHANGE_MESSAGE_INVISIBLETIME at the ingress node.

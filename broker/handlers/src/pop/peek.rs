@@ -5,10 +5,11 @@ use std::sync::Arc;
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::error::Failure;
-use flotilla_cluster::context::{Broker, Origin, RoutingKey};
-use flotilla_service::forward::{self, Idempotency};
+use flotilla_cluster::context::{Broker, Origin};
 use flotilla_service::leader::pop::empty_response;
 use flotilla_service::leader::pop::pop_request::PopRequest;
+
+use crate::leaders;
 
 /// Handles PEEK_MESSAGE at the ingress node. Tries the owners in turn until one has messages.
 pub async fn peek(
@@ -19,14 +20,7 @@ pub async fn peek(
     let pop_request = PopRequest::from_peek(request)?;
     pop_request.check(broker).await?;
     for group in super::owners(&broker.directory, &pop_request, None) {
-        let response = forward::to_owner(
-            broker,
-            RoutingKey::Group(group),
-            request,
-            origin,
-            Idempotency::Idempotent,
-        )
-        .await?;
+        let response = leaders::to_group(broker, group, request, origin).await?;
         if response.code == response::SUCCESS {
             return Ok(response);
         }
