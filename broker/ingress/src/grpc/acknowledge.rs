@@ -71,13 +71,7 @@ async fn acknowledge_one(
     entry: &AckMessageEntry,
 ) -> Result<(), GrpcError> {
     let (handle, offset) = parse_unexpired(&entry.receipt_handle, server.broker.clock.now_ms())?;
-    let ack = PopAck {
-        group: pop::group_of_handle(&entry.receipt_handle, group),
-        topic: pop::topic_of_handle(&entry.receipt_handle, group, topic),
-        queue: handle.queue,
-        pop_time: handle.pop_time,
-        offsets: vec![offset],
-    };
+    let ack = ack_of(group, topic, &entry.receipt_handle, handle, offset);
     pop::acknowledge(&server.broker, ack.clone()).await?;
     server.unacked.forget(&ack);
     Ok(())
@@ -93,6 +87,17 @@ fn parse(text: &str) -> Result<(PopHandle, i64), GrpcError> {
             "the receipt handle was not issued by this cluster",
         )
     })
+}
+
+/// Identifies the message of a receipt handle, which a client presents as `text` under its own group and topic.
+fn ack_of(group: &str, topic: &str, text: &str, handle: PopHandle, offset: i64) -> PopAck {
+    PopAck {
+        group: pop::group_of_handle(text, group),
+        topic: pop::topic_of_handle(text, group, topic),
+        queue: handle.queue,
+        pop_time: handle.pop_time,
+        offsets: vec![offset],
+    }
 }
 
 /// Returns whether a handle has expired, after which its message may go to other consumers.
@@ -122,19 +127,11 @@ pub(super) async fn forward_to_dead_letter_queue(
 ) -> Result<ForwardMessageToDeadLetterQueueResponse, GrpcError> {
     let topic = names::topic(request.topic)?;
     let group = names::group(request.group)?;
-    let topic = pop::topic_of_handle(&request.receipt_handle, &group, &topic);
-    let group = pop::group_of_handle(&request.receipt_handle, &group);
     let (handle, offset) = parse(&request.receipt_handle)?;
     if is_expired(handle, call.server.broker.clock.now_ms()) {
         return Ok(ForwardMessageToDeadLetterQueueResponse { status: Some(ok()) });
     }
-    let given_up = PopAck {
-        group,
-        topic,
-        queue: handle.queue,
-        pop_time: handle.pop_time,
-        offsets: vec![offset],
-    };
+    let given_up = ack_of(&group, &topic, &request.receipt_handle, handle, offset);
     // Runs to completion even if the client cancels, because stopping halfway would leave a duplicate.
     let task = tokio::spawn(async move { claim_and_dead_letter(&call, given_up, &request.receipt_handle).await });
     task.await.unwrap_or_else(|_| {
@@ -147,22 +144,8 @@ pub(super) async fn forward_to_dead_letter_queue(
 /// nothing.
 async fn claim_and_dead_letter(call: &CallContext, given_up: PopAck, receipt_handle: &str) -> Result<(), GrpcError> {
     let server = &call.server;
-    let location = MessageLocation {
-        group: &given_up.group,
-        topic: &given_up.topic,
-        queue: given_up.queue,
-        offset: given_up.offsets.first().copied().unwrap_or_default(),
-        suspends: false,
-    };
-    let claim = match set_invisible_time(
-        server,
-        location,
-        receipt_handle,
-        DEAD_LETTER_INVISIBLE_MS,
-        &call.origin(),
-    )
-    .await
-    {
+    let (location, origin) = (MessageLocation::of(&given_up), call.origin());
+    let claim = match set_invisible_time(server, location, receipt_handle, DEAD_LETTER_INVISIBLE_MS, &origin).await {
         Err(error) if error.code == Code::InvalidReceiptHandle => return Ok(()),
         claim => claim?,
     };
@@ -182,27 +165,16 @@ pub(super) async fn change_invisible_duration(
 ) -> Result<ChangeInvisibleDurationResponse, GrpcError> {
     let topic = names::topic(request.topic)?;
     let group = names::group(request.group)?;
-    let topic = pop::topic_of_handle(&request.receipt_handle, &group, &topic);
-    let group = pop::group_of_handle(&request.receipt_handle, &group);
     let invisible_ms = request.invisible_duration.map_or(Some(0), millis);
     let invisible_ms = invisible_ms.filter(|ms| (0..=INVISIBLE_MILLIS_MAX).contains(ms));
     let text = "the invisible duration must be between 0 and 12 hours";
     let invisible_ms = invisible_ms.ok_or_else(|| GrpcError::new(Code::IllegalInvisibleTime, text))?;
     let (handle, offset) = parse_unexpired(&request.receipt_handle, call.server.broker.clock.now_ms())?;
-    let returned = PopAck {
-        group: group.clone(),
-        topic: topic.clone(),
-        queue: handle.queue,
-        pop_time: handle.pop_time,
-        offsets: vec![offset],
-    };
+    let returned = ack_of(&group, &topic, &request.receipt_handle, handle, offset);
     let invisible_ms = nodejs_retry_delay_ms(&call, &returned).unwrap_or(invisible_ms);
     let location = MessageLocation {
-        group: &group,
-        topic: &topic,
-        queue: handle.queue,
-        offset,
         suspends: request.suspend == Some(true),
+        ..MessageLocation::of(&returned)
     };
     let receipt_handle = set_invisible_time(
         &call.server,
@@ -242,6 +214,18 @@ struct MessageLocation<'a> {
     offset: i64,
     /// In a light queue: the message's last delivery does not count as an attempt.
     suspends: bool,
+}
+
+impl<'a> MessageLocation<'a> {
+    fn of(ack: &'a PopAck) -> Self {
+        Self {
+            group: &ack.group,
+            topic: &ack.topic,
+            queue: ack.queue,
+            offset: ack.offsets.first().copied().unwrap_or_default(),
+            suspends: false,
+        }
+    }
 }
 
 /// Makes a message visible again after `invisible_ms`, and returns its new handle.
@@ -292,13 +276,7 @@ async fn set_invisible_time(
 /// Schedules the redelivery of a message that no client is processing. Returns false if its Raft group does not
 /// respond.
 pub(super) async fn schedule_redelivery(server: Arc<GrpcServer>, received: PoppedMessage, after_ms: i64) -> bool {
-    let place = MessageLocation {
-        group: &received.ack.group,
-        topic: &received.ack.topic,
-        queue: received.ack.queue,
-        offset: received.ack.offsets.first().copied().unwrap_or_default(),
-        suspends: false,
-    };
+    let place = MessageLocation::of(&received.ack);
     let handle = received.handle("-", received.invisible_ms);
     let changed = set_invisible_time(&server, place, &handle, after_ms, &Origin::local(&server.broker)).await;
     if let Err(fault) = &changed {

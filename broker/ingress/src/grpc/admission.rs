@@ -11,6 +11,7 @@ use http::HeaderMap;
 
 use super::CallContext;
 use super::error::GrpcError;
+use super::known_clients::GrpcClient;
 
 /// The signature algorithm that clients use.
 const ALGORITHM: &str = "MQv2-HMAC-SHA1";
@@ -50,6 +51,10 @@ impl Credentials {
     }
 }
 
+pub(super) fn owned_by_another_user() -> GrpcError {
+    GrpcError::new(Code::Unauthorized, "this client id belongs to another user")
+}
+
 fn decode_hex(hex: &str) -> Option<Vec<u8>> {
     let digit = |letter: &u8| char::from(*letter).to_digit(16);
     let pairs = hex.as_bytes().chunks(2).map(|pair| match pair {
@@ -86,6 +91,15 @@ impl CallContext {
     /// Returns the user name that the client claims, if authentication is enabled.
     pub(super) fn user(&self) -> Option<&str> {
         self.credentials.as_ref().map(|credentials| credentials.user.as_str())
+    }
+
+    /// Checks that the client id belongs to the calling user. Permissions cover only the resources in a request, not the
+    /// id in its header.
+    pub(super) fn check_owner(&self, client: &GrpcClient) -> Result<(), GrpcError> {
+        match client.user.as_deref() == self.user() {
+            true => Ok(()),
+            false => Err(owned_by_another_user()),
+        }
     }
 
     /// Runs `work`, and cancels it if the client loses its permission for `request`.

@@ -15,11 +15,11 @@ use futures_util::future::join_all;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tonic::Status;
 
-use super::error::ok;
+use super::error::{GrpcStream, ok};
 use super::message::{self, Receipt};
 use super::unacked::{HELD_MS_MAX, Holder};
 use super::unsent::{ActiveCall, BudgetCharge};
-use super::{GrpcServer, acknowledge, names};
+use super::{GrpcServer, acknowledge, names, namespaces};
 
 /// Redelivery delay for messages that a client did not take.
 const UNTAKEN_MS: i64 = 1_000;
@@ -32,6 +32,8 @@ const CAPACITY_ATTEMPTS: usize = 10;
 pub(super) struct Delivery {
     server: Arc<GrpcServer>,
     broker_name: String,
+    /// Removed from the topics of the messages.
+    namespace: String,
     messages: VecDeque<PoppedMessage>,
     /// Charges the messages to the response budget.
     charge: Option<BudgetCharge>,
@@ -55,10 +57,12 @@ impl Delivery {
         call: &Arc<ActiveCall>,
         messages: Vec<PoppedMessage>,
         holder: Option<Holder>,
+        namespace: String,
     ) -> Self {
         let bytes = messages.iter().map(|received| received.record.len()).sum();
         Self {
             broker_name: server.broker.queue_name(),
+            namespace,
             server,
             messages: messages.into(),
             charge: Some(call.charge(bytes)),
@@ -66,36 +70,6 @@ impl Delivery {
             written: Vec::new(),
             stage: Stage::Status(ok()),
         }
-    }
-
-    /// Creates a response with only a status.
-    pub(super) fn refused(server: Arc<GrpcServer>, status: grpc::Status) -> Self {
-        Self {
-            server,
-            broker_name: String::new(),
-            messages: VecDeque::new(),
-            charge: None,
-            holder: None,
-            written: Vec::new(),
-            stage: Stage::Status(status),
-        }
-    }
-
-    /// Returns the code of the leading status.
-    pub(super) fn code(&self) -> i32 {
-        match &self.stage {
-            Stage::Status(status) => status.code,
-            Stage::Messages | Stage::End => Code::Ok.into(),
-        }
-    }
-
-    /// Converts the delivery into its response stream.
-    pub(super) fn stream(self) -> BoxStream<'static, Result<ReceiveMessageResponse, Status>> {
-        let next = |mut delivery: Self| async move {
-            let content = Some(delivery.next().await?);
-            Some((Ok(ReceiveMessageResponse { content }), delivery))
-        };
-        stream::unfold(self, next).boxed()
     }
 
     async fn next(&mut self) -> Option<Content> {
@@ -130,6 +104,7 @@ impl Delivery {
             invisible_ms: received.invisible_ms.unsigned_abs(),
         };
         receipt.attach_to(&mut message);
+        namespaces::restore_message(&self.namespace, &mut message);
         if let Some(holder) = &self.holder {
             self.server.unacked.hold(holder, &received);
         }
@@ -139,6 +114,38 @@ impl Delivery {
             ..received
         });
         Some(message)
+    }
+}
+
+impl GrpcStream for Delivery {
+    type Response = ReceiveMessageResponse;
+
+    fn refused(server: &Arc<GrpcServer>, status: grpc::Status) -> Self {
+        Self {
+            server: server.clone(),
+            broker_name: String::new(),
+            namespace: String::new(),
+            messages: VecDeque::new(),
+            charge: None,
+            holder: None,
+            written: Vec::new(),
+            stage: Stage::Status(status),
+        }
+    }
+
+    fn code(&self) -> i32 {
+        match &self.stage {
+            Stage::Status(status) => status.code,
+            Stage::Messages | Stage::End => Code::Ok.into(),
+        }
+    }
+
+    fn stream(self) -> BoxStream<'static, Result<ReceiveMessageResponse, Status>> {
+        let next = |mut delivery: Self| async move {
+            let content = Some(delivery.next().await?);
+            Some((Ok(ReceiveMessageResponse { content }), delivery))
+        };
+        stream::unfold(self, next).boxed()
     }
 }
 

@@ -2,11 +2,15 @@
 //!
 //! A call that reaches a handler always succeeds at the HTTP level. The status in its response carries the outcome.
 
+use std::sync::Arc;
+
 use flotilla_api::grpc::{self, Code};
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::error::Failure;
+use futures_util::stream::BoxStream;
 
+use super::GrpcServer;
 use super::caller::GrpcCaller;
 
 /// A status code and a human-readable message.
@@ -99,6 +103,19 @@ pub(super) trait GrpcResponse: prost::Message + Default + 'static {
 
     /// Returns its status code.
     fn code(&self) -> i32;
+}
+
+/// A stream of responses that begins with a status.
+pub(super) trait GrpcStream: Send + 'static {
+    type Response: prost::Message + 'static;
+
+    /// Creates a stream without messages.
+    fn refused(server: &Arc<GrpcServer>, status: grpc::Status) -> Self;
+
+    /// Returns the code of the leading status.
+    fn code(&self) -> i32;
+
+    fn stream(self) -> BoxStream<'static, Result<Self::Response, tonic::Status>>;
 }
 
 macro_rules! impl_grpc_response {

@@ -9,11 +9,11 @@ use flotilla_api::grpc::{
 use flotilla_api::light;
 use flotilla_api::limits::LITE_NAME_BYTES_MAX;
 use flotilla_api::remoting::bodies::{ConsumerData, HeartbeatData};
-use flotilla_base::error::Failure;
 use flotilla_cluster::clients::light::{ClientKey, SetChange};
 use flotilla_cluster::context::{Broker, topic_changes};
 use flotilla_controller::light::LightGroupSettings;
 use flotilla_handlers::light::subscriptions::{self, QUOTA_MAX};
+use flotilla_handlers::topic_admin::existing_topic;
 use flotilla_service::leader::light::protocol::{Source, Start};
 use flotilla_state::limits::NAME_BYTES_MAX;
 use tracing::debug;
@@ -39,8 +39,7 @@ pub(super) async fn sync(
         consumer_group: names::group(request.group)?,
         client_id: client_id(&call)?.to_owned(),
     };
-    let topic = topic_changes::confirmed_topic(broker, &client.topic).await;
-    let topic = topic.ok_or_else(|| Failure::no_topic(&client.topic))?;
+    let topic = existing_topic(broker, &client.topic).await?;
     if !topic.config.is_lite() {
         return Err(not_lite(&client.topic));
     }
@@ -82,13 +81,10 @@ fn client_id(call: &CallContext) -> Result<&str, GrpcError> {
         let text = format!("the client id is longer than {NAME_BYTES_MAX} bytes");
         return Err(GrpcError::new(Code::BadRequest, text));
     }
-    match call.server.known_clients.get(client_id) {
-        Some(client) if client.user.as_deref() != call.user() => Err(GrpcError::new(
-            Code::Unauthorized,
-            "this client id belongs to another user",
-        )),
-        _ => Ok(client_id),
+    if let Some(client) = call.server.known_clients.get(client_id) {
+        call.check_owner(&client)?;
     }
+    Ok(client_id)
 }
 
 /// Returns a consumer group's settings, unless it cannot consume the light queues of this topic.

@@ -68,7 +68,7 @@ impl Namespaced for grpc::SendMessageRequest {
     }
 }
 
-pub(super) fn topic_of(queue: &mut Option<MessageQueue>) -> Option<&mut Resource> {
+fn topic_of(queue: &mut Option<MessageQueue>) -> Option<&mut Resource> {
     queue.as_mut()?.topic.as_mut()
 }
 
@@ -220,6 +220,11 @@ pub(super) fn restore_settings(own: Settings, response: &mut Settings) {
 /// Returns the namespace that resolution added to a name, or an empty string.
 pub(super) fn added(resolved: Option<&Resource>) -> String {
     resolved.map_or_else(String::new, |resolved| resolved.resource_namespace.clone())
+}
+
+/// [`added`] for the topic of a queue.
+pub(super) fn added_to_queue(resolved: Option<&MessageQueue>) -> String {
+    added(resolved.and_then(|queue| queue.topic.as_ref()))
 }
 
 /// Gives a topic in a response the name that a client in `namespace` uses.

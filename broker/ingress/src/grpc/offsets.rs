@@ -26,11 +26,11 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use tonic::Status;
 
 use super::delivery::to_grpc_message;
-use super::error::{GrpcError, ok};
+use super::error::{GrpcError, GrpcStream, ok};
 use super::names::{self, millis, time_ms};
 use super::settings::POLLING_MS_MAX;
 use super::unsent::BudgetCharge;
-use super::{CallContext, GrpcServer, filter};
+use super::{CallContext, GrpcServer, filter, namespaces};
 
 /// A queue that a request names.
 struct RequestedQueue {
@@ -158,12 +158,15 @@ pub(super) struct PullStream {
 struct PulledRecords {
     server: Arc<GrpcServer>,
     records: VecDeque<Bytes>,
+    /// Removed from the topics of the messages.
+    namespace: String,
     _charge: BudgetCharge,
 }
 
-impl PullStream {
-    /// Creates a response with only a status.
-    pub(super) fn refused(status: grpc::Status) -> Self {
+impl GrpcStream for PullStream {
+    type Response = PullMessageResponse;
+
+    fn refused(_: &Arc<GrpcServer>, status: grpc::Status) -> Self {
         Self {
             status: Some(status),
             next: None,
@@ -171,20 +174,20 @@ impl PullStream {
         }
     }
 
-    /// Returns its status code.
-    pub(super) fn code(&self) -> i32 {
+    fn code(&self) -> i32 {
         self.status.as_ref().map_or(0, |status| status.code)
     }
 
-    /// Converts the result into its response stream.
-    pub(super) fn stream(self) -> BoxStream<'static, Result<PullMessageResponse, Status>> {
+    fn stream(self) -> BoxStream<'static, Result<PullMessageResponse, Status>> {
         let next = |mut pulled: Self| async move {
             let content = Some(pulled.next().await?);
             Some((Ok(PullMessageResponse { content }), pulled))
         };
         stream::unfold(self, next).boxed()
     }
+}
 
+impl PullStream {
     async fn next(&mut self) -> Option<Content> {
         if let Some(status) = self.status.take() {
             return Some(Content::Status(status));
@@ -192,7 +195,8 @@ impl PullStream {
         if let Some(found) = &mut self.found
             && let Some(record) = found.records.pop_front()
         {
-            if let Some(message) = to_grpc_message(&found.server, &record).await {
+            if let Some(mut message) = to_grpc_message(&found.server, &record).await {
+                namespaces::restore_message(&found.namespace, &mut message);
                 return Some(Content::Message(message));
             }
             // No capacity to decompress it now, so the client resumes at this message.
@@ -205,6 +209,7 @@ impl PullStream {
 
 /// Handles PullMessage.
 pub(super) async fn pull(call: CallContext, request: PullMessageRequest) -> Result<PullStream, GrpcError> {
+    let namespace = namespaces::added_to_queue(request.message_queue.as_ref());
     let queue = RequestedQueue::of(request.message_queue)?;
     let group = names::group(request.group)?;
     check_offset(request.offset)?;
@@ -244,7 +249,7 @@ pub(super) async fn pull(call: CallContext, request: PullMessageRequest) -> Resu
         code => return Err(Failure::with_code(code, response.remark.unwrap_or_default()).into()),
     };
     let header = PullMessageResponseHeader::decode(&response.fields).map_err(Failure::from)?;
-    let found = (response.code == response::SUCCESS).then(|| split_records(&call, &response.body));
+    let found = (response.code == response::SUCCESS).then(|| split_records(&call, &response.body, namespace));
     Ok(PullStream {
         status: Some(status),
         next: Some(header.next_begin_offset),
@@ -252,7 +257,7 @@ pub(super) async fn pull(call: CallContext, request: PullMessageRequest) -> Resu
     })
 }
 
-fn split_records(call: &CallContext, body: &Bytes) -> Result<PulledRecords, GrpcError> {
+fn split_records(call: &CallContext, body: &Bytes, namespace: String) -> Result<PulledRecords, GrpcError> {
     let mut start = 0;
     let records = records(body).map(|record| {
         let size = record.map_err(|error| Failure::corrupt(&error))?.size;
@@ -262,6 +267,7 @@ fn split_records(call: &CallContext, body: &Bytes) -> Result<PulledRecords, Grpc
     Ok(PulledRecords {
         server: call.server.clone(),
         records: records.collect::<Result<_, _>>()?,
+        namespace,
         _charge: call.active.charge(body.len()),
     })
 }

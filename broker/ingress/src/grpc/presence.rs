@@ -77,7 +77,7 @@ pub(super) async fn route_queried(call: &CallContext, topic: &str) {
     let is_new = subscribed_ms(&client, consumer_group, topic).is_none();
     let broker = &call.server.broker;
     if is_new
-        && check_owner(call, &client).is_ok()
+        && call.check_owner(&client).is_ok()
         && call.authorize(&consume).is_ok()
         && let Some(stored) = pop::store_start_offsets(broker, consumer_group, topic, broker.clock.now_ms())
     {
@@ -142,7 +142,7 @@ pub(super) async fn heartbeat(call: CallContext, request: HeartbeatRequest) -> R
             streamless::record_heartbeat(&call, data)?
         }
     };
-    check_owner(&call, &client)?;
+    call.check_owner(&client)?;
     announce(server, caller, &client.heartbeat, &client.stream).await?;
     Ok(HeartbeatResponse { status: Some(ok()) })
 }
@@ -162,7 +162,7 @@ pub(super) async fn terminate(
             status: Some(status.ok_or_else(unknown_client)?),
         });
     };
-    check_owner(&call, &client)?;
+    call.check_owner(&client)?;
     lite::unsubscribe(&call, &client.heartbeat).await;
     let producers = client
         .heartbeat
@@ -200,19 +200,6 @@ fn permitted_groups(call: &CallContext) -> HashSet<String> {
     let mut groups = call.server.unacked.groups_of(&call.caller.client_id);
     groups.retain(|group| call.authorize(&GroupMembership(group)).is_ok());
     groups
-}
-
-/// Checks that the client id belongs to the calling user. Permissions cover only the resources in a request, not the id
-/// in its header.
-fn check_owner(call: &CallContext, client: &GrpcClient) -> Result<(), GrpcError> {
-    match client.user.as_deref() == call.user() {
-        true => Ok(()),
-        false => Err(owned_by_another_user()),
-    }
-}
-
-pub(super) fn owned_by_another_user() -> GrpcError {
-    GrpcError::new(Code::Unauthorized, "this client id belongs to another user")
 }
 
 fn unknown_client() -> GrpcError {

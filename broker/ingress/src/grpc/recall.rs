@@ -4,9 +4,8 @@ use flotilla_api::grpc::{Code, MessageType, RecallMessageRequest, RecallMessageR
 use flotilla_api::remoting::codes::request as codes;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::send::RecallMessageHeader;
-use flotilla_base::error::Failure;
-use flotilla_cluster::context::topic_changes;
 use flotilla_handlers::recall;
+use flotilla_handlers::topic_admin::existing_topic;
 
 use super::error::{GrpcError, ok};
 use super::{CallContext, names, routes};
@@ -18,8 +17,7 @@ pub(super) async fn recall(
 ) -> Result<RecallMessageResponse, GrpcError> {
     let name = names::topic(request.topic)?;
     let broker = &call.server.broker;
-    let topic = topic_changes::confirmed_topic(broker, &name).await;
-    let topic = topic.ok_or_else(|| Failure::no_topic(&name))?;
+    let topic = existing_topic(broker, &name).await?;
     if !routes::accepted_types(&topic.config).contains(&MessageType::Delay) {
         let text = format!("topic {name} does not accept delayed messages");
         return Err(GrpcError::new(Code::MessagePropertyConflictWithType, text));

@@ -15,7 +15,7 @@ use super::names::{self, millis};
 use super::renewal::{self, RENEWAL_MS};
 use super::settings::POLLING_MS_MAX;
 use super::unacked::Holder;
-use super::{CallContext, filter, lite, presence};
+use super::{CallContext, filter, lite, namespaces, presence};
 
 /// Minimum invisible time that a consumer may request.
 const INVISIBLE_MS_MIN: i64 = 10_000;
@@ -40,6 +40,7 @@ pub(super) async fn receive(call: CallContext, request: ReceiveMessageRequest) -
     let requested = request.long_polling_timeout.and_then(millis);
     let requested = requested.map(|ms| Duration::from_millis(ms.unsigned_abs()));
     let wait = poll_duration(requested, call.caller.time_left(), request_timeout)?;
+    let namespace = namespaces::added_to_queue(request.message_queue.as_ref());
     let topic = names::topic(request.message_queue.and_then(|queue| queue.topic))?;
     let group = names::group(request.group)?;
     let renews = request.auto_renew && broker.directory.allows(Feature::KeptHandles);
@@ -96,7 +97,7 @@ pub(super) async fn receive(call: CallContext, request: ReceiveMessageRequest) -
         client_id: call.caller.client_id.as_str().into(),
         attempt: request.attempt_id.as_deref().unwrap_or_default().into(),
     });
-    Ok(Delivery::new(call.server, &call.active, received, holder))
+    Ok(Delivery::new(call.server, &call.active, received, holder, namespace))
 }
 
 /// Validates the requested invisible time and returns it in milliseconds. Errors start with the official proxy's text,

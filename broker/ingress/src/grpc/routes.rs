@@ -10,22 +10,20 @@
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use flotilla_api::grpc::{
     Address, AddressScheme, Assignment, Broker as Named, Code, Endpoints, MessageQueue, MessageType, Permission,
-    QueryAssignmentRequest, QueryAssignmentResponse, QueryRouteRequest, QueryRouteResponse,
+    QueryAssignmentRequest, QueryAssignmentResponse, QueryRouteRequest, QueryRouteResponse, Resource,
 };
 use flotilla_api::remoting::language;
 use flotilla_api::route::chosen_near;
-use flotilla_base::error::Failure;
 use flotilla_base::peer::NodeView;
-use flotilla_cluster::context::topic_changes;
 use flotilla_controller::metadata::Topic;
 use flotilla_controller::topic::{PERM_READ, PERM_WRITE, TopicConfig, TopicKind};
+use flotilla_handlers::topic_admin::existing_topic;
 
 use super::error::{GrpcError, ok};
-use super::{CallContext, names, presence, refusals};
+use super::{CallContext, names, namespaces, presence, refusals};
 
 /// Maximum nodes in a route. A client tries no more than three.
 const NODES_MAX: usize = 3;
@@ -38,13 +36,14 @@ const ALL_QUEUES: i32 = -1;
 /// Handles QueryRoute.
 pub(super) async fn query(call: CallContext, request: QueryRouteRequest) -> Result<QueryRouteResponse, GrpcError> {
     refusals::check(&call)?;
-    let topic = existing_topic(&call, names::topic(request.topic)?).await?;
+    let namespace = namespaces::added(request.topic.as_ref());
+    let topic = existing_topic(&call.server.broker, &names::topic(request.topic)?).await?;
     presence::route_queried(&call, &topic.config.name).await;
     let nodes = nodes(&call, request.endpoints, &call.server.broker.nodes_near(None))?;
     let (permission, accepted) = (permission(topic.config.perm), accepted_types(&topic.config));
     let accepted: Vec<i32> = accepted.iter().copied().map(i32::from).collect();
     let queues = queue_placements(topic.config.queues, nodes.len()).map(|(queue, node)| MessageQueue {
-        topic: Some(names::resource(topic.config.name.clone())),
+        topic: Some(client_name(&namespace, &topic)),
         id: i32::try_from(queue).unwrap_or(i32::MAX),
         permission: permission.into(),
         broker: Some(nodes[node].clone()),
@@ -62,9 +61,10 @@ pub(super) async fn assignment(
     call: CallContext,
     request: QueryAssignmentRequest,
 ) -> Result<QueryAssignmentResponse, GrpcError> {
+    let namespace = namespaces::added(request.topic.as_ref());
     let name = names::topic(request.topic)?;
     let group = names::group(request.group)?;
-    let topic = existing_topic(&call, name).await?;
+    let topic = existing_topic(&call.server.broker, &name).await?;
     if topic.config.perm & PERM_READ == 0 {
         return Err(GrpcError::new(
             Code::Forbidden,
@@ -84,7 +84,7 @@ pub(super) async fn assignment(
     };
     let assignments = placements.into_iter().map(|(queue, node)| Assignment {
         message_queue: Some(MessageQueue {
-            topic: Some(names::resource(topic.config.name.clone())),
+            topic: Some(client_name(&namespace, &topic)),
             id: queue,
             permission: permission(topic.config.perm).into(),
             broker: Some(nodes[node].clone()),
@@ -97,9 +97,11 @@ pub(super) async fn assignment(
     })
 }
 
-async fn existing_topic(call: &CallContext, name: String) -> Result<Arc<Topic>, GrpcError> {
-    let topic = topic_changes::confirmed_topic(&call.server.broker, &name).await;
-    Ok(topic.ok_or_else(|| Failure::no_topic(&name))?)
+/// Returns a topic under the name that a client in `namespace` uses.
+fn client_name(namespace: &str, topic: &Topic) -> Resource {
+    let mut resource = names::resource(&topic.config.name);
+    namespaces::restore(namespace, Some(&mut resource));
+    resource
 }
 
 /// Pairs each queue with the index of the node that it is listed at. The first queue is listed at every node.

@@ -4,16 +4,12 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use flotilla_api::grpc::{
-    Code, HeartbeatResponse, PullMessageRequest, PullMessageResponse, QueryAssignmentRequest, QueryAssignmentResponse,
-    QueryRouteRequest, QueryRouteResponse, ReceiveMessageRequest, ReceiveMessageResponse, SERVICE, TelemetryCommand,
-    pull_message_response, receive_message_response,
-};
+use flotilla_api::grpc::{Code, HeartbeatResponse, SERVICE, TelemetryCommand};
 use flotilla_api::limits::FRAME_BYTES_MAX;
 use flotilla_base::process::metrics::Metrics;
 use flotilla_cluster::access::permissions::grpc::Authorize;
 use futures_util::future::BoxFuture;
-use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
+use futures_util::stream::BoxStream;
 use prost::Message;
 use tonic::body::Body;
 use tonic::server::{Grpc, ServerStreamingService, StreamingService, UnaryService};
@@ -22,11 +18,9 @@ use tonic::{Request, Response, Status, Streaming};
 use super::body::BudgetedBody;
 use super::caller::GrpcCaller;
 use super::codec::{self, Codec};
-use super::delivery::Delivery;
-use super::error::{GrpcError, GrpcResponse};
+use super::error::{GrpcError, GrpcResponse, GrpcStream};
 use super::exchange::RequestBody;
-use super::namespaces::{self, Namespaced};
-use super::offsets::PullStream;
+use super::namespaces::Namespaced;
 use super::receive_window::ReceiveWindow;
 use super::unsent::ActiveCall;
 use super::{
@@ -90,14 +84,14 @@ pub(super) async fn dispatch(
         "AckMessage" => unary(call, request, acknowledge::acknowledge).await,
         "ChangeInvisibleDuration" => unary(call, request, acknowledge::change_invisible_duration).await,
         "ForwardMessageToDeadLetterQueue" => unary(call, request, acknowledge::forward_to_dead_letter_queue).await,
-        "ReceiveMessage" => serve_receive(call, request).await,
-        "QueryRoute" => unary(call, request, query_route).await,
-        "QueryAssignment" => unary(call, request, query_assignment).await,
+        "ReceiveMessage" => server_streaming(call, request, receive::receive).await,
+        "QueryRoute" => unary(call, request, routes::query).await,
+        "QueryAssignment" => unary(call, request, routes::assignment).await,
         "Heartbeat" => unary(call, request, presence::heartbeat).await,
         "NotifyClientTermination" => unary(call, request, presence::terminate).await,
         "EndTransaction" => unary(call, request, transaction::end).await,
         "RecallMessage" => unary(call, request, recall::recall).await,
-        "PullMessage" => serve_pull(call, request).await,
+        "PullMessage" => server_streaming(call, request, offsets::pull).await,
         "UpdateOffset" => unary(call, request, offsets::update).await,
         "GetOffset" => unary(call, request, offsets::get).await,
         "QueryOffset" => unary(call, request, offsets::query).await,
@@ -120,27 +114,6 @@ fn reject_unread(call: &CallContext, error: GrpcError) -> http::Response<Body> {
     codec::single_response(response)
 }
 
-async fn query_route(call: CallContext, request: QueryRouteRequest) -> Result<QueryRouteResponse, GrpcError> {
-    let namespace = namespaces::added(request.topic.as_ref());
-    let mut response = routes::query(call, request).await?;
-    for queue in &mut response.message_queues {
-        namespaces::restore(&namespace, queue.topic.as_mut());
-    }
-    Ok(response)
-}
-
-async fn query_assignment(
-    call: CallContext,
-    request: QueryAssignmentRequest,
-) -> Result<QueryAssignmentResponse, GrpcError> {
-    let namespace = namespaces::added(request.topic.as_ref());
-    let mut response = routes::assignment(call, request).await?;
-    for assignment in &mut response.assignments {
-        namespaces::restore(&namespace, namespaces::topic_of(&mut assignment.message_queue));
-    }
-    Ok(response)
-}
-
 fn grpc<A: Message + 'static, Q: Message + Default + 'static>() -> Grpc<Codec<A, Q>> {
     Grpc::new(Codec::default())
         .max_decoding_message_size(FRAME_BYTES_MAX)
@@ -151,7 +124,7 @@ fn grpc<A: Message + 'static, Q: Message + Default + 'static>() -> Grpc<Codec<A,
 type BudgetedRequest = http::Request<BudgetedBody<RequestBody>>;
 
 /// Rejects a call without a client id.
-pub(super) fn require_client_id(caller: &GrpcCaller) -> Result<(), GrpcError> {
+fn require_client_id(caller: &GrpcCaller) -> Result<(), GrpcError> {
     match caller.client_id.trim().is_empty() {
         true => Err(GrpcError::new(
             Code::ClientIdRequired,
@@ -159,6 +132,27 @@ pub(super) fn require_client_id(caller: &GrpcCaller) -> Result<(), GrpcError> {
         )),
         false => Ok(()),
     }
+}
+
+/// Resolves the names in a request, and returns it if its caller has a client id and permission.
+pub(super) fn admit<Q: Authorize + Namespaced>(call: &CallContext, mut request: Q) -> Result<Q, GrpcError> {
+    request.resolve(call);
+    require_client_id(&call.caller)?;
+    call.authorize(&request)?;
+    Ok(request)
+}
+
+/// Passes an admitted request to its handler. An error of either step becomes the status of the response.
+pub(super) async fn handle<Q, A: GrpcResponse, T: Future<Output = Result<A, GrpcError>>>(
+    call: &CallContext,
+    admitted: Result<Q, GrpcError>,
+    handler: impl FnOnce(CallContext, Q) -> T,
+) -> A {
+    let outcome = match admitted {
+        Ok(request) => handler(call.clone(), request).await,
+        Err(error) => Err(error),
+    };
+    outcome.unwrap_or_else(|error| A::refused(error.status(&call.caller)))
 }
 
 pub(super) fn count_response(metrics: &Metrics, code: i32) {
@@ -174,7 +168,7 @@ async fn unary<Q, A, F, T>(call: CallContext, request: BudgetedRequest, handler:
 where
     Q: Authorize + Namespaced + Message + Default + 'static,
     A: GrpcResponse,
-    F: Fn(CallContext, Q) -> T + Send + 'static,
+    F: FnOnce(CallContext, Q) -> T + Copy + Send + 'static,
     T: Future<Output = Result<A, GrpcError>> + Send + 'static,
 {
     grpc().unary(Handler((call, handler)), request).await
@@ -184,103 +178,59 @@ impl<Q, A, F, T> UnaryService<Q> for Handler<(CallContext, F)>
 where
     Q: Authorize + Namespaced + Message + Default + 'static,
     A: GrpcResponse,
-    F: Fn(CallContext, Q) -> T + Send + 'static,
+    F: FnOnce(CallContext, Q) -> T + Copy + Send + 'static,
     T: Future<Output = Result<A, GrpcError>> + Send + 'static,
 {
     type Response = A;
     type Future = BoxFuture<'static, Result<Response<A>, Status>>;
 
     fn call(&mut self, request: Request<Q>) -> Self::Future {
-        let (call, handler) = &self.0;
-        let (caller, broker) = (call.caller.clone(), call.server.broker.clone());
-        let mut request = request.into_inner();
-        request.resolve(call);
-        let admitted = require_client_id(&caller).and_then(|()| call.authorize(&request));
-        let handled = admitted.map(|_| handler(call.clone(), request));
+        let (call, handler) = self.0.clone();
         Box::pin(async move {
-            let outcome = match handled {
-                Ok(handled) => handled.await,
-                Err(error) => Err(error),
-            };
-            let response = outcome.unwrap_or_else(|error| A::refused(error.status(&caller)));
-            count_response(&broker.metrics, response.code());
+            let response = handle(&call, admit(&call, request.into_inner()), handler).await;
+            count_response(&call.server.broker.metrics, response.code());
             Ok(Response::new(response))
         })
     }
 }
 
-async fn serve_receive(call: CallContext, request: BudgetedRequest) -> http::Response<Body> {
-    grpc().server_streaming(Handler(call), request).await
+/// Serves a call that may wait for messages and streams its response. The wait ends if the caller loses its permission.
+async fn server_streaming<Q, A, F, T>(call: CallContext, request: BudgetedRequest, handler: F) -> http::Response<Body>
+where
+    Q: Authorize + Namespaced + Message + Clone + Default + 'static,
+    A: GrpcStream,
+    F: FnOnce(CallContext, Q) -> T + Copy + Send + 'static,
+    T: Future<Output = Result<A, GrpcError>> + Send + 'static,
+{
+    grpc().server_streaming(Handler((call, handler)), request).await
 }
 
-impl ServerStreamingService<ReceiveMessageRequest> for Handler<CallContext> {
-    type Response = ReceiveMessageResponse;
-    type ResponseStream = BoxStream<'static, Result<ReceiveMessageResponse, Status>>;
+impl<Q, A, F, T> ServerStreamingService<Q> for Handler<(CallContext, F)>
+where
+    Q: Authorize + Namespaced + Message + Clone + Default + 'static,
+    A: GrpcStream,
+    F: FnOnce(CallContext, Q) -> T + Copy + Send + 'static,
+    T: Future<Output = Result<A, GrpcError>> + Send + 'static,
+{
+    type Response = A::Response;
+    type ResponseStream = BoxStream<'static, Result<A::Response, Status>>;
     type Future = BoxFuture<'static, Result<Response<Self::ResponseStream>, Status>>;
 
-    fn call(&mut self, request: Request<ReceiveMessageRequest>) -> Self::Future {
-        let call = self.0.clone();
+    fn call(&mut self, request: Request<Q>) -> Self::Future {
+        let (call, handler) = self.0.clone();
         Box::pin(async move {
-            let (server, caller) = (call.server.clone(), call.caller.clone());
             let mut request = request.into_inner();
             request.resolve(&call);
-            let namespace = namespaces::added(namespaces::topic_of(&mut request.message_queue).as_deref());
-            let received = match require_client_id(&caller) {
+            let outcome = match require_client_id(&call.caller) {
                 Ok(()) => {
-                    call.while_authorized(request.clone(), receive::receive(call.clone(), request))
+                    call.while_authorized(request.clone(), handler(call.clone(), request))
                         .await
                 }
                 Err(error) => Err(error),
             };
-            let broker = server.broker.clone();
-            let delivery = received.unwrap_or_else(|error| Delivery::refused(server, error.status(&caller)));
-            count_response(&broker.metrics, delivery.code());
-            let responses = delivery.stream().map_ok(move |mut response| {
-                if let Some(receive_message_response::Content::Message(message)) = &mut response.content {
-                    namespaces::restore_message(&namespace, message);
-                }
-                response
-            });
-            Ok(Response::new(responses.boxed()))
-        })
-    }
-}
-
-/// The [`Handler`] for PullMessage.
-struct PullHandler(CallContext);
-
-async fn serve_pull(call: CallContext, request: BudgetedRequest) -> http::Response<Body> {
-    grpc().server_streaming(PullHandler(call), request).await
-}
-
-impl ServerStreamingService<PullMessageRequest> for PullHandler {
-    type Response = PullMessageResponse;
-    type ResponseStream = BoxStream<'static, Result<PullMessageResponse, Status>>;
-    type Future = BoxFuture<'static, Result<Response<Self::ResponseStream>, Status>>;
-
-    fn call(&mut self, request: Request<PullMessageRequest>) -> Self::Future {
-        let call = self.0.clone();
-        Box::pin(async move {
-            let caller = call.caller.clone();
-            let mut request = request.into_inner();
-            request.resolve(&call);
-            let namespace = namespaces::added(namespaces::topic_of(&mut request.message_queue).as_deref());
-            let pulled = match require_client_id(&caller) {
-                Ok(()) => {
-                    call.while_authorized(request.clone(), offsets::pull(call.clone(), request))
-                        .await
-                }
-                Err(error) => Err(error),
-            };
-            let pulled = pulled.unwrap_or_else(|error| PullStream::refused(error.status(&caller)));
-            count_response(&call.server.broker.metrics, pulled.code());
-            let responses = pulled.stream().map_ok(move |mut response| {
-                if let Some(pull_message_response::Content::Message(message)) = &mut response.content {
-                    namespaces::restore_message(&namespace, message);
-                }
-                response
-            });
-            Ok(Response::new(responses.boxed()))
+            let responses = outcome.unwrap_or_else(|error| A::refused(&call.server, error.status(&call.caller)));
+            count_response(&call.server.broker.metrics, responses.code());
+            Ok(Response::new(responses.stream()))
         })
     }
 }

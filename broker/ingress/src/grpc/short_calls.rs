@@ -10,9 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use flotilla_api::grpc::{
-    AckMessageRequest, AckMessageResponse, SERVICE, SendMessageRequest, SendMessageResponse, framed,
-};
+use flotilla_api::grpc::{AckMessageRequest, SERVICE, SendMessageRequest, framed};
 use flotilla_cluster::clients::REQUESTS_IN_FLIGHT_MAX;
 use flotilla_cluster::clients::incoming::FREE_FRAME_BYTES;
 use flotilla_cluster::context::Broker;
@@ -25,7 +23,6 @@ use h2::server::SendResponse;
 
 use super::error::{GrpcError, GrpcResponse};
 use super::exchange::{Exchange, reply_immediately, unless_reset};
-use super::namespaces::Namespaced;
 use super::send::{self, OutgoingMessage, SingleSend};
 use super::unsent::{ActiveCall, ConnectionCalls, ResponseChunk};
 use super::{CallContext, GrpcServer, acknowledge, codec, service};
@@ -86,7 +83,7 @@ impl ShortCalls {
         if self.outstanding >= REQUESTS_IN_FLIGHT_MAX {
             return Some(exchange);
         }
-        let Some(mut request) = short_request::<SendMessageRequest>(&mut exchange, NAME) else {
+        let Some(request) = short_request::<SendMessageRequest>(&mut exchange, NAME) else {
             return self.try_accept_ack(exchange);
         };
         let turn = self.turn.get_or_insert_with(|| SendTurn {
@@ -99,10 +96,8 @@ impl ShortCalls {
         let headers = exchange.request.headers();
         let call = CallContext::new(self.server.clone(), turn.active.clone(), self.client, headers);
         let respond = exchange.respond;
-        request.resolve(&call);
-        let admitted = service::require_client_id(&call.caller).and_then(|()| call.authorize(&request));
         let broker = &self.server.broker;
-        match admitted.map(|_| send::try_prepare(broker, request)) {
+        match service::admit(&call, request).map(|request| send::try_prepare(broker, request)) {
             Ok(Ok((outgoing, single))) => {
                 let waiting = PendingSend { respond, call, single };
                 let added = match outgoing.message().addressed() {
@@ -217,30 +212,16 @@ async fn send_alone(
     request: Result<SendMessageRequest, GrpcError>,
     respond: SendResponse<ResponseChunk>,
 ) -> SendsCompleted {
-    let response = async {
-        let outcome = match request {
-            Ok(request) => send::send(call.clone(), request).await,
-            Err(error) => Err(error),
-        };
-        outcome.unwrap_or_else(|error| SendMessageResponse::refused(error.status(&call.caller)))
-    };
+    let response = service::handle(&call, request, send::send);
     reply_unless_reset(&call, respond, response).await
 }
 
 async fn serve_ack(
     call: CallContext,
-    mut request: AckMessageRequest,
+    request: AckMessageRequest,
     respond: SendResponse<ResponseChunk>,
 ) -> SendsCompleted {
-    request.resolve(&call);
-    let admitted = service::require_client_id(&call.caller).and_then(|()| call.authorize(&request));
-    let response = async {
-        let outcome = match admitted {
-            Ok(_) => acknowledge::acknowledge(call.clone(), request).await,
-            Err(error) => Err(error),
-        };
-        outcome.unwrap_or_else(|error| AckMessageResponse::refused(error.status(&call.caller)))
-    };
+    let response = service::handle(&call, service::admit(&call, request), acknowledge::acknowledge);
     reply_unless_reset(&call, respond, response).await
 }
 

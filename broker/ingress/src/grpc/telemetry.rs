@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep_until};
 use tonic::{Status, Streaming};
 use tracing::debug;
 
+use super::admission::owned_by_another_user;
 use super::caller::GrpcCaller;
 use super::error::{GrpcError, ok};
 use super::known_clients::DEFAULT_REQUEST_TIMEOUT;
@@ -219,7 +220,7 @@ impl TelemetryStream {
             .known_clients
             .register(&self.stream, data.clone(), request_timeout)
         {
-            return Err(presence::owned_by_another_user());
+            return Err(owned_by_another_user());
         }
         let (server, caller, stream) = (self.server.clone(), self.caller.clone(), self.stream.clone());
         self.registration = Some(Box::pin(async move {

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::remoting::connection::{STALLED_MAX, STALLED_MAX_WHEN_HIGH};
+use crate::remoting::connection::stalled_max;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -40,11 +40,7 @@ impl Task<UnsentResponses> for StallCheck {
     const SCHEDULE: Schedule = Schedule::every(CHECK_INTERVAL, "grpc-stalls");
 
     async fn round(&mut self, unsent: &Arc<UnsentResponses>) -> Outcome {
-        unsent.disconnect_stalled(if unsent.budget.is_high() {
-            STALLED_MAX_WHEN_HIGH
-        } else {
-            STALLED_MAX
-        });
+        unsent.disconnect_stalled(stalled_max(&unsent.budget));
         Ok(Next::Interval)
     }
 }
@@ -241,6 +237,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
+    use crate::remoting::connection::STALLED_MAX;
 
     #[tokio::test]
     async fn client_stalled_on_a_large_response_is_disconnected() {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use flotilla_api::remoting::codes::{request as codes, response};
+use flotilla_api::remoting::codes::request as codes;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::query::ViewMessageHeader;
 use flotilla_api::remoting::headers::send::SendBackHeader;
@@ -21,6 +21,7 @@ use flotilla_base::error::Failure;
 use flotilla_base::process::metrics::Metrics;
 use flotilla_cluster::access::permissions::{self, remoting};
 use flotilla_cluster::access::{Access, AccessDenied, Action, AuthenticatedUser, Resource};
+use flotilla_cluster::context::envelopes::body_of;
 use flotilla_cluster::context::{Broker, Origin};
 use flotilla_handlers::client_info;
 use flotilla_handlers::router;
@@ -92,7 +93,7 @@ pub async fn handle(
         (codes::VIEW_MESSAGE_BY_ID, Some(caller)) => {
             let prepared = RemotingCommand::response(&request, 0);
             let response = router::handle(broker, request, origin).await?;
-            match check_readable(&broker.access, &caller, &[Action::Sub, Action::Get], &response) {
+            match check_readable(&broker.access, &caller, &[Action::Sub, Action::Get], &response.body) {
                 Ok(()) => Some(response),
                 Err(failure) => Some(failure.fill_response(prepared)),
             }
@@ -166,20 +167,12 @@ async fn check_redeliver(
     let mut question = RemotingCommand::request(codes::VIEW_MESSAGE_BY_ID);
     ViewMessageHeader { position, topic: None }.encode(&mut question.fields);
     let message = (broker.as_client.request)(broker, question).await?;
-    if message.code != response::SUCCESS {
-        return Err(Failure::with_code(message.code, message.remark.unwrap_or_default()));
-    }
-    check_readable(&broker.access, caller, actions, &message)
+    check_readable(&broker.access, caller, actions, &body_of(message)?)
 }
 
-/// Checks that the caller may perform one of `actions` on the topic of every message in a response.
-fn check_readable(
-    access: &Access,
-    caller: &AuthenticatedUser,
-    actions: &[Action],
-    response: &RemotingCommand,
-) -> Result<(), Failure> {
-    for message in wire::records(&response.body) {
+/// Checks that the caller may perform one of `actions` on the topic of every message in a response body.
+fn check_readable(access: &Access, caller: &AuthenticatedUser, actions: &[Action], body: &[u8]) -> Result<(), Failure> {
+    for message in wire::records(body) {
         let message = message.map_err(|error| Failure::corrupt(&error))?;
         let may_read = |name| access.authorize_any(caller, permissions::to_read(name, actions), Resource::Topic(name));
         // The consumer of an LMQ must be able to send its message back.

@@ -40,7 +40,7 @@ use tokio::task::yield_now;
 use tokio::time::sleep;
 use tracing::{debug, info};
 
-use crate::remoting::in_flight::{InFlightRequests, ResponseFrames};
+use crate::remoting::in_flight::{InFlightRequests, ResponseFrames, is_send};
 use crate::remoting::socket::ClientSocket;
 
 /// Maximum long polls per connection. A client has one for each queue that it consumes.
@@ -82,7 +82,6 @@ pub async fn serve(
     let mut registration = ConnectionGuard {
         broker: Arc::clone(&broker),
         connection: Arc::clone(&connection),
-        unregistered: false,
         closed_by_server: false,
     };
     let peer = connection.peer;
@@ -117,32 +116,23 @@ pub async fn serve(
             info!(%peer, "closing connection: timed out waiting for the rest of a frame or TLS handshake")
         }
     }
-    registration.unregister();
+    drop(registration);
 }
 
 /// Removes the connection from the table however its task ends, and notifies consumer groups of departed clients.
 struct ConnectionGuard {
     broker: Arc<Broker>,
     connection: Arc<Connection>,
-    unregistered: bool,
     /// The server closed the connection, so the client stays a member and moves to another node.
     closed_by_server: bool,
 }
 
-impl ConnectionGuard {
-    fn unregister(&mut self) {
-        if !std::mem::replace(&mut self.unregistered, true) {
-            let departed = self.broker.clients.connections.remove(self.connection.id);
-            if !self.closed_by_server {
-                membership::clients_departed(&self.broker, departed);
-            }
-        }
-    }
-}
-
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
-        self.unregister();
+        let departed = self.broker.clients.connections.remove(self.connection.id);
+        if !self.closed_by_server {
+            membership::clients_departed(&self.broker, departed);
+        }
     }
 }
 
@@ -309,12 +299,7 @@ async fn run_connection(
             () = &mut port_closed, if stopping.is_none() => stopping = Some(Shutdown::now()),
             () = async { sleep(QUIET_WHEN_STOPPING).await }, if stopping.is_some() => {}
             _ = check.tick() => {
-                let stalled_max = if broker.clients.response_budget.is_high() {
-                    STALLED_MAX_WHEN_HIGH
-                } else {
-                    STALLED_MAX
-                };
-                if unsent.stalled_for() > stalled_max {
+                if unsent.stalled_for() > stalled_max(&broker.clients.response_budget) {
                     return Err(ConnectionError::Stalled);
                 }
                 if socket.is_handshake_overdue() {
@@ -375,6 +360,14 @@ impl Shutdown {
     }
 }
 
+/// Returns how long a client may read none of its responses.
+pub(crate) fn stalled_max(budget: &ResponseBudget) -> Duration {
+    match budget.is_high() {
+        true => STALLED_MAX_WHEN_HIGH,
+        false => STALLED_MAX,
+    }
+}
+
 /// Builds a rejection, or `None` for a one-way request.
 fn rejection(request: &RemotingCommand, code: i32) -> Option<RemotingCommand> {
     let response = RemotingCommand::response(request, response::SUCCESS);
@@ -383,12 +376,7 @@ fn rejection(request: &RemotingCommand, code: i32) -> Option<RemotingCommand> {
 
 /// Returns whether this is a send from a client that supports GO_AWAY.
 fn supports_go_away(request: &RemotingCommand) -> bool {
-    request.version > GO_AWAY_UNKNOWN_MAX
-        && !request.is_one_way()
-        && matches!(
-            request.code,
-            codes::SEND_MESSAGE | codes::SEND_MESSAGE_V2 | codes::SEND_BATCH_MESSAGE
-        )
+    request.version > GO_AWAY_UNKNOWN_MAX && !request.is_one_way() && is_send(request.code)
 }
 
 /// A frame starts with the top byte of a length of at most 16 MiB. TLS, HTTP and port scans do not.

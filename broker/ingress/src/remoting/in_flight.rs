@@ -301,7 +301,7 @@ async fn serve_bundle(broker: Arc<Broker>, bundle: Bundle<()>) -> Completion {
     }
 }
 
-fn is_send(code: i32) -> bool {
+pub fn is_send(code: i32) -> bool {
     matches!(
         code,
         codes::SEND_MESSAGE | codes::SEND_MESSAGE_V2 | codes::SEND_BATCH_MESSAGE
