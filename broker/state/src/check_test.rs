@@ -3,40 +3,25 @@
 use flotilla_controller::topic::TopicConfig;
 use flotilla_raft_store::invariant::caught;
 
-use super::super::tests::{Bench, UID, assignment};
 use super::*;
 use crate::set_back::ClockCorrection;
+use crate::testing::{Bench, UID, assignment, commit};
 use crate::waiting::WaitKind;
-use crate::{Assignment, Command, ConsumerGroup, FrameHead, OffsetUpdate, Pop, PopBasis, Reply, Reset};
+use crate::{Assignment, Command, ConsumerGroup, FrameHead, Pop, Reply, Reset};
 
 const GROUP: &str = "CG";
 
 /// A queue with messages, of which one is in flight, and one from which a consumer group read; a message that waits.
 fn filled() -> Bench {
-    let mut bench = Bench::default();
-    bench.assign_topic("T", 2);
+    let mut bench = Bench::with_topic("T", 2);
     bench.append(&[("T", 0, 5), ("T", 0, 5), ("T", 1, 5)]);
-    let read = OffsetUpdate {
-        group: GROUP.to_owned(),
-        topic: "T".to_owned(),
-        queue: 1,
-        offset: 1,
-    };
-    assert_eq!(bench.apply(Command::UpdateConsumerOffsets(vec![read])), Reply::Done);
+    assert_eq!(bench.apply(commit(GROUP, "T", 1, 1)), Reply::Done);
     let pop = Pop {
-        group: GROUP.to_owned(),
-        topic: "T".to_owned(),
-        queue: 0,
-        generation: 1,
-        basis: PopBasis::Nothing,
         after: 1,
-        again: Vec::new(),
         fresh: vec![0],
-        gone: Vec::new(),
         pop_time: 6,
         visible_at: 9,
-        attempt: None,
-        from_first: false,
+        ..bench.empty_pop(GROUP, "T", 0)
     };
     assert_eq!(bench.apply(Command::Pop(pop)), Reply::Done);
     let wait = FrameHead::Wait {

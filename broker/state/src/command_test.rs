@@ -6,12 +6,13 @@ use flotilla_controller::topic::{TopicConfig, TopicKind};
 use proptest::prelude::*;
 
 use super::*;
-use crate::coordinator::{ConsumerGroup, GroupShape, JoinGroup, Member, Subscription};
+use crate::coordinator::{ConsumerGroup, GroupShape, JoinGroup, Member};
 use crate::effects::StoredAt;
 use crate::limits::QUEUES_PER_TOPIC_MAX;
 use crate::pop::PopBasis;
 use crate::records::QueueId;
 use crate::resets::Reset;
+use crate::testing::subscription;
 use crate::topics::OpenQueue;
 use crate::topics::moves::CopyProgress;
 use crate::unique_keys::UniqueKeyEntry;
@@ -310,12 +311,6 @@ fn consumer_group() -> ConsumerGroup {
         version: 479,
         since_ms: 29,
     };
-    let subscription = |topic: &str| Subscription {
-        topic: topic.to_owned(),
-        expression_type: "TAG".to_owned(),
-        expression: "*".to_owned(),
-        version: 5,
-    };
     ConsumerGroup {
         shape: GroupShape {
             consume_type: 1,
@@ -323,7 +318,9 @@ fn consumer_group() -> ConsumerGroup {
             consume_from_where: 4,
         },
         members: ["c1", "c2"].map(|client| (client.to_owned(), member(client))).into(),
-        subscriptions: ["T", "U"].map(|topic| (topic.to_owned(), subscription(topic))).into(),
+        subscriptions: ["T", "U"]
+            .map(|topic| (topic.to_owned(), subscription(topic, "*", 5)))
+            .into(),
     }
 }
 
@@ -336,12 +333,6 @@ fn open(queue: u32, generation: u32, start: i64) -> OpenQueue {
 }
 
 fn join() -> Join {
-    let subscription = Subscription {
-        topic: "T".to_owned(),
-        expression_type: "TAG".to_owned(),
-        expression: "A || B".to_owned(),
-        version: 5,
-    };
     let shape = GroupShape {
         consume_type: 1,
         message_model: 1,
@@ -356,7 +347,7 @@ fn join() -> Join {
             JoinGroup {
                 group: "CG".to_owned(),
                 shape,
-                subscriptions: Some(vec![subscription]),
+                subscriptions: Some(vec![subscription("T", "A || B", 5)]),
             },
             JoinGroup {
                 group: "CG2".to_owned(),

@@ -1,42 +1,24 @@
 //! Membership and subscriptions, through the commands that change them.
 
 use super::*;
-use crate::tests::Bench;
+use crate::testing::{Bench, heartbeat, leave, subscription};
 use crate::{Command, Reply};
 
-/// All coordinator slots are here.
-fn coordinating() -> Bench {
-    let mut bench = Bench::default();
-    bench.assign_slots();
-    bench
-}
-
-fn subscription(topic: &str, expression: &str, version: i64) -> Subscription {
-    Subscription {
-        topic: topic.to_owned(),
-        expression_type: "TAG".to_owned(),
-        expression: expression.to_owned(),
-        version,
-    }
-}
-
 fn join(client: &str, node: &str, subscriptions: &[Subscription]) -> Join {
-    Join {
-        client_id: client.to_owned(),
-        node: node.to_owned(),
-        language: 0,
-        version: 479,
-        groups: vec![JoinGroup {
-            group: "CG".to_owned(),
-            shape: GroupShape {
-                consume_type: 1,
-                message_model: 1,
-                consume_from_where: 0,
-            },
-            subscriptions: Some(subscriptions.to_vec()),
-        }],
-        now_ms: 5,
-    }
+    let group = JoinGroup {
+        group: "CG".to_owned(),
+        shape: GroupShape {
+            consume_type: 1,
+            message_model: 1,
+            consume_from_where: 0,
+        },
+        subscriptions: Some(subscriptions.to_vec()),
+    };
+    heartbeat(client, node, vec![group], 5)
+}
+
+fn group(bench: &Bench) -> &ConsumerGroup {
+    bench.state.coordinator.consumer_group("CG").expect("it has members")
 }
 
 fn joined(bench: &mut Bench, join: &Join) -> bool {
@@ -61,18 +43,9 @@ fn pairs(expected: &[(&str, &str)]) -> Vec<(String, String)> {
         .collect()
 }
 
-fn leave(client: &str, node: &str, groups: &[&str]) -> Command {
-    let groups = groups.iter().map(|group| (*group).to_owned()).collect();
-    Command::Leave {
-        client_id: client.to_owned(),
-        node: node.to_owned(),
-        groups,
-    }
-}
-
 #[test]
 fn repeated_heartbeat_does_not_change_state() {
-    let mut bench = coordinating();
+    let mut bench = Bench::coordinating();
     let mut heartbeat = join("c1", "n1", &[subscription("T", "*", 1)]);
     assert!(bench.state.coordinator.would_change(&heartbeat));
     assert!(joined(&mut bench, &heartbeat));
@@ -86,7 +59,7 @@ fn repeated_heartbeat_does_not_change_state() {
 
 #[test]
 fn client_rejoining_through_another_node_remains_one_member() {
-    let mut bench = coordinating();
+    let mut bench = Bench::coordinating();
     joined(&mut bench, &join("c1", "n1", &[]));
     let moved = join("c1", "n2", &[]);
     assert!(bench.state.coordinator.would_change(&moved));
@@ -106,28 +79,21 @@ fn client_rejoining_through_another_node_remains_one_member() {
 
 #[test]
 fn client_version_change_is_recorded_without_rebalance() {
-    let mut bench = coordinating();
+    let mut bench = Bench::coordinating();
     joined(&mut bench, &join("c1", "n1", &[]));
     let mut upgraded = join("c1", "n1", &[]);
     upgraded.version = 500;
     assert!(bench.state.coordinator.would_change(&upgraded));
     assert!(!joined(&mut bench, &upgraded));
-    assert_eq!(
-        bench.state.coordinator.consumer_group("CG").unwrap().members["c1"].version,
-        500
-    );
+    assert_eq!(group(&bench).members["c1"].version, 500);
     bench.check_records();
 }
 
 #[test]
 fn subscription_is_replaced_only_by_newer_version() {
-    let mut bench = coordinating();
+    let mut bench = Bench::coordinating();
     joined(&mut bench, &join("c1", "n1", &[subscription("T", "A", 10)]));
-    let expression = |bench: &Bench| {
-        bench.state.coordinator.consumer_group("CG").unwrap().subscriptions["T"]
-            .expression
-            .clone()
-    };
+    let expression = |bench: &Bench| group(bench).subscriptions["T"].expression.clone();
     let older = join("c1", "n1", &[subscription("T", "B", 9)]);
     assert!(!bench.state.coordinator.would_change(&older));
     assert!(!joined(&mut bench, &older));
@@ -141,49 +107,32 @@ fn subscription_is_replaced_only_by_newer_version() {
 
 #[test]
 fn added_and_removed_topics_cause_a_rebalance() {
-    let mut bench = coordinating();
+    let mut bench = Bench::coordinating();
     joined(&mut bench, &join("c1", "n1", &[subscription("T", "*", 1)]));
     assert!(joined(
         &mut bench,
         &join("c1", "n1", &[subscription("T", "*", 1), subscription("U", "*", 1)])
     ));
     assert!(joined(&mut bench, &join("c1", "n1", &[subscription("U", "*", 1)])));
-    let topics: Vec<_> = bench
-        .state
-        .coordinator
-        .consumer_group("CG")
-        .unwrap()
-        .subscriptions
-        .keys()
-        .cloned()
-        .collect();
+    let topics: Vec<_> = group(&bench).subscriptions.keys().cloned().collect();
     assert_eq!(topics, ["U"]);
     bench.check_records();
 }
 
 #[test]
 fn heartbeat_without_subscriptions_keeps_existing_ones() {
-    let mut bench = coordinating();
+    let mut bench = Bench::coordinating();
     joined(&mut bench, &join("c1", "n1", &[subscription("T", "*", 1)]));
     let mut short = join("c1", "n1", &[]);
     short.groups[0].subscriptions = None;
     assert!(!bench.state.coordinator.would_change(&short));
     joined(&mut bench, &short);
-    assert_eq!(
-        bench
-            .state
-            .coordinator
-            .consumer_group("CG")
-            .unwrap()
-            .subscriptions
-            .len(),
-        1
-    );
+    assert_eq!(group(&bench).subscriptions.len(), 1);
 }
 
 #[test]
 fn leave_removes_member_from_listed_groups_or_all_groups() {
-    let mut bench = coordinating();
+    let mut bench = Bench::coordinating();
     joined(&mut bench, &join("c1", "n1", &[subscription("T", "*", 1)]));
     joined(&mut bench, &join("c2", "n1", &[subscription("T", "*", 1)]));
     bench.apply(leave("c1", "n1", &["CG"]));
@@ -199,7 +148,7 @@ fn leave_removes_member_from_listed_groups_or_all_groups() {
 
 #[test]
 fn full_group_rejects_new_members_but_accepts_existing_ones() {
-    let mut bench = coordinating();
+    let mut bench = Bench::coordinating();
     for number in 0..MEMBERS_PER_GROUP_MAX {
         joined(&mut bench, &join(&format!("c{number}"), "n1", &[]));
     }

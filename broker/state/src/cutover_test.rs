@@ -1,18 +1,12 @@
 //! Tests promotion, the cursor of forwarded messages, and the take-over of popped messages.
 
-use flotilla_controller::link::LinkPhase;
-
 use super::*;
-use crate::tests::{Bench, UID, assignment};
-use crate::{Command, FrameHead, OffsetUpdate};
+use crate::testing::{Bench, UID, offset_update};
+use crate::{Command, FrameHead};
 
 /// A mirrored queue with three messages.
 fn mirrored() -> Bench {
-    let mut bench = Bench::default();
-    let mut topic = assignment("T", 1, Some(0));
-    let phase = LinkPhase::Mirroring.name();
-    topic.config.attributes.set_link_phase(Some(phase));
-    assert_eq!(bench.assign(topic), Reply::Done);
+    let mut bench = Bench::mirroring();
     for offset in 0..3 {
         let reply = bench.message(("T", 0, 7), FrameHead::Mirror { uid: UID, offset });
         assert_eq!(offset_of(&reply), Some(offset));
@@ -29,16 +23,12 @@ fn offset_of(reply: &Reply) -> Option<i64> {
 
 /// Applies a step as it is read from the log.
 fn apply(bench: &mut Bench, step: CutoverStep) -> Reply {
-    let command = Command::Cutover(CutoverChange {
+    bench.apply_logged(Command::Cutover(CutoverChange {
         topic: "T".to_owned(),
         uid: UID,
         queue: 0,
         step,
-    });
-    assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(&command));
-    let reply = bench.apply(command);
-    bench.check_records();
-    reply
+    }))
 }
 
 #[test]
@@ -88,13 +78,7 @@ fn message_forwarded_to_source_is_deduplicated_after_promotion() {
 #[test]
 fn takeover_applies_only_to_messages_behind_the_pop_cursor() {
     let mut bench = mirrored();
-    let reset = OffsetUpdate {
-        group: "G".to_owned(),
-        topic: "T".to_owned(),
-        queue: 0,
-        offset: 2,
-    };
-    let resets = vec![reset];
+    let resets = vec![offset_update("G", "T", 0, 2)];
     bench.apply(Command::ResetConsumerOffsets { resets, now_ms: 1 });
     for offset in [2, 0, 0] {
         let step = CutoverStep::TakeOver {

@@ -2,7 +2,7 @@
 
 use super::tests::mark;
 use super::{INGRESSES_MAX, SEQUENCES_PER_INGRESS};
-use crate::tests::Bench;
+use crate::testing::{self, Bench};
 use crate::*;
 
 fn again(mark: ForwardMark) -> ForwardMark {
@@ -18,10 +18,7 @@ impl Bench {
 }
 
 fn appended(queue_offset: i64) -> Reply {
-    Reply::Appended {
-        queue_offset,
-        store_time: 10,
-    }
+    testing::appended(queue_offset, 10)
 }
 
 fn repeated(log_index: u64, slot: u16, queue_offset: i64) -> Reply {
@@ -35,8 +32,7 @@ fn repeated(log_index: u64, slot: u16, queue_offset: i64) -> Reply {
 
 #[test]
 fn retried_message_is_stored_once_and_returns_original_position() {
-    let mut bench = Bench::default();
-    bench.assign_topic("T", 1);
+    let mut bench = Bench::with_topic("T", 1);
     assert_eq!(bench.append(&[("T", 0, 10)]), [appended(0)]);
     assert_eq!(bench.forward(&[mark(1, 0), mark(2, 0)]), [appended(1), appended(2)]);
     let entry = bench.log_index;
@@ -54,8 +50,7 @@ fn retried_message_is_stored_once_and_returns_original_position() {
 
 #[test]
 fn message_retried_within_one_entry_is_stored_once() {
-    let mut bench = Bench::default();
-    bench.assign_topic("T", 1);
+    let mut bench = Bench::with_topic("T", 1);
     let replies = bench.forward(&[mark(1, 7), mark(1, 8), again(mark(1, 7))]);
     assert_eq!(replies, [appended(0), appended(1), repeated(bench.log_index, 0, 0)]);
     bench.check_records();
@@ -68,8 +63,7 @@ fn batch(mark: ForwardMark) -> [ForwardMark; 3] {
 
 #[test]
 fn retried_batch_is_fully_deduplicated() {
-    let mut bench = Bench::default();
-    bench.assign_topic("T", 1);
+    let mut bench = Bench::with_topic("T", 1);
     let replies = bench.forward(&[&[mark(1, 0)], &batch(mark(1, 1))[..]].concat());
     assert_eq!(replies, [appended(0), appended(1), appended(2), appended(3)]);
     let entry = bench.log_index;
@@ -84,8 +78,7 @@ fn retried_batch_is_fully_deduplicated() {
 
 #[test]
 fn batch_retried_within_one_entry_is_stored_once() {
-    let mut bench = Bench::default();
-    bench.assign_topic("T", 1);
+    let mut bench = Bench::with_topic("T", 1);
     let replies = bench.forward(&[batch(mark(1, 0)), batch(again(mark(1, 0)))].concat());
     let entry = bench.log_index;
     assert_eq!(
@@ -115,8 +108,7 @@ fn rejected_message_is_treated_as_new_on_retry() {
 
 #[test]
 fn retry_outside_deduplication_window_is_rejected() {
-    let mut bench = Bench::default();
-    bench.assign_topic("T", 1);
+    let mut bench = Bench::with_topic("T", 1);
     for sequence in 0..=SEQUENCES_PER_INGRESS {
         bench.forward(&[mark(1, sequence)]);
     }
@@ -136,8 +128,7 @@ fn retry_outside_deduplication_window_is_rejected() {
 
 /// Ingress 1 was dropped for another, though ingress 2 of its entry stays.
 fn first_ingress_dropped() -> Bench {
-    let mut bench = Bench::default();
-    bench.assign_topic("T", 1);
+    let mut bench = Bench::with_topic("T", 1);
     bench.forward(&[mark(1, 0), mark(2, 0)]);
     for ingress in 3..=INGRESSES_MAX as u64 + 1 {
         bench.forward(&[mark(2, ingress), mark(ingress, 0)]);
@@ -172,8 +163,7 @@ fn returning_ingress_reloads_without_evicted_sequences() {
 
 #[test]
 fn ingress_evicted_and_readded_in_one_entry_reloads_unchanged() {
-    let mut bench = Bench::default();
-    bench.assign_topic("T", 1);
+    let mut bench = Bench::with_topic("T", 1);
     let mut marks: Vec<_> = (1..=INGRESSES_MAX as u64 + 1).map(|ingress| mark(ingress, 0)).collect();
     marks.push(mark(1, 1));
     bench.forward(&marks);

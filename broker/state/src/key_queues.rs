@@ -103,7 +103,7 @@ pub fn trace(config: &TopicConfig, hash: i32, mut left: impl FnMut(u32, Growth))
 mod tests {
     use super::*;
     use crate::message_frame::FrameHead;
-    use crate::tests::{Bench, assignment};
+    use crate::testing::{Bench, assignment};
     use crate::{Refusal, Reply};
 
     fn grown(counts: &[u32]) -> TopicConfig {

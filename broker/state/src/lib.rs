@@ -55,6 +55,8 @@ pub mod resets;
 pub mod set_back;
 pub mod skip;
 pub mod slots;
+#[cfg(test)]
+mod testing;
 pub mod topics;
 pub mod unique_keys;
 pub mod waiting;

@@ -116,57 +116,41 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_controller::link::LinkPhase;
-
     use super::*;
-    use crate::tests::{Bench, assignment};
+    use crate::testing::{Bench, UID, appended};
     use crate::{Command, OffsetSkip};
 
     const NOT_MIRRORED: Reply = Reply::Refused(Refusal::NotMirrored);
 
-    fn linked() -> (Bench, u64) {
-        let mut bench = Bench::default();
-        let mut topic = assignment("T", 1, Some(0));
-        let phase = LinkPhase::Mirroring.name();
-        topic.config.attributes.set_link_phase(Some(phase));
-        let uid = topic.uid;
-        assert_eq!(bench.assign(topic), Reply::Done);
-        (bench, uid)
-    }
-
-    fn stored(queue_offset: i64, store_time: i64) -> Reply {
-        Reply::Appended {
-            queue_offset,
-            store_time,
-        }
-    }
-
     #[test]
     fn mirror_accepts_only_the_next_source_offset() {
-        let (mut bench, uid) = linked();
+        let mut bench = Bench::mirroring();
         assert_eq!(bench.append(&[("T", 0, 5)]), [Reply::Refused(Refusal::Mirrored)]);
-        let mut mirror = |offset| bench.message(("T", 0, 7), FrameHead::Mirror { uid, offset });
+        let mut mirror = |offset| bench.message(("T", 0, 7), FrameHead::Mirror { uid: UID, offset });
         assert_eq!(mirror(1), NOT_MIRRORED);
-        assert_eq!(mirror(0), stored(0, 7));
+        assert_eq!(mirror(0), appended(0, 7));
         assert_eq!(mirror(0), NOT_MIRRORED);
     }
 
     #[test]
     fn messages_of_one_entry_keep_their_store_times() {
-        let (mut bench, uid) = linked();
-        let frame = |offset, time| (("T", 0, time), None, Some(FrameHead::Mirror { uid, offset }));
+        let mut bench = Bench::mirroring();
+        let frame = |offset, time| (("T", 0, time), None, Some(FrameHead::Mirror { uid: UID, offset }));
         let replies = bench.messages(&[frame(0, 7), frame(1, 7), frame(2, 9), frame(3, 12)]);
-        assert_eq!(replies, [stored(0, 7), stored(1, 7), stored(2, 9), stored(3, 12)]);
+        assert_eq!(
+            replies,
+            [appended(0, 7), appended(1, 7), appended(2, 9), appended(3, 12)]
+        );
         bench.check_records();
     }
 
     #[test]
     fn mirror_applies_source_gaps_but_not_recovery_gaps() {
-        let (mut bench, uid) = linked();
+        let mut bench = Bench::mirroring();
         let skip = |from, to| {
             Command::SkipMirrored(MirrorSkip {
                 topic: "T".to_owned(),
-                uid,
+                uid: UID,
                 queue: 0,
                 from,
                 to,
@@ -181,8 +165,8 @@ mod tests {
             gap: 1_000,
         };
         assert_eq!(bench.apply(Command::SkipOffsets(recovery)), Reply::Done);
-        let head = FrameHead::Mirror { uid, offset: 50 };
-        assert_eq!(bench.message(("T", 0, 7), head), stored(50, 7));
+        let head = FrameHead::Mirror { uid: UID, offset: 50 };
+        assert_eq!(bench.message(("T", 0, 7), head), appended(50, 7));
         bench.check_records();
     }
 }

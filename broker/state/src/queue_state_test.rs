@@ -5,20 +5,14 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::limits::GROUPS_FORGOTTEN_PER_COMMAND_MAX;
-use crate::pop::PopBasis;
-use crate::tests::{Bench, UID, assignment};
-use crate::{Assignment, Command, CopyProgress, MoveStep, OffsetUpdate, Pop, PopAck, QueueStatePart, Refusal, Reply};
+use crate::testing::{self, Bench, assignment, commit, forget_group, move_step, offset_update};
+use crate::{Assignment, Command, CopyProgress, MoveStep, Pop, PopAck, QueueStatePart, Refusal, Reply};
 
 const TOPIC: &str = "T";
 const QUEUE: u32 = 1;
 
 fn step(generation: u32) -> MoveStep {
-    MoveStep {
-        topic: TOPIC.to_owned(),
-        uid: UID,
-        queue: QUEUE,
-        generation,
-    }
+    move_step(TOPIC, QUEUE, generation)
 }
 
 /// It remembers three unique keys a queue.
@@ -29,11 +23,7 @@ fn topic(open: impl IntoIterator<Item = u32>) -> Assignment {
 }
 
 fn reserve(generation: u32) -> Command {
-    Command::Reserve {
-        topic: topic([]),
-        queue: QUEUE,
-        generation,
-    }
+    testing::reserve(topic([]), &step(generation))
 }
 
 fn seal(generation: u32) -> Command {
@@ -46,30 +36,17 @@ fn seal(generation: u32) -> Command {
 
 /// A Raft group with the queue, and messages in it.
 fn owning() -> Bench {
-    let mut bench = Bench::default();
-    bench.assign(topic([QUEUE]));
+    let mut bench = Bench::assigned(topic([QUEUE]));
     bench.append(&[(TOPIC, QUEUE, 10); 20]);
     bench
 }
 
 fn offset(group: &str, offset: i64) -> Command {
-    Command::UpdateConsumerOffsets(vec![update(group, offset)])
-}
-
-fn update(group: &str, offset: i64) -> OffsetUpdate {
-    OffsetUpdate {
-        group: group.to_owned(),
-        topic: TOPIC.to_owned(),
-        queue: QUEUE,
-        offset,
-    }
+    commit(group, TOPIC, QUEUE, offset)
 }
 
 fn forget(group: &str) -> Command {
-    Command::ForgetSubscriptionGroup {
-        group: group.to_owned(),
-        clean_offsets: true,
-    }
+    forget_group(group, true)
 }
 
 fn known(bench: &Bench) -> QueueState {
@@ -78,27 +55,14 @@ fn known(bench: &Bench) -> QueueState {
 
 /// Sends the next message that was never handed out.
 fn pop(bench: &Bench, group: &str) -> Command {
-    let popped = bench.state.pops.get(group, TOPIC, QUEUE);
-    let stored = bench.state.consumer_offsets.get(group, TOPIC, QUEUE);
-    let (basis, cursor) = match (popped, stored) {
-        (Some(popped), _) => (PopBasis::Cursor(popped.cursor()), popped.cursor()),
-        (None, Some(stored)) => (PopBasis::Stored(stored), stored),
-        (None, None) => (PopBasis::Nothing, 0),
-    };
+    let empty = bench.empty_pop(group, TOPIC, QUEUE);
+    let cursor = empty.after;
     Command::Pop(Pop {
-        group: group.to_owned(),
-        topic: TOPIC.to_owned(),
-        queue: QUEUE,
-        generation: 1,
-        basis,
         after: cursor + 1,
-        again: Vec::new(),
         fresh: vec![cursor],
-        gone: Vec::new(),
         pop_time: 5,
         visible_at: 50,
-        attempt: None,
-        from_first: false,
+        ..empty
     })
 }
 
@@ -308,7 +272,7 @@ fn command(act: &Act, old: &Bench) -> Command {
     match *act {
         Act::Offset { group, offset } => self::offset(GROUPS[group], offset),
         Act::Reset { group, offset } => Command::ResetConsumerOffsets {
-            resets: vec![update(GROUPS[group], offset)],
+            resets: vec![offset_update(GROUPS[group], TOPIC, QUEUE, offset)],
             now_ms: 9,
         },
         Act::Lock { group, client } => Command::LockQueues {

@@ -1,42 +1,22 @@
 //! Tests that a reset overrides stale commits, moves with its queue, and ends when consumers adopt it.
 
 use super::*;
-use crate::tests::{Bench, UID, assignment, delete_topic};
-use crate::topics::moves::MoveStep;
-use crate::{Command, OffsetUpdate, Refusal, Reply};
-
-fn update(offset: i64) -> OffsetUpdate {
-    OffsetUpdate {
-        group: "G".to_owned(),
-        topic: "T".to_owned(),
-        queue: 1,
-        offset,
-    }
-}
+use crate::testing::{Bench, UID, assignment, commit, delete_topic, forget_group, move_step, offset_update, reserve};
+use crate::{Command, Refusal, Reply};
 
 fn says(offset: i64) -> Command {
-    Command::UpdateConsumerOffsets(vec![update(offset)])
+    commit("G", "T", 1, offset)
 }
 
 fn reset(offset: i64) -> Command {
     Command::ResetConsumerOffsets {
-        resets: vec![update(offset)],
+        resets: vec![offset_update("G", "T", 1, offset)],
         now_ms: 77,
     }
 }
 
-fn step() -> MoveStep {
-    MoveStep {
-        topic: "T".to_owned(),
-        uid: UID,
-        queue: 1,
-        generation: 2,
-    }
-}
-
 fn owning() -> Bench {
-    let mut bench = Bench::default();
-    assert_eq!(bench.assign(assignment("T", 2, [1])), Reply::Done);
+    let mut bench = Bench::assigned(assignment("T", 2, [1]));
     assert_eq!(bench.apply(says(40)), Reply::Done);
     bench
 }
@@ -87,20 +67,16 @@ fn pending_reset_moves_with_its_queue() {
     let (mut old, mut new) = (owning(), Bench::default());
     old.apply(reset(7));
     assert!(old.state.bytes_of_queue("T", 1) > 0);
-    let reserve = Command::Reserve {
-        topic: assignment("T", 2, []),
-        queue: 1,
-        generation: 2,
-    };
-    assert_eq!(new.apply(reserve), Reply::Done);
+    let step = move_step("T", 1, 2);
+    assert_eq!(new.apply(reserve(assignment("T", 2, []), &step)), Reply::Done);
     let seal = Command::Seal {
-        step: step(),
+        step: step.clone(),
         to: 2,
         now_ms: 7,
     };
     assert!(matches!(old.apply(seal), Reply::Sealed { .. }));
     assert!(matches!(old.apply(reset(8)), Reply::Refused(Refusal::Moved(_))));
-    let open = Command::Open(old.state.opening(&step()).unwrap());
+    let open = Command::Open(old.state.opening(&step).unwrap());
     assert_eq!(new.apply(open), Reply::Done);
     assert_eq!(stored(&new), (Some(7), Some(7)));
     assert_eq!(new.apply(says(41)), Reply::Done);
@@ -109,11 +85,7 @@ fn pending_reset_moves_with_its_queue() {
 
 #[test]
 fn deleting_topic_or_group_removes_pending_reset() {
-    let forget = Command::ForgetSubscriptionGroup {
-        group: "G".to_owned(),
-        clean_offsets: false,
-    };
-    for gone in [delete_topic("T", UID), forget] {
+    for gone in [delete_topic("T", UID), forget_group("G", false)] {
         let mut bench = owning();
         bench.apply(reset(7));
         assert_eq!(bench.apply(gone), Reply::Done);

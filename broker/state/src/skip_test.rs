@@ -7,10 +7,10 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::records::QueueId;
-use crate::tests::{Bench, UID, assignment};
+use crate::testing::{Bench, UID, appended, assignment, move_step, reserve};
 use crate::topics::SegmentId;
 use crate::waiting::{WaitKind, WaitingChange, WaitingId};
-use crate::{ArchivedPosition, Command, FrameHead, MoveStep, Segment};
+use crate::{ArchivedPosition, Command, FrameHead, Segment};
 
 const GAP: i64 = 1_000_000_000;
 
@@ -42,8 +42,7 @@ fn bounds(bench: &Bench, queue: u32) -> (i64, i64) {
 
 /// Queue 0 has three messages, queue 1 has none.
 fn bench() -> Bench {
-    let mut bench = Bench::default();
-    bench.assign_slots();
+    let mut bench = Bench::coordinating();
     bench.assign_topic("T", 2);
     bench.append(&[("T", 0, 10); 3]);
     bench
@@ -51,18 +50,8 @@ fn bench() -> Bench {
 
 /// Moves queue 0 of the topic, with the opening encoded as in the log.
 fn move_queue(from: &mut Bench, to: &mut Bench, generation: u32) {
-    let step = MoveStep {
-        topic: "T".to_owned(),
-        uid: UID,
-        queue: 0,
-        generation,
-    };
-    let reserve = Command::Reserve {
-        topic: assignment("T", 2, []),
-        queue: 0,
-        generation,
-    };
-    assert_eq!(to.apply(reserve), Reply::Done);
+    let step = move_step("T", 0, generation);
+    assert_eq!(to.apply(reserve(assignment("T", 2, []), &step)), Reply::Done);
     from.apply(Command::Seal {
         step: step.clone(),
         to: 2,
@@ -237,7 +226,7 @@ proptest! {
             match step {
                 Step::Append(count) => {
                     for reply in here.append(&vec![("T", 0, 10); count]) {
-                        prop_assert_eq!(reply, Reply::Appended { queue_offset: next, store_time: 10 });
+                        prop_assert_eq!(reply, appended(next, 10));
                         kept.push((next, here.log_index, false));
                         next += 1;
                         stored += 1;

@@ -7,8 +7,8 @@ use flotilla_controller::coordinator_slots::SLOTS;
 use proptest::prelude::*;
 
 use super::*;
-use crate::tests::{Bench, UID, assignment};
-use crate::{Command, GroupShape, Join, JoinGroup, MoveStep, Reply, Subscription, Successor};
+use crate::testing::{self, Bench, assignment, forget_group, heartbeat, leave, move_step, subscription};
+use crate::{Command, GroupShape, Join, JoinGroup, MoveStep, Reply, Successor};
 
 const CG: &str = "CG";
 
@@ -21,20 +21,11 @@ fn other_group(same_slot: bool) -> String {
 }
 
 fn step(generation: u32) -> MoveStep {
-    MoveStep {
-        topic: TOPIC.to_owned(),
-        uid: UID,
-        queue: slot(CG),
-        generation,
-    }
+    move_step(TOPIC, slot(CG), generation)
 }
 
 fn reserve(generation: u32) -> Command {
-    Command::Reserve {
-        topic: assignment(TOPIC, SLOTS, []),
-        queue: slot(CG),
-        generation,
-    }
+    testing::reserve(assignment(TOPIC, SLOTS, []), &step(generation))
 }
 
 fn seal(generation: u32, to: usize) -> Command {
@@ -50,12 +41,6 @@ fn opening(bench: &Bench, generation: u32) -> Option<Command> {
 }
 
 fn join(client: &str, groups: &[&str]) -> Command {
-    let subscription = Subscription {
-        topic: "T".to_owned(),
-        expression_type: "TAG".to_owned(),
-        expression: "A".to_owned(),
-        version: 3,
-    };
     let groups = groups.iter().map(|group| JoinGroup {
         group: (*group).to_owned(),
         shape: GroupShape {
@@ -63,30 +48,9 @@ fn join(client: &str, groups: &[&str]) -> Command {
             message_model: 1,
             consume_from_where: 4,
         },
-        subscriptions: Some(vec![subscription.clone()]),
+        subscriptions: Some(vec![subscription("T", "A", 3)]),
     });
-    Command::Join(Join {
-        client_id: client.to_owned(),
-        node: "n1".to_owned(),
-        language: 0,
-        version: 479,
-        groups: groups.collect(),
-        now_ms: 40,
-    })
-}
-
-fn leave(client: &str, groups: &[&str]) -> Command {
-    Command::Leave {
-        client_id: client.to_owned(),
-        node: "n1".to_owned(),
-        groups: groups.iter().map(|group| (*group).to_owned()).collect(),
-    }
-}
-
-fn owning() -> Bench {
-    let mut bench = Bench::default();
-    bench.assign_slots();
-    bench
+    Command::Join(heartbeat(client, "n1", groups.collect(), 40))
 }
 
 fn moved(generation: u32, raft_group: u16) -> Refusal {
@@ -131,7 +95,7 @@ fn names(bench: &Bench) -> Vec<&str> {
 
 #[test]
 fn members_move_with_their_slot_without_notification() {
-    let (mut old, mut new) = (owning(), Bench::default());
+    let (mut old, mut new) = (Bench::coordinating(), Bench::default());
     let (same, other) = (other_group(true), other_group(false));
     assert_eq!(old.apply(join("c1", &[CG, &same, &other])), joined(true));
     assert_eq!(old.apply(join("c2", &[CG])), joined(true));
@@ -151,19 +115,19 @@ fn members_move_with_their_slot_without_notification() {
     for command in [
         join("c3", &[CG]),
         join("c3", &[&other, CG]),
-        leave("c1", &[CG]),
-        leave("c1", &[&other, &same]),
+        leave("c1", "n1", &[CG]),
+        leave("c1", "n1", &[&other, &same]),
     ] {
         assert_eq!(in_silence(&mut old, command), Reply::Refused(moved(2, 9)));
         assert_eq!(old.state, before);
     }
-    assert_eq!(old.apply(leave("c1", &[])), Reply::Done, "of what is here");
+    assert_eq!(old.apply(leave("c1", "n1", &[])), Reply::Done, "of what is here");
     assert_eq!(names(&old), [""; 0]);
 
     // The new one goes on.
     assert_eq!(new.apply(join("c1", &[CG])), joined(false), "it is a member");
     assert!(new.effects.records.is_empty());
-    assert_eq!(new.apply(leave("c1", &[CG])), Reply::Done);
+    assert_eq!(new.apply(leave("c1", "n1", &[CG])), Reply::Done);
     assert!(new.effects.memberships.contains(CG));
     assert_eq!(group(&new, CG).members.keys().collect::<Vec<_>>(), ["c2"]);
     new.check_records();
@@ -180,7 +144,7 @@ fn heartbeat_via_another_node_changes_nothing_during_slot_move() {
         ..at_first.clone()
     };
     let change = |bench: &Bench| bench.state.change_of(at_second.clone(), |_| true);
-    let (mut old, mut new) = (owning(), Bench::default());
+    let (mut old, mut new) = (Bench::coordinating(), Bench::default());
     assert_eq!(change(&old), Ok(Some(at_second.clone())), "no member yet");
     old.apply(Command::Join(at_first));
     assert_eq!(change(&old), Ok(None));
@@ -206,7 +170,7 @@ fn join_is_rejected_without_local_slot() {
 
 #[test]
 fn source_reports_moving_slot_until_delivery_is_confirmed() {
-    let (mut old, mut new) = (owning(), Bench::default());
+    let (mut old, mut new) = (Bench::coordinating(), Bench::default());
     let other = other_group(false);
     old.apply(join("c1", &[CG, &other]));
     let before = group(&old, CG);
@@ -241,16 +205,12 @@ fn source_reports_moving_slot_until_delivery_is_confirmed() {
 
 #[test]
 fn group_deleted_during_slot_move_is_not_transferred() {
-    let (mut old, mut new) = (owning(), Bench::default());
+    let (mut old, mut new) = (Bench::coordinating(), Bench::default());
     let same = other_group(true);
     old.apply(join("c1", &[CG, &same]));
     in_silence(&mut new, reserve(2));
     in_silence(&mut old, seal(2, 9));
-    let forget = Command::ForgetSubscriptionGroup {
-        group: CG.to_owned(),
-        clean_offsets: false,
-    };
-    assert_eq!(old.apply(forget), Reply::Done);
+    assert_eq!(old.apply(forget_group(CG, false)), Reply::Done);
     assert!(old.effects.memberships.contains(CG), "its clients are told");
     old.check_records();
     let open = opening(&old, 2).expect("it is sealed");
@@ -260,7 +220,7 @@ fn group_deleted_during_slot_move_is_not_transferred() {
 
 #[test]
 fn slot_size_counts_only_its_own_consumer_groups() {
-    let mut bench = owning();
+    let mut bench = Bench::coordinating();
     let weigh = |bench: &Bench| bench.state.bytes_of_queue(TOPIC, slot(CG));
     assert_eq!(weigh(&bench), 0);
     bench.apply(join("c1", &[&other_group(false)]));
@@ -312,7 +272,7 @@ proptest! {
     /// are the clients whose joins and leaves were carried out, in that order.
     #[test]
     fn slot_moves_keep_one_writer_and_never_lose_or_duplicate_members(acts in acts()) {
-        let mut groups = [owning(), Bench::default(), Bench::default()];
+        let mut groups = [Bench::coordinating(), Bench::default(), Bench::default()];
         let mut members: BTreeSet<String> = BTreeSet::new();
         let mut said: Vec<(usize, Command)> = Vec::new();
         let mut under_way: Option<(u32, usize, usize)> = None;
@@ -341,7 +301,7 @@ proptest! {
                 }).map(|(generation, from, _)| (from, Command::Delivered(step(generation)))),
                 Act::BarOld => under_way.map(|(generation, from, _)| (from, Command::Bar(step(generation)))),
                 Act::Join { to, client } => Some((to, join(&format!("c{client}"), &[CG]))),
-                Act::Leave { to, client } => Some((to, leave(&format!("c{client}"), &[CG]))),
+                Act::Leave { to, client } => Some((to, leave(&format!("c{client}"), "n1", &[CG]))),
                 Act::Again { what } if !said.is_empty() => Some(said[what.index(said.len())].clone()),
                 Act::Again { .. } => None,
             };

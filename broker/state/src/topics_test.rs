@@ -6,8 +6,8 @@ use super::ends::ENTRIES;
 use super::*;
 use crate::effects::RecordChange;
 use crate::limits::STORED_MESSAGE_BYTES_MIN;
-use crate::tests::{Bench, UID, assignment, delete_topic, opened};
-use crate::{AppendHeader, Command, KeyHashes, State};
+use crate::testing::{Bench, UID, appended, assignment, delete_topic, opened};
+use crate::{AppendHeader, Command, KeyHashes, Malformed, State};
 
 impl Topics {
     /// As their records say.
@@ -20,13 +20,6 @@ impl Topics {
             }
         }
         topics
-    }
-}
-
-fn appended(queue_offset: i64, store_time: i64) -> Reply {
-    Reply::Appended {
-        queue_offset,
-        store_time,
     }
 }
 
@@ -62,8 +55,7 @@ fn queue<'a>(bench: &'a Bench, topic: &str, number: u32) -> &'a Segment {
 
 #[test]
 fn queue_offsets_are_dense_in_each_queue() {
-    let mut bench = Bench::default();
-    bench.assign_topic("A", 2);
+    let mut bench = Bench::with_topic("A", 2);
     bench.assign_topic("B", 1);
     let replies = bench.append(&[("A", 0, 10), ("B", 0, 10), ("A", 1, 10), ("A", 0, 10)]);
     assert_eq!(
@@ -80,8 +72,7 @@ fn queue_offsets_are_dense_in_each_queue() {
 
 #[test]
 fn messages_of_one_entry_and_queue_are_one_batch() {
-    let mut bench = Bench::default();
-    bench.assign_topic("A", 2);
+    let mut bench = Bench::with_topic("A", 2);
     bench.append(&[("A", 0, 10), ("A", 1, 11), ("A", 0, 12)]);
     let batches: Vec<_> = bench
         .effects
@@ -94,8 +85,7 @@ fn messages_of_one_entry_and_queue_are_one_batch() {
 
 #[test]
 fn store_time_is_monotonic_within_a_queue() {
-    let mut bench = Bench::default();
-    bench.assign_topic("A", 1);
+    let mut bench = Bench::with_topic("A", 1);
     assert_eq!(
         bench.append(&[("A", 0, 10), ("A", 0, 12)]),
         [appended(0, 10), appended(1, 10)],
@@ -107,8 +97,7 @@ fn store_time_is_monotonic_within_a_queue() {
 
 #[test]
 fn append_to_unknown_topic_or_queue_is_rejected_and_uses_no_offset() {
-    let mut bench = Bench::default();
-    bench.assign_topic("A", 1);
+    let mut bench = Bench::with_topic("A", 1);
     assert_eq!(bench.append(&[("X", 0, 10)]), refused(Refusal::TopicNotExist));
     assert_eq!(bench.append(&[("A", 1, 10)]), refused(Refusal::QueueOutOfRange));
     let replies = bench.append(&[("A", 0, 10), ("X", 0, 10), ("A", 0, 10)]);
@@ -174,8 +163,7 @@ fn append_with_wrong_generation_is_rejected() {
 
 #[test]
 fn append_to_queue_of_another_group_is_rejected_and_uses_no_offset() {
-    let mut bench = Bench::default();
-    assert_eq!(bench.assign(assignment("A", 4, [1, 3])), Reply::Done);
+    let mut bench = Bench::assigned(assignment("A", 4, [1, 3]));
     assert_eq!(numbers(&bench, "A"), [1, 3]);
     for elsewhere in [0, 2] {
         let before = bench.state.clone();
@@ -195,8 +183,7 @@ fn append_to_queue_of_another_group_is_rejected_and_uses_no_offset() {
 
 #[test]
 fn topic_without_local_queues_exists_but_rejects_appends() {
-    let mut bench = Bench::default();
-    assert_eq!(bench.assign(assignment("A", 2, [])), Reply::Done);
+    let mut bench = Bench::assigned(assignment("A", 2, []));
     assert_eq!(numbers(&bench, "A"), [0; 0]);
     assert_eq!(bench.append(&[("A", 0, 10)]), refused(Refusal::QueueOutOfRange));
     bench.check_records();
@@ -206,8 +193,7 @@ fn topic_without_local_queues_exists_but_rejects_appends() {
 
 #[test]
 fn a_newer_assignment_opens_further_queues_and_keeps_messages() {
-    let mut bench = Bench::default();
-    assert_eq!(bench.assign(assignment("A", 4, [2])), Reply::Done);
+    let mut bench = Bench::assigned(assignment("A", 4, [2]));
     bench.append(&[("A", 2, 10), ("A", 2, 10)]);
     let id = bench.state.topics.id("A").unwrap();
     assert_eq!(bench.assign(newer(2, assignment("A", 4, [0]))), Reply::Done);
@@ -226,8 +212,7 @@ fn a_newer_assignment_opens_further_queues_and_keeps_messages() {
 
 #[test]
 fn assignment_does_not_modify_open_queue() {
-    let mut bench = Bench::default();
-    bench.assign_topic("A", 1);
+    let mut bench = Bench::with_topic("A", 1);
     bench.append(&[("A", 0, 10)]);
     let before = queue(&bench, "A", 0).clone();
     let elsewhere = OpenQueue {
@@ -275,8 +260,7 @@ fn a_queue_may_start_at_any_offset() {
 
 #[test]
 fn an_assignment_that_is_not_newer_changes_nothing() {
-    let mut bench = Bench::default();
-    assert_eq!(bench.assign(newer(7, assignment("A", 3, [0]))), Reply::Done);
+    let mut bench = Bench::assigned(newer(7, assignment("A", 3, [0])));
     bench.append(&[("A", 0, 10)]);
     let before = bench.state.clone();
     for version in [0, 6, 7] {
@@ -296,8 +280,7 @@ fn an_assignment_that_is_not_newer_changes_nothing() {
 
 #[test]
 fn topic_with_same_name_is_rejected_until_original_is_deleted() {
-    let mut bench = Bench::default();
-    bench.assign_topic("A", 2);
+    let mut bench = Bench::with_topic("A", 2);
     bench.append(&[("A", 0, 10)]);
     let before = bench.state.clone();
     for version in [1, 9] {
@@ -322,8 +305,7 @@ fn topic_with_same_name_is_rejected_until_original_is_deleted() {
 
 #[test]
 fn the_queue_count_grows_and_never_shrinks() {
-    let mut bench = Bench::default();
-    bench.assign_topic("A", 2);
+    let mut bench = Bench::with_topic("A", 2);
     bench.append(&[("A", 1, 10)]);
     let before = bench.state.clone();
     let assign = |queues| Assignment {
@@ -360,8 +342,7 @@ fn assignment_with_invalid_queues_is_rejected() {
 
 #[test]
 fn only_local_queues_count_towards_queue_limit() {
-    let mut bench = Bench::default();
-    bench.assign_topic("A", 2);
+    let mut bench = Bench::with_topic("A", 2);
     assert_eq!(bench.assign(assignment("B", 9, [4])), Reply::Done);
     assert_eq!(bench.state.topics.queues, 3);
     bench.state.topics.queues = QUEUES_MAX - 1;
@@ -391,8 +372,7 @@ fn duplicate_queue_in_assignment_is_opened_once() {
 
 #[test]
 fn recreated_topic_starts_with_new_queues() {
-    let mut bench = Bench::default();
-    bench.assign_topic("A", 1);
+    let mut bench = Bench::with_topic("A", 1);
     bench.append(&[("A", 0, 10)]);
     let before = bench.state.topics.id("A").unwrap();
     assert_eq!(bench.apply(delete_topic("A", UID)), Reply::Done);
@@ -408,8 +388,7 @@ fn recreated_topic_starts_with_new_queues() {
 
 #[test]
 fn trim_advances_min_offset_of_each_queue() {
-    let mut bench = Bench::default();
-    bench.assign_topic("A", 3);
+    let mut bench = Bench::with_topic("A", 3);
     bench.append(&[("A", 0, 10), ("A", 0, 10), ("A", 1, 10)]);
     let first = bench.log_index;
     bench.append(&[("A", 0, 20)]);
@@ -426,8 +405,7 @@ fn trim_advances_min_offset_of_each_queue() {
 
 #[test]
 fn trim_skips_queues_of_other_groups() {
-    let mut bench = Bench::default();
-    assert_eq!(bench.assign(assignment("A", 5, [1, 4])), Reply::Done);
+    let mut bench = Bench::assigned(assignment("A", 5, [1, 4]));
     bench.append(&[("A", 4, 10), ("A", 1, 10)]);
     let first = bench.log_index;
     bench.append(&[("A", 4, 20)]);
@@ -440,8 +418,7 @@ fn trim_skips_queues_of_other_groups() {
 
 #[test]
 fn trim_beyond_log_is_rejected_and_stale_trim_is_ignored() {
-    let mut bench = Bench::default();
-    bench.assign_topic("A", 1);
+    let mut bench = Bench::with_topic("A", 1);
     bench.append(&[("A", 0, 10)]);
     let ahead = bench.log_index + 1;
     assert_eq!(
@@ -457,8 +434,7 @@ fn trim_beyond_log_is_rejected_and_stale_trim_is_ignored() {
 
 #[test]
 fn queue_record_is_written_once_queue_becomes_idle() {
-    let mut bench = Bench::default();
-    bench.assign_topic("A", 2);
+    let mut bench = Bench::with_topic("A", 2);
     bench.append(&[("A", 0, 1), ("A", 1, 1)]);
     bench.append(&[("A", 0, 2)]);
     let resting = KeyBuilder::new(records::QUEUE).u64(QueueId::new(0, 0).0).finish();
@@ -513,8 +489,7 @@ fn queue_record_matches_golden_bytes() {
 
 #[test]
 fn assignment_records_match_golden_bytes() {
-    let mut bench = Bench::default();
-    bench.assign_topic("other", 1);
+    let mut bench = Bench::with_topic("other", 1);
     let mut assigned = Assignment {
         created_ms: 4,
         open: vec![opened(2, 1_000), opened(0, 0)],
@@ -553,8 +528,7 @@ fn assignment_records_match_golden_bytes() {
 
 #[test]
 fn deleting_topic_removes_its_records() {
-    let mut bench = Bench::default();
-    bench.assign_topic("A", 1);
+    let mut bench = Bench::with_topic("A", 1);
     assert_eq!(bench.assign(assignment("B", 3, [0, 2])), Reply::Done);
     bench.append(&[("B", 2, 10)]);
     assert_eq!(bench.apply(delete_topic("B", UID)), Reply::Done);
@@ -575,8 +549,7 @@ fn deleting_topic_removes_its_records() {
 
 #[test]
 fn inconsistent_records_are_rejected_on_load() {
-    let mut bench = Bench::default();
-    assert_eq!(bench.assign(assignment("A", 3, [2])), Reply::Done);
+    let bench = Bench::assigned(assignment("A", 3, [2]));
     let records: Vec<_> = bench
         .effects
         .records

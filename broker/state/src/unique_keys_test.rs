@@ -3,8 +3,8 @@
 use flotilla_controller::topic::attributes;
 
 use super::*;
-use crate::tests::{Bench, UID, assignment};
-use crate::{Command, MoveStep, Reply, SegmentOpening};
+use crate::testing::{Bench, appended, assignment, move_step, reserve};
+use crate::{Command, Reply, SegmentOpening};
 
 const TIME: i64 = 10;
 
@@ -17,22 +17,13 @@ fn topic(keys: u64, version: u64, open: bool) -> crate::Assignment {
 }
 
 fn bench() -> Bench {
-    let mut bench = Bench::default();
-    assert_eq!(bench.assign(topic(2, 1, true)), Reply::Done);
-    bench
+    Bench::assigned(topic(2, 1, true))
 }
 
 fn send(bench: &mut Bench, key: &str) -> Reply {
     let reply = bench.append_with_key(("T", 0, TIME), key);
     bench.check_records();
     reply
-}
-
-fn stored(queue_offset: i64) -> Reply {
-    Reply::Appended {
-        queue_offset,
-        store_time: TIME,
-    }
 }
 
 /// What a key that was stored by the entry and lies there is answered with.
@@ -52,46 +43,39 @@ fn known(reply: Reply, raft_group: u16, log_index: u64, queue_offset: i64) {
 #[test]
 fn resent_message_is_deduplicated_while_its_key_is_in_the_window() {
     let mut bench = bench();
-    assert_eq!(send(&mut bench, "a"), stored(0));
+    assert_eq!(send(&mut bench, "a"), appended(0, TIME));
     let entry = bench.log_index;
     known(send(&mut bench, "a"), 0, entry, 0);
-    assert_eq!(send(&mut bench, "b"), stored(1));
+    assert_eq!(send(&mut bench, "b"), appended(1, TIME));
     known(send(&mut bench, "a"), 0, entry, 0);
-    assert_eq!(send(&mut bench, "c"), stored(2));
-    assert_eq!(send(&mut bench, "a"), stored(3), "two are remembered");
+    assert_eq!(send(&mut bench, "c"), appended(2, TIME));
+    assert_eq!(send(&mut bench, "a"), appended(3, TIME), "two are remembered");
     known(send(&mut bench, "c"), 0, bench.log_index - 2, 2);
 }
 
 #[test]
 fn disabling_deduplication_clears_unique_keys() {
     let mut bench = bench();
-    assert_eq!(send(&mut bench, "a"), stored(0));
+    assert_eq!(send(&mut bench, "a"), appended(0, TIME));
     assert_eq!(bench.assign(topic(0, 2, true)), Reply::Done);
-    assert_eq!(send(&mut bench, "a"), stored(1));
+    assert_eq!(send(&mut bench, "a"), appended(1, TIME));
     assert_eq!(bench.state.unique_keys, UniqueKeys::default());
     assert_eq!(bench.assign(topic(2, 3, true)), Reply::Done);
-    assert_eq!(send(&mut bench, "a"), stored(2), "what came meanwhile is not known");
+    assert_eq!(
+        send(&mut bench, "a"),
+        appended(2, TIME),
+        "what came meanwhile is not known"
+    );
 }
 
 #[test]
 fn unique_keys_move_with_queue_and_keep_original_positions() {
-    const GENERATION: u32 = 2;
     const OLD_GROUP: u16 = 7;
-    let step = MoveStep {
-        topic: "T".to_owned(),
-        uid: UID,
-        queue: 0,
-        generation: GENERATION,
-    };
+    let step = move_step("T", 0, 2);
     let (mut old, mut new) = (bench(), Bench::default());
-    assert_eq!(send(&mut old, "a"), stored(0));
+    assert_eq!(send(&mut old, "a"), appended(0, TIME));
     let entry = old.log_index;
-    let reserved = new.apply(Command::Reserve {
-        topic: topic(2, 1, false),
-        queue: 0,
-        generation: GENERATION,
-    });
-    assert_eq!(reserved, Reply::Done);
+    assert_eq!(new.apply(reserve(topic(2, 1, false), &step)), Reply::Done);
     let sealed = old.apply(Command::Seal {
         step: step.clone(),
         to: 8,
@@ -107,7 +91,7 @@ fn unique_keys_move_with_queue_and_keep_original_positions() {
     let opening = Command::decode(&opening.encode()).expect("its own bytes");
     assert_eq!(new.apply(opening), Reply::Done);
     known(send(&mut new, "a"), OLD_GROUP, entry, 0);
-    assert_eq!(send(&mut new, "b"), stored(1));
+    assert_eq!(send(&mut new, "b"), appended(1, TIME));
     assert_eq!(old.apply(Command::Delivered(step)), Reply::Done);
     old.check_records();
     assert_eq!(old.state.unique_keys, UniqueKeys::default());

@@ -1,33 +1,22 @@
-use flotilla_controller::topic::TopicConfig;
 use proptest::prelude::*;
 
-use super::super::tests::Bench;
-use super::super::topics::OpenQueue;
 use super::*;
+use crate::testing::{self, Bench, appended, delete_topic, move_step, reserve};
 use crate::{Assignment, Command, FrameHead, MoveStep};
 
 const QUEUES: u32 = 2;
 
 fn assignment(version: u64, open: &[u32]) -> Assignment {
-    let open = open.iter().map(|queue| OpenQueue {
-        queue: *queue,
-        generation: 1,
-        start: 0,
-    });
     Assignment {
-        config: TopicConfig::new("T", QUEUES),
         uid: 9,
         version,
-        created_ms: 1,
-        open: open.collect(),
+        ..testing::assignment("T", QUEUES, open.iter().copied())
     }
 }
 
 /// A Raft group with all queues of one topic.
 fn bench() -> Bench {
-    let mut bench = Bench::default();
-    assert_eq!(bench.apply(Command::AssignTopic(assignment(1, &[0, 1]))), Reply::Done);
-    bench
+    Bench::assigned(assignment(1, &[0, 1]))
 }
 
 fn wait(bench: &mut Bench, queue: u32, what: WaitKind, due_ms: i64) -> WaitingId {
@@ -55,10 +44,8 @@ const GONE: Reply = Reply::Refused(Refusal::NotWaiting);
 
 fn step(generation: u32) -> MoveStep {
     MoveStep {
-        topic: "T".to_owned(),
         uid: 9,
-        queue: 0,
-        generation,
+        ..move_step("T", 0, generation)
     }
 }
 
@@ -86,14 +73,7 @@ fn waiting_message_enters_queue_only_on_delivery_and_only_once() {
     assert_eq!(bench.state.topics.queue("T", 0).unwrap().1.max_offset, 0);
     assert_eq!((due(&bench, 99), due(&bench, 100)), (vec![], vec![(100, 0)]));
     assert_eq!(deliver(&mut bench, 1, id), GONE, "to its own queue only");
-    let delivered = deliver(&mut bench, 0, id);
-    assert_eq!(
-        delivered,
-        Reply::Appended {
-            queue_offset: 0,
-            store_time: 7
-        }
-    );
+    assert_eq!(deliver(&mut bench, 0, id), appended(0, 7));
     assert!(bench.state.waiting.is_empty());
     assert_eq!(deliver(&mut bench, 0, id), GONE);
     assert_eq!(bench.state.topics.queue("T", 0).unwrap().1.max_offset, 1);
@@ -255,12 +235,7 @@ fn relayed_sequence_is_deduplicated_across_queue_move() {
     bench.check_records();
 
     let mut there = Bench::default();
-    let reserve = Command::Reserve {
-        topic: assignment(2, &[]),
-        queue: 0,
-        generation: 2,
-    };
-    assert_eq!(there.apply(reserve), Reply::Done);
+    assert_eq!(there.apply(reserve(assignment(2, &[]), &step(2))), Reply::Done);
     assert_eq!(there.apply(Command::Open(opening)), Reply::Done);
     assert_eq!(relay(&mut there, 5, 2), Reply::Done);
     assert!(matches!(
@@ -304,11 +279,7 @@ fn deleting_topic_removes_its_waiting_messages() {
     let mut bench = bench();
     wait(&mut bench, 0, WaitKind::Time, 100);
     wait(&mut bench, 1, WaitKind::Half, 100);
-    let deleted = bench.apply(Command::DeleteTopic {
-        topic: "T".to_owned(),
-        uid: 9,
-    });
-    assert_eq!(deleted, Reply::Done);
+    assert_eq!(bench.apply(delete_topic("T", 9)), Reply::Done);
     assert_eq!(bench.state.waiting, WaitingTable::default());
     bench.check_records();
 }

@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::testing::subscription;
 
 fn member(client: &str) -> Member {
     Member {
@@ -15,12 +16,6 @@ fn member(client: &str) -> Member {
 }
 
 fn group(clients: &[String], topics: &[String]) -> ConsumerGroup {
-    let subscription = |topic: &String| Subscription {
-        topic: topic.clone(),
-        expression_type: "TAG".to_owned(),
-        expression: "A || B".to_owned(),
-        version: 7,
-    };
     ConsumerGroup {
         shape: GroupShape {
             consume_type: 1,
@@ -30,7 +25,7 @@ fn group(clients: &[String], topics: &[String]) -> ConsumerGroup {
         members: clients.iter().map(|client| (client.clone(), member(client))).collect(),
         subscriptions: topics
             .iter()
-            .map(|topic| (topic.clone(), subscription(topic)))
+            .map(|topic| (topic.clone(), subscription(topic, "A || B", 7)))
             .collect(),
     }
 }

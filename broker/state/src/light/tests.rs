@@ -1,62 +1,27 @@
 //! Tests the index records and the consumer state of light queues.
 
-use bytes::BytesMut;
-use flotilla_api::message::{MessageParts, encode};
-
 use super::*;
-use crate::tests::{Bench, UID, assignment, delete_topic};
-use crate::{Command, OffsetUpdate, Pop, PopAck, PopBasis, PopChange};
+use crate::testing::{Bench, UID, assignment, commit, delete_topic, forget_group};
+use crate::{Command, Pop, PopAck, PopChange};
 
 const TOPIC: &str = "T";
 const VISIBLE_AT: i64 = 1_000;
 
 fn bench() -> Bench {
-    let (mut bench, mut lite) = (Bench::default(), assignment(TOPIC, 1, [0]));
+    let mut lite = assignment(TOPIC, 1, [0]);
     lite.config.set_lite();
-    assert_eq!(bench.assign(lite), Reply::Done);
-    bench
+    Bench::assigned(lite)
 }
 
 /// Sends a message, and returns the names and offsets under which it was indexed.
 fn send(bench: &mut Bench, topic: &str, names: &str) -> Vec<(String, i64)> {
-    let address = "127.0.0.1:1".parse().unwrap();
-    let parts = MessageParts {
-        topic,
-        queue: 0,
-        flag: 0,
-        sys_flag: 0,
-        born_timestamp: 1,
-        born_host: address,
-        store_timestamp: 0,
-        store_host: address,
-        reconsume_times: 0,
-        prepared_transaction_offset: 0,
-        body: b"body",
-        properties: &properties::encode([(properties::LITE_TOPIC, names)]),
-        queue_offset: 0,
-        position: 0,
-    };
-    let mut wire = BytesMut::new();
-    encode(&parts, &mut wire).unwrap();
-    bench.append_whole((topic, 0, 1), &wire);
+    bench.append_with_property((topic, 0, 1), properties::LITE_TOPIC, names);
     let indexed = bench.effects.names.iter();
     indexed.map(|one| (one.name.to_string(), one.queue_offset)).collect()
 }
 
 fn done(bench: &mut Bench, command: Command) {
-    assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(&command));
-    assert_eq!(bench.apply(command), Reply::Done);
-    bench.check_records();
-}
-
-fn commit(bench: &mut Bench, group: &str, offset: i64) {
-    let update = OffsetUpdate {
-        group: group.to_owned(),
-        topic: TOPIC.to_owned(),
-        queue: 0,
-        offset,
-    };
-    done(bench, Command::UpdateConsumerOffsets(vec![update]));
+    assert_eq!(bench.apply_logged(command), Reply::Done);
 }
 
 /// Returns a state in which `CG` has popped offsets 0 and 2 from name `a`. Offset 1 belongs to name `b`.
@@ -66,19 +31,11 @@ fn popped() -> Bench {
         send(&mut bench, TOPIC, name);
     }
     let pop = Pop {
-        group: scoped("CG", "a"),
-        topic: TOPIC.to_owned(),
-        queue: 0,
-        generation: 1,
-        basis: PopBasis::Nothing,
         after: 3,
-        again: Vec::new(),
         fresh: vec![0, 2],
-        gone: Vec::new(),
         pop_time: 5,
         visible_at: VISIBLE_AT,
-        attempt: None,
-        from_first: false,
+        ..bench.empty_pop(&scoped("CG", "a"), TOPIC, 0)
     };
     done(&mut bench, Command::Pop(pop));
     bench
@@ -154,7 +111,7 @@ fn a_suspended_delivery_does_not_count_as_an_attempt() {
 #[test]
 fn cleanup_removes_expired_batches_and_offsets_below_the_first_message() {
     let mut bench = popped();
-    commit(&mut bench, "CG/b", 2);
+    done(&mut bench, commit("CG/b", TOPIC, 0, 2));
     assert!(!bench.state.needs_light_cleanup(&cleanup(2, VISIBLE_AT)));
     done(&mut bench, Command::CleanUpLight(cleanup(0, VISIBLE_AT + 1)));
     assert!(bench.state.pops.get("CG/a", TOPIC, 0).is_none());
@@ -167,13 +124,9 @@ fn cleanup_removes_expired_batches_and_offsets_below_the_first_message() {
 #[test]
 fn deleting_a_consumer_group_or_the_topic_removes_their_state() {
     let mut bench = popped();
-    commit(&mut bench, "CG2/a", 1);
+    done(&mut bench, commit("CG2/a", TOPIC, 0, 1));
     assert_eq!(bench.state.light_consumers(TOPIC, 0, "a", 10).len(), 2);
-    let forget = Command::ForgetSubscriptionGroup {
-        group: "CG".to_owned(),
-        clean_offsets: true,
-    };
-    done(&mut bench, forget);
+    done(&mut bench, forget_group("CG", true));
     assert!(bench.state.pops.get("CG/a", TOPIC, 0).is_none());
     assert_eq!(bench.state.light_consumers(TOPIC, 0, "a", 10), [("CG2".to_owned(), 1)]);
     bench.apply(delete_topic(TOPIC, UID));

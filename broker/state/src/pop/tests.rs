@@ -6,16 +6,15 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::tests::{Bench, UID, assignment, delete_topic};
-use crate::{Command, MoveStep, OffsetUpdate, Reply};
+use crate::testing::{Bench, UID, assignment, commit, delete_topic, forget_group, move_step, offset_update, reserve};
+use crate::{Command, Reply};
 
 const GROUP: &str = "CG";
 const TOPIC: &str = "T";
 const QUEUE: u32 = 1;
 
 fn bench(messages: usize) -> Bench {
-    let mut bench = Bench::default();
-    bench.assign(assignment(TOPIC, 2, [QUEUE]));
+    let mut bench = Bench::assigned(assignment(TOPIC, 2, [QUEUE]));
     send(&mut bench, messages);
     bench
 }
@@ -37,34 +36,22 @@ fn stored(bench: &Bench) -> Option<i64> {
 /// As the leader would choose it, at this time: what is over first, then new ones.
 fn choose(bench: &Bench, max: usize, now: i64, invisible: i64) -> Pop {
     let (_, queue) = bench.state.topics.queue(TOPIC, QUEUE).expect("open");
-    let known = known(bench);
-    let basis = match (known, stored(bench)) {
-        (Some(known), _) => PopBasis::Cursor(known.cursor()),
-        (None, Some(offset)) => PopBasis::Stored(offset),
-        (None, None) => PopBasis::Nothing,
-    };
-    let mut again: Vec<i64> = known
+    let empty = bench.empty_pop(GROUP, TOPIC, QUEUE);
+    let mut again: Vec<i64> = known(bench)
         .into_iter()
         .flat_map(|known| known.visible(now))
         .take(max)
         .collect();
     again.sort_unstable();
-    let cursor = known.map_or(stored(bench).unwrap_or(0), PopQueue::cursor);
+    let cursor = empty.after;
     let after = queue.max_offset.min(cursor + (max - again.len()) as i64);
     Pop {
-        group: GROUP.to_owned(),
-        topic: TOPIC.to_owned(),
-        queue: QUEUE,
-        generation: queue.generation,
-        basis,
         after,
         again,
         fresh: (cursor..after).collect(),
-        gone: Vec::new(),
         pop_time: now,
         visible_at: now + invisible,
-        attempt: None,
-        from_first: false,
+        ..empty
     }
 }
 
@@ -122,18 +109,8 @@ fn change(bench: &mut Bench, offset: i64, pop_time: i64, now: i64, invisible: i6
 /// Moves the queue to an empty Raft group.
 fn move_on(old: &mut Bench, generation: u32) -> Bench {
     let mut new = Bench::default();
-    let step = MoveStep {
-        topic: TOPIC.to_owned(),
-        uid: UID,
-        queue: QUEUE,
-        generation,
-    };
-    let reserve = Command::Reserve {
-        topic: assignment(TOPIC, 2, []),
-        queue: QUEUE,
-        generation,
-    };
-    assert_eq!(new.apply(reserve), Reply::Done);
+    let step = move_step(TOPIC, QUEUE, generation);
+    assert_eq!(new.apply(reserve(assignment(TOPIC, 2, []), &step)), Reply::Done);
     let seal = Command::Seal {
         step: step.clone(),
         to: 2,
@@ -142,9 +119,7 @@ fn move_on(old: &mut Bench, generation: u32) -> Bench {
     assert!(matches!(old.apply(seal), Reply::Sealed { .. }));
     old.check_records();
     let open = Command::Open(old.state.opening(&step).expect("sealed"));
-    assert_eq!(Command::decode(&open.encode()).as_ref(), Ok(&open));
-    assert_eq!(new.apply(open), Reply::Done);
-    new.check_records();
+    assert_eq!(new.apply_logged(open), Reply::Done);
     new
 }
 
@@ -306,14 +281,7 @@ fn ordered_pop_resumes_from_first_unacknowledged_message() {
 fn changing_consumer_offset_clears_in_flight_messages() {
     let mut bench = bench(5);
     pop(&mut bench, 4, 100, 50);
-    let set = |offset| {
-        Command::UpdateConsumerOffsets(vec![OffsetUpdate {
-            group: GROUP.to_owned(),
-            topic: TOPIC.to_owned(),
-            queue: QUEUE,
-            offset,
-        }])
-    };
+    let set = |offset| commit(GROUP, TOPIC, QUEUE, offset);
     bench.apply(set(0));
     assert!(known(&bench).is_some(), "what is so already");
     bench.apply(set(1));
@@ -327,12 +295,7 @@ fn changing_consumer_offset_clears_in_flight_messages() {
 fn offset_reset_redelivers_all_messages_from_target() {
     let mut bench = bench(5);
     let reset = |offset| Command::ResetConsumerOffsets {
-        resets: vec![OffsetUpdate {
-            group: GROUP.to_owned(),
-            topic: TOPIC.to_owned(),
-            queue: QUEUE,
-            offset,
-        }],
+        resets: vec![offset_update(GROUP, TOPIC, QUEUE, offset)],
         now_ms: 1,
     };
     pop(&mut bench, 4, 100, 50);
@@ -454,13 +417,7 @@ fn in_flight_messages_are_limited_per_queue() {
 
 #[test]
 fn deleting_topic_or_group_clears_in_flight_messages() {
-    for goes in [
-        delete_topic(TOPIC, UID),
-        Command::ForgetSubscriptionGroup {
-            group: GROUP.to_owned(),
-            clean_offsets: false,
-        },
-    ] {
+    for goes in [delete_topic(TOPIC, UID), forget_group(GROUP, false)] {
         let mut bench = bench(3);
         pop(&mut bench, 2, 100, 50);
         bench.apply(goes);

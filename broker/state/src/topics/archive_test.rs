@@ -1,14 +1,13 @@
 //! Tests which messages are archived and how far the log may be purged.
 
 use super::*;
-use crate::tests::{Bench, UID, delete_topic};
+use crate::testing::{Bench, UID, delete_topic};
 use crate::waiting::WaitKind;
 use crate::{Command, FrameHead};
 
 /// Two queues of a topic that keeps, and one of a topic that does not; three entries with messages.
 fn bench() -> Bench {
-    let mut bench = Bench::default();
-    bench.assign_topic("kept", 2);
+    let mut bench = Bench::with_topic("kept", 2);
     bench.assign_topic("busy", 1);
     bench.append(&[("kept", 0, 10), ("busy", 0, 10), ("kept", 0, 10)]);
     bench.append(&[("busy", 0, 20), ("kept", 1, 20)]);
@@ -105,8 +104,7 @@ fn log_is_freed_up_to_first_unarchived_message() {
 
 #[test]
 fn waiting_message_prevents_freeing_its_log_entry() {
-    let mut bench = Bench::default();
-    bench.assign_topic("kept", 1);
+    let mut bench = Bench::with_topic("kept", 1);
     bench.message(
         ("kept", 0, 5),
         FrameHead::Wait {

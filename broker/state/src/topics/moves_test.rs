@@ -4,28 +4,19 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::Command;
 use crate::records::QueueId;
-use crate::tests::{Bench, UID, assignment};
-use crate::{Command, OffsetUpdate};
+use crate::testing::{self, Bench, UID, appended, assignment, commit, delete_topic, move_step};
 
 const TOPIC: &str = "T";
 const QUEUE: u32 = 1;
 
 fn step(generation: u32) -> MoveStep {
-    MoveStep {
-        topic: TOPIC.to_owned(),
-        uid: UID,
-        queue: QUEUE,
-        generation,
-    }
+    move_step(TOPIC, QUEUE, generation)
 }
 
 fn reserve(generation: u32) -> Command {
-    Command::Reserve {
-        topic: assignment(TOPIC, 2, []),
-        queue: QUEUE,
-        generation,
-    }
+    testing::reserve(assignment(TOPIC, 2, []), &step(generation))
 }
 
 fn seal(generation: u32, to: u16) -> Command {
@@ -48,9 +39,7 @@ fn send(bench: &mut Bench, time: i64) -> Reply {
 }
 
 fn owning() -> Bench {
-    let mut bench = Bench::default();
-    assert_eq!(bench.assign(assignment(TOPIC, 2, [QUEUE])), Reply::Done);
-    bench
+    Bench::assigned(assignment(TOPIC, 2, [QUEUE]))
 }
 
 fn moved(generation: u32, raft_group: u16, start: i64) -> Reply {
@@ -85,26 +74,11 @@ fn move_queue(from: &mut Bench, to: &mut Bench, generation: u32) -> i64 {
 #[test]
 fn moved_queue_continues_at_next_offset() {
     let (mut old, mut new) = (owning(), Bench::default());
-    assert_eq!(
-        send(&mut old, 10),
-        Reply::Appended {
-            queue_offset: 0,
-            store_time: 10
-        }
-    );
-    assert_eq!(
-        send(&mut old, 90),
-        Reply::Appended {
-            queue_offset: 1,
-            store_time: 90
-        }
-    );
+    assert_eq!(send(&mut old, 10), appended(0, 10));
+    assert_eq!(send(&mut old, 90), appended(1, 90));
     assert_eq!(move_queue(&mut old, &mut new, 5), 2);
     assert_eq!(send(&mut old, 95), moved(5, 2, 2));
-    let next = Reply::Appended {
-        queue_offset: 2,
-        store_time: 90,
-    };
+    let next = appended(2, 90);
     assert_eq!(
         send(&mut new, 20),
         next,
@@ -127,25 +101,14 @@ fn clock_set_back_corrects_store_times_on_source_and_target() {
         assert!(!bench.state.runs_ahead(10_000));
         assert_eq!(bench.state.set_back().len(), 1);
     }
-    let next = Reply::Appended {
-        queue_offset: 1,
-        store_time: 10_001,
-    };
-    assert_eq!(send(&mut new, 10_001), next);
+    assert_eq!(send(&mut new, 10_001), appended(1, 10_001));
 }
 
 #[test]
 fn offsets_and_locks_move_with_the_queue() {
     let (mut old, mut new) = (owning(), Bench::default());
     send(&mut old, 10);
-    let update = |offset| {
-        Command::UpdateConsumerOffsets(vec![OffsetUpdate {
-            group: "G".to_owned(),
-            topic: TOPIC.to_owned(),
-            queue: QUEUE,
-            offset,
-        }])
-    };
+    let update = |offset| commit("G", TOPIC, QUEUE, offset);
     let lock = |client: &str, now_ms| Command::LockQueues {
         group: "G".to_owned(),
         client_id: client.to_owned(),
@@ -186,13 +149,7 @@ fn move_can_be_aborted_only_before_seal() {
         copied: None,
     });
     assert_eq!(apply(&mut new, late), Reply::Refused(Refusal::NotReserved));
-    assert_eq!(
-        send(&mut old, 11),
-        Reply::Appended {
-            queue_offset: 1,
-            store_time: 11
-        }
-    );
+    assert_eq!(send(&mut old, 11), appended(1, 11));
 
     // The next one, under another generation, goes through, and cannot be given up behind its seal.
     assert_eq!(apply(&mut new, reserve(3)), Reply::Done);
@@ -304,11 +261,7 @@ fn deleting_topic_removes_its_sealed_segments() {
     send(&mut old, 10);
     move_queue(&mut old, &mut new, 2);
     for bench in [&mut old, &mut new] {
-        let delete = Command::DeleteTopic {
-            topic: TOPIC.to_owned(),
-            uid: UID,
-        };
-        assert_eq!(bench.apply(delete), Reply::Done);
+        assert_eq!(bench.apply(delete_topic(TOPIC, UID)), Reply::Done);
         bench.check_records();
         let nothing = Topics {
             recent: bench.state.topics.recent.clone(),
