@@ -21,7 +21,7 @@ pub const COUNTERS: u8 = 0x03;
 pub const TOPIC: u8 = 0x04;
 /// One record per open queue. It may not reflect the most recent messages: see [`QUEUE_ENDS`].
 pub const QUEUE: u8 = 0x05;
-/// One record per sealed segment: see `topics/moves.rs`.
+/// One record per sealed segment: see `topics/moves/encoding.rs`.
 pub const SEALED: u8 = 0x06;
 /// One consumer offset per (group, topic, queue).
 pub const CONSUMER_OFFSET: u8 = 0x07;
@@ -38,7 +38,7 @@ pub const SUBSCRIPTION: u8 = 0x0b;
 pub const INGRESSES: u8 = 0x0d;
 /// One record per entry with forwarded messages: see `forwarded.rs`.
 pub const FORWARDED: u8 = 0x0e;
-/// One record per queue with a past or pending move: see `topics/moves.rs`.
+/// One record per queue with a past or pending move: see `topics/moves/encoding.rs`.
 pub const INTENT: u8 = 0x0f;
 /// One record per waiting message: see `waiting.rs`.
 pub const WAITING: u8 = 0x10;
