@@ -2,6 +2,17 @@
 
 use super::write_buffer::{BUFFER_BYTES_MAX, BUFFER_RECORDS_MAX, HELD_RECORDS_MAX};
 use super::*;
+use crate::testing::{files_named, flip_bit, records_in, tables};
+
+fn open(path: &Path) -> Kv {
+    Kv::open(path, &KvSettings::default()).unwrap()
+}
+
+#[track_caller]
+fn assert_damaged(path: &Path) {
+    let opened = Kv::open(path, &KvSettings::default());
+    assert!(matches!(opened, Err(OpenError::Damaged(_))));
+}
 
 /// What RocksDB says that it does with tables and files, where others than these may be unreadable for the RocksDB of the
 /// first release. A new version of RocksDB that has other defaults fails here.
@@ -26,24 +37,17 @@ fn file_format_matches_first_release() {
         "wal_compression=kNoCompression",
     ];
     let directory = tempfile::tempdir().unwrap();
-    let kv = Kv::open(directory.path(), &KvSettings::default()).unwrap();
+    let kv = open(directory.path());
     let mut batch = WriteBatch::default();
     batch.put(b"key", b"value");
     kv.write(batch).and_then(|()| kv.flush()).unwrap();
     drop(kv);
-    let mut files = std::fs::read_dir(directory.path())
-        .unwrap()
-        .map(|file| file.unwrap().path())
-        .collect::<Vec<_>>();
-    files.sort();
-    let is_options = |path: &&PathBuf| path.to_string_lossy().contains("OPTIONS-");
-    let said = std::fs::read_to_string(files.iter().rfind(is_options).unwrap()).unwrap();
+    let said = std::fs::read_to_string(files_named(directory.path(), "OPTIONS-").last().unwrap()).unwrap();
     let said: Vec<&str> = said.lines().map(str::trim).collect();
     for option in OPTIONS {
         assert!(said.contains(&option), "{option}");
     }
-    let table = files.iter().find(|path| path.extension().is_some_and(|e| e == "sst"));
-    let table = std::fs::read(table.unwrap()).unwrap();
+    let table = std::fs::read(&tables(directory.path())[0]).unwrap();
     // Before the magic number at the end.
     assert_eq!(
         table[table.len() - 12..table.len() - 8],
@@ -55,7 +59,7 @@ fn file_format_matches_first_release() {
 fn store_with_newer_format_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("kv");
-    drop(Kv::open(&path, &KvSettings::default()).unwrap());
+    drop(open(&path));
     for text in ["2\n", "another"] {
         std::fs::write(path.join(FORMAT_FILE), text).unwrap();
         match Kv::open(&path, &KvSettings::default()) {
@@ -65,14 +69,14 @@ fn store_with_newer_format_is_rejected() {
         }
     }
     std::fs::remove_file(path.join(FORMAT_FILE)).unwrap();
-    Kv::open(&path, &KvSettings::default()).unwrap();
+    open(&path);
 }
 
 #[test]
 fn store_without_current_file_is_reported_as_damaged() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("kv");
-    let kv = Kv::open(&path, &KvSettings::default()).unwrap();
+    let kv = open(&path);
     let mut batch = WriteBatch::default();
     batch.put(b"key", b"value");
     kv.write(batch).unwrap();
@@ -80,22 +84,15 @@ fn store_without_current_file_is_reported_as_damaged() {
     drop(kv);
 
     std::fs::remove_file(path.join("CURRENT")).unwrap();
-    assert!(matches!(
-        Kv::open(&path, &KvSettings::default()),
-        Err(OpenError::Damaged(_))
-    ));
-    assert!(
-        std::fs::read_dir(&path)
-            .unwrap()
-            .any(|f| f.unwrap().path().extension().is_some_and(|e| e == "sst"))
-    );
+    assert_damaged(&path);
+    assert!(!tables(&path).is_empty());
 }
 
 #[test]
 fn scrub_detects_damage_and_abandoned_store_does_not_reopen() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("kv");
-    let kv = Kv::open(&path, &KvSettings::default()).unwrap();
+    let kv = open(&path);
     let mut batch = WriteBatch::default();
     for number in 0..10_000_u32 {
         batch.put(number.to_be_bytes(), [7; 40]);
@@ -103,13 +100,9 @@ fn scrub_detects_damage_and_abandoned_store_does_not_reopen() {
     kv.write(batch).unwrap();
     kv.flush().unwrap();
     drop(kv);
-    let mut files = std::fs::read_dir(&path).unwrap().map(|file| file.unwrap().path());
-    let table = files.find(|path| path.extension().is_some_and(|e| e == "sst")).unwrap();
-    let mut bytes = std::fs::read(&table).unwrap();
-    bytes[100_000] ^= 1;
-    std::fs::write(&table, bytes).unwrap();
+    flip_bit(&tables(&path)[0], 100_000);
 
-    let kv = Kv::open(&path, &KvSettings::default()).unwrap();
+    let kv = open(&path);
     let mut next = Some(Vec::new());
     let failed = loop {
         match kv.scrub(&next.unwrap(), 50_000).map(|step| step.next) {
@@ -121,29 +114,21 @@ fn scrub_detects_damage_and_abandoned_store_does_not_reopen() {
     assert_eq!(failed.kind(), io::ErrorKind::InvalidData);
     assert!(kv.is_damaged());
     drop(kv);
-    let kv = Kv::open(&path, &KvSettings::default()).unwrap();
+    let kv = open(&path);
     kv.abandon().unwrap();
     drop(kv);
-    assert!(matches!(
-        Kv::open(&path, &KvSettings::default()),
-        Err(OpenError::Damaged(_))
-    ));
+    assert_damaged(&path);
 }
 
 #[test]
 fn the_scrub_finds_damage_behind_the_block_cache() {
     let directory = tempfile::tempdir().unwrap();
-    let kv = Kv::open(directory.path(), &KvSettings::default()).unwrap();
+    let kv = open(directory.path());
     kv.write_buffered(|batch, _| batch.put(b"key", [7; 100])).unwrap();
     kv.flush().unwrap();
     assert!(kv.get(b"key").unwrap().is_some());
     assert_eq!(kv.scrub(&[], 1_000).unwrap().bytes, 103);
-    let table = directory
-        .path()
-        .join(kv.db.live_files().unwrap()[0].name.trim_start_matches('/'));
-    let mut bytes = std::fs::read(&table).unwrap();
-    bytes[50] ^= 1;
-    std::fs::write(&table, bytes).unwrap();
+    flip_bit(&tables(directory.path())[0], 50);
     assert_eq!(kv.scrub(&[], 1_000).unwrap_err().kind(), io::ErrorKind::InvalidData);
     assert!(kv.is_damaged());
 }
@@ -152,7 +137,7 @@ fn the_scrub_finds_damage_behind_the_block_cache() {
 fn failed_compaction_of_damaged_table_rejects_writes_until_reopen() {
     const TABLES_MAX: u32 = 100;
     let directory = tempfile::tempdir().unwrap();
-    let kv = Kv::open(directory.path(), &KvSettings::default()).unwrap();
+    let kv = open(directory.path());
     let table = |kv: &Kv, number: u32| {
         let mut batch = WriteBatch::default();
         for key in 0..1_000_u32 {
@@ -161,20 +146,14 @@ fn failed_compaction_of_damaged_table_rejects_writes_until_reopen() {
         kv.write(batch).and_then(|()| kv.flush())
     };
     table(&kv, 0).unwrap();
-    let mut files = std::fs::read_dir(directory.path())
-        .unwrap()
-        .map(|file| file.unwrap().path());
-    let first = files.find(|path| path.extension().is_some_and(|e| e == "sst")).unwrap();
-    let mut bytes = std::fs::read(&first).unwrap();
-    bytes[20_000] ^= 1;
-    std::fs::write(&first, bytes).unwrap();
+    flip_bit(&tables(directory.path())[0], 20_000);
 
     let failed = (1..TABLES_MAX).find_map(|number| table(&kv, number).err());
     assert_eq!(failed.expect("no merge fails").kind(), io::ErrorKind::InvalidData);
     assert!(kv.is_damaged() && kv.check_writable().is_err());
 
     drop(kv);
-    let kv = Kv::open(directory.path(), &KvSettings::default()).unwrap();
+    let kv = open(directory.path());
     assert!(kv.is_damaged() && kv.compact(&[], &[0xff]).is_err());
     // More than the 36 uncompacted tables at which RocksDB would stop writes.
     (0..40).try_for_each(|number| table(&kv, number)).unwrap();
@@ -184,19 +163,16 @@ fn failed_compaction_of_damaged_table_rejects_writes_until_reopen() {
 fn store_without_manifest_is_reported_as_damaged() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("kv");
-    drop(Kv::open(&path, &KvSettings::default()).unwrap());
-    let mut files = std::fs::read_dir(&path).unwrap().map(|file| file.unwrap().path());
-    let is_manifest = |path: &PathBuf| path.to_string_lossy().contains("MANIFEST-");
-    std::fs::remove_file(files.find(is_manifest).unwrap()).unwrap();
-    let opened = Kv::open(&path, &KvSettings::default());
-    assert!(matches!(opened, Err(OpenError::Damaged(_))));
+    drop(open(&path));
+    std::fs::remove_file(&files_named(&path, "MANIFEST-")[0]).unwrap();
+    assert_damaged(&path);
 }
 
 /// As on a volume without hard links.
 #[test]
 fn snapshot_copy_opens_as_store_with_all_records() {
     let directory = tempfile::tempdir().unwrap();
-    let kv = Kv::open(&directory.path().join("kv"), &KvSettings::default()).unwrap();
+    let kv = open(&directory.path().join("kv"));
     let records = |from: u32, to: u32| (from..to).map(|number| (number.to_be_bytes().to_vec(), vec![7; 100]));
     let fill = |table: &mut TableWriter<'_>| records(0, 20_000).try_for_each(|(key, value)| table.put(&key, &value));
     kv.ingest_table(fill).unwrap();
@@ -213,21 +189,14 @@ fn snapshot_copy_opens_as_store_with_all_records() {
     snapshot.copy(&into, || false).unwrap();
     drop(snapshot);
     drop(kv);
-    let copy = Kv::open(&into, &KvSettings::default()).unwrap();
-    let mut cursor = copy.cursor(Vec::new(), vec![0xff; 4]);
-    let mut here = cursor.seek_to_first().unwrap();
-    let mut found = Vec::new();
-    while here {
-        found.extend(cursor.item().map(|(key, value)| (key.to_vec(), value.to_vec())));
-        here = cursor.step().unwrap();
-    }
+    let found = records_in(&open(&into), &[], &[0xff; 4]);
     assert!(found.into_iter().eq(records(0, 30_000)));
 }
 
 #[test]
 fn a_cursor_stays_in_its_range() {
     let directory = tempfile::tempdir().unwrap();
-    let kv = Kv::open(directory.path(), &KvSettings::default()).unwrap();
+    let kv = open(directory.path());
     let mut batch = WriteBatch::default();
     for key in [b"a", b"b", b"c", b"d"] {
         batch.put(key, b"");
@@ -243,8 +212,7 @@ fn a_cursor_stays_in_its_range() {
 #[test]
 fn buffered_writes_are_visible_to_subsequent_operations() {
     let directory = tempfile::tempdir().unwrap();
-    let open = |name: &str| Kv::open(&directory.path().join(name), &KvSettings::default()).unwrap();
-    let kv = open("kv");
+    let kv = open(&directory.path().join("kv"));
     let gather = |key: &[u8]| {
         kv.write_buffered(|batch, _| batch.put(key, b"")).unwrap();
         assert_eq!(kv.db.get(key).unwrap(), None, "RocksDB does not have it yet");
@@ -267,16 +235,16 @@ fn buffered_writes_are_visible_to_subsequent_operations() {
     assert!(kv.db.get(b"e").unwrap().is_some());
     gather(b"f");
     assert!(kv.link(&directory.path().join("linked")).unwrap());
-    assert!(open("linked").get(b"f").unwrap().is_some());
+    assert!(open(&directory.path().join("linked")).get(b"f").unwrap().is_some());
     gather(b"g");
     drop(kv);
-    assert!(open("kv").get(b"g").unwrap().is_some());
+    assert!(open(&directory.path().join("kv")).get(b"g").unwrap().is_some());
 }
 
 #[test]
 fn write_buffer_is_bounded_by_records_and_bytes() {
     let directory = tempfile::tempdir().unwrap();
-    let kv = Kv::open(directory.path(), &KvSettings::default()).unwrap();
+    let kv = open(directory.path());
     for number in 0..BUFFER_RECORDS_MAX {
         assert_eq!(kv.buffer.lock().batch.len(), number);
         kv.write_buffered(|batch, _| batch.put(number.to_be_bytes(), b""))
@@ -291,7 +259,7 @@ fn write_buffer_is_bounded_by_records_and_bytes() {
 #[test]
 fn held_records_are_bounded_and_visible_to_reads() {
     let directory = tempfile::tempdir().unwrap();
-    let kv = Kv::open(directory.path(), &KvSettings::default()).unwrap();
+    let kv = open(directory.path());
     let hold = |key: &[u8]| kv.write_buffered(|_, held| held.insert(key.to_vec(), vec![7])).unwrap();
     hold(b"a");
     assert_eq!(kv.db.get(b"a").unwrap(), None);
@@ -306,7 +274,7 @@ fn held_records_are_bounded_and_visible_to_reads() {
 #[test]
 fn memory_only_read_does_not_block_on_writes() {
     let directory = tempfile::tempdir().unwrap();
-    let kv = Kv::open(directory.path(), &KvSettings::default()).unwrap();
+    let kv = open(directory.path());
     let read = |scope| {
         let mut cursor = kv.cursor_with_scope(b"a".to_vec(), b"b".to_vec(), scope);
         cursor.seek_to_first().map_err(|error| error.kind())
@@ -323,8 +291,7 @@ fn memory_only_read_does_not_block_on_writes() {
 #[test]
 fn partial_entry_is_never_written() {
     let directory = tempfile::tempdir().unwrap();
-    let open = || Kv::open(directory.path(), &KvSettings::default()).unwrap();
-    let kv = open();
+    let kv = open(directory.path());
     let half = |batch: &mut WriteBatch, _: &mut HeldRecords| {
         batch.put(b"a", b"");
         panic!("in the middle of an entry");
@@ -332,7 +299,7 @@ fn partial_entry_is_never_written() {
     assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| kv.write_buffered(half))).is_err());
     assert!(kv.write_buffered(|batch, _| batch.put(b"b", b"")).is_err() && kv.flush().is_err());
     drop(kv);
-    assert_eq!(open().get(b"a").unwrap(), None);
+    assert_eq!(open(directory.path()).get(b"a").unwrap(), None);
 }
 
 /// A seed would not replay if its outcome depended on RocksDB's threads.
@@ -341,7 +308,7 @@ fn a_simulation_never_sees_a_flush_or_a_compaction_in_progress() {
     let simulation = std::thread::spawn(|| {
         blocking::stay_on_this_thread(std::time::Duration::default);
         let directory = tempfile::tempdir().unwrap();
-        let kv = Kv::open(directory.path(), &KvSettings::default()).unwrap();
+        let kv = open(directory.path());
         for round in 0..20_u8 {
             let mut batch = WriteBatch::default();
             batch.put(b"key", [round]);

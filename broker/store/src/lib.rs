@@ -19,6 +19,8 @@ pub mod kv;
 pub mod machine;
 pub mod queue_index;
 pub mod read_scope;
+#[cfg(test)]
+mod testing;
 
 /// The durability that an acknowledgement promises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

@@ -5,6 +5,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::kv::KvSettings;
+use crate::testing::tables;
 
 const QUEUE: QueueId = QueueId::new(1, 2);
 
@@ -252,11 +253,8 @@ fn leftover_hard_link_does_not_corrupt_live_table() {
     store.apply(1, &[(7, 0, 1)]);
     store.make_run();
     // As a power cut leaves it after the store took the table over.
-    let directory = store.directory.path().to_owned();
-    let is_table = |path: &std::path::Path| path.extension().is_some_and(|kind| kind == "sst");
-    let tables = || std::fs::read_dir(&directory).unwrap().map(|file| file.unwrap().path());
-    let table = tables().find(|path| is_table(path)).expect("the run");
-    std::fs::hard_link(&table, directory.join("unfinished-table.tmp")).unwrap();
+    let directory = store.directory.path();
+    std::fs::hard_link(&tables(directory)[0], directory.join("unfinished-table.tmp")).unwrap();
     store.apply(2, &[(7, 0, 2)]);
     store.make_run();
     for _ in 0..2 {

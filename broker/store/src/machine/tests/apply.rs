@@ -4,8 +4,7 @@ use super::*;
 
 #[test]
 fn every_frame_gets_one_reply_and_malformed_frames_are_rejected() {
-    let root = tempfile::tempdir().unwrap();
-    let mut node = Node::open(root.path().join("n"));
+    let mut node = Node::temporary();
     let rubbish = [
         Bytes::new(),
         Bytes::from_static(&[1]),
@@ -31,8 +30,7 @@ fn every_frame_gets_one_reply_and_malformed_frames_are_rejected() {
 
 #[test]
 fn readers_see_an_entry_and_waiters_are_notified() {
-    let root = tempfile::tempdir().unwrap();
-    let mut node = Node::open(root.path().join("n"));
+    let mut node = Node::temporary();
     node.apply(&[assign_topic("A", 2), assign_slots()]);
     assert_eq!(node.told.take(), [""; 0]);
     node.apply(&[
@@ -62,9 +60,7 @@ fn readers_see_an_entry_and_waiters_are_notified() {
 
 #[test]
 fn reader_reports_local_topics_and_queues() {
-    let root = tempfile::tempdir().unwrap();
-    let directory = root.path().join("n");
-    let mut node = Node::open(directory.clone());
+    let mut node = Node::temporary();
     let second = OpenQueue {
         queue: 2,
         generation: 2,
@@ -103,8 +99,7 @@ fn reader_reports_local_topics_and_queues() {
         assert_eq!(reader.queues_of("X"), [0; 0]);
         assert_eq!(reader.generation("X", 0), None);
         node.machine.flush().unwrap();
-        drop(node);
-        node = Node::open(directory.clone());
+        node = node.reopen();
     }
     node.apply(&[delete_topic("A", 8)]);
     assert_eq!(node.reader.topic_names(), ["B"]);
@@ -113,8 +108,7 @@ fn reader_reports_local_topics_and_queues() {
 
 #[test]
 fn append_to_queue_of_another_group_is_rejected_without_notification() {
-    let root = tempfile::tempdir().unwrap();
-    let mut node = Node::open(root.path().join("n"));
+    let mut node = Node::temporary();
     node.apply(&[assign(assignment("A", 3, &[(0, 0), (2, 0)]))]);
     let replies = node.apply(&[
         message("A", 2, 10, "k"),
@@ -135,9 +129,7 @@ fn append_to_queue_of_another_group_is_rejected_without_notification() {
 
 #[test]
 fn a_queue_may_start_at_any_offset() {
-    let root = tempfile::tempdir().unwrap();
-    let directory = root.path().join("n");
-    let mut node = Node::open(directory.clone());
+    let mut node = Node::temporary();
     node.apply(&[assign(assignment("A", 2, &[(1, 1_000)]))]);
     assert_eq!(located(&node.reader, "A", 1, 0, 9), []);
     assert_eq!(node.reader.offset_by_time("A", 1, 1, 5, false).unwrap(), 1_000);
@@ -170,8 +162,7 @@ fn a_queue_may_start_at_any_offset() {
         let found = reader.find_by_key("A", "k", 0, i64::MAX, 9).unwrap();
         let found: Vec<_> = found.iter().map(|found| found.located.queue_offset).collect();
         assert_eq!(found, [1_003, 1_002, 1_001, 1_000]);
-        drop(node);
-        node = Node::open(directory.clone());
+        node = node.reopen();
     }
     node.apply(&[trim(2)]);
     assert_eq!(
@@ -185,9 +176,7 @@ fn a_queue_may_start_at_any_offset() {
 
 #[test]
 fn adding_a_queue_keeps_messages_of_existing_queues() {
-    let root = tempfile::tempdir().unwrap();
-    let directory = root.path().join("n");
-    let mut node = Node::open(directory.clone());
+    let mut node = Node::temporary();
     node.apply(&[assign(assignment("A", 2, &[(1, 0)]))]);
     node.apply(&[message("A", 1, 10, "k")]);
     let more = Assignment {
@@ -211,16 +200,13 @@ fn adding_a_queue_keeps_messages_of_existing_queues() {
             [(0, 2, 0, 10), (1, 3, 0, 11), (2, 3, 3, 11)]
         );
         assert_eq!(located(&node.reader, "A", 3, 0, 9), [(50, 3, 4, 12)]);
-        drop(node);
-        node = Node::open(directory.clone());
+        node = node.reopen();
     }
 }
 
 #[test]
 fn topic_recreated_within_one_entry_keeps_only_later_messages() {
-    let root = tempfile::tempdir().unwrap();
-    let directory = root.path().join("n");
-    let mut node = Node::open(directory.clone());
+    let mut node = Node::temporary();
     node.apply(&[assign_topic("A", 2)]);
     node.apply(&[message("A", 0, 10, "k")]);
     let again = Assignment {
@@ -254,15 +240,13 @@ fn topic_recreated_within_one_entry_keeps_only_later_messages() {
         assert_eq!(located(&node.reader, "A", 0, 0, 9), [(0, 3, 6, 5)]);
         let found = node.reader.find_by_key("A", "k", 0, i64::MAX, 9).unwrap();
         assert_eq!(found.iter().map(|found| found.located.slot).collect::<Vec<_>>(), [6]);
-        drop(node);
-        node = Node::open(directory.clone());
+        node = node.reopen();
     }
 }
 
 #[test]
 fn trim_removes_index_entries_and_notifies() {
-    let root = tempfile::tempdir().unwrap();
-    let mut node = Node::open(root.path().join("n"));
+    let mut node = Node::temporary();
     node.apply_all(&sample_log()[..16]);
     node.told.take();
     assert_eq!(node.apply(&sample_log()[16]), [Reply::Done, appended(14, 300)]);
@@ -283,9 +267,7 @@ fn trim_removes_index_entries_and_notifies() {
 
 #[test]
 fn a_message_before_a_trim_in_one_entry_survives_a_restart() {
-    let root = tempfile::tempdir().unwrap();
-    let directory = root.path().join("n");
-    let mut node = Node::open(directory.clone());
+    let mut node = Node::temporary();
     node.apply(&[assign_topic("A", 1)]);
     node.apply(&[message("A", 0, 10, "k")]);
     node.apply(&[message("A", 0, 20, "k"), trim(2), message("A", 0, 20, "k")]);
@@ -298,8 +280,7 @@ fn a_message_before_a_trim_in_one_entry_survives_a_restart() {
     let before = seen(&node);
     assert_eq!((before.0.min_offset, before.0.max_offset), (1, 3));
     assert_eq!(before.1, [(1, 3, 0, 20), (2, 3, 2, 20)]);
-    drop(node);
-    assert_eq!(seen(&Node::open(directory)), before);
+    assert_eq!(seen(&node.reopen()), before);
 }
 
 #[test]
@@ -327,8 +308,7 @@ fn equal_logs_give_equal_digests_and_others_do_not() {
 
 #[test]
 fn invariant_violation_is_reported_and_writes_nothing() {
-    let root = tempfile::tempdir().unwrap();
-    let mut node = Node::open(root.path().join("n"));
+    let mut node = Node::temporary();
     node.apply_all(&sample_log());
     let (applied, offset) = (
         node.machine.applied().unwrap(),
@@ -347,10 +327,7 @@ fn invariant_violation_is_reported_and_writes_nothing() {
     );
     assert!(refusal.contains(&expected), "{refusal}");
     assert_eq!(node.told.take(), [refusal], "nobody is told of the message");
-    let directory = node.directory.clone();
-    drop(node);
-
-    let mut node = Node::open(directory);
+    let mut node = node.reopen();
     assert_eq!(node.machine.applied(), Some(applied));
     assert_eq!(node.reader.consumer_offset("CG", "A", 0), offset);
     assert_eq!(node.apply(&[message("A", 0, 500, "k")]), [appended(15, 500)]);

@@ -1,7 +1,7 @@
 //! Tests that archived messages are unchanged after their log is purged.
 
+use flotilla_state::ArchivedPosition;
 use flotilla_state::records::{ARCHIVE_KEY, QueueId};
-use flotilla_state::{ArchivedPosition, FrameHead};
 
 use super::*;
 use crate::read_scope::ReadScope;
@@ -13,19 +13,11 @@ pub fn archive(queue_offset: i64, (log_index, slot): (u64, u16), store_time: i64
         log_index,
         slot,
     });
-    let mut out = bytes::BytesMut::new();
-    head.put(&mut out);
-    out.extend_from_slice(&message("kept", 0, store_time, key));
-    out.freeze()
+    with_head(head, &message("kept", 0, store_time, key))
 }
 
 /// Of two topics only one is kept; it is in the archive at the end, and the log up to the third entry may go.
 fn log() -> Vec<Vec<Bytes>> {
-    let expire = Command::Expire {
-        topic: "busy".to_owned(),
-        uid: 1,
-        log_index: 3,
-    };
     vec![
         vec![assign_topic("kept", 1), assign_topic("busy", 1)],
         vec![
@@ -37,7 +29,7 @@ fn log() -> Vec<Vec<Bytes>> {
         vec![archive(0, (2, 0), 10, "k"), archive(1, (2, 2), 10, "one")],
         // Another leader began before it knew of the first one's.
         vec![archive(1, (2, 2), 10, "one"), archive(2, (3, 0), 20, "k")],
-        vec![expire.encode()],
+        vec![expire("busy", 1, 3)],
         vec![Command::FreeLog { log_index: 3 }.encode()],
         vec![message("kept", 0, 30, "k"), message("busy", 0, 30, "k")],
     ]
@@ -50,8 +42,7 @@ fn with_key(node: &Node, key: &str) -> Vec<i64> {
 
 #[test]
 fn archived_messages_stay_readable_after_log_is_freed() {
-    let root = tempfile::tempdir().unwrap();
-    let mut node = Node::open(root.path().join("n"));
+    let mut node = Node::temporary();
     let log = log();
     node.apply_all(&log[..3]);
     let before = located(&node.reader, "kept", 0, 0, 9);
@@ -122,28 +113,12 @@ fn reader_reports_unarchived_messages() {
 
 #[test]
 fn replay_after_crash_at_any_entry_yields_same_state() {
-    let root = tempfile::tempdir().unwrap();
-    let log = log();
-    let mut whole = Node::open(root.path().join("whole"));
-    whole.apply_all(&log);
-    let expected = whole.digest(1);
-    for flushed in 0..log.len() {
-        let mut node = Node::open(root.path().join(format!("n{flushed}")));
-        node.apply_all(&log[..flushed]);
-        node.machine.flush().unwrap();
-        node.apply_all(&log);
-        let copy = node.crash_copy(&root, &format!("crashed{flushed}"));
-        let mut node = Node::open(copy);
-        node.apply_all(&log);
-        assert_eq!(node.digest(1), expected, "flushed after {flushed} entries");
-        assert_eq!(with_key(&node, "k"), [2, 0]);
-    }
+    assert_replay_after_crash(&log(), |node| assert_eq!(with_key(node, "k"), [2, 0]));
 }
 
 #[test]
 fn trim_and_sweep_remove_all_archive_records() {
-    let root = tempfile::tempdir().unwrap();
-    let mut node = Node::open(root.path().join("n"));
+    let mut node = Node::temporary();
     node.apply_all(&log());
     assert_eq!(node.reader.sweep_archive(&[], 2).unwrap().0.first(), Some(&ARCHIVE_KEY));
     let is_kept = |node: &Node| [0, 1, 2].map(|offset| node.reader.is_retained(QueueId::new(0, 0), offset));
@@ -157,19 +132,13 @@ fn trim_and_sweep_remove_all_archive_records() {
     node.apply(&[trim(3)]);
     assert_eq!(node.reader.sweep_archive(&[], 9).unwrap(), (Vec::new(), 3));
     assert_eq!(node.reader.archive_bytes(), 0);
-    let kv = node.machine.shared.kv().unwrap();
-    assert!(
-        !kv.cursor(vec![ARCHIVE_KEY], vec![ARCHIVE_KEY + 1])
-            .seek_to_first()
-            .unwrap()
-    );
+    assert_eq!(node.records(ARCHIVE_KEY..ARCHIVE_KEY + 1), []);
 }
 
 #[test]
 fn archive_compaction_reclaims_space_from_store_and_checkpoints() {
     const MESSAGES: u16 = 1_000;
-    let root = tempfile::tempdir().unwrap();
-    let mut node = Node::open(root.path().join("n"));
+    let mut node = Node::temporary();
     node.apply(&[assign_topic("kept", 1)]);
     let messages: Vec<Bytes> = (0..MESSAGES).map(|_| message("kept", 0, 10, "k")).collect();
     node.apply(&messages);

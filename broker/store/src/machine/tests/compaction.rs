@@ -3,10 +3,10 @@
 use std::ops::Range;
 
 use flotilla_controller::topic::Compaction;
+use flotilla_state::compacted_keys;
 use flotilla_state::message_frame::Survivor;
 use flotilla_state::records::{ARCHIVE, ARCHIVE_KEY, COMPACTION, QUEUE_INDEX, TOMBSTONE};
 use flotilla_state::topics::compaction::{Compact, CompactAction, RemovedMessage};
-use flotilla_state::{FrameHead, MoveStep, compacted_keys};
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 
 use super::*;
@@ -27,17 +27,8 @@ fn hash(key: &str) -> u64 {
     compacted_keys::archive_hash("C", 0, key)
 }
 
-fn step(generation: u32) -> MoveStep {
-    MoveStep {
-        topic: "C".to_owned(),
-        uid: 1,
-        queue: 0,
-        generation,
-    }
-}
-
 fn compact(basis: u64, action: CompactAction, removed: Vec<RemovedMessage>) -> Bytes {
-    let segment = step(1);
+    let segment = move_step("C", 1);
     Command::Compact(Compact {
         segment,
         basis,
@@ -66,25 +57,17 @@ fn survivor_as(queue_offset: i64, position: (u64, u16), key: &str, hashed_as: &s
     let mut keys = KeyHashes::none();
     keys.push(hash(hashed_as));
     let header = AppendHeader {
-        topic: "C",
-        queue: 0,
-        generation: 1,
-        tag_hash: 42,
-        store_time: 10,
         keys,
-        mark: None,
+        ..append_header("C", 0, 10)
     };
     let mut message = key.as_bytes().to_vec();
     message.resize(STORED_MESSAGE_BYTES_MIN, 0);
-    let mut out = bytes::BytesMut::new();
     let head = FrameHead::Survivor(Survivor {
         queue_offset,
         position,
         is_tombstone,
     });
-    head.put(&mut out);
-    out.extend_from_slice(&header.frame(&message));
-    out.freeze()
+    with_head(head, &header.frame(&message))
 }
 
 fn survivor(queue_offset: i64, position: (u64, u16), key: &str, is_tombstone: bool) -> Bytes {
@@ -135,15 +118,7 @@ impl Node {
 
     /// Counts the records of the queue index, the archive, its keys, the tombstones and the progress.
     fn compaction_records(&self) -> [usize; 5] {
-        let kv = self.machine.shared.kv().unwrap();
-        [QUEUE_INDEX, ARCHIVE, ARCHIVE_KEY, TOMBSTONE, COMPACTION].map(|prefix| {
-            let mut cursor = kv.cursor(vec![prefix], vec![prefix + 1]);
-            let (mut count, mut is_valid) = (0, cursor.seek_to_first().unwrap());
-            while is_valid {
-                (count, is_valid) = (count + 1, cursor.step().unwrap());
-            }
-            count
-        })
+        [QUEUE_INDEX, ARCHIVE, ARCHIVE_KEY, TOMBSTONE, COMPACTION].map(|kind| self.records(kind..kind + 1).len())
     }
 
     fn all_done(&mut self, frames: &[Bytes]) {
@@ -153,8 +128,7 @@ impl Node {
 
 #[test]
 fn superseded_messages_are_removed_with_all_their_records() {
-    let root = tempfile::tempdir().unwrap();
-    let mut node = Node::open(root.path().join("n"));
+    let mut node = Node::temporary();
     let log = log();
     node.apply_all(&log[..2]);
     let uncompacted = |node: &Node, key: &str| {
@@ -188,25 +162,18 @@ fn superseded_messages_are_removed_with_all_their_records() {
 
 #[test]
 fn stale_compaction_pass_changes_nothing() {
-    let root = tempfile::tempdir().unwrap();
-    let mut node = Node::open(root.path().join("n"));
+    let mut node = Node::temporary();
     node.apply_all(&log()[..3]);
     let stale = [advance(0, 5, Vec::new()), survivor(4, (2, 4), "c", false)];
     assert_eq!(node.apply(&stale), [OUTDATED, OUTDATED]);
     assert_eq!(node.apply(&[advance(3, 6, Vec::new())]), [OUTDATED]);
-    let expire = Command::Expire {
-        topic: "C".to_owned(),
-        uid: 1,
-        log_index: 3,
-    };
-    node.apply(&[expire.encode(), trim(3)]);
+    node.apply(&[expire("C", 1, 3), trim(3)]);
     assert_eq!(node.readable(), [1, 2, 3, 4]);
 }
 
 #[test]
 fn retention_never_expires_compacted_keys() {
-    let root = tempfile::tempdir().unwrap();
-    let mut node = Node::open(root.path().join("n"));
+    let mut node = Node::temporary();
     node.apply_all(&log()[..5]);
     assert!(node.reader.expired(1_000_000, 100).unwrap().is_empty());
     assert!(!node.reader.trim_point(1_000_000, 100).unwrap().unwrap().forgets);
@@ -214,8 +181,7 @@ fn retention_never_expires_compacted_keys() {
 
 #[test]
 fn a_search_by_time_returns_no_removed_offset() {
-    let root = tempfile::tempdir().unwrap();
-    let mut node = Node::open(root.path().join("n"));
+    let mut node = Node::temporary();
     node.apply_all(&log()[..2]);
     node.apply(&[message("C", 0, 20, "c")]);
     node.all_done(&[advance(0, 5, Vec::new()), survivor(2, (2, 2), "a", false)]);
@@ -235,8 +201,7 @@ fn markers_passed(read: impl FnOnce()) -> u64 {
 
 #[test]
 fn lookups_do_not_scan_the_deletion_markers_of_earlier_values() {
-    let root = tempfile::tempdir().unwrap();
-    let mut node = Node::open(root.path().join("n"));
+    let mut node = Node::temporary();
     node.apply(&[assign_compacted(0)]);
     node.apply(&vec![message("C", 0, 10, "a"); 100]);
     node.all_done(&[advance(0, 1, Vec::new()), survivor(0, (2, 0), "a", false)]);
@@ -265,8 +230,7 @@ fn lookups_do_not_scan_the_deletion_markers_of_earlier_values() {
 
 #[test]
 fn keys_with_colliding_hashes_are_distinguished() {
-    let root = tempfile::tempdir().unwrap();
-    let mut node = Node::open(root.path().join("n"));
+    let mut node = Node::temporary();
     node.apply_all(&log()[..2]);
     node.all_done(&[
         advance(0, 2, Vec::new()),
@@ -279,8 +243,7 @@ fn keys_with_colliding_hashes_are_distinguished() {
 
 #[test]
 fn copies_are_invisible_until_they_are_adopted() {
-    let root = tempfile::tempdir().unwrap();
-    let mut node = Node::open(root.path().join("n"));
+    let mut node = Node::temporary();
     node.all_done(&[assign_compacted(10)]);
     let copy = |basis, to, removed| compact(basis, CompactAction::Copy { to, now_ms: 100 }, removed);
     let adopt = |basis| compact(basis, CompactAction::Adopt, Vec::new());
@@ -300,17 +263,12 @@ fn copies_are_invisible_until_they_are_adopted() {
     node.apply(&[message("C", 0, 20, "c")]);
     assert_eq!((node.readable(), node.expired(100)), (vec![7, 9, 10], vec![9]));
 
-    let seal = Command::Seal {
-        step: step(2),
-        to: 2,
-        now_ms: 1,
-    };
-    node.apply(&[seal.encode()]);
+    node.apply(&[seal(move_step("C", 2))]);
     let expire = compact(6, CompactAction::Expire, removed(9, (5, 1), "b", true));
     assert_eq!(node.apply(&[expire]), [OUTDATED]);
     node.all_done(&[
-        Command::Delivered(step(2)).encode(),
-        Command::ForgetSegments(step(2)).encode(),
+        Command::Delivered(move_step("C", 2)).encode(),
+        Command::ForgetSegments(move_step("C", 2)).encode(),
     ]);
     node.reader.sweep_archive(&[], 9).unwrap();
     assert_eq!(node.compaction_records(), [0; 5]);
@@ -318,19 +276,5 @@ fn copies_are_invisible_until_they_are_adopted() {
 
 #[test]
 fn replay_after_crash_during_compaction_yields_same_state() {
-    let root = tempfile::tempdir().unwrap();
-    let log = log();
-    let mut whole = Node::open(root.path().join("whole"));
-    whole.apply_all(&log);
-    let expected = whole.digest(1);
-    for flushed in 0..log.len() {
-        let mut node = Node::open(root.path().join(format!("n{flushed}")));
-        node.apply_all(&log[..flushed]);
-        node.machine.flush().unwrap();
-        node.apply_all(&log);
-        let mut node = Node::open(node.crash_copy(&root, &format!("crashed{flushed}")));
-        node.apply_all(&log);
-        assert_eq!(node.digest(1), expected, "flushed after {flushed} entries");
-        assert_eq!(node.archived_key(0..5, "a"), Some(2));
-    }
+    assert_replay_after_crash(&log(), |node| assert_eq!(node.archived_key(0..5, "a"), Some(2)));
 }

@@ -1,6 +1,6 @@
 //! Every lookup in a queue with offset gaps against a plain model, over appends, trims, moves and restarts.
 
-use flotilla_state::{MoveStep, OffsetSkip};
+use flotilla_state::OffsetSkip;
 use proptest::prelude::*;
 
 use super::*;
@@ -41,31 +41,16 @@ struct ModelSegment {
 
 fn append(generation: u32, store_time: i64) -> Bytes {
     let header = AppendHeader {
-        topic: "A",
-        queue: 0,
         generation,
-        tag_hash: 42,
-        store_time,
-        keys: KeyHashes::none(),
-        mark: None,
+        ..append_header("A", 0, store_time)
     };
     header.frame(&[7; STORED_MESSAGE_BYTES_MIN])
 }
 
 /// Seals the open segment, and opens generation `next + 1` as if the queue had been elsewhere without a message.
 fn leave_and_return(node: &mut Node, next: u32) {
-    let step = |generation| MoveStep {
-        topic: "A".to_owned(),
-        uid: 1,
-        queue: 0,
-        generation,
-    };
-    node.apply(&[Command::Seal {
-        step: step(next),
-        to: 2,
-        now_ms: 1,
-    }
-    .encode()]);
+    let step = |generation| move_step("A", generation);
+    node.apply(&[seal(step(next))]);
     let mut opening = node.reader.with(|state| state.opening(&step(next))).unwrap();
     opening.step = step(next + 1);
     let reserve = Command::Reserve {
@@ -155,8 +140,7 @@ proptest! {
                     model.push(ModelSegment { generation, offsets: end..end, messages: Vec::new() });
                 }
                 Step::Reopen => {
-                    drop(node);
-                    node = Node::open(directory.clone());
+                    node = node.reopen();
                 }
                 Step::Repair => {
                     let repaired = node.reader.repair(&[], Flush::Sync, |_| true, || false).unwrap();

@@ -8,8 +8,7 @@ use super::*;
 
 /// Returns the frames of a command with the hints of a leader that has applied `log`.
 fn hinted(log: &[Vec<Bytes>], frame: &Bytes) -> Vec<Bytes> {
-    let root = TempDir::new().unwrap();
-    let mut leader = Node::open(root.path().join("n"));
+    let mut leader = Node::temporary();
     leader.apply_all(log);
     let (mut command, mut hints) = (Command::decode(frame).unwrap(), IndexHints::default());
     leader.reader.add_hints(&mut command, &mut hints).unwrap();
@@ -20,28 +19,15 @@ fn hinted(log: &[Vec<Bytes>], frame: &Bytes) -> Vec<Bytes> {
 /// command alone. Returns the searches of apply with and without the hints.
 fn searches(log: &[Vec<Bytes>], age: usize, frame: &Bytes) -> (usize, usize) {
     let [with, without] = [hinted(&log[..log.len() - age], frame), vec![frame.clone()]].map(|entry| {
-        let root = TempDir::new().unwrap();
-        let mut node = Node::open(root.path().join("n"));
+        let mut node = Node::temporary();
         node.apply_all(log);
         let before = node.told.searches.load(Ordering::Relaxed);
         assert_eq!(node.apply(&entry).last(), Some(&Reply::Done));
-        let kv = node.machine.shared.kv().unwrap();
-        let mut cursor = kv.cursor(vec![records::COUNTERS], vec![records::DIGEST_TO]);
-        let mut stored = Vec::new();
-        cursor.seek_to_first().unwrap();
-        while let Some((key, value)) = cursor.item() {
-            stored.push((key.to_vec(), value.to_vec()));
-            cursor.step().unwrap();
-        }
+        let stored = node.records(records::COUNTERS..records::DIGEST_TO);
         (stored, node.told.searches.load(Ordering::Relaxed) - before)
     });
     assert_eq!(with.0, without.0);
     (with.1, without.1)
-}
-
-fn expire(topic: &str, log_index: u64) -> Bytes {
-    let (topic, uid) = (topic.to_owned(), 1);
-    Command::Expire { topic, uid, log_index }.encode()
 }
 
 /// Entries 2 and 3 have a message for each of 50 queues.
@@ -52,7 +38,7 @@ fn wide_log() -> Vec<Vec<Bytes>> {
 
 #[test]
 fn retention_with_hints_needs_no_index_search() {
-    for command in [expire("T", 2), expire("T", 3), trim(2), trim(3)] {
+    for command in [expire("T", 1, 2), expire("T", 1, 3), trim(2), trim(3)] {
         assert_eq!(searches(&wide_log(), 0, &command), (0, 50));
     }
 }
@@ -61,8 +47,8 @@ fn retention_with_hints_needs_no_index_search() {
 fn only_emptied_and_refilled_queue_needs_index_search() {
     let mut log = wide_log();
     log.push(vec![message("T", 7, 30, "k")]);
-    assert_eq!(searches(&log, 1, &expire("T", 2)), (0, 50));
-    assert_eq!(searches(&log, 1, &expire("T", 3)), (1, 50));
+    assert_eq!(searches(&log, 1, &expire("T", 1, 2)), (0, 50));
+    assert_eq!(searches(&log, 1, &expire("T", 1, 3)), (1, 50));
 }
 
 #[test]
@@ -78,5 +64,5 @@ fn hints_avoid_index_search_for_tiered_and_archived_messages() {
 #[test]
 fn a_hint_from_before_an_offload_is_not_used() {
     // It names the offset 2, which is now within a block.
-    assert_eq!(searches(&log(), 2, &expire("kept", 2)), (1, 1));
+    assert_eq!(searches(&log(), 2, &expire("kept", 1, 2)), (1, 1));
 }

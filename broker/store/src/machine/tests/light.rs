@@ -6,8 +6,8 @@ use flotilla_api::properties;
 use super::*;
 
 /// Returns a node whose lite topic has one message for each of `names`, each in an entry of its own.
-fn with_messages(root: &TempDir, names: &[&str]) -> Node {
-    let (mut node, mut topic) = (Node::open(root.path().join("n")), assignment("L", 1, &[(0, 0)]));
+fn with_messages(names: &[&str]) -> Node {
+    let (mut node, mut topic) = (Node::temporary(), assignment("L", 1, &[(0, 0)]));
     topic.config.set_lite();
     node.apply(&[assign(topic)]);
     for name in names {
@@ -36,16 +36,7 @@ fn named_message(name: &str) -> Bytes {
     };
     let mut wire = bytes::BytesMut::new();
     encode(&parts, &mut wire).unwrap();
-    let header = AppendHeader {
-        topic: "L",
-        queue: 0,
-        generation: 1,
-        tag_hash: 42,
-        store_time: 10,
-        keys: KeyHashes::none(),
-        mark: None,
-    };
-    header.frame(&wire)
+    append_header("L", 0, 10).frame(&wire)
 }
 
 async fn page(node: &Node, prefix: &str, after: &str) -> Vec<String> {
@@ -59,8 +50,7 @@ async fn page(node: &Node, prefix: &str, after: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn light_queues_are_found_counted_and_listed_by_name() {
-    let root = TempDir::new().unwrap();
-    let node = with_messages(&root, &["a", "ab", "b", "a", "ab", "a"]);
+    let node = with_messages(&["a", "ab", "b", "a", "ab", "a"]);
     for (name, from, expected) in [("a", 0, Some(0)), ("a", 1, Some(3)), ("b", 3, None), ("c", 0, None)] {
         let found = node.reader.next_in_light_queue("L", 0, name, from).await.unwrap();
         assert_eq!(found, (expected, 6), "{name} from {from}");
@@ -80,8 +70,7 @@ async fn light_queues_are_found_counted_and_listed_by_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn light_queue_lookup_reads_no_records_of_other_names() {
-    let root = TempDir::new().unwrap();
-    let node = with_messages(&root, &["a", "b", "c"]);
+    let node = with_messages(&["a", "b", "c"]);
     // A reader that reaches one of these records fails.
     let (id, mut out) = (
         node.reader.with(|state| state.topics.get("L").unwrap().id),
@@ -104,8 +93,7 @@ async fn light_queue_lookup_reads_no_records_of_other_names() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn records_of_removed_messages_are_ignored_and_swept() {
-    let root = TempDir::new().unwrap();
-    let mut node = with_messages(&root, &["a", "b", "b"]);
+    let mut node = with_messages(&["a", "b", "b"]);
     assert_eq!(node.reader.sweep_light_index(&[], 10).unwrap(), (Vec::new(), 0));
     // The first two messages are in entries 2 and 3.
     node.apply(&[trim(3)]);

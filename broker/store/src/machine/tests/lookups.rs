@@ -4,8 +4,7 @@ use super::*;
 
 #[test]
 fn offset_by_time_returns_lower_and_upper_boundaries() {
-    let root = tempfile::tempdir().unwrap();
-    let mut node = Node::open(root.path().join("n"));
+    let mut node = Node::temporary();
     node.apply(&[assign_topic("A", 2)]);
     for time in [10, 20, 20, 30] {
         node.apply(&[message("A", 0, time, "k"), message("A", 0, time, "k")]);
@@ -43,8 +42,7 @@ fn offset_by_time_returns_lower_and_upper_boundaries() {
 
 #[test]
 fn store_times_of_many_messages_equal_single_lookups() {
-    let root = tempfile::tempdir().unwrap();
-    let mut node = Node::open(root.path().join("n"));
+    let mut node = Node::temporary();
     node.apply(&[assign_topic("A", 3), assign_topic("B", 1)]);
     for time in 1..=40 {
         let a = |queue| message("A", queue, time, "k");
@@ -67,8 +65,7 @@ fn store_times_of_many_messages_equal_single_lookups() {
 #[test]
 fn lookup_by_time_follows_arrival_order_after_clock_set_back() {
     const AHEAD: i64 = 900_000_000;
-    let root = tempfile::tempdir().unwrap();
-    let mut node = Node::open(root.path().join("n"));
+    let mut node = Node::temporary();
     node.apply(&[assign_topic("A", 1)]);
     for time in [100_000, 110_000, AHEAD, 120_000] {
         node.apply(&[message("A", 0, time, "k")]);
@@ -96,9 +93,7 @@ fn lookup_by_time_follows_arrival_order_after_clock_set_back() {
     // What came under a wrong time is as old as what came next to it.
     assert_eq!(trim_point(&node.reader, 131_000), Some((6, true)));
     node.machine.flush().unwrap();
-    let directory = node.directory.clone();
-    drop(node);
-    let mut node = Node::open(directory);
+    let mut node = node.reopen();
     assert_eq!(since(&node.reader, 145_000), 5);
     assert_eq!(node.apply(&[message("A", 0, 160_000, "k")]), [appended(6, 160_000)]);
     node.apply(&[trim(6)]);
@@ -107,8 +102,7 @@ fn lookup_by_time_follows_arrival_order_after_clock_set_back() {
 
 #[test]
 fn key_lookup_returns_newest_first_within_time_range() {
-    let root = tempfile::tempdir().unwrap();
-    let mut node = Node::open(root.path().join("n"));
+    let mut node = Node::temporary();
     node.apply(&[assign_topic("A", 2), assign_topic("B", 1)]);
     node.apply(&[
         message("A", 0, 10, "x"),
@@ -146,16 +140,13 @@ fn key_lookup_returns_newest_first_within_time_range() {
 
 #[test]
 fn every_key_is_found_once_across_many_runs() {
-    let root = tempfile::tempdir().unwrap();
-    let directory = root.path().join("n");
-    let mut node = Node::open(directory.clone());
+    let mut node = Node::temporary();
     node.apply(&[assign_topic("A", 1)]);
     let keys: Vec<String> = (0..200).map(|n| format!("key {n}")).collect();
     for (n, key) in (0..).zip(&keys) {
         node.apply(&[message("A", 0, n, key), message("A", 0, n, "all")]);
         if n == 100 {
-            drop(node);
-            node = Node::open(directory.clone());
+            node = node.reopen();
         }
     }
     let find = |key: &str| {
@@ -166,15 +157,7 @@ fn every_key_is_found_once_across_many_runs() {
         assert_eq!(find(key), [2 * n]);
     }
     assert_eq!(find("all"), (0..200).rev().map(|n| 2 * n + 1).collect::<Vec<_>>());
-    let tables = fs::read_dir(directory.join("live")).unwrap();
-    let tables = tables.filter(|file| {
-        file.as_ref()
-            .unwrap()
-            .path()
-            .extension()
-            .is_some_and(|kind| kind == "sst")
-    });
-    assert!(tables.count() > 20, "runs were made");
+    assert!(tables(&node.directory.join("live")).len() > 20, "runs were made");
 }
 
 /// The trim point of queues kept for 900 ms, and whether messages lie in or before it.
@@ -185,8 +168,7 @@ fn trim_point(reader: &StateReader, now_ms: i64) -> Option<(u64, bool)> {
 
 #[test]
 fn the_trim_point_is_the_entry_before_the_oldest_message_to_keep() {
-    let root = tempfile::tempdir().unwrap();
-    let mut node = Node::open(root.path().join("n"));
+    let mut node = Node::temporary();
     let mut long = assignment("L", 1, &[(0, 0)]);
     long.config.retention_ms = Some(1_000_000);
     node.apply(&[assign_topic("A", 1), assign(long)]);
@@ -212,8 +194,7 @@ fn the_trim_point_is_the_entry_before_the_oldest_message_to_keep() {
 
 #[test]
 fn retention_applies_per_topic() {
-    let root = tempfile::tempdir().unwrap();
-    let mut node = Node::open(root.path().join("n"));
+    let mut node = Node::temporary();
     let mut short = assignment("S", 3, &[(0, 0), (1, 0)]);
     short.config.retention_ms = Some(1_000);
     short.config.retention_bytes = Some(300);
@@ -230,20 +211,12 @@ fn retention_applies_per_topic() {
         log_index: 5,
     };
     assert_eq!(expired(&node, 3_500), std::slice::from_ref(&expected));
-    let expire = |uid| {
-        let topic = "S".to_owned();
-        Command::Expire {
-            topic,
-            uid,
-            log_index: 5,
-        }
-    };
     assert_eq!(
-        node.apply(&[expire(2).encode()]),
+        node.apply(&[expire("S", 2, 5)]),
         [Reply::Refused(Refusal::TopicNotExist)],
         "one made again under that name keeps its own"
     );
-    assert_eq!(node.apply(&[expire(1).encode()]), [Reply::Done]);
+    assert_eq!(node.apply(&[expire("S", 1, 5)]), [Reply::Done]);
     assert_eq!(expired(&node, 3_500), []);
     let begins = |node: &Node, topic, queue| node.reader.queue_bounds(topic, queue).unwrap().min_offset;
     let bounds = |node: &Node| [begins(node, "A", 0), begins(node, "S", 0), begins(node, "S", 1)];
@@ -266,16 +239,13 @@ fn retention_applies_per_topic() {
     node.apply(&[message("S", 1, 4_000, "k")]);
     assert_ne!(limited(&node).extent, before.extent);
 
-    let directory = node.directory.clone();
     node.machine.flush().unwrap();
-    drop(node);
-    assert_eq!(bounds(&Node::open(directory)), [0, 2, 2]);
+    assert_eq!(bounds(&node.reopen()), [0, 2, 2]);
 }
 
 #[test]
 fn stored_after_lists_messages_of_all_queues_in_log_order() {
-    let root = tempfile::tempdir().unwrap();
-    let mut node = Node::open(root.path().join("n"));
+    let mut node = Node::temporary();
     let mut limited = assignment("S", 3, &[(0, 0), (1, 0), (2, 0)]);
     limited.config.retention_bytes = Some(300);
     node.apply(&[assign(limited)]);

@@ -28,12 +28,14 @@ use flotilla_raft_store::frames::pack;
 use flotilla_raft_store::invariant::enable_full_checks;
 use flotilla_state::limits::STORED_MESSAGE_BYTES_MIN;
 use flotilla_state::{
-    AppendHeader, Assignment, ForwardMark, GroupShape, Join, JoinGroup, KeyHashes, OffsetUpdate, OpenQueue,
+    AppendHeader, Assignment, ForwardMark, FrameHead, GroupShape, Join, JoinGroup, KeyHashes, MoveStep, OffsetUpdate,
+    OpenQueue,
 };
 use parking_lot::{Condvar, Mutex};
 use tempfile::TempDir;
 
 use super::*;
+use crate::testing::{files_named, flip_bit, records_in, tables};
 
 /// No stall lasts this long: a test that waits longer is hung.
 const HANG: Duration = Duration::from_secs(120);
@@ -107,6 +109,8 @@ struct Node {
     reader: StateReader,
     told: Arc<Told>,
     directory: PathBuf,
+    /// Holds the directory of a temporary node. It is the last field, so that the store is closed before it is removed.
+    root: Option<TempDir>,
 }
 
 impl Node {
@@ -128,7 +132,30 @@ impl Node {
             reader,
             told,
             directory,
+            root: None,
         }
+    }
+
+    /// Opens an empty state machine whose directory is removed with it.
+    fn temporary() -> Self {
+        let root = TempDir::new().unwrap();
+        let mut node = Self::open(root.path().join("n"));
+        node.root = Some(root);
+        node
+    }
+
+    /// Closes the state machine and opens it again.
+    fn reopen(mut self) -> Self {
+        let (directory, root) = (self.directory.clone(), self.root.take());
+        drop(self);
+        let mut node = Self::open(directory);
+        node.root = root;
+        node
+    }
+
+    /// Returns the stored records whose kinds are in this range.
+    fn records(&self, kinds: Range<u8>) -> Vec<(Vec<u8>, Vec<u8>)> {
+        records_in(&self.machine.shared.kv().unwrap(), &[kinds.start], &[kinds.end])
     }
 
     /// Applies one entry behind the last.
@@ -201,6 +228,25 @@ impl Node {
     }
 }
 
+/// Crashes a node at the end of `log`, once for each entry after which it may have flushed last. The replay must give
+/// the digest of a node that never crashed, and pass `check`.
+fn assert_replay_after_crash(log: &[Vec<Bytes>], check: impl Fn(&Node)) {
+    let root = TempDir::new().unwrap();
+    let mut whole = Node::temporary();
+    whole.apply_all(log);
+    let expected = whole.digest(1);
+    for flushed in 0..=log.len() {
+        let mut node = Node::temporary();
+        node.apply_all(&log[..flushed]);
+        node.machine.flush().unwrap();
+        node.apply_all(log);
+        let mut node = Node::open(node.crash_copy(&root, &format!("crashed{flushed}")));
+        node.apply_all(log);
+        assert_eq!(node.digest(1), expected, "flushed after {flushed} entries");
+        check(&node);
+    }
+}
+
 /// Returns every file under `directory` with its length in bytes.
 fn files(directory: &Path) -> io::Result<BTreeMap<PathBuf, u64>> {
     let mut found = BTreeMap::new();
@@ -264,6 +310,25 @@ fn trim(log_index: u64) -> Bytes {
     Command::Trim { log_index }.encode()
 }
 
+fn expire(topic: &str, uid: u64, log_index: u64) -> Bytes {
+    let topic = topic.to_owned();
+    Command::Expire { topic, uid, log_index }.encode()
+}
+
+/// The move that opens this generation of a topic's first queue.
+fn move_step(topic: &str, generation: u32) -> MoveStep {
+    MoveStep {
+        topic: topic.to_owned(),
+        uid: 1,
+        queue: 0,
+        generation,
+    }
+}
+
+fn seal(step: MoveStep) -> Bytes {
+    Command::Seal { step, to: 2, now_ms: 1 }.encode()
+}
+
 fn appended(queue_offset: i64, store_time: i64) -> Reply {
     Reply::Appended {
         queue_offset,
@@ -287,17 +352,33 @@ fn forwarded_message(topic: &str, queue: u32, store_time: i64, sequence: u64, re
 }
 
 fn marked_message(topic: &str, queue: u32, store_time: i64, key: &str, mark: Option<ForwardMark>) -> Bytes {
-    let keys = KeyHashes::of(topic, Some(key), None);
     let header = AppendHeader {
+        keys: KeyHashes::of(topic, Some(key), None),
+        mark,
+        ..append_header(topic, queue, store_time)
+    };
+    header.frame(&[7; STORED_MESSAGE_BYTES_MIN])
+}
+
+/// The header of a message without keys, for the first segment of a queue.
+fn append_header(topic: &str, queue: u32, store_time: i64) -> AppendHeader<'_> {
+    AppendHeader {
         topic,
         queue,
         generation: 1,
         tag_hash: 42,
         store_time,
-        keys,
-        mark,
-    };
-    header.frame(&[7; STORED_MESSAGE_BYTES_MIN])
+        keys: KeyHashes::none(),
+        mark: None,
+    }
+}
+
+/// The frame of a message that does `head`.
+fn with_head(head: FrameHead, message: &[u8]) -> Bytes {
+    let mut out = bytes::BytesMut::new();
+    head.put(&mut out);
+    out.extend_from_slice(message);
+    out.freeze()
 }
 
 /// All coordinator slots are here.

@@ -47,9 +47,7 @@ proptest! {
 
     #[test]
     fn queues_match_reference_model(steps in prop::collection::vec(step(), 1..40)) {
-        let root = tempfile::tempdir().unwrap();
-        let folder = root.path().join("n");
-        let mut node = Node::open(folder.clone());
+        let mut node = Node::temporary();
         node.apply(&[assign_queues(1, &BTreeSet::from([0, 2]))]);
         let mut model: [Option<ModelQueue>; QUEUES] =
             [Some(ModelQueue::default()), None, Some(ModelQueue::default()), None];
@@ -95,8 +93,7 @@ proptest! {
                     }
                 }
                 Step::Reopen => {
-                    drop(node);
-                    node = Node::open(folder.clone());
+                    node = node.reopen();
                 }
             }
             for ((queue, start), number) in model.iter().zip(STARTS).zip(0..) {

@@ -2,8 +2,6 @@
 
 use std::ops::ControlFlow;
 
-use bytes::BytesMut;
-use flotilla_state::FrameHead;
 use flotilla_state::limits::PAGED_REMOVALS_MAX;
 use flotilla_state::waiting::paged::{PagedChange, PagedKey, PagedRead};
 use flotilla_state::waiting::{WaitKind, WaitingId};
@@ -14,10 +12,7 @@ const QUEUE: QueueId = QueueId::new(0, 0);
 const NOT_WAITING: Reply = Reply::Refused(Refusal::NotWaiting);
 
 fn framed(head: FrameHead) -> Bytes {
-    let mut out = BytesMut::new();
-    head.put(&mut out);
-    out.extend_from_slice(&message("T", 0, 10, "k"));
-    out.freeze()
+    with_head(head, &message("T", 0, 10, "k"))
 }
 
 fn paged(due_ms: i64) -> Bytes {
@@ -38,8 +33,8 @@ fn recall(read: PagedRead) -> Bytes {
     Command::Paged(PagedChange::Recall(read)).encode()
 }
 
-fn with_topic(root: &TempDir) -> Node {
-    let mut node = Node::open(root.path().join("n"));
+fn with_topic() -> Node {
+    let mut node = Node::temporary();
     node.apply(&[assign_topic("T", 1)]);
     node
 }
@@ -58,10 +53,9 @@ fn scan(node: &Node) -> Vec<PagedRead> {
 }
 
 fn reopened(mut node: Node) -> Node {
-    let (state, directory) = (node.reader.with(|state| state.waiting.clone()), node.directory.clone());
+    let state = node.reader.with(|state| state.waiting.clone());
     node.machine.flush().unwrap();
-    drop(node);
-    let node = Node::open(directory);
+    let node = node.reopen();
     assert!(node.reader.with(|reopened| reopened.waiting == state));
     node
 }
@@ -73,8 +67,7 @@ fn deliverable(node: &Node, now_ms: i64) -> Vec<i64> {
 
 #[test]
 fn paged_messages_free_memory_and_log_and_sort_by_due_time() {
-    let root = TempDir::new().unwrap();
-    let mut node = with_topic(&root);
+    let mut node = with_topic();
     node.apply(&[paged(300), paged(-5), in_memory(200)]);
     node.apply(&[framed(FrameHead::PageOut {
         id: WaitingId::new(2, 2),
@@ -95,8 +88,7 @@ fn paged_messages_free_memory_and_log_and_sort_by_due_time() {
 
 #[test]
 fn a_message_in_memory_waits_for_an_earlier_one_on_disk() {
-    let root = TempDir::new().unwrap();
-    let mut node = with_topic(&root);
+    let mut node = with_topic();
     node.apply(&[in_memory(100), paged(200), in_memory(300), paged(900)]);
     assert_eq!(deliverable(&node, 500), [100]);
     let mut node = reopened(node);
@@ -110,8 +102,7 @@ fn a_message_in_memory_waits_for_an_earlier_one_on_disk() {
 
 #[test]
 fn a_record_is_removed_once_even_across_a_restart() {
-    let root = TempDir::new().unwrap();
-    let mut node = with_topic(&root);
+    let mut node = with_topic();
     node.apply(&[paged(1), paged(2), paged(3)]);
     let reads = scan(&node);
     assert_eq!(
@@ -132,8 +123,7 @@ fn a_record_is_removed_once_even_across_a_restart() {
 
 #[test]
 fn a_message_that_was_paged_in_and_out_again_can_be_paged_in() {
-    let root = TempDir::new().unwrap();
-    let mut node = with_topic(&root);
+    let mut node = with_topic();
     node.apply(&[paged(1)]);
     let old = scan(&node)[0];
     node.apply(&[page_in(old)]);
@@ -144,8 +134,7 @@ fn a_message_that_was_paged_in_and_out_again_can_be_paged_in() {
 
 #[test]
 fn read_older_than_tracked_removals_is_rejected() {
-    let root = TempDir::new().unwrap();
-    let mut node = with_topic(&root);
+    let mut node = with_topic();
     for _ in 0..=PAGED_REMOVALS_MAX / 1_024 + 1 {
         node.apply(&vec![paged(1); 1_024]);
     }
@@ -165,8 +154,7 @@ fn read_older_than_tracked_removals_is_rejected() {
 
 #[test]
 fn deleting_a_topic_removes_its_paged_messages() {
-    let root = TempDir::new().unwrap();
-    let mut node = with_topic(&root);
+    let mut node = with_topic();
     node.apply(&[paged(1)]);
     let read = scan(&node)[0];
     node.apply(&[paged(2), delete_topic("T", 1), assign_topic("T", 1)]);

@@ -23,20 +23,10 @@ fn delta_encoding_requires_feature_level_and_preserves_digest() {
             node.told.is_first_level.store(is_first_level, Ordering::Relaxed);
             node.apply_all(entries);
         }
-        let mut first_bytes = Vec::new();
-        for kind in [FORWARDED, KEY_FRESH] {
-            let kv = node.machine.shared.kv().unwrap();
-            let mut cursor = kv.cursor(vec![kind], vec![kind + 1]);
-            cursor.seek_to_first().unwrap();
-            while let Some((_, value)) = cursor.item() {
-                first_bytes.push(value[0]);
-                cursor.step().unwrap();
-            }
-        }
+        let stored = [FORWARDED, KEY_FRESH].map(|kind| node.records(kind..kind + 1)).concat();
+        let first_bytes: Vec<u8> = stored.iter().map(|(_, value)| value[0]).collect();
         assert_eq!(first_bytes, expected);
-        let directory = node.directory.clone();
-        drop(node);
-        let mut node = Node::open(directory);
+        let mut node = node.reopen();
         assert_eq!(node.found_by_key(), [("k", 0, 1), ("k", 0, 0)]);
         let again = node.apply(&[1, 2].map(|sequence| forwarded_message("A", 0, 6, sequence, true)));
         assert!(
@@ -50,9 +40,7 @@ fn delta_encoding_requires_feature_level_and_preserves_digest() {
 
 #[test]
 fn state_reopens_unchanged_after_clean_shutdown() {
-    let root = tempfile::tempdir().unwrap();
-    let directory = root.path().join("n");
-    let mut node = Node::open(directory.clone());
+    let mut node = Node::temporary();
     node.apply_all(&sample_log());
     node.machine
         .apply_membership(LogId::new(2, 20), Some(Bytes::from_static(b"members")))
@@ -61,9 +49,7 @@ fn state_reopens_unchanged_after_clean_shutdown() {
     assert_eq!(node.machine.flush().unwrap(), Some(LogId::new(3, 21)));
     let lock = node.reader.lock_owner("CG", "A", 0, 5);
     assert!(lock.is_some());
-    drop(node);
-
-    let mut node = Node::open(directory);
+    let mut node = node.reopen();
     assert_eq!(node.machine.applied(), Some(LogId::new(3, 21)));
     assert_eq!(
         node.machine.membership(),
@@ -167,15 +153,11 @@ fn damaged_state_is_set_aside_and_restored_from_checkpoint() {
     assert_eq!(kept(), ["checkpoint-10", "checkpoint-19"]);
 
     let cut_manifests = |of: &str| {
-        for entry in fs::read_dir(directory.join(of)).unwrap() {
-            let path = entry.unwrap().path();
-            if path.file_name().unwrap().to_str().unwrap().starts_with("MANIFEST") {
-                let bytes = fs::read(&path).unwrap();
-                fs::write(&path, &bytes[..bytes.len() / 2]).unwrap();
-                let mut damaged = fs::read(&path).unwrap();
-                damaged[10] ^= 0xff;
-                fs::write(&path, damaged).unwrap();
-            }
+        for path in files_named(&directory.join(of), "MANIFEST") {
+            let bytes = fs::read(&path).unwrap();
+            let mut damaged = bytes[..bytes.len() / 2].to_vec();
+            damaged[10] ^= 0xff;
+            fs::write(&path, damaged).unwrap();
         }
     };
     cut_manifests("live");
@@ -200,15 +182,7 @@ fn state_without_current_file_is_treated_as_damaged() {
 /// Returns the records of the store in a directory.
 fn records(directory: &Path) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let kv = Kv::open(&directory.join("live"), &KvSettings::default()).unwrap();
-    let mut cursor = kv.cursor(vec![0], vec![u8::MAX]);
-    let mut here = cursor.seek_to_first().unwrap();
-    let mut found = BTreeMap::new();
-    while here {
-        let (key, value) = cursor.item().unwrap();
-        found.insert(key.to_vec(), value.to_vec());
-        here = cursor.step().unwrap();
-    }
-    found
+    records_in(&kv, &[0], &[u8::MAX]).into_iter().collect()
 }
 
 /// Replaces all records of the store in a directory.

@@ -36,13 +36,7 @@ fn node(root: &TempDir, name: &str, behind: usize, damaged: Option<&[u8]>) -> No
     let at = node.machine.shared.kv().unwrap().bytes_within(&[], key) as usize;
     let directory = node.directory.clone();
     drop(node);
-    let mut files = files(&directory.join("live")).unwrap().into_keys();
-    let table = files
-        .find(|path| path.extension().is_some_and(|found| found == "sst"))
-        .unwrap();
-    let mut bytes = fs::read(&table).unwrap();
-    bytes[at + 10] ^= 1;
-    fs::write(&table, bytes).unwrap();
+    flip_bit(&tables(&directory.join("live"))[0], at + 10);
     Node::open(directory)
 }
 

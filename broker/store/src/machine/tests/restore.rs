@@ -133,9 +133,8 @@ fn fallback_checkpoint_is_created_without_hard_links() {
 
 #[test]
 fn rollback_uses_only_points_from_which_log_can_be_replayed() {
-    let root = tempfile::tempdir().unwrap();
     let log = sample_log();
-    let mut node = Node::open(root.path().join("n"));
+    let mut node = Node::temporary();
     for entries in [2, 5] {
         node.apply_all(&log[..entries]);
         node.machine.flush().unwrap();
@@ -149,9 +148,7 @@ fn rollback_uses_only_points_from_which_log_can_be_replayed() {
     for (purged, end, expected) in [(Some(2), 5, Some(2)), (None, 2, None)] {
         assert!(node.machine.roll_back(purged, end).unwrap());
         assert_eq!(node.machine.applied().map(|id| id.index), expected);
-        let directory = node.directory.clone();
-        drop(node);
-        node = Node::open(directory);
+        node = node.reopen();
         node.apply_all(&log);
         assert_eq!(node.found_by_key(), keys);
         assert_eq!(node.digest(1), digest);

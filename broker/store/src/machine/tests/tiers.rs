@@ -40,11 +40,6 @@ pub(super) fn offload(offsets: Range<usize>) -> Bytes {
     command.encode()
 }
 
-fn expire(log_index: u64) -> Bytes {
-    let (topic, uid) = ("kept".to_owned(), 1);
-    Command::Expire { topic, uid, log_index }.encode()
-}
-
 /// The first message is archived. Then offsets 0 to 2 move to one object, and offset 3 to another.
 pub(super) fn log() -> Vec<Vec<Bytes>> {
     let mut kept = assignment("kept", 1, &[(0, 0)]);
@@ -62,8 +57,8 @@ pub(super) fn log() -> Vec<Vec<Bytes>> {
     ]
 }
 
-fn tiered(root: &TempDir) -> Node {
-    let mut node = Node::open(root.path().join("n"));
+fn tiered() -> Node {
+    let mut node = Node::temporary();
     node.apply_all(&log());
     node
 }
@@ -79,8 +74,7 @@ fn min_offset(node: &Node, topic: &str) -> i64 {
 
 #[test]
 fn lookup_of_tiered_offset_reports_its_block() {
-    let root = tempfile::tempdir().unwrap();
-    let mut node = tiered(&root);
+    let mut node = tiered();
     for (offset, object) in [(0, "0..3"), (2, "0..3"), (3, "3..4")] {
         let error = node.reader.locate("kept", 0, offset, 9).unwrap_err();
         assert_eq!(InBucket::block_of(&error).unwrap().object, object);
@@ -103,8 +97,7 @@ fn lookup_of_tiered_offset_reports_its_block() {
 
 #[test]
 fn a_trim_spares_tiered_messages_and_stops_at_the_first_local_one() {
-    let root = tempfile::tempdir().unwrap();
-    let mut node = tiered(&root);
+    let mut node = tiered();
     node.apply(&[trim(8)]);
     assert_eq!(node.reader.trimmed(), 4);
     assert_eq!((min_offset(&node, "kept"), min_offset(&node, "busy")), (0, 1));
@@ -113,27 +106,25 @@ fn a_trim_spares_tiered_messages_and_stops_at_the_first_local_one() {
 
 #[test]
 fn objects_expire_only_when_all_their_messages_expire() {
-    let root = tempfile::tempdir().unwrap();
-    let mut node = tiered(&root);
+    let mut node = tiered();
     assert!(!node.reader.can_expire("kept", 2).unwrap() && node.reader.can_expire("kept", 3).unwrap());
-    node.apply(&[expire(2)]);
+    node.apply(&[expire("kept", 1, 2)]);
     assert_eq!((min_offset(&node, "kept"), objects(&node).len()), (0, 2));
-    node.apply(&[expire(3)]);
+    node.apply(&[expire("kept", 1, 3)]);
     assert_eq!(
         (min_offset(&node, "kept"), objects(&node)),
         (3, vec!["3..4".to_owned()])
     );
-    node.apply(&[offload(4..5), expire(4)]);
+    node.apply(&[offload(4..5), expire("kept", 1, 4)]);
     assert_eq!(min_offset(&node, "kept"), 3, "not in the entry of an offload");
-    node.apply(&[expire(5)]);
+    node.apply(&[expire("kept", 1, 5)]);
     assert_eq!((min_offset(&node, "kept"), objects(&node).len()), (5, 0));
     assert_eq!(node.reader.tiered("kept", 0, 1), None);
 }
 
 #[test]
 fn partial_offload_keeps_rest_of_batch() {
-    let root = tempfile::tempdir().unwrap();
-    let mut node = Node::open(root.path().join("n"));
+    let mut node = Node::temporary();
     node.apply_all(&log()[..5]);
     assert_eq!(node.apply(&[offload(0..1)]), [Reply::Done]);
     assert_eq!(located(&node.reader, "kept", 0, 1, 2), [(1, 2, 1, 10), (2, 3, 0, 20)]);
@@ -141,16 +132,7 @@ fn partial_offload_keeps_rest_of_batch() {
 
 #[test]
 fn replay_after_crash_at_any_entry_yields_same_blocks() {
-    let root = tempfile::tempdir().unwrap();
-    let (log, expected) = (log(), tiered(&root).digest(1));
-    for flushed in 0..=log.len() {
-        let mut node = Node::open(root.path().join(format!("n{flushed}")));
-        node.apply_all(&log[..flushed]);
-        node.machine.flush().unwrap();
-        node.apply_all(&log);
-        let mut node = Node::open(node.crash_copy(&root, &format!("crashed{flushed}")));
-        node.apply_all(&log);
-        assert_eq!(node.digest(1), expected, "flushed after {flushed} entries");
+    assert_replay_after_crash(&log(), |node| {
         assert_eq!(node.reader.tiered("kept", 0, 1).map(|tiered| tiered.end), Some(4));
-    }
+    });
 }
