@@ -32,10 +32,15 @@ fn official_parts() -> MessageParts<'static> {
     }
 }
 
+fn encoded(parts: &MessageParts<'_>) -> BytesMut {
+    let mut out = BytesMut::new();
+    encode(parts, &mut out).expect("within limits");
+    out
+}
+
 #[test]
 fn encoding_matches_official_server_bytes() {
-    let mut out = BytesMut::new();
-    encode(&official_parts(), &mut out).expect("within limits");
+    let out = encoded(&official_parts());
     assert_eq!(out[..], official()[..]);
     let read = decode(&out).expect("decodes");
     assert_eq!(
@@ -53,7 +58,6 @@ fn patched_fields_are_read_back_and_nothing_else_changes() {
     patch::set_position(&mut bytes, 1 << 60).expect("whole");
     patch::set_store_timestamp(&mut bytes, 5).expect("whole");
     patch::set_store_host(&mut bytes, "127.0.0.1:1".parse().expect("an address")).expect("whole");
-    let mut expected = BytesMut::new();
     let parts = MessageParts {
         queue_offset: 99,
         position: 1 << 60,
@@ -61,8 +65,7 @@ fn patched_fields_are_read_back_and_nothing_else_changes() {
         store_host: "127.0.0.1:1".parse().expect("an address"),
         ..official_parts()
     };
-    encode(&parts, &mut expected).expect("within limits");
-    assert_eq!(bytes[..], expected[..]);
+    assert_eq!(bytes[..], encoded(&parts)[..]);
     assert_eq!(
         patch::set_queue_offset(&mut bytes[..20], 1),
         Err(MessageError::Truncated)
@@ -92,15 +95,10 @@ fn peek_properties_returns_encoded_properties() {
 #[test]
 fn long_topic_uses_v2_format_and_size_limits_are_enforced() {
     let topic = "t".repeat(200);
-    let mut out = BytesMut::new();
-    encode(
-        &MessageParts {
-            topic: &topic,
-            ..official_parts()
-        },
-        &mut out,
-    )
-    .expect("within limits");
+    let mut out = encoded(&MessageParts {
+        topic: &topic,
+        ..official_parts()
+    });
     assert_eq!(out[4..8], MAGIC_V2.to_be_bytes());
     assert_eq!(out.len(), encoded_len(&topic, 5, official_parts().properties));
     assert_eq!(decode(&out).expect("decodes").topic, topic);
@@ -138,15 +136,10 @@ fn long_topic_uses_v2_format_and_size_limits_are_enforced() {
 
 #[test]
 fn encode_clears_client_ipv6_host_flags() {
-    let mut out = BytesMut::new();
-    encode(
-        &MessageParts {
-            sys_flag: 0x3F,
-            ..official_parts()
-        },
-        &mut out,
-    )
-    .expect("within limits");
+    let out = encoded(&MessageParts {
+        sys_flag: 0x3F,
+        ..official_parts()
+    });
     assert_eq!(decode(&out).expect("decodes").sys_flag, 0x0F);
 }
 
@@ -189,8 +182,7 @@ proptest! {
             topic: &topic, body: &body, properties: &properties, queue, flag, queue_offset, position,
             store_timestamp: times, ..official_parts()
         };
-        let mut out = BytesMut::new();
-        encode(&parts, &mut out).expect("within limits");
+        let out = encoded(&parts);
         let read = view(&out).expect("decodes");
         prop_assert_eq!((read.topic, read.body, read.properties), (topic.as_str(), body.as_slice(), properties.as_str()));
         prop_assert_eq!((read.queue, read.flag, read.queue_offset), (queue, flag, queue_offset));
