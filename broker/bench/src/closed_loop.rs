@@ -55,16 +55,7 @@ pub(crate) async fn drive<W: ClientProtocol>(
     addresses: &[SocketAddr],
     wire: impl Fn(usize, SocketAddr) -> W,
 ) -> anyhow::Result<BenchReport> {
-    let mut report = BenchReport {
-        mode: "send-closed".to_owned(),
-        topic: args.target.topic.clone(),
-        connections: args.connections,
-        window: args.window,
-        size_bytes: args.size,
-        body: Some(args.body.as_str()),
-        batch: args.batch.max(1),
-        ..BenchReport::default()
-    };
+    let mut report = args.report("send-closed");
     let driver = LoopDriver {
         args,
         addresses,

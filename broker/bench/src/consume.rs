@@ -21,7 +21,7 @@ use super::RunArgs;
 use super::measure::{DISCONNECTED, MeasurementSpan, RunProgress, Sample, monitor_run, now_ms};
 use super::report::BenchReport;
 use super::target::{BenchTarget, TargetArgs};
-use crate::stream::connect_remoting;
+use crate::stream::{RemotingClient, connect_remoting};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const SUSPEND: Duration = Duration::from_secs(15);
@@ -54,6 +54,20 @@ pub(crate) struct ConsumeArgs {
     pub(crate) run: RunArgs,
 }
 
+impl ConsumeArgs {
+    /// Returns a report of this workload, without measurements.
+    pub(crate) fn report(&self, mode: &str) -> BenchReport {
+        BenchReport {
+            mode: mode.to_owned(),
+            topic: self.target.topic.clone(),
+            connections: self.consumers,
+            window: 1,
+            batch: self.pull_batch.max(1) as usize,
+            ..BenchReport::default()
+        }
+    }
+}
+
 struct QueueCursor {
     number: u32,
     next_offset: i64,
@@ -77,14 +91,6 @@ pub(crate) fn run(args: &ConsumeArgs) -> anyhow::Result<BenchReport> {
         "topic {} has no readable queue",
         target.topic
     );
-    let report = BenchReport {
-        mode: "consume".to_owned(),
-        topic: target.topic.clone(),
-        connections: args.consumers,
-        window: 1,
-        batch: args.pull_batch.max(1) as usize,
-        ..BenchReport::default()
-    };
     let mut by_address: BTreeMap<SocketAddr, Vec<QueueCursor>> = BTreeMap::new();
     for read in &target.read_queues {
         let queue = fetch_bounds(read.address, &target.topic, read.queue, args.from_start)?;
@@ -111,7 +117,7 @@ pub(crate) fn run(args: &ConsumeArgs) -> anyhow::Result<BenchReport> {
     for thread in threads {
         sample.merge(&thread.join().map_err(|_| anyhow::anyhow!("consumer thread panicked"))?);
     }
-    let mut report = report.with_measurements(&sample, &cpu, seconds);
+    let mut report = args.report("consume").with_measurements(&sample, &cpu, seconds);
     report.offset_faults = Some(shared.offset_errors.load(Ordering::Relaxed));
     Ok(report)
 }
@@ -120,19 +126,9 @@ pub(crate) fn run(args: &ConsumeArgs) -> anyhow::Result<BenchReport> {
 fn fetch_bounds(address: SocketAddr, topic: &str, queue: u32, from_start: bool) -> anyhow::Result<QueueCursor> {
     let mut caller =
         connect_remoting(address, CALL_TIMEOUT).with_context(|| format!("failed to connect to {address}"))?;
-    let mut fetch_offset = |code| -> anyhow::Result<i64> {
-        let mut command = RemotingCommand::request(code);
-        QueueHeader {
-            topic,
-            queue: queue as i32,
-            committed: None,
-        }
-        .encode(&mut command.fields);
-        Ok(OffsetResponse::decode(&caller.call_checked(command, CALL_TIMEOUT)?.fields)?.offset)
-    };
-    let end_offset = fetch_offset(request::GET_MAX_OFFSET)?;
+    let end_offset = fetch_offset(&mut caller, request::GET_MAX_OFFSET, topic, queue)?;
     let next_offset = if from_start {
-        fetch_offset(request::GET_MIN_OFFSET)?.max(0)
+        fetch_offset(&mut caller, request::GET_MIN_OFFSET, topic, queue)?.max(0)
     } else {
         end_offset
     };
@@ -141,6 +137,37 @@ fn fetch_bounds(address: SocketAddr, topic: &str, queue: u32, from_start: bool) 
         next_offset,
         end_offset,
     })
+}
+
+/// Fetches the start or the end offset of a queue, depending on the request code.
+pub(crate) fn fetch_offset(caller: &mut RemotingClient, code: i32, topic: &str, queue: u32) -> anyhow::Result<i64> {
+    let mut command = RemotingCommand::request(code);
+    QueueHeader {
+        topic,
+        queue: queue as i32,
+        committed: None,
+    }
+    .encode(&mut command.fields);
+    Ok(OffsetResponse::decode(&caller.call_checked(command, CALL_TIMEOUT)?.fields)?.offset)
+}
+
+/// Returns the header of a pull of one message, without a filter, a commit or long polling.
+pub(crate) fn pull_header<'a>(group: &'a str, topic: &'a str, queue: i32, offset: i64) -> PullMessageHeader<'a> {
+    PullMessageHeader {
+        consumer_group: group,
+        topic,
+        queue,
+        queue_offset: offset,
+        max_messages: 1,
+        sys_flag: SYS_SUBSCRIPTION,
+        commit_offset: 0,
+        suspend_timeout_millis: 0,
+        subscription: Some("*"),
+        subscription_version: 0,
+        expression_type: None,
+        max_message_bytes: None,
+        request_source: None,
+    }
 }
 
 fn distribute(queues: Vec<QueueCursor>, consumers: usize) -> Vec<Vec<QueueCursor>> {
@@ -222,19 +249,17 @@ fn remove_finished(queues: &mut Vec<QueueCursor>, shared: &ConsumeState) {
 fn pull_request(queue: &QueueCursor, shared: &ConsumeState) -> RemotingCommand {
     let mut command = RemotingCommand::request(request::PULL_MESSAGE);
     PullMessageHeader {
-        consumer_group: &shared.args.group,
-        topic: &shared.topic,
-        queue: queue.number as i32,
-        queue_offset: queue.next_offset,
         max_messages: shared.args.pull_batch,
         sys_flag: SYS_SUSPEND | SYS_SUBSCRIPTION,
-        commit_offset: 0,
         suspend_timeout_millis: SUSPEND.as_millis() as i64,
         subscription: Some(shared.args.filter.as_deref().unwrap_or("*")),
-        subscription_version: 0,
         expression_type: Some(if shared.args.filter.is_some() { "SQL92" } else { "TAG" }),
-        max_message_bytes: None,
-        request_source: None,
+        ..pull_header(
+            &shared.args.group,
+            &shared.topic,
+            queue.number as i32,
+            queue.next_offset,
+        )
     }
     .encode(&mut command.fields);
     command

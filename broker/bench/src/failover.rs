@@ -14,7 +14,7 @@ use super::measure::{DISCONNECTED, Sample, TIMED_OUT, now_ms};
 use super::report::{AckGaps, BenchReport};
 use super::target::{BenchTarget, TargetArgs};
 use super::template::SendTemplate;
-use super::{Body, RunArgs, SendArgs};
+use super::{RunArgs, SendArgs};
 use crate::stream::{RemotingClient, connect_remoting};
 
 const GAP_LISTED: Duration = Duration::from_millis(100);
@@ -98,15 +98,8 @@ pub(crate) fn run_until(args: &FailoverArgs, stop: &dyn Fn(&AckTimes) -> bool) -
     let (sample, acks) = send_one_by_one(args, &target, stop)?;
     let seconds = acks.start.elapsed().as_secs_f64();
     let report = BenchReport {
-        mode: "failover".to_owned(),
-        topic: target.topic.clone(),
-        connections: 1,
-        window: 1,
-        size_bytes: args.size,
-        body: Some(Body::Random.as_str()),
-        batch: 1,
         failover: Some(acks.gaps()),
-        ..BenchReport::default()
+        ..send_args(args).report("failover")
     };
     Ok(report.with_measurements(&sample, &CpuTimes::read(&args.run.pids).since(&cpu_before), seconds))
 }
@@ -172,20 +165,8 @@ pub(crate) fn send_one_by_one(
 
 fn send_args(args: &FailoverArgs) -> SendArgs {
     SendArgs {
-        target: args.target.clone(),
-        connections: 1,
-        window: 1,
         size: args.size,
-        body: Body::Random,
-        batch: 1,
-        rate: None,
-        keys: false,
-        tags: None,
-        binary: false,
-        grpc: false,
-        idle: 0,
-        due: None,
-        run: args.run.clone(),
+        ..SendArgs::single(args.target.clone(), args.run.clone())
     }
 }
 

@@ -23,6 +23,7 @@ pub mod device;
 mod failover;
 mod frame_scan;
 mod grpc;
+pub mod local;
 mod matrix;
 mod measure;
 mod open_loop;
@@ -42,6 +43,7 @@ pub use body::Body;
 use clap::{Args, Subcommand};
 pub use flotilla_client::credentials::Credentials;
 pub use flotilla_client::trust::Trust;
+use report::BenchReport;
 use target::TargetArgs;
 
 /// Benchmark a broker.
@@ -120,6 +122,42 @@ pub(crate) struct SendArgs {
     run: RunArgs,
 }
 
+impl SendArgs {
+    /// Returns the options of one producer with one message of 128 random bytes in flight.
+    fn single(target: TargetArgs, run: RunArgs) -> Self {
+        Self {
+            target,
+            connections: 1,
+            window: 1,
+            size: 128,
+            body: Body::Random,
+            batch: 1,
+            rate: None,
+            keys: false,
+            tags: None,
+            binary: false,
+            grpc: false,
+            idle: 0,
+            due: None,
+            run,
+        }
+    }
+
+    /// Returns a report of this workload, without measurements.
+    fn report(&self, mode: &str) -> BenchReport {
+        BenchReport {
+            mode: mode.to_owned(),
+            topic: self.target.topic.clone(),
+            connections: self.connections,
+            window: self.window,
+            size_bytes: self.size,
+            body: Some(self.body.as_str()),
+            batch: self.batch.max(1),
+            ..BenchReport::default()
+        }
+    }
+}
+
 /// The interval in which delayed messages are due.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DueWindow {
@@ -169,6 +207,18 @@ pub(crate) struct RunArgs {
 }
 
 impl RunArgs {
+    /// Returns options for a run without warm-up, progress lines or server CPU accounting.
+    fn unmeasured(seconds: f64) -> Self {
+        Self {
+            duration: seconds,
+            warmup: 0.0,
+            timeout: 3000,
+            pids: Vec::new(),
+            json: None,
+            quiet: true,
+        }
+    }
+
     pub(crate) fn timeout(&self) -> Duration {
         Duration::from_millis(self.timeout.max(1))
     }
@@ -207,7 +257,7 @@ impl BenchArgs {
 }
 
 /// Runs the send benchmark that `args` selects.
-fn send(args: &SendArgs) -> anyhow::Result<report::BenchReport> {
+fn send(args: &SendArgs) -> anyhow::Result<BenchReport> {
     anyhow::ensure!(args.connections >= 1, "--connections must be at least 1");
     args.body.check_size(args.size)?;
     if args.grpc {

@@ -48,17 +48,8 @@ pub(crate) fn run(args: &SendArgs, rate: u64) -> anyhow::Result<BenchReport> {
     let target = BenchTarget::discover(&args.target)?;
     let templates = SendTemplate::for_queues(args, &target.topic, target.write_queues)?;
     let messages_per_request = templates[0].messages;
-    let mut report = BenchReport {
-        mode: "send-open".to_owned(),
-        topic: target.topic.clone(),
-        connections: args.connections,
-        window: args.window,
-        size_bytes: args.size,
-        body: Some(args.body.as_str()),
-        batch: args.batch.max(1),
-        rate_wanted: Some(rate),
-        ..BenchReport::default()
-    };
+    let mut report = args.report("send-open");
+    report.rate_wanted = Some(rate);
     let mut streams = Vec::new();
     for number in 0..args.connections {
         let address = target.addresses[number % target.addresses.len()];

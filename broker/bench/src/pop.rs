@@ -121,15 +121,7 @@ fn run_consumers(
         let popped = thread.join().map_err(|_| anyhow::anyhow!("pop thread panicked"))??;
         sample.merge(&popped);
     }
-    let report = BenchReport {
-        mode: "pop".to_owned(),
-        topic: shared.topic.clone(),
-        connections: args.consumers,
-        window: 1,
-        batch: args.pull_batch.max(1) as usize,
-        ..BenchReport::default()
-    };
-    let mut report = report.with_measurements(&sample, &cpu, seconds);
+    let mut report = args.report("pop").with_measurements(&sample, &cpu, seconds);
     report.offset_faults = Some(shared.redeliveries.load(Ordering::Relaxed));
     Ok(report)
 }

@@ -142,6 +142,16 @@ impl BenchReport {
         self
     }
 
+    /// Returns the number of failed requests.
+    pub(crate) fn error_count(&self) -> u64 {
+        self.errors.values().sum()
+    }
+
+    /// Returns the CPU time of this tool and the servers per message.
+    pub(crate) fn cpu_us_per_message(&self) -> f64 {
+        self.cpu.tool_us_per_message + self.cpu.servers_us_per_message.unwrap_or(0.0)
+    }
+
     /// Prints the result, and writes it to `json` if given.
     pub(crate) fn finish(&self, json: Option<&Path>) -> anyhow::Result<()> {
         print!("{}", self.text());

@@ -1,7 +1,7 @@
 //! Resolves the benchmark target: the topic, its queues and the brokers that accept its messages.
 
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
@@ -13,6 +13,7 @@ use flotilla_api::remoting::headers::topic::CreateTopicHeader;
 use flotilla_api::route::{PERM_READ, PERM_WRITE};
 use flotilla_client::trust::Trust;
 
+use crate::local::wait::poll;
 use crate::stream::{RemotingClient, connect_remoting};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -195,14 +196,9 @@ fn create_topic(caller: &mut RemotingClient, topic: &str, queues: u32) -> anyhow
 }
 
 fn wait_for_route(caller: &mut RemotingClient, topic: &str, queues: u32) -> anyhow::Result<TopicRouteData> {
-    let deadline = Instant::now() + TOPIC_VISIBLE_MAX;
-    loop {
-        if let Some(found) = fetch_route(caller, topic)?.filter(|found| write_queues(found) >= queues) {
-            return Ok(found);
-        }
-        anyhow::ensure!(Instant::now() < deadline, "topic {topic} did not appear in the routes");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    let fetch = || Ok(fetch_route(caller, topic)?.filter(|found| write_queues(found) >= queues));
+    let found = poll(TOPIC_VISIBLE_MAX, Duration::from_millis(50), fetch, Option::is_some)?;
+    found.with_context(|| format!("topic {topic} did not appear in the routes"))
 }
 
 /// Resolves a host and port to its first address.

@@ -158,15 +158,12 @@ impl SendTemplate {
             default_topic: AUTO_CREATE_TOPIC,
             default_topic_queues: 4,
             queue: queue as i32,
-            sys_flag: 0,
             born_timestamp: BORN_MARK,
-            flag: 0,
             properties: Some(&message_properties),
             reconsume_times: Some(0),
             unit_mode: Some(false),
-            max_reconsume_times: None,
             batch: Some(messages > 1),
-            broker_name: None,
+            ..SendMessageHeader::default()
         }
         .encode(&mut command.fields, true);
         if let Some(signer) = signer {

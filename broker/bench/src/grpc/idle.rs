@@ -13,7 +13,7 @@ use rustix::process::{Resource as Limit, Rlimit, getrlimit, setrlimit};
 
 use crate::SendArgs;
 use crate::caller::{Caller, read_message};
-use crate::cpu::resident_bytes;
+use crate::local::procfs::resident_bytes;
 use crate::report::IdleClients;
 
 /// Number of idle clients that connect concurrently.
@@ -36,7 +36,13 @@ pub(super) async fn connect_idle_clients(
         let current = Some(limit.maximum.map_or(files, |maximum| maximum.min(files)));
         setrlimit(Limit::Nofile, Rlimit { current, ..limit }).context("failed to raise the open file limit")?;
     }
-    let memory = || args.run.pids.iter().filter_map(|pid| resident_bytes(*pid)).sum::<u64>();
+    let memory = || {
+        args.run
+            .pids
+            .iter()
+            .filter_map(|pid| resident_bytes(*pid).ok())
+            .sum::<u64>()
+    };
     let before = memory();
     let numbers: Vec<usize> = (0..args.idle).collect();
     for together in numbers.chunks(CONNECT_CONCURRENCY) {

@@ -2,13 +2,11 @@
 
 use std::time::Instant;
 
-use anyhow::Context;
-
 use super::cluster::{LocalCluster, NODES};
 use super::row::{Goal, MatrixRow};
 use super::traffic;
-use crate::cpu::{CpuTimes, peak_resident_bytes};
-use crate::{SendArgs, send};
+use crate::cpu::CpuTimes;
+use crate::{RunArgs, SendArgs, send};
 
 const TOPIC: &str = "backup";
 const BODY_BYTES: usize = 1024;
@@ -34,7 +32,7 @@ pub(super) fn overhead(
     for index in 0..NODES {
         pause_ms = pause_ms.max(longest_pause_ms(&backed_up.metrics(index)?));
     }
-    let more_mib = (peak_memory(backed_up)? - peak_memory(plain)?) / f64::from(1 << 20);
+    let more_mib = backed_up.peak_mib()? - plain.peak_mib()?;
     Ok(vec![
         MatrixRow::new("B1", "of CPU without", Goal::AtMost(1.1), ratios),
         MatrixRow::new("B1p", "ms at most", Goal::AtMost(50.0), vec![pause_ms]),
@@ -50,25 +48,17 @@ fn cpu_us_per_message(
 ) -> anyhow::Result<f64> {
     let mut sending = SendArgs {
         size: BODY_BYTES,
-        run: traffic::unmeasured(seconds),
+        run: RunArgs::unmeasured(seconds),
         ..traffic::send_to(cluster, TOPIC, 8, seconds)
     };
     // Both clusters must forward the same share of the sends.
-    let leader = cluster.leader()?;
-    sending.target.address = (0..NODES)
-        .map(|next| cluster.remoting((leader + next) % NODES))
-        .collect();
+    sending.target.address = cluster.addresses_from_leader(LocalCluster::remoting)?;
     let pids = cluster.pids();
     let before = CpuTimes::read(&pids);
     let report = send(&sending)?;
     settle()?;
     anyhow::ensure!(report.messages > 0, "no message was acknowledged");
     Ok(CpuTimes::read(&pids).since(&before).servers_total() * 1e6 / report.messages as f64)
-}
-
-fn peak_memory(cluster: &LocalCluster) -> anyhow::Result<f64> {
-    let peak = cluster.pids().into_iter().filter_map(peak_resident_bytes).max();
-    Ok(peak.context("failed to read the memory of the nodes")? as f64)
 }
 
 /// Returns the upper bound of the last bucket of the pause histogram that has an observation.

@@ -7,48 +7,42 @@
 mod backup;
 mod compaction;
 mod groups;
+mod http;
 mod io;
-mod light_queues;
 mod links;
 pub(super) mod tiering;
 
 use std::ffi::OsString;
-use std::fs::File;
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use flotilla_api::http::RaftGroup;
+use flotilla_api::http::{Cluster, Member, RaftGroup, Role};
 use flotilla_client::trust::Trust;
-use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
+use serde_json::{Value, json};
 
+use self::http::AdminApi;
 use super::security;
 use crate::RunArgs;
-use crate::cpu::resident_bytes;
 use crate::failover::{FailoverArgs, send_one_by_one};
-use crate::stream::BlockingStream;
+use crate::local::config::{self, Config};
+use crate::local::ports::{Ports, Reserved};
+use crate::local::process::{self, OwnedChild};
+use crate::local::wait::wait_for;
 use crate::target::{BenchTarget, TargetArgs};
 
 /// Number of nodes in every cluster.
 pub(super) const NODES: usize = 3;
-/// Below the ephemeral port range.
-const PORTS: std::ops::Range<u16> = 20_000..32_000;
-const PORTS_PER_NODE: u16 = 6;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The interval while a refill or a restore runs. Faster polls would take CPU time from it.
 const COPY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a wiped node may take to catch up.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(600);
-const HTTP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The Raft group whose leader the failover rows target.
 const RAFT_GROUP: &str = "g1";
-const CONTROLLERS_MAX: usize = 3;
 /// Environment variable that sets a node's worker threads. Defaults to the number of CPUs.
 const THREADS: &str = "TOKIO_WORKER_THREADS";
 
@@ -81,46 +75,52 @@ pub(super) struct ClusterSetup {
 
 struct ServerProcess {
     name: String,
-    /// The subcommand that starts the process.
-    role: &'static str,
-    config: PathBuf,
-    name_server: u16,
-    http: u16,
-    /// `None` for a controller.
-    remoting: Option<u16>,
-    grpc: Option<u16>,
-    process: Option<Child>,
+    data: PathBuf,
+    arguments: Vec<String>,
+    api: AdminApi,
+    process: Option<OwnedChild>,
 }
 
 impl ServerProcess {
-    fn spawn(&mut self, program: &Path, directory: &Path) -> anyhow::Result<()> {
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(directory.join(format!("{}.log", self.name)))?;
-        let child = Command::new(program)
-            .args([self.role, "--config"])
-            .arg(&self.config)
+    fn new(config: &Config<'_>, arguments: Vec<String>, http: u16) -> Self {
+        Self {
+            name: config.name.to_owned(),
+            data: config.data.to_owned(),
+            arguments,
+            api: AdminApi { port: http },
+            process: None,
+        }
+    }
+
+    fn spawn(&mut self, program: &Path) -> anyhow::Result<()> {
+        let mut command = Command::new(program);
+        command
+            .args(&self.arguments)
             .env(THREADS, threads())
             .envs(security::environment())
             // The only bucket is this tool's own, on loopback.
             .envs([("AWS_ACCESS_KEY_ID", "bench"), ("AWS_SECRET_ACCESS_KEY", "bench")])
-            .envs([("AWS_SESSION_TOKEN", ""), ("NO_PROXY", "127.0.0.1")])
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()
-            .with_context(|| format!("failed to start {}", self.name))?;
-        self.process = Some(child);
+            .envs([("AWS_SESSION_TOKEN", ""), ("NO_PROXY", "127.0.0.1")]);
+        let child = OwnedChild::spawn(&mut command, process::open_log(&self.data.with_extension("log"))?);
+        self.process = Some(child.with_context(|| format!("failed to start {}", self.name))?);
         Ok(())
     }
 
     fn kill(&mut self) -> anyhow::Result<()> {
-        if let Some(mut child) = self.process.take() {
-            child.kill().context("failed to kill process")?;
-            child.wait().context("failed to wait for killed process")?;
-        }
-        Ok(())
+        self.process
+            .take()
+            .map_or(Ok(()), |mut child| process::kill(&mut child))
+    }
+
+    fn wipe(&self) -> anyhow::Result<()> {
+        std::fs::remove_dir_all(&self.data).with_context(|| format!("failed to wipe {}", self.data.display()))
+    }
+
+    /// Changes the configuration file for the next start.
+    fn edit_config(&self, edit: impl FnOnce(String) -> String) -> anyhow::Result<()> {
+        let file = config::file_of(&self.data);
+        let edited = std::fs::read_to_string(&file).and_then(|text| std::fs::write(&file, edit(text)));
+        edited.with_context(|| format!("failed to write {}", file.display()))
     }
 }
 
@@ -139,6 +139,8 @@ pub(super) struct LocalCluster {
     remove_directory: bool,
     controllers: Vec<ServerProcess>,
     nodes: Vec<ServerProcess>,
+    node_ports: Vec<Ports>,
+    reserved: Reserved,
 }
 
 impl LocalCluster {
@@ -164,6 +166,8 @@ impl LocalCluster {
             program,
             controllers: Vec::new(),
             nodes: Vec::new(),
+            node_ports: Vec::new(),
+            reserved: Reserved::default(),
             directory,
             remove_directory: !directory_given,
         };
@@ -179,100 +183,72 @@ impl LocalCluster {
     }
 
     fn write_configurations(&mut self, setup: ClusterSetup) -> anyhow::Result<()> {
-        let base = free_ports(PORTS_PER_NODE * (NODES + CONTROLLERS_MAX) as u16)?;
-        let port = |index: usize, offset: u16| base + index as u16 * PORTS_PER_NODE + offset;
-        let controllers: Vec<(String, u16)> = (0..setup.controllers)
-            .map(|index| (format!("c{}", index + 1), port(NODES + index, 4)))
-            .collect();
-        let peers: Vec<String> = controllers
-            .iter()
-            .map(|(name, port)| format!("\"{name}=127.0.0.1:{port}\""))
-            .collect();
-        for (index, (name, controller)) in controllers.iter().enumerate() {
-            let (name_server, http) = (port(NODES + index, 0), port(NODES + index, 1));
-            let text = format!(
-                "node = \"{name}\"\ndata = \"{}\"\ncluster = \"flotilla-bench\"\npeers = [{}]\n\n\
-                 [ports]\ncontroller = {controller}\nname_server = {name_server}\nhttp = {http}\n\n\
-                 [policy]\nreplicas = {NODES}\ngroups = {}\nauto_create_topics = true\n",
-                self.directory.join(name).display(),
-                peers.join(", "),
-                setup.groups,
-            );
-            let node = self.write_config(name, "controller", &text, name_server, http)?;
-            self.controllers.push(node);
+        let tls = security::settings(&self.directory)?;
+        let (mut controllers, mut addresses, mut peers) = (Vec::new(), Vec::new(), Vec::new());
+        for number in 1..=setup.controllers {
+            let (name, ports) = (format!("c{number}"), self.reserved.controller()?);
+            addresses.push(format!("127.0.0.1:{}", ports.controller));
+            peers.push(format!("{name}=127.0.0.1:{}", ports.controller));
+            controllers.push((name, ports));
         }
-        let addresses: Vec<String> = controllers
-            .iter()
-            .map(|(_, port)| format!("\"127.0.0.1:{port}\""))
-            .collect();
-        for index in 0..NODES {
-            let name = format!("n{}", index + 1);
-            let (name_server, http) = (port(index, 0), port(index, 1));
-            let text = format!(
-                "node = \"{name}\"\ndata = \"{}\"\ncontrollers = [{}]\n\n\
-                 [ports]\nname_server = {name_server}\nhttp = {http}\nremoting = {}\npeer = {}\ngrpc = {}\n\n\
-                 [log]\nflush = \"{}\"\n\n[policy]\nleave_seconds = 0\n",
-                self.directory.join(&name).display(),
-                addresses.join(", "),
-                port(index, 5),
-                port(index, 4),
-                port(index, 2),
-                setup.flush.as_str(),
-            );
-            let node = self.write_config(&name, "broker", &text, name_server, http)?;
-            self.nodes.push(ServerProcess {
-                remoting: Some(port(index, 5)),
-                grpc: Some(port(index, 2)),
-                ..node
-            });
+        let (groups, flush) = (setup.groups, setup.flush.as_str());
+        for (name, ports) in controllers {
+            let config = Config {
+                name: &name,
+                data: &self.directory.join(&name),
+                listen: None,
+                tables: &format!("[policy]\nreplicas = {NODES}\ngroups = {groups}\nauto_create_topics = true\n{tls}"),
+            };
+            let arguments = config.write_controller("flotilla-bench", ports, &peers)?;
+            self.controllers
+                .push(ServerProcess::new(&config, arguments, ports.http));
+        }
+        for number in 1..=NODES {
+            let (name, ports) = (format!("n{number}"), self.reserved.node()?);
+            let config = Config {
+                name: &name,
+                data: &self.directory.join(&name),
+                listen: None,
+                tables: &format!("[log]\nflush = \"{flush}\"\n\n[policy]\nleave_seconds = 0\n{tls}"),
+            };
+            let arguments = config.write_node(ports, &addresses)?;
+            self.nodes.push(ServerProcess::new(&config, arguments, ports.http));
+            self.node_ports.push(ports);
         }
         Ok(())
     }
 
-    fn write_config(
-        &self,
-        name: &str,
-        role: &'static str,
-        text: &str,
-        name_server: u16,
-        http: u16,
-    ) -> anyhow::Result<ServerProcess> {
-        let config = self.directory.join(format!("{name}.toml"));
-        let text = text.to_owned() + &security::settings(&self.directory)?;
-        std::fs::write(&config, text).with_context(|| format!("failed to write {}", config.display()))?;
-        Ok(ServerProcess {
-            name: name.to_owned(),
-            role,
-            config,
-            name_server,
-            http,
-            remoting: None,
-            grpc: None,
-            process: None,
-        })
+    fn api(&self, index: usize) -> &AdminApi {
+        &self.nodes[index].api
     }
 
     /// Returns the process ids of the running nodes.
     pub(super) fn pids(&self) -> Vec<u32> {
         self.nodes
             .iter()
-            .filter_map(|node| node.process.as_ref().map(Child::id))
+            .filter_map(|node| node.process.as_deref().map(Child::id))
             .collect()
     }
 
     /// Returns the name server address of a node.
     pub(super) fn name_server(&self, index: usize) -> String {
-        format!("127.0.0.1:{}", self.nodes[index].name_server)
+        format!("127.0.0.1:{}", self.node_ports[index].name_server)
     }
 
     /// Returns the remoting address of a node.
     pub(super) fn remoting(&self, index: usize) -> String {
-        format!("127.0.0.1:{}", self.nodes[index].remoting.unwrap_or_default())
+        format!("127.0.0.1:{}", self.node_ports[index].remoting)
     }
 
     /// Returns the gRPC address of a node.
     pub(super) fn grpc(&self, index: usize) -> String {
-        format!("127.0.0.1:{}", self.nodes[index].grpc.unwrap_or_default())
+        format!("127.0.0.1:{}", self.node_ports[index].grpc)
+    }
+
+    /// Returns an `address` of each node, beginning with the leader, so that every run forwards the same share of sends.
+    pub(super) fn addresses_from_leader(&self, address: fn(&Self, usize) -> String) -> anyhow::Result<Vec<String>> {
+        let leader = self.leader()?;
+        Ok((0..NODES).map(|next| address(self, (leader + next) % NODES)).collect())
     }
 
     /// Returns target options for `topic` that use the given node as name server.
@@ -291,7 +267,7 @@ impl LocalCluster {
     fn create_load_user(&self) -> anyhow::Result<()> {
         for (path, document) in security::load_user() {
             wait_for("the load user", START_TIMEOUT, POLL_INTERVAL, || {
-                self.change(0, "PUT", &path, &document.to_string())
+                self.api(0).change("PUT", &path, &document.to_string())
             })?;
         }
         Ok(())
@@ -307,19 +283,11 @@ impl LocalCluster {
         let mut target_args = self.target("first", 0);
         target_args.create_topic = None;
         let target = BenchTarget::discover(&target_args)?;
-        let run = RunArgs {
-            duration: 0.0,
-            warmup: 0.0,
-            timeout: 1000,
-            pids: Vec::new(),
-            json: None,
-            quiet: true,
-        };
         let args = FailoverArgs {
             target: target_args,
             size: 128,
             request_timeout: 1000,
-            run,
+            run: RunArgs::unmeasured(0.0),
         };
         let deadline = Instant::now() + Duration::from_secs(2);
         let (_, acks) = send_one_by_one(&args, &target, &|acks| acks.count() > 0 || Instant::now() > deadline)?;
@@ -329,10 +297,7 @@ impl LocalCluster {
 
     /// Fetches the status of the Raft group from a node.
     fn raft_group(&self, index: usize) -> anyhow::Result<RaftGroup> {
-        Ok(serde_json::from_slice(&http_get(
-            self.nodes[index].http,
-            &format!("/v1/groups/{RAFT_GROUP}"),
-        )?)?)
+        self.api(index).get(&format!("/v1/groups/{RAFT_GROUP}"))
     }
 
     /// Returns the index of the leader, according to the reachable node with the highest term.
@@ -367,8 +332,7 @@ impl LocalCluster {
 
     /// Returns the terms of all Raft groups, ordered by group name.
     pub(super) fn terms(&self) -> anyhow::Result<Vec<u64>> {
-        let body = http_get(self.nodes[0].http, "/v1/cluster")?;
-        let mut groups = serde_json::from_slice::<flotilla_api::http::Cluster>(&body)?.groups;
+        let mut groups = self.api(0).get::<Cluster>("/v1/cluster")?.groups;
         groups.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(groups.iter().map(|group| group.term).collect())
     }
@@ -386,19 +350,13 @@ impl LocalCluster {
 
     /// Sets the size of the nodes' log files, from their next start on.
     pub(super) fn configure_log_files(&self, bytes: u64) -> anyhow::Result<()> {
-        self.nodes.iter().try_for_each(|node| {
-            let text = std::fs::read_to_string(&node.config)?;
-            let text = text.replace("[log]\n", &format!("[log]\nfile_bytes = {bytes}\n"));
-            Ok(std::fs::write(&node.config, text)?)
-        })
+        let edit = |text: String| text.replace("[log]\n", &format!("[log]\nfile_bytes = {bytes}\n"));
+        self.nodes.iter().try_for_each(|node| node.edit_config(edit))
     }
 
     /// Returns the Raft id of the replica on node `index`, as reported by node `observer`.
     pub(super) fn replica_of(&self, observer: usize, index: usize) -> anyhow::Result<u64> {
-        let member = self.member(observer, index)?;
-        member["replica"]
-            .as_u64()
-            .context("Raft group member has no replica id")
+        Ok(self.member(observer, index)?.replica)
     }
 
     /// Waits until a node has a replica other than `before` that is a voter and has all committed entries.
@@ -409,32 +367,34 @@ impl LocalCluster {
             COPY_POLL_INTERVAL,
             || {
                 let member = self.member(observer, index)?;
-                let is_new = member["replica"].as_u64().is_some_and(|replica| replica != before);
-                ensure!(is_new && member["role"] == "follower", "its replica is {member}");
+                ensure!(
+                    member.replica != before && member.role == Role::Follower,
+                    "its replica is {member:?}"
+                );
                 Ok(())
             },
         )?;
         self.wait_until_caught_up()
     }
 
-    fn member(&self, observer: usize, index: usize) -> anyhow::Result<Value> {
-        let path = format!("/v1/groups/{RAFT_GROUP}");
-        let group: Value = serde_json::from_slice(&http_get(self.nodes[observer].http, &path)?)?;
-        let members = group["members"]
-            .as_array()
-            .context("Raft group status has no members")?;
-        let name = self.nodes[index].name.as_str();
+    fn member(&self, observer: usize, index: usize) -> anyhow::Result<Member> {
+        let members = self.raft_group(observer)?.members.into_iter();
+        let own = members.filter(|member| member.node == self.nodes[index].name);
         // A lost replica may still be listed next to its replacement.
-        let newest = members.iter().filter(|member| member["node"] == name);
-        let newest = newest.max_by_key(|member| member["replica"].as_u64());
-        newest.cloned().context("the node has no replica")
+        own.max_by_key(|member| member.replica)
+            .context("the node has no replica")
+    }
+
+    /// Returns the status of each queue of a topic.
+    fn queues(&self, topic: &str) -> anyhow::Result<Vec<Value>> {
+        let mut document: Value = self.api(0).get(&format!("/v1/topics/{topic}/queues"))?;
+        serde_json::from_value(document["queues"].take()).context("the topic has no queues")
     }
 
     /// Returns the Raft group that owns a queue.
     pub(super) fn owner(&self, topic: &str, queue: u32) -> anyhow::Result<String> {
-        let path = format!("/v1/topics/{topic}/queues");
-        let document: Value = serde_json::from_slice(&http_get(self.nodes[0].http, &path)?)?;
-        let owner = document["queues"][queue as usize]["group"].as_str();
+        let queues = self.queues(topic)?;
+        let owner = queues.get(queue as usize).and_then(|queue| queue["group"].as_str());
         Ok(owner
             .context("queue list does not name the queue's Raft group")?
             .to_owned())
@@ -444,14 +404,11 @@ impl LocalCluster {
     pub(super) fn move_queue(&self, topic: &str, queue: u32, group: &str) -> anyhow::Result<(Value, Duration)> {
         let path = format!("/v1/topics/{topic}/queues/{queue}/move?wait=1s");
         let start = Instant::now();
-        let response = http(
-            self.nodes[0].http,
-            "POST",
-            &path,
-            &format!("{{\"group\": \"{group}\"}}"),
-        )?;
+        let response = self
+            .api(0)
+            .call("POST", &path, &json!({ "group": group }).to_string())?;
         let taken = start.elapsed();
-        let moved: Value = serde_json::from_slice(body_of(&response)?)?;
+        let moved: Value = serde_json::from_str(&response.body)?;
         ensure!(
             moved["state"] == "done",
             "failed to move queue {queue} to {group}: {moved}"
@@ -461,8 +418,7 @@ impl LocalCluster {
 
     /// Deletes all data of a node. The node must be stopped.
     pub(super) fn wipe(&self, index: usize) -> anyhow::Result<()> {
-        let directory = self.directory.join(&self.nodes[index].name);
-        std::fs::remove_dir_all(&directory).with_context(|| format!("failed to wipe {}", directory.display()))
+        self.nodes[index].wipe()
     }
 
     /// Kills a node with SIGKILL.
@@ -479,26 +435,35 @@ impl LocalCluster {
     pub(super) fn start_missing(&mut self) -> anyhow::Result<()> {
         for node in self.controllers.iter_mut().chain(&mut self.nodes) {
             if node.process.is_none() {
-                node.spawn(&self.program, &self.directory)?;
+                node.spawn(&self.program)?;
             }
         }
         Ok(())
     }
 
+    /// Starts the processes that are not running, and lets all replicas catch up. Returns the seconds from the start to
+    /// the first acknowledgement.
+    pub(super) fn seconds_to_recover(&mut self) -> anyhow::Result<f64> {
+        let start = Instant::now();
+        self.start_missing()?;
+        self.wait_for_ack()?;
+        let taken = start.elapsed().as_secs_f64();
+        self.wait_until_caught_up()?;
+        Ok(taken)
+    }
+
+    /// Like [`Self::seconds_to_recover`], after a graceful shutdown of all nodes.
+    pub(super) fn seconds_to_restart(&mut self) -> anyhow::Result<f64> {
+        self.terminate_all()?;
+        self.seconds_to_recover()
+    }
+
     /// Returns the index of the leading controller, as reported by the first node.
     pub(super) fn leading_controller(&self) -> anyhow::Result<usize> {
         wait_for("a controller leader", START_TIMEOUT, POLL_INTERVAL, || {
-            let status: flotilla_api::http::Cluster =
-                serde_json::from_slice(&http_get(self.nodes[0].http, "/v1/cluster")?)?;
-            let leader = status
-                .controllers
-                .into_iter()
-                .find(|one| one.leader)
-                .map(|one| one.node);
-            let index = self
-                .controllers
-                .iter()
-                .position(|one| Some(&one.name) == leader.as_ref());
+            let status: Cluster = self.api(0).get("/v1/cluster")?;
+            let leader = status.controllers.iter().find(|one| one.leader).map(|one| &one.node);
+            let index = self.controllers.iter().position(|one| Some(&one.name) == leader);
             index.context("no controller leads")
         })
     }
@@ -508,140 +473,63 @@ impl LocalCluster {
         self.controllers[index].kill()
     }
 
-    /// Creates a topic through a node. Returns whether it was created.
-    pub(super) fn create_topic(&self, index: usize, topic: &str, queues: u32) -> anyhow::Result<bool> {
-        let body = format!("{{\"queues\": {queues}}}");
-        let status = http_status(self.nodes[index].http, "PUT", &format!("/v1/topics/{topic}"), &body)?;
-        Ok(status == 201)
-    }
-
-    /// Sends a request to a node, and fails unless it succeeds.
-    fn change(&self, index: usize, method: &str, path: &str, body: &str) -> anyhow::Result<()> {
-        let status = http_status(self.nodes[index].http, method, path, body)?;
-        ensure!(status / 100 == 2, "{method} {path} returned status {status}");
+    /// Creates a topic that must not exist yet.
+    pub(super) fn create_topic(&self, topic: &str, settings: &Value) -> anyhow::Result<()> {
+        let status = self
+            .api(0)
+            .call("PUT", &format!("/v1/topics/{topic}"), &settings.to_string())?
+            .status;
+        ensure!(status == 201, "creating {topic} returned status {status}");
         Ok(())
     }
 
     pub(super) fn create_consumer_group(&self, group: &str) -> anyhow::Result<()> {
-        self.change(0, "PUT", &format!("/v1/consumer-groups/{group}"), "{}")
+        self.api(0).change("PUT", &format!("/v1/consumer-groups/{group}"), "{}")
     }
 
     pub(super) fn delete_topic(&self, topic: &str) -> anyhow::Result<()> {
-        self.change(0, "DELETE", &format!("/v1/topics/{topic}"), "")
+        self.api(0).change("DELETE", &format!("/v1/topics/{topic}"), "")
     }
 
     /// Transfers leadership of the Raft group to the given node.
     pub(super) fn transfer_leader(&self, index: usize) -> anyhow::Result<()> {
         let (node, path) = (&self.nodes[index], format!("/v1/groups/{RAFT_GROUP}/leader"));
-        let status = http_status(node.http, "POST", &path, &format!("{{\"node\": \"{}\"}}", node.name))?;
+        let status = node
+            .api
+            .call("POST", &path, &json!({ "node": node.name }).to_string())?
+            .status;
         ensure!(status == 200, "leadership transfer failed with HTTP status {status}");
         Ok(())
     }
 
-    /// Shuts a node down gracefully.
-    pub(super) fn terminate(&mut self, index: usize) -> anyhow::Result<()> {
-        if let Some(mut child) = self.nodes[index].process.take() {
-            let pid = Pid::from_raw(child.id() as i32).context("invalid process id")?;
-            kill_process(pid, Signal::TERM).context("failed to send SIGTERM to node")?;
+    /// Shuts the nodes down gracefully, one after the other.
+    pub(super) fn terminate_all(&mut self) -> anyhow::Result<()> {
+        for mut child in self.nodes.iter_mut().filter_map(|node| node.process.take()) {
+            process::tell_to_stop(&child)?;
             child.wait().context("failed to wait for node to exit")?;
         }
         Ok(())
     }
 
-    /// Returns the resident memory of each running node, in bytes.
-    pub(super) fn resident(&self) -> Vec<u64> {
-        self.pids().into_iter().filter_map(resident_bytes).collect()
-    }
-
     /// Pauses (SIGSTOP) or resumes (SIGCONT) a node.
     pub(super) fn pause(&self, index: usize, paused: bool) -> anyhow::Result<()> {
         let child = self.nodes[index].process.as_ref().context("node is not running")?;
-        let pid = Pid::from_raw(child.id() as i32).context("invalid process id")?;
-        kill_process(pid, if paused { Signal::STOP } else { Signal::CONT }).context("failed to signal node")
+        if paused {
+            process::pause(child)
+        } else {
+            process::resume(child)
+        }
     }
 }
 
 impl Drop for LocalCluster {
     fn drop(&mut self) {
-        // Best effort: errors cannot be reported from `drop`.
-        let _ = self.kill_all();
-        for controller in &mut self.controllers {
-            let _ = controller.kill();
-        }
+        // Kills the processes, so that none writes to the directory any more.
+        self.nodes.clear();
+        self.controllers.clear();
         if self.remove_directory {
+            // Best effort: errors cannot be reported from `drop`.
             let _ = std::fs::remove_dir_all(&self.directory);
         }
     }
-}
-
-/// Repeats `check` until it succeeds. Returns its last error if that takes longer than `timeout`.
-fn wait_for<T>(
-    what: &str,
-    timeout: Duration,
-    interval: Duration,
-    mut check: impl FnMut() -> anyhow::Result<T>,
-) -> anyhow::Result<T> {
-    let deadline = Instant::now() + timeout;
-    loop {
-        match check() {
-            Err(_) if Instant::now() < deadline => std::thread::sleep(interval),
-            outcome => return outcome.with_context(|| format!("timed out waiting for {what}")),
-        }
-    }
-}
-
-/// Returns the first of `count` consecutive free ports.
-fn free_ports(count: u16) -> anyhow::Result<u16> {
-    let free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
-    let offset = (std::process::id() as u16).wrapping_mul(count) % (PORTS.end - PORTS.start);
-    (0..100u16)
-        .map(|attempt| PORTS.start + (offset.wrapping_add(attempt * count)) % (PORTS.end - PORTS.start - count))
-        .find(|base| (0..count).all(|offset| free(base + offset)))
-        .context("no free ports")
-}
-
-/// Sends a GET request and returns the response body.
-fn http_get(port: u16, path: &str) -> anyhow::Result<Vec<u8>> {
-    let response = http(port, "GET", path, "")?;
-    ensure!(
-        response.starts_with(b"HTTP/1.1 200"),
-        "GET {path} did not return status 200"
-    );
-    Ok(body_of(&response)?.to_vec())
-}
-
-fn body_of(response: &[u8]) -> anyhow::Result<&[u8]> {
-    let end = response
-        .windows(4)
-        .position(|window| window == b"\r\n\r\n")
-        .context("HTTP response header is incomplete")?;
-    Ok(&response[end + 4..])
-}
-
-/// Sends a request and returns the response status.
-fn http_status(port: u16, method: &str, path: &str, body: &str) -> anyhow::Result<u16> {
-    let response = http(port, method, path, body)?;
-    let status = response.get(9..12).and_then(|digits| std::str::from_utf8(digits).ok());
-    status
-        .and_then(|digits| digits.parse().ok())
-        .context("HTTP response has no status line")
-}
-
-fn http(port: u16, method: &str, path: &str, body: &str) -> anyhow::Result<Vec<u8>> {
-    http_within(HTTP_TIMEOUT, port, method, path, body)
-}
-
-fn http_within(timeout: Duration, port: u16, method: &str, path: &str, body: &str) -> anyhow::Result<Vec<u8>> {
-    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let mut stream = BlockingStream::connect(address, HTTP_TIMEOUT)?;
-    stream.socket.set_read_timeout(Some(timeout))?;
-    let request = format!(
-        "{method} {path} HTTP/1.1\r\nHost: {address}\r\n{}Content-Type: application/json\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
-        security::authorization(),
-        body.len()
-    );
-    stream.write_all(request.as_bytes())?;
-    let mut response = Vec::new();
-    stream.read_to_end(&mut response)?;
-    Ok(response)
 }

@@ -32,9 +32,7 @@ pub(super) fn catch_up(
     // Background work left over from filling the log would slow these sends down.
     std::thread::sleep(SETTLE);
     let before = send(&sending)?;
-    let sender = std::thread::Builder::new()
-        .name("bench-c2".to_owned())
-        .spawn(move || send(&sending))?;
+    let sender = traffic::Sender::start(sending)?;
     let (mut rates, mut faults) = (Vec::new(), 0);
     while rates.is_empty() || !sender.is_finished() {
         cluster.evict_page_cache()?;
@@ -63,7 +61,7 @@ pub(super) fn catch_up(
             rates.push(pass.messages_per_second);
         }
     }
-    let during = sender.join().map_err(|_| anyhow::anyhow!("sender thread panicked"))??;
+    let during = sender.report()?;
     anyhow::ensure!(faults == 0, "{faults} queue offsets were skipped or duplicated");
     eprintln!(
         "  sends: p99 {:.2} ms before, {:.2} ms during",
@@ -73,11 +71,8 @@ pub(super) fn catch_up(
     Ok(vec![
         MatrixRow::new(id, "messages/s", Goal::AtLeast(300_000.0), rates),
         MatrixRow {
-            p50_ms: Some(during.latency_ms.p50),
-            p99_ms: Some(during.latency_ms.p99),
             details: [("p99_before_ms", before.latency_ms.p99)].into(),
-            errors: during.errors.values().sum(),
-            ..MatrixRow::new(&format!("{id}s"), "of p99 before", Goal::AtMost(1.5), vec![slower])
+            ..MatrixRow::new(&format!("{id}s"), "of p99 before", Goal::AtMost(1.5), vec![slower]).with_report(&during)
         },
     ])
 }

@@ -56,7 +56,7 @@ pub(super) fn growth(few: &LocalCluster, many: &LocalCluster, runs: usize) -> an
         eprintln!(
             "  with {keys} keys, the nodes used {us:.1?} us of CPU time per message; the leader is node {leader}"
         );
-        mib.push((cluster.resident().into_iter().max().unwrap_or(0) >> 20) as f64);
+        mib.push(cluster.largest_mib());
     }
     eprintln!("  the largest nodes have {mib:?} MiB");
     let mut ratios = Vec::new();

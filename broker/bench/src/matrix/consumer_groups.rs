@@ -10,6 +10,7 @@ use super::cluster::LocalCluster;
 use super::row::{Goal, MatrixRow};
 use super::traffic;
 use crate::cpu::CpuTimes;
+use crate::local::wait::poll;
 use crate::stream::{RemotingClient, connect_remoting};
 use crate::target::BenchTarget;
 
@@ -92,8 +93,7 @@ fn commit_request(group: u32, offset: i64) -> RemotingCommand {
 /// Waits until the last committed offset is visible, since one-way commits have no response.
 fn await_offset(target: &BenchTarget, group: u32, offset: i64) -> anyhow::Result<()> {
     let mut caller = connect_remoting(target.addresses[0], TIMEOUT)?;
-    let deadline = Instant::now() + VISIBLE_TIMEOUT;
-    loop {
+    let query = || {
         let mut command = RemotingCommand::request(request::QUERY_CONSUMER_OFFSET);
         let header = QueryConsumerOffsetHeader {
             consumer_group: &group_name(group),
@@ -103,14 +103,12 @@ fn await_offset(target: &BenchTarget, group: u32, offset: i64) -> anyhow::Result
         };
         header.encode(&mut command.fields);
         let response = caller.call(command, TIMEOUT)?;
-        let seen: Option<i64> = response.fields.get("offset").and_then(|text| text.parse().ok());
-        if seen == Some(offset) {
-            return Ok(());
-        }
-        anyhow::ensure!(
-            Instant::now() < deadline,
-            "committed offset {offset}, but the broker returns {seen:?}"
-        );
-        std::thread::sleep(POLL_INTERVAL);
-    }
+        Ok(response.fields.i64("offset"))
+    };
+    let seen = poll(VISIBLE_TIMEOUT, POLL_INTERVAL, query, |seen| *seen == Some(offset))?;
+    anyhow::ensure!(
+        seen == Some(offset),
+        "committed offset {offset}, but the broker returns {seen:?}"
+    );
+    Ok(())
 }

@@ -8,7 +8,6 @@ use anyhow::Context;
 use super::cluster::{LocalCluster, NODES};
 use super::row::{Goal, MatrixRow, median_index};
 use super::{pops, traffic};
-use crate::cpu::peak_resident_bytes;
 use crate::report::BenchReport;
 use crate::target::BenchTarget;
 use crate::{Body, SendArgs, pop, send};
@@ -97,9 +96,7 @@ pub(super) fn orders(cluster: &LocalCluster, topic: &str, seconds: f64) -> SendA
 /// Creates the topic with a queue in each of `groups` Raft groups, and spreads the connections over the nodes. They
 /// start at the leader of the first group, so that every run forwards the same share.
 pub(super) fn spread(cluster: &LocalCluster, groups: usize, mut sending: SendArgs) -> anyhow::Result<SendArgs> {
-    let leader = cluster.leader()?;
-    let nodes = (0..NODES).map(|next| cluster.remoting((leader + next) % NODES));
-    sending.target.address = nodes.collect();
+    sending.target.address = cluster.addresses_from_leader(LocalCluster::remoting)?;
     sending.target.create_topic = Some(groups.max(QUEUES_MIN) as u32);
     BenchTarget::discover(&sending.target)?;
     Ok(sending)
@@ -127,8 +124,7 @@ impl CostRow {
             anyhow::ensure!(report.messages > 0, "no message arrived; errors: {:?}", report.errors);
             let nodes_us = report.cpu.servers_us_per_message;
             let nodes_us = nodes_us.context("the nodes' CPU time is unknown")?;
-            let peak = cluster.pids().into_iter().filter_map(peak_resident_bytes).max();
-            details.extend(peak.map(|bytes| ("node_peak_mib", bytes as f64 / f64::from(1 << 20))));
+            details.extend(cluster.peak_mib().map(|mib| ("node_peak_mib", mib)));
             details.insert("messages_per_second", report.messages_per_second);
             eprintln!(
                 "  {:.0} messages/s  nodes {nodes_us:.1} us  p50 {:.3} ms  p99 {:.3} ms",
@@ -143,17 +139,15 @@ impl CostRow {
             values.push(value);
             measured.push((report, nodes_us, details));
         }
-        let errors: u64 = measured.iter().flat_map(|(report, ..)| report.errors.values()).sum();
+        let errors: u64 = measured.iter().map(|(report, ..)| report.error_count()).sum();
         let (report, nodes_us, details) = measured.swap_remove(median_index(&values).unwrap_or(0));
         Ok(MatrixRow {
             body: report.body.unwrap_or(Body::Random.as_str()),
-            p50_ms: Some(report.latency_ms.p50),
-            p99_ms: Some(report.latency_ms.p99),
-            cpu_us_per_message: Some(report.cpu.tool_us_per_message + nodes_us),
+            cpu_us_per_message: Some(report.cpu_us_per_message()),
             nodes_us_per_message: Some(nodes_us),
             details,
             errors,
-            ..MatrixRow::new(self.id, unit, Goal::AtMost(self.goal), values)
+            ..MatrixRow::new(self.id, unit, Goal::AtMost(self.goal), values).with_report(&report)
         })
     }
 

@@ -17,17 +17,9 @@ pub(super) fn under_full_load(cluster: &LocalCluster, seconds: f64) -> anyhow::R
         "  {:.0} messages/s for {seconds:.0} s: {groups} Raft group elections, {controllers} controller elections",
         report.messages_per_second
     );
-    let servers = report.cpu.servers_us_per_message.unwrap_or(0.0);
+    let elections = vec![(groups + controllers) as f64];
     Ok(MatrixRow {
-        p50_ms: Some(report.latency_ms.p50),
-        p99_ms: Some(report.latency_ms.p99),
-        cpu_us_per_message: Some(report.cpu.tool_us_per_message + servers),
-        errors: report.errors.values().sum(),
-        ..MatrixRow::new(
-            "E1",
-            "elections",
-            Goal::AtMost(0.0),
-            vec![(groups + controllers) as f64],
-        )
+        cpu_us_per_message: Some(report.cpu_us_per_message()),
+        ..MatrixRow::new("E1", "elections", Goal::AtMost(0.0), elections).with_report(&report)
     })
 }

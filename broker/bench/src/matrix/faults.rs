@@ -4,14 +4,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use serde_json::json;
+
 use super::cluster::LocalCluster;
 use super::row::{Goal, MatrixRow};
 use super::traffic;
-use crate::cpu::{CpuTimes, resident_bytes};
+use crate::cpu::CpuTimes;
 use crate::failover::{AckTimes, FailoverArgs, send_one_by_one};
 use crate::measure::Sample;
 use crate::target::BenchTarget;
-use crate::{SendArgs, send};
+use crate::{RunArgs, SendArgs};
 
 /// Acknowledgements to wait for before a fault, to warm up the connections.
 const WARM_ACKS: usize = 200;
@@ -87,9 +89,9 @@ pub(super) fn killed_controller(cluster: &mut LocalCluster, trials: usize) -> an
         let start = Instant::now();
         cluster.kill_controller(leader)?;
         let mut attempts = 0;
-        while !cluster
-            .create_topic(0, &format!("f4-{trial}-{attempts}"), 3)
-            .unwrap_or(false)
+        while cluster
+            .create_topic(&format!("f4-{trial}-{attempts}"), &json!({ "queues": 3 }))
+            .is_err()
         {
             attempts += 1;
             anyhow::ensure!(start.elapsed() < TRIAL_MAX, "no topic was created within {TRIAL_MAX:?}");
@@ -113,21 +115,8 @@ pub(super) fn killed_controller(cluster: &mut LocalCluster, trials: usize) -> an
 /// acknowledgement.
 pub(super) fn clean_restart(cluster: &mut LocalCluster, mib: u64) -> anyhow::Result<MatrixRow> {
     fill(cluster, mib)?;
-    let taken = restart_seconds(cluster)?;
+    let taken = cluster.seconds_to_restart()?;
     Ok(MatrixRow::new("R1", "s", Goal::AtMost(1.0), vec![taken]))
-}
-
-/// Shuts down all nodes gracefully and starts them again. Returns the time from the start to the first acknowledged send.
-pub(super) fn restart_seconds(cluster: &mut LocalCluster) -> anyhow::Result<f64> {
-    for index in 0..3 {
-        cluster.terminate(index)?;
-    }
-    let start = Instant::now();
-    cluster.start_missing()?;
-    cluster.wait_for_ack()?;
-    let taken = start.elapsed().as_secs_f64();
-    cluster.wait_until_caught_up()?;
-    Ok(taken)
 }
 
 /// Injects `fault` while sending one message at a time through a surviving node. Returns the longest gap between
@@ -174,19 +163,13 @@ fn measure_gap(
 pub(super) fn crash_restart(cluster: &mut LocalCluster, mib: u64) -> anyhow::Result<MatrixRow> {
     let mut sending = fill(cluster, mib)?;
     sending.run.timeout = 1000;
-    let sender = std::thread::Builder::new()
-        .name("bench-crash".to_owned())
-        .spawn(move || send(&sending))?;
+    let sender = traffic::Sender::start(sending)?;
     // Kill the nodes halfway through the two seconds of sending.
     std::thread::sleep(Duration::from_secs(1));
     cluster.kill_all()?;
-    let sent = sender.join().map_err(|_| anyhow::anyhow!("sender thread panicked"))??;
+    let sent = sender.report()?;
     anyhow::ensure!(sent.messages > 0, "no message was acknowledged before the crash");
-    let start = Instant::now();
-    cluster.start_missing()?;
-    cluster.wait_for_ack()?;
-    let taken = start.elapsed().as_secs_f64();
-    cluster.wait_until_caught_up()?;
+    let taken = cluster.seconds_to_recover()?;
     Ok(MatrixRow::new("R2", "s", Goal::AtMost(3.0), vec![taken]))
 }
 
@@ -214,9 +197,9 @@ pub(super) fn idle(cluster: &mut LocalCluster, seconds: f64) -> anyhow::Result<V
     let start = Instant::now();
     std::thread::sleep(Duration::from_secs_f64(seconds.max(1.0)));
     let used = CpuTimes::read(&pids).since(&before).servers_total() / start.elapsed().as_secs_f64();
-    let resident: Vec<f64> = pids
-        .iter()
-        .filter_map(|pid| resident_bytes(*pid))
+    let resident: Vec<f64> = cluster
+        .resident()
+        .into_iter()
         .map(|bytes| bytes as f64 / f64::from(1 << 20))
         .collect();
     drop(clients);
@@ -235,6 +218,6 @@ fn failover_args(cluster: &LocalCluster, index: usize) -> FailoverArgs {
         target: cluster.target("bench", index),
         size: 128,
         request_timeout: REQUEST_TIMEOUT_MS,
-        run: traffic::unmeasured(0.0),
+        run: RunArgs::unmeasured(0.0),
     }
 }

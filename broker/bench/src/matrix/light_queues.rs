@@ -6,6 +6,7 @@ use flotilla_api::properties;
 use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::send::SendMessageHeader;
+use serde_json::json;
 
 use super::cluster::LocalCluster;
 use super::faults;
@@ -29,19 +30,20 @@ pub(super) fn many_names(
     runs: usize,
     trials: usize,
 ) -> anyhow::Result<Vec<MatrixRow>> {
-    one.create_lite(TOPIC)?;
-    many.create_lite(TOPIC)?;
+    let settings = json!({ "queues": 1, "type": "lite" });
+    one.create_topic(TOPIC, &settings)?;
+    many.create_topic(TOPIC, &settings)?;
     let (mut cpu, mut memory, mut restarts) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..runs.max(1) {
         let (one_us, many_us) = (send_cpu_us(one, names, 1)?, send_cpu_us(many, names, names)?);
         eprintln!("  {one_us:.2} us per message to one name, {many_us:.2} us to {names}");
         cpu.push(many_us / one_us);
-        let (one_mib, many_mib) = (largest_mib(one), largest_mib(many));
+        let (one_mib, many_mib) = (one.largest_mib(), many.largest_mib());
         eprintln!("  the largest node takes {one_mib} MiB with one name, {many_mib} MiB with {names}");
         memory.push(many_mib - one_mib);
     }
     for _ in 0..runs.max(1) {
-        let (one_s, many_s) = (faults::restart_seconds(one)?, faults::restart_seconds(many)?);
+        let (one_s, many_s) = (one.seconds_to_restart()?, many.seconds_to_restart()?);
         eprintln!("  a restart takes {one_s:.2} s with one name, {many_s:.2} s with {names}");
         restarts.push(many_s / one_s);
     }
@@ -54,10 +56,6 @@ pub(super) fn many_names(
         MatrixRow::new("N1r", "of one name", Goal::AtMost(1.5), restarts),
         MatrixRow::new("N1f", "of one name", Goal::AtMost(1.5), vec![many_ms / one_ms]),
     ])
-}
-
-fn largest_mib(cluster: &LocalCluster) -> f64 {
-    (cluster.resident().into_iter().max().unwrap_or(0) >> 20) as f64
 }
 
 /// Sends `messages` messages of 128 bytes to `names` light queues. Returns the nodes' CPU time per message.

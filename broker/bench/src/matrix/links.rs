@@ -2,13 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
-
 use super::cluster::LocalCluster;
 use super::row::{Goal, MatrixRow};
 use super::traffic;
-use crate::cpu::{CpuTimes, peak_resident_bytes};
-use crate::{SendArgs, send};
+use crate::cpu::CpuTimes;
+use crate::local::wait::poll;
+use crate::{RunArgs, SendArgs, send};
 
 const BODY_BYTES: usize = 1024;
 /// Sends per second while the lag is measured.
@@ -59,7 +58,7 @@ pub(super) fn mirror(
 fn copy(source: &LocalCluster, target: &LocalCluster, topic: &str, queues: u32, mib: u64) -> anyhow::Result<Copied> {
     let sending = SendArgs {
         size: BODY_BYTES,
-        run: traffic::unmeasured(1.0),
+        run: RunArgs::unmeasured(1.0),
         ..traffic::send_to(source, topic, queues, 1.0)
     };
     let mut sent = 0;
@@ -74,39 +73,31 @@ fn copy(source: &LocalCluster, target: &LocalCluster, topic: &str, queues: u32, 
     wait_for(target, topic, messages)?;
     let messages_per_second = messages as f64 / start.elapsed().as_secs_f64();
     let cpu_us_per_message = CpuTimes::read(&pids).since(&before).servers_total() * 1e6 / messages as f64;
-    let peak = pids.into_iter().filter_map(peak_resident_bytes).max();
     eprintln!(
         "  {messages} messages in {queues} queues: {messages_per_second:.0} messages/s, {cpu_us_per_message:.2} us each"
     );
     Ok(Copied {
         messages_per_second,
         cpu_us_per_message,
-        peak_mib: peak.context("failed to read the memory of the nodes")? as f64 / f64::from(1 << 20),
+        peak_mib: target.peak_mib()?,
     })
 }
 
 fn wait_for(target: &LocalCluster, topic: &str, messages: u64) -> anyhow::Result<()> {
-    let start = Instant::now();
-    loop {
-        // The topic may not exist yet.
-        let stored = target.stored(topic).unwrap_or(0);
-        if stored >= messages {
-            return Ok(());
-        }
-        anyhow::ensure!(
-            start.elapsed().as_secs_f64() < PASS_MAX,
-            "only {stored} of {messages} messages were copied"
-        );
-        std::thread::sleep(POLL_INTERVAL);
-    }
+    // The topic may not exist yet.
+    let count = || Ok(target.stored(topic).unwrap_or(0));
+    let stored = poll(Duration::from_secs_f64(PASS_MAX), POLL_INTERVAL, count, |stored| {
+        *stored >= messages
+    })?;
+    anyhow::ensure!(stored >= messages, "only {stored} of {messages} messages were copied");
+    Ok(())
 }
 
 /// While the source gets steady sends, measures again and again how long the target takes to have as many messages.
 fn lags_ms(source: &LocalCluster, target: &LocalCluster, topic: &str, seconds: f64) -> anyhow::Result<Vec<f64>> {
     let mut sending = traffic::steady(source, SEND_RATE, seconds);
     (sending.target.topic, sending.target.create_topic) = (topic.to_owned(), None);
-    let sender = std::thread::Builder::new().name("bench-m1".to_owned());
-    let sender = sender.spawn(move || send(&sending))?;
+    let sender = traffic::Sender::start(sending)?;
     let mut lags = Vec::new();
     while lags.is_empty() || !sender.is_finished() {
         let (start, messages) = (Instant::now(), source.stored(topic)?);
@@ -114,6 +105,6 @@ fn lags_ms(source: &LocalCluster, target: &LocalCluster, topic: &str, seconds: f
         lags.push(start.elapsed().as_secs_f64() * 1e3);
         std::thread::sleep(POLL_INTERVAL);
     }
-    sender.join().map_err(|_| anyhow::anyhow!("sender thread panicked"))??;
+    sender.report()?;
     Ok(lags)
 }

@@ -5,7 +5,6 @@ use serde_json::Value;
 use super::cluster::LocalCluster;
 use super::row::{Goal, MatrixRow, median_index};
 use super::traffic;
-use crate::send;
 
 const TOPIC: &str = "moving";
 const QUEUES: u32 = 8;
@@ -22,9 +21,7 @@ pub(super) fn move_every_queue(cluster: &LocalCluster, mib: u64, seconds: f64) -
     cluster.wait_until_caught_up()?;
     let mut sending = traffic::steady(cluster, SEND_RATE, seconds.max(5.0));
     sending.target.topic = TOPIC.to_owned();
-    let sender = std::thread::Builder::new()
-        .name("bench-s1".to_owned())
-        .spawn(move || send(&sending))?;
+    let sender = traffic::Sender::start(sending)?;
     let (mut times, mut pauses, mut copied) = (Vec::new(), Vec::new(), 0.0);
     while !sender.is_finished() || times.is_empty() {
         for queue in 0..QUEUES {
@@ -37,7 +34,7 @@ pub(super) fn move_every_queue(cluster: &LocalCluster, mib: u64, seconds: f64) -
             copied += number("bytes_copied");
         }
     }
-    let sent = sender.join().map_err(|_| anyhow::anyhow!("sender thread panicked"))??;
+    let sent = sender.report()?;
     let (longest, median) = (
         pauses.iter().copied().fold(0.0, f64::max),
         median_index(&pauses).map(|at| pauses[at]),
@@ -49,12 +46,7 @@ pub(super) fn move_every_queue(cluster: &LocalCluster, mib: u64, seconds: f64) -
         sent.latency_ms.p99
     );
     Ok(vec![
-        MatrixRow {
-            p50_ms: Some(sent.latency_ms.p50),
-            p99_ms: Some(sent.latency_ms.p99),
-            errors: sent.errors.values().sum(),
-            ..MatrixRow::new("S1", "s a move", Goal::AtMost(2.0), times)
-        },
+        MatrixRow::new("S1", "s a move", Goal::AtMost(2.0), times).with_report(&sent),
         MatrixRow::new("S1p", "ms of pause", Goal::AtMost(50.0), pauses),
         MatrixRow::new("S1b", "bytes copied", Goal::AtMost(0.0), vec![copied]),
     ])

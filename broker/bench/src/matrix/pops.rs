@@ -4,8 +4,8 @@ use super::cluster::LocalCluster;
 use super::row::{Goal, MatrixRow, median_index};
 use super::traffic;
 use crate::consume::{self, ConsumeArgs};
+use crate::pop;
 use crate::report::BenchReport;
-use crate::{RunArgs, pop};
 
 const TOPIC: &str = "pops";
 const BODY_BYTES: usize = 128;
@@ -39,7 +39,7 @@ pub(super) fn compare_with_pull(cluster: &LocalCluster, runs: usize) -> anyhow::
         );
         shares.push(pop.messages_per_second / pull.messages_per_second.max(1.0));
         popped.push(pop.messages_per_second);
-        cpu.push(pop.cpu.tool_us_per_message + pop.cpu.servers_us_per_message.unwrap_or(0.0));
+        cpu.push(pop.cpu_us_per_message());
     }
     Ok(vec![
         MatrixRow {
@@ -63,17 +63,8 @@ pub(super) fn pull(cluster: &LocalCluster, run: usize) -> anyhow::Result<BenchRe
 
 /// Returns the options of one pass over the backlog, with a consumer group of its own.
 pub(super) fn consuming(cluster: &LocalCluster, group: &str, run: usize) -> ConsumeArgs {
-    ConsumeArgs {
-        target: cluster.target(TOPIC, 0),
-        consumers: 4,
-        group: format!("flotilla_bench_{group}_{run}"),
-        from_start: true,
-        stop_at_end: true,
-        pull_batch: 32,
-        filter: None,
-        run: RunArgs {
-            pids: cluster.pids(),
-            ..traffic::unmeasured(PASS_MAX)
-        },
-    }
+    let mut consuming = traffic::backlog(cluster, TOPIC, &format!("flotilla_bench_{group}_{run}"), PASS_MAX);
+    consuming.consumers = 4;
+    consuming.run.pids = cluster.pids();
+    consuming
 }

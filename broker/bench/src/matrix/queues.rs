@@ -2,7 +2,9 @@
 
 use std::time::Instant;
 
-use super::cluster::{LocalCluster, NODES};
+use serde_json::json;
+
+use super::cluster::LocalCluster;
 use super::row::{Goal, MatrixRow};
 use super::traffic;
 use crate::SendArgs;
@@ -53,8 +55,7 @@ pub(super) fn many_queues(
     let before = cluster.resident();
     let start = Instant::now();
     for number in 0..scale.topics {
-        let made = cluster.create_topic(0, &format!("many-{number}"), scale.queues_per_topic)?;
-        anyhow::ensure!(made, "failed to create topic {number}");
+        cluster.create_topic(&format!("many-{number}"), &json!({ "queues": scale.queues_per_topic }))?;
     }
     let created = start.elapsed().as_secs_f64();
     let (mut shares, mut errors) = (Vec::new(), 0);
@@ -77,7 +78,7 @@ pub(super) fn many_queues(
             scale.queues_per_topic,
             scale.topics * scale.queues_per_topic,
         );
-        errors += on_many.errors.values().sum::<u64>();
+        errors += on_many.error_count();
         shares.push(share);
     }
     let grown: Vec<f64> = cluster
@@ -86,14 +87,7 @@ pub(super) fn many_queues(
         .zip(&before)
         .map(|(after, before)| after.saturating_sub(*before) as f64 / f64::from(1 << 20))
         .collect();
-    for index in 0..NODES {
-        cluster.terminate(index)?;
-    }
-    let start = Instant::now();
-    cluster.start_missing()?;
-    cluster.wait_for_ack()?;
-    let restarted = start.elapsed().as_secs_f64();
-    cluster.wait_until_caught_up()?;
+    let restarted = cluster.seconds_to_restart()?;
     let files: Vec<f64> = cluster.open_files()?.into_iter().map(|files| files as f64).collect();
     let id = |part: &str| format!("{}{part}", scale.id);
     let share = MatrixRow {

@@ -6,11 +6,12 @@
 
 use std::time::{Duration, Instant};
 
-use super::cluster::{LocalCluster, NODES};
+use super::cluster::LocalCluster;
 use super::row::{Goal, MatrixRow};
 use super::{timers, traffic};
+use crate::local::wait::poll;
 use crate::target::BenchTarget;
-use crate::{DueWindow, SendArgs, consume, send};
+use crate::{DueWindow, RunArgs, SendArgs, consume, send};
 
 const BODY_BYTES: usize = 1024;
 const WINDOW: u32 = 256;
@@ -84,14 +85,9 @@ pub(super) fn reclaim(cluster: &mut LocalCluster) -> anyhow::Result<Vec<MatrixRo
     restart(cluster)?;
     measure(cluster, "A3", 4.0, || {
         cluster.delete_topic(&deleted.target.topic)?;
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            match cluster.log_start()? {
-                0 => anyhow::ensure!(Instant::now() < deadline, "the log file was not reclaimed"),
-                reclaimed => return Ok(reclaimed),
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        let reclaimed = poll(TIMEOUT, POLL_INTERVAL, || cluster.log_start(), |start| *start > 0)?;
+        anyhow::ensure!(reclaimed > 0, "the log file was not reclaimed");
+        Ok(reclaimed)
     })
 }
 
@@ -102,7 +98,7 @@ fn sending(cluster: &LocalCluster, topic: &str, queues: u32, window: u32) -> any
         connections: 1,
         window,
         size: BODY_BYTES,
-        run: traffic::unmeasured(STEP_SECONDS),
+        run: RunArgs::unmeasured(STEP_SECONDS),
         ..traffic::send_to(cluster, topic, queues, STEP_SECONDS)
     };
     sending.target.address = vec![cluster.remoting(cluster.leader()?)];
@@ -111,7 +107,7 @@ fn sending(cluster: &LocalCluster, topic: &str, queues: u32, window: u32) -> any
 }
 
 fn restart(cluster: &mut LocalCluster) -> anyhow::Result<()> {
-    (0..NODES).try_for_each(|index| cluster.terminate(index))?;
+    cluster.terminate_all()?;
     cluster.start_missing()?;
     cluster.wait_for_ack()?;
     cluster.wait_until_balanced(1)?;

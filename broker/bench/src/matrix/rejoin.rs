@@ -33,28 +33,20 @@ pub(super) fn empty_follower(cluster: &mut LocalCluster, mib: u64, seconds: f64)
     cluster.kill(follower)?;
     cluster.wipe(follower)?;
     let lost = cluster.replica_of(leader, follower)?;
-    let sender = std::thread::Builder::new().name("bench-r3".to_owned()).spawn({
-        let sending = sending.clone();
-        move || send(&sending)
-    })?;
+    let sender = traffic::Sender::start(sending.clone())?;
     // Keep the node down long enough for the others to notice.
     std::thread::sleep(Duration::from_secs(1));
     let start = Instant::now();
     cluster.start_missing()?;
     cluster.wait_for_new_voter(leader, follower, lost)?;
     let taken = start.elapsed().as_secs_f64();
-    let during: BenchReport = sender.join().map_err(|_| anyhow::anyhow!("sender thread panicked"))??;
+    let during = sender.report()?;
     report(&sending, &before, &during);
     let slower = during.latency_ms.p99 / before.latency_ms.p99.max(f64::MIN_POSITIVE);
     Ok(vec![
         MatrixRow::new("R3", "s", Goal::AtMost(60.0), vec![taken]),
         MatrixRow::new("R3r", "MB/s", Goal::AtLeast(200.0), vec![bytes as f64 / 1e6 / taken]),
-        MatrixRow {
-            p50_ms: Some(during.latency_ms.p50),
-            p99_ms: Some(during.latency_ms.p99),
-            errors: during.errors.values().sum(),
-            ..MatrixRow::new("R3s", "of p99 before", Goal::AtMost(2.0), vec![slower])
-        },
+        MatrixRow::new("R3s", "of p99 before", Goal::AtMost(2.0), vec![slower]).with_report(&during),
     ])
 }
 

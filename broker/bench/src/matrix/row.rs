@@ -7,6 +7,7 @@ use serde::Serialize;
 use super::baseline::BaselineRun;
 use super::names;
 use crate::Body;
+use crate::report::BenchReport;
 
 /// The bound that a value must meet.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -86,6 +87,16 @@ impl MatrixRow {
             errors: 0,
             met,
             failure: None,
+        }
+    }
+
+    /// Adds the latencies and the errors of a run.
+    pub(super) fn with_report(self, report: &BenchReport) -> MatrixRow {
+        MatrixRow {
+            p50_ms: Some(report.latency_ms.p50),
+            p99_ms: Some(report.latency_ms.p99),
+            errors: report.error_count(),
+            ..self
         }
     }
 

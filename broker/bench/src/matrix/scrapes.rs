@@ -10,10 +10,13 @@ use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::pull::{PullMessageHeader, SYS_COMMIT_OFFSET, SYS_SUBSCRIPTION};
 use flotilla_api::remoting::headers::send::SendMessageHeader;
+use serde_json::json;
 
 use super::cluster::{LocalCluster, NODES};
 use super::consumer_groups::group_name;
 use super::row::{Goal, MatrixRow};
+use crate::consume::pull_header;
+use crate::local::wait::poll;
 use crate::statistics;
 use crate::stream::{RemotingClient, connect_remoting};
 use crate::target::resolve;
@@ -35,8 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) fn many_groups(cluster: &LocalCluster, raft_groups: usize) -> anyhow::Result<MatrixRow> {
     cluster.wait_until_balanced(raft_groups)?;
     for topic in 0..TOPICS {
-        let is_created = cluster.create_topic(0, &topic_name(topic), QUEUES as u32)?;
-        anyhow::ensure!(is_created, "failed to create topic {topic}");
+        cluster.create_topic(&topic_name(topic), &json!({ "queues": QUEUES }))?;
     }
     (0..GROUPS).try_for_each(|group| cluster.create_consumer_group(&group_name(group)))?;
     // The connections stay open, because only the pulls of connected clients count as in flight.
@@ -75,15 +77,7 @@ fn send(topic: u32, queue: i32) -> RemotingCommand {
         default_topic: AUTO_CREATE_TOPIC,
         default_topic_queues: QUEUES,
         queue,
-        sys_flag: 0,
-        born_timestamp: 0,
-        flag: 0,
-        properties: None,
-        reconsume_times: None,
-        unit_mode: None,
-        max_reconsume_times: None,
-        batch: None,
-        broker_name: None,
+        ..SendMessageHeader::default()
     };
     header.encode(&mut command.fields, true);
     command
@@ -94,20 +88,11 @@ fn pull(group: u32, queue: i32) -> RemotingCommand {
     // A pull does not commit offset 0.
     let offset = i64::from(1 + 2 * (group / TOPICS));
     let mut command = RemotingCommand::request(request::PULL_MESSAGE);
+    let (name, topic) = (group_name(group), topic_name(group % TOPICS));
     let header = PullMessageHeader {
-        consumer_group: &group_name(group),
-        topic: &topic_name(group % TOPICS),
-        queue,
-        queue_offset: offset,
-        max_messages: 1,
         sys_flag: SYS_COMMIT_OFFSET | SYS_SUBSCRIPTION,
         commit_offset: offset,
-        suspend_timeout_millis: 0,
-        subscription: Some("*"),
-        subscription_version: 0,
-        expression_type: None,
-        max_message_bytes: None,
-        request_source: None,
+        ..pull_header(&name, &topic, queue, offset)
     };
     header.encode(&mut command.fields);
     command
@@ -140,21 +125,19 @@ fn scrape_all(cluster: &LocalCluster) -> anyhow::Result<Vec<String>> {
 
 /// Waits until the nodes know the lag in every queue of every consumer group, whether they report or omit it.
 fn await_groups(cluster: &LocalCluster) -> anyhow::Result<()> {
-    let (deadline, wanted) = (Instant::now() + SETUP_TIMEOUT, GROUPS as usize * QUEUES as usize);
-    loop {
-        let pages = scrape_all(cluster)?;
-        let count = |line: &str| match line.strip_prefix("flotilla_consumer_lag_omitted_series ") {
-            Some(omitted) => omitted.parse().unwrap_or(0),
-            None => usize::from(line.starts_with("flotilla_consumer_lag{")),
-        };
-        let found: usize = pages.iter().flat_map(|page| page.lines()).map(count).sum();
-        if found >= wanted {
-            return Ok(());
-        }
-        anyhow::ensure!(
-            Instant::now() < deadline,
-            "the nodes know {found} of {wanted} series of lag"
-        );
-        std::thread::sleep(POLL_INTERVAL);
-    }
+    let wanted = GROUPS as usize * QUEUES as usize;
+    let count = |line: &str| match line.strip_prefix("flotilla_consumer_lag_omitted_series ") {
+        Some(omitted) => omitted.parse().unwrap_or(0),
+        None => usize::from(line.starts_with("flotilla_consumer_lag{")),
+    };
+    let count_all = || {
+        Ok(scrape_all(cluster)?
+            .iter()
+            .flat_map(|page| page.lines())
+            .map(count)
+            .sum::<usize>())
+    };
+    let found = poll(SETUP_TIMEOUT, POLL_INTERVAL, count_all, |found| *found >= wanted)?;
+    anyhow::ensure!(found >= wanted, "the nodes know {found} of {wanted} series of lag");
+    Ok(())
 }

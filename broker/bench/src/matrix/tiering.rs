@@ -42,7 +42,9 @@ pub(super) fn replay(
         cluster.evict_page_cache()?;
         std::thread::sleep(EVICTION_DELAY);
         let quiet_p99 = send(&sending)?.latency_ms.p99;
-        let (tiered, p99) = passes(cluster, TIERED, tiered_messages, &sending, || Ok(bucket.range_bytes()))?;
+        let (tiered, p99) = passes(cluster, TIERED, tiered_messages, &sending, || {
+            Ok(bucket.server.range_bytes())
+        })?;
         eprintln!(
             "  {local:.0} messages/s from disk, {tiered:.0} from the bucket; send p99 {quiet_p99:.2} ms without a replay, \
              {local_p99:.2} ms during that from disk, {p99:.2} ms during that from the bucket"
@@ -65,8 +67,7 @@ fn passes(
     sending: &SendArgs,
     fetched: impl Fn() -> anyhow::Result<u64>,
 ) -> anyhow::Result<(f64, f64)> {
-    let sending = sending.clone();
-    let sender = std::thread::spawn(move || send(&sending));
+    let sender = traffic::Sender::start(sending.clone())?;
     let mut rates = Vec::new();
     while rates.is_empty() || !sender.is_finished() {
         cluster.evict_page_cache()?;
@@ -85,7 +86,7 @@ fn passes(
         );
         rates.push(pass.messages_per_second);
     }
-    let sent = sender.join().map_err(|_| anyhow::anyhow!("sender thread panicked"))??;
+    let sent = sender.report()?;
     Ok((rates[0], sent.latency_ms.p99))
 }
 
@@ -134,7 +135,7 @@ pub(super) fn bucket_bytes(cluster: &mut LocalCluster, groups: usize, seconds: f
     let bytes = bucket.stored_bytes() as f64 / messages as f64;
     Ok(MatrixRow {
         body: sending.body.as_str(),
-        errors: report.errors.values().sum(),
+        errors: report.error_count(),
         ..MatrixRow::new("O3", "bucket bytes", Goal::AtMost(210.0), vec![bytes])
     })
 }

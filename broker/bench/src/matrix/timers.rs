@@ -8,16 +8,17 @@ use flotilla_api::message;
 use flotilla_api::properties;
 use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::offset::{OffsetResponse, QueueHeader};
-use flotilla_api::remoting::headers::pull::{PullMessageHeader, PullMessageResponse, SYS_SUBSCRIPTION};
+use flotilla_api::remoting::headers::pull::{PullMessageHeader, PullMessageResponse};
 
 use super::cluster::{LocalCluster, NODES};
 use super::row::{Goal, MatrixRow};
 use super::traffic;
+use crate::consume::{fetch_offset, pull_header};
+use crate::local::wait::{poll, wait_for};
 use crate::measure::now_ms;
 use crate::stream::connect_remoting;
 use crate::target::BenchTarget;
-use crate::{DueWindow, SendArgs, send};
+use crate::{DueWindow, RunArgs, SendArgs, send};
 
 const QUEUES: u32 = 8;
 /// Duration of one send run, in seconds.
@@ -116,9 +117,7 @@ pub(super) fn restart_with_pending(cluster: &mut LocalCluster, timers: u64) -> a
         1,
         DueWindow::after(SHORT_DELAY, Duration::from_millis(1)),
     )?;
-    for index in 0..NODES {
-        cluster.terminate(index)?;
-    }
+    cluster.terminate_all()?;
     let left = soon.checked_duration_since(Instant::now());
     std::thread::sleep(left.context("the nodes took too long to stop")?);
     let start = Instant::now();
@@ -146,7 +145,7 @@ fn schedule(cluster: &LocalCluster, topic: &str, messages: u64, due: DueWindow) 
     let seconds = if messages == 1 { 0.2 } else { SEND_RUN_SECONDS };
     let sending = SendArgs {
         due: Some(due),
-        run: traffic::unmeasured(seconds),
+        run: RunArgs::unmeasured(seconds),
         ..traffic::send_to(cluster, topic, QUEUES, seconds)
     };
     let (mut sent, mut took) = (0, 0.0);
@@ -163,10 +162,8 @@ fn schedule(cluster: &LocalCluster, topic: &str, messages: u64, due: DueWindow) 
 fn await_delivery(cluster: &LocalCluster, topic: &str, messages: u64, due: DueWindow) -> anyhow::Result<DeliveryStats> {
     let target = wait_for_target(cluster, topic)?;
     let last_due = Duration::from_millis((due.from_ms + due.over_ms).saturating_sub(now_ms()));
-    let deadline = Instant::now() + last_due + LATE_MAX;
-    while count_stored(&target, topic)? < messages && Instant::now() < deadline {
-        std::thread::sleep(POLL_INTERVAL);
-    }
+    let count = || count_stored(&target, topic);
+    poll(last_due + LATE_MAX, POLL_INTERVAL, count, |stored| *stored >= messages)?;
     read(&target, topic)
 }
 
@@ -174,28 +171,16 @@ fn await_delivery(cluster: &LocalCluster, topic: &str, messages: u64, due: DueWi
 pub(super) fn count_stored(target: &BenchTarget, topic: &str) -> anyhow::Result<u64> {
     let mut stored = 0;
     for queue in &target.read_queues {
-        let mut command = RemotingCommand::request(request::GET_MAX_OFFSET);
-        let header = QueueHeader {
-            topic,
-            queue: queue.queue as i32,
-            committed: None,
-        };
-        header.encode(&mut command.fields);
-        let response = connect_remoting(queue.address, TIMEOUT)?.call_checked(command, TIMEOUT)?;
-        stored += u64::try_from(OffsetResponse::decode(&response.fields)?.offset)?;
+        let mut caller = connect_remoting(queue.address, TIMEOUT)?;
+        stored += u64::try_from(fetch_offset(&mut caller, request::GET_MAX_OFFSET, topic, queue.queue)?)?;
     }
     Ok(stored)
 }
 
 fn wait_for_target(cluster: &LocalCluster, topic: &str) -> anyhow::Result<BenchTarget> {
-    let deadline = Instant::now() + LATE_MAX;
-    loop {
-        match BenchTarget::discover(&cluster.target(topic, 0)) {
-            Ok(target) => return Ok(target),
-            Err(error) => anyhow::ensure!(Instant::now() < deadline, "{error:#}"),
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
+    wait_for("the route", LATE_MAX, POLL_INTERVAL, || {
+        BenchTarget::discover(&cluster.target(topic, 0))
+    })
 }
 
 fn read(target: &BenchTarget, topic: &str) -> anyhow::Result<DeliveryStats> {
@@ -206,19 +191,8 @@ fn read(target: &BenchTarget, topic: &str) -> anyhow::Result<DeliveryStats> {
         loop {
             let mut command = RemotingCommand::request(request::PULL_MESSAGE);
             let header = PullMessageHeader {
-                consumer_group: "flotilla_bench_timers",
-                topic,
-                queue: queue.queue as i32,
-                queue_offset: offset,
                 max_messages: 256,
-                sys_flag: SYS_SUBSCRIPTION,
-                commit_offset: 0,
-                suspend_timeout_millis: 0,
-                subscription: Some("*"),
-                subscription_version: 0,
-                expression_type: None,
-                max_message_bytes: None,
-                request_source: None,
+                ..pull_header("flotilla_bench_timers", topic, queue.queue as i32, offset)
             };
             header.encode(&mut command.fields);
             let response = caller.call(command, TIMEOUT)?;

@@ -1,16 +1,37 @@
 //! Throughput and latency rows: closed-loop and open-loop sends, and tailing consumers.
 
+use std::thread::JoinHandle;
+
 use super::baseline::BaselineLoad;
-use super::cluster::{LocalCluster, NODES};
+use super::cluster::LocalCluster;
 use super::row::{Goal, MatrixRow, median_index};
 use crate::consume::{self, ConsumeArgs};
 use crate::report::BenchReport;
-use crate::{Body, RunArgs, SendArgs, send};
+use crate::{RunArgs, SendArgs, send};
 
 /// The tag of messages that are consumed while they are sent.
 const TAG: &str = "bench";
 /// A filter that matches every tagged message, so that none may be missing.
 const FILTER: &str = "TAGS = 'bench' AND price IS NULL AND UNIQ_KEY NOT IN ('none', 'other')";
+
+/// Sends in the background.
+pub(super) struct Sender(JoinHandle<anyhow::Result<BenchReport>>);
+
+impl Sender {
+    pub(super) fn start(sending: SendArgs) -> std::io::Result<Self> {
+        let thread = std::thread::Builder::new().name("bench-send".to_owned());
+        thread.spawn(move || send(&sending)).map(Self)
+    }
+
+    pub(super) fn is_finished(&self) -> bool {
+        self.0.is_finished()
+    }
+
+    /// Waits for the end of the run.
+    pub(super) fn report(self) -> anyhow::Result<BenchReport> {
+        self.0.join().map_err(|_| anyhow::anyhow!("sender thread panicked"))?
+    }
+}
 
 /// The workload of a row, and its goal.
 struct Workload {
@@ -92,16 +113,14 @@ pub(super) fn run_row(
             }
             _ => {
                 let mut args = send_args(cluster, &shape, seconds);
-                // The nodes in a route differ between releases, which would change the share of forwarded sends.
-                let leader = cluster.leader()?;
-                let indexes = (0..NODES).map(|next| (leader + next) % NODES);
                 args.grpc = name == "T8";
                 let address = if args.grpc {
                     LocalCluster::grpc
                 } else {
                     LocalCluster::remoting
                 };
-                args.target.address = indexes.map(|index| address(cluster, index)).collect();
+                // The nodes in a route differ between releases, which would change the share of forwarded sends.
+                args.target.address = cluster.addresses_from_leader(address)?;
                 let report = send(&args)?;
                 let value = match name {
                     "L1" => report.latency_ms.p50,
@@ -131,14 +150,11 @@ pub(super) fn run_row(
         _ => "messages/s",
     };
     let chosen = &reports[median_index(&values).unwrap_or(0)];
-    let servers = chosen.cpu.servers_us_per_message.unwrap_or(0.0);
     Ok(MatrixRow {
-        p50_ms: Some(chosen.latency_ms.p50),
-        p99_ms: Some(chosen.latency_ms.p99),
-        cpu_us_per_message: Some(chosen.cpu.tool_us_per_message + servers),
+        cpu_us_per_message: Some(chosen.cpu_us_per_message()),
         nodes_us_per_message: chosen.cpu.servers_us_per_message,
-        errors: reports.iter().flat_map(|report| report.errors.values()).sum(),
-        ..MatrixRow::new(name, unit, shape.goal, values)
+        errors: reports.iter().map(BenchReport::error_count).sum(),
+        ..MatrixRow::new(name, unit, shape.goal, values).with_report(chosen)
     })
 }
 
@@ -172,11 +188,9 @@ pub(super) fn send_and_consume(
         // Measure both over the same interval, or a varying rate would show up as a difference.
         run: sending.run.clone(),
     };
-    let sender = std::thread::Builder::new()
-        .name("bench-c1".to_owned())
-        .spawn(move || send(&sending))?;
+    let sender = Sender::start(sending)?;
     let consumed = consume::run(&consuming);
-    let sent = sender.join().map_err(|_| anyhow::anyhow!("sender thread panicked"))??;
+    let sent = sender.report()?;
     let consumed = consumed?;
     let faults = consumed.offset_faults.unwrap_or(0);
     anyhow::ensure!(faults == 0, "{faults} queue offsets were skipped or duplicated");
@@ -201,7 +215,7 @@ pub(super) fn send_to(cluster: &LocalCluster, topic: &str, queues: u32, seconds:
 pub(super) fn fill(cluster: &LocalCluster, topic: &str, size: usize, mib: u64) -> anyhow::Result<(SendArgs, u64)> {
     let sending = SendArgs {
         target: cluster.target(topic, 0),
-        run: unmeasured(2.0),
+        run: RunArgs::unmeasured(2.0),
         ..send_args(cluster, &closed(4, 64, size, 8, Goal::AtLeast(0.0)), 2.0)
     };
     let messages = fill_with(&sending, mib)?;
@@ -212,7 +226,7 @@ pub(super) fn fill(cluster: &LocalCluster, topic: &str, size: usize, mib: u64) -
 pub(super) fn fill_with(sending: &SendArgs, mib: u64) -> anyhow::Result<u64> {
     // Use short steps, or a faster build would get a longer log.
     let mut step = SendArgs {
-        run: unmeasured(0.25),
+        run: RunArgs::unmeasured(0.25),
         ..sending.clone()
     };
     let mut messages = 0;
@@ -255,7 +269,7 @@ pub(super) fn backlog(cluster: &LocalCluster, topic: &str, group: &str, seconds_
         stop_at_end: true,
         pull_batch: 32,
         filter: None,
-        run: unmeasured(seconds_max),
+        run: RunArgs::unmeasured(seconds_max),
     }
 }
 
@@ -273,45 +287,19 @@ pub(super) fn steady(cluster: &LocalCluster, rate: u64, seconds: f64) -> SendArg
     send_args(cluster, &workload, seconds)
 }
 
-/// Returns options for a run without warm-up or server CPU accounting.
-pub(super) fn unmeasured(seconds: f64) -> RunArgs {
-    RunArgs {
-        duration: seconds,
-        warmup: 0.0,
-        timeout: 3000,
-        pids: Vec::new(),
-        json: None,
-        quiet: true,
-    }
-}
-
 fn send_args(cluster: &LocalCluster, workload: &Workload, seconds: f64) -> SendArgs {
+    let run = RunArgs {
+        warmup: 1.0,
+        pids: cluster.pids(),
+        ..RunArgs::unmeasured(seconds)
+    };
     SendArgs {
-        target: cluster.target("bench", 0),
         connections: workload.connections,
         window: workload.window,
         size: workload.size,
-        body: Body::Random,
         batch: workload.batch,
         rate: workload.rate,
-        keys: false,
-        tags: None,
-        binary: false,
-        grpc: false,
-        idle: 0,
-        due: None,
-        run: run_args(cluster, seconds, 1.0),
-    }
-}
-
-fn run_args(cluster: &LocalCluster, seconds: f64, warmup: f64) -> RunArgs {
-    RunArgs {
-        duration: seconds,
-        warmup,
-        timeout: 3000,
-        pids: cluster.pids(),
-        json: None,
-        quiet: true,
+        ..SendArgs::single(cluster.target("bench", 0), run)
     }
 }
 

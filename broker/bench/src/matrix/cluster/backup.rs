@@ -1,26 +1,18 @@
 //! Backs up a benchmark cluster to a directory, and restores it from there.
 
 use std::fs::File;
-use std::io::Write;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::Context;
 use serde_json::Value;
 
 use super::io::evict_directory;
-use super::{COPY_POLL_INTERVAL, LocalCluster, POLL_INTERVAL, REJOIN_TIMEOUT, http_get, http_within};
+use super::{COPY_POLL_INTERVAL, LocalCluster, POLL_INTERVAL, REJOIN_TIMEOUT};
+use crate::local::wait::poll;
 
 /// Longer than a node waits for a restore point.
 const POINT_TIMEOUT: Duration = Duration::from_secs(60);
-
-fn append(config: &Path, text: &str) -> anyhow::Result<()> {
-    let written = File::options()
-        .append(true)
-        .open(config)
-        .and_then(|mut file| file.write_all(text.as_bytes()));
-    written.with_context(|| format!("failed to write {}", config.display()))
-}
 
 impl LocalCluster {
     fn bucket(&self) -> PathBuf {
@@ -35,42 +27,42 @@ impl LocalCluster {
             self.bucket().canonicalize()?.display()
         );
         let mut processes = self.controllers.iter().chain(&self.nodes);
-        processes.try_for_each(|process| append(&process.config, &text))
+        processes.try_for_each(|process| process.edit_config(|config| config + &text))
     }
 
     /// Waits until a restore point holds all that was sent.
     pub(crate) fn take_restore_point(&self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + REJOIN_TIMEOUT;
-        loop {
-            let response = http_within(POINT_TIMEOUT, self.nodes[0].http, "POST", "/v1/backups", "")?;
-            if response.starts_with(b"HTTP/1.1 200") {
-                return Ok(());
-            }
-            anyhow::ensure!(
-                Instant::now() < deadline && response.starts_with(b"HTTP/1.1 503"),
-                "failed to take a restore point: {}",
-                String::from_utf8_lossy(&response)
-            );
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        let request = || self.api(0).call_within(POINT_TIMEOUT, "POST", "/v1/backups", "");
+        let response = poll(REJOIN_TIMEOUT, POLL_INTERVAL, request, |response| {
+            response.status != 503
+        })?;
+        anyhow::ensure!(response.status == 200, "failed to take a restore point: {response:?}");
+        Ok(())
     }
 
     /// Returns a node's metrics in the Prometheus text format.
     pub(crate) fn metrics(&self, index: usize) -> anyhow::Result<String> {
-        Ok(String::from_utf8(http_get(self.nodes[index].http, "/metrics")?)?)
+        self.api(index).get_text("/metrics")
+    }
+
+    /// Returns the line of the first series of a metric with labels.
+    pub(super) fn metric_line(&self, index: usize, name: &str) -> anyhow::Result<String> {
+        let (metrics, prefix) = (self.metrics(index)?, format!("{name}{{"));
+        let line = metrics.lines().find(|line| line.starts_with(&prefix));
+        Ok(line.with_context(|| format!("the node reports no {name}"))?.to_owned())
     }
 
     /// Kills and wipes all processes, configures them to restore the newest point, and evicts the bucket from the page
     /// cache.
     pub(crate) fn prepare_restore(&mut self) -> anyhow::Result<()> {
-        let cluster: Value = serde_json::from_slice(&http_get(self.nodes[0].http, "/v1/cluster")?)?;
+        let cluster: Value = self.api(0).get("/v1/cluster")?;
         let id = cluster["id"].as_str().context("the cluster has no id")?;
         for process in self.controllers.iter_mut().chain(&mut self.nodes) {
             process.kill()?;
-            std::fs::remove_dir_all(self.directory.join(&process.name))?;
+            process.wipe()?;
         }
         for controller in &self.controllers {
-            append(&controller.config, &format!("\n[restore]\ncluster_id = \"{id}\"\n"))?;
+            controller.edit_config(|config| config + &format!("\n[restore]\ncluster_id = \"{id}\"\n"))?;
         }
         self.sync_file_system()?;
         evict_directory(&self.bucket())
@@ -83,18 +75,10 @@ impl LocalCluster {
 
     /// Waits until the download of a restore is complete.
     pub(crate) fn wait_until_restored(&self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + REJOIN_TIMEOUT;
-        loop {
-            let body = http_get(self.controllers[0].http, "/v1/restore").unwrap_or_default();
-            let status: Value = serde_json::from_slice(&body).unwrap_or_default();
-            if status["state"] == "restored" {
-                return Ok(());
-            }
-            anyhow::ensure!(
-                Instant::now() < deadline && status["stopped"] != true,
-                "the restore did not complete: {status}"
-            );
-            std::thread::sleep(COPY_POLL_INTERVAL);
-        }
+        let read = || Ok(self.controllers[0].api.get::<Value>("/v1/restore").unwrap_or_default());
+        let has_ended = |status: &Value| status["state"] == "restored" || status["stopped"] == true;
+        let status = poll(REJOIN_TIMEOUT, COPY_POLL_INTERVAL, read, has_ended)?;
+        anyhow::ensure!(status["state"] == "restored", "the restore did not complete: {status}");
+        Ok(())
     }
 }

@@ -1,17 +1,15 @@
 //! Observes all Raft groups of a benchmark cluster.
 
-use std::time::Instant;
-
 use anyhow::Context;
 use flotilla_api::http::{RaftGroup, Role};
 
-use super::{COPY_POLL_INTERVAL, LocalCluster, NODES, START_TIMEOUT, http_get};
+use super::{COPY_POLL_INTERVAL, LocalCluster, NODES, START_TIMEOUT};
 use crate::device;
+use crate::local::wait::wait_for;
 
 impl LocalCluster {
     fn group_status(&self, number: usize) -> anyhow::Result<RaftGroup> {
-        let body = http_get(self.nodes[0].http, &format!("/v1/groups/g{number}"))?;
-        Ok(serde_json::from_slice(&body)?)
+        self.api(0).get(&format!("/v1/groups/g{number}"))
     }
 
     /// Waits until each of `groups` Raft groups has all its voters and its preferred leader. Until then, a leadership
@@ -21,17 +19,17 @@ impl LocalCluster {
             let voters = group.members.iter().filter(|member| member.role != Role::Learner);
             voters.count() == NODES && group.leader.is_some() && group.leader == group.preferred_leader
         };
-        let deadline = Instant::now() + START_TIMEOUT;
-        for number in 1..=groups {
-            while !self.group_status(number).is_ok_and(is_balanced) {
+        let mut number = 1;
+        wait_for("the preferred leaders", START_TIMEOUT, COPY_POLL_INTERVAL, || {
+            while number <= groups {
                 anyhow::ensure!(
-                    Instant::now() < deadline,
-                    "timed out waiting for the preferred leader of Raft group g{number}"
+                    is_balanced(self.group_status(number)?),
+                    "Raft group g{number} is not balanced"
                 );
-                std::thread::sleep(COPY_POLL_INTERVAL);
+                number += 1;
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     /// Returns the number of entries that `groups` Raft groups have committed in total.

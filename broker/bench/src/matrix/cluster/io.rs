@@ -1,4 +1,4 @@
-//! Counts the reads and the open files of the nodes, and empties their page cache.
+//! Counts the memory, the reads and the open files of the nodes, and empties their page cache.
 
 use std::fs::File;
 use std::path::Path;
@@ -6,44 +6,53 @@ use std::path::Path;
 use anyhow::Context;
 
 use super::LocalCluster;
+use crate::local::procfs;
 
 impl LocalCluster {
     /// Evicts the nodes' files from the page cache. Dirty pages remain.
     pub(in crate::matrix) fn evict_page_cache(&self) -> anyhow::Result<()> {
         self.nodes
             .iter()
-            .try_for_each(|node| evict_directory(&self.directory.join(&node.name).join("groups")))
+            .try_for_each(|node| evict_directory(&node.data.join("groups")))
     }
 
     /// Returns the bytes that the nodes have read from disk since they started.
     pub(in crate::matrix) fn bytes_read(&self) -> anyhow::Result<u64> {
-        self.io_counter("read_bytes: ")
+        self.io_counter("read_bytes")
     }
 
     /// Returns the bytes that the nodes have read from files, cached or not. The kernel does not count `recv`, with
     /// which they read their sockets.
     pub(in crate::matrix) fn file_bytes_read(&self) -> anyhow::Result<u64> {
-        self.io_counter("rchar: ")
+        self.io_counter("rchar")
     }
 
-    fn io_counter(&self, prefix: &str) -> anyhow::Result<u64> {
-        let read = self.pids().into_iter().map(|pid| {
-            let text = std::fs::read_to_string(format!("/proc/{pid}/io"))?;
-            let line = text.lines().find_map(|line| line.strip_prefix(prefix));
-            Ok(line
-                .with_context(|| format!("no {prefix:?} in /proc/{pid}/io"))?
-                .parse::<u64>()?)
-        });
-        read.sum()
+    fn io_counter(&self, name: &str) -> anyhow::Result<u64> {
+        self.pids()
+            .into_iter()
+            .map(|pid| procfs::counter(pid, "io", name))
+            .sum()
     }
 
     /// Returns the number of open files of each node.
     pub(in crate::matrix) fn open_files(&self) -> anyhow::Result<Vec<usize>> {
-        let counted = self.pids().into_iter().map(|pid| {
-            let files = std::fs::read_dir(format!("/proc/{pid}/fd"))?;
-            Ok(files.count())
-        });
-        counted.collect()
+        self.pids().into_iter().map(procfs::open_files).collect()
+    }
+
+    /// Returns the resident memory of each running node, in bytes.
+    pub(in crate::matrix) fn resident(&self) -> Vec<u64> {
+        self.pids().into_iter().flat_map(procfs::resident_bytes).collect()
+    }
+
+    /// Returns the resident memory of the largest node, in whole MiB.
+    pub(in crate::matrix) fn largest_mib(&self) -> f64 {
+        (self.resident().into_iter().max().unwrap_or(0) >> 20) as f64
+    }
+
+    /// Returns the highest resident memory that a running node has had.
+    pub(in crate::matrix) fn peak_mib(&self) -> anyhow::Result<f64> {
+        let peak = self.pids().into_iter().flat_map(procfs::peak_resident_bytes).max();
+        Ok(peak.context("failed to read the memory of the nodes")? as f64 / f64::from(1 << 20))
     }
 }
 

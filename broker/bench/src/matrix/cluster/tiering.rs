@@ -3,10 +3,11 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::super::slow_bucket::{BUCKET, SlowBucket};
-use super::{LocalCluster, NODES, REJOIN_TIMEOUT, http_get, http_status};
+use super::{LocalCluster, NODES, REJOIN_TIMEOUT};
+use crate::local::config;
 
 /// The size of log files with a tiered topic. Each is copied to a new replica as a whole, even if most of it is tiered.
 const LOG_FILE_MIB: u64 = 16;
@@ -24,13 +25,13 @@ impl LocalCluster {
         let bucket = SlowBucket::start(delay)?;
         let storage = format!(
             "\n[storage]\nurl = \"s3://{BUCKET}\"\nendpoint = \"http://{}\"\nobject_bytes_min = 1\n",
-            bucket.address
+            bucket.server.address
         );
         for process in self.controllers.iter_mut().chain(&mut self.nodes) {
-            let text = std::fs::read_to_string(&process.config)?;
+            let text = std::fs::read_to_string(config::file_of(&process.data))?;
             anyhow::ensure!(!text.contains("[storage]"), "this row cannot run with --backup");
             process.kill()?;
-            std::fs::write(&process.config, text + &storage)?;
+            process.edit_config(|text| text + &storage)?;
         }
         self.start_missing()?;
         self.wait_for_ack()?;
@@ -47,9 +48,7 @@ impl LocalCluster {
     fn put_local_retention(&self, topic: &str, local: &str) -> anyhow::Result<()> {
         let path = format!("/v1/topics/{topic}");
         let settings = json!({ "queues": QUEUES, "retention": { "local": local } });
-        let status = http_status(self.nodes[0].http, "PUT", &path, &settings.to_string())?;
-        anyhow::ensure!(matches!(status, 200 | 201), "PUT {path} returned status {status}");
-        Ok(())
+        self.api(0).change("PUT", &path, &settings.to_string())
     }
 
     /// Moves all messages of a topic to the bucket, and waits until every node has removed their log files.
@@ -63,11 +62,9 @@ impl LocalCluster {
     /// number of messages.
     pub(in crate::matrix) fn upload(&self, topic: &str, left_mib_max: f64) -> anyhow::Result<u64> {
         self.put_local_retention(topic, "1s")?;
-        let (port, path) = (self.nodes[0].http, format!("/v1/topics/{topic}"));
         let deadline = Instant::now() + REJOIN_TIMEOUT;
         loop {
-            let response: Value = serde_json::from_slice(&http_get(port, &format!("{path}/queues"))?)?;
-            let queues = response["queues"].as_array().context("the topic has no queues")?;
+            let queues = self.queues(topic)?;
             let mut is_done = queues.iter().all(|queue| queue["local_offset"] == queue["max_offset"]);
             for index in 0..NODES {
                 is_done &= self.log_mib(index)? <= left_mib_max;
@@ -77,7 +74,7 @@ impl LocalCluster {
             }
             anyhow::ensure!(
                 Instant::now() < deadline,
-                "the messages did not move to the bucket: {response}"
+                "the messages did not move to the bucket: {queues:?}"
             );
             std::thread::sleep(POLL_INTERVAL);
         }
@@ -85,11 +82,8 @@ impl LocalCluster {
 
     /// Returns the size of the log on one node.
     pub(in crate::matrix) fn log_mib(&self, index: usize) -> anyhow::Result<f64> {
-        let metrics = self.metrics(index)?;
-        let line = metrics
-            .lines()
-            .find(|line| line.starts_with("flotilla_commitlog_bytes{"));
-        let bytes = line.and_then(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+        let line = self.metric_line(index, "flotilla_commitlog_bytes")?;
+        let bytes = line.rsplit(' ').next().and_then(|value| value.parse::<f64>().ok());
         Ok(bytes.context("the node reports no log size")? / f64::from(1 << 20))
     }
 }
