@@ -7,13 +7,14 @@
 use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use flotilla_api::remoting::bodies::{ClusterInfo, TopicRouteData, with_quoted_keys};
 use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_bench::local::process::OwnedChild;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use tempfile::TempDir;
@@ -97,7 +98,7 @@ struct Server {
     option: &'static str,
     home: PathBuf,
     ports: Ports,
-    process: Option<Child>,
+    process: Option<OwnedChild>,
 }
 
 impl Server {
@@ -111,8 +112,7 @@ impl Server {
         let mut command = java.command(self.main, &self.home, &properties)?;
         command.arg(self.option).arg(self.home.join("settings"));
         command.env("ROCKETMQ_HOME", &self.home).env("JDK_JAVA_OPTIONS", OPENS);
-        command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
-        self.process = Some(command.current_dir(&self.home).spawn().context("run java")?);
+        self.process = Some(OwnedChild::spawn(command.current_dir(&self.home), output).context("run java")?);
         Ok(())
     }
 
@@ -143,13 +143,6 @@ impl Server {
             self.main
         );
         Ok(())
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        // Ours, and must not outlive the test.
-        let _ = self.kill();
     }
 }
 
@@ -312,7 +305,7 @@ impl ApacheCluster {
     pub(crate) fn broker_pids(&self) -> Vec<u32> {
         let members = self.brokers.iter().flatten();
         members
-            .filter_map(|member| member.process.as_ref().map(Child::id))
+            .filter_map(|member| member.process.as_ref().map(|process| process.id()))
             .collect()
     }
 

@@ -68,10 +68,9 @@ impl Applications {
     /// Starts the process without instances.
     pub fn spawn(java: &Java, home: &Path) -> Result<Self> {
         let mut command = java.command("Applications", home, &[])?;
-        let output = Arc::new(Mutex::new(Output::default()));
-        let shared = Arc::clone(&output);
-        let hear = move |line: String| shared.lock().read(&line);
-        let process = ClientProcess::spawn(&mut command, &home.join("applications.stderr"), hear)?;
+        let record = |output: &mut Output, line: String| output.read(&line);
+        let (process, output) =
+            ClientProcess::spawn_recording(&mut command, &home.join("applications.stderr"), record)?;
         Ok(Self { process, output })
     }
 

@@ -3,14 +3,16 @@
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
+use std::process::{ChildStdin, Command, ExitStatus, Stdio};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
+use flotilla_bench::local::process::OwnedChild;
 use parking_lot::Mutex;
 
-use crate::{fault, wait};
+use crate::wait;
 
 /// How long a program's clients may take to start.
 pub const STARTED_WITHIN: Duration = Duration::from_secs(60);
@@ -19,7 +21,7 @@ const TRACE_LINES_MAX: usize = 12;
 
 /// A running program. Dropping it kills the process.
 pub struct ClientProcess {
-    process: Child,
+    process: OwnedChild,
     input: Mutex<Option<ChildStdin>>,
     errors: PathBuf,
     is_java: bool,
@@ -34,6 +36,7 @@ impl ClientProcess {
             .stdout(Stdio::piped())
             .stderr(File::create(errors)?)
             .spawn()
+            .map(OwnedChild)
             .with_context(|| format!("run {}", command.get_program().display()))?;
         let output = process.stdout.take().context("its output")?;
         std::thread::spawn(move || BufReader::new(output).lines().map_while(Result::ok).for_each(hear));
@@ -43,6 +46,18 @@ impl ClientProcess {
             errors: errors.to_owned(),
             is_java: command.get_program() == "java",
         })
+    }
+
+    /// Like [`Self::spawn`]. `record` adds each line of output to a state, which is returned too.
+    pub(crate) fn spawn_recording<S: Default + Send + 'static>(
+        command: &mut Command,
+        errors: &Path,
+        record: fn(&mut S, String),
+    ) -> Result<(Self, Arc<Mutex<S>>)> {
+        let state = Arc::new(Mutex::new(S::default()));
+        let shared = Arc::clone(&state);
+        let process = Self::spawn(command, errors, move |line| record(&mut shared.lock(), line))?;
+        Ok((process, state))
     }
 
     pub fn tell(&self, line: &str) -> Result<()> {
@@ -86,13 +101,6 @@ impl ClientProcess {
     fn silent(&self, error: anyhow::Error) -> anyhow::Error {
         let main = self.is_java.then(|| main_thread(self.process.id())).flatten();
         anyhow!("{error:#}\n{}\n{}", main.unwrap_or_default(), self.errors())
-    }
-}
-
-impl Drop for ClientProcess {
-    fn drop(&mut self) {
-        // Ours, and must not outlive the test.
-        let _ = fault::kill(&mut self.process);
     }
 }
 

@@ -13,13 +13,13 @@ use std::fs;
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Child;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use configuration::{broker_toml, controller_toml};
+use configuration::{controller_tables, node_tables};
 pub use controllers::ControllerView;
-use serde_json::Value;
+use flotilla_bench::local::config::Config;
+use flotilla_bench::local::process::OwnedChild;
 pub use shape::Shape;
 use tempfile::TempDir;
 
@@ -134,14 +134,7 @@ impl Cluster {
         let arguments = ["standalone", "--ports", "0", "--data"].map(str::to_owned).into_iter();
         let arguments = arguments.chain([data.display().to_string()]);
         let arguments = arguments.chain(flags.iter().copied().map(str::to_owned)).collect();
-        let unknown = Ports {
-            remoting: 0,
-            http: 0,
-            peer: 0,
-            name_server: 0,
-            grpc: 0,
-        };
-        let mut node = Process::new("n1", Host::loopback(), unknown, arguments, data);
+        let mut node = Process::new("n1", Host::loopback(), Ports::default(), arguments, data);
         node.set_environment(environment);
         node.launch()?;
         node.ports = wait::until("ports.json", READY, || {
@@ -149,7 +142,9 @@ impl Cluster {
             ensure!(ended.is_none(), "standalone ended: {ended:?}");
             let file = node.data().join("ports.json");
             if file.exists() {
-                read_ports(&file).map(Some)
+                serde_json::from_slice(&fs::read(file)?)
+                    .map(Some)
+                    .context("read ports.json")
             } else {
                 Ok(None)
             }
@@ -180,8 +175,13 @@ impl Cluster {
             .collect();
         for (name, host, ports) in places {
             let data = self.folder().join(&name);
-            let config = controller_toml(&name, &data, host.address, ports, &peers, &self.shape);
-            let arguments = self.arguments("controller", &name, &config)?;
+            let config = Config {
+                name: &name,
+                data: &data,
+                listen: Some(host.address),
+                tables: &controller_tables(&self.shape),
+            };
+            let arguments = config.write_controller(CLUSTER_NAME, ports, &peers)?;
             let mut controller = Process::new(&name, host, ports, arguments, data);
             controller.set_environment(self.environment());
             self.controllers.push(controller);
@@ -213,13 +213,17 @@ impl Cluster {
 
     /// Writes a node's configuration; returns what its process is started with.
     fn configure_ports(&self, name: &str, host: &Host, ports: Ports) -> Result<Vec<String>> {
-        let data = self.folder().join(name);
         let controllers = self.controllers.iter();
         let controllers: Vec<String> = controllers
             .map(|controller| format!("{}:{}", controller.host.address, controller.ports.controller))
             .collect();
-        let config = broker_toml(name, &data, host.address, ports, &controllers, &self.shape);
-        self.arguments("broker", name, &config)
+        let config = Config {
+            name,
+            data: &self.folder().join(name),
+            listen: Some(host.address),
+            tables: &node_tables(&self.shape),
+        };
+        config.write_node(ports, &controllers)
     }
 
     /// Assigns new ports to a stopped node, like a machine that returns with another address.
@@ -238,16 +242,6 @@ impl Cluster {
             Some(network) => network.add(name),
             None => Ok(Host::loopback()),
         }
-    }
-
-    fn arguments(&self, command: &str, name: &str, config: &str) -> Result<Vec<String>> {
-        let file = self.folder().join(format!("{name}.toml"));
-        fs::write(&file, config)?;
-        Ok(vec![
-            command.to_owned(),
-            "--config".to_owned(),
-            file.display().to_string(),
-        ])
     }
 
     /// Starts another node and returns its index once it serves clients. Its new Raft groups may not have leaders yet;
@@ -395,6 +389,12 @@ impl Cluster {
 
     /// Restarts every stopped process with its data and ports, and waits until all are ready.
     pub fn launch_all(&mut self) -> Result<()> {
+        self.launch_stopped()?;
+        self.await_ready()
+    }
+
+    /// Launches all processes that do not run, without waiting for them. Nodes go first, so that they register together.
+    pub(crate) fn launch_stopped(&mut self) -> Result<()> {
         for node in self.nodes.iter_mut().filter(|node| !node.is_running()) {
             node.launch()?;
         }
@@ -402,7 +402,7 @@ impl Cluster {
         for controller in controllers.filter(|controller| !controller.is_running()) {
             controller.launch()?;
         }
-        self.await_ready()
+        Ok(())
     }
 
     /// Kills a node with SIGKILL.
@@ -492,11 +492,11 @@ impl Cluster {
 }
 
 /// Ends processes that this one started; all are told before any is waited for.
-fn end_together(children: impl Iterator<Item = Child>) -> Result<()> {
-    let mut children: Vec<Child> = children.collect();
+fn end_together(children: impl Iterator<Item = OwnedChild>) -> Result<()> {
+    let mut children: Vec<OwnedChild> = children.collect();
     // None is left behind because of another.
-    let killed: Vec<_> = children.iter_mut().map(Child::kill).collect();
-    let gone: Vec<_> = children.iter_mut().map(Child::wait).collect();
+    let killed: Vec<_> = children.iter_mut().map(|child| child.kill()).collect();
+    let gone: Vec<_> = children.iter_mut().map(|child| child.wait()).collect();
     killed.into_iter().collect::<io::Result<()>>().context("kill")?;
     gone.into_iter()
         .collect::<io::Result<Vec<_>>>()
@@ -537,19 +537,4 @@ pub fn users(enabled: bool) -> Vec<(&'static str, String)> {
 /// All processes of a cluster need the same.
 fn secrets_key() -> (&'static str, String) {
     ("FLOTILLA_AUTH_KEY", SECRETS_KEY.to_owned())
-}
-
-fn read_ports(file: &Path) -> Result<Ports> {
-    let all: Value = serde_json::from_str(&fs::read_to_string(file)?).context("read ports.json")?;
-    let port = |name: &str| -> Result<u16> {
-        let port = all[name].as_u64().with_context(|| format!("{name} in {all}"))?;
-        Ok(u16::try_from(port)?)
-    };
-    Ok(Ports {
-        remoting: port("remoting")?,
-        http: port("http")?,
-        peer: port("peer")?,
-        name_server: port("name_server")?,
-        grpc: port("grpc")?,
-    })
 }

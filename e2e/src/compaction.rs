@@ -50,9 +50,8 @@ pub fn settings(queues: u32) -> Value {
 
 /// Creates a topic with [`settings`].
 pub fn create(http: &Http, topic: &str, queues: u32) -> Result<()> {
-    let (status, response) = http.put_retrying(&format!("/v1/topics/{topic}"), &settings(queues))?;
-    ensure!(status / 100 == 2, "{status} {response}");
-    Ok(())
+    http.create_or_change(&format!("/v1/topics/{topic}"), &settings(queues))
+        .map(drop)
 }
 
 /// Builds a send that sets or deletes a key. The node selects the queue.

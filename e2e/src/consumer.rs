@@ -16,6 +16,7 @@ use flotilla_client::blocking::{self, BlockingClient};
 use parking_lot::Mutex;
 use serde_json::json;
 
+use crate::client::expect;
 use crate::timing;
 
 /// Between two heartbeats at one node, and before a lost connection is made anew.
@@ -159,13 +160,7 @@ impl Connection {
         let deadline = Instant::now() + timeout;
         loop {
             if let Some(answer) = self.receive(told, Some(opaque))? {
-                ensure!(
-                    answer.code == response::SUCCESS,
-                    "code {}: {:?}",
-                    answer.code,
-                    answer.remark
-                );
-                return Ok(());
+                return expect(&answer, &[response::SUCCESS]);
             }
             ensure!(Instant::now() < deadline, "no answer within {timeout:?}");
         }

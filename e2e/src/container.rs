@@ -8,8 +8,9 @@ use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 
+use crate::packages::run;
 use crate::process::program;
 use crate::progress;
 
@@ -87,14 +88,4 @@ impl Container {
         command.args([&self.image.root, &self.volume, &self.configuration]);
         command.arg(PROGRAM);
     }
-}
-
-fn run(command: &mut Command) -> Result<()> {
-    let done = command.output().with_context(|| format!("run {command:?}"))?;
-    ensure!(
-        done.status.success(),
-        "{command:?}: {}",
-        String::from_utf8_lossy(&done.stderr)
-    );
-    Ok(())
 }

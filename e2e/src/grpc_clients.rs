@@ -27,7 +27,6 @@
 //!
 //! End of input stops all tasks, and the last output line is `ended`.
 
-use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, OnceLock};
@@ -38,7 +37,7 @@ use parking_lot::Mutex;
 
 use crate::client_process::ClientProcess;
 use crate::java::Java;
-use crate::packages::{self, once, run};
+use crate::packages::{self, once, pip, run};
 use crate::process::build_folder;
 use crate::{skip, timing, wait};
 
@@ -142,10 +141,7 @@ impl Program {
     /// Installs the client from its registry and compiles the program, unless already done.
     pub fn install(language: Language) -> Result<Self> {
         let directory = build_folder()?.join("e2e-grpc").join(language.name());
-        fs::create_dir_all(&directory)?;
-        // Two tests may get here at once.
-        let lock = File::create(directory.join("lock"))?;
-        lock.lock().context("failed to lock the build directory")?;
+        let _lock = packages::lock(&directory)?;
         let source = source(language);
         let java = match language {
             Language::Go => {
@@ -164,10 +160,7 @@ impl Program {
             Language::Python => {
                 let wanted = source.join("requirements.txt");
                 once(&directory, &wanted, || {
-                    run(Command::new("python3").args(["-m", "venv"]).arg(&directory))?;
-                    run(Command::new(directory.join("bin/pip"))
-                        .args(["install", "--quiet", "--disable-pip-version-check", "-r"])
-                        .arg(&wanted))
+                    pip(&directory, &["-r", &wanted.to_string_lossy()])
                 })?;
                 None
             }
@@ -301,9 +294,7 @@ impl GrpcClient {
         // The clients write their logs there.
         command.env("HOME", home);
         let errors = home.join(format!("{}.stderr", language.name()));
-        let told = Arc::new(Mutex::new(Vec::new()));
-        let shared = Arc::clone(&told);
-        let process = ClientProcess::spawn(&mut command, &errors, move |line| shared.lock().push(line))?;
+        let (process, told) = ClientProcess::spawn_recording(&mut command, &errors, Vec::push)?;
         Ok(Self {
             language,
             process,

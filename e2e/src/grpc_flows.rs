@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
 use crate::grpc_clients::{GrpcClient, long_timeout};
-use crate::{time_bound, wait};
+use crate::{moves, wait};
 
 /// Number of queues of every topic created here.
 pub const QUEUES: u32 = 4;
@@ -29,25 +29,8 @@ pub fn address(cluster: &Cluster, node: usize) -> String {
 
 /// Creates a topic for messages of type `kind`. With `raft_group`, all queues start in that group but may move.
 pub fn topic(cluster: &Cluster, name: &str, kind: &str, raft_group: Option<&str>) -> Result<()> {
-    let path = format!("/v1/topics/{name}");
-    let mut settings = json!({ "queues": QUEUES, "type": kind });
-    let put = |settings: &Value, expected: u16| -> Result<()> {
-        let (status, answer) = cluster.http(0).put_retrying(&path, settings)?;
-        ensure!(
-            [200, expected].contains(&status),
-            "PUT {path} {settings}: {status} {answer}"
-        );
-        // A retry may find that the first attempt created the topic.
-        time_bound!(status == expected, "PUT {path} {settings}: {status} {answer}");
-        Ok(())
-    };
-    let Some(raft_group) = raft_group else {
-        return put(&settings, 201);
-    };
-    settings["groups"] = json!([raft_group]);
-    put(&settings, 201)?;
-    settings["groups"] = json!([]);
-    put(&settings, 200)
+    let settings = json!({ "queues": QUEUES, "type": kind });
+    moves::create_topic_with(&cluster.http(0), name, settings, raft_group)
 }
 
 /// Creates a consumer group that starts at the first message.

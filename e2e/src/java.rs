@@ -1,7 +1,7 @@
 //! Compiles and runs the programs of `e2e/clients/java` with the official Java clients, once per client version. The official
 //! administration tool has its own program, `e2e/clients/mqadmin`.
 
-use std::fs::{self, File};
+use std::fs;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,9 +14,8 @@ use parking_lot::Mutex;
 
 use crate::client_process::ClientProcess;
 use crate::process::build_folder;
-use crate::progress;
 use crate::settings::setting;
-use crate::wait;
+use crate::{packages, progress, wait};
 
 /// The client versions that must work.
 pub const VERSIONS: [&str; 2] = ["4.9.8", "5.3.3"];
@@ -118,10 +117,7 @@ impl Java {
             optimizes: false,
             memory: TEST_MEMORY,
         };
-        fs::create_dir_all(&build)?;
-        // Two tests may get here at once.
-        let lock = File::create(build.join("lock"))?;
-        lock.lock().context("failed to lock the build directory")?;
+        let _lock = packages::lock(&build)?;
         let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients").join(directory);
         let mut hasher = DefaultHasher::new();
         hash_directory(&sources, &mut hasher)?;
@@ -214,10 +210,9 @@ impl Java {
         let mut all = vec![("history", history.display().to_string())];
         all.extend(properties.iter().map(|(name, value)| (*name, value.clone())));
         let mut command = self.command("Load", home, &all)?;
-        let state = Arc::new(Mutex::new(LoadState::default()));
-        let shared = Arc::clone(&state);
-        let hear = move |line: String| shared.lock().read(&line);
-        let mut process = ClientProcess::spawn(&mut command, &history.with_extension("stderr"), hear)?;
+        let errors = history.with_extension("stderr");
+        let record = |state: &mut LoadState, line: String| state.read(&line);
+        let (mut process, state) = ClientProcess::spawn_recording(&mut command, &errors, record)?;
         process.await_start(|| state.lock().started)?;
         Ok(Load { process, state })
     }

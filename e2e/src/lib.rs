@@ -3,11 +3,12 @@
 //! | module | purpose |
 //! |---|---|
 //! | [`cluster`] | the controllers, nodes and Raft groups of one cluster |
+//! | [`setup`], [`inspect`] | changes topics and consumer groups; summarizes processes, metrics and placement |
 //! | [`process`] | one process with its ports, data and log |
 //! | [`released`] | fixtures and binaries of earlier releases |
 //! | [`upgrade`] | the steps of a rolling upgrade under official clients |
 //! | [`certificates`] | certificates for TLS between processes |
-//! | [`clock`] | a shifted wall clock for a process |
+//! | [`clock`], [`unix_time`] | a shifted wall clock for a process; the current time |
 //! | [`host`], [`network`] | hosts with their own addresses, and partitions between them |
 //! | [`pods`], [`container`] | processes as Kubernetes runs them: from the image, with stable names and changing addresses |
 //! | [`fault`] | kills, pauses and stops processes that a [`cluster::Cluster`] started |
@@ -27,6 +28,7 @@
 //! | [`calls`] | single sends, reads and lookups of the official Java client |
 //! | [`grpc_clients`] | official gRPC clients in five languages, driven by commands |
 //! | [`grpc_flows`] | gRPC producers and consumers under faults, and their checks |
+//! | [`requests`], [`grpc_requests`] | request builders, and calls that must succeed |
 //! | [`packages`] | installs dependencies from package registries |
 //! | [`browser`] | Chromium, driven like a user of the console |
 //! | [`prometheus`] | a Prometheus server that scrapes a cluster and evaluates queries |
@@ -34,6 +36,7 @@
 //! | [`history`] | the record of sent, acknowledged, received and stored messages, and its checks |
 //! | [`kinds_history`] | the same for delayed, half and popped messages |
 //! | [`traffic`] | concurrent sends and reads through every node, recorded as a history |
+//! | [`verify`] | asserts that a history holds, and measures the pauses of traffic |
 //! | [`pipeline`] | pipelined sends on one connection, and their stored order |
 //! | [`moves`] | moves queues between Raft groups |
 //! | [`pop`], [`pop_consumers`] | pops and acknowledgements, with the minimal client or official ones |
@@ -76,10 +79,12 @@ pub mod fault;
 pub mod filler;
 pub mod grpc_clients;
 pub mod grpc_flows;
+pub mod grpc_requests;
 pub mod guide;
 pub mod history;
 pub mod host;
 pub mod http;
+pub mod inspect;
 pub mod java;
 pub mod kinds_history;
 pub mod light_queues;
@@ -89,6 +94,7 @@ pub mod memory_group;
 pub mod moves;
 pub mod mqadmin;
 pub mod network;
+mod nodes;
 pub mod packages;
 pub mod peers;
 pub mod pipeline;
@@ -101,10 +107,12 @@ pub mod progress;
 pub mod prometheus;
 pub mod raw;
 pub mod released;
+pub mod requests;
 pub mod resources;
 pub mod retry;
 pub mod samples;
 pub mod settings;
+pub mod setup;
 pub mod signed_clients;
 pub mod skip;
 pub mod slow_disk;
@@ -114,6 +122,8 @@ pub mod storage;
 pub mod timing;
 pub mod traffic;
 pub mod transaction;
+pub mod unix_time;
 pub mod upgrade;
+pub mod verify;
 pub mod wait;
 pub mod waits;

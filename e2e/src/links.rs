@@ -29,9 +29,7 @@ const SOON: Duration = Duration::from_secs(60);
 
 /// Creates the link or replaces its settings, and returns its status.
 pub fn put(http: &Http, settings: &Value) -> Result<Value> {
-    let (status, body) = http.put_retrying(PATH, settings)?;
-    ensure!(status == 200 || status == 201, "PUT {PATH}: {status} {body}");
-    Ok(body)
+    http.create_or_change(PATH, settings)
 }
 
 /// Returns a topic's part of the link's status.

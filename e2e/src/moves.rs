@@ -68,18 +68,29 @@ fn read(document: &Value) -> Result<Moved> {
 
 /// Creates a topic with all queues in one Raft group, without pinning it there.
 pub fn topic_in(http: &Http, topic: &str, queues: u32, group: &str) -> Result<()> {
+    create_topic_with(http, topic, json!({ "queues": queues }), Some(group))
+}
+
+/// Creates a topic that must not exist yet. With `group`, all queues start in that Raft group but may move.
+pub(crate) fn create_topic_with(http: &Http, topic: &str, mut settings: Value, group: Option<&str>) -> Result<()> {
     let path = format!("/v1/topics/{topic}");
-    for (expected, groups) in [(201, json!([group])), (200, json!([]))] {
-        let settings = json!({ "queues": queues, "groups": groups });
-        let (status, document) = http.put_retrying(&path, &settings)?;
+    let put = |settings: &Value, expected: u16| {
+        let (status, document) = http.put_retrying(&path, settings)?;
         ensure!(
             status == expected || status == 200,
             "PUT {path} {settings}: {status} {document}"
         );
         // An attempt that timed out may have created the topic.
         time_bound!(status == expected, "PUT {path} {settings}: {status} {document}");
-    }
-    Ok(())
+        Ok(())
+    };
+    let Some(group) = group else {
+        return put(&settings, 201);
+    };
+    settings["groups"] = json!([group]);
+    put(&settings, 201)?;
+    settings["groups"] = json!([]);
+    put(&settings, 200)
 }
 
 /// Requests a move of one queue and returns its id.

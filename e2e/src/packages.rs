@@ -1,6 +1,6 @@
 //! Installs packages for programs in other languages from their registries, once, into the build directory.
 
-use std::fs;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -10,6 +10,14 @@ use crate::process::build_folder;
 use crate::{progress, skip};
 
 const SCHEMATHESIS_VERSION: &str = "4.32.5";
+
+/// Creates a directory and locks it until the result is dropped, because two tests may install into it at once.
+pub(crate) fn lock(directory: &Path) -> Result<File> {
+    fs::create_dir_all(directory)?;
+    let file = File::create(directory.join("lock"))?;
+    file.lock().context("failed to lock the build directory")?;
+    Ok(file)
+}
 
 /// Runs `install` unless the contents of the file `wanted` are already installed.
 pub fn once(directory: &Path, wanted: &Path, install: impl FnOnce() -> Result<()>) -> Result<()> {
@@ -38,16 +46,24 @@ pub fn npm(directory: &Path, wanted: &Path) -> Result<()> {
     })
 }
 
+/// Creates a virtual environment of Python, and runs `pip install` in it.
+pub(crate) fn pip(directory: &Path, arguments: &[&str]) -> Result<()> {
+    run(Command::new("python3").args(["-m", "venv"]).arg(directory))?;
+    run(Command::new(directory.join("bin/pip"))
+        .args(["install", "--quiet", "--disable-pip-version-check"])
+        .args(arguments))
+}
+
 /// The path of schemathesis, which tests an API against its OpenAPI document. Installs it if it is missing.
 pub fn schemathesis() -> Result<PathBuf> {
     let directory = build_folder()?.join(format!("e2e-python/schemathesis-{SCHEMATHESIS_VERSION}"));
     let program = directory.join("bin/schemathesis");
     if !program.exists() {
         progress::line(format!("installing schemathesis {SCHEMATHESIS_VERSION}"));
-        run(Command::new("python3").args(["-m", "venv"]).arg(&directory))?;
-        run(Command::new(directory.join("bin/pip"))
-            .args(["install", "--quiet", "--disable-pip-version-check", "--no-compile"])
-            .arg(format!("schemathesis=={SCHEMATHESIS_VERSION}")))?;
+        pip(
+            &directory,
+            &["--no-compile", &format!("schemathesis=={SCHEMATHESIS_VERSION}")],
+        )?;
     }
     Ok(program)
 }

@@ -10,7 +10,7 @@ use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use serde_json::json;
 
-use crate::client::Client;
+use crate::client::{Client, expect, number};
 
 pub const ANY_QUEUE: i32 = -1;
 
@@ -112,20 +112,14 @@ impl Popper {
             ensure!(answer.fields.contains("popTime"), "Java clients need the fields");
             return Ok(Vec::new());
         }
-        ensure!(answer.code == response::SUCCESS, "{}: {:?}", answer.code, answer.remark);
+        expect(&answer, &[response::SUCCESS])?;
         popped(ask, &answer)
     }
 
     /// Acknowledges a message.
     pub fn ack(&mut self, message: &Popped) -> Result<()> {
         let answer = self.0.call_idempotent(ack_request(message, &message.handle))?;
-        ensure!(
-            answer.code == response::SUCCESS,
-            "ack: {}: {:?}",
-            answer.code,
-            answer.remark
-        );
-        Ok(())
+        expect(&answer, &[response::SUCCESS]).context("ack")
     }
 
     /// Changes the invisibility time of a message and updates its handle.
@@ -139,13 +133,12 @@ impl Popper {
             .with_field("invisibleTime", i64::try_from(invisible.as_millis())?);
         let answer = self.0.call(request)?;
         if answer.code == response::SUCCESS {
-            let number = |name: &str| answer.fields.i64(name).with_context(|| format!("no {name}"));
             message.handle = format!(
                 "{} {} {} {} 0 b {} {}",
                 message.offset,
-                number("popTime")?,
-                number("invisibleTime")?,
-                number("reviveQid")?,
+                number(&answer, "popTime")?,
+                number(&answer, "invisibleTime")?,
+                number(&answer, "reviveQid")?,
                 message.queue,
                 message.offset
             );
@@ -158,13 +151,7 @@ impl Popper {
         let body = json!({ "consumerGroup": group, "mode": mode, "popShareQueueNum": 0, "topic": topic });
         let request = RemotingCommand::request(request::SET_MESSAGE_REQUEST_MODE).with_body(body.to_string());
         let answer = self.0.call(request)?;
-        ensure!(
-            answer.code == response::SUCCESS,
-            "mode: {}: {:?}",
-            answer.code,
-            answer.remark
-        );
-        Ok(())
+        expect(&answer, &[response::SUCCESS]).context("mode")
     }
 }
 

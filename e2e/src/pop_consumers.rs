@@ -39,10 +39,8 @@ impl PopConsumers {
     /// Starts the members and waits until all are running.
     pub fn start(java: &Java, home: &Path, properties: &[(&str, String)]) -> Result<Self> {
         let mut command = java.command("PopConsumers", home, properties)?;
-        let told = Arc::new(Mutex::new(Told::default()));
-        let shared = Arc::clone(&told);
-        let mut process = ClientProcess::spawn(&mut command, &home.join("pop-consumers.stderr"), move |line| {
-            let mut told = shared.lock();
+        let errors = home.join("pop-consumers.stderr");
+        let (mut process, told) = ClientProcess::spawn_recording(&mut command, &errors, |told: &mut Told, line| {
             told.started |= line == "started";
             told.got.extend(parse(&line));
         })?;

@@ -1,12 +1,13 @@
 //! One process of a cluster, with the state that outlives it: configuration, address, ports, data and log.
 
-use std::fs::{self, File};
+use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use flotilla_bench::local::process::{OwnedChild, open_log};
 
 use crate::fault;
 use crate::host::Host;
@@ -42,7 +43,7 @@ pub struct Process<P> {
     log: PathBuf,
     program: Option<PathBuf>,
     environment: Vec<(&'static str, String)>,
-    child: Option<Child>,
+    child: Option<OwnedChild>,
     // Behind the process, which has to be gone before.
     memory: Option<MemoryGroup>,
 }
@@ -135,11 +136,6 @@ impl<P> Process<P> {
     /// Starts the process with its data and ports.
     pub fn launch(&mut self) -> Result<()> {
         ensure!(self.child.is_none(), "{} runs", self.name);
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(&self.log)
-            .context("open the log")?;
         let program = match &self.program {
             Some(program) => program.clone(),
             None => program()?,
@@ -148,16 +144,12 @@ impl<P> Process<P> {
             Some(memory) => memory.command(&program),
             None => self.host.command(&program),
         };
-        let child = command
+        command
             .args(&self.arguments)
             .envs(self.environment.iter().map(|(name, value)| (name, value)))
-            .env(FAIL_POINTS, self.fail_points())
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()
-            .with_context(|| format!("start {}", self.name))?;
-        self.child = Some(child);
+            .env(FAIL_POINTS, self.fail_points());
+        let child = OwnedChild::spawn(&mut command, open_log(&self.log)?);
+        self.child = Some(child.with_context(|| format!("start {}", self.name))?);
         Ok(())
     }
 
@@ -174,7 +166,7 @@ impl<P> Process<P> {
 
     /// Kills the process with SIGKILL.
     pub fn kill(&mut self) -> Result<()> {
-        fault::kill(&mut self.take()?)
+        fault::kill(&mut self.take()?.0)
     }
 
     /// Shuts the process down gracefully. Fails unless it exits successfully.
@@ -184,13 +176,8 @@ impl<P> Process<P> {
 
     /// Like [`Process::terminate`], with a custom timeout.
     pub fn terminate_within(&mut self, limit: Duration) -> Result<()> {
-        let mut child = self.take()?;
-        let stopped_well = fault::terminate(&mut child, limit);
-        if !matches!(stopped_well, Ok(true)) {
-            // Ours either way, and must not outlive the test.
-            let _ = fault::kill(&mut child);
-        }
-        ensure!(stopped_well?, "{} ended with an error", self.name);
+        let stopped_well = fault::terminate(&mut self.take()?.0, limit)?;
+        ensure!(stopped_well, "{} ended with an error", self.name);
         Ok(())
     }
 
@@ -233,7 +220,7 @@ impl<P> Process<P> {
     }
 
     /// Gives up the running process, so that it can be ended together with others.
-    pub(crate) fn give_up(&mut self) -> Option<Child> {
+    pub(crate) fn give_up(&mut self) -> Option<OwnedChild> {
         self.child.take()
     }
 
@@ -261,19 +248,17 @@ impl<P> Process<P> {
     }
 
     fn child(&self) -> Result<&Child> {
-        self.child.as_ref().with_context(|| format!("{} is down", self.name))
+        self.child.as_deref().with_context(|| format!("{} is down", self.name))
     }
 
-    fn take(&mut self) -> Result<Child> {
+    fn take(&mut self) -> Result<OwnedChild> {
         let mut child = self.child.take().with_context(|| format!("{} is down", self.name))?;
         if let Some(status) = child.try_wait()? {
             bail!("{} had ended by itself: {status}", self.name);
         }
         Ok(child)
     }
-}
 
-impl<P> Process<P> {
     /// Returns the name and password of the cluster's initial user, if configured.
     pub fn first_user(&self) -> Option<(&str, &str)> {
         let given = |wanted: &str| {
@@ -310,14 +295,5 @@ impl<P: AdminPort> Process<P> {
         })?;
         ensure!(ended.is_none(), "{name} ended by itself: {ended:?}");
         Ok(())
-    }
-}
-
-impl<P> Drop for Process<P> {
-    fn drop(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            // Also ends a paused one. Nothing can be done about an error here.
-            let _ = fault::kill(&mut child);
-        }
     }
 }

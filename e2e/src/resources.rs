@@ -9,12 +9,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use flotilla_bench::local::{config, procfs};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::cluster::Cluster;
-
-/// The unit of CPU times in `/proc/<pid>/stat`, which the kernel's ABI fixes.
-const TICK: Duration = Duration::from_millis(10);
 
 /// A handle for inspecting one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,7 +24,7 @@ impl Usage {
     /// Finds a running node or controller by name.
     pub fn of(cluster: &Cluster, name: &str) -> Result<Self> {
         let directory = cluster.folder();
-        Self::started_with(&directory.join(name).with_extension("toml"))
+        Self::started_with(&config::file_of(&directory.join(name)))
             .or_else(|_| Self::started_with(&directory.join("standalone")))
             .with_context(|| format!("look for the process of {name}"))
     }
@@ -37,18 +35,15 @@ impl Usage {
             let Some(pid) = entry?.file_name().to_str().and_then(|name| name.parse().ok()) else {
                 continue;
             };
-            let candidate = Self { pid };
             // A process that ended meanwhile has no command line.
             let Ok(arguments) = fs::read(format!("/proc/{pid}/cmdline")) else {
                 continue;
             };
             let mut arguments = arguments.split(|byte| *byte == 0);
             if arguments.any(|argument| argument == path.as_os_str().as_bytes())
-                && candidate
-                    .number("PPid")
-                    .is_ok_and(|parent| parent == u64::from(std::process::id()))
+                && procfs::counter(pid, "status", "PPid").is_ok_and(|parent| parent == u64::from(std::process::id()))
             {
-                return Ok(candidate);
+                return Ok(Self { pid });
             }
         }
         anyhow::bail!("no child of this process was started with {}", path.display())
@@ -68,12 +63,12 @@ impl Usage {
 
     /// Returns its resident memory in bytes.
     pub fn resident_bytes(self) -> Result<u64> {
-        Ok(self.number("VmRSS")? * 1024)
+        procfs::resident_bytes(self.pid)
     }
 
     /// Returns its peak resident memory since [`Usage::forget_peak`].
     pub fn peak_bytes(self) -> Result<u64> {
-        Ok(self.number("VmHWM")? * 1024)
+        procfs::peak_resident_bytes(self.pid)
     }
 
     /// Resets [`Usage::peak_bytes`].
@@ -99,34 +94,19 @@ impl Usage {
 
     /// Returns the bytes that it has read from files, including those in the page cache.
     pub fn read_bytes(self) -> Result<u64> {
-        let counters = fs::read_to_string(format!("/proc/{}/io", self.pid))?;
-        let bytes = counters.lines().find_map(|line| line.strip_prefix("rchar: "));
-        Ok(bytes.with_context(|| format!("no rchar in {counters}"))?.parse()?)
+        procfs::counter(self.pid, "io", "rchar")
     }
 
     /// Returns its number of open files and sockets.
     pub fn open_files(self) -> Result<usize> {
-        Ok(fs::read_dir(format!("/proc/{}/fd", self.pid))?.count())
-    }
-
-    fn number(self, field: &str) -> Result<u64> {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.pid))
-            .with_context(|| format!("process {} is gone", self.pid))?;
-        let line = status
-            .lines()
-            .find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-        let line = line.with_context(|| format!("no {field} of process {}", self.pid))?;
-        let number = line.split_whitespace().next().unwrap_or_default();
-        number.parse().with_context(|| format!("{field}: {line}"))
+        procfs::open_files(self.pid)
     }
 }
 
 /// Parses the `stat` file of a process or thread.
 fn cpu_time_in(stat: &str) -> Result<Duration> {
-    // The command's name may contain spaces. `utime` and `stime` are the 12th and 13th field after it.
-    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
-    let ticks: Result<u32, _> = fields.skip(11).take(2).map(str::parse::<u32>).sum();
-    Ok(TICK * ticks.with_context(|| format!("malformed status {stat}"))?)
+    let seconds = procfs::cpu_seconds(stat).with_context(|| format!("malformed status {stat}"))?;
+    Ok(Duration::from_secs_f64(seconds))
 }
 
 /// Formats a byte count in MiB.

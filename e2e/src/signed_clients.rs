@@ -65,10 +65,8 @@ impl SignedClients {
     }
 
     fn start(name: &str, home: &Path, mut command: Command) -> Result<Self> {
-        let told = Arc::new(Mutex::new(Vec::new()));
-        let shared = Arc::clone(&told);
-        let hear = move |line| shared.lock().push(line);
-        let process = ClientProcess::spawn(&mut command, &home.join("signed-clients.stderr"), hear)?;
+        let errors = home.join("signed-clients.stderr");
+        let (process, told) = ClientProcess::spawn_recording(&mut command, &errors, Vec::push)?;
         Ok(Self {
             name: name.to_owned(),
             process,

@@ -2,16 +2,16 @@
 //!
 //! It is unmounted on drop. Create it before the cluster that uses it, so that the processes exit first.
 
-use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use tempfile::TempDir;
 
 use crate::cluster::Cluster;
+use crate::packages::run;
 
 pub struct SmallDisk {
     directory: TempDir,
@@ -23,8 +23,8 @@ impl SmallDisk {
         ensure!(rustix::process::geteuid().is_root(), "only root may mount a disk");
         let directory = tempfile::Builder::new().prefix("flotilla-e2e-disk-").tempdir()?;
         let options = format!("size={bytes},mode=755");
-        let kind = ["-t", "tmpfs", "-o", &options, "flotilla-e2e"].map(OsStr::new);
-        run("mount", kind.into_iter().chain([directory.path().as_os_str()]))?;
+        let kind = ["-t", "tmpfs", "-o", &options, "flotilla-e2e"];
+        run(Command::new("mount").args(kind).arg(directory.path()))?;
         Ok(Self { directory })
     }
 
@@ -35,8 +35,7 @@ impl SmallDisk {
 
     /// Makes the disk read-only.
     pub fn make_read_only(&self) -> Result<()> {
-        let options = ["-o", "remount,ro"].map(OsStr::new);
-        run("mount", options.into_iter().chain([self.path().as_os_str()]))
+        run(Command::new("mount").args(["-o", "remount,ro"]).arg(self.path()))
     }
 
     /// Returns the free space in bytes.
@@ -49,8 +48,7 @@ impl SmallDisk {
     pub fn take_over(&self, cluster: &Cluster, node: usize) -> Result<()> {
         let node = &cluster.nodes()[node];
         ensure!(!node.is_running(), "{} runs", node.name);
-        let all = node.data().join(".");
-        run("cp", [OsStr::new("-a"), all.as_os_str(), self.path().as_os_str()])?;
+        run(Command::new("cp").arg("-a").arg(node.data().join(".")).arg(self.path()))?;
         fs::remove_dir_all(node.data())?;
         symlink(self.path(), node.data()).context("put the disk in place of the data")
     }
@@ -58,20 +56,9 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        let path = self.path().as_os_str();
         // A busy mount is detached lazily.
-        if run("umount", [path]).is_err() {
-            let _ = run("umount", [OsStr::new("-l"), path]);
+        if run(Command::new("umount").arg(self.path())).is_err() {
+            let _ = run(Command::new("umount").arg("-l").arg(self.path()));
         }
     }
-}
-
-fn run<'a>(program: &str, arguments: impl IntoIterator<Item = &'a OsStr>) -> Result<()> {
-    let mut command = Command::new(program);
-    command.args(arguments).stdin(Stdio::null());
-    let output = command.output().with_context(|| program.to_owned())?;
-    if !output.status.success() {
-        bail!("{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim());
-    }
-    Ok(())
 }

@@ -1,8 +1,9 @@
 //! Polls for conditions instead of sleeping for fixed times.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result};
+use flotilla_bench::local::wait::repeat;
 
 use crate::timing;
 
@@ -19,26 +20,17 @@ pub fn until<T>(what: &str, limit: Duration, condition: impl FnMut() -> Result<O
 }
 
 /// Like [`until`], but gives up after `limit` in every run. For callers that carry on after a timeout.
-pub fn at_most<T>(what: &str, limit: Duration, mut condition: impl FnMut() -> Result<Option<T>>) -> Result<T> {
-    let begin = Instant::now();
-    loop {
-        let last = match condition() {
-            Ok(Some(value)) => return Ok(value),
-            Ok(None) => None,
-            Err(error) => Some(error),
-        };
-        if begin.elapsed() >= limit {
-            match last {
-                Some(error) => return Err(error.context(format!("not within {limit:?}: {what}"))),
-                None => bail!("not within {limit:?}: {what}"),
-            }
-        }
-        std::thread::sleep((begin.elapsed() / 100).clamp(LOOK_EVERY, PAUSE_MAX));
-    }
+pub fn at_most<T>(what: &str, limit: Duration, condition: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+    let pause = |waited: Duration| (waited / 100).clamp(LOOK_EVERY, PAUSE_MAX);
+    let last = repeat(limit, pause, condition, |outcome| matches!(outcome, Ok(Some(_))));
+    let timed_out = || format!("not within {limit:?}: {what}");
+    last.with_context(timed_out)?.with_context(timed_out)
 }
 
 #[cfg(test)]
 mod tests {
+    use anyhow::bail;
+
     use super::*;
 
     #[test]

@@ -1,9 +1,9 @@
 //! Checks console pages for accessibility violations with axe-core.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::Browser;
@@ -26,10 +26,7 @@ impl Checker {
     /// Installs axe-core from npm, unless it is already installed.
     pub fn install() -> Result<Self> {
         let directory = build_folder()?.join("e2e-browser");
-        fs::create_dir_all(&directory)?;
-        // Two tests may get here at once.
-        let lock = File::create(directory.join("lock"))?;
-        lock.lock().context("failed to lock the build directory")?;
+        let _lock = packages::lock(&directory)?;
         let wanted = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/browser/package.json");
         packages::npm(&directory, &wanted)?;
         Ok(Self(fs::read_to_string(

@@ -6,16 +6,16 @@
 pub mod accessibility;
 
 use std::io::{BufRead as _, BufReader, Read as _};
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use flotilla_bench::local::process::OwnedChild;
 use serde_json::{Value, json};
 use ureq::Agent;
 
-use crate::fault;
 use crate::settings::setting;
 use crate::{timing, wait};
 
@@ -58,7 +58,7 @@ pub struct Browser {
     agent: Agent,
     /// Where it takes commands.
     session: String,
-    driver: Child,
+    _driver: OwnedChild,
     /// Open for as long as the driver writes to it.
     output: BufReader<ChildStdout>,
 }
@@ -73,6 +73,7 @@ impl Browser {
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
+            .map(OwnedChild)
             .with_context(|| format!("start {program}: `make test-all` installs it"))?;
         let output = BufReader::new(driver.stdout.take().context("its output")?);
         let config = Agent::config_builder()
@@ -82,7 +83,7 @@ impl Browser {
         let mut browser = Self {
             agent: config.into(),
             session: String::new(),
-            driver,
+            _driver: driver,
             output,
         };
         let port = browser.port()?;
@@ -232,6 +233,5 @@ impl Drop for Browser {
     fn drop(&mut self) {
         // Ends Chromium in order, which then removes its files. It ends with the driver in any case.
         let _ = self.agent.delete(&self.session).call();
-        let _ = fault::kill(&mut self.driver);
     }
 }

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::Cluster;
 use crate::http::Http;
-use crate::process::READY;
+use crate::process::{Node, READY};
 use crate::wait;
 
 /// Leadership goes back to a node that has been level for ten seconds, one group after another.
@@ -37,10 +37,7 @@ impl Cluster {
             &format!("{groups} Raft groups with leaders that all nodes name"),
             READY,
             || {
-                let mut views = Vec::new();
-                for node in self.nodes().iter().filter(|node| node.is_running()) {
-                    views.push(node.http().leaders()?);
-                }
+                let mut views: Vec<_> = self.running_http().map(|http| http.leaders()).collect::<Result<_>>()?;
                 views.dedup();
                 let [view] = views.as_slice() else {
                     return Ok(None);
@@ -81,10 +78,10 @@ impl Cluster {
     /// Returns the leader of a Raft group, once all running nodes agree.
     pub fn leader(&self, group: &str) -> Result<usize> {
         wait::until(&format!("one leader of {group} that all nodes name"), READY, || {
-            let mut leaders = Vec::new();
-            for node in self.nodes().iter().filter(|node| node.is_running()) {
-                leaders.push(node.http().leader(group)?);
-            }
+            let mut leaders: Vec<_> = self
+                .running_http()
+                .map(|http| http.leader(group))
+                .collect::<Result<_>>()?;
             leaders.dedup();
             let [Some(leader)] = leaders.as_slice() else {
                 return Ok(None);
@@ -156,7 +153,10 @@ impl Cluster {
 
     /// The admin API of the first node that runs.
     fn any_http(&self) -> Result<Http> {
-        let mut running = self.nodes().iter().filter(|node| node.is_running());
-        Ok(running.next().context("no node runs")?.http())
+        self.running_http().next().context("no node runs")
+    }
+
+    fn running_http(&self) -> impl Iterator<Item = Http> {
+        self.nodes().iter().filter(|node| node.is_running()).map(Node::http)
     }
 }

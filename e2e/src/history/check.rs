@@ -157,31 +157,20 @@ fn dense(history: &History, violations: &mut Vec<Violation>) {
                 next if next <= read.end_offset => next,
                 _ => offset,
             };
+            let gap = |offset: i64, found: Option<i64>| Violation::Gap {
+                dump: number,
+                expected: Place { queue: *queue, offset },
+                found,
+            };
             let mut expected = next(read.first_offset);
             for (offset, _) in &read.messages {
                 if *offset != expected {
-                    let place = Place {
-                        queue: *queue,
-                        offset: expected,
-                    };
-                    violations.push(Violation::Gap {
-                        dump: number,
-                        expected: place,
-                        found: Some(*offset),
-                    });
+                    violations.push(gap(expected, Some(*offset)));
                 }
                 expected = next(offset + 1);
             }
             if expected != read.end_offset {
-                let place = Place {
-                    queue: *queue,
-                    offset: expected,
-                };
-                violations.push(Violation::Gap {
-                    dump: number,
-                    expected: place,
-                    found: None,
-                });
+                violations.push(gap(expected, None));
             }
         }
     }

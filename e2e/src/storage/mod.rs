@@ -7,6 +7,7 @@
 mod moto;
 pub mod restore;
 mod server;
+mod signature;
 pub mod tiering;
 
 use std::net::SocketAddr;

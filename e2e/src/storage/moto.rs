@@ -3,21 +3,22 @@
 use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use flotilla_bench::local::process::OwnedChild;
 use tempfile::TempDir;
 
 use super::{BUCKET, Environment, s3_environment};
 use crate::http::Http;
-use crate::packages::{once, run};
+use crate::packages::{once, pip};
 use crate::ports::Reserved;
 use crate::process::{READY, build_folder};
-use crate::{fault, wait};
+use crate::wait;
 
 /// A running moto server with an empty bucket in its memory. It is killed when it is dropped.
 pub struct Moto {
-    child: Child,
+    _child: OwnedChild,
     address: SocketAddr,
     directory: TempDir,
     _ports: Reserved,
@@ -29,16 +30,7 @@ impl Moto {
         let directory = build_folder()?.join("e2e-python/moto");
         let wanted = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/moto/requirements.txt");
         once(&directory, &wanted, || {
-            run(Command::new("python3").args(["-m", "venv"]).arg(&directory))?;
-            run(Command::new(directory.join("bin/pip"))
-                .args([
-                    "install",
-                    "--quiet",
-                    "--disable-pip-version-check",
-                    "--no-compile",
-                    "-r",
-                ])
-                .arg(&wanted))
+            pip(&directory, &["--no-compile", "-r", &wanted.to_string_lossy()])
         })?;
         Ok(directory.join("bin/moto_server"))
     }
@@ -49,16 +41,11 @@ impl Moto {
         let address = SocketAddr::from(([127, 0, 0, 1], ports.controller()?.http));
         let directory = tempfile::Builder::new().prefix("flotilla-moto-").tempdir()?;
         let log = File::create(directory.path().join("moto.log"))?;
-        let child = Command::new(program)
-            .args(["-H", "127.0.0.1", "-p", &address.port().to_string()])
-            .env("AWS_EC2_METADATA_DISABLED", "true")
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()
-            .context("start moto")?;
+        let mut command = Command::new(program);
+        command.args(["-H", "127.0.0.1", "-p", &address.port().to_string()]);
+        command.env("AWS_EC2_METADATA_DISABLED", "true");
         let moto = Self {
-            child,
+            _child: OwnedChild::spawn(&mut command, log).context("start moto")?,
             address,
             directory,
             _ports: ports,
@@ -76,12 +63,5 @@ impl Moto {
     /// Returns the variables that enable backups to this server.
     pub fn environment(&self) -> Environment {
         s3_environment(self.address)
-    }
-}
-
-impl Drop for Moto {
-    fn drop(&mut self) {
-        // An error means that it has exited already.
-        let _ = fault::kill(&mut self.child);
     }
 }

@@ -69,13 +69,7 @@ impl RestorePoint {
 
 /// Launches all processes that do not run, without waiting for them. Nodes go first, so that they register together.
 pub fn launch(cluster: &mut Cluster) -> Result<()> {
-    for node in cluster.nodes_mut().iter_mut().filter(|node| !node.is_running()) {
-        node.launch()?;
-    }
-    for controller in cluster.controllers_mut().iter_mut().filter(|one| !one.is_running()) {
-        controller.launch()?;
-    }
-    Ok(())
+    cluster.launch_stopped()
 }
 
 /// Waits until the first controller's `GET /v1/restore` satisfies `is_reached`, and returns that response.

@@ -1,31 +1,30 @@
-//! Runs an S3 server in the test's process: `s3s-fs`, behind a layer that injects faults.
+//! Runs an S3 server in the test's process: [`flotilla_bench::local::s3`], behind a layer that injects faults.
 //!
-//! The layer also rejects conditional writes and bulk deletes, as Alibaba OSS does, and checks the bucket and the
-//! region, which `s3s-fs` does not.
+//! The layer also rejects conditional writes and bulk deletes, as Alibaba OSS does, and checks the bucket, the region,
+//! signatures and checksums. Objects are files, so that tests can inspect and damage them.
 
-use std::net::SocketAddr;
+use std::fs::{self, File};
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::net::TcpStream;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
-use axum::Router;
-use axum::body::Body;
-use axum::extract::{Request, State};
-use axum::http::request::Parts;
-use axum::http::{Method, StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use anyhow::Result;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use bytes::Bytes;
+use flotilla_bench::local::s3::{self, ObjectInfo, Objects, Request, Response, Server, error, header_of};
+use md5::{Digest as _, Md5};
 use parking_lot::Mutex;
-use s3s::auth::SimpleAuth;
-use s3s::service::{S3Service, S3ServiceBuilder};
-use tempfile::TempDir;
-use tokio::runtime::{Builder, Runtime};
+use rustix::io::Errno;
+use rustix::net::{RecvFlags, recv};
+use tempfile::{NamedTempFile, TempDir};
+use ureq::http::{Method, StatusCode, header};
 
-use super::{ACCESS_KEY, BUCKET, Environment, PREFIX, REGION, SECRET_KEY, s3_environment};
-
-/// The largest request body: more than any object.
-const BODY_BYTES_MAX: usize = 128 << 20;
+use super::{ACCESS_KEY, BUCKET, Environment, PREFIX, REGION, objects_in, s3_environment, signature};
 
 /// How the server misbehaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,20 +52,18 @@ pub enum BucketFault {
 
 /// A running server with an empty bucket. It stops when it is dropped.
 pub struct S3Server {
-    address: SocketAddr,
-    layer: Arc<FaultLayer>,
     // Declared before the directory, so that it stops before the directory is removed.
-    _runtime: Runtime,
+    server: Server,
+    layer: Arc<FaultLayer>,
     directory: TempDir,
 }
 
 struct FaultLayer {
-    s3: S3Service,
+    files: Files,
     fault: Mutex<BucketFault>,
     /// The requests that the fault could have affected.
     candidates: AtomicU64,
     injected: AtomicU64,
-    range_bytes: AtomicU64,
     /// The paths of the objects that can be listed, but neither read nor deleted.
     archived: Mutex<Vec<String>>,
 }
@@ -74,34 +71,26 @@ struct FaultLayer {
 impl S3Server {
     pub fn start() -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("flotilla-s3-").tempdir()?;
-        std::fs::create_dir(directory.path().join(BUCKET))?;
-        let files = s3s_fs::FileSystem::new(directory.path()).map_err(|error| anyhow!("{error:?}"))?;
-        let mut s3 = S3ServiceBuilder::new(files);
-        s3.set_auth(SimpleAuth::from_single(ACCESS_KEY, SECRET_KEY));
+        fs::create_dir(directory.path().join(BUCKET))?;
         let layer = Arc::new(FaultLayer {
-            s3: s3.build(),
+            files: Files(directory.path().to_owned()),
             fault: Mutex::new(BucketFault::None),
             candidates: AtomicU64::new(0),
             injected: AtomicU64::new(0),
-            range_bytes: AtomicU64::new(0),
             archived: Mutex::default(),
         });
-        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))?;
-        let address = listener.local_addr()?;
-        let router: Router = Router::new().fallback(serve).with_state(layer.clone());
-        runtime.spawn(async move { axum::serve(listener, router).await });
+        let served = layer.clone();
+        let server = Server::start(move |request, connection| served.serve(request, connection))?;
         Ok(Self {
-            address,
+            server,
             layer,
-            _runtime: runtime,
             directory,
         })
     }
 
     /// Returns the variables that enable backups to this server.
     pub fn environment(&self) -> Environment {
-        s3_environment(self.address)
+        s3_environment(self.server.address)
     }
 
     /// Returns the directory that holds the objects below `storage.url`, one file each.
@@ -122,7 +111,7 @@ impl S3Server {
 
     /// Returns the bytes that ranged reads have fetched.
     pub fn range_bytes(&self) -> u64 {
-        self.layer.range_bytes.load(Ordering::Relaxed)
+        self.server.range_bytes()
     }
 
     /// Returns the number of requests that a fault has affected.
@@ -146,77 +135,75 @@ impl FaultLayer {
         self.injected.fetch_add(u64::from(applies), Ordering::Relaxed);
         if applies { fault } else { BucketFault::None }
     }
-}
 
-async fn serve(State(layer): State<Arc<FaultLayer>>, request: Request) -> Response {
-    let (parts, body) = request.into_parts();
-    // A client that is still sending would see a reset connection instead of an error response.
-    let Ok(mut body) = axum::body::to_bytes(body, BODY_BYTES_MAX).await else {
-        return error(StatusCode::BAD_REQUEST, "IncompleteBody", "the body is incomplete");
-    };
-    let fault = layer.fault_for(&parts.method);
-    match fault {
-        BucketFault::Down => close_connection(),
-        BucketFault::Busy { .. } => return error(StatusCode::SERVICE_UNAVAILABLE, "SlowDown", "injected fault"),
-        BucketFault::Delay(delay) => tokio::time::sleep(delay).await,
-        BucketFault::Corrupts { .. } if !body.is_empty() => {
-            let mut damaged = body.to_vec();
-            damaged[body.len() / 2] ^= 1;
-            body = damaged.into();
+    /// Returns `None` to close the connection.
+    fn serve(&self, mut request: Request, connection: &TcpStream) -> Option<Response> {
+        let fault = self.fault_for(request.method());
+        match fault {
+            BucketFault::Down => return None,
+            BucketFault::Busy { .. } => {
+                return Some(error(StatusCode::SERVICE_UNAVAILABLE, "SlowDown", "injected fault"));
+            }
+            BucketFault::Delay(delay) => {
+                std::thread::sleep(delay);
+                // A write that its client has given up on could otherwise overwrite a later one.
+                if is_closed(connection) {
+                    return None;
+                }
+            }
+            BucketFault::Corrupts { .. } if !request.body().is_empty() => {
+                let mut damaged = request.body().to_vec();
+                damaged[request.body().len() / 2] ^= 1;
+                *request.body_mut() = damaged.into();
+            }
+            _ => {}
         }
-        _ => {}
-    }
-    if parts.method != Method::PUT && layer.archived.lock().iter().any(|path| path == parts.uri.path()) {
-        return error(StatusCode::FORBIDDEN, "InvalidObjectState", "the object is archived");
-    }
-    if let Some(refusal) = refusal(&parts) {
-        return refusal;
-    }
-    layer
-        .range_bytes
-        .fetch_add(range_bytes(&parts).unwrap_or(0), Ordering::Relaxed);
-    let is_listing = parts.uri.query().is_some_and(|query| query.contains("list-type"));
-    let request = axum::http::Request::from_parts(parts, s3s::Body::from(body));
-    let response = layer.s3.call(request).await;
-    if matches!(fault, BucketFault::LostResponses { .. }) {
-        close_connection();
-    }
-    match response {
-        Ok(response) if is_listing && response.status().is_success() && fault == BucketFault::TruncatedListings => {
-            let listing = axum::body::to_bytes(Body::new(response.into_body()), BODY_BYTES_MAX).await;
-            // A service that knows only the first version of the listing uses this name.
-            let listing =
-                String::from_utf8_lossy(&listing.unwrap_or_default()).replace("NextContinuationToken", "NextMarker");
-            listing.into_response()
+        if request.method() != Method::PUT && self.archived.lock().iter().any(|path| path == request.uri().path()) {
+            return Some(error(
+                StatusCode::FORBIDDEN,
+                "InvalidObjectState",
+                "the object is archived",
+            ));
         }
-        Ok(response) => response.map(Body::new),
-        Err(_) => error(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", "s3s failed"),
+        if let Some(refusal) = refusal(&request) {
+            return Some(refusal);
+        }
+        let response = s3::execute(&self.files, &request);
+        match fault {
+            BucketFault::LostResponses { .. } => None,
+            BucketFault::TruncatedListings if s3::parameters_of(&request).contains_key("list-type") => {
+                // A service that knows only the first version of the listing uses this name.
+                let renamed =
+                    |listing: Bytes| String::from_utf8_lossy(&listing).replace("NextContinuationToken", "NextMarker");
+                Some(response.map(|listing| renamed(listing).into()))
+            }
+            _ => Some(response),
+        }
     }
 }
 
-fn range_bytes(request: &Parts) -> Option<u64> {
-    let range = request.headers.get(header::RANGE)?.to_str().ok()?;
-    let (first, last) = range.strip_prefix("bytes=")?.split_once('-')?;
-    (last.parse::<u64>().ok()? + 1).checked_sub(first.parse().ok()?)
+/// A client sends nothing while it waits for a response, so any input means the end of the connection.
+fn is_closed(connection: &TcpStream) -> bool {
+    recv(connection, &mut [0_u8; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT).err() != Some(Errno::AGAIN)
 }
 
-/// Returns the error with which a stricter service than `s3s-fs` would answer.
-fn refusal(request: &Parts) -> Option<Response> {
-    let is_conditional = [header::IF_MATCH, header::IF_NONE_MATCH].map(|name| request.headers.contains_key(name));
+/// Returns the error with which a strict service would answer.
+fn refusal(request: &Request) -> Option<Response> {
+    let is_put = request.method() == Method::PUT;
+    let is_conditional = [header::IF_MATCH, header::IF_NONE_MATCH].map(|name| request.headers().contains_key(name));
     // Bulk deletes and multipart uploads are the operations that use POST.
-    if request.method == Method::POST || (request.method == Method::PUT && is_conditional.contains(&true)) {
+    if request.method() == Method::POST || (is_put && is_conditional.contains(&true)) {
         return Some(error(StatusCode::NOT_IMPLEMENTED, "NotImplemented", "not supported"));
     }
+    let (checksum, authorization) = (header_of(request, "content-md5"), header_of(request, "authorization"));
     // As a bucket with Object Lock does.
-    if request.method == Method::PUT && !request.headers.contains_key("content-md5") {
+    if is_put && checksum.is_empty() {
         return Some(error(
             StatusCode::BAD_REQUEST,
             "InvalidRequest",
             "Content-MD5 is required",
         ));
     }
-    let authorization = request.headers.get(header::AUTHORIZATION);
-    let authorization = authorization.and_then(|value| value.to_str().ok()).unwrap_or_default();
     if !authorization.contains(&format!("Credential={ACCESS_KEY}/")) {
         return Some(error(StatusCode::FORBIDDEN, "InvalidAccessKeyId", "unknown key"));
     }
@@ -224,16 +211,64 @@ fn refusal(request: &Parts) -> Option<Response> {
         let message = format!("the region is wrong; expecting '{REGION}'");
         return Some(error(StatusCode::BAD_REQUEST, "AuthorizationHeaderMalformed", &message));
     }
-    let is_other_bucket = request.uri.path().split('/').nth(1) != Some(BUCKET);
-    is_other_bucket.then(|| error(StatusCode::NOT_FOUND, "NoSuchBucket", "the bucket does not exist"))
+    if request.uri().path().split('/').nth(1) != Some(BUCKET) {
+        return Some(error(
+            StatusCode::NOT_FOUND,
+            "NoSuchBucket",
+            "the bucket does not exist",
+        ));
+    }
+    if !signature::is_valid(request) {
+        return Some(error(StatusCode::FORBIDDEN, "SignatureDoesNotMatch", "wrong signature"));
+    }
+    let is_damaged = is_put && checksum != BASE64.encode(Md5::digest(request.body()));
+    is_damaged.then(|| error(StatusCode::BAD_REQUEST, "BadDigest", "Content-MD5 does not match"))
 }
 
-fn error(status: StatusCode, code: &str, message: &str) -> Response {
-    let body = format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>");
-    (status, body).into_response()
+/// A directory with the objects in its subdirectory [`BUCKET`].
+struct Files(PathBuf);
+
+impl Files {
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.join(BUCKET).join(name)
+    }
 }
 
-/// Ends the task that owns the connection. Unlike a panic, this prints nothing.
-fn close_connection() -> ! {
-    std::panic::resume_unwind(Box::new(()))
+fn info(file: &fs::Metadata) -> io::Result<ObjectInfo> {
+    Ok(ObjectInfo {
+        bytes: file.len(),
+        modified: file.modified()?,
+    })
+}
+
+impl Objects for Files {
+    fn get(&self, name: &str, range: Range<u64>) -> io::Result<(ObjectInfo, Bytes)> {
+        let (mut file, mut bytes) = (File::open(self.path(name))?, Vec::new());
+        file.seek(SeekFrom::Start(range.start))?;
+        (&file)
+            .take(range.end.saturating_sub(range.start))
+            .read_to_end(&mut bytes)?;
+        Ok((info(&file.metadata()?)?, bytes.into()))
+    }
+
+    fn put(&self, name: &str, body: Bytes) -> io::Result<()> {
+        let (path, partial) = (self.path(name), NamedTempFile::new_in(&self.0)?);
+        fs::write(&partial, body)?;
+        fs::create_dir_all(path.parent().unwrap_or(&self.0))?;
+        partial.persist(path)?;
+        Ok(())
+    }
+
+    fn delete(&self, name: &str) -> io::Result<()> {
+        fs::remove_file(self.path(name))
+    }
+
+    fn list(&self) -> Vec<(String, ObjectInfo)> {
+        let described = objects_in(&self.path("")).into_iter().filter_map(|name| {
+            // It may have been deleted meanwhile.
+            let info = info(&self.path(&name).metadata().ok()?).ok()?;
+            Some((name, info))
+        });
+        described.collect()
+    }
 }

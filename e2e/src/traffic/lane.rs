@@ -9,10 +9,8 @@ use flotilla_api::remoting::frame::RemotingCommand;
 use parking_lot::Mutex;
 
 use super::{Attempt, connected};
-use crate::client::{Client, UNKNOWN, send_request};
+use crate::client::{Client, SUCCESS, UNKNOWN, send_request};
 use crate::history::{Outcome, Place};
-
-const SUCCESS: i32 = 0;
 
 pub struct Lane {
     pub node: usize,
