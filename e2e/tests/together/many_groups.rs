@@ -4,23 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use flotilla_e2e::admin::{owner, three};
-use flotilla_e2e::cluster::{Cluster, Shape};
+use flotilla_e2e::admin::{owner, steady_three, three};
+use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::history::Dump;
-use flotilla_e2e::{retry, time_bound};
+use flotilla_e2e::{inspect, retry, time_bound};
 
 const TOPIC: &str = "many-groups";
 const QUEUES: u32 = 16;
 const ALIKE_WITHIN: Duration = Duration::from_secs(30);
-
-/// How many queues of a topic each Raft group has.
-fn spread(cluster: &Cluster, topic: &str) -> BTreeMap<String, usize> {
-    let mut spread = BTreeMap::new();
-    for group in cluster.http(0).owners(topic).expect("owners") {
-        *spread.entry(group).or_default() += 1;
-    }
-    spread
-}
 
 fn assert_every_node_leads_one_group(cluster: &Cluster) {
     let is_even = |leaders: &BTreeMap<String, usize>| {
@@ -58,10 +49,10 @@ fn send_everywhere(cluster: &Cluster, topic: &str, queues: u32) -> Dump {
 
 #[test]
 fn queues_and_leaders_spread_and_every_node_serves_every_queue() {
-    let cluster = Shape::of(3).steady_leaders().start().expect("three nodes start");
+    let cluster = steady_three();
     assert_every_node_leads_one_group(&cluster);
     cluster.http(1).create_topic(TOPIC, QUEUES).expect("topic");
-    let spread = spread(&cluster, TOPIC);
+    let spread = inspect::queue_counts(&cluster, TOPIC).expect("owners");
     assert_eq!(spread.keys().collect::<Vec<_>>(), ["g1", "g2", "g3"]);
     assert!(spread.values().all(|queues| [5, 6].contains(queues)), "{spread:?}");
     for http in cluster.nodes().iter().map(|node| node.http()) {
@@ -93,11 +84,7 @@ fn killing_a_node_does_not_stall_raft_groups_led_by_other_nodes() {
     cluster.kill(victim).expect("kill");
     // At once, through the node that leads the queue: there is nothing to fail over.
     for queue in 1..3 {
-        let (other, leader) = (
-            cluster.owner(TOPIC, queue).expect("owner"),
-            cluster.queue_leader(TOPIC, queue),
-        );
-        let leader = leader.expect("leader");
+        let (other, leader) = owner(&cluster, TOPIC, queue);
         assert_ne!(other, group, "three queues lie on three Raft groups");
         time_bound!(leader == leaders[&other], "leadership of {other} moved");
         let mut client = cluster.client(leader).expect("connect");
@@ -115,7 +102,7 @@ fn killing_a_node_does_not_stall_raft_groups_led_by_other_nodes() {
 
 #[test]
 fn added_nodes_get_new_raft_groups_and_new_topics_use_them() {
-    let mut cluster = Shape::of(3).steady_leaders().start().expect("three nodes start");
+    let mut cluster = steady_three();
     cluster.http(0).create_topic("old", 6).expect("topic");
     let before = send_everywhere(&cluster, "old", 6);
     let old_owners = cluster.http(0).owners("old").expect("owners");
@@ -146,7 +133,7 @@ fn added_nodes_get_new_raft_groups_and_new_topics_use_them() {
         );
     }
     cluster.http(5).create_topic("new", 12).expect("topic");
-    let spread = spread(&cluster, "new");
+    let spread = inspect::queue_counts(&cluster, "new").expect("owners");
     assert!(
         spread.len() == 6 && spread.values().all(|queues| *queues == 2),
         "{spread:?}"

@@ -64,11 +64,7 @@ fn send(cluster: &Cluster, topic: &str, prefix: &str, count: u32) -> Result<BTre
 fn expire(cluster: &Cluster, topic: &str, queues: u32) -> Result<()> {
     let retain = |time: &str| {
         let settings = json!({ "queues": QUEUES, "retention": { "time": time } });
-        let (status, response) = cluster
-            .http(0)
-            .put_retrying(&format!("/v1/topics/{topic}"), &settings)?;
-        ensure!(status == 200, "{status} {response}");
-        Ok(())
+        cluster.http(0).update_topic(topic, &settings)
     };
     send(cluster, topic, "expired", queues)?;
     retain("1s")?;

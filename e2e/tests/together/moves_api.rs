@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use flotilla_e2e::admin::{all, ask, at, get, is_problem, one, steady_three};
+use flotilla_e2e::admin::{all, ask, get, is_problem, one, steady_three};
 use flotilla_e2e::command::{fails, succeeds, succeeds_with_progress};
 use flotilla_e2e::http::Http;
 use flotilla_e2e::moves;
@@ -152,7 +152,7 @@ fn cli_requests_queue_moves() {
     let cluster = one();
     let http = cluster.http(0);
     moves::topic_in(&http, "t", 2, "g2").expect("topic");
-    let admin = format!("admin --http 127.0.0.1:{}", cluster.nodes()[0].ports.http);
+    let admin = cluster.admin_command(0);
     let read = |arguments: &str| -> Value {
         serde_json::from_str(&succeeds(&format!("{admin} -o json {arguments}"), "")).expect("JSON")
     };
@@ -234,7 +234,7 @@ fn pinned_queues_stay_in_the_raft_groups_configured_for_their_topic() {
 fn single_queue_is_pinned_independently_of_its_topic() {
     let cluster = steady_three();
     let http = cluster.http(1);
-    let admin = format!("admin --http {}", at(cluster.nodes()[1].ports.http));
+    let admin = cluster.admin_command(1);
     let run = |command: &str| succeeds(&format!("{admin} {command} -o json"), "");
     let document = |text: &str| serde_json::from_str::<Value>(text).expect("a document");
     let topic = document(&run("topics t --put --queues 4 --groups g1,g2"));

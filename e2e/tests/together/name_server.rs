@@ -22,9 +22,7 @@ fn name_servers(cluster: &Cluster) -> Vec<u16> {
 
 /// Sends a request that must succeed, and returns the response's body.
 fn call(port: u16, request: RemotingCommand) -> Result<Bytes> {
-    let response = Client::connect(port)?.call_idempotent(request)?;
-    expect(&response, &[response::SUCCESS])?;
-    Ok(response.body)
+    Ok(Client::connect(port)?.call_ok(request)?.body)
 }
 
 /// Sends a request with the header of lua-resty-rocketmq 0.3.0, and returns the response's body.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use flotilla_e2e::admin::{SOON, found, owner, send};
 use flotilla_e2e::client::WaitingPull;
 use flotilla_e2e::cluster::{Cluster, Shape};
-use flotilla_e2e::{time_bound, timing, wait};
+use flotilla_e2e::{inspect, time_bound, timing, wait};
 use serde_json::json;
 
 const TOPIC: &str = "elsewhere";
@@ -30,11 +30,8 @@ fn start() -> (Cluster, usize, usize) {
         .expect("four nodes start");
     cluster.http(0).create_topic(TOPIC, 1).expect("topic");
     let (group, leader) = owner(&cluster, TOPIC, 0);
-    let document = cluster.http(0).get_ok(&format!("/v1/groups/{group}")).expect("group");
-    let members = document["members"].as_array().expect("members");
-    let is_member = |name: &str| members.iter().any(|member| member["node"] == name);
-    let outsider = cluster.nodes().iter().position(|node| !is_member(&node.name));
-    (cluster, leader, outsider.expect("a node without a replica"))
+    let outsider = inspect::node_without_replica(&cluster, &group).expect("a node without a replica");
+    (cluster, leader, outsider)
 }
 
 /// A pull at the end of the queue, which waits at the node that leads it.

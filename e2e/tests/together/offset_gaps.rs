@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use flotilla_api::remoting::codes::{request, response};
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::{message_id, properties};
+use flotilla_api::remoting::codes::response;
 use flotilla_e2e::client::{Client, expect, number, pull_request, send_request};
 use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::grpc_clients::{Language, Program, long_timeout};
@@ -14,6 +12,8 @@ use flotilla_e2e::transaction::{Half, half_request};
 use flotilla_e2e::{grpc_flows, moves, wait};
 use serde_json::{Value, json};
 
+use crate::recovery::{position, replace_disks, send_back_at, with_unique_key};
+
 const TOPIC: &str = "orders";
 const GAP: i64 = 1_000_000_000;
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -21,13 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Loses two of three disks once the third has everything, and recovers.
 fn recover(cluster: &mut Cluster) -> Result<()> {
     cluster.await_alike(TIMEOUT)?;
-    for node in [1, 2] {
-        cluster.kill(node)?;
-    }
-    for node in [1, 2] {
-        cluster.wipe(node)?;
-        cluster.launch(node)?;
-    }
+    replace_disks(cluster, &[1, 2])?;
     let (http, groups) = (cluster.http(0), cluster.len());
     wait::until("the recovery starts", TIMEOUT, || {
         let (_, started) = http.post("/v1/cluster/recover", &json!({ "accept_data_loss": true }))?;
@@ -175,23 +169,14 @@ fn a_position_with_the_id_of_another_message_is_refused() -> Result<()> {
     let cluster = Cluster::standalone()?;
     cluster.http(0).create_topic(TOPIC, 1)?;
     let mut client = cluster.client(0)?;
-    let keyed = |mut send: RemotingCommand| {
-        let mut encoded = send.fields.get("properties").unwrap_or_default().to_owned();
-        properties::append(&mut encoded, properties::UNIQUE_KEY, KEY);
-        send.fields.set("properties", encoded);
-        send
-    };
+    let keyed = |send| with_unique_key(send, KEY);
 
     let sent = client.call_idempotent(keyed(send_request(TOPIC, 0, "plain")))?;
-    let position = message_id::decode(sent.fields.get("msgId").unwrap_or_default()).map_or(0, |(_, position)| position);
+    let position = position(&sent)?;
     let half = Half::sent(&client.call_idempotent(keyed(half_request(TOPIC, 0, "half", "payers")))?)?;
     assert_eq!(cluster.http(0).put("/v1/consumer-groups/readers", &json!({}))?.0, 201);
     for (id, code) in [(STALE_KEY, response::SYSTEM_ERROR), (KEY, response::SUCCESS)] {
-        let send_back = RemotingCommand::request(request::CONSUMER_SEND_MSG_BACK)
-            .with_field("offset", position)
-            .with_field("group", "readers")
-            .with_field("delayLevel", "-1")
-            .with_field("originMsgId", id);
+        let send_back = send_back_at("readers", position, id);
         expect(&client.call_idempotent(send_back)?, &[code])?;
         assert_eq!(client.max_offset("%DLQ%readers", 0)?, i64::from(id == KEY));
         // The commit succeeds only if the stale rollback left the half message alone.

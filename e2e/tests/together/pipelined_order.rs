@@ -15,7 +15,7 @@ use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::moves;
 use flotilla_e2e::pipeline::{Order, Pipeline, Plan};
 use flotilla_e2e::progress;
-use flotilla_e2e::{time_bound, wait};
+use flotilla_e2e::{inspect, time_bound, wait};
 use serde_json::json;
 
 const TOPIC: &str = "pipelined";
@@ -76,12 +76,6 @@ fn await_rounds(pipelines: &[Pipeline], rounds: u64) -> Result<()> {
     })
 }
 
-/// How many requests the nodes had to send again so far.
-fn sent_again(cluster: &Cluster) -> Result<f64> {
-    let nodes = (0..cluster.len()).map(|node| Ok(cluster.http(node).metrics()?.sum(SENT_AGAIN)));
-    nodes.sum()
-}
-
 fn order(pipelines: Vec<Pipeline>, stop: bool) -> Order {
     Order::of(pipelines, stop).expect("every send is answered")
 }
@@ -114,14 +108,28 @@ fn one_way_sends_outlive_their_connection(cluster: &Cluster, node: usize) -> Res
     })
 }
 
+/// Calls `disturb` so many times under pipelined sends. Some must be sent again, and all must keep their order.
+fn assert_order_survives(cluster: &Cluster, times: usize, disturb: impl Fn(usize)) {
+    let sent_again = || inspect::metric_sum(cluster, SENT_AGAIN).expect("metrics");
+    let pipelines = pipelines(cluster, u64::MAX);
+    await_rounds(&pipelines, 4).expect("service");
+    let before = sent_again();
+    for number in 0..times {
+        await_rounds(&pipelines, 4).expect("service");
+        disturb(number);
+    }
+    await_rounds(&pipelines, 4).expect("service");
+    let again = sent_again() - before;
+    let order = order(pipelines, true);
+    progress::line(format!("{again} were sent again"));
+    order.assert_holds();
+    assert!(again > 0.0, "nothing met what it was to meet");
+}
+
 #[test]
 fn moves_keep_the_order_of_pipelined_sends() {
     let (cluster, first, second) = start(Cluster::steady);
-    let pipelines = pipelines(&cluster, u64::MAX);
-    await_rounds(&pipelines, 4).expect("service");
-    let before = sent_again(&cluster).expect("metrics");
-    for number in 0..MOVES {
-        await_rounds(&pipelines, 4).expect("service");
+    assert_order_survives(&cluster, MOVES, |number| {
         let to = [&second, &first][number % 2];
         let http = cluster.http(number % cluster.len());
         let started = (0..QUEUES).map(|queue| moves::start(&http, TOPIC, queue, to));
@@ -131,31 +139,15 @@ fn moves_keep_the_order_of_pipelined_sends() {
         for (queue, _) in (0..).zip(&moved).filter(|(_, one)| one.state != "done") {
             moves::complete(&http, TOPIC, queue, to, MOVED).expect("a cancelled move is repeated");
         }
-    }
-    await_rounds(&pipelines, 4).expect("service");
-    let again = sent_again(&cluster).expect("metrics") - before;
-    let order = order(pipelines, true);
-    progress::line(format!("{again} were sent again"));
-    order.assert_holds();
-    assert!(again > 0.0, "nothing met what it was to meet");
+    });
 }
 
 #[test]
 fn leadership_transfer_preserves_the_order_of_pipelined_sends() {
     let (cluster, group, _) = start(Cluster::steady);
-    let pipelines = pipelines(&cluster, u64::MAX);
-    await_rounds(&pipelines, 4).expect("service");
-    let before = sent_again(&cluster).expect("metrics");
-    for _ in 0..TRANSFERS {
-        await_rounds(&pipelines, 4).expect("service");
+    assert_order_survives(&cluster, TRANSFERS, |_| {
         hand_over(&cluster, &group).expect("another leader");
-    }
-    await_rounds(&pipelines, 4).expect("service");
-    let again = sent_again(&cluster).expect("metrics") - before;
-    let order = order(pipelines, true);
-    progress::line(format!("{again} were sent again"));
-    order.assert_holds();
-    assert!(again > 0.0, "nothing met what it was to meet");
+    });
 }
 
 #[test]
@@ -171,8 +163,8 @@ fn batched_forwarded_sends_are_stored_once_with_their_origin_after_leader_kill()
     let order = order(pipelines, true);
     // After a kill no order is promised, and a send may be refused.
     assert_eq!((order.lost, order.doubled), (0, 0), "{order}");
-    let again = |node: &usize| cluster.http(*node).metrics().expect("metrics").sum(SENT_AGAIN);
-    assert!(others.iter().map(again).sum::<f64>() > 0.0, "no send met the kill");
+    let again = inspect::metric_sum(&cluster, SENT_AGAIN).expect("metrics");
+    assert!(again > 0.0, "no send met the kill");
 
     let mut client = cluster.client(others[0]).expect("a client");
     let (mut hosts, mut offset) = (BTreeMap::new(), 0);

@@ -41,7 +41,16 @@ fn start() -> Result<(Pods, ClientView)> {
     Ok((pods, view))
 }
 
-fn show(what: &str, view: &mut ClientView) -> Result<Vec<KindView>> {
+/// Replaces a node's pod, updates its name at once, and waits until the cluster is healthy.
+fn bring_back(pods: &mut Pods, number: usize) -> Result<()> {
+    pods.replace(number)?;
+    pods.announce(number);
+    pods.await_whole()
+}
+
+/// Waits until sends succeed again; prints and returns what the clients noticed.
+fn await_recovery(what: &str, view: &mut ClientView) -> Result<Vec<KindView>> {
+    view.await_success(GET_ON)?;
     let seen = view.report()?;
     for kind in &seen {
         let KindView {
@@ -67,8 +76,7 @@ fn lost_pod_rejoins_at_a_new_address() -> Result<()> {
     std::thread::sleep(NAMES_LATE);
     pods.announce(1);
     pods.await_whole()?;
-    view.await_success(GET_ON)?;
-    show("a pod vanished", &mut view)?;
+    await_recovery("a pod vanished", &mut view)?;
     let all = view.await_all(GET_ON)?;
     ensure!(all > 0, "nothing was acknowledged");
     Ok(())
@@ -79,17 +87,12 @@ fn lost_pod_rejoins_at_a_new_address() -> Result<()> {
 fn clients_recover_from_pod_loss_right_after_another_pod_shuts_down() -> Result<()> {
     let (mut pods, mut view) = start()?;
     pods.delete(0)?;
-    pods.replace(0)?;
-    pods.announce(0);
-    pods.await_whole()?;
+    bring_back(&mut pods, 0)?;
     view.mark()?;
     // The only home node while the first one leaves.
     pods.lose(2)?;
-    pods.replace(2)?;
-    pods.announce(2);
-    pods.await_whole()?;
-    view.await_success(GET_ON)?;
-    show("a pod vanished after another had left", &mut view)?;
+    bring_back(&mut pods, 2)?;
+    await_recovery("a pod vanished after another had left", &mut view)?;
     view.await_all(GET_ON)?;
     Ok(())
 }
@@ -113,8 +116,7 @@ fn all_pods_restart_in_a_different_order() -> Result<()> {
         pods.announce(number);
     }
     pods.await_whole()?;
-    view.await_success(GET_ON)?;
-    show("all pods were lost", &mut view)?;
+    await_recovery("all pods were lost", &mut view)?;
     view.await_all(GET_ON)?;
     Ok(())
 }
@@ -124,11 +126,8 @@ fn all_pods_restart_in_a_different_order() -> Result<()> {
 fn graceful_pod_deletion_fails_no_send_and_preserves_quorum() -> Result<()> {
     let (mut pods, mut view) = start()?;
     pods.delete(0)?;
-    pods.replace(0)?;
-    pods.announce(0);
-    pods.await_whole()?;
-    view.await_success(GET_ON)?;
-    let seen = show("a pod was deleted", &mut view)?;
+    bring_back(&mut pods, 0)?;
+    let seen = await_recovery("a pod was deleted", &mut view)?;
     let failed: Vec<&KindView> = seen.iter().filter(|kind| kind.failed > 0).collect();
     time_bound!(failed.is_empty(), "{failed:?}");
 

@@ -13,7 +13,8 @@ use flotilla_e2e::client::send_request;
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::pop::{ANY_QUEUE, PopAsk, Popped, Popper, ack_request};
 use flotilla_e2e::samples::median;
-use flotilla_e2e::{time_bound, timing, wait};
+use flotilla_e2e::setup::consumer_group_request;
+use flotilla_e2e::{inspect, time_bound, timing, wait};
 use serde_json::json;
 
 const SOON: Duration = Duration::from_secs(10);
@@ -48,10 +49,8 @@ fn pop_all(cluster: &Cluster, ask: &PopAsk) -> Vec<Popped> {
 
 /// The same, and how long each pop took.
 fn pop_all_timed(cluster: &Cluster, ask: &PopAsk) -> (Vec<Popped>, Vec<Duration>) {
-    let mut poppers: Vec<Popper> = (0..cluster.len())
-        .filter(|node| cluster.is_running(*node))
-        .map(|node| popper(cluster, node))
-        .collect();
+    let running = inspect::running(cluster).into_iter();
+    let mut poppers: Vec<Popper> = running.map(|node| popper(cluster, node)).collect();
     let (mut all, mut times, mut empty) = (Vec::new(), Vec::new(), 0);
     for turn in 0.. {
         let count = poppers.len();
@@ -111,8 +110,7 @@ fn made_again(cluster: &Cluster) {
         pop_all(cluster, &PopAsk::new(topic, "G")).pop().expect("a message")
     };
     let former = one_in_flight();
-    let deleted = http.request("DELETE", &format!("/v1/topics/{topic}"), None);
-    assert_eq!(deleted.expect("an answer").status, 204);
+    http.delete_topic(topic).expect("delete");
     let present = one_in_flight();
     let offset_after = |message: &Popped| {
         popper(cluster, 2).ack(message).expect("ack");
@@ -330,9 +328,8 @@ fn in_order(cluster: &Cluster) {
 fn dies(cluster: &Cluster) {
     let topic = "dies";
     cluster.http(0).create_topic(topic, 1).expect("topic");
-    let settings = json!({ "groupName": "mortal", "retryMaxTimes": 2, "retryQueueNums": 1 });
     let mut popper = popper(cluster, 1);
-    let put = RemotingCommand::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_body(settings.to_string());
+    let put = consumer_group_request("mortal", json!({ "retryMaxTimes": 2, "retryQueueNums": 1 }));
     assert_eq!(popper.call(put).expect("call").code, response::SUCCESS);
     send(cluster, topic, 1, 1);
     let ask = PopAsk {
@@ -439,8 +436,7 @@ fn assigns(cluster: &Cluster) {
     let topic = "assigns";
     cluster.http(0).create_topic(topic, 3).expect("topic");
     popper(cluster, 0).set_mode(topic, "poppers", "POP").expect("set");
-    let settings = json!({ "groupName": "poppers", "retryMaxTimes": 2 });
-    let put = RemotingCommand::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_body(settings.to_string());
+    let put = consumer_group_request("poppers", json!({ "retryMaxTimes": 2 }));
     assert_eq!(popper(cluster, 1).call(put).expect("call").code, response::SUCCESS);
     for node in 0..3 {
         let mut popper = popper(cluster, node);
@@ -477,8 +473,7 @@ fn over_http(cluster: &Cluster) {
     let receive = format!("/v1/topics/{topic}/receive");
     let acks = format!("/v1/topics/{topic}/acks");
     let received = |node: usize, asked: serde_json::Value| {
-        let (status, answer) = cluster.http(node).post_retrying(&receive, &asked).expect("an answer");
-        assert_eq!(status, 200, "{answer}");
+        let answer = cluster.http(node).post_ok(&receive, &asked).expect("messages");
         answer["items"].as_array().cloned().expect("items")
     };
     let invisible = format!("{}s", HIDDEN.as_secs());

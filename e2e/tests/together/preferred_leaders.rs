@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use flotilla_e2e::admin::{GROUP, SOON, three};
-use flotilla_e2e::cluster::{Cluster, Shape};
+use flotilla_e2e::admin::{GROUP, SOON, steady_three, three};
+use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::{progress, time_bound, wait};
 use serde_json::json;
 
@@ -15,6 +15,14 @@ const RETURNS_WITHIN: Duration = Duration::from_secs(45);
 /// Longer than it takes to go back to where it was.
 const STAYS: Duration = Duration::from_secs(20);
 const ALIKE_WITHIN: Duration = Duration::from_secs(30);
+
+/// Kills the leader of `GROUP`, and starts it again once another node leads.
+fn fail_over_and_restart(cluster: &mut Cluster, leader: usize) {
+    cluster.kill(leader).expect("kill");
+    assert_ne!(cluster.leader(GROUP).expect("another leader"), leader);
+    cluster.launch(leader).expect("start again");
+    cluster.await_ready().expect("ready");
+}
 
 /// Sends to every queue, again and again, until leadership of `GROUP` is at `node` in the eyes of all.
 fn send_until_it_leads(cluster: &Cluster, node: usize) -> Duration {
@@ -46,18 +54,13 @@ fn leadership_returns_to_the_nodes_that_were_killed() {
     cluster.await_preferred_leaders().expect("every node leads its group");
     let before = cluster.preferred_leaders().expect("leaders");
     let first = before[GROUP];
-    cluster.kill(first).expect("kill");
-    assert_ne!(cluster.leader(GROUP).expect("another leader"), first);
-    cluster.launch(first).expect("start again");
-    cluster.await_ready().expect("ready");
+    fail_over_and_restart(&mut cluster, first);
     let time = send_until_it_leads(&cluster, first);
     progress::line(format!("leadership came back {time:?} after the node did"));
 
     // One after another, so that the leaders are where nobody wants them.
     for node in [1, 2, 0] {
-        cluster.kill(node).expect("kill");
-        cluster.launch(node).expect("start again");
-        cluster.await_whole().expect("whole again");
+        cluster.kill_and_restart(node).expect("whole again");
     }
     let leaders = cluster.leaders().expect("leaders");
     time_bound!(leaders != before, "leadership returned before the restarts ended");
@@ -70,16 +73,16 @@ fn leadership_returns_to_the_nodes_that_were_killed() {
 
 #[test]
 fn leadership_stays_on_and_returns_to_the_operator_chosen_node() {
-    let mut cluster = Shape::of(3).steady_leaders().start().expect("three nodes start");
+    let mut cluster = steady_three();
     cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
     let target = (cluster.leader(GROUP).expect("leader") + 1) % 3;
     let name = cluster.nodes()[target].name.clone();
     let path = format!("/v1/groups/{GROUP}/leader");
-    let (status, answer) = cluster
+    let answer = cluster
         .http(2)
-        .post_retrying(&path, &json!({ "node": name }))
+        .post_ok(&path, &json!({ "node": name }))
         .expect("transfer");
-    assert_eq!((status, &answer["leader"]), (200, &json!(name)), "{answer}");
+    assert_eq!(answer["leader"], name, "{answer}");
     // Nobody names the leader while it is stalled. The term shows that no other one led meanwhile.
     let term = || {
         let told = wait::until("the leader tells its term", SOON, || {
@@ -100,9 +103,6 @@ fn leadership_stays_on_and_returns_to_the_operator_chosen_node() {
         std::thread::sleep(Duration::from_millis(100));
     }
     assert_eq!(cluster.preferred_leaders().expect("leaders")[GROUP], target);
-    cluster.kill(target).expect("kill");
-    assert_ne!(cluster.leader(GROUP).expect("another leader"), target);
-    cluster.launch(target).expect("start again");
-    cluster.await_ready().expect("ready");
+    fail_over_and_restart(&mut cluster, target);
     send_until_it_leads(&cluster, target);
 }

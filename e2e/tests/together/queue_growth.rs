@@ -8,13 +8,14 @@ use flotilla_api::remoting::bodies::{LockBatchRequest, LockBatchResponse, Messag
 use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::tag::java_string_hash;
-use flotilla_e2e::client::{expect, send_request};
+use flotilla_e2e::client::send_request;
 use flotilla_e2e::cluster::{CLUSTER_NAME, Cluster, Shape};
 use flotilla_e2e::grpc_clients::{GrpcClient, Language, Program, long_timeout};
 use flotilla_e2e::mqadmin::{End, Mqadmin};
 use flotilla_e2e::network::{self, Direction};
 use flotilla_e2e::pop::{PopAsk, Popper};
-use flotilla_e2e::{admin, grpc_flows, moves, wait};
+use flotilla_e2e::setup::consumer_group_request;
+use flotilla_e2e::{admin, grpc_flows, moves, requests, wait};
 use serde_json::{Value, json};
 
 const TOPIC: &str = "growing";
@@ -25,10 +26,8 @@ const MESSAGES_PER_ROUND: usize = 160;
 const MOVING: &str = "a";
 const STAYING: &str = "b";
 
-fn put_topic(cluster: &Cluster, settings: &Value) -> Result<()> {
-    let (status, body) = cluster.http(0).put_retrying(&format!("/v1/topics/{TOPIC}"), settings)?;
-    ensure!([200, 201].contains(&status), "{settings}: {status} {body}");
-    Ok(())
+fn put_topic(cluster: &Cluster, settings: &Value) -> Result<Value> {
+    cluster.http(0).put_ok(&format!("/v1/topics/{TOPIC}"), settings)
 }
 
 /// Waits for all messages `ROUND-NUMBER`, and checks the order of first deliveries in each message group.
@@ -59,10 +58,8 @@ fn java_message_groups_stay_in_order_through_growth_moves_and_failover() -> Resu
     let mut cluster = Cluster::start(3)?;
     put_topic(&cluster, &json!({ "queues": 2, "type": "fifo" }))?;
     for group in ["during", "after"] {
-        let settings = json!({ "groupName": group, "consumeMessageOrderly": true });
-        let put =
-            RemotingCommand::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_body(settings.to_string());
-        expect(&cluster.client(0)?.call_idempotent(put)?, &[response::SUCCESS])?;
+        let put = consumer_group_request(group, json!({ "consumeMessageOrderly": true }));
+        cluster.client(0)?.call_ok(put)?;
     }
     let client = program.start(cluster.folder(), &grpc_flows::address(&cluster, 0), None)?;
     let tell = |task: &str| client.tell(&format!("{task} topic={TOPIC} {}", long_timeout()));
@@ -97,15 +94,7 @@ fn java_message_groups_stay_in_order_through_growth_moves_and_failover() -> Resu
     assert_ordered(&client, "during", 3)?;
 
     for queue in [0, 2] {
-        let owner = cluster.owner(TOPIC, queue as usize)?;
-        let other = cluster.groups()?.into_iter().find(|group| *group != owner);
-        moves::complete(
-            &cluster.http(0),
-            TOPIC,
-            queue,
-            &other.expect("another Raft group"),
-            SOON,
-        )?;
+        requests::move_elsewhere(&cluster.http(0), TOPIC, queue, SOON)?;
     }
     let leader = cluster.leader_but_first(&cluster.owner(TOPIC, 2)?)?;
     tell("push as=after group=after")?;

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use flotilla_e2e::cluster::Cluster;
-use flotilla_e2e::history;
 use flotilla_e2e::moves::{self, Moved};
 use flotilla_e2e::traffic::Traffic;
-use flotilla_e2e::{filler, progress, time_bound};
+use flotilla_e2e::unix_time::now_ms;
+use flotilla_e2e::{filler, inspect, progress, time_bound, verify};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -93,20 +93,11 @@ fn queue_moves_between_raft_groups_are_transparent_to_clients() {
         moved.extend(round(&cluster, &groups[number % groups.len()]).expect("a round"));
     }
     report("all", &moved);
-    let refused: Vec<_> = traffic
-        .since(begin)
-        .into_iter()
-        .filter(|attempt| !attempt.is_acked())
-        .collect();
+    let refused = verify::unacknowledged(&traffic, begin);
     let slowest = traffic.since(begin).iter().map(|attempt| attempt.time()).max();
     cluster.await_alike(ALIKE).expect("replicas are alike");
-    let history = traffic.finish(&cluster).expect("everything is read");
-    let report = history::check(&history);
-    progress::line(format!(
-        "{report}slowest send {slowest:?}, {} not acknowledged",
-        refused.len()
-    ));
-    assert!(report.violations.is_empty(), "{report}");
+    progress::line(format!("slowest send {slowest:?}, {} not acknowledged", refused.len()));
+    let report = verify::traffic(traffic, &cluster);
     time_bound!(refused.is_empty(), "{refused:?}");
     assert!(moved.iter().all(|one| one.bytes_copied == 0), "{moved:?}");
     time_bound!(report.acked > 1_000, "{report}");
@@ -137,15 +128,10 @@ fn die_at(cluster: &mut Cluster, traffic: &Traffic, point: &str, random: &mut St
         ids.extend(asked);
     }
     let dead = cluster.await_death(point, SERVED)?;
-    let living = (0..cluster.len())
-        .find(|node| cluster.is_running(*node))
-        .context("a living node")?;
+    let living = cluster.first_running()?;
     let moved = moves::await_ended(&cluster.http(living), &ids, MOVED_DESPITE)?;
     let end = Instant::now();
-    let living = (0..cluster.len()).filter(|node| cluster.is_running(*node));
-    let lanes = living.flat_map(|node| (0..QUEUES).map(move |queue| (node, queue)));
-    let pause = lanes.map(|(node, queue)| traffic.pause(node, queue, begin, end)).max();
-    let pause = pause.context("a lane")?;
+    let pause = verify::longest_pause(traffic, inspect::running(cluster), QUEUES, begin, end);
     report(
         &format!(
             "{point}: {dead:?} died, {from} to {to} in {:?}, longest pause of a lane {pause:?}",
@@ -171,10 +157,7 @@ fn move_completes_without_loss_after_any_process_crash_at_any_step() {
         moved.extend(ended.with_context(|| point.to_owned()).expect("moves end"));
     }
     assert!(moved.iter().any(|one| one.state == "done"), "{moved:?}");
-    let history = traffic.finish(&cluster).expect("everything is read");
-    let report = history::check(&history);
-    progress::line(format!("{report}"));
-    assert!(report.violations.is_empty(), "{report}");
+    verify::traffic(traffic, &cluster);
 }
 
 /// All bytes that went over the sockets between nodes, whatever they were for.
@@ -219,13 +202,7 @@ fn move_copies_no_stored_messages() {
         .get_ok(&format!("/v1/groups/{group}"))
         .expect("the group");
     assert_eq!(shown["kept_segments"], json!(moved.len()), "{shown}");
-    let now = std::time::SystemTime::now()
-        .duration_since(std::time::UNIX_EPOCH)
-        .expect("a clock");
-    let until = shown["kept_until"]
-        .as_u64()
-        .map(|until| u128::from(until).saturating_sub(now.as_millis()));
-    let hours = until.map(|left| left / 3_600_000);
+    let hours = shown["kept_until"].as_i64().map(|until| (until - now_ms()) / 3_600_000);
     assert_eq!(hours, Some(71), "72 hours from the last message on: {shown}");
     // And they are all there, through a node that has the queue elsewhere now.
     let dump = cluster

@@ -8,6 +8,7 @@ use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::{Client, pull_request};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::moves;
+use flotilla_e2e::unix_time::now_ms;
 
 const TOPIC: &str = "in-segments";
 const GROUP: &str = "reads-segments";
@@ -21,11 +22,6 @@ const APART: Duration = Duration::from_millis(30);
 struct Mark {
     offset: i64,
     before_ms: i64,
-}
-
-fn now_ms() -> i64 {
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    i64::try_from(now.expect("a clock after 1970").as_millis()).expect("a time of this age")
 }
 
 fn fill(client: &mut Client) -> Mark {

@@ -7,12 +7,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use flotilla_e2e::admin::get;
 use flotilla_e2e::cluster::{Cluster, Shape};
-use flotilla_e2e::history;
 use flotilla_e2e::http::Http;
 use flotilla_e2e::moves;
 use flotilla_e2e::progress;
 use flotilla_e2e::traffic::Traffic;
-use flotilla_e2e::{time_bound, wait};
+use flotilla_e2e::{inspect, time_bound, verify, wait};
 use serde_json::{Value, json};
 
 const TOPIC: &str = "skewed";
@@ -65,15 +64,9 @@ fn counts(http: &Http, groups: &[String]) -> Result<Vec<usize>> {
 }
 
 fn finish(cluster: &Cluster, traffic: Traffic, begin: Instant) {
-    let failed: Vec<_> = traffic
-        .since(begin)
-        .into_iter()
-        .filter(|attempt| !attempt.is_acked())
-        .collect();
-    let history = traffic.finish(cluster).expect("everything is read");
-    let report = history::check(&history);
-    progress::line(format!("{report}{} sends not acknowledged", failed.len()));
-    assert!(report.violations.is_empty(), "{report}");
+    let failed = verify::unacknowledged(&traffic, begin);
+    progress::line(format!("{} sends not acknowledged", failed.len()));
+    verify::traffic(traffic, cluster);
     time_bound!(failed.is_empty(), "{failed:?}");
 }
 
@@ -155,10 +148,7 @@ fn rebalance_evens_out_measured_rates_and_dry_run_reports_the_plan() {
         Ok((plan["remaining"] == 0).then_some(()))
     })
     .expect("it is even");
-    let metrics = (0..2).map(|node| cluster.http(node).metrics().expect("metrics"));
-    let measured: f64 = metrics
-        .map(|metrics| metrics.sum("flotilla_group_messages_in_per_second"))
-        .sum();
+    let measured = inspect::metric_sum(&cluster, "flotilla_group_messages_in_per_second").expect("metrics");
     assert!(measured > 0.0, "no group reports a rate");
     time_bound!(measured >= 100.0, "{measured} messages/s of all groups");
     finish(&cluster, traffic, begin);

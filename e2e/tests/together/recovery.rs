@@ -7,7 +7,6 @@ use anyhow::{Context as _, Result, ensure};
 use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::{message_id, properties};
-use flotilla_e2e::admin::at;
 use flotilla_e2e::client::{Client, expect, send_request};
 use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::command::{fails, succeeds_with_progress};
@@ -18,7 +17,7 @@ use flotilla_e2e::light_queues::{self, lite_request, received};
 use flotilla_e2e::storage::restore::RestorePoint;
 use flotilla_e2e::storage::{self, S3Server, tiering};
 use flotilla_e2e::transaction::{Half, half_request};
-use flotilla_e2e::{moves, wait};
+use flotilla_e2e::{moves, requests, wait};
 use serde_json::{Value, json};
 
 const TOPIC: &str = "orders";
@@ -28,7 +27,7 @@ const GAP: i64 = 1_000_000_000;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Kills nodes, and starts them again with empty disks.
-fn replace_disks(cluster: &mut Cluster, nodes: &[usize]) -> Result<()> {
+pub(super) fn replace_disks(cluster: &mut Cluster, nodes: &[usize]) -> Result<()> {
     nodes.iter().try_for_each(|node| cluster.kill(*node))?;
     for node in nodes {
         cluster.wipe(*node)?;
@@ -50,8 +49,7 @@ fn plan(cluster: &Cluster, lost_nodes: &[&str], groups: usize) -> Result<Value> 
 
 /// Runs `flotilla admin recover --accept-data-loss` on the survivor.
 fn recover(cluster: &Cluster, options: &str) {
-    let address = at(cluster.nodes()[0].ports.http);
-    let command = format!("admin --http {address} recover --accept-data-loss {options}");
+    let command = format!("{} recover --accept-data-loss {options}", cluster.admin_command(0));
     let (table, _) = succeeds_with_progress(command.trim_end(), "");
     assert!(table.ends_with("done\n"), "{table}");
 }
@@ -182,6 +180,28 @@ fn a_running_java_consumer_gets_every_new_message_after_two_disks_are_lost() -> 
     Ok(())
 }
 
+pub(super) fn with_unique_key(mut send: RemotingCommand, key: &str) -> RemotingCommand {
+    let mut encoded = send.fields.get("properties").unwrap_or_default().to_owned();
+    properties::append(&mut encoded, properties::UNIQUE_KEY, key);
+    send.fields.set("properties", encoded);
+    send
+}
+
+/// Returns the position in the response to a send.
+pub(super) fn position(sent: &RemotingCommand) -> Result<i64> {
+    let (_, position) = message_id::decode(sent.fields.get("msgId").context("no id")?).context("invalid id")?;
+    Ok(position)
+}
+
+/// Builds the request that makes a dead letter of the message with this position and unique key.
+pub(super) fn send_back_at(group: &str, position: i64, key: &str) -> RemotingCommand {
+    RemotingCommand::request(request::CONSUMER_SEND_MSG_BACK)
+        .with_field("offset", position)
+        .with_field("group", group)
+        .with_field("delayLevel", "-1")
+        .with_field("originMsgId", key)
+}
+
 /// Sends 40 messages with unique keys to a topic's only queue, and returns each response and key by position.
 fn send_keyed(
     client: &mut Client,
@@ -189,16 +209,9 @@ fn send_keyed(
     series: u8,
 ) -> Result<BTreeMap<i64, (RemotingCommand, String)>> {
     let sent = (0..40).map(|number| {
-        let (mut send, key) = (
-            send.clone(),
-            format!("7F00000100002A9F18B4AAC2{series:04X}{number:04X}"),
-        );
-        let mut encoded = send.fields.get("properties").unwrap_or_default().to_owned();
-        properties::append(&mut encoded, properties::UNIQUE_KEY, &key);
-        send.fields.set("properties", encoded);
-        let sent = client.call_idempotent(send)?;
-        let (_, position) = message_id::decode(sent.fields.get("msgId").context("no id")?).context("invalid id")?;
-        Ok((position, (sent, key)))
+        let key = format!("7F00000100002A9F18B4AAC2{series:04X}{number:04X}");
+        let sent = client.call_idempotent(with_unique_key(send.clone(), &key))?;
+        Ok((position(&sent)?, (sent, key)))
     });
     sent.collect()
 }
@@ -218,8 +231,8 @@ fn lost_nodes_cannot_rejoin_and_stale_positions_match_no_other_message() -> Resu
     cluster.kill(0)?;
     send_once_possible(&cluster, 1, TOPIC, 0, "lost")?;
     send_once_possible(&cluster, 1, "payments", 0, "lost")?;
-    let address = at(cluster.nodes()[1].ports.http);
-    fails(&format!("admin --http {address} recover"), 1, &["do not respond", "n1"]);
+    let admin = cluster.admin_command(1);
+    fails(&format!("{admin} recover"), 1, &["do not respond", "n1"]);
     let (plain, half) = (send_request(TOPIC, 0, "m"), half_request("payments", 0, "m", "payers"));
     let lost_plain = send_keyed(&mut cluster.client(1)?, &plain, 1)?;
     let lost_halves = send_keyed(&mut cluster.client(1)?, &half, 1)?;
@@ -252,11 +265,7 @@ fn lost_nodes_cannot_rejoin_and_stale_positions_match_no_other_message() -> Resu
             .context("no position was reused")
     };
     let position = reused(&lost_plain, send_keyed(&mut client, &plain, 2)?)?;
-    let send_back = RemotingCommand::request(request::CONSUMER_SEND_MSG_BACK)
-        .with_field("offset", position)
-        .with_field("group", GROUP)
-        .with_field("delayLevel", "-1")
-        .with_field("originMsgId", lost_plain[&position].1.clone());
+    let send_back = send_back_at(GROUP, position, &lost_plain[&position].1);
     expect(&client.call_idempotent(send_back)?, &[response::SYSTEM_ERROR])?;
     assert_eq!(client.max_offset(&format!("%DLQ%{GROUP}"), 0)?, 0);
     let (sent, key) = &lost_halves[&reused(&lost_halves, send_keyed(&mut client, &half, 2)?)?];
@@ -273,7 +282,7 @@ fn lost_nodes_cannot_rejoin_and_stale_positions_match_no_other_message() -> Resu
         cluster.launch(node)?;
         let old = &mut cluster.nodes_mut()[node];
         let status = wait::until("the old volume is refused", TIMEOUT, || old.ended())?;
-        let log = std::fs::read_to_string(old.data().with_extension("log"))?;
+        let log = old.logged()?;
         assert!(!status.success() && log.contains("is banned"), "{status}: {log}");
         old.bury()?;
         old.wipe()?;
@@ -513,8 +522,7 @@ fn compacted_tiered_and_lite_topics_continue_after_a_restore_and_a_recovery() ->
     let mut cluster = point.restore(shape, variables)?;
     await_regrown(&mut cluster)?;
     written.check(&cluster, "after-restore")?;
-    let address = at(cluster.nodes()[0].ports.http);
-    succeeds_with_progress(&format!("admin --http {address} restore --finish"), "");
+    succeeds_with_progress(&format!("{} restore --finish", cluster.admin_command(0)), "");
     written.add(&cluster, 1)?;
     cluster.await_alike(TIMEOUT)?;
 
@@ -529,12 +537,7 @@ fn compacted_tiered_and_lite_topics_continue_after_a_restore_and_a_recovery() ->
         (GAP + 10, 2 * GAP + 20)
     );
     // A move copies the keys across both gaps.
-    let target = if cluster.owner(COMPACTED, 0)? == "g1" {
-        "g2"
-    } else {
-        "g1"
-    };
-    moves::complete(&cluster.http(0), COMPACTED, 0, target, TIMEOUT)?;
+    requests::move_elsewhere(&cluster.http(0), COMPACTED, 0, TIMEOUT)?;
     compaction::await_compacted(&cluster.http(0), COMPACTED, written.keys.values_max())?;
     cluster.await_alike(TIMEOUT)?;
     written.check(&cluster, "at-the-end")

@@ -9,11 +9,10 @@ use anyhow::{Context as _, Result, ensure};
 use flotilla_e2e::admin::{ask, get, is_problem};
 use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::command::succeeds;
-use flotilla_e2e::history;
 use flotilla_e2e::progress;
 use flotilla_e2e::settings::setting;
 use flotilla_e2e::traffic::Traffic;
-use flotilla_e2e::{filler, time_bound, wait};
+use flotilla_e2e::{filler, inspect, time_bound, verify, wait};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -97,13 +96,6 @@ fn await_only_on(
     Ok(())
 }
 
-/// Bytes that the running nodes sent to each other.
-fn transferred(cluster: &Cluster) -> Result<f64> {
-    let running = (0..cluster.len()).filter(|node| cluster.is_running(*node));
-    let sent = running.map(|node| Ok(cluster.http(node).metrics()?.sum(TRANSFERRED)));
-    sent.sum()
-}
-
 fn fill(cluster: &Cluster, topic: &str, mib: u32) -> Result<()> {
     cluster.http(0).create_topic(topic, QUEUES)?;
     let mut client = cluster.client(0)?;
@@ -111,6 +103,35 @@ fn fill(cluster: &Cluster, topic: &str, mib: u32) -> Result<()> {
         client.send(topic, number % QUEUES, &filler::text(number, BODY_BYTES))?;
     }
     Ok(())
+}
+
+/// Creates the topic, starts traffic through the first `nodes` nodes, and waits until every lane is served.
+fn start_traffic(cluster: &Cluster, nodes: usize) -> Traffic {
+    cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
+    let traffic = Traffic::through(cluster, 0..nodes, TOPIC, QUEUES);
+    traffic
+        .await_all_lanes(nodes, SERVED, Instant::now())
+        .expect("every lane is served");
+    traffic
+}
+
+/// Waits until the voters of `g1` satisfy `holds`, as the node `asked` knows.
+fn await_g1_voters(cluster: &Cluster, asked: usize, what: &str, holds: impl Fn(&BTreeSet<String>) -> bool) {
+    let found = wait::until(what, EMPTIED, || {
+        let groups = voters(cluster, asked)?.unwrap_or_default();
+        Ok(groups.into_iter().find(|(name, nodes)| name == "g1" && holds(nodes)))
+    });
+    found.expect(what);
+}
+
+/// Stops an evacuated node, and removes it from the cluster.
+fn stop_and_forget(cluster: &mut Cluster, node: usize) {
+    cluster.terminate(node).expect("stop");
+    let path = format!("/v1/nodes/{}", cluster.nodes()[node].name);
+    wait::until(&format!("{path} is forgotten"), SERVED, || {
+        Ok((ask(&cluster.http(0), "DELETE", &path, "").status == 200).then_some(()))
+    })
+    .expect("forget");
 }
 
 /// Median and 99th percentile of the acknowledged sends that began after a time.
@@ -136,7 +157,7 @@ fn cluster_shrinks_from_six_nodes_to_three_under_load() {
     // So many seconds of sends are compared with.
     std::thread::sleep(Duration::from_secs(3));
     let (median, slow) = latencies(&traffic, quiet);
-    let before = transferred(&cluster).expect("metrics");
+    let before = inspect::metric_sum(&cluster, TRANSFERRED).expect("metrics");
     let begin = Instant::now();
     for name in ["n4", "n5", "n6"] {
         let path = format!("/v1/nodes/{name}/evacuate");
@@ -147,7 +168,7 @@ fn cluster_shrinks_from_six_nodes_to_three_under_load() {
         await_evacuated(&cluster, name, 1).expect("emptied");
     }
     let took = begin.elapsed();
-    let after = transferred(&cluster).expect("metrics");
+    let after = inspect::metric_sum(&cluster, TRANSFERRED).expect("metrics");
     let (median_then, slow_then) = latencies(&traffic, begin);
     progress::line(format!(
         "six nodes became three in {took:?}, {:.1} MB between nodes meanwhile; a send took {median:?}, 99 % {slow:?} \
@@ -168,29 +189,18 @@ fn cluster_shrinks_from_six_nodes_to_three_under_load() {
             Ok((kept == 0).then_some(()))
         })
         .expect("thrown away");
-        cluster.terminate(place).expect("stop");
-        wait::until("it is forgotten", SERVED, || {
-            Ok((ask(&cluster.http(0), "DELETE", &path, "").status == 200).then_some(()))
-        })
-        .expect("forget");
+        stop_and_forget(&mut cluster, place);
     }
     let nodes = get(&cluster.http(1), "/v1/nodes");
     assert_eq!(nodes["items"].as_array().map(Vec::len), Some(3), "{nodes}");
     let end = Instant::now();
-    let pause = (0..3).flat_map(|node| (0..QUEUES).map(move |queue| (node, queue)));
-    let pause = pause.map(|(node, queue)| traffic.pause(node, queue, begin, end)).max();
-    let refused: Vec<_> = traffic
-        .since(begin)
-        .into_iter()
-        .filter(|attempt| !attempt.is_acked())
-        .collect();
-    let history = traffic.finish(&cluster).expect("everything is read");
-    let report = history::check(&history);
+    let pause = verify::longest_pause(&traffic, 0..3, QUEUES, begin, end);
+    let refused = verify::unacknowledged(&traffic, begin);
     progress::line(format!(
-        "{report}longest pause of a lane {pause:?}, {} not acknowledged",
+        "longest pause of a lane {pause:?}, {} not acknowledged",
         refused.len()
     ));
-    assert!(report.violations.is_empty(), "{report}");
+    verify::traffic(traffic, &cluster);
     time_bound!(refused.is_empty(), "{refused:?}");
     cluster.await_alike(ALIKE).expect("replicas are alike");
     for place in 0..3 {
@@ -213,18 +223,10 @@ fn group(cluster: &Cluster, name: &str) -> Result<Option<Value>> {
 #[test]
 fn removing_a_node_retires_a_raft_group_and_adding_a_node_creates_one() {
     let mut cluster = Cluster::start(4).expect("four nodes start");
-    cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
-    let traffic = Traffic::through(&cluster, 0..3, TOPIC, QUEUES);
-    traffic
-        .await_all_lanes(3, SERVED, Instant::now())
-        .expect("every lane is served");
+    let traffic = start_traffic(&cluster, 3);
     post(&cluster, 0, "/v1/nodes/n4/evacuate", &json!({})).expect("evacuate");
     await_evacuated(&cluster, "n4", 0).expect("emptied");
-    cluster.terminate(3).expect("stop");
-    wait::until("n4 is forgotten", SERVED, || {
-        Ok((ask(&cluster.http(0), "DELETE", "/v1/nodes/n4", "").status == 200).then_some(()))
-    })
-    .expect("forget");
+    stop_and_forget(&mut cluster, 3);
     let groups = cluster.groups().expect("groups");
     let ending = wait::until("the queues of one group have left", SERVED, || {
         for name in &groups {
@@ -253,16 +255,13 @@ fn removing_a_node_retires_a_raft_group_and_adding_a_node_creates_one() {
     })
     .expect("queues move there");
     // What was stored in the group that ends is read from it.
-    let history = traffic.finish(&cluster).expect("everything is read");
-    let report = history::check(&history);
-    progress::line(format!("{ending} ends, {brought} came; {report}"));
-    assert!(report.violations.is_empty(), "{report}");
+    verify::traffic(traffic, &cluster);
+    progress::line(format!("{ending} ends, {brought} came"));
     assert!(group(&cluster, &ending).expect("groups").is_some(), "it has messages");
-    let deleted = ask(&cluster.http(0), "DELETE", &format!("/v1/topics/{TOPIC}"), "");
-    assert_eq!(deleted.status, 204, "{deleted:?}");
+    cluster.http(0).delete_topic(TOPIC).expect("delete");
     wait::until("nothing is left of the group", SERVED, || {
-        let running = (0..cluster.len()).filter(|place| cluster.is_running(*place));
-        let mut directories = running.map(|place| cluster.nodes()[place].data().join("groups").join(&ending));
+        let running = inspect::running(&cluster).into_iter();
+        let mut directories = running.map(|node| cluster.replica_directory(node, &ending));
         let is_gone = group(&cluster, &ending)?.is_none() && !directories.any(|directory| directory.exists());
         Ok(is_gone.then_some(()))
     })
@@ -274,17 +273,13 @@ fn permanently_lost_node_is_replaced_by_policy_and_rejoins_empty() {
     let shape = Shape::of(4).fixed_replicas().replace_after("3s");
     let mut cluster = shape.start().expect("four nodes start");
     fill(&cluster, "ballast", 16).expect("fill");
-    cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
-    let traffic = Traffic::through(&cluster, 0..3, TOPIC, QUEUES);
-    traffic
-        .await_all_lanes(3, SERVED, Instant::now())
-        .expect("every lane is served");
+    let traffic = start_traffic(&cluster, 3);
     cluster.kill(3).expect("kill");
-    let before = transferred(&cluster).expect("metrics");
+    let before = inspect::metric_sum(&cluster, TRANSFERRED).expect("metrics");
     let begin = Instant::now();
     cluster.wipe(3).expect("its disk is lost");
     await_only_on(&cluster, 1, 3, |name| name != "n4", EMPTIED).expect("replaced");
-    let after = transferred(&cluster).expect("metrics");
+    let after = inspect::metric_sum(&cluster, TRANSFERRED).expect("metrics");
     progress::line(format!(
         "a lost node was replaced {:?} after its death, {:.1} MB between nodes meanwhile",
         begin.elapsed(),
@@ -312,16 +307,10 @@ fn permanently_lost_node_is_replaced_by_policy_and_rejoins_empty() {
     )
     .expect("replace");
     assert_eq!(added["name"], "g1", "{added}");
-    wait::until("g1 has a voter on n4 and none on n1", EMPTIED, || {
-        let groups = voters(&cluster, 3)?.unwrap_or_default();
-        let g1 = groups.into_iter().find(|(name, _)| name == "g1");
-        Ok(g1.filter(|(_, nodes)| nodes.contains("n4") && !nodes.contains("n1")))
-    })
-    .expect("replaced");
-    let history = traffic.finish(&cluster).expect("everything is read");
-    let report = history::check(&history);
-    progress::line(format!("{report}"));
-    assert!(report.violations.is_empty(), "{report}");
+    await_g1_voters(&cluster, 3, "g1 has a voter on n4 and none on n1", |nodes| {
+        nodes.contains("n4") && !nodes.contains("n1")
+    });
+    verify::traffic(traffic, &cluster);
     cluster.await_alike(ALIKE).expect("replicas are alike");
 }
 
@@ -345,12 +334,8 @@ fn die_at(cluster: &mut Cluster, traffic: &Traffic, point: &str, random: &mut St
     await_evacuated(cluster, leaving, 0)?;
     await_only_on(cluster, 0, 3, |name| name != leaving, EMPTIED)?;
     let end = Instant::now();
-    let lanes = (0..cluster.len()).flat_map(|node| (0..QUEUES).map(move |queue| (node, queue)));
-    let of_living = lanes.filter(|(node, _)| !dead.contains(&names[*node]));
-    let pause = of_living
-        .map(|(node, queue)| traffic.pause(node, queue, begin, end))
-        .max();
-    let pause = pause.context("a lane")?;
+    let living = (0..cluster.len()).filter(|node| !dead.contains(&names[*node]));
+    let pause = verify::longest_pause(traffic, living, QUEUES, begin, end);
     progress::line(format!(
         "{point}: {dead:?} died, {leaving} was empty after {:?}, longest pause of a lane {pause:?}",
         end - begin
@@ -367,19 +352,12 @@ fn evacuation_completes_without_loss_after_any_process_crash() {
     progress::line(format!("seed {seed}"));
     let mut random = StdRng::seed_from_u64(seed);
     let mut cluster = Cluster::start(5).expect("five nodes start");
-    cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
-    let traffic = Traffic::start(&cluster, TOPIC, QUEUES);
-    traffic
-        .await_all_lanes(5, SERVED, Instant::now())
-        .expect("every lane is served");
+    let traffic = start_traffic(&cluster, 5);
     for point in STEPS {
         let emptied = die_at(&mut cluster, &traffic, point, &mut random);
         emptied.with_context(|| point.to_owned()).expect("the node is emptied");
     }
-    let history = traffic.finish(&cluster).expect("everything is read");
-    let report = history::check(&history);
-    progress::line(format!("{report}"));
-    assert!(report.violations.is_empty(), "{report}");
+    verify::traffic(traffic, &cluster);
 }
 
 #[test]
@@ -433,46 +411,23 @@ fn cli_changes_replicas_and_nodes_and_rejects_invalid_changes() {
         .find(|name| !on.contains(*name))
         .expect("a node without it");
     let replace = |node: &str, leaving: &str| json!({ "node": node, "replaces": leaving }).to_string();
+    let add = |node: &str| json!({ "node": node }).to_string();
+    let (of_g1, absent) = ("/v1/groups/g1/members", format!("/v1/groups/g1/members/{away}"));
     let requests = [
-        (404, "POST", "/v1/nodes/n9/evacuate".to_owned(), String::new()),
-        (404, "POST", "/v1/nodes/n9/reopen".to_owned(), String::new()),
-        (404, "DELETE", "/v1/nodes/n9".to_owned(), String::new()),
-        (409, "DELETE", "/v1/nodes/n2".to_owned(), String::new()),
-        (
-            404,
-            "POST",
-            "/v1/groups/g9/members".to_owned(),
-            json!({ "node": "n1" }).to_string(),
-        ),
-        (
-            404,
-            "POST",
-            "/v1/groups/g1/members".to_owned(),
-            json!({ "node": "n9" }).to_string(),
-        ),
-        (
-            409,
-            "POST",
-            "/v1/groups/g1/members".to_owned(),
-            json!({ "node": here }).to_string(),
-        ),
-        (409, "POST", "/v1/groups/g1/members".to_owned(), replace(away, away)),
-        (409, "POST", "/v1/groups/g1/members".to_owned(), replace(away, "n9")),
-        (
-            400,
-            "POST",
-            "/v1/groups/g1/members".to_owned(),
-            json!({ "nodes": away }).to_string(),
-        ),
-        (
-            400,
-            "POST",
-            "/v1/groups/g1/members".to_owned(),
-            json!({ "node": 3 }).to_string(),
-        ),
-        (400, "POST", "/v1/groups/g1/members".to_owned(), String::new()),
-        (404, "DELETE", format!("/v1/groups/g1/members/{away}"), String::new()),
-        (404, "DELETE", "/v1/groups/g9/members/n1".to_owned(), String::new()),
+        (404, "POST", "/v1/nodes/n9/evacuate", String::new()),
+        (404, "POST", "/v1/nodes/n9/reopen", String::new()),
+        (404, "DELETE", "/v1/nodes/n9", String::new()),
+        (409, "DELETE", "/v1/nodes/n2", String::new()),
+        (404, "POST", "/v1/groups/g9/members", add("n1")),
+        (404, "POST", of_g1, add("n9")),
+        (409, "POST", of_g1, add(here)),
+        (409, "POST", of_g1, replace(away, away)),
+        (409, "POST", of_g1, replace(away, "n9")),
+        (400, "POST", of_g1, json!({ "nodes": away }).to_string()),
+        (400, "POST", of_g1, json!({ "node": 3 }).to_string()),
+        (400, "POST", of_g1, String::new()),
+        (404, "DELETE", absent.as_str(), String::new()),
+        (404, "DELETE", "/v1/groups/g9/members/n1", String::new()),
     ];
     let before = get(&http, "/v1/groups");
     let members = |document: &Value| -> Vec<Value> {
@@ -490,7 +445,7 @@ fn cli_changes_replicas_and_nodes_and_rejects_invalid_changes() {
     assert!(wrong.is_empty(), "{wrong}");
     assert_eq!(members(&get(&http, "/v1/groups")), members(&before));
 
-    let admin = format!("admin --http 127.0.0.1:{}", cluster.nodes()[0].ports.http);
+    let admin = cluster.admin_command(0);
     // Two replicas a group on three nodes: one can be emptied, a second one cannot.
     let said = succeeds(&format!("{admin} evacuate {here}"), "");
     assert!(said.contains(here), "{said}");
@@ -500,21 +455,11 @@ fn cli_changes_replicas_and_nodes_and_rejects_invalid_changes() {
     await_evacuated(&cluster, here, 0).expect("the metadata says so");
     succeeds(&format!("{admin} evacuate {here} --cancel"), "");
     succeeds(&format!("{admin} members g1 --add {here}"), "");
-    wait::until("g1 has three voters", EMPTIED, || {
-        let groups = voters(&cluster, 0)?.unwrap_or_default();
-        Ok(groups
-            .into_iter()
-            .find(|(name, nodes)| name == "g1" && nodes.len() == 3))
-    })
-    .expect("added");
+    await_g1_voters(&cluster, 0, "g1 has three voters", |nodes| nodes.len() == 3);
     succeeds(&format!("{admin} members g1 --remove {other}"), "");
-    wait::until("g1 has two voters", EMPTIED, || {
-        let groups = voters(&cluster, 0)?.unwrap_or_default();
-        Ok(groups
-            .into_iter()
-            .find(|(name, nodes)| name == "g1" && nodes.len() == 2 && !nodes.contains(other)))
-    })
-    .expect("removed");
+    await_g1_voters(&cluster, 0, "g1 has two voters", |nodes| {
+        nodes.len() == 2 && !nodes.contains(other)
+    });
     let shown = succeeds(&format!("{admin} nodes"), "");
     assert!(shown.contains("n3") && shown.contains("EVACUATED"), "{shown}");
 }

@@ -48,9 +48,10 @@ fn fill(cluster: &Cluster, topic: &str, count: usize, bytes: usize) -> Result<Ve
     bodies.map(|body| Ok((client.send(topic, 0, &body)?, body))).collect()
 }
 
-fn put(cluster: &Cluster, path: &str, body: &Value) {
-    let (status, response) = cluster.http(0).put_retrying(path, body).expect("a response");
-    assert!(status < 300, "{path}: {status} {response}");
+/// The caller owns the cluster, so that its logs are kept after a failure.
+fn launch_and_await(cluster: &mut Cluster) {
+    launch(cluster).expect("launch");
+    await_restored(cluster).expect("the restore completes");
 }
 
 /// Moves every queue to the next Raft group, again and again.
@@ -76,11 +77,8 @@ fn every_message_kind_is_restored_on_fewer_nodes_from_a_point_taken_during_moves
         .start_with_environment(s3.environment())
         .expect("three nodes start");
     original.http(0).create_topic(TOPIC, QUEUES).expect("create the topic");
-    put(
-        &original,
-        "/v1/users/app",
-        &json!({ "password": "apps-password", "super": true }),
-    );
+    let user = json!({ "password": "apps-password", "super": true });
+    original.http(0).put_ok("/v1/users/app", &user).expect("a user");
     let java = Java::build(VERSIONS[1]).expect("the programs compile");
     let consumer_group = format!("{TOPIC}-{}", java.version.replace('.', "-"));
     let offsets = |cluster: &Cluster| -> Result<Vec<Option<i64>>> {
@@ -105,8 +103,7 @@ fn every_message_kind_is_restored_on_fewer_nodes_from_a_point_taken_during_moves
     drop(original);
 
     let mut restored = point.configure(shape(2), s3.environment()).expect("configure");
-    launch(&mut restored).expect("launch");
-    await_restored(&mut restored).expect("the restore completes");
+    launch_and_await(&mut restored);
     let now = offsets(&restored).expect("consumer offsets");
     assert!(
         now.iter().zip(&committed).all(|(now, before)| now >= before),
@@ -136,13 +133,7 @@ fn earlier_point_restores_deleted_topic_and_expiry_waits_until_restore_finishes(
     http.create_topic(TOPIC, 1).expect("create the topic");
     let sent = fill(&original, TOPIC, 5, 10).expect("send");
     let before = RestorePoint::take(&http).expect("a restore point");
-    command::succeeds(
-        &format!(
-            "admin --http {} topics {TOPIC} --delete",
-            at(original.nodes()[0].ports.http)
-        ),
-        "",
-    );
+    command::succeeds(&format!("{} topics {TOPIC} --delete", original.admin_command(0)), "");
     let after = RestorePoint::take(&http).expect("a restore point");
     assert_eq!(http.get("/v1/restore").expect("a response").0, 404);
     drop(original);
@@ -167,11 +158,8 @@ fn earlier_point_restores_deleted_topic_and_expiry_waits_until_restore_finishes(
     let mut restored = by_time
         .restore(ONE_NODE, storage::with(s3.environment(), &eager))
         .expect("restore by time");
-    put(
-        &restored,
-        &format!("/v1/topics/{TOPIC}"),
-        &json!({ "retention": { "time": "1s" } }),
-    );
+    let brief = json!({ "retention": { "time": "1s" } });
+    restored.http(0).update_topic(TOPIC, &brief).expect("a short retention");
     let own = RestorePoint::take(&restored.http(0)).expect("a restore point of the restored cluster");
     let manifest = s3
         .directory()
@@ -180,16 +168,12 @@ fn earlier_point_restores_deleted_topic_and_expiry_waits_until_restore_finishes(
         .join(&own.point);
     // The keys stay in the configuration, and a restart ignores them.
     restored.kill_everything().expect("kill");
-    launch(&mut restored).expect("launch");
-    await_restored(&mut restored).expect("the cluster restarts");
+    launch_and_await(&mut restored);
     // Topic retention runs every two seconds.
     sleep(Duration::from_secs(5));
     assert_eq!(read(&restored, TOPIC, 0, 5).expect("read"), sent);
 
-    let finish = format!(
-        "admin --http {} -o json restore --finish",
-        at(restored.nodes()[0].ports.http)
-    );
+    let finish = format!("{} -o json restore --finish", restored.admin_command(0));
     for _ in 0..2 {
         let status: Value = serde_json::from_str(&command::succeeds_with_progress(&finish, "").0).expect("JSON");
         assert_eq!(
@@ -271,7 +255,7 @@ fn a_damaged_or_missing_object_stops_the_restore_until_it_is_back() {
             (&status["state"], &status["stopped"]),
             (&json!("downloading"), &json!(true))
         );
-        let log = fs::read_to_string(cluster.folder().join("n1.log")).expect("read the log");
+        let log = cluster.nodes()[0].logged().expect("read the log");
         assert!(log.contains(&text), "{log}");
         let http = at(cluster.controllers()[0].ports.http);
         let mut cli = Command::new(process::program().expect("the program"));
@@ -322,8 +306,7 @@ fn a_download_survives_crashes_at_every_step_and_the_loss_of_its_disk() {
             cluster.kill_controllers().expect("kill");
         }
     }
-    launch(&mut cluster).expect("launch");
-    await_restored(&mut cluster).expect("the restore completes");
+    launch_and_await(&mut cluster);
     backup.assert_is_in(&cluster);
 }
 
@@ -341,7 +324,8 @@ fn a_trimmed_and_archived_log_is_restored_on_more_nodes() {
         .expect("a node starts");
     for (topic, time) in [(TOPIC, "72h"), (FILLER, "1s")] {
         let settings = json!({ "queues": 1, "groups": ["g1"], "retention": { "time": time } });
-        put(&original, &format!("/v1/topics/{topic}"), &settings);
+        let path = format!("/v1/topics/{topic}");
+        original.http(0).put_ok(&path, &settings).expect("create the topic");
     }
     let mut sent = fill(&original, TOPIC, 40, 5_000).expect("send");
     let receipt = send(
@@ -368,8 +352,7 @@ fn a_trimmed_and_archived_log_is_restored_on_more_nodes() {
     let mut restored = point
         .configure(Shape::of(4).steady_leaders(), variables)
         .expect("configure");
-    launch(&mut restored).expect("launch");
-    await_restored(&mut restored).expect("the restore completes");
+    launch_and_await(&mut restored);
     restored
         .await_alike(LIMIT)
         .expect("every group has three equal replicas");
@@ -419,11 +402,10 @@ fn wrong_cluster_id_restore_point_or_key_is_reported_and_can_be_corrected() {
         controller.launch().expect("launch");
         wait::until("the controller exits", LIMIT, || controller.bury()).expect("it refuses");
         controller.add_environment([(variable, right.to_owned())]);
-        let log = fs::read_to_string(cluster.folder().join("c1.log")).expect("read the log");
+        let log = controller.logged().expect("read the log");
         assert!(log.lines().last().is_some_and(|last| last.contains(says)), "{log}");
     }
-    launch(&mut cluster).expect("launch");
-    await_restored(&mut cluster).expect("the restore completes");
+    launch_and_await(&mut cluster);
     backup.assert_is_in(&cluster);
 }
 

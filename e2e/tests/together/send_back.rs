@@ -8,11 +8,12 @@ use flotilla_api::message_id;
 use flotilla_api::properties;
 use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_e2e::admin::{at, get, one};
+use flotilla_e2e::admin::{get, one, send};
 use flotilla_e2e::client::{Client, pull_request};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::command::succeeds;
 use flotilla_e2e::http::Http;
+use flotilla_e2e::setup::consumer_group_request;
 use flotilla_e2e::{time_bound, wait};
 use serde_json::{Value, json};
 
@@ -36,19 +37,14 @@ impl Scene {
 
     /// Makes a consumer group with these settings beside the defaults.
     fn group(&mut self, name: &str, settings: Value) {
-        let mut body = settings;
-        body["groupName"] = json!(name);
-        let put = RemotingCommand::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP);
-        let answer = self.client.call(put.with_body(body.to_string().into_bytes()));
+        let answer = self.client.call(consumer_group_request(name, settings));
         assert_eq!(answer.expect("an answer").code, response::SUCCESS);
     }
 
     /// Stores a message with a property and a key, and reads it.
     fn stored(&mut self, body: &str) -> StoredMessage {
-        let path = format!("/v1/topics/{TOPIC}/messages");
         let message = json!({ "body": body, "keys": ["k"], "properties": { "mine": "kept" } });
-        let (status, receipt) = self.http.post(&path, &message).expect("send");
-        assert_eq!(status, 200, "{receipt}");
+        let receipt = send(&self.http, TOPIC, message);
         self.message(TOPIC, receipt["offset"].as_i64().expect("offset"))
     }
 
@@ -258,13 +254,10 @@ fn dead_letters_are_paginated_and_resent() {
         .expect("an answer");
     assert_eq!(status, 404);
 
-    let http = at(scene.cluster.nodes()[0].ports.http);
-    let shown = succeeds(&format!("admin --http {http} dead-letters readers --max 1"), "");
+    let admin = scene.cluster.admin_command(0);
+    let shown = succeeds(&format!("{admin} dead-letters readers --max 1"), "");
     assert!(shown.contains(TOPIC) && shown.contains("NEXT OFFSET"), "{shown}");
-    let shown = succeeds(
-        &format!("admin --http {http} dead-letters readers --offset 4 --resend"),
-        "",
-    );
+    let shown = succeeds(&format!("{admin} dead-letters readers --offset 4 --resend"), "");
     assert!(shown.contains("NEW MESSAGE ID"), "{shown}");
     assert_eq!(scene.message(TOPIC, 11).body, originals[4].body);
 }

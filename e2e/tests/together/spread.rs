@@ -7,10 +7,8 @@ use flotilla_e2e::wait;
 const BADLY_SPREAD: &str = "flotilla_raft_groups_badly_spread";
 
 fn restart_on(cluster: &mut Cluster, node: usize, machine: &str) {
-    cluster.kill(node).unwrap();
     cluster.nodes_mut()[node].set_environment([("FLOTILLA_MACHINE", machine.to_owned())]);
-    cluster.launch(node).unwrap();
-    cluster.await_whole().unwrap();
+    cluster.kill_and_restart(node).unwrap();
 }
 
 #[test]

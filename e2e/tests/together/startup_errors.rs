@@ -20,10 +20,18 @@ const REFUSED_WITHIN: Duration = Duration::from_secs(30);
 const DISK_BYTES: u64 = 64 << 20;
 const TOPIC: &str = "refused-starts";
 
-/// Starts a process that must refuse to; what it says must hold all of this.
-fn refuses(what: &str, command: &str, config: &Path, says: &[&str]) {
-    let outcome = try_to_refuse(command, config, says);
-    outcome.unwrap_or_else(|error| panic!("{what}: {error:#}"));
+/// The `flotilla` command that starts a process, and its configuration file.
+struct Start {
+    command: &'static str,
+    config: PathBuf,
+}
+
+impl Start {
+    /// Starts a process that must refuse to; what it says must hold all of this.
+    fn refuses(&self, what: &str, says: &[&str]) {
+        let outcome = try_to_refuse(self.command, &self.config, says);
+        outcome.unwrap_or_else(|error| panic!("{what}: {error:#}"));
+    }
 }
 
 fn try_to_refuse(command: &str, config: &Path, says: &[&str]) -> Result<()> {
@@ -93,12 +101,20 @@ fn quoted(path: &Path) -> String {
     format!("\"{}\"", path.display())
 }
 
-fn node(cluster: &Cluster, name: &str, changes: &[(&str, &str)]) -> PathBuf {
-    config(cluster, "n1", name, &[&OWN_PORTS[..], changes].concat())
+fn node(cluster: &Cluster, name: &str, changes: &[(&str, &str)]) -> Start {
+    let config = config(cluster, "n1", name, &[&OWN_PORTS[..], changes].concat());
+    Start {
+        command: "broker",
+        config,
+    }
 }
 
-fn controller(cluster: &Cluster, name: &str, changes: &[(&str, &str)]) -> PathBuf {
-    config(cluster, "c1", name, &[&OWN_CONTROLLER_PORTS[..], changes].concat())
+fn controller(cluster: &Cluster, name: &str, changes: &[(&str, &str)]) -> Start {
+    let config = config(cluster, "c1", name, &[&OWN_CONTROLLER_PORTS[..], changes].concat());
+    Start {
+        command: "controller",
+        config,
+    }
 }
 
 #[test]
@@ -109,13 +125,8 @@ fn a_data_directory_that_cannot_be_used_is_refused() {
     fs::write(&file, "not a directory").expect("write");
     let below = file.join("data");
     let says = [below.to_str().expect("text"), "Not a directory"];
-    for command in ["broker", "controller"] {
-        let data = [("data", &*quoted(&below))];
-        let config = match command {
-            "broker" => node(&cluster, "below-a-file", &data),
-            _ => controller(&cluster, "below-a-file", &data),
-        };
-        refuses("a path below a file", command, &config, &says);
+    for process in [node, controller] {
+        process(&cluster, "below-a-file", &[("data", &quoted(&below))]).refuses("a path below a file", &says);
     }
 
     let disk = match SmallDisk::mount(DISK_BYTES) {
@@ -134,22 +145,10 @@ fn a_data_directory_that_cannot_be_used_is_refused() {
     assert!(copied.expect("cp").success());
     disk.make_read_only().expect("read-only");
     for data in [&new, &used] {
-        let path = data.to_str().expect("text");
-        let text = quoted(data);
-        let config = node(&cluster, "read-only", &[("data", &text)]);
-        refuses(
-            "a read-only directory",
-            "broker",
-            &config,
-            &[path, "Read-only file system"],
-        );
-        let config = controller(&cluster, "read-only", &[("data", &text)]);
-        refuses(
-            "a read-only directory",
-            "controller",
-            &config,
-            &[path, "Read-only file system"],
-        );
+        let says = [data.to_str().expect("text"), "Read-only file system"];
+        for process in [node, controller] {
+            process(&cluster, "read-only", &[("data", &quoted(data))]).refuses("a read-only directory", &says);
+        }
     }
 }
 
@@ -163,14 +162,14 @@ fn directory_or_port_in_use_by_another_process_is_rejected() {
     let n1 = cluster.nodes()[0].data().display().to_string();
     let c1 = cluster.controllers()[0].data().display().to_string();
     let again = [
-        ("broker", node(&cluster, "node-again", &[]), n1),
-        ("controller", controller(&cluster, "controller-again", &[]), c1),
+        (node(&cluster, "node-again", &[]), n1),
+        (controller(&cluster, "controller-again", &[]), c1),
     ];
     // Each waits a while for the other process to end.
     thread::scope(|scope| {
-        for (command, file, directory) in &again {
+        for (start, directory) in &again {
             let says = [directory.as_str(), "in use by another process"];
-            scope.spawn(move || refuses("a directory in use", command, file, &says));
+            scope.spawn(move || start.refuses("a directory in use", &says));
         }
     });
 
@@ -185,18 +184,12 @@ fn directory_or_port_in_use_by_another_process_is_rejected() {
     ];
     for (name, port) in taken {
         let port = port.to_string();
-        let mut changes: BTreeMap<&str, &str> = OWN_PORTS.into();
-        changes.extend([(name, &*port), ("data", &*elsewhere)]);
-        let changes: Vec<_> = changes.into_iter().collect();
-        let file = config(&cluster, "n1", "port", &changes);
-        refuses("a port in use", "broker", &file, &[&port, "in use"]);
+        let start = node(&cluster, "port", &[(name, &port), ("data", &elsewhere)]);
+        start.refuses("a port in use", &[&port, "in use"]);
     }
     let port = cluster.controllers()[0].ports.controller.to_string();
-    let mut changes: BTreeMap<&str, &str> = OWN_CONTROLLER_PORTS.into();
-    changes.extend([("controller", &*port), ("data", &*elsewhere)]);
-    let changes: Vec<_> = changes.into_iter().collect();
-    let file = config(&cluster, "c1", "port", &changes);
-    refuses("a port in use", "controller", &file, &[&port, "in use"]);
+    let start = controller(&cluster, "port", &[("controller", &port), ("data", &elsewhere)]);
+    start.refuses("a port in use", &[&port, "in use"]);
     assert!(
         !cluster.folder().join("elsewhere").exists(),
         "something was made for nothing"
@@ -223,67 +216,38 @@ fn foreign_data_directory_is_rejected_and_left_unchanged() {
     let labels = || [&n1, &c1].map(|data| fs::read(data.join("volume.json")).expect("label"));
     let before = labels();
 
-    let config = node(&cluster, "renamed", &[("node", "\"n2\"")]);
-    refuses(
-        "the directory of another node",
-        "broker",
-        &config,
-        &[&n1_text, "belongs to node n1", "n2"],
-    );
-    let config = controller(
+    let start = node(&cluster, "renamed", &[("node", "\"n2\"")]);
+    start.refuses("the directory of another node", &[&n1_text, "belongs to node n1", "n2"]);
+    let start = controller(
         &cluster,
         "renamed",
         &[("node", "\"c2\""), ("peers", "[\"c2=127.0.0.1:1\"]")],
     );
-    refuses(
+    start.refuses(
         "the directory of another controller",
-        "controller",
-        &config,
         &[&c1_text, "belongs to node c1", "c2"],
     );
-    let config = node(&cluster, "role", &[("data", &quoted(&c1)), ("node", "\"c1\"")]);
-    refuses(
-        "a controller's directory",
-        "broker",
-        &config,
-        &[&c1_text, "belongs to a controller"],
-    );
-    let config = controller(
+    let start = node(&cluster, "role", &[("data", &quoted(&c1)), ("node", "\"c1\"")]);
+    start.refuses("a controller's directory", &[&c1_text, "belongs to a controller"]);
+    let start = controller(
         &cluster,
         "role",
         &[("data", &quoted(&n1)), ("node", "\"n1\""), ("peers", "[]")],
     );
-    refuses(
-        "a node's directory",
-        "controller",
-        &config,
-        &[&n1_text, "belongs to a node"],
-    );
+    start.refuses("a node's directory", &[&n1_text, "belongs to a node"]);
 
     let theirs = format!("[\"127.0.0.1:{}\"]", other.controllers()[0].ports.controller);
-    let config = node(&cluster, "foreign", &[("controllers", &theirs)]);
-    refuses(
-        "a directory of another cluster",
-        "broker",
-        &config,
-        &[&n1_text, "belongs to cluster e2e"],
-    );
+    let start = node(&cluster, "foreign", &[("controllers", &theirs)]);
+    start.refuses("a directory of another cluster", &[&n1_text, "belongs to cluster e2e"]);
     // Its copy of the metadata is worth no more.
     let copy = n1.join("metadata.json");
     let bytes = fs::read(&copy).expect("copy");
     fs::remove_file(&copy).expect("remove the copy");
-    refuses(
-        "a directory of another cluster",
-        "broker",
-        &config,
-        &[&n1_text, "belongs to cluster e2e"],
-    );
+    start.refuses("a directory of another cluster", &[&n1_text, "belongs to cluster e2e"]);
     fs::write(&copy, bytes).expect("put the copy back");
-    let config = controller(&cluster, "foreign", &[("cluster", "\"other\"")]);
-    refuses(
+    let start = controller(&cluster, "foreign", &[("cluster", "\"other\"")]);
+    start.refuses(
         "a directory of another cluster",
-        "controller",
-        &config,
         &[&c1_text, "belongs to cluster e2e", "other"],
     );
 
@@ -294,24 +258,15 @@ fn foreign_data_directory_is_rejected_and_left_unchanged() {
         let path = n1.join(file);
         let whole = fs::read(&path).expect("read");
         fs::write(&path, bytes).expect("write");
-        refuses(
-            file,
-            "broker",
-            &node(&cluster, "damaged", &[]),
-            &[path.to_str().expect("text"), says],
-        );
+        node(&cluster, "damaged", &[]).refuses(file, &[path.to_str().expect("text"), says]);
         fs::write(&path, whole).expect("write");
     }
     // As after an upgrade to a later release that was finished.
     let whole = fs::read_to_string(&copy).expect("copy");
     let newer = whole.replace("\"feature_level\":", "\"feature_level\":99");
     fs::write(&copy, &newer).expect("write");
-    refuses(
-        "a cluster of a newer feature level",
-        "broker",
-        &node(&cluster, "newer", &[]),
-        &["feature level 99", env!("CARGO_PKG_VERSION")],
-    );
+    let says = ["feature level 99", env!("CARGO_PKG_VERSION")];
+    node(&cluster, "newer", &[]).refuses("a cluster of a newer feature level", &says);
     assert_eq!(fs::read_to_string(&copy).expect("copy"), newer);
     fs::write(&copy, whole).expect("write");
     assert_eq!(labels(), before);
@@ -416,33 +371,19 @@ fn all_config_file_errors_are_reported_at_once() {
         ),
         ("controller", "no data directory", "data = \"\"\n".to_owned(), &["data"]),
     ];
-    for (number, (command, what, text, says)) in bad.iter().enumerate() {
-        let file = directory.path().join(format!("bad-{number}.toml"));
-        fs::write(&file, text).expect("write");
-        let what = format!("{command}: {what}");
-        refuses(
-            &what,
-            command,
-            &file,
-            &[&["error(s) in the configuration"], *says].concat(),
-        );
+    for (number, (command, what, text, says)) in bad.into_iter().enumerate() {
+        let config = directory.path().join(format!("bad-{number}.toml"));
+        fs::write(&config, text).expect("write");
+        let says = [&["error(s) in the configuration"], says].concat();
+        Start { command, config }.refuses(&format!("{command}: {what}"), &says);
     }
+    let [missing, no_text] = ["missing.toml", "no-text.toml"].map(|name| directory.path().join(name));
+    fs::write(&no_text, b"node = \"\xff\"\n").expect("write");
     for command in ["broker", "controller"] {
-        let missing = directory.path().join("missing.toml");
-        refuses(
-            "no file",
-            command,
-            &missing,
-            &[missing.to_str().expect("text"), "No such file"],
-        );
-        let no_text = directory.path().join("no-text.toml");
-        fs::write(&no_text, b"node = \"\xff\"\n").expect("write");
-        refuses(
-            "no text",
-            command,
-            &no_text,
-            &[no_text.to_str().expect("text"), "UTF-8"],
-        );
+        for (what, file, reason) in [("no file", &missing, "No such file"), ("no text", &no_text, "UTF-8")] {
+            let config = file.clone();
+            Start { command, config }.refuses(what, &[file.to_str().expect("text"), reason]);
+        }
     }
     assert!(
         !directory.path().join("data").exists(),

@@ -10,9 +10,10 @@ use flotilla_e2e::admin::{SOON, at};
 use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::http::Http;
 use flotilla_e2e::ports::Reserved;
+use flotilla_e2e::storage::restore::RestorePoint;
 use flotilla_e2e::storage::{self, BucketFault, Environment, Moto, S3Server, SECRET_KEY, await_state, objects_in};
 use flotilla_e2e::{command, packages, process, wait};
-use serde_json::{Value, json};
+use serde_json::json;
 
 const TOPIC: &str = "orders";
 /// Makes the leading controller rewrite the `owner` object several times a second.
@@ -34,19 +35,15 @@ fn await_check(http: &Http, says: &[&str]) -> Result<()> {
 }
 
 fn restart_node(cluster: &mut Cluster, variables: Environment) -> Result<()> {
-    cluster.kill(0)?;
     cluster.nodes_mut()[0].add_environment(variables);
-    cluster.launch(0)?;
-    cluster.await_whole()
+    cluster.kill_and_restart(0)
 }
 
 fn logs(cluster: &Cluster) -> Result<String> {
-    let controllers = cluster.controllers().iter().map(|controller| controller.data());
-    let mut text = String::new();
-    for data in controllers.chain(cluster.nodes().iter().map(|node| node.data())) {
-        text += &fs::read_to_string(data.with_extension("log"))?;
-    }
-    Ok(text)
+    let controllers = cluster.controllers().iter().map(|controller| controller.logged());
+    controllers
+        .chain(cluster.nodes().iter().map(|node| node.logged()))
+        .collect()
 }
 
 /// Waits until the `owner` object has been rewritten twice, so that a whole round has run since the call.
@@ -58,14 +55,6 @@ fn await_rewrites(owner: &Path) -> Result<()> {
         })?;
     }
     Ok(())
-}
-
-fn back_up(http: &Http) -> Result<Value> {
-    wait::until("a restore point", Duration::from_secs(30), || {
-        let (status, point) = http.post("/v1/backups", &json!({}))?;
-        ensure!((200..300).contains(&status), "{status} {point}");
-        Ok(Some(point))
-    })
 }
 
 fn state_gauge(http: &Http, state: &str) -> Result<()> {
@@ -208,7 +197,7 @@ fn a_clone_reports_a_conflict_and_leaves_the_objects_alone() -> Result<()> {
     let mut first_run = Cluster::standalone_with(&flags, |_| Ok(()), variables.clone())?;
     let owner = bucket.join(await_state(&first_run.http(0), "ok")?).join("owner");
     first_run.http(0).create_topic(TOPIC, 1)?;
-    back_up(&first_run.http(0))?;
+    RestorePoint::take(&first_run.http(0))?;
     first_run.terminate(0)?;
     copy(first_run.nodes()[0].data(), &snapshot)?;
     fs::remove_file(snapshot.join("ports.json"))?;
@@ -221,7 +210,7 @@ fn a_clone_reports_a_conflict_and_leaves_the_objects_alone() -> Result<()> {
     state_gauge(&http, "conflict")?;
     let error = http.get_ok("/v1/storage")?["error"].to_string();
     assert!(error.contains("/owner was written by another cluster"), "{error}");
-    back_up(&original.http(0))?;
+    RestorePoint::take(&original.http(0))?;
     await_state(&original.http(0), "ok")?;
 
     original.terminate(0)?;
@@ -235,7 +224,7 @@ fn a_clone_reports_a_conflict_and_leaves_the_objects_alone() -> Result<()> {
     // What the message tells an operator to do if the other cluster is gone for good.
     fs::remove_file(&owner)?;
     await_state(&http, "ok")?;
-    back_up(&http).map(drop)
+    RestorePoint::take(&http).map(drop)
 }
 
 #[test]
@@ -252,13 +241,10 @@ fn a_backup_in_moto_is_restored() -> Result<()> {
     client.set_consumer_offset("billing", TOPIC, 1, 7)?;
     let sent = [client.pull(TOPIC, 0, 0)?, client.pull(TOPIC, 1, 0)?];
     assert_eq!(sent.concat().len(), MESSAGES as usize);
-    let point = back_up(&http)?;
+    let point = RestorePoint::take(&http)?;
     let id = await_state(&http, "ok")?;
     let stored = http.get_ok("/v1/storage")?["backup_bytes"].as_u64();
-    assert!(
-        stored > Some(0) && point["bytes"].as_u64() > Some(0),
-        "{stored:?} {point}"
-    );
+    assert!(stored > Some(0) && point.bytes > 0, "{stored:?} {point:?}");
     drop(original);
 
     let restored = Cluster::standalone_with(&["--restore", &id], |_| Ok(()), moto.environment())?;

@@ -9,18 +9,18 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_e2e::admin::at;
 use flotilla_e2e::calls::{CONSUMER_GROUP, Calls};
-use flotilla_e2e::client::{Client, SUCCESS, expect, number, pull_request};
+use flotilla_e2e::client::{Client, number, pull_request};
 use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::grpc_clients::{Language, Program, long_timeout};
 use flotilla_e2e::grpc_flows::address;
 use flotilla_e2e::java::Java;
 use flotilla_e2e::load_run::LoadRun;
 use flotilla_e2e::pop::{PopAsk, Popper};
+use flotilla_e2e::setup::consumer_group_request;
 use flotilla_e2e::storage::restore::RestorePoint;
 use flotilla_e2e::storage::{self, BucketFault, S3Server, objects_in, tiering};
-use flotilla_e2e::{command, filler, history, moves, wait};
+use flotilla_e2e::{command, filler, moves, requests, verify, wait};
 use serde_json::{Value, json};
 
 mod last_copy;
@@ -36,6 +36,13 @@ const MESSAGES: i64 = 100;
 const BODY_BYTES: usize = 64 << 10;
 /// Starts the bodies in the first half of each queue.
 const EARLY: &str = "an early message";
+
+/// Starts an S3 server, and a cluster that tiers to it.
+fn start(shape: Shape) -> Result<(S3Server, Cluster)> {
+    let s3 = S3Server::start()?;
+    let cluster = shape.start_with_environment(tiering::environment(s3.environment()))?;
+    Ok((s3, cluster))
+}
 
 fn body(queue: u32, offset: i64) -> String {
     let start = if offset < MESSAGES / 2 { EARLY } else { "a late message" };
@@ -96,9 +103,7 @@ fn replay(client: &mut Client, queue: u32) -> Result<()> {
 
 /// Sends the first message of a queue back, and checks that it becomes a dead letter.
 fn send_back(client: &mut Client, calls: &Calls, queue: u32) -> Result<()> {
-    let group = json!({ "groupName": CONSUMER_GROUP }).to_string();
-    let create = RemotingCommand::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_body(group);
-    expect(&client.call_idempotent(create)?, &[SUCCESS])?;
+    client.call_ok(consumer_group_request(CONSUMER_GROUP, json!({})))?;
     let dead = wait::until("a dead letter", LIMIT, || {
         calls.send_back(TOPIC, queue, 0)?;
         Ok(client.pull(&format!("%DLQ%{CONSUMER_GROUP}"), 0, 0)?.pop())
@@ -114,20 +119,21 @@ fn has_text(directory: &Path, text: &str) -> bool {
     })
 }
 
+/// Waits until the log of `g1` starts beyond so many MiB.
+fn await_log_trimmed(cluster: &Cluster, what: &str, mib: u64) -> Result<()> {
+    wait::until(what, LIMIT, || {
+        let log = &cluster.http(0).get_ok("/v1/groups/g1")?["commitlog"];
+        ensure!(log["min_offset"].as_u64() > Some(mib << 20), "{log}");
+        Ok(Some(()))
+    })
+}
+
 fn await_no_objects(s3: &S3Server) -> Result<()> {
     wait::until("the objects are deleted", LIMIT, || {
         let left = tiering::objects(&s3.directory());
         ensure!(left.is_empty(), "{left:?}");
         Ok(Some(()))
     })
-}
-
-fn delete_topic(cluster: &Cluster) -> Result<()> {
-    let answer = cluster
-        .http(0)
-        .request("DELETE", &format!("/v1/topics/{TOPIC}"), None)?;
-    ensure!(answer.status == 204, "{answer:?}");
-    Ok(())
 }
 
 /// Creates the topic with one queue, and moves 10 messages to the bucket.
@@ -151,9 +157,7 @@ fn first_messages(cluster: &Cluster) -> Result<Vec<(i64, String)>> {
 
 #[test]
 fn tiering_preserves_read_results_and_new_replica_copies_no_tiered_message() -> Result<()> {
-    let s3 = S3Server::start()?;
-    let shape = Shape::of(3).controllers(1);
-    let mut cluster = shape.start_with_environment(tiering::environment(s3.environment()))?;
+    let (s3, mut cluster) = start(Shape::of(3).controllers(1))?;
     moves::topic_in(&cluster.http(0), TOPIC, QUEUES, "g1")?;
     let calls = Calls::start(&cluster)?;
     for offset in 0..MESSAGES {
@@ -199,11 +203,7 @@ fn tiering_preserves_read_results_and_new_replica_copies_no_tiered_message() -> 
     popper.ack(&popped)?;
 
     cluster.await_preferred_leaders()?;
-    wait::until("the leader has removed its first two log files", LIMIT, || {
-        let log = cluster.http(0).get_ok("/v1/groups/g1")?["commitlog"].clone();
-        ensure!(log["min_offset"].as_u64() > Some(60 << 20), "{log}");
-        Ok(Some(()))
-    })?;
+    await_log_trimmed(&cluster, "the leader has removed its first two log files", 60)?;
     let follower = (cluster.leader("g1")? + 1) % 3;
     cluster.kill(follower)?;
     cluster.wipe(follower)?;
@@ -211,7 +211,7 @@ fn tiering_preserves_read_results_and_new_replica_copies_no_tiered_message() -> 
     cluster.await_whole()?;
     cluster.await_alike(LIMIT)?;
     replay(&mut cluster.client(follower)?, 11)?;
-    let replica = cluster.nodes()[follower].data().join("groups/g1");
+    let replica = cluster.replica_directory(follower, "g1");
     assert!(replica.is_dir());
     for queue in [0, 15] {
         assert!(
@@ -224,9 +224,7 @@ fn tiering_preserves_read_results_and_new_replica_copies_no_tiered_message() -> 
 
 #[test]
 fn tiering_moves_and_kills_are_transparent_to_official_clients() -> Result<()> {
-    let s3 = S3Server::start()?;
-    let shape = Shape::of(3).controllers(1);
-    let mut cluster = shape.start_with_environment(tiering::environment(s3.environment()))?;
+    let (s3, mut cluster) = start(Shape::of(3).controllers(1))?;
     let java = Java::build("5.3.3")?;
     moves::topic_in(&cluster.http(0), TOPIC, 4, "g1")?;
     tiering::enable(&cluster.http(0), TOPIC)?;
@@ -251,8 +249,7 @@ fn tiering_moves_and_kills_are_transparent_to_official_clients() -> Result<()> {
         Ok((run.others[0].state().received >= acked).then_some(()))
     })?;
     assert!(s3.range_bytes() > fetched);
-    let report = history::check(&run.finish(&cluster)?);
-    assert!(report.violations.is_empty(), "{report}");
+    verify::history(&run.finish(&cluster)?);
 
     let home = cluster.folder().join("grpc");
     let grpc = Program::install(Language::Java)?.start_for_failover(&home, &address(&cluster, 0), None)?;
@@ -266,8 +263,7 @@ fn tiering_moves_and_kills_are_transparent_to_official_clients() -> Result<()> {
     // A gRPC client cannot ask for the start, and a new consumer group would skip the tiered messages.
     let (http, group) = (cluster.http(0), "/v1/consumer-groups/readers");
     http.put_retrying(group, &json!({}))?;
-    let (status, reset) = http.post_retrying(&format!("{group}/reset"), &json!({ "topic": TOPIC, "timestamp": 0 }))?;
-    assert_eq!(status, 200, "{reset}");
+    http.post_ok(&format!("{group}/reset"), &json!({ "topic": TOPIC, "timestamp": 0 }))?;
     // This empties the caches.
     cluster.kill_all()?;
     cluster.launch_all()?;
@@ -289,12 +285,9 @@ fn tiering_moves_and_kills_are_transparent_to_official_clients() -> Result<()> {
 
 #[test]
 fn no_send_fails_while_the_bucket_is_down_and_a_deleted_topic_leaves_no_object() -> Result<()> {
-    let s3 = S3Server::start()?;
-    let shape = ONE_NODE.groups_per_node(2);
-    let mut cluster = shape.start_with_environment(tiering::environment(s3.environment()))?;
+    let (s3, mut cluster) = start(ONE_NODE.groups_per_node(2))?;
     let mut sent = tier_some(&cluster)?;
     let (http, calls) = (cluster.http(0), Calls::start(&cluster)?);
-    let target = if cluster.owner(TOPIC, 0)? == "g1" { "g2" } else { "g1" };
     s3.set_fault(BucketFault::Down);
     let begin = Instant::now();
     while begin.elapsed() < Duration::from_secs(20) || sent.len() < 30 {
@@ -302,7 +295,7 @@ fn no_send_fails_while_the_bucket_is_down_and_a_deleted_topic_leaves_no_object()
         let offset = calls.send(TOPIC, Some(0), &[("key", body.as_str())])?;
         sent.push((offset.context("the outcome of a send is unknown")?, body));
         if sent.len() == 20 {
-            moves::complete(&http, TOPIC, 0, target, LIMIT)?;
+            requests::move_elsewhere(&http, TOPIC, 0, LIMIT)?;
         }
         // Spreads a few hundred sends over the outage. Unpaced, the backlog to upload and compare below would grow with
         // the speed of the machine.
@@ -324,14 +317,13 @@ fn no_send_fails_while_the_bucket_is_down_and_a_deleted_topic_leaves_no_object()
     wait::until("the storage shows the bytes", LIMIT, || {
         Ok((http.get_ok("/v1/storage")?["tiered_bytes"].as_u64() > Some(0)).then_some(()))
     })?;
-    delete_topic(&cluster)?;
+    cluster.http(0).delete_topic(TOPIC)?;
     await_no_objects(&s3)
 }
 
 #[test]
 fn damaged_or_missing_object_returns_an_error_with_the_affected_offsets() -> Result<()> {
-    let s3 = S3Server::start()?;
-    let cluster = ONE_NODE.start_with_environment(tiering::environment(s3.environment()))?;
+    let (s3, cluster) = start(ONE_NODE)?;
     let sent = tier_some(&cluster)?;
     let path = s3.directory().join(&tiering::objects(&s3.directory())[0]);
     let intact = fs::read(&path)?;
@@ -372,7 +364,7 @@ fn restore_point_pins_objects_and_restored_cluster_deletes_them_only_after_adopt
     let sent = tier_some(&original)?;
     let objects = tiering::objects(&s3.directory());
     let point = RestorePoint::take(&original.http(0))?;
-    delete_topic(&original)?;
+    original.http(0).delete_topic(TOPIC)?;
     wait::until("the objects are listed as unused", LIMIT, || {
         let all = objects_in(&s3.directory());
         Ok(all.iter().any(|name| name.contains("/unused/")).then_some(()))
@@ -384,9 +376,9 @@ fn restore_point_pins_objects_and_restored_cluster_deletes_them_only_after_adopt
 
     let restored = point.restore(ONE_NODE, without_backup)?;
     assert_eq!(first_messages(&restored)?, sent);
-    let admin = format!("admin --http {}", at(restored.nodes()[0].ports.http));
+    let admin = restored.admin_command(0);
     command::succeeds_with_progress(&format!("{admin} restore --finish"), "");
-    delete_topic(&restored)?;
+    restored.http(0).delete_topic(TOPIC)?;
     std::thread::sleep(deletion);
     assert_eq!(tiering::objects(&s3.directory()), objects);
     let unrelated = format!("{admin} storage --adopt {}", "0".repeat(32));
@@ -403,10 +395,9 @@ fn restore_point_pins_objects_and_restored_cluster_deletes_them_only_after_adopt
 
 #[test]
 fn a_shorter_retention_removes_tiered_messages_and_their_objects() -> Result<()> {
-    let s3 = S3Server::start()?;
-    let cluster = ONE_NODE.start_with_environment(tiering::environment(s3.environment()))?;
+    let (s3, cluster) = start(ONE_NODE)?;
     tier_some(&cluster)?;
-    let admin = format!("admin --http {}", at(cluster.nodes()[0].ports.http));
+    let admin = cluster.admin_command(0);
     command::succeeds(&format!("{admin} topics {TOPIC} --put --retention 2s"), "");
     let topic = cluster.http(0).get_ok(&format!("/v1/topics/{TOPIC}"))?;
     assert_eq!(topic["retention"], json!({ "time": "2s", "local": "1s" }));
@@ -438,11 +429,7 @@ fn messages_too_few_for_an_object_are_archived_and_size_limit_keeps_those_that_f
     let sent = client.dump(TOPIC, 1)?;
     // The log then has 18 MiB, which is less than `log.file_bytes`.
     fill(&mut client, "last", 4)?;
-    wait::until("the first log file is removed", LIMIT, || {
-        let log = http.get_ok("/v1/groups/g1")?["commitlog"].clone();
-        ensure!(log["min_offset"].as_u64() > Some(14 << 20), "{log}");
-        Ok(Some(()))
-    })?;
+    await_log_trimmed(&cluster, "the first log file is removed", 14)?;
     assert!(http.metrics()?.sum("flotilla_archive_bytes") > 0.0);
     assert!(client.dump(TOPIC, 1)? == sent, "the archived messages differ");
     fill(&mut client, TOPIC, 1)?;
@@ -452,7 +439,7 @@ fn messages_too_few_for_an_object_are_archived_and_size_limit_keeps_those_that_f
 
     // Of three objects, the last and half of the second fit.
     let limit = json!({ "retention": { "local": "1s", "bytes": 6 * MIB } });
-    assert_eq!(http.put_retrying(&format!("/v1/topics/{TOPIC}"), &limit)?.0, 200);
+    http.update_topic(TOPIC, &limit)?;
     wait::until("the first object expires", LIMIT, || {
         Ok((client.min_offset(TOPIC, 0)? > 0).then_some(()))
     })?;
@@ -465,10 +452,7 @@ fn messages_too_few_for_an_object_are_archived_and_size_limit_keeps_those_that_f
 #[test]
 fn tiering_without_storage_is_refused_with_the_reason() -> Result<()> {
     let cluster = ONE_NODE.start()?;
-    let put = format!(
-        "admin --http {} topics {TOPIC} --put",
-        at(cluster.nodes()[0].ports.http)
-    );
+    let put = format!("{} topics {TOPIC} --put", cluster.admin_command(0));
     command::fails(&format!("{put} --local-retention 24h"), 1, &["storage.url"]);
     command::fails(&format!("{put} --local-retention soon"), 1, &["retention.local"]);
     Ok(())

@@ -7,11 +7,12 @@ use flotilla_api::remoting::codes::response;
 use flotilla_e2e::client::{self, Client, SUCCESS};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::guide::Guide;
+use flotilla_e2e::http::Http;
 use flotilla_e2e::java::{Java, VERSIONS};
 use flotilla_e2e::pop::{PopAsk, Popper};
 use flotilla_e2e::signed_clients::SignedClients;
-use flotilla_e2e::{links, moves, wait};
-use serde_json::json;
+use flotilla_e2e::{links, requests, wait};
+use serde_json::{Value, json};
 
 mod completeness;
 
@@ -67,6 +68,26 @@ fn source_with(messages: &[&str]) -> Result<Cluster> {
     Ok(source)
 }
 
+/// Starts a main site and its standby site, which has copied the message `a`.
+fn two_sites() -> Result<(Cluster, Cluster)> {
+    let main = source_with(&["a"])?;
+    let standby = standby_of(&main)?;
+    Ok((main, standby))
+}
+
+fn standby_of(main: &Cluster) -> Result<Cluster> {
+    let standby = Cluster::standalone_named("standby")?;
+    let settings = json!({ "source": [main.name_servers()], "read_only": true });
+    links::put(&standby.http(0), &settings)?;
+    await_bodies(&standby, &["a"])?;
+    Ok(standby)
+}
+
+/// Pauses, resumes or promotes the link.
+fn post(http: &Http, action: &str, body: &Value) -> Result<()> {
+    http.post_ok(&format!("{}/{action}", links::PATH), body).map(drop)
+}
+
 #[test]
 fn sends_are_forwarded_to_the_source_and_consumer_group_switches_over_and_back() -> Result<()> {
     let source = source_with(&["a"])?;
@@ -82,22 +103,16 @@ fn sends_are_forwarded_to_the_source_and_consumer_group_switches_over_and_back()
     let mut delayed = client::send_request(TOPIC, 0, "d");
     delayed.fields.set("properties", "TIMER_DELAY_SEC\u{1}2\u{2}");
     client::expect(&cluster.client(0)?.call(delayed)?, &[SUCCESS])?;
-    let other = if cluster.owner(TOPIC, 0)? == "g1" { "g2" } else { "g1" };
-    moves::complete(&cluster.http(0), TOPIC, 0, other, LIMIT)?;
+    requests::move_elsewhere(&cluster.http(0), TOPIC, 0, LIMIT)?;
     await_bodies(&cluster, &["a", "b", "c", "d"])?;
     assert_eq!(send(&cluster, "e")?, 4);
     assert_eq!(bodies(&mut source.client(0)?)?, ["a", "b", "c", "d", "e"]);
 
-    let switch = |action: &str| {
-        cluster
-            .http(0)
-            .post_retrying(&format!("{}/{action}", links::PATH), &json!({}))
-    };
-    assert_eq!(switch("pause")?.0, 200);
+    post(&cluster.http(0), "pause", &json!({}))?;
     let refused = cluster.client(0)?.call(client::send_request(TOPIC, 0, "paused"))?;
     assert_eq!(refused.code, response::SERVICE_NOT_AVAILABLE, "{:?}", refused.remark);
     assert_eq!(source.client(0)?.max_offset(TOPIC, 0)?, 5);
-    assert_eq!(switch("resume")?.0, 200);
+    post(&cluster.http(0), "resume", &json!({}))?;
 
     await_offset(&cluster, GROUP, 1)?;
     let mut popper = Popper::over(cluster.client(0)?);
@@ -201,14 +216,10 @@ fn lagging_standby_site_fails_over_drains_remaining_messages_once_and_fails_back
 
 #[test]
 fn failback_with_the_old_link_in_place_causes_no_replication_loop() -> Result<()> {
-    let (main, standby) = (source_with(&["a"])?, Cluster::standalone_named("standby")?);
+    let (main, standby) = two_sites()?;
     let http = standby.http(0);
-    links::put(&http, &json!({ "source": [main.name_servers()], "read_only": true }))?;
-    await_bodies(&standby, &["a"])?;
-    for (action, body) in [("promote", json!({ "force": true })), ("resume", json!({}))] {
-        let (status, link) = http.post_retrying(&format!("{}/{action}", links::PATH), &body)?;
-        assert_eq!(status, 200, "{link}");
-    }
+    post(&http, "promote", &json!({ "force": true }))?;
+    post(&http, "resume", &json!({}))?;
     send(&standby, "b")?;
 
     let guide = Guide {

@@ -1,6 +1,6 @@
 //! A cluster in three zones doubles: its replicas even out, and clients and reads stay in their zone.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -8,24 +8,13 @@ use flotilla_api::remoting::codes::request::GET_ROUTEINFO_BY_TOPIC;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::Client;
 use flotilla_e2e::cluster::{Cluster, Shape};
+use flotilla_e2e::inspect::replica_nodes;
 use flotilla_e2e::java::Java;
 use flotilla_e2e::load_run::LoadRun;
-use flotilla_e2e::{history, moves, wait};
+use flotilla_e2e::{moves, verify, wait};
 
 const TOPIC: &str = "zoned";
 const LIMIT: Duration = Duration::from_secs(90);
-
-/// Returns the nodes of each Raft group.
-fn members(cluster: &Cluster) -> Result<BTreeMap<String, Vec<usize>>> {
-    let mut all = BTreeMap::new();
-    for group in cluster.groups()? {
-        let document = cluster.http(0).get_ok(&format!("/v1/groups/{group}"))?;
-        let members = document["members"].as_array().context("members")?.iter();
-        let nodes = members.map(|member| cluster.place(member["node"].as_str()?));
-        all.insert(group, nodes.collect::<Option<_>>().context("an unknown node")?);
-    }
-    Ok(all)
-}
 
 fn routes_lead_to_the_named_zone(cluster: &Cluster) -> Result<()> {
     for (name_server, zone) in (0..6).zip([1, 2, 0, 0, 1, 2]) {
@@ -44,7 +33,7 @@ fn routes_lead_to_the_named_zone(cluster: &Cluster) -> Result<()> {
 /// A node without a replica reads from its neighbour, and from the leader once the neighbour is killed.
 fn reads_stay_in_their_zone(cluster: &mut Cluster) -> Result<()> {
     let leader = cluster.leader("g1")?;
-    let follower = members(cluster)?["g1"]
+    let follower = replica_nodes(cluster)?["g1"]
         .iter()
         .copied()
         .find(|node| *node != leader)
@@ -79,14 +68,14 @@ fn a_doubled_cluster_balances_its_replicas_and_serves_clients_in_their_zones() -
         cluster.add_node()?;
     }
     wait::until("every node has three replicas", LIMIT, || {
-        let all: Vec<usize> = members(&cluster)?.into_values().flatten().collect();
+        let all: Vec<usize> = replica_nodes(&cluster)?.into_values().flatten().collect();
         let counts: Vec<usize> = (0..6)
             .map(|node| all.iter().filter(|other| **other == node).count())
             .collect();
         ensure!(counts == [3; 6], "{counts:?}");
         Ok(Some(()))
     })?;
-    for (group, nodes) in members(&cluster)? {
+    for (group, nodes) in replica_nodes(&cluster)? {
         ensure!(
             nodes.iter().map(|node| node % 3).collect::<BTreeSet<_>>().len() == 3,
             "{group}: {nodes:?}"
@@ -125,7 +114,6 @@ fn an_official_client_stays_in_its_zone_and_survives_the_loss_of_it() -> Result<
     run.load.await_more_acks(200, LIMIT).context("without the zone")?;
     NEAR.into_iter().try_for_each(|node| cluster.launch(node))?;
     cluster.await_ready()?;
-    let report = history::check(&run.finish(&cluster)?);
-    ensure!(report.violations.is_empty(), "{report}");
+    verify::history(&run.finish(&cluster)?);
     Ok(())
 }

@@ -7,15 +7,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::grpc_clients::{GrpcClient, Language, Program};
-use flotilla_e2e::grpc_flows::{self, Flow, Kind};
+use flotilla_e2e::grpc_flows::{Flow, Kind};
 use flotilla_e2e::history::{self, Dump, Place};
 use flotilla_e2e::java::{Java, VERSIONS};
 use flotilla_e2e::load_run::LoadRun;
 use flotilla_e2e::pop::Popper;
 use flotilla_e2e::pop_consumers::{Got, PopConsumers};
 use flotilla_e2e::progress;
-use flotilla_e2e::wait;
 use flotilla_e2e::waits::{Waits, drain_and_refill};
+use flotilla_e2e::{links, wait};
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
@@ -63,11 +63,8 @@ struct Clients {
 
 /// Plain and ordered messages over gRPC, from a client that knows all nodes: any of them may die.
 fn start_grpc(cluster: &Cluster) -> Result<(GrpcClient, Vec<Flow>)> {
-    let addresses: Vec<String> = (0..cluster.len())
-        .map(|node| grpc_flows::address(cluster, node))
-        .collect();
     let home = cluster.folder().join("grpc");
-    let mut client = Program::install(Language::Java)?.start(&home, &addresses.join(";"), None)?;
+    let mut client = Program::install(Language::Java)?.start(&home, &links::grpc_addresses(cluster), None)?;
     let mut flows = Vec::new();
     for kind in [Kind::Normal, Kind::Fifo] {
         let flow = Flow::start(cluster, &mut client, kind, None)?;

@@ -19,9 +19,7 @@ const RECOVERED_WITHIN: Duration = Duration::from_secs(60);
 type Acked = (&'static str, i64, String);
 
 fn log_directory(cluster: &Cluster, node: usize) -> PathBuf {
-    cluster.nodes()[node]
-        .data()
-        .join(format!("groups/{RAFT_GROUP}/commitlog"))
+    cluster.replica_directory(node, RAFT_GROUP).join("commitlog")
 }
 
 fn copy_directory(cluster: &Cluster, node: usize) -> PathBuf {
@@ -47,19 +45,14 @@ fn start() -> Result<(Cluster, Vec<Acked>)> {
     let mut cluster = Cluster::start(3)?;
     for topic in TOPICS {
         let settings = json!({ "queues": 1, "groups": [RAFT_GROUP] });
-        let (status, body) = cluster
-            .http(0)
-            .put_retrying(&format!("/v1/topics/{topic}"), &settings)?;
-        ensure!(status < 300, "create {topic}: {body}");
+        cluster.http(0).put_ok(&format!("/v1/topics/{topic}"), &settings)?;
     }
     let kept = send(&cluster, 0, "orders", "before", 3)?;
     cluster.await_alike(RECOVERED_WITHIN)?;
     cluster.kill_all()?;
     for node in 0..3 {
         copy_all(&log_directory(&cluster, node), &copy_directory(&cluster, node))?;
-        let config = cluster.folder().join(format!("n{}.toml", node + 1));
-        let settings = fs::read_to_string(&config)?.replace("[log]\n", "[log]\nflush = \"async\"\n");
-        fs::write(config, settings)?;
+        cluster.edit_config(node, |text| text.replace("[log]\n", "[log]\nflush = \"async\"\n"))?;
         cluster.launch(node)?;
     }
     cluster.await_whole()?;

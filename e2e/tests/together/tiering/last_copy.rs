@@ -7,7 +7,6 @@ use std::{fs, thread};
 use anyhow::{Result, ensure};
 use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_e2e::admin::at;
 use flotilla_e2e::client::committed_request;
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::light_queues::received;
@@ -17,19 +16,16 @@ use flotilla_e2e::storage::{self, BucketFault, Moto, S3Server, objects_in, tieri
 use flotilla_e2e::{command, links, packages, wait};
 use serde_json::json;
 
-use super::{LIMIT, ONE_NODE, TOPIC, first_messages, tier_some};
+use super::{LIMIT, ONE_NODE, TOPIC, first_messages, start, tier_some};
 
 fn admin(cluster: &Cluster, arguments: &str) -> String {
-    format!("admin --http {} {arguments}", at(cluster.nodes()[0].ports.http))
+    format!("{} {arguments}", cluster.admin_command(0))
 }
 
 /// Returns the results of all processes as text.
 fn check(cluster: &Cluster) -> Result<String> {
-    Ok(cluster
-        .http(0)
-        .post_retrying("/v1/storage/check", &json!({}))?
-        .1
-        .to_string())
+    let (_, results) = cluster.http(0).post_retrying("/v1/storage/check", &json!({}))?;
+    Ok(results.to_string())
 }
 
 fn with_backup(s3: &S3Server) -> Result<Cluster> {
@@ -68,7 +64,7 @@ fn moto_passes_storage_check_and_new_consumer_group_skips_tiered_messages() -> R
     assert_eq!(end, Some(sent.len() as i64));
 
     let http = cluster.http(0);
-    http.put_retrying(&format!("/v1/topics/{TOPIC}"), &json!({ "queues": 2 }))?;
+    http.update_topic(TOPIC, &json!({ "queues": 2 }))?;
     cluster.client(0)?.send(TOPIC, 1, "in the added queue")?;
     tiering::await_tiered(&http, TOPIC)?;
     let popped = wait::until("a message", LIMIT, || Ok(popper.pop(&ask)?.pop()))?;
@@ -100,8 +96,7 @@ fn empty_mount_point_is_not_mistaken_for_the_bucket() -> Result<()> {
 
 #[test]
 fn missing_and_archived_objects_are_reported_until_all_are_readable() -> Result<()> {
-    let s3 = S3Server::start()?;
-    let cluster = ONE_NODE.start_with_environment(tiering::environment(s3.environment()))?;
+    let (s3, cluster) = start(ONE_NODE)?;
     tier_some(&cluster)?;
     let oldest = tiering::objects(&s3.directory());
     cluster.client(0)?.send(TOPIC, 0, "newer")?;
@@ -254,8 +249,7 @@ fn a_hung_mount_stops_neither_other_topics_nor_a_shutdown() -> Result<()> {
 
 #[test]
 fn query_by_key_reports_unsearched_messages() -> Result<()> {
-    let s3 = S3Server::start()?;
-    let cluster = ONE_NODE.start_with_environment(tiering::environment(s3.environment()))?;
+    let (s3, cluster) = start(ONE_NODE)?;
     let (http, topic) = (cluster.http(0), format!("/v1/topics/{TOPIC}"));
     let send = |key: &str| http.post_retrying(&format!("{topic}/messages"), &json!({ "body": "x", "keys": [key] }));
     let query = |rest: &str| http.get(&format!("/v1/messages?topic={TOPIC}&key={rest}"));
@@ -286,8 +280,7 @@ fn query_by_key_reports_unsearched_messages() -> Result<()> {
 
 #[test]
 fn tiered_message_awaiting_retry_does_not_block_local_messages_during_outage() -> Result<()> {
-    let s3 = S3Server::start()?;
-    let cluster = ONE_NODE.start_with_environment(tiering::environment(s3.environment()))?;
+    let (s3, cluster) = start(ONE_NODE)?;
     let (http, mut client) = (cluster.http(0), cluster.client(0)?);
     http.create_topic(TOPIC, 1)?;
     client.send(TOPIC, 0, "tiered")?;
@@ -321,8 +314,7 @@ fn tiered_message_awaiting_retry_does_not_block_local_messages_during_outage() -
 
 #[test]
 fn a_link_copies_new_messages_while_the_bucket_of_its_source_is_down() -> Result<()> {
-    let s3 = S3Server::start()?;
-    let source = ONE_NODE.start_with_environment(tiering::environment(s3.environment()))?;
+    let (s3, source) = start(ONE_NODE)?;
     let target = Cluster::standalone_named("target")?;
     let (http, mut client) = (source.http(0), source.client(0)?);
     http.create_topic(TOPIC, 1)?;
@@ -344,8 +336,7 @@ fn a_link_copies_new_messages_while_the_bucket_of_its_source_is_down() -> Result
 
 #[test]
 fn query_by_tag_and_reset_by_time_report_unavailable_tiered_messages() -> Result<()> {
-    let s3 = S3Server::start()?;
-    let mut cluster = ONE_NODE.start_with_environment(tiering::environment(s3.environment()))?;
+    let (s3, mut cluster) = start(ONE_NODE)?;
     let (http, mut client) = (cluster.http(0), cluster.client(0)?);
     http.create_topic(TOPIC, 1)?;
     client.send(TOPIC, 0, "first")?;
@@ -356,10 +347,7 @@ fn query_by_tag_and_reset_by_time_report_unavailable_tiered_messages() -> Result
             .pop()
             .filter(|last| last.store_timestamp > first))
     })?;
-    http.put_retrying(
-        &format!("/v1/topics/{TOPIC}"),
-        &json!({ "retention": { "local": "1ms" } }),
-    )?;
+    http.update_topic(TOPIC, &json!({ "retention": { "local": "1ms" } }))?;
     http.put_retrying("/v1/consumer-groups/readers", &json!({}))?;
     tiering::await_tiered(&http, TOPIC)?;
     let mut by_tag = RemotingCommand::request(request::QUERY_MESSAGE).with_field("endTimestamp", i64::MAX);

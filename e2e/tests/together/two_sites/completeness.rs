@@ -14,30 +14,12 @@ use flotilla_e2e::transaction::{Half, half_request};
 use flotilla_e2e::{links, wait};
 use serde_json::{Value, json};
 
-use super::{GROUP, LIMIT, TOPIC, await_bodies, send, source_with};
+use super::{GROUP, LIMIT, TOPIC, await_bodies, post, send, source_with, standby_of, two_sites};
 
 const ORDERS: &str = "/v1/topics/orders";
 
-fn standby_of(main: &Cluster) -> Result<Cluster> {
-    let standby = Cluster::standalone_named("standby")?;
-    links::put(
-        &standby.http(0),
-        &json!({ "source": [main.name_servers()], "read_only": true }),
-    )?;
-    await_bodies(&standby, &["a"])?;
-    Ok(standby)
-}
-
-fn post(http: &Http, action: &str, body: &Value) -> Result<()> {
-    let (status, link) = http.post_retrying(&format!("{}/{action}", links::PATH), body)?;
-    ensure!(status == 200, "{link}");
-    Ok(())
-}
-
 fn change(cluster: &Cluster, settings: &Value) -> Result<()> {
-    let (status, topic) = cluster.http(0).put_retrying(ORDERS, settings)?;
-    ensure!(status == 200, "{topic}");
-    Ok(())
+    cluster.http(0).update_topic(TOPIC, settings)
 }
 
 /// Waits until deleting the link is refused for all these reasons.
@@ -85,8 +67,7 @@ pub(super) fn replace_dead_letters(cluster: &Cluster, bodies: &[&str]) -> Result
 
 #[test]
 fn standby_site_copies_dead_letters_before_failover_even_after_a_purge() -> Result<()> {
-    let main = source_with(&["a"])?;
-    let standby = standby_of(&main)?;
+    let (main, standby) = two_sites()?;
     let mut all = Vec::new();
     // Fewer, and then more than were copied of the topic before.
     for bodies in [&["1", "2", "3"][..], &["4"], &["5", "6"]] {
@@ -119,9 +100,8 @@ fn a_failover_and_its_failback_copy_each_dead_letter_once() -> Result<()> {
     assert_each_once(&standby)?;
 
     let http = main.http(0);
-    for topic in [ORDERS, &format!("/v1/topics/%25DLQ%25{GROUP}")] {
-        assert_eq!(http.request("DELETE", topic, None)?.status, 204);
-    }
+    http.delete_topic(TOPIC)?;
+    http.delete_topic(&format!("%25DLQ%25{GROUP}"))?;
     links::put(&http, &json!({ "source": [standby.name_servers()] }))?;
     await_bodies(&main, &["a"])?;
     wait::until("the topic is promoted", LIMIT, || {
@@ -153,8 +133,7 @@ fn link_failed_over_without_topics_is_compared_with_its_source_before_deletion()
 
 #[test]
 fn link_deletion_is_rejected_while_source_has_delayed_or_half_messages() -> Result<()> {
-    let main = source_with(&["a"])?;
-    let standby = standby_of(&main)?;
+    let (main, standby) = two_sites()?;
     let (http, mut there) = (standby.http(0), main.client(0)?);
     let half = Half::sent(&there.call_idempotent(half_request(TOPIC, 0, "half", "producers"))?)?;
     post(&http, "promote", &json!({ "force": true }))?;
@@ -165,17 +144,16 @@ fn link_deletion_is_rejected_while_source_has_delayed_or_half_messages() -> Resu
         "properties",
         properties::encode([(properties::TIMER_DELAY_SEC, "86400")]),
     );
-    expect(&there.call_idempotent(delayed)?, &[SUCCESS])?;
+    there.call_ok(delayed)?;
     await_refusal(&http, &["topic orders has 2 delayed messages"])?;
-    expect(&there.call_idempotent(half.end("producers", true, false))?, &[SUCCESS])?;
+    there.call_ok(half.end("producers", true, false))?;
     await_bodies(&standby, &["a", "half"])?;
     await_refusal(&http, &["topic orders has 1 delayed messages"])
 }
 
 #[test]
 fn a_standby_site_lowers_its_retention_only_for_the_topic_that_it_has_copied() -> Result<()> {
-    let main = source_with(&["a"])?;
-    let standby = standby_of(&main)?;
+    let (main, standby) = two_sites()?;
     let await_topic = |time: &str, unique_keys: u32| {
         wait::until("the standby site follows", LIMIT, || {
             let topic = standby.http(0).get_ok(ORDERS)?;
@@ -193,8 +171,7 @@ fn a_standby_site_lowers_its_retention_only_for_the_topic_that_it_has_copied() -
 
 #[test]
 fn post_failover_queues_settings_and_dead_letters_are_copied_before_link_deletion() -> Result<()> {
-    let main = source_with(&["a"])?;
-    let standby = standby_of(&main)?;
+    let (main, standby) = two_sites()?;
     let (http, dead_letters) = (standby.http(0), format!("%DLQ%{GROUP}"));
     post(&http, "promote", &json!({ "force": true }))?;
     change(&main, &json!({ "queues": 2, "retention": { "time": "100000m" } }))?;
@@ -217,8 +194,7 @@ fn post_failover_queues_settings_and_dead_letters_are_copied_before_link_deletio
 /// A consumer group has no offsets if its topic was deleted, or if it stopped before its first commit.
 #[test]
 fn retries_of_a_consumer_group_without_offsets_are_copied_before_link_deletion() -> Result<()> {
-    let main = source_with(&["a"])?;
-    let standby = standby_of(&main)?;
+    let (main, standby) = two_sites()?;
     let http = standby.http(0);
     post(&http, "promote", &json!({ "force": true }))?;
     send_back(&main, "due", 1)?;
@@ -238,8 +214,7 @@ fn retries_of_a_consumer_group_without_offsets_are_copied_before_link_deletion()
 
 #[test]
 fn retries_are_copied_also_after_the_source_has_purged_its_retry_topic() -> Result<()> {
-    let main = source_with(&["a"])?;
-    let standby = standby_of(&main)?;
+    let (main, standby) = two_sites()?;
     let (http, mut copied) = (standby.http(0), 0);
     post(&http, "promote", &json!({ "force": true }))?;
     for count in [2, 1] {
@@ -262,8 +237,7 @@ fn retries_are_copied_also_after_the_source_has_purged_its_retry_topic() -> Resu
 }
 
 fn a_new_topic_is_not_drained_in_part(late: &[&str]) -> Result<()> {
-    let main = source_with(&["a"])?;
-    let standby = standby_of(&main)?;
+    let (main, standby) = two_sites()?;
     let (http, all) = (standby.http(0), [&["a"], late].concat());
     post(&http, "promote", &json!({ "force": true }))?;
     for body in late {
@@ -307,7 +281,7 @@ fn an_lmq_consumer_does_not_keep_a_link_without_topics_from_copying_lmqs() -> Re
 
     main.http(0).create_topic("events", 1)?;
     let request = dispatch_request("events", "%LMQ%car", "start");
-    expect(&main.client(0)?.call_idempotent(request)?, &[SUCCESS])?;
+    main.client(0)?.call_ok(request)?;
     wait::until("the LMQ is copied", LIMIT, || {
         Ok((!read_lmq(&mut client, "%LMQ%car", "events")?.is_empty()).then_some(()))
     })
@@ -324,7 +298,7 @@ fn a_standby_site_copies_light_queues_and_follows_settings() -> Result<()> {
         lite_request("chat", "ann", "hello"),
         dispatch_request("events", "%LMQ%car", "start"),
     ] {
-        expect(&main.client(0)?.call_idempotent(request)?, &[SUCCESS])?;
+        main.client(0)?.call_ok(request)?;
     }
     let standby = standby_of(&main)?;
     let (http, mut client) = (standby.http(0), standby.client(0)?);
@@ -351,8 +325,7 @@ fn a_standby_site_copies_light_queues_and_follows_settings() -> Result<()> {
 
 #[test]
 fn failover_redelivers_only_unacknowledged_pop_messages() -> Result<()> {
-    let main = source_with(&["a"])?;
-    let standby = standby_of(&main)?;
+    let (main, standby) = two_sites()?;
     for body in ["stuck", "b", "c"] {
         send(&main, body)?;
     }
