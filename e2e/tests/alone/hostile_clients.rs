@@ -5,7 +5,6 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
 use bytes::BytesMut;
 use flotilla_api::remoting::codes::response::SYSTEM_BUSY;
 use flotilla_e2e::client::{Client, SUCCESS, is_transient, pull_request, send_request};
@@ -45,11 +44,6 @@ fn use_beside(good: &mut Client, done: impl Fn() -> bool) -> (Duration, Duration
         std::thread::sleep(PAUSE);
     }
     median_and_most(&times).unwrap_or_default()
-}
-
-fn connections(cluster: &Cluster) -> Result<usize> {
-    let metrics = cluster.http(0).metrics()?;
-    Ok(metrics.get("flotilla_connections", &[]).unwrap_or_default() as usize)
 }
 
 #[test]
@@ -149,7 +143,7 @@ fn connection_flood_does_not_block_other_clients() {
     assert!(made > CONNECTIONS_MIN, "{made} connections");
     time_bound!(slowest <= SERVED_WITHIN, "another client waited for {slowest:?}");
     wait::until("they are gone", KNOWN_WITHIN, || {
-        Ok((connections(&cluster)? < 20).then_some(()))
+        Ok((requests::connections(&cluster)? < 20).then_some(()))
     })
     .expect("gone");
     assert!(usage.is_alive());
@@ -175,9 +169,7 @@ fn mass_reads_of_old_messages_use_bounded_resources() {
         requests::send(&mut good, TOPIC, 1, &body).expect("send");
     }
     // What was in memory is on disk alone.
-    cluster.terminate(0).expect("stop");
-    cluster.launch(0).expect("start");
-    cluster.await_whole().expect("whole");
+    cluster.restart(0).expect("restart");
     let usage = Usage::of(&cluster, "n1").expect("the process");
     let before = usage.resident_bytes().expect("memory");
     let mut good = cluster.client(0).expect("connect");
@@ -250,15 +242,10 @@ fn send_overload_is_throttled_or_rejected_in_bounded_memory() {
                         waiting += 1;
                     }
                     let answer = raw.answer().expect("every send is answered");
-                    let is_unknown = || {
-                        answer
-                            .remark
-                            .as_deref()
-                            .is_some_and(|remark| remark.starts_with("[UNKNOWN]"))
-                    };
+                    let remark = answer.remark.unwrap_or_default();
                     let counter = match answer.code {
                         0 => stored,
-                        _ if is_unknown() => unknown,
+                        _ if remark.starts_with("[UNKNOWN]") => unknown,
                         _ => refused,
                     };
                     counter.fetch_add(1, Ordering::Relaxed);

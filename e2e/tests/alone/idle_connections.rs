@@ -45,11 +45,6 @@ fn served(client: &mut Client) -> (Duration, Duration) {
     median_and_most(&rounds).expect("a round")
 }
 
-fn connections(cluster: &Cluster) -> anyhow::Result<usize> {
-    let metrics = cluster.http(0).metrics()?;
-    Ok(metrics.get("flotilla_connections", &[]).unwrap_or_default() as usize)
-}
-
 #[test]
 fn idle_connections_use_little_memory_and_do_not_slow_active_clients() {
     let _alone = alone();
@@ -81,7 +76,7 @@ fn idle_connections_use_little_memory_and_do_not_slow_active_clients() {
     let idle: Vec<Raw> = idle.collect();
     let took = begin.elapsed();
     wait::until("all are connected", KNOWN_WITHIN, || {
-        Ok((connections(&cluster)? > CLIENTS).then_some(()))
+        Ok((requests::connections(&cluster)? > CLIENTS).then_some(()))
     })
     .expect("connected");
     let beside = served(&mut good);
@@ -102,7 +97,7 @@ fn idle_connections_use_little_memory_and_do_not_slow_active_clients() {
     );
     drop(idle);
     wait::until("all are gone", KNOWN_WITHIN, || {
-        Ok((connections(&cluster)? < 10).then_some(()))
+        Ok((requests::connections(&cluster)? < 10).then_some(()))
     })
     .expect("gone");
     served(&mut good);

@@ -9,13 +9,13 @@ use anyhow::{Context as _, Result, ensure};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::{Client, SUCCESS, commit_request, expect, is_transient, send_request};
 use flotilla_e2e::cluster::Cluster;
-use flotilla_e2e::history::{self, Outcome, Place, Send};
+use flotilla_e2e::history::{Outcome, Place, Send};
 use flotilla_e2e::moves;
 use flotilla_e2e::pop::{PopAsk, Popped, Popper, popped};
 use flotilla_e2e::progress;
 use flotilla_e2e::settings::setting;
 use flotilla_e2e::traffic::{Traffic, outcome};
-use flotilla_e2e::{retry, time_bound};
+use flotilla_e2e::{inspect, retry, time_bound, verify};
 
 use crate::{alone, requests};
 
@@ -198,8 +198,7 @@ fn queue_with_large_state_moves_with_a_short_pause() {
         time_bound!(pause < PAUSE_MAX, "writers paused for {pause:?}");
         known.check(&cluster).expect("all is known");
     }
-    let sent = traffic.since(began);
-    let refused: Vec<_> = sent.iter().filter(|attempt| !attempt.is_acked()).collect();
+    let refused = verify::unacknowledged(&traffic, began);
     time_bound!(refused.is_empty(), "sends failed: {refused:?}");
 }
 
@@ -211,11 +210,10 @@ fn die_at(cluster: &mut Cluster, traffic: &Traffic, point: &str, [from, to]: [&s
     let http = cluster.http(0);
     let id = requests::move_until(cluster, &http, point, MOVED, || moves::start(&http, TOPIC, 0, to))?;
     let dead = cluster.await_death(point, MOVED)?;
-    let living: Vec<usize> = (0..cluster.len()).filter(|node| cluster.is_running(*node)).collect();
+    let living = inspect::running(cluster);
     let moved = moves::await_ended(&cluster.http(living[0]), &[id], MOVED)?;
     let end = Instant::now();
-    let pauses = living.iter().map(|node| traffic.pause(*node, 0, begin, end));
-    let pause = pauses.max().unwrap_or_default();
+    let pause = verify::longest_pause(traffic, living.iter().copied(), 1, begin, end);
     progress::line(format!(
         "{point}: {dead:?} died, {from} to {to} in {:?}, {}, longest pause of a lane {pause:?}",
         end - begin,
@@ -247,7 +245,5 @@ fn state_sent_ahead_of_a_move_arrives_complete_after_any_process_crash() {
     }
     let mut history = traffic.finish(&cluster).expect("everything is read");
     history.sends.extend(known.sends);
-    let report = history::check(&history);
-    progress::line(format!("{report}"));
-    assert!(report.violations.is_empty(), "{report}");
+    verify::history(&history);
 }

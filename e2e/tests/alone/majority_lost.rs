@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use flotilla_e2e::cluster::{Cluster, Shape};
+use flotilla_e2e::cluster::Shape;
 use flotilla_e2e::http::Http;
-use flotilla_e2e::{time_bound, wait};
+use flotilla_e2e::{inspect, time_bound, wait};
 use serde_json::Value;
 
 use crate::{alone, requests};
@@ -28,21 +28,10 @@ const SILENCE_NOTICED: Duration = Duration::from_secs(15);
 const AT_ONCE: Duration = Duration::from_secs(1);
 const ALIKE_WITHIN: Duration = Duration::from_secs(60);
 
-/// The nodes of every Raft group, by place.
-fn members(cluster: &Cluster) -> BTreeMap<String, BTreeSet<usize>> {
-    let groups = cluster.http(0).get_ok("/v1/groups").expect("groups");
-    let groups = groups["items"].as_array().expect("items").iter().map(|group| {
-        let members = group["members"].as_array().expect("members").iter();
-        let places = members.map(|member| cluster.place(member["node"].as_str().expect("node")).expect("a node"));
-        (group["name"].as_str().expect("name").to_owned(), places.collect())
-    });
-    groups.collect()
-}
-
 /// Two nodes to kill so that some Raft groups keep two of their three nodes and some do not.
-fn victims(members: &BTreeMap<String, BTreeSet<usize>>) -> [usize; 2] {
+fn victims(members: &BTreeMap<String, Vec<usize>>) -> [usize; 2] {
     let pairs = (0..4).flat_map(|one| (one + 1..4).map(move |other| [one, other]));
-    let both = |nodes: &BTreeSet<usize>, pair: &[usize; 2]| pair.iter().all(|node| nodes.contains(node));
+    let both = |nodes: &[usize], pair: &[usize; 2]| pair.iter().all(|node| nodes.contains(node));
     let mut splitting = pairs.filter(|pair| {
         let lost = members.values().filter(|nodes| both(nodes, pair)).count();
         lost > 0 && lost < members.len()
@@ -61,7 +50,7 @@ fn raft_groups_without_quorum_reject_sends_and_others_stay_available() {
     cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
     let owners = cluster.http(0).owners(TOPIC).expect("owners");
     assert_eq!(owners.iter().collect::<BTreeSet<_>>().len(), 4, "{owners:?}");
-    let members = members(&cluster);
+    let members = inspect::replica_nodes(&cluster).expect("members");
     let victims = victims(&members);
     let lives = |queue: u32| {
         !victims

@@ -13,12 +13,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::damage::{Damage, Stored};
-use flotilla_e2e::history;
 use flotilla_e2e::network::Direction;
 use flotilla_e2e::progress;
 use flotilla_e2e::settings::setting;
 use flotilla_e2e::traffic::Traffic;
-use flotilla_e2e::{time_bound, wait};
+use flotilla_e2e::{inspect, time_bound, verify, wait};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
@@ -110,15 +109,10 @@ fn strike(cluster: &mut Cluster, fault: Fault, lasts: Duration, random: &mut Std
             cluster.resume(node)?;
         }
         Fault::CutOff | Fault::CutPair => {
-            let machines: Vec<String> = match fault {
-                Fault::CutPair => vec![cluster.nodes()[other].name.clone()],
-                _ => {
-                    let nodes = cluster.nodes().iter().map(|node| node.name.clone());
-                    let controllers = cluster.controllers().iter().map(|controller| controller.name.clone());
-                    nodes.chain(controllers).filter(|machine| *machine != name).collect()
-                }
+            let others = match fault {
+                Fault::CutPair => vec![cluster.nodes()[other].name.as_str()],
+                _ => inspect::other_machines(cluster, &name),
             };
-            let others: Vec<&str> = machines.iter().map(String::as_str).collect();
             let direction = *Direction::ALL.choose(random).context("a direction")?;
             cluster.network()?.cut(&name, &others, direction)?;
             rest();
@@ -152,7 +146,7 @@ fn damage(cluster: &mut Cluster, node: usize, random: &mut StdRng) -> Result<Str
     for group in cluster.groups()? {
         let (stored, damage) = (Stored::ALL.choose(random), Damage::ALL.choose(random));
         let (stored, damage) = stored.zip(damage).context("a choice")?;
-        let directory = cluster.nodes()[node].data().join("groups").join(&group);
+        let directory = cluster.replica_directory(node, &group);
         done.push(format!(
             "{group} {stored:?} {}",
             damage.strike(&directory, *stored, random)?
@@ -206,9 +200,8 @@ fn run(cluster: &mut Cluster, length: Duration) -> Result<()> {
     ));
     let history = traffic.finish(cluster)?;
     cluster.await_alike(ALIKE_WITHIN)?;
-    let report = history::check(&history);
-    progress::line(format!("{counts:?}\n{report}"));
-    ensure!(report.violations.is_empty(), "{report}");
+    progress::line(format!("{counts:?}"));
+    let report = verify::history(&history);
     ensure!(report.stored >= report.acked, "{report}");
     time_bound!(report.acked > 1_000, "too few sends: {report}");
     println!(

@@ -7,7 +7,7 @@
 //! `MOVES_ROUNDS` (1) sets the number of rounds. With ten or more, which needs a quiet machine, the typical write pause
 //! is also checked against its goal.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -19,7 +19,7 @@ use flotilla_e2e::moves::{self, Moved};
 use flotilla_e2e::progress;
 use flotilla_e2e::samples::median_and_most;
 use flotilla_e2e::settings::setting;
-use flotilla_e2e::{retry, time_bound, wait};
+use flotilla_e2e::{inspect, retry, time_bound, wait};
 use serde_json::{Value, json};
 
 use crate::alone;
@@ -67,18 +67,9 @@ impl Totals {
     }
 }
 
-/// How many queues each Raft group has.
-fn spread(cluster: &Cluster) -> Result<BTreeMap<String, usize>> {
-    let mut spread = BTreeMap::new();
-    for group in cluster.http(0).owners(TOPIC)? {
-        *spread.entry(group).or_default() += 1;
-    }
-    Ok(spread)
-}
-
 /// The queues lie evenly on exactly these groups.
 fn check_spread(cluster: &Cluster, groups: &BTreeSet<String>) -> Result<()> {
-    let spread = spread(cluster)?;
+    let spread = inspect::queue_counts(cluster, TOPIC)?;
     let even = QUEUES as usize / groups.len();
     ensure!(
         spread.keys().eq(groups) && spread.values().all(|queues| *queues == even),
@@ -122,10 +113,8 @@ fn start(cluster: &Cluster) -> Result<LoadRun> {
     for version in others {
         run.join(cluster, &Java::build(version)?, &SENDERS)?;
     }
-    let path = format!("/v1/consumer-groups/{TOPIC}");
     wait::until("all are members", SHARED_WITHIN, || {
-        let group = cluster.http(0).get_ok(&path)?;
-        let members = group["members"].as_array().context("members")?;
+        let members = cluster.http(0).members(TOPIC)?;
         Ok((members.len() == VERSIONS.len()).then_some(()))
     })?;
     check_load(&run)?;
@@ -159,8 +148,7 @@ fn round(cluster: &Cluster, run: &LoadRun, number: usize, totals: &mut Totals) -
     check_load(run)?;
     for group in leaving {
         let path = format!("/v1/groups/{group}/reopen");
-        let (status, answer) = cluster.http(0).post_retrying(&path, &json!({}))?;
-        ensure!(status == 200, "{path}: {status} {answer}");
+        cluster.http(0).post_ok(&path, &json!({}))?;
     }
     totals.carry_out(cluster, &format!("round {number}, back to four"), "/v1/rebalance")?;
     check_spread(cluster, &groups)?;

@@ -38,6 +38,12 @@ pub fn round_trip(client: &mut Client, topic: &str, queue: u32, end: i64) -> i64
     offset + 1
 }
 
+/// Returns the number of client connections of the first node.
+pub fn connections(cluster: &Cluster) -> Result<usize> {
+    let metrics = cluster.http(0).metrics()?;
+    Ok(metrics.get("flotilla_connections", &[]).unwrap_or_default() as usize)
+}
+
 /// Starts a move and waits until it reaches the armed fail point; returns the move's id. A stall can cancel the move before
 /// that: then it is requested again.
 pub fn move_until(

@@ -14,10 +14,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use flotilla_e2e::certificates::Certificates;
 use flotilla_e2e::cluster::{Cluster, users};
-use flotilla_e2e::history::{self, Report};
+use flotilla_e2e::history::Report;
 use flotilla_e2e::java::Java;
 use flotilla_e2e::load_run::LoadRun;
-use flotilla_e2e::{progress, time_bound, wait};
+use flotilla_e2e::{progress, time_bound, verify, wait};
 use serde_json::json;
 
 use crate::alone;
@@ -62,7 +62,7 @@ fn run(cluster: &mut Cluster) -> Result<Report> {
     replace(cluster, &run, &certificates, &next)?;
     let_in(cluster)?;
     restart_all(cluster, &run, &certificates, "enforcing")?;
-    Ok(history::check(&run.finish(cluster)?))
+    Ok(verify::history(&run.finish(cluster)?))
 }
 
 /// A file with all that a client will be shown from now on: at first each node has a certificate of its own.
@@ -105,10 +105,7 @@ fn restart_all(cluster: &mut Cluster, run: &LoadRun, certificates: &Certificates
 /// Replaces the files with those of another authority, as the manual says: first it is trusted beside the old one, in the end alone.
 fn replace(cluster: &Cluster, run: &LoadRun, certificates: &Certificates, next: &Certificates) -> Result<()> {
     let before = connections(cluster)?;
-    let taken_over = |times: usize| {
-        let said = "reloaded peer TLS certificate";
-        await_said(cluster, said, times)
-    };
+    let taken_over = |times: usize| await_said(cluster, "reloaded peer TLS certificate", times);
     certificates.trust(&[certificates, next])?;
     taken_over(1)?;
     certificates.show(next)?;
@@ -201,8 +198,6 @@ fn enabling_tls_and_authentication_on_a_running_cluster_fails_no_send() {
     let _alone = alone();
     let mut cluster = Cluster::start(3).expect("three nodes start");
     let report = run(&mut cluster).expect("the run completes");
-    progress::line(report.to_string());
-    assert!(report.violations.is_empty(), "{report}");
     time_bound!((report.unknown, report.failed) == (0, 0), "sends failed: {report}");
     assert!(report.acked as u64 > 6 * ACKS, "{report}");
     println!(

@@ -101,8 +101,6 @@ fn slow_readers_use_bounded_memory_and_do_not_block_other_clients() {
         end = requests::append(&mut client, TOPIC, 0, end, &large).expect("send") + 1;
     }
     do_not_read(&cluster, "in memory");
-    cluster.terminate(0).expect("stop");
-    cluster.launch(0).expect("start");
-    cluster.await_whole().expect("whole");
+    cluster.restart(0).expect("restart");
     do_not_read(&cluster, "on disk");
 }

@@ -31,7 +31,7 @@ fn leader_trial(scene: &Scene, topic: &str, direction: Direction, figures: &mut 
     let before = scene.leaders();
     let leader = scene.cluster.leading_controller().expect("a leading controller");
     let machine = scene.cluster.controllers()[leader].name.as_str();
-    let begin = scene.cut(machine, &scene.others(machine), direction);
+    let begin = scene.isolate(machine, direction);
     let http = scene.cluster.http(leader % NODES);
     wait::until("a topic is made", MADE, || {
         let (status, body) = http.put(&format!("/v1/topics/{topic}"), &json!({ "queues": 3 }))?;

@@ -8,7 +8,7 @@ use flotilla_e2e::moves;
 use flotilla_e2e::network::Direction;
 use flotilla_e2e::progress;
 use flotilla_e2e::settings::setting;
-use flotilla_e2e::{retry, time_bound, wait};
+use flotilla_e2e::{retry, time_bound, verify, wait};
 
 use super::scene::{HEALED, NODES, QUEUES, Scene, TOPIC};
 use crate::requests;
@@ -70,15 +70,14 @@ fn trial(scene: &Scene, point: &str, cut: Cut, queue: u32) -> Result<()> {
         Cut::OldFromNew => scene.cut(old_name, &[new_name], Direction::Both),
         Cut::OldFromController => scene.cut(old_name, &[controller], Direction::Both),
         Cut::NewFromController => scene.cut(new_name, &[controller], Direction::Both),
-        Cut::Old => scene.cut(old_name, &scene.others(old_name), Direction::Both),
-        Cut::New => scene.cut(new_name, &scene.others(new_name), Direction::Both),
-        Cut::Controller => scene.cut(controller, &scene.others(controller), Direction::Both),
+        Cut::Old => scene.isolate(old_name, Direction::Both),
+        Cut::New => scene.isolate(new_name, Direction::Both),
+        Cut::Controller => scene.isolate(controller, Direction::Both),
     };
     std::thread::sleep(LASTS);
     let end = Instant::now();
     // The third node is never cut off, and every group has a majority with it.
-    let pauses = (0..QUEUES).map(|queue| scene.traffic().pause(third, queue, begin, end));
-    let pause = pauses.max().context("a lane")?;
+    let pause = verify::longest_pause(scene.traffic(), [third], QUEUES, begin, end);
     let state = |id: u64| -> Result<String> {
         let document = at_third.get_ok(&format!("/v1/moves/{id}"))?;
         Ok(document["state"].as_str().unwrap_or_default().to_owned())

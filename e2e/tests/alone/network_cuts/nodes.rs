@@ -20,7 +20,7 @@ fn trial(scene: &Scene, victim: usize, direction: Direction, figures: &mut Figur
     scene.restore_leaders();
     let before = scene.leaders();
     let machine = scene.cluster.nodes()[victim].name.as_str();
-    let begin = scene.cut(machine, &scene.others(machine), direction);
+    let begin = scene.isolate(machine, direction);
     let mut words = Vec::new();
     for Led { queue, leader, .. } in &before {
         let others = (0..NODES).filter(|node| *node != victim);

@@ -5,11 +5,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use flotilla_e2e::cluster::{Cluster, Shape};
-use flotilla_e2e::history;
 use flotilla_e2e::network::{self, Direction, Network};
-use flotilla_e2e::progress;
 use flotilla_e2e::traffic::{Attempt, Traffic};
-use flotilla_e2e::{time_bound, timing, wait};
+use flotilla_e2e::{inspect, time_bound, timing, verify, wait};
 use parking_lot::MutexGuard;
 
 use crate::alone;
@@ -92,15 +90,9 @@ impl Scene {
         self.traffic.as_ref().expect("traffic goes on until the end")
     }
 
-    /// Names of all machines but one.
-    pub fn others(&self, machine: &str) -> Vec<&str> {
-        let nodes = self.cluster.nodes().iter().map(|node| node.name.as_str());
-        let controllers = self
-            .cluster
-            .controllers()
-            .iter()
-            .map(|controller| controller.name.as_str());
-        nodes.chain(controllers).filter(|name| *name != machine).collect()
+    /// Cuts a machine off from all others; returns when that was done.
+    pub fn isolate(&self, machine: &str, direction: Direction) -> Instant {
+        self.cut(machine, &inspect::other_machines(&self.cluster, machine), direction)
     }
 
     /// Cuts a machine off from others; returns when that was done.
@@ -201,9 +193,7 @@ impl Scene {
         let traffic = self.traffic.take().expect("traffic goes on until here");
         let history = traffic.finish(&self.cluster).expect("the traffic ends");
         self.cluster.await_alike(ALIKE).expect("all replicas are alike");
-        let report = history::check(&history);
-        progress::line(report.to_string());
-        assert!(report.violations.is_empty(), "{report}");
+        let report = verify::history(&history);
         assert!(report.stored >= report.acked, "{report}");
         time_bound!(report.acked > 1_000, "too few sends: {report}");
         println!("figure: R11 acknowledged messages checked: {}", report.acked);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::consumer::Consumer;
 use flotilla_e2e::pop::{PopAsk, Popper};
@@ -78,8 +78,7 @@ impl Probes {
         )?;
         wait::until("every node names the members at all nodes", SOON, || {
             for node in cluster.nodes() {
-                let group = node.http().get_ok(&format!("/v1/consumer-groups/{MEMBERS}"))?;
-                let members = group["members"].as_array().context("members")?;
+                let members = node.http().members(MEMBERS)?;
                 ensure!(members.len() == cluster.len(), "{} names {members:?}", node.name);
             }
             Ok(Some(()))

@@ -112,6 +112,11 @@ impl Scene<'_> {
             self.kill_in_a_move(&group, random)?;
             "the start of a drain"
         };
+        let cluster = &mut *self.upgrade.cluster;
+        cluster.launch_all()?;
+        // Each of the moves ends all the same.
+        moves::await_none(&cluster.http(0), MOVED_WITHIN)?;
+        drain_and_refill(cluster, &group, MOVED_WITHIN)?;
         self.check()
             .with_context(|| format!("after {step:?}, n{} killed, a death at {point} of {group}", victim + 1))?;
         progress::line(format!(
@@ -135,7 +140,7 @@ impl Scene<'_> {
         upgrade.await_alike()
     }
 
-    /// Some process dies at this point of the moves that empty a group; each of them ends all the same.
+    /// Some process dies at this point of the moves that empty a group.
     fn die_in_a_move(&mut self, point: &str, group: &str) -> Result<()> {
         self.upgrade.cluster.await_whole()?;
         // After the kills one node may lead all Raft groups, and some points are only reached between two nodes.
@@ -149,10 +154,7 @@ impl Scene<'_> {
             ensure!(!cluster.is_armed(point), "{response:?}");
             Ok(Some(()))
         })?;
-        cluster.await_death(point, DIES_WITHIN)?;
-        cluster.launch_all()?;
-        moves::await_none(&http, MOVED_WITHIN)?;
-        drain_and_refill(cluster, group, MOVED_WITHIN)
+        cluster.await_death(point, DIES_WITHIN).map(drop)
     }
 
     /// Kills a random node as soon as a drain has been accepted.
@@ -162,9 +164,6 @@ impl Scene<'_> {
         let http = cluster.http(0);
         let (status, response) = http.post_retrying(&format!("/v1/groups/{group}/drain"), &json!({}))?;
         ensure!(status < 300, "{status} {response}");
-        cluster.kill(random.random_range(0..cluster.len()))?;
-        cluster.launch_all()?;
-        moves::await_none(&http, MOVED_WITHIN)?;
-        drain_and_refill(cluster, group, MOVED_WITHIN)
+        cluster.kill(random.random_range(0..cluster.len()))
     }
 }

@@ -2,20 +2,21 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use flotilla_api::remoting::codes::response::SUCCESS;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::{message, properties};
 use flotilla_e2e::client::{Client, expect, pull_request, send_back_request, send_request};
-use flotilla_e2e::cluster::{Cluster, Shape};
+use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::settings::sized;
 use flotilla_e2e::transaction::{Half, half_request};
+use flotilla_e2e::unix_time::now_ms;
 use flotilla_e2e::{progress, wait};
 use serde_json::json;
 
-use super::{NODE_MEMORY, ensure_within_memory, report_all, resident_mib, restart_ms, send_all};
+use super::{ensure_within_memory, report_all, resident_mib, restart_ms, send_all, start_limited};
 use crate::alone;
 
 const DISTANT: &str = "distant";
@@ -27,14 +28,9 @@ const SAMPLE_PERIOD: u64 = 1_000;
 /// This node is killed and restarted. Producers use the others.
 const KILLED: usize = 2;
 
-fn now_ms() -> u64 {
-    SystemTime::UNIX_EPOCH
-        .elapsed()
-        .map_or(0, |since| since.as_millis() as u64)
-}
-
 fn delayed(topic: &str, queue: u64, number: u64, delay_ms: u64) -> RemotingCommand {
-    let due = properties::encode([(properties::TIMER_DELIVER_MS, (now_ms() + delay_ms).to_string())]);
+    let due_ms = now_ms() + delay_ms as i64;
+    let due = properties::encode([(properties::TIMER_DELIVER_MS, due_ms.to_string())]);
     send_request(topic, queue as i64, format!("{number:032}")).with_field("properties", due)
 }
 
@@ -154,13 +150,7 @@ fn distant_delayed_messages_cost_neither_memory_nor_restart_time() -> Result<()>
     let (few, memory_seconds) = sized((10_000, 1), (1_000_000, 120));
     // Longer than a message stays in memory, so that the samples go through the disk too.
     let sample_delay_ms = memory_seconds * 1_000 + 2_000;
-    let mut cluster = Shape::of(3).controllers(1).configure(Vec::new())?;
-    for node in cluster.nodes_mut() {
-        node.add_environment([("FLOTILLA_POLICY_DELAY_MEMORY_SECONDS", memory_seconds.to_string())]);
-        node.limit_memory(NODE_MEMORY)?;
-    }
-    cluster.launch_all()?;
-    cluster.await_whole()?;
+    let mut cluster = start_limited(&[("FLOTILLA_POLICY_DELAY_MEMORY_SECONDS", memory_seconds.to_string())])?;
     cluster.http(0).create_topic(DISTANT, QUEUES as u32)?;
     cluster.http(0).create_topic(SAMPLE, 1)?;
     let mut figures = Vec::new();

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use flotilla_api::remoting::codes::response::SUCCESS;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::{Client, expect, pull_request};
@@ -10,7 +10,7 @@ use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::pop::PopAsk;
 use flotilla_e2e::resources::Usage;
 use flotilla_e2e::settings::sized;
-use flotilla_e2e::{moves, time_bound, wait};
+use flotilla_e2e::{inspect, moves, time_bound, wait};
 use serde_json::json;
 
 use super::{NODE_MEMORY, ensure_within_memory, median, milliseconds, report};
@@ -101,9 +101,7 @@ fn idle_long_polls_do_not_delay_a_delivery_at_a_node_without_a_replica() -> Resu
         moves::topic_in(&cluster.http(0), topic, 1, "g1")?;
     }
     // The fourth node joined after g1 was created, unless it was among the first three to register.
-    let members = cluster.http(0).get_ok("/v1/groups/g1")?["members"].to_string();
-    let node = (0..4).find(|node| !members.contains(&format!("\"{}\"", cluster.nodes()[*node].name)));
-    let places = (node.context("every node has a replica")?, cluster.leader("g1")?);
+    let places = (inspect::node_without_replica(&cluster, "g1")?, cluster.leader("g1")?);
     let many = sized(3_000, 20_000);
     for (kind, request) in [("pulls", idle_pull as fn() -> _), ("pops", idle_pop)] {
         let measure = |count| beside(&cluster, places, (count, request), || delivery_ms(&cluster, places.0));
@@ -127,9 +125,7 @@ fn idle_long_polls_do_not_slow_down_the_creation_of_consumer_groups() -> Result<
             beside(&cluster, (0, 0), (count, request), || {
                 let before = usage.cpu_time()?;
                 for number in 0..groups {
-                    let path = format!("/v1/consumer-groups/{kind}-{count}-{number}");
-                    let (status, document) = http.put_retrying(&path, &json!({}))?;
-                    ensure!((200..300).contains(&status), "{path}: {status} {document}");
+                    http.put_ok(&format!("/v1/consumer-groups/{kind}-{count}-{number}"), &json!({}))?;
                 }
                 Ok(milliseconds(usage.cpu_time()? - before) / f64::from(groups))
             })

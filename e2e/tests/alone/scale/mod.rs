@@ -12,7 +12,7 @@ use anyhow::{Result, ensure};
 use flotilla_api::remoting::codes::response::SUCCESS;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::{Client, expect};
-use flotilla_e2e::cluster::Cluster;
+use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::resources::Usage;
 use flotilla_e2e::{progress, time_bound};
 
@@ -20,6 +20,18 @@ use flotilla_e2e::{progress, time_bound};
 const NODE_MEMORY: u64 = 1 << 30;
 /// Sends in flight on one connection.
 const WINDOW: usize = 500;
+
+/// Starts three nodes with these settings and the memory limit, and one controller.
+fn start_limited(settings: &[(&'static str, String)]) -> Result<Cluster> {
+    let mut cluster = Shape::of(3).controllers(1).configure(Vec::new())?;
+    for node in cluster.nodes_mut() {
+        node.add_environment(settings.to_vec());
+        node.limit_memory(NODE_MEMORY)?;
+    }
+    cluster.launch_all()?;
+    cluster.await_whole()?;
+    Ok(cluster)
+}
 
 /// Prints a ratio, and checks its goal where wall-clock bounds are enforced.
 fn report(what: &str, unit: &str, figures: (f64, f64), goal: f64) {

@@ -6,12 +6,12 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use flotilla_e2e::client::send_request;
-use flotilla_e2e::cluster::{Cluster, Shape};
+use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::settings::sized;
 use flotilla_e2e::{filler, progress, wait};
 use serde_json::json;
 
-use super::{NODE_MEMORY, ensure_within_memory, report, send_all};
+use super::{ensure_within_memory, report, send_all, start_limited};
 use crate::alone;
 
 const GROUP: &str = "g1";
@@ -36,26 +36,15 @@ fn send_mib(cluster: &Cluster, node: usize, topic: &str, mib: u64) -> Result<()>
 impl Scene {
     /// Starts a Raft group whose refill takes `seconds`. One follower is down, and lacks entries that were purged.
     fn new(kept_mib: u64, seconds: u64, is_archived: bool) -> Result<Self> {
-        let mut cluster = Shape::of(3).controllers(1).configure(Vec::new())?;
-        for node in cluster.nodes_mut() {
-            node.add_environment([
-                (
-                    "FLOTILLA_POLICY_REFILL_BYTES_PER_SECOND",
-                    (kept_mib * MIB / seconds).to_string(),
-                ),
-                ("FLOTILLA_LOG_FILE_BYTES", (16 * MIB).to_string()),
-            ]);
-            node.limit_memory(NODE_MEMORY)?;
-        }
-        cluster.launch_all()?;
-        cluster.await_whole()?;
+        let rate = kept_mib * MIB / seconds;
+        let mut cluster = start_limited(&[
+            ("FLOTILLA_POLICY_REFILL_BYTES_PER_SECOND", rate.to_string()),
+            ("FLOTILLA_LOG_FILE_BYTES", (16 * MIB).to_string()),
+        ])?;
         cluster.await_preferred_leaders()?;
         for (topic, retention) in [("kept", json!({})), (BUSY, json!({ "time": "1s" }))] {
             let settings = json!({ "queues": 1, "groups": [GROUP], "retention": retention });
-            let (status, document) = cluster
-                .http(0)
-                .put_retrying(&format!("/v1/topics/{topic}"), &settings)?;
-            ensure!((200..300).contains(&status), "{status} {document}");
+            cluster.http(0).put_ok(&format!("/v1/topics/{topic}"), &settings)?;
         }
         let leader = cluster.leader(GROUP)?;
         let nodes = [leader, (leader + 1) % 3, (leader + 2) % 3];

@@ -56,7 +56,7 @@ fn log_entries_cost_neither_memory_nor_restart_time() -> Result<()> {
     let (few, mut figures) = (sized(60_000, 1_000_000), Vec::new());
     for entries in [few, 10 * few] {
         cluster.terminate(0)?;
-        let last = extend_log(&cluster.nodes()[0].data().join("groups/g1/commitlog"), entries)?;
+        let last = extend_log(&cluster.replica_directory(0, "g1").join("commitlog"), entries)?;
         cluster.launch(0)?;
         wait::until("the entries are applied", Duration::from_secs(900), || {
             Ok((cluster.http(0).metrics()?.sum("flotilla_raft_applied_index") as u64 > last).then_some(()))
@@ -83,10 +83,8 @@ fn an_expiry_over_thousands_of_queues_searches_no_index_in_apply() -> Result<()>
     send_all(&mut cluster.client(0)?, sends)?;
     // The restarts empty the block caches.
     cluster.limit_memory(NODE_MEMORY)?;
-    let (status, document) = cluster
-        .http(0)
-        .put_retrying("/v1/topics/wide", &json!({ "retention": { "time": "1s" } }))?;
-    ensure!(status == 200, "{status} {document}");
+    let brief = json!({ "retention": { "time": "1s" } });
+    cluster.http(0).update_topic("wide", &brief)?;
     wait::until("all queues are empty", Duration::from_secs(60), || {
         let document = cluster.http(0).get_ok("/v1/topics/wide/queues")?;
         let mut all = document["queues"].as_array().context("queues")?.iter();
