@@ -10,28 +10,41 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::cluster::remoting_port;
+
+/// The default request timeout, the same as that of the official clients.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// A connection to one node, re-established after an error.
 pub struct Caller {
     port: u16,
+    timeout: Duration,
     stream: Option<TcpStream>,
     buffer: BytesMut,
     next_opaque: i32,
 }
 
 impl Caller {
-    /// Creates a client of the node with this remoting port.
-    pub fn new(port: u16) -> Self {
+    /// Creates a client of a node.
+    pub fn new(node: u16) -> Self {
         Self {
-            port,
+            port: remoting_port(node),
+            timeout: REQUEST_TIMEOUT,
             stream: None,
             buffer: BytesMut::new(),
             next_opaque: 1,
         }
     }
 
+    /// Sets how long a call waits for its response.
+    #[must_use]
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
     /// Sends a request and waits for its response. After an error, the outcome of the request is unknown.
-    pub async fn call(&mut self, request: RemotingCommand, patience: Duration) -> Result<RemotingCommand> {
-        let answer = timeout(patience, self.ask(request)).await;
+    pub async fn call(&mut self, request: RemotingCommand) -> Result<RemotingCommand> {
+        let answer = timeout(self.timeout, self.ask(request)).await;
         let answer = answer.map_err(anyhow::Error::from).and_then(|answer| answer);
         if answer.is_err() {
             self.stream = None;

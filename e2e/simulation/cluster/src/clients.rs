@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use flotilla_api::properties;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::{
     GET_MAX_OFFSET, GET_MIN_OFFSET, SUCCESS, bound_request, commit_request, committed_request, expect, number,
@@ -18,8 +19,8 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::caller::Caller;
+use crate::http::{self, items};
 use crate::trace::Trace;
-use crate::{cluster, http};
 
 /// The topic of plain messages.
 pub const TOPIC: &str = "t";
@@ -27,8 +28,6 @@ pub const TOPIC: &str = "t";
 pub const QUEUES: u32 = 6;
 /// Clients that send, each for itself.
 const SENDERS: u64 = 4;
-/// The request timeout, the same as that of the official clients.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How far a consumer group has come in a queue.
 #[derive(Default)]
@@ -64,14 +63,9 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// Some node's number.
-    fn node(&self) -> u16 {
-        1 + self.random.below(u64::from(self.nodes)) as u16
-    }
-
     /// Returns a client of a random node.
     pub fn caller(&self) -> Caller {
-        Caller::new(cluster::remoting_port(self.node()))
+        Caller::new(self.random.one_to(self.nodes))
     }
 
     /// Returns whether sends have been stopped.
@@ -95,16 +89,14 @@ impl Clients {
     async fn send(self, sender: u64) {
         let mut caller = self.caller();
         for message in 0_u64.. {
-            sleep(Duration::from_millis(1 + self.random.below(40))).await;
+            sleep(self.random.millis(1..41)).await;
             if self.stopped() {
                 return;
             }
             let queue = self.random.below(QUEUES.into()) as u32;
             let value = format!("{sender}/{message}");
             let begin = now();
-            let answer = caller
-                .call(send_request(TOPIC, queue.into(), value.clone()), REQUEST_TIMEOUT)
-                .await;
+            let answer = caller.call(send_request(TOPIC, queue.into(), value.clone())).await;
             let failed = answer.is_err();
             let (outcome, told) = flotilla_e2e::traffic::outcome(queue, answer);
             self.trace
@@ -120,17 +112,17 @@ impl Clients {
                 caller = self.caller();
             }
             if failed {
-                sleep(Duration::from_millis(self.random.below(200))).await;
+                sleep(self.random.millis(0..200)).await;
             }
         }
     }
 
     /// Reads every queue at one node, again and again from where it was.
     async fn read(self, node: u16) {
-        let mut caller = Caller::new(cluster::remoting_port(node));
+        let mut caller = Caller::new(node);
         let mut next: BTreeMap<u32, i64> = (0..QUEUES).map(|queue| (queue, 0)).collect();
         while !self.stopped() {
-            sleep(Duration::from_millis(20 + self.random.below(100))).await;
+            sleep(self.random.millis(20..120)).await;
             for (queue, offset) in &mut next {
                 let Ok(messages) = pull(&mut caller, TOPIC, *queue, *offset).await else {
                     continue;
@@ -152,7 +144,7 @@ impl Clients {
     async fn ask_ends(self) {
         let mut caller = self.caller();
         while !self.stopped() {
-            sleep(Duration::from_millis(10 + self.random.below(100))).await;
+            sleep(self.random.millis(10..110)).await;
             let queue = self.random.below(QUEUES.into()) as u32;
             let begin = now();
             match bound(&mut caller, GET_MAX_OFFSET, TOPIC, queue).await {
@@ -173,14 +165,14 @@ impl Clients {
         let mut caller = self.caller();
         let mut groups: BTreeMap<u32, Committing> = BTreeMap::new();
         while !self.stopped() {
-            sleep(Duration::from_millis(10 + self.random.below(150))).await;
+            sleep(self.random.millis(10..160)).await;
             let queue = self.random.below(QUEUES.into()) as u32;
             let committing = groups.entry(queue).or_default();
             let group = format!("g{}", committing.group);
             let seen = if self.random.one_in(2) {
                 let offset = committing.acked + 1;
                 let request = commit_request(&group, TOPIC, queue, offset);
-                let answer = caller.call(request, REQUEST_TIMEOUT).await;
+                let answer = caller.call(request).await;
                 match answer.and_then(|answer| expect(&answer, &[SUCCESS])) {
                     Ok(()) => committing.acked = offset,
                     Err(_) => *committing = Committing::after(committing.group),
@@ -211,22 +203,27 @@ pub fn now() -> u64 {
     u64::try_from(os::now().as_millis()).unwrap_or(u64::MAX)
 }
 
-async fn pull(caller: &mut Caller, topic: &str, queue: u32, offset: i64) -> Result<Vec<(i64, String)>> {
-    let request = pull_request(topic, queue.into(), offset, Duration::ZERO);
-    pulled(&caller.call(request, REQUEST_TIMEOUT).await?, topic, queue)
+/// Builds a send whose property, such as `TIMER_DELAY_MS`, delays its delivery.
+pub fn delayed_request(topic: &str, queue: u32, body: &str, (property, value): (&str, u64)) -> RemotingCommand {
+    let encoded = properties::encode([(property, value.to_string())]);
+    send_request(topic, queue.into(), body.to_owned()).with_field("properties", encoded)
 }
 
-async fn bound(caller: &mut Caller, code: i32, topic: &str, queue: u32) -> Result<i64> {
-    let answer = caller.call(bound_request(code, topic, queue), REQUEST_TIMEOUT).await?;
+async fn pull(caller: &mut Caller, topic: &str, queue: u32, offset: i64) -> Result<Vec<(i64, String)>> {
+    let request = pull_request(topic, queue.into(), offset, Duration::ZERO);
+    pulled(&caller.call(request).await?, topic, queue)
+}
+
+/// Fetches the first or the end offset of a queue, depending on the request code.
+pub async fn bound(caller: &mut Caller, code: i32, topic: &str, queue: u32) -> Result<i64> {
+    let answer = caller.call(bound_request(code, topic, queue)).await?;
     expect(&answer, &[SUCCESS])?;
     number(&answer, "offset")
 }
 
 /// Fetches a consumer group's offset in a queue.
 pub async fn committed(caller: &mut Caller, group: &str, topic: &str, queue: u32) -> Result<Option<i64>> {
-    let answer: RemotingCommand = caller
-        .call(committed_request(group, topic, queue), REQUEST_TIMEOUT)
-        .await?;
+    let answer = caller.call(committed_request(group, topic, queue)).await?;
     flotilla_e2e::client::committed(&answer)
 }
 
@@ -234,7 +231,7 @@ pub async fn committed(caller: &mut Caller, group: &str, topic: &str, queue: u32
 pub async fn create_topic(topic: &str, queues: u32) {
     let path = format!("/v1/topics/{topic}");
     loop {
-        let made = http::request(cluster::http_port(1), "PUT", &path, &json!({ "queues": queues })).await;
+        let made = http::request(1, "PUT", &path, &json!({ "queues": queues })).await;
         if matches!(made, Ok((200 | 201, _))) {
             return;
         }
@@ -244,7 +241,7 @@ pub async fn create_topic(topic: &str, queues: u32) {
 
 /// Reads a whole topic through one node.
 pub async fn dump(node: u16, topic: &str, queues: u32) -> Result<Dump> {
-    let mut caller = Caller::new(cluster::remoting_port(node));
+    let mut caller = Caller::new(node);
     let mut dump = BTreeMap::new();
     for queue in 0..queues {
         let mut read = QueueDump {
@@ -272,8 +269,8 @@ pub async fn dump(node: u16, topic: &str, queues: u32) -> Result<Dump> {
 /// Checks that the segments of every queue are contiguous, as reported by one node.
 pub async fn check_segments(node: u16) -> Result<()> {
     let path = format!("/v1/topics/{TOPIC}/queues");
-    let (status, document) = http::request(cluster::http_port(node), "GET", &path, &Value::Null).await?;
-    let queues = document["queues"].as_array().map_or(&[][..], Vec::as_slice);
+    let (status, document) = http::request(node, "GET", &path, &Value::Null).await?;
+    let queues: Vec<&Value> = items(&document["queues"]).collect();
     ensure!(
         status == 200 && queues.len() == QUEUES as usize,
         "{path}: {status} {document}"
@@ -289,7 +286,7 @@ pub async fn check_segments(node: u16) -> Result<()> {
 /// Waits until a document lists three replicas, all of which are `whole`: a replica whose disk was lost is replaced.
 async fn await_three(path: &str, list: &str, whole: impl Fn(&Value) -> bool) {
     loop {
-        let told = http::request(cluster::http_port(1), "GET", path, &Value::Null).await;
+        let told = http::request(1, "GET", path, &Value::Null).await;
         let replicas = told.map(|(_, document)| document[list].as_array().cloned().unwrap_or_default());
         if replicas.is_ok_and(|replicas| replicas.len() == 3 && replicas.iter().all(&whole)) {
             return;
@@ -308,9 +305,9 @@ pub async fn digests(group: &str) -> Result<BTreeMap<String, (Value, Value)>> {
     let votes = |replica: &Value| replica["role"] != "learner" && replica["leaving"] == false;
     await_three(&format!("/v1/groups/{group}"), "members", votes).await;
     let path = format!("/v1/groups/{group}/digest");
-    let (status, document) = http::request(cluster::http_port(1), "POST", &path, &json!({})).await?;
+    let (status, document) = http::request(1, "POST", &path, &json!({})).await?;
     ensure!(status == 200, "{path}: {status} {document}");
-    let members = document["members"].as_array().into_iter().flatten();
+    let members = items(&document["members"]);
     let digests = members.map(|member| {
         let digest = &member["digest"];
         let node = member["node"].as_str().unwrap_or_default().to_owned();

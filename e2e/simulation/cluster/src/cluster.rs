@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +26,8 @@ pub const CONTROLLERS_FROM: u16 = 50;
 pub const SOURCE: u16 = SmallSite::SECOND.node;
 /// Number of the process in which all clients run.
 pub const CLIENTS: u16 = 90;
-pub const CONTROLLERS: u16 = 3;
+/// Numbers of the controllers.
+pub const CONTROLLERS: Range<u16> = CONTROLLERS_FROM..CONTROLLERS_FROM + 3;
 /// Ports of one process.
 const PORTS_EACH: u16 = 100;
 /// Ports of process 0, which has none.
@@ -148,7 +150,7 @@ impl Cluster {
         let network = Process::new(0, "network", PathBuf::from("network"), random.fork());
         let mut processes = vec![network];
         let named = (1..=nodes).map(|number| (number, format!("n{number}")));
-        let controllers = (0..CONTROLLERS).map(|number| (CONTROLLERS_FROM + number, format!("c{}", number + 1)));
+        let controllers = CONTROLLERS.map(|number| (number, controller_name(number)));
         let all = named.chain(controllers).chain([(CLIENTS, "clients".to_owned())]);
         for (number, name) in all {
             let directory = PathBuf::from(&name);
@@ -180,17 +182,33 @@ impl Cluster {
             }
         })?;
         cluster.machines.process(CLIENTS).start(std::future::pending())?;
-        for number in cluster.servers() {
-            cluster.start(number)?;
-        }
+        cluster.start_all(cluster.servers())?;
         Ok(cluster)
     }
 
     /// Returns the numbers of all nodes and controllers.
     pub fn servers(&self) -> Vec<u16> {
-        (1..=self.nodes)
-            .chain(CONTROLLERS_FROM..CONTROLLERS_FROM + CONTROLLERS)
-            .collect()
+        (1..=self.nodes).chain(CONTROLLERS).collect()
+    }
+
+    /// Returns the links from and to a process, except those of clients.
+    pub fn links_of(&self, process: u16) -> Vec<(u16, u16)> {
+        let others = self.servers().into_iter().filter(|other| *other != process);
+        others.flat_map(|other| [(process, other), (other, process)]).collect()
+    }
+
+    /// Starts those of the processes that are stopped.
+    pub fn start_all(&mut self, numbers: impl IntoIterator<Item = u16>) -> io::Result<()> {
+        numbers.into_iter().try_for_each(|number| self.start(number))
+    }
+
+    /// Resumes the nodes and controllers that are paused, and starts those that are stopped.
+    pub fn revive_servers(&mut self) -> io::Result<()> {
+        for number in self.servers() {
+            self.machines.process(number).paused_until = None;
+            self.start(number)?;
+        }
+        Ok(())
     }
 
     /// Starts a stopped process.
@@ -288,8 +306,7 @@ impl Cluster {
             self.trace.add(&process.name, "loses its disk");
             process.lose_disk()?;
             // Otherwise data that a cut has held up would still arrive.
-            self.wires
-                .change(|weather| *weather.resets.entry(*number).or_default() += 1);
+            self.wires.reset(*number);
         }
         Ok(())
     }
@@ -323,6 +340,11 @@ impl Cluster {
         }
         self.ended.lock().remove(&number);
         Ok(())
+    }
+
+    /// Kills several processes at the same moment.
+    pub fn kill_all(&mut self, numbers: impl IntoIterator<Item = u16>, power_loss: bool) -> io::Result<()> {
+        numbers.into_iter().try_for_each(|number| self.kill(number, power_loss))
     }
 
     /// Restarts the processes that exited, as a supervisor does. Returns their exit reasons.
@@ -405,19 +427,19 @@ async fn run_controller(settings: ControllerSettings, stop: &Notify) -> String {
     }
 }
 
-fn controller_address(number: u16) -> String {
-    format!("127.0.0.1:{}", port(number, 78))
+fn controller_name(number: u16) -> String {
+    format!("c{}", number - CONTROLLERS_FROM + 1)
 }
 
-fn controllers() -> std::ops::Range<u16> {
-    CONTROLLERS_FROM..CONTROLLERS_FROM + CONTROLLERS
+fn controller_address(number: u16) -> String {
+    format!("127.0.0.1:{}", port(number, 78))
 }
 
 fn node_settings(number: u16, data: PathBuf, policy: Policy, flush: Flush) -> Settings {
     Settings {
         node: format!("n{number}"),
         data,
-        controllers: controllers().map(controller_address).collect(),
+        controllers: CONTROLLERS.map(controller_address).collect(),
         ports: Ports {
             remoting: remoting_port(number),
             http: http_port(number),
@@ -444,12 +466,11 @@ fn controller_ports(number: u16) -> ControllerPorts {
 }
 
 fn controller_settings(number: u16, data: PathBuf) -> ControllerSettings {
-    let name = |number: u16| format!("c{}", number - CONTROLLERS_FROM + 1);
     ControllerSettings {
-        node: name(number),
+        node: controller_name(number),
         data,
-        peers: controllers()
-            .map(|number| format!("{}={}", name(number), controller_address(number)))
+        peers: CONTROLLERS
+            .map(|number| format!("{}={}", controller_name(number), controller_address(number)))
             .collect(),
         ports: controller_ports(number),
         policy: ControllerPolicy {

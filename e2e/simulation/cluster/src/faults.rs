@@ -9,7 +9,7 @@ use flotilla_group_simulator::random::Random;
 use flotilla_virtual_os as os;
 use serde_json::json;
 
-use crate::cluster::{CLIENTS, Cluster, http_port};
+use crate::cluster::{CLIENTS, Cluster};
 use crate::http;
 
 /// Faults at a time.
@@ -107,7 +107,7 @@ impl Faults {
 
     /// Advances time by one step, possibly injecting a fault.
     pub fn step(&mut self, cluster: &mut Cluster) -> io::Result<()> {
-        cluster.machines.run_for(self.millis(20, 400));
+        cluster.machines.run_for(self.random.millis(20..400));
         self.remedy(cluster, os::now())?;
         if !self.topics.is_empty() && self.random.one_in(3) {
             let kind = self.operate(cluster);
@@ -129,10 +129,7 @@ impl Faults {
     pub fn heal(&mut self, cluster: &mut Cluster) -> io::Result<()> {
         self.remedy(cluster, Duration::MAX)?;
         cluster.end_stopping()?;
-        for number in cluster.servers() {
-            cluster.machines.process(number).paused_until = None;
-            cluster.start(number)?;
-        }
+        cluster.revive_servers()?;
         cluster.trace.add("faults", "all is healed");
         Ok(())
     }
@@ -146,11 +143,9 @@ impl Faults {
             .partition(|server| *server <= cluster.nodes);
         let lost = [nodes, controllers].map(|kind| {
             let without_disk = self.disk_lost.filter(|lost| kind.contains(lost));
-            without_disk.unwrap_or_else(|| kind[self.random.below(kind.len() as u64) as usize])
+            without_disk.unwrap_or_else(|| self.random.pick(&kind))
         });
-        for number in lost {
-            cluster.kill(number, true)?;
-        }
+        cluster.kill_all(lost, true)?;
         Ok(lost.into())
     }
 
@@ -160,37 +155,23 @@ impl Faults {
         (ahead - behind).unsigned_abs() / 1_000_000
     }
 
-    fn millis(&self, from: u64, to: u64) -> Duration {
-        Duration::from_millis(from + self.random.below(to - from))
-    }
-
     /// Faster than any election, or slower.
     fn duration(&self) -> Duration {
         match self.random.below(3) {
-            0 => self.millis(5, 100),
-            1 => self.millis(100, 1_500),
-            _ => self.millis(1_500, 6_000),
+            0 => self.random.millis(5..100),
+            1 => self.random.millis(100..1_500),
+            _ => self.random.millis(1_500..6_000),
         }
     }
 
     fn remedy(&mut self, cluster: &mut Cluster, upto: Duration) -> io::Result<()> {
-        let (due, left) = std::mem::take(&mut self.remedies)
-            .into_iter()
-            .partition(|(at, _)| *at <= upto);
-        self.remedies = left;
-        let due: Vec<(Duration, Remedy)> = due;
+        let due = self.remedies.extract_if(.., |(at, _)| *at <= upto);
         for (_, remedy) in due {
             match remedy {
-                Remedy::Start(numbers) => {
-                    for number in numbers {
-                        cluster.start(number)?;
-                    }
-                }
+                Remedy::Start(numbers) => cluster.start_all(numbers)?,
                 Remedy::Join(pairs) => {
                     cluster.trace.add("network", format!("heals between {pairs:?}"));
-                    cluster
-                        .wires
-                        .change(|weather| weather.cut.retain(|pair| !pairs.contains(pair)));
+                    cluster.wires.join(&pairs);
                 }
                 Remedy::FairWeather => cluster.wires.change(|weather| {
                     weather.loses_one_in = 0;
@@ -204,12 +185,11 @@ impl Faults {
     }
 
     fn server(&self, cluster: &Cluster) -> u16 {
-        let servers = cluster.servers();
         // Mostly nodes: that is where messages are.
         if self.random.one_in(4) {
-            servers[self.random.below(servers.len() as u64) as usize]
+            self.random.pick(&cluster.servers())
         } else {
-            1 + self.random.below(cluster.nodes.into()) as u16
+            self.random.one_to(cluster.nodes)
         }
     }
 
@@ -226,18 +206,13 @@ impl Faults {
                 ("kill", Remedy::Start(vec![one]))
             }
             Fault::PowerLossOfNodes => {
-                let nodes: Vec<u16> = (1..=cluster.nodes).collect();
-                for node in &nodes {
-                    cluster.kill(*node, true)?;
-                }
-                ("power loss of all nodes", Remedy::Start(nodes))
+                let nodes = 1..=cluster.nodes;
+                cluster.kill_all(nodes.clone(), true)?;
+                ("power loss of all nodes", Remedy::Start(nodes.collect()))
             }
             Fault::PowerLossOfAll => {
-                let all = cluster.servers();
-                for number in &all {
-                    cluster.kill(*number, true)?;
-                }
-                ("power loss of everything", Remedy::Start(all))
+                cluster.kill_all(cluster.servers(), true)?;
+                ("power loss of everything", Remedy::Start(cluster.servers()))
             }
             Fault::Pause => {
                 let until = os::now() + self.duration();
@@ -248,9 +223,7 @@ impl Faults {
             Fault::Cut => ("cut", self.cut(cluster, one)),
             Fault::Reset => {
                 cluster.trace.add(&name, "loses its connections");
-                cluster
-                    .wires
-                    .change(|weather| *weather.resets.entry(one).or_default() += 1);
+                cluster.wires.reset(one);
                 ("connections reset", Remedy::None)
             }
             Fault::LossyNetwork => {
@@ -305,24 +278,18 @@ impl Faults {
     /// A node hears nothing for a moment and loses its connections, while all others restart in order: what it passed on to
     /// them is done, and it passes it on again, to processes that know no more than they had written down.
     fn restart_unheard(&self, cluster: &mut Cluster) {
-        let one = 1 + self.random.below(cluster.nodes.into()) as u16;
+        let one = self.random.one_to(cluster.nodes);
         let others: Vec<u16> = (1..=cluster.nodes).filter(|other| *other != one).collect();
         let pairs: Vec<(u16, u16)> = others.iter().map(|other| (*other, one)).collect();
         cluster
             .trace
             .add("faults", format!("n{one} hears nothing of {others:?}, which restart"));
-        cluster
-            .wires
-            .change(|weather| weather.cut.extend(pairs.iter().copied()));
-        cluster.machines.run_for(self.millis(10, 120));
-        cluster
-            .wires
-            .change(|weather| *weather.resets.entry(one).or_default() += 1);
+        cluster.wires.cut(&pairs);
+        cluster.machines.run_for(self.random.millis(10..120));
+        cluster.wires.reset(one);
         // What was held up by the cut is lost before it ends.
         cluster.machines.run_for(Duration::from_millis(1));
-        cluster
-            .wires
-            .change(|weather| weather.cut.retain(|pair| !pairs.contains(pair)));
+        cluster.wires.join(&pairs);
         for other in others {
             cluster.stop(other);
         }
@@ -346,25 +313,23 @@ impl Faults {
             }
         }
         cluster.trace.add("network", format!("is cut between {pairs:?}"));
-        cluster
-            .wires
-            .change(|weather| weather.cut.extend(pairs.iter().copied()));
+        cluster.wires.cut(&pairs);
         Remedy::Join(pairs)
     }
 
     /// What operators do meanwhile.
     fn operate(&self, cluster: &mut Cluster) -> &'static str {
-        let node = 1 + self.random.below(cluster.nodes.into()) as u16;
-        let group = format!("g{}", 1 + self.random.below(cluster.nodes.into()));
+        let node = self.random.one_to(cluster.nodes);
+        let group = format!("g{}", self.random.one_to(cluster.nodes));
         let (kind, path, body) = match self.random.below(4) {
             0 => {
-                let to = format!("n{}", 1 + self.random.below(cluster.nodes.into()));
+                let to = format!("n{}", self.random.one_to(cluster.nodes));
                 ("hand-over", format!("/v1/groups/{group}/leader"), json!({ "node": to }))
             }
             _ => {
                 let (topic, queues) = match self.topics {
                     [only] => *only,
-                    several => several[self.random.below(several.len() as u64) as usize],
+                    several => self.random.pick(several),
                 };
                 let queue = self.random.below(queues.into());
                 let path = format!("/v1/topics/{topic}/queues/{queue}/move");
@@ -373,7 +338,7 @@ impl Faults {
         };
         let trace = cluster.trace.clone();
         cluster.machines.process(CLIENTS).spawn(async move {
-            let told = http::request(http_port(node), "POST", &path, &body).await;
+            let told = http::request(node, "POST", &path, &body).await;
             let told = told.map(|(status, _)| status).map_err(|error| error.to_string());
             trace.add("operator", format!("{path} {body}: {told:?}"));
         });

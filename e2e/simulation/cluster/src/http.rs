@@ -4,18 +4,32 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::cluster::http_port;
+
 /// How long a request may take.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Sends a request and returns the status and JSON body.
-pub async fn request(port: u16, method: &str, path: &str, body: &Value) -> Result<(u16, Value)> {
-    timeout(TIMEOUT, exchange(port, method, path, body)).await?
+/// Sends a request to a process and returns the status and JSON body.
+pub async fn request(process: u16, method: &str, path: &str, body: &Value) -> Result<(u16, Value)> {
+    timeout(TIMEOUT, exchange(http_port(process), method, path, body)).await?
+}
+
+/// Like [`request`], for one that must succeed.
+pub async fn call(process: u16, method: &str, path: &str, body: &Value) -> Result<Value> {
+    let (status, document) = request(process, method, path, body).await?;
+    ensure!((200..300).contains(&status), "{method} {path}: {status} {document}");
+    Ok(document)
+}
+
+/// Returns the elements of a JSON array, and none for any other value.
+pub fn items(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().into_iter().flatten()
 }
 
 /// Returns whether a request failed before it was sent.

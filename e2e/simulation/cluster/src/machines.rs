@@ -71,7 +71,7 @@ impl Machines {
             if ready.is_empty() {
                 return;
             }
-            let first = ready[self.random.below(ready.len() as u64) as usize];
+            let first = self.random.pick(&ready);
             self.processes[first].run();
             self.turns += 1;
         }

@@ -14,8 +14,7 @@ use flotilla_virtual_os as os;
 use parking_lot::Mutex;
 
 use crate::clients::{self, Clients};
-use crate::cluster::Cluster;
-use crate::cluster::Layout;
+use crate::cluster::{Cluster, Layout};
 use crate::faults::Faults;
 use crate::kinds::{self, Kinds};
 use crate::many::folder_of;
@@ -133,9 +132,7 @@ fn simulate(settings: Settings) -> io::Result<Summary> {
         // Before those two have run for a moment.
         let lost = faults.leave_a_majority(&mut cluster)?;
         serves_again(&mut cluster, &clients, &mut summary)?;
-        for number in lost {
-            cluster.start(number)?;
-        }
+        cluster.start_all(lost)?;
         summary.count("majority alone", 1);
     }
     serves_again(&mut cluster, &clients, &mut summary)?;
@@ -161,7 +158,7 @@ fn simulate(settings: Settings) -> io::Result<Summary> {
     count("refused", report.failed as u64);
     count("received", report.received as u64);
     count("turns", cluster.machines.turns);
-    count("connections", cluster.wires.counts().connections);
+    count("connections", cluster.wires.connections());
     for (kind, times) in &faults.counts {
         count(kind, *times);
     }

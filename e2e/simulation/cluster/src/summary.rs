@@ -69,30 +69,13 @@ impl fmt::Display for Summary {
 impl From<trial::Summary> for Summary {
     fn from(trial: trial::Summary) -> Self {
         let mut summary = Self {
-            violations: trial.violations,
+            violations: trial.violations.clone(),
             digest: trial.digest,
             simulated_ms: trial.simulated_ms,
             ..Self::default()
         };
-        let counts = [
-            ("acked", trial.acked),
-            ("unknown", trial.unknown),
-            ("power loss", trial.power_losses),
-            ("power loss of all nodes", trial.power_losses_of_all),
-            ("kill", trial.kills),
-            ("cut", trial.cuts),
-            ("hand-over", trial.hand_overs),
-            ("bad weather", trial.slow_networks),
-            ("failed sync", trial.failed_syncs),
-            ("damaged log", trial.damaged.0),
-            ("damage noticed", trial.damaged.1),
-            ("majority alone", trial.majorities_alone),
-            ("diverged", trial.diverged),
-            ("reads", trial.reads),
-            ("terms", trial.term as usize),
-        ];
         // What a mix of faults does not have is not told.
-        for (name, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
+        for (name, count) in trial.counts().into_iter().filter(|(_, count)| *count > 0) {
             summary.count(name, count as u64);
         }
         summary

@@ -14,7 +14,6 @@ pub struct Trace(Arc<Mutex<Inner>>);
 #[derive(Default)]
 struct Inner {
     digest: u64,
-    events: u64,
     printed: bool,
 }
 
@@ -31,7 +30,6 @@ impl Trace {
         let now = os::now();
         let line = format!("{:>4}.{:03} {who:<10} {what}", now.as_secs(), now.subsec_millis());
         let mut inner = self.0.lock();
-        inner.events += 1;
         inner.digest = line.bytes().fold(inner.digest ^ 0xcbf2_9ce4_8422_2325, |digest, byte| {
             (digest ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
         });
@@ -43,10 +41,5 @@ impl Trace {
     /// Returns the digest of the events so far.
     pub fn digest(&self) -> u64 {
         self.0.lock().digest
-    }
-
-    /// Returns the number of events so far.
-    pub fn events(&self) -> u64 {
-        self.0.lock().events
     }
 }

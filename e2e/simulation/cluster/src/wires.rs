@@ -8,11 +8,11 @@ use std::io;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net as std_net;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use flotilla_group_simulator::random::Random;
 use flotilla_virtual_os as os;
-use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, watch};
@@ -51,23 +51,12 @@ impl Weather {
     }
 }
 
-/// Connection statistics.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct WireCounts {
-    /// Connections established.
-    pub connections: u64,
-    /// Lost packets.
-    pub lost: u64,
-    /// Connections reset because they made no progress.
-    pub given_up: u64,
-}
-
 /// The network of one simulation.
 #[derive(Clone)]
 pub struct Wires {
     weather: Arc<watch::Sender<Weather>>,
     random: Random,
-    counts: Arc<Mutex<WireCounts>>,
+    connections: Arc<AtomicU64>,
     owner: fn(u16) -> u16,
 }
 
@@ -81,7 +70,7 @@ impl Wires {
         Self {
             weather: Arc::new(watch::Sender::new(weather)),
             random,
-            counts: Arc::default(),
+            connections: Arc::default(),
             owner,
         }
     }
@@ -91,9 +80,29 @@ impl Wires {
         self.weather.send_modify(change);
     }
 
-    /// Returns the statistics so far.
-    pub fn counts(&self) -> WireCounts {
-        *self.counts.lock()
+    /// Drops everything that the first process of a link sends to the second.
+    pub fn cut(&self, links: &[(u16, u16)]) {
+        self.change(|weather| weather.cut.extend(links));
+    }
+
+    /// Ends the cut of these links.
+    pub fn join(&self, links: &[(u16, u16)]) {
+        self.change(|weather| weather.cut.retain(|link| !links.contains(link)));
+    }
+
+    /// Ends all cuts.
+    pub fn join_all(&self) {
+        self.change(|weather| weather.cut.clear());
+    }
+
+    /// Resets all connections of a process.
+    pub fn reset(&self, process: u16) {
+        self.change(|weather| *weather.resets.entry(process).or_default() += 1);
+    }
+
+    /// Returns the number of connections established so far.
+    pub fn connections(&self) -> u64 {
+        self.connections.load(Ordering::Relaxed)
     }
 
     /// Forwards the traffic of all connections. Runs on the network's runtime.
@@ -125,7 +134,7 @@ impl Wires {
         let server = std_net::UnixStream::connect_addr(&name)?;
         server.set_nonblocking(true)?;
         let server = UnixStream::from_std(server)?;
-        self.counts.lock().connections += 1;
+        self.connections.fetch_add(1, Ordering::Relaxed);
         let resets = self.weather.borrow().resets_between(from, to);
         let (client_read, client_write) = client.into_split();
         let (server_read, server_write) = server.into_split();
@@ -146,7 +155,6 @@ impl Wires {
         let mut delay = Duration::from_millis(1 + self.random.below(weather.delay_max_ms.max(1)));
         if weather.loses_one_in > 0 && self.random.one_in(weather.loses_one_in) {
             delay += SENT_AGAIN_AFTER;
-            self.counts.lock().lost += 1;
         }
         Instant::now() + delay
     }
@@ -155,11 +163,7 @@ impl Wires {
     async fn passable(&self, from: u16, to: u16) -> bool {
         let mut weather = self.weather.subscribe();
         let healed = weather.wait_for(|weather| weather.passes(from, to));
-        let passes = matches!(timeout(UNACKNOWLEDGED_MAX, healed).await, Ok(Ok(_)));
-        if !passes {
-            self.counts.lock().given_up += 1;
-        }
-        passes
+        matches!(timeout(UNACKNOWLEDGED_MAX, healed).await, Ok(Ok(_)))
     }
 
     async fn pump(

@@ -1,6 +1,7 @@
 //! Tests whole clusters on simulated time with all kinds of faults. Replay a failure with `flotilla-sim --seed S
 //! --seconds 5 --trace`; `make sim` runs many seeds.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
@@ -13,37 +14,40 @@ use flotilla_simulator::summary::{REACHED, Summary};
 /// Seeds, each run twice: a few seconds of work.
 const SEEDS: u64 = 2;
 
-/// Digests by seed.
-fn digests() -> Vec<(u64, u64)> {
-    let mut many = Many::new(Path::new(env!("CARGO_BIN_EXE_flotilla-sim")), 0..SEEDS);
-    many.arguments = vec!["--seconds".to_owned(), "5".to_owned()];
-    let mut digests = Vec::new();
+/// Runs seeds with these arguments, and checks that none has a violation. Returns the summaries by seed.
+fn simulate(seeds: Range<u64>, arguments: &str) -> BTreeMap<u64, Summary> {
+    let mut many = Many::new(Path::new(env!("CARGO_BIN_EXE_flotilla-sim")), seeds);
+    many.arguments = arguments.split(' ').map(str::to_owned).collect();
+    let mut summaries = BTreeMap::new();
     let outcome = many.run(|seed, summary| {
         assert!(
             summary.violations.is_empty(),
-            "flotilla-sim --seed {seed} --seconds 5\n{summary}"
+            "flotilla-sim {arguments} --seed {seed} --trace\n{summary}"
         );
-        assert!(summary.counted("acked") > 50, "seed {seed} says little: {summary}");
-        digests.push((seed, summary.digest));
+        summaries.insert(seed, summary.clone());
     });
     outcome.expect("the seeds run");
-    digests.sort_unstable();
-    digests
+    summaries
+}
+
+fn total(summaries: BTreeMap<u64, Summary>) -> Summary {
+    let mut total = Summary::default();
+    summaries.into_values().for_each(|summary| total.add(summary));
+    total
+}
+
+/// Digests by seed.
+fn digests() -> Vec<(u64, u64)> {
+    let digest = |(seed, summary): (u64, Summary)| {
+        assert!(summary.counted("acked") > 50, "seed {seed} says little: {summary}");
+        (seed, summary.digest)
+    };
+    simulate(0..SEEDS, "--seconds 5").into_iter().map(digest).collect()
 }
 
 #[test]
 fn pending_messages_arrive_once_on_time_and_acked_ones_are_not_redelivered() {
-    let mut many = Many::new(Path::new(env!("CARGO_BIN_EXE_flotilla-sim")), 0..SEEDS);
-    many.arguments = ["--kinds", "--seconds", "5"].map(str::to_owned).into();
-    let mut total = Summary::default();
-    let outcome = many.run(|seed, summary| {
-        assert!(
-            summary.violations.is_empty(),
-            "flotilla-sim --kinds --seed {seed} --seconds 5\n{summary}"
-        );
-        total.add(summary.clone());
-    });
-    outcome.expect("the seeds run");
+    let total = total(simulate(0..SEEDS, "--kinds --seconds 5"));
     for kind in ["delayed", "committed", "acknowledged one by one"] {
         assert!(total.counted(kind) > 20, "that says little: {total}");
     }
@@ -65,17 +69,7 @@ fn a_seed_ignores_the_files_of_a_killed_simulator_with_the_same_process_id() {
 /// Runs seeds of the whole product with these features, of which each must take effect in one seed.
 fn simulate_product(seeds: Range<u64>, with: &str, without: &str) {
     let arguments = format!("--product --seconds 10 --with {with} --without {without}");
-    let mut many = Many::new(Path::new(env!("CARGO_BIN_EXE_flotilla-sim")), seeds);
-    many.arguments = arguments.split(' ').map(str::to_owned).collect();
-    let mut total = Summary::default();
-    let outcome = many.run(|seed, summary| {
-        assert!(
-            summary.violations.is_empty(),
-            "flotilla-sim {arguments} --seed {seed} --trace\n{summary}"
-        );
-        total.add(summary.clone());
-    });
-    outcome.expect("the seeds run");
+    let total = total(simulate(seeds, &arguments));
     for name in with.split(',') {
         let feature = Feature::from_str(name, false).unwrap();
         assert!(
@@ -122,15 +116,7 @@ fn a_migration_loses_nothing() {
 }
 
 fn play(scenario: &str) {
-    let mut many = Many::new(Path::new(env!("CARGO_BIN_EXE_flotilla-sim")), 1..2);
-    many.arguments = vec!["--scenario".to_owned(), scenario.to_owned()];
-    let outcome = many.run(|seed, summary| {
-        assert!(
-            summary.violations.is_empty(),
-            "flotilla-sim --scenario {scenario} --seed {seed} --trace\n{summary}"
-        );
-    });
-    outcome.expect("the scenario runs");
+    simulate(1..2, &format!("--scenario {scenario}"));
 }
 
 #[test]

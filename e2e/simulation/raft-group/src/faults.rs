@@ -98,7 +98,7 @@ impl World {
     pub(super) async fn suffer(&mut self, mix: Mix, duration: Duration, random: &Random) {
         let end = SimInstant::now() + duration;
         while SimInstant::now() < end {
-            SimRuntime::sleep(Duration::from_millis(100 + random.below(900))).await;
+            SimRuntime::sleep(random.millis(100..1_000)).await;
             let leader = self.leader();
             let slow = random.below(self.nodes.len() as u64) as usize;
             for (at, node) in self.nodes.iter().enumerate() {
@@ -109,16 +109,11 @@ impl World {
                 };
             }
             self.reopen_closed().await;
-            let faults = mix.faults();
-            let fault = faults[random.below(faults.len() as u64) as usize];
+            let fault = random.pick(mix.faults());
             self.inflict(fault, leader, slow, random).await;
             // Faster than any election, or slower.
-            let pause = if random.one_in(2) {
-                random.below(30)
-            } else {
-                random.below(1_500)
-            };
-            SimRuntime::sleep(Duration::from_millis(pause)).await;
+            let pause_ms = if random.one_in(2) { 0..30 } else { 0..1_500 };
+            SimRuntime::sleep(random.millis(pause_ms)).await;
             self.start_all().await;
         }
     }
@@ -144,7 +139,7 @@ impl World {
                     self.cut_power(at);
                 }
                 self.start_all().await;
-                SimRuntime::sleep(Duration::from_millis(random.below(3_000))).await;
+                SimRuntime::sleep(random.millis(0..3_000)).await;
                 self.network.heal();
             }
             (Fault::LeaderDies, Some(leader)) => self.kill(leader),
@@ -153,7 +148,7 @@ impl World {
                 // The network lies: the leader lives, and connections to it are refused.
                 self.network.cut(&self.nodes[leader].name, random.one_in(2));
                 self.summary.cuts += 1;
-                SimRuntime::sleep(Duration::from_millis(random.below(700))).await;
+                SimRuntime::sleep(random.millis(0..700)).await;
                 self.network.heal();
             }
             (Fault::LeaderHandsOver, Some(leader)) => {
@@ -166,7 +161,7 @@ impl World {
             (Fault::SlowNetwork, _) => {
                 self.network.slow_down(1 + random.below(SLOW_MS_MAX));
                 self.summary.slow_networks += 1;
-                SimRuntime::sleep(Duration::from_millis(random.below(3_000))).await;
+                SimRuntime::sleep(random.millis(0..3_000)).await;
                 self.network.heal();
             }
             (Fault::SyncFails, _) => {

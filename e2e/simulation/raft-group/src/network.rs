@@ -39,6 +39,7 @@ pub struct Network {
     random: Random,
 }
 
+#[derive(Default)]
 struct Inner {
     accepting: BTreeMap<String, mpsc::UnboundedSender<Incoming>>,
     /// Pairs whose connections are refused although both nodes live.
@@ -69,14 +70,8 @@ fn pair(a: &str, b: &str) -> (String, String) {
 impl Network {
     /// Creates a network without nodes.
     pub fn new(random: Random) -> Self {
-        let inner = Inner {
-            accepting: BTreeMap::new(),
-            refused: BTreeSet::new(),
-            apart: BTreeSet::new(),
-            links: Vec::new(),
-        };
         Self {
-            inner: Arc::new(Mutex::new(inner)),
+            inner: Arc::default(),
             slow_ms: Arc::default(),
             handshake_ms: Arc::default(),
             stall: Arc::default(),

@@ -1,7 +1,9 @@
 //! The simulator's only source of randomness: a shareable wrapper of the simulated disk's generator, with one stream
 //! per purpose.
 
+use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -29,6 +31,21 @@ impl Random {
     /// Returns a number below `bound`, which must not be zero.
     pub fn below(&self, bound: u64) -> u64 {
         self.next() % bound
+    }
+
+    /// Returns a number from 1 to `count`, such as that of a node.
+    pub fn one_to(&self, count: u16) -> u16 {
+        1 + self.below(count.into()) as u16
+    }
+
+    /// Returns a duration in this range of milliseconds.
+    pub fn millis(&self, range: Range<u64>) -> Duration {
+        Duration::from_millis(range.start + self.below(range.end - range.start))
+    }
+
+    /// Picks one of the choices, of which there must be some.
+    pub fn pick<T: Copy>(&self, choices: &[T]) -> T {
+        choices[self.below(choices.len() as u64) as usize]
     }
 
     /// Returns true with probability `1 / n`.

@@ -82,6 +82,27 @@ pub struct Summary {
 }
 
 impl Summary {
+    /// Returns the counters by name.
+    pub fn counts(&self) -> [(&'static str, usize); 15] {
+        [
+            ("acked", self.acked),
+            ("unknown", self.unknown),
+            ("power loss", self.power_losses),
+            ("power loss of all nodes", self.power_losses_of_all),
+            ("kill", self.kills),
+            ("cut", self.cuts),
+            ("hand-over", self.hand_overs),
+            ("bad weather", self.slow_networks),
+            ("failed sync", self.failed_syncs),
+            ("damaged log", self.damaged.0),
+            ("damage noticed", self.damaged.1),
+            ("majority alone", self.majorities_alone),
+            ("diverged", self.diverged),
+            ("reads", self.reads),
+            ("terms", self.term as usize),
+        ]
+    }
+
     /// Adds the counters of another trial.
     pub fn add(&mut self, other: &Self) {
         self.acked += other.acked;
@@ -104,35 +125,12 @@ impl Summary {
 
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            acked,
-            unknown,
-            power_losses,
-            power_losses_of_all,
-            kills,
-            cuts,
-            hand_overs,
-            slow_networks,
-            failed_syncs,
-            damaged,
-            majorities_alone,
-            diverged,
-            reads,
-            term,
-            violations,
-            digest,
-            simulated_ms: _,
-        } = self;
-        for violation in violations {
+        for violation in &self.violations {
             writeln!(f, "violation: {violation}")?;
         }
-        writeln!(
-            f,
-            "acked {acked}, unknown {unknown}, power losses {power_losses}, of all {power_losses_of_all}, kills {kills}, \
-             cuts {cuts}, hand-overs {hand_overs}, slow networks {slow_networks}, failed syncs {failed_syncs}, damaged \
-             {damaged:?}, majorities alone {majorities_alone}, diverged {diverged}, reads {reads}, term {term}"
-        )?;
-        write!(f, "digest {digest:016x}")
+        let counts = self.counts().map(|(name, count)| format!("{name} {count}"));
+        writeln!(f, "{}", counts.join(", "))?;
+        write!(f, "digest {:016x}", self.digest)
     }
 }
 

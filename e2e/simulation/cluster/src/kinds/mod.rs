@@ -12,7 +12,6 @@ use anyhow::{Context as _, Result, bail, ensure};
 use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::{message, properties};
-use flotilla_e2e::client::send_request;
 use flotilla_e2e::history::{Dump, Outcome};
 use flotilla_e2e::kinds_history::{Delivery, Fate, Seen, Sent, check_deliveries, check_stored};
 use flotilla_e2e::pop::{PopAsk, ack_request, popped};
@@ -22,8 +21,8 @@ use serde_json::json;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::caller::Caller;
-use crate::clients::{self, Clients, REQUEST_TIMEOUT, now};
-use crate::cluster::{Cluster, remoting_port};
+use crate::clients::{self, Clients, delayed_request, now};
+use crate::cluster::Cluster;
 use crate::summary::Summary;
 
 /// The topic that these clients use.
@@ -116,23 +115,22 @@ impl Kinds {
         let (who, random) = (format!("producer {sender}"), &self.clients.random);
         let mut caller = self.clients.caller();
         for number in 0_u64.. {
-            sleep(Duration::from_millis(10 + random.below(100))).await;
+            sleep(random.millis(10..110)).await;
             if self.clients.stopped() {
                 return;
             }
             let queue = random.below(QUEUES.into()) as u32;
-            let fate = Fate::ALL[random.below(Fate::ALL.len() as u64) as usize];
+            let fate = random.pick(&Fate::ALL);
             let text = format!("{}/{sender}/{number}", fate.name());
             let request = match fate {
                 Fate::Later => {
                     let delay_ms = 100 + random.below(8_000);
                     self.seen.lock().may_come(&text, now() + delay_ms);
-                    let encoded = properties::encode([(properties::TIMER_DELAY_MS, delay_ms.to_string())]);
-                    send_request(TOPIC, queue.into(), text.clone()).with_field("properties", encoded)
+                    delayed_request(TOPIC, queue, &text, (properties::TIMER_DELAY_MS, delay_ms))
                 }
                 Fate::Commit | Fate::RollBack => half_request(TOPIC, queue.into(), text.clone(), PRODUCERS),
             };
-            let answer = caller.call(request, REQUEST_TIMEOUT).await;
+            let answer = caller.call(request).await;
             let half = answer.as_ref().ok().and_then(|answer| Half::sent(answer).ok());
             let failed = answer.is_err();
             let (outcome, told) = flotilla_e2e::traffic::outcome(queue, answer);
@@ -159,7 +157,7 @@ impl Kinds {
     async fn decide(&self, caller: &mut Caller, half: Half, text: &str) {
         for _ in 0..WORDS {
             let word = self.word(half, text, false);
-            let answer = caller.call(word, REQUEST_TIMEOUT).await;
+            let answer = caller.call(word).await;
             self.note(
                 "producer",
                 format!("word on {text}: {:?}", answer.as_ref().map(|answer| answer.code)),
@@ -181,7 +179,7 @@ impl Kinds {
     /// A producer at one node that can be asked about half messages, to the end.
     async fn be_asked(self, node: u16) {
         loop {
-            let mut caller = Caller::new(remoting_port(node));
+            let mut caller = Caller::new(node);
             while let Ok(()) = self.beat_and_answer(&mut caller, node).await {}
             sleep(Duration::from_millis(200)).await;
         }
@@ -214,9 +212,9 @@ impl Kinds {
 
     /// Pops through one node, to the end: what is not acknowledged comes back.
     async fn pop(self, node: u16) {
-        let mut caller = Caller::new(remoting_port(node));
+        let mut caller = Caller::new(node);
         loop {
-            sleep(Duration::from_millis(20 + self.clients.random.below(200))).await;
+            sleep(self.clients.random.millis(20..220)).await;
             if let Err(error) = self.pop_once(&mut caller).await {
                 self.note("consumer", format!("at n{node}: {error:#}"));
             }
@@ -227,11 +225,11 @@ impl Kinds {
         let random = &self.clients.random;
         let ask = PopAsk {
             max: 8,
-            invisible: Duration::from_millis(1_000 + random.below(3_000)),
+            invisible: random.millis(1_000..4_000),
             ..PopAsk::new(TOPIC, CONSUMERS)
         };
         let begin = now();
-        let answer = caller.call(ask.request(), REQUEST_TIMEOUT).await?;
+        let answer = caller.call(ask.request()).await?;
         match answer.code {
             response::SUCCESS => {}
             response::POLLING_TIMEOUT => return Ok(()),
@@ -247,9 +245,7 @@ impl Kinds {
             if random.one_in(4) && !self.clients.stopped() {
                 continue;
             }
-            let answer = caller
-                .call(ack_request(&message, &message.handle), REQUEST_TIMEOUT)
-                .await?;
+            let answer = caller.call(ack_request(&message, &message.handle)).await?;
             if answer.code == response::SUCCESS {
                 self.note("consumer", format!("acknowledged {}", message.body));
                 self.seen.lock().acknowledged.entry(message.body).or_insert(now());
@@ -277,7 +273,7 @@ impl Kinds {
         if self.seen.lock().is_missing_some(&read) {
             return Ok(false);
         }
-        let mut caller = Caller::new(remoting_port(1));
+        let mut caller = Caller::new(1);
         for (queue, read) in &read.0 {
             let offset = clients::committed(&mut caller, CONSUMERS, TOPIC, *queue).await?;
             if offset.unwrap_or(0) < read.end_offset {

@@ -17,7 +17,7 @@ use super::world::Site;
 use super::{Feature, operations, reading, traffic};
 use crate::clients::now;
 use crate::cluster::SmallSite;
-use crate::scenario::items;
+use crate::http::items;
 
 const RECOVER: &str = "/v1/cluster/recover";
 const DRILL: Site = Site::Small(SmallSite::DRILL);
@@ -80,7 +80,7 @@ pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
         RECOVER,
         json!({ "accept_data_loss": true, "offset_gap": gap }),
     )?;
-    stage.disturb(Duration::from_millis(stage.world.random.below(3_000)))?;
+    stage.disturb(stage.world.random.millis(0..3_000))?;
     stage.until("the recovery is done", |stage| {
         let recovery = stage.get(Site::Main, RECOVER)?;
         ensure!(recovery["state"] == "done", "{recovery}");
@@ -221,7 +221,7 @@ pub fn restore(stage: &mut Stage<'_>) -> Result<()> {
     let adoption = json!({ "cluster_id": settings.cluster_id });
     stage.cluster.tables.restore = settings;
     stage.heal()?;
-    stage.disturb(Duration::from_millis(stage.world.random.below(3_000)))?;
+    stage.disturb(stage.world.random.millis(0..3_000))?;
     complete_restore(stage, Site::Main, requested)?;
     stage.cluster.tables.restore = RestoreSettings::default();
     drop(no_changes);

@@ -16,7 +16,7 @@ use super::traffic::LMQ_INDEX;
 use super::world::Site;
 use crate::clients::now;
 use crate::cluster::{SmallSite, name_server_port};
-use crate::scenario::items;
+use crate::http::items;
 
 const LINK: &str = "/v1/links/other";
 const SECOND: Site = Site::Small(SmallSite::SECOND);
@@ -43,9 +43,7 @@ fn crash_second(stage: &mut Stage<'_>) -> Result<()> {
         return Ok(());
     }
     stage.wait_up_to(1)?;
-    for process in SmallSite::SECOND.processes() {
-        stage.cluster.kill(process, true)?;
-    }
+    stage.cluster.kill_all(SmallSite::SECOND.processes(), true)?;
     stage.world.note(Event::CrashOfSecondSite, true);
     start_second(stage)
 }
@@ -103,13 +101,7 @@ pub fn fail_over(stage: &mut Stage<'_>) -> Result<()> {
     let mirrored_at = now();
     stage.check(SECOND, mirrored_at, is_at_standby)?;
     let copied_at = await_acknowledgements(stage, mirrored_at)?;
-    let node = SmallSite::SECOND.node;
-    let cut = stage
-        .cluster
-        .servers()
-        .into_iter()
-        .flat_map(|other| [(node, other), (other, node)]);
-    stage.cluster.wires.change(|weather| weather.cut.extend(cut));
+    stage.cluster.wires.cut(&stage.cluster.links_of(SmallSite::SECOND.node));
     stage.fall_behind(8)?;
     let no_changes = stage.hold_topic_changes()?;
     stage.kill_main(true)?;
@@ -125,12 +117,12 @@ pub fn fail_over(stage: &mut Stage<'_>) -> Result<()> {
     });
     stage.wait_up_to(3)?;
     crash_second(stage)?;
-    stage.cluster.wires.change(|weather| weather.cut.clear());
+    stage.cluster.wires.join_all();
     stage.heal()?;
     stage.await_replicated()?;
     stage.insist(SECOND, "POST", &format!("{LINK}/resume"), json!({}))?;
     if stage.world.random.one_in(2) {
-        stage.disturb(Duration::from_millis(stage.world.random.below(3_000)))?;
+        stage.disturb(stage.world.random.millis(0..3_000))?;
     }
     detach(stage, Site::Main, SECOND)?;
     if stage.world.plan.has(Feature::Failback) {
@@ -164,7 +156,7 @@ pub fn migrate_away(stage: &mut Stage<'_>) -> Result<()> {
 
 fn migrate(stage: &mut Stage<'_>, source: Site, target: Site) -> Result<()> {
     link(stage, source, target, false)?;
-    stage.disturb(Duration::from_millis(stage.world.random.below(3_000)))?;
+    stage.disturb(stage.world.random.millis(0..3_000))?;
     let mirrored_at = now();
     stage.check(target, mirrored_at, is_mirrored)?;
     let copied_at = await_acknowledgements(stage, mirrored_at)?;

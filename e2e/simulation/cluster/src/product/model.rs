@@ -30,6 +30,12 @@ pub struct Write<T> {
 }
 
 impl<T> Write<T> {
+    /// Returns a write that has no response yet.
+    pub fn pending(value: T, begin: u64) -> Self {
+        let outcome = Outcome::Unknown;
+        Self { value, begin, outcome }
+    }
+
     fn is_acknowledged(&self) -> bool {
         matches!(self.outcome, Outcome::Acknowledged(_))
     }
@@ -75,6 +81,15 @@ pub struct Message {
     pub is_tombstone: bool,
     /// Known if it was stored there at once.
     pub queue: Option<u32>,
+}
+
+impl Message {
+    pub fn new(body: String) -> Self {
+        Self {
+            body,
+            ..Self::default()
+        }
+    }
 }
 
 /// One incarnation of a topic.

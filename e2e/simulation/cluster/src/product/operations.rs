@@ -14,7 +14,7 @@ use super::Feature;
 use super::model::{EXPIRES_AFTER_MS, Kind, Outcome, Topic, Write};
 use super::traffic::{POPPERS, PULLERS};
 use super::world::{Site, World};
-use crate::clients::{REQUEST_TIMEOUT, now};
+use crate::clients::now;
 
 /// The settings that the model follows, as JSON pointers into a request and into a topic's description.
 const SETTINGS: [&str; 7] = [
@@ -68,7 +68,7 @@ pub fn start(world: &World) {
 
 async fn operate(world: &World, operation: Feature) -> Result<()> {
     let (site, random) = (world.active(), &world.random);
-    let number = || 1 + random.below(world.plan.nodes().into());
+    let number = || random.one_to(world.plan.nodes());
     match operation {
         Feature::Move => {
             let index = world.pick_topic(|topic| topic.kind != Kind::Derived);
@@ -92,7 +92,7 @@ async fn empty_for_a_while(world: &World, site: Site, path: &str, action: &str) 
     let (start, end) = (format!("{path}/{action}"), format!("{path}/reopen"));
     let started = world.admin(site, "POST", &start, &json!({})).await;
     // Simulated time. The operator sometimes reopens before the moves have ended.
-    sleep(Duration::from_millis(world.random.below(2_000))).await;
+    sleep(world.random.millis(0..2_000)).await;
     world.admin(site, "POST", &end, &json!({})).await?;
     started.map(drop)
 }
@@ -209,10 +209,7 @@ async fn set_priority_type(world: &World, index: usize) -> Result<()> {
         .with_field("writeQueueNums", queues)
         .with_field("perm", "6")
         .with_field("attributes", "+message.type=PRIORITY");
-    expect(
-        &world.caller(world.active()).call(update, REQUEST_TIMEOUT).await?,
-        &[SUCCESS],
-    )
+    expect(&world.caller(world.active()).call(update).await?, &[SUCCESS])
 }
 
 async fn recreate(world: &World, index: usize) {
@@ -249,9 +246,9 @@ async fn put(world: &World, index: usize, settings: &Value) -> Result<()> {
             let is_removed =
                 settings["retention"].is_object() && ["/retention/bytes", "/retention/local"].contains(&pointer);
             if let Some(value) = settings.pointer(pointer).cloned().or(is_removed.then_some(Value::Null)) {
-                let (writes, begin, outcome) = (topic.settings.entry(pointer).or_default(), now(), Outcome::Unknown);
+                let writes = topic.settings.entry(pointer).or_default();
                 places.push((pointer, writes.len()));
-                writes.push(Write { value, begin, outcome });
+                writes.push(Write::pending(value, now()));
             }
         }
         topic.name.clone()

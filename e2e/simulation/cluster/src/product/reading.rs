@@ -6,14 +6,14 @@ use anyhow::{Context as _, Result, ensure};
 use flotilla_api::message;
 use flotilla_api::remoting::codes::response::{PULL_NOT_FOUND, PULL_OFFSET_MOVED, PULL_RETRY_IMMEDIATELY, SUCCESS};
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_e2e::client::{GET_MAX_OFFSET, bound_request, expect, number};
+use flotilla_e2e::client::{GET_MAX_OFFSET, expect, number};
 use flotilla_e2e::links::pull_request;
 use serde_json::Value;
 
 use super::coverage::Event;
 use super::model::{Kind, Topic, TopicReading};
 use super::world::{Site, World};
-use crate::clients::{REQUEST_TIMEOUT, now};
+use crate::clients::{bound, now};
 
 /// Returns the bodies in the response to a pull.
 pub fn bodies_of(response: &RemotingCommand) -> Result<Vec<String>> {
@@ -60,14 +60,10 @@ pub async fn read(world: &World, site: Site, topic: &Topic) -> Result<TopicReadi
     }
     let mut caller = world.caller(site);
     for queue in 0..reading.description["queues"].as_u64().unwrap_or(1) as u32 {
-        let end = caller
-            .call(bound_request(GET_MAX_OFFSET, name, queue), REQUEST_TIMEOUT)
-            .await?;
-        expect(&end, &[SUCCESS])?;
-        let (end, mut offset) = (number(&end, "offset")?, 0);
+        let (end, mut offset) = (bound(&mut caller, GET_MAX_OFFSET, name, queue).await?, 0);
         while offset < end {
             let pull = pull_request(name, queue, offset, Duration::ZERO);
-            let response = caller.call(pull, REQUEST_TIMEOUT).await?;
+            let response = caller.call(pull).await?;
             reading.bodies.extend(bodies_of(&response)?);
             let next = number(&response, "nextBeginOffset")?;
             ensure!(next > offset, "queue {queue} stays at {offset} of {end}: {response:?}");

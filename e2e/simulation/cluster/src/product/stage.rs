@@ -20,7 +20,7 @@ use crate::bucket::{BucketFault, SimulatedBucket};
 use crate::clients::now;
 use crate::cluster::Cluster;
 use crate::faults::Faults;
-use crate::scenario::items;
+use crate::http::items;
 use crate::summary::Summary;
 
 /// `storage.delete_delay`.
@@ -149,7 +149,7 @@ impl<'a> Stage<'a> {
     }
 
     pub fn wait_up_to(&mut self, seconds: u64) -> io::Result<()> {
-        self.wait(Duration::from_millis(self.world.random.below(1_000 * seconds)))
+        self.wait(self.world.random.millis(0..1_000 * seconds))
     }
 
     /// Like [`Self::wait_up_to`], with many operations, so that a copy that is cut off misses all kinds of changes.
@@ -182,7 +182,7 @@ impl<'a> Stage<'a> {
         };
         match fault {
             Feature::BucketOutage => {
-                let outage = [Down, Flaky, Hung, Slow][self.world.random.below(4) as usize];
+                let outage = self.world.random.pick(&[Down, Flaky, Hung, Slow]);
                 self.bucket.set_fault(outage);
             }
             Feature::CorruptUploads => self.bucket.set_fault(Corrupting),
@@ -215,8 +215,7 @@ impl<'a> Stage<'a> {
     }
 
     pub fn kill_main(&mut self, power_loss: bool) -> io::Result<()> {
-        let mut servers = self.cluster.servers().into_iter();
-        servers.try_for_each(|process| self.cluster.kill(process, power_loss))
+        self.cluster.kill_all(self.cluster.servers(), power_loss)
     }
 
     /// Keeps operators from changing topics until the guard is dropped.

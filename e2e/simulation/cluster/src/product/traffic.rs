@@ -18,7 +18,7 @@ use super::model::{CLOCKS_APART_MS, Kind, Message, Outcome, Topic, Write};
 use super::reading::bodies_of;
 use super::world::{Site, World};
 use crate::caller::Caller;
-use crate::clients::{REQUEST_TIMEOUT, committed, now};
+use crate::clients::{committed, now};
 
 const LONG_BODY_BYTES_MAX: usize = 6_000;
 pub const PULLERS: &str = "pullers";
@@ -123,17 +123,13 @@ async fn send(world: &World, caller: &mut Caller, index: usize) -> Result<()> {
         }
         _ => {}
     }
-    let write = Write {
-        value: message,
-        begin: now(),
-        outcome: Outcome::Unknown,
-    };
+    let write = Write::pending(message, now());
     let record = |topic: &mut Topic| {
         topic.messages.push(write.clone());
         topic.messages.len() - 1
     };
     let places: Vec<usize> = targets.iter().map(|target| world.with_topic(*target, record)).collect();
-    let response = caller.call(request, REQUEST_TIMEOUT).await?;
+    let response = caller.call(request).await?;
     let outcome = match flotilla_e2e::traffic::outcome(0, Ok(response.clone())).0 {
         history::Outcome::Failed => Outcome::Refused,
         _ if response.code != SUCCESS => Outcome::Unknown,
@@ -172,10 +168,7 @@ fn new_message(world: &World) -> Message {
         8 => label + &".".repeat(bytes),
         _ => label,
     };
-    Message {
-        body,
-        ..Message::default()
-    }
+    Message::new(body)
 }
 
 /// Returns a body without its padding.
@@ -196,13 +189,11 @@ fn with_property(mut request: RemotingCommand, name: &str, value: impl ToString)
 
 async fn end_transaction(world: &World, caller: &mut Caller, sent: &RemotingCommand) -> Result<Outcome> {
     if world.random.one_in(4) {
-        caller
-            .call(Half::sent(sent)?.end(PRODUCERS, false, false), REQUEST_TIMEOUT)
-            .await?;
+        caller.call(Half::sent(sent)?.end(PRODUCERS, false, false)).await?;
         return Ok(Outcome::Refused);
     }
     let commit = Half::sent(sent)?.end(PRODUCERS, true, false);
-    expect(&caller.call(commit, REQUEST_TIMEOUT).await?, &[SUCCESS])?;
+    expect(&caller.call(commit).await?, &[SUCCESS])?;
     Ok(Outcome::Acknowledged(now() + WAITS_MS_MAX))
 }
 
@@ -218,7 +209,7 @@ async fn pull(world: &World, site: Site, caller: &mut Caller, index: usize) -> R
         loop {
             let mut request = pull_request(&name, queue.into(), offset, Duration::ZERO);
             request.fields.set("consumerGroup", PULLERS);
-            let response = caller.call(request, REQUEST_TIMEOUT).await?;
+            let response = caller.call(request).await?;
             ensure_exists(world, index)?;
             let (bodies, next) = (bodies_of(&response)?, number(&response, "nextBeginOffset")?);
             if !bodies.is_empty() {
@@ -237,19 +228,13 @@ async fn pull(world: &World, site: Site, caller: &mut Caller, index: usize) -> R
                 send_back(world, caller, &response).await?;
                 ensure_exists(world, index)?;
             }
-            let write = Write {
-                value: next,
-                begin: now(),
-                outcome: Outcome::Unknown,
-            };
+            let write = Write::pending(next, now());
             let place = world.with_topic(index, |topic| {
                 let commits = topic.commits.entry(queue).or_default();
                 commits.push(write);
                 commits.len() - 1
             });
-            let stored = caller
-                .call(commit_request(PULLERS, &name, queue, next), REQUEST_TIMEOUT)
-                .await?;
+            let stored = caller.call(commit_request(PULLERS, &name, queue, next)).await?;
             // A remark says that the commit was ignored.
             if stored.code == SUCCESS && stored.remark.is_none() && site == world.active() {
                 let outcome = Outcome::Acknowledged(now());
@@ -272,21 +257,13 @@ async fn send_back(world: &World, caller: &mut Caller, pulled: &RemotingCommand)
         return Ok(());
     };
     let (body, begin) = (str::from_utf8(first.body)?.to_owned(), now());
-    let response = caller
-        .call(send_back_request(PULLERS, &first, 1), REQUEST_TIMEOUT)
-        .await?;
+    let response = caller.call(send_back_request(PULLERS, &first, 1)).await?;
     world.trace.add(
         "puller",
         format!("sends {} back: {:?}", label_of(&body), response.remark),
     );
     expect(&response, &[SUCCESS])?;
-    let (value, outcome) = (
-        Message {
-            body,
-            ..Message::default()
-        },
-        Outcome::Acknowledged(now() + WAITS_MS_MAX),
-    );
+    let (value, outcome) = (Message::new(body), Outcome::Acknowledged(now() + WAITS_MS_MAX));
     world.with_topic(RETRIES_INDEX, |topic| {
         topic.messages.push(Write { value, begin, outcome })
     });
@@ -346,13 +323,7 @@ async fn fail(world: &World, site: Site, index: usize) -> Result<()> {
         world.reach(Feature::DeadLetters);
         world.with_topic(DEAD_LETTERS_INDEX, |topic| {
             if topic.messages.iter().all(|known| known.value.body != body) {
-                let (value, begin) = (
-                    Message {
-                        body,
-                        ..Message::default()
-                    },
-                    now(),
-                );
+                let (value, begin) = (Message::new(body), now());
                 topic.messages.push(Write { value, begin, outcome });
             }
         });

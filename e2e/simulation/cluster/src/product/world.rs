@@ -16,7 +16,7 @@ use super::model::{Outcome, Topic};
 use super::{Feature, Plan};
 use crate::caller::Caller;
 use crate::clients::now;
-use crate::cluster::{SmallSite, http_port, remoting_port};
+use crate::cluster::SmallSite;
 use crate::http;
 use crate::trace::Trace;
 
@@ -96,7 +96,7 @@ impl World {
     /// Waits between two requests of a client or operator.
     pub async fn pause(&self, millis: Range<u64>) {
         let slowdown = self.state.lock().slowdown;
-        sleep(slowdown + Duration::from_millis(millis.start + self.random.below(millis.end - millis.start))).await;
+        sleep(slowdown + self.random.millis(millis)).await;
     }
 
     pub fn reach(&self, feature: Feature) {
@@ -126,18 +126,18 @@ impl World {
     /// Returns a random node of a site.
     pub fn node(&self, site: Site) -> u16 {
         match site {
-            Site::Main => 1 + self.random.below(self.plan.nodes().into()) as u16,
+            Site::Main => self.random.one_to(self.plan.nodes()),
             Site::Small(small) => small.node,
         }
     }
 
     pub fn caller(&self, site: Site) -> Caller {
-        Caller::new(remoting_port(self.node(site)))
+        Caller::new(self.node(site))
     }
 
     /// Sends a request to the admin API of a random node, and returns its outcome and the response or error.
     pub async fn request(&self, site: Site, method: &str, path: &str, body: &Value) -> (Outcome, Value) {
-        match http::request(http_port(self.node(site)), method, path, body).await {
+        match http::request(self.node(site), method, path, body).await {
             Ok((200..300, response)) => (Outcome::Acknowledged(now()), response),
             Ok((status, response)) if status < 500 || response["outcome"] == "refused" => (Outcome::Refused, response),
             Ok((_, response)) => (Outcome::Unknown, response),

@@ -17,9 +17,7 @@ type Acked = (u32, i64, String);
 
 pub fn play(driver: &mut Driver) -> Result<()> {
     driver.cluster.flush = Flush::Async;
-    for node in NODES {
-        driver.cluster.kill(node, false)?;
-    }
+    driver.cluster.kill_all(NODES, false)?;
     driver.restore()?;
     let (mut kept, mut lost) = (Vec::new(), 0);
     for frozen in NODES {
@@ -41,9 +39,7 @@ pub fn play(driver: &mut Driver) -> Result<()> {
         kept.extend(send(driver, 1, 2)?.into_iter().filter(|(queue, ..)| *queue == 0));
         let path = format!("/v1/topics/{TOPIC}/queues/0/move?wait=10s");
         driver.http("POST", &path, json!({ "group": to.group }))?;
-        for node in NODES {
-            driver.cluster.kill(node, true)?;
-        }
+        driver.cluster.kill_all(NODES, true)?;
         driver.restore()?;
         kept.extend(send(driver, 1, 1)?);
         check(driver, &kept)?;
@@ -55,12 +51,11 @@ pub fn play(driver: &mut Driver) -> Result<()> {
 fn send(driver: &mut Driver, node: u16, count: u16) -> Result<Vec<Acked>> {
     let mut acked = Vec::new();
     for queue in (0..count).flat_map(|_| 0..3_u32) {
-        driver.until("a send is acknowledged", |driver| {
+        acked.push(driver.retry("a send is acknowledged", |driver| {
             let body = format!("sent at {:?}", os::now());
             let response = driver.call(node, send_request(TOPIC, queue.into(), body.clone()))?;
-            acked.push((queue, number(&response, "queueOffset")?, body));
-            Ok(true)
-        })?;
+            Ok((queue, number(&response, "queueOffset")?, body))
+        })?);
     }
     Ok(acked)
 }
@@ -68,12 +63,7 @@ fn send(driver: &mut Driver, node: u16, count: u16) -> Result<Vec<Acked>> {
 /// Checks that all replicas are equal and that every node serves `kept`. Returns all stored messages.
 fn check(driver: &mut Driver, kept: &[Acked]) -> Result<Vec<Acked>> {
     for queue in driver.queues.clone() {
-        driver.until("three equal digests", |driver| {
-            let digests = driver.http("POST", &format!("/v1/groups/{}/digest", queue.group), json!({}))?;
-            let is_complete = (0..3).all(|member| digests["members"][member]["digest"].is_object());
-            ensure!(is_complete && digests["equal"] == true, "{digests}");
-            Ok(true)
-        })?;
+        driver.retry("three equal digests", |driver| driver.check_three_digests(&queue.group))?;
     }
     let mut stored = Vec::new();
     for node in NODES {

@@ -1,19 +1,16 @@
 //! Backs up a busy cluster to a bucket that fails, and then restores it on empty disks.
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use flotilla_broker::config::StorageTables;
 use flotilla_e2e::client::{number, pull_request, pulled, send_request};
-use flotilla_e2e::history::Outcome;
-use flotilla_group_simulator::random::Random;
 use flotilla_virtual_os as os;
 use serde_json::{Value, json};
 
 use super::driver::{Driver, TOPIC, ms};
-use super::traffic::{Sends, UNDISTURBED};
+use super::traffic::{Acked, Attempt, Sends, UNDISTURBED};
 use crate::bucket::{BucketFault, SimulatedBucket};
 
 /// `backup.pause_max`, which is the default.
@@ -25,9 +22,6 @@ const FAULT_TIME: Duration = ms(2_500);
 /// After the bucket has recovered: a request that hangs times out after 10 s.
 const NEXT_POINT_WITHIN: Duration = ms(30_000);
 
-/// Acknowledged messages by queue and queue offset: the body, and the time of the acknowledgement.
-type Acked = BTreeMap<(u32, i64), (String, Duration)>;
-
 struct Scene {
     bucket: SimulatedBucket,
     acked: Acked,
@@ -35,15 +29,9 @@ struct Scene {
 }
 
 pub fn play(driver: &mut Driver) -> Result<()> {
-    // The simulation's seed decides the keys of a hasher.
-    let bucket = SimulatedBucket::install(Random::new(RandomState::new().hash_one(0)));
     driver.cluster.tables = tables();
-    for process in driver.cluster.servers() {
-        driver.cluster.kill(process, false)?;
-    }
-    driver.restore()?;
     let mut scene = Scene {
-        bucket,
+        bucket: driver.restart_with_bucket()?,
         acked: Acked::new(),
         moves: 0,
     };
@@ -57,7 +45,6 @@ pub fn play(driver: &mut Driver) -> Result<()> {
 /// Times so short that checkpoints are replaced and objects are deleted during the scenario.
 fn tables() -> StorageTables {
     let mut tables = StorageTables::default();
-    tables.storage.url = "s3://simulated".to_owned();
     tables.storage.delete_delay = "3s".to_owned();
     tables.backup.enabled = true;
     tables.backup.interval = "1s".to_owned();
@@ -75,12 +62,7 @@ impl Scene {
     ) -> Result<Sends> {
         let queues = driver.queues.clone();
         let sends = Sends::record(driver, &queues, |driver| during(self, driver))?;
-        for send in sends.attempts() {
-            if let Outcome::Stored(place) = send.outcome {
-                self.acked
-                    .insert((place.queue, place.offset), (send.body.clone(), send.end));
-            }
-        }
+        self.acked.extend(sends.acked());
         Ok(sends)
     }
 
@@ -88,10 +70,7 @@ impl Scene {
     fn move_queue(&mut self, driver: &mut Driver) -> Result<()> {
         self.moves += 1;
         let group = driver.queues[self.moves % driver.queues.len()].group.clone();
-        let path = format!("/v1/topics/{TOPIC}/queues/0/move?wait=10s");
-        let moved = driver.http("POST", &path, json!({ "group": group }))?;
-        ensure!(moved["state"] == "done", "{moved}");
-        Ok(())
+        driver.move_queue(TOPIC, 0, &group)
     }
 
     /// No send fails or waits because of the bucket, and backups resume by themselves.
@@ -159,12 +138,11 @@ impl Scene {
         self.traffic(driver, |scene, driver| {
             scene.move_queue(driver)?;
             driver.run_for(ms(300));
-            let taken = driver.until("a restore point is taken", |driver| {
+            point = driver.retry("a restore point is taken", |driver| {
                 requested = os::now();
-                point = driver.http("POST", "/v1/backups", json!({}))?;
-                Ok(true)
-            });
-            taken.map(drop)
+                driver.http("POST", "/v1/backups", json!({}))
+            })?;
+            Ok(())
         })?;
         for process in driver.cluster.servers() {
             driver.cluster.kill(process, true)?;
@@ -173,9 +151,7 @@ impl Scene {
         let originals = self.bucket.objects(&cluster_id);
         driver.cluster.tables.restore.cluster_id.clone_from(&cluster_id);
         driver.cluster.tables.restore.point = text(&point["id"])?;
-        for process in driver.cluster.servers() {
-            driver.cluster.start(process)?;
-        }
+        driver.cluster.start_all(driver.cluster.servers())?;
         driver.until("the cluster is restored", |driver| {
             let restore = driver.get("/v1/restore")?;
             ensure!(restore["state"] == "restored", "{restore}");
@@ -198,7 +174,7 @@ impl Scene {
     /// changed, and that a new one gets an offset that was never used.
     fn check_queue(&self, driver: &mut Driver, queue: u32, requested: Duration) -> Result<()> {
         let acked = || self.acked.range((queue, 0)..(queue + 1, 0));
-        let required = acked().filter(|(_, (_, time))| *time <= requested);
+        let required = acked().filter(|(_, send)| send.end <= requested);
         let last = required
             .map(|((_, offset), _)| *offset)
             .max()
@@ -214,17 +190,15 @@ impl Scene {
             Ok(true)
         })?;
         let mut highest = 0;
-        for ((_, offset), (body, _)) in acked() {
+        for ((_, offset), Attempt { body, .. }) in acked() {
             let found: Option<&String> = stored.get(offset);
             let is_right = found.map_or(*offset > last, |found| found == body);
             ensure!(is_right, "queue {queue} has {found:?} at {offset} instead of {body:?}");
             highest = *offset;
         }
-        let mut offset = 0;
-        driver.until("a send is acknowledged", |driver| {
+        let offset = driver.retry("a send is acknowledged", |driver| {
             let response = driver.call(node, send_request(TOPIC, queue.into(), "after the restore"))?;
-            offset = number(&response, "queueOffset")?;
-            Ok(true)
+            number(&response, "queueOffset")
         })?;
         ensure!(offset > highest, "queue {queue} uses offset {offset} again");
         Ok(())

@@ -13,10 +13,10 @@ use flotilla_virtual_os as os;
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::driver::{Driver, HANG, items, ms};
-use super::links::{QUEUES, TOPIC, read, start};
-use crate::caller::Caller;
-use crate::cluster::{SOURCE, remoting_port};
+use super::driver::{self, Driver, ms};
+use super::links::{QUEUES, TOPIC, kill_each_node, read, start, start_move};
+use crate::cluster::SOURCE;
+use crate::http::items;
 
 const GROUP: &str = "billing";
 /// Ten idle seconds at the source, and a few rounds of the coordinator.
@@ -36,30 +36,15 @@ struct Sent {
 
 pub fn play(driver: &mut Driver<'_>) -> Result<()> {
     start(driver)?;
-    let mut sent = with_producers(driver, &[1, 2, SOURCE], |driver| {
-        for node in 1..=driver.cluster.nodes {
-            driver.run_for(ms(500));
-            driver.cluster.kill(node, node.is_multiple_of(2))?;
-            driver.run_for(ms(2_000));
-            driver.restore()?;
-        }
-        let queues = driver.get(&format!("/v1/topics/{TOPIC}/queues"))?;
-        let group = if queues["queues"][0]["group"] == "g1" {
-            "g2"
-        } else {
-            "g1"
-        };
-        driver.http(
-            "POST",
-            &format!("/v1/topics/{TOPIC}/queues/0/move"),
-            json!({ "group": group }),
-        )?;
+    let mut sent = driver.with_producers([1, 2, SOURCE], Duration::ZERO, produce, |driver| {
+        kill_each_node(driver)?;
+        start_move(driver, 0)?;
         driver.run_for(ms(3_000));
         Ok(())
     })?;
     switch_group(driver)?;
 
-    let promoted = with_producers(driver, &[1, 2], |driver| {
+    let promoted = driver.with_producers([1, 2], Duration::ZERO, produce, |driver| {
         let mut delayed = send_request(TOPIC, 0, "delayed");
         delayed.fields.set("properties", "TIMER_DELAY_SEC\u{1}1\u{2}");
         driver.call(1, delayed)?;
@@ -145,31 +130,12 @@ fn check(driver: &mut Driver<'_>, sent: &[Sent]) -> Result<()> {
     Ok(())
 }
 
-/// Runs `during` while a producer sends through each of these processes.
-fn with_producers<'a>(
-    driver: &mut Driver<'a>,
-    processes: &[u16],
-    during: impl FnOnce(&mut Driver<'a>) -> Result<()>,
-) -> Result<Vec<Sent>> {
-    let (stop, mut producers) = (Arc::new(AtomicBool::new(false)), Vec::new());
-    for process in processes {
-        producers.push(driver.spawn(produce(*process, stop.clone())));
-    }
-    during(driver)?;
-    stop.store(true, Ordering::Relaxed);
-    let mut sent = Vec::new();
-    for producer in producers {
-        sent.extend(driver.join(producer)?.0);
-    }
-    Ok(sent)
-}
-
 async fn produce(process: u16, stop: Arc<AtomicBool>) -> Result<Vec<Sent>> {
-    let (mut caller, mut sent) = (Caller::new(remoting_port(process)), Vec::new());
+    let (mut caller, mut sent) = (driver::caller(process), Vec::new());
     while !stop.load(Ordering::Relaxed) {
         let (queue, begin) = (sent.len() as u32 % QUEUES, os::now());
         let body = format!("through {process} at {begin:?}");
-        let response = caller.call(send_request(TOPIC, queue.into(), body.clone()), HANG).await;
+        let response = caller.call(send_request(TOPIC, queue.into(), body.clone())).await;
         let response = response.ok().filter(|response| response.code == SUCCESS);
         sent.push(Sent {
             queue,

@@ -16,10 +16,9 @@ use flotilla_virtual_os as os;
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::driver::{Driver, HANG, ms};
+use super::driver::{self, Driver, ms};
 use super::traffic::UNDISTURBED;
 use crate::caller::Caller;
-use crate::cluster::remoting_port;
 
 const GROUP: &str = "limited";
 /// Messages per second.
@@ -124,7 +123,7 @@ fn batch_request(topic: &str, queue: u16) -> Result<RemotingCommand> {
 /// Pulls one queue, or pops from all. After a failure it continues at the next node.
 async fn consume(mode: Mode, topic: String, mut node: u16, tally: Arc<Tally>) -> Result<()> {
     let (queue, mut offset) = (i64::from(node - 1), 0);
-    let mut caller = Caller::new(remoting_port(node));
+    let mut caller = driver::caller(node);
     // The messages stay invisible to the end, which saves a log entry for each acknowledgement.
     let pop = PopAsk {
         poll: LONG_POLL,
@@ -145,7 +144,7 @@ async fn consume(mode: Mode, topic: String, mut node: u16, tally: Arc<Tally>) ->
             Err(_) => {
                 tally.failures.fetch_add(1, Ordering::Relaxed);
                 node = node % NODES + 1;
-                caller = Caller::new(remoting_port(node));
+                caller = driver::caller(node);
                 sleep(ms(100)).await;
             }
         }
@@ -161,7 +160,7 @@ async fn read(caller: &mut Caller, request: RemotingCommand) -> Result<usize> {
         response::PULL_RETRY_IMMEDIATELY,
         response::POLLING_TIMEOUT,
     ];
-    let received = caller.call(request, HANG).await?;
+    let received = caller.call(request).await?;
     expect(&received, &codes)?;
     Ok(message::records(&received.body).count())
 }

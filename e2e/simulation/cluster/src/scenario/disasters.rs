@@ -10,15 +10,16 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use flotilla_api::properties;
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_e2e::client::{GET_MAX_OFFSET, SUCCESS, bound_request, number, pull_request, pulled, send_request};
+use flotilla_e2e::client::{SUCCESS, number, pull_request, pulled, send_request};
 use flotilla_virtual_os as os;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::driver::{Driver, HANG, TOPIC, items, ms, process_number};
-use crate::caller::Caller;
-use crate::cluster::{CONTROLLERS, CONTROLLERS_FROM, http_port, remoting_port};
-use crate::http;
+use super::driver::{self, Driver, HANG, TOPIC, ms, process_number};
+use super::traffic::STAGGER;
+use crate::clients::delayed_request;
+use crate::cluster::{CONTROLLERS, CONTROLLERS_FROM};
+use crate::http::items;
 
 /// Delays after the request of a move, which takes about 30 ms.
 const STEPS_MS: [u64; 4] = [0, 7, 14, 21];
@@ -81,7 +82,7 @@ fn at_each_step(driver: &mut Driver, victim: Victim) -> Result<()> {
 fn lose_majority(driver: &mut Driver, loss: Loss) -> Result<()> {
     let (source, target) = next_move(driver)?;
     let (lost, survivors) = choose_nodes(members(driver, &source)?, members(driver, &target)?, loss.victim)?;
-    let first_offset = end_offset(driver, 1)?;
+    let first_offset = driver.end_offset(1, TOPIC, 0)?;
     // These wait in the source, and are relayed if the queue has moved when they are due.
     let mut must_arrive = Vec::new();
     let during_loss = (0..20).map(|number| REPLICATED_MS + 100 + 15 * number);
@@ -95,9 +96,9 @@ fn lose_majority(driver: &mut Driver, loss: Loss) -> Result<()> {
         }
     }
     let mut times = [Duration::ZERO; 2];
-    let acked = with_producers(driver, |driver| {
+    let acked = driver.with_producers(1..=driver.cluster.nodes, STAGGER, produce, |driver| {
         driver.run_for(ms(REPLICATED_MS));
-        let links: Vec<(u16, u16)> = survivors.iter().flat_map(|node| driver.links_of(*node)).collect();
+        let links = Vec::from_iter(survivors.iter().flat_map(|node| driver.cluster.links_of(*node)));
         times[0] = os::now();
         if loss.cut_after_ms.is_none() {
             driver.cut(&links);
@@ -106,7 +107,7 @@ fn lose_majority(driver: &mut Driver, loss: Loss) -> Result<()> {
                 drop(driver.start_call(lost[0], delayed(100).1));
             }
         }
-        let id = start_move(driver, lost[0], &target)?;
+        let move_path = driver.start_move(lost[0], TOPIC, 0, &target)?;
         if let Some(delay_ms) = loss.cut_after_ms {
             driver.run_for(ms(delay_ms));
             driver.cut(&links);
@@ -115,7 +116,7 @@ fn lose_majority(driver: &mut Driver, loss: Loss) -> Result<()> {
         times[1] = os::now();
         wipe(driver, &lost)?;
         let recover =
-            |driver: &mut Driver, method, body| admin(driver, CONTROLLERS_FROM, method, "/v1/cluster/recover", body);
+            |driver: &mut Driver, method, body| driver.http_at(CONTROLLERS_FROM, method, "/v1/cluster/recover", body);
         driver.until("the recovery starts", |driver| {
             Ok(recover(driver, "POST", json!({ "accept_data_loss": true }))?["groups"][0].is_object())
         })?;
@@ -123,7 +124,7 @@ fn lose_majority(driver: &mut Driver, loss: Loss) -> Result<()> {
             Ok(recover(driver, "GET", Value::Null)?["state"] == "done")
         })?;
         await_whole(driver)?;
-        driver.get(&format!("/v1/moves/{id}")).map(drop)
+        driver.get(&move_path).map(drop)
     })?;
     driver.run_for(ms(after_loss).saturating_sub(os::now() - times[0]));
     let may_be_lost = |send: &Acked| send.end + ms(REPLICATED_MS) > times[0] && send.begin <= times[1];
@@ -152,31 +153,29 @@ fn choose_nodes(source: BTreeSet<u16>, target: BTreeSet<u16>, victim: Victim) ->
 }
 
 pub fn controllers_lost(driver: &mut Driver) -> Result<()> {
-    let controllers: Vec<u16> = (CONTROLLERS_FROM..CONTROLLERS_FROM + CONTROLLERS).collect();
+    let controllers: Vec<u16> = CONTROLLERS.collect();
     driver.cluster.rebuilds_controllers = true;
     let led_by_n2 = driver.queues.iter().find(|queue| queue.leader == 2);
     let led_by_n2 = led_by_n2.context("n2 leads no queue")?.group.clone();
     for delay_ms in STEPS_MS.into_iter().chain([200]) {
         let (_, target) = next_move(driver)?;
-        let (first_offset, topic) = (end_offset(driver, 1)?, format!("/v1/topics/new-{delay_ms}"));
-        let acked = with_producers(driver, |driver| {
+        let (first_offset, topic) = (driver.end_offset(1, TOPIC, 0)?, format!("/v1/topics/new-{delay_ms}"));
+        let acked = driver.with_producers(1..=driver.cluster.nodes, STAGGER, produce, |driver| {
             // The rebuild starts at n1, whose copy of the metadata lacks the new topic and the move.
             let links: Vec<(u16, u16)> = controllers.iter().map(|controller| (*controller, 1)).collect();
             driver.cut(&links);
-            admin(driver, 2, "PUT", &topic, json!({ "queues": 1, "groups": [&led_by_n2] }))?;
+            driver.http_at(2, "PUT", &topic, json!({ "queues": 1, "groups": [&led_by_n2] }))?;
             // The rebuild drops the record of a move that went on without the controllers, or gives it a new id.
-            start_move(driver, 2, &target)?;
+            driver.start_move(2, TOPIC, 0, &target)?;
             driver.run_for(ms(delay_ms));
             wipe(driver, &controllers)?;
-            driver.until("the controllers are rebuilt", |driver| {
-                admin(
-                    driver,
+            driver.retry("the controllers are rebuilt", |driver| {
+                driver.http_at(
                     CONTROLLERS_FROM,
                     "PUT",
                     &format!("{topic}-later"),
                     json!({ "queues": 1 }),
                 )
-                .map(|_| true)
             })?;
             await_whole(driver)
         });
@@ -190,26 +189,13 @@ pub fn controllers_lost(driver: &mut Driver) -> Result<()> {
 /// Kills processes, heals the network, and starts them with empty disks.
 fn wipe(driver: &mut Driver, processes: &[u16]) -> Result<()> {
     driver.cluster.wipe(processes)?;
-    driver.cluster.wires.change(|weather| weather.cut.clear());
-    for process in processes {
-        driver.cluster.start(*process)?;
-    }
-    Ok(())
-}
-
-fn admin(driver: &mut Driver, process: u16, method: &'static str, path: &str, body: Value) -> Result<Value> {
-    let path = path.to_owned();
-    let task = driver.spawn(async move {
-        let (status, document) = http::request(http_port(process), method, &path, &body).await?;
-        ensure!((200..300).contains(&status), "{method} {path}: {status} {document}");
-        Ok(document)
-    });
-    Ok(driver.join(task)?.0)
+    driver.cluster.wires.join_all();
+    Ok(driver.cluster.start_all(processes.iter().copied())?)
 }
 
 /// Returns the Raft group of the first queue, and another one that is on other nodes if possible.
 fn next_move(driver: &mut Driver) -> Result<(String, String)> {
-    let owner = driver.get(&format!("/v1/topics/{TOPIC}/queues"))?["queues"][0]["group"].take();
+    let owner = driver.group_of(TOPIC, 0)?;
     let mut groups: Vec<String> = driver.queues.iter().map(|queue| queue.group.clone()).collect();
     let source = groups.iter().position(|group| owner == *group);
     groups.rotate_left(source.with_context(|| format!("unknown group {owner}"))?);
@@ -229,11 +215,6 @@ fn members(driver: &mut Driver, group: &str) -> Result<BTreeSet<u16>> {
         .collect()
 }
 
-fn start_move(driver: &mut Driver, node: u16, target: &str) -> Result<Value> {
-    let path = format!("/v1/topics/{TOPIC}/queues/0/move");
-    Ok(admin(driver, node, "POST", &path, json!({ "group": target }))?["id"].take())
-}
-
 /// Waits until all moves have ended and every Raft group has three equal replicas.
 fn await_whole(driver: &mut Driver) -> Result<()> {
     driver.until("the moves end", |driver| {
@@ -244,9 +225,7 @@ fn await_whole(driver: &mut Driver) -> Result<()> {
     })?;
     for queue in driver.queues.clone() {
         driver.until("three equal digests", |driver| {
-            let digests = driver.http("POST", &format!("/v1/groups/{}/digest", queue.group), json!({}))?;
-            let computed = items(&digests["members"]).filter(|member| member["digest"].is_object());
-            ensure!(computed.count() == 3 && digests["equal"] == true, "{digests}");
+            driver.check_three_digests(&queue.group)?;
             let group = driver.get(&format!("/v1/groups/{}", queue.group))?;
             ensure!(
                 items(&group["members"]).all(|member| member["role"] != "learner"),
@@ -260,35 +239,13 @@ fn await_whole(driver: &mut Driver) -> Result<()> {
 
 fn delayed(delay_ms: u64) -> (String, RemotingCommand) {
     let body = format!("delayed at {:?}", os::now());
-    let encoded = properties::encode([(properties::TIMER_DELAY_MS, delay_ms.to_string())]);
-    (
-        body.clone(),
-        send_request(TOPIC, 0, body).with_field("properties", encoded),
-    )
+    let request = delayed_request(TOPIC, 0, &body, (properties::TIMER_DELAY_MS, delay_ms));
+    (body, request)
 }
 
-/// Runs `during` while a producer sends through each node. Each producer ends with an acknowledged send.
-fn with_producers<'a>(
-    driver: &mut Driver<'a>,
-    during: impl FnOnce(&mut Driver<'a>) -> Result<()>,
-) -> Result<Vec<Acked>> {
-    let stop = Arc::new(AtomicBool::new(false));
-    let mut producers = Vec::new();
-    for node in 1..=driver.cluster.nodes {
-        producers.push(driver.spawn(produce(node, stop.clone())));
-        driver.run_for(ms(7));
-    }
-    during(driver)?;
-    stop.store(true, Ordering::Relaxed);
-    let mut acked = Vec::new();
-    for producer in producers {
-        acked.extend(driver.join(producer)?.0);
-    }
-    Ok(acked)
-}
-
+/// Sends through a node until `stop`, and ends with an acknowledged send.
 async fn produce(node: u16, stop: Arc<AtomicBool>) -> Result<Vec<Acked>> {
-    let (mut caller, mut acked) = (Caller::new(remoting_port(node)), Vec::new());
+    let (mut caller, mut acked) = (driver::caller(node), Vec::new());
     let mut stopped_at = None;
     loop {
         let begin = os::now();
@@ -296,7 +253,7 @@ async fn produce(node: u16, stop: Arc<AtomicBool>) -> Result<Vec<Acked>> {
             stopped_at.get_or_insert(begin);
         }
         let body = format!("through n{node} at {begin:?}");
-        match caller.call(send_request(TOPIC, 0, body.clone()), HANG).await {
+        match caller.call(send_request(TOPIC, 0, body.clone())).await {
             Ok(response) if response.code == SUCCESS => {
                 let (offset, end) = (number(&response, "queueOffset")?, os::now());
                 acked.push(Acked {
@@ -349,16 +306,11 @@ fn check(
     Ok(())
 }
 
-fn end_offset(driver: &mut Driver, node: u16) -> Result<i64> {
-    number(&driver.call(node, bound_request(GET_MAX_OFFSET, TOPIC, 0))?, "offset")
-}
-
 /// Reads the first queue from `offset` to its end, as a consumer does.
 fn read(driver: &mut Driver, node: u16, mut offset: i64) -> Result<BTreeMap<i64, String>> {
-    let (end, mut stored) = (end_offset(driver, node)?, BTreeMap::new());
+    let (end, mut stored) = (driver.end_offset(node, TOPIC, 0)?, BTreeMap::new());
     while offset < end {
-        let pull = driver.start_call(node, pull_request(TOPIC, 0, offset, Duration::ZERO));
-        let (response, _) = driver.join(pull)?;
+        let response = driver.try_call(node, pull_request(TOPIC, 0, offset, Duration::ZERO))?;
         stored.extend(pulled(&response, TOPIC, 0)?);
         let next = number(&response, "nextBeginOffset")?;
         ensure!(

@@ -1,17 +1,22 @@
 //! Drives a cluster from outside its processes, so that a scenario can alternate between requests, faults and measurements.
 
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_e2e::client::{SUCCESS, expect};
+use flotilla_e2e::client::{GET_MAX_OFFSET, SUCCESS, bound_request, expect, number};
+use flotilla_group_simulator::random::Random;
 use flotilla_virtual_os as os;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
-use super::ask;
+use crate::bucket::SimulatedBucket;
 use crate::caller::Caller;
-use crate::cluster::{CLIENTS, CONTROLLERS, CONTROLLERS_FROM, Cluster, remoting_port};
+use crate::cluster::{CLIENTS, CONTROLLERS, CONTROLLERS_FROM, Cluster};
+use crate::http::{self, items};
 
 /// Has one queue in each Raft group.
 pub const TOPIC: &str = "timed";
@@ -82,11 +87,8 @@ impl<'a> Driver<'a> {
 
     /// Heals the network, starts dead processes and returns every Raft group to its preferred leader.
     pub fn restore(&mut self) -> Result<()> {
-        self.cluster.wires.change(|weather| weather.cut.clear());
-        for process in self.cluster.servers() {
-            self.cluster.machines.process(process).paused_until = None;
-            self.cluster.start(process)?;
-        }
+        self.cluster.wires.join_all();
+        self.cluster.revive_servers()?;
         // Before and after the transfers: time for every node to reconnect and learn the current leaders.
         self.run_for(ms(1_000));
         for Queue { group, leader, .. } in self.queues.clone() {
@@ -103,6 +105,16 @@ impl<'a> Driver<'a> {
         Ok(())
     }
 
+    /// Restarts all processes with a simulated bucket, and with the other settings in the cluster's tables.
+    pub fn restart_with_bucket(&mut self) -> Result<SimulatedBucket> {
+        // The simulation's seed decides the keys of a hasher.
+        let bucket = SimulatedBucket::install(Random::new(RandomState::new().hash_one(0)));
+        self.cluster.tables.storage.url = "s3://simulated".to_owned();
+        self.cluster.kill_all(self.cluster.servers(), false)?;
+        self.restore()?;
+        Ok(bucket)
+    }
+
     /// Cuts the nodes off from each other until no Raft group has a leader. They still reach the controllers.
     pub fn depose_leaders(&mut self) {
         let nodes = self.cluster.nodes;
@@ -113,22 +125,16 @@ impl<'a> Driver<'a> {
 
     /// Heals the network and freezes the controllers, so that new leaders wait for them.
     pub fn heal_without_controllers(&mut self) {
-        for controller in CONTROLLERS_FROM..CONTROLLERS_FROM + CONTROLLERS {
+        for controller in CONTROLLERS {
             self.cluster.machines.process(controller).paused_until = Some(os::now() + HANG);
         }
-        self.cluster.wires.change(|weather| weather.cut.clear());
+        self.cluster.wires.join_all();
     }
 
     /// Drops everything that the first process of a link sends to the second.
     pub fn cut(&mut self, links: &[(u16, u16)]) {
         self.cluster.trace.add("network", format!("is cut between {links:?}"));
-        self.cluster.wires.change(|weather| weather.cut.extend(links));
-    }
-
-    /// The links from and to a process, except those of clients.
-    pub fn links_of(&self, process: u16) -> Vec<(u16, u16)> {
-        let others = self.cluster.servers().into_iter().filter(|other| *other != process);
-        others.flat_map(|other| [(process, other), (other, process)]).collect()
+        self.cluster.wires.cut(links);
     }
 
     pub fn leading_controller(&mut self) -> Result<u16> {
@@ -141,17 +147,27 @@ impl<'a> Driver<'a> {
         self.cluster.machines.run_for(duration);
     }
 
+    /// Repeats an attempt until it succeeds.
+    pub fn retry<T>(&mut self, what: &str, mut attempt: impl FnMut(&mut Self) -> Result<T>) -> Result<T> {
+        let begin = os::now();
+        loop {
+            let error = match attempt(self) {
+                Ok(value) => return Ok(value),
+                Err(error) => error,
+            };
+            let elapsed = os::now() - begin;
+            ensure!(elapsed < HANG, "not within {HANG:?}: {what}: {error:#}");
+            self.run_for(ms(20).max(elapsed / 20));
+        }
+    }
+
     /// Polls until `condition` holds, and returns how long that took. Its errors mean "not yet".
     pub fn until(&mut self, what: &str, mut condition: impl FnMut(&mut Self) -> Result<bool>) -> Result<Duration> {
         let begin = os::now();
-        loop {
-            let (holds, elapsed) = (condition(self), os::now() - begin);
-            if matches!(holds, Ok(true)) {
-                return Ok(elapsed);
-            }
-            ensure!(elapsed < HANG, "not within {HANG:?}: {what}: {holds:?}");
-            self.run_for(ms(20).max(elapsed / 20));
-        }
+        self.retry(what, |driver| {
+            ensure!(condition(driver)?, "the condition does not hold");
+            Ok(os::now() - begin)
+        })
     }
 
     /// Starts a task among the clients.
@@ -174,20 +190,104 @@ impl<'a> Driver<'a> {
         }
     }
 
+    /// Runs a task among the clients until it ends.
+    pub fn run<T: Send + 'static>(&mut self, task: impl Future<Output = Result<T>> + Send + 'static) -> Result<T> {
+        let task = self.spawn(task);
+        Ok(self.join(task)?.0)
+    }
+
+    /// Runs `during` while one producer for each target sends, and returns their results. The producers start `stagger`
+    /// apart, and each must end once its flag is set.
+    pub fn with_producers<P, T, F>(
+        &mut self,
+        targets: impl IntoIterator<Item = P>,
+        stagger: Duration,
+        produce: impl Fn(P, Arc<AtomicBool>) -> F,
+        during: impl FnOnce(&mut Self) -> Result<()>,
+    ) -> Result<Vec<T>>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<Vec<T>>> + Send + 'static,
+    {
+        let (stop, mut producers) = (Arc::new(AtomicBool::new(false)), Vec::new());
+        for target in targets {
+            producers.push(self.spawn(produce(target, stop.clone())));
+            self.run_for(stagger);
+        }
+        during(self)?;
+        stop.store(true, Ordering::Relaxed);
+        let mut results = Vec::new();
+        for producer in producers {
+            results.extend(self.join(producer)?.0);
+        }
+        Ok(results)
+    }
+
+    /// Sends a request to the admin API of a process. The response may have any status.
+    pub fn try_http(&mut self, process: u16, method: &'static str, path: &str, body: Value) -> Result<(u16, Value)> {
+        let path = path.to_owned();
+        self.run(async move { http::request(process, method, &path, &body).await })
+    }
+
+    /// Like [`Self::try_http`], for a request that must succeed.
+    pub fn http_at(&mut self, process: u16, method: &'static str, path: &str, body: Value) -> Result<Value> {
+        let path = path.to_owned();
+        self.run(async move { http::call(process, method, &path, &body).await })
+    }
+
     /// Sends a request to the admin API of the first node.
     pub fn http(&mut self, method: &'static str, path: &str, body: Value) -> Result<Value> {
-        let path = path.to_owned();
-        let task = self.spawn(async move { ask(method, &path, body).await });
-        Ok(self.join(task)?.0)
+        self.http_at(1, method, path, body)
     }
 
     pub fn get(&mut self, path: &str) -> Result<Value> {
         self.http("GET", path, Value::Null)
     }
 
+    /// Returns the Raft group that a queue is in now.
+    pub fn group_of(&mut self, topic: &str, queue: usize) -> Result<Value> {
+        Ok(self.get(&format!("/v1/topics/{topic}/queues"))?["queues"][queue]["group"].take())
+    }
+
+    /// Returns the names of all Raft groups except one.
+    pub fn groups_except(&self, group: &Value) -> Vec<String> {
+        let others = self.queues.iter().filter(|queue| *group != queue.group);
+        others.map(|queue| queue.group.clone()).collect()
+    }
+
+    /// Asks a node to move a queue to a Raft group. Returns the path of the move in the admin API.
+    pub fn start_move(&mut self, node: u16, topic: &str, queue: usize, group: &str) -> Result<String> {
+        let path = format!("/v1/topics/{topic}/queues/{queue}/move");
+        let started = self.http_at(node, "POST", &path, json!({ "group": group }))?;
+        Ok(format!("/v1/moves/{}", started["id"]))
+    }
+
+    /// Moves a queue to a Raft group, which must succeed.
+    pub fn move_queue(&mut self, topic: &str, queue: usize, group: &str) -> Result<()> {
+        let path = format!("/v1/topics/{topic}/queues/{queue}/move?wait=10s");
+        let moved = self.http("POST", &path, json!({ "group": group }))?;
+        ensure!(moved["state"] == "done", "{moved}");
+        Ok(())
+    }
+
+    /// Fails if the replicas of a Raft group report different digests.
+    pub fn check_digests(&mut self, group: &str) -> Result<()> {
+        let digests = self.http("POST", &format!("/v1/groups/{group}/digest"), Value::Null)?;
+        ensure!(digests["equal"] == true, "{digests}");
+        Ok(())
+    }
+
+    /// Like [`Self::check_digests`], and also fails unless three replicas report one.
+    pub fn check_three_digests(&mut self, group: &str) -> Result<()> {
+        let digests = self.http("POST", &format!("/v1/groups/{group}/digest"), json!({}))?;
+        let computed = items(&digests["members"]).filter(|member| member["digest"].is_object());
+        ensure!(computed.count() == 3 && digests["equal"] == true, "{digests}");
+        Ok(())
+    }
+
     /// Sends a remoting request on a connection of its own.
     pub fn start_call(&mut self, node: u16, request: RemotingCommand) -> Task<RemotingCommand> {
-        self.spawn(async move { Caller::new(remoting_port(node)).call(request, HANG).await })
+        self.spawn(async move { caller(node).call(request).await })
     }
 
     /// Waits for a response, which must have this code.
@@ -197,10 +297,20 @@ impl<'a> Driver<'a> {
         Ok((response, end))
     }
 
+    /// Sends a remoting request, whose response may have any code.
+    pub fn try_call(&mut self, node: u16, request: RemotingCommand) -> Result<RemotingCommand> {
+        let call = self.start_call(node, request);
+        Ok(self.join(call)?.0)
+    }
+
     /// Sends a remoting request that must succeed.
     pub fn call(&mut self, node: u16, request: RemotingCommand) -> Result<RemotingCommand> {
         let call = self.start_call(node, request);
         Ok(self.response(call, SUCCESS)?.0)
+    }
+
+    pub fn end_offset(&mut self, node: u16, topic: &str, queue: u32) -> Result<i64> {
+        number(&self.call(node, bound_request(GET_MAX_OFFSET, topic, queue))?, "offset")
     }
 
     pub fn at_most(&mut self, what: &str, measured: Duration, bound: Duration) {
@@ -217,8 +327,9 @@ impl<'a> Driver<'a> {
     }
 }
 
-pub fn items(array: &Value) -> impl Iterator<Item = &Value> {
-    array.as_array().into_iter().flatten()
+/// Returns a client of a node that waits for each response until it counts as hung.
+pub fn caller(node: u16) -> Caller {
+    Caller::new(node).with_timeout(HANG)
 }
 
 /// The process of a node name such as `n2` or a controller name such as `c1`.

@@ -8,10 +8,8 @@ use flotilla_e2e::history::Outcome;
 use flotilla_virtual_os as os;
 use serde_json::json;
 
-use super::driver::{Driver, HANG, Queue, TOPIC, ms};
+use super::driver::{self, Driver, Queue, TOPIC, ms};
 use super::traffic::{Attempt, RESPONSE_MAX, Sends, UNDISTURBED};
-use crate::caller::Caller;
-use crate::cluster::remoting_port;
 
 /// The peers of a killed process see its connections close, and elect without waiting for a timeout. This is below
 /// the shortest election timeout, so that losing that shortcut fails.
@@ -42,7 +40,7 @@ pub fn leader_silent(driver: &mut Driver) -> Result<()> {
     let queues = driver.queues.clone();
     let faults = ["frozen", "cut off", "cut off outbound", "cut off inbound"];
     for (fault, &Queue { id, leader, .. }) in faults.into_iter().zip(queues.iter().cycle()) {
-        let mut links = driver.links_of(leader);
+        let mut links = driver.cluster.links_of(leader);
         links.retain(|&(from, to)| match fault {
             "cut off outbound" => from == leader,
             "cut off inbound" => to == leader,
@@ -127,9 +125,7 @@ pub fn quorum_lost(driver: &mut Driver) -> Result<()> {
     let dead = dead.with_context(|| format!("no two nodes take the quorum of only some of {queues:?}"))?;
     let mut noticed = Duration::ZERO;
     let sends = Sends::record(driver, &queues, |driver| {
-        for node in dead {
-            driver.cluster.kill(node, false)?;
-        }
+        driver.cluster.kill_all(dead, false)?;
         noticed = os::now() + ms(2_000);
         driver.run_for(ms(3_000));
         Ok(())
@@ -165,12 +161,11 @@ pub fn rolling_restart(driver: &mut Driver) -> Result<()> {
     driver.restore()?;
     let stopped = restart(driver, 1)?;
     driver.at_most("stop without clients", stopped, ms(1_000));
-    let connected = driver.spawn(async {
-        let mut client = Caller::new(remoting_port(2));
-        client.call(send_request(TOPIC, 0, "x"), HANG).await?;
+    let _client = driver.run(async {
+        let mut client = driver::caller(2);
+        client.call(send_request(TOPIC, 0, "x")).await?;
         Ok(client)
-    });
-    let _client = driver.join(connected)?;
+    })?;
     driver.restore()?;
     let stopped = restart(driver, 1)?;
     driver.between("stop with a client elsewhere", stopped, leave, leave + ms(1_000));

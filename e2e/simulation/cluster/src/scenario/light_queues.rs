@@ -1,15 +1,12 @@
 //! Sends to light queues and receives from them, while their queues move and processes lose power.
 
-use std::hash::{BuildHasher as _, RandomState};
-
 use anyhow::{Result, ensure};
 use flotilla_e2e::client::{SUCCESS, is_transient};
 use flotilla_e2e::light_queues::{check_order, lite_request, received};
 use serde_json::{Value, json};
 
 use super::driver::{Driver, ms};
-use crate::cluster::http_port;
-use crate::http;
+use super::random_numbers;
 
 const TOPIC: &str = "chat";
 const QUEUES: usize = 2;
@@ -28,8 +25,7 @@ impl History {
     fn send(&mut self, driver: &mut Driver, node: u16) -> Result<()> {
         self.sent += 1;
         let body = format!("{}-{}", self.name, self.sent);
-        let call = driver.start_call(node, lite_request(TOPIC, &self.name, &body));
-        let answer = driver.join(call)?.0;
+        let answer = driver.try_call(node, lite_request(TOPIC, &self.name, &body))?;
         ensure!(answer.code == SUCCESS || is_transient(&answer), "{answer:?}");
         self.acknowledged.extend((answer.code == SUCCESS).then_some(body));
         Ok(())
@@ -52,18 +48,11 @@ impl History {
 }
 
 fn post(driver: &mut Driver, node: u16, operation: &str, body: Value) -> Result<(u16, Value)> {
-    let path = format!("/v1/topics/{TOPIC}/{operation}");
-    let task = driver.spawn(async move { http::request(http_port(node), "POST", &path, &body).await });
-    Ok(driver.join(task)?.0)
+    driver.try_http(node, "POST", &format!("/v1/topics/{TOPIC}/{operation}"), body)
 }
 
 pub fn play(driver: &mut Driver) -> Result<()> {
-    // The simulation's seed decides the keys of a hasher.
-    let (hasher, mut draws) = (RandomState::new(), 0_u64);
-    let mut random = move |end: usize| {
-        draws += 1;
-        (hasher.hash_one(draws) % end as u64) as usize
-    };
+    let mut random = random_numbers();
     let topic = format!("/v1/topics/{TOPIC}");
     driver.http("PUT", &topic, json!({ "queues": QUEUES, "type": "lite" }))?;
     let history = |number| History {
@@ -79,12 +68,9 @@ pub fn play(driver: &mut Driver) -> Result<()> {
             }
         }
         let queue = random(QUEUES);
-        let source = driver.get(&format!("{topic}/queues"))?["queues"][queue]["group"].take();
-        let others = driver.queues.iter().filter(|known| source != known.group);
-        let groups: Vec<String> = others.map(|known| known.group.clone()).collect();
-        let target = json!({ "group": groups[random(groups.len())] });
-        let moved = driver.http("POST", &format!("{topic}/queues/{queue}/move?wait=10s"), target)?;
-        ensure!(moved["state"] == "done", "{moved}");
+        let source = driver.group_of(TOPIC, queue)?;
+        let groups = driver.groups_except(&source);
+        driver.move_queue(TOPIC, queue, &groups[random(groups.len())])?;
         histories[random(NAMES)].receive(driver, 1 + random(3) as u16, true)?;
         driver.cluster.kill(1 + round % 3, true)?;
         driver.run_for(ms(random(3_000) as u64));
@@ -104,8 +90,7 @@ pub fn play(driver: &mut Driver) -> Result<()> {
         check_order(name, &history.acknowledged, delivered)?;
     }
     for queue in driver.queues.clone() {
-        let digests = driver.http("POST", &format!("/v1/groups/{}/digest", queue.group), Value::Null)?;
-        ensure!(digests["equal"] == true, "{digests}");
+        driver.check_digests(&queue.group)?;
     }
     Ok(())
 }

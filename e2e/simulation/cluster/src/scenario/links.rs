@@ -4,19 +4,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use flotilla_api::message::StoredMessage;
 use flotilla_broker::config::StorageTables;
-use flotilla_e2e::client::{GET_MAX_OFFSET, SUCCESS, bound_request, number, send_request};
+use flotilla_e2e::client::{SUCCESS, send_request};
 use flotilla_e2e::links::{PATH, ensure_copied, pull_request, pulled};
 use flotilla_virtual_os as os;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::driver::{Driver, HANG, ms};
-use crate::caller::Caller;
-use crate::cluster::{SOURCE, SmallSite, http_port, name_server_port, remoting_port};
-use crate::http;
+use super::driver::{self, Driver, ms};
+use crate::cluster::{SOURCE, SmallSite, name_server_port};
 
 pub const TOPIC: &str = "linked";
 pub const QUEUES: u32 = 3;
@@ -41,27 +39,12 @@ pub fn play(driver: &mut Driver<'_>) -> Result<()> {
 
     let stop = Arc::new(AtomicBool::new(false));
     let producer = driver.spawn(produce(stop.clone()));
-    for node in 1..=driver.cluster.nodes {
-        driver.run_for(ms(500));
-        driver.cluster.kill(node, node.is_multiple_of(2))?;
-        driver.run_for(ms(2_000));
-        driver.restore()?;
-    }
+    kill_each_node(driver)?;
     for queue in 0..QUEUES {
-        let queues = driver.get(&format!("/v1/topics/{TOPIC}/queues"))?;
-        let group = if queues["queues"][queue as usize]["group"] == "g1" {
-            "g2"
-        } else {
-            "g1"
-        };
-        driver.http(
-            "POST",
-            &format!("/v1/topics/{TOPIC}/queues/{queue}/move"),
-            json!({ "group": group }),
-        )?;
+        start_move(driver, queue as usize)?;
         driver.run_for(ms(1_000));
     }
-    let links = driver.links_of(SOURCE);
+    let links = driver.cluster.links_of(SOURCE);
     driver.cut(&links);
     driver.run_for(ms(8_000));
     driver.restore()?;
@@ -70,10 +53,8 @@ pub fn play(driver: &mut Driver<'_>) -> Result<()> {
     driver
         .cluster
         .start_site(SmallSite::SECOND, &StorageTables::default())?;
-    driver.until("the source serves again", |driver| {
-        driver
-            .call(SOURCE, send_request(TOPIC, 0, "after the restart"))
-            .map(|_| true)
+    driver.retry("the source serves again", |driver| {
+        driver.call(SOURCE, send_request(TOPIC, 0, "after the restart"))
     })?;
     stop.store(true, Ordering::Relaxed);
     driver.join(producer)?;
@@ -105,8 +86,8 @@ pub fn start(driver: &mut Driver<'_>) -> Result<()> {
     driver
         .cluster
         .start_site(SmallSite::SECOND, &StorageTables::default())?;
-    driver.until("the source has the topic", |driver| {
-        at_source(driver, "PUT", json!({ "queues": QUEUES })).map(|()| true)
+    driver.retry("the source has the topic", |driver| {
+        at_source(driver, "PUT", json!({ "queues": QUEUES }))
     })?;
     let source = format!("127.0.0.1:{}", name_server_port(SOURCE));
     driver.http("PUT", PATH, json!({ "source": [source] }))?;
@@ -116,35 +97,44 @@ pub fn start(driver: &mut Driver<'_>) -> Result<()> {
     Ok(())
 }
 
-fn at_source(driver: &mut Driver<'_>, method: &'static str, body: Value) -> Result<()> {
-    let path = format!("/v1/topics/{TOPIC}");
-    let task = driver.spawn(async move { http::request(http_port(SOURCE), method, &path, &body).await });
-    let ((status, document), _) = driver.join(task)?;
-    ensure!(status / 100 == 2, "{method} at the source: {status} {document}");
+/// Kills and restarts one node after another. Every other one loses power.
+pub fn kill_each_node(driver: &mut Driver<'_>) -> Result<()> {
+    for node in 1..=driver.cluster.nodes {
+        driver.run_for(ms(500));
+        driver.cluster.kill(node, node.is_multiple_of(2))?;
+        driver.run_for(ms(2_000));
+        driver.restore()?;
+    }
     Ok(())
+}
+
+/// Starts to move a queue of the mirror to another Raft group.
+pub fn start_move(driver: &mut Driver<'_>, queue: usize) -> Result<()> {
+    let is_in_first = driver.group_of(TOPIC, queue)? == "g1";
+    let group = if is_in_first { "g2" } else { "g1" };
+    driver.start_move(1, TOPIC, queue, group).map(drop)
+}
+
+fn at_source(driver: &mut Driver<'_>, method: &'static str, body: Value) -> Result<Value> {
+    let response = driver.http_at(SOURCE, method, &format!("/v1/topics/{TOPIC}"), body);
+    response.context("at the source")
 }
 
 /// Sends to the source until `stop`. The source decides what was stored, so failed sends do not matter.
 async fn produce(stop: Arc<AtomicBool>) -> Result<()> {
-    let mut caller = Caller::new(remoting_port(SOURCE));
+    let mut caller = driver::caller(SOURCE);
     let mut number: u32 = 0;
     while !stop.load(Ordering::Relaxed) {
         number += 1;
         let request = send_request(TOPIC, i64::from(number % QUEUES), format!("message {number}"));
-        let _ = caller.call(request, HANG).await;
+        let _ = caller.call(request).await;
         sleep(ms(30)).await;
     }
     Ok(())
 }
 
 fn ends(driver: &mut Driver<'_>, node: u16) -> Result<Vec<i64>> {
-    let end = |queue| {
-        number(
-            &driver.call(node, bound_request(GET_MAX_OFFSET, TOPIC, queue))?,
-            "offset",
-        )
-    };
-    (0..QUEUES).map(end).collect()
+    (0..QUEUES).map(|queue| driver.end_offset(node, TOPIC, queue)).collect()
 }
 
 pub fn read(driver: &mut Driver<'_>, node: u16, queue: u32) -> Result<Vec<StoredMessage>> {

@@ -26,18 +26,17 @@ mod wake_ups;
 mod wrong_clock;
 mod zones;
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use clap::ValueEnum;
+use flotilla_broker::config::controller::BalanceReplicas;
 use serde_json::Value;
 
 use self::driver::Driver;
-pub(crate) use self::driver::items;
-use crate::cluster::Cluster;
-use crate::cluster::Layout;
-use crate::{cluster, http};
-use flotilla_broker::config::controller::BalanceReplicas;
+use crate::cluster::{Cluster, Layout};
+use crate::http;
 
 /// How long the steps of a scenario may take.
 const STEPS_WITHIN: Duration = Duration::from_secs(600);
@@ -187,7 +186,15 @@ fn steps(cluster: &mut Cluster, steps: impl Future<Output = Result<()>> + Send +
 }
 
 async fn ask(method: &str, path: &str, body: Value) -> Result<Value> {
-    let (status, document) = http::request(cluster::http_port(1), method, path, &body).await?;
-    ensure!((200..300).contains(&status), "{method} {path}: {status} {document}");
-    Ok(document)
+    http::call(1, method, path, &body).await
+}
+
+/// Returns a function that draws a number below its argument.
+fn random_numbers() -> impl FnMut(usize) -> usize {
+    // The simulation's seed decides the keys of a hasher.
+    let (hasher, mut draws) = (RandomState::new(), 0_u64);
+    move |end| {
+        draws += 1;
+        (hasher.hash_one(draws) % end as u64) as usize
+    }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
-use super::driver::{Driver, Queue, TOPIC, ms};
+use super::driver::{Driver, TOPIC, ms};
 use super::failover::PAUSE_AFTER_SILENCE;
 use super::traffic::{Sends, UNDISTURBED};
 
@@ -17,7 +17,7 @@ pub fn undisturbed(driver: &mut Driver) -> Result<()> {
     let queues = driver.queues.clone();
     let sends = Sends::record(driver, &queues, |driver| {
         for to in queues.iter().cycle().skip(1).take(6) {
-            let path = start_move(driver, to)?;
+            let path = driver.start_move(1, TOPIC, 0, &to.group)?;
             let moved = await_end(driver, &path)?;
             ensure!(moved["state"] == "done", "{moved}");
             let time = |field: &str| {
@@ -77,7 +77,7 @@ pub fn with_cuts(driver: &mut Driver) -> Result<()> {
 /// Moves the first queue to the next Raft group, and bounds the pause at the node that leads neither group.
 fn move_with_fault(driver: &mut Driver, fault: Fault, delay: Duration, pause_max: Duration) -> Result<()> {
     let queues = driver.queues.clone();
-    let owner = driver.get(&format!("/v1/topics/{TOPIC}/queues"))?["queues"][0]["group"].take();
+    let owner = driver.group_of(TOPIC, 0)?;
     let from = queues.iter().position(|queue| owner == queue.group);
     let from = from.with_context(|| format!("unknown group {owner}"))?;
     let [from, to, third] = [0, 1, 2].map(|step| &queues[(from + step) % queues.len()]);
@@ -89,11 +89,11 @@ fn move_with_fault(driver: &mut Driver, fault: Fault, delay: Duration, pause_max
     };
     let mut path = String::new();
     let sends = Sends::record(driver, slice::from_ref(&queues[0]), |driver| {
-        path = start_move(driver, to)?;
+        path = driver.start_move(1, TOPIC, 0, &to.group)?;
         driver.run_for(delay);
         match fault {
             Fault::Kill(role) => driver.cluster.kill(process(role), false)?,
-            Fault::Isolate(role) => driver.cut(&driver.links_of(process(role))),
+            Fault::Isolate(role) => driver.cut(&driver.cluster.links_of(process(role))),
             Fault::Cut(one, other) => driver.cut(&[(process(one), process(other)), (process(other), process(one))]),
         }
         driver.run_for(pause_max);
@@ -104,13 +104,6 @@ fn move_with_fault(driver: &mut Driver, fault: Fault, delay: Duration, pause_max
     driver.at_most(&what, pause.context(what.clone())?, pause_max);
     driver.restore()?;
     await_end(driver, &path).map(drop)
-}
-
-/// Starts to move the first queue to the Raft group of `to`. Returns the path of the move in the admin API.
-fn start_move(driver: &mut Driver, to: &Queue) -> Result<String> {
-    let path = format!("/v1/topics/{TOPIC}/queues/0/move");
-    let started = driver.http("POST", &path, json!({ "group": to.group }))?;
-    Ok(format!("/v1/moves/{}", started["id"]))
 }
 
 fn await_end(driver: &mut Driver, path: &str) -> Result<Value> {

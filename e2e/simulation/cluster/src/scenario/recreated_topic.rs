@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use flotilla_e2e::client::{SUCCESS, pull_request, send_request};
+use flotilla_e2e::client::{pull_request, send_request};
 use serde_json::{Value, json};
 
 use super::driver::{Driver, TOPIC, ms};
@@ -27,13 +27,9 @@ fn recreate_without_leaders(driver: &mut Driver<'_>) -> Result<()> {
 /// The new leaders have the old topic in their logs, but have not applied it again when they are elected.
 fn after_power_loss(driver: &mut Driver<'_>) -> Result<()> {
     recreate_without_leaders(driver)?;
-    for node in 1..=driver.cluster.nodes {
-        driver.cluster.kill(node, true)?;
-    }
-    driver.cluster.wires.change(|weather| weather.cut.clear());
-    for node in 1..=driver.cluster.nodes {
-        driver.cluster.start(node)?;
-    }
+    driver.cluster.kill_all(1..=driver.cluster.nodes, true)?;
+    driver.cluster.wires.join_all();
+    driver.cluster.start_all(1..=driver.cluster.nodes)?;
     let waited = driver.until("every queue accepts a send", |driver| {
         for queue in 0..driver.cluster.nodes {
             driver.call(1, send_request(TOPIC, queue.into(), "old".to_owned()))?;
@@ -46,8 +42,7 @@ fn after_power_loss(driver: &mut Driver<'_>) -> Result<()> {
 
 fn without_controllers(driver: &mut Driver<'_>) -> Result<()> {
     recreate_without_leaders(driver)?;
-    let pull = driver.start_call(1, pull_request(TOPIC, 0, 0, Duration::ZERO));
-    let (pulled, _) = driver.join(pull)?;
+    let pulled = driver.try_call(1, pull_request(TOPIC, 0, 0, Duration::ZERO))?;
     ensure!(pulled.body.is_empty(), "a pull returned the old message: {pulled:?}");
     let read = driver.get(&format!("/v1/messages?topic={TOPIC}&queue=0&offset=0"));
     let is_unavailable = read.as_ref().is_err_and(|error| error.to_string().contains(": 503 "));
@@ -55,12 +50,11 @@ fn without_controllers(driver: &mut Driver<'_>) -> Result<()> {
 
     // A new leader asks the controllers before it deletes the old topic.
     driver.heal_without_controllers();
-    driver.until("a send succeeds", |driver| {
-        driver.call(1, send_request(TOPIC, 0, "new".to_owned())).map(|_| true)
+    driver.retry("a send succeeds", |driver| {
+        driver.call(1, send_request(TOPIC, 0, "new".to_owned()))
     })?;
     driver.restore()?;
-    let pull = driver.start_call(1, pull_request(TOPIC, 0, 0, Duration::ZERO));
-    let (pulled, _) = driver.response(pull, SUCCESS)?;
+    let pulled = driver.call(1, pull_request(TOPIC, 0, 0, Duration::ZERO))?;
     let first = flotilla_api::message::records(&pulled.body).next().transpose()?;
     ensure!(first.is_some_and(|first| first.body == b"new"), "{pulled:?}");
     Ok(())

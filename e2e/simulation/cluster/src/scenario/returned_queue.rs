@@ -10,8 +10,6 @@ use tokio::time::sleep;
 
 use super::ask;
 use crate::caller::Caller;
-use crate::clients::REQUEST_TIMEOUT;
-use crate::cluster;
 
 /// Leaders look once a minute for what is too old; then segments without messages go, one after the other.
 const FORGOTTEN_WITHIN: Duration = Duration::from_secs(180);
@@ -20,13 +18,11 @@ pub async fn play(nodes: u16) -> Result<()> {
     let topic = "returns";
     let settings = json!({ "queues": 1, "retention": { "time": "1s" } });
     ask("PUT", &format!("/v1/topics/{topic}"), settings).await?;
-    let mut sender = Caller::new(cluster::remoting_port(1));
+    let mut sender = Caller::new(1);
     let home = open_segment(topic).await?["group"].clone();
     let other = if home == "g1" { json!("g2") } else { json!("g1") };
     for group in [&other, &home] {
-        let sent = sender
-            .call(send_request(topic, 0, "old".to_owned()), REQUEST_TIMEOUT)
-            .await?;
+        let sent = sender.call(send_request(topic, 0, "old".to_owned())).await?;
         expect(&sent, &[0])?;
         let path = format!("/v1/topics/{topic}/queues/0/move");
         ask("POST", &path, json!({ "group": group })).await?;
@@ -39,9 +35,9 @@ pub async fn play(nodes: u16) -> Result<()> {
     let left = queue(topic).await?["segments"].as_array().map(Vec::len);
     ensure!(left == Some(1), "{left:?} segments are left");
     for node in 1..=nodes {
-        let mut reader = Caller::new(cluster::remoting_port(node));
+        let mut reader = Caller::new(node);
         let request = pull_request(topic, 0, 0, Duration::ZERO);
-        let pulled = reader.call(request, REQUEST_TIMEOUT).await;
+        let pulled = reader.call(request).await;
         let pulled = pulled.with_context(|| format!("pull through n{node}"))?;
         expect(&pulled, &[PULL_OFFSET_MOVED]).with_context(|| format!("pull through n{node}"))?;
         ensure!(number(&pulled, "nextBeginOffset")? == 2, "n{node}: {pulled:?}");

@@ -7,17 +7,16 @@ use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::{message, properties};
 use flotilla_broker::wall_ms;
-use flotilla_e2e::client::{SUCCESS, bound_request, number, pull_request, pulled, send_back_request, send_request};
+use flotilla_e2e::client::{SUCCESS, pull_request, pulled, send_back_request, send_request};
 use flotilla_e2e::pop::{PopAsk, ack_request, popped};
 use flotilla_e2e::transaction::half_request;
 use flotilla_virtual_os as os;
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::driver::{Driver, HANG, TOPIC, ms};
+use super::driver::{self, Driver, HANG, TOPIC, ms};
 use super::wake_ups::{LONG_POLL, pop};
-use crate::caller::Caller;
-use crate::cluster::remoting_port;
+use crate::clients::delayed_request;
 
 /// Includes the request that sets the timer, and the delivery to a waiting consumer.
 const LATE_MAX: Duration = ms(200);
@@ -77,9 +76,9 @@ fn delayed(
     due: Duration,
     killed: Option<u16>,
 ) -> Result<()> {
-    let (begin, encoded) = (os::now(), properties::encode([(property, value.to_string())]));
+    let begin = os::now();
     let pull = driver.start_call(node, pull_request(TOPIC, 0, offset, LONG_POLL));
-    driver.call(node, send_request(TOPIC, 0, "later").with_field("properties", encoded))?;
+    driver.call(node, delayed_request(TOPIC, 0, "later", (property, value)))?;
     let suffix = fail_over(driver, killed)?;
     let (_, end) = driver.response(pull, SUCCESS)?;
     on_time(driver, &format!("{property}{suffix}"), end - begin, due);
@@ -147,14 +146,11 @@ fn retries(driver: &mut Driver, node: u16) -> Result<()> {
 
 /// Messages are recalled while they wait on disk, across a failover, and after they were paged in. Only the third arrives.
 fn recalls(driver: &mut Driver, node: u16, leader: u16) -> Result<()> {
-    let end = number(
-        &driver.call(node, bound_request(request::GET_MAX_OFFSET, TOPIC, 0))?,
-        "offset",
-    )?;
+    let end = driver.end_offset(node, TOPIC, 0)?;
     let (begin, mut recalls) = (os::now(), Vec::new());
     for body in ["on disk", "in memory", "kept"] {
-        let encoded = properties::encode([(properties::TIMER_DELAY_MS, "8000")]);
-        let sent = driver.call(node, send_request(TOPIC, 0, body).with_field("properties", encoded))?;
+        let delayed = delayed_request(TOPIC, 0, body, (properties::TIMER_DELAY_MS, 8_000));
+        let sent = driver.call(node, delayed)?;
         let handle = sent.fields.get("recallHandle").context("no recall handle")?.to_owned();
         let recall = RemotingCommand::request(request::RECALL_MESSAGE).with_field("producerGroup", "e2e");
         recalls.push(recall.with_field("topic", TOPIC).with_field("recallHandle", handle));
@@ -179,12 +175,12 @@ fn recalls(driver: &mut Driver, node: u16, leader: u16) -> Result<()> {
 fn transaction_check(driver: &mut Driver, node: u16) -> Result<()> {
     let begin = os::now();
     let checked = driver.spawn(async move {
-        let mut producer = Caller::new(remoting_port(node));
+        let mut producer = driver::caller(node);
         let body =
             json!({ "clientID": "p@1", "consumerDataSet": [], "producerDataSet": [{ "groupName": "producers" }] });
         let heartbeat = RemotingCommand::request(request::HEART_BEAT).with_body(body.to_string());
-        producer.call(heartbeat, HANG).await?;
-        producer.call(half_request(TOPIC, 0, "half", "producers"), HANG).await?;
+        producer.call(heartbeat).await?;
+        producer.call(half_request(TOPIC, 0, "half", "producers")).await?;
         while timeout(HANG, producer.next()).await??.code != request::CHECK_TRANSACTION_STATE {}
         Ok(())
     });

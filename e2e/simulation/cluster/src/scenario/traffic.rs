@@ -11,12 +11,12 @@ use flotilla_e2e::history::Outcome;
 use flotilla_virtual_os as os;
 use tokio::time::sleep;
 
-use super::driver::{Driver, HANG, Queue, TOPIC, ms};
-use crate::caller::Caller;
-use crate::cluster::remoting_port;
+use super::driver::{self, Driver, Queue, TOPIC, ms};
 
 /// Between a response and the producer's next send.
 const SEND_INTERVAL: Duration = ms(50);
+/// Between the starts of two producers, so that some send is in flight whenever a fault begins.
+pub const STAGGER: Duration = ms(7);
 /// A send that no fault affects: a few network hops of up to 2 ms each, and disk writes.
 pub const UNDISTURBED: Duration = ms(100);
 /// A node holds a send for 2.5 s while it looks for a leader. Official clients time out after 3 s.
@@ -43,6 +43,9 @@ impl Attempt {
     }
 }
 
+/// Acknowledged sends by queue and queue offset.
+pub type Acked = BTreeMap<(u32, i64), Attempt>;
+
 /// At least one send, in order for each producer.
 pub struct Sends(Vec<Attempt>);
 
@@ -53,26 +56,17 @@ impl Sends {
         queues: &[Queue],
         during: impl FnOnce(&mut Driver<'a>) -> Result<()>,
     ) -> Result<Self> {
-        let stop = Arc::new(AtomicBool::new(false));
-        let mut producers = Vec::new();
-        for node in 1..=driver.cluster.nodes {
-            for queue in queues {
-                producers.push(driver.spawn(produce(node, queue.id, stop.clone())));
-                // Staggered, so that some send is in flight whenever a fault begins.
-                driver.run_for(ms(7));
-            }
-        }
-        during(driver)?;
-        stop.store(true, Ordering::Relaxed);
-        let mut attempts = Vec::new();
-        for producer in producers {
-            attempts.extend(driver.join(producer)?.0);
-        }
-        Ok(Self(attempts))
+        let nodes = 1..=driver.cluster.nodes;
+        let targets = nodes.flat_map(|node| queues.iter().map(move |queue| (node, queue.id)));
+        driver.with_producers(targets, STAGGER, produce, during).map(Self)
     }
 
-    pub fn attempts(&self) -> &[Attempt] {
-        &self.0
+    /// The acknowledged sends, each with its queue and queue offset.
+    pub fn acked(&self) -> impl Iterator<Item = ((u32, i64), Attempt)> {
+        self.0.iter().filter_map(|send| match send.outcome {
+            Outcome::Stored(place) => Some(((place.queue, place.offset), send.clone())),
+            _ => None,
+        })
     }
 
     /// The sends that match. Fails if none does, because every bound would hold for them.
@@ -114,13 +108,13 @@ impl Sends {
     }
 }
 
-async fn produce(node: u16, queue: u32, stop: Arc<AtomicBool>) -> Result<Vec<Attempt>> {
-    let (mut caller, mut attempts) = (Caller::new(remoting_port(node)), Vec::new());
+async fn produce((node, queue): (u16, u32), stop: Arc<AtomicBool>) -> Result<Vec<Attempt>> {
+    let (mut caller, mut attempts) = (driver::caller(node), Vec::new());
     loop {
         // One more send after the stop, so that every producer shows whether it has recovered.
         let (begin, is_last) = (os::now(), stop.load(Ordering::Relaxed));
         let body = format!("n{node} at {begin:?}");
-        let response = caller.call(send_request(TOPIC, queue.into(), body.clone()), HANG).await;
+        let response = caller.call(send_request(TOPIC, queue.into(), body.clone())).await;
         let (outcome, response) = flotilla_e2e::traffic::outcome(queue, response);
         attempts.push(Attempt {
             node,

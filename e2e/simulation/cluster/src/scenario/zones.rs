@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use flotilla_e2e::client::{pull_request, pulled};
-use flotilla_e2e::history::Outcome;
 use flotilla_virtual_os as os;
 use serde_json::json;
 
-use super::driver::{Driver, TOPIC, items, ms, process_number};
+use super::driver::{Driver, TOPIC, ms, process_number};
 use super::traffic::Sends;
 use crate::cluster::zone_of;
+use crate::http::items;
 
 /// Moves run one at a time, and a large cluster needs dozens.
 const BALANCED_WITHIN: Duration = Duration::from_secs(600);
@@ -32,7 +32,7 @@ pub fn play(driver: &mut Driver, nodes: u16) -> Result<()> {
     let lost: Vec<u16> = (1..=nodes).filter(|node| zone_of(*node) == zone_of(3)).collect();
     let before = layout(driver)?;
     let losing = Sends::record(driver, &queues[..1], |driver| {
-        lost.iter().try_for_each(|node| driver.cluster.kill(*node, true))?;
+        driver.cluster.kill_all(lost.clone(), true)?;
         driver.run_for(ms(5_000));
         Ok(())
     })?;
@@ -43,7 +43,7 @@ pub fn play(driver: &mut Driver, nodes: u16) -> Result<()> {
         items(&groups["items"]).all(|group| group["leader"].is_string()),
         "{groups}"
     );
-    lost.iter().try_for_each(|node| driver.cluster.start(*node))?;
+    driver.cluster.start_all(lost)?;
     await_balance(driver, nodes)?;
     ensure!(layout(driver)? == before, "replicas moved because a zone was down");
 
@@ -102,15 +102,12 @@ fn await_balance(driver: &mut Driver, nodes: u16) -> Result<()> {
 
 fn check_stored(driver: &mut Driver, all: &[Sends]) -> Result<()> {
     let mut stored = BTreeMap::new();
-    for send in all.iter().flat_map(Sends::attempts) {
-        let Outcome::Stored(place) = &send.outcome else {
-            continue;
-        };
-        if !stored.contains_key(&place.offset) {
-            let response = driver.call(1, pull_request(TOPIC, place.queue.into(), place.offset, Duration::ZERO))?;
-            stored.extend(pulled(&response, TOPIC, place.queue)?);
+    for ((queue, offset), send) in all.iter().flat_map(Sends::acked) {
+        if !stored.contains_key(&offset) {
+            let response = driver.call(1, pull_request(TOPIC, queue.into(), offset, Duration::ZERO))?;
+            stored.extend(pulled(&response, TOPIC, queue)?);
         }
-        ensure!(stored.get(&place.offset) == Some(&send.body), "lost: {send:?}");
+        ensure!(stored.get(&offset) == Some(&send.body), "lost: {send:?}");
     }
     Ok(())
 }

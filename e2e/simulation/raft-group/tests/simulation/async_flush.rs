@@ -11,16 +11,7 @@ const TAIL: usize = 40;
 fn replicas_stay_equal_through_random_power_losses() {
     let mut total = Summary::default();
     for seed in 0..sized(10, 100) {
-        let summary = run(Settings {
-            seed,
-            duration: Duration::from_secs(20),
-            mix: Mix::AsyncFlush,
-        });
-        assert!(
-            summary.violations.is_empty(),
-            "flotilla-sim --group --faults async-flush --seed {seed}\n{summary}"
-        );
-        total.add(&summary);
+        total.add(&trial(seed, Mix::AsyncFlush));
     }
     println!("{total}");
     assert!(total.diverged >= 3 && total.acked > 10_000, "too few events: {total}");
@@ -28,10 +19,6 @@ fn replicas_stay_equal_through_random_power_losses() {
 
 async fn settle() {
     SimRuntime::sleep(Duration::from_secs(5)).await;
-}
-
-fn group(node: &Node) -> &SimGroup {
-    node.group().expect("runs")
 }
 
 async fn restart(node: &mut Node, network: &Network) {
@@ -131,10 +118,7 @@ fn a_replaced_tail_wins_no_election_after_a_second_power_loss() {
         let (network, mut nodes) = with_unsynced_tail().await;
         let stale = group(&nodes[0]).status().last;
         cut_power_of_quorum(&mut nodes, &network).await;
-        while leader_of(&nodes[1..]).is_none() {
-            // A poll in virtual time.
-            SimRuntime::sleep(Duration::from_millis(1)).await;
-        }
+        elected(&nodes[1..]).await;
         write_many(&nodes[1..], 1).await;
         cut_power_of_quorum(&mut nodes, &network).await;
         assert!(nodes[1..].iter().all(|node| group(node).status().last > stale));

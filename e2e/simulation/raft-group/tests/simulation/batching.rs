@@ -3,20 +3,12 @@
 
 use std::time::Duration;
 
-use flotilla_group_simulator::cluster::{Node, SimGroup};
+use flotilla_group_simulator::cluster::Node;
 use flotilla_group_simulator::runtime::SimRuntime;
 use flotilla_raft_store::runtime::AsyncRuntime;
 use futures_util::future::join_all;
 
-use crate::{founded, write};
-
-fn group(node: &Node) -> &SimGroup {
-    node.group().expect("runs")
-}
-
-fn last_index(node: &Node) -> u64 {
-    group(node).status().last.map_or(0, |id| id.index)
-}
+use crate::{founded, group, last_index, write};
 
 /// Writes `count` values, four per millisecond, without waiting for the earlier ones.
 async fn write_steadily(leader: &Node, count: u32) {

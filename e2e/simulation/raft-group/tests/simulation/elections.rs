@@ -10,11 +10,7 @@ use flotilla_raft_store::runtime::AsyncRuntime;
 use futures_util::future::join;
 use openraft_rt::Instant;
 
-use crate::{founded, founded_by, leader_of, write};
-
-fn group(node: &Node) -> &SimGroup {
-    node.group().expect("runs")
-}
+use crate::{founded, founded_by, group, leader_of, write};
 
 /// The running replicas but for the one at `place`.
 fn others(nodes: &[Node], place: usize) -> Vec<SimGroup> {
@@ -192,7 +188,7 @@ fn stable_leader_is_elected_when_handshakes_exceed_the_election_timeout() {
             // Virtual time, the same in every run: the bound for an election that needs several handshakes.
             SimRuntime::sleep(Duration::from_secs(10)).await;
             let leader = &nodes[leader_of(&nodes).unwrap_or_else(|| panic!("seed {seed}: no leader"))];
-            let term = || leader.group().expect("runs").status().term;
+            let term = || group(leader).status().term;
             let elected_in = term();
             // Many election timeouts of virtual time, in which no election may happen.
             SimRuntime::sleep(Duration::from_secs(5)).await;

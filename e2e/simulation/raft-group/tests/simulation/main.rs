@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use clap::ValueEnum as _;
 use flotilla_e2e::settings::sized;
 use flotilla_group_simulator::cluster::{Node, SimGroup};
 use flotilla_group_simulator::faults::Mix;
@@ -19,12 +20,14 @@ use flotilla_group_simulator::runtime::SimRuntime;
 use flotilla_group_simulator::trial::{Settings, Summary, run};
 use flotilla_raft_store::runtime::AsyncRuntime;
 
-fn trial(seed: u64) -> Summary {
-    run(Settings {
-        seed,
-        duration: Duration::from_secs(20),
-        mix: Mix::Power,
-    })
+/// Runs a trial, which must find no violation.
+fn trial(seed: u64, mix: Mix) -> Summary {
+    let duration = Duration::from_secs(20);
+    let summary = run(Settings { seed, duration, mix });
+    let faults = mix.to_possible_value().expect("every mix has a name");
+    let command = format!("flotilla-sim --group --faults {} --seed {seed}", faults.get_name());
+    assert!(summary.violations.is_empty(), "{command}\n{summary}");
+    summary
 }
 
 #[test]
@@ -38,12 +41,7 @@ fn acked_writes_survive_crashes_of_any_subset() {
             if seed >= seeds {
                 return total;
             }
-            let summary = trial(seed);
-            assert!(
-                summary.violations.is_empty(),
-                "flotilla-sim --group --seed {seed}\n{summary}"
-            );
-            total.add(&summary);
+            total.add(&trial(seed, Mix::Power));
         }
     };
     let mut total = Summary::default();
@@ -76,7 +74,8 @@ fn acked_writes_survive_crashes_of_any_subset() {
 #[test]
 fn same_seed_gives_the_same_digest() {
     for seed in 0..3 {
-        assert_eq!(trial(seed).digest, trial(seed).digest, "seed {seed}");
+        let digest = || trial(seed, Mix::Power).digest;
+        assert_eq!(digest(), digest(), "seed {seed}");
     }
 }
 
@@ -84,6 +83,25 @@ fn leader_of(nodes: &[Node]) -> Option<usize> {
     nodes
         .iter()
         .position(|node| node.group().is_some_and(SimGroup::is_leader))
+}
+
+/// Waits until one of these nodes leads, and returns its index.
+async fn elected(nodes: &[Node]) -> usize {
+    loop {
+        if let Some(leader) = leader_of(nodes) {
+            return leader;
+        }
+        // A poll in virtual time, which passes only while all tasks wait.
+        SimRuntime::sleep(Duration::from_millis(1)).await;
+    }
+}
+
+fn group(node: &Node) -> &SimGroup {
+    node.group().expect("runs")
+}
+
+fn last_index(node: &Node) -> u64 {
+    group(node).status().last.map_or(0, |id| id.index)
 }
 
 /// Three nodes, and the place of their leader.
@@ -102,8 +120,7 @@ async fn founded_by(replicas: u64, seed: u64, may_trail: bool) -> (Network, Vec<
         node.start(&network).await.expect("start");
     }
     let members = nodes.iter().map(|node| (node.replica, node.name.clone())).collect();
-    let bootstrap_replica = nodes[0].group().expect("runs");
-    bootstrap_replica.initialize(members).await.expect("bootstrap");
+    group(&nodes[0]).initialize(members).await.expect("bootstrap");
     // Virtual time, the same in every run: many times what an election takes.
     SimRuntime::sleep(Duration::from_secs(5)).await;
     let leader = leader_of(&nodes).expect("a leader");
@@ -111,7 +128,7 @@ async fn founded_by(replicas: u64, seed: u64, may_trail: bool) -> (Network, Vec<
 }
 
 async fn write(leader: &Node) {
-    let proposed = leader.group().expect("runs").propose(vec![Bytes::from("value")]);
+    let proposed = group(leader).propose(vec![Bytes::from("value")]);
     proposed.await.expect("stored");
 }
 
@@ -152,15 +169,11 @@ fn followers_batch_applies_only_if_trailing_is_allowed_and_catch_up() {
 
 /// Writes until a follower is behind, and returns its place.
 async fn write_until_one_trails(nodes: &[Node], leader: usize) -> usize {
-    let last = |node: &Node| {
-        node.group()
-            .and_then(|group| group.status().last)
-            .map_or(0, |id| id.index)
-    };
     loop {
         write(&nodes[leader]).await;
-        assert!(last(&nodes[leader]) < 1_000, "no follower trails");
-        if let Some(behind) = nodes.iter().position(|node| last(node) + 2 <= last(&nodes[leader])) {
+        let last = last_index(&nodes[leader]);
+        assert!(last < 1_000, "no follower trails");
+        if let Some(behind) = nodes.iter().position(|node| last_index(node) + 2 <= last) {
             return behind;
         }
     }
@@ -178,7 +191,7 @@ fn trailing_follower_does_not_delay_failover_from_a_hung_leader() {
                     false => write(&nodes[leader]).await,
                 }
                 // Its node still takes connections, so nobody elects early.
-                nodes[leader].group().expect("runs").stop_engine().await;
+                group(&nodes[leader]).stop_engine().await;
                 let mut waited_ms = 0;
                 while !(1..3).any(|next| nodes[(leader + next) % 3].group().is_some_and(SimGroup::is_leader)) {
                     // A poll in virtual time, which passes only while all tasks wait.
@@ -206,11 +219,7 @@ fn trailing_follower_does_not_delay_failover() {
             nodes[lost].end_process(&network);
             // Less than one follower waits for another in an election.
             let stored = SimRuntime::timeout(Duration::from_millis(50), async {
-                while leader_of(&nodes).is_none() {
-                    // A poll in virtual time, which passes only while all tasks wait.
-                    SimRuntime::sleep(Duration::from_millis(1)).await;
-                }
-                write(&nodes[leader_of(&nodes).expect("a leader")]).await;
+                write(&nodes[elected(&nodes).await]).await;
             });
             assert!(stored.await.is_ok(), "seed {seed}, leader lost: {is_leader_lost}");
         });
@@ -258,7 +267,7 @@ fn a_leader_makes_no_further_snapshots_for_a_dead_follower() {
         nodes[2].kill(&network);
         for _ in 0..30 {
             write(&nodes[0]).await;
-            nodes[0].group().expect("runs").trim(u64::MAX).await.expect("trim");
+            group(&nodes[0]).trim(u64::MAX).await.expect("trim");
             SimRuntime::sleep(Duration::from_secs(1)).await;
         }
         assert_eq!(flotilla_group_simulator::machine::snapshots_made(), 1);
