@@ -1,7 +1,7 @@
 //! The Raft engine's own storage suite, run on the real log store with files, and on the simulated disk.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
@@ -9,6 +9,7 @@ use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt as _, R
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{ErrorSubject, ErrorVerb, StorageError};
 use openraft_rt_tokio::TokioRuntime;
+use tempfile::TempDir;
 use tokio::sync::oneshot;
 
 use crate::apply::Applier;
@@ -24,7 +25,8 @@ use crate::state_machine::{Checkpoint, StateMachine};
 use crate::type_config::Types;
 
 type SuiteTypes = Types<TokioRuntime, ()>;
-type Store<D> = (LogStore<TokioRuntime, D, ()>, Applier<TokioRuntime, D, Memory>);
+type Log = LogStore<TokioRuntime, FileDisk, ()>;
+type State = Applier<TokioRuntime, FileDisk, Memory>;
 
 /// Counts nothing, answers nothing, remembers where it is. Its checkpoint is one file.
 #[derive(Default)]
@@ -107,34 +109,17 @@ impl StateMachine for Memory {
 
 struct Files;
 
-impl
-    StoreBuilder<
-        SuiteTypes,
-        LogStore<TokioRuntime, FileDisk, ()>,
-        Applier<TokioRuntime, FileDisk, Memory>,
-        tempfile::TempDir,
-    > for Files
-{
-    async fn build(
-        &self,
-    ) -> Result<
-        (
-            tempfile::TempDir,
-            LogStore<TokioRuntime, FileDisk, ()>,
-            Applier<TokioRuntime, FileDisk, Memory>,
-        ),
-        StorageError<SuiteTypes>,
-    > {
+impl StoreBuilder<SuiteTypes, Log, State, TempDir> for Files {
+    async fn build(&self) -> Result<(TempDir, Log, State), StorageError<SuiteTypes>> {
         let failed = |error: io::Error| StorageError::from_io_error(ErrorSubject::Store, ErrorVerb::Write, error);
         let directory = tempfile::tempdir().map_err(failed)?;
-        let (log, state) = store(FileDisk::default(), directory.path().to_owned())
-            .await
-            .map_err(failed)?;
+        let (log, state) = store(directory.path()).await.map_err(failed)?;
         Ok((directory, log, state.without_gate()))
     }
 }
 
-async fn store<D: Disk>(disk: D, directory: PathBuf) -> io::Result<Store<D>> {
+async fn store(directory: &Path) -> io::Result<(Log, State)> {
+    let disk = FileDisk::default();
     let identity = GroupIdentity {
         cluster: [0; 16],
         group: 1,
@@ -170,7 +155,7 @@ async fn openraft_storage_suite_passes_on_file_disk() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_build_failure_is_not_fatal() {
     let directory = tempfile::tempdir().unwrap();
-    let (_log, mut state) = store(FileDisk::default(), directory.path().to_owned()).await.unwrap();
+    let (_log, mut state) = store(directory.path()).await.unwrap();
     state.state().apply_membership(LogId::new(1, 1), None).unwrap();
     let snapshots = directory.path().join("snapshot");
     std::fs::remove_dir(&snapshots).unwrap();
@@ -195,7 +180,7 @@ async fn snapshot_build_failure_is_not_fatal() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn entries_are_applied_while_a_snapshot_is_copied() {
     let directory = tempfile::tempdir().unwrap();
-    let (_log, mut state) = store(FileDisk::default(), directory.path().to_owned()).await.unwrap();
+    let (_log, mut state) = store(directory.path()).await.unwrap();
     for outcome in [Ok(()), Err(io::Error::other("disk full"))] {
         let applied = state.state().applied().map_or(1, |last| last.index + 1);
         state.state().apply_membership(LogId::new(1, applied), None).unwrap();
@@ -232,7 +217,7 @@ async fn entries_are_applied_while_a_snapshot_is_copied() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_commit_is_fully_applied_when_engine_holds_only_its_tail() {
     let directory = tempfile::tempdir().unwrap();
-    let (mut log, mut state) = store(FileDisk::default(), directory.path().to_owned()).await.unwrap();
+    let (mut log, mut state) = store(directory.path()).await.unwrap();
     let end = APPLY_ENTRIES_MAX + 5_000;
     let entry = |index| convert::own_entry(Record::new(LogId::new(1, index), RecordKind::Blank, Bytes::new())).unwrap();
     log.blocking_append((0..end).map(entry).collect::<Vec<_>>())

@@ -4,13 +4,13 @@
 mod storage_support;
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
-use flotilla_raft_store::commit_log::{CommitLog, FILE_HEADER_BYTES, LinkedFile, OpenError};
+use flotilla_raft_store::commit_log::{CommitLog, FILE_HEADER_BYTES, LinkedFile, OpenError, Record};
 use flotilla_raft_store::disk::Disk;
 use flotilla_raft_store::identity::GroupIdentity;
 use flotilla_raft_store::log_id::LogId;
-use flotilla_raft_store::vote::StoredVote;
 use flotilla_virtual_disk::{Call, Fault, SimulatedDisk};
 use storage_support::*;
 
@@ -18,14 +18,16 @@ const FILE_BYTES: u64 = 16 << 10;
 
 async fn filled(disk: &SimulatedDisk, until: u64) -> CommitLog<SimulatedDisk> {
     let log = open(disk, FILE_BYTES, None).await.unwrap();
-    for index in 1..until {
-        append(&log, vec![record(1 + index / 40, index)]).await.unwrap();
-    }
+    append_each(&log, term_records(1..until)).await;
     log
 }
 
 fn term(index: u64) -> u64 {
     1 + index / 40
+}
+
+fn term_records(indexes: Range<u64>) -> impl Iterator<Item = Record> {
+    indexes.map(|index| record(term(index), index))
 }
 
 async fn check_content(log: &CommitLog<SimulatedDisk>, first: u64, until: u64) {
@@ -43,9 +45,7 @@ async fn check_content(log: &CommitLog<SimulatedDisk>, first: u64, until: u64) {
 
 #[test]
 fn appended_records_are_read_from_memory_and_files_and_after_reopening() {
-    let mut driver = Driver::new();
-    let disk = driver.disk();
-    driver.run(async {
+    with_disk(async |disk| {
         let log = filled(&disk, 200).await;
         assert!(log.files().len() > 3, "several files");
         check_content(&log, 1, 200).await;
@@ -83,9 +83,7 @@ fn log_offsets_do_not_depend_on_the_size_of_files() {
 
 #[test]
 fn a_lower_file_limit_closes_the_last_file_so_that_it_can_be_removed() {
-    let mut driver = Driver::new();
-    let disk = driver.disk();
-    driver.run(async {
+    with_disk(async |disk| {
         let log = open(&disk, 1 << 20, None).await.unwrap();
         append(&log, records(1, 1..100)).await.unwrap();
         log.purge(LogId::new(1, 99)).await.unwrap();
@@ -120,9 +118,7 @@ fn nearly_full_disk_is_not_prefilled() {
 
 #[test]
 fn records_are_readable_before_they_are_flushed() {
-    let mut driver = Driver::new();
-    let disk = driver.disk();
-    driver.run(async {
+    with_disk(async |disk| {
         let log = open(&disk, FILE_BYTES, None).await.unwrap();
         // The writer has not run yet when these return.
         for index in 0..30 {
@@ -139,9 +135,7 @@ fn records_are_readable_before_they_are_flushed() {
 
 #[test]
 fn reads_are_contiguous_across_file_and_memory_boundary() {
-    let mut driver = Driver::new();
-    let disk = driver.disk();
-    driver.run(async {
+    with_disk(async |disk| {
         filled(&disk, 20).await.close().await;
         let log = open(&disk, FILE_BYTES, None).await.unwrap();
         // Not written yet: the writer has had no turn.
@@ -177,9 +171,7 @@ fn pending_appends_share_one_write_and_sync() {
 
 #[test]
 fn appends_out_of_order_are_refused_and_change_nothing() {
-    let mut driver = Driver::new();
-    let disk = driver.disk();
-    driver.run(async {
+    with_disk(async |disk| {
         let log = open(&disk, FILE_BYTES, None).await.unwrap();
         append(&log, records(3, 5..8)).await.unwrap();
         for bad in [record(3, 9), record(3, 7), record(2, 8)] {
@@ -195,9 +187,7 @@ fn appends_out_of_order_are_refused_and_change_nothing() {
 #[test]
 fn truncation_within_and_across_files_is_durable() {
     for cut in [0, 1, 30, 66, 100, 150, 198] {
-        let mut driver = Driver::new();
-        let disk = driver.disk();
-        driver.run(async {
+        with_disk(async |disk| {
             let log = filled(&disk, 200).await;
             let keep = (cut > 0).then(|| LogId::new(term(cut), cut));
             log.truncate_after(keep).await.unwrap();
@@ -223,9 +213,7 @@ fn truncation_within_and_across_files_is_durable() {
 
 #[test]
 fn truncation_applies_to_in_flight_appends() {
-    let mut driver = Driver::new();
-    let disk = driver.disk();
-    driver.run(async {
+    with_disk(async |disk| {
         let log = open(&disk, FILE_BYTES, None).await.unwrap();
         for index in 1..60 {
             log.append(vec![record(1, index)], Box::new(|outcome| outcome.unwrap()))
@@ -242,9 +230,7 @@ fn truncation_applies_to_in_flight_appends() {
 
 #[test]
 fn purge_persists_marker_without_deleting_records() {
-    let mut driver = Driver::new();
-    let disk = driver.disk();
-    driver.run(async {
+    with_disk(async |disk| {
         let log = filled(&disk, 200).await;
         let upto = LogId::new(term(120), 120);
         log.purge(upto).await.unwrap();
@@ -257,9 +243,7 @@ fn purge_persists_marker_without_deleting_records() {
 
 #[test]
 fn purge_beyond_log_end_advances_last_log_id() {
-    let mut driver = Driver::new();
-    let disk = driver.disk();
-    driver.run(async {
+    with_disk(async |disk| {
         let log = filled(&disk, 50).await;
         let purged = LogId::new(7, 80);
         log.purge(purged).await.unwrap();
@@ -278,9 +262,7 @@ fn purge_beyond_log_end_advances_last_log_id() {
 
 #[test]
 fn only_fully_purged_files_are_removed() {
-    let mut driver = Driver::new();
-    let disk = driver.disk();
-    driver.run(async {
+    with_disk(async |disk| {
         let log = filled(&disk, 200).await;
         assert_eq!(log.remove_before(150).await.unwrap(), 0, "nothing is purged");
         log.purge(LogId::new(term(120), 120)).await.unwrap();
@@ -302,16 +284,10 @@ fn only_fully_purged_files_are_removed() {
 
 #[test]
 fn saved_vote_survives_a_power_loss() {
-    let mut driver = Driver::new();
-    let disk = driver.disk();
-    driver.run(async {
+    with_disk(async |disk| {
         let log = open(&disk, FILE_BYTES, None).await.unwrap();
         assert_eq!(log.vote(), None);
-        let vote = StoredVote {
-            term: 4,
-            node: Some(2),
-            committed: false,
-        };
+        let vote = pending_vote(4, Some(2));
         log.save_vote(vote).await.unwrap();
         assert_eq!(log.vote(), Some(vote));
         let log = open(&disk.crash_losing_all(), FILE_BYTES, None).await.unwrap();
@@ -321,9 +297,7 @@ fn saved_vote_survives_a_power_loss() {
 
 #[test]
 fn opening_log_of_another_group_fails() {
-    let mut driver = Driver::new();
-    let disk = driver.disk();
-    driver.run(async {
+    with_disk(async |disk| {
         filled(&disk, 20).await.close().await;
         let other = GroupIdentity {
             creation: 12,
@@ -345,12 +319,7 @@ async fn staged(
     let upto = LogId::new(term(index), index);
     source.create_folder(Path::new("/snapshot")).await.unwrap();
     let files = from.link_files(Path::new("/snapshot"), upto).await.unwrap();
-    for file in &files {
-        let mut bytes = source.content(&Path::new("/snapshot").join(&file.name)).unwrap();
-        bytes.truncate(file.bytes as usize);
-        assert_eq!(bytes.len() as u64, file.bytes);
-        target.put(&Path::new("/staged").join(&file.name), bytes);
-    }
+    stage(source, Path::new("/snapshot"), &files, target);
     (from, upto, files)
 }
 
@@ -383,9 +352,7 @@ fn snapshots_files_become_the_log(has_links: bool) {
         );
         check_content(&log, 1, 151).await;
         assert_eq!(log.offsets().0, 0);
-        for index in 151..200 {
-            append(&log, vec![record(term(index), index)]).await.unwrap();
-        }
+        append_each(&log, term_records(151..200)).await;
         assert_eq!(log.offsets(), from.offsets());
         let log = open(&target.crash_losing_all(), FILE_BYTES, None).await.unwrap();
         check_content(&log, 1, 200).await;
@@ -439,21 +406,11 @@ fn invalid_staged_files_are_rejected_and_log_stays_usable() {
 
 #[test]
 fn closed_log_rejects_writes_but_serves_reads() {
-    let mut driver = Driver::new();
-    let disk = driver.disk();
-    driver.run(async {
+    with_disk(async |disk| {
         let log = filled(&disk, 30).await;
         log.close().await;
         assert!(append(&log, records(1, 30..31)).await.is_err());
-        assert!(
-            log.save_vote(StoredVote {
-                term: 1,
-                node: None,
-                committed: false
-            })
-            .await
-            .is_err()
-        );
+        assert!(log.save_vote(pending_vote(1, None)).await.is_err());
         check_content(&log, 1, 30).await;
     });
 }
@@ -468,9 +425,7 @@ fn log_files_are_prefilled_with_zeros() {
     assert_eq!(length as u64, FILE_BYTES, "filled up to its size");
     let before = disk.calls(Call::Create);
     driver.run(async {
-        for index in 5..100 {
-            append(&log, vec![record(term(index), index)]).await.unwrap();
-        }
+        append_each(&log, term_records(5..100)).await;
         check_content(&log, 1, 100).await;
     });
     driver.settle();
@@ -479,16 +434,8 @@ fn log_files_are_prefilled_with_zeros() {
 
 #[test]
 fn async_flush_syncs_periodically_and_on_close() {
-    let mut driver = Driver::new();
-    let disk = driver.disk();
-    driver.run(async {
-        let unsynced = flotilla_raft_store::commit_log::LogOptions {
-            sync: false,
-            ..options(FILE_BYTES)
-        };
-        let log = CommitLog::open(disk.clone(), &directory(), IDENTITY, unsynced, None)
-            .await
-            .unwrap();
+    with_disk(async |disk| {
+        let log = open_unsynced(&disk, FILE_BYTES).await;
         append(&log, records(1, 1..30)).await.unwrap();
         assert_eq!(log.flushed(), Some(LogId::new(1, 29)));
         let before = disk.calls(Call::Sync);
@@ -511,12 +458,7 @@ fn with_async_flush_a_failed_periodic_fsync_fails_the_log() {
         let mut driver = Driver::new();
         let disk = driver.disk_with_bandwidth();
         driver.run(async {
-            let unsynced = flotilla_raft_store::commit_log::LogOptions {
-                sync: false,
-                ..options(FILE_BYTES)
-            };
-            let log = CommitLog::open(disk.clone(), &directory(), IDENTITY, unsynced, None).await;
-            let log = log.unwrap();
+            let log = open_unsynced(&disk, FILE_BYTES).await;
             append(&log, vec![record(1, 1)]).await.unwrap();
             let before = disk.calls(Call::Sync);
             disk.fail_call(Call::Sync, failing, Fault::Error(io::ErrorKind::Other));
@@ -534,9 +476,7 @@ fn with_async_flush_a_failed_periodic_fsync_fails_the_log() {
 
 #[test]
 fn startup_reads_no_positions_of_sealed_files_and_a_reader_rebuilds_corrupt_ones() {
-    let mut driver = Driver::new();
-    let disk = driver.disk();
-    driver.run(async {
+    with_disk(async |disk| {
         let log = open(&disk, FILE_BYTES, None).await.unwrap();
         append(&log, records(1, 1..200)).await.unwrap();
         let index = log_file(&log, &disk, 1).with_extension("index");
@@ -557,9 +497,7 @@ fn startup_reads_no_positions_of_sealed_files_and_a_reader_rebuilds_corrupt_ones
 
 #[test]
 fn reading_many_files_keeps_few_open() {
-    let mut driver = Driver::new();
-    let disk = driver.disk();
-    driver.run(async {
+    with_disk(async |disk| {
         let log = open(&disk, FILE_HEADER_BYTES, None).await.unwrap();
         append(&log, records(1, 1..200)).await.unwrap();
         log.close().await;

@@ -13,7 +13,6 @@ use flotilla_raft_store::commit_log::{CommitLog, FILE_HEADER_BYTES, LogOptions, 
 use flotilla_raft_store::disk::{Disk, DiskFile};
 use flotilla_raft_store::frames::blocks::{BlockPacker, BlockRef};
 use flotilla_raft_store::log_id::LogId;
-use flotilla_raft_store::vote::StoredVote;
 use flotilla_virtual_disk::{Random, SimulatedDisk};
 use storage_support::*;
 
@@ -136,11 +135,7 @@ fn a_flipped_bit_is_never_served_and_is_repaired_by_the_next_read() {
     let (disk, log, path) = log_on_disk(&mut driver, &written);
     log.borrow_from(Arc::new(Peer {
         records: (1..=LAST).map(|index| (index, entry(index))).collect(),
-        vote: StoredVote {
-            term: 1,
-            node: Some(2),
-            committed: true,
-        },
+        vote: committed_vote(1, 2),
     }));
     let (good, first) = (disk.content(&path).unwrap(), &written[0]);
     let start = FILE_HEADER_BYTES as usize;

@@ -124,11 +124,7 @@ impl Run {
             }
             Step::Vote => {
                 model.term += 1;
-                let vote = StoredVote {
-                    term: model.term,
-                    node: Some(model.term % 3),
-                    committed: false,
-                };
+                let vote = pending_vote(model.term, Some(model.term % 3));
                 model.vote = Some(vote);
                 log.save_vote(vote).await?;
                 model.complete = model.last.map(|last| last.index);
@@ -209,6 +205,14 @@ impl Run {
 }
 
 impl Model {
+    /// An empty log in the first term.
+    fn new() -> Self {
+        Self {
+            term: 1,
+            ..Self::default()
+        }
+    }
+
     fn add(&mut self, new: &[Record]) {
         for record in new {
             self.last = Some(record.log_id);
@@ -239,22 +243,13 @@ impl Model {
         let same = expected.records.iter().filter(|(index, _)| Some(**index) >= first);
         let tail: Vec<_> = same.map(|(index, record)| (*index, record)).collect();
         let raft_start = self.purged.map_or(0, |purged| purged.index + 1);
-        let read: Vec<_> = found
-            .records
-            .iter()
-            .filter(|(index, _)| **index >= raft_start)
-            .collect();
-        let expected_read: Vec<_> = expected
-            .records
-            .iter()
-            .filter(|(index, _)| **index >= raft_start)
-            .collect();
+        let [read, expected_read] = [found, &expected].map(|model| model.records.range(raft_start..));
         let known = tail
             .iter()
             .all(|(index, record)| found.records.get(index) == Some(record));
         self.vote == found.vote
             && self.purged == found.purged
-            && read == expected_read
+            && read.eq(expected_read)
             && known
             && found.last.map(|last| last.index) >= self.complete
             && found.last.map(|last| last.index) <= self.last.map(|last| last.index)
@@ -270,13 +265,7 @@ async fn staged(disk: &SimulatedDisk, term: u64, upto: u64) -> (Vec<LinkedFile>,
         let from = upto.saturating_sub(40).max(1);
         append(&log, records(term, from..upto + 1)).await.unwrap();
         let files = log.link_files(Path::new("/out"), LogId::new(term, upto)).await.unwrap();
-        for file in &files {
-            let bytes = source.content(&Path::new("/out").join(&file.name)).unwrap();
-            disk.put(
-                &Path::new("/staged").join(&file.name),
-                bytes[..file.bytes as usize].to_vec(),
-            );
-        }
+        stage(&source, Path::new("/out"), &files, disk);
         (files, read_all(&log).await.unwrap())
     })
 }
@@ -300,6 +289,13 @@ async fn found(log: &CommitLog<SimulatedDisk>) -> Model {
         vote: log.vote(),
         ..Model::default()
     }
+}
+
+/// Opens the log after a fault, and returns what it holds.
+async fn recover(disk: &SimulatedDisk, what: &str) -> (Model, CommitLog<SimulatedDisk>) {
+    let log = open(disk, FILE_BYTES, None).await;
+    let log = log.unwrap_or_else(|error| panic!("{what}: does not open: {error}"));
+    (found(&log).await, log)
 }
 
 /// A start that believes the checkpoint finds what a start found that read all of the last file.
@@ -369,10 +365,7 @@ fn play(steps: &[Step], crashes: &[u64], seed: u64, what: &str) -> Outcome {
         mutations: 0,
         crashed: false,
     };
-    let mut model = Model {
-        term: 1,
-        ..Model::default()
-    };
+    let mut model = Model::new();
     let mut at = 0;
     let mut crashes = crashes.iter();
     loop {
@@ -398,13 +391,7 @@ fn play(steps: &[Step], crashes: &[u64], seed: u64, what: &str) -> Outcome {
         }
         driver.settle();
         let untouched = disk.copy();
-        let (now, log) = driver.run(async {
-            let log = match open(&disk, FILE_BYTES, None).await {
-                Ok(log) => log,
-                Err(error) => panic!("{what}: does not open: {error}"),
-            };
-            (found(&log).await, log)
-        });
+        let (now, log) = driver.run(recover(&disk, what));
         check(&now, &run, what);
         driver.run(check_checkpoint(&untouched, &now, what));
         driver.run(log.close());
@@ -503,12 +490,8 @@ fn play_with_fault(steps: &[Step], (call, n, fault): (Call, u64, Fault)) {
     let mut driver = Driver::new();
     let disk = driver.disk();
     disk.fail_call(call, n, fault);
-    let model = Model {
-        term: 1,
-        ..Model::default()
-    };
     let run = driver.run(async {
-        let mut run = Run::open(&disk, model, true).await;
+        let mut run = Run::open(&disk, Model::new(), true).await;
         for step in steps {
             if run.crashed {
                 break;
@@ -532,22 +515,14 @@ fn play_with_fault(steps: &[Step], (call, n, fault): (Call, u64, Fault)) {
     let after_kill = disk.kill();
     driver.settle();
     let untouched = after_kill.copy();
-    let (now, log) = driver.run(async {
-        let log = open(&after_kill, FILE_BYTES, None).await;
-        let log = log.unwrap_or_else(|error| panic!("{what}: does not open: {error}"));
-        (found(&log).await, log)
-    });
+    let (now, log) = driver.run(recover(&after_kill, &what));
     check(&now, &run, &what);
     driver.run(check_checkpoint(&untouched, &now, &what));
     drop(log);
     // What the successor found it has, perhaps, told others.
     let after_power_loss = after_kill.crash_losing_all();
     driver.settle();
-    let later = driver.run(async {
-        let log = open(&after_power_loss, FILE_BYTES, None).await;
-        let log = log.unwrap_or_else(|error| panic!("{what}: does not open after the power loss: {error}"));
-        found(&log).await
-    });
+    let (later, _) = driver.run(recover(&after_power_loss, &format!("{what}, after the power loss")));
     assert_eq!(
         summary(&later),
         summary(&now),
@@ -575,15 +550,7 @@ fn failed_disk_call_loses_no_data_reported_as_durable() {
     let mut driver = Driver::new();
     let disk = driver.disk();
     driver.run(async {
-        let mut run = Run::open(
-            &disk,
-            Model {
-                term: 1,
-                ..Model::default()
-            },
-            false,
-        )
-        .await;
+        let mut run = Run::open(&disk, Model::new(), false).await;
         for step in &steps {
             run.step(step, "no fault").await;
         }

@@ -15,24 +15,22 @@ use storage_support::*;
 
 const FILE_BYTES: u64 = 16 << 10;
 const LAST: u64 = 100;
-const VOTE: StoredVote = StoredVote {
-    term: 4,
-    node: Some(2),
-    committed: true,
-};
+const VOTE: StoredVote = committed_vote(4, 2);
+
+fn is_log(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "log")
+}
+
+fn is_index(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "index")
+}
 
 /// A closed log of several files, and the paths of all its files.
 fn closed_log(driver: &mut Driver) -> (SimulatedDisk, Vec<PathBuf>) {
     let disk = driver.disk().with_zero_ahead(0);
     driver.run(async {
         let log = open(&disk, FILE_BYTES, None).await.unwrap();
-        log.save_vote(StoredVote {
-            term: 1,
-            node: None,
-            committed: false,
-        })
-        .await
-        .unwrap();
+        log.save_vote(pending_vote(1, None)).await.unwrap();
         append(&log, records(1, 1..31)).await.unwrap();
         log.save_vote(VOTE).await.unwrap();
         append(&log, records(4, 31..LAST + 1)).await.unwrap();
@@ -47,11 +45,7 @@ fn closed_log(driver: &mut Driver) -> (SimulatedDisk, Vec<PathBuf>) {
             }
             paths.push(path);
         }
-        assert!(
-            paths
-                .iter()
-                .any(|path| path.extension().is_some_and(|ext| ext == "index"))
-        );
+        assert!(paths.iter().any(|path| is_index(path)));
         (disk, paths)
     })
 }
@@ -71,7 +65,7 @@ async fn noticed(disk: &SimulatedDisk, what: &str) -> bool {
         "{what}"
     );
     for (index, found) in found {
-        assert_eq!(found, record(if index < 31 { 1 } else { 4 }, index), "{what}");
+        assert_eq!(found, expected(index), "{what}");
     }
     false
 }
@@ -86,11 +80,7 @@ fn peer() -> Arc<Peer> {
     let later = (LAST + 1..LAST + 20).map(|index| (index, record(5, index)));
     Arc::new(Peer {
         records: records.chain(later).collect(),
-        vote: StoredVote {
-            term: 5,
-            node: Some(3),
-            committed: true,
-        },
+        vote: committed_vote(5, 3),
     })
 }
 
@@ -126,7 +116,7 @@ fn bit_flip_is_detected_and_repaired() {
     let mut random = Random::new(2);
     let (mut flips, mut log_bits) = (0, 0);
     for path in &paths {
-        let is_log = path.extension().is_some_and(|extension| extension == "log");
+        let is_log = is_log(path);
         let good = disk.content(path).unwrap();
         log_bits += if is_log { 8 * good.len() as u64 } else { 0 };
         for bit in 0..8 * good.len() {
@@ -216,10 +206,7 @@ fn crash_during_repair_leaves_log_repairable() {
     let (disk, paths) = closed_log(&mut driver);
     let peer = peer();
     let mut crashes = 0;
-    for path in paths
-        .iter()
-        .filter(|path| path.extension().is_some_and(|extension| extension == "log"))
-    {
+    for path in paths.iter().filter(|path| is_log(path)) {
         let good = disk.content(path).unwrap();
         for place in [8, FILE_HEADER_BYTES as usize + 60, good.len() - 20] {
             let mut bytes = good.clone();
@@ -259,15 +246,7 @@ fn rebuild_is_deferred_until_peers_commit_possibly_lost_entries() {
         records,
         vote: peer().vote,
     };
-    let rebuilt = driver.run(CommitLog::rebuild(
-        disk.clone(),
-        &directory(),
-        IDENTITY,
-        options(FILE_BYTES),
-        None,
-        &behind,
-    ));
-    match rebuilt {
+    match driver.run(rebuild(&disk, FILE_BYTES, &behind)) {
         Err(OpenError::Io(error)) => assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock),
         other => panic!("{other:?}"),
     }
@@ -280,9 +259,7 @@ fn corrupt_last_record_of_idle_log_is_reported_as_damaged_not_torn() {
     let disk = driver.disk().with_zero_ahead(0);
     let path = driver.run(async {
         let log = open(&disk, FILE_BYTES, None).await.unwrap();
-        for index in 1..10 {
-            append(&log, vec![record(1, index)]).await.unwrap();
-        }
+        append_each(&log, records(1, 1..10)).await;
         log.remember_flushed().await.unwrap();
         log_file(&log, &disk, 0)
     });
@@ -342,8 +319,7 @@ fn missing_files_are_detected_and_missing_indexes_are_rebuilt() {
             changed.unlink(path).await.unwrap();
             noticed(&changed, &path.display().to_string()).await
         });
-        let derived = path.extension().is_some_and(|extension| extension == "index");
-        assert_eq!(seen, !derived, "{}", path.display());
+        assert_eq!(seen, !is_index(path), "{}", path.display());
     }
 }
 
@@ -352,10 +328,7 @@ fn record_damaged_after_startup_is_never_served() {
     let mut driver = Driver::new();
     let (disk, paths) = closed_log(&mut driver);
     let log: CommitLog<SimulatedDisk> = driver.run(open(&disk, FILE_BYTES, None)).unwrap();
-    let path = paths
-        .iter()
-        .find(|path| path.extension().is_some_and(|extension| extension == "log"))
-        .unwrap();
+    let path = paths.iter().find(|path| is_log(path)).unwrap();
     let mut bytes = disk.content(path).unwrap();
     bytes[FILE_HEADER_BYTES as usize + 20] ^= 1;
     disk.put(path, bytes);
@@ -373,14 +346,11 @@ fn startup_reads_only_uncheckpointed_or_unapplied_records() {
     let disk = driver.disk();
     driver.run(async {
         let log = open_checkpointed(&disk, 64 << 10, None).await.unwrap();
-        for index in 1..=60 {
-            append(&log, vec![expected(index)]).await.unwrap();
-        }
+        append_each(&log, (1..=60).map(expected)).await;
         assert_eq!(log.files().len(), 1);
         log.close().await;
     });
-    let is_log = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "log");
-    let path = disk.files().into_iter().find(is_log).unwrap();
+    let path = disk.files().into_iter().find(|path| is_log(path)).unwrap();
     let mut bytes = disk.content(&path).unwrap();
     bytes[(FILE_HEADER_BYTES + expected(1).stored_bytes()) as usize + 20] ^= 1;
     disk.put(&path, bytes);

@@ -6,7 +6,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_raft_store::commit_log::{CommitLog, LogOptions, OpenError, Record, RecordKind};
+use flotilla_raft_store::commit_log::{CommitLog, OpenError, Record, RecordKind};
 use flotilla_raft_store::log_id::LogId;
 use flotilla_virtual_disk::{Call, Fault, SimulatedDisk};
 use storage_support::*;
@@ -158,13 +158,8 @@ fn new_log_starts_with_a_small_prefill() {
 fn async_flush_disables_prefill() {
     let mut driver = Driver::new();
     let disk = slow_disk(&driver);
-    let options = LogOptions {
-        sync: false,
-        ..options(FILE_BYTES)
-    };
     driver.run(async {
-        let log = CommitLog::open(disk, &directory(), IDENTITY, options, None).await;
-        let log = log.unwrap();
+        let log = open_unsynced(&disk, FILE_BYTES).await;
         Model::default().append(&log, 1, 20, SMALL).await.unwrap();
         log.close().await;
         assert_eq!(log.zeroed_bytes(), 0);

@@ -13,6 +13,8 @@ use storage_support::*;
 
 const FILE_BYTES: u64 = 1 << 20;
 const SECTOR: usize = 512;
+/// The index of the last record before the write that was not synced.
+const LAST_SYNCED: u64 = 9;
 
 /// A log whose only file ends with a write that was not synced: 64 KiB of records.
 struct TornLog {
@@ -25,23 +27,20 @@ struct TornLog {
     synced_end: usize,
     /// Where each record after them ends, and its index.
     ends: Vec<(usize, u64)>,
-    last_synced: u64,
 }
 
 fn torn_log(tail_bytes: usize) -> TornLog {
     let mut driver = Driver::new();
     let disk = driver.disk().with_zero_ahead(0);
-    let (path, bytes, synced_end, ends, last_synced) = driver.run(async {
+    let (path, bytes, synced_end, ends) = driver.run(async {
         let log = open(&disk, FILE_BYTES, None).await.unwrap();
-        for index in 1..10 {
-            append(&log, vec![record(1, index)]).await.unwrap();
-        }
+        append_each(&log, records(1, 1..LAST_SYNCED + 1)).await;
         let synced_end = FILE_HEADER_BYTES as usize + log.offsets().1 as usize;
         let mut tail: Vec<Record> = Vec::new();
         let mut ends = Vec::new();
         let mut end = synced_end;
         while end < synced_end + tail_bytes {
-            let next = record(2, 10 + tail.len() as u64);
+            let next = record(2, LAST_SYNCED + 1 + tail.len() as u64);
             end += next.stored_bytes() as usize;
             ends.push((end, next.log_id.index));
             tail.push(next);
@@ -50,7 +49,7 @@ fn torn_log(tail_bytes: usize) -> TornLog {
         let path = log_file(&log, &disk, 0);
         let bytes = disk.content(&path).unwrap();
         assert_eq!(bytes.len(), end);
-        (path, bytes, synced_end, ends, 9)
+        (path, bytes, synced_end, ends)
     });
     TornLog {
         driver,
@@ -59,7 +58,6 @@ fn torn_log(tail_bytes: usize) -> TornLog {
         bytes,
         synced_end,
         ends,
-        last_synced,
     }
 }
 
@@ -69,14 +67,15 @@ impl TornLog {
         self.driver.run(open(&self.disk, FILE_BYTES, None))
     }
 
+    /// The index of the last unsynced record that ends within the first `bytes` of the file.
+    fn last_within(&self, bytes: usize) -> Option<u64> {
+        let complete = self.ends.iter().take_while(|(end, _)| *end <= bytes);
+        complete.last().map(|(_, index)| *index)
+    }
+
     /// Opens the file cut to `whole` good bytes followed by something else; checks the last entry.
     fn check(&mut self, bytes: Vec<u8>, whole: usize, what: &str) {
-        let last = self
-            .ends
-            .iter()
-            .take_while(|(end, _)| *end <= whole)
-            .last()
-            .map_or(self.last_synced, |(_, i)| *i);
+        let last = self.last_within(whole).unwrap_or(LAST_SYNCED);
         let log = self.open_with(bytes).unwrap_or_else(|error| panic!("{what}: {error}"));
         assert_eq!(log.last().map(|id| id.index), Some(last), "{what}");
         assert_eq!(log.flushed(), log.last());
@@ -145,13 +144,7 @@ fn torn_tail_is_truncated_durably() {
     let lost_at = torn.synced_end + 3000;
     let mut bytes = torn.bytes.clone();
     bytes[lost_at..lost_at + SECTOR].fill(0);
-    let whole: u64 = torn
-        .ends
-        .iter()
-        .take_while(|(end, _)| *end <= lost_at)
-        .last()
-        .unwrap()
-        .1;
+    let whole = torn.last_within(lost_at).unwrap();
     let log = torn.open_with(bytes).unwrap();
     assert_eq!(log.last(), Some(LogId::new(2, whole)));
     drop(log);
@@ -172,7 +165,7 @@ fn corrupt_synced_record_is_reported_as_damage_and_not_truncated() {
         match torn.open_with(bytes.clone()) {
             Err(OpenError::Damaged {
                 log_index: Some(index), ..
-            }) => assert!(index <= torn.last_synced),
+            }) => assert!(index <= LAST_SYNCED),
             Err(other) => panic!("byte {at}: {other}"),
             Ok(_) => panic!("byte {at} was not missed"),
         }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flotilla_raft_store::commit_log::{
-    CommitLog, FetchedRecords, LogOptions, OpenError, Record, RecordKind, RecordSource,
+    CommitLog, FetchedRecords, LinkedFile, LogOptions, OpenError, Record, RecordKind, RecordSource,
 };
 use flotilla_raft_store::identity::GroupIdentity;
 use flotilla_raft_store::invariant::enable_full_checks;
@@ -127,6 +127,13 @@ impl Driver {
     }
 }
 
+/// Runs a test with a disk of its own.
+pub fn with_disk(test: impl AsyncFnOnce(SimulatedDisk)) {
+    let mut driver = Driver::new();
+    let disk = driver.disk();
+    driver.run(test(disk));
+}
+
 /// Goes on in the executor's next round.
 async fn wait_a_round() {
     let mut waited = false;
@@ -170,6 +177,40 @@ pub async fn open_checkpointed(
     CommitLog::open(disk.clone(), &directory(), IDENTITY, options, known).await
 }
 
+/// As [`open`], with async flush.
+pub async fn open_unsynced(disk: &SimulatedDisk, file_bytes: u64) -> CommitLog<SimulatedDisk> {
+    let options = LogOptions {
+        sync: false,
+        ..options(file_bytes)
+    };
+    let log = CommitLog::open(disk.clone(), &directory(), IDENTITY, options, None).await;
+    log.unwrap()
+}
+
+/// Repairs a log that does not open, with the records of a peer.
+pub async fn rebuild(disk: &SimulatedDisk, file_bytes: u64, peer: &Peer) -> Result<(), OpenError> {
+    CommitLog::rebuild(disk.clone(), &directory(), IDENTITY, options(file_bytes), None, peer).await?;
+    Ok(())
+}
+
+/// The vote of a replica that knows the leader of this term.
+pub const fn committed_vote(term: u64, leader: u64) -> StoredVote {
+    StoredVote {
+        term,
+        node: Some(leader),
+        committed: true,
+    }
+}
+
+/// The vote of a replica during the election of this term.
+pub const fn pending_vote(term: u64, node: Option<u64>) -> StoredVote {
+    StoredVote {
+        term,
+        node,
+        committed: false,
+    }
+}
+
 /// A record whose payload follows from its log id, of a length that does too.
 pub fn record(term: u64, index: u64) -> Record {
     let mut random = Random::new(term << 32 | index);
@@ -196,6 +237,24 @@ pub async fn append(log: &CommitLog<SimulatedDisk>, records: Vec<Record>) -> std
     let (sender, receiver) = tokio::sync::oneshot::channel();
     log.append(records, Box::new(move |outcome| drop(sender.send(outcome))))?;
     receiver.await.expect("every append is completed")
+}
+
+/// Appends one record at a time, each after the completion of the one before.
+pub async fn append_each(log: &CommitLog<SimulatedDisk>, records: impl IntoIterator<Item = Record>) {
+    for record in records {
+        append(log, vec![record]).await.unwrap();
+    }
+}
+
+/// Copies the files of a snapshot to `/staged`, as a receiver has them: cut to the length of the snapshot.
+pub fn stage(source: &SimulatedDisk, directory: &Path, files: &[LinkedFile], target: &SimulatedDisk) {
+    for file in files {
+        let bytes = source.content(&directory.join(&file.name)).unwrap();
+        target.put(
+            &Path::new("/staged").join(&file.name),
+            bytes[..file.bytes as usize].to_vec(),
+        );
+    }
 }
 
 /// Every record in the files, from the first to the last.
@@ -280,15 +339,7 @@ pub async fn open_repaired(
 ) -> Result<CommitLog<SimulatedDisk>, OpenError> {
     let log = match open(disk, file_bytes, None).await {
         Err(OpenError::Damaged { .. }) => {
-            CommitLog::rebuild(
-                disk.clone(),
-                &directory(),
-                IDENTITY,
-                options(file_bytes),
-                None,
-                peer.as_ref(),
-            )
-            .await?;
+            rebuild(disk, file_bytes, peer).await?;
             open(disk, file_bytes, None).await?
         }
         opened => opened?,
@@ -303,9 +354,4 @@ pub async fn open_repaired(
 
 pub fn seeded(name: &str, seed: u64) -> String {
     format!("{name}, seed {seed}")
-}
-
-pub fn copy_into(disk: &SimulatedDisk, from: &Path, to: &Path) {
-    let bytes = disk.content(from).expect("the file is there");
-    disk.put(to, bytes);
 }
