@@ -1,16 +1,13 @@
 //! Implements `flotilla admin`, which inspects and manages a running cluster through the HTTP API of any node.
 
 use clap::{Args, Subcommand};
-use flotilla_api::http::{ConsumerGroup, Items, LeaderChange, MessageQuery, TopicSettings};
+use flotilla_api::http::{ConsumerGroup, Items, LeaderChange, MessageQuery};
 use flotilla_client::trust::Trust;
 use serde_json::{Value, json};
 
-use super::admin_client::{AdminClient, parse, path_part, query};
+use super::admin_client::{AdminClient, group_path, parse, path_part, query};
 use super::backups::AdminBackupsArgs;
-use super::columns::{
-    CONSUMER_GROUPS, CONSUMER_QUEUES, CONTROLLERS, GROUPS, MEMBER_CLIENTS, MEMBERS, MESSAGES, MOVED, NODES, PINNED,
-    QUEUES, TOPICS,
-};
+use super::columns::{CONSUMER_GROUPS, CONTROLLERS, GROUPS, MEMBERS, MESSAGES, MOVED, NODES, PINNED, QUEUES, TOPICS};
 use super::consumer_groups::ConsumerGroupChange;
 use super::dead_letters::{DEAD_LETTERS, DeadLetterSelection, NEXT, RESENT};
 use super::declared::{self, ApplyArgs};
@@ -28,7 +25,7 @@ use super::scale::ScaleArgs;
 use super::stdout;
 use super::storage;
 use super::table::{Output, Tables, parse_time};
-use super::topics::{TopicChange, changed_retention, topic_settings};
+use super::topics::TopicChange;
 use super::upgrade;
 use super::users::{AclsArgs, TokenArgs, UsersArgs};
 
@@ -288,8 +285,7 @@ impl AdminCommand {
             Self::Storage { check, adopt, force } => storage::storage(client, check, adopt, force)?,
             Self::Groups { group: None } => (client.get("/v1/groups")?, &[("items", GROUPS)]),
             Self::Groups { group: Some(group) } => {
-                let path = format!("/v1/groups/{}", path_part(&group));
-                (client.get(&path)?, &[("", GROUPS), ("members", MEMBERS)])
+                (client.get(&group_path(&group))?, &[("", GROUPS), ("members", MEMBERS)])
             }
             Self::Topics { topic: None, .. } => (client.get("/v1/topics")?, &[("items", TOPICS)]),
             Self::Topics {
@@ -297,28 +293,7 @@ impl AdminCommand {
                 change,
             } => {
                 let path = format!("/v1/topics/{}", path_part(&topic));
-                match change {
-                    TopicChange { delete: true, .. } => (client.delete(&path)?, &[]),
-                    TopicChange {
-                        put: true,
-                        queues,
-                        kind,
-                        retention,
-                        local_retention,
-                        groups,
-                        compaction,
-                        ..
-                    } => {
-                        let retention = changed_retention(client, &path, retention, local_retention)?;
-                        let settings = topic_settings(queues, kind, retention, groups)?;
-                        let settings = TopicSettings {
-                            compaction: compaction.into_settings(),
-                            ..settings
-                        };
-                        (client.put(&path, &settings)?, &[("", TOPICS)])
-                    }
-                    TopicChange { .. } => (client.get(&path)?, &[("", TOPICS)]),
-                }
+                change.execute(client, &path)?
             }
             Self::Queues {
                 change: Some(change), ..
@@ -330,8 +305,8 @@ impl AdminCommand {
                 let path = format!("/v1/topics/{}/queues", path_part(&topic.unwrap_or_default()));
                 (client.get(&path)?, &[("queues", QUEUES)])
             }
-            Self::Moves { id: Some(id) } => (moves::moves(client, Some(id))?, &[("", MOVES)]),
-            Self::Moves { id: None } => (moves::moves(client, None)?, &[("moves", MOVES)]),
+            Self::Moves { id: Some(id) } => (client.get(&format!("/v1/moves/{id}"))?, &[("", MOVES)]),
+            Self::Moves { id: None } => (client.get("/v1/moves")?, &[("moves", MOVES)]),
             Self::Rebalance { dry_run, wait } => (
                 moves::rebalance(client, dry_run, wait)?,
                 if dry_run { PLAN } else { &[("moves", MOVES)] },
@@ -376,13 +351,7 @@ impl AdminCommand {
                 change,
             } => {
                 let path = format!("/v1/consumer-groups/{}", path_part(&name));
-                match change.execute(client, &path)? {
-                    Some(changed) => changed,
-                    None => (
-                        client.get(&path)?,
-                        &[("members", MEMBER_CLIENTS), ("queues", CONSUMER_QUEUES)],
-                    ),
-                }
+                change.execute(client, &path)?
             }
             Self::DeadLetters(selection) => {
                 let resends = selection.resends();
@@ -411,11 +380,11 @@ impl AdminCommand {
                 (response, tables)
             }
             Self::Digest { group } => {
-                let path = format!("/v1/groups/{}/digest", path_part(&group));
+                let path = format!("{}/digest", group_path(&group));
                 (client.post(&path, &json!({}))?, &[("members", MEMBERS)])
             }
             Self::TransferLeader { node, group } => {
-                let path = format!("/v1/groups/{}/leader", path_part(&group));
+                let path = format!("{}/leader", group_path(&group));
                 (
                     client.post(&path, &LeaderChange { node })?,
                     &[("", &[("leader", "leader"), ("term", "term")])],

@@ -10,6 +10,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use flotilla_api::http::{Outcome, Problem};
 use flotilla_base::tls;
 use flotilla_client::credentials::Credentials;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -193,53 +194,35 @@ pub fn query(params: &impl Serialize) -> anyhow::Result<String> {
     Ok(parts.collect::<Vec<_>>().join("&"))
 }
 
-/// Percent-encodes a name for use as a path segment.
-pub fn path_part(name: &str) -> String {
-    encode(name, |byte| {
-        byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~')
-    })
+/// Returns the path of a Raft group.
+pub fn group_path(group: &str) -> String {
+    format!("/v1/groups/{}", path_part(group))
 }
 
-fn encode(text: &str, plain: impl Fn(u8) -> bool) -> String {
-    use std::fmt::Write;
-    text.bytes().fold(String::new(), |mut out, byte| {
-        if plain(byte) {
-            out.push(char::from(byte));
-        } else {
-            let _ = write!(out, "%{byte:02X}");
-        }
-        out
-    })
+/// Percent-encodes a name for use as a path segment.
+pub fn path_part(name: &str) -> String {
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+    utf8_percent_encode(name, RESERVED).to_string()
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io::{Read, Write};
-    use std::net::TcpListener;
-
     use flotilla_api::http::MessageQuery;
 
     use super::*;
+    use crate::test_server::respond;
 
     #[test]
     fn error_response_does_not_count_as_unreachable() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap().to_string();
+        let (address, server) = respond(&["400 Bad Request"], "TLS only".to_owned());
         let ask = || {
             AdminClient::new(&address, None)
                 .unwrap()
                 .get("/v1/cluster")
                 .unwrap_err()
         };
-        let answering = std::thread::spawn(move || {
-            let (mut stream, _) = listener.accept().unwrap();
-            let _ = stream.read(&mut [0; 1024]).unwrap();
-            stream
-                .write_all(b"HTTP/1.1 400 Bad Request\r\ncontent-length: 8\r\n\r\nTLS only")
-                .unwrap();
-        });
         assert!(!is_unreachable(&ask()));
-        answering.join().unwrap();
+        server.join().unwrap();
         let error = ask();
         assert!(is_unreachable(&error), "{error:#}");
     }

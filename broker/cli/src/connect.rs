@@ -4,31 +4,47 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use clap::Args;
 use flotilla_base::process::dns;
 use flotilla_base::tls;
 use flotilla_client::credentials::Credentials;
 use flotilla_client::remoting::RemotingClient;
+use flotilla_client::trust::Trust;
 use tokio::time::timeout;
 use tokio_util::either::Either;
 
 /// Timeout for the TCP connection, and again for the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Connects to a remoting port of any node: the first that responds, if `servers` is a list such as RocketMQ's
-/// `a:9876;b:9876`. Uses TLS if `trusted`, a PEM file of trusted certificates, is given.
-pub async fn connect(servers: &str, trusted: Option<&Path>) -> anyhow::Result<RemotingClient> {
-    let mut failure = anyhow!("--server: expected HOST:PORT");
-    for server in servers
-        .split([';', ','])
-        .map(str::trim)
-        .filter(|server| !server.is_empty())
-    {
-        match connect_to(server, trusted).await {
-            Ok(client) => return Ok(client),
-            Err(error) => failure = error,
+// No doc comment: clap would show it as the description of the command.
+#[derive(Clone, Debug, Args)]
+pub struct ServerArgs {
+    /// Remoting or name server address of any node.
+    #[arg(
+        long,
+        value_name = "HOST:PORT",
+        default_value = "127.0.0.1:9876",
+        env = "FLOTILLA_SERVER"
+    )]
+    server: String,
+    #[command(flatten)]
+    trust: Trust,
+}
+
+impl ServerArgs {
+    /// Connects to a remoting port of any node: the first that responds, if `--server` is a list such as RocketMQ's
+    /// `a:9876;b:9876`. Uses TLS if `--trust`, a PEM file of trusted certificates, is given.
+    pub async fn connect(&self) -> anyhow::Result<RemotingClient> {
+        let mut failure = anyhow!("--server: expected HOST:PORT");
+        let servers = self.server.split([';', ',']).map(str::trim);
+        for server in servers.filter(|server| !server.is_empty()) {
+            match connect_to(server, self.trust.file()).await {
+                Ok(client) => return Ok(client),
+                Err(error) => failure = error,
+            }
         }
+        Err(failure)
     }
-    Err(failure)
 }
 
 async fn connect_to(server: &str, trusted: Option<&Path>) -> anyhow::Result<RemotingClient> {

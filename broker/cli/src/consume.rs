@@ -31,11 +31,11 @@ use flotilla_api::remoting::headers::route::RouteHeader;
 use flotilla_base::message_body::{plain_body, unsupported_compression};
 use flotilla_base::process::clock::wall_ms;
 use flotilla_client::remoting::RemotingClient;
-use flotilla_client::trust::Trust;
 use flotilla_state::light;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::connect::ServerArgs;
 use super::run_client;
 
 /// Timeout of requests other than long polls.
@@ -55,16 +55,8 @@ const PULLED_MAX: usize = 4;
 /// Consume messages and print them.
 #[derive(Clone, Debug, Args)]
 pub struct ConsumeArgs {
-    /// Remoting or name server address of any node.
-    #[arg(
-        long,
-        value_name = "HOST:PORT",
-        default_value = "127.0.0.1:9876",
-        env = "FLOTILLA_SERVER"
-    )]
-    server: String,
     #[command(flatten)]
-    trust: Trust,
+    server: ServerArgs,
     /// Topic to consume from.
     #[arg(long)]
     topic: String,
@@ -145,7 +137,7 @@ impl ConsumeArgs {
         // Validate the filter first; otherwise the server would reject every pull.
         let (kind, expression) = self.filter_expression();
         let filter = Filter::parse(Some(kind), expression)?;
-        let client = Arc::new(super::connect::connect(&self.server, self.trust.file()).await?);
+        let client = Arc::new(self.server.connect().await?);
         let version = wall_ms();
         self.heartbeat(&client, version).await?;
         let (pulled, mut arrived) = mpsc::channel(PULLED_MAX);
@@ -185,11 +177,8 @@ impl ConsumeArgs {
             consumer_group: Some(&self.group),
         };
         header.encode(&mut leave.fields);
-        client
-            .request_ok(leave, REQUEST_TIMEOUT)
-            .await
-            .context("failed to leave consumer group")
-            .map(|_| ())
+        call(&client, leave, "leave consumer group").await?;
+        Ok(())
     }
 
     async fn heartbeat(&self, client: &RemotingClient, version: i64) -> anyhow::Result<()> {
@@ -217,11 +206,8 @@ impl ConsumeArgs {
             ..HeartbeatData::default()
         };
         let command = RemotingCommand::request(request::HEART_BEAT).with_body(heartbeat.to_bytes());
-        client
-            .request_ok(command, REQUEST_TIMEOUT)
-            .await
-            .context("failed to join consumer group")
-            .map(|_| ())
+        call(client, command, "join consumer group").await?;
+        Ok(())
     }
 
     /// Recomputes this member's queue assignment, and starts or stops pulls to match it.
@@ -238,10 +224,7 @@ impl ConsumeArgs {
             consumer_group: &self.group,
         }
         .encode(&mut list.fields);
-        let response = client
-            .request_ok(list, REQUEST_TIMEOUT)
-            .await
-            .context("failed to list consumer group members")?;
+        let response = call(client, list, "list consumer group members").await?;
         let mut members = ConsumerList::from_bytes(&response.body)
             .context("failed to decode consumer group members")?
             .client_ids;
@@ -325,26 +308,19 @@ impl ConsumeArgs {
                 }
             };
             match response.code {
-                response::SUCCESS => {
-                    next = PullMessageResponse::decode(&response.fields)
-                        .context("failed to decode pull response")?
-                        .next_begin_offset;
-                    if pulled
-                        .send(PulledBatch {
-                            queue,
-                            next,
-                            body: response.body,
-                        })
-                        .await
-                        .is_err()
+                response::SUCCESS
+                | response::PULL_NOT_FOUND
+                | response::PULL_RETRY_IMMEDIATELY
+                | response::PULL_OFFSET_MOVED => {
+                    let header =
+                        PullMessageResponse::decode(&response.fields).context("failed to decode pull response")?;
+                    next = header.next_begin_offset;
+                    let body = response.body;
+                    if response.code == response::SUCCESS
+                        && pulled.send(PulledBatch { queue, next, body }).await.is_err()
                     {
                         return Ok(());
                     }
-                }
-                response::PULL_NOT_FOUND | response::PULL_RETRY_IMMEDIATELY | response::PULL_OFFSET_MOVED => {
-                    let moved =
-                        PullMessageResponse::decode(&response.fields).context("failed to decode pull response")?;
-                    next = moved.next_begin_offset;
                 }
                 code => {
                     tracing::warn!(
@@ -392,10 +368,7 @@ impl ConsumeArgs {
             committed: None,
         }
         .encode(&mut command.fields);
-        let response = client
-            .request_ok(command, REQUEST_TIMEOUT)
-            .await
-            .context("failed to fetch queue offset")?;
+        let response = call(client, command, "fetch queue offset").await?;
         Ok(OffsetResponse::decode(&response.fields)?.offset)
     }
 
@@ -434,11 +407,8 @@ impl ConsumeArgs {
             commit_offset: next,
         };
         header.encode(&mut command.fields);
-        client
-            .request_ok(command, REQUEST_TIMEOUT)
-            .await
-            .context("failed to commit consumer offset")
-            .map(|_| ())
+        call(client, command, "commit consumer offset").await?;
+        Ok(())
     }
 
     fn format(&self, message: &wire::StoredMessage, out: &mut Vec<u8>) -> anyhow::Result<()> {
@@ -473,6 +443,12 @@ impl ConsumeArgs {
         out.push(b'\n');
         Ok(())
     }
+}
+
+/// Sends a request that must succeed. `purpose` completes the error message "failed to".
+async fn call(client: &RemotingClient, command: RemotingCommand, purpose: &str) -> anyhow::Result<RemotingCommand> {
+    let response = client.request_ok(command, REQUEST_TIMEOUT).await;
+    response.with_context(|| format!("failed to {purpose}"))
 }
 
 /// Returns the range of queues assigned to the member at `index`. If the queues do not divide evenly, the first members

@@ -5,6 +5,7 @@ use flotilla_api::http::{ConsumerGroupSettings, DeliveryLimits, RetryPolicy};
 use serde_json::Value;
 
 use super::admin_client::AdminClient;
+use super::columns::{CONSUMER_QUEUES, MEMBER_CLIENTS};
 use super::table::{Column, Tables};
 
 const SETTINGS: &[Column] = &[
@@ -46,13 +47,16 @@ pub(super) struct ConsumerGroupChange {
 }
 
 impl ConsumerGroupChange {
-    /// Changes the consumer group at `path`. Returns `None` if no change was requested.
-    pub(super) fn execute(self, client: &AdminClient, path: &str) -> anyhow::Result<Option<(Value, Tables)>> {
+    /// Changes the consumer group at `path` if that was requested, and otherwise shows it.
+    pub(super) fn execute(self, client: &AdminClient, path: &str) -> anyhow::Result<(Value, Tables)> {
         if self.delete {
-            return Ok(Some((client.delete(path)?, &[])));
+            return Ok((client.delete(path)?, &[]));
         }
         if !self.put {
-            return Ok(None);
+            return Ok((
+                client.get(path)?,
+                &[("members", MEMBER_CLIENTS), ("queues", CONSUMER_QUEUES)],
+            ));
         }
         let settings = ConsumerGroupSettings {
             enabled: self.enabled,
@@ -68,6 +72,6 @@ impl ConsumerGroupChange {
             }),
             ..ConsumerGroupSettings::default()
         };
-        Ok(Some((client.put(path, &settings)?, &[("", SETTINGS)])))
+        Ok((client.put(path, &settings)?, &[("", SETTINGS)]))
     }
 }

@@ -16,7 +16,7 @@ use super::upgrade::check_version;
 /// Interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// With `--if-any`, the cluster is assumed not to exist if it has been unreachable for this long since the start.
-const ABSENT_AFTER: Duration = Duration::from_secs(15);
+pub(super) const ABSENT_AFTER: Duration = Duration::from_secs(15);
 /// Maximum lag of a healthy replica, in bytes. Allows for a brief burst of writes.
 const LAG_BYTES_MAX: u64 = 16 << 20;
 
@@ -119,27 +119,17 @@ fn missing(cluster: &Cluster) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::{Read, Write};
     use std::net::TcpListener;
 
     use serde_json::json;
 
     use super::*;
+    use crate::test_server::respond;
 
     #[test]
     fn cluster_that_stops_responding_fails_the_check_despite_if_any() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let client = AdminClient::new(&listener.local_addr().unwrap().to_string(), None).unwrap();
-        let answering = std::thread::spawn(move || {
-            let (mut stream, _) = listener.accept().unwrap();
-            let _ = stream.read(&mut [0; 4096]).unwrap();
-            let body = json!({ "controllers": [], "groups": [] }).to_string();
-            let head = format!(
-                "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
-                body.len()
-            );
-            stream.write_all((head + &body).as_bytes()).unwrap();
-        });
+        let (address, answering) = respond(&["200 OK"], json!({ "controllers": [], "groups": [] }).to_string());
+        let client = AdminClient::new(&address, None).unwrap();
         let wait = Duration::from_millis(500);
         // No time has passed at the only response. The port is closed from then on, and every timeout has expired.
         let mut server = Some(answering);

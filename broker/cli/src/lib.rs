@@ -24,6 +24,8 @@ mod scale;
 pub mod stdout;
 mod storage;
 mod table;
+#[cfg(test)]
+mod test_server;
 mod topics;
 mod upgrade;
 mod users;

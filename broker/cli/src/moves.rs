@@ -11,7 +11,7 @@ use flotilla_api::limits::MOVE_WAIT_MAX;
 use flotilla_base::config::parse_duration;
 use serde_json::{Value, json};
 
-use super::admin_client::{AdminClient, parse, path_part};
+use super::admin_client::{AdminClient, group_path, parse, path_part};
 use super::table::Column;
 
 /// Interval between progress checks.
@@ -109,14 +109,6 @@ impl QueueChange {
     }
 }
 
-/// Fetches all moves, or the move with the given id.
-pub(super) fn moves(client: &AdminClient, id: Option<u64>) -> anyhow::Result<Value> {
-    match id {
-        Some(id) => client.get(&format!("/v1/moves/{id}")),
-        None => client.get("/v1/moves"),
-    }
-}
-
 /// Starts a rebalance. With `wait`, blocks until its moves have ended.
 pub(super) fn rebalance(client: &AdminClient, dry_run: bool, wait: bool) -> anyhow::Result<Value> {
     let mut started = client.post("/v1/rebalance", &RebalanceRequest { dry_run })?;
@@ -149,7 +141,7 @@ fn refresh_moves(client: &AdminClient, started: &mut Value) -> anyhow::Result<u6
 
 /// Starts to drain a Raft group. With `wait`, blocks until it has no open queues.
 pub(super) fn drain(client: &AdminClient, group: &str, wait: bool) -> anyhow::Result<Value> {
-    let group = format!("/v1/groups/{}", path_part(group));
+    let group = group_path(group);
     let mut started = request_drain(client, &group)?;
     if wait {
         await_drained(client, &group)?;
@@ -182,8 +174,9 @@ fn await_drained(client: &AdminClient, group: &str) -> anyhow::Result<()> {
 
 /// Allows a Raft group to receive queues again.
 pub(super) fn reopen(client: &AdminClient, group: &str) -> anyhow::Result<Value> {
-    client.post(&format!("/v1/groups/{}/reopen", path_part(group)), &json!({}))?;
-    client.get(&format!("/v1/groups/{}", path_part(group)))
+    let path = group_path(group);
+    client.post(&format!("{path}/reopen"), &json!({}))?;
+    client.get(&path)
 }
 
 /// Prints the remaining count to standard error whenever it changes. Prints nothing if it is zero from the start.

@@ -7,7 +7,7 @@ use anyhow::ensure;
 use flotilla_api::http::{NewMember, Node};
 use serde_json::{Value, json};
 
-use super::admin_client::{AdminClient, parse, path_part};
+use super::admin_client::{AdminClient, group_path, parse, path_part};
 use super::moves::ProgressPrinter;
 use super::table::Column;
 
@@ -52,7 +52,7 @@ pub(super) fn members(
     replaces: Option<String>,
     remove: Option<String>,
 ) -> anyhow::Result<Value> {
-    let path = format!("/v1/groups/{}", path_part(group));
+    let path = group_path(group);
     match (add, remove) {
         (Some(node), _) => client.post(&format!("{path}/members"), &NewMember { node, replaces }),
         (None, Some(node)) => client.delete(&format!("{path}/members/{}", path_part(&node))),

@@ -15,9 +15,9 @@ use flotilla_api::remoting::headers::send::{SendMessageHeader, SendMessageRespon
 use flotilla_api::{light, properties, text};
 use flotilla_base::process::clock::wall_ms;
 use flotilla_client::remoting::RemotingClient;
-use flotilla_client::trust::Trust;
 use tracing::warn;
 
+use super::connect::ServerArgs;
 use super::run_client;
 
 /// Timeout of a send; the same as in the official clients.
@@ -28,16 +28,8 @@ const BODY_BYTES_MAX: u64 = 16 << 20;
 /// Send messages to a topic.
 #[derive(Debug, Args)]
 pub struct ProduceArgs {
-    /// Remoting or name server address of any node.
-    #[arg(
-        long,
-        value_name = "HOST:PORT",
-        default_value = "127.0.0.1:9876",
-        env = "FLOTILLA_SERVER"
-    )]
-    server: String,
     #[command(flatten)]
-    trust: Trust,
+    server: ServerArgs,
     /// Topic to send to.
     #[arg(long)]
     topic: String,
@@ -76,7 +68,7 @@ impl ProduceArgs {
     }
 
     async fn produce(self) -> anyhow::Result<()> {
-        let client = super::connect::connect(&self.server, self.trust.file()).await?;
+        let client = self.server.connect().await?;
         if self.lines {
             return self.send_lines(&client).await;
         }

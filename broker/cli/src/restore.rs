@@ -122,35 +122,18 @@ pub(super) fn not_stopped(response: &Value) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::{BufRead, BufReader, Write};
-    use std::net::TcpListener;
-
     use super::*;
+    use crate::test_server::respond;
 
     #[test]
     fn follow_retries_on_503_and_fails_on_404() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let client = AdminClient::new(&listener.local_addr().unwrap().to_string(), None).unwrap();
         let restored = Restore {
             state: RestoreState::Restored,
             ..Restore::default()
         };
         let body = serde_json::to_string(&restored).unwrap();
-        let server = std::thread::spawn(move || {
-            for status in ["503 Service Unavailable", "200 OK", "404 Not Found"] {
-                let (mut stream, _) = listener.accept().unwrap();
-                for line in BufReader::new(&stream).lines() {
-                    if line.unwrap().is_empty() {
-                        break;
-                    }
-                }
-                let head = format!(
-                    "HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {}",
-                    body.len()
-                );
-                stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).unwrap();
-            }
-        });
+        let (address, server) = respond(&["503 Service Unavailable", "200 OK", "404 Not Found"], body);
+        let client = AdminClient::new(&address, None).unwrap();
         assert_eq!(follow(&client, true).unwrap()["state"], "restored");
         assert!(follow(&client, true).unwrap_err().to_string().starts_with("404"));
         server.join().unwrap();

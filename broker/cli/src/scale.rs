@@ -14,6 +14,7 @@ use flotilla_api::http::{Items, Node, RaftGroup};
 use serde_json::{Value, json};
 
 use super::admin_client::{AdminClient, is_unreachable, parse};
+use super::health::ABSENT_AFTER;
 use super::moves::ProgressPrinter;
 use super::nodes::path;
 use super::upgrade::check_version;
@@ -22,9 +23,6 @@ use super::upgrade::check_version;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long requests may keep failing before the command gives up.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// With `--if-any`, the cluster is assumed not to exist if it has been unreachable for this long since the start.
-const ABSENT_AFTER: Duration = Duration::from_secs(15);
 
 /// Prepare to resize the set of nodes NAME-0, NAME-1, ...: evacuate the surplus nodes and wait until they are empty.
 #[derive(Debug, Args)]

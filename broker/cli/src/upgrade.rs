@@ -1,7 +1,7 @@
 //! Implements `flotilla admin upgrade`, which shows the status of an upgrade and can finish it.
 
 use anyhow::ensure;
-use flotilla_api::http::{Cluster, Controller, FeatureLevels, Node, Upgrade};
+use flotilla_api::http::{Cluster, FeatureLevels, Upgrade};
 use flotilla_controller::features::BinaryVersion;
 use serde_json::{Value, json};
 
@@ -30,26 +30,11 @@ pub(super) fn upgrade(client: &AdminClient, finish: bool) -> anyhow::Result<Valu
     }
     let response = client.get("/v1/cluster")?;
     let cluster: Cluster = parse(&response)?;
-    let controllers = cluster.controllers.into_iter().map(|controller| {
-        let Controller {
-            node,
-            alive,
-            version,
-            feature_levels,
-            ..
-        } = controller;
-        process("controller", &node, alive, version, feature_levels)
-    });
-    let nodes = cluster.nodes.into_iter().map(|shown| {
-        let Node {
-            node,
-            alive,
-            version,
-            feature_levels,
-            ..
-        } = shown;
-        process("node", &node, alive, version, feature_levels)
-    });
+    let controllers = cluster.controllers.into_iter();
+    let controllers =
+        controllers.map(|one| process("controller", &one.node, one.alive, one.version, one.feature_levels));
+    let nodes = cluster.nodes.into_iter();
+    let nodes = nodes.map(|one| process("node", &one.node, one.alive, one.version, one.feature_levels));
     let mut shown = json!({
         "feature_level": response["feature_level"],
         "upgrade": response["upgrade"],
