@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use flotilla_e2e::cluster::Shape;
 use flotilla_e2e::compaction::{self, KeyModel, Replay, key_path, write_request};
-use flotilla_e2e::moves;
+use flotilla_e2e::requests::move_elsewhere;
 
 const TOPIC: &str = "prices";
 
@@ -16,8 +16,7 @@ fn only_the_latest_values_remain_after_a_move() -> anyhow::Result<()> {
     for (key, value) in [("a", Some("1")), ("b", Some("2")), ("a", None), ("b", Some("3"))] {
         model.record(key, value, &client.call_idempotent(write_request(TOPIC, key, value))?)?;
     }
-    let target = if cluster.owner(TOPIC, 0)? == "g1" { "g2" } else { "g1" };
-    moves::complete(&http, TOPIC, 0, target, Duration::from_secs(20))?;
+    move_elsewhere(&http, TOPIC, 0, Duration::from_secs(20))?;
     // One message: the value of b, which is also the last.
     compaction::await_compacted(&http, TOPIC, 0)?;
     let replay = Replay::read(TOPIC, 1, |pull| client.call_idempotent(pull))?;

@@ -21,12 +21,11 @@ fn the_source_assigns_offsets_until_the_promotion() -> anyhow::Result<()> {
     })?;
     assert_eq!(there.max_offset(TOPIC, 0)?, forwarded + 1);
 
-    let (status, link) = http.post_retrying(&format!("{PATH}/promote"), &json!({ "force": true }))?;
-    assert_eq!(status, 200, "{link}");
+    http.post_ok(&format!("{PATH}/promote"), &json!({ "force": true }))?;
     links::await_topic(&http, TOPIC, "state", "draining")?;
     assert_eq!(here.send(TOPIC, 0, "ours")?, forwarded + 1 + GAP);
     assert_eq!(there.send(TOPIC, 0, "late")?, forwarded + 1);
-    assert_eq!(http.post_retrying(&format!("{PATH}/resume"), &json!({}))?.0, 200);
+    http.post_ok(&format!("{PATH}/resume"), &json!({}))?;
     links::await_topic(&http, TOPIC, "late_messages", 1)?;
     let stored = links::read(&mut here, TOPIC, 0)?;
     let last: Vec<&[u8]> = stored.iter().rev().take(3).map(|message| &message.body[..]).collect();

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use flotilla_e2e::cluster::Cluster;
-use flotilla_e2e::history;
 use flotilla_e2e::traffic::{Attempt, Traffic};
+use flotilla_e2e::verify;
 
 const TOPIC: &str = "kill";
 const NODES: usize = 3;
@@ -42,7 +42,6 @@ fn a_killed_leader_is_replaced_and_rejoins_without_loss() {
         .await_all_lanes(NODES, PROGRESS, Instant::now())
         .expect("sends succeed after the restart");
 
-    let report = history::check(&traffic.finish(&cluster).expect("read the topic at every node"));
-    assert!(report.violations.is_empty(), "{report}");
+    verify::traffic(traffic, &cluster);
     cluster.await_alike(PROGRESS).expect("replica digests are equal");
 }

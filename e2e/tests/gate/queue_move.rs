@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::traffic::Traffic;
-use flotilla_e2e::{history, moves};
+use flotilla_e2e::{moves, verify};
 
 const TOPIC: &str = "queue-move";
 const NODES: usize = 3;
@@ -31,7 +31,6 @@ fn a_queue_moves_under_traffic_without_loss_or_copying() {
         .await_all_lanes(NODES, PROGRESS, Instant::now())
         .expect("sends succeed after the move");
 
-    let report = history::check(&traffic.finish(&cluster).expect("read the topic at every node"));
-    assert!(report.violations.is_empty(), "{report}");
+    verify::traffic(traffic, &cluster);
     cluster.await_alike(PROGRESS).expect("replica digests are equal");
 }

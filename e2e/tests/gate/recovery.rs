@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use flotilla_e2e::admin::at;
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::command::succeeds_with_progress;
 use flotilla_e2e::process::READY;
@@ -30,8 +29,8 @@ fn a_cluster_recovers_from_one_of_three_disks() -> Result<()> {
         let (_, plan) = http.post("/v1/cluster/recover", &serde_json::json!({}))?;
         Ok(plan["groups"][2].is_object().then_some(()))
     })?;
-    let address = at(cluster.nodes()[0].ports.http);
-    let recover = format!("admin --http {address} recover --offset-gap 1000 --accept-data-loss");
+    let admin = cluster.admin_command(0);
+    let recover = format!("{admin} recover --offset-gap 1000 --accept-data-loss");
     let (table, progress) = succeeds_with_progress(&recover, "");
     assert!(table.ends_with("done\n"), "{table}");
     assert!(progress.contains("g1 continues from n1"), "{progress}");

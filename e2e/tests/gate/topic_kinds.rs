@@ -5,13 +5,13 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use flotilla_api::message;
 use flotilla_api::properties::{self, INNER_MULTI_DISPATCH, KEYS, LITE_TOPIC, TIMER_DELAY_MS};
-use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_controller::topic::Aspect::{self, *};
 use flotilla_controller::topic::CONFLICTS;
-use flotilla_e2e::client::{SUCCESS, expect, pull_request, send_back_request, send_request};
+use flotilla_e2e::client::{SUCCESS, pull_request, send_back_request, send_request};
 use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::light_queues::{self, read_lmq, received};
+use flotilla_e2e::requests::topic_request;
 use flotilla_e2e::storage::{self, tiering};
 use flotilla_e2e::transaction::{Half, half_request};
 use flotilla_e2e::{retry, wait};
@@ -42,11 +42,7 @@ fn put(cluster: &Cluster, topic: &str, mut body: Value, aspects: &[Aspect]) -> R
             .fold(&mut body, |field, name| &mut field[name]) = value;
     }
     if aspects.contains(&Priority) {
-        let create = RemotingCommand::request(request::UPDATE_AND_CREATE_TOPIC)
-            .with_field("topic", topic.replace("%25", "%"))
-            .with_field("readQueueNums", 1_u32)
-            .with_field("writeQueueNums", 1_u32)
-            .with_field("perm", 6_u32);
+        let create = topic_request(&topic.replace("%25", "%"), 1, 6);
         let compaction = if aspects.contains(&Compacted) {
             ",+cleanup.policy=COMPACTION"
         } else {
@@ -93,10 +89,7 @@ fn send(cluster: &Cluster, topic: &str, operation: Aspect) -> Result<Option<Stri
         return Ok(refusal(&response));
     }
     if operation == TransactionalSend {
-        expect(
-            &client.call_idempotent(Half::sent(&response)?.end("producers", true, false))?,
-            &[SUCCESS],
-        )?;
+        client.call_ok(Half::sent(&response)?.end("producers", true, false))?;
     }
     wait::until("the message arrives", LIMIT, || Ok(client.pull(topic, 0, 0)?.pop()))?;
     ensure!(
@@ -163,7 +156,7 @@ fn send_back(cluster: &Cluster, group: &str, topic: &str, delay_level: i32) -> R
     let offset = client.send("plain", 0, "failed")?;
     let pulled = client.call_idempotent(pull_request("plain", 0, offset, LIMIT))?;
     let request = send_back_request(group, &message::view(&pulled.body)?, delay_level);
-    expect(&client.call_idempotent(request)?, &[SUCCESS]).context(topic.to_owned())?;
+    client.call_ok(request).context(topic.to_owned())?;
     wait::until(topic, LIMIT, || Ok(client.pull(topic, 0, 0)?.pop())).map(drop)
 }
 
@@ -233,12 +226,7 @@ fn the_lag_of_a_consumer_group_includes_its_light_queues() -> Result<()> {
     let (http, mut client) = (cluster.http(0), cluster.client(0)?);
     light_queues::create(&http, "chat", 2)?;
     light_queues::bind(&cluster, "all", "chat", &[("lite.sub.wildcard", "true")])?;
-    let mut send = |name: &str| {
-        expect(
-            &client.call_idempotent(light_queues::lite_request("chat", name, "hi"))?,
-            &[SUCCESS],
-        )
-    };
+    let mut send = |name: &str| client.call_ok(light_queues::lite_request("chat", name, "hi")).map(drop);
     send("ann")?;
     light_queues::receive_until(&http, "chat", "phone", "ann", "hi")?;
     ["ann", "ann", "bob"].into_iter().try_for_each(send)?;

@@ -4,7 +4,6 @@
 //! read may account for one batch. `Http::metrics` rejects a scrape in which two series have the same labels.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
@@ -16,11 +15,11 @@ use flotilla_api::{message, names};
 use flotilla_bench::caller::Caller;
 use flotilla_e2e::client::{Client, SUCCESS, expect, pull_request, pulled, send_back_request};
 use flotilla_e2e::cluster::{CLUSTER_NAME, Cluster};
+use flotilla_e2e::grpc_requests::{self, block_on, named, queue, seconds};
 use flotilla_e2e::http::Metrics;
 use flotilla_e2e::pop::{PopAsk, Popper};
-use flotilla_e2e::{grpc_flows, moves, timing, wait};
+use flotilla_e2e::{moves, timing, wait};
 use serde_json::json;
-use tokio::task::LocalSet;
 
 const NODES: usize = 3;
 const PULLERS: &str = "pullers";
@@ -156,35 +155,14 @@ fn grpc_call<A: prost::Message + Default>(
     name: &str,
     request: &impl prost::Message,
 ) -> Result<Vec<A>> {
-    let address: SocketAddr = grpc_flows::address(cluster, 2).parse()?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    LocalSet::new().block_on(&runtime, async {
-        let caller = Caller::connect(address, "metrics".to_owned()).await?;
+    block_on(async {
+        let caller = Caller::connect(cluster.grpc(2), "metrics".to_owned()).await?;
         tokio::time::timeout(timing::HANG, caller.call_all(name, request)).await?
     })
 }
 
-fn named(name: &str) -> Option<grpc::Resource> {
-    Some(grpc::Resource {
-        name: name.to_owned(),
-        ..grpc::Resource::default()
-    })
-}
-
 fn grpc_send(cluster: &Cluster, topic: &str) -> Result<()> {
-    let message = grpc::Message {
-        topic: named(topic),
-        system_properties: Some(grpc::SystemProperties {
-            message_id: format!("01{:030X}", rand::random::<u64>()),
-            body_encoding: grpc::Encoding::Identity.into(),
-            ..grpc::SystemProperties::default()
-        }),
-        body: "m".into(),
-        ..grpc::Message::default()
-    };
-    let request = grpc::SendMessageRequest {
-        messages: vec![message],
-    };
+    let request = grpc_requests::message(topic, "m");
     let responses: Vec<grpc::SendMessageResponse> = grpc_call(cluster, "SendMessage", &request)?;
     let status = responses.first().and_then(|response| response.status.as_ref());
     ensure!(status.is_some_and(|status| status.code() == Code::Ok), "{responses:?}");
@@ -192,13 +170,9 @@ fn grpc_send(cluster: &Cluster, topic: &str) -> Result<()> {
 }
 
 fn grpc_receive(cluster: &Cluster, topic: &str) -> Result<usize> {
-    let seconds = |seconds: i64| Some(grpc::Duration { seconds, nanos: 0 });
     let request = grpc::ReceiveMessageRequest {
         group: named(GRPC_READERS),
-        message_queue: Some(grpc::MessageQueue {
-            topic: named(topic),
-            ..grpc::MessageQueue::default()
-        }),
+        message_queue: queue(topic),
         batch_size: BATCH,
         invisible_duration: seconds(INVISIBLE_SECONDS.into()),
         // A long poll would hide a failed attempt.
@@ -411,9 +385,8 @@ fn metrics_summed_over_nodes_count_each_message_once() {
     // The series of a consumer group without a record end after a minute.
     for group in [PULLERS, POPPERS, HTTP_READERS, GRPC_READERS] {
         let path = format!("/v1/consumer-groups/{group}");
-        let created = scraped.cluster.http(0).put_retrying(&path, &json!({}));
-        let (status, response) = created.expect("create a consumer group");
-        assert!([200, 201].contains(&status), "{response}");
+        let created = scraped.cluster.http(0).put_ok(&path, &json!({}));
+        created.expect("create a consumer group");
     }
     every_protocol(&scraped, "protocols").expect("remoting, HTTP and gRPC");
     dead_letter(&scraped, "protocols").expect("a dead letter");

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use flotilla_api::grpc::{Code, QueryRouteRequest};
+use flotilla_api::grpc::Code;
 use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::signature::Signer;
@@ -26,16 +26,17 @@ use flotilla_e2e::admin::{owner, send};
 use flotilla_e2e::client::{Client, pull_request};
 use flotilla_e2e::cluster::{ADMINS_PASSWORD, Cluster, SECRETS_KEY, Shape};
 use flotilla_e2e::grpc_clients::{GrpcClient, Language, Program, long_timeout};
+use flotilla_e2e::grpc_requests::{block_on, code, connect_as, route};
 use flotilla_e2e::http::Http;
+use flotilla_e2e::inspect::metric_sum;
 use flotilla_e2e::java::{Java, VERSIONS};
 use flotilla_e2e::signed_clients::SignedClients;
 use flotilla_e2e::transaction::{Half, half_request};
 use flotilla_e2e::{progress, time_bound, timing, wait};
 use serde_json::{Value, json};
-use tokio::task::LocalSet;
 use ureq::Agent;
 
-use self::calls::{code, named, receive, settles, walk_calls};
+use self::calls::{receive, settles, walk_calls};
 
 const TOPIC: &str = "guarded";
 /// That of gRPC clients.
@@ -338,11 +339,6 @@ fn walk_forms(address: SocketAddr) -> Result<()> {
     Ok(())
 }
 
-fn in_calls<T>(calls: impl Future<Output = Result<T>>) -> Result<T> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    LocalSet::new().block_on(&runtime, calls)
-}
-
 /// Official clients of the remoting protocol, which go through one node.
 fn signed_clients(cluster: &Cluster, outsider: usize) -> Result<Vec<SignedClients>> {
     let node = &cluster.nodes()[outsider];
@@ -465,29 +461,18 @@ fn show_no_secret(cluster: &Cluster) -> Result<()> {
 
 fn run(cluster: &Cluster, outsider: usize) -> Result<()> {
     let node = &cluster.nodes()[outsider];
-    let grpc = SocketAddr::from((node.host.address, node.ports.grpc));
+    let grpc = cluster.grpc(outsider);
     let http = SocketAddr::from((node.host.address, node.ports.http));
     tools::run(cluster)?;
-    in_calls(client_ids::run(cluster, grpc))?;
+    block_on(client_ids::run(cluster, grpc))?;
     walk_forms(http)?;
     look_messages_up(&cluster.http(outsider), http)?;
     let counts = [
         walk_codes(cluster, outsider)?,
         walk_paths(http)?,
-        in_calls(async {
+        block_on(async {
             let mut caller = Caller::connect(grpc, "walker".to_owned()).await?;
-            ensure!(
-                code(
-                    &caller,
-                    "QueryRoute",
-                    &QueryRouteRequest {
-                        topic: named(TOPIC),
-                        ..QueryRouteRequest::default()
-                    }
-                )
-                .await?
-                    == Code::Unauthorized
-            );
+            ensure!(code(&caller, "QueryRoute", &route(TOPIC)).await? == Code::Unauthorized);
             caller.set_signer(signer(BOB));
             walk_calls(&caller).await
         })?,
@@ -512,11 +497,7 @@ fn run(cluster: &Cluster, outsider: usize) -> Result<()> {
     })?;
 
     // What waits ends with the right to it.
-    let total = |name: &str| -> Result<f64> {
-        let nodes = 0..cluster.len();
-        nodes.map(|node| Ok(cluster.http(node).metrics()?.sum(name))).sum()
-    };
-    let waiting = || total("flotilla_parked_pulls");
+    let waiting = || metric_sum(cluster, "flotilla_parked_pulls");
     let waited = waiting()?;
     let mut client = Client::stall_tolerant(cluster.remoting(outsider))?;
     let timeout = timing::timeout(TIMEOUT);
@@ -524,9 +505,8 @@ fn run(cluster: &Cluster, outsider: usize) -> Result<()> {
     pull.fields.set("consumerGroup", GROUP);
     signer(ANN).sign(&mut pull);
     let pull = client.ask(pull)?;
-    let received = in_calls(async {
-        let mut caller = Caller::connect(grpc, "ann".to_owned()).await?;
-        caller.set_signer(signer(ANN));
+    let (received, revoked) = block_on(async {
+        let caller = connect_as(grpc, "ann", ANN).await?;
         ensure!(settles(&caller).await?, "a client that may send was told nothing");
         // A new group begins with the last message; the next call finds none.
         let first = receive(&caller).await?;
@@ -544,7 +524,6 @@ fn run(cluster: &Cluster, outsider: usize) -> Result<()> {
         let (received, revoked): (_, Result<_>) = tokio::join!(receive(&caller), revoked);
         Ok((received?, revoked?))
     })?;
-    let (received, revoked) = received;
     ensure!(received == Code::Unauthorized, "a call that waited: {received:?}");
     let pulled = client.answer(pull)?;
     ensure!(pulled.code == response::NO_PERMISSION, "a pull that waited: {pulled:?}");
@@ -569,10 +548,7 @@ fn run(cluster: &Cluster, outsider: usize) -> Result<()> {
         })?;
         progress::line(format!("gRPC client for {name}, revoked: {refused}"));
     }
-    let (status, answer) = cluster
-        .http(outsider)
-        .post_retrying(&format!("/v1/topics/{TOPIC}/messages"), &json!({ "body": "late" }))?;
-    ensure!(status == 200, "{status} {answer}");
+    send(&cluster.http(outsider), TOPIC, json!({ "body": "late" }));
     let pulls = || -> Result<f64> {
         let nodes = (0..cluster.len()).map(|node| {
             let figures = cluster.http(node).metrics()?;

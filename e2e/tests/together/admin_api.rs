@@ -14,6 +14,14 @@ use serde_json::{Value, json};
 /// One more than a message may have.
 const TOO_MANY_BYTES: usize = (4 << 20) + 1;
 
+/// Returns `[node, field]` for each of a document's members, ordered by node.
+fn by_node(document: &Value, field: &str) -> Vec<Value> {
+    let members = document["members"].as_array().expect("members").iter();
+    let mut pairs: Vec<Value> = members.map(|member| json!([member["node"], member[field]])).collect();
+    pairs.sort_by_key(|pair| pair[0].to_string());
+    pairs
+}
+
 /// Nobody has asked these nodes anything but whether they are ready.
 fn assert_healthy_when_fresh(cluster: &Cluster) {
     for http in all(cluster) {
@@ -79,11 +87,7 @@ fn three_fresh_nodes_are_healthy_and_describe_one_cluster() {
                 .collect();
             let group = get(&http, &format!("/v1/groups/{name}"));
             assert_eq!(json!([group["name"], group["leader"]]), json!([name, leader]));
-            let mut shown: Vec<Value> = (group["members"].as_array().expect("members").iter())
-                .map(|member| json!([member["node"], member["role"]]))
-                .collect();
-            shown.sort_by_key(|member| member[0].to_string());
-            assert_eq!(json!(shown), roles);
+            assert_eq!(json!(by_node(&group, "role")), roles);
         }
         wait::until("the leader has heard of every node", SOON, || {
             let mut shown = http.get_ok("/v1/cluster")?["nodes"].take();
@@ -297,16 +301,11 @@ fn messages_with_same_ordering_key_share_a_queue_from_the_first_send() {
 
 fn assert_equal_digests(http: &Http, group: &str) {
     let path = format!("/v1/groups/{group}/digest");
-    let (status, answer) = http.post_retrying(&path, &json!({})).expect("digest");
-    assert_eq!((status, &answer["equal"]), (200, &json!(true)), "{answer}");
+    let answer = http.post_ok(&path, &json!({})).expect("digest");
+    assert_eq!(answer["equal"], true, "{answer}");
     let digest = json!({ "index": answer["index"], "value": answer["value"] });
     let expected = ["n1", "n2", "n3"].map(|node| json!([node, digest]));
-    let members = answer["members"].as_array().expect("members").iter();
-    let mut shown: Vec<Value> = members
-        .map(|member| json!([member["node"], member["digest"]]))
-        .collect();
-    shown.sort_by_key(|member| member[0].to_string());
-    assert_eq!(shown, expected);
+    assert_eq!(by_node(&answer, "digest"), expected);
 }
 
 #[test]

@@ -6,15 +6,14 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use flotilla_e2e::admin::at;
 use flotilla_e2e::cluster::{Cluster, Shape};
-use flotilla_e2e::history::{self, Dump};
+use flotilla_e2e::history::Dump;
 use flotilla_e2e::http::Http;
 use flotilla_e2e::java::Java;
 use flotilla_e2e::load_run::LoadRun;
 use flotilla_e2e::storage::restore::RestorePoint;
 use flotilla_e2e::storage::{self, BucketFault, Environment, S3Server, objects_in};
-use flotilla_e2e::{command, filler, progress, time_bound, wait};
+use flotilla_e2e::{command, filler, time_bound, verify, wait};
 use serde_json::{Value, json};
 
 const TOPIC: &str = "orders";
@@ -98,9 +97,7 @@ fn no_send_fails_while_the_bucket_is_down_and_restore_points_resume() -> Result<
     // No request asks for a restore point.
     http.await_metric(AGE, LIMIT, |age| age < OUTAGE.as_secs_f64())?;
     assert!(points(&http, "")?[0] > before.point);
-    let report = history::check(&run.finish(&cluster)?);
-    progress::line(report.to_string());
-    assert!(report.violations.is_empty(), "{report}");
+    let report = verify::history(&run.finish(&cluster)?);
     time_bound!(report.failed + report.unknown == 0, "sends failed: {report}");
     Ok(())
 }
@@ -113,12 +110,10 @@ fn a_crash_at_any_step_leaves_sends_and_the_backup_intact() -> Result<()> {
     let mut cluster = Shape::of(3).start_with_environment(storage::with(storage.clone(), &settings))?;
     cluster.http(0).create_topic(TOPIC, 3)?;
     let send_to_all_queues = |cluster: &Cluster, body: &str| {
-        let node = (0..cluster.len()).find(|node| cluster.is_running(*node));
+        let node = cluster.first_running()?;
         (0..3).try_for_each(|queue| {
             wait::until("a send", LIMIT, || {
-                cluster
-                    .client(node.context("no node runs")?)?
-                    .send(TOPIC, queue, body)?;
+                cluster.client(node)?.send(TOPIC, queue, body)?;
                 Ok(Some(()))
             })
         })
@@ -141,8 +136,7 @@ fn a_crash_at_any_step_leaves_sends_and_the_backup_intact() -> Result<()> {
         assert!(dead.len() == 1 && dead[0].starts_with(role), "{point}: {dead:?}");
         // The leaders end a pause by themselves, and the remaining processes continue the backup.
         send_to_all_queues(&cluster, point)?;
-        let survivor = (0..cluster.len()).find(|node| cluster.is_running(*node));
-        RestorePoint::take(&cluster.http(survivor.context("no node runs")?))?;
+        RestorePoint::take(&cluster.http(cluster.first_running()?))?;
         cluster.launch_all()?;
     }
     let expected = cluster.client(0)?.dump(TOPIC, 3)?;
@@ -282,10 +276,7 @@ fn the_commands_list_restore_points_and_an_idle_cluster_uploads_only_manifests()
     let (directory, files) = (tempfile::tempdir()?, tempfile::tempdir()?);
     let storage = storage::directory_environment(directory.path());
     let mut cluster = ONE_NODE.start_with_environment(storage::with(storage, &[CHECKPOINT_EVERY_SECOND]))?;
-    let (http, admin) = (
-        cluster.http(0),
-        format!("admin --http {}", at(cluster.nodes()[0].ports.http)),
-    );
+    let (http, admin) = (cluster.http(0), cluster.admin_command(0));
     http.create_topic(TOPIC, 1)?;
     cluster.client(0)?.send(TOPIC, 0, "hello")?;
     let first = RestorePoint::take(&http)?;

@@ -161,80 +161,39 @@ fn ignores_what_is_cut_short(port: u16) -> Result<()> {
 /// A request that is well written but asks for something impossible is answered, and its connection goes on.
 fn answers_what_cannot_be_done(port: u16) -> Result<()> {
     let too_long = vec![b'x'; MESSAGE_BYTES_MAX + 1];
-    let unknown = |code: i32| {
-        (
-            RemotingCommand::request(code),
-            3,
-            format!(" request type {code} not supported"),
-        )
-    };
-    let mut missing = send_request(TOPIC, 0, &b"x"[..]);
+    let too_long_says = format!("at most {MESSAGE_BYTES_MAX}");
+    let malformed = "malformed request";
+    let send = |topic: &str, queue: i64| send_request(topic, queue, "x");
+    let with_body = |code: i32, body: &'static str| RemotingCommand::request(code).with_body(body);
+    let mut batch = send_request(TOPIC, 0, &b"\xff\xff\xff\xff no batch"[..]).with_field("batch", "true");
+    batch.code = 320;
+    let mut missing = send(TOPIC, 0);
     missing.fields = RemotingCommand::request(0).with_field("topic", TOPIC).fields;
-    let mut requests = vec![
-        unknown(9_999),
-        unknown(0),
-        unknown(-1),
-        unknown(i32::MAX),
-        unknown(i32::MIN),
-        (
-            send_request("unknown", 0, &b"x"[..]),
-            17,
-            "topic[unknown] not exist".to_owned(),
-        ),
-        (pull_request("unknown", 0), 17, "topic[unknown] not exist".to_owned()),
-        (
-            send_request(TOPIC, 99, &b"x"[..]),
-            29,
-            "queueId[99] is illegal".to_owned(),
-        ),
-        (
-            send_request(TOPIC, i32::MAX.into(), &b"x"[..]),
-            29,
-            "is illegal".to_owned(),
-        ),
-        (pull_request(TOPIC, 99), 29, "queueId[99] is illegal".to_owned()),
-        (pull_request(TOPIC, -1), 29, "queueId[-1] is illegal".to_owned()),
-        (
-            send_request(TOPIC, 0, too_long),
-            13,
-            format!("at most {MESSAGE_BYTES_MAX}"),
-        ),
-        (send_request("a topic", 0, &b"x"[..]), 29, "topic".to_owned()),
-        (send_request(&"t".repeat(300), 0, &b"x"[..]), 29, "topic".to_owned()),
-        (missing, 1, "malformed request".to_owned()),
-        (
-            RemotingCommand::request(PULL_MESSAGE),
-            1,
-            "malformed request".to_owned(),
-        ),
-        (
-            pull_request(TOPIC, 0).with_field("queueOffset", "many"),
-            1,
-            "malformed request".to_owned(),
-        ),
+    let impossible = [
+        (send("unknown", 0), 17, "topic[unknown] not exist"),
+        (pull_request("unknown", 0), 17, "topic[unknown] not exist"),
+        (send(TOPIC, 99), 29, "queueId[99] is illegal"),
+        (send(TOPIC, i32::MAX.into()), 29, "is illegal"),
+        (pull_request(TOPIC, 99), 29, "queueId[99] is illegal"),
+        (pull_request(TOPIC, -1), 29, "queueId[-1] is illegal"),
+        (send_request(TOPIC, 0, too_long), 13, too_long_says.as_str()),
+        (send("a topic", 0), 29, "topic"),
+        (send(&"t".repeat(300), 0), 29, "topic"),
+        (missing, 1, malformed),
+        (RemotingCommand::request(PULL_MESSAGE), 1, malformed),
+        (pull_request(TOPIC, 0).with_field("queueOffset", "many"), 1, malformed),
         // A heartbeat, a request for locks, a batch: what their bodies hold.
-        (
-            RemotingCommand::request(34).with_body(&b"{\"clientID\":"[..]),
-            1,
-            "malformed request".to_owned(),
-        ),
-        (
-            RemotingCommand::request(41).with_body(&b"[[["[..]),
-            1,
-            "malformed request".to_owned(),
-        ),
-        (
-            {
-                let mut batch = send_request(TOPIC, 0, &b"\xff\xff\xff\xff no batch"[..]).with_field("batch", "true");
-                batch.code = 320;
-                batch
-            },
-            1,
-            String::new(),
-        ),
+        (with_body(34, "{\"clientID\":"), 1, malformed),
+        (with_body(41, "[[["), 1, malformed),
+        (batch, 1, ""),
     ];
+    let unknown = [9_999, 0, -1, i32::MAX, i32::MIN].map(|code| {
+        let says = format!(" request type {code} not supported");
+        (RemotingCommand::request(code), 3, says)
+    });
+    let impossible = impossible.map(|(request, code, says)| (request, code, says.to_owned()));
     let mut raw = Raw::connect(port)?;
-    for (number, (request, code, says)) in requests.iter_mut().enumerate() {
+    for (number, (mut request, code, says)) in unknown.into_iter().chain(impossible).enumerate() {
         for encoding in [HeaderEncoding::Json, HeaderEncoding::Binary] {
             // Its codes have 16 bits.
             if encoding == HeaderEncoding::Binary && i16::try_from(request.code).is_err() {
@@ -243,7 +202,7 @@ fn answers_what_cannot_be_done(port: u16) -> Result<()> {
             request.encoding = encoding;
             request.opaque = 1_000 + number as i32;
             let what = format!("request {number} of code {} in {encoding:?}", request.code);
-            raw.ask(request).with_context(|| what.clone())?;
+            raw.ask(&request).with_context(|| what.clone())?;
             let answer = raw.answer().with_context(|| what.clone())?;
             ensure!(
                 answer.is_response() && answer.opaque == request.opaque && answer.encoding == encoding,
@@ -251,7 +210,7 @@ fn answers_what_cannot_be_done(port: u16) -> Result<()> {
             );
             let remark = answer.remark.unwrap_or_default();
             ensure!(
-                answer.code == *code && remark.contains(says.as_str()),
+                answer.code == code && remark.contains(says.as_str()),
                 "{what}: {} {remark}",
                 answer.code
             );
@@ -363,48 +322,26 @@ fn survives_strange_peers(port: u16, cluster: [u8; 16], name: &str, random: &mut
         Ok(())
     };
     let (own, stranger) = (name.as_bytes(), [0xfe; 16]);
+    let greeting = |version, purpose| hello(cluster, version, purpose, own, own);
+    let unsupported = "unsupported peer protocol version";
     refused("HTTP", b"GET / HTTP/1.1\r\n\r\n", "not a peer")?;
-    refused(
-        "another version",
-        &hello(cluster, 999, CALLS, own, own),
-        "unsupported peer protocol version",
-    )?;
-    refused(
-        "a peer of the first release, which cannot take part any more",
-        &hello(cluster, 1, CALLS, own, own),
-        "feature level",
-    )?;
-    refused(
-        "an unknown purpose",
-        &hello(cluster, VERSION, 99, own, own),
-        "unsupported peer protocol version",
-    )?;
-    refused(
-        "another cluster",
-        &hello(stranger, VERSION, CALLS, own, own),
-        "another cluster",
-    )?;
-    refused(
-        "another name",
-        &hello(cluster, VERSION, CALLS, own, b"n77"),
-        "another node",
-    )?;
-    refused(
-        "a Raft group that nobody has",
-        &hello(cluster, VERSION, 0, own, own),
-        "",
-    )?;
+    refused("another version", &greeting(999, CALLS), unsupported)?;
+    // It cannot take part any more.
+    refused("a peer of the first release", &greeting(1, CALLS), "feature level")?;
+    refused("an unknown purpose", &greeting(VERSION, 99), unsupported)?;
+    let foreign = hello(stranger, VERSION, CALLS, own, own);
+    refused("another cluster", &foreign, "another cluster")?;
+    let misaddressed = hello(cluster, VERSION, CALLS, own, b"n77");
+    refused("another name", &misaddressed, "another node")?;
+    refused("a Raft group that nobody has", &greeting(VERSION, 0), "")?;
 
-    let (answer, end) = converse(
-        port,
-        &hello(cluster, VERSION, CALLS, b"\xff\xfe", own),
-        timeout(PATIENCE),
-    )?;
+    let no_text = hello(cluster, VERSION, CALLS, b"\xff\xfe", own);
+    let (answer, end) = converse(port, &no_text, timeout(PATIENCE))?;
     ensure!(
         answer.is_empty() && end == End::Closed,
         "a name that is no text: {answer:?}"
     );
-    let whole = hello(cluster, VERSION, CALLS, own, own);
+    let whole = greeting(VERSION, CALLS);
     for length in [0, 3, 4, 5, 30, whole.len() - 1] {
         let (answer, end) = converse_and_finish(port, &whole[..length])?;
         ensure!(
@@ -434,15 +371,10 @@ fn survives_strange_peers(port: u16, cluster: [u8; 16], name: &str, random: &mut
             ensure!(answered == number, "the answer to another call");
         }
     }
-    let (status, _, text) = {
-        raw.send(&call(77, 1, b"x"))?;
-        call_answer(&mut raw)?
-    };
-    ensure!(
-        status == 1 && String::from_utf8_lossy(&text).contains("unknown kind"),
-        "{}",
-        String::from_utf8_lossy(&text)
-    );
+    raw.send(&call(77, 1, b"x"))?;
+    let (status, _, text) = call_answer(&mut raw)?;
+    let text = String::from_utf8_lossy(&text);
+    ensure!(status == 1 && text.contains("unknown kind"), "{text}");
     Ok(())
 }
 

@@ -78,8 +78,7 @@ fn run(cluster: &Cluster) -> Result<()> {
         .collect::<Result<Vec<_>>>()?;
     // Both share the queues before the first message, so that nothing is consumed twice by handing over.
     let members: [String; 2] = wait::until("both are members", SHARED_WITHIN, || {
-        let group = cluster.http(0).get_ok(&format!("/v1/consumer-groups/{GROUP}"))?;
-        let members = group["members"].as_array().context("members")?.iter();
+        let members = cluster.http(0).members(GROUP)?.into_iter();
         let ids = members.filter_map(|member| member["client_id"].as_str().map(str::to_owned));
         Ok(<[String; 2]>::try_from(ids.collect::<Vec<_>>()).ok())
     })?;

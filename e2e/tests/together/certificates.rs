@@ -9,7 +9,8 @@ use anyhow::{Context, Result, ensure};
 use flotilla_e2e::admin::send;
 use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::command::{fails, succeeds};
-use flotilla_e2e::{process, wait};
+use flotilla_e2e::process::{self, Node};
+use flotilla_e2e::wait;
 use serde_json::json;
 
 const NOTICED_WITHIN: Duration = Duration::from_secs(30);
@@ -39,8 +40,12 @@ fn follow_guide(cluster: &Cluster) -> Result<PathBuf> {
     Ok(directory)
 }
 
-fn log(data: &Path) -> Result<String> {
-    Ok(fs::read_to_string(data.with_extension("log"))?)
+/// Starts a node and waits until it is ready. If it exits, the error is its last line.
+fn try_launch(node: &mut Node) -> Result<()> {
+    node.launch()?;
+    let started = node.await_ready();
+    node.bury()?;
+    started.context(node.logged()?.lines().last().unwrap_or_default().to_owned())
 }
 
 /// Restarts the first node with these files for clients. If it exits, the error is its last line.
@@ -54,11 +59,7 @@ fn serve(cluster: &mut Cluster, directory: &Path, certificate: &str, key: &str) 
         ("FLOTILLA_TLS_CERTIFICATE", file(certificate)),
         ("FLOTILLA_TLS_KEY", file(key)),
     ]);
-    node.launch()?;
-    let started = node.await_ready();
-    node.bury()?;
-    let log = log(node.data())?;
-    started.context(log.lines().last().unwrap_or_default().to_owned())
+    try_launch(node)
 }
 
 /// Returns an HTTP and a remoting command that trust `file`.
@@ -215,7 +216,7 @@ fn a_leader_is_elected_after_a_renewal_without_client_auth() -> Result<()> {
     shell(&directory, &issue("serverAuth"))?;
     for node in cluster.nodes() {
         wait::until("the node reads the new file", NOTICED_WITHIN, || {
-            let log = log(node.data())?;
+            let log = node.logged()?;
             Ok((log.contains("lacks clientAuth") || log.contains("reloaded peer")).then_some(()))
         })?;
     }
@@ -229,12 +230,8 @@ fn a_leader_is_elected_after_a_renewal_without_client_auth() -> Result<()> {
     })?;
 
     // The killed node has no earlier certificate to keep. It starts once the command in its error has run.
-    let node = &mut cluster.nodes_mut()[leader];
-    node.launch()?;
-    ensure!(node.await_ready().is_err(), "it started without clientAuth");
-    node.bury()?;
-    let log = log(node.data())?;
-    let error = log.lines().last().unwrap_or_default();
+    let error = try_launch(&mut cluster.nodes_mut()[leader]).err();
+    let error = error.context("it started without clientAuth")?.to_string();
     ensure!(error.contains("lacks clientAuth"), "{error}");
     shell(&directory, error.split('`').nth(1).context("no command")?)?;
     cluster.launch_all()?;

@@ -9,6 +9,7 @@ use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::{Client, pull_request};
 use flotilla_e2e::cluster::Cluster;
+use flotilla_e2e::requests::consumer_data;
 use flotilla_e2e::{time_bound, wait};
 use serde_json::json;
 
@@ -19,20 +20,11 @@ const GROUP: &str = "readers";
 const TOPIC: &str = "called";
 
 fn connect(cluster: &Cluster, node: usize) -> Client {
-    Client::connect(cluster.nodes()[node].ports.remoting).expect("connect")
+    cluster.client(node).expect("connect")
 }
 
 fn heartbeat(client: &str, expression: Option<&str>) -> RemotingCommand {
-    let consumers: Vec<_> = expression
-        .map(|expression| {
-            json!({
-                "groupName": GROUP, "consumeType": "CONSUME_PASSIVELY", "messageModel": "CLUSTERING",
-                "consumeFromWhere": "CONSUME_FROM_FIRST_OFFSET",
-                "subscriptionDataSet": [{"topic": TOPIC, "subString": expression, "subVersion": 1}],
-            })
-        })
-        .into_iter()
-        .collect();
+    let consumers = Vec::from_iter(expression.map(|expression| consumer_data(GROUP, TOPIC, expression)));
     let producers = json!([{"groupName": "requesters"}]);
     let body = json!({"clientID": client, "consumerDataSet": consumers, "producerDataSet": producers});
     RemotingCommand::request(request::HEART_BEAT).with_body(body.to_string().into_bytes())
@@ -44,21 +36,17 @@ fn alive(client: &mut Client, heartbeat: RemotingCommand) {
 
 fn reply_to(client: &str, body: &str) -> RemotingCommand {
     let properties = format!("REPLY_TO_CLIENT\u{1}{client}\u{2}CORRELATION_ID\u{1}c-1\u{2}MSG_TYPE\u{1}reply\u{2}");
-    let mut reply = RemotingCommand::request(request::SEND_REPLY_MESSAGE_V2).with_body(body.as_bytes().to_vec());
-    for (key, value) in [
-        ("a", "repliers"),
-        ("b", "e2e_REPLY_TOPIC"),
-        ("c", "TBW102"),
-        ("d", "4"),
-        ("e", "0"),
-        ("f", "0"),
-        ("g", "1700000000000"),
-        ("h", "0"),
-        ("i", &properties),
-    ] {
-        reply.fields.push(key, value);
-    }
-    reply
+    RemotingCommand::request(request::SEND_REPLY_MESSAGE_V2)
+        .with_field("a", "repliers")
+        .with_field("b", "e2e_REPLY_TOPIC")
+        .with_field("c", "TBW102")
+        .with_field("d", "4")
+        .with_field("e", "0")
+        .with_field("f", "0")
+        .with_field("g", "1700000000000")
+        .with_field("h", "0")
+        .with_field("i", properties)
+        .with_body(body.to_owned())
 }
 
 /// Takes a reply and says that it came.

@@ -96,7 +96,7 @@ fn admin_cli_inspects_and_modifies_a_cluster() {
     let cluster = steady_three();
     let leader = cluster.leader(GROUP).expect("leader");
     let next = &cluster.nodes()[(leader + 1) % 3];
-    let admin = format!("admin --http {}", at(next.ports.http));
+    let admin = cluster.admin_command((leader + 1) % 3);
     // Rows without their heading, in words.
     let rows = |arguments: &str| {
         let text = succeeds(&format!("{admin} {arguments}"), "");
@@ -185,7 +185,7 @@ fn admin_cli_inspects_and_modifies_a_cluster() {
 fn topic_command_preserves_unspecified_settings() {
     let cluster = one();
     let http = cluster.http(0);
-    let admin = format!("admin --http {}", at(cluster.nodes()[0].ports.http));
+    let admin = cluster.admin_command(0);
     let settings = json!({ "retention": { "time": "1h", "bytes": 1_000_000 }, "limits": { "messages": 5 } });
     let (_, mut expected) = http.put_retrying("/v1/topics/t", &settings).expect("topic");
     succeeds(&format!("{admin} topics t --put --retention 40d"), "");
@@ -198,7 +198,7 @@ fn options_that_would_be_ignored_are_refused() {
     let cluster = one();
     let http = cluster.http(0);
     http.create_topic("t", 1).expect("topic");
-    let admin = format!("admin --http {}", at(cluster.nodes()[0].ports.http));
+    let admin = cluster.admin_command(0);
     for (arguments, code, says) in [
         ("topics t --delete --retention 1h", 2, "--retention"),
         ("topics t --delete --queues 1", 2, "--queues"),
@@ -220,7 +220,7 @@ fn options_that_would_be_ignored_are_refused() {
 #[test]
 fn health_command_fails_for_an_unreachable_cluster() {
     let mut cluster = one();
-    let whole = format!("admin --http {} whole", at(cluster.nodes()[0].ports.http));
+    let whole = format!("{} whole", cluster.admin_command(0));
     succeeds_with_progress(&format!("{whole} --wait 2m"), "");
     cluster.kill(0).expect("kill");
     fails(&whole, 1, &["/v1/cluster failed"]);
@@ -230,7 +230,7 @@ fn health_command_fails_for_an_unreachable_cluster() {
 fn waiting_for_moves_prints_their_outcome() {
     let cluster = one();
     moves::topic_in(&cluster.http(0), "t", 2, "g2").expect("topic");
-    let admin = format!("admin --http {} -o json", at(cluster.nodes()[0].ports.http));
+    let admin = format!("{} -o json", cluster.admin_command(0));
     for command in ["rebalance --wait", "drain g1 --wait"] {
         let (out, _) = succeeds_with_progress(&format!("{admin} {command}"), "");
         let shown: Value = serde_json::from_str(&out).expect("JSON");

@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use flotilla_api::remoting::codes::{request, response};
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_e2e::admin::{ask, at, get, is_problem};
+use flotilla_api::remoting::codes::response;
+use flotilla_e2e::admin::{ask, get, is_problem};
 use flotilla_e2e::calls::Calls;
 use flotilla_e2e::client::{expect, send_request};
 use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::compaction::{self, KeyModel, Replay, await_compacted, key, key_path, write_request};
 use flotilla_e2e::pop::{PopAsk, Popper};
-use flotilla_e2e::{command, filler, links, moves, retry, wait};
+use flotilla_e2e::requests::{move_elsewhere, topic_request};
+use flotilla_e2e::{command, filler, links, retry, wait};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::{Value, json};
@@ -88,8 +88,7 @@ fn reads_and_lookups_match_the_model_across_kills_and_moves() -> Result<()> {
         write_randomly(&cluster, &calls, round % 3, &mut random, &mut model)?;
         await_one_segment(&cluster, queue as usize)?;
         let source = cluster.owner(TOPIC, queue as usize)?;
-        let target = if source == "g1" { "g2" } else { "g1" };
-        moves::complete(&cluster.http(0), TOPIC, queue, target, LIMIT)?;
+        let target = move_elsewhere(&cluster.http(0), TOPIC, queue, LIMIT)?;
         check_lookups(&cluster, round % 3, &model)?;
         write_randomly(&cluster, &calls, round % 3, &mut random, &mut model)?;
         // The leader that copies the keys, or the one that it copies from.
@@ -133,8 +132,7 @@ fn many_writes_to_few_keys_leave_one_message_each_and_free_the_log() -> Result<(
     for round in 0..ROUNDS {
         // Early, so that the new Raft group still fills two log files.
         if round == 5 {
-            let target = if cluster.owner(TOPIC, 0)? == "g1" { "g2" } else { "g1" };
-            moves::complete(&http, TOPIC, 0, target, LIMIT)?;
+            move_elsewhere(&http, TOPIC, 0, LIMIT)?;
         } else if round == ROUNDS / 2 {
             cluster.kill(0)?;
             cluster.launch_all()?;
@@ -257,7 +255,7 @@ fn a_link_copies_the_remaining_messages_and_compacts_the_copy() -> Result<()> {
     let (mut there, mut here, mut model) = (source.client(0)?, target.client(0)?, KeyModel::default());
     // A stalled link must not miss a tombstone.
     let settings = json!({ "compaction": { "lag": "1s", "tombstones": "1h" } });
-    assert_eq!(source.http(0).put_retrying("/v1/topics/state", &settings)?.0 / 100, 2);
+    source.http(0).put_ok("/v1/topics/state", &settings)?;
     let mut write = |numbers: std::ops::Range<usize>, value: Option<&str>| {
         for number in numbers {
             for (key, value) in [(key(number), value), ("hot".to_owned(), Some("hot"))] {
@@ -284,7 +282,7 @@ fn a_link_copies_the_remaining_messages_and_compacts_the_copy() -> Result<()> {
 fn cli_manages_keys_and_rejects_invalid_input() -> Result<()> {
     let cluster = ONE_NODE.start()?;
     let (http, mut client) = (cluster.http(0), cluster.client(0)?);
-    let admin = |arguments: &str| format!("admin --http {} -o json {arguments}", at(cluster.nodes()[0].ports.http));
+    let admin = |arguments: &str| format!("{} -o json {arguments}", cluster.admin_command(0));
     let run = |arguments: &str| serde_json::from_str::<Value>(&command::succeeds(&admin(arguments), ""));
     let topic = run("topics state --put --compact --tombstones 2h")?;
     assert_eq!(topic["compaction"], json!({ "lag": "10m", "tombstones": "2h" }));
@@ -323,12 +321,8 @@ fn cli_manages_keys_and_rejects_invalid_input() -> Result<()> {
         ("COMPACTION", response::SUCCESS),
         ("DELETE", response::INVALID_PARAMETER),
     ] {
-        let put = RemotingCommand::request(request::UPDATE_AND_CREATE_TOPIC)
-            .with_field("topic", "ctopic")
+        let put = topic_request("ctopic", 8, 6)
             .with_field("defaultTopic", "TBW102")
-            .with_field("readQueueNums", "8")
-            .with_field("writeQueueNums", "8")
-            .with_field("perm", "6")
             .with_field("attributes", format!("+cleanup.policy={policy}").as_str());
         expect(&client.call_idempotent(put)?, &[code])?;
     }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -115,10 +114,6 @@ fn check_messages(cluster: &Cluster, node: usize, acked: &[Acked]) -> Result<(us
     Ok((all, incompressible))
 }
 
-fn replica_directory(cluster: &Cluster, node: usize) -> PathBuf {
-    cluster.nodes()[node].data().join("groups").join(RAFT_GROUP)
-}
-
 #[test]
 fn mixed_bodies_are_compressed_and_stay_readable_despite_corrupt_blocks() -> Result<()> {
     // Only reads may find the corruption.
@@ -139,7 +134,7 @@ fn mixed_bodies_are_compressed_and_stay_readable_despite_corrupt_blocks() -> Res
     // The largest messages have blocks of their own: a raw one, and a compressed one in another entry.
     let corrupt = [(0, body(0, 9)), (1, body(0, BATCH + 4))];
     for (node, body) in &corrupt {
-        damage::flip_bit_in_log(&replica_directory(&cluster, *node), &body[..UNIQUE_BYTES])?;
+        damage::flip_bit_in_log(&cluster.replica_directory(*node, RAFT_GROUP), &body[..UNIQUE_BYTES])?;
     }
 
     let mut sizes = (0, 0);
@@ -149,7 +144,7 @@ fn mixed_bodies_are_compressed_and_stay_readable_despite_corrupt_blocks() -> Res
     for (node, body) in &corrupt {
         let repaired = cluster.http(*node).metrics()?.sum("flotilla_commitlog_mended_records");
         ensure!(repaired == 1.0, "node {node} repaired {repaired} records");
-        damage::find_in_log(&replica_directory(&cluster, *node), &body[..UNIQUE_BYTES])?;
+        damage::find_in_log(&cluster.replica_directory(*node, RAFT_GROUP), &body[..UNIQUE_BYTES])?;
     }
     let consumed: BTreeSet<String> = calls.replay(TOPIC)?.into_iter().map(|(_, body)| body).collect();
     for (queue, offset, sent) in &acked {

@@ -7,7 +7,7 @@ use flotilla_e2e::admin::{EMPTY, SOON, ask, at, found, get, is_problem, one, que
 use flotilla_e2e::command::succeeds;
 use flotilla_e2e::consumer::Consumer;
 use flotilla_e2e::http::{Answer, Http};
-use flotilla_e2e::wait;
+use flotilla_e2e::{moves, wait};
 use serde_json::{Value, json};
 use ureq::Agent;
 
@@ -64,8 +64,7 @@ fn all_links_resolve_and_user_input_is_escaped_on_every_page() {
     assert!(page(&http, "/", 200).text.contains("No topics yet"));
     http.create_topic("orders", QUEUES).expect("topic");
     let message = json!({ "body": TYPED, "tag": TYPED, "keys": [TYPED], "queue": 0, "properties": { "note": TYPED } });
-    let sent = ask(&http, "POST", "/v1/topics/orders/messages", &message.to_string());
-    assert_eq!(sent.status, 200, "{sent:?}");
+    let sent = send(&http, "orders", message);
     let order = send(
         &http,
         "orders",
@@ -138,10 +137,7 @@ fn all_links_resolve_and_user_input_is_escaped_on_every_page() {
         let page = page(&http, path, 200).text;
         assert!(page.contains(has), "{path} lacks {has}: {page}");
     }
-    let typed = sent.json().expect("a receipt")["message_id"]
-        .as_str()
-        .expect("an id")
-        .to_owned();
+    let typed = sent["message_id"].as_str().expect("an id");
     let typed = page(&http, &format!("/console/messages?id={typed}&view=text"), 200).text;
     // Its tag, its key, its body and the property, beside those that hold the tag and the key.
     assert_eq!(typed.matches(SHOWN).count(), 6, "{typed}");
@@ -211,6 +207,12 @@ fn missing_resources_render_an_error_page_and_api_errors_are_unchanged() {
     assert_eq!((style.status, style.header("cache-control")), (200, "no-cache"));
 }
 
+/// Returns the value with which a page fills a form field.
+fn field_value<'a>(page: &'a str, name: &str) -> &'a str {
+    let (_, rest) = page.split_once(&format!("name=\"{name}\" value=\"")).expect(name);
+    rest.split('"').next().expect("its end")
+}
+
 /// A browser at the console of one node, with the cookie that it was given.
 struct Browser {
     agent: Agent,
@@ -238,6 +240,16 @@ impl Browser {
         Self { agent, address, cookie }
     }
 
+    /// The form token, as the cookie has it.
+    fn token(&self) -> &str {
+        self.cookie.split('=').nth(1).expect("a token")
+    }
+
+    /// Sends a form as the console's own page does.
+    fn send(&self, path: &str, fields: &[(&str, &str)]) -> (u16, String, String) {
+        self.send_from(&self.address, path, fields)
+    }
+
     /// Sends a form as a page of `origin` would: status, where it leads, and the page.
     fn send_from(&self, origin: &str, path: &str, fields: &[(&str, &str)]) -> (u16, String, String) {
         let form = self.agent.post(format!("{}{path}", self.address));
@@ -253,16 +265,15 @@ impl Browser {
 
     /// Fills a form in, sees that it says what will happen, looks at things as they are, and has it happen. Where it leads.
     fn act(&self, path: &str, fields: &[(&str, &str)], says: &str, before: impl FnOnce()) -> String {
-        let token = self.cookie.split('=').nth(1).expect("a token");
-        let mut fields = [fields, &[("token", token)]].concat();
-        let (status, _, page) = self.send_from(&self.address, path, &fields);
+        let mut fields = [fields, &[("token", self.token())]].concat();
+        let (status, _, page) = self.send(path, &fields);
         assert!(
             status == 200 && page.contains(says),
             "{path} does not say {says}: {status} {page}"
         );
         before();
         fields.push(("button", "confirm"));
-        let (status, location, page) = self.send_from(&self.address, path, &fields);
+        let (status, location, page) = self.send(path, &fields);
         assert_eq!(status, 303, "{path}: {page}");
         location
     }
@@ -343,26 +354,19 @@ fn forms_preview_the_action_and_apply_it_on_confirmation() {
 
 /// A plan is not carried out if queues have come since it was shown.
 fn refuses_plans_that_changed(http: &Http, browser: &Browser) {
-    let token = browser.cookie.split('=').nth(1).expect("a token");
+    let token = browser.token();
     // All queues of the topic lie in g1, and may leave it.
-    let crowd = |topic: &str| {
-        let path = format!("/v1/topics/{topic}");
-        for settings in [r#"{"queues":6,"groups":["g1"]}"#, r#"{"groups":[]}"#] {
-            let answer = ask(http, "PUT", &path, settings);
-            assert!(answer.status < 300, "{answer:?}");
-        }
-    };
+    let crowd = |topic: &str| moves::topic_in(http, topic, 6, "g1").expect("a topic");
     crowd("crowded");
     for form in ["drain", "rebalance"] {
         let path = format!("/console/{form}");
         let fields = [("group", "g1"), ("token", token)];
-        let (status, _, page) = browser.send_from(&browser.address, &path, &fields);
+        let (status, _, page) = browser.send(&path, &fields);
         assert_eq!(status, 200, "{form}: {page}");
-        let seen = page.split("name=\"seen\" value=\"").nth(1).expect("a digest");
-        let seen = seen.split('"').next().expect("its end");
+        let seen = field_value(&page, "seen");
         crowd(&format!("before-{form}"));
         let confirmed = [fields[0], fields[1], ("seen", seen), ("button", "confirm")];
-        let (status, _, page) = browser.send_from(&browser.address, &path, &confirmed);
+        let (status, _, page) = browser.send(&path, &confirmed);
         assert!(
             status == 409 && page.contains("has changed since"),
             "{form}: {status} {page}"
@@ -376,7 +380,7 @@ fn cross_site_and_invalid_form_submissions_change_nothing() {
     let cluster = one();
     let http = cluster.http(0);
     let browser = Browser::at(cluster.nodes()[0].ports.http);
-    let token = browser.cookie.split('=').nth(1).expect("a token");
+    let token = browser.token();
     let path = "/console/create-topic";
     let form_fields = [("topic", "orders"), ("button", "confirm"), ("token", token)];
     for (origin, fields) in [
@@ -395,17 +399,14 @@ fn cross_site_and_invalid_form_submissions_change_nothing() {
         let (status, _, answer) = browser.send_from(origin, "/v1/rebalance", &[]);
         assert_eq!(status, expected, "{origin}: {answer}");
     }
+    let send_with = |field: &str, value: &str| browser.send(path, &[&form_fields[..], &[(field, value)]].concat());
     for (field, value, says) in [
         ("topic", "<b>", "&lt;"),
         ("queues", "many", "Queues: many is not a valid number"),
         ("queues", "1000000", "Nothing was changed"),
         ("retention", "long", "long is not a duration"),
     ] {
-        let (status, _, page) = browser.send_from(
-            &browser.address,
-            path,
-            &[form_fields[0], form_fields[1], form_fields[2], (field, value)],
-        );
+        let (status, _, page) = send_with(field, value);
         assert!(status == 400 && page.contains(says), "{field}={value}: {status} {page}");
         let typed = value.replace('<', "&lt;").replace('>', "&gt;");
         assert!(
@@ -416,11 +417,7 @@ fn cross_site_and_invalid_form_submissions_change_nothing() {
     assert_eq!(topics(&http), [""; 0]);
     // A topic that exists is not changed.
     http.create_topic("orders", 1).expect("topic");
-    let (status, ..) = browser.send_from(
-        &browser.address,
-        path,
-        &[form_fields[0], form_fields[1], form_fields[2], ("queues", "5")],
-    );
+    let (status, ..) = send_with("queues", "5");
     assert_eq!((status, queues(&http, "orders").len()), (409, 1));
 }
 
@@ -436,8 +433,7 @@ fn forms_work_behind_a_proxy_that_drops_the_port() {
     let cookie = form.headers()["set-cookie"].to_str().expect("a cookie");
     assert!(!cookie.contains("Path"), "{cookie} does not apply under a prefix");
     let form = form.body_mut().read_to_string().expect("a page");
-    let token = form.split("name=\"token\" value=\"").nth(1).expect("a token");
-    let token = token.split('"').next().expect("its end");
+    let token = field_value(&form, "token");
     // A load balancer may pass the submission to another node.
     let post = |origin: &str, path: &str, token: &str| {
         let request = browser.agent.post(url(1, path)).header("host", "mq.example");
@@ -446,8 +442,7 @@ fn forms_work_behind_a_proxy_that_drops_the_port() {
         request.send_form(fields).expect("an answer").status().as_u16()
     };
     // A server on another port of the host receives the cookie, but cannot read the form.
-    let from_cookie = browser.cookie.split('=').nth(1).expect("a token");
-    assert_eq!(post("http://mq.example:9999", path, from_cookie), 403);
+    assert_eq!(post("http://mq.example:9999", path, browser.token()), 403);
     assert_eq!(post("http://mq.example:9999", "/v1/rebalance", token), 403);
     assert_eq!(post("http://elsewhere:8080", path, token), 403);
     assert_eq!(topics(&cluster.http(1)), [""; 0]);

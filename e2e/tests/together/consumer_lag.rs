@@ -2,12 +2,21 @@
 
 use anyhow::{Context as _, Result};
 use flotilla_api::remoting::bodies::{BrokerData, ClusterInfo, TopicRouteData};
-use flotilla_api::remoting::codes::{request, response};
+use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::admin::{SOON, one, steady_three};
-use flotilla_e2e::client::{Client, expect};
+use flotilla_e2e::client::Client;
+use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::consumer::Consumer;
 use flotilla_e2e::wait;
+
+/// Starts three nodes on which the consumer group `readers` has a lag of 32.
+fn start() -> Result<Cluster> {
+    let cluster = steady_three();
+    cluster.http(0).create_topic("t", 4)?;
+    cluster.client(0)?.fill("t", 4, "readers", 16, "message")?;
+    Ok(cluster)
+}
 
 /// Adds up the lag that the brokers report for the consumer group `readers`.
 fn total_lag<'a>(brokers: impl IntoIterator<Item = &'a BrokerData>) -> Result<i64> {
@@ -15,8 +24,7 @@ fn total_lag<'a>(brokers: impl IntoIterator<Item = &'a BrokerData>) -> Result<i6
     for broker in brokers {
         let address = broker.addresses.get(&0).context("no master")?;
         let stats = RemotingCommand::request(request::GET_CONSUME_STATS).with_field("consumerGroup", "readers");
-        let stats = Client::stall_tolerant(address.parse()?)?.call_idempotent(stats)?;
-        expect(&stats, &[response::SUCCESS])?;
+        let stats = Client::stall_tolerant(address.parse()?)?.call_ok(stats)?;
         // The body is not JSON, because its keys are objects.
         let body = String::from_utf8_lossy(&stats.body);
         let sum = |field: &str| -> Result<i64> {
@@ -30,9 +38,7 @@ fn total_lag<'a>(brokers: impl IntoIterator<Item = &'a BrokerData>) -> Result<i6
 
 #[test]
 fn the_consume_statistics_of_all_brokers_add_up_to_the_lag() -> Result<()> {
-    let mut cluster = steady_three();
-    cluster.http(0).create_topic("t", 4)?;
-    cluster.client(0)?.fill("t", 4, "readers", 16, "message")?;
+    let mut cluster = start()?;
     // The first node is the one that reports the lag, so another must take over when it is gone.
     for first_live in [0, 1] {
         for node in &cluster.nodes()[first_live..] {
@@ -59,14 +65,10 @@ fn the_consume_statistics_of_all_brokers_add_up_to_the_lag() -> Result<()> {
 /// Routes list several brokers here, as they do while a node shuts down.
 #[test]
 fn a_node_behind_a_home_address_always_reports_the_lag() -> Result<()> {
-    let mut cluster = steady_three();
-    cluster.http(0).create_topic("t", 4)?;
-    cluster.client(0)?.fill("t", 4, "readers", 16, "message")?;
+    let mut cluster = start()?;
     let home = cluster.remoting(2).to_string();
-    cluster.terminate(2)?;
     cluster.nodes_mut()[2].set_environment([("FLOTILLA_HOME_ADDRESS", home.clone())]);
-    cluster.launch(2)?;
-    cluster.await_whole()?;
+    cluster.restart(2)?;
     let cached = BrokerData {
         addresses: [(0, home)].into(),
         ..BrokerData::default()

@@ -8,6 +8,7 @@ use flotilla_e2e::admin::{all, ask, at, get, is_problem, owner, three};
 use flotilla_e2e::cluster::{Cluster, ControllerView, Shape};
 use flotilla_e2e::command::{idle, succeeds};
 use flotilla_e2e::history::Dump;
+use flotilla_e2e::http::Http;
 use flotilla_e2e::{progress, time_bound, wait};
 use serde_json::Value;
 
@@ -58,6 +59,11 @@ fn make_topic(cluster: &Cluster, node: usize, topic: &str) {
 fn refuse_topic(cluster: &Cluster, node: usize, topic: &str) {
     let answer = ask(&cluster.http(node), "PUT", &format!("/v1/topics/{topic}"), "");
     assert!(is_problem(&answer, 503, true), "at node {node}: {answer:?}");
+}
+
+fn assert_no_topic(http: &Http, topic: &str) {
+    let answer = ask(http, "GET", &format!("/v1/topics/{topic}"), "");
+    assert!(is_problem(&answer, 404, false), "{answer:?}");
 }
 
 fn names(controllers: &[ControllerView]) -> Vec<&str> {
@@ -151,8 +157,7 @@ fn controller_outage_blocks_only_topic_creation() {
         make_topic(&cluster, node, &format!("made-at-{node}"));
     }
     for http in all(&cluster) {
-        let refused = ask(&http, "GET", "/v1/topics/refused", "");
-        assert!(is_problem(&refused, 404, false), "{refused:?}");
+        assert_no_topic(&http, "refused");
         assert_eq!(get(&http, &topic)["queues"], QUEUES);
     }
     let dumps = [0, 1, 2].map(|node| dump(&cluster, node));
@@ -185,11 +190,9 @@ fn topic_creation_is_rejected_until_controller_quorum_returns() {
         cluster.await_whole().expect("whole again");
         make_topic(&cluster, round, &format!("restored-{round}"));
         for http in all(&cluster) {
-            let refused = ask(&http, "GET", &format!("/v1/topics/refused-{round}"), "");
-            assert!(is_problem(&refused, 404, false), "{refused:?}");
+            assert_no_topic(&http, &format!("refused-{round}"));
             if outcome == "refused" {
-                let refused = ask(&http, "GET", &format!("/v1/topics/{topic}"), "");
-                assert!(is_problem(&refused, 404, false), "{refused:?}");
+                assert_no_topic(&http, &topic);
             }
         }
     }
@@ -271,7 +274,7 @@ fn paused_controller_leader_is_replaced_and_resumes_safely() {
     cluster.controllers()[leader].resume().expect("resume");
     progress::line(format!("leading controller silent, topic made after {time:?}"));
     make_topic(&cluster, 1, "after-it-woke-up");
-    let topics = |http: &flotilla_e2e::http::Http| -> Value { get(http, "/v1/topics")["items"].clone() };
+    let topics = |http: &Http| -> Value { get(http, "/v1/topics")["items"].clone() };
     let at_first = topics(&cluster.http(0));
     assert!(all(&cluster).iter().all(|http| topics(http) == at_first));
     wait::until("the controllers are level", CAUGHT_UP_WITHIN, || {

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use flotilla_e2e::cluster::Cluster;
-use flotilla_e2e::history::{self, Report};
+use flotilla_e2e::history::History;
 use flotilla_e2e::java::Java;
 use flotilla_e2e::load_run::LoadRun;
-use flotilla_e2e::progress;
 use flotilla_e2e::wait;
+use flotilla_e2e::{progress, verify};
 
 /// Also the consumer group.
 const TOPIC: &str = "controllers-gone";
@@ -19,7 +19,7 @@ const ACKS: u64 = 200;
 const ACKS_WITHIN: Duration = Duration::from_secs(45);
 
 /// Every node dies or restarts in turn, again and again for `span`, once at least.
-fn run(cluster: &mut Cluster, span: Duration) -> Result<Report> {
+fn run(cluster: &mut Cluster, span: Duration) -> Result<History> {
     let java = Java::build("5.3.3")?;
     cluster.http(0).create_topic(TOPIC, QUEUES)?;
     cluster.await_copies_on_disk()?;
@@ -48,26 +48,19 @@ fn run(cluster: &mut Cluster, span: Duration) -> Result<Report> {
             .with_context(|| format!("with node {node} back"))?;
         progress::line(format!("{} restarted, {:?}", cluster.nodes()[node].name, load.state()));
     }
-    for controller in cluster.controllers_mut() {
-        controller.launch()?;
-    }
+    cluster.launch_all()?;
     cluster.await_whole()?;
     load.await_more_acks(ACKS, ACKS_WITHIN)
         .context("with controllers again")?;
-    let path = format!("/v1/consumer-groups/{TOPIC}");
     wait::until("the consumer group is known", ACKS_WITHIN, || {
-        let document = cluster.http(1).get_ok(&path)?;
-        let members = document["members"].as_array().context("members")?;
-        Ok((!members.is_empty()).then_some(()))
+        Ok((!cluster.http(1).members(TOPIC)?.is_empty()).then_some(()))
     })?;
-    Ok(history::check(&run.finish(cluster)?))
+    run.finish(cluster)
 }
 
 fn without_controllers(span: Duration) {
     let mut cluster = Cluster::start(3).expect("three nodes start");
-    let report = run(&mut cluster, span).expect("the run completes");
-    progress::line(report.to_string());
-    assert!(report.violations.is_empty(), "{report}");
+    let report = verify::history(&run(&mut cluster, span).expect("the run completes"));
     assert!(
         report.acked as u64 > 7 * ACKS && report.received >= report.acked,
         "{report}"

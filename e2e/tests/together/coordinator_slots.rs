@@ -9,14 +9,15 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bytes::Bytes;
 use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_e2e::client::{Client, pull_request, send_request};
+use flotilla_e2e::admin::ask;
+use flotilla_e2e::client::{Client, is_transient, pull_request, send_request};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::consumer::{Consumer, Told};
 use flotilla_e2e::http::Http;
 use flotilla_e2e::moves::{self, SLOTS};
+use flotilla_e2e::requests::topic_request;
 use flotilla_e2e::{progress, retry, time_bound, wait};
 use serde_json::{Value, json};
 
@@ -32,8 +33,6 @@ const MOVED_DESPITE: Duration = Duration::from_secs(60);
 const GONE_WITHIN: Duration = Duration::from_secs(15);
 /// Without a change of the members nothing comes for so long.
 const QUIET: Duration = Duration::from_secs(2);
-/// Code 14: nothing is known at the moment.
-const NOT_NOW: i32 = 14;
 
 fn groups() -> Vec<String> {
     (0..GROUPS).map(|number| format!("members-{number}")).collect()
@@ -90,14 +89,7 @@ fn asked(client: &mut Client, group: &str) -> Result<Option<Vec<String>>> {
                     .collect(),
             ))
         }
-        NOT_NOW => Ok(None),
-        _ if answer
-            .remark
-            .as_deref()
-            .is_some_and(|remark| remark.starts_with("[UNKNOWN]")) =>
-        {
-            Ok(None)
-        }
+        _ if is_transient(&answer) => Ok(None),
         code => bail!(Wrong(format!("{group}: code {code}: {:?}", answer.remark))),
     }
 }
@@ -257,9 +249,8 @@ fn slots(cluster: &Cluster) -> Result<Vec<u64>> {
 }
 
 fn reopen(http: &Http, group: &str) -> Result<()> {
-    let (status, answer) = http.post_retrying(&format!("/v1/groups/{group}/reopen"), &json!({}))?;
-    ensure!(status == 200, "{status} {answer}");
-    Ok(())
+    http.post_ok(&format!("/v1/groups/{group}/reopen"), &json!({}))
+        .map(drop)
 }
 
 /// Nobody was told of a change, and no heartbeat failed, since these were told.
@@ -378,23 +369,14 @@ fn drain_and_die(cluster: &mut Cluster, group: &str, point: Option<&str>) -> Res
             cluster.kill(leader)?;
             vec![cluster.nodes()[leader].name.clone()]
         }
-        Some(point) => wait::until(&format!("some process dies at {point}"), MOVED_WITHIN, || {
-            let dead = cluster.bury()?;
-            Ok((!dead.is_empty()).then_some(dead))
-        })?,
+        Some(point) => cluster.await_death(point, MOVED_WITHIN)?,
     };
-    let living = (0..cluster.len()).find(|node| cluster.is_running(*node));
-    let http = cluster.http(living.context("a living node")?);
+    let http = cluster.http(cluster.first_running()?);
     wait::until("no slot is open there", MOVED_DESPITE, || {
         Ok((slots_in(&http, group)? == 0).then_some(()))
     })?;
     let took = begin.elapsed();
-    for node in 0..cluster.len() {
-        if !cluster.is_running(node) {
-            cluster.launch(node)?;
-        }
-    }
-    cluster.await_ready()?;
+    cluster.launch_all()?;
     let asked = asking.end().context("all members or no answer, at any time")?;
     progress::line(format!(
         "{group}, {point:?}: {dead:?} died, drained in {took:?}, {asked:?}"
@@ -461,11 +443,7 @@ fn coordinator_slot_topic_is_hidden_from_clients() {
     let mut code = |request: RemotingCommand| client.call(request).expect("an answer").code;
     let unknown = response::TOPIC_NOT_EXIST;
     for queue in [-1, 0, 63, 64] {
-        assert_eq!(
-            code(send_request(SLOTS, queue, Bytes::from_static(b"x"))),
-            unknown,
-            "{queue}"
-        );
+        assert_eq!(code(send_request(SLOTS, queue, "x")), unknown, "{queue}");
         assert_eq!(code(pull_request(SLOTS, queue, 0, Duration::ZERO)), unknown, "{queue}");
     }
     let about = |code: i32| RemotingCommand::request(code).with_field("topic", SLOTS);
@@ -477,10 +455,7 @@ fn coordinator_slot_topic_is_hidden_from_clients() {
         assert_eq!(code(about(asked)), unknown, "{asked}");
     }
     assert_ne!(code(about(request::DELETE_TOPIC_IN_BROKER)), response::SUCCESS);
-    let create = about(request::UPDATE_AND_CREATE_TOPIC)
-        .with_field("readQueueNums", "4")
-        .with_field("writeQueueNums", "4")
-        .with_field("perm", "6")
+    let create = topic_request(SLOTS, 4, 6)
         .with_field("defaultTopic", "TBW102")
         .with_field("topicFilterType", "SINGLE_TAG");
     assert_ne!(code(create), response::SUCCESS);
@@ -521,9 +496,7 @@ fn coordinator_slot_topic_is_hidden_from_clients() {
         ("POST", format!("/v1/topics/{SLOTS}/messages"), r#"{"body":"x"}"#, 404),
         ("GET", format!("/v1/messages?topic={SLOTS}&queue=0&offset=0"), "", 404),
     ] {
-        let answer = http
-            .request(method, &path, Some(body).filter(|body| !body.is_empty()))
-            .expect("an answer");
+        let answer = ask(&http, method, &path, body);
         assert_eq!(answer.status, status, "{method} {path}: {answer:?}");
     }
     let lists = http.get_ok("/v1/topics").expect("topics").to_string();
@@ -537,11 +510,5 @@ fn coordinator_slot_topic_is_hidden_from_clients() {
     assert_eq!(opened.expect("both topics"), 2.0, "{lists}");
     // Its moves are shown.
     moves::complete(&http, SLOTS, 0, "g2", MOVED_WITHIN).expect("a slot moves");
-    assert_eq!(
-        (
-            slots_in(&http, "g1").expect("slots"),
-            slots_in(&http, "g2").expect("slots")
-        ),
-        (31, 33)
-    );
+    assert_eq!(slots(&cluster).expect("slots"), [31, 33]);
 }

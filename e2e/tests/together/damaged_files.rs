@@ -3,7 +3,6 @@
 
 mod archive;
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -30,17 +29,17 @@ const SCRUB_SECONDS: u64 = 1;
 
 type View = (Dump, Vec<Option<i64>>);
 
+fn set_scrub_seconds(cluster: &Cluster, node: usize, seconds: u64) -> Result<()> {
+    let section = format!("[log]\nscrub_seconds = {seconds}\n");
+    cluster.edit_config(node, |config| config.replace("[log]\n", &section))
+}
+
 fn start() -> Cluster {
     let mut cluster = Cluster::start(3).expect("three nodes start");
     cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
     for node in 0..3 {
-        let config = cluster.folder().join(format!("n{}.toml", node + 1));
-        let settings = std::fs::read_to_string(&config).expect("settings");
-        let settings = settings.replace("[log]\n", &format!("[log]\nscrub_seconds = {SCRUB_SECONDS}\n"));
-        std::fs::write(&config, settings).expect("settings");
-        cluster.terminate(node).expect("stop");
-        cluster.launch(node).expect("start");
-        cluster.await_whole().expect("whole");
+        set_scrub_seconds(&cluster, node, SCRUB_SECONDS).expect("settings");
+        cluster.restart(node).expect("restart");
     }
     send(&cluster, 0, "before").expect("send");
     cluster
@@ -52,10 +51,6 @@ fn send(cluster: &Cluster, node: usize, what: &str) -> Result<()> {
 
 fn view(cluster: &Cluster, node: usize) -> Result<View> {
     cluster.client(node)?.view(TOPIC, QUEUES, GROUP)
-}
-
-fn group_directory(cluster: &Cluster, node: usize, group: &str) -> PathBuf {
-    cluster.nodes()[node].data().join("groups").join(group)
 }
 
 /// Counts of the node's repairs: logs rebuilt, replicas re-created and records repaired.
@@ -99,7 +94,7 @@ fn trial(cluster: &mut Cluster, plan: &[(Stored, Damage)], random: &mut StdRng) 
         cluster.kill(node)?;
     }
     for (group, (stored, damage)) in cluster.groups()?.iter().zip(plan) {
-        let done = damage.strike(&group_directory(cluster, node, group), *stored, random);
+        let done = damage.strike(&cluster.replica_directory(node, group), *stored, random);
         let done = done.with_context(|| format!("{damage:?} of {stored:?}"))?;
         progress::line(format!("n{} {group}: {damage:?} of {stored:?}: {done}", node + 1));
     }
@@ -155,7 +150,7 @@ fn corruption_on_a_running_node_is_detected_repaired_and_never_served() {
     let before = view(&cluster, 1).expect("read");
     for group in cluster.groups().expect("groups") {
         for damage in [Damage::Bit, Damage::Garbage] {
-            let done = damage.strike(&group_directory(&cluster, 0, &group), Stored::Log, &mut random);
+            let done = damage.strike(&cluster.replica_directory(0, &group), Stored::Log, &mut random);
             progress::line(format!("{group}: {}", done.expect("damage")));
         }
     }

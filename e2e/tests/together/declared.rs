@@ -8,6 +8,7 @@ use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::admin::at;
 use flotilla_e2e::cluster::{ADMINS_PASSWORD, Cluster, Shape};
 use flotilla_e2e::process;
+use flotilla_e2e::requests::unregister_request;
 use serde_json::{Value, json};
 
 /// Returns the example of the manual.
@@ -159,10 +160,7 @@ fn consumer_groups_are_created_changed_and_deleted_over_http() {
     assert_eq!(client.call(heartbeat).unwrap().code, 0);
     let delete = || http.request("DELETE", PATH, None).unwrap().status;
     assert_eq!(delete(), 409);
-    let leave = RemotingCommand::request(request::UNREGISTER_CLIENT)
-        .with_field("clientID", "one")
-        .with_field("consumerGroup", "billing");
-    assert_eq!(client.call(leave).unwrap().code, 0);
+    assert_eq!(client.call(unregister_request("one", "billing")).unwrap().code, 0);
     assert_eq!(delete(), 204);
     assert_eq!(delete(), 404);
     assert_ne!(client.consumer_offset("billing", "orders", 0).unwrap(), Some(1));

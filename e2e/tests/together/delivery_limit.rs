@@ -21,6 +21,7 @@ use flotilla_e2e::grpc_flows::address;
 use flotilla_e2e::java::{Java, Load, VERSIONS};
 use flotilla_e2e::pop::{PopAsk, Popped, Popper};
 use flotilla_e2e::pop_consumers::PopConsumers;
+use flotilla_e2e::setup::consumer_group_request;
 use flotilla_e2e::{filler, progress, time_bound, timing, wait};
 use serde_json::{Value, json};
 
@@ -40,9 +41,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn set_limits(cluster: &Cluster, group: &str, limits: Value) -> Result<()> {
     let path = format!("/v1/consumer-groups/{group}");
-    let (status, response) = cluster.http(0).put_retrying(&path, &json!({ "limits": limits }))?;
-    ensure!([200, 201].contains(&status), "{status} {response}");
-    Ok(())
+    cluster.http(0).put_ok(&path, &json!({ "limits": limits })).map(drop)
 }
 
 /// Appends at least `messages` messages with distinct bodies to each of these queues.
@@ -64,7 +63,7 @@ fn send_backlog(cluster: &Cluster, queues: Range<u32>, messages: u32) -> Result<
                 ..SendMessageHeader::default()
             };
             header.encode(&mut send.fields, true);
-            expect(&client.call_idempotent(send)?, &[response::SUCCESS])?;
+            client.call_ok(send)?;
         }
     }
     Ok(())
@@ -334,8 +333,7 @@ fn the_invisible_time_starts_at_the_delivery() -> Result<()> {
 
 /// Replaces the settings of the consumer group, as `mqadmin updateSubGroup` does.
 fn update_group(cluster: &Cluster, attributes: Value) -> Result<RemotingCommand> {
-    let config = json!({ "groupName": GROUP, "retryMaxTimes": 3, "attributes": attributes });
-    let update = RemotingCommand::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_body(config.to_string());
+    let update = consumer_group_request(GROUP, json!({ "retryMaxTimes": 3, "attributes": attributes }));
     cluster.client(0)?.call_idempotent(update)
 }
 

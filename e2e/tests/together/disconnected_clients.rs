@@ -7,6 +7,7 @@ use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::raw::Raw;
+use flotilla_e2e::requests::{consumer_data, unregister_request};
 use flotilla_e2e::{time_bound, timing, wait};
 use serde_json::json;
 
@@ -17,26 +18,10 @@ const ABSENT_MAX: Duration = Duration::from_secs(45);
 /// Shorter than [`ABSENT_MAX`].
 const SOON: Duration = Duration::from_secs(15);
 
-fn heartbeat(client: &str, groups: &[&str]) -> RemotingCommand {
-    let consumers: Vec<_> = groups
-        .iter()
-        .map(|group| {
-            json!({
-                "groupName": group, "consumeType": "CONSUME_PASSIVELY", "messageModel": "CLUSTERING",
-                "consumeFromWhere": "CONSUME_FROM_FIRST_OFFSET",
-                "subscriptionDataSet": [{"topic": "T", "subString": "*", "subVersion": 1}],
-            })
-        })
-        .collect();
+fn heartbeat(client: &str, group: &str) -> RemotingCommand {
+    let consumers = [consumer_data(group, "T", "*")];
     let body = json!({"clientID": client, "consumerDataSet": consumers, "producerDataSet": []});
     RemotingCommand::request(request::HEART_BEAT).with_body(body.to_string().into_bytes())
-}
-
-fn unregister(client: &str, group: &str) -> RemotingCommand {
-    let mut command = RemotingCommand::request(request::UNREGISTER_CLIENT);
-    command.fields.push("clientID", client);
-    command.fields.push("consumerGroup", group);
-    command
 }
 
 fn names(prefix: &str) -> Vec<(String, String)> {
@@ -76,7 +61,7 @@ fn disconnected_client_is_promptly_removed_from_its_consumer_group() {
     let hung_up = names("hung-up");
     for (number, (group, client)) in hung_up.iter().enumerate() {
         let mut connection = Raw::connect(port(number)).expect("connect");
-        connection.ask(&heartbeat(client, &[group])).expect("heartbeat");
+        connection.ask(&heartbeat(client, group)).expect("heartbeat");
     }
 
     // A heartbeat that overtakes the farewells, at a node that is left first.
@@ -86,14 +71,14 @@ fn disconnected_client_is_promptly_removed_from_its_consumer_group() {
             .map(|n| Raw::connect(port(number + n)).expect("connect"))
             .collect();
         for connection in &mut connections {
-            connection.ask(&heartbeat(client, &[group])).expect("heartbeat");
+            connection.ask(&heartbeat(client, group)).expect("heartbeat");
             connection.answer().expect("answer");
         }
         for connection in &mut connections {
-            connection.ask(&unregister(client, group)).expect("farewell");
+            connection.ask(&unregister_request(client, group)).expect("farewell");
             connection.answer().expect("answer");
         }
-        connections[2].ask(&heartbeat(client, &[group])).expect("heartbeat");
+        connections[2].ask(&heartbeat(client, group)).expect("heartbeat");
         drop(connections.pop());
     }
 
@@ -101,9 +86,9 @@ fn disconnected_client_is_promptly_removed_from_its_consumer_group() {
     let farewell = names("farewell");
     for (number, (group, client)) in farewell.iter().enumerate() {
         let mut connection = Raw::connect(port(number)).expect("connect");
-        connection.ask(&heartbeat(client, &[group])).expect("heartbeat");
+        connection.ask(&heartbeat(client, group)).expect("heartbeat");
         connection.answer().expect("answer");
-        connection.ask(&unregister(client, group)).expect("farewell");
+        connection.ask(&unregister_request(client, group)).expect("farewell");
     }
 
     for names in [hung_up, overtaken, farewell] {
@@ -120,7 +105,7 @@ fn a_client_stays_a_member_while_all_nodes_restart() {
     let ports: Vec<u16> = cluster.nodes().iter().map(|node| node.ports.remoting).collect();
     let beat = |port: &u16| {
         let mut connection = Raw::connect(*port)?;
-        connection.ask(&heartbeat(client, &[group]))?;
+        connection.ask(&heartbeat(client, group))?;
         connection.answer()?;
         anyhow::Ok(connection)
     };

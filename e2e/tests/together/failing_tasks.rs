@@ -15,19 +15,13 @@ fn failing_task_is_reported_by_every_node_until_it_recovers() -> Result<()> {
     let mut cluster = Shape::of(3).start()?;
     let key_file = cluster.folder().join("key");
     fs::write(&key_file, SECRETS_KEY)?;
-    cluster.kill(0)?;
     cluster.nodes_mut()[0].set_environment([("FLOTILLA_AUTH_KEY_FILE", key_file.display().to_string())]);
-    cluster.launch(0)?;
-    cluster.await_whole()?;
+    cluster.kill_and_restart(0)?;
 
     fs::write(&key_file, "")?;
-    let gauge = || {
-        Ok::<_, anyhow::Error>(
-            cluster
-                .http(0)
-                .metrics()?
-                .get("flotilla_task_failing", &[("task", "key-file")]),
-        )
+    let gauge = || -> Result<Option<f64>> {
+        let metrics = cluster.http(0).metrics()?;
+        Ok(metrics.get("flotilla_task_failing", &[("task", "key-file")]))
     };
     wait::until("the gauge", REPORTED_WITHIN, || {
         Ok(gauge()?.filter(|tasks| *tasks >= 1.0))

@@ -26,16 +26,9 @@ fn time_to_serve(cluster: &Cluster, node: usize, body: &str, limit: Duration) ->
     })
 }
 
-fn dumps(cluster: &Cluster) -> Vec<Dump> {
-    (0..cluster.len())
-        .map(|node| {
-            cluster
-                .client(node)
-                .expect("connect")
-                .dump(TOPIC, QUEUES)
-                .expect("read the topic")
-        })
-        .collect()
+fn dumps(cluster: &Cluster) -> Result<Vec<Dump>> {
+    let nodes = 0..cluster.len();
+    nodes.map(|node| cluster.client(node)?.dump(TOPIC, QUEUES)).collect()
 }
 
 fn start() -> Cluster {
@@ -46,7 +39,7 @@ fn start() -> Cluster {
 
 /// Every value acknowledged so far stands in every node's read, in the order of the acknowledgements.
 fn assert_all_there(cluster: &Cluster, acked: &[String]) {
-    let dumps = dumps(cluster);
+    let dumps = dumps(cluster).expect("read the topic");
     for dump in &dumps {
         assert_eq!(dump, &dumps[0], "all nodes show the same");
         let values: Vec<&String> = dump.0[&0].messages.iter().map(|(_, value)| value).collect();

@@ -63,14 +63,8 @@ fn start(nodes: usize, disk: &SmallDisk) -> (Cluster, PathBuf) {
     disk.take_over(&cluster, 0).expect("move the data");
     let ballast = disk.path().join("ballast");
     fs::write(&ballast, vec![7; BALLAST_BYTES]).expect("ballast");
-    let config = cluster.folder().join("n1.toml");
-    let settings = fs::read_to_string(&config).expect("settings");
-    // Its last table is [policy].
-    fs::write(
-        &config,
-        format!("{settings}disk_used_percent_max = {USED_PERCENT_MAX}\n"),
-    )
-    .expect("settings");
+    let limit = format!("disk_used_percent_max = {USED_PERCENT_MAX}\n");
+    cluster.edit_config(0, |config| config + &limit).expect("settings");
     cluster.launch(0).expect("start");
     cluster.await_whole().expect("whole");
     (cluster, ballast)
@@ -183,10 +177,7 @@ fn store_kept(cluster: &Cluster) -> Result<()> {
 fn room_comes_back(cluster: &Cluster, disk: &SmallDisk) -> Result<()> {
     let before = disk.free_bytes()?;
     let retention = json!({ "queues": SENDERS, "retention": { "time": "1s" } });
-    let (status, answer) = cluster
-        .http(0)
-        .put_retrying(&format!("/v1/topics/{TOPIC}"), &retention)?;
-    ensure!(status == 200, "{status} {answer}");
+    cluster.http(0).update_topic(TOPIC, &retention)?;
     let begin = Instant::now();
     wait::until("room comes back", FREED_WITHIN, || {
         Ok((disk.free_bytes()? >= before + FREED_BYTES_MIN).then_some(()))
@@ -196,7 +187,7 @@ fn room_comes_back(cluster: &Cluster, disk: &SmallDisk) -> Result<()> {
 }
 
 fn kept_is_archived(cluster: &Cluster) -> Result<()> {
-    let server = format!("127.0.0.1:{}", cluster.nodes()[0].ports.remoting);
+    let server = cluster.remoting(0);
     let consumed = command::succeeds(
         &format!(
             "consume --server {server} --topic {KEPT} --group later --from first {} --format body --count {KEPT_MESSAGES}",
@@ -226,9 +217,7 @@ fn full_disk_rejects_sends_but_serves_reads_and_allows_restart() {
     let refused = stays_refused(&cluster).expect("refused");
     all_is_there(&cluster, 0, &sent).expect("readable while full");
 
-    cluster.kill(0).expect("kill");
-    cluster.launch(0).expect("start");
-    cluster.await_whole().expect("starts on a full disk");
+    cluster.kill_and_restart(0).expect("starts on a full disk");
     wait::until("refused again", GOES_ON_WITHIN, || stays_refused(&cluster).map(Some)).expect("refused");
     all_is_there(&cluster, 0, &sent).expect("readable after a restart");
     assert!(Usage::of(&cluster, "n1").expect("the process").is_alive());
@@ -259,10 +248,10 @@ fn restart_with_large_files(mut cluster: Cluster, disks: &[SmallDisk], policy: &
     cluster.http(0).create_topic(TOPIC, SENDERS)?;
     cluster.kill_all()?;
     for node in 0..cluster.len() {
-        let config = cluster.folder().join(format!("{}.toml", cluster.nodes()[node].name));
-        let settings = fs::read_to_string(&config)?;
-        let lines = settings.lines().filter(|line| !line.starts_with("file_bytes"));
-        fs::write(&config, format!("{}\n{policy}", lines.collect::<Vec<_>>().join("\n")))?;
+        cluster.edit_config(node, |config| {
+            let lines = config.lines().filter(|line| !line.starts_with("file_bytes"));
+            format!("{}\n{policy}", lines.collect::<Vec<_>>().join("\n"))
+        })?;
         if let Some(disk) = disks.get(node) {
             disk.take_over(&cluster, node)?;
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
-use flotilla_e2e::admin::{get, three, topics};
+use flotilla_e2e::admin::{all, get, three, topics};
 use flotilla_e2e::cluster::Cluster;
 use serde_json::{Value, json};
 
@@ -89,6 +89,12 @@ impl Acknowledged {
         Ok(())
     }
 
+    fn assert_topics(&self, cluster: &Cluster, round: usize) {
+        for (node, http) in all(cluster).iter().enumerate() {
+            assert_eq!(topics(http), self.topics, "node {node} after round {round}");
+        }
+    }
+
     /// All of it is there, at every node.
     fn assert_there(&self, cluster: &Cluster, when: &str) {
         for (place, node) in cluster.nodes().iter().enumerate().filter(|(_, node)| node.is_running()) {
@@ -104,6 +110,17 @@ impl Acknowledged {
             }
         }
     }
+}
+
+/// Starts three nodes with an empty topic.
+fn with_topic() -> (Cluster, Acknowledged) {
+    let cluster = three();
+    cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
+    let acknowledged = Acknowledged {
+        topics: vec![TOPIC.to_owned()],
+        ..Acknowledged::default()
+    };
+    (cluster, acknowledged)
 }
 
 /// What must never change: the cluster's id, and the ids of all replicas of nodes and controllers.
@@ -144,12 +161,7 @@ fn start(cluster: &mut Cluster, order: &[Start], acknowledged: &mut Acknowledged
 
 #[test]
 fn acknowledged_messages_survive_full_restart_in_any_start_order() {
-    let mut cluster = three();
-    cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
-    let mut acknowledged = Acknowledged {
-        topics: vec![TOPIC.to_owned()],
-        ..Acknowledged::default()
-    };
+    let (mut cluster, mut acknowledged) = with_topic();
     acknowledged.more(&cluster, 0, "at first", true).expect("more");
     let identity_before = identity(&cluster);
     for (round, order) in ORDERS.iter().enumerate() {
@@ -160,13 +172,7 @@ fn acknowledged_messages_survive_full_restart_in_any_start_order() {
         acknowledged
             .more(&cluster, round % 3, &format!("round {round}"), true)
             .expect("more");
-        for node in 0..3 {
-            assert_eq!(
-                topics(&cluster.http(node)),
-                acknowledged.topics,
-                "node {node} after round {round}"
-            );
-        }
+        acknowledged.assert_topics(&cluster, round);
         cluster.await_alike(ALIKE_WITHIN).expect("all replicas are alike");
         assert_eq!(identity(&cluster), identity_before, "round {round}");
     }
@@ -174,12 +180,7 @@ fn acknowledged_messages_survive_full_restart_in_any_start_order() {
 
 #[test]
 fn acknowledged_messages_survive_graceful_full_restart() {
-    let mut cluster = three();
-    cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
-    let mut acknowledged = Acknowledged {
-        topics: vec![TOPIC.to_owned()],
-        ..Acknowledged::default()
-    };
+    let (mut cluster, mut acknowledged) = with_topic();
     for (round, order) in ORDERS.iter().take(2).enumerate() {
         acknowledged
             .more(&cluster, round, &format!("round {round}"), true)
@@ -196,12 +197,6 @@ fn acknowledged_messages_survive_graceful_full_restart() {
         start(&mut cluster, order, &mut acknowledged, round);
         acknowledged.assert_there(&cluster, &format!("after round {round}: {order:?}"));
         assert_eq!(identity(&cluster), identity_before, "round {round}");
-        for node in 0..3 {
-            assert_eq!(
-                topics(&cluster.http(node)),
-                acknowledged.topics,
-                "node {node} after round {round}"
-            );
-        }
+        acknowledged.assert_topics(&cluster, round);
     }
 }

@@ -11,7 +11,6 @@ mod telemetry;
 mod wire;
 
 use std::fmt::Debug;
-use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
@@ -20,25 +19,23 @@ use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use flotilla_api::grpc::{
     AckMessageEntry, AckMessageRequest, ChangeInvisibleDurationRequest, ChangeInvisibleDurationResponse, Code,
-    Duration as Span, Encoding, EndTransactionRequest, FilterExpression, FilterType,
-    ForwardMessageToDeadLetterQueueRequest, GetOffsetRequest, HeartbeatRequest, HeartbeatResponse, Message,
-    MessageQueue, PullMessageRequest, PullMessageResponse, QueryOffsetPolicy, QueryOffsetRequest, QueryOffsetResponse,
-    QueryRouteRequest, RecallMessageRequest, RecallMessageResponse, ReceiveMessageRequest, ReceiveMessageResponse,
-    Resource, SendMessageRequest, SendMessageResponse, SyncLiteSubscriptionRequest, SystemProperties, Timestamp,
-    UpdateOffsetRequest, pull_message_response as pulled, receive_message_response as received,
+    Encoding, EndTransactionRequest, FilterExpression, FilterType, ForwardMessageToDeadLetterQueueRequest,
+    GetOffsetRequest, HeartbeatRequest, Message, PullMessageRequest, PullMessageResponse, QueryOffsetPolicy,
+    QueryOffsetRequest, QueryOffsetResponse, RecallMessageRequest, RecallMessageResponse, ReceiveMessageRequest,
+    ReceiveMessageResponse, SendMessageRequest, SendMessageResponse, SyncLiteSubscriptionRequest, SystemProperties,
+    Timestamp, UpdateOffsetRequest, pull_message_response as pulled, receive_message_response as received,
     telemetry_command::Command,
 };
 use flotilla_api::limits::MESSAGE_BYTES_MAX;
-use flotilla_api::remoting::codes::request;
-use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_bench::caller::Caller;
 use flotilla_e2e::cluster::Cluster;
+use flotilla_e2e::grpc_requests::{block_on, code, message, message_with, named, queue, route, seconds};
+use flotilla_e2e::requests::topic_request;
 use flotilla_e2e::{grpc_flows, timing};
 use serde_json::json;
 use telemetry::Member;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use tokio::task::LocalSet;
 
 const TOPIC: &str = "raw";
 const PRIORITIES: &str = "urgent";
@@ -59,44 +56,8 @@ const FOLDED: [u8; 25] = [
     31, 139, 8, 0, 0, 0, 0, 0, 0, 3, 203, 72, 205, 201, 201, 7, 0, 134, 166, 16, 54, 5, 0, 0, 0,
 ];
 
-fn named(name: &str) -> Option<Resource> {
-    Some(Resource {
-        name: name.to_owned(),
-        ..Resource::default()
-    })
-}
-
-fn queue(topic: &str) -> Option<MessageQueue> {
-    Some(MessageQueue {
-        topic: named(topic),
-        ..MessageQueue::default()
-    })
-}
-
-fn seconds(seconds: i64) -> Option<Span> {
-    Some(Span { seconds, nanos: 0 })
-}
-
 fn ahead(time: Duration) -> Option<Timestamp> {
     Some((SystemTime::now() + time).into())
-}
-
-fn message(topic: &str, body: impl Into<Bytes>, change: impl FnOnce(&mut SystemProperties)) -> SendMessageRequest {
-    let mut system = SystemProperties {
-        message_id: format!("01{:030X}", rand::random::<u64>()),
-        body_encoding: Encoding::Identity.into(),
-        ..SystemProperties::default()
-    };
-    change(&mut system);
-    let message = Message {
-        topic: named(topic),
-        system_properties: Some(system),
-        body: body.into(),
-        ..Message::default()
-    };
-    SendMessageRequest {
-        messages: vec![message],
-    }
 }
 
 fn receive(topic: &str) -> ReceiveMessageRequest {
@@ -110,10 +71,35 @@ fn receive(topic: &str) -> ReceiveMessageRequest {
     }
 }
 
-/// What an answer says first: every one has its status in the same place.
-async fn code(caller: &Caller, name: &str, question: &impl prost::Message) -> Result<Code> {
-    let answer: HeartbeatResponse = caller.call(name, question).await.with_context(|| name.to_owned())?;
-    Ok(answer.status.context("a status")?.code())
+/// Asks to hide a delivered message for `time` seconds from now.
+fn change(group: &str, topic: &str, receipt_handle: String, time: i64) -> ChangeInvisibleDurationRequest {
+    ChangeInvisibleDurationRequest {
+        group: named(group),
+        topic: named(topic),
+        receipt_handle,
+        invisible_duration: seconds(time),
+        ..ChangeInvisibleDurationRequest::default()
+    }
+}
+
+/// Forwards a delivered message of [`TOPIC`] to the dead letters.
+fn give_up(receipt_handle: String) -> ForwardMessageToDeadLetterQueueRequest {
+    ForwardMessageToDeadLetterQueueRequest {
+        group: named(GROUP),
+        topic: named(TOPIC),
+        receipt_handle,
+        ..ForwardMessageToDeadLetterQueueRequest::default()
+    }
+}
+
+/// Pulls the first message of a topic.
+fn pull_first(topic: &str) -> PullMessageRequest {
+    PullMessageRequest {
+        group: named(GROUP),
+        message_queue: queue(topic),
+        batch_size: 1,
+        ..PullMessageRequest::default()
+    }
 }
 
 async fn expect(caller: &Caller, name: &str, question: &(impl prost::Message + Debug), expected: Code) -> Result<()> {
@@ -190,28 +176,24 @@ fn acknowledgement(handles: &[&str]) -> AckMessageRequest {
 
 async fn refuses(caller: &Caller, nobody: &Caller) -> Result<()> {
     let send = "SendMessage";
-    expect(nobody, send, &message(TOPIC, "x", |_| ()), Code::ClientIdRequired).await?;
+    expect(nobody, send, &message(TOPIC, "x"), Code::ClientIdRequired).await?;
     expect(caller, send, &SendMessageRequest::default(), Code::MessageCorrupted).await?;
-    expect(caller, send, &message(TOPIC, "", |_| ()), Code::MessageBodyEmpty).await?;
+    expect(caller, send, &message(TOPIC, ""), Code::MessageBodyEmpty).await?;
     let long = vec![b'x'; MESSAGE_BYTES_MAX + 1];
-    expect(caller, send, &message(TOPIC, long, |_| ()), Code::MessageBodyTooLarge).await?;
-    let ordered = message(TOPIC, "x", |system| system.message_group = Some("g".to_owned()));
+    expect(caller, send, &message(TOPIC, long), Code::MessageBodyTooLarge).await?;
+    let ordered = message_with(TOPIC, "x", |system| system.message_group = Some("g".to_owned()));
     expect(caller, send, &ordered, Code::MessagePropertyConflictWithType).await?;
-    let no_gzip = message(TOPIC, "plain text", |system| {
+    let no_gzip = message_with(TOPIC, "plain text", |system| {
         system.body_encoding = Encoding::Gzip.into()
     });
     expect(caller, send, &no_gzip, Code::MessageCorrupted).await?;
 
-    let route = |topic: &str| QueryRouteRequest {
-        topic: named(topic),
-        endpoints: None,
-    };
     for topic in ["", "a b", "TBW102", "rmq_sys_x", "t".repeat(128).as_str()] {
         let refused = expect(caller, "QueryRoute", &route(topic), Code::IllegalTopic).await;
         refused.with_context(|| format!("the topic {topic:?}"))?;
     }
     expect(caller, "QueryRoute", &route(&"t".repeat(127)), Code::TopicNotFound).await?;
-    expect(caller, send, &message("nowhere", "x", |_| ()), Code::TopicNotFound).await?;
+    expect(caller, send, &message("nowhere", "x"), Code::TopicNotFound).await?;
     expect(caller, "QueryRoute", &route("nowhere"), Code::TopicNotFound).await?;
     let beat = HeartbeatRequest::default();
     expect(caller, "Heartbeat", &beat, Code::UnrecognizedClientType).await?;
@@ -247,7 +229,7 @@ async fn refuses(caller: &Caller, nobody: &Caller) -> Result<()> {
 async fn keeps_limits(caller: &Caller) -> Result<()> {
     const PROPERTIES_BYTES: usize = 16 * 1024;
     let own = |properties: Vec<(String, String)>| {
-        let mut request = message(EDGES, "x", |_| ());
+        let mut request = message(EDGES, "x");
         request.messages[0].user_properties.extend(properties);
         request
     };
@@ -258,46 +240,35 @@ async fn keeps_limits(caller: &Caller) -> Result<()> {
     };
     let one = |name: &str, value: &str| own(vec![(name.to_owned(), value.to_owned())]);
     let long = |bytes: usize| one("a", &"x".repeat(bytes - 1));
-    let tag = |tag: &str| message(EDGES, "x", |system| system.tag = Some(tag.to_owned()));
-    let key = |key: &str| message(EDGES, "x", |system| system.keys = vec![key.to_owned()]);
-    let id = |id: &str| message(EDGES, "x", |system| system.message_id = id.to_owned());
-    let group = |group: &str| message(ORDERED, "x", |system| system.message_group = Some(group.to_owned()));
-    let due = |time: Duration| message(DELAYED, "x", |system| system.delivery_timestamp = ahead(time));
-    let lite = message(EDGES, "x", |system| system.lite_topic = Some("small".to_owned()));
-    let recovery = message(EDGES, "x", |system| {
+    let tag = |tag: &str| message_with(EDGES, "x", |system| system.tag = Some(tag.to_owned()));
+    let key = |key: &str| message_with(EDGES, "x", |system| system.keys = vec![key.to_owned()]);
+    let id = |id: &str| message_with(EDGES, "x", |system| system.message_id = id.to_owned());
+    let group = |group: &str| message_with(ORDERED, "x", |system| system.message_group = Some(group.to_owned()));
+    let due = |time: Duration| message_with(DELAYED, "x", |system| system.delivery_timestamp = ahead(time));
+    let lite = message_with(EDGES, "x", |system| system.lite_topic = Some("small".to_owned()));
+    let recovery = message_with(EDGES, "x", |system| {
         system.orphaned_transaction_recovery_duration = seconds(3_601);
     });
     let too_long = "x".repeat(PROPERTIES_BYTES + 1);
+    let (too_large, bad_property) = (Code::MessagePropertiesTooLarge, Code::IllegalMessagePropertyKey);
     let cases = [
         ("128 properties", many(128), Code::Ok),
-        ("129 properties", many(129), Code::MessagePropertiesTooLarge),
+        ("129 properties", many(129), too_large),
         ("16 KiB of properties", long(PROPERTIES_BYTES), Code::Ok),
-        (
-            "a byte more",
-            long(PROPERTIES_BYTES + 1),
-            Code::MessagePropertiesTooLarge,
-        ),
-        (
-            "a property of the system",
-            one("TAGS", "x"),
-            Code::IllegalMessagePropertyKey,
-        ),
-        (
-            "a bell in a property",
-            one("a", "\u{7}"),
-            Code::IllegalMessagePropertyKey,
-        ),
+        ("a byte more", long(PROPERTIES_BYTES + 1), too_large),
+        ("a property of the system", one("TAGS", "x"), bad_property),
+        ("a bell in a property", one("a", "\u{7}"), bad_property),
         ("a tag", tag("a"), Code::Ok),
         ("a blank tag", tag(" "), Code::IllegalMessageTag),
         ("a bar in a tag", tag("a|b"), Code::IllegalMessageTag),
         ("a bell in a tag", tag("a\u{7}"), Code::IllegalMessageTag),
-        ("a long tag", tag(&too_long), Code::MessagePropertiesTooLarge),
+        ("a long tag", tag(&too_long), too_large),
         ("a key", key("a"), Code::Ok),
         ("a blank key", key(" "), Code::IllegalMessageKey),
         ("a space in a key", key("a b"), Code::IllegalMessageKey),
         ("an ideographic space in a key", key("a\u{3000}b"), Code::Ok),
         ("a bell in a key", key("a\u{7}"), Code::IllegalMessageKey),
-        ("a long key", key(&too_long), Code::MessagePropertiesTooLarge),
+        ("a long key", key(&too_long), too_large),
         ("a group of 63 bytes", group(&"g".repeat(63)), Code::Ok),
         ("a group of 64 bytes", group(&"g".repeat(64)), Code::IllegalMessageGroup),
         ("a blank group", group(" "), Code::IllegalMessageGroup),
@@ -324,7 +295,7 @@ async fn keeps_limits(caller: &Caller) -> Result<()> {
 }
 
 async fn recalls(caller: &Caller) -> Result<()> {
-    let delayed = message(DELAYED, "x", |system| system.delivery_timestamp = ahead(HOUR));
+    let delayed = message_with(DELAYED, "x", |system| system.delivery_timestamp = ahead(HOUR));
     let sent: SendMessageResponse = caller.call("SendMessage", &delayed).await?;
     let entry = sent.entries.first().context("an entry")?;
     let handle = entry.recall_handle.as_str();
@@ -350,20 +321,14 @@ async fn recalls(caller: &Caller) -> Result<()> {
 /// Messages as long as they may be, compressed, given back, and acknowledged together with one that is not there.
 async fn delivers(caller: &Caller) -> Result<()> {
     let long = Bytes::from(vec![b'x'; MESSAGE_BYTES_MAX]);
-    expect(caller, "SendMessage", &message(TOPIC, long.clone(), |_| ()), Code::Ok).await?;
-    let folded = message(TOPIC, FOLDED.to_vec(), |system| {
+    expect(caller, "SendMessage", &message(TOPIC, long.clone()), Code::Ok).await?;
+    let folded = message_with(TOPIC, FOLDED.to_vec(), |system| {
         system.body_encoding = Encoding::Gzip.into();
     });
     expect(caller, "SendMessage", &folded, Code::Ok).await?;
     let first = next(caller, TOPIC).await?;
     ensure!(first.body == long, "{} bytes", first.body.len());
-    let change = ChangeInvisibleDurationRequest {
-        group: named(GROUP),
-        topic: named(TOPIC),
-        receipt_handle: handle(&first),
-        invisible_duration: seconds(0),
-        ..ChangeInvisibleDurationRequest::default()
-    };
+    let change = change(GROUP, TOPIC, handle(&first), 0);
     let changed: ChangeInvisibleDurationResponse = caller.call("ChangeInvisibleDuration", &change).await?;
     ensure!(changed.receipt_handle != handle(&first), "{changed:?}");
     let (one, other) = (next(caller, TOPIC).await?, next(caller, TOPIC).await?);
@@ -446,14 +411,8 @@ async fn finds_offsets(caller: &Caller) -> Result<()> {
 /// A client that missed the answer gives its message up again.
 async fn buries_once(caller: &Caller) -> Result<()> {
     let name = "ForwardMessageToDeadLetterQueue";
-    let give_up = |receipt_handle: String| ForwardMessageToDeadLetterQueueRequest {
-        group: named(GROUP),
-        topic: named(TOPIC),
-        receipt_handle,
-        ..ForwardMessageToDeadLetterQueueRequest::default()
-    };
     expect(caller, name, &give_up("forged".to_owned()), Code::InvalidReceiptHandle).await?;
-    expect(caller, "SendMessage", &message(TOPIC, "hopeless", |_| ()), Code::Ok).await?;
+    expect(caller, "SendMessage", &message(TOPIC, "hopeless"), Code::Ok).await?;
     let request = give_up(handle(&next(caller, TOPIC).await?));
     let dead_letters = query(&format!("%DLQ%{GROUP}"), QueryOffsetPolicy::End, None);
     for _ in 0..2 {
@@ -466,7 +425,7 @@ async fn buries_once(caller: &Caller) -> Result<()> {
 /// The more urgent a message, the sooner it comes, whenever it was sent, though its topic remembers unique keys.
 async fn prefers(caller: &Caller) -> Result<()> {
     for priority in [0, 7, 1] {
-        let sent = message(PRIORITIES, priority.to_string(), |system| {
+        let sent = message_with(PRIORITIES, priority.to_string(), |system| {
             system.priority = Some(priority);
         });
         expect(caller, "SendMessage", &sent, Code::Ok).await?;
@@ -483,7 +442,7 @@ async fn looks_behind_a_balancer(address: SocketAddr, caller: &Caller) -> Result
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(b"PROXY TCP4 10.1.2.3 10.0.0.1 5000 8081\r\n").await?;
     let behind = Caller::over(stream, "behind".to_owned()).await?;
-    expect(&behind, "SendMessage", &message(TOPIC, "far", |_| ()), Code::Ok).await?;
+    expect(&behind, "SendMessage", &message(TOPIC, "far"), Code::Ok).await?;
     let system = next(caller, TOPIC).await?.system_properties.unwrap_or_default();
     ensure!(system.born_host == "10.1.2.3:5000", "{}", system.born_host);
     Ok(())
@@ -491,24 +450,21 @@ async fn looks_behind_a_balancer(address: SocketAddr, caller: &Caller) -> Result
 
 /// Makes a topic as `mqadmin` does, which can say more of it than the admin API.
 pub(super) fn create_topic(cluster: &Cluster, name: &str, queues: u32, permission: u8, attributes: &str) -> Result<()> {
-    let (queues, permission) = (queues.to_string(), permission.to_string());
-    let mut create = RemotingCommand::request(request::UPDATE_AND_CREATE_TOPIC);
-    for (field, value) in [
-        ("topic", name),
-        ("defaultTopic", "TBW102"),
-        ("readQueueNums", queues.as_str()),
-        ("writeQueueNums", queues.as_str()),
-        ("perm", permission.as_str()),
-        ("topicFilterType", "SINGLE_TAG"),
-        ("topicSysFlag", "0"),
-        ("order", "false"),
-        ("attributes", attributes),
-    ] {
-        create.fields.push(field, value);
-    }
+    let create = topic_request(name, queues, permission.into())
+        .with_field("defaultTopic", "TBW102")
+        .with_field("topicFilterType", "SINGLE_TAG")
+        .with_field("topicSysFlag", "0")
+        .with_field("order", "false")
+        .with_field("attributes", attributes);
     let created = cluster.client(0)?.call(create)?;
     ensure!(created.code == 0, "{name}: {created:?}");
     Ok(())
+}
+
+/// Creates [`TOPIC`] with one queue, which [`GROUP`] consumes from its first message.
+fn create_consumed_topic(cluster: &Cluster) -> Result<()> {
+    cluster.http(0).create_topic(TOPIC, 1)?;
+    cluster.client(0)?.set_consumer_offset(GROUP, TOPIC, 0, 0)
 }
 
 /// Topics, and consumer groups that start at their first messages.
@@ -545,16 +501,10 @@ fn prepare(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn address(cluster: &Cluster, node: usize) -> SocketAddr {
-    SocketAddr::from(([127, 0, 0, 1], cluster.nodes()[node].ports.grpc))
-}
-
 fn run(calls: impl Future<Output = Result<()>>) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     // On the heap: many cases at once are too much for the stack of a test.
     let calls = Box::pin(calls);
-    let calls = async { tokio::time::timeout(2 * TIMEOUT, calls).await? };
-    LocalSet::new().block_on(&runtime, calls)
+    block_on(async { tokio::time::timeout(2 * TIMEOUT, calls).await? })
 }
 
 /// Says which case failed or hangs.
@@ -565,38 +515,21 @@ async fn case(name: &'static str, calls: impl Future<Output = Result<()>>) -> Re
 
 /// Of three nodes one hands a message out, the second hides it for longer, and the third takes its acknowledgement.
 pub(super) fn handles_are_good_at_every_node(cluster: &Cluster) -> Result<()> {
-    cluster.http(0).create_topic(TOPIC, 1)?;
-    cluster.client(0)?.set_consumer_offset(GROUP, TOPIC, 0, 0)?;
-    let connect = |node: usize| Caller::connect(address(cluster, node), "raw".to_owned());
-    let change = |receipt_handle: String| ChangeInvisibleDurationRequest {
-        group: named(GROUP),
-        topic: named(TOPIC),
-        receipt_handle,
-        invisible_duration: seconds(120),
-        ..ChangeInvisibleDurationRequest::default()
-    };
+    create_consumed_topic(cluster)?;
+    let connect = |node: usize| Caller::connect(cluster.grpc(node), "raw".to_owned());
+    let extend = |receipt_handle| change(GROUP, TOPIC, receipt_handle, 120);
     run(async {
         let name = "ChangeInvisibleDuration";
         let (first, second, third) = (connect(0).await?, connect(1).await?, connect(2).await?);
-        expect(&first, "SendMessage", &message(TOPIC, "x", |_| ()), Code::Ok).await?;
+        expect(&first, "SendMessage", &message(TOPIC, "x"), Code::Ok).await?;
         let given = handle(&next(&first, TOPIC).await?);
-        let changed: ChangeInvisibleDurationResponse = second.call(name, &change(given)).await?;
-        let acknowledged = expect(
-            &third,
-            "AckMessage",
-            &acknowledgement(&[&changed.receipt_handle]),
-            Code::Ok,
-        )
-        .await;
+        let changed: ChangeInvisibleDurationResponse = second.call(name, &extend(given)).await?;
+        let ack = acknowledgement(&[&changed.receipt_handle]);
+        let acknowledged = expect(&third, "AckMessage", &ack, Code::Ok).await;
         acknowledged.with_context(|| format!("after {changed:?}"))?;
         // The message is in flight no more.
-        expect(
-            &first,
-            name,
-            &change(changed.receipt_handle),
-            Code::InvalidReceiptHandle,
-        )
-        .await
+        let spent = extend(changed.receipt_handle);
+        expect(&first, name, &spent, Code::InvalidReceiptHandle).await
     })
 }
 
@@ -615,12 +548,8 @@ fn await_frame(stream: &mut std::net::TcpStream, kind: u8, flags: u8) -> Result<
 
 /// Starts a node that is down. When it is told to stop, it will wait for its clients to leave.
 pub(super) fn launch_with_grace_period(cluster: &mut Cluster, node: usize) -> Result<()> {
-    let file = cluster.folder().join(format!("{}.toml", cluster.nodes()[node].name));
     let grace_period = format!("leave_seconds = {}", TIMEOUT.as_secs());
-    fs::write(
-        &file,
-        fs::read_to_string(&file)?.replace("leave_seconds = 0", &grace_period),
-    )?;
+    cluster.edit_config(node, |config| config.replace("leave_seconds = 0", &grace_period))?;
     cluster.launch(node)?;
     cluster.await_node(node)
 }
@@ -631,7 +560,7 @@ async fn asks_to_reconnect(cluster: &Cluster, node: usize) -> Result<()> {
     cluster.nodes()[node].tell_to_stop()?;
     let heard = member.line.hear().await?;
     ensure!(matches!(heard, Command::ReconnectEndpointsCommand(_)), "{heard:?}");
-    expect(&member.caller, "SendMessage", &message(TOPIC, "x", |_| ()), Code::Ok).await
+    expect(&member.caller, "SendMessage", &message(TOPIC, "x"), Code::Ok).await
 }
 
 /// Stops a node started by [`launch_with_grace_period`]. It must redirect its clients, then send GOAWAY without an
@@ -640,7 +569,7 @@ pub(super) fn sends_clients_away(cluster: &mut Cluster, node: usize) -> Result<(
     const SETTINGS: u8 = 4;
     const GOAWAY: u8 = 7;
     const ACK: u8 = 1;
-    let mut stream = std::net::TcpStream::connect(address(cluster, node))?;
+    let mut stream = std::net::TcpStream::connect(cluster.grpc(node))?;
     stream.set_read_timeout(Some(timing::timeout(Duration::from_secs(60))))?;
     stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")?;
     stream.write_all(&[0, 0, 0, SETTINGS, 0, 0, 0, 0, 0])?;
@@ -665,7 +594,7 @@ async fn one_queue(address: SocketAddr, caller: &Caller) -> Result<()> {
 }
 
 async fn all_cases(cluster: &Cluster) -> Result<()> {
-    let address = address(cluster, 0);
+    let address = cluster.grpc(0);
     let caller = &Caller::connect(address, "raw".to_owned()).await?;
     let nobody = &Caller::connect(address, String::new()).await?;
     tokio::try_join!(
@@ -691,11 +620,9 @@ async fn all_cases(cluster: &Cluster) -> Result<()> {
 #[test]
 fn invalid_and_boundary_calls_return_protocol_status_codes() {
     let mut cluster = Cluster::start(1).expect("a node starts");
-    cluster.terminate(0).expect("it stops");
     let behind_balancers = ("FLOTILLA_GRPC_PROXY_PROTOCOL", "true".to_owned());
     cluster.nodes_mut()[0].set_environment([behind_balancers]);
-    cluster.launch(0).expect("it starts");
-    cluster.await_whole().expect("it serves");
+    cluster.restart(0).expect("it restarts");
     prepare(&cluster).expect("topics");
     run(all_cases(&cluster)).expect("every call is answered as it should be");
 }

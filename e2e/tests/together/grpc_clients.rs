@@ -59,6 +59,14 @@ fn topic(cluster: &Cluster, language: Language, kind: &str) -> Result<String> {
     Ok(name)
 }
 
+/// A topic for one case, and a consumer group of the same name.
+fn consumed_topic(cluster: &Cluster, language: Language, case: &str, kind: &str) -> Result<String> {
+    let name = format!("{}-{case}", language.name());
+    grpc_flows::topic(cluster, &name, kind, None)?;
+    group(cluster, &name, &name, &json!({}))?;
+    Ok(name)
+}
+
 /// Ids of messages by their bodies: as a producer was told them.
 fn sent(client: &GrpcClient, task: &str) -> BTreeMap<String, String> {
     let sent = client.told(task, "sent ");
@@ -92,26 +100,19 @@ fn plain(cluster: &Cluster, language: Language, client: &GrpcClient) -> Result<(
         let retries = if what == "dying" { 1 } else { 16 };
         group(cluster, &named(what), &topic, &json!({ "retryMaxTimes": retries }))?;
     }
-    tell(
-        client,
-        &format!("simple as=tagged topic={topic} group={} tag=a||c", named("tagged")),
-    )?;
-    tell(
-        client,
-        &format!(
-            "simple as=numbered topic={topic} group={} sql=number>2 again=1",
-            named("numbered")
-        ),
-    )?;
+    // Each consumer has a group of its own.
+    let consume = |verb: &str, task: &str, options: &str| {
+        let group = named(task);
+        tell(
+            client,
+            &format!("{verb} as={task} topic={topic} group={group} {options}"),
+        )
+    };
+    consume("simple", "tagged", "tag=a||c")?;
+    consume("simple", "numbered", "sql=number>2 again=1")?;
     if language != Language::Rust {
-        tell(
-            client,
-            &format!("push as=pushed topic={topic} group={} fail=1", named("pushed")),
-        )?;
-        tell(
-            client,
-            &format!("push as=dying topic={topic} group={} tag=c fail=9", named("dying")),
-        )?;
+        consume("push", "pushed", "fail=1")?;
+        consume("push", "dying", "tag=c fail=9")?;
     }
     for (task, tag, count) in [("one", "a", 5), ("two", "b", 5), ("three", "c", 1)] {
         tell(client, &format!("send as={task} topic={topic} tag={tag} count={count}"))?;
@@ -226,7 +227,7 @@ fn delayed(cluster: &Cluster, language: Language, client: &GrpcClient) -> Result
     let group_name = format!("{}-awaiting", language.name());
     group(cluster, &group_name, &topic, &json!({}))?;
     tell(client, &format!("simple as=awaiting topic={topic} group={group_name}"))?;
-    if ![Language::Go, Language::Rust].contains(&language) {
+    if is_recent(language) {
         tell(
             client,
             &format!("send as=recalled topic={topic} delay={HOUR_MS} recall=1"),
@@ -247,8 +248,7 @@ fn delayed(cluster: &Cluster, language: Language, client: &GrpcClient) -> Result
 
 /// Half messages: what the producer commits comes, and what it rolls back does not.
 fn transactions(cluster: &Cluster, language: Language, client: &GrpcClient) -> Result<()> {
-    let topic = topic(cluster, language, "transaction")?;
-    group(cluster, &topic, &topic, &json!({}))?;
+    let topic = consumed_topic(cluster, language, "transaction", "transaction")?;
     tell(client, &format!("simple as=decided topic={topic} group={topic}"))?;
     for end in ["rollback", "commit"] {
         tell(client, &format!("send as={end} topic={topic} end={end} count=2"))?;
@@ -265,9 +265,7 @@ fn transactions(cluster: &Cluster, language: Language, client: &GrpcClient) -> R
 /// The topic has only one producer: a Go producer that was shut down keeps its stream, and would receive checks that it
 /// never responds to.
 fn checks(cluster: &Cluster, language: Language, client: &GrpcClient) -> Result<()> {
-    let topic = format!("{}-checks", language.name());
-    grpc_flows::topic(cluster, &topic, "transaction", None)?;
-    group(cluster, &topic, &topic, &json!({}))?;
+    let topic = consumed_topic(cluster, language, "checks", "transaction")?;
     tell(client, &format!("simple as=settled topic={topic} group={topic}"))?;
     tell(client, &format!("send as=open topic={topic} end=check count=2"))?;
     client.await_told("open", "sent", 2, SOON)?;
@@ -280,9 +278,7 @@ fn checks(cluster: &Cluster, language: Language, client: &GrpcClient) -> Result<
 fn limits(cluster: &Cluster, language: Language, client: &GrpcClient) -> Result<()> {
     // Its key, the property `number` and the name of the long one count too.
     const LONG: usize = 16 * 1024 - "limit-0".len() - "number0".len() - "p0".len();
-    let topic = format!("{}-limits", language.name());
-    grpc_flows::topic(cluster, &topic, "normal", None)?;
-    group(cluster, &topic, &topic, &json!({}))?;
+    let topic = consumed_topic(cluster, language, "limits", "normal")?;
     let fitting = [
         format!("{MESSAGE_BYTES_MAX}:1:1"),
         "10:127:1".to_owned(),
@@ -328,7 +324,7 @@ fn limits(cluster: &Cluster, language: Language, client: &GrpcClient) -> Result<
     Ok(())
 }
 
-/// Whether the client knows priorities and lite topics.
+/// Whether the client knows recalls, priorities and lite topics.
 fn is_recent(language: Language) -> bool {
     ![Language::Go, Language::Rust].contains(&language)
 }
@@ -407,8 +403,7 @@ fn beside_remoting(cluster: &Cluster, client: &GrpcClient) -> Result<()> {
     tell(client, "push as=billing topic=Orders group=Billing")?;
     client.await_told("billing", "ready", 1, SOON)?;
     wait::until("members of both protocols", SOON, || {
-        let group = cluster.http(0).get_ok("/v1/consumer-groups/Billing")?;
-        let members = group["members"].as_array().context("members")?;
+        let members = cluster.http(0).members("Billing")?;
         let languages: BTreeSet<&str> = members.iter().filter_map(|one| one["language"].as_str()).collect();
         Ok((members.len() == 2 && languages.len() == 2).then_some(()))
     })?;

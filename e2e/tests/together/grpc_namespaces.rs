@@ -6,15 +6,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::Result;
 use flotilla_api::grpc::{self, Code, MessageQueue, Resource, pull_message_response, settings, telemetry_command};
-use flotilla_api::remoting::signature::Signer;
 use flotilla_bench::caller::Caller;
 use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::grpc_clients::{Language, Program, long_timeout};
+use flotilla_e2e::grpc_requests::{block_on, code_of_stream, connect_as};
 use flotilla_e2e::{admin, grpc_flows, wait};
 use serde_json::{Value, json};
-use tokio::task::LocalSet;
 
 const SOON: Duration = Duration::from_secs(90);
 const PASSWORD: &str = "a-long-enough-secret";
@@ -24,9 +23,7 @@ fn encoded(name: &str) -> String {
 }
 
 fn put(cluster: &Cluster, path: &str, body: &Value) -> Result<()> {
-    let (status, response) = cluster.http(0).put_retrying(&encoded(path), body)?;
-    ensure!([200, 201].contains(&status), "{path}: {status} {response}");
-    Ok(())
+    cluster.http(0).put_ok(&encoded(path), body).map(drop)
 }
 
 /// Topics exist in the namespaces `live` and `test` and without one, but not in `old`.
@@ -103,7 +100,7 @@ fn java_clients_get_only_the_messages_of_their_namespace() -> Result<()> {
     }
     client.await_told("late", "recalled", 1, SOON)?;
     client.await_told("paid", "got", 1, SOON)?;
-    let log = std::fs::read_to_string(cluster.nodes()[0].data().with_extension("log"))?;
+    let log = cluster.nodes()[0].logged()?;
     assert_eq!(log.matches("namespace is ignored").count(), 1);
     Ok(())
 }
@@ -123,19 +120,7 @@ fn queue() -> Option<MessageQueue> {
 }
 
 async fn connect(cluster: &Cluster, user: &str) -> Result<Caller> {
-    let mut caller = Caller::connect(grpc_flows::address(cluster, 0).parse()?, user.to_owned()).await?;
-    caller.set_signer(Signer::new(user, PASSWORD));
-    Ok(caller)
-}
-
-/// Every response has its status in the same field.
-async fn code(caller: &Caller, name: &str, request: &impl prost::Message) -> Result<Code> {
-    let responses: Vec<grpc::HeartbeatResponse> = caller.call_all(name, request).await?;
-    Ok(responses
-        .into_iter()
-        .find_map(|response| response.status)
-        .context("a status")?
-        .code())
+    connect_as(cluster.grpc(0), user, (user, PASSWORD)).await
 }
 
 #[allow(clippy::needless_update, reason = "some requests have no other field")]
@@ -145,8 +130,8 @@ async fn checks_permissions_on_resolved_names(cluster: &Cluster) -> Result<()> {
         ($($request:ident { $($field:ident: $value:expr),* })*) => {$(
             let name = stringify!($request).trim_end_matches("Request");
             let request = grpc::$request { $($field: $value,)* ..Default::default() };
-            assert_ne!(code(&allowed, name, &request).await?, Code::Unauthorized, "{name}");
-            assert_eq!(code(&denied, name, &request).await?, Code::Unauthorized, "{name}");
+            assert_ne!(code_of_stream(&allowed, name, &request).await?, Code::Unauthorized, "{name}");
+            assert_eq!(code_of_stream(&denied, name, &request).await?, Code::Unauthorized, "{name}");
         )*};
     }
     check! {
@@ -179,7 +164,7 @@ async fn responds_with_own_names(cluster: &Cluster) -> Result<()> {
     let found: grpc::QueryRouteResponse = caller.call("QueryRoute", &route("orders")).await?;
     assert_eq!(found.message_queues[0].topic, live("orders"));
     assert_eq!(
-        code(&caller, "QueryRoute", &route("missing")).await?,
+        code_of_stream(&caller, "QueryRoute", &route("missing")).await?,
         Code::TopicNotFound
     );
     let pull = grpc::PullMessageRequest {
@@ -230,10 +215,8 @@ async fn joins_a_consumer_group_for_each_kind_of_topic(cluster: &Cluster) -> Res
     assert_eq!((echoed.group, echoed.subscriptions), (own.group, own.subscriptions));
     for group in ["both", "live%both"] {
         wait::until("the client is a member", SOON, || {
-            let group = cluster
-                .http(0)
-                .get_ok(&format!("/v1/consumer-groups/{}", encoded(group)))?;
-            Ok((group["members"][0]["client_id"] == "mixed").then_some(()))
+            let members = cluster.http(0).members(&encoded(group))?;
+            Ok(members.first().filter(|first| first["client_id"] == "mixed").map(drop))
         })?;
     }
     Ok(())
@@ -266,7 +249,7 @@ async fn commits_a_transaction_from_before_the_namespaced_topic(cluster: &Cluste
         resolution: grpc::TransactionResolution::Commit.into(),
         ..Default::default()
     };
-    assert_eq!(code(&caller, "EndTransaction", &commit).await?, Code::Ok);
+    assert_eq!(code_of_stream(&caller, "EndTransaction", &commit).await?, Code::Ok);
     wait::until("the message is in the plain topic", SOON, || {
         Ok((cluster.client(0)?.max_offset("loans", 0)? == 1).then_some(()))
     })
@@ -276,8 +259,7 @@ async fn commits_a_transaction_from_before_the_namespaced_topic(cluster: &Cluste
 fn every_call_resolves_namespaced_names() -> Result<()> {
     let cluster = start(1)?;
     admin::send(&cluster.http(0), &encoded("live%orders"), json!({ "body": "first" }));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    LocalSet::new().block_on(&runtime, async {
+    block_on(async {
         checks_permissions_on_resolved_names(&cluster).await?;
         responds_with_own_names(&cluster).await?;
         commits_a_transaction_from_before_the_namespaced_topic(&cluster).await?;

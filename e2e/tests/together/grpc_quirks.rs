@@ -30,11 +30,9 @@ fn start_consumer(cluster: &Cluster, client: &GrpcClient, name: &str, settings: 
 
 /// Restarts the first node so that it advertises the second one's gRPC port. Clients then use the first only to query routes.
 fn advertise_second_node(cluster: &mut Cluster) -> Result<()> {
-    cluster.kill(0)?;
     let advertised = ("FLOTILLA_GRPC_ADDRESS", address(cluster, 1));
     cluster.nodes_mut()[0].set_environment([advertised]);
-    cluster.launch(0)?;
-    cluster.await_whole()
+    cluster.kill_and_restart(0)
 }
 
 #[test]
@@ -104,16 +102,10 @@ fn reports_refused_settings(language: Language) -> Result<()> {
     let cluster = Shape::of(4).controllers(1).replicas(1).auth().start()?;
     grpc_flows::topic(&cluster, TOPIC, "normal", None)?;
     let rule = |resource: &str| json!({ "resource": resource, "actions": ["Sub"], "decision": "allow" });
-    for (path, body) in [
-        ("/v1/users/reader", json!({ "password": "readers-own-secret" })),
-        (
-            "/v1/acls/reader",
-            json!({ "rules": [rule("Topic:orders"), rule("Group:readers")] }),
-        ),
-    ] {
-        let (status, response) = cluster.http(0).put_retrying(path, &body)?;
-        ensure!([200, 201].contains(&status), "{path}: {status} {response}");
-    }
+    let rules = json!({ "rules": [rule("Topic:orders"), rule("Group:readers")] });
+    let http = cluster.http(0);
+    http.put_ok("/v1/users/reader", &json!({ "password": "readers-own-secret" }))?;
+    http.put_ok("/v1/acls/reader", &rules)?;
     let client = start_client(&cluster, language)?;
     let consumers = [
         ("push group=others", "no permission to access Group:others"),

@@ -3,11 +3,13 @@
 
 use flotilla_api::names::CLIENT_INNER_PRODUCER;
 use flotilla_api::properties;
-use flotilla_api::remoting::codes::{request, response};
+use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::{Client, pull_request, send_request};
 use flotilla_e2e::cluster::Cluster;
+use flotilla_e2e::setup::consumer_group_request;
 use flotilla_e2e::transaction::{Half, half_request};
+use flotilla_e2e::unix_time::now_ms;
 use serde_json::json;
 
 const TOPIC: &str = "bad-kinds";
@@ -45,11 +47,6 @@ fn filtered(sql: &str) -> RemotingCommand {
         .with_field("expressionType", "SQL92")
 }
 
-fn now_ms() -> i64 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    i64::try_from(since.expect("after 1970").as_millis()).expect("before the year 292 million")
-}
-
 /// Requests, the codes they get, and a part of what is said.
 fn impossible(sent: Half) -> Vec<(RemotingCommand, i32, &'static str)> {
     let century = (now_ms() + CENTURY_MS).to_string();
@@ -57,31 +54,28 @@ fn impossible(sent: Half) -> Vec<(RemotingCommand, i32, &'static str)> {
     let many: String = (0..40_000).map(|number| format!("{number}\u{1}\u{2}")).collect();
     let nested = format!("{}a = 1{}", "(".repeat(5_000), ")".repeat(5_000));
     let illegal = response::MESSAGE_ILLEGAL;
+    let (failed, unparsable) = (response::SYSTEM_ERROR, response::SUBSCRIPTION_PARSE_FAILED);
+    let too_far = "further ahead than policy.delay_seconds_max allows";
+    let too_long = "at most 32000 are allowed";
+    let no_half = "Find prepared transaction message failed";
+    let bad = || send_request(TOPIC, 0, "bad");
     vec![
-        (
-            with(&[(properties::TIMER_DELIVER_MS, &century)]),
-            illegal,
-            "further ahead than policy.delay_seconds_max allows",
-        ),
+        (with(&[(properties::TIMER_DELIVER_MS, &century)]), illegal, too_far),
         (
             with(&[(properties::TIMER_DELAY_SEC, "9223372036854775807")]),
             illegal,
-            "further ahead than policy.delay_seconds_max allows",
+            too_far,
         ),
         (with(&[(properties::DELAY, "soon")]), illegal, "DELAY is not a number"),
-        (with(&[("bomb", &bomb)]), illegal, "at most 32000 are allowed"),
-        (
-            send_request(TOPIC, 0, "bad").with_field("properties", many),
-            illegal,
-            "at most 32000 are allowed",
-        ),
+        (with(&[("bomb", &bomb)]), illegal, too_long),
+        (bad().with_field("properties", many), illegal, too_long),
         (send_request(TOPIC, 0, ""), illegal, "body length is zero"),
         (as_copy(TOPIC, ""), illegal, "body length is zero"),
         (as_copy(RETRIES, ""), illegal, "body length is zero"),
         (
             as_copy(TOPIC, "bad").with_field("properties", long(32_100)),
             illegal,
-            "at most 32000 are allowed",
+            too_long,
         ),
         (
             as_copy(RETRIES, "bad").with_field("properties", long(32_650)),
@@ -89,39 +83,19 @@ fn impossible(sent: Half) -> Vec<(RemotingCommand, i32, &'static str)> {
             "leave no room",
         ),
         (
-            send_request(TOPIC, 0, "bad").with_field("sysFlag", 1),
+            bad().with_field("sysFlag", 1),
             illegal,
             "not compressed as its sysFlag says",
         ),
-        (
-            send_request(TOPIC, 0, "bad").with_field("sysFlag", COMMITTED),
-            illegal,
-            "with no half message",
-        ),
+        (bad().with_field("sysFlag", COMMITTED), illegal, "with no half message"),
         (half(FIFO), illegal, "the expected type is FIFO"),
-        (
-            end(1, 1, "p"),
-            response::SYSTEM_ERROR,
-            "Find prepared transaction message failed",
-        ),
-        (
-            end(-1, i64::MIN, "p"),
-            response::SYSTEM_ERROR,
-            "Find prepared transaction message failed",
-        ),
-        (
-            end(sent.id, sent.position, "others"),
-            response::SYSTEM_ERROR,
-            "producer group wrong",
-        ),
-        (end(sent.id, 7, "p"), response::SYSTEM_ERROR, ""),
-        (filtered("price >"), response::SUBSCRIPTION_PARSE_FAILED, ""),
-        (filtered(&nested), response::SUBSCRIPTION_PARSE_FAILED, ""),
-        (
-            filtered(&"a = 1 OR ".repeat(5_000)),
-            response::SUBSCRIPTION_PARSE_FAILED,
-            "",
-        ),
+        (end(1, 1, "p"), failed, no_half),
+        (end(-1, i64::MIN, "p"), failed, no_half),
+        (end(sent.id, sent.position, "others"), failed, "producer group wrong"),
+        (end(sent.id, 7, "p"), failed, ""),
+        (filtered("price >"), unparsable, ""),
+        (filtered(&nested), unparsable, ""),
+        (filtered(&"a = 1 OR ".repeat(5_000)), unparsable, ""),
     ]
 }
 
@@ -137,8 +111,7 @@ fn invalid_requests_are_rejected_with_a_reason_and_change_nothing() {
     let answer = client.call(half(TOPIC)).expect("a half message");
     assert_eq!(answer.code, response::SUCCESS, "{answer:?}");
     let sent = Half::sent(&answer).expect("an id");
-    let group = RemotingCommand::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP);
-    let group = group.with_body(json!({ "groupName": "readers" }).to_string().into_bytes());
+    let group = consumer_group_request("readers", json!({}));
     assert_eq!(client.call(group).expect("a consumer group").code, response::SUCCESS);
     // A copy may be longer than a new message: when it is consumed again, and when it is buried.
     for times in ["1", "17"] {

@@ -71,20 +71,7 @@ fn round(cluster: &mut Cluster, load: &Load, fault: Fault) -> Result<()> {
         load.await_more_acks(ACKS_BETWEEN, ACKS_WITHIN)
             .context("with one node dead")?;
     }
-    for node in (0..cluster.len())
-        .filter(|node| !cluster.is_running(*node))
-        .collect::<Vec<_>>()
-    {
-        cluster.launch(node)?;
-    }
-    for controller in cluster
-        .controllers_mut()
-        .iter_mut()
-        .filter(|controller| !controller.is_running())
-    {
-        controller.launch()?;
-    }
-    cluster.await_ready()?;
+    cluster.launch_all()?;
     load.await_more_acks(ACKS_BETWEEN, ACKS_WITHIN)
         .context("with all nodes back")?;
     cluster.await_alike(ALIKE_WITHIN)

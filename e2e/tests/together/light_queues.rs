@@ -7,14 +7,15 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_e2e::admin::{ask, at, get, is_problem, send};
+use flotilla_e2e::admin::{ask, get, is_problem, send};
 use flotilla_e2e::client::{SUCCESS, commit_request, expect, is_transient, send_request};
 use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::grpc_clients::{GrpcClient, Language, Program, long_timeout};
 use flotilla_e2e::grpc_flows::address;
 use flotilla_e2e::light_queues::{self, bind, check_order, dispatch_request, lite_request, read_lmq, received};
+use flotilla_e2e::requests::move_elsewhere;
 use flotilla_e2e::resources::{Usage, mib};
-use flotilla_e2e::{command, moves, progress, retry, timing, wait};
+use flotilla_e2e::{command, progress, retry, timing, wait};
 use serde_json::json;
 
 const TOPIC: &str = "chat";
@@ -56,9 +57,7 @@ fn resident(cluster: &Cluster) -> Result<u64> {
 
 /// A restart empties the caches and write buffers, which grow with any load.
 fn resident_after_restart(cluster: &mut Cluster) -> Result<u64> {
-    cluster.terminate(0)?;
-    cluster.launch(0)?;
-    cluster.await_whole()?;
+    cluster.restart(0)?;
     resident(cluster)
 }
 
@@ -146,9 +145,7 @@ fn java_lite_consumers_get_all_messages_in_order_despite_kill_move_and_lost_wake
     await_more()?;
     let queue = get(&cluster.http(0), "/v1/topics/chat/light-queues/ann")["queue"].as_u64();
     let queue = u32::try_from(queue.expect("a queue number"))?;
-    let source = cluster.owner(TOPIC, queue as usize)?;
-    let target = if source == "g1" { "g2" } else { "g1" };
-    moves::complete(&cluster.http(0), TOPIC, queue, target, LIMIT)?;
+    let target = move_elsewhere(&cluster.http(0), TOPIC, queue, LIMIT)?;
     await_more()?;
     let victim = cluster.leader_but_first(target)?;
     cluster.kill(victim)?;
@@ -201,7 +198,7 @@ fn an_exclusive_name_stays_with_the_client_that_took_it_over() -> Result<()> {
 fn lmqs_in_three_raft_groups(cluster: &Cluster, topic: &str, count: usize) -> Result<Vec<String>> {
     let all: Vec<String> = (0..32).map(|number| format!("%LMQ%car{number}")).collect();
     let probe = dispatch_request(topic, &all.join(","), "probe");
-    expect(&cluster.client(0)?.call_idempotent(probe)?, &[SUCCESS])?;
+    cluster.client(0)?.call_ok(probe)?;
     let http = cluster.http(0);
     let listed = get(&http, "/v1/topics/rmq_sys_lmq/light-queues");
     let (owners, mut seen, mut names) = (http.owners("rmq_sys_lmq")?, BTreeSet::new(), Vec::new());
@@ -253,12 +250,8 @@ fn every_lmq_has_every_acknowledged_message_although_leaders_are_killed() -> Res
 #[test]
 fn http_and_the_command_line_send_receive_and_list_by_name() -> Result<()> {
     let cluster = ONE_NODE.start()?;
-    let (http, ports) = (cluster.http(0), &cluster.nodes()[0].ports);
-    let (admin, server) = (at(ports.http), at(ports.remoting));
-    command::succeeds(
-        &format!("admin --http {admin} topics chat --put --type lite --queues 4"),
-        "",
-    );
+    let (http, admin, server) = (cluster.http(0), cluster.admin_command(0), cluster.remoting(0));
+    command::succeeds(&format!("{admin} topics chat --put --type lite --queues 4"), "");
     for (name, body) in [("ann", "a1"), ("anna", "other"), ("bob", "b1"), ("ann", "a2")] {
         let produce = format!("produce --server {server} --topic chat --light-queue {name} --body {body}");
         command::succeeds(&produce, "");
@@ -286,10 +279,7 @@ fn http_and_the_command_line_send_receive_and_list_by_name() -> Result<()> {
 
     let page = get(&http, "/v1/topics/chat/light-queues?prefix=an&max=1");
     assert!(page["items"][0]["name"] == "ann" && page["truncated"] == true, "{page}");
-    let rest = command::succeeds(
-        &format!("admin --http {admin} light-queues chat --prefix an --after ann"),
-        "",
-    );
+    let rest = command::succeeds(&format!("{admin} light-queues chat --prefix an --after ann"), "");
     assert!(rest.contains("anna") && !rest.contains("bob"), "{rest}");
     let console = ask(&http, "GET", "/console/topics/chat/light-queues?prefix=ann", "");
     assert!(console.status == 200 && console.text.contains("phones"), "{console:?}");
@@ -315,8 +305,7 @@ fn invalid_names_and_changes_are_rejected() -> Result<()> {
     }
     assert_eq!(http.get("/v1/topics/chat/light-queues/nobody")?.0, 404);
     let many: Vec<String> = (0..33).map(|number| format!("%LMQ%{number}")).collect();
-    let (status, created) = http.put_retrying("/v1/topics/%25LMQ%25taken", &json!({ "queues": 1 }))?;
-    ensure!(status / 100 == 2, "{status} {created}");
+    http.put_ok("/v1/topics/%25LMQ%25taken", &json!({ "queues": 1 }))?;
     for list in ["a", "%LMQ%a/b", "%LMQ%taken", many.join(",").as_str()] {
         let answer = client.call_idempotent(dispatch_request("plain", list, "x"))?;
         expect(&answer, &[response::MESSAGE_ILLEGAL])?;

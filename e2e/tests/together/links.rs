@@ -35,9 +35,7 @@ impl every_kind::Source for Cluster {
     }
 
     fn crash(&mut self) -> Result<()> {
-        self.kill(0)?;
-        self.launch(0)?;
-        self.await_whole()
+        self.kill_and_restart(0)
     }
 }
 
@@ -47,6 +45,13 @@ fn pair() -> Result<(Cluster, Cluster)> {
     source.http(0).create_topic(TOPIC, 2)?;
     source.client(0)?.fill(TOPIC, 2, "billing", 10, "old")?;
     Ok((source, Cluster::standalone()?))
+}
+
+/// Replaces the source's topic with one that has twenty messages in each queue.
+fn recreate_topic(source: &Cluster) -> Result<()> {
+    source.http(0).delete_topic(TOPIC)?;
+    source.http(0).create_topic(TOPIC, 2)?;
+    source.client(0)?.fill(TOPIC, 2, "billing", 20, "new")
 }
 
 fn await_error(cluster: &Cluster) -> Result<String> {
@@ -83,10 +88,7 @@ fn recreated_source_topic_is_diverged_until_its_mirror_is_deleted() -> Result<()
 
     // Paused, so that the mirror sees only the new topic, whose queues are longer than the old ones.
     assert_eq!(ask(&http, "POST", &format!("{PATH}/pause"), "").status, 200);
-    let path = format!("/v1/topics/{TOPIC}");
-    assert_eq!(ask(&source.http(0), "DELETE", &path, "").status / 100, 2);
-    source.http(0).create_topic(TOPIC, 2)?;
-    source.client(0)?.fill(TOPIC, 2, "billing", 20, "new")?;
+    recreate_topic(&source)?;
     assert_eq!(ask(&http, "POST", &format!("{PATH}/resume"), "").status, 200);
     await_gauge(&target, "flotilla_link_diverged", 2.0)?;
     let row = links::await_topic(&http, TOPIC, "state", "diverged")?;
@@ -98,7 +100,7 @@ fn recreated_source_topic_is_diverged_until_its_mirror_is_deleted() -> Result<()
             .contains("--promote --topics orders --force")
     );
 
-    assert_eq!(ask(&http, "DELETE", &path, "").status / 100, 2);
+    http.delete_topic(TOPIC)?;
     links::await_ends(&http, TOPIC, &[20, 20])?;
     let originals = links::read(&mut source.client(0)?, TOPIC, 0)?;
     links::ensure_copied(&originals, &links::read(&mut target.client(0)?, TOPIC, 0)?)
@@ -107,7 +109,7 @@ fn recreated_source_topic_is_diverged_until_its_mirror_is_deleted() -> Result<()
 #[test]
 fn source_topic_recreated_between_two_pulls_diverges() -> Result<()> {
     let (source, target) = pair()?;
-    let (http, path) = (target.http(0), format!("/v1/topics/{TOPIC}"));
+    let http = target.http(0);
     // At this rate a mirror holds the eleventh message for several seconds, during which it does not pull.
     let settings = json!({ "source": [source.name_servers()], "bytes_per_second": 400 });
     links::put(&http, &settings)?;
@@ -115,9 +117,7 @@ fn source_topic_recreated_between_two_pulls_diverges() -> Result<()> {
     for queue in 0..2 {
         source.client(0)?.send(TOPIC, queue, "last")?;
     }
-    assert_eq!(ask(&source.http(0), "DELETE", &path, "").status / 100, 2);
-    source.http(0).create_topic(TOPIC, 2)?;
-    source.client(0)?.fill(TOPIC, 2, "billing", 20, "new")?;
+    recreate_topic(&source)?;
     await_gauge(&target, "flotilla_link_diverged", 2.0)
 }
 
@@ -125,8 +125,7 @@ fn source_topic_recreated_between_two_pulls_diverges() -> Result<()> {
 fn link_copies_new_topics_queues_and_groups_and_skips_consumed_messages() -> Result<()> {
     let (source, target) = pair()?;
     let (http, there) = (target.http(0), source.http(0));
-    let (status, body) = there.put("/v1/consumer-groups/billing", &json!({}))?;
-    ensure!(status / 100 == 2, "{body}");
+    there.put_ok("/v1/consumer-groups/billing", &json!({}))?;
     let settings = json!({ "source": [source.name_servers()], "topics": ["order*"], "start": "consumed" });
     links::put(&http, &settings)?;
     links::await_ends(&http, TOPIC, &[10, 10])?;
@@ -234,7 +233,7 @@ fn a_link_with_tls_copies_only_from_a_source_that_it_trusts() -> Result<()> {
 #[test]
 fn cli_checks_creates_pauses_resumes_and_deletes_a_link() -> Result<()> {
     let (source, target) = pair()?;
-    let command = |rest: &str| format!("admin --http {} links {LINK} {rest}", at(target.nodes()[0].ports.http));
+    let command = |rest: &str| format!("{} links {LINK} {rest}", target.admin_command(0));
     let from = format!("--source {} --topics orders,pay*", source.name_servers());
     assert!(succeeds(&command(&format!("--check {from}")), "").contains("1 topics with 2 queues"));
     fails(&command("--put"), 2, &["--source"]);

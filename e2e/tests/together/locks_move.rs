@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use flotilla_api::remoting::bodies::{LockBatchRequest, LockBatchResponse, MessageQueue};
-use flotilla_api::remoting::codes::{request, response};
+use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::Client;
 use flotilla_e2e::cluster::Shape;
@@ -33,9 +33,7 @@ fn ask(client: &mut Client, code: i32, client_id: &str) -> RemotingCommand {
         only_this_broker: false,
     };
     let asked = RemotingCommand::request(code).with_body(body.to_bytes());
-    let answer = client.call_idempotent(asked).expect("an answer");
-    assert_eq!(answer.code, response::SUCCESS, "{:?}", answer.remark);
-    answer
+    client.call_ok(asked).expect("success")
 }
 
 fn locks(client: &mut Client, client_id: &str) -> usize {
@@ -67,15 +65,7 @@ fn locks_are_released_and_acquired_on_a_moved_queue() {
 
     cluster.arm(NOBODY_IS_TOLD).expect("arm");
     moves::start(&http, TOPIC, 0, &groups[1]).expect("move");
-    wait::until("the controller is dead", MOVED, || {
-        Ok((!cluster.is_armed(NOBODY_IS_TOLD)).then_some(()))
-    })
-    .expect("a death");
-    wait::until("a dead process", MOVED, || {
-        let dead = cluster.bury()?;
-        Ok((!dead.is_empty()).then_some(()))
-    })
-    .expect("a death");
+    cluster.await_death(NOBODY_IS_TOLD, MOVED).expect("a death");
 
     assert_eq!(locks(&mut clients[1], "second"), 0, "they went along");
     ask(&mut clients[2], request::UNLOCK_BATCH_MQ, "first");

@@ -45,14 +45,12 @@ fn a_file_with_many_retained_queues_is_read_at_most_four_times() -> Result<()> {
         }
     }
     // The restart removes the entries from memory.
-    cluster.terminate(0)?;
-    cluster.launch(0)?;
-    cluster.await_whole()?;
+    cluster.restart(0)?;
 
     let (http, node) = (cluster.http(0), Usage::of(&cluster, "n1")?);
     let before = node.read_bytes()?;
     let expiring = json!({ "retention": { "time": "1s" } });
-    assert_eq!(http.put_retrying(&format!("/v1/topics/{FILLER}"), &expiring)?.0, 200);
+    http.update_topic(FILLER, &expiring)?;
     let file_bytes = wait::until("the first log file is removed", LIMIT, || {
         let log = http.get_ok("/v1/groups/g1")?["commitlog"].clone();
         Ok(log["min_offset"].as_u64().filter(|offset| *offset > 0))

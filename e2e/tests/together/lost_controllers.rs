@@ -14,8 +14,9 @@ use flotilla_e2e::command::succeeds_with_progress;
 use flotilla_e2e::http::Http;
 use flotilla_e2e::java::Java;
 use flotilla_e2e::load_run::LoadRun;
+use flotilla_e2e::requests::move_elsewhere;
 use flotilla_e2e::storage::restore::RestorePoint;
-use flotilla_e2e::{history, moves, storage, time_bound, wait};
+use flotilla_e2e::{storage, time_bound, verify, wait};
 use serde_json::{Value, json};
 
 const TOPIC: &str = "lost-controllers";
@@ -101,8 +102,7 @@ fn counts(cluster: &Cluster, topic: &str) -> Result<Vec<usize>> {
 
 /// Moves queue 0 to another Raft group.
 fn move_queue(cluster: &Cluster, topic: &str) -> Result<()> {
-    let target = if cluster.owner(topic, 0)? == "g1" { "g2" } else { "g1" };
-    moves::complete(&cluster.http(0), topic, 0, target, WITHIN).map(drop)
+    move_elsewhere(&cluster.http(0), topic, 0, WITHIN).map(drop)
 }
 
 fn cluster_id(http: &Http) -> Result<Value> {
@@ -122,8 +122,7 @@ fn controllers_are_rebuilt_from_the_newest_copy_while_an_official_client_sends()
     cluster.leaders()?;
     http.create_topic("late", QUEUES)?;
     send_to_all(&cluster, "late")?;
-    let (status, user) = http.put_retrying("/v1/users/late", &json!({ "password": "a-late-password" }))?;
-    ensure!([200, 201].contains(&status), "{user}");
+    http.put_ok("/v1/users/late", &json!({ "password": "a-late-password" }))?;
     let old_volumes = copy_controllers(&mut cluster)?;
 
     start_rebuild(&mut cluster, 0, &[])?;
@@ -148,7 +147,7 @@ fn controllers_are_rebuilt_from_the_newest_copy_while_an_official_client_sends()
     copy_directory(&old_volumes[0], first.data())?;
     first.launch()?;
     wait::until("the old controller exits", WITHIN, || first.bury())?;
-    let log = fs::read_to_string(first.data().with_extension("log"))?;
+    let log = first.logged()?;
     ensure!(
         log.lines().last().is_some_and(|last| last.contains("is banned")),
         "{log}"
@@ -159,8 +158,7 @@ fn controllers_are_rebuilt_from_the_newest_copy_while_an_official_client_sends()
     http.create_topic("after", QUEUES)?;
     send_to_all(&cluster, "after")?;
 
-    let report = history::check(&run.finish(&cluster)?);
-    assert!(report.violations.is_empty(), "{report}");
+    let report = verify::history(&run.finish(&cluster)?);
     assert!(
         report.acked as u64 >= 3 * ACKS && report.received >= report.acked,
         "{report}"
@@ -176,8 +174,7 @@ fn empty_controllers_wait_for_their_rebuild_with_tls_and_authentication() -> Res
     let mut cluster = Shape::of(3).auth().start_with_environment(peers_only.collect())?;
     let (http, id) = (cluster.http(0), cluster_id(&cluster.http(0))?);
     http.create_topic(TOPIC, QUEUES)?;
-    let (status, user) = http.put_retrying("/v1/users/ann", &json!({ "password": "anns-password", "super": true }))?;
-    ensure!([200, 201].contains(&status), "{user}");
+    http.put_ok("/v1/users/ann", &json!({ "password": "anns-password", "super": true }))?;
 
     wipe_controllers(&mut cluster)?;
     launch_controllers(&mut cluster)?;
@@ -195,7 +192,7 @@ fn empty_controllers_wait_for_their_rebuild_with_tls_and_authentication() -> Res
     cluster.launch(2)?;
     await_rebuilt(&mut cluster)?;
     for controller in cluster.controllers() {
-        let log = fs::read_to_string(controller.data().with_extension("log"))?;
+        let log = controller.logged()?;
         let rebuilt = log.rsplit("serve: starting").next().unwrap_or_default();
         ensure!(!rebuilt.contains("belong to an existing cluster"), "{rebuilt}");
     }
@@ -278,10 +275,7 @@ fn stale_restored_controllers_change_nothing_even_when_their_log_passes_the_node
         for http in all(cluster) {
             ensure!(http.get_ok("/v1/cluster")?["epoch"].as_u64() == epoch);
         }
-        let (_, errors) = succeeds_with_progress(
-            &format!("admin --http {} cluster", at(cluster.nodes()[0].ports.http)),
-            "",
-        );
+        let (_, errors) = succeeds_with_progress(&format!("{} cluster", cluster.admin_command(0)), "");
         ensure!(errors.contains("went backwards"), "{errors}");
         ensure!(http.request("GET", "/", None)?.text.contains("went backwards"));
         send_to_all(cluster, TOPIC)
@@ -365,7 +359,7 @@ fn raft_group_quorum_loss_is_reported_everywhere_and_blocks_member_removal() -> 
             page.contains("Quorum lost") && page.contains("flotilla admin recover"),
             "{page}"
         );
-        let command = format!("admin --http {} groups", at(cluster.nodes()[0].ports.http));
+        let command = format!("{} groups", cluster.admin_command(0));
         let (_, errors) = succeeds_with_progress(&command, "");
         ensure!(errors.contains("flotilla admin recover"), "{errors}");
         Ok(())

@@ -2,14 +2,12 @@
 //! from their bucket.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::compaction::{check_value, key_path};
-use flotilla_e2e::history::Place;
 use flotilla_e2e::http::Http;
 use flotilla_e2e::light_queues::{check_order, read_lmq, receive_until};
 use flotilla_e2e::released::Release;
@@ -17,7 +15,7 @@ use flotilla_e2e::{clock, retry};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{Messages, messages};
+use super::{Listed, Messages, by_place, messages, remove_ports};
 
 const ARCHIVE: &str = "kinds.tar.zst";
 /// An hour after the fixtures were written. The LMQ keeps its message only for the default retention.
@@ -29,7 +27,7 @@ const TOPICS: [(&str, u32); 3] = [("tiered", 2), ("chat", 2), ("plain", 1)];
 #[derive(Deserialize)]
 struct Expected {
     cluster_id: String,
-    messages: Vec<(String, u32, i64, String)>,
+    messages: Vec<Listed>,
     /// The values in the compacted topic `prices`. `None` is a deleted key.
     keys: BTreeMap<String, Option<String>>,
     /// The bodies in each light queue of the topic `chat`.
@@ -48,10 +46,7 @@ fn check_messages(cluster: &Cluster, expected: &Expected) -> Result<()> {
     }
     let dispatched = (1..).zip(expected.lmq.values());
     let dispatched = dispatched.map(|(offset, body)| ("plain".to_owned(), 0, offset, body.clone()));
-    let listed = expected.messages.iter().cloned().chain(dispatched);
-    let listed: Messages = listed
-        .map(|(topic, queue, offset, body)| ((topic, Place { queue, offset }), body))
-        .collect();
+    let listed = by_place(expected.messages.iter().cloned().chain(dispatched));
     ensure!(found == listed, "found {found:?}\nexpected {listed:?}");
     for (name, body) in &expected.lmq {
         let bodies = read_lmq(&mut client, name, "plain")?;
@@ -110,7 +105,7 @@ fn every_topic_kind_of_earlier_releases_is_readable() -> Result<()> {
     check_releases(|release, bucket, _| {
         let unpack = |directory: &Path| {
             release.unpack(ARCHIVE, "data", directory)?;
-            fs::remove_file(directory.join("ports.json")).context("remove the ports of the process that wrote it")
+            remove_ports(directory)
         };
         Cluster::standalone_with(&["--storage", bucket], unpack, clock::at(SystemTime::UNIX_EPOCH + NOW)?)
     })

@@ -18,7 +18,8 @@ use flotilla_e2e::command::succeeds;
 use flotilla_e2e::history::{Dump, Place};
 use flotilla_e2e::http::Http;
 use flotilla_e2e::released::{self, Release};
-use flotilla_e2e::{clock, moves, retry, time_bound, wait};
+use flotilla_e2e::requests::move_elsewhere;
+use flotilla_e2e::{clock, retry, time_bound, wait};
 use serde_json::json;
 
 /// When the delayed messages are due, which were sent 300 days before.
@@ -34,27 +35,27 @@ const IN_FLIGHT: (u32, std::ops::Range<i64>) = (1, 0..5);
 /// Topics with the queues that they have.
 const TOPICS: [(&str, u32); 2] = [("orders", 4), ("fifo", 2)];
 
+/// A message as the fixtures list it: topic, queue, offset and body.
+type Listed = (String, u32, i64, String);
 /// By topic and place.
 type Messages = BTreeMap<(String, Place), String>;
 
 fn expected(release: &Release) -> Result<Messages> {
     let expected = release.json("expected.json")?;
-    let messages: Vec<(String, u32, i64, String)> = serde_json::from_value(expected["messages"].clone())?;
-    let placed = messages.into_iter().map(|(topic, queue, offset, body)| {
-        let place = Place { queue, offset };
-        ((topic, place), body)
-    });
-    Ok(placed.collect())
+    let listed: Vec<Listed> = serde_json::from_value(expected["messages"].clone())?;
+    Ok(by_place(listed))
+}
+
+fn by_place(listed: impl IntoIterator<Item = Listed>) -> Messages {
+    let placed = |(topic, queue, offset, body): Listed| ((topic, Place { queue, offset }), body);
+    listed.into_iter().map(placed).collect()
 }
 
 fn messages(topic: &str, dump: &Dump) -> Messages {
-    let queues = dump.0.iter().flat_map(|(queue, read)| {
-        read.messages.iter().map(move |(offset, body)| {
-            let (queue, offset) = (*queue, *offset);
-            ((topic.to_owned(), Place { queue, offset }), body.clone())
-        })
-    });
-    queues.collect()
+    by_place(dump.0.iter().flat_map(|(queue, read)| {
+        let messages = read.messages.iter();
+        messages.map(move |(offset, body)| (topic.to_owned(), *queue, *offset, body.clone()))
+    }))
 }
 
 /// All delayed messages come, each once.
@@ -103,8 +104,7 @@ fn popping_goes_on(http: &Http, all: usize) -> Result<()> {
 fn sending_goes_on(client: &mut Client, topic: &str, queue: u32, offset: i64) -> Result<()> {
     const BODY: &str = "one more";
     // A retry after a stall may store a second copy, behind the first.
-    let response = client.call_idempotent(client::send_request(topic, queue.into(), BODY))?;
-    client::expect(&response, &[client::SUCCESS])?;
+    let response = client.call_ok(client::send_request(topic, queue.into(), BODY))?;
     let (acked, stored) = (
         client::number(&response, "queueOffset")?,
         client.pull(topic, queue, offset)?,
@@ -116,12 +116,6 @@ fn sending_goes_on(client: &mut Client, topic: &str, queue: u32, offset: i64) ->
     );
     time_bound!(acked == offset, "{topic} {queue}: the send was repeated");
     Ok(())
-}
-
-/// Moves a queue to the other Raft group.
-fn a_queue_moves(http: &Http) -> Result<()> {
-    let other = if http.owners("orders")?[0] == "g1" { "g2" } else { "g1" };
-    moves::complete(http, "orders", 0, other, MOVED_WITHIN).map(drop)
 }
 
 /// Call it last: some metrics appear only after the first request or queue move.
@@ -136,16 +130,23 @@ fn metrics_are_exported(release: &Release, http: &Http) -> Result<()> {
     })
 }
 
+/// Removes the ports of the process that wrote a data directory.
+fn remove_ports(directory: &Path) -> Result<()> {
+    fs::remove_file(directory.join("ports.json")).context("remove the ports")
+}
+
+/// Starts a standalone cluster on the data of a release, with its clock at `now`.
+fn start_on_data(release: &Release, now: SystemTime) -> Result<Cluster> {
+    let unpack = |directory: &Path| {
+        release.unpack_data(directory)?;
+        remove_ports(directory)
+    };
+    Cluster::standalone_on(unpack, clock::at(now)?)
+}
+
 fn open(release: &Release) -> Result<()> {
     let now = SystemTime::UNIX_EPOCH + DUE + Duration::from_secs(60);
-    let cluster = Cluster::standalone_on(
-        |directory| {
-            release.unpack_data(directory)?;
-            // Those of the process that wrote it.
-            fs::remove_file(directory.join("ports.json")).context("remove the ports")
-        },
-        clock::at(now)?,
-    )?;
+    let cluster = start_on_data(release, now)?;
     let mut client = cluster.client(0)?;
     let mut found = Messages::new();
     for (topic, queues) in TOPICS {
@@ -169,7 +170,7 @@ fn open(release: &Release) -> Result<()> {
         &cluster.http(0).get_ok("/openapi.json")?,
     );
     ensure!(missing.is_empty(), "the admin API lacks\n{}", missing.join("\n"));
-    a_queue_moves(&cluster.http(0))?;
+    move_elsewhere(&cluster.http(0), "orders", 0, MOVED_WITHIN)?;
     // The fixtures of the first release have no list of metrics.
     if release.name != released::FIRST {
         metrics_are_exported(release, &cluster.http(0))?;
@@ -186,11 +187,7 @@ fn earlier_release_data_is_intact_and_routes_and_metrics_are_still_served() {
 
 fn page_out(release: &Release) -> Result<()> {
     let due = SystemTime::UNIX_EPOCH + DUE;
-    let unpack = |directory: &Path| {
-        release.unpack_data(directory)?;
-        fs::remove_file(directory.join("ports.json")).context("remove the ports")
-    };
-    let mut cluster = Cluster::standalone_on(unpack, clock::at(due - Duration::from_secs(3_600))?)?;
+    let mut cluster = start_on_data(release, due - Duration::from_secs(3_600))?;
     wait::until("the delayed messages are on disk", DELIVERED_WITHIN, || {
         cluster.http(0).post("/v1/cluster/finish-upgrade", &json!({}))?;
         Ok((cluster.http(0).metrics()?.sum("flotilla_waiting_on_disk") == DELAYED as f64).then_some(()))
@@ -198,7 +195,7 @@ fn page_out(release: &Release) -> Result<()> {
     cluster.terminate(0)?;
     let take_over = |directory: &Path| {
         fs::rename(cluster.nodes()[0].data(), directory)?;
-        fs::remove_file(directory.join("ports.json")).context("remove the ports")
+        remove_ports(directory)
     };
     delayed_messages_come(&Cluster::standalone_on(
         take_over,

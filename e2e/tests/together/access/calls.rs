@@ -1,39 +1,20 @@
 //! Raw gRPC calls: every call of the service, and the status that it returns.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use flotilla_api::grpc::{
     AckMessageRequest, ChangeInvisibleDurationRequest, ClientType, Code, EndTransactionRequest,
-    ForwardMessageToDeadLetterQueueRequest, GetOffsetRequest, HeartbeatRequest, HeartbeatResponse, Message,
-    MessageQueue, NotifyClientTerminationRequest, Publishing, PullMessageRequest, QueryAssignmentRequest,
-    QueryOffsetRequest, QueryRouteRequest, RecallMessageRequest, ReceiveMessageRequest, Resource, SendMessageRequest,
-    Settings, SyncLiteSubscriptionRequest, TelemetryCommand, UpdateOffsetRequest, settings, telemetry_command,
+    ForwardMessageToDeadLetterQueueRequest, GetOffsetRequest, HeartbeatRequest, Message,
+    NotifyClientTerminationRequest, Publishing, PullMessageRequest, QueryAssignmentRequest, QueryOffsetRequest,
+    QueryRouteRequest, RecallMessageRequest, ReceiveMessageRequest, SendMessageRequest, Settings,
+    SyncLiteSubscriptionRequest, TelemetryCommand, UpdateOffsetRequest, settings, telemetry_command,
 };
 use flotilla_bench::caller::Caller;
+use flotilla_e2e::grpc_requests::{code, code_of_stream, named, queue, seconds};
 
 use super::{GROUP, TOPIC};
 
 /// A second consumer group, which begins with new messages.
 const LATE_GROUP: &str = "guards-later";
-
-pub fn named(name: &str) -> Option<Resource> {
-    Some(Resource {
-        name: name.to_owned(),
-        ..Resource::default()
-    })
-}
-
-fn queue() -> Option<MessageQueue> {
-    Some(MessageQueue {
-        topic: named(TOPIC),
-        ..MessageQueue::default()
-    })
-}
-
-/// What an answer says first: every one has its status in the same place.
-pub async fn code(caller: &Caller, name: &str, question: &impl prost::Message) -> Result<Code> {
-    let answer: HeartbeatResponse = caller.call(name, question).await.with_context(|| name.to_owned())?;
-    Ok(answer.status.with_context(|| format!("{name}: no status"))?.code())
-}
 
 /// Requests of all kinds, with what is given of them.
 macro_rules! each {
@@ -68,7 +49,7 @@ pub async fn walk_calls(caller: &Caller) -> Result<usize> {
         }),
         ReceiveMessage(ReceiveMessageRequest {
             group: named(GROUP),
-            message_queue: queue()
+            message_queue: queue(TOPIC)
         }),
         AckMessage(AckMessageRequest {
             topic: named(TOPIC),
@@ -80,17 +61,19 @@ pub async fn walk_calls(caller: &Caller) -> Result<usize> {
         }),
         PullMessage(PullMessageRequest {
             group: named(GROUP),
-            message_queue: queue()
+            message_queue: queue(TOPIC)
         }),
         UpdateOffset(UpdateOffsetRequest {
             group: named(GROUP),
-            message_queue: queue()
+            message_queue: queue(TOPIC)
         }),
         GetOffset(GetOffsetRequest {
             group: named(GROUP),
-            message_queue: queue()
+            message_queue: queue(TOPIC)
         }),
-        QueryOffset(QueryOffsetRequest { message_queue: queue() }),
+        QueryOffset(QueryOffsetRequest {
+            message_queue: queue(TOPIC)
+        }),
         EndTransaction(EndTransactionRequest { topic: named(TOPIC) }),
         NotifyClientTermination(NotifyClientTerminationRequest { group: named(GROUP) }),
         ChangeInvisibleDuration(ChangeInvisibleDurationRequest {
@@ -133,21 +116,13 @@ pub async fn settles(caller: &Caller) -> Result<bool> {
 
 /// Waits for a message, and returns the status of the answer, also when the right is revoked meanwhile.
 pub async fn receive(caller: &Caller) -> Result<Code> {
-    let seconds = |seconds| Some(flotilla_api::grpc::Duration { seconds, nanos: 0 });
     let question = ReceiveMessageRequest {
         group: named(LATE_GROUP),
-        message_queue: queue(),
+        message_queue: queue(TOPIC),
         batch_size: 32,
         invisible_duration: seconds(60),
         long_polling_timeout: seconds(15),
         ..ReceiveMessageRequest::default()
     };
-    receive_all(caller, &question).await
-}
-
-/// The status of a ReceiveMessage that is read to its end: a delivery that is not read is given back.
-pub async fn receive_all(caller: &Caller, question: &ReceiveMessageRequest) -> Result<Code> {
-    let answers: Vec<HeartbeatResponse> = caller.call_all("ReceiveMessage", question).await?;
-    let status = answers.into_iter().find_map(|answer| answer.status);
-    Ok(status.context("no status")?.code())
+    code_of_stream(caller, "ReceiveMessage", &question).await
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_e2e::admin::{ask, at, is_problem};
+use flotilla_e2e::admin::{ask, is_problem};
 use flotilla_e2e::client::expect;
 use flotilla_e2e::cluster::{Cluster, Shape, users};
 use flotilla_e2e::command::{fails, succeeds};
@@ -18,10 +18,8 @@ use super::{ANN, put_rules, put_user};
 /// Starts a cluster that stores users but requires no credentials.
 fn start_with_user() -> Result<Cluster> {
     let mut cluster = Shape::of(1).start()?;
-    cluster.kill(0)?;
     cluster.nodes_mut()[0].set_environment(users(false));
-    cluster.launch(0)?;
-    cluster.await_whole()?;
+    cluster.kill_and_restart(0)?;
     put_user(&cluster.http(0), ANN)?;
     Ok(cluster)
 }
@@ -62,7 +60,7 @@ fn delete_acl_deletes_every_listed_resource() -> Result<()> {
 fn admin_acls_lists_and_deletes_rules_selected_by_its_options() -> Result<()> {
     let cluster = start_with_user()?;
     let http = cluster.http(0);
-    let admin = format!("admin --http {}", at(cluster.nodes()[0].ports.http));
+    let admin = cluster.admin_command(0);
     let acls = |options: &str| format!("{admin} acls ann {options}");
     succeeds(&acls("--allow Pub --on Topic:a --from 10.0.0.1,10.0.0.2"), "");
     succeeds(&acls("--deny Sub --on Topic:b --default"), "");

@@ -5,16 +5,17 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use flotilla_api::grpc::{
-    ClientType, Code, Duration, HeartbeatRequest, MessageQueue, NotifyClientTerminationRequest, ReceiveMessageRequest,
-    TelemetryCommand,
+    ClientType, Code, HeartbeatRequest, NotifyClientTerminationRequest, ReceiveMessageRequest, TelemetryCommand,
 };
 use flotilla_bench::caller::Caller;
+use flotilla_e2e::admin::send;
 use flotilla_e2e::cluster::{ADMINS_PASSWORD, Cluster};
+use flotilla_e2e::grpc_requests::{code, code_of_stream, connect_as, named, queue, seconds};
 use flotilla_e2e::time_bound;
 use serde_json::json;
 
-use super::calls::{code, named, producer, receive_all, settles};
-use super::{ANN, BOB, signer};
+use super::calls::{producer, settles};
+use super::{ANN, BOB};
 
 /// Has one message.
 const HELD: &str = "guarded-held";
@@ -22,26 +23,17 @@ const HELD: &str = "guarded-held";
 const ABSENT_SECONDS: u64 = 15;
 const GOODBYE: &str = "NotifyClientTermination";
 
-async fn caller(address: SocketAddr, client_id: &str, user: (&str, &str)) -> Result<Caller> {
-    let mut caller = Caller::connect(address, client_id.to_owned()).await?;
-    caller.set_signer(signer(user));
-    Ok(caller)
-}
-
 /// As a push consumer: the message stays in its hand.
-async fn receive(caller: &Caller, seconds: i64) -> Result<Code> {
+async fn receive(caller: &Caller, wait_seconds: i64) -> Result<Code> {
     let question = ReceiveMessageRequest {
         group: named("guards-holding"),
-        message_queue: Some(MessageQueue {
-            topic: named(HELD),
-            ..MessageQueue::default()
-        }),
+        message_queue: queue(HELD),
         batch_size: 1,
         auto_renew: true,
-        long_polling_timeout: Some(Duration { seconds, nanos: 0 }),
+        long_polling_timeout: seconds(wait_seconds),
         ..ReceiveMessageRequest::default()
     };
-    receive_all(caller, &question).await
+    code_of_stream(caller, "ReceiveMessage", &question).await
 }
 
 pub async fn run(cluster: &Cluster, address: SocketAddr) -> Result<()> {
@@ -52,10 +44,10 @@ pub async fn run(cluster: &Cluster, address: SocketAddr) -> Result<()> {
         ..HeartbeatRequest::default()
     };
 
-    let ann = caller(address, "with-stream", ANN).await?;
-    let bob = caller(address, "with-stream", BOB).await?;
+    let ann = connect_as(address, "with-stream", ANN).await?;
+    let bob = connect_as(address, "with-stream", BOB).await?;
     let (_, _stream): (TelemetryCommand, _) = ann.open("Telemetry", &producer()).await?;
-    let admin = caller(address, "with-stream", ("admin", ADMINS_PASSWORD)).await?;
+    let admin = connect_as(address, "with-stream", ("admin", ADMINS_PASSWORD)).await?;
     ensure!(!settles(&admin).await?, "a second user took a client over");
     for (caller, expected) in [(&bob, Code::Unauthorized), (&ann, Code::Ok)] {
         let told = [
@@ -67,10 +59,9 @@ pub async fn run(cluster: &Cluster, address: SocketAddr) -> Result<()> {
 
     let http = cluster.http(0);
     http.create_topic(HELD, 1)?;
-    let (status, answer) = http.post_retrying(&format!("/v1/topics/{HELD}/messages"), &json!({ "body": "held" }))?;
-    ensure!(status == 200, "{status} {answer}");
-    let ann = caller(address, "without-stream", ANN).await?;
-    let bob = caller(address, "without-stream", BOB).await?;
+    send(&http, HELD, json!({ "body": "held" }));
+    let ann = connect_as(address, "without-stream", ANN).await?;
+    let bob = connect_as(address, "without-stream", BOB).await?;
     let begin = Instant::now();
     // A new group begins with the last message.
     ensure!(receive(&ann, 15).await? == Code::Ok, "no message to hold");

@@ -3,13 +3,14 @@
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use anyhow::{Context as _, Result, ensure};
-use flotilla_api::grpc::{Code, QueryRouteRequest};
+use flotilla_api::grpc::Code;
 use flotilla_api::message;
 use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_bench::caller::Caller;
 use flotilla_e2e::client::{Client, commit_request, expect, pull_request, send_back_request, send_request};
 use flotilla_e2e::cluster::{Cluster, Shape, users};
+use flotilla_e2e::grpc_requests::{block_on, code, route};
 use flotilla_e2e::light_queues::dispatch_request;
 use flotilla_e2e::transaction::{Half, half_request};
 use flotilla_e2e::wait;
@@ -17,8 +18,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
-use super::calls::{code, named};
-use super::{ANN, SENT_WITHIN, in_calls, put_rules, put_user, signer};
+use super::{ANN, SENT_WITHIN, put_rules, put_user, signer};
 
 const TOPIC: &str = "salary";
 
@@ -27,11 +27,9 @@ fn start(rules: Value, settings: &[(&'static str, &str)]) -> Result<(Cluster, us
     let mut cluster = Shape::of(2).controllers(1).replicas(1).auth().start()?;
     cluster.http(0).create_topic(TOPIC, 1)?;
     let node = 1 - cluster.queue_leader(TOPIC, 0)?;
-    cluster.kill(node)?;
     let settings = settings.iter().map(|(name, value)| (*name, (*value).to_owned()));
     cluster.nodes_mut()[node].set_environment(users(true).into_iter().chain(settings));
-    cluster.launch(node)?;
-    cluster.await_whole()?;
+    cluster.kill_and_restart(node)?;
     // Through each node, so that both know the rules.
     put_user(&cluster.http(node), ANN)?;
     (0..2).try_for_each(|node| put_rules(&cluster.http(node), ANN, rules.clone()))?;
@@ -46,20 +44,12 @@ fn connect(address: SocketAddr) -> Result<Client> {
 
 /// The status of a route query on a gRPC connection that begins with `proxy_header`.
 fn query_route(address: SocketAddr, proxy_header: &str) -> Result<Code> {
-    in_calls(async {
+    block_on(async {
         let mut stream = TcpStream::connect(address).await?;
         stream.write_all(proxy_header.as_bytes()).await?;
         let mut caller = Caller::over(stream, "ann".to_owned()).await?;
         caller.set_signer(signer(ANN));
-        code(
-            &caller,
-            "QueryRoute",
-            &QueryRouteRequest {
-                topic: named(TOPIC),
-                endpoints: None,
-            },
-        )
-        .await
+        code(&caller, "QueryRoute", &route(TOPIC)).await
     })
 }
 
@@ -124,8 +114,7 @@ fn rules_match_ipv6_and_accept_source_address_only_from_trusted_proxies() -> Res
     let (mut allowed, mut denied) = (connect(v6(ports.remoting))?, connect(v4(ports.remoting))?);
     let send = half_request(TOPIC, 0, "paid", "payers");
     expect(&denied.call(send.clone())?, &[response::NO_PERMISSION])?;
-    let sent = allowed.call_idempotent(send)?;
-    expect(&sent, &[response::SUCCESS])?;
+    let sent = allowed.call_ok(send)?;
     // The leader checks this request, with the address that the other node reports.
     let commit = Half::sent(&sent)?.end("payers", true, false);
     let claimed = commit.clone().with_field("clientAddress", "::1");
@@ -160,10 +149,7 @@ fn lmq_read_and_send_back_require_permission_for_that_lmq() -> Result<()> {
     let (cluster, node) = start(rules, &[])?;
     let (mut admin, mut ann) = (cluster.client(node)?, connect(cluster.remoting(node))?);
     for (lmq, code) in [("%LMQ%ann", response::SUCCESS), ("%LMQ%bob", response::NO_PERMISSION)] {
-        expect(
-            &admin.call_idempotent(dispatch_request(TOPIC, lmq, "secret"))?,
-            &[response::SUCCESS],
-        )?;
+        admin.call_ok(dispatch_request(TOPIC, lmq, "secret"))?;
         let pulled = admin.call_idempotent(pull_request(lmq, 0, 0, SENT_WITHIN))?;
         let send_back = send_back_request("g", &message::view(&pulled.body)?, -1);
         expect(&ann.call_idempotent(send_back)?, &[code]).context(lmq)?;

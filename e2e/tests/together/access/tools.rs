@@ -20,9 +20,7 @@ const CID: (&str, &str) = ("cid", super::ANN.1);
 pub fn send_audit_to_topic(cluster: &mut Cluster) -> Result<()> {
     let topic = ("FLOTILLA_AUDIT_TOPIC", "audit".to_owned());
     cluster.nodes_mut()[0].set_environment(users(true).into_iter().chain([topic]));
-    cluster.kill(0)?;
-    cluster.launch(0)?;
-    cluster.await_whole()
+    cluster.kill_and_restart(0)
 }
 
 /// What `flotilla admin` prints when it asks the first node.

@@ -11,6 +11,8 @@ use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::{filler, wait};
 use serde_json::json;
 
+use super::set_scrub_seconds;
+
 const RAFT_GROUP: &str = "g1";
 const KEPT: &str = "kept";
 const FILLER: &str = "filler";
@@ -41,19 +43,16 @@ impl Fixture {
         };
         for (topic, time) in [(KEPT, "72h"), (FILLER, "1s")] {
             let settings = json!({ "queues": 1, "groups": [RAFT_GROUP], "retention": { "time": time } });
-            let (status, response) = fixture
+            fixture
                 .cluster
                 .http(0)
-                .put_retrying(&format!("/v1/topics/{topic}"), &settings)?;
-            ensure!(status < 300, "{status} {response}");
+                .put_ok(&format!("/v1/topics/{topic}"), &settings)?;
         }
         fixture.send(ARCHIVED)?;
         fixture.trim_log(&ALL)?;
         fixture.stop(&ALL)?;
         for node in ALL {
-            let path = fixture.cluster.folder().join(format!("n{}.toml", node + 1));
-            let section = format!("[log]\nscrub_seconds = {scrub_seconds}\n");
-            fs::write(&path, fs::read_to_string(&path)?.replace("[log]\n", &section))?;
+            set_scrub_seconds(&fixture.cluster, node, scrub_seconds)?;
         }
         fixture.cluster.launch_all()?;
         fixture.assert_intact()?;
@@ -96,7 +95,7 @@ impl Fixture {
     }
 
     fn directory(&self, node: usize) -> PathBuf {
-        self.cluster.nodes()[node].data().join("groups").join(RAFT_GROUP)
+        self.cluster.replica_directory(node, RAFT_GROUP)
     }
 
     fn stop(&mut self, nodes: &[usize]) -> Result<()> {

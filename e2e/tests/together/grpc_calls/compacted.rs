@@ -5,11 +5,12 @@ use flotilla_api::grpc::{Code, SendMessageRequest};
 use flotilla_bench::caller::Caller;
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::compaction::{self, key_path};
+use flotilla_e2e::grpc_requests::{message, message_with};
 
-use super::{TOPIC, address, expect, message, run};
+use super::{TOPIC, expect, run};
 
 fn batch(keys: &[&str]) -> SendMessageRequest {
-    let one = |key: &&str| message(TOPIC, "value", |system| system.keys = vec![(*key).to_owned()]).messages;
+    let one = |key: &&str| message_with(TOPIC, "value", |system| system.keys = vec![(*key).to_owned()]).messages;
     SendMessageRequest {
         messages: keys.iter().flat_map(one).collect(),
     }
@@ -21,14 +22,8 @@ fn a_key_selects_its_queue_and_a_batch_stays_in_one() -> Result<()> {
     let http = cluster.http(0);
     compaction::create(&http, TOPIC, 2)?;
     run(async {
-        let caller = &Caller::connect(address(&cluster, 0), "keys".to_owned()).await?;
-        expect(
-            caller,
-            "SendMessage",
-            &message(TOPIC, "no key", |_| ()),
-            Code::BadRequest,
-        )
-        .await?;
+        let caller = &Caller::connect(cluster.grpc(0), "keys".to_owned()).await?;
+        expect(caller, "SendMessage", &message(TOPIC, "no key"), Code::BadRequest).await?;
         // The queue of a letter is its character code modulo 2.
         expect(caller, "SendMessage", &batch(&["a"]), Code::Ok).await?;
         expect(caller, "SendMessage", &batch(&["b", "d"]), Code::Ok).await?;

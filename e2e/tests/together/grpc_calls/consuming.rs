@@ -5,17 +5,17 @@ use std::time::SystemTime;
 
 use anyhow::{Context as _, Result, ensure};
 use flotilla_api::grpc::{
-    AckMessageRequest, Address, ChangeInvisibleDurationRequest, ChangeInvisibleDurationResponse, Code, DigestType,
-    FilterExpression, FilterType, Message, MessageQueue, MessageType, Permission, QueryAssignmentRequest,
-    QueryAssignmentResponse, QueryOffsetPolicy, QueryOffsetResponse, QueryRouteRequest, QueryRouteResponse,
-    ReceiveMessageRequest, SendMessageRequest, SendMessageResponse,
+    AckMessageRequest, Address, ChangeInvisibleDurationResponse, Code, DigestType, FilterExpression, FilterType,
+    Message, MessageQueue, MessageType, Permission, QueryAssignmentRequest, QueryAssignmentResponse, QueryOffsetPolicy,
+    QueryOffsetResponse, QueryRouteResponse, ReceiveMessageRequest, SendMessageRequest, SendMessageResponse,
 };
 use flotilla_bench::caller::Caller;
+use flotilla_e2e::grpc_requests::{message, message_with, named, route, seconds};
 
 use super::telemetry::STRICT;
 use super::{
-    DELAYED, EDGES, GROUP, HOUR, ORDERED, PRIORITIES, acknowledgement, expect, handle, message, named, next, query,
-    receive, seconds, some, system, take,
+    DELAYED, EDGES, GROUP, HOUR, ORDERED, PRIORITIES, acknowledgement, change, expect, handle, next, query, receive,
+    some, system, take,
 };
 
 /// Topics of one queue each. The mixed one takes all types.
@@ -46,11 +46,7 @@ pub(super) async fn routes(address: SocketAddr, caller: &Caller) -> Result<()> {
         (READ_ONLY, 1, Permission::Read, vec![Normal]),
         (WRITE_ONLY, 1, Permission::Write, vec![Normal]),
     ] {
-        let question = QueryRouteRequest {
-            topic: named(topic),
-            endpoints: None,
-        };
-        let route: QueryRouteResponse = caller.call("QueryRoute", &question).await?;
+        let route: QueryRouteResponse = caller.call("QueryRoute", &route(topic)).await?;
         let kinds: Vec<i32> = kinds.into_iter().map(i32::from).collect();
         let is_right = |queue: &MessageQueue| {
             is_here(queue) && queue.permission() == permission && queue.accept_message_types == kinds
@@ -75,12 +71,12 @@ pub(super) async fn routes(address: SocketAddr, caller: &Caller) -> Result<()> {
     expect(caller, name, &question(EDGES, "a b"), Code::IllegalConsumerGroup).await?;
     expect(caller, name, &question(WRITE_ONLY, GROUP), Code::Forbidden).await?;
     expect(caller, "ReceiveMessage", &receive(WRITE_ONLY), Code::Forbidden).await?;
-    expect(caller, "SendMessage", &message(READ_ONLY, "x", |_| ()), Code::Forbidden).await
+    expect(caller, "SendMessage", &message(READ_ONLY, "x"), Code::Forbidden).await
 }
 
 /// A message comes with all that it was sent with, and with what the node adds.
 pub(super) async fn keeps_fields(caller: &Caller) -> Result<()> {
-    let mut request = message(MIXED, "hello", |system| {
+    let mut request = message_with(MIXED, "hello", |system| {
         system.tag = Some("red".to_owned());
         system.keys = vec!["one".to_owned(), "two".to_owned()];
         system.message_group = Some("g".to_owned());
@@ -113,7 +109,7 @@ pub(super) async fn keeps_fields(caller: &Caller) -> Result<()> {
     ensure!(got == expected, "{got:?} for {expected:?}");
 
     // A time in the past means now.
-    let overdue = message(MIXED, "overdue", |system| {
+    let overdue = message_with(MIXED, "overdue", |system| {
         system.delivery_timestamp = Some((SystemTime::now() - HOUR).into());
     });
     expect(caller, "SendMessage", &overdue, Code::Ok).await?;
@@ -126,7 +122,7 @@ pub(super) async fn keeps_fields(caller: &Caller) -> Result<()> {
 pub(super) async fn keeps_groups_together(caller: &Caller) -> Result<()> {
     let mut offsets = Vec::new();
     for queue in 0..4 {
-        let request = message(ORDERED, "x", |system| {
+        let request = message_with(ORDERED, "x", |system| {
             system.message_group = Some("together".to_owned());
             system.queue_id = queue;
         });
@@ -142,7 +138,7 @@ pub(super) async fn batches(caller: &Caller) -> Result<()> {
     // Both tags have the same hash.
     let tagged = |number: usize| {
         let tag = if number == 7 { "Aa" } else { "BB" };
-        message(BATCHES, number.to_string(), |system| system.tag = Some(tag.to_owned())).messages
+        message_with(BATCHES, number.to_string(), |system| system.tag = Some(tag.to_owned())).messages
     };
     let request = SendMessageRequest {
         messages: (0..40).flat_map(tagged).collect(),
@@ -155,7 +151,7 @@ pub(super) async fn batches(caller: &Caller) -> Result<()> {
     let ids = request.messages.iter().map(|one| system(one).message_id);
     ensure!(entries.eq(ids.zip(0_i64..)), "{sent:?}");
     let astray = SendMessageRequest {
-        messages: [tagged(0), message(EDGES, "x", |_| ()).messages].concat(),
+        messages: [tagged(0), message(EDGES, "x").messages].concat(),
     };
     expect(caller, "SendMessage", &astray, Code::MessageCorrupted).await?;
 
@@ -187,30 +183,24 @@ pub(super) async fn retries(caller: &Caller) -> Result<()> {
         long_polling_timeout: seconds(1),
         ..receive(RETRIED)
     };
-    let change = |message: &Message, time: i64| ChangeInvisibleDurationRequest {
-        group: named(HASTY),
-        topic: named(RETRIED),
-        receipt_handle: handle(message),
-        invisible_duration: seconds(time),
-        ..ChangeInvisibleDurationRequest::default()
-    };
-    expect(caller, "SendMessage", &message(RETRIED, "stubborn", |_| ()), Code::Ok).await?;
+    let put_off = |message: &Message, time: i64| change(HASTY, RETRIED, handle(message), time);
+    expect(caller, "SendMessage", &message(RETRIED, "stubborn"), Code::Ok).await?;
     let first = some(caller, &asking).await?.remove(0);
     expect(
         caller,
         name,
-        &change(&first, 12 * 3_600 + 1),
+        &put_off(&first, 12 * 3_600 + 1),
         Code::IllegalInvisibleTime,
     )
     .await?;
-    let changed: ChangeInvisibleDurationResponse = caller.call(name, &change(&first, 1)).await?;
+    let changed: ChangeInvisibleDurationResponse = caller.call(name, &put_off(&first, 1)).await?;
     let second = some(caller, &asking).await?.remove(0);
     ensure!(
         second.topic == named(RETRIED) && system(&second).delivery_attempt == Some(2),
         "{second:?}"
     );
-    expect(caller, name, &change(&first, 3_600), Code::InvalidReceiptHandle).await?;
-    expect(caller, name, &change(&second, 0), Code::Ok).await?;
+    expect(caller, name, &put_off(&first, 3_600), Code::InvalidReceiptHandle).await?;
+    expect(caller, name, &put_off(&second, 0), Code::Ok).await?;
     let dead_letters = format!("%DLQ%{HASTY}");
     let end = query(&dead_letters, QueryOffsetPolicy::End, None);
     loop {

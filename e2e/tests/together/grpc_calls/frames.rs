@@ -6,15 +6,16 @@ use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
-use flotilla_api::grpc::{Code, HeartbeatResponse, QueryOffsetPolicy, QueryRouteRequest, ReceiveMessageRequest};
+use flotilla_api::grpc::{Code, HeartbeatResponse, QueryOffsetPolicy, ReceiveMessageRequest};
 use flotilla_api::limits::FRAME_BYTES_MAX;
 use flotilla_bench::caller::Caller;
+use flotilla_e2e::grpc_requests::{message, named, route, seconds};
 use h2::Reason;
 
 use super::wire::{
     Answers, Headers, INTERNAL, INVALID_ARGUMENT, OK, OUT_OF_RANGE, RESOURCE_EXHAUSTED, UNIMPLEMENTED, Wire, framed,
 };
-use super::{FOLDED, expect_offset, message, named, next, query, receive, seconds};
+use super::{FOLDED, expect_offset, next, query, receive};
 
 pub(super) const TOPIC: &str = "frames";
 const SEND: &str = "SendMessage";
@@ -42,16 +43,9 @@ async fn says(mut answers: Answers, expected: Code) -> Result<()> {
     Ok(())
 }
 
-fn route() -> Bytes {
-    framed(&QueryRouteRequest {
-        topic: named(TOPIC),
-        endpoints: None,
-    })
-}
-
 /// A whole call: by its end the node has read what was sent before it.
 async fn serves(wire: &Wire) -> Result<()> {
-    says(wire.ask("QueryRoute", &[], route()).await?, Code::Ok).await
+    says(wire.ask("QueryRoute", &[], framed(&route(TOPIC))).await?, Code::Ok).await
 }
 
 async fn fails(wire: &Wire, name: &str, headers: Headers<'_>, body: Bytes, allowed: &[u32]) -> Result<()> {
@@ -64,9 +58,9 @@ async fn fails(wire: &Wire, name: &str, headers: Headers<'_>, body: Bytes, allow
 }
 
 async fn refuses(wire: &Wire) -> Result<()> {
-    let one = framed(&message(TOPIC, "never", |_| ()));
+    let one = framed(&message(TOPIC, "never"));
     let joined = |first: &[u8], second: &[u8]| Bytes::from([first, second].concat());
-    let too_long = framed(&message(TOPIC, vec![b'x'; FRAME_BYTES_MAX], |_| ()));
+    let too_long = framed(&message(TOPIC, vec![b'x'; FRAME_BYTES_MAX]));
     let miscounted = [INTERNAL, UNIMPLEMENTED];
     let unreadable = [INTERNAL, INVALID_ARGUMENT];
     let cases = [
@@ -118,12 +112,12 @@ async fn heeds_headers(wire: &Wire) -> Result<()> {
             "MQv2-HMAC-SHA1 Credential=, SignedHeaders=x-mq-date-time, Signature=",
         ),
     ] {
-        let answers = wire.ask("QueryRoute", &[header], route()).await?;
+        let answers = wire.ask("QueryRoute", &[header], framed(&route(TOPIC))).await?;
         says(answers, Code::Ok).await.context(header.0)?;
     }
     // gRPC only recommends to refuse this, with 415. Any other answer has to be a whole one.
     let answers = wire
-        .ask("QueryRoute", &[("content-type", "text/plain")], route())
+        .ask("QueryRoute", &[("content-type", "text/plain")], framed(&route(TOPIC)))
         .await?;
     if answers.head.status.as_u16() != 415 {
         answers
@@ -133,7 +127,7 @@ async fn heeds_headers(wire: &Wire) -> Result<()> {
     }
     // This client ends its process when it is told a code that is newer than itself.
     let old = [("x-mq-language", "RUST"), ("x-mq-client-version", "5.0.0")];
-    let answers = wire.ask(SEND, &old, framed(&message(TOPIC, "", |_| ()))).await?;
+    let answers = wire.ask(SEND, &old, framed(&message(TOPIC, ""))).await?;
     says(answers, Code::BadRequest)
         .await
         .context("a client with few codes")?;
@@ -147,8 +141,8 @@ async fn heeds_headers(wire: &Wire) -> Result<()> {
 
 /// Calls that the client resets: before their message, within a short and a long one, and while one waits.
 async fn forgets(wire: &Wire) -> Result<()> {
-    let short = framed(&message(TOPIC, "never", |_| ()));
-    let long = framed(&message(TOPIC, vec![b'x'; 1 << 20], |_| ()));
+    let short = framed(&message(TOPIC, "never"));
+    let long = framed(&message(TOPIC, vec![b'x'; 1 << 20]));
     for reason in [Reason::CANCEL, Reason::INTERNAL_ERROR] {
         for part in [
             Bytes::new(),
@@ -182,7 +176,7 @@ async fn joins(wire: &Wire, caller: &Caller) -> Result<()> {
     // The longer one needs more than one window.
     for length in [100_usize, 1 << 20] {
         let body: Bytes = (0..length).map(|place| (place % 251) as u8).collect();
-        let mut rest = framed(&message(TOPIC, body.clone(), |_| ()));
+        let mut rest = framed(&message(TOPIC, body.clone()));
         let (answer, mut said) = wire.begin(SEND, &[]).await?;
         for piece in [1, 3, 2, 50] {
             said.send_data(rest.split_to(piece), false)?;

@@ -3,33 +3,33 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use flotilla_api::grpc::{Code, PullMessageRequest, PullMessageResponse, pull_message_response};
+use flotilla_api::grpc::{Code, PullMessageResponse, pull_message_response};
 use flotilla_bench::caller::Caller;
 use flotilla_e2e::cluster::Cluster;
+use flotilla_e2e::grpc_requests::message;
 use flotilla_e2e::progress;
 use flotilla_e2e::resources::{Usage, mib};
 
 use super::telemetry::{Member, consumer, renewed};
 use super::wire::{Wire, framed};
 use super::{
-    GROUP, TOPIC, acknowledgement, address, expect, handle, message, named, next, queue, receive, run, some, take,
+    GROUP, TOPIC, acknowledgement, create_consumed_topic, expect, handle, next, pull_first, receive, run, some, take,
 };
 
 fn start() -> Result<Cluster> {
     let cluster = Cluster::start(1)?;
-    cluster.http(0).create_topic(TOPIC, 1)?;
-    cluster.client(0)?.set_consumer_offset(GROUP, TOPIC, 0, 0)?;
+    create_consumed_topic(&cluster)?;
     Ok(cluster)
 }
 
 async fn renews(cluster: &Cluster) -> Result<()> {
     // The node hides a message for a minute at a time.
     const HELD: Duration = Duration::from_secs(80);
-    let other = Caller::connect(address(cluster, 0), "other".to_owned()).await?;
+    let other = Caller::connect(cluster.grpc(0), "other".to_owned()).await?;
     let holder = Member::join(cluster, 0, "holder", consumer(GROUP, TOPIC, "")).await?;
     let mut handles = Vec::new();
     for body in ["finished", "unfinished"] {
-        expect(&other, "SendMessage", &message(TOPIC, body, |_| ()), Code::Ok).await?;
+        expect(&other, "SendMessage", &message(TOPIC, body), Code::Ok).await?;
         handles.push(handle(&some(&holder.caller, &renewed(TOPIC)).await?[0]));
     }
     let begin = Instant::now();
@@ -61,21 +61,16 @@ async fn bears_slow_streams(cluster: &Cluster) -> Result<()> {
     const BODY_BYTES: usize = 1 << 20;
     // Answers have at most 512 MiB on any machine. Answers that are being made are counted as less than they may come to.
     const MORE_BYTES_MAX: u64 = 1 << 30;
-    let caller = Caller::connect(address(cluster, 0), "quick".to_owned()).await?;
-    let long = message(TOPIC, vec![b'x'; BODY_BYTES], |_| ());
+    let caller = Caller::connect(cluster.grpc(0), "quick".to_owned()).await?;
+    let long = message(TOPIC, vec![b'x'; BODY_BYTES]);
     expect(&caller, "SendMessage", &long, Code::Ok).await?;
-    let pull = PullMessageRequest {
-        group: named(GROUP),
-        message_queue: queue(TOPIC),
-        batch_size: 1,
-        ..PullMessageRequest::default()
-    };
+    let pull = pull_first(TOPIC);
     let usage = Usage::of(cluster, "n1")?;
     usage.forget_peak()?;
     let before = usage.resident_bytes()?;
     let (mut wires, mut asked) = (Vec::new(), Vec::new());
     for number in 0..CONNECTIONS {
-        let wire = Wire::connect(address(cluster, 0), &format!("slow-{number}")).await?;
+        let wire = Wire::connect(cluster.grpc(0), &format!("slow-{number}")).await?;
         for _ in 0..STREAMS {
             let (answer, mut said) = wire.begin("PullMessage", &[]).await?;
             said.send_data(framed(&pull), true)?;
@@ -88,7 +83,7 @@ async fn bears_slow_streams(cluster: &Cluster) -> Result<()> {
     for answer in asked {
         heads.push(answer.await);
     }
-    expect(&caller, "SendMessage", &message(TOPIC, "x", |_| ()), Code::Ok).await?;
+    expect(&caller, "SendMessage", &message(TOPIC, "x"), Code::Ok).await?;
     while !wires.iter().any(|wire| wire.task.is_finished()) {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use flotilla_api::grpc::{
-    Code, HeartbeatResponse, PullMessageRequest, QueryOffsetPolicy, QueryRouteRequest, SendMessageResponse,
-};
+use flotilla_api::grpc::{Code, HeartbeatResponse, QueryOffsetPolicy, SendMessageResponse};
 use flotilla_api::limits::FRAME_BYTES_MAX;
 use flotilla_bench::caller::Caller;
 use flotilla_e2e::cluster::Cluster;
+use flotilla_e2e::grpc_requests::{message, route};
 use flotilla_e2e::time_bound;
 use h2::client::ResponseFuture;
 use h2::{Reason, SendStream};
@@ -18,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::wire::{Answers, OK, Wire, framed};
-use super::{GROUP, TOPIC, address, expect_offset, message, named, query, queue, run};
+use super::{TOPIC, expect_offset, pull_first, query, run};
 
 const SEND: &str = "SendMessage";
 /// Calls of the largest size that fill the request budget on any machine.
@@ -35,7 +34,7 @@ fn start() -> Result<Cluster> {
 /// Starts a send with a body of `bytes`.
 async fn send(wire: &Wire, bytes: usize) -> Result<Call> {
     let (response, mut request) = wire.begin(SEND, &[]).await?;
-    request.send_data(framed(&message(TOPIC, vec![b'x'; bytes], |_| ())), true)?;
+    request.send_data(framed(&message(TOPIC, vec![b'x'; bytes])), true)?;
     Ok((response, request))
 }
 
@@ -70,29 +69,25 @@ async fn expect_read((response, _request): Call) -> Result<()> {
 
 /// Makes a short call. When it returns, the node has read what was sent before it.
 async fn round_trip(wire: &Wire) -> Result<()> {
-    let request = framed(&QueryRouteRequest {
-        topic: named(TOPIC),
-        endpoints: None,
-    });
-    let response = wire.ask("QueryRoute", &[], request).await?;
+    let response = wire.ask("QueryRoute", &[], framed(&route(TOPIC))).await?;
     let (_, status) = response.end::<HeartbeatResponse>().await?;
     ensure!(status == OK, "status {status}");
     Ok(())
 }
 
 async fn expect_messages(cluster: &Cluster, count: i64) -> Result<()> {
-    let caller = Caller::connect(address(cluster, 0), "counter".to_owned()).await?;
+    let caller = Caller::connect(cluster.grpc(0), "counter".to_owned()).await?;
     expect_offset(&caller, &query(TOPIC, QueryOffsetPolicy::End, None), count).await
 }
 
 async fn waits_for_budget(cluster: &Cluster) -> Result<()> {
-    let holder = Wire::connect(address(cluster, 0), "holder").await?;
+    let holder = Wire::connect(cluster.grpc(0), "holder").await?;
     let mut held = Vec::new();
     for _ in 0..CALLS_TO_FILL_BUDGET {
         held.push(announce(&holder).await?);
     }
     round_trip(&holder).await?;
-    let wire = Wire::connect(address(cluster, 0), "waiter").await?;
+    let wire = Wire::connect(cluster.grpc(0), "waiter").await?;
     let mut waiting = Vec::new();
     for _ in 0..24 {
         waiting.push(send(&wire, 1 << 20).await?);
@@ -117,7 +112,7 @@ async fn rejects_excess(cluster: &Cluster) -> Result<()> {
     // On any machine, at most 514 such calls of a connection may wait.
     const CALLS: usize = 600;
     const REJECTED_MIN: usize = CALLS - 514 - CALLS_TO_FILL_BUDGET;
-    let wire = Wire::connect(address(cluster, 0), "greedy").await?;
+    let wire = Wire::connect(cluster.grpc(0), "greedy").await?;
     let (mut responses, mut requests) = (JoinSet::new(), Vec::new());
     for _ in 0..CALLS {
         let (response, request) = announce(&wire).await?;
@@ -133,7 +128,7 @@ async fn rejects_excess(cluster: &Cluster) -> Result<()> {
     }
     ensure!(rejected == REJECTED_MIN, "{rejected} calls were rejected");
     // Another client may still wait for its turn.
-    let other = Wire::connect(address(cluster, 0), "modest").await?;
+    let other = Wire::connect(cluster.grpc(0), "modest").await?;
     let waiting = send(&other, 1 << 20).await?;
     round_trip(&other).await?;
     for request in &mut requests {
@@ -177,7 +172,7 @@ async fn stall(cluster: &Cluster, wire: &Wire, batches: usize) -> Result<()> {
 }
 
 async fn survives_stalls(cluster: &Cluster) -> Result<()> {
-    let wire = Wire::connect(address(cluster, 0), "stalled").await?;
+    let wire = Wire::connect(cluster.grpc(0), "stalled").await?;
     stall(cluster, &wire, 1).await?;
     // The cancelled sends are not stored.
     expect_messages(cluster, 1).await?;
@@ -192,16 +187,10 @@ fn a_connection_survives_any_number_of_calls_that_expire_during_a_stall() {
 }
 
 async fn counts_pulls(cluster: &Cluster) -> Result<()> {
-    let wire = Wire::connect(address(cluster, 0), "puller").await?;
+    let wire = Wire::connect(cluster.grpc(0), "puller").await?;
     expect_stored(send(&wire, 1).await?).await?;
     for topic in [TOPIC, "missing"] {
-        let pull = PullMessageRequest {
-            group: named(GROUP),
-            message_queue: queue(topic),
-            batch_size: 1,
-            ..PullMessageRequest::default()
-        };
-        wire.ask("PullMessage", &[], framed(&pull)).await?;
+        wire.ask("PullMessage", &[], framed(&pull_first(topic))).await?;
     }
     let metrics = cluster.http(0).metrics()?;
     let counts = [Code::Ok, Code::TopicNotFound].map(|code| {

@@ -4,24 +4,24 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use flotilla_api::grpc::{
-    Address, AddressScheme, ClientType, Code, Encoding, Endpoints, ForwardMessageToDeadLetterQueueRequest,
-    HeartbeatRequest, NotifyClientTerminationRequest, QueryRouteRequest, QueryRouteResponse, ReceiveMessageRequest,
+    Address, AddressScheme, ClientType, Code, Encoding, Endpoints, HeartbeatRequest, NotifyClientTerminationRequest,
+    QueryRouteRequest, QueryRouteResponse, ReceiveMessageRequest,
 };
 use flotilla_bench::caller::Caller;
 use flotilla_e2e::cluster::Cluster;
+use flotilla_e2e::grpc_requests::{message, message_with, named, seconds};
 use flotilla_e2e::{time_bound, wait};
 
 use super::telemetry::renewed;
 use super::wire::{Wire, framed};
-use super::{GROUP, TIMEOUT, TOPIC, address, expect, handle, message, named, next, receive, run, seconds, some, take};
+use super::{GROUP, TIMEOUT, TOPIC, create_consumed_topic, expect, give_up, handle, next, receive, run, some, take};
 
 /// "hello", compressed with zlib.
 const ZLIB_HELLO: [u8; 13] = [120, 156, 203, 72, 205, 201, 201, 7, 0, 6, 44, 2, 21];
 
 fn start(nodes: usize) -> Result<Cluster> {
     let cluster = Cluster::steady(nodes)?;
-    cluster.http(0).create_topic(TOPIC, 1)?;
-    cluster.client(0)?.set_consumer_offset(GROUP, TOPIC, 0, 0)?;
+    create_consumed_topic(&cluster)?;
     Ok(cluster)
 }
 
@@ -29,19 +29,14 @@ fn start(nodes: usize) -> Result<Cluster> {
 fn a_zlib_body_labelled_gzip_is_delivered_decompressed() -> Result<()> {
     let cluster = start(1)?;
     let labelled = |body: &[u8]| {
-        message(TOPIC, body.to_vec(), |system| {
+        message_with(TOPIC, body.to_vec(), |system| {
             system.body_encoding = Encoding::Gzip.into()
         })
     };
     run(async {
-        let caller = Caller::connect(address(&cluster, 0), "cpp".to_owned()).await?;
-        expect(
-            &caller,
-            "SendMessage",
-            &labelled(&ZLIB_HELLO[..10]),
-            Code::MessageCorrupted,
-        )
-        .await?;
+        let caller = Caller::connect(cluster.grpc(0), "cpp".to_owned()).await?;
+        let truncated = labelled(&ZLIB_HELLO[..10]);
+        expect(&caller, "SendMessage", &truncated, Code::MessageCorrupted).await?;
         expect(&caller, "SendMessage", &labelled(&ZLIB_HELLO[..]), Code::Ok).await?;
         let received = next(&caller, TOPIC).await?;
         ensure!(received.body == "hello", "{received:?}");
@@ -54,14 +49,9 @@ fn a_zlib_body_labelled_gzip_is_delivered_decompressed() -> Result<()> {
 fn first_dead_letter_forward_succeeds_despite_slow_controllers() -> Result<()> {
     let cluster = start(1)?;
     run(async {
-        let caller = Caller::connect(address(&cluster, 0), "go".to_owned()).await?;
-        expect(&caller, "SendMessage", &message(TOPIC, "hopeless", |_| ()), Code::Ok).await?;
-        let request = ForwardMessageToDeadLetterQueueRequest {
-            group: named(GROUP),
-            topic: named(TOPIC),
-            receipt_handle: handle(&next(&caller, TOPIC).await?),
-            ..ForwardMessageToDeadLetterQueueRequest::default()
-        };
+        let caller = Caller::connect(cluster.grpc(0), "go".to_owned()).await?;
+        expect(&caller, "SendMessage", &message(TOPIC, "hopeless"), Code::Ok).await?;
+        let request = give_up(handle(&next(&caller, TOPIC).await?));
         let mut controllers = cluster.controllers().iter();
         controllers.clone().try_for_each(|controller| controller.pause())?;
         let resume = async {
@@ -90,7 +80,7 @@ fn endpoints(scheme: AddressScheme, host: &str, port: u16) -> Endpoints {
 
 /// Returns the endpoints of the first queue in the route for a client in this language.
 async fn routed(cluster: &Cluster, language: &'static str, access_point: &Endpoints) -> Result<Endpoints> {
-    let wire = Wire::connect(address(cluster, 0), language).await?;
+    let wire = Wire::connect(cluster.grpc(0), language).await?;
     let request = framed(&QueryRouteRequest {
         topic: named(TOPIC),
         endpoints: Some(access_point.clone()),
@@ -106,7 +96,7 @@ async fn routed(cluster: &Cluster, language: &'static str, access_point: &Endpoi
 #[test]
 fn route_caching_clients_behind_a_load_balancer_get_the_address_they_dialed() -> Result<()> {
     let mut cluster = start(1)?;
-    let own = endpoints(AddressScheme::IPv4, "127.0.0.1", address(&cluster, 0).port());
+    let own = endpoints(AddressScheme::IPv4, "127.0.0.1", cluster.grpc(0).port());
     let used = endpoints(AddressScheme::DomainName, "mq.example.com", 8081);
     let expect_route = |cluster: &Cluster, language: &'static str, given: &Endpoints, expected: &Endpoints| {
         run(async {
@@ -116,11 +106,9 @@ fn route_caching_clients_behind_a_load_balancer_get_the_address_they_dialed() ->
         })
     };
     expect_route(&cluster, "CPP", &used, &own)?;
-    cluster.terminate(0)?;
     let home = ("FLOTILLA_HOME_ADDRESS", cluster.remoting(0).to_string());
     cluster.nodes_mut()[0].set_environment([home]);
-    cluster.launch(0)?;
-    cluster.await_whole()?;
+    cluster.restart(0)?;
     expect_route(&cluster, "CPP", &used, &used)?;
     expect_route(&cluster, "RUST", &used, &used)?;
     expect_route(&cluster, "JAVA", &used, &own)?;
@@ -128,8 +116,7 @@ fn route_caching_clients_behind_a_load_balancer_get_the_address_they_dialed() ->
 }
 
 fn members(cluster: &Cluster) -> Result<usize> {
-    let group = cluster.http(0).get_ok(&format!("/v1/consumer-groups/{GROUP}"))?;
-    Ok(group["members"].as_array().context("no members")?.len())
+    Ok(cluster.http(0).members(GROUP)?.len())
 }
 
 async fn heartbeat(caller: &Caller, kind: ClientType) -> Result<()> {
@@ -144,12 +131,12 @@ async fn lives_by_heartbeats(cluster: &Cluster) -> Result<()> {
     // Without heartbeats, a node releases the message after 15 to 25 s.
     const HELD: Duration = Duration::from_secs(30);
     const STALL: Duration = Duration::from_secs(15);
-    let connect = |node: usize, client_id: &str| Caller::connect(address(cluster, node), client_id.to_owned());
+    let connect = |node: usize, client_id: &str| Caller::connect(cluster.grpc(node), client_id.to_owned());
     let other = connect(0, "other").await?;
     heartbeat(&other, ClientType::Producer).await?;
     // The heartbeats reach another node than the one that delivered the message.
     let (receiving, beating) = (connect(1, "csharp").await?, connect(2, "csharp").await?);
-    expect(&other, "SendMessage", &message(TOPIC, "slow", |_| ()), Code::Ok).await?;
+    expect(&other, "SendMessage", &message(TOPIC, "slow"), Code::Ok).await?;
     some(&receiving, &renewed(TOPIC)).await?;
     let poll = ReceiveMessageRequest {
         long_polling_timeout: seconds(2),
@@ -181,7 +168,7 @@ fn a_consumer_without_a_stream_is_alive_while_it_sends_heartbeats() -> Result<()
     run(lives_by_heartbeats(&cluster))?;
     await_empty()?;
     run(async {
-        let caller = Caller::connect(address(&cluster, 0), "leaving".to_owned()).await?;
+        let caller = Caller::connect(cluster.grpc(0), "leaving".to_owned()).await?;
         heartbeat(&caller, ClientType::SimpleConsumer).await?;
         let termination = NotifyClientTerminationRequest { group: named(GROUP) };
         expect(&caller, "NotifyClientTermination", &termination, Code::Ok).await

@@ -17,11 +17,12 @@ use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_bench::caller::Caller;
 use flotilla_e2e::client::{Client, send_request};
 use flotilla_e2e::cluster::Cluster;
+use flotilla_e2e::grpc_requests::{message, message_with, named, seconds};
 use h2::SendStream;
 use serde_json::Value;
 
 use super::wire::{Answers, INVALID_ARGUMENT, OK, Wire, framed};
-use super::{GROUP, TIMEOUT, address, expect, message, named, next, receive, seconds, some, system};
+use super::{GROUP, TIMEOUT, expect, next, receive, some, system};
 
 pub(super) const TOPIC: &str = "asked";
 pub(super) const LEFT: &str = "left";
@@ -118,9 +119,9 @@ pub(super) struct Member {
 
 impl Member {
     pub(super) async fn join(cluster: &Cluster, node: usize, client_id: &str, settings: Settings) -> Result<Self> {
-        let wire = Wire::connect(address(cluster, node), client_id).await?;
+        let wire = Wire::connect(cluster.grpc(node), client_id).await?;
         let (line, _) = Line::settled(&wire, settings).await?;
-        let caller = Caller::connect(address(cluster, node), client_id.to_owned()).await?;
+        let caller = Caller::connect(cluster.grpc(node), client_id.to_owned()).await?;
         expect(&caller, "Heartbeat", &HeartbeatRequest::default(), Code::Ok).await?;
         Ok(Self { caller, wire, line })
     }
@@ -129,7 +130,7 @@ impl Member {
 /// Clients are told their own settings and the node's; settings that cannot be end the stream.
 pub(super) async fn settles(cluster: &Cluster) -> Result<()> {
     // All streams are of one client id.
-    let wire = Wire::connect(address(cluster, 0), "settling").await?;
+    let wire = Wire::connect(cluster.grpc(0), "settling").await?;
     let (Line { mut said, heard }, told) = Line::settled(&wire, producer(TOPIC)).await?;
     let policy = told.backoff_policy.clone().context("a policy")?;
     let Some(Strategy::ExponentialBackoff(backoff)) = &policy.strategy else {
@@ -272,10 +273,10 @@ pub(super) fn renewed(topic: &str) -> ReceiveMessageRequest {
 pub(super) async fn takes_leave(cluster: &Cluster, other: &Caller) -> Result<()> {
     let name = "NotifyClientTermination";
     let leave = NotifyClientTerminationRequest { group: named(GROUP) };
-    let stranger = Caller::connect(address(cluster, 0), "stranger".to_owned()).await?;
+    let stranger = Caller::connect(cluster.grpc(0), "stranger".to_owned()).await?;
     expect(&stranger, name, &leave, Code::UnrecognizedClientType).await?;
     let member = Member::join(cluster, 0, "leaving", consumer(GROUP, LEFT, "")).await?;
-    expect(other, "SendMessage", &message(LEFT, "unfinished", |_| ()), Code::Ok).await?;
+    expect(other, "SendMessage", &message(LEFT, "unfinished"), Code::Ok).await?;
     some(&member.caller, &renewed(LEFT)).await?;
     expect(&member.caller, name, &leave, Code::Ok).await?;
     // Its stream is still open, so nothing else would ever give the message back.
@@ -300,7 +301,7 @@ pub(super) async fn decides(cluster: &Cluster) -> Result<()> {
         ("kept", TransactionResolution::Commit, 3_600),
         ("orphan", TransactionResolution::Unspecified, 1),
     ] {
-        let half = message(HALVES, body, |system| {
+        let half = message_with(HALVES, body, |system| {
             system.message_type = MessageType::Transaction.into();
             system.orphaned_transaction_recovery_duration = seconds(recovery);
         });

@@ -6,7 +6,8 @@ use anyhow::{Result, ensure};
 use flotilla_e2e::client::Client;
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::java::{Java, VERSIONS};
-use flotilla_e2e::{links, moves, wait};
+use flotilla_e2e::requests::move_elsewhere;
+use flotilla_e2e::{links, wait};
 use serde_json::json;
 
 const TOPIC: &str = "every-kind";
@@ -70,8 +71,7 @@ pub fn check(source: &mut impl Source) -> Result<()> {
     })?;
 
     links::restart_leader(&mut target, TOPIC)?;
-    let other = if target.owner(TOPIC, 1)? == "g1" { "g2" } else { "g1" };
-    moves::complete(&target.http(0), TOPIC, 1, other, PROGRESS)?;
+    move_elsewhere(&target.http(0), TOPIC, 1, PROGRESS)?;
     source.crash()?;
     links::official_send(target.folder(), &source.address(), TOPIC, MESSAGES / 2..MESSAGES)?;
     let total = by_grpc + MESSAGES;

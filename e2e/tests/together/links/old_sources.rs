@@ -1,5 +1,7 @@
 //! Links to Apache RocketMQ brokers that have the settings and leftovers of years of use.
 
+use std::time::Duration;
+
 use anyhow::{Context as _, Result, ensure};
 use flotilla_api::properties;
 use flotilla_api::remoting::codes::request;
@@ -12,6 +14,7 @@ use flotilla_e2e::http::Http;
 use flotilla_e2e::java::{Java, VERSIONS};
 use flotilla_e2e::links::{self, PATH};
 use flotilla_e2e::pop::{PopAsk, Popper};
+use flotilla_e2e::requests::topic_request;
 use flotilla_e2e::signed_clients::SignedClients;
 use flotilla_e2e::wait;
 use serde_json::{Value, json};
@@ -29,13 +32,9 @@ fn findings(http: &Http, settings: &Value) -> Result<String> {
 }
 
 /// Changes the permission of a topic with this many queues on the first master.
-fn set_permission(source: &ApacheCluster, topic: &str, queues: u32, permission: i32) -> Result<()> {
-    let update = RemotingCommand::request(request::UPDATE_AND_CREATE_TOPIC)
-        .with_field("topic", topic)
+fn set_permission(source: &ApacheCluster, topic: &str, queues: u32, permission: u32) -> Result<()> {
+    let update = topic_request(topic, queues, permission)
         .with_field("defaultTopic", "TBW102")
-        .with_field("readQueueNums", queues)
-        .with_field("writeQueueNums", queues)
-        .with_field("perm", permission)
         .with_field("topicFilterType", "SINGLE_TAG")
         .with_field("order", "false");
     expect(&source.client(0)?.call(update)?, &[SUCCESS])
@@ -48,6 +47,15 @@ fn move_group(target: &Cluster) -> Result<()> {
         Ok(popper.pop(&PopAsk::new(TOPIC, GROUP))?.pop())
     })?;
     popper.ack(&popped)
+}
+
+/// Repeats an action on the link until it is accepted.
+fn await_accepted(http: &Http, action: &str, body: &Value, limit: Duration) -> Result<()> {
+    wait::until(&format!("{action} is accepted"), limit, || {
+        let (status, link) = http.post(&format!("{PATH}/{action}"), body)?;
+        ensure!(status == 200, "{link}");
+        Ok(Some(()))
+    })
 }
 
 /// Waits until deleting the link is refused for this reason.
@@ -109,11 +117,7 @@ fn differences_are_reported_and_block_the_deletion(edition: Edition) -> Result<(
     links::await_ends(&http, "hidden", &[1, 0, 0, 0])?;
     links::await_ends(&http, TOPIC, &[1, 0, 0, 0])?;
     move_group(&target)?;
-    wait::until("the topics are promoted", 2 * SOON, || {
-        let (status, link) = http.post(&format!("{PATH}/promote"), &json!({}))?;
-        ensure!(status == 200, "{link}");
-        Ok(Some(()))
-    })?;
+    await_accepted(&http, "promote", &json!({}), 2 * SOON)?;
     await_refusal(&http, "topic orders has 1 delayed messages")?;
     await_refusal(&http, "its dead letters cannot be read")?;
     set_permission(&source, DEAD_LETTERS, 1, 6)?;
@@ -147,10 +151,8 @@ fn an_oversized_message_stops_its_queue_and_blocks_the_deletion(edition: Edition
         Ok(Some(()))
     })?;
     links::await_ends(&http, TOPIC, &[1])?;
-    for (action, body) in [("promote", json!({ "force": true })), ("resume", json!({}))] {
-        let (status, link) = http.post_retrying(&format!("{PATH}/{action}"), &body)?;
-        assert_eq!(status, 200, "{link}");
-    }
+    http.post_ok(&format!("{PATH}/promote"), &json!({ "force": true }))?;
+    http.post_ok(&format!("{PATH}/resume"), &json!({}))?;
     await_refusal(&http, "topic orders")
 }
 
@@ -174,11 +176,7 @@ fn an_expired_first_message_is_skipped_and_retries_return(edition: Edition) -> R
     let mut moved = SignedClients::java(&java, target.folder(), [&target.name_servers(), TOPIC, GROUP])?;
     moved.execute("return", "-", "1 3")?;
     drop(moved);
-    wait::until("the consumer group is reverted", SOON, || {
-        let (status, link) = http.post(&format!("{PATH}/revert"), &json!({ "group": GROUP }))?;
-        ensure!(status == 200, "{link}");
-        Ok(Some(()))
-    })?;
+    await_accepted(&http, "revert", &json!({ "group": GROUP }), SOON)?;
     links::restart_leader(&mut target, TOPIC)?;
     let offset = source.client(0)?.consumer_offset(GROUP, TOPIC, 0)?;
     assert_eq!(offset.context("the source has no consumer offset")?, 2);
