@@ -3,19 +3,14 @@ use std::collections::BTreeSet;
 use super::*;
 use crate::metadata::Policy;
 use crate::replacement::{self, NodeLiveness};
-use crate::state::{Command, Reply, State};
+use crate::state::Command;
+use crate::testing::{Controllers, register_in_zone};
 
 const ZONES: [&str; 3] = ["a", "b", "c"];
 
-struct Cluster {
-    state: State,
-    log_index: u64,
-}
-
-impl Cluster {
-    fn new(feature_level: u32) -> Self {
-        let (state, log_index) = (State::default(), 0);
-        let mut cluster = Self { state, log_index };
+impl Controllers {
+    fn at_level(feature_level: u32) -> Self {
+        let mut cluster = Self::default();
         cluster.apply(Command::Found {
             name: "c".to_owned(),
             id: "1".to_owned(),
@@ -27,24 +22,10 @@ impl Cluster {
         cluster
     }
 
-    fn apply(&mut self, command: Command) {
-        self.log_index += 1;
-        let (reply, _) = self.state.apply(command.clone(), self.log_index);
-        assert!(!matches!(reply, Reply::Refused(_)), "{command:?}: {reply:?}");
-    }
-
-    fn metadata(&self) -> &Metadata {
-        self.state.metadata()
-    }
-
     fn grow_to(&mut self, nodes: usize, zones: &[&str]) {
         for number in self.metadata().nodes.len()..nodes {
-            self.apply(Command::RegisterNode {
-                name: format!("n{number:02}"),
-                volume: format!("v{number}"),
-                zone: zones[number % zones.len()].to_owned(),
-                peer: "h:1".to_owned(),
-            });
+            let (name, zone) = (format!("n{number:02}"), zones[number % zones.len()]);
+            self.apply(register_in_zone(&name, &format!("v{number}"), zone));
         }
     }
 
@@ -115,7 +96,7 @@ impl Cluster {
 #[test]
 fn doubling_a_cluster_leaves_every_node_with_three_replicas_and_its_leader() {
     for zones in [&[""][..], &ZONES] {
-        let mut cluster = Cluster::new(NEWEST);
+        let mut cluster = Controllers::at_level(NEWEST);
         cluster.grow_to(6, zones);
         let (before, leaders) = (cluster.counts(), cluster.preferred());
         let surplus: usize = before.iter().map(|count| count.saturating_sub(3)).sum();
@@ -128,7 +109,7 @@ fn doubling_a_cluster_leaves_every_node_with_three_replicas_and_its_leader() {
 
 #[test]
 fn thirty_nodes_are_balanced_after_growing_and_after_shrinking() {
-    let mut cluster = Cluster::new(NEWEST);
+    let mut cluster = Controllers::at_level(NEWEST);
     for nodes in 3..=30 {
         cluster.grow_to(nodes, &ZONES);
         cluster.balance();
@@ -154,7 +135,7 @@ fn thirty_nodes_are_balanced_after_growing_and_after_shrinking() {
 
 #[test]
 fn a_small_zone_keeps_its_replicas() {
-    let mut cluster = Cluster::new(NEWEST);
+    let mut cluster = Controllers::at_level(NEWEST);
     cluster.grow_to(7, &["a", "b", "c", "a", "b", "a", "b"]);
     cluster.balance();
     assert_eq!((cluster.counts()[2], imbalance(cluster.metadata())), (7, 1));
@@ -163,7 +144,7 @@ fn a_small_zone_keeps_its_replicas() {
 
 #[test]
 fn a_node_without_disk_space_gets_no_replica() {
-    let mut cluster = Cluster::new(NEWEST);
+    let mut cluster = Controllers::at_level(NEWEST);
     cluster.grow_to(6, &[""]);
     let mut sight = cluster.sight();
     sight.steady.values_mut().for_each(|free| *free = Some(149));
@@ -174,7 +155,7 @@ fn a_node_without_disk_space_gets_no_replica() {
 
 #[test]
 fn balancing_pauses_for_a_missing_node_an_unhealthy_group_and_an_upgrade() {
-    let mut cluster = Cluster::new(NEWEST);
+    let mut cluster = Controllers::at_level(NEWEST);
     cluster.grow_to(6, &ZONES);
     let (mut down, mut unhealthy) = (cluster.sight(), cluster.sight());
     down.steady.remove("n04");
@@ -187,7 +168,7 @@ fn balancing_pauses_for_a_missing_node_an_unhealthy_group_and_an_upgrade() {
         pause_reason(cluster.metadata(), &unhealthy),
         Some("a Raft group has an unhealthy replica")
     );
-    let mut old = Cluster::new(NEWEST - 1);
+    let mut old = Controllers::at_level(NEWEST - 1);
     old.grow_to(6, &ZONES);
     assert_eq!(
         pause_reason(old.metadata(), &old.sight()),

@@ -306,31 +306,16 @@ fn weight(changes: &[Change]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metadata::{Segment, Topic};
     use crate::subscription_group::SubscriptionGroupConfig;
-    use crate::topic::TopicConfig;
+    use crate::testing;
 
     fn group(name: &str) -> Change {
         let config = SubscriptionGroupConfig::new(name);
         Change::SubscriptionGroup(name.to_owned(), Some(Arc::new(config)))
     }
 
-    fn topic(name: &str, queues: u32) -> Change {
-        let open = Segment {
-            generation: 1,
-            group: 1,
-            start: 0,
-            end: None,
-        };
-        let topic = Topic {
-            id: 1,
-            epoch: 1,
-            created_ms: 0,
-            config: TopicConfig::new(name, queues),
-            pinned: Vec::new(),
-            pinned_queues: Default::default(),
-            queues: vec![vec![open]; queues as usize],
-        };
+    fn topic(name: &str, queues: usize) -> Change {
+        let topic = testing::topic(name, &vec![1; queues]);
         Change::Topic(name.to_owned(), Some(Arc::new(topic)))
     }
 

@@ -34,6 +34,8 @@ pub mod spread;
 pub mod state;
 pub mod storage;
 pub mod subscription_group;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 pub mod timeline;
 pub mod topic;
 pub mod upgrade;

@@ -222,34 +222,17 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::metadata::{Metadata, Topic};
+    use crate::metadata::Metadata;
+    use crate::testing::{self, mirrored_topic};
 
     #[test]
     fn a_rebuilt_topic_keeps_its_link_only_if_all_its_sources_are_known() {
-        let topic = |queues: u32, phase: LinkPhase| {
-            let mut config = TopicConfig::new("T", queues);
-            config.attributes.set_link_phase(Some(phase.name()));
-            Topic {
-                id: 1,
-                epoch: 1,
-                created_ms: 0,
-                config,
-                pinned: Vec::new(),
-                pinned_queues: BTreeMap::new(),
-                queues: vec![Vec::new(); queues as usize],
-            }
+        let topic = |queues: usize, phase: LinkPhase| {
+            let mut topic = testing::topic("T", &vec![1; queues]);
+            topic.config.attributes.set_link_phase(Some(phase.name()));
+            topic
         };
-        let linked = LinkedTopic {
-            link: "old".to_owned(),
-            phase: LinkPhase::Mirroring,
-            forced: false,
-            paused: false,
-            source_config: None,
-            queues: vec![SourceQueue {
-                broker_name: "a".to_owned(),
-                queue_id: 0,
-            }],
-        };
+        let linked = mirrored_topic(&[("a", 0)]);
         let mut metadata = Metadata::default();
         metadata
             .topics
@@ -270,14 +253,7 @@ mod tests {
             perm,
             ..TopicConfig::new("T", 1)
         };
-        let mut linked = LinkedTopic {
-            link: "main".to_owned(),
-            phase: LinkPhase::Mirroring,
-            forced: false,
-            paused: false,
-            queues: Vec::new(),
-            source_config: None,
-        };
+        let mut linked = mirrored_topic(&[]);
         let (here, source) = (with(Some(9), None, 6), with(Some(1), Some(5), 4));
         assert_eq!(linked.followed(&here, &source), with(Some(9), Some(5), 6));
         linked.source_config = Some(with(Some(1), None, 6));

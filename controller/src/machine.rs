@@ -225,7 +225,6 @@ fn read_checkpoint(from: &Path) -> io::Result<StateSnapshot> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
     use std::fs;
 
     use flotilla_raft_store::frames::pack;
@@ -233,39 +232,17 @@ mod tests {
 
     use super::*;
     use crate::metadata::{Metadata, Policy, Update};
-    use crate::topic::TopicConfig;
+    use crate::testing::{self, put_topic, raise_level, register};
 
     fn found() -> Command {
-        Command::Found {
-            name: "c".to_owned(),
-            id: "1".to_owned(),
-            policy: Policy {
-                replicas: 1,
-                ..Policy::default()
-            },
-            controllers: BTreeMap::new(),
-            feature_level: 1,
-            feature_version: String::new(),
-        }
-    }
-
-    fn register(name: &str) -> Command {
-        Command::RegisterNode {
-            name: name.to_owned(),
-            volume: "v".to_owned(),
-            zone: String::new(),
-            peer: format!("{name}:10912"),
-        }
+        testing::found(Policy {
+            replicas: 1,
+            ..Policy::default()
+        })
     }
 
     fn topic(name: &str) -> Command {
-        Command::PutTopic {
-            config: TopicConfig::new(name, 4),
-            if_absent: false,
-            expected: None,
-            groups: None,
-            now_ms: 1,
-        }
+        put_topic(name, 4, &[])
     }
 
     fn feed() -> Arc<Feed> {
@@ -296,7 +273,7 @@ mod tests {
         machine
             .apply_membership(LogId::new(1, 0), Some(Bytes::from_static(b"\xffmembers")))
             .unwrap();
-        check(&mut machine, 1, &[found(), register("n1")]);
+        check(&mut machine, 1, &[found(), register("n1", "v")]);
         check(&mut machine, 2, &[topic("t")]);
         machine
     }
@@ -404,10 +381,7 @@ mod tests {
         machine.flush().unwrap();
         let file = directory.path().join("state/state.json");
         let (before, stored) = (machine.contents.state.clone(), fs::read(&file).unwrap());
-        let raised = Command::RaiseLevel {
-            level: features::NEWEST + 1,
-            version: "9.9.9".to_owned(),
-        };
+        let raised = raise_level(features::NEWEST + 1);
         let newer = [
             Bytes::from_static(b"\x01{\"tomorrow\":{}}"),
             Bytes::from_static(b"\x02?"),
@@ -432,10 +406,7 @@ mod tests {
     fn state_with_newer_feature_level_is_rejected_and_left_unchanged() {
         let directory = TempDir::new().unwrap();
         let mut machine = with_a_topic(&directory);
-        let raised = Command::RaiseLevel {
-            level: features::NEWEST + 1,
-            version: "9.9.9".to_owned(),
-        };
+        let raised = raise_level(features::NEWEST + 1);
         machine.contents.state.apply(raised, 3);
         machine.flushed = false;
         machine.flush().unwrap();
@@ -459,7 +430,7 @@ mod tests {
         assert_eq!(*watcher.borrow_and_update(), 3);
         assert_eq!(feed.changed_topics_since(2).unwrap(), ["u", "v"]);
         // An entry that changes nothing is not announced.
-        let replies = check(&mut machine, 4, &[topic("u"), register("n1")]);
+        let replies = check(&mut machine, 4, &[topic("u"), register("n1", "v")]);
         assert_eq!(
             replies,
             [

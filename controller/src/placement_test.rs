@@ -1,8 +1,8 @@
 //! Table-driven tests of placement for given nodes and policies.
 
 use super::*;
-use crate::metadata::{Node, Policy, Topic};
-use crate::topic::TopicConfig;
+use crate::metadata::Policy;
+use crate::testing::{node, topic};
 
 fn cluster(nodes: &[(&str, &str)], policy: Policy) -> Metadata {
     let mut metadata = Metadata::default();
@@ -13,14 +13,15 @@ fn cluster(nodes: &[(&str, &str)], policy: Policy) -> Metadata {
     metadata
 }
 
+/// A cluster of the nodes `n1` to `n{count}`, without zones.
+fn cluster_of(count: usize, policy: Policy) -> Metadata {
+    let mut metadata = cluster(&[], policy);
+    (1..=count).for_each(|number| add_node(&mut metadata, &format!("n{number}"), ""));
+    metadata
+}
+
 fn add_node(metadata: &mut Metadata, name: &str, zone: &str) {
-    let node = Node {
-        volume: format!("volume of {name}"),
-        zone: (*zone).to_owned(),
-        peer: format!("{name}:10912"),
-        evacuating: false,
-    };
-    metadata.nodes.insert(name.to_owned(), node);
+    metadata.nodes.insert(name.to_owned(), node(name, zone));
 }
 
 fn fill(metadata: &mut Metadata, counters: &mut Counters) {
@@ -51,7 +52,7 @@ fn spread(metadata: &Metadata) -> [usize; 4] {
 
 #[test]
 fn three_nodes_lead_three_groups() {
-    let mut metadata = cluster(&[("n1", ""), ("n2", ""), ("n3", "")], Policy::default());
+    let mut metadata = cluster_of(3, Policy::default());
     let mut counters = Counters::default();
     fill(&mut metadata, &mut counters);
     assert_eq!(places(&metadata), ["g1 n1 n2 n3", "g2 n2 n3 n1", "g3 n3 n1 n2"]);
@@ -72,7 +73,7 @@ fn three_nodes_lead_three_groups() {
 
 #[test]
 fn groups_are_created_once_enough_nodes_exist_and_as_nodes_join() {
-    let mut metadata = cluster(&[("n1", ""), ("n2", "")], Policy::default());
+    let mut metadata = cluster_of(2, Policy::default());
     let mut counters = Counters::default();
     fill(&mut metadata, &mut counters);
     assert!(metadata.groups.is_empty());
@@ -99,17 +100,15 @@ fn policy_determines_group_and_replica_counts() {
         (1, 1, usize::MAX, 0, 4_095),
     ];
     for (nodes, replicas, groups_per_node, groups, made) in table {
-        let names: Vec<String> = (1..=nodes).map(|number| format!("n{number}")).collect();
-        let nodes: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), "")).collect();
         let policy = Policy {
             replicas,
             groups_per_node,
             groups,
             ..Policy::default()
         };
-        let mut metadata = cluster(&nodes, policy.clone());
+        let mut metadata = cluster_of(nodes, policy.clone());
         fill(&mut metadata, &mut Counters::default());
-        assert_eq!(metadata.groups.len(), made, "{} nodes, {policy:?}", nodes.len());
+        assert_eq!(metadata.groups.len(), made, "{nodes} nodes, {policy:?}");
         assert!(metadata.groups.values().all(|group| group.members.len() == replicas));
     }
 }
@@ -118,13 +117,11 @@ fn policy_determines_group_and_replica_counts() {
 fn replicas_and_leaders_are_spread_evenly_over_new_nodes() {
     for count in 3..40 {
         for groups_per_node in 1..4 {
-            let names: Vec<String> = (1..=count).map(|number| format!("n{number}")).collect();
-            let nodes: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), "")).collect();
             let policy = Policy {
                 groups_per_node,
                 ..Policy::default()
             };
-            let mut metadata = cluster(&nodes, policy);
+            let mut metadata = cluster_of(count, policy);
             fill(&mut metadata, &mut Counters::default());
             let [least, most, least_led, most_led] = spread(&metadata);
             assert_eq!([least_led, most_led], [groups_per_node; 2], "{count} nodes");
@@ -165,31 +162,13 @@ fn replicas_go_to_different_zones_first() {
     assert_eq!(places(&metadata), ["g1 n1 n2 n3", "g2 n2 n3 n1", "g3 n3 n1 n2"]);
 }
 
-fn segments(groups: &[u16]) -> Vec<Vec<Segment>> {
-    let open = |&group: &u16| Segment {
-        generation: 1,
-        group,
-        start: 0,
-        end: None,
-    };
-    groups.iter().map(|group| vec![open(group)]).collect()
-}
-
 fn counts(groups: &[u16]) -> QueueCounts {
-    QueueCounts::of(&[Topic {
-        id: 1,
-        epoch: 1,
-        created_ms: 0,
-        config: TopicConfig::new("others", groups.len() as u32),
-        pinned: Vec::new(),
-        pinned_queues: Default::default(),
-        queues: segments(groups),
-    }])
+    QueueCounts::of(&[topic("others", groups)])
 }
 
 #[test]
 fn queues_are_spread_over_groups() {
-    let mut metadata = cluster(&[("n1", ""), ("n2", ""), ("n3", "")], Policy::default());
+    let mut metadata = cluster_of(3, Policy::default());
     assert!(place_queues(&metadata, &QueueCounts::default(), &[], 4, &[]).is_empty());
     fill(&mut metadata, &mut Counters::default());
     // Open queues of other topics, open queues of this topic, count, pins; places.
@@ -207,7 +186,7 @@ fn queues_are_spread_over_groups() {
     ];
     for (others, own, count, pinned, expected) in table {
         let all: Vec<u16> = others.iter().chain(own).copied().collect();
-        let placed = place_queues(&metadata, &counts(&all), &segments(own), count, pinned);
+        let placed = place_queues(&metadata, &counts(&all), &topic("own", own).queues, count, pinned);
         assert_eq!(placed, expected, "others {others:?}, own {own:?}, pinned {pinned:?}");
     }
     let mut place = |draining: &[u16], pinned: &[u16]| {
@@ -223,7 +202,7 @@ fn queues_are_spread_over_groups() {
 
 #[test]
 fn single_queue_topics_are_spread_evenly() {
-    let mut metadata = cluster(&[("n1", ""), ("n2", ""), ("n3", "")], Policy::default());
+    let mut metadata = cluster_of(3, Policy::default());
     fill(&mut metadata, &mut Counters::default());
     let mut placed = Vec::new();
     for _ in 0..30 {

@@ -7,22 +7,17 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::coordinator_slots;
-use crate::metadata::{RaftGroup, Segment, Topic};
+use crate::metadata::{RaftGroup, Topic};
 use crate::queue_move::{MoveState, QueueMove};
-use crate::topic::TopicConfig;
+use crate::testing;
 
 /// Raft groups `g1` to `g{groups}`.
 fn cluster(groups: u16, draining: &[u16]) -> Metadata {
     let mut metadata = Metadata::default();
     for number in 1..=groups {
         let group = RaftGroup {
-            name: format!("g{number}"),
-            creation: 1,
-            members: Vec::new(),
-            preferred: String::new(),
-            founder: 0,
             draining: draining.contains(&number),
-            ending: false,
+            ..testing::raft_group(number, [])
         };
         metadata.groups.insert(number, group);
     }
@@ -31,22 +26,9 @@ fn cluster(groups: u16, draining: &[u16]) -> Metadata {
 
 /// One more topic, with a queue open in each of these groups.
 fn add_topic(metadata: &mut Metadata, name: &str, queues: &[u16]) {
-    let open = |group: &u16| {
-        vec![Segment {
-            generation: 1,
-            group: *group,
-            start: 0,
-            end: None,
-        }]
-    };
     let topic = Topic {
         id: metadata.topics.len() as u64 + 1,
-        epoch: 1,
-        created_ms: 0,
-        config: TopicConfig::new(name, queues.len() as u32),
-        pinned: Vec::new(),
-        pinned_queues: Default::default(),
-        queues: queues.iter().map(open).collect(),
+        ..testing::topic(name, queues)
     };
     metadata.topics.insert(name.to_owned(), Arc::new(topic));
 }

@@ -2,49 +2,21 @@
 
 use super::*;
 use crate::metadata::Policy;
-use crate::queue_move::MoveRequest;
-use crate::state::{Command, State};
+use crate::state::State;
+use crate::testing::{Controllers, move_request, put_topic, register, segment, start_moves};
 
 const EPOCH: u64 = 6;
 
 /// Three nodes and Raft groups, and the topic `t` with one queue, which is moving from g1 to g2 as generation 2.
 fn copy() -> Metadata {
-    let found = Command::Found {
-        name: "c".to_owned(),
-        id: "1".to_owned(),
-        policy: Policy::default(),
-        controllers: BTreeMap::new(),
-        feature_level: 1,
-        feature_version: String::new(),
-    };
-    let nodes = ["n1", "n2", "n3"].map(|name| Command::RegisterNode {
-        name: name.to_owned(),
-        volume: name.to_owned(),
-        zone: String::new(),
-        peer: String::new(),
-    });
-    let topic = Command::PutTopic {
-        config: TopicConfig::new("t", 1),
-        if_absent: false,
-        expected: None,
-        groups: None,
-        now_ms: 0,
-    };
-    let moves = Command::StartMoves {
-        moves: vec![MoveRequest {
-            topic: "t".to_owned(),
-            queue: 0,
-            to: 2,
-        }],
-        reason: String::new(),
-        now_ms: 0,
-    };
-    let mut state = State::default();
-    for (command, index) in [found].into_iter().chain(nodes).chain([topic, moves]).zip(1..) {
-        state.apply(command, index);
+    let mut controllers = Controllers::new(Policy::default());
+    for name in ["n1", "n2", "n3"] {
+        controllers.apply(register(name, name));
     }
-    assert_eq!(state.metadata().epoch, EPOCH);
-    state.metadata().clone()
+    controllers.apply(put_topic("t", 1, &[]));
+    controllers.apply(start_moves([move_request("t", 0, 2)]));
+    assert_eq!(controllers.metadata().epoch, EPOCH);
+    controllers.metadata().clone()
 }
 
 fn report(node: &str) -> NodeReport {
@@ -53,15 +25,6 @@ fn report(node: &str) -> NodeReport {
         cluster_id: "1".to_owned(),
         revision: copy().revision(),
         replicas: (1..=3).map(|number| (number, ReplicaReport::default())).collect(),
-    }
-}
-
-fn segment(generation: u32, group: u16, start: i64, end: Option<i64>) -> Segment {
-    Segment {
-        generation,
-        group,
-        start,
-        end,
     }
 }
 

@@ -2,29 +2,19 @@
 
 use super::*;
 use crate::metadata::Policy;
-use crate::state::{Reply, State};
+use crate::testing::{Controllers, register_in_zone};
 
 struct Cluster {
-    state: State,
-    log_index: u64,
+    state: Controllers,
     sight: NodeLiveness,
 }
 
 impl Cluster {
     fn of(nodes: usize) -> Self {
         let mut cluster = Self {
-            state: State::default(),
-            log_index: 0,
+            state: Controllers::new(Policy::default()),
             sight: NodeLiveness::default(),
         };
-        cluster.apply(Command::Found {
-            name: "c".to_owned(),
-            id: "1".to_owned(),
-            policy: Policy::default(),
-            controllers: BTreeMap::new(),
-            feature_level: 1,
-            feature_version: String::new(),
-        });
         for number in 1..=nodes {
             cluster.add_node(number, "");
         }
@@ -32,24 +22,13 @@ impl Cluster {
     }
 
     fn add_node(&mut self, number: usize, zone: &str) {
-        self.apply(Command::RegisterNode {
-            name: format!("n{number}"),
-            volume: "v".to_owned(),
-            zone: zone.to_owned(),
-            peer: "h:1".to_owned(),
-        });
+        self.state.apply(register_in_zone(&format!("n{number}"), "v", zone));
         self.sight.living.insert(format!("n{number}"));
-    }
-
-    fn apply(&mut self, command: Command) {
-        self.log_index += 1;
-        let (reply, _) = self.state.apply(command, self.log_index);
-        assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
     }
 
     fn evacuate(&mut self, number: usize) {
         let node = format!("n{number}");
-        self.apply(Command::SetEvacuating { node, evacuating: true });
+        self.state.apply(Command::SetEvacuating { node, evacuating: true });
     }
 
     fn lose(&mut self, number: usize) {
@@ -65,7 +44,7 @@ impl Cluster {
     fn begin(&mut self) -> usize {
         let due = self.due();
         for replacement in &due {
-            self.apply(replacement.command());
+            self.state.apply(replacement.command());
         }
         due.len()
     }
@@ -76,7 +55,7 @@ impl Cluster {
         for (number, group) in groups {
             let staying_live = group.staying().all(|member| self.sight.living.contains(&member.node));
             for member in group.members.iter().filter(|member| member.leaving && staying_live) {
-                self.apply(Command::EndReplica {
+                self.state.apply(Command::EndReplica {
                     group: number,
                     replica: member.id,
                 });

@@ -161,30 +161,19 @@ pub fn sharing<'n, 's>(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
+    use crate::testing::{node, raft_group};
 
     /// Raft group 1 is on the first three nodes, and prefers `n1`. A site is `machine/zone`.
     fn cluster(sites: &[&str]) -> (Metadata, BTreeMap<String, String>) {
         let (mut metadata, mut machines) = (Metadata::default(), BTreeMap::new());
         for (site, number) in sites.iter().zip(1..) {
             let (machine, zone) = site.split_once('/').unwrap();
-            let node = serde_json::from_value(json!({ "volume": "v", "zone": zone, "peer": "h:1" }));
-            metadata.nodes.insert(format!("n{number}"), node.unwrap());
-            machines.insert(format!("n{number}"), machine.to_owned());
+            let name = format!("n{number}");
+            metadata.nodes.insert(name.clone(), node(&name, zone));
+            machines.insert(name, machine.to_owned());
         }
-        let members = [1, 2, 3].map(|id| json!({ "id": id, "node": format!("n{id}") }));
-        let group = RaftGroup {
-            name: "g1".to_owned(),
-            creation: 1,
-            members: serde_json::from_value(json!(members)).unwrap(),
-            preferred: "n1".to_owned(),
-            founder: 1,
-            draining: false,
-            ending: false,
-        };
-        metadata.groups.insert(1, group);
+        metadata.groups.insert(1, raft_group(1, [1, 2, 3]));
         (metadata, machines)
     }
 

@@ -3,9 +3,10 @@
 
 use flotilla_controller::metadata::Policy;
 use flotilla_controller::planning::{GroupLoad, Rate};
-use flotilla_controller::queue_move::MoveOutcome;
-use flotilla_controller::state::{Command, Reply, State};
-use flotilla_controller::topic::TopicConfig;
+use flotilla_controller::state::Command;
+use flotilla_controller::testing::{
+    Controllers, finish_empty_move, move_request, put_topic, register, set_draining, start_moves,
+};
 
 use super::*;
 
@@ -31,8 +32,7 @@ struct Moved {
 
 /// Each node has one Raft group of one replica.
 struct Cluster {
-    state: State,
-    log_index: u64,
+    state: Controllers,
     rebalancing: RebalancePolicy,
     pace: RebalancePace,
     begun: Instant,
@@ -52,8 +52,10 @@ struct Cluster {
 impl Cluster {
     fn of(nodes: u16) -> Self {
         let mut cluster = Self {
-            state: State::default(),
-            log_index: 0,
+            state: Controllers::new(Policy {
+                replicas: 1,
+                ..Policy::default()
+            }),
             rebalancing: RebalancePolicy::default(),
             pace: RebalancePace::default(),
             begun: Instant::now(),
@@ -65,26 +67,8 @@ impl Cluster {
             max_in_flight: 0,
             stuck: false,
         };
-        cluster.apply(Command::Found {
-            name: "c".to_owned(),
-            id: "1".to_owned(),
-            policy: Policy {
-                replicas: 1,
-                ..Policy::default()
-            },
-            controllers: BTreeMap::new(),
-            feature_level: 1,
-            feature_version: String::new(),
-        });
         (1..=nodes).for_each(|_| cluster.add_node());
         cluster
-    }
-
-    fn apply(&mut self, command: Command) -> Reply {
-        self.log_index += 1;
-        let (reply, _) = self.state.apply(command, self.log_index);
-        assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
-        reply
     }
 
     fn metadata(&self) -> &Metadata {
@@ -97,33 +81,23 @@ impl Cluster {
 
     fn add_node(&mut self) {
         let number = self.metadata().nodes.len() + 1;
-        self.apply(Command::RegisterNode {
-            name: format!("n{number}"),
-            volume: format!("v{number}"),
-            zone: String::new(),
-            peer: format!("n{number}:10912"),
-        });
+        self.state.apply(register(&format!("n{number}"), &format!("v{number}")));
     }
 
     fn put(&mut self, topic: &str, queues: u32) {
-        self.apply(Command::PutTopic {
-            config: TopicConfig::new(topic, queues),
-            if_absent: false,
-            expected: None,
-            groups: None,
-            now_ms: 0,
-        });
-    }
-
-    fn drain(&mut self, raft_group: u16, draining: bool) {
-        self.apply(Command::SetDraining {
-            group: raft_group,
-            draining,
-        });
+        self.state.apply(put_topic(topic, queues, &[]));
     }
 
     fn open_group(&self, topic: &str, queue: u32) -> u16 {
         self.metadata().topics[topic].open_segment(queue).unwrap().group
+    }
+
+    /// The queues of the topic `t` that are open in a group.
+    fn queues_in(&self, raft_group: u16) -> Vec<u32> {
+        let queues = 0..self.metadata().topics["t"].config.queues;
+        queues
+            .filter(|queue| self.open_group("t", *queue) == raft_group)
+            .collect()
     }
 
     /// Open queues by group.
@@ -220,13 +194,8 @@ impl Cluster {
             return;
         }
         for id in self.in_flight() {
-            let outcome = MoveOutcome::Opened {
-                end_offset: 0,
-                writer_pause_ms: None,
-                bytes_copied: 0,
-            };
             let now_ms = self.now_ms();
-            self.apply(Command::EndMove { id, outcome, now_ms });
+            self.state.apply(finish_empty_move(id, now_ms));
         }
     }
 
@@ -253,7 +222,7 @@ impl Cluster {
         self.moved.extend(moved.collect::<Vec<_>>());
         let now_ms = self.now_ms();
         let reason = reason.to_owned();
-        self.apply(Command::StartMoves { moves, reason, now_ms });
+        self.state.apply(Command::StartMoves { moves, reason, now_ms });
         self.max_in_flight = self.max_in_flight.max(self.in_flight().len());
     }
 }
@@ -338,17 +307,9 @@ fn concurrent_moves_are_limited_including_manual_ones() {
     // None is started beside moves that hang; the next plan waits for them to end.
     cluster.put("u", 40);
     cluster.stuck = true;
-    let moves = (0..AT_A_TIME as u32 - 2).map(|queue| MoveRequest {
-        topic: "u".to_owned(),
-        queue,
-        to: 3 - cluster.open_group("u", queue),
-    });
-    let moves = moves.collect();
-    cluster.apply(Command::StartMoves {
-        moves,
-        reason: "asked for".to_owned(),
-        now_ms: 0,
-    });
+    let moves = (0..AT_A_TIME as u32 - 2).map(|queue| move_request("u", queue, 3 - cluster.open_group("u", queue)));
+    let manual = start_moves(moves);
+    cluster.state.apply(manual);
     cluster.add_node();
     cluster.run(10 * MINUTE, idle);
     assert_eq!(cluster.moved.len(), 500);
@@ -371,10 +332,7 @@ fn rebalancing_follows_configured_limits_and_thresholds() {
     cluster.add_node();
     cluster.run(MINUTE, idle);
     assert_eq!((cluster.moved.len(), cluster.max_in_flight), (20, 3));
-    let first = cluster.open_group("t", 0);
-    let there: Vec<u32> = (0..40)
-        .filter(|queue| cluster.open_group("t", *queue) == first)
-        .collect();
+    let there = cluster.queues_in(cluster.open_group("t", 0));
     // A fifth more than the average, by every other queue.
     let load = |_: u64, _: &str, queue: u32| match there.binary_search(&queue) {
         Ok(place) if place % 2 == 0 => 11.0,
@@ -393,10 +351,7 @@ fn sustained_load_imbalance_is_rebalanced_and_then_stable() {
     let mut cluster = Cluster::of(2);
     cluster.put("t", 16);
     // All that carry much lie in one group.
-    let first = cluster.open_group("t", 0);
-    let heavy: BTreeSet<u32> = (0..16)
-        .filter(|queue| cluster.open_group("t", *queue) == first)
-        .collect();
+    let heavy = cluster.queues_in(cluster.open_group("t", 0));
     let load = |second: u64, _: &str, queue: u32| {
         let steady = if heavy.contains(&queue) { 20.0 } else { 1.0 };
         steady * (1.0 + noise(second, queue) / 5.0)
@@ -426,10 +381,7 @@ fn sustained_load_imbalance_is_rebalanced_and_then_stable() {
 fn short_load_bursts_trigger_no_moves() {
     let mut cluster = Cluster::of(2);
     cluster.put("t", 8);
-    let first = cluster.open_group("t", 0);
-    let heavy: BTreeSet<u32> = (0..8)
-        .filter(|queue| cluster.open_group("t", *queue) == first)
-        .collect();
+    let heavy = cluster.queues_in(cluster.open_group("t", 0));
     // Two minutes of every five.
     cluster.run(5 * HOUR, |second, _, queue| {
         let burst = second % (5 * MINUTE) < 2 * MINUTE && heavy.contains(&queue);
@@ -484,7 +436,7 @@ fn load_plans_keep_the_minimum_interval_under_shifting_load() {
 fn the_policy_waits_for_a_drain_and_fills_the_group_again_when_it_is_reopened() {
     let mut cluster = Cluster::of(3);
     cluster.put("t", 9);
-    cluster.drain(3, true);
+    cluster.state.apply(set_draining(3, true));
     cluster.add_node();
     cluster.run(10 * MINUTE, idle);
     assert_eq!(cluster.moved, [], "queues are to leave g3 first");
@@ -492,10 +444,10 @@ fn the_policy_waits_for_a_drain_and_fills_the_group_again_when_it_is_reopened() 
     let moves = out.iter().map(PlannedMove::request).collect();
     let now_ms = cluster.now_ms();
     let reason = "drain".to_owned();
-    cluster.apply(Command::StartMoves { moves, reason, now_ms });
+    cluster.state.apply(Command::StartMoves { moves, reason, now_ms });
     cluster.run(15 * MINUTE, idle);
     assert_eq!(cluster.counts(), BTreeMap::from([(1, 3), (2, 3), (3, 0), (4, 3)]));
-    cluster.drain(3, false);
+    cluster.state.apply(set_draining(3, false));
     cluster.run(15 * MINUTE, idle);
     assert!(
         cluster.counts().values().all(|count| (2..=3).contains(count)),
@@ -508,15 +460,12 @@ fn the_policy_waits_for_a_drain_and_fills_the_group_again_when_it_is_reopened() 
 fn new_leader_honors_the_cooldown_of_the_previous_leader() {
     let mut cluster = Cluster::of(2);
     cluster.put("t", 16);
-    let first = cluster.open_group("t", 0);
-    let heavy: BTreeSet<u32> = (0..16)
-        .filter(|queue| cluster.open_group("t", *queue) == first)
-        .collect();
+    let heavy = cluster.queues_in(cluster.open_group("t", 0));
     cluster.run(5 * MINUTE, |_, _, queue| {
         f64::from(u8::from(heavy.contains(&queue))) * 20.0
     });
     let planned = cluster.moved.last().unwrap().second;
-    let there: BTreeSet<u32> = (0..16).filter(|queue| cluster.open_group("t", *queue) == 2).collect();
+    let there = cluster.queues_in(2);
     cluster.rebalancing = RebalancePolicy::default();
     let begun = cluster.moved.len();
     cluster.run(HOUR, |_, _, queue| f64::from(u8::from(there.contains(&queue))) * 20.0);

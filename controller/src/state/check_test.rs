@@ -5,6 +5,7 @@ use flotilla_raft_store::invariant::caught;
 use super::super::tests::Check;
 use super::*;
 use crate::metadata::Controller;
+use crate::testing::put_topic;
 
 /// What somebody changed past the commands, and what is said of it.
 type Broken = (&'static str, fn(&mut State));
@@ -62,7 +63,7 @@ const BROKEN: [Broken; 9] = [
 #[test]
 fn check_reports_each_invariant_violation() {
     let mut check = Check::with_groups();
-    check.done(super::super::tests::put_topic("t", 3, &[]));
+    check.done(put_topic("t", 3, &[]));
     for (expected, change) in BROKEN {
         let mut state = check.state.clone();
         change(&mut state);

@@ -396,6 +396,7 @@ mod tests {
     use super::*;
     use crate::access::{Action, ResourceKind};
     use crate::state::limits::{ATTRIBUTES_MAX, NAME_BYTES_MAX};
+    use crate::testing::put_config;
 
     fn some_commands() -> Vec<Command> {
         vec![
@@ -604,13 +605,7 @@ mod tests {
         for number in 0..=ATTRIBUTES_MAX {
             config.attributes.insert(format!("a{number}"), "");
         }
-        let put = Command::PutTopic {
-            config,
-            if_absent: false,
-            expected: None,
-            groups: None,
-            now_ms: 0,
-        };
+        let put = put_config(config, None);
         assert_eq!(Command::decode(&put.encode()), Err(CommandDecodeError::Malformed));
     }
 }

@@ -215,10 +215,11 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{Check, delete_topic, put_topic};
+    use super::super::tests::{Check, delete_topic};
     use super::*;
     use crate::link::LinkSettings;
     use crate::state::{Command, Reply};
+    use crate::testing::put_topic;
 
     fn change(change: LinkChange) -> Command {
         let name = "old".to_owned();

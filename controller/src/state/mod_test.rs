@@ -7,6 +7,7 @@ use super::limits::{NODES_MAX, REQUEST_MODES_PER_GROUP_MAX};
 use super::*;
 use crate::coordinator_slots::{SLOTS, TOPIC};
 use crate::queue_move::{MoveOutcome, MoveRequest};
+use crate::testing::{put_config, put_topic, register, segment};
 
 #[derive(Default)]
 pub(super) struct Check {
@@ -111,30 +112,11 @@ fn found(name: &str, id: &str, policy: Policy) -> Command {
     }
 }
 
-pub(super) fn register(name: &str, volume: &str) -> Command {
-    Command::RegisterNode {
-        name: name.to_owned(),
-        volume: volume.to_owned(),
-        zone: String::new(),
-        peer: format!("{name}:10912"),
-    }
-}
-
 fn put_controller(name: &str, address: &str, volume: &str) -> Command {
     Command::PutController {
         name: name.to_owned(),
         address: address.to_owned(),
         volume: volume.to_owned(),
-    }
-}
-
-pub(super) fn put_topic(name: &str, queues: u32, groups: &[u16]) -> Command {
-    Command::PutTopic {
-        config: TopicConfig::new(name, queues),
-        if_absent: false,
-        expected: None,
-        groups: (!groups.is_empty()).then(|| groups.to_vec()),
-        now_ms: 77,
     }
 }
 
@@ -149,7 +131,7 @@ fn put_groups(names: impl IntoIterator<Item = String>, if_absent: bool) -> Comma
     }
 }
 
-fn prefer(raft_group: u16, node: &str) -> Command {
+pub(super) fn prefer(raft_group: u16, node: &str) -> Command {
     Command::PreferLeader {
         group: raft_group,
         node: node.to_owned(),
@@ -332,13 +314,7 @@ fn topics_are_created_and_grow() {
     assert_eq!(check.queues("t"), [1, 2, 3, 1]);
     let topic = check.state.metadata.topics["t"].clone();
     assert_eq!((topic.id, topic.epoch, topic.created_ms), (1, 5, 77));
-    let open = Segment {
-        generation: 1,
-        group: 1,
-        start: 0,
-        end: None,
-    };
-    assert_eq!(topic.queues[0], [open]);
+    assert_eq!(topic.queues[0], [segment(1, 1, 0, None)]);
 
     check.unchanged(put_topic("t", 4, &[]));
     check.unchanged(Command::PutTopic {
@@ -369,13 +345,7 @@ fn topics_are_created_and_grow() {
     // Settings without the queues.
     let mut config = TopicConfig::new("t", 6);
     config.order = true;
-    check.done(Command::PutTopic {
-        config,
-        if_absent: false,
-        expected: None,
-        groups: None,
-        now_ms: 79,
-    });
+    check.done(put_config(config, None));
     assert!(check.state.metadata.topics["t"].config.order);
     assert_eq!(check.queues("t").len(), 6);
     assert_eq!(check.state.queue_counts().total(), 9);
@@ -608,9 +578,7 @@ impl Random {
             },
         }
     }
-}
 
-impl Random {
     fn move_request(&mut self) -> MoveRequest {
         MoveRequest {
             topic: match self.below(4) {

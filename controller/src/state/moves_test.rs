@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::limits::{MOVES_ENDED_KEPT_MAX, MOVES_IN_FLIGHT_MAX, MOVES_PER_COMMAND_MAX};
-use super::tests::{Check, delete_topic, put_topic};
+use super::tests::{Check, delete_topic};
 use super::{Command, Counters, Refusal, Reply, State};
 use crate::coordinator_slots;
 use crate::metadata::{Metadata, RaftGroup, Segment};
-use crate::queue_move::{MoveOutcome, MoveRequest, MoveState, QueueMove};
+use crate::queue_move::{MoveOutcome, MoveState, QueueMove};
+use crate::testing::{move_request, put_config, put_topic, segment, set_draining, start_moves};
 use crate::topic::TopicConfig;
 
 fn with_topic() -> Check {
@@ -17,17 +18,9 @@ fn with_topic() -> Check {
     check
 }
 
-fn request(topic: &str, queue: u32, to: u16) -> MoveRequest {
-    MoveRequest {
-        topic: topic.to_owned(),
-        queue,
-        to,
-    }
-}
-
 fn start(moves: &[(u32, u16)]) -> Command {
     Command::StartMoves {
-        moves: moves.iter().map(|(queue, to)| request("t", *queue, *to)).collect(),
+        moves: moves.iter().map(|(queue, to)| move_request("t", *queue, *to)).collect(),
         reason: "asked for".to_owned(),
         now_ms: 100,
     }
@@ -66,29 +59,7 @@ fn drop_segment(topic_id: u64, queue: u32, generation: u32) -> Command {
 
 /// Binds a topic to no groups in particular.
 fn unpin(name: &str, queues: u32) -> Command {
-    Command::PutTopic {
-        config: TopicConfig::new(name, queues),
-        if_absent: false,
-        expected: None,
-        groups: Some(Vec::new()),
-        now_ms: 1,
-    }
-}
-
-fn drain(raft_group: u16, draining: bool) -> Command {
-    Command::SetDraining {
-        group: raft_group,
-        draining,
-    }
-}
-
-fn segment(generation: u32, raft_group: u16, start: i64, end: Option<i64>) -> Segment {
-    Segment {
-        generation,
-        group: raft_group,
-        start,
-        end,
-    }
+    put_config(TopicConfig::new(name, queues), Some(&[]))
 }
 
 impl Check {
@@ -176,18 +147,14 @@ fn a_segment_without_messages_is_not_kept() {
 fn batch_of_moves_starts_atomically() {
     let mut check = with_topic();
     let refused = [
-        (request("u", 0, 2), Refusal::TopicNotExist),
-        (request("t", 4, 2), Refusal::QueueNotExist),
-        (request("t", 0, 9), Refusal::GroupNotExist),
-        (request("t", 0, 1), Refusal::SameGroup),
-        (request("t", 1, 3), Refusal::MoveUnderWay),
+        (move_request("u", 0, 2), Refusal::TopicNotExist),
+        (move_request("t", 4, 2), Refusal::QueueNotExist),
+        (move_request("t", 0, 9), Refusal::GroupNotExist),
+        (move_request("t", 0, 1), Refusal::SameGroup),
+        (move_request("t", 1, 3), Refusal::MoveUnderWay),
     ];
     for (wrong, why) in refused {
-        let command = Command::StartMoves {
-            moves: vec![request("t", 1, 3), wrong],
-            reason: String::new(),
-            now_ms: 0,
-        };
+        let command = start_moves([move_request("t", 1, 3), wrong]);
         check.refused(command, why);
     }
     check.unchanged(start(&[]));
@@ -225,11 +192,7 @@ fn a_deleted_topic_cancels_its_moves() {
     let mut check = with_topic();
     check.done(put_topic("u", 2, &[]));
     check.started(&[(0, 2), (3, 2)]);
-    check.done(Command::StartMoves {
-        moves: vec![request("u", 0, 1)],
-        reason: String::new(),
-        now_ms: 0,
-    });
+    check.done(start_moves([move_request("u", 0, 1)]));
     check.done(delete_topic("t"));
     let states: Vec<MoveState> = check
         .state
@@ -263,13 +226,7 @@ fn topic_update_preserves_segments() {
     check.done(opened(2, 0));
     let mut config = TopicConfig::new("t", 6);
     config.order = true;
-    check.done(Command::PutTopic {
-        config,
-        if_absent: false,
-        expected: None,
-        groups: None,
-        now_ms: 1,
-    });
+    check.done(put_config(config, None));
     assert_eq!(check.segments(0), before);
     assert_eq!(check.segments(1), [segment(3, 3, 0, None)]);
 }
@@ -297,21 +254,21 @@ fn only_the_first_segment_of_several_is_dropped() {
 #[test]
 fn a_draining_group_gets_no_queues() {
     let mut check = with_topic();
-    check.refused(drain(9, true), Refusal::GroupNotExist);
-    check.unchanged(drain(1, false));
-    check.done(drain(1, true));
-    check.unchanged(drain(1, true));
+    check.refused(set_draining(9, true), Refusal::GroupNotExist);
+    check.unchanged(set_draining(1, false));
+    check.done(set_draining(1, true));
+    check.unchanged(set_draining(1, true));
     check.refused(start(&[(1, 1)]), Refusal::GroupDraining);
     check.done(put_topic("u", 4, &[]));
     assert_eq!(check.queues("u"), [2, 3, 2, 3]);
     check.done(put_topic("pinned", 2, &[1]));
     assert_eq!(check.queues("pinned"), [1, 1]);
-    check.done(drain(2, true));
-    check.refused(drain(3, true), Refusal::LastGroup);
+    check.done(set_draining(2, true));
+    check.refused(set_draining(3, true), Refusal::LastGroup);
     check.started(&[(0, 3)]);
-    check.done(drain(1, false));
+    check.done(set_draining(1, false));
     check.started(&[(1, 1)]);
-    check.done(drain(3, true));
+    check.done(set_draining(3, true));
     // Where it goes is drained meanwhile: it arrives all the same, and leaves again.
     check.done(opened(1, 5));
 }
@@ -319,11 +276,7 @@ fn a_draining_group_gets_no_queues() {
 #[test]
 fn coordinator_slots_move_like_queues_without_affecting_queue_counts() {
     let mut check = with_topic();
-    let slot = |slot, to| Command::StartMoves {
-        moves: vec![request(coordinator_slots::TOPIC, slot, to)],
-        reason: String::new(),
-        now_ms: 0,
-    };
+    let slot = |slot, to| start_moves([move_request(coordinator_slots::TOPIC, slot, to)]);
     check.refused(slot(coordinator_slots::SLOTS, 2), Refusal::QueueNotExist);
     check.refused(slot(0, 1), Refusal::SameGroup);
     check.done(slot(0, 2));
@@ -337,7 +290,7 @@ fn coordinator_slots_move_like_queues_without_affecting_queue_counts() {
         [segment(2, 2, 0, None)]
     );
     assert_eq!(check.open_in(), [2, 1, 1]);
-    check.done(drain(2, true));
+    check.done(set_draining(2, true));
     check.refused(slot(3, 2), Refusal::GroupDraining);
 }
 
@@ -345,13 +298,7 @@ fn coordinator_slots_move_like_queues_without_affecting_queue_counts() {
 fn topic_pins_persist_until_explicitly_replaced() {
     let mut check = Check::with_groups();
     let pinned = |check: &Check| check.state.metadata().topics["t"].pinned.clone();
-    let put = |queues: u32, groups: Option<&[u16]>| Command::PutTopic {
-        config: TopicConfig::new("t", queues),
-        if_absent: false,
-        expected: None,
-        groups: groups.map(<[u16]>::to_vec),
-        now_ms: 1,
-    };
+    let put = |queues: u32, groups: Option<&[u16]>| put_config(TopicConfig::new("t", queues), groups);
     check.done(put(2, Some(&[3, 1, 3])));
     assert_eq!((pinned(&check), check.queues("t")), (vec![1, 3], vec![1, 3]));
     check.unchanged(put(2, Some(&[1, 3])));
@@ -418,11 +365,7 @@ fn moves_are_bounded() {
     }
     state.apply(put_topic("u", 1, &[1]), 100_000);
     state.apply(unpin("u", 1), 100_000);
-    let one_more = Command::StartMoves {
-        moves: vec![request("u", 0, 2)],
-        reason: String::new(),
-        now_ms: 0,
-    };
+    let one_more = start_moves([move_request("u", 0, 2)]);
     let (reply, changes) = state.apply(one_more.clone(), 100_001);
     assert_eq!((reply, changes.len()), (refused("moves in flight"), 0));
     state.apply(cancelled(1, ""), 100_002);
@@ -486,13 +429,7 @@ fn a_compacted_queue_moves_again_once_its_new_segment_has_replaced_the_old() {
     let mut check = Check::with_groups();
     let mut config = TopicConfig::new("t", 1);
     config.set_compaction(crate::topic::Compaction::default());
-    check.done(Command::PutTopic {
-        config,
-        if_absent: false,
-        expected: None,
-        groups: None,
-        now_ms: 1,
-    });
+    check.done(put_config(config, None));
     let (topic_id, first) = (check.state.metadata().topics["t"].id, check.segments(0)[0]);
     let to = first.group % 3 + 1;
     let id = check.started(&[(0, to)])[0];

@@ -1,19 +1,9 @@
 use super::*;
 use crate::features::NEWEST;
-use crate::queue_move::MoveRequest;
 use crate::recovery::Survivor;
 use crate::state::Command;
 use crate::state::tests::Check;
-use crate::topic::TopicConfig;
-
-fn register(name: &str, volume: &str) -> Command {
-    Command::RegisterNode {
-        name: name.to_owned(),
-        volume: volume.to_owned(),
-        zone: String::new(),
-        peer: format!("{name}:10912"),
-    }
-}
+use crate::testing::{move_request, put_topic, raise_level, register, start_moves};
 
 /// Three nodes with the volumes `v1` to `v3`, three Raft groups, and the topic `t` with one queue in each.
 fn cluster() -> Check {
@@ -21,17 +11,8 @@ fn cluster() -> Check {
     for number in 1..=3 {
         check.done(register(&format!("n{number}"), &format!("v{number}")));
     }
-    check.done(Command::RaiseLevel {
-        level: NEWEST,
-        version: "9.9.9".to_owned(),
-    });
-    check.done(Command::PutTopic {
-        config: TopicConfig::new("t", 3),
-        if_absent: false,
-        expected: None,
-        groups: None,
-        now_ms: 0,
-    });
+    check.done(raise_level(NEWEST));
+    check.done(put_topic("t", 3, &[]));
     check
 }
 
@@ -134,15 +115,7 @@ fn move_is_rejected_until_both_groups_finish_recovery() {
     let mut check = cluster();
     check.done(start(&check, Some("n1"), &[]));
     let groups = check.queues("t");
-    let start_move = Command::StartMoves {
-        moves: vec![MoveRequest {
-            topic: "t".to_owned(),
-            queue: 0,
-            to: groups[1],
-        }],
-        reason: String::new(),
-        now_ms: 2,
-    };
+    let start_move = start_moves([move_request("t", 0, groups[1])]);
     for group in &groups[..2] {
         check.refused(start_move.clone(), Refusal::GroupRecovering);
         check.unchanged(Command::AdvanceRecovery {

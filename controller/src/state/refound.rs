@@ -80,40 +80,22 @@ mod tests {
     use super::super::tests::Check;
     use super::*;
     use crate::features;
-    use crate::queue_move::MoveRequest;
     use crate::state::{Command, Reply};
-    use crate::topic::TopicConfig;
+    use crate::testing::{self, move_request, raise_level, start_moves};
 
     fn put_topic(name: &str) -> Command {
-        Command::PutTopic {
-            config: TopicConfig::new(name, 3),
-            if_absent: false,
-            expected: None,
-            groups: Some(vec![1, 2]),
-            now_ms: 1,
-        }
+        testing::put_topic(name, 3, &[1, 2])
     }
 
     fn move_queue(state: &State, name: &str) -> Command {
         let from = state.metadata.topics[name].queues[0][0].group;
-        Command::StartMoves {
-            moves: vec![MoveRequest {
-                topic: name.to_owned(),
-                queue: 0,
-                to: 3 - from,
-            }],
-            reason: String::new(),
-            now_ms: 1,
-        }
+        start_moves([move_request(name, 0, 3 - from)])
     }
 
     #[test]
     fn rebuilt_controllers_do_not_reuse_ids_allocated_after_metadata_copy() {
         let mut old = Check::with_groups();
-        old.done(Command::RaiseLevel {
-            level: features::NEWEST,
-            version: "9".to_owned(),
-        });
+        old.done(raise_level(features::NEWEST));
         old.done(Command::PutController {
             name: "c1".to_owned(),
             address: String::new(),

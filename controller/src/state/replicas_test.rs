@@ -1,9 +1,9 @@
 //! Tests the commands that add and remove replicas. There are three nodes, and three groups with a replica on each.
 
 use crate::metadata::RaftGroup;
-use crate::queue_move::{MoveOutcome, MoveRequest};
-use crate::state::tests::{Check, put_topic, register};
+use crate::state::tests::{Check, prefer};
 use crate::state::{Command, Refusal, Reply};
+use crate::testing::{finish_empty_move, move_request, put_topic, register, set_draining, start_moves};
 
 fn change(raft_group: u16, add: Option<&str>, remove: Option<&str>) -> Command {
     Command::ChangeMembers {
@@ -95,13 +95,7 @@ fn invalid_replica_and_node_commands_are_rejected() {
         (evacuate("n9", true), Refusal::NodeNotExist),
         (remove_node("n9"), Refusal::NodeNotExist),
         (remove_node("n1"), Refusal::NodeInUse),
-        (
-            Command::PreferLeader {
-                group: 1,
-                node: "n4".to_owned(),
-            },
-            Refusal::ReplicaNotExist,
-        ),
+        (prefer(1, "n4"), Refusal::ReplicaNotExist),
     ];
     for (command, why) in refused {
         check.refused(command, why);
@@ -109,13 +103,7 @@ fn invalid_replica_and_node_commands_are_rejected() {
     check.done(change(1, None, Some("n1")));
     check.done(change(1, None, Some("n2")));
     check.refused(change(1, None, Some("n3")), Refusal::LastReplica);
-    check.refused(
-        Command::PreferLeader {
-            group: 1,
-            node: "n1".to_owned(),
-        },
-        Refusal::ReplicaNotExist,
-    );
+    check.refused(prefer(1, "n1"), Refusal::ReplicaNotExist);
     assert_eq!(check.group(1).preferred, "n3");
 }
 
@@ -233,24 +221,8 @@ fn node_removal_ends_a_group_once_drained_and_new_node_adds_one() {
     let ending = end_group(&check, 4);
     check.refused(ending.clone(), Refusal::GroupInUse);
     // Its queue leaves; there was no message in it.
-    check.done(Command::StartMoves {
-        moves: vec![MoveRequest {
-            topic: "t".to_owned(),
-            queue: 3,
-            to: 1,
-        }],
-        reason: "drain".to_owned(),
-        now_ms: 0,
-    });
-    check.done(Command::EndMove {
-        id: 1,
-        outcome: MoveOutcome::Opened {
-            end_offset: 0,
-            writer_pause_ms: None,
-            bytes_copied: 0,
-        },
-        now_ms: 0,
-    });
+    check.done(start_moves([move_request("t", 3, 1)]));
+    check.done(finish_empty_move(1, 0));
     check.done(ending.clone());
     let metadata = check.state.metadata();
     assert!(!metadata.groups.contains_key(&4) && metadata.ended_groups.contains(&4));
@@ -266,10 +238,7 @@ fn pinned_or_undrained_group_survives_node_removal() {
     empty_and_remove(&mut check, "n4");
     assert!(!check.group(4).ending, "queues are bound to it");
     let other = *check.ending().first().expect("another one goes");
-    check.done(Command::SetDraining {
-        group: other,
-        draining: false,
-    });
+    check.done(set_draining(other, false));
     assert!(check.ending().is_empty());
     check.unchanged(register("n1", "v"));
 }

@@ -2,7 +2,7 @@ use super::*;
 use crate::metadata::Policy;
 use crate::state::Command;
 use crate::state::tests::Check;
-use crate::topic::TopicConfig;
+use crate::testing::{put_topic, register};
 
 /// The controllers of a cluster that restores three Raft groups of 10, 40 and 20 bytes.
 struct Restored {
@@ -14,13 +14,7 @@ struct Restored {
 impl Restored {
     fn new() -> Self {
         let mut old = Check::with_groups();
-        old.done(Command::PutTopic {
-            config: TopicConfig::new("t", 3),
-            if_absent: false,
-            expected: None,
-            groups: None,
-            now_ms: 0,
-        });
+        old.done(put_topic("t", 3, &[]));
         let restore = Restore {
             bytes: [(1, 10), (2, 40), (3, 20)].into(),
             ..Restore::default()
@@ -38,15 +32,6 @@ impl Restored {
         let (reply, _) = self.state.apply(Command::decode(&command.encode()).unwrap(), log_index);
         assert!(reply.epoch() > 0, "{reply:?}");
         self.state.check().unwrap();
-    }
-
-    fn register(&mut self, name: &str, volume: &str) {
-        self.apply(Command::RegisterNode {
-            name: name.to_owned(),
-            volume: volume.to_owned(),
-            zone: String::new(),
-            peer: format!("{name}:10912"),
-        });
     }
 
     fn downloaders(&self) -> [Option<&str>; 3] {
@@ -70,8 +55,8 @@ fn downloads_are_spread_by_size_and_no_group_ends_for_lack_of_nodes() {
     cluster.apply(Command::SetPolicy { policy });
     cluster.apply(Command::PlaceRestore);
     assert_eq!(cluster.downloaders(), [None; 3]);
-    cluster.register("a", "va");
-    cluster.register("b", "vb");
+    cluster.apply(register("a", "va"));
+    cluster.apply(register("b", "vb"));
     cluster.apply(Command::PlaceRestore);
     assert_eq!(cluster.downloaders(), [Some("b"), Some("a"), Some("b")]);
     for group in 1..=3 {
@@ -89,7 +74,7 @@ fn downloads_are_spread_by_size_and_no_group_ends_for_lack_of_nodes() {
 fn restore_onto_more_nodes_creates_additional_groups() {
     let mut cluster = Restored::new();
     for name in ["a", "b", "c", "d", "e"] {
-        cluster.register(name, name);
+        cluster.apply(register(name, name));
     }
     assert_eq!(cluster.state.metadata.groups.len(), 3);
     cluster.apply(Command::PlaceRestore);
@@ -101,12 +86,12 @@ fn restore_onto_more_nodes_creates_additional_groups() {
 #[test]
 fn a_download_is_placed_again_after_a_lost_disk_or_an_evacuation() {
     let mut cluster = Restored::new();
-    cluster.register("a", "va");
-    cluster.register("b", "vb");
+    cluster.apply(register("a", "va"));
+    cluster.apply(register("b", "vb"));
     cluster.apply(Command::PlaceRestore);
     cluster.advance(2, RecoveryStep::Reconcile);
     let first = cluster.state.metadata.groups[&2].founder;
-    cluster.register("a", "empty");
+    cluster.apply(register("a", "empty"));
     assert_eq!(cluster.state.metadata.unplaced_downloads(), [2]);
     cluster.apply(Command::PlaceRestore);
     assert_eq!(cluster.downloaders(), [Some("b"), Some("a"), Some("b")]);
@@ -125,7 +110,7 @@ fn a_download_is_placed_again_after_a_lost_disk_or_an_evacuation() {
 #[test]
 fn retention_resumes_only_after_all_groups_are_done() {
     let mut cluster = Restored::new();
-    cluster.register("a", "va");
+    cluster.apply(register("a", "va"));
     cluster.apply(Command::PlaceRestore);
     for group in 1..=3 {
         cluster.apply(Command::FinishRestore);

@@ -213,21 +213,12 @@ mod tests {
     #[test]
     fn initial_user_is_created_once() {
         let mut check = Check::with_groups();
-        let first = |name: &str| match create(name, true) {
-            Command::CreateUser {
-                name,
-                is_super,
-                enabled,
-                secret,
-                ..
-            } => Command::CreateUser {
-                name,
-                is_super,
-                enabled,
-                secret,
-                if_first: true,
-            },
-            _ => unreachable!(),
+        let first = |name: &str| Command::CreateUser {
+            name: name.to_owned(),
+            is_super: true,
+            enabled: true,
+            secret: secret("1"),
+            if_first: true,
         };
         check.done(first("root"));
         check.unchanged(first("root"));

@@ -69,6 +69,7 @@ pub fn survivors(messages: &[MessageView<'_>]) -> Vec<bool> {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_controller::testing::adjacent_segments as listed;
     use flotilla_controller::topic::Compaction;
     use flotilla_state::records::QueueId;
     use flotilla_state::topics::SegmentId;
@@ -107,18 +108,6 @@ mod tests {
             pending: 0,
             removed: 0,
         }
-    }
-
-    /// Adjacent segments, each with its generation, Raft group and start.
-    fn listed(segments: &[(u32, u16, i64)]) -> Vec<Segment> {
-        let ends = segments.iter().skip(1).map(|next| Some(next.2)).chain([None]);
-        let segment = |(&(generation, group, start), end): (&(u32, u16, i64), Option<i64>)| Segment {
-            generation,
-            group,
-            start,
-            end,
-        };
-        segments.iter().zip(ends).map(segment).collect()
     }
 
     fn compact(removes_tombstones: bool) -> Step {

@@ -46,27 +46,18 @@ pub fn next(group: &RaftGroup, own: u64, status: &GroupStatus) -> Option<Members
 
 #[cfg(test)]
 mod tests {
-    use flotilla_controller::metadata::Replica;
+    use flotilla_controller::testing::raft_group;
     use flotilla_raft_store::group::MemberStatus;
 
     use super::*;
 
     /// Members as `id` or, leaving, `-id`.
     fn group(members: &[i64]) -> RaftGroup {
-        let replica = |id: &i64| Replica {
-            id: id.unsigned_abs(),
-            node: format!("n{}", id.unsigned_abs()),
-            leaving: *id < 0,
-        };
-        RaftGroup {
-            name: "g1".to_owned(),
-            creation: 1,
-            members: members.iter().map(replica).collect(),
-            preferred: "n1".to_owned(),
-            founder: 1,
-            draining: false,
-            ending: false,
+        let mut group = raft_group(1, members.iter().map(|id| id.unsigned_abs()));
+        for (member, id) in group.members.iter_mut().zip(members) {
+            member.leaving = *id < 0;
         }
+        group
     }
 
     fn status(voters: &[u64], learners: &[u64]) -> GroupStatus {

@@ -191,31 +191,16 @@ fn decide_group(
 #[cfg(test)]
 mod tests {
     use flotilla_base::peer::ReplicaInfo;
-    use flotilla_controller::metadata::{Node, Replica};
+    use flotilla_controller::testing::{node, raft_group};
 
     use super::*;
 
     /// One Raft group with the replicas 1 to 5 on the nodes `n1` to `n5`.
     fn metadata() -> Metadata {
-        let members = (1..=5).map(|id| Replica {
-            id,
-            node: format!("n{id}"),
-            leaving: false,
-        });
-        let group = RaftGroup {
-            name: "g1".to_owned(),
-            creation: 1,
-            members: members.collect(),
-            preferred: "n1".to_owned(),
-            founder: 1,
-            draining: false,
-            ending: false,
-        };
+        let group = raft_group(1, 1..=5);
         let mut metadata = Metadata::default();
         for member in &group.members {
-            let node = serde_json::json!({ "volume": member.node, "zone": "", "peer": "" });
-            let node: Node = serde_json::from_value(node).unwrap();
-            metadata.nodes.insert(member.node.clone(), node);
+            metadata.nodes.insert(member.node.clone(), node(&member.node, ""));
         }
         metadata.groups.insert(1, group);
         metadata

@@ -1,7 +1,7 @@
 use std::convert::Infallible;
 
 use flotilla_controller::queue_move::{MoveState, QueueMove};
-use flotilla_controller::topic::TopicConfig;
+use flotilla_controller::testing::{self, adjacent_segments};
 use flotilla_state::{Effects, Reply};
 
 use super::*;
@@ -11,24 +11,11 @@ const HERE: u16 = 1;
 
 /// The topic `t` with one queue, whose segments are given by generation, Raft group and start.
 fn topic(id: u64, segments: &[(u32, u16, i64)]) -> Topic {
-    let ends = segments.iter().skip(1).map(|next| Some(next.2)).chain([None]);
-    let queue = segments
-        .iter()
-        .zip(ends)
-        .map(|(&(generation, group, start), end)| Segment {
-            generation,
-            group,
-            start,
-            end,
-        });
     Topic {
         id,
         epoch: id * 100 + u64::from(segments[segments.len() - 1].0),
-        created_ms: 0,
-        config: TopicConfig::new("t", 1),
-        pinned: Vec::new(),
-        pinned_queues: Default::default(),
-        queues: vec![queue.collect()],
+        queues: vec![adjacent_segments(segments)],
+        ..testing::topic("t", &[HERE])
     }
 }
 
@@ -172,12 +159,7 @@ fn compacted_queue_restores_segments_whose_copies_are_lost() {
     let [(0, never_opened)] = survivor.of(&moved).lacking_keys()[..] else {
         panic!("the queue is not found");
     };
-    let segment = |generation, start, end| Segment {
-        generation,
-        group: 2,
-        start,
-        end: Some(end),
-    };
+    let segment = |generation, start, end| testing::segment(generation, 2, start, Some(end));
     let held = vec![
         segment(1, 0, 20),
         segment(3, 30, 40),
