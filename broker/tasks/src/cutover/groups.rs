@@ -202,17 +202,7 @@ impl LinkRound<'_> {
                 format!("it has not been idle at the source for {} s yet", QUIET_TIME.as_secs())
             }
             None => {
-                if !offsets::copy_final(
-                    self.broker,
-                    &self.source,
-                    &self.offsets,
-                    &self.linked,
-                    group,
-                    &topics,
-                    true,
-                )
-                .await?
-                {
+                if !self.copy_final_offsets(group, &topics, true).await? {
                     return Ok(Some("the mirror has not reached its offsets yet".to_owned()));
                 }
                 set_active(self.broker, &self.link.name, group, true).await?;

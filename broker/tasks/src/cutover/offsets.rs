@@ -17,8 +17,6 @@ use flotilla_service::leader::cutover::{AllPops, PopsByQueue, QueueOffset, calls
 use flotilla_state::light;
 use futures_util::future::join_all;
 
-use super::try_all;
-
 /// Offsets in one request to a Raft group.
 const OFFSETS_PER_CALL: usize = 1_024;
 
@@ -191,28 +189,7 @@ pub(super) async fn count_members(source: &Source, masters: &[String], group: &s
     Ok(members.len() as u64)
 }
 
-/// Copies a consumer group's final offsets in those of `topics` that are mirroring. Queries every source queue, so that a
-/// master that has left the name server cannot go unnoticed. Returns whether the mirror has reached them all.
-pub(super) async fn copy_final(
-    broker: &Arc<Broker>,
-    source: &Source,
-    known: &SourceOffsets,
-    linked: &LinkedTopics,
-    group: &str,
-    topics: &BTreeSet<String>,
-    as_reset: bool,
-) -> Result<bool, Failure> {
-    let mut queries = Vec::new();
-    for topic in topics.iter().filter(|topic| is_mirroring(linked, topic)) {
-        for (queue, number) in linked[topic].queues.iter().zip(0..) {
-            queries.push(final_offset(source, group, topic, queue, number));
-        }
-    }
-    let offsets = try_all(queries).await?.into_iter().flatten().collect();
-    store(broker, known, group, offsets, as_reset).await
-}
-
-async fn final_offset(
+pub(super) async fn final_offset(
     source: &Source,
     group: &str,
     topic: &str,
@@ -279,23 +256,12 @@ pub(super) async fn commit(
 #[cfg(test)]
 mod tests {
     use flotilla_api::remoting::bodies;
+    use flotilla_controller::testing::mirrored_topic;
 
     use super::*;
 
     fn linked(queues: &[(&str, u32)]) -> LinkedTopics {
-        let queues = queues.iter().map(|(name, id)| SourceQueue {
-            broker_name: (*name).to_owned(),
-            queue_id: *id,
-        });
-        let topic = LinkedTopic {
-            link: "L".to_owned(),
-            phase: LinkPhase::Mirroring,
-            forced: false,
-            paused: false,
-            source_config: None,
-            queues: queues.collect(),
-        };
-        BTreeMap::from([("T".to_owned(), Arc::new(topic))])
+        BTreeMap::from([("T".to_owned(), Arc::new(mirrored_topic(queues)))])
     }
 
     fn offsets(tables: [(&str, &str); 2]) -> SourceOffsets {

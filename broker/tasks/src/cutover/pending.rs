@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use flotilla_api::message::MessageView;
 use flotilla_api::remoting::codes::{request as codes, response};
@@ -11,9 +10,7 @@ use flotilla_api::{names, properties};
 use flotilla_base::error::Failure;
 use flotilla_base::retry_policy::LEVEL_SECONDS;
 use flotilla_cluster::context::Broker;
-use flotilla_cluster::links::source::{
-    GET_TIMER_METRICS, Pull, REQUEST_TIMEOUT, SourceError, is_flotilla, json, pull_group,
-};
+use flotilla_cluster::links::source::{GET_TIMER_METRICS, REQUEST_TIMEOUT, SourceError, is_flotilla, json, pull_group};
 use flotilla_controller::link::{Link, SourceQueue};
 use flotilla_handlers::link_gate::TimerMetrics;
 use flotilla_handlers::topic_admin::EXACT_FIELD;
@@ -23,6 +20,7 @@ use tracing::debug;
 
 use super::pops;
 use super::round::LinkRound;
+use crate::links::pull::pull_at;
 
 /// Lists the offsets of decided half messages.
 const DECISION_TOPIC: &str = "RMQ_SYS_TRANS_OP_HALF_TOPIC";
@@ -95,7 +93,8 @@ pub(super) async fn has_message(
 ) -> Result<bool, Failure> {
     let end = round.source.max_offset(topic, queue).await?;
     while from < end {
-        let pulled = round.source.pull(pull(topic, queue, from)).await?;
+        let pull = pull_at(pull_group(topic), topic, queue, from);
+        let pulled = round.source.pull(pull).await?;
         if !pulled.messages.is_empty() || pulled.next <= from {
             return Ok(true);
         }
@@ -218,8 +217,7 @@ async fn count_retries(round: &LinkRound<'_>, group: &str, pending: &mut Pending
     }
     let retry_topic = names::retry_topic(group);
     let mut count = pending.addressed_to(&retry_topic);
-    let route = round.source.route(&retry_topic).await?;
-    for queue in route.map(|route| route.queues).unwrap_or_default() {
+    for queue in round.source_queues(&retry_topic).await? {
         let consumed = round.source.consumer_offset(group, &retry_topic, &queue).await?;
         let end = round.source.max_offset(&retry_topic, &queue).await?;
         count += (end - consumed.unwrap_or(0)).max(0).unsigned_abs();
@@ -237,17 +235,6 @@ async fn count_retries(round: &LinkRound<'_>, group: &str, pending: &mut Pending
 fn source_queue(master: &str, queue_id: u32) -> SourceQueue {
     let broker_name = master.to_owned();
     SourceQueue { broker_name, queue_id }
-}
-
-fn pull<'a>(topic: &'a str, queue: &'a SourceQueue, offset: i64) -> Pull<'a> {
-    Pull {
-        group: pull_group(topic),
-        topic,
-        queue,
-        offset,
-        max: 32,
-        wait: Duration::ZERO,
-    }
 }
 
 fn real_topic(message: &MessageView<'_>) -> String {
@@ -270,7 +257,8 @@ async fn scan(
     let end = round.source.max_offset(topic, queue).await?;
     let mut found = Vec::new();
     while next < end && (found.len() as i64) < SCAN_MAX {
-        let pulled = round.source.pull(pull(topic, queue, next)).await?;
+        let pull = pull_at(pull_group(topic), topic, queue, next);
+        let pulled = round.source.pull(pull).await?;
         if pulled.next <= next {
             break;
         }

@@ -50,11 +50,8 @@ pub(super) async fn backlog(
         // A broker that crashes soon after it has created the topic loses the offset there. But the name may also be that
         // of another consumer group's retry topic.
         let owner = names::group_of_retry_topic(&retry_topic).unwrap_or_default();
-        if is_apache
-            && !round.link.consumer_groups.contains_key(owner)
-            && let Some(route) = round.source.route(&retry_topic).await?
-        {
-            for queue in route.queues {
+        if is_apache && !round.link.consumer_groups.contains_key(owner) {
+            for queue in round.source_queues(&retry_topic).await? {
                 offsets.entry(queue).or_insert(0);
             }
         }

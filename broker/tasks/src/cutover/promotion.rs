@@ -76,17 +76,7 @@ pub async fn prepare(broker: &Arc<Broker>, link: &Link, topics: &BTreeSet<String
         }
         let consumed: BTreeSet<String> = round.offsets.topics(group).intersection(topics).cloned().collect();
         let as_reset = statuses.get(group).is_some_and(|status| status.reason.is_some());
-        if !offsets::copy_final(
-            broker,
-            &round.source,
-            &round.offsets,
-            &round.linked,
-            group,
-            &consumed,
-            as_reset,
-        )
-        .await?
-        {
+        if !round.copy_final_offsets(group, &consumed, as_reset).await? {
             reasons.push(format!(
                 "the mirror has not reached the offsets of consumer group {group}"
             ));

@@ -1,7 +1,6 @@
 //! Copies the retries and dead letters of a consumer group from the source: each once, unless the source loses messages.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use flotilla_api::names;
 use flotilla_api::remoting::bodies;
@@ -9,7 +8,6 @@ use flotilla_base::error::Failure;
 use flotilla_cluster::context::{Origin, envelopes};
 use flotilla_cluster::context::{RoutingKey, topic_changes};
 use flotilla_cluster::links::message::SourceMessage;
-use flotilla_cluster::links::source::Pull;
 use flotilla_controller::link::SourceQueue;
 use flotilla_controller::topic::TopicConfig;
 use flotilla_service::forward::{self, Idempotency};
@@ -20,6 +18,7 @@ use flotilla_state::key_hash;
 use super::round::LinkRound;
 use super::{offsets, pending};
 use crate::links::divergence::{Comparison, compare_appended};
+use crate::links::pull::pull_at;
 
 /// Pulls per source queue and round, so that a long backlog does not delay other groups.
 const PULLS_MAX: usize = 64;
@@ -55,7 +54,7 @@ pub(super) async fn copy_dead_letters(round: &LinkRound<'_>, group: &str) -> Res
 /// Returns whether the source has retries that are due and not marked as consumed there. The copy marks what it takes.
 pub(super) async fn has_retries_left(round: &LinkRound<'_>, group: &str) -> Result<bool, Failure> {
     let topic = names::retry_topic(group);
-    for queue in source_queues(round, &topic).await? {
+    for queue in round.source_queues(&topic).await? {
         // The source refuses the pull of a disabled consumer group even if all its retries have expired.
         if !round.source.has_messages(&topic, &queue).await? {
             continue;
@@ -79,18 +78,9 @@ pub(super) async fn has_dead_letters_left(round: &LinkRound<'_>, group: &str) ->
     Ok(false)
 }
 
-async fn source_queues(round: &LinkRound<'_>, topic: &str) -> Result<Vec<SourceQueue>, Failure> {
-    Ok(round
-        .source
-        .route(topic)
-        .await?
-        .map(|route| route.queues)
-        .unwrap_or_default())
-}
-
 /// Returns the source queues, each with one cursor for every generation of its topic.
 async fn queues_with_cursors(round: &LinkRound<'_>, topic: &str) -> Result<Vec<(SourceQueue, Vec<u16>)>, Failure> {
-    let queues = source_queues(round, topic).await?;
+    let queues = round.source_queues(topic).await?;
     let (all, count) = (cursors(&round.link.name, &queues), queues.len());
     let generations = (0..count).map(|index| all.iter().copied().skip(index).step_by(count).collect());
     Ok(queues.into_iter().zip(generations).collect())
@@ -178,15 +168,7 @@ async fn copy_queue(
     }
     let mut next = append(round, topic, cursor, &[]).await?.max(from);
     for _ in 0..PULLS_MAX {
-        let pull = Pull {
-            group,
-            topic,
-            queue,
-            offset: next,
-            max: 32,
-            wait: Duration::ZERO,
-        };
-        let pulled = round.source.pull(pull).await?;
+        let pulled = round.source.pull(pull_at(group, topic, queue, next)).await?;
         if pulled.next <= next {
             break;
         }

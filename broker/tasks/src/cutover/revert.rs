@@ -132,8 +132,7 @@ async fn send_retries(
     end: i64,
 ) -> Result<(), Failure> {
     // The source creates the topic when a member of the consumer group connects.
-    let route = round.source.route(topic).await?;
-    let Some(to) = route.and_then(|route| route.queues.into_iter().next()) else {
+    let Some(to) = round.source_queues(topic).await?.into_iter().next() else {
         return Ok(());
     };
     let mut sent = 0;

@@ -7,12 +7,13 @@ use flotilla_api::remoting::bodies::TopicConfigTable;
 use flotilla_api::remoting::codes::request as codes;
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::Broker;
-use flotilla_cluster::links::source::{self, REQUEST_TIMEOUT, Source};
-use flotilla_controller::link::{Link, LinkPhase};
+use flotilla_cluster::links::source::{self, REQUEST_TIMEOUT, Source, SourceError};
+use flotilla_controller::link::{Link, LinkPhase, SourceQueue};
 use flotilla_controller::topic::attributes::LINK_PHASE;
 use tokio::sync::OnceCell;
 
 use super::offsets::{self, LinkedTopics, SourceOffsets};
+use super::try_all;
 
 /// What one round knows about a link and its source.
 pub(super) struct LinkRound<'a> {
@@ -38,6 +39,12 @@ impl<'a> LinkRound<'a> {
             offsets,
             is_circular: OnceCell::new(),
         })
+    }
+
+    /// Returns the queues of a topic at the source; none if it has no such topic.
+    pub async fn source_queues(&self, topic: &str) -> Result<Vec<SourceQueue>, SourceError> {
+        let route = self.source.route(topic).await?;
+        Ok(route.map(|route| route.queues).unwrap_or_default())
     }
 
     /// Returns one of these topics that exists at the source but is not in the link. RocketMQ 4 keeps the consumer offsets
@@ -91,6 +98,24 @@ impl<'a> LinkRound<'a> {
             Some(failure) => Err(failure.clone()),
             None => offsets::count_members(&self.source, &self.offsets.masters, group).await,
         }
+    }
+
+    /// Copies a consumer group's final offsets in those of `topics` that are mirroring. Queries every source queue, so that a
+    /// master that has left the name server cannot go unnoticed. Returns whether the mirror has reached them all.
+    pub async fn copy_final_offsets(
+        &self,
+        group: &str,
+        topics: &BTreeSet<String>,
+        as_reset: bool,
+    ) -> Result<bool, Failure> {
+        let mut queries = Vec::new();
+        for topic in topics.iter().filter(|topic| offsets::is_mirroring(&self.linked, topic)) {
+            for (queue, number) in self.linked[topic].queues.iter().zip(0..) {
+                queries.push(offsets::final_offset(&self.source, group, topic, queue, number));
+            }
+        }
+        let found = try_all(queries).await?.into_iter().flatten().collect();
+        offsets::store(self.broker, &self.offsets, group, found, as_reset).await
     }
 }
 

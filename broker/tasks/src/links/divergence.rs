@@ -1,7 +1,6 @@
 //! Decides whether a source queue is still the one that was copied.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use flotilla_api::remoting::codes::request as codes;
 use flotilla_api::remoting::frame::RemotingCommand;
@@ -16,6 +15,8 @@ use flotilla_handlers::{aggregate, offset};
 use flotilla_service::leader::cutover::QueueOffset;
 use flotilla_service::leader::message::PARTIAL_FIELD;
 use flotilla_service::leader::offset::offset_request;
+
+use super::pull::pull_at;
 
 /// How far the clocks of the two clusters may differ.
 const CLOCKS_APART_MS: i64 = 60_000;
@@ -197,12 +198,8 @@ pub(super) async fn find(
 
 fn pull_one<'a>(topic: &'a str, queue: &'a SourceQueue, offset: i64) -> Pull<'a> {
     Pull {
-        group: pull_group(topic),
-        topic,
-        queue,
-        offset,
         max: 1,
-        wait: Duration::ZERO,
+        ..pull_at(pull_group(topic), topic, queue, offset)
     }
 }
 

@@ -28,6 +28,7 @@ use tracing::{info, warn};
 
 use super::divergence::{Comparison, Fingerprint, compare, find};
 use super::pace::Pace;
+use super::pull::pull_at;
 
 const LONG_POLL: Duration = Duration::from_secs(10);
 /// The time after which an unanswered long poll is checked with a pull that does not wait.
@@ -124,7 +125,7 @@ struct Mirror<'a> {
     complete_at: Option<Instant>,
 }
 
-impl<'a> Mirror<'a> {
+impl Mirror<'_> {
     async fn round(&mut self) -> Result<(), Interruption> {
         let job = self.job;
         let source = self.broker.links.source(&job.link)?;
@@ -198,21 +199,10 @@ impl<'a> Mirror<'a> {
         }
     }
 
-    fn pull(&self, offset: i64, max: u32) -> Pull<'a> {
-        let job = self.job;
-        Pull {
-            group: PULL_GROUP,
-            topic: &job.topic,
-            queue: &job.from,
-            offset,
-            max,
-            wait: Duration::ZERO,
-        }
-    }
-
     /// Pulls the messages from `end` on: several ranges at once if there is a backlog, and otherwise with a long poll.
     async fn fetch(&mut self, source: &Source, end: i64, backlog: i64) -> Result<Pulled, SourceError> {
-        let first = self.pull(end, PULL_MESSAGES_MAX as u32);
+        let job = self.job;
+        let first = pull_at(PULL_GROUP, &job.topic, &job.from, end);
         // An error ends with the next response, which should not take long.
         if backlog <= 0 && self.state.error.is_none() {
             let mut pulled = long_poll(source, first).await?;
@@ -220,7 +210,7 @@ impl<'a> Mirror<'a> {
             return Ok(pulled);
         }
         let (stride, stride_bytes) = self.stride;
-        let ranges = (self.job.pace.round_bytes() / stride_bytes).clamp(1, RANGES_MAX) as i64;
+        let ranges = (job.pace.round_bytes() / stride_bytes).clamp(1, RANGES_MAX) as i64;
         let mut pulls = Vec::new();
         // Never beyond the source's end: Apache logs such a pull as a consumer's error.
         for range in (0..ranges).take_while(|range| range * stride < backlog.max(1)) {

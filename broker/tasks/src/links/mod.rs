@@ -5,6 +5,7 @@ pub(crate) mod divergence;
 pub mod import;
 mod mirror;
 mod pace;
+pub(crate) mod pull;
 pub mod survey;
 mod users;
 
