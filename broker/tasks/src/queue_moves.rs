@@ -469,12 +469,10 @@ async fn cancel_move(
     reason: String,
 ) -> Result<MoveResult, String> {
     let bar = Command::Bar(task.step.clone());
-    match propose_locally(replica, &bar).await {
-        Ok(_) => {}
-        // Either the move was sealed in the meantime and continues, or its topic was deleted and the controllers end
-        // it.
-        Err(other) => return Err(other.to_string()),
-    }
+    // If this is refused, either the move was sealed in the meantime and continues, or its topic was deleted and the
+    // controllers end it.
+    let barred = propose_locally(replica, &bar).await;
+    barred.map_err(|error| error.to_string())?;
     if let Err(error) = propose_in_group(broker, task.to, &bar, CANCEL_TIMEOUT).await {
         debug!(%error, topic = task.step.topic, queue = task.step.queue, "failed to notify target Raft group of cancelled move");
     }

@@ -47,12 +47,11 @@ fn next_at(due_ms: Option<i64>, now_ms: i64) -> Next {
 /// Starts the tasks of a replica.
 pub fn start(tasks: &mut TaskGroup, scope: &Arc<OnReplica>) {
     let prefetched = Arc::new(PrefetchCache::default());
-    let changes = || Changes(scope.replica.waiting.subscribe());
-    tasks.start(scope, Delivery(changes(), prefetched.clone()));
-    tasks.start(scope, Prefetch(changes(), prefetched));
-    tasks.start(scope, Relay(changes()));
-    tasks.start(scope, Checks(changes()));
-    tasks.start(scope, PageIn(changes()));
+    tasks.start(scope, OnChange::new(scope, Delivery(prefetched.clone())));
+    tasks.start(scope, OnChange::new(scope, Prefetch(prefetched)));
+    tasks.start(scope, OnChange::new(scope, Relay));
+    tasks.start(scope, OnChange::new(scope, Checks));
+    tasks.start(scope, OnChange::new(scope, PageIn));
     tasks.start(scope, PageOut);
 }
 
@@ -61,96 +60,88 @@ const fn schedule(name: &'static str) -> Schedule {
     Schedule::every(RETRY_BACKOFF, name).on_leader().during_restore()
 }
 
-/// The changes of a replica's waiting messages.
-struct Changes(watch::Receiver<()>);
+/// Wakes a task when the replica's waiting messages have changed since its last round began.
+struct OnChange<T> {
+    task: T,
+    changes: watch::Receiver<()>,
+}
 
-impl Changes {
-    fn mark_seen(&mut self) {
-        self.0.mark_unchanged();
-    }
-
-    async fn next(&mut self) {
-        // The sender lives as long as the replica.
-        let _ = self.0.changed().await;
+impl<T> OnChange<T> {
+    fn new(scope: &OnReplica, task: T) -> Self {
+        let changes = scope.replica.waiting.subscribe();
+        Self { task, changes }
     }
 }
 
-struct Delivery(Changes, Arc<PrefetchCache>);
+impl<T: Task<OnReplica>> Task<OnReplica> for OnChange<T> {
+    const SCHEDULE: Schedule = T::SCHEDULE;
+
+    async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
+        self.changes.mark_unchanged();
+        self.task.round(scope).await
+    }
+
+    fn suspend(&mut self, scope: &OnReplica) {
+        self.task.suspend(scope);
+    }
+
+    async fn wake(&mut self, _: &OnReplica) {
+        // The sender lives as long as the replica.
+        let _ = self.changes.changed().await;
+    }
+}
+
+struct Delivery(Arc<PrefetchCache>);
 
 impl Task<OnReplica> for Delivery {
     const SCHEDULE: Schedule = schedule("delayed-delivery").quiet();
 
     async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
-        self.0.mark_seen();
-        delivery::round(&scope.broker, &scope.replica, &self.1).await
-    }
-
-    async fn wake(&mut self, _: &OnReplica) {
-        self.0.next().await;
+        delivery::round(&scope.broker, &scope.replica, &self.0).await
     }
 }
 
-struct Prefetch(Changes, Arc<PrefetchCache>);
+struct Prefetch(Arc<PrefetchCache>);
 
 impl Task<OnReplica> for Prefetch {
     const SCHEDULE: Schedule = schedule("delayed-prefetch").quiet();
 
     async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
-        self.0.mark_seen();
-        Ok(self.1.round(&scope.replica).await)
-    }
-
-    async fn wake(&mut self, _: &OnReplica) {
-        self.0.next().await;
+        Ok(self.0.round(&scope.replica).await)
     }
 
     fn suspend(&mut self, _: &OnReplica) {
-        self.1.clear();
+        self.0.clear();
     }
 }
 
-struct Relay(Changes);
+struct Relay;
 
 impl Task<OnReplica> for Relay {
     const SCHEDULE: Schedule = schedule("delayed-relay").quiet();
 
     async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
-        self.0.mark_seen();
         relay::round(&scope.broker, &scope.replica).await
-    }
-
-    async fn wake(&mut self, _: &OnReplica) {
-        self.0.next().await;
     }
 }
 
-struct Checks(Changes);
+struct Checks;
 
 impl Task<OnReplica> for Checks {
     const SCHEDULE: Schedule = schedule("transaction-checks").quiet();
 
     async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
-        self.0.mark_seen();
         checks::round(&scope.broker, &scope.replica).await
-    }
-
-    async fn wake(&mut self, _: &OnReplica) {
-        self.0.next().await;
     }
 }
 
-struct PageIn(Changes);
+struct PageIn;
 
 impl Task<OnReplica> for PageIn {
     const SCHEDULE: Schedule = schedule("delayed-page-in");
 
     async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
-        self.0.mark_seen();
         page_in::round(&scope.broker, &scope.replica).await
-    }
-
-    async fn wake(&mut self, _: &OnReplica) {
-        self.0.next().await;
     }
 }
 

@@ -100,7 +100,7 @@ fn message_bytes(frame: &[u8]) -> u64 {
 /// Proposes a step at a remote leader, through another node if the leader is unknown or slow to respond.
 async fn propose_remotely(
     broker: &Arc<Broker>,
-    raft_group: u16,
+    group: u16,
     leader: Option<&str>,
     step: &[u8],
     until: Instant,
@@ -109,31 +109,13 @@ async fn propose_remotely(
     let relay_delay = if is_live { RELAY_DELAY } else { Duration::ZERO };
     let direct = async {
         let leader = leader.ok_or(Failure::NotLeader { leader: None })?;
-        send_step(
-            broker,
-            leader,
-            &PeerCall::Step {
-                group: raft_group,
-                step,
-            },
-            until,
-        )
-        .await
+        send_step(broker, leader, &PeerCall::Step { group, step }, until).await
     };
     let relayed = async {
         sleep(relay_delay).await;
-        let relay = relay_for(broker, raft_group, leader);
+        let relay = relay_for(broker, group, leader);
         let relay = relay.ok_or_else(|| Failure::Unavailable("no node is available to relay the step".to_owned()))?;
-        send_step(
-            broker,
-            &relay,
-            &PeerCall::RelayedStep {
-                group: raft_group,
-                step,
-            },
-            until,
-        )
-        .await
+        send_step(broker, &relay, &PeerCall::RelayedStep { group, step }, until).await
     };
     tokio::pin!(direct, relayed);
     tokio::select! {
@@ -171,24 +153,15 @@ async fn send_step(broker: &Broker, node: &str, call: &PeerCall<'_>, until: Inst
 }
 
 /// Handles [`PeerCall::RelayedStep`]: passes the step on to the leader, or proposes it if this node leads.
-pub fn relay<'a>(broker: &'a Arc<Broker>, raft_group: u16, step: &'a [u8]) -> BoxFuture<'a, Result<(), Failure>> {
+pub fn relay<'a>(broker: &'a Arc<Broker>, group: u16, step: &'a [u8]) -> BoxFuture<'a, Result<(), Failure>> {
     Box::pin(async move {
-        if broker.leaderships.led_even_if_hidden(raft_group).is_some() {
-            return serve(broker, raft_group, step).await;
+        if broker.leaderships.led_even_if_hidden(group).is_some() {
+            return serve(broker, group, step).await;
         }
-        match broker.leaderships.of(raft_group).leader.as_deref() {
+        match broker.leaderships.of(group).leader.as_deref() {
             Some(leader) if *leader != *broker.node => {
                 let until = Instant::now() + super::ATTEMPT_TIMEOUT;
-                send_step(
-                    broker,
-                    leader,
-                    &PeerCall::Step {
-                        group: raft_group,
-                        step,
-                    },
-                    until,
-                )
-                .await
+                send_step(broker, leader, &PeerCall::Step { group, step }, until).await
             }
             _ => Err(Failure::NotLeader { leader: None }),
         }

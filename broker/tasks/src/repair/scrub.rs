@@ -13,7 +13,6 @@ use std::time::Duration;
 use flotilla_base::process::metrics::Metrics;
 use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::OnReplica;
-use flotilla_raft_store::blocking;
 use flotilla_replica::Replica;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
@@ -44,13 +43,8 @@ impl Task<OnReplica> for LogScrub {
         }
         let first = replica.state.freed();
         let last = replica.group.status().last.map_or(0, |id| id.index);
-        scrub_log(
-            &broker.metrics,
-            replica,
-            round,
-            rand::random_range(first..=last.max(first)),
-        )
-        .await;
+        let from = rand::random_range(first..=last.max(first));
+        scrub_log(&broker.metrics, replica, round, from).await;
         Ok(Next::NOW)
     }
 }
@@ -107,9 +101,9 @@ async fn scrub_state(metrics: &Metrics, replica: &Replica, round: Duration, mut 
     let (started, mut done, mut all) = (Instant::now(), 0, 0);
     // The repair of a damaged store reads all of it.
     while !replica.state.is_damaged() {
-        let (state, key) = (replica.state.clone(), from.clone());
-        let read = blocking::spawn(move || state.scrub(&key, STATE_STEP_BYTES)).await;
-        match read.unwrap_or_else(|error| Err(std::io::Error::other(error))) {
+        let key = from.clone();
+        let read = replica.read_state(move |state| state.scrub(&key, STATE_STEP_BYTES));
+        match read.await {
             Ok(step) => {
                 metrics.scrubbed_bytes.inc_by(step.bytes);
                 let Some(next) = step.next else { return };

@@ -11,9 +11,8 @@ use std::time::Duration;
 use anyhow::Context;
 use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::OnReplica;
-use flotilla_raft_store::blocking;
 use flotilla_replica::Replica;
-use flotilla_store::machine::ArchiveUsage;
+use flotilla_store::machine::{ArchiveUsage, StateReader};
 
 use super::disk_usage::DiskUsage;
 
@@ -53,11 +52,11 @@ impl Task<OnReplica> for ArchiveCompaction {
 async fn sweep_and_compact(data: &Path, replica: &Replica, progress: &mut ArchiveCompaction) -> io::Result<()> {
     let mut removed = SWEEP_BATCH_KEYS;
     while removed > SWEEP_BATCH_KEYS / 10 {
-        let (state, from) = (replica.state.clone(), std::mem::take(&mut progress.keys_to));
-        let swept = blocking::spawn(move || state.sweep_archive(&from, SWEEP_BATCH_KEYS)).await;
-        (progress.keys_to, removed) = swept.map_err(io::Error::other)??;
+        let from = std::mem::take(&mut progress.keys_to);
+        let swept = replica.read_state(move |state| state.sweep_archive(&from, SWEEP_BATCH_KEYS));
+        (progress.keys_to, removed) = swept.await?;
     }
-    let usage = archive_usage(replica).await?;
+    let usage = replica.read_state(StateReader::archive_usage).await?;
     let is_under_pressure = replica.disk_pressure_at.lock().is_some();
     let paged_bytes_min = if is_under_pressure {
         PRESSURE_RECLAIMABLE_BYTES_MIN
@@ -73,25 +72,16 @@ async fn sweep_and_compact(data: &Path, replica: &Replica, progress: &mut Archiv
         false => usage.should_compact(&progress.usage),
     };
     if is_due && reclaim(data, replica).await? {
-        progress.usage = archive_usage(replica).await?;
+        progress.usage = replica.read_state(StateReader::archive_usage).await?;
     }
     Ok(())
-}
-
-async fn archive_usage(replica: &Replica) -> io::Result<ArchiveUsage> {
-    let state = replica.state.clone();
-    blocking::spawn(move || state.archive_usage())
-        .await
-        .map_err(io::Error::other)?
 }
 
 /// Reclaims the space of all expired messages. Returns false if the disk has too little free space to do so.
 pub async fn reclaim(data: &Path, replica: &Replica) -> io::Result<bool> {
     let (mut from, mut rewritten) = (0, 0);
     loop {
-        let state = replica.state.clone();
-        let part = blocking::spawn(move || state.archive_part(from)).await;
-        let Some(part) = part.map_err(io::Error::other)?? else {
+        let Some(part) = replica.read_state(move |state| state.archive_part(from)).await? else {
             return renew_checkpoints(replica).await.map(|()| true);
         };
         // A file is merged with the files that it overlaps, and only live messages are written again.
@@ -105,9 +95,7 @@ pub async fn reclaim(data: &Path, replica: &Replica) -> io::Result<bool> {
             return Ok(false);
         }
         (from, rewritten) = (part.to, rewritten + part.bytes);
-        let state = replica.state.clone();
-        let done = blocking::spawn(move || state.compact_archive(&part)).await;
-        done.map_err(io::Error::other)??;
+        replica.read_state(move |state| state.compact_archive(&part)).await?;
     }
 }
 

@@ -17,7 +17,6 @@ use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::Broker;
 use flotilla_cluster::context::OnReplica;
 use flotilla_controller::features::Feature;
-use flotilla_raft_store::blocking;
 use flotilla_raft_store::commit_log::LogFileInfo;
 use flotilla_replica::Replica;
 use flotilla_replica::entry_reader::EntryReader;
@@ -99,7 +98,7 @@ async fn reclaim_oldest(broker: &Broker, replica: &Arc<Replica>, cache: &mut Sca
         clock.now_ms(),
         broker.settings.policy.retention_ms(),
     );
-    let waiting = count_waiting(replica, last, expiry_ms).await?;
+    let waiting = carry::count(replica, last, expiry_ms).await?;
     let inputs = (last, replica.state.unarchived_fingerprint(last), waiting);
     let mut left = None;
     let mut measured = match cache.oldest.take().filter(|measured| measured.inputs == inputs) {
@@ -211,7 +210,7 @@ async fn has_sparse_prefix(replica: &Arc<Replica>, files: &[LogFileInfo], expiry
     for count in prefix_lengths(files.len()) {
         let files = &files[..count];
         let last = files[count - 1].last_index;
-        let waiting = count_waiting(replica, last, expiry_ms).await?;
+        let waiting = carry::count(replica, last, expiry_ms).await?;
         let left = live_ranges_up_to(replica, last).await?;
         let bytes = estimate_bytes(replica, &left).await? + carry::estimate_bytes(replica, last, waiting).await?;
         if is_sparse(bytes, files) {
@@ -228,16 +227,7 @@ fn prefix_lengths(all: usize) -> impl Iterator<Item = usize> {
 }
 
 async fn live_ranges_up_to(replica: &Replica, log_index: u64) -> io::Result<Vec<UnarchivedMessages>> {
-    let state = replica.state.clone();
-    let left = blocking::spawn(move || state.unarchived(log_index)).await;
-    left.map_err(io::Error::other)?
-}
-
-/// Counts the unexpired waiting messages in entries up to `log_index`.
-async fn count_waiting(replica: &Replica, log_index: u64, expiry_ms: i64) -> io::Result<usize> {
-    let state = replica.state.clone();
-    let waiting = blocking::spawn(move || state.waiting_count_up_to(log_index, expiry_ms)).await;
-    waiting.map_err(io::Error::other)
+    replica.read_state(move |state| state.unarchived(log_index)).await
 }
 
 fn count_messages(left: &[UnarchivedMessages]) -> u64 {

@@ -274,9 +274,8 @@ impl LogRetention {
         };
         let (clock, retention_ms) = (&replica.clock, broker.settings.policy.retention_ms());
         let ended_ms = expiry_cutoff_ms(clock.allows_expiry(), clock.now_ms(), retention_ms);
-        let state = replica.state.clone();
-        let waiting = blocking::spawn(move || state.waiting_count_up_to(point, ended_ms)).await;
-        let carried = carry::estimate_bytes(replica, point, waiting.map_err(io::Error::other)?).await?;
+        let waiting = carry::count(replica, point, ended_ms).await?;
+        let carried = carry::estimate_bytes(replica, point, waiting).await?;
         let batch = carried.min(carry::BYTES_MAX as u64);
         if let Some((node, _)) = nodes.iter().find(|(_, free)| batch > 0 && !has_space_for(*free, batch)) {
             return Err(io::Error::other(format!(

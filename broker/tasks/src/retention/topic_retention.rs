@@ -131,11 +131,11 @@ async fn measure(replica: &Replica, known: &mut MeasuredTopic, topics: usize) ->
             return Ok(false);
         }
     }
-    let (state, name) = (replica.state.clone(), known.topic.topic.clone());
+    let name = known.topic.topic.clone();
     let (uid, after) = (known.topic.uid, known.bytes.measured_to());
     // This reads the queue index, so keep it off the threads that serve clients.
-    let next = blocking::spawn(move || state.stored_after(&name, uid, after, enough));
-    let next: Vec<LocatedMessage> = next.await.map_err(io::Error::other)??;
+    let next = replica.read_state(move |state| state.stored_after(&name, uid, after, enough));
+    let next: Vec<LocatedMessage> = next.await?;
     let freed = replica.state.freed();
     // The log is read ahead by entry, the archive by queue.
     let mut readers: BTreeMap<Option<u32>, EntryReader<'_>> = BTreeMap::new();

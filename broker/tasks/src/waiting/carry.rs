@@ -46,6 +46,12 @@ pub async fn forward(replica: &Replica, log_index: u64, expiry_ms: i64, throttle
     Ok(false)
 }
 
+/// Counts the unexpired waiting messages in entries up to `log_index`.
+pub async fn count(replica: &Replica, log_index: u64, expiry_ms: i64) -> io::Result<usize> {
+    let counted = replica.read_state(move |state| Ok(state.waiting_count_up_to(log_index, expiry_ms)));
+    counted.await
+}
+
 /// Estimates the total size of the `count` waiting messages in entries up to `log_index`.
 pub async fn estimate_bytes(replica: &Replica, log_index: u64, count: usize) -> io::Result<u64> {
     let mut reader = EntryReader::new(replica);

@@ -58,13 +58,11 @@ pub(super) async fn round(broker: &Arc<Broker>, replica: &Replica) -> Outcome {
         if reached { &mut checked } else { &mut postponed }.push(half.id);
     }
     for (ids, counted) in [(checked, true), (postponed, false)] {
-        let next_ms = broker.clock.now_ms() + CHECK_INTERVAL_MS;
-        let change = WaitingChange::Checked { ids, next_ms, counted };
-        if let WaitingChange::Checked { ids, .. } = &change
-            && ids.is_empty()
-        {
+        if ids.is_empty() {
             continue;
         }
+        let next_ms = broker.clock.now_ms() + CHECK_INTERVAL_MS;
+        let change = WaitingChange::Checked { ids, next_ms, counted };
         let logged = propose::reply(replica, &Command::Waiting(change)).await;
         logged.context("failed to log transaction checks")?;
     }
