@@ -1,10 +1,11 @@
-//! Decides whether the leading controller may change the metadata.
+//! Decides whether the leading controller may change the metadata, and proposes its commands.
 
 use std::sync::Arc;
 
 use flotilla_controller::features::Feature;
 use flotilla_controller::feed::Feed;
-use flotilla_controller::state::Command;
+use flotilla_controller::state::{Command, Reply};
+use flotilla_raft_store::error::ProposeError;
 use tokio::sync::Mutex;
 
 use super::ControllerGroup;
@@ -39,10 +40,21 @@ impl ChangeGate {
         let term = self.group.leadership().term;
         if *logged_in != Some(term) && self.feed.read(|metadata| metadata.cluster.allows(Feature::Timelines)) {
             let timeline = rand::random::<u64>().max(1);
-            let proposed = self.group.propose(vec![Command::Lead { timeline }.encode()]).await;
+            let proposed = self.propose(&Command::Lead { timeline }).await;
             proposed.map_err(|error| error.to_string())?;
             *logged_in = Some(term);
         }
         Ok(())
+    }
+
+    /// Returns whether this controller leads, has applied the entries of earlier leaders, and may change the metadata.
+    pub async fn pass_as_leader(&self) -> bool {
+        self.group.read_index().await.is_ok() && self.pass().await.is_ok()
+    }
+
+    /// Proposes one command, and returns its reply. Call [`Self::pass`] first.
+    pub async fn propose(&self, command: &Command) -> Result<Option<Reply>, ProposeError> {
+        let proposed = self.group.propose(vec![command.encode()]).await?;
+        Ok(proposed.replies.into_iter().next())
     }
 }

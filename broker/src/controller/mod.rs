@@ -339,7 +339,6 @@ impl ControllerProcess {
                 tasks.start(&scope, backup);
             }
             let owner = storage_owner::StorageOwner {
-                group: group.clone(),
                 feed: feed.clone(),
                 gate: gate.clone(),
                 bucket,
@@ -427,7 +426,6 @@ impl ControllerProcess {
         spawn_common(&mut self.tasks, &broker, appeared);
         if settings.policy.auto_rebalance {
             let rebalancer = Rebalancer {
-                group: self.group.clone(),
                 gate: self.gate.clone(),
                 broker: broker.clone(),
                 pace: settings.policy.pace(),

@@ -18,7 +18,6 @@ use flotilla_replica::CAUGHT_UP_LAG_MAX;
 use tokio::time::Instant;
 use tracing::{debug, info};
 
-use super::ControllerGroup;
 use super::change_gate::ChangeGate;
 use super::rebalancing::{ClusterView, GroupView, MoveBatch, RebalancePolicy};
 use crate::controller::task_scope::OnController;
@@ -29,7 +28,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const LOADS_INTERVAL: Duration = Duration::from_secs(15);
 
 pub struct Rebalancer {
-    pub(super) group: ControllerGroup,
     pub(super) gate: Arc<ChangeGate>,
     /// Gives access to the nodes.
     pub(super) broker: Arc<Broker>,
@@ -52,7 +50,7 @@ impl Task<OnController> for Rebalancer {
 
     async fn round(&mut self, _: &Arc<OnController>) -> Outcome {
         // Entries from earlier leaders must be applied before planning.
-        if self.group.read_index().await.is_err() || self.gate.pass().await.is_err() {
+        if !self.gate.pass_as_leader().await {
             return Ok(Next::Interval);
         }
         let stale = |(_, at): &(Arc<Loads>, Instant)| at.elapsed() >= LOADS_INTERVAL;
@@ -132,15 +130,13 @@ impl Rebalancer {
             reason: reason.to_owned(),
             now_ms: self.broker.clock.now_ms(),
         };
-        match self.group.propose(vec![command.encode()]).await {
-            Ok(proposed) => match proposed.replies.first() {
-                // The metadata changed in the meantime; the next round plans again.
-                Some(Reply::Refused(refusal)) => debug!(%refusal, reason, "automatic rebalance moves were rejected"),
-                _ => {
-                    info!(queues, reason, "started automatic rebalance moves");
-                    return true;
-                }
-            },
+        match self.gate.propose(&command).await {
+            // The metadata changed in the meantime; the next round plans again.
+            Ok(Some(Reply::Refused(refusal))) => debug!(%refusal, reason, "automatic rebalance moves were rejected"),
+            Ok(_) => {
+                info!(queues, reason, "started automatic rebalance moves");
+                return true;
+            }
             Err(error) => debug!(%error, reason, "failed to start automatic rebalance moves"),
         }
         false

@@ -89,7 +89,7 @@ impl Task<OnController> for Reconciler {
 impl Reconciler {
     async fn reconcile(&self, state: &mut ReconcilerState) {
         // Entries from earlier leaders must be applied before anything is considered missing.
-        if self.group.read_index().await.is_err() || self.gate.pass().await.is_err() {
+        if !self.gate.pass_as_leader().await {
             return;
         }
         let (cluster, controllers) = self
@@ -187,14 +187,12 @@ impl Reconciler {
             reason: "drain, again".to_owned(),
             now_ms: broker.map_or_else(wall_ms, |broker| broker.clock.now_ms()),
         };
-        match self.group.propose(vec![command.encode()]).await {
-            Ok(proposed) => match proposed.replies.first() {
-                // The metadata changed in the meantime; the next round plans again.
-                Some(Reply::Refused(refusal)) => {
-                    debug!(%refusal, group = raft_group, "moves to resume drain were rejected")
-                }
-                _ => info!(group = raft_group, queues, "resuming stalled drain"),
-            },
+        match self.gate.propose(&command).await {
+            // The metadata changed in the meantime; the next round plans again.
+            Ok(Some(Reply::Refused(refusal))) => {
+                debug!(%refusal, group = raft_group, "moves to resume drain were rejected")
+            }
+            Ok(_) => info!(group = raft_group, queues, "resuming stalled drain"),
             Err(error) => debug!(%error, group = raft_group, "failed to resume drain"),
         }
     }
@@ -223,14 +221,9 @@ impl Reconciler {
     }
 
     async fn propose(&self, command: Command) {
-        match self.group.propose(vec![command.encode()]).await {
-            Ok(proposed) => {
-                for reply in proposed.replies {
-                    if let Reply::Refused(refusal) = reply {
-                        warn!(%refusal, ?command, "reconciliation command was rejected");
-                    }
-                }
-            }
+        match self.gate.propose(&command).await {
+            Ok(Some(Reply::Refused(refusal))) => warn!(%refusal, ?command, "reconciliation command was rejected"),
+            Ok(_) => {}
             Err(error) => debug!(%error, "failed to propose reconciliation command"),
         }
     }

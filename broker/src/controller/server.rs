@@ -311,7 +311,7 @@ impl ControllerServer {
         if let Command::EndMove { .. } = command {
             fail_point::reached(fail_point::END_REQUESTED);
         }
-        let proposed = group.propose(vec![command.encode()]).await;
+        let proposed = gate.propose(command).await;
         match command {
             Command::StartMoves { .. } => fail_point::reached(fail_point::START_LOGGED),
             Command::EndMove { .. } => fail_point::reached(fail_point::END_LOGGED),
@@ -319,10 +319,8 @@ impl ControllerServer {
             _ => {}
         }
         match proposed {
-            Ok(proposed) => match proposed.replies.into_iter().next() {
-                Some(reply) => Response::Reply(reply),
-                None => Response::Unknown("no reply".to_owned()),
-            },
+            Ok(Some(reply)) => Response::Reply(reply),
+            Ok(None) => Response::Unknown("no reply".to_owned()),
             Err(ProposeError::NotLeader { leader }) => self.not_leader(leader),
             Err(error @ (ProposeError::Busy(_) | ProposeError::TooLarge)) => Response::Unavailable(error.to_string()),
             Err(ProposeError::Unknown(reason)) => Response::Unknown(reason),

@@ -18,7 +18,6 @@ use flotilla_controller::storage::StorageStatus;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, error, info, warn};
 
-use super::ControllerGroup;
 use super::change_gate::ChangeGate;
 use crate::controller::task_scope::OnController;
 
@@ -37,7 +36,6 @@ const ERROR_CHARS_MAX: usize = 1_000;
 
 #[derive(Debug)]
 pub struct StorageOwner {
-    pub(super) group: ControllerGroup,
     pub(super) feed: Arc<Feed>,
     pub(super) gate: Arc<ChangeGate>,
     /// The root of `storage.url`.
@@ -133,8 +131,7 @@ impl StorageOwner {
     async fn confirm(&self, bucket: &Bucket, rewrite_interval: Duration, progress: &mut Progress) -> Option<()> {
         let read = bucket.get(OWNER_OBJECT).await;
         // After the read: a deposed leader must not take its successor's token for that of another cluster.
-        self.group.read_index().await.ok()?;
-        self.gate.pass().await.ok()?;
+        self.gate.pass_as_leader().await.then_some(())?;
         let found = match read {
             Ok(token) => Some(String::from_utf8_lossy(&token).trim().to_owned()),
             Err(error) if error.is_missing() => None,
@@ -207,8 +204,8 @@ impl StorageOwner {
             return Some(());
         }
         let command = Command::SetStorageStatus { expected, status };
-        match self.group.propose(vec![command.encode()]).await {
-            Ok(proposed) => matches!(proposed.replies.first(), Some(Reply::Done { .. })).then_some(()),
+        match self.gate.propose(&command).await {
+            Ok(reply) => matches!(reply, Some(Reply::Done { .. })).then_some(()),
             Err(error) => {
                 debug!(%error, "failed to record the status of the bucket");
                 None

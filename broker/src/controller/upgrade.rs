@@ -140,7 +140,7 @@ impl UpgradeMonitor {
             && self.group.is_leader()
             && self.gate.pass().await.is_ok()
         {
-            match self.group.propose(vec![raise_level_command(level).encode()]).await {
+            match self.gate.propose(&raise_level_command(level)).await {
                 Ok(_) => info!(level, "raised feature level; older versions can no longer join"),
                 Err(error) => debug!(%error, level, "failed to raise feature level"),
             }

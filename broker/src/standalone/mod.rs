@@ -90,26 +90,19 @@ impl Standalone {
     /// written. Topics are created on the first send.
     pub async fn start(options: &StandaloneOptions) -> anyhow::Result<Self> {
         let cluster = Self::open(options).await?;
-        let led = match cluster.wait_for_restore().await {
-            Ok(()) => timeout(STARTUP_TIMEOUT, cluster.wait_for_leaders(options.groups))
-                .await
-                .unwrap_or_else(|_| bail!("timed out waiting for {} Raft groups to elect leaders", options.groups)),
-            Err(error) => Err(error),
-        };
-        let ready = match led {
-            Ok(()) => cluster.create_initial_user().await,
-            Err(error) => Err(error),
-        };
-        match ready {
-            Ok(()) => {
-                write_ports(&options.data, &cluster)?;
-                Ok(cluster)
-            }
-            Err(error) => {
-                cluster.stop().await;
-                Err(error)
-            }
+        if let Err(error) = cluster.become_ready(options.groups).await {
+            cluster.stop().await;
+            return Err(error);
         }
+        write_ports(&options.data, &cluster)?;
+        Ok(cluster)
+    }
+
+    async fn become_ready(&self, groups: usize) -> anyhow::Result<()> {
+        self.wait_for_restore().await?;
+        let led = timeout(STARTUP_TIMEOUT, self.wait_for_leaders(groups)).await;
+        led.unwrap_or_else(|_| bail!("timed out waiting for {groups} Raft groups to elect leaders"))?;
+        self.create_initial_user().await
     }
 
     /// Waits while a restore is downloading, and logs its progress. Fails if it stops; a restart resumes it.
