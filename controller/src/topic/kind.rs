@@ -5,6 +5,7 @@
 
 use super::{TopicConfig, TopicKind};
 use crate::access::GROUP_TOPIC_PREFIXES;
+use crate::features::Feature;
 
 /// What becomes of a topic's old messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -146,6 +147,39 @@ impl TopicConfig {
             QueueRule::Priority
         } else {
             QueueRule::Any
+        }
+    }
+
+    /// Returns the features that the cluster needs for these settings to replace the `present` ones, each with the name
+    /// that users know such topics by.
+    pub fn required_features(&self, present: Option<&Self>) -> impl Iterator<Item = (Feature, &'static str)> + use<> {
+        let for_cleanup = match self.cleanup() {
+            Cleanup::Compact => Some((Feature::Compaction, "compacted topics")),
+            Cleanup::Tier if present.is_none_or(|present| present.cleanup() != Cleanup::Tier) => {
+                Some((Feature::Tiering, "tiered topics"))
+            }
+            Cleanup::Tier | Cleanup::Expire => None,
+        };
+        let for_queue_rule = match self.queue_rule() {
+            QueueRule::Name => Some((Feature::LightQueues, "lite topics")),
+            QueueRule::Any | QueueRule::Key | QueueRule::Priority => None,
+        };
+        for_cleanup.into_iter().chain(for_queue_rule)
+    }
+
+    /// Fails with the reason if a link cannot copy such a topic from RocketMQ.
+    pub fn check_copy_from_rocketmq(&self) -> Result<(), String> {
+        match self.queue_rule() {
+            QueueRule::Name => Err("RocketMQ does not serve a lite topic's light queues to a link".to_owned()),
+            QueueRule::Key | QueueRule::Priority | QueueRule::Any => Ok(()),
+        }
+    }
+
+    /// Returns whether a message that is appended late does no harm. In a compacted topic it would replace a newer value.
+    pub fn accepts_late_messages(&self) -> bool {
+        match self.cleanup() {
+            Cleanup::Expire | Cleanup::Tier => true,
+            Cleanup::Compact => false,
         }
     }
 

@@ -3,7 +3,7 @@
 use flotilla_base::api_settings::topic::NEEDS_BUCKET;
 use flotilla_base::error::Failure;
 use flotilla_controller::features::Feature;
-use flotilla_controller::topic::{Cleanup, QueueRule, TopicConfig};
+use flotilla_controller::topic::TopicConfig;
 
 use super::Broker;
 
@@ -19,17 +19,14 @@ impl From<SettingsRefused> for Failure {
 
 /// Fails with the reason if the topic may not change from `present` to `changed`.
 pub fn check(broker: &Broker, present: Option<&TopicConfig>, changed: &TopicConfig) -> Result<(), String> {
-    match changed.cleanup() {
-        Cleanup::Compact => require(broker, Feature::Compaction, "compacted topics")?,
-        Cleanup::Tier if present.is_none_or(|present| present.cleanup() != Cleanup::Tier) => {
-            require(broker, Feature::Tiering, "tiered topics")?;
+    for (feature, topics) in changed.required_features(present) {
+        if !broker.directory.allows(feature) {
+            let level = feature.level();
+            return Err(format!("{topics} need feature level {level}; finish the upgrade first"));
+        }
+        if feature == Feature::Tiering {
             broker.bucket.as_ref().ok_or(NEEDS_BUCKET)?;
         }
-        Cleanup::Tier | Cleanup::Expire => {}
-    }
-    match changed.queue_rule() {
-        QueueRule::Name => require(broker, Feature::LightQueues, "lite topics")?,
-        QueueRule::Any | QueueRule::Key | QueueRule::Priority => {}
     }
     changed.check_settings(present)?;
     check_unique_keys(broker, present, changed)
@@ -55,16 +52,5 @@ fn check_unique_keys(broker: &Broker, present: Option<&TopicConfig>, changed: &T
             "the deduplication windows of all queues would hold {all} keys, but the nodes have memory for {limit}; lower unique_keys here or in other topics, or give the nodes more memory"
         )),
         _ => Ok(()),
-    }
-}
-
-/// Fails unless the cluster's feature level allows `feature`, which users know as `topics`.
-fn require(broker: &Broker, feature: Feature, topics: &str) -> Result<(), String> {
-    match broker.directory.allows(feature) {
-        true => Ok(()),
-        false => Err(format!(
-            "{topics} need feature level {}; finish the upgrade first",
-            feature.level()
-        )),
     }
 }

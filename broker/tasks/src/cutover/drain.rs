@@ -8,10 +8,9 @@ use flotilla_api::message;
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::Broker;
 use flotilla_cluster::links::message::SourceMessage;
-use flotilla_cluster::links::source::{PULL_GROUP, Pull, Pulled, Source};
+use flotilla_cluster::links::source::{PULL_GROUP, Pulled, Source};
 use flotilla_controller::link::{Link, LinkPhase, LinkedTopic, SourceQueue};
 use flotilla_controller::recovery::OFFSET_GAP_DEFAULT;
-use flotilla_controller::topic::Cleanup;
 use flotilla_replica::Replica;
 use flotilla_service::leader::cutover::{append_once, propose_step, sends};
 use flotilla_state::cutover::{CutoverStep, LATE_SOURCE};
@@ -22,6 +21,7 @@ use tracing::{info, warn};
 
 use super::run_all;
 use crate::links::divergence::{Comparison, compare, compare_appended};
+use crate::links::pull::pull_at;
 
 /// How long a promotion holds back sends while the mirror catches up. Sends are retried for longer than this.
 const HOLD_MAX: Duration = Duration::from_secs(1);
@@ -74,10 +74,7 @@ pub(super) async fn drain_queues(broker: &Arc<Broker>) {
 /// Returns false for a compacted topic after a failover, where a late message would replace a newer value of its key.
 pub(super) fn is_drained(broker: &Broker, topic: &str, linked: &LinkedTopic) -> bool {
     let topic = broker.directory.topic(topic);
-    match topic.map(|topic| topic.config.cleanup()) {
-        Some(Cleanup::Expire | Cleanup::Tier) => true,
-        Some(Cleanup::Compact) | None => !linked.forced,
-    }
+    !linked.forced || topic.is_some_and(|topic| topic.config.accepts_late_messages())
 }
 
 /// Fails unless the source queue continues what was mirrored and drained up to `end`. The messages of another topic with the same
@@ -228,14 +225,7 @@ impl DrainingQueue {
     }
 
     async fn pull(&self, broker: &Broker, offset: i64) -> Result<Pulled, Failure> {
-        let pull = Pull {
-            group: PULL_GROUP,
-            topic: &self.topic,
-            queue: &self.source_queue,
-            offset,
-            max: 32,
-            wait: Duration::ZERO,
-        };
+        let pull = pull_at(PULL_GROUP, &self.topic, &self.source_queue, offset);
         let source = broker.links.source(&self.link)?;
         Ok(source.pull(pull).await?)
     }

@@ -19,7 +19,7 @@ use flotilla_controller::metadata::Metadata;
 use flotilla_controller::state::limits::QUEUES_PER_TOPIC_MAX;
 use flotilla_controller::subscription_group::SubscriptionGroupConfig;
 use flotilla_controller::topic::attributes::{EARLIER_COUNTS, LOCAL_RETENTION};
-use flotilla_controller::topic::{MESSAGE_TYPE, QueueRule, TopicConfig, TopicKind};
+use flotilla_controller::topic::{MESSAGE_TYPE, TopicConfig, TopicKind};
 use flotilla_handlers::topic_admin::{EXACT_FIELD, RETENTION_MS};
 use flotilla_handlers::{group_admin, topic_admin};
 use flotilla_state::key_queues;
@@ -229,11 +229,8 @@ impl Survey {
     ) -> Result<TopicConfig, String> {
         let mut config = topic_admin::copied_config(topic, wire).map_err(|failure| failure.to_string())?;
         let is_flotilla = route.queues.iter().any(source::is_flotilla);
-        match config.queue_rule() {
-            QueueRule::Name if !is_flotilla => {
-                return Err("RocketMQ does not serve a lite topic's light queues to a link".to_owned());
-            }
-            QueueRule::Name | QueueRule::Key | QueueRule::Priority | QueueRule::Any => {}
+        if !is_flotilla {
+            config.check_copy_from_rocketmq()?;
         }
         if config
             .attributes
@@ -420,6 +417,7 @@ fn route_objection(route: &SourceRoute) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use flotilla_api::remoting::bodies::{BrokerData, QueueData};
+    use flotilla_controller::testing::mirrored_topic;
 
     use super::*;
 
@@ -451,14 +449,7 @@ mod tests {
 
     #[test]
     fn a_mirrored_topic_is_listed_only_if_it_has_grown() {
-        let linked = LinkedTopic {
-            link: "old".to_owned(),
-            phase: LinkPhase::Mirroring,
-            forced: false,
-            paused: false,
-            source_config: None,
-            queues: route(&[(2, 2)]).queues,
-        };
+        let linked = mirrored_topic(&[("a", 0), ("a", 1)]);
         let mut survey = Survey::default();
         survey.add_topic("T", Some(&linked), route(&[(2, 2)]), None);
         assert!(survey.topics.is_empty());
