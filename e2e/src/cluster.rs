@@ -394,7 +394,7 @@ impl Cluster {
     }
 
     /// Launches all processes that do not run, without waiting for them. Nodes go first, so that they register together.
-    pub(crate) fn launch_stopped(&mut self) -> Result<()> {
+    pub fn launch_stopped(&mut self) -> Result<()> {
         for node in self.nodes.iter_mut().filter(|node| !node.is_running()) {
             node.launch()?;
         }

@@ -50,8 +50,7 @@ pub fn settings(queues: u32) -> Value {
 
 /// Creates a topic with [`settings`].
 pub fn create(http: &Http, topic: &str, queues: u32) -> Result<()> {
-    http.create_or_change(&format!("/v1/topics/{topic}"), &settings(queues))
-        .map(drop)
+    http.put_ok(&format!("/v1/topics/{topic}"), &settings(queues)).map(drop)
 }
 
 /// Builds a send that sets or deletes a key. The node selects the queue.

@@ -191,15 +191,8 @@ impl Http {
 
     /// Creates a topic.
     pub fn create_topic(&self, topic: &str, queues: u32) -> Result<()> {
-        self.create_or_change(&format!("/v1/topics/{topic}"), &json!({ "queues": queues }))
+        self.put_ok(&format!("/v1/topics/{topic}"), &json!({ "queues": queues }))
             .map(drop)
-    }
-
-    /// Like [`Http::put_retrying`], for a request that must succeed. Returns the body.
-    pub(crate) fn create_or_change(&self, path: &str, settings: &Value) -> Result<Value> {
-        let (status, body) = self.put_retrying(path, settings)?;
-        ensure!(status == 200 || status == 201, "PUT {path}: {status} {body}");
-        Ok(body)
     }
 
     /// Returns the leader of a Raft group, as reported by this node.

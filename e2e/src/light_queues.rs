@@ -21,8 +21,7 @@ const DELIVERED_WITHIN: Duration = Duration::from_secs(20);
 /// Creates a lite topic.
 pub fn create(http: &Http, topic: &str, queues: u32) -> Result<()> {
     let settings = json!({ "queues": queues, "type": "lite" });
-    http.create_or_change(&format!("/v1/topics/{topic}"), &settings)
-        .map(drop)
+    http.put_ok(&format!("/v1/topics/{topic}"), &settings).map(drop)
 }
 
 /// Creates a consumer group that is bound to a lite topic, with more `attributes`.

@@ -29,7 +29,7 @@ const SOON: Duration = Duration::from_secs(60);
 
 /// Creates the link or replaces its settings, and returns its status.
 pub fn put(http: &Http, settings: &Value) -> Result<Value> {
-    http.create_or_change(PATH, settings)
+    http.put_ok(PATH, settings)
 }
 
 /// Returns a topic's part of the link's status.

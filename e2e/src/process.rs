@@ -176,7 +176,9 @@ impl<P> Process<P> {
 
     /// Like [`Process::terminate`], with a custom timeout.
     pub fn terminate_within(&mut self, limit: Duration) -> Result<()> {
-        let stopped_well = fault::terminate(&mut self.take()?.0, limit)?;
+        // Dropping the child kills it, so it does not outlive the test after a timeout.
+        let mut child = self.take()?;
+        let stopped_well = fault::terminate(&mut child.0, limit)?;
         ensure!(stopped_well, "{} ended with an error", self.name);
         Ok(())
     }

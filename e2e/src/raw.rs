@@ -13,7 +13,7 @@ use crate::timing;
 /// How long a connection may take.
 const CONNECT: Duration = Duration::from_secs(5);
 /// How long a server may take to accept bytes, respond or close.
-pub const PATIENCE: Duration = Duration::from_secs(10);
+pub const IO_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How a connection ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ impl Raw {
         let address = ([127, 0, 0, 1], port).into();
         let stream =
             blocking::connect(address, timing::timeout(CONNECT)).with_context(|| format!("connect to {address}"))?;
-        stream.set_write_timeout(Some(timing::timeout(PATIENCE)))?;
+        stream.set_write_timeout(Some(timing::timeout(IO_TIMEOUT)))?;
         Ok(Self(BlockingClient::new(stream, None)))
     }
 
@@ -65,14 +65,14 @@ impl Raw {
     /// Reads the next remoting frame.
     pub fn answer(&mut self) -> Result<RemotingCommand> {
         self.0
-            .wait_for(timing::timeout(PATIENCE), |_| true)
+            .wait_for(timing::timeout(IO_TIMEOUT), |_| true)
             .context("read the answer")
     }
 
     /// Reads exactly `count` bytes.
     pub fn exactly(&mut self, count: usize) -> Result<Vec<u8>> {
         while self.0.input.len() < count {
-            self.0.fill(timing::timeout(PATIENCE))?;
+            self.0.fill(timing::timeout(IO_TIMEOUT))?;
         }
         Ok(self.0.input.split_to(count).to_vec())
     }
@@ -103,7 +103,7 @@ pub fn converse_and_finish(port: u16, bytes: &[u8]) -> Result<(Vec<u8>, End)> {
     let mut raw = Raw::connect(port)?;
     raw.send(bytes)?;
     raw.finish();
-    raw.rest(timing::timeout(PATIENCE))
+    raw.rest(timing::timeout(IO_TIMEOUT))
 }
 
 fn is_close(error: &io::Error) -> bool {
@@ -130,7 +130,7 @@ mod tests {
             listener.accept().unwrap()
         });
         assert_eq!(
-            converse(port, b"", timing::timeout(PATIENCE)).unwrap(),
+            converse(port, b"", timing::timeout(IO_TIMEOUT)).unwrap(),
             (b"go away".to_vec(), End::Closed)
         );
         assert_eq!(

@@ -26,7 +26,7 @@ use crate::history::{History, Outcome, Receive, Send};
 use crate::wait;
 
 /// The request timeout; the default of the official clients.
-pub const PATIENCE: Duration = Duration::from_secs(3);
+pub const CLIENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Between two sends of a lane, and two looks at a node that has nothing new.
 const PAUSE: Duration = Duration::from_millis(20);
 /// How long whole reads and the readers' catching up may take at the end.
@@ -65,7 +65,7 @@ impl Attempt {
 /// The client kept from the last call, or a new client; none while the node cannot be reached.
 fn connected(kept: &mut Option<Client>, address: SocketAddr) -> Option<&mut Client> {
     if kept.is_none() {
-        *kept = Client::connect_to(address, PATIENCE).ok();
+        *kept = Client::connect_to(address, CLIENT_TIMEOUT).ok();
     }
     kept.as_mut()
 }

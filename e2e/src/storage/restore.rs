@@ -61,15 +61,10 @@ impl RestorePoint {
     /// Restores this point into a new cluster, and returns it once it serves clients.
     pub fn restore(&self, shape: Shape, storage: Environment) -> Result<Cluster> {
         let mut cluster = self.configure(shape, storage)?;
-        launch(&mut cluster)?;
+        cluster.launch_stopped()?;
         await_restored(&mut cluster)?;
         Ok(cluster)
     }
-}
-
-/// Launches all processes that do not run, without waiting for them. Nodes go first, so that they register together.
-pub fn launch(cluster: &mut Cluster) -> Result<()> {
-    cluster.launch_stopped()
 }
 
 /// Waits until the first controller's `GET /v1/restore` satisfies `is_reached`, and returns that response.

@@ -109,7 +109,7 @@ impl S3Server {
         self.layer.archived.lock().extend(paths);
     }
 
-    /// Returns the bytes that ranged reads have fetched.
+    /// Returns the bytes that successful ranged reads have requested.
     pub fn range_bytes(&self) -> u64 {
         self.server.range_bytes()
     }

@@ -3,20 +3,29 @@
 use flotilla_bench::local::s3::{Request, header_of, parameters_of};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::{digest, hmac};
+use time::format_description::well_known::Iso8601;
+use time::{Duration, OffsetDateTime};
 
 use super::{REGION, SECRET_KEY};
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
+/// The clock skew that S3 accepts.
+const SKEW_MAX: Duration = Duration::minutes(15);
 /// The characters that are escaped in a signed query.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// Returns whether the request was signed with [`SECRET_KEY`] for [`REGION`].
+/// Returns whether the request was signed recently, with [`SECRET_KEY`] for [`REGION`]. Signed bodies are not supported.
 pub(super) fn is_valid(request: &Request) -> bool {
     let field = |prefix: &str| {
         let mut fields = header_of(request, "authorization").split([' ', ',']);
         fields.find_map(|field| field.strip_prefix(prefix)).unwrap_or_default()
     };
     let time = header_of(request, "x-amz-date");
+    let is_recent = OffsetDateTime::parse(time, &Iso8601::DEFAULT)
+        .is_ok_and(|time| (OffsetDateTime::now_utc() - time).abs() <= SKEW_MAX);
+    if !is_recent || header_of(request, "x-amz-content-sha256") != "UNSIGNED-PAYLOAD" {
+        return false;
+    }
     let scope = format!("{}/{REGION}/s3/aws4_request", time.get(..8).unwrap_or_default());
     let canonical = canonical_request(request, field("SignedHeaders="));
     let hash = hex(digest::digest(&digest::SHA256, canonical.as_bytes()).as_ref());

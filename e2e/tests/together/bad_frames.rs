@@ -11,7 +11,7 @@ use flotilla_e2e::client::{self, send_request};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::history::Dump;
 use flotilla_e2e::progress;
-use flotilla_e2e::raw::{End, PATIENCE, Raw, converse, converse_and_finish};
+use flotilla_e2e::raw::{End, IO_TIMEOUT, Raw, converse, converse_and_finish};
 use flotilla_e2e::resources::{Usage, mib};
 use flotilla_e2e::timing::timeout;
 use rand::rngs::SmallRng;
@@ -128,7 +128,7 @@ fn no_frames() -> Vec<(String, Vec<u8>)> {
 /// What is no frame ends its connection, without an answer but for that of TLS.
 fn closes_on_what_is_no_frame(port: u16, random: &mut SmallRng) -> Result<()> {
     for (what, bytes) in no_frames() {
-        let (answer, end) = converse(port, &bytes, timeout(PATIENCE)).with_context(|| what.clone())?;
+        let (answer, end) = converse(port, &bytes, timeout(IO_TIMEOUT)).with_context(|| what.clone())?;
         ensure!(
             end == End::Closed && answer.first() == (what == BAD_TLS).then_some(&TLS_ALERT),
             "{what}: {end:?} after {} bytes",
@@ -313,7 +313,7 @@ fn call_answer(raw: &mut Raw) -> Result<(u8, u64, Vec<u8>)> {
 /// off.
 fn survives_strange_peers(port: u16, cluster: [u8; 16], name: &str, random: &mut SmallRng) -> Result<()> {
     let refused = |what: &str, hello: &[u8], says: &str| -> Result<()> {
-        let (answer, end) = converse(port, hello, timeout(PATIENCE)).with_context(|| what.to_owned())?;
+        let (answer, end) = converse(port, hello, timeout(IO_TIMEOUT)).with_context(|| what.to_owned())?;
         let text = String::from_utf8_lossy(answer.get(2..).unwrap_or_default());
         ensure!(
             end == End::Closed && answer.first().is_some_and(|status| *status != 0) && text.contains(says),
@@ -336,7 +336,7 @@ fn survives_strange_peers(port: u16, cluster: [u8; 16], name: &str, random: &mut
     refused("a Raft group that nobody has", &greeting(VERSION, 0), "")?;
 
     let no_text = hello(cluster, VERSION, CALLS, b"\xff\xfe", own);
-    let (answer, end) = converse(port, &no_text, timeout(PATIENCE))?;
+    let (answer, end) = converse(port, &no_text, timeout(IO_TIMEOUT))?;
     ensure!(
         answer.is_empty() && end == End::Closed,
         "a name that is no text: {answer:?}"
@@ -354,7 +354,7 @@ fn survives_strange_peers(port: u16, cluster: [u8; 16], name: &str, random: &mut
 
     let mut raw = caller(port, cluster, name, name)?;
     ensure!(raw.send(&[0xff; 64])?, "closed");
-    let (answer, end) = raw.rest(timeout(PATIENCE))?;
+    let (answer, end) = raw.rest(timeout(IO_TIMEOUT))?;
     ensure!(answer.is_empty() && end == End::Closed, "a frame of 4 GiB: {end:?}");
 
     let mut raw = caller(port, cluster, name, name)?;

@@ -7,7 +7,7 @@ use flotilla_e2e::admin::{EMPTY, SOON, ask, at, found, get, is_problem, one, que
 use flotilla_e2e::command::succeeds;
 use flotilla_e2e::consumer::Consumer;
 use flotilla_e2e::http::{Answer, Http};
-use flotilla_e2e::{moves, wait};
+use flotilla_e2e::wait;
 use serde_json::{Value, json};
 use ureq::Agent;
 
@@ -64,7 +64,8 @@ fn all_links_resolve_and_user_input_is_escaped_on_every_page() {
     assert!(page(&http, "/", 200).text.contains("No topics yet"));
     http.create_topic("orders", QUEUES).expect("topic");
     let message = json!({ "body": TYPED, "tag": TYPED, "keys": [TYPED], "queue": 0, "properties": { "note": TYPED } });
-    let sent = send(&http, "orders", message);
+    let (status, sent) = http.post("/v1/topics/orders/messages", &message).expect("a response");
+    assert_eq!(status, 200, "{sent}");
     let order = send(
         &http,
         "orders",
@@ -356,7 +357,13 @@ fn forms_preview_the_action_and_apply_it_on_confirmation() {
 fn refuses_plans_that_changed(http: &Http, browser: &Browser) {
     let token = browser.token();
     // All queues of the topic lie in g1, and may leave it.
-    let crowd = |topic: &str| moves::topic_in(http, topic, 6, "g1").expect("a topic");
+    let crowd = |topic: &str| {
+        let path = format!("/v1/topics/{topic}");
+        for settings in [r#"{"queues":6,"groups":["g1"]}"#, r#"{"groups":[]}"#] {
+            let answer = ask(http, "PUT", &path, settings);
+            assert!(answer.status < 300, "{answer:?}");
+        }
+    };
     crowd("crowded");
     for form in ["drain", "rebalance"] {
         let path = format!("/console/{form}");

@@ -369,7 +369,10 @@ fn drain_and_die(cluster: &mut Cluster, group: &str, point: Option<&str>) -> Res
             cluster.kill(leader)?;
             vec![cluster.nodes()[leader].name.clone()]
         }
-        Some(point) => cluster.await_death(point, MOVED_WITHIN)?,
+        Some(point) => wait::until(&format!("some process dies at {point}"), MOVED_WITHIN, || {
+            let dead = cluster.bury()?;
+            Ok((!dead.is_empty()).then_some(dead))
+        })?,
     };
     let http = cluster.http(cluster.first_running()?);
     wait::until("no slot is open there", MOVED_DESPITE, || {

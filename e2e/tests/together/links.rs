@@ -125,7 +125,8 @@ fn source_topic_recreated_between_two_pulls_diverges() -> Result<()> {
 fn link_copies_new_topics_queues_and_groups_and_skips_consumed_messages() -> Result<()> {
     let (source, target) = pair()?;
     let (http, there) = (target.http(0), source.http(0));
-    there.put_ok("/v1/consumer-groups/billing", &json!({}))?;
+    let (status, body) = there.put("/v1/consumer-groups/billing", &json!({}))?;
+    ensure!(status / 100 == 2, "{body}");
     let settings = json!({ "source": [source.name_servers()], "topics": ["order*"], "start": "consumed" });
     links::put(&http, &settings)?;
     links::await_ends(&http, TOPIC, &[10, 10])?;

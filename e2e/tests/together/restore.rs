@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use flotilla_e2e::admin::{at, found, get, send, topics};
 use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::java::{Java, VERSIONS};
-use flotilla_e2e::storage::restore::{RestorePoint, await_restored, await_status, launch};
+use flotilla_e2e::storage::restore::{RestorePoint, await_restored, await_status};
 use flotilla_e2e::storage::{self, Environment, S3Server};
 use flotilla_e2e::waits::Waits;
 use flotilla_e2e::{command, filler, moves, process, wait};
@@ -50,7 +50,7 @@ fn fill(cluster: &Cluster, topic: &str, count: usize, bytes: usize) -> Result<Ve
 
 /// The caller owns the cluster, so that its logs are kept after a failure.
 fn launch_and_await(cluster: &mut Cluster) {
-    launch(cluster).expect("launch");
+    cluster.launch_stopped().expect("launch");
     await_restored(cluster).expect("the restore completes");
 }
 
@@ -247,7 +247,7 @@ fn a_damaged_or_missing_object_stops_the_restore_until_it_is_back() {
     damaged[intact.len() / 2] ^= 1;
     fs::write(&path, damaged).expect("damage the object");
     let mut cluster = backup.point.configure(ONE_NODE, backup.storage()).expect("configure");
-    launch(&mut cluster).expect("launch");
+    cluster.launch_stopped().expect("launch");
     let await_error = |cluster: &Cluster, text: String| {
         let is_reported = |status: &Value| status["error"].as_str().is_some_and(|error| error.contains(&text));
         let status = await_status(cluster, &text, is_reported).expect("the status names the object");
@@ -299,7 +299,7 @@ fn a_download_survives_crashes_at_every_step_and_the_loss_of_its_disk() {
     ];
     for (point, loses_disk) in steps {
         cluster.arm(point).expect("arm");
-        launch(&mut cluster).expect("launch");
+        cluster.launch_stopped().expect("launch");
         assert_eq!(cluster.await_death(point, LIMIT).expect("a crash"), ["n1"]);
         if loses_disk {
             cluster.wipe(0).expect("wipe");

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use flotilla_e2e::admin::at;
 use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::process::{self, READY};
-use flotilla_e2e::storage::restore::{RestorePoint, launch};
+use flotilla_e2e::storage::restore::RestorePoint;
 use flotilla_e2e::{storage, wait};
 
 const PAGE: &str = include_str!("../../../docs/disaster-recovery.md");
@@ -85,7 +85,7 @@ fn runbook_recovers_a_cluster_from_every_disaster() -> Result<()> {
         cluster.kill(node)?;
         cluster.wipe(node)?;
     }
-    launch(&mut cluster)?;
+    cluster.launch_stopped()?;
     await_lost_quorums(&cluster)?;
     run(&cluster, here, recover[0])?;
     cluster.await_whole()?;
@@ -98,7 +98,7 @@ fn runbook_recovers_a_cluster_from_every_disaster() -> Result<()> {
     cluster.controllers().iter().try_for_each(|one| one.wipe())?;
     let peer = at(cluster.nodes()[0].ports.peer);
     configure(&mut cluster, rebuild, "n1:10912", &peer);
-    launch(&mut cluster)?;
+    cluster.launch_stopped()?;
     assert!(run(&cluster, here, blocks(rebuild, "sh")[0])?.contains(TOPIC));
     cluster.await_whole()?;
     send_and_check(&cluster, &mut sent, "after the rebuild")?;
@@ -124,7 +124,7 @@ fn runbook_recovers_a_cluster_from_every_disaster() -> Result<()> {
         "{listed}"
     );
     configure(&mut cluster, "Restore a backup", "CLUSTER_ID", &point.cluster_id);
-    launch(&mut cluster)?;
+    cluster.launch_stopped()?;
     run(&cluster, here, restore[1])?;
     cluster.await_whole()?;
     let page = cluster.http(0).request("GET", "/console/backup", None)?.text;

@@ -8,7 +8,7 @@ use flotilla_api::message_id;
 use flotilla_api::properties;
 use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_e2e::admin::{get, one, send};
+use flotilla_e2e::admin::{get, one};
 use flotilla_e2e::client::{Client, pull_request};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::command::succeeds;
@@ -44,7 +44,9 @@ impl Scene {
     /// Stores a message with a property and a key, and reads it.
     fn stored(&mut self, body: &str) -> StoredMessage {
         let message = json!({ "body": body, "keys": ["k"], "properties": { "mine": "kept" } });
-        let receipt = send(&self.http, TOPIC, message);
+        let path = format!("/v1/topics/{TOPIC}/messages");
+        let (status, receipt) = self.http.post(&path, &message).expect("send");
+        assert_eq!(status, 200, "{receipt}");
         self.message(TOPIC, receipt["offset"].as_i64().expect("offset"))
     }
 

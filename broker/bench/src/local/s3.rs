@@ -78,7 +78,7 @@ impl Server {
         Ok(server)
     }
 
-    /// Returns the bytes that ranged reads have fetched.
+    /// Returns the bytes that successful ranged reads have requested.
     pub fn range_bytes(&self) -> u64 {
         self.state.range_bytes.load(Ordering::Relaxed)
     }
@@ -99,10 +99,11 @@ impl State {
         loop {
             let request = read_request(&mut input)?;
             ensure!(!self.is_stopped.load(Ordering::Relaxed), "the server has stopped");
+            let requested = range_of(&request).map_or(0, |range| range.end.saturating_sub(range.start));
             let response = handle(request, stream).context("the handler has no response")?;
             let (status, length) = (response.status(), response.body().len());
             if status == StatusCode::PARTIAL_CONTENT {
-                self.range_bytes.fetch_add(length as u64, Ordering::Relaxed);
+                self.range_bytes.fetch_add(requested, Ordering::Relaxed);
             }
             let mut head = format!("HTTP/1.1 {status}\r\nETag: \"0\"\r\nContent-Length: {length}\r\n");
             for (name, value) in response.headers() {
@@ -168,6 +169,10 @@ pub fn execute(objects: &impl Objects, request: &Request) -> Response {
     let name = decode(request.uri().path().splitn(3, '/').nth(2).unwrap_or_default());
     let executed = match *request.method() {
         Method::GET if name.is_empty() => Ok(list(objects, &parameters_of(request))),
+        // Such a name could lead out of a directory that holds the objects.
+        _ if name.split('/').any(|part| ["", ".", ".."].contains(&part)) => {
+            Ok(error(StatusCode::BAD_REQUEST, "InvalidArgument", "invalid key"))
+        }
         Method::GET => get(objects, &name, range_of(request)),
         Method::PUT => {
             let stored = objects.put(&name, request.body().clone());

@@ -73,3 +73,46 @@ impl Objects for Memory {
             .collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn execute(objects: &Memory, method: &str, target: &str, range: &str) -> (u16, String) {
+        let request = http::Request::builder()
+            .method(method)
+            .uri(target)
+            .header("range", range);
+        let response = s3::execute(objects, &request.body(Bytes::from_static(b"0123")).unwrap());
+        (
+            response.status().as_u16(),
+            String::from_utf8_lossy(response.body()).into(),
+        )
+    }
+
+    #[test]
+    fn ranges_end_with_the_object_and_invalid_keys_are_refused() {
+        let objects = Memory::default();
+        assert_eq!(execute(&objects, "PUT", "/b/k", "").0, 200);
+        assert_eq!(execute(&objects, "GET", "/b/k", "bytes=2-9"), (206, "23".to_owned()));
+        assert_eq!(execute(&objects, "GET", "/b/k", "bytes=4-9").0, 416);
+        for target in ["/b/../k", "/b/%2E%2E/k", "/b//k", "/b/"] {
+            assert_eq!(execute(&objects, "PUT", target, "").0, 400, "{target}");
+        }
+    }
+
+    #[test]
+    fn listing_with_a_delimiter_continues_on_the_next_page() {
+        let objects = Memory::default();
+        for target in ["/b/a/1", "/b/a/2", "/b/c"] {
+            execute(&objects, "PUT", target, "");
+        }
+        let (_, first) = execute(&objects, "GET", "/b?delimiter=%2F&max-keys=1", "");
+        assert!(first.contains("<Prefix>a/<") && first.contains("Token>c<"), "{first}");
+        let (_, second) = execute(&objects, "GET", "/b?delimiter=%2F&continuation-token=c", "");
+        assert!(
+            second.contains("<Key>c<") && !second.contains("Prefix") && !second.contains("Token"),
+            "{second}"
+        );
+    }
+}

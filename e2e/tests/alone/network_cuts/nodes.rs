@@ -7,7 +7,7 @@ use flotilla_e2e::client::Client;
 use flotilla_e2e::network::Direction;
 use flotilla_e2e::progress;
 use flotilla_e2e::settings::sized;
-use flotilla_e2e::traffic::{Attempt, PATIENCE};
+use flotilla_e2e::traffic::{Attempt, CLIENT_TIMEOUT};
 use flotilla_e2e::{time_bound, timing};
 
 use super::measurements::Figures;
@@ -35,7 +35,7 @@ fn trial(scene: &Scene, victim: usize, direction: Direction, figures: &mut Figur
     }
     // A reader that must not be told what was true once is told nothing.
     for Led { queue, .. } in before.iter().filter(|led| led.leader == victim) {
-        let client = Client::connect_to(scene.cluster.remoting(victim), timing::timeout(PATIENCE));
+        let client = Client::connect_to(scene.cluster.remoting(victim), timing::timeout(CLIENT_TIMEOUT));
         let asked = client.expect("the client is not cut off").max_offset(TOPIC, *queue);
         assert!(
             asked.is_err(),

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, ensure};
 use commands::{COMMANDS, Call, Command, Meaning};
 use flotilla_api::remoting::bodies::{ClusterInfo, KvTable, TopicList, TopicRouteData};
-use flotilla_api::remoting::codes::request;
+use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::Client;
 use flotilla_e2e::cluster::{CLUSTER_NAME, Cluster};
@@ -83,7 +83,11 @@ fn check_names(cluster: &Cluster) -> Result<()> {
     let mut known: Option<ClusterInfo> = None;
     for node in cluster.nodes().iter().cycle().take(3 * cluster.len()) {
         let mut client = Client::connect(node.ports.name_server)?;
-        let mut ask = |request| client.call_ok(request).map(|response| response.body);
+        let mut ask = |request: RemotingCommand| -> Result<_> {
+            let answer = client.call(request)?;
+            ensure!(answer.code == response::SUCCESS, "{:?}", answer.remark);
+            Ok(answer.body)
+        };
         let route = ask(RemotingCommand::request(request::GET_ROUTEINFO_BY_TOPIC).with_field("topic", "Orders"))?;
         let route = TopicRouteData::from_bytes(&route)?;
         let info = ClusterInfo::from_bytes(&ask(RemotingCommand::request(request::GET_BROKER_CLUSTER_INFO))?)?;
@@ -116,7 +120,11 @@ fn check_figures(cluster: &Cluster) -> Result<()> {
     let (mut consume_tps, mut earliest) = (0.0, Vec::new());
     for node in 0..cluster.len() {
         let mut client = cluster.client(node)?;
-        let mut ask = |request| client.call_ok(request).map(|response| response.body);
+        let mut ask = |request: RemotingCommand| -> Result<_> {
+            let answer = client.call(request)?;
+            ensure!(answer.code == response::SUCCESS, "{:?}", answer.remark);
+            Ok(answer.body)
+        };
         let stats = ask(RemotingCommand::request(request::GET_CONSUME_STATS).with_field("consumerGroup", "Billing"))?;
         // Not JSON as a whole: queues are its keys.
         let stats = String::from_utf8_lossy(&stats);

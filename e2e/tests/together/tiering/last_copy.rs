@@ -133,7 +133,7 @@ fn a_missing_object_is_reported_everywhere_and_stops_a_restore() -> Result<()> {
     drop(original);
 
     let mut restored = point.configure(ONE_NODE, tiering::environment(s3.environment()))?;
-    restore::launch(&mut restored)?;
+    restored.launch_stopped()?;
     let status = restore::await_status(&restored, "the restore stops", |status| status["stopped"] == true)?;
     assert!(status["error"].to_string().contains(&object), "{status}");
     assert_eq!(restored.http(0).post_retrying("/v1/restore/finish", &json!({}))?.0, 409);

@@ -31,7 +31,7 @@ impl LocalCluster {
             let text = std::fs::read_to_string(config::file_of(&process.data))?;
             anyhow::ensure!(!text.contains("[storage]"), "this row cannot run with --backup");
             process.kill()?;
-            process.edit_config(|text| text + &storage)?;
+            std::fs::write(config::file_of(&process.data), text + &storage)?;
         }
         self.start_missing()?;
         self.wait_for_ack()?;
