@@ -116,9 +116,9 @@ fn bit_flip_is_detected_and_repaired() {
     let mut random = Random::new(2);
     let (mut flips, mut log_bits) = (0, 0);
     for path in &paths {
-        let is_log = is_log(path);
+        let is_log_file = is_log(path);
         let good = disk.content(path).unwrap();
-        log_bits += if is_log { 8 * good.len() as u64 } else { 0 };
+        log_bits += if is_log_file { 8 * good.len() as u64 } else { 0 };
         for bit in 0..8 * good.len() {
             if !is_full() && random.below(64) != 0 {
                 continue;
@@ -130,7 +130,7 @@ fn bit_flip_is_detected_and_repaired() {
             flips += 1;
             let seen = driver.run(noticed(&disk.copy(), &what));
             // Every byte of a record counts, its padding too.
-            assert!(seen || !is_log || bit / 8 < FILE_HEADER_BYTES as usize, "{what}");
+            assert!(seen || !is_log_file || bit / 8 < FILE_HEADER_BYTES as usize, "{what}");
             assert!(driver.run(repaired(&disk.copy(), path, &peer, &what)), "{what}");
         }
         disk.put(path, good);

@@ -308,19 +308,15 @@ impl ConsumeArgs {
                 }
             };
             match response.code {
-                response::SUCCESS
-                | response::PULL_NOT_FOUND
-                | response::PULL_RETRY_IMMEDIATELY
-                | response::PULL_OFFSET_MOVED => {
-                    let header =
-                        PullMessageResponse::decode(&response.fields).context("failed to decode pull response")?;
-                    next = header.next_begin_offset;
+                response::SUCCESS => {
+                    next = next_offset(&response)?;
                     let body = response.body;
-                    if response.code == response::SUCCESS
-                        && pulled.send(PulledBatch { queue, next, body }).await.is_err()
-                    {
+                    if pulled.send(PulledBatch { queue, next, body }).await.is_err() {
                         return Ok(());
                     }
+                }
+                response::PULL_NOT_FOUND | response::PULL_RETRY_IMMEDIATELY | response::PULL_OFFSET_MOVED => {
+                    next = next_offset(&response)?;
                 }
                 code => {
                     tracing::warn!(
@@ -443,6 +439,11 @@ impl ConsumeArgs {
         out.push(b'\n');
         Ok(())
     }
+}
+
+fn next_offset(response: &RemotingCommand) -> anyhow::Result<i64> {
+    let header = PullMessageResponse::decode(&response.fields).context("failed to decode pull response")?;
+    Ok(header.next_begin_offset)
 }
 
 /// Sends a request that must succeed. `purpose` completes the error message "failed to".

@@ -29,6 +29,10 @@ impl<T: Default, const BUCKET_LENGTH: i64, const BUCKETS: usize> RateWindow<T, B
         time.div_euclid(BUCKET_LENGTH) * BUCKET_LENGTH
     }
 
+    fn slot_of(time: i64) -> usize {
+        time.div_euclid(BUCKET_LENGTH).rem_euclid(BUCKETS as i64) as usize
+    }
+
     /// Returns the times that the window covers if its newest bucket contains `now`.
     pub fn ending_at(now: i64) -> RangeInclusive<i64> {
         Self::start_of(now) + BUCKET_LENGTH - Self::LENGTH..=now
@@ -36,7 +40,7 @@ impl<T: Default, const BUCKET_LENGTH: i64, const BUCKETS: usize> RateWindow<T, B
 
     /// Returns the bucket that contains `time`. A new bucket replaces the one that has its place in the ring.
     pub fn bucket_at(&mut self, time: i64) -> &mut T {
-        let slot = &mut self.slots[time.div_euclid(BUCKET_LENGTH).rem_euclid(BUCKETS as i64) as usize];
+        let slot = &mut self.slots[Self::slot_of(time)];
         if slot.0 != Self::start_of(time) {
             *slot = (Self::start_of(time), T::default());
         }
@@ -45,9 +49,8 @@ impl<T: Default, const BUCKET_LENGTH: i64, const BUCKETS: usize> RateWindow<T, B
 
     /// Returns the bucket that contains `time`, if it exists.
     pub fn get(&self, time: i64) -> Option<&T> {
-        self.starting_in(Self::start_of(time)..=time)
-            .next()
-            .map(|(_, value)| value)
+        let (start, value) = &self.slots[Self::slot_of(time)];
+        (*start == Self::start_of(time)).then_some(value)
     }
 
     /// Returns the start and the value of each bucket that starts in `times`, in no particular order.
@@ -68,5 +71,27 @@ impl<T: Default, const BUCKET_LENGTH: i64, const BUCKETS: usize> RateWindow<T, B
                 *slot = (VACANT, T::default());
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    type Window = RateWindow<u32, 10, 3>;
+
+    #[test]
+    fn buckets_are_reused_and_expire_at_both_ends() {
+        assert_eq!(Window::ending_at(5), -20..=5);
+        let mut window = Window::default();
+        for time in [-1, 0, 9, 10, 20] {
+            *window.bucket_at(time) += 1;
+        }
+        let counts = |window: &Window| [-1, 0, 10, 20].map(|time| window.get(time).copied());
+        assert_eq!(counts(&window), [None, Some(2), Some(1), Some(1)]);
+        window.expire(19);
+        assert_eq!(counts(&window), [None, Some(2), Some(1), None]);
+        window.expire(30);
+        assert_eq!(counts(&window), [None, None, Some(1), None]);
     }
 }

@@ -131,7 +131,9 @@ impl StorageOwner {
     async fn confirm(&self, bucket: &Bucket, rewrite_interval: Duration, progress: &mut Progress) -> Option<()> {
         let read = bucket.get(OWNER_OBJECT).await;
         // After the read: a deposed leader must not take its successor's token for that of another cluster.
-        self.gate.pass_as_leader().await.then_some(())?;
+        if !self.gate.pass_as_leader().await {
+            return None;
+        }
         let found = match read {
             Ok(token) => Some(String::from_utf8_lossy(&token).trim().to_owned()),
             Err(error) if error.is_missing() => None,

@@ -471,8 +471,9 @@ async fn cancel_move(
     let bar = Command::Bar(task.step.clone());
     // If this is refused, either the move was sealed in the meantime and continues, or its topic was deleted and the
     // controllers end it.
-    let barred = propose_locally(replica, &bar).await;
-    barred.map_err(|error| error.to_string())?;
+    propose_locally(replica, &bar)
+        .await
+        .map_err(|error| error.to_string())?;
     if let Err(error) = propose_in_group(broker, task.to, &bar, CANCEL_TIMEOUT).await {
         debug!(%error, topic = task.step.topic, queue = task.step.queue, "failed to notify target Raft group of cancelled move");
     }

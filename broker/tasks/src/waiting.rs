@@ -85,9 +85,13 @@ impl<T: Task<OnReplica>> Task<OnReplica> for OnChange<T> {
         self.task.suspend(scope);
     }
 
-    async fn wake(&mut self, _: &OnReplica) {
-        // The sender lives as long as the replica.
-        let _ = self.changes.changed().await;
+    async fn wake(&mut self, scope: &OnReplica) {
+        tokio::select! {
+            biased;
+            // The sender lives as long as the replica.
+            _ = self.changes.changed() => {}
+            () = self.task.wake(scope) => {}
+        }
     }
 }
 

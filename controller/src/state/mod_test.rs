@@ -325,7 +325,11 @@ fn topics_are_created_and_grow() {
         now_ms: 78,
     });
     check.refused(put_topic("t", 3, &[]), Refusal::FewerQueues);
-    let reply = check.apply(put_topic("t", 6, &[]));
+    let mut later = put_topic("t", 6, &[]);
+    if let Command::PutTopic { now_ms, .. } = &mut later {
+        *now_ms = 79;
+    }
+    let reply = check.apply(later);
     assert_eq!(
         reply,
         Reply::Topic {

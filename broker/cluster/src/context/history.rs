@@ -202,7 +202,8 @@ pub struct History {
     recent: Mutex<BucketLog<RECENT_BUCKET_MS, { RECENT_BUCKETS_MAX as usize + 1 }>>,
 }
 
-/// `BUCKETS` buckets of `BUCKET_MS` milliseconds each. The last one is ahead of the clock, which may be set back a little.
+/// `BUCKETS` buckets of `BUCKET_MS` milliseconds each. That is one more than the history needs, so that the newest
+/// bucket survives a small step back of the clock.
 #[derive(Debug, Default)]
 struct BucketLog<const BUCKET_MS: i64, const BUCKETS: usize> {
     /// Boxed, so that the hundreds of buckets are not moved over the stack at startup.

@@ -48,8 +48,9 @@ pub async fn forward(replica: &Replica, log_index: u64, expiry_ms: i64, throttle
 
 /// Counts the unexpired waiting messages in entries up to `log_index`.
 pub async fn count(replica: &Replica, log_index: u64, expiry_ms: i64) -> io::Result<usize> {
-    let counted = replica.read_state(move |state| Ok(state.waiting_count_up_to(log_index, expiry_ms)));
-    counted.await
+    replica
+        .read_state(move |state| Ok(state.waiting_count_up_to(log_index, expiry_ms)))
+        .await
 }
 
 /// Estimates the total size of the `count` waiting messages in entries up to `log_index`.

@@ -171,7 +171,7 @@ impl Faults {
                 Remedy::Start(numbers) => cluster.start_all(numbers)?,
                 Remedy::Join(pairs) => {
                     cluster.trace.add("network", format!("heals between {pairs:?}"));
-                    cluster.wires.join(&pairs);
+                    cluster.wires.heal(&pairs);
                 }
                 Remedy::FairWeather => cluster.wires.change(|weather| {
                     weather.loses_one_in = 0;
@@ -289,7 +289,7 @@ impl Faults {
         cluster.wires.reset(one);
         // What was held up by the cut is lost before it ends.
         cluster.machines.run_for(Duration::from_millis(1));
-        cluster.wires.join(&pairs);
+        cluster.wires.heal(&pairs);
         for other in others {
             cluster.stop(other);
         }

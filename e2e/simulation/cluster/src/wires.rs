@@ -86,12 +86,12 @@ impl Wires {
     }
 
     /// Ends the cut of these links.
-    pub fn join(&self, links: &[(u16, u16)]) {
+    pub fn heal(&self, links: &[(u16, u16)]) {
         self.change(|weather| weather.cut.retain(|link| !links.contains(link)));
     }
 
     /// Ends all cuts.
-    pub fn join_all(&self) {
+    pub fn heal_all(&self) {
         self.change(|weather| weather.cut.clear());
     }
 

@@ -30,7 +30,7 @@ fn simulate(seeds: Range<u64>, arguments: &str) -> BTreeMap<u64, Summary> {
     summaries
 }
 
-fn total(summaries: BTreeMap<u64, Summary>) -> Summary {
+fn sum(summaries: BTreeMap<u64, Summary>) -> Summary {
     let mut total = Summary::default();
     summaries.into_values().for_each(|summary| total.add(summary));
     total
@@ -47,7 +47,7 @@ fn digests() -> Vec<(u64, u64)> {
 
 #[test]
 fn pending_messages_arrive_once_on_time_and_acked_ones_are_not_redelivered() {
-    let total = total(simulate(0..SEEDS, "--kinds --seconds 5"));
+    let total = sum(simulate(0..SEEDS, "--kinds --seconds 5"));
     for kind in ["delayed", "committed", "acknowledged one by one"] {
         assert!(total.counted(kind) > 20, "that says little: {total}");
     }
@@ -69,7 +69,7 @@ fn a_seed_ignores_the_files_of_a_killed_simulator_with_the_same_process_id() {
 /// Runs seeds of the whole product with these features, of which each must take effect in one seed.
 fn simulate_product(seeds: Range<u64>, with: &str, without: &str) {
     let arguments = format!("--product --seconds 10 --with {with} --without {without}");
-    let total = total(simulate(seeds, &arguments));
+    let total = sum(simulate(seeds, &arguments));
     for name in with.split(',') {
         let feature = Feature::from_str(name, false).unwrap();
         assert!(

@@ -373,7 +373,7 @@ fn append_header(topic: &str, queue: u32, store_time: i64) -> AppendHeader<'_> {
     }
 }
 
-/// The frame of a message that does `head`.
+/// Prefixes a message frame with `head`.
 fn with_head(head: FrameHead, message: &[u8]) -> Bytes {
     let mut out = bytes::BytesMut::new();
     head.put(&mut out);

@@ -117,7 +117,7 @@ pub fn fail_over(stage: &mut Stage<'_>) -> Result<()> {
     });
     stage.wait_up_to(3)?;
     crash_second(stage)?;
-    stage.cluster.wires.join_all();
+    stage.cluster.wires.heal_all();
     stage.heal()?;
     stage.await_replicated()?;
     stage.insist(SECOND, "POST", &format!("{LINK}/resume"), json!({}))?;

@@ -32,8 +32,11 @@ pub struct Write<T> {
 impl<T> Write<T> {
     /// Returns a write that has no response yet.
     pub fn pending(value: T, begin: u64) -> Self {
-        let outcome = Outcome::Unknown;
-        Self { value, begin, outcome }
+        Self {
+            value,
+            begin,
+            outcome: Outcome::Unknown,
+        }
     }
 
     fn is_acknowledged(&self) -> bool {

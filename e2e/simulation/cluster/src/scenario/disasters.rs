@@ -98,7 +98,10 @@ fn lose_majority(driver: &mut Driver, loss: Loss) -> Result<()> {
     let mut times = [Duration::ZERO; 2];
     let acked = driver.with_producers(1..=driver.cluster.nodes, STAGGER, produce, |driver| {
         driver.run_for(ms(REPLICATED_MS));
-        let links = Vec::from_iter(survivors.iter().flat_map(|node| driver.cluster.links_of(*node)));
+        let links: Vec<_> = survivors
+            .iter()
+            .flat_map(|node| driver.cluster.links_of(*node))
+            .collect();
         times[0] = os::now();
         if loss.cut_after_ms.is_none() {
             driver.cut(&links);
@@ -189,7 +192,7 @@ pub fn controllers_lost(driver: &mut Driver) -> Result<()> {
 /// Kills processes, heals the network, and starts them with empty disks.
 fn wipe(driver: &mut Driver, processes: &[u16]) -> Result<()> {
     driver.cluster.wipe(processes)?;
-    driver.cluster.wires.join_all();
+    driver.cluster.wires.heal_all();
     Ok(driver.cluster.start_all(processes.iter().copied())?)
 }
 

@@ -87,7 +87,7 @@ impl<'a> Driver<'a> {
 
     /// Heals the network, starts dead processes and returns every Raft group to its preferred leader.
     pub fn restore(&mut self) -> Result<()> {
-        self.cluster.wires.join_all();
+        self.cluster.wires.heal_all();
         self.cluster.revive_servers()?;
         // Before and after the transfers: time for every node to reconnect and learn the current leaders.
         self.run_for(ms(1_000));
@@ -128,7 +128,7 @@ impl<'a> Driver<'a> {
         for controller in CONTROLLERS {
             self.cluster.machines.process(controller).paused_until = Some(os::now() + HANG);
         }
-        self.cluster.wires.join_all();
+        self.cluster.wires.heal_all();
     }
 
     /// Drops everything that the first process of a link sends to the second.

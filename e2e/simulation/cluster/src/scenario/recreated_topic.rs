@@ -28,7 +28,7 @@ fn recreate_without_leaders(driver: &mut Driver<'_>) -> Result<()> {
 fn after_power_loss(driver: &mut Driver<'_>) -> Result<()> {
     recreate_without_leaders(driver)?;
     driver.cluster.kill_all(1..=driver.cluster.nodes, true)?;
-    driver.cluster.wires.join_all();
+    driver.cluster.wires.heal_all();
     driver.cluster.start_all(1..=driver.cluster.nodes)?;
     let waited = driver.until("every queue accepts a send", |driver| {
         for queue in 0..driver.cluster.nodes {
