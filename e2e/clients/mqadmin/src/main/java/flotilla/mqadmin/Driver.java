@@ -5,13 +5,12 @@ import java.io.ByteArrayOutputStream;
 import java.io.InputStreamReader;
 import java.io.PrintStream;
 import java.nio.charset.StandardCharsets;
-import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
 import java.util.concurrent.atomic.AtomicReference;
+import java.util.stream.Collectors;
 import org.apache.commons.cli.CommandLine;
 import org.apache.commons.cli.DefaultParser;
-import org.apache.commons.cli.Option;
 import org.apache.commons.cli.Options;
 import org.apache.rocketmq.common.MixAll;
 import org.apache.rocketmq.tools.command.MQAdminStartup;
@@ -50,11 +49,7 @@ public final class Driver {
         List<SubCommand> commands = Commands.all();
         try (Scene scene = new Scene(System.getProperty("namesrv"), System.getProperty("cluster"))) {
             OUT.println("SCENE " + scene.describe());
-            StringBuilder names = new StringBuilder("COMMANDS");
-            for (SubCommand command : commands) {
-                names.append(' ').append(command.commandName());
-            }
-            OUT.println(names);
+            OUT.println("COMMANDS " + commands.stream().map(SubCommand::commandName).collect(Collectors.joining(" ")));
             OUT.flush();
             BufferedReader input = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
             for (String line = input.readLine(); line != null; line = input.readLine()) {
@@ -109,11 +104,9 @@ public final class Driver {
         if (wanted == null) {
             throw new IllegalArgumentException("no command " + words.get(0));
         }
-        Options options = new Options();
-        Option namesrv = new Option("n", "namesrvAddr", true, "name servers");
-        options.addOption(namesrv);
+        Options options = new Options().addOption("n", "namesrvAddr", true, "name servers");
         wanted.buildCommandlineOptions(options);
-        List<String> rest = new ArrayList<>(words.subList(1, words.size()));
+        List<String> rest = words.subList(1, words.size());
         CommandLine line = new DefaultParser().parse(options, rest.toArray(new String[0]));
         wanted.execute(line, options, null);
     }

@@ -2,6 +2,7 @@ package flotilla.mqadmin;
 
 import java.nio.charset.StandardCharsets;
 import java.util.Collections;
+import org.apache.rocketmq.client.ClientConfig;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
@@ -38,25 +39,13 @@ final class Scene implements AutoCloseable {
         admin.examineTopicRouteInfo(cluster);
         admin.createTopic(cluster, TOPIC, 4, Collections.emptyMap());
         admin.shutdown();
-        consumer.setNamesrvAddr(namesrv);
-        consumer.setInstanceName("scene-consumer");
-        consumer.setMqClientApiTimeout(TIMEOUT_MS);
+        configure(consumer, namesrv, "scene-consumer");
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
-        consumer.subscribe(TOPIC, "*");
-        consumer.registerMessageListener(
-            (MessageListenerConcurrently) (messages, context) -> ConsumeConcurrentlyStatus.CONSUME_SUCCESS);
-        consumer.start();
-        broadcasting.setNamesrvAddr(namesrv);
-        broadcasting.setInstanceName("scene-broadcasting");
-        broadcasting.setMqClientApiTimeout(TIMEOUT_MS);
+        startConsuming(consumer);
+        configure(broadcasting, namesrv, "scene-broadcasting");
         broadcasting.setMessageModel(MessageModel.BROADCASTING);
-        broadcasting.subscribe(TOPIC, "*");
-        broadcasting.registerMessageListener(
-            (MessageListenerConcurrently) (messages, context) -> ConsumeConcurrentlyStatus.CONSUME_SUCCESS);
-        broadcasting.start();
-        producer.setNamesrvAddr(namesrv);
-        producer.setInstanceName("scene-producer");
-        producer.setMqClientApiTimeout(TIMEOUT_MS);
+        startConsuming(broadcasting);
+        configure(producer, namesrv, "scene-producer");
         producer.setSendMsgTimeout(TIMEOUT_MS);
         producer.start();
         SendResult last = null;
@@ -76,6 +65,19 @@ final class Scene implements AutoCloseable {
         described = String.join("\t", last.getMsgId(), last.getOffsetMsgId(),
             Integer.toString(last.getMessageQueue().getQueueId()), Long.toString(last.getQueueOffset()),
             consumer.getDefaultMQPushConsumerImpl().getmQClientFactory().getClientId());
+    }
+
+    private static void configure(ClientConfig client, String namesrv, String instance) {
+        client.setNamesrvAddr(namesrv);
+        client.setInstanceName(instance);
+        client.setMqClientApiTimeout(TIMEOUT_MS);
+    }
+
+    private static void startConsuming(DefaultMQPushConsumer consumer) throws Exception {
+        consumer.subscribe(TOPIC, "*");
+        consumer.registerMessageListener(
+            (MessageListenerConcurrently) (messages, context) -> ConsumeConcurrentlyStatus.CONSUME_SUCCESS);
+        consumer.start();
     }
 
     /** Counts by the consumer's offsets, which advance only after its listener has returned. */

@@ -86,7 +86,7 @@ public final class Client {
         }
         client.tasks.shutdown();
         client.tasks.awaitTermination(1, TimeUnit.MINUTES);
-        print("ended");
+        System.out.println("ended");
         System.exit(0);
     }
 
@@ -113,11 +113,14 @@ public final class Client {
         }
     }
 
+    private ProducerBuilder producerBuilder(Task task) {
+        return PROVIDER.newProducerBuilder().setClientConfiguration(configuration(task)).setTopics(task.words.get("topic"));
+    }
+
     private void send(Task task) throws Exception {
         int count = task.number("count", 1);
         String end = task.words.get("end");
-        ProducerBuilder builder = PROVIDER.newProducerBuilder().setClientConfiguration(configuration(task))
-            .setTopics(task.words.get("topic"));
+        ProducerBuilder builder = producerBuilder(task);
         if (end != null) {
             builder.setTransactionChecker(message -> {
                 task.tell("checked " + body(message));
@@ -154,8 +157,7 @@ public final class Client {
     private void burst(Task task) throws Exception {
         String topic = task.words.get("topic");
         Message message = PROVIDER.newMessageBuilder().setTopic(topic).setBody(new byte[task.number("bytes", 1)]).build();
-        try (Producer producer = PROVIDER.newProducerBuilder().setClientConfiguration(configuration(task))
-            .setTopics(topic).setMaxAttempts(1).build()) {
+        try (Producer producer = producerBuilder(task).setMaxAttempts(1).build()) {
             task.tell("ready");
             for (String count : task.words.get("counts").split(",")) {
                 rounds(task).acquire();
@@ -319,11 +321,6 @@ public final class Client {
         return error.toString().replaceAll("\\s+", " ");
     }
 
-    private static synchronized void print(String line) {
-        System.out.println(line);
-        System.out.flush();
-    }
-
     /** A line of the input: a verb, and words {@code name=value}. */
     private static final class Task {
         final String verb;
@@ -351,7 +348,7 @@ public final class Client {
         }
 
         void tell(String result) {
-            print(name + " " + result);
+            System.out.println(name + " " + result);
         }
 
         void got(MessageView message) {
