@@ -1,17 +1,30 @@
 //! Proposes commands to a replica's Raft group and returns their replies.
 
+use bytes::{Bytes, BytesMut};
 use flotilla_base::error::Failure;
 use flotilla_state::index_hints::IndexHints;
-use flotilla_state::{Command, Reply};
+use flotilla_state::{AppendHeader, Command, FrameHead, Reply};
 use std::io;
 
 use crate::Replica;
 
+/// Encodes a frame for a message that is already in wire form.
+pub fn frame_with_head(head: &FrameHead, header: &AppendHeader<'_>, message: &[u8]) -> Bytes {
+    let mut out = BytesMut::with_capacity(head.encoded_len() + header.encoded_len() + message.len());
+    head.put(&mut out);
+    header.put(&mut out);
+    out.extend_from_slice(message);
+    out.freeze()
+}
+
 /// Proposes one command and returns its reply, even if that is a rejection.
 pub async fn reply(replica: &Replica, command: &Command) -> Result<Reply, Failure> {
     let proposed = replica.group.propose(vec![command.encode()]).await?;
-    let reply = proposed.replies.into_iter().next();
-    reply.ok_or_else(|| Failure::Unknown("the state machine returned no reply to the command".to_owned()))
+    proposed.replies.into_iter().next().ok_or_else(no_reply)
+}
+
+fn no_reply() -> Failure {
+    Failure::Unknown("the state machine returned no reply to the command".to_owned())
 }
 
 /// Proposes one command and returns its reply. A rejection is returned as an error.
@@ -35,12 +48,9 @@ pub async fn batch(replica: &Replica, commands: &[Command]) -> Result<Reply, Fai
 
 /// Converts a reply into a result. A rejection or a missing reply is an error.
 pub fn outcome(reply: Option<Reply>) -> Result<Reply, Failure> {
-    match reply {
-        Some(Reply::Refused(refusal)) => Err(refusal.into()),
-        Some(reply) => Ok(reply),
-        None => Err(Failure::Unknown(
-            "the state machine returned no reply to the command".to_owned(),
-        )),
+    match reply.ok_or_else(no_reply)? {
+        Reply::Refused(refusal) => Err(refusal.into()),
+        reply => Ok(reply),
     }
 }
 

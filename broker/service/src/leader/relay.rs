@@ -4,7 +4,7 @@
 use std::io;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use flotilla_api::message;
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
@@ -12,6 +12,7 @@ use flotilla_api::{properties, tag};
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::Broker;
 use flotilla_replica::Replica;
+use flotilla_replica::propose::frame_with_head;
 use flotilla_state::limits::OUTBOX_MESSAGES_MAX;
 use flotilla_state::{AppendHeader, FrameHead, KeyHashes, Refusal, Reply};
 use tracing::warn;
@@ -30,24 +31,19 @@ pub async fn store(
 ) -> Result<RemotingCommand, Failure> {
     let field = |name: &str| request.fields.get(name).ok_or_else(|| Failure::malformed(name));
     let number = |name: &str| field(name)?.parse::<u64>().map_err(|_| Failure::malformed(name));
-    let topic = field("topic")?;
-    let queue = u32::try_from(number("queueId")?).map_err(Failure::malformed)?;
-    let source = u16::try_from(number("source")?).map_err(Failure::malformed)?;
-    let (first, uid) = (number("first")?, number("uid")?);
+    let header = RelayHeader {
+        topic: field("topic")?,
+        queue: u32::try_from(number("queueId")?).map_err(Failure::malformed)?,
+        source: u16::try_from(number("source")?).map_err(Failure::malformed)?,
+        first: number("first")?,
+        uid: number("uid")?,
+    };
+    let RelayHeader { topic, queue, .. } = header;
     if broker.condition.is_disk_full() {
         return Err(Failure::Busy("the disk is full".to_owned()));
     }
     let generation = offset::open_generation(replica, topic, queue)?;
-    let store_time = broker.clock.now_ms();
-    let header = RelayHeader {
-        topic,
-        queue,
-        uid,
-        source,
-        first,
-    };
-    let frames = frames(&request.body, header, generation, store_time);
-    let frames = frames.map_err(Failure::malformed)?;
+    let frames = frames(&request.body, &header, generation, broker.clock.now_ms())?;
     if sends::is_mirrored(replica, topic, queue) {
         sends::forward_due(broker, replica, topic, queue, &frames).await?;
         return Ok(RemotingCommand::response(request, response::SUCCESS));
@@ -87,33 +83,26 @@ struct RelayHeader<'a> {
     first: u64,
 }
 
-fn frames(mut body: &[u8], header: RelayHeader<'_>, generation: u32, store_time: i64) -> io::Result<Vec<Bytes>> {
-    let RelayHeader {
-        topic,
-        queue,
-        uid,
-        source,
-        first,
-    } = header;
-    let broken = |reason: &str| io::Error::new(io::ErrorKind::InvalidData, reason.to_owned());
+fn frames(mut body: &[u8], header: &RelayHeader<'_>, generation: u32, store_time: i64) -> Result<Vec<Bytes>, Failure> {
+    let RelayHeader { uid, source, .. } = *header;
     let mut frames = Vec::new();
-    for sequence in first.. {
+    for sequence in header.first.. {
         if body.is_empty() {
             break;
         }
-        let view = message::view(body).map_err(|error| broken(&error.to_string()))?;
-        if view.topic != topic || view.queue != queue || frames.len() == OUTBOX_MESSAGES_MAX {
-            return Err(broken("too many messages, or messages of another queue"));
+        let view = message::view(body).map_err(Failure::malformed)?;
+        if view.topic != header.topic || view.queue != header.queue || frames.len() == OUTBOX_MESSAGES_MAX {
+            return Err(Failure::malformed("too many messages, or messages of another queue"));
         }
         let (message, rest) = body
             .split_at_checked(view.size)
-            .ok_or_else(|| broken("truncated message"))?;
+            .ok_or_else(|| Failure::malformed("truncated message"))?;
         body = rest;
         let head = FrameHead::Relay { source, sequence, uid };
-        frames.push(frame(&head, message, generation, store_time)?);
+        frames.push(frame(&head, message, generation, store_time).map_err(Failure::malformed)?);
     }
     if frames.is_empty() {
-        return Err(broken("no messages"));
+        return Err(Failure::malformed("no messages"));
     }
     Ok(frames)
 }
@@ -134,17 +123,14 @@ pub fn frame(head: &FrameHead, message: &[u8], generation: u32, store_time: i64)
         ),
         mark: None,
     };
-    let mut out = BytesMut::with_capacity(head.encoded_len() + append.encoded_len() + message.len());
-    head.put(&mut out);
-    append.put(&mut out);
-    out.extend_from_slice(message);
-    Ok(out.freeze())
+    Ok(frame_with_head(head, &append, message))
 }
 
 #[cfg(test)]
 mod tests {
     use std::net::{Ipv4Addr, SocketAddrV4};
 
+    use bytes::BytesMut;
     use flotilla_api::message::MessageParts;
     use flotilla_state::message_frame;
     use flotilla_state::waiting::WaitingId;

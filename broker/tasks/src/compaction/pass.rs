@@ -3,11 +3,12 @@
 use std::collections::HashMap;
 use std::io;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use flotilla_api::message::{self, MessageView};
 use flotilla_api::positions::Position;
 use flotilla_api::tag;
 use flotilla_replica::Replica;
+use flotilla_replica::propose::frame_with_head;
 use flotilla_service::leader::latest_value::key_of_message;
 use flotilla_state::compacted_keys::{hashes_of, is_tombstone, key_of};
 use flotilla_state::limits::COMPACTED_PER_COMMAND_MAX;
@@ -194,11 +195,7 @@ fn survivor_frame(segment: &CompactedSegment, view: &MessageView<'_>, message: &
         keys: hashes_of(&step.topic, step.queue, view.properties),
         mark: None,
     };
-    let mut out = BytesMut::with_capacity(head.encoded_len() + header.encoded_len() + message.len());
-    head.put(&mut out);
-    header.put(&mut out);
-    out.extend_from_slice(message);
-    Ok(out.freeze())
+    Ok(frame_with_head(&head, &header, message))
 }
 
 fn corrupt(error: impl std::fmt::Display) -> io::Error {

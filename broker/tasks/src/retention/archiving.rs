@@ -6,9 +6,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::time::Instant;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use flotilla_replica::Replica;
 use flotilla_replica::entry_reader::{self, EntryReader};
+use flotilla_replica::propose::frame_with_head;
 use flotilla_state::{AppendHeader, ArchivedPosition, FrameHead, KeyHashes, Refusal, Reply};
 use flotilla_store::machine::{LocatedMessage, UnarchivedMessages};
 
@@ -184,9 +185,5 @@ fn archive_frame(left: &UnarchivedMessages, located: &LocatedMessage, frame: &[u
         log_index: located.log_index,
         slot: located.slot,
     });
-    let mut out = BytesMut::with_capacity(head.encoded_len() + header.encoded_len() + append.message.len());
-    head.put(&mut out);
-    header.put(&mut out);
-    out.extend_from_slice(append.message);
-    Ok(out.freeze())
+    Ok(frame_with_head(&head, &header, append.message))
 }

@@ -5,9 +5,10 @@
 use std::io;
 use std::time::Instant;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use flotilla_replica::Replica;
 use flotilla_replica::entry_reader::{self, EntryReader};
+use flotilla_replica::propose::frame_with_head;
 use flotilla_state::waiting::WaitingChange;
 use flotilla_state::{AppendHeader, Command, FrameHead, KeyHashes, Refusal, Reply};
 use flotilla_store::machine::WaitingMessage;
@@ -109,9 +110,5 @@ pub(super) fn frame(head: &FrameHead, topic: &str, queue: u32, since_ms: i64, me
         keys: KeyHashes::none(),
         mark: None,
     };
-    let mut out = BytesMut::with_capacity(head.encoded_len() + header.encoded_len() + message.len());
-    head.put(&mut out);
-    header.put(&mut out);
-    out.extend_from_slice(message);
-    out.freeze()
+    frame_with_head(head, &header, message)
 }
