@@ -139,9 +139,12 @@ impl<'a> EntryReader<'a> {
         self.find_frame(log_index, slot.into(), None).await
     }
 
-    async fn frame_of(&mut self, located: &LocatedMessage) -> io::Result<Option<Bytes>> {
-        self.find_frame(located.log_index, located.slot.into(), Some(located))
-            .await
+    /// Returns the message at `located` if the log has it.
+    async fn in_log(&mut self, located: &LocatedMessage) -> io::Result<Option<Bytes>> {
+        let frame = self
+            .find_frame(located.log_index, located.slot.into(), Some(located))
+            .await?;
+        Ok(frame.and_then(|frame| message(&frame).map(|message| frame.slice_ref(message))))
     }
 
     async fn find_frame(
@@ -169,10 +172,9 @@ impl<'a> EntryReader<'a> {
         // The position of a compacted message's copy is a command that only the archive can resolve.
         if located.log_index > self.freed
             && self.is_local(located)
-            && let Some(frame) = self.frame_of(located).await?
-            && let Some(message) = message(&frame)
+            && let Some(message) = self.in_log(located).await?
         {
-            return Ok(Some(frame.slice_ref(message)));
+            return Ok(Some(message));
         }
         if let Some(message) = self.in_block(located) {
             return Ok(Some(message));
@@ -202,10 +204,8 @@ impl<'a> EntryReader<'a> {
         }
         if found.is_none() && self.replica.state.is_readable(located.queue, located.queue_offset)? {
             // Apply writes the block's record after it has changed the memory.
-            if let Some(frame) = self.frame_of(located).await?
-                && let Some(message) = message(&frame)
-            {
-                return Ok(Some(frame.slice_ref(message)));
+            if let Some(message) = self.in_log(located).await? {
+                return Ok(Some(message));
             }
             let reason = "the message is temporarily unavailable until log replay restores it to the archive";
             return Err(io::Error::new(io::ErrorKind::NotFound, reason));

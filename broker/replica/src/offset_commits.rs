@@ -33,7 +33,7 @@ const BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of pending commits per Raft group. Further commits are rejected.
 const PENDING_MAX: usize = 32 * 1_024;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct OffsetCommits {
     queue: Mutex<CommitQueue>,
     wake_up: Notify,
@@ -54,16 +54,6 @@ struct PendingOffset {
     /// The topic's name and id. A re-created topic has a different id.
     topic: (String, Option<u64>),
     responder: oneshot::Sender<Result<(), Failure>>,
-}
-
-impl Default for OffsetCommits {
-    fn default() -> Self {
-        Self {
-            queue: Mutex::default(),
-            wake_up: Notify::new(),
-            finished: watch::Sender::new(0),
-        }
-    }
 }
 
 impl OffsetCommits {

@@ -36,26 +36,18 @@ pub fn has_quorum(group: &RaftGroup, replicas: &[(String, ReplicaInfo)]) -> bool
 
 #[cfg(test)]
 mod tests {
-    use flotilla_controller::metadata::Replica;
+    use flotilla_controller::testing::raft_group;
 
     use super::*;
 
     /// A group with these replicas on `n0`, `n1` and so on, bootstrapped by replica 1.
     fn group(ids: &[u64]) -> RaftGroup {
-        let members = ids.iter().enumerate().map(|(index, id)| Replica {
-            id: *id,
-            node: format!("n{index}"),
-            leaving: false,
-        });
-        RaftGroup {
-            name: "g1".to_owned(),
-            creation: 1,
-            members: members.collect(),
-            preferred: "n0".to_owned(),
-            founder: 1,
-            draining: false,
-            ending: false,
+        let mut group = raft_group(1, ids.iter().copied());
+        for (index, member) in group.members.iter_mut().enumerate() {
+            member.node = format!("n{index}");
         }
+        group.preferred = "n0".to_owned();
+        group
     }
 
     fn report(node: &str, id: u64, voters: &[&[u64]]) -> (String, ReplicaInfo) {
