@@ -112,9 +112,7 @@ async fn send_to_leader(
                 tokio::select! {
                     biased;
                     outcomes = call(broker, leader, raft_group, first, sends, loads, deadline) => Ok(outcomes),
-                    () = superseded(&broker.leaderships, raft_group, leadership) => {
-                        Err(Failure::Unknown("a new leader was elected before the response arrived".to_owned()))
-                    }
+                    failure = superseded(&broker.leaderships, raft_group, leadership) => Err(failure),
                 }
             };
             // A cooperative yield before the RPC is enqueued would let later sends overtake it.

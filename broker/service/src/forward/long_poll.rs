@@ -16,6 +16,7 @@ use flotilla_raft_store::leadership::Leadership;
 use tokio::time::Instant;
 
 use super::{FORWARD_TIMEOUT, GroupRequest, call, rpc_of, send_rpc};
+use crate::failures::overloaded;
 
 /// Forwards a long poll that lasts up to `timeout`.
 pub async fn long_poll_at_owner(
@@ -25,12 +26,7 @@ pub async fn long_poll_at_owner(
     origin: &Origin,
     timeout: Duration,
 ) -> Result<RemotingCommand, Failure> {
-    let full = || {
-        Failure::with_code(
-            response::SYSTEM_BUSY,
-            "[OVERLOAD]system busy, too many long polls on this node",
-        )
-    };
+    let full = || overloaded("too many long polls on this node");
     let is_pull = matches!(request.code, request::PULL_MESSAGE | request::LITE_PULL_MESSAGE);
     // A pop has its permit already.
     let _permit = match is_pull && !timeout.is_zero() {

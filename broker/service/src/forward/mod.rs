@@ -306,17 +306,18 @@ async fn attempt(
         _ = broker.leaderships.changed(group, leadership), if idempotency == Idempotency::Idempotent => {
             Err(Failure::NotLeader { leader: None })
         }
-        () = superseded(&broker.leaderships, group, leadership), if idempotency != Idempotency::Idempotent && !leadership.is_leader => {
-            Err(Failure::Unknown("a new leader was elected before the response arrived".to_owned()))
+        failure = superseded(&broker.leaderships, group, leadership), if idempotency != Idempotency::Idempotent && !leadership.is_leader => {
+            Err(failure)
         }
     }
 }
 
-/// Completes once a new leader is known and the previous one has had time to respond. It does respond after a
+/// Fails a request once a new leader is known and the previous one has had time to respond. It does respond after a
 /// leadership transfer, but not if it has failed.
-async fn superseded(leaderships: &Leaderships, raft_group: u16, leadership: &Leadership) {
+async fn superseded(leaderships: &Leaderships, raft_group: u16, leadership: &Leadership) -> Failure {
     leaderships.leader_replaced(raft_group, leadership).await;
     tokio::time::sleep(OLD_LEADER_GRACE).await;
+    Failure::Unknown("a new leader was elected before the response arrived".to_owned())
 }
 
 fn timeout_failure(idempotency: Idempotency, timeout: Duration) -> Failure {

@@ -4,8 +4,6 @@
 //! A client sends heartbeats to every node in its route, so the leader keeps a member's recorded node while that node
 //! is alive. Otherwise every heartbeat would move the member and rebalance the whole group.
 
-use std::collections::BTreeSet;
-
 use flotilla_api::names;
 use flotilla_api::remoting::bodies::{ConsumerData, HeartbeatData};
 use flotilla_api::remoting::codes::response;
@@ -195,7 +193,7 @@ pub async fn leave(replica: &Replica, request: &RemotingCommand) -> Result<Remot
         let command = Command::Leave {
             client_id: member.client_id,
             node: member.node,
-            groups: BTreeSet::from([group.to_owned()]).into_iter().collect(),
+            groups: vec![group.to_owned()],
         };
         propose::one(replica, &command).await?;
     }

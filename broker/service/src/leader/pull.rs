@@ -19,6 +19,7 @@ use super::pull_request::PullRequest;
 use super::pull_result::{BoundsCheck, PullResult, PullStatus, check_bounds};
 use super::pull_scan::{ScanOptions, ScanResult, scan};
 use super::{offset, reset_offset};
+use crate::failures::overloaded;
 
 /// A consumer with at most this lag counts as caught up.
 const RECENT_MESSAGES: i64 = 32;
@@ -115,7 +116,7 @@ pub async fn wait(
         .clients
         .parked
         .park(&pull.topic, pull.queue_number())
-        .map_err(|error| Failure::with_code(response::SYSTEM_BUSY, format!("[OVERLOAD]system busy, {error}")))?;
+        .map_err(overloaded)?;
     // Skip messages that fail the filter without responding for each.
     let mut queue_offset = pull.queue_offset;
     let mut woken_at = None;

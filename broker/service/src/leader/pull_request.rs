@@ -15,7 +15,7 @@ use flotilla_cluster::context::{Broker, RoutingKey, coordinators};
 use flotilla_controller::topic::PERM_READ;
 use flotilla_state::Subscription;
 
-use super::reset_offset;
+use super::{offset, reset_offset};
 
 /// A decoded pull. A long poll keeps only this, not the original request.
 #[derive(Clone, Debug)]
@@ -57,10 +57,8 @@ impl PullRequest {
             flotilla_api::light::validate(header.topic, name).map_err(Failure::invalid)?;
         }
         let selector = if header.has(SYS_SUBSCRIPTION) {
-            let filter = filters.get(header.expression_type, header.subscription.unwrap_or_default());
-            MessageSelector::Filter(
-                filter.map_err(|error| Failure::with_code(response::SUBSCRIPTION_PARSE_FAILED, error.to_string()))?,
-            )
+            let expression = header.subscription.unwrap_or_default();
+            MessageSelector::Filter(requested_filter(filters, header.expression_type, expression)?)
         } else {
             MessageSelector::Subscription {
                 version: header.subscription_version,
@@ -216,7 +214,7 @@ impl PullRequest {
 
     /// Returns the queue number. A negative id maps to a queue that does not exist.
     pub fn queue_number(&self) -> u32 {
-        u32::try_from(self.queue).unwrap_or(u32::MAX)
+        offset::queue_number(self.queue)
     }
 
     /// Returns the routing key of the segment to read.
@@ -227,6 +225,40 @@ impl PullRequest {
     /// Returns the routing key of the open segment, which holds the consumer offset.
     pub fn queue_key(&self) -> RoutingKey<'_> {
         RoutingKey::Queue(&self.topic, self.queue_number())
+    }
+}
+
+/// Compiles the filter that a pull or a pop carries.
+pub(super) fn requested_filter(
+    filters: &CompiledFilters,
+    expression_type: Option<&str>,
+    expression: &str,
+) -> Result<Filter, Failure> {
+    let filter = filters.get(expression_type, expression);
+    filter.map_err(|error| Failure::with_code(response::SUBSCRIPTION_PARSE_FAILED, error.to_string()))
+}
+
+/// Returns the header of a pull of one message that has no filter, does not wait and commits no offset.
+pub(super) fn single_message_header<'a>(
+    consumer_group: &'a str,
+    topic: &'a str,
+    queue: u32,
+    queue_offset: i64,
+) -> PullMessageHeader<'a> {
+    PullMessageHeader {
+        consumer_group,
+        topic,
+        queue: i32::try_from(queue).unwrap_or(i32::MAX),
+        queue_offset,
+        max_messages: 1,
+        sys_flag: SYS_SUBSCRIPTION,
+        commit_offset: 0,
+        suspend_timeout_millis: 0,
+        subscription: Some("*"),
+        subscription_version: 0,
+        expression_type: None,
+        max_message_bytes: None,
+        request_source: None,
     }
 }
 
@@ -251,10 +283,6 @@ mod tests {
     fn request(sys_flag: i32, subscription: Option<&str>, expression_type: Option<&str>) -> RemotingCommand {
         let mut request = RemotingCommand::request(codes::PULL_MESSAGE);
         let header = PullMessageHeader {
-            consumer_group: "G",
-            topic: "T",
-            queue: 3,
-            queue_offset: 7,
             max_messages: 1_000,
             sys_flag,
             commit_offset: 5,
@@ -263,7 +291,7 @@ mod tests {
             subscription_version: 11,
             expression_type,
             max_message_bytes: Some(i32::MAX),
-            request_source: None,
+            ..single_message_header("G", "T", 3, 7)
         };
         header.encode(&mut request.fields);
         request

@@ -21,7 +21,7 @@ use super::light_scope;
 use super::pull_result::PullStatus;
 
 /// Maximum index entries scanned per response.
-const SCANNED_MAX: usize = 4_096;
+pub(super) const SCANNED_MAX: usize = 4_096;
 /// Index entries fetched per lookup.
 const LOOKUP_BATCH_MAX: usize = 512;
 /// Maximum SQL92 evaluations per response.
@@ -75,6 +75,14 @@ enum ScanOutcome {
     Removed,
 }
 
+/// Returns how many index entries to fetch when a response has capacity for `wanted` more messages.
+pub(super) fn lookup_size(filter: &Filter, wanted: usize) -> usize {
+    match filter {
+        Filter::Tags(TagFilter::All) => wanted,
+        Filter::Tags(TagFilter::Listed(_)) | Filter::Sql(_) => LOOKUP_BATCH_MAX,
+    }
+}
+
 /// Scans the messages in `range` until a limit is reached.
 pub async fn scan(
     broker: &Broker,
@@ -93,10 +101,7 @@ pub async fn scan(
     let mut is_postponed = false;
     'scan: while next < range.end && scanned < SCANNED_MAX && found < options.messages_max && !collector.is_exhausted()
     {
-        let batch_size = match options.filter {
-            Filter::Tags(TagFilter::All) => options.messages_max - found,
-            Filter::Tags(TagFilter::Listed(_)) | Filter::Sql(_) => LOOKUP_BATCH_MAX,
-        };
+        let batch_size = lookup_size(options.filter, options.messages_max - found);
         let place = (options.topic, options.queue);
         let located = light_scope::locate(replica, place, options.light_queue, &mut next, range.end, batch_size).await;
         let located = match located {

@@ -11,13 +11,15 @@ use flotilla_base::error::Failure;
 use flotilla_replica::Replica;
 use flotilla_replica::entry_reader::{CopyOutcome, EntryReader};
 
+use super::offset;
+
 /// Maximum entries per response.
 const ENTRIES_MAX: usize = 128;
 
 /// Lists index entries of one segment.
 pub async fn list(replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
     let header = QueryQueueHeader::decode(&request.fields)?;
-    let queue = u32::try_from(header.queue).unwrap_or(u32::MAX);
+    let queue = offset::queue_number(header.queue);
     replica.group.read_index().await?;
     let count = usize::try_from(header.count).unwrap_or_default().clamp(1, ENTRIES_MAX);
     let located = replica.locate(header.topic, queue, header.index, count).await;

@@ -26,6 +26,7 @@ use super::cutover::sends;
 use super::recall::RecallHandle;
 use super::send_frames::{FrameEncoder, ResponseExtras};
 use super::send_properties::REGION;
+use crate::failures::final_unknown;
 
 /// A Flotilla extension that marks the later parts of a split batch. A topic's limits admit a whole batch or none of
 /// it.
@@ -220,10 +221,7 @@ fn stored_location(
             )
         }
         // Final, because a retry could not determine the outcome either.
-        Reply::Refused(refusal @ Refusal::Forgotten) => {
-            let remark = Failure::Unknown(refusal.to_string()).code_and_remark().1;
-            return Err(Failure::with_code(response::SYSTEM_ERROR, remark));
-        }
+        Reply::Refused(refusal @ Refusal::Forgotten) => return Err(final_unknown(refusal.to_string())),
         // The segment was not open yet. Nothing was stored, and the ingress retries.
         Reply::Refused(refusal @ (Refusal::StaleGeneration | Refusal::QueueOutOfRange)) => {
             return Err(Failure::Unavailable(refusal.to_string()));

@@ -25,6 +25,7 @@ use super::send_check::{MessageLimits, NO_DISPATCH, check_name, check_writable, 
 use super::send_kind::{SendKind, check_delay, check_type, delay_of, due_when_committed, kind_of};
 use super::send_properties::{self, ScannedProperties};
 use super::{light_scope, offset};
+use crate::failures::overloaded;
 
 /// The sysFlag bits that a client may set: compression and its type. The broker owns the host and batch bits.
 pub const CLIENT_SYS_FLAGS: i32 = 0x701;
@@ -235,7 +236,7 @@ impl<'a> FrameEncoder<'a> {
 
     fn kind(&self, message: &AddressedMessage<'_>) -> Result<SendKind, Failure> {
         // A retry or dead letter is never a half message, even if its consumer left the transaction bit set.
-        let kind = match message.producer_group == names::CLIENT_INNER_PRODUCER {
+        let kind = match is_retry(message) {
             true => delay_of(message.properties, self.now_ms),
             false => kind_of(
                 message.properties,
@@ -289,8 +290,7 @@ impl<'a> FrameEncoder<'a> {
         };
         // A retried send may already be stored, which only apply can determine.
         if !is_admitted && !mark.is_some_and(|mark| mark.repeated) {
-            let remark = "[OVERLOAD]system busy, too many delayed or half messages are waiting";
-            return Err(Failure::with_code(response::SYSTEM_BUSY, remark));
+            return Err(overloaded("too many delayed or half messages are waiting"));
         }
         Ok(FrameHead::Wait { what, due_ms })
     }

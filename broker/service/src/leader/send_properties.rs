@@ -11,6 +11,17 @@ use super::send_kind::is_delivery_property;
 /// The only region, reported to clients.
 pub const REGION: &str = "DefaultRegion";
 
+/// Properties that make a message wait.
+const WAITING_PROPERTIES: [&str; 5] = [
+    properties::DELAY,
+    properties::TIMER_DELAY_SEC,
+    properties::TIMER_DELAY_MS,
+    properties::TIMER_DELIVER_MS,
+    properties::TRANSACTION_PREPARED,
+];
+/// The properties of [`added`].
+const ADDED_PROPERTIES: [&str; 3] = [properties::MSG_REGION, properties::TRACE_ON, properties::CLUSTER];
+
 /// The properties that the leader needs from every message, extracted in one pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScannedProperties<'a> {
@@ -52,6 +63,12 @@ pub fn added(cluster: &str) -> String {
     properties::append(&mut added, properties::TRACE_ON, "true");
     properties::append(&mut added, properties::CLUSTER, cluster);
     added
+}
+
+/// Returns the properties with which a stored message is sent again: without those that would make it wait, and without
+/// those that the receiving broker [adds](added) itself.
+pub fn of_copy(stored: &str) -> impl Iterator<Item = (&str, &str)> {
+    properties::iter(stored).filter(|(name, _)| !WAITING_PROPERTIES.contains(name) && !ADDED_PROPERTIES.contains(name))
 }
 
 /// Like [`as_sent`], but ends with a separator so that more pairs can be appended.

@@ -88,15 +88,11 @@ pub fn clients_departed(broker: &Arc<Broker>, departed: Vec<DepartedClient>) {
         let broker = Arc::clone(broker);
         runtime.spawn(async move {
             for client in departed {
-                client_departed(&broker, client).await;
+                for group in &client.consumer_groups {
+                    leave_unless_announced(&broker, &client.client_id, group).await;
+                }
             }
         });
-    }
-}
-
-async fn client_departed(broker: &Arc<Broker>, client: DepartedClient) {
-    for group in &client.consumer_groups {
-        leave_unless_announced(broker, &client.client_id, group).await;
     }
 }
 

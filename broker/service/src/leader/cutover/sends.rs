@@ -2,6 +2,8 @@
 //!
 //! One request per queue is in flight at a time, so the source stores them in arrival order. A producer gets its response
 //! only when the mirror has committed the message here. Promotion takes the same lock, which holds back new sends.
+//!
+//! An unknown outcome is final, because the source would not deduplicate a retry by the ingress node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,8 +31,11 @@ use tokio::task::unconstrained;
 use tokio::time::{sleep, timeout};
 
 use super::propose_step;
+use crate::failures::final_unknown;
+use crate::leader::pull_request::single_message_header;
 use crate::leader::reset_offset::IS_NOTICED;
 use crate::leader::send_frames::CLIENT_SYS_FLAGS;
+use crate::leader::send_properties;
 
 /// The property that tells forwarded messages from those sent to the source directly. Its value is this cluster's name.
 pub const FORWARDED_BY: &str = "__FORWARDED_BY";
@@ -46,18 +51,6 @@ const SOURCE_TIMEOUT: Duration = Duration::from_secs(2);
 const MIRROR_TIMEOUT: Duration = Duration::from_secs(2);
 /// Due messages forwarded under one lock, so that sends get their turn.
 const DUE_PER_LOCK: usize = 16;
-/// Properties that would make a message wait again at the source, or that the source adds itself.
-const DROPPED_PROPERTIES: [&str; 9] = [
-    properties::DELAY,
-    properties::TIMER_DELAY_SEC,
-    properties::TIMER_DELAY_MS,
-    properties::TIMER_DELIVER_MS,
-    properties::TIMER_OUT_MS,
-    properties::TRANSACTION_PREPARED,
-    properties::MSG_REGION,
-    properties::TRACE_ON,
-    properties::CLUSTER,
-];
 
 /// Returns whether a queue is open here and its link's source assigns its offsets.
 pub fn is_mirrored(replica: &Replica, topic: &str, queue: u32) -> bool {
@@ -119,7 +112,7 @@ pub async fn forward(
     )
     .await;
     let late = |_| {
-        Err(unknown(
+        Err(final_unknown(
             "the link's source has stored the message, but the mirror has not copied it yet",
         ))
     };
@@ -189,12 +182,6 @@ fn source_unavailable(reason: &str) -> Failure {
     Failure::with_code(response::SERVICE_NOT_AVAILABLE, remark)
 }
 
-/// Final, because the source would not deduplicate a retry by the ingress node.
-fn unknown(reason: &str) -> Failure {
-    let (code, remark) = Failure::Unknown(reason.to_owned()).code_and_remark();
-    Failure::with_code(code, remark)
-}
-
 impl Route {
     fn new(broker: &Broker, replica: &Arc<Replica>, topic: &str, queue: u32) -> Result<Self, Failure> {
         let known = broker.metadata.read(|metadata| {
@@ -254,7 +241,7 @@ impl Route {
             work(self, end).await
         });
         let outcome = task.await;
-        outcome.unwrap_or_else(|_| Err(unknown("the forwarding task panicked or was cancelled")))
+        outcome.unwrap_or_else(|_| Err(final_unknown("the forwarding task panicked or was cancelled")))
     }
 
     fn request(&self, messages: &[MessageView<'_>]) -> Result<RemotingCommand, Failure> {
@@ -268,7 +255,7 @@ impl Route {
             .call(&self.source_queue.broker_name, request, SOURCE_TIMEOUT);
         let sent = called.await.map_err(|error| match &error {
             SourceError::Unreachable(_) | SourceError::Refused { .. } => source_unavailable(&error.to_string()),
-            _ => unknown(&error.to_string()),
+            _ => final_unknown(error.to_string()),
         })?;
         let first = stored_offset(&sent)?;
         // A source that deduplicates by key may respond with an earlier offset.
@@ -347,7 +334,8 @@ pub fn send_request(
 }
 
 fn forwarded_properties(stored: &str, cluster: &str) -> String {
-    let kept = properties::iter(stored).filter(|(name, _)| !DROPPED_PROPERTIES.contains(name) && *name != FORWARDED_BY);
+    let kept =
+        send_properties::of_copy(stored).filter(|(name, _)| !matches!(*name, properties::TIMER_OUT_MS | FORWARDED_BY));
     let mut forwarded = properties::encode(kept);
     let length = forwarded.len();
     properties::append(&mut forwarded, FORWARDED_BY, cluster);
@@ -368,10 +356,10 @@ pub fn stored_offset(sent: &RemotingCommand) -> Result<i64, Failure> {
         | response::FLUSH_SLAVE_TIMEOUT
         | response::SLAVE_NOT_AVAILABLE => match SendMessageResponse::decode(&sent.fields) {
             Ok(header) if header.queue_offset >= 0 => Ok(header.queue_offset),
-            _ => Err(unknown(&reason())),
+            _ => Err(final_unknown(reason())),
         },
         response::SYSTEM_BUSY => Err(Failure::Busy(reason())),
-        response::SYSTEM_ERROR => Err(unknown(&reason())),
+        response::SYSTEM_ERROR => Err(final_unknown(reason())),
         code => Err(Failure::with_code(code, reason())),
     }
 }
@@ -392,7 +380,7 @@ async fn mirrored_positions(
         for (found, sent) in message::records(&body).map_while(Result::ok).zip(wanted) {
             let key = properties::get(found.properties, properties::UNIQUE_KEY);
             if key != properties::get(sent.properties, properties::UNIQUE_KEY) {
-                return Err(unknown(
+                return Err(final_unknown(
                     "the mirror has another message at the offset that the link's source assigned",
                 ));
             }
@@ -415,19 +403,12 @@ pub async fn read(
     selector: Option<&str>,
 ) -> Result<RemotingCommand, Failure> {
     let header = PullMessageHeader {
-        consumer_group: names::TOOLS_CONSUMER,
-        topic,
-        queue: queue.cast_signed(),
-        queue_offset,
         max_messages: max.min(PULL_MESSAGES_MAX) as i32,
         sys_flag: SYS_SUBSCRIPTION | if selector.is_none() { SYS_SUSPEND } else { 0 },
-        commit_offset: 0,
         suspend_timeout_millis: 500,
         subscription: selector.or(Some("*")),
-        subscription_version: 0,
         expression_type: selector.map(|_| filter::SQL92),
-        max_message_bytes: None,
-        request_source: None,
+        ..single_message_header(names::TOOLS_CONSUMER, topic, queue, queue_offset)
     };
     let mut request = RemotingCommand::request(codes::PULL_MESSAGE).with_field(IS_NOTICED, queue_offset);
     header.encode(&mut request.fields);

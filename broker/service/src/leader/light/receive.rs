@@ -18,6 +18,7 @@ use super::protocol::{Consumer, PopLimits, Source};
 use super::{LedTopic, index};
 use crate::leader::pop::pop_request::PopRequest;
 use crate::leader::pop::{self, empty_response};
+use crate::leader::pull_request::requested_filter;
 
 /// How long a pop keeps checking names that turn out to have nothing.
 const POP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -60,10 +61,9 @@ pub(super) async fn pop(
 ) -> Result<RemotingCommand, Failure> {
     let LedTopic { broker, replica, .. } = topic;
     let filters = &broker.clients.filters;
-    let filter = filters.get(limits.expression_type.as_deref(), &limits.expression);
+    let filter = requested_filter(filters, limits.expression_type.as_deref(), &limits.expression);
     let mut wanted = PopRequest::any(&consumer.group, topic.name, -1)?;
-    wanted.filter =
-        filter.map_err(|error| Failure::with_code(response::SUBSCRIPTION_PARSE_FAILED, error.to_string()))?;
+    wanted.filter = filter?;
     wanted.messages_max = limits.messages_max.clamp(1, POP_MESSAGES_MAX);
     wanted.invisible_ms = limits.invisible_ms;
     wanted.attempt = Some(String::new());

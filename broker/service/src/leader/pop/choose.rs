@@ -21,7 +21,6 @@ use flotilla_state::{Gaps, InFlight, Pop, PopBasis, PopQueue, State, light};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::pop_request::{PopRequest, start_request};
-use super::read::corrupt;
 use super::read::{FreshMessages, QueueReader, SPAN_MAX};
 use crate::leader::offset;
 
@@ -138,6 +137,11 @@ pub(super) struct PopSelection<'a> {
 }
 
 impl PopSelection<'_> {
+    /// Returns whether there is a pop or a claim of dead letters to propose.
+    pub(super) fn has_commands(&self) -> bool {
+        self.needs_proposal || !self.dead.is_empty()
+    }
+
     /// Adds acknowledged messages that are delivered again behind an unacknowledged message. Their copies begin at
     /// `start`.
     fn add_acknowledged(
@@ -150,7 +154,7 @@ impl PopSelection<'_> {
         for _ in offsets {
             let copy = &mut self.body[start..];
             let times = i32::try_from(attempts).unwrap_or(i32::MAX);
-            patch::set_reconsume_times(copy, times).map_err(|error| corrupt(&error))?;
+            patch::set_reconsume_times(copy, times).map_err(|error| Failure::corrupt(&error))?;
             start += copy.first_chunk().map_or(0, |size| u32::from_be_bytes(*size) as usize);
         }
         self.add_fresh(queue, offsets, attempts);
@@ -450,7 +454,7 @@ pub(super) async fn choose<'a>(
             CopyOutcome::Appended => {
                 let copy = &mut selection.body[start..];
                 let times = i32::try_from(attempts).unwrap_or(i32::MAX);
-                patch::set_reconsume_times(copy, times).map_err(|error| corrupt(&error))?;
+                patch::set_reconsume_times(copy, times).map_err(|error| Failure::corrupt(&error))?;
                 selection.pop.again.push(*offset);
                 selection.delivered.push(PoppedOffset {
                     queue,
@@ -502,7 +506,7 @@ pub(super) async fn choose<'a>(
     selection.rest += view.gaps.count(selection.pop.after..view.end);
     let moves = view.basis != PopBasis::Cursor(selection.pop.after);
     selection.needs_proposal = moves || !selection.delivered.is_empty() || !selection.pop.gone.is_empty();
-    if let Some(failure) = unreadable.filter(|_| !selection.needs_proposal && selection.dead.is_empty()) {
+    if let Some(failure) = unreadable.filter(|_| !selection.has_commands()) {
         return Err(failure);
     }
     // The next pop sees only this one's cursor, so it would select the same redeliveries and overestimate the capacity.
@@ -512,7 +516,7 @@ pub(super) async fn choose<'a>(
         && view.capacity.min(view.group_capacity) >= PIPELINED_POPS_MAX * POP_MESSAGES_MAX
         && selection.body.len() <= PULL_BYTES_MAX
         && selection.rest > 0;
-    let is_something = selection.needs_proposal || !selection.dead.is_empty() || selection.is_full;
+    let is_something = selection.has_commands() || selection.is_full;
     Ok(is_something.then_some(selection))
 }
 
@@ -539,7 +543,7 @@ async fn stage_retries(
 /// Returns how often a message in a retry topic was delivered, by pulls and pops, or `None` if it is a retry of another
 /// topic.
 fn deliveries_of_retry(record: &[u8], topic: &str, attempts: u32) -> Result<Option<u32>, Failure> {
-    let retry = message::view(record).map_err(|error| corrupt(&error))?;
+    let retry = message::view(record).map_err(|error| Failure::corrupt(&error))?;
     let is_wanted = properties::get(retry.properties, properties::RETRY_TOPIC).is_none_or(|first| first == topic);
     let pulled = u32::try_from(retry.reconsume_times).unwrap_or(0);
     // Staging counted as one attempt.

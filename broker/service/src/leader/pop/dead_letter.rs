@@ -13,13 +13,11 @@ use flotilla_api::message as wire;
 use flotilla_api::message_id;
 use flotilla_api::names;
 use flotilla_api::properties;
-use flotilla_api::remoting::codes::response;
-use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::error::Failure;
 use flotilla_base::peer::controllers::ControllerError;
 use flotilla_cluster::context::leader_retry::BACKOFF_MAX;
 use flotilla_cluster::context::new_message::{MessageSource, NewMessage};
-use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_cluster::context::{Broker, envelopes, topic_changes};
 use flotilla_controller::topic::TopicConfig;
 use flotilla_state::{Pop, PopAck, light};
 use tokio::time::sleep;
@@ -27,7 +25,7 @@ use tracing::{info, warn};
 
 use super::ack;
 use super::choose::{DEAD_LETTER_CLAIM_MS, DeadMessage};
-use super::read::{corrupt, message_at};
+use super::read::message_at;
 use crate::leader::send_properties;
 
 /// After this time, the remaining messages wait for the next claim, so that the current one does not expire while they
@@ -37,18 +35,6 @@ const START_TIMEOUT: Duration = Duration::from_millis(DEAD_LETTER_CLAIM_MS as u6
 /// How long the creation of a dead-letter topic is retried. The message is claimed by then, so a client's retry does nothing,
 /// and after a failure the message is consumed again a minute later.
 const CREATE_RETRY_TIME: Duration = Duration::from_secs(15);
-
-/// Properties that would delay a copy.
-const DELAY_PROPERTIES: [&str; 5] = [
-    properties::DELAY,
-    properties::TIMER_DELAY_SEC,
-    properties::TIMER_DELAY_MS,
-    properties::TIMER_DELIVER_MS,
-    properties::TRANSACTION_PREPARED,
-];
-
-/// Properties that the broker adds again when it stores a copy.
-const ADDED_AGAIN: [&str; 3] = [properties::MSG_REGION, properties::TRACE_ON, properties::CLUSTER];
 
 /// Dead-letters claimed messages one by one, in a background task.
 pub(super) fn spawn_send(broker: &Arc<Broker>, claim: Pop, dead: Vec<DeadMessage>) {
@@ -110,7 +96,8 @@ pub async fn dead_letter_now(broker: &Arc<Broker>, ack: &PopAck) -> Result<(), F
 async fn dead_letter(broker: &Arc<Broker>, acknowledged: &PopAck, message: &[u8]) -> Result<(), Failure> {
     store_dead_letter(broker, light::split(&acknowledged.group).0, message).await?;
     for offset in &acknowledged.offsets {
-        execute(broker, ack::ack_request(acknowledged, &[*offset])).await?;
+        let request = ack::ack_request(acknowledged, &[*offset]);
+        envelopes::body_of((broker.as_client.request)(broker, request).await?)?;
     }
     Ok(())
 }
@@ -133,18 +120,9 @@ pub async fn store_dead_letter(broker: &Arc<Broker>, group: &str, message: &[u8]
     store_copy(broker, message, &topic).await
 }
 
-/// Executes a request as a client would, and fails unless it succeeds.
-async fn execute(broker: &Arc<Broker>, request: RemotingCommand) -> Result<(), Failure> {
-    let response = (broker.as_client.request)(broker, request).await?;
-    match response.code {
-        response::SUCCESS => Ok(()),
-        code => Err(Failure::with_code(code, response.remark.unwrap_or_default())),
-    }
-}
-
 /// Stores a copy of an encoded message in the first queue of `topic`.
 async fn store_copy(broker: &Arc<Broker>, message: &[u8], topic: &str) -> Result<(), Failure> {
-    let message = wire::view(message).map_err(|error| corrupt(&error))?;
+    let message = wire::view(message).map_err(|error| Failure::corrupt(&error))?;
     let id = message_id::encode(message.store_host, message.position);
     let properties = properties_of_copy(message.properties, message.topic, &id, &broker.cluster);
     let body = Bytes::copy_from_slice(message.body);
@@ -160,9 +138,7 @@ async fn store_copy(broker: &Arc<Broker>, message: &[u8], topic: &str) -> Result
 
 /// Returns the properties of the copy: without delays, and with its origin if that fits.
 fn properties_of_copy(stored: &str, topic: &str, id: &str, cluster: &str) -> String {
-    let kept =
-        properties::iter(stored).filter(|(name, _)| !DELAY_PROPERTIES.contains(name) && !ADDED_AGAIN.contains(name));
-    let mut copy = properties::encode(kept);
+    let mut copy = properties::encode(send_properties::of_copy(stored));
     if properties::get(&copy, properties::DLQ_ORIGIN_TOPIC).is_none() {
         // A retry that a pulling consumer sent back names its origin itself.
         let origin = |name| properties::get(stored, name).filter(|_| topic.starts_with(names::RETRY_PREFIX));

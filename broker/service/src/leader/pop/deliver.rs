@@ -24,6 +24,7 @@ use super::choose::{PopSelection, SelectionLimits, candidates, choose};
 use super::pop_request::PopRequest;
 use super::queue_growth::GrowthGate;
 use super::{dead_letter, empty_response};
+use crate::failures::overloaded;
 use crate::leader::offset;
 
 /// How long a pop keeps trying when it competes with other pops or its filter skips many messages.
@@ -161,7 +162,7 @@ async fn try_pop(
             Ok(None) => {}
             Ok(Some(selection)) => {
                 is_full |= selection.is_full;
-                if !selection.needs_proposal && selection.dead.is_empty() {
+                if !selection.has_commands() {
                     continue;
                 }
                 messages += selection.delivered.len();
@@ -185,11 +186,6 @@ async fn try_pop(
     // Start offsets are needed in every queue, not just in some.
     is_truncated |= pop_request.start_only && (failed.is_some() || busy.is_some());
     propose_selections(broker, replica, pop_request, selections, is_truncated, request).await
-}
-
-/// Returns the failure for a pop that gets no new messages because of an in-flight limit.
-fn overloaded(refusal: Refusal) -> Failure {
-    Failure::with_code(response::SYSTEM_BUSY, format!("[OVERLOAD]system busy, {refusal}"))
 }
 
 /// Releases the locks of the selections that the next pop may follow.

@@ -67,7 +67,7 @@ pub async fn deliver(
             bytes: PULL_BYTES_MAX - bytes,
         };
         match choose(broker, replica, &of_name, queue, Some(turn), now, limits).await {
-            Ok(Some(selection)) if selection.needs_proposal || !selection.dead.is_empty() => {
+            Ok(Some(selection)) if selection.has_commands() => {
                 messages += selection.delivered.len();
                 bytes += selection.body.len();
                 selections.push(selection);

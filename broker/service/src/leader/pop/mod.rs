@@ -18,19 +18,21 @@ use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::pop::PopMessageResponse;
 
+/// The header of a response that puts no messages in flight.
+const EMPTY_HEADER: PopMessageResponse<'static> = PopMessageResponse {
+    pop_time: 0,
+    invisible_time: 0,
+    revive_queue: 0,
+    rest: 0,
+    start_offsets: None,
+    message_offsets: None,
+    order_counts: None,
+};
+
 /// Builds the response to a pop that got no messages.
 pub fn empty_response(request: &RemotingCommand, code: i32) -> RemotingCommand {
     let mut response = RemotingCommand::response(request, code);
-    let header = PopMessageResponse {
-        pop_time: 0,
-        invisible_time: 0,
-        revive_queue: 0,
-        rest: 0,
-        start_offsets: None,
-        message_offsets: None,
-        order_counts: None,
-    };
-    header.encode(&mut response.fields);
+    EMPTY_HEADER.encode(&mut response.fields);
     let remark = match code {
         response::POLLING_FULL => "polling full",
         _ => "no message to pop",

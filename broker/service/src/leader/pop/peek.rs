@@ -12,8 +12,8 @@ use flotilla_cluster::context::Broker;
 use flotilla_replica::Replica;
 
 use super::choose::{SelectionLimits, candidates, choose};
-use super::empty_response;
 use super::pop_request::PopRequest;
+use super::{EMPTY_HEADER, empty_response};
 
 pub async fn peek(
     broker: &Arc<Broker>,
@@ -48,12 +48,8 @@ pub async fn peek(
     let mut response = RemotingCommand::response(request, response::SUCCESS);
     let header = PopMessageResponse {
         pop_time: now,
-        invisible_time: 0,
-        revive_queue: 0,
         rest,
-        start_offsets: None,
-        message_offsets: None,
-        order_counts: None,
+        ..EMPTY_HEADER
     };
     header.encode(&mut response.fields);
     Ok(response.with_remark("FOUND").with_body(body.freeze()))

@@ -14,6 +14,8 @@ use flotilla_controller::topic::PERM_READ;
 use flotilla_state::limits::NAME_BYTES_MAX;
 use tokio::time::Instant;
 
+use crate::leader::pull_request::requested_filter;
+
 /// How long after its deadline a request is still served, to allow for client clock skew.
 const LATE_MS_MAX: i64 = 500;
 
@@ -69,9 +71,7 @@ impl PopRequest {
             messages_max,
             invisible_ms: header.invisible_time,
             from_first: header.init_mode == Some(INIT_MODE_MIN),
-            filter: filters
-                .get(header.expression_type, expression)
-                .map_err(|error| Failure::with_code(response::SUBSCRIPTION_PARSE_FAILED, error.to_string()))?,
+            filter: requested_filter(filters, header.expression_type, expression)?,
             expression_type: header.expression_type.map(str::to_owned),
             expression: expression.to_owned(),
             subscribed_ms: request.fields.i64(SUBSCRIBED_AT),

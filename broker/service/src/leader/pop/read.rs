@@ -6,12 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use flotilla_api::filter::{Filter, TagFilter};
 use flotilla_api::message::peek_properties;
 use flotilla_api::message::records;
 use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::pull::{PullMessageHeader, PullMessageResponse, SYS_SUBSCRIPTION};
+use flotilla_api::remoting::headers::pull::{PullMessageHeader, PullMessageResponse};
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::Broker;
 use flotilla_replica::entry_reader::{CopyOutcome, EntryReader};
@@ -20,12 +19,10 @@ use flotilla_state::{PopAck, light};
 use tokio::time::timeout;
 
 use super::pop_request::PopRequest;
+use crate::leader::pull_request::single_message_header;
+use crate::leader::pull_scan::{SCANNED_MAX, lookup_size};
 use crate::leader::{light_scope, reset_offset};
 
-/// Maximum messages scanned per pop when the filter skips many.
-const SCANNED_MAX: usize = 4_096;
-/// Index entries fetched per lookup.
-const LOOKUP_BATCH_MAX: usize = 512;
 /// Maximum distance between the offsets in one response. A batch acknowledgement has one bit per offset, and the messages
 /// of a compacted topic can be far apart.
 pub(super) const SPAN_MAX: i64 = 1 << 16;
@@ -181,10 +178,7 @@ impl<'a> QueueReader<'a> {
     ) -> Result<(), Failure> {
         let mut scanned = 0;
         while fresh.next < end && scanned < SCANNED_MAX && fresh.offsets.len() < max {
-            let batch_size = match &self.pop_request.filter {
-                Filter::Tags(TagFilter::All) => max - fresh.offsets.len(),
-                Filter::Tags(TagFilter::Listed(_)) | Filter::Sql(_) => LOOKUP_BATCH_MAX,
-            };
+            let batch_size = lookup_size(&self.pop_request.filter, max - fresh.offsets.len());
             let place = (self.pop_request.topic.as_str(), self.queue);
             let light_queue = light::split(&self.pop_request.group).1;
             let located = light_scope::locate(self.replica, place, light_queue, &mut fresh.next, end, batch_size).await;
@@ -239,26 +233,18 @@ impl<'a> QueueReader<'a> {
         expression: &str,
     ) -> Result<PulledMessages, Failure> {
         let wanted = PullMessageHeader {
-            consumer_group: &self.pop_request.group,
-            topic: &self.pop_request.topic,
-            queue: i32::try_from(self.queue).unwrap_or(i32::MAX),
-            queue_offset: offset,
             max_messages: i32::try_from(max).unwrap_or(i32::MAX),
-            sys_flag: SYS_SUBSCRIPTION,
-            commit_offset: 0,
-            suspend_timeout_millis: 0,
             subscription: Some(expression),
-            subscription_version: 0,
             expression_type,
             max_message_bytes: i32::try_from(self.bytes_max).ok(),
-            request_source: None,
+            ..single_message_header(&self.pop_request.group, &self.pop_request.topic, self.queue, offset)
         };
-        PulledMessages::decode(pull_in_flight(self.broker, &wanted).await?, offset)
+        pull_in_flight(self.broker, &wanted).await
     }
 }
 
 /// Pulls messages for a pop from whichever Raft group stores them.
-async fn pull_in_flight(broker: &Arc<Broker>, wanted: &PullMessageHeader<'_>) -> Result<RemotingCommand, Failure> {
+async fn pull_in_flight(broker: &Arc<Broker>, wanted: &PullMessageHeader<'_>) -> Result<PulledMessages, Failure> {
     let mut request = RemotingCommand::request(codes::PULL_MESSAGE);
     wanted.encode(&mut request.fields);
     light_scope::split_group(&mut request, wanted.consumer_group);
@@ -266,27 +252,13 @@ async fn pull_in_flight(broker: &Arc<Broker>, wanted: &PullMessageHeader<'_>) ->
     request.fields.push(reset_offset::IS_NOTICED, wanted.queue_offset);
     let pulled = timeout(PULL_TIMEOUT, (broker.as_client.request)(broker, request));
     let late = |_| Err(Failure::Unavailable("timed out reading an earlier segment".to_owned()));
-    pulled.await.unwrap_or_else(late)
+    PulledMessages::decode(pulled.await.unwrap_or_else(late)?, wanted.queue_offset)
 }
 
 /// Returns the message at a queue offset, or `None` if it has been removed.
 pub(super) async fn message_at(broker: &Arc<Broker>, ack: &PopAck, offset: i64) -> Result<Option<Bytes>, Failure> {
-    let wanted = PullMessageHeader {
-        consumer_group: &ack.group,
-        topic: &ack.topic,
-        queue: i32::try_from(ack.queue).unwrap_or(i32::MAX),
-        queue_offset: offset,
-        max_messages: 1,
-        sys_flag: SYS_SUBSCRIPTION,
-        commit_offset: 0,
-        suspend_timeout_millis: 0,
-        subscription: Some("*"),
-        subscription_version: 0,
-        expression_type: None,
-        max_message_bytes: None,
-        request_source: None,
-    };
-    let pulled = PulledMessages::decode(pull_in_flight(broker, &wanted).await?, offset)?;
+    let wanted = single_message_header(&ack.group, &ack.topic, ack.queue, offset);
+    let pulled = pull_in_flight(broker, &wanted).await?;
     let found = pulled.messages.first().filter(|(found, _)| *found == offset);
     match found {
         Some((_, bytes)) => Ok(Some(pulled.body.slice(bytes.clone()))),
@@ -315,7 +287,7 @@ impl PulledMessages {
         if response.code == response::SUCCESS {
             let mut start = 0;
             for message in records(&response.body) {
-                let message = message.map_err(|error| corrupt(&error))?;
+                let message = message.map_err(|error| Failure::corrupt(&error))?;
                 messages.push((message.queue_offset, start..start + message.size));
                 start += message.size;
             }
@@ -336,10 +308,6 @@ impl PulledMessages {
 /// Returns whether a stored message passes the filter of a pop.
 pub(super) fn passes_filter(pop_request: &PopRequest, message: &[u8]) -> bool {
     peek_properties(message).is_ok_and(|properties| pop_request.filter.matches(properties))
-}
-
-pub(super) fn corrupt(error: &dyn std::fmt::Display) -> Failure {
-    Failure::storage(&std::io::Error::new(std::io::ErrorKind::InvalidData, error.to_string()))
 }
 
 #[cfg(test)]
