@@ -21,7 +21,9 @@ use flotilla_state::ForwardMark;
 use futures_util::future::join_all;
 
 use super::Broker;
-use super::fields::{put_address, put_duration, put_name, put_text, take_address, take_duration, take_name, take_text};
+use super::fields::{
+    put_address, put_duration, put_name, put_tagged, put_text, take_address, take_duration, take_name, take_text,
+};
 use super::history::HistoryScope;
 use super::sends::ForwardedSends;
 use crate::clients::delivery_credit::Demand;
@@ -248,20 +250,14 @@ impl<'a> PeerCall<'a> {
                 put_text(&mut out, client_id);
                 put_text(&mut out, consumer_group);
             }
-            Self::MembersChanged { consumer_group } => {
-                out.put_u8(kind::MEMBERS_CHANGED);
-                out.put_slice(consumer_group.as_bytes());
-            }
+            Self::MembersChanged { consumer_group } => put_tagged(&mut out, kind::MEMBERS_CHANGED, consumer_group),
             Self::SettingsRefused { client, code, reason } => {
                 out.put_u8(kind::SETTINGS_REFUSED);
                 out.put_u64(*client);
                 out.put_i32(*code);
                 out.put_slice(reason.as_bytes());
             }
-            Self::HasEpoch(epoch) => {
-                out.put_u8(kind::HAS_EPOCH);
-                out.put_u64(*epoch);
-            }
+            Self::HasEpoch(epoch) => put_tagged(&mut out, kind::HAS_EPOCH, epoch.to_be_bytes()),
             Self::HasTopic { group, version, topic } => {
                 out.put_u8(kind::HAS_TOPIC);
                 out.put_u16(*group);
@@ -273,10 +269,7 @@ impl<'a> PeerCall<'a> {
             Self::StatePage { group, request } => put_for_group(&mut out, kind::STATE_PAGE, *group, request),
             Self::Recovery { group, query } => put_for_group(&mut out, kind::RECOVERY, *group, query),
             Self::CompactionPass { group, query } => put_for_group(&mut out, kind::COMPACTION_PASS, *group, query),
-            Self::CheckStorage { marker } => {
-                out.put_u8(kind::CHECK_STORAGE);
-                out.put_slice(marker.as_bytes());
-            }
+            Self::CheckStorage { marker } => put_tagged(&mut out, kind::CHECK_STORAGE, marker),
             Self::ReserveDelivery { schedule, demand } => {
                 out.put_u8(kind::RESERVE_DELIVERY);
                 out.put_u64(*schedule);
@@ -286,22 +279,13 @@ impl<'a> PeerCall<'a> {
             Self::PullOffsets => out.put_u8(kind::PULL_OFFSETS),
             Self::PendingUploads => out.put_u8(kind::PENDING_UPLOADS),
             Self::Backup { group, request } => put_for_group(&mut out, kind::BACKUP, *group, request),
-            Self::Metadata { since } => {
-                out.put_u8(kind::METADATA);
-                out.put_u64(*since);
-            }
+            Self::Metadata { since } => put_tagged(&mut out, kind::METADATA, since.to_be_bytes()),
             Self::ToClient(to_client) => {
                 out.put_u8(kind::TO_CLIENT);
                 to_client.put(&mut out);
             }
-            Self::Subscriptions { consumer_group } => {
-                out.put_u8(kind::SUBSCRIPTIONS);
-                out.put_slice(consumer_group.as_bytes());
-            }
-            Self::PulledQueues { consumer_groups } => {
-                out.put_u8(kind::PULLED_QUEUES);
-                out.put_slice(consumer_groups);
-            }
+            Self::Subscriptions { consumer_group } => put_tagged(&mut out, kind::SUBSCRIPTIONS, consumer_group),
+            Self::PulledQueues { consumer_groups } => put_tagged(&mut out, kind::PULLED_QUEUES, consumer_groups),
             Self::Part(request) => {
                 out.put_u8(kind::PART);
                 request.encode(&mut out);
@@ -314,8 +298,7 @@ impl<'a> PeerCall<'a> {
                 };
                 out.put_u8(kind::HISTORY);
                 out.put_i64(*since_ms);
-                out.put_u8(kind);
-                out.put_slice(name.as_bytes());
+                put_tagged(&mut out, kind, name);
             }
         }
         out.freeze()

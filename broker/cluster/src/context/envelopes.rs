@@ -92,18 +92,13 @@ impl TextEnvelope {
         if let Some(response) = reply.strip_prefix(before).and_then(|rest| rest.strip_suffix(after)) {
             return Ok(reply.slice_ref(response));
         }
-        Err(
-            match (
-                reply.split_first(),
-                serde_json::from_slice::<Result<(), String>>(&reply),
-            ) {
-                (Some((&TYPED_ERROR, _)), _) => return decode_remoting(reply.slice(1..)),
-                (_, Ok(Err(text))) => Failure::refused(text),
-                // Also the reply of a node that does not know the call.
-                (Some((_, text)), _) => Failure::refused(String::from_utf8_lossy(text)),
-                (None, _) => Failure::refused("the reply is empty"),
-            },
-        )
+        match (reply.first(), serde_json::from_slice::<Result<(), String>>(&reply)) {
+            (Some(&TYPED_ERROR), _) => decode_remoting(reply.slice(1..)),
+            (_, Ok(Err(text))) => Err(Failure::refused(text)),
+            // Also the reply of a node that does not know the call.
+            (Some(_), _) => Err(Failure::refused(String::from_utf8_lossy(&reply[1..]))),
+            (None, _) => Err(Failure::refused("the reply is empty")),
+        }
     }
 }
 

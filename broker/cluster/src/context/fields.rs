@@ -5,6 +5,12 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, BytesMut};
 
+/// Writes `kind: 1 | payload`. The payload has no length, so nothing can follow it.
+pub(super) fn put_tagged(out: &mut BytesMut, kind: u8, payload: impl AsRef<[u8]>) {
+    out.put_u8(kind);
+    out.put_slice(payload.as_ref());
+}
+
 pub(super) fn put_address(out: &mut BytesMut, address: SocketAddrV4) {
     out.put_slice(&address.ip().octets());
     out.put_u16(address.port());
@@ -23,9 +29,7 @@ pub(super) fn put_name(out: &mut BytesMut, name: &str) {
 
 pub(super) fn take_name<'a>(rest: &mut &'a [u8]) -> Option<&'a str> {
     let length = usize::from(rest.try_get_u8().ok()?);
-    let (name, after) = rest.split_at_checked(length)?;
-    *rest = after;
-    std::str::from_utf8(name).ok()
+    std::str::from_utf8(rest.split_off(..length)?).ok()
 }
 
 /// Writes `length: 2 | text`. A longer text is written as empty: such names are rejected on input, so neither can
@@ -38,9 +42,7 @@ pub(super) fn put_text(out: &mut BytesMut, text: &str) {
 
 pub(super) fn take_text<'a>(rest: &mut &'a [u8]) -> Option<&'a str> {
     let length = usize::from(rest.try_get_u16().ok()?);
-    let (text, after) = rest.split_at_checked(length)?;
-    *rest = after;
-    std::str::from_utf8(text).ok()
+    std::str::from_utf8(rest.split_off(..length)?).ok()
 }
 
 /// Writes a duration as 8 bytes of microseconds.

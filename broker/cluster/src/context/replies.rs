@@ -6,7 +6,7 @@ use flotilla_api::remoting::hop;
 use flotilla_base::error::Failure;
 use flotilla_state::Successor;
 
-use super::fields::{put_text, take_text};
+use super::fields::{put_tagged, put_text, take_text};
 
 /// First byte of a reply to a forwarded request.
 mod reply {
@@ -25,25 +25,18 @@ pub fn not_understood() -> Bytes {
 
 /// Encodes the outcome of a forwarded request.
 pub fn encode_reply(outcome: &Result<RemotingCommand, Failure>, request: Option<&RemotingCommand>) -> Bytes {
-    let encode_response = |response: &RemotingCommand| {
-        let mut out = BytesMut::with_capacity(1 + hop::encoded_len(response));
-        out.put_u8(reply::RESPONSE);
-        hop::encode(response, &mut out);
-        out.freeze()
-    };
     let mut out = BytesMut::new();
-    let text = |out: &mut BytesMut, kind: u8, text: &str| {
-        out.put_u8(kind);
-        out.put_slice(text.as_bytes());
-    };
     match outcome {
-        Ok(response) => return encode_response(response),
+        Ok(response) => return encode_response(reply::RESPONSE, response),
         Err(failure @ Failure::Final { code, .. }) => match request {
-            Some(request) => return encode_response(&failure.fill_response(RemotingCommand::response(request, *code))),
-            None => text(&mut out, reply::UNKNOWN, &failure.code_and_remark().1),
+            Some(request) => {
+                let response = failure.fill_response(RemotingCommand::response(request, *code));
+                return encode_response(reply::RESPONSE, &response);
+            }
+            None => put_tagged(&mut out, reply::UNKNOWN, failure.code_and_remark().1),
         },
         Err(Failure::NotLeader { leader }) => {
-            text(&mut out, reply::NOT_LEADER, leader.as_deref().unwrap_or_default());
+            put_tagged(&mut out, reply::NOT_LEADER, leader.as_deref().unwrap_or_default());
         }
         Err(Failure::Moved(successor)) => {
             out.put_u8(reply::MOVED);
@@ -51,10 +44,17 @@ pub fn encode_reply(outcome: &Result<RemotingCommand, Failure>, request: Option<
             out.put_u16(successor.group);
             out.put_i64(successor.start);
         }
-        Err(Failure::Busy(reason)) => text(&mut out, reply::BUSY, reason),
-        Err(Failure::Unavailable(reason)) => text(&mut out, reply::UNAVAILABLE, reason),
-        Err(Failure::Unknown(reason)) => text(&mut out, reply::UNKNOWN, reason),
+        Err(Failure::Busy(reason)) => put_tagged(&mut out, reply::BUSY, reason),
+        Err(Failure::Unavailable(reason)) => put_tagged(&mut out, reply::UNAVAILABLE, reason),
+        Err(Failure::Unknown(reason)) => put_tagged(&mut out, reply::UNKNOWN, reason),
     }
+    out.freeze()
+}
+
+fn encode_response(kind: u8, response: &RemotingCommand) -> Bytes {
+    let mut out = BytesMut::with_capacity(1 + hop::encoded_len(response));
+    out.put_u8(kind);
+    hop::encode(response, &mut out);
     out.freeze()
 }
 
@@ -120,12 +120,7 @@ impl ClientCallOutcome {
             Self::Sent => Bytes::from_static(&[outcome::SENT]),
             Self::Busy => Bytes::from_static(&[outcome::BUSY]),
             Self::TimedOut => Bytes::from_static(&[outcome::TIMED_OUT]),
-            Self::Responded(response) => {
-                let mut out = BytesMut::with_capacity(1 + hop::encoded_len(response));
-                out.put_u8(outcome::RESPONDED);
-                hop::encode(response, &mut out);
-                out.freeze()
-            }
+            Self::Responded(response) => encode_response(outcome::RESPONDED, response),
         }
     }
 
@@ -150,8 +145,7 @@ pub fn encode_step(outcome: &Result<(), Failure>) -> Bytes {
         Err(failure) => (2, failure.code_and_remark().1),
     };
     let mut out = BytesMut::with_capacity(1 + text.len());
-    out.put_u8(kind);
-    out.put_slice(text.as_bytes());
+    put_tagged(&mut out, kind, text);
     out.freeze()
 }
 
@@ -215,10 +209,10 @@ pub fn decode_members(mut bytes: &[u8]) -> Option<Vec<Membership>> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn request() -> RemotingCommand {
+    pub fn request() -> RemotingCommand {
         let mut request = RemotingCommand::request(310).with_body(Bytes::from_static(b"body"));
         request.opaque = 77;
         request.fields.push("b", "T");

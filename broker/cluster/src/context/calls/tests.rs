@@ -1,13 +1,7 @@
 use std::net::Ipv4Addr;
 
 use super::*;
-
-fn request() -> RemotingCommand {
-    let mut request = RemotingCommand::request(310).with_body(Bytes::from_static(b"body"));
-    request.opaque = 77;
-    request.fields.push("b", "T");
-    request
-}
+use crate::context::replies::tests::request;
 
 fn forwarded(request: &RemotingCommand) -> ForwardedRequest<'_> {
     ForwardedRequest {
@@ -24,6 +18,18 @@ fn forwarded(request: &RemotingCommand) -> ForwardedRequest<'_> {
         ingress: "n2",
         request: Cow::Borrowed(request),
     }
+}
+
+/// Checks that a call begins with `head`, and is decoded only if it is complete. Returns its bytes.
+#[track_caller]
+fn check_encoding(call: PeerCall<'_>, head: &[u8]) -> Bytes {
+    let bytes = call.encode();
+    assert_eq!(&bytes[..head.len()], head, "as release 0.1.0 writes it");
+    assert_eq!(PeerCall::decode(&bytes), Some(call));
+    for end in 0..bytes.len() {
+        assert_eq!(PeerCall::decode(&bytes.slice(..end)), None, "cut at {end}");
+    }
+    bytes
 }
 
 /// As release 0.1.0 writes and reads them.
@@ -72,17 +78,10 @@ fn the_bytes_are_those_of_released_nodes() {
 #[test]
 fn a_request_survives_its_hop() {
     let request = request();
-    let call = PeerCall::Request(forwarded(&request));
-    let bytes = call.encode();
-    assert_eq!(PeerCall::decode(&bytes), Some(call));
     let head = b"\x01\0\x07\x01\x02\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x06\x0a\0\0\x09\x9c\x40\x0a\0\0\x02\x2a\x9f\x02n2";
-    assert_eq!(&bytes[..head.len()], head, "as release 0.1.0 writes it");
-    let mut unknown = bytes.to_vec();
+    let mut unknown = check_encoding(PeerCall::Request(forwarded(&request)), head).to_vec();
     unknown[4] = 3;
     assert_eq!(PeerCall::decode(&unknown.into()), None, "a mark of a later release");
-    for end in 0..bytes.len() {
-        assert_eq!(PeerCall::decode(&bytes.slice(..end)), None, "cut at {end}");
-    }
 }
 
 #[test]
@@ -97,13 +96,7 @@ fn requests_for_clients_and_of_parts_survive_their_way() {
         ),
     ] {
         let client = ClientSelector::Client("c");
-        let to_client = PeerCall::ToClient(ClientRequest { client, action });
-        let bytes = to_client.encode();
-        assert_eq!(&bytes[..head.len()], head, "as release 0.1.0 writes it");
-        assert_eq!(PeerCall::decode(&bytes), Some(to_client));
-        for end in 0..bytes.len() {
-            assert_eq!(PeerCall::decode(&bytes.slice(..end)), None, "cut at {end}");
-        }
+        check_encoding(PeerCall::ToClient(ClientRequest { client, action }), head);
     }
     let part = PeerCall::Part(Cow::Borrowed(&request));
     assert_eq!(PeerCall::decode(&part.encode()), Some(part));
