@@ -3,10 +3,12 @@
 //! The controllers create both, and consumption does not wait for them: a group without a record uses the defaults.
 //! Missing records are requested in batches in the background. A failed request is repeated on the next heartbeat.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flotilla_api::names;
+use flotilla_base::peer::controllers::ControllerError;
 use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_controller::state::Command;
 use flotilla_controller::subscription_group::SubscriptionGroupConfig;
@@ -128,19 +130,13 @@ impl Task<Broker> for NewGroupReceiver {
     }
 }
 
-async fn create_records(
-    broker: &Arc<Broker>,
-    appeared: &[NewGroup],
-) -> Result<(), flotilla_base::peer::controllers::ControllerError> {
-    let missing = broker.metadata.read(|metadata| {
-        let mut missing: Vec<&str> = appeared
+async fn create_records(broker: &Arc<Broker>, appeared: &[NewGroup]) -> Result<(), ControllerError> {
+    let missing: BTreeSet<&str> = broker.metadata.read(|metadata| {
+        appeared
             .iter()
             .map(|appeared| appeared.group.as_str())
             .filter(|group| !metadata.subscription_groups.contains_key(*group))
-            .collect();
-        missing.sort_unstable();
-        missing.dedup();
-        missing
+            .collect()
     });
     if !missing.is_empty() {
         let command = Command::PutSubscriptionGroups {

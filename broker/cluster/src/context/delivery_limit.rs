@@ -37,11 +37,8 @@ pub fn of_group(broker: &Broker, consumer_group: &str) -> DeliveryLimits {
 
 /// Fails if there are limits and some nodes may not enforce them.
 pub fn check_allowed(broker: &Broker, limits: DeliveryLimits) -> Result<(), String> {
-    if limits.is_limited() && !broker.directory.allows(Feature::DeliveryLimits) {
-        let level = Feature::DeliveryLimits.level();
-        return Err(format!(
-            "delivery limits need feature level {level}; finish the upgrade first"
-        ));
+    if limits.is_limited() {
+        broker.directory.require(Feature::DeliveryLimits, "delivery limits")?;
     }
     Ok(())
 }

@@ -89,7 +89,11 @@ impl Directory {
 
     /// Returns the Raft groups that hold any segment of a topic's queues, even if the metadata does not show it yet.
     pub fn groups_of(&self, topic: &Topic) -> Vec<u16> {
-        let mut groups = topic.groups();
+        self.with_moved_groups(topic, topic.groups())
+    }
+
+    /// Adds the Raft groups of a topic's unpublished segments to `groups`. The result is sorted and distinct.
+    fn with_moved_groups(&self, topic: &Topic, mut groups: Vec<u16>) -> Vec<u16> {
         groups.extend(self.moved.groups(topic));
         groups.sort_unstable();
         groups.dedup();
@@ -100,14 +104,8 @@ impl Directory {
     /// not show yet.
     pub fn open_groups_of(&self, topic: &str) -> Vec<u16> {
         self.metadata.read(|metadata| {
-            let Some(topic) = metadata.topic(topic) else {
-                return Vec::new();
-            };
-            let mut groups = topic.open_groups();
-            groups.extend(self.moved.groups(topic));
-            groups.sort_unstable();
-            groups.dedup();
-            groups
+            let topic = metadata.topic(topic);
+            topic.map_or_else(Vec::new, |topic| self.with_moved_groups(topic, topic.open_groups()))
         })
     }
 
@@ -197,6 +195,17 @@ impl Directory {
     /// Returns whether the cluster's feature level allows a feature.
     pub fn allows(&self, feature: Feature) -> bool {
         self.metadata.read(|metadata| metadata.cluster.allows(feature))
+    }
+
+    /// Fails unless the cluster's feature level allows a feature. `subjects` names what needs it, in the plural.
+    pub(super) fn require(&self, feature: Feature, subjects: &str) -> Result<(), String> {
+        if self.allows(feature) {
+            return Ok(());
+        }
+        let level = feature.level();
+        Err(format!(
+            "{subjects} need feature level {level}; finish the upgrade first"
+        ))
     }
 
     /// Returns whether nothing may expire, because the cluster was restored and the restore is not finished.

@@ -114,13 +114,7 @@ async fn put(
         // Deleted again in the meantime.
         return Ok((created, epoch));
     };
-    let deadline = Instant::now() + OPEN_TIMEOUT;
-    let opened = topic
-        .open_groups()
-        .into_iter()
-        .map(|group| wait_for_assignment(broker, group, &name, topic.epoch, deadline));
-    let (opened, ()) = tokio::join!(join_all(opened), wait_for_propagation(broker, epoch));
-    if let Some(group) = opened.into_iter().find_map(Result::err) {
+    if let Err(group) = wait_for_change(broker, topic.open_groups(), &name, topic.epoch, epoch).await {
         let group = broker.directory.group_name(group);
         return Err(ControllerError::Unknown(format!(
             "{group} did not open its queues in time"
@@ -143,12 +137,7 @@ pub async fn delete(broker: &Arc<Broker>, name: &str) -> Result<u64, ControllerE
         other => return Err(ControllerError::Unknown(format!("unexpected reply {other:?}"))),
     };
     wait_for_epoch(broker, epoch).await;
-    let deadline = Instant::now() + OPEN_TIMEOUT;
-    let deleted = groups
-        .into_iter()
-        .map(|group| wait_for_assignment(broker, group, name, epoch, deadline));
-    let (deleted, ()) = tokio::join!(join_all(deleted), wait_for_propagation(broker, epoch));
-    if let Some(group) = deleted.into_iter().find_map(Result::err) {
+    if let Err(group) = wait_for_change(broker, groups, name, epoch, epoch).await {
         debug!(
             group = broker.directory.group_name(group),
             topic = name,
@@ -156,6 +145,23 @@ pub async fn delete(broker: &Arc<Broker>, name: &str) -> Result<u64, ControllerE
         );
     }
     Ok(epoch)
+}
+
+/// Waits until the `owners` have applied `version` of a topic, and the other live nodes have reached `epoch`. Fails with
+/// the first owner that is late.
+async fn wait_for_change(
+    broker: &Arc<Broker>,
+    owners: Vec<u16>,
+    name: &str,
+    version: u64,
+    epoch: u64,
+) -> Result<(), u16> {
+    let deadline = Instant::now() + OPEN_TIMEOUT;
+    let applied = owners
+        .into_iter()
+        .map(|group| wait_for_assignment(broker, group, name, version, deadline));
+    let (applied, ()) = tokio::join!(join_all(applied), wait_for_propagation(broker, epoch));
+    applied.into_iter().collect()
 }
 
 /// Looks up a topic. If it is unknown here, first catches up with the controllers, if one is reachable.
@@ -235,11 +241,11 @@ pub async fn wait_for_epoch(broker: &Broker, epoch: u64) -> bool {
 /// Waits briefly until the other live nodes have reached `epoch`. A node that does not respond checks with a controller
 /// before it reports anything as missing.
 pub async fn wait_for_propagation(broker: &Broker, epoch: u64) {
-    let nodes = broker.peers.nodes().into_iter();
-    let others = nodes.filter(|node| node.live && !node.is_local).map(|node| async move {
+    let nodes = calls::other_live_nodes(&broker.peers).into_iter();
+    let others = nodes.map(|node| async move {
         let deadline = Instant::now() + PROPAGATION_TIMEOUT;
-        if let Err(error) = calls::call_node(broker, &node.name, &PeerCall::HasEpoch(epoch), deadline).await {
-            debug!(node = node.name, %error, epoch, "node has not confirmed a metadata change yet");
+        if let Err(error) = calls::call_node(broker, &node, &PeerCall::HasEpoch(epoch), deadline).await {
+            debug!(node, %error, epoch, "node has not confirmed a metadata change yet");
         }
     });
     join_all(others).await;

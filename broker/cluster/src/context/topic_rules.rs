@@ -20,10 +20,7 @@ impl From<SettingsRefused> for Failure {
 /// Fails with the reason if the topic may not change from `present` to `changed`.
 pub fn check(broker: &Broker, present: Option<&TopicConfig>, changed: &TopicConfig) -> Result<(), String> {
     for (feature, topics) in changed.required_features(present) {
-        if !broker.directory.allows(feature) {
-            let level = feature.level();
-            return Err(format!("{topics} need feature level {level}; finish the upgrade first"));
-        }
+        broker.directory.require(feature, topics)?;
         if feature == Feature::Tiering {
             broker.bucket.as_ref().ok_or(NEEDS_BUCKET)?;
         }
