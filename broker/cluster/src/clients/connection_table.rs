@@ -346,36 +346,29 @@ impl ConnectionTable {
         }
         let known = !client_ids.insert(seen.client_id.clone());
         let now = Instant::now();
-        match tables.clients.get_mut(&seen.client_id) {
-            Some(client) => {
-                client.connections.retain(|known| known.id != connection.id);
-                client.connections.push(Arc::clone(connection));
-                let before = client.seen.subscriptions.take();
-                client.seen = seen;
-                if let (Some(before), Some(after)) = (&before, &client.seen.subscriptions)
-                    && client.resubscriptions.record_changes(before, after)
-                {
-                    for connection in &client.connections {
-                        connection.resubscribed.send_replace(());
-                    }
-                }
-                client.seen.subscriptions = client.seen.subscriptions.take().or(before);
-                client.last_heartbeat = now;
-            }
-            None => {
-                let client_id = seen.client_id.clone();
-                let connections = vec![Arc::clone(connection)];
-                tables.clients.insert(
-                    client_id,
-                    ClientEntry {
-                        seen,
-                        resubscriptions: Resubscriptions::default(),
-                        last_heartbeat: now,
-                        connections,
-                    },
-                );
+        let Some(client) = tables.clients.get_mut(&seen.client_id) else {
+            let client = ClientEntry {
+                seen,
+                resubscriptions: Resubscriptions::default(),
+                last_heartbeat: now,
+                connections: vec![Arc::clone(connection)],
+            };
+            tables.clients.insert(client.seen.client_id.clone(), client);
+            return Some(known);
+        };
+        client.connections.retain(|known| known.id != connection.id);
+        client.connections.push(Arc::clone(connection));
+        let before = client.seen.subscriptions.take();
+        client.seen = seen;
+        if let (Some(before), Some(after)) = (&before, &client.seen.subscriptions)
+            && client.resubscriptions.record_changes(before, after)
+        {
+            for connection in &client.connections {
+                connection.resubscribed.send_replace(());
             }
         }
+        client.seen.subscriptions = client.seen.subscriptions.take().or(before);
+        client.last_heartbeat = now;
         Some(known)
     }
 
@@ -394,19 +387,19 @@ impl ConnectionTable {
 
     /// Returns whether a client is alive here and its last heartbeat listed this consumer group.
     pub fn announces(&self, client_id: &str, consumer_group: &str) -> bool {
-        let tables = self.tables.lock();
-        let client = tables.clients.get(client_id).filter(|client| client.is_alive());
-        client.is_some_and(|client| client.seen.consumer_groups.iter().any(|group| group == consumer_group))
+        self.find_client_connection(client_id, |client| client.consumer_groups.contains(consumer_group))
+            .is_some()
     }
 
     /// Returns a consumer group's newest subscription to a topic, among the clients of this node.
     pub fn subscription(&self, consumer_group: &str, topic: &str) -> Option<Subscription> {
         let tables = self.tables.lock();
-        let reported = tables.clients.values().filter_map(|client| {
-            let subscriptions = client.seen.subscriptions.as_ref()?.get(consumer_group)?;
-            subscriptions.iter().find(|subscription| subscription.topic == topic)
-        });
-        reported.max_by_key(|subscription| subscription.version).cloned()
+        tables
+            .clients
+            .values()
+            .filter_map(|client| client.subscription(consumer_group, topic))
+            .max_by_key(|subscription| subscription.version)
+            .cloned()
     }
 
     /// Returns the subscription to a topic of the consumer on this connection. Returns `None` if several match, because
@@ -421,9 +414,7 @@ impl ConnectionTable {
         let (_, client_ids) = tables.connections.get(&connection.id)?;
         let mut matches = client_ids.iter().filter_map(|client_id| {
             let client = tables.clients.get(client_id)?;
-            let subscriptions = client.seen.subscriptions.as_ref()?.get(consumer_group)?;
-            let subscription = subscriptions.iter().find(|known| known.topic == topic)?;
-            Some((client, subscription))
+            Some((client, client.subscription(consumer_group, topic)?))
         });
         let (client, subscription) = matches.next()?;
         matches.next().is_none().then(|| ClientSubscription {
@@ -451,9 +442,7 @@ impl ConnectionTable {
             .clients
             .values()
             .filter(|client| client.seen.consumer_groups.contains(consumer_group));
-        members
-            .filter_map(|client| client.connections.last().cloned())
-            .collect()
+        members.filter_map(ClientEntry::latest_connection).collect()
     }
 
     /// Returns a connection for each live client that `wanted` selects, ordered by client id.
@@ -480,11 +469,7 @@ impl ConnectionTable {
     /// Returns the address of a client, if it is connected here.
     pub fn address_of(&self, client_id: &str) -> Option<SocketAddr> {
         let tables = self.tables.lock();
-        tables
-            .clients
-            .get(client_id)
-            .and_then(|client| client.connections.last())
-            .map(|connection| connection.peer)
+        Some(tables.clients.get(client_id)?.connections.last()?.peer)
     }
 
     /// Returns the producers of a group that are connected here.
@@ -546,6 +531,11 @@ impl ClientEntry {
     /// Returns the connection that carried the last heartbeat. Server-initiated requests use it.
     fn latest_connection(&self) -> Option<Arc<Connection>> {
         self.connections.last().cloned()
+    }
+
+    fn subscription(&self, consumer_group: &str, topic: &str) -> Option<&Subscription> {
+        let subscriptions = self.seen.subscriptions.as_ref()?.get(consumer_group)?;
+        subscriptions.iter().find(|subscription| subscription.topic == topic)
     }
 
     fn is_alive(&self) -> bool {

@@ -47,14 +47,8 @@ struct QueueRestart {
 impl KnownTopics {
     /// Returns whether a pull or an offset commit refers to a deleted topic of this name. `id` is the current topic's.
     pub fn is_stale(&self, group_queue: ConsumerGroupQueue<'_>, id: u64) -> bool {
-        if !self.knows_previous_topic(group_queue.topic, id) {
-            return false;
-        }
-        let topics = self.0.lock();
-        let restart = topics
-            .get(group_queue.topic)
-            .and_then(|known| known.restart_of(group_queue));
-        restart.is_none_or(|restart| restart.id != id)
+        self.knows_previous_topic(group_queue.topic, id)
+            && self.restart_of(group_queue).is_none_or(|restart| restart.id != id)
     }
 
     /// Returns whether the client knew a deleted topic of this name. If it knew none, records the current one.
@@ -92,20 +86,17 @@ impl KnownTopics {
         if self.is_stale(group_queue, id) {
             return true;
         }
-        let topics = self.0.lock();
-        let restart = topics
-            .get(group_queue.topic)
-            .and_then(|known| known.restart_of(group_queue));
-        restart.is_some_and(|restart| restart.redirected_to.is_some_and(|target| target != offset))
+        let redirected_to = self.restart_of(group_queue).and_then(|restart| restart.redirected_to);
+        redirected_to.is_some_and(|target| target != offset)
     }
-}
 
-impl KnownTopic {
     fn restart_of(&self, group_queue: ConsumerGroupQueue<'_>) -> Option<QueueRestart> {
-        if self.restarts.is_empty() {
+        let topics = self.0.lock();
+        let restarts = &topics.get(group_queue.topic)?.restarts;
+        if restarts.is_empty() {
             return None;
         }
-        self.restarts
+        restarts
             .get(&(group_queue.group.to_owned(), group_queue.queue))
             .copied()
     }

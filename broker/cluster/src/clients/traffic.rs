@@ -94,7 +94,7 @@ impl WindowTotal {
     }
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct TrafficCounter<T = ()> {
     totals: T,
     since: i64,
@@ -110,13 +110,9 @@ struct TrafficCounter<T = ()> {
 impl<T: Default> TrafficCounter<T> {
     fn new(second: i64) -> Self {
         Self {
-            totals: T::default(),
             since: second,
             used_at: second,
-            delta: TrafficAmount::default(),
-            minute: LastMinute::default(),
-            hour: LastHour::default(),
-            day: LastDay::default(),
+            ..Self::default()
         }
     }
 
@@ -156,7 +152,7 @@ pub struct TrafficTotals {
     pub uncounted: u64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct CounterTables {
     all_in: TrafficCounter,
     all_out: TrafficCounter,
@@ -251,19 +247,7 @@ impl TrafficStats {
     pub fn new(now: Instant) -> Self {
         Self {
             begun: now,
-            tables: Mutex::new(CounterTables {
-                all_in: TrafficCounter::new(0),
-                all_out: TrafficCounter::new(0),
-                incoming: HashMap::new(),
-                outgoing: Pairs::new(),
-                sent_back: Pairs::new(),
-                counted: 0,
-                evicted_at: 0,
-                changed_in: Vec::new(),
-                changed_out: Vec::new(),
-                is_truncated: false,
-                uncounted: 0,
-            }),
+            tables: Mutex::default(),
         }
     }
 
@@ -452,4 +436,4 @@ impl TrafficStats {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

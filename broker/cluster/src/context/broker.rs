@@ -129,7 +129,7 @@ impl Broker {
             replicas,
             peers: Peers::new(&settings.node, id, controllers.tls().clone()),
             controllers,
-            sequences: Sequences::new(),
+            sequences: Sequences::default(),
             pools: Pools::default(),
             as_client,
             clients: Clients::new(&settings),

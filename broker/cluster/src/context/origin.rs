@@ -45,10 +45,8 @@ impl Origin {
     /// Returns the origin of a request that arrived on a connection of this node.
     pub fn client(broker: &Broker, connection: &Arc<Connection>) -> Self {
         Self {
-            hosts: Hosts::of(broker, connection.peer),
-            ingress: None,
             connection: Some(Arc::clone(connection)),
-            mark: None,
+            ..Self::without_connection(Hosts::of(broker, connection.peer))
         }
     }
 

@@ -13,15 +13,17 @@ pub struct Sequences {
     next: RwLock<HashMap<u16, AtomicU64>>,
 }
 
-impl Sequences {
+impl Default for Sequences {
     /// Starts with a random ingress id, so that numbers never collide with those of an earlier process.
-    pub fn new() -> Self {
+    fn default() -> Self {
         Self {
             ingress: rand::random(),
             next: RwLock::default(),
         }
     }
+}
 
+impl Sequences {
     /// Returns the next number for a Raft group.
     pub fn next(&self, raft_group: u16) -> ForwardMark {
         self.reserve(raft_group, 1)
@@ -47,25 +49,19 @@ impl Sequences {
     }
 }
 
-impl Default for Sequences {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn sequences_are_consecutive_per_raft_group() {
-        let sequences = Sequences::new();
+        let sequences = Sequences::default();
         let drawn: Vec<u64> = [1, 1, 2, 1, 2].map(|group| sequences.next(group).sequence).into();
         assert_eq!(drawn, [0, 1, 0, 2, 1]);
         assert_eq!(
             [sequences.reserve(2, 5), sequences.next(2)].map(|mark| mark.sequence),
             [2, 7]
         );
-        assert_ne!(sequences.next(1).ingress, Sequences::new().next(1).ingress);
+        assert_ne!(sequences.next(1).ingress, Sequences::default().next(1).ingress);
     }
 }

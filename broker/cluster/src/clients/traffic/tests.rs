@@ -6,6 +6,18 @@ fn one(bytes: u64) -> TrafficAmount {
     TrafficAmount { messages: 1, bytes }
 }
 
+/// Returns the flow of these numbers of messages, each of 10 bytes.
+pub fn flow(messages_in: u64, messages_out: u64) -> TrafficFlow {
+    let amount = |messages| TrafficAmount {
+        messages,
+        bytes: 10 * messages,
+    };
+    TrafficFlow {
+        incoming: amount(messages_in),
+        outgoing: amount(messages_out),
+    }
+}
+
 fn messages(recent: RecentTraffic) -> [u64; 3] {
     [recent.minute, recent.hour, recent.day].map(|counted| counted.amount.messages)
 }
@@ -47,16 +59,6 @@ fn consumer_groups_are_counted_separately() {
 fn take_delta_returns_new_traffic_once() {
     let begun = Instant::now();
     let stats = TrafficStats::new(begun);
-    let flow = |messages_in, messages_out| TrafficFlow {
-        incoming: TrafficAmount {
-            messages: messages_in,
-            bytes: 10 * messages_in,
-        },
-        outgoing: TrafficAmount {
-            messages: messages_out,
-            bytes: 10 * messages_out,
-        },
-    };
     for topic in ["T", "T", "U"] {
         stats.record_incoming(topic, &[(MessageType::Normal, 10)], begun);
     }
