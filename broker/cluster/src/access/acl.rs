@@ -71,11 +71,11 @@ pub fn decide<'a>(rules: &'a [Rule], request: &AccessRequest<'_>, address: IpAdd
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
     /// `[default ]allow|deny ACTION,… RESOURCE[ from NETWORK,…]`
-    fn rule(text: &str) -> Rule {
+    pub fn rule(text: &str) -> Rule {
         let (text, sources) = text.split_once(" from ").unwrap_or((text, ""));
         let (is_default, text) = match text.strip_prefix("default ") {
             Some(rest) => (true, rest),

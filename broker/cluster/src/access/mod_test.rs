@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 
 use flotilla_controller::metadata::{Change, Metadata};
 
+use super::acl::tests::rule;
 use super::*;
 
 const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1));
@@ -54,15 +55,10 @@ impl Check {
     fn authenticate(&self, password: &str, address: IpAddr) -> Result<AuthenticatedUser, AccessDenied> {
         self.access.verify_password("app", password, address)
     }
-}
 
-fn all_of(resource: &str) -> Rule {
-    Rule {
-        is_default: false,
-        resource: resource.parse().unwrap(),
-        actions: [Action::All].into(),
-        sources: Vec::new(),
-        allows: true,
+    #[track_caller]
+    fn denial(&self, password: &str, address: IpAddr) -> AccessDenied {
+        self.authenticate(password, address).unwrap_err()
     }
 }
 
@@ -76,7 +72,7 @@ fn authorization_uses_current_user_state_and_rules() {
     let refusal = may(&check).unwrap_err().to_string();
     let begin = "User:app has no permission to access Topic:t from 10.0.0.1, no matched policies";
     assert!(refusal.starts_with(begin), "{refusal}");
-    check.put("password", |user| user.rules = vec![all_of("Topic:t")]);
+    check.put("password", |user| user.rules = vec![rule("allow All Topic:t")]);
     assert_eq!(may(&check), Ok(()));
     assert!(changes.has_changed().unwrap());
     changes.mark_unchanged();
@@ -87,16 +83,10 @@ fn authorization_uses_current_user_state_and_rules() {
     );
     check.put("password", |user| (user.enabled, user.is_super) = (false, true));
     assert_eq!(may(&check), Err(AccessDenied::Disabled("app".into())));
-    assert_eq!(
-        check.authenticate("password", HERE),
-        Err(AccessDenied::Disabled("app".into()))
-    );
+    assert_eq!(check.denial("password", HERE), AccessDenied::Disabled("app".into()));
     check.set(None);
     assert_eq!(may(&check), Err(AccessDenied::UnknownUser("app".into())));
-    assert_eq!(
-        check.authenticate("password", HERE),
-        Err(AccessDenied::UnknownUser("app".into()))
-    );
+    assert_eq!(check.denial("password", HERE), AccessDenied::UnknownUser("app".into()));
 }
 
 #[test]
@@ -104,10 +94,7 @@ fn password_change_takes_effect_immediately() {
     let mut check = Check::new();
     assert!(check.authenticate("password", HERE).is_ok());
     check.put("other", |_| {});
-    assert_eq!(
-        check.authenticate("password", HERE),
-        Err(AccessDenied::WrongCredentials)
-    );
+    assert_eq!(check.denial("password", HERE), AccessDenied::WrongCredentials);
     assert!(check.authenticate("other", HERE).is_ok());
 }
 
@@ -118,17 +105,14 @@ fn guessing_is_throttled_and_old_password_does_not_lock_out_new_one() {
     let responses = |check: &Check, address| {
         let mut responses = BTreeMap::<_, usize>::new();
         for _ in 0..100 {
-            let response = check.authenticate("guess", address).unwrap_err().to_string();
+            let response = check.denial("guess", address).to_string();
             *responses.entry(response).or_default() += 1;
         }
         responses
     };
     let refused = responses(&check, THERE);
     assert_eq!(refused.len(), 2, "{refused:?}");
-    assert_eq!(
-        check.authenticate("password", THERE),
-        Err(AccessDenied::TooManyFailures(THERE))
-    );
+    assert_eq!(check.denial("password", THERE), AccessDenied::TooManyFailures(THERE));
     // Clients with the old password do not lock out clients with the new one.
     check.put("new", |_| {});
     responses(&check, HERE);
@@ -178,10 +162,7 @@ fn tampered_or_newer_version_token_is_rejected() {
     for _ in 0..20 {
         assert_eq!(shown(&longer, THERE), invalid);
     }
-    assert_eq!(
-        check.authenticate("password", THERE),
-        Err(AccessDenied::TooManyFailures(THERE))
-    );
+    assert_eq!(check.denial("password", THERE), AccessDenied::TooManyFailures(THERE));
 }
 
 #[test]

@@ -219,6 +219,15 @@ impl Drop for Grant {
 mod tests {
     use super::*;
 
+    const FULL_BURST: Reservation = Reservation {
+        length: BURST,
+        wait: Duration::ZERO,
+    };
+
+    fn message_limit(messages: u64) -> DeliveryLimits {
+        DeliveryLimits { messages, bytes: 0 }
+    }
+
     /// Returns the messages that each node delivers in a minute. A node's demand is in messages per second.
     fn deliver_for_a_minute(limits: DeliveryLimits, message_bytes: u64, demands: &[u64]) -> Vec<u64> {
         let (keeper, begin) = (DeliveryLimiter::default(), Instant::now());
@@ -253,10 +262,7 @@ mod tests {
 
     #[test]
     fn node_shares_of_delivery_limit_follow_demand() {
-        let limits = DeliveryLimits {
-            messages: 500,
-            bytes: 0,
-        };
+        let limits = message_limit(500);
         let delivered = |demands: &[u64]| deliver_for_a_minute(limits, 100, demands);
         assert_near(&delivered(&[9_000, 9_000, 9_000]), &[10_000, 10_000, 10_000]);
         assert_near(&delivered(&[0, 9_000, 0]), &[0, 30_000, 0]);
@@ -282,13 +288,7 @@ mod tests {
         };
         assert_eq!(deliver_for_a_minute(limits, 25_000, &[9_000]), [3]);
         let (account, now) = (Arc::new(Account::new(limits, Instant::now())), Instant::now());
-        account.deposit(
-            Reservation {
-                length: BURST,
-                wait: Duration::ZERO,
-            },
-            now,
-        );
+        account.deposit(FULL_BURST, now);
         let first = account.next_step(32, now);
         assert!(
             matches!(&first, Step::Granted(grant) if grant.messages() == 1),
@@ -298,7 +298,7 @@ mod tests {
 
     #[test]
     fn a_limit_of_one_message_is_shared() {
-        let limits = DeliveryLimits { messages: 1, bytes: 0 };
+        let limits = message_limit(1);
         assert_near(
             &deliver_for_a_minute(limits, 100, &[9_000, 9_000, 9_000]),
             &[20, 20, 20],
@@ -308,13 +308,7 @@ mod tests {
     #[test]
     fn a_consumer_that_polls_rarely_gets_larger_batches() {
         let (keeper, begin) = (DeliveryLimiter::default(), Instant::now());
-        let account = Arc::new(Account::new(
-            DeliveryLimits {
-                messages: 100,
-                bytes: 0,
-            },
-            begin,
-        ));
+        let account = Arc::new(Account::new(message_limit(100), begin));
         let mut delivered = 0;
         for poll in 0..300 {
             let now = begin + Duration::from_millis(200 * poll);
@@ -332,16 +326,10 @@ mod tests {
 
     #[test]
     fn neither_refunds_nor_an_old_debt_accumulate() {
-        let (limits, begin) = (DeliveryLimits { messages: 10, bytes: 0 }, Instant::now());
+        let (limits, begin) = (message_limit(10), Instant::now());
         let account = Arc::new(Account::new(limits, begin));
         let grant = || {
-            account.deposit(
-                Reservation {
-                    length: BURST,
-                    wait: Duration::ZERO,
-                },
-                begin,
-            );
+            account.deposit(FULL_BURST, begin);
             match account.next_step(32, begin) {
                 Step::Granted(grant) => grant,
                 other => panic!("{other:?}"),
@@ -373,7 +361,7 @@ mod tests {
                 },
                 now,
             );
-            limiter.account(&number.to_string(), DeliveryLimits { messages: 1, bytes: 0 }, now);
+            limiter.account(&number.to_string(), message_limit(1), now);
         }
         assert!(limiter.schedules.lock().len() <= CLEAN_EVERY);
         assert!(limiter.accounts.lock().len() <= CLEAN_EVERY);

@@ -39,13 +39,11 @@ fn number(connection: u64) -> NonZeroU64 {
 }
 
 fn asks_over(ticket: &mut LaneTicket, raft_group: u16, connection: u64) -> bool {
-    let waker = Waker::noop();
-    let seen = leads("n1", 1);
-    let turn = ticket.poll_start(
-        &Context::from_waker(waker),
-        Some((raft_group, &seen, number(connection))),
-    );
-    matches!(turn, Poll::Ready(Ok(())))
+    poll(ticket, Some((raft_group, &leads("n1", 1), number(connection)))) == Poll::Ready(Ok(()))
+}
+
+fn poll(ticket: &mut LaneTicket, route: Option<SendRoute<'_>>) -> Poll<Result<(), LaneError>> {
+    ticket.poll_start(&Context::from_waker(Waker::noop()), route)
 }
 
 #[test]
@@ -107,9 +105,7 @@ fn overtaken_send_is_retried_only_if_its_outcome_is_unknown() {
     assert!(asks(&mut first, 1) && asks(&mut second, 1));
     second.mark_stored();
     first.requeue(true);
-    let waker = Waker::noop();
-    let turn = first.poll_start(&Context::from_waker(waker), None);
-    assert_eq!(turn, Poll::Ready(Err(LaneError::Overtaken)));
+    assert_eq!(poll(&mut first, None), Poll::Ready(Err(LaneError::Overtaken)));
 
     // A send with an unknown outcome is retried: it is deduplicated if it was stored.
     let (mut first, mut second) = (lanes.ticket("U", 1), lanes.ticket("U", 1));
@@ -157,8 +153,7 @@ fn waiting_sends_per_lane_are_bounded() {
     let mut waiting: Vec<_> = (0..WAITING_MAX).map(|_| lanes.ticket("T", 1)).collect();
     assert!(waiting.iter_mut().all(|ticket| !asks(ticket, 2)));
     let mut last = lanes.ticket("T", 1);
-    let turn = last.poll_start(&Context::from_waker(Waker::noop()), None);
-    assert_eq!(turn, Poll::Ready(Err(LaneError::Full)));
+    assert_eq!(poll(&mut last, None), Poll::Ready(Err(LaneError::Full)));
 }
 
 /// The state of a send in the model.

@@ -77,10 +77,11 @@ fn filter_of(subscription: &Subscription) -> (&str, &str) {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn subscribed(topic: &str, expression: &str, version: i64) -> Subscriptions {
+    /// Returns one subscription of the consumer group G.
+    pub fn subscribed(topic: &str, expression: &str, version: i64) -> Subscriptions {
         let subscription = Subscription {
             topic: topic.to_owned(),
             expression_type: "TAG".to_owned(),

@@ -288,28 +288,17 @@ impl History {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clients::traffic::TrafficAmount;
+    use crate::clients::traffic::tests::flow;
 
     /// The beginning of a minute.
     const BEGUN: i64 = 1_700_000_040_000;
 
-    fn flow(messages: u64) -> TrafficFlow {
-        let incoming = TrafficAmount {
-            messages,
-            bytes: 10 * messages,
-        };
-        TrafficFlow {
-            incoming,
-            ..TrafficFlow::default()
-        }
-    }
-
     fn sample(topics: &[(&str, u64)]) -> NodeSample {
         let traffic = TrafficDelta {
-            all: flow(topics.iter().map(|(_, messages)| messages).sum()),
+            all: flow(topics.iter().map(|(_, messages)| messages).sum(), 0),
             topics: topics
                 .iter()
-                .map(|(topic, messages)| ((*topic).to_owned(), flow(*messages)))
+                .map(|(topic, messages)| ((*topic).to_owned(), flow(*messages, 0)))
                 .collect(),
             is_truncated: false,
         };

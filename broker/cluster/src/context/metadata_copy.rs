@@ -437,7 +437,6 @@ pub async fn persist_changes(metadata: Arc<Feed>, directory: PathBuf, mut stop: 
 mod tests {
     use super::*;
     use crate::context::as_client::AsClient;
-    use flotilla_base::config::Settings;
     use flotilla_base::process::clock::Clock;
     use flotilla_base::process::metrics::Metrics;
     use flotilla_base::tls::peers::PeerTls;
@@ -493,16 +492,14 @@ mod tests {
         let mut metadata = Metadata::default();
         metadata.cluster.feature_level = features::NEWEST + 1;
         metadata.cluster.feature_version = "9.9.9".to_owned();
-        std::fs::write(directory.path().join(FILE), serde_json::to_vec(&metadata).unwrap()).unwrap();
-        let copy = std::fs::read_to_string(directory.path().join(FILE)).unwrap();
+        let copy = serde_json::to_string(&metadata).unwrap();
         // Nothing else need be as this program knows it.
         let copy = copy.replace("\"nodes\":{}", "\"nodes\":\"elsewhere\"");
         std::fs::write(directory.path().join(FILE), &copy).unwrap();
         assert!(serde_json::from_str::<Metadata>(&copy).is_err());
-        let before = std::fs::read(directory.path().join(FILE)).unwrap();
         let refusal = load(directory.path()).unwrap_err();
         assert_eq!(refusal.kind(), io::ErrorKind::Unsupported);
         assert!(refusal.to_string().contains("9.9.9"), "{refusal}");
-        assert_eq!(std::fs::read(directory.path().join(FILE)).unwrap(), before);
+        assert_eq!(std::fs::read_to_string(directory.path().join(FILE)).unwrap(), copy);
     }
 }

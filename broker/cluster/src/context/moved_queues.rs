@@ -178,25 +178,16 @@ mod tests {
     use std::sync::Arc;
 
     use flotilla_controller::queue_move::MoveState;
-    use flotilla_controller::topic::TopicConfig;
+    use flotilla_controller::testing;
 
     use super::*;
 
     fn topic(generations: &[(u32, u16)]) -> Topic {
-        let segment = |(generation, group): &(u32, u16)| Segment {
-            generation: *generation,
-            group: *group,
-            start: 0,
-            end: None,
-        };
+        let segment = |&(generation, group): &(u32, u16)| testing::segment(generation, group, 0, None);
         Topic {
             id: 5,
-            epoch: 1,
-            created_ms: 0,
-            config: TopicConfig::new("T", 1),
-            pinned: Vec::new(),
-            pinned_queues: Default::default(),
             queues: vec![generations.iter().map(segment).collect()],
+            ..testing::topic("T", &[1])
         }
     }
 

@@ -99,6 +99,7 @@ pub fn all_lost(broker: &Broker) -> Vec<LostQuorum> {
 #[cfg(test)]
 mod tests {
     use flotilla_controller::metadata::Replica;
+    use flotilla_controller::testing::raft_group;
 
     use super::*;
 
@@ -121,13 +122,8 @@ mod tests {
             leaving: false,
         });
         let group = RaftGroup {
-            name: "g1".to_owned(),
-            creation: 1,
             members: members.collect(),
-            preferred: "n1".to_owned(),
-            founder: 1,
-            draining: false,
-            ending: false,
+            ..raft_group(1, [])
         };
         let open = nodes.iter().filter(|(_, (_, open))| *open == Some(true));
         let replicas = open.map(|(node, (id, _))| {

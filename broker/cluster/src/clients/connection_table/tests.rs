@@ -1,6 +1,7 @@
 use std::net::Ipv4Addr;
 
 use super::*;
+use crate::clients::resubscriptions;
 
 fn peer(port: u16) -> SocketAddr {
     SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port)
@@ -68,17 +69,9 @@ fn pushes_go_to_the_latest_connection_of_each_client() {
 #[test]
 fn only_its_own_change_is_a_consumers_change() {
     let table = ConnectionTable::new(10);
-    let subscribed = |client_id: &str, expression: &str, version| {
-        let subscription = Subscription {
-            topic: "T".to_owned(),
-            expression_type: "TAG".to_owned(),
-            expression: expression.to_owned(),
-            version,
-        };
-        SeenClient {
-            subscriptions: Some(BTreeMap::from([("G".to_owned(), vec![subscription])])),
-            ..client(client_id, "G")
-        }
+    let subscribed = |client_id: &str, expression: &str, version| SeenClient {
+        subscriptions: Some(resubscriptions::tests::subscribed("T", expression, version)),
+        ..client(client_id, "G")
     };
     let (one, _one_pushes) = table.admit(peer(1)).unwrap();
     let (other, _other_pushes) = table.admit(peer(2)).unwrap();
