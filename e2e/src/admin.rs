@@ -63,9 +63,7 @@ pub fn get(http: &Http, path: &str) -> Value {
 /// Sends one message, which must succeed.
 pub fn send(http: &Http, topic: &str, message: Value) -> Value {
     let path = format!("/v1/topics/{topic}/messages");
-    let (status, body) = http.post_retrying(&path, &message).expect("send");
-    assert_eq!(status, 200, "{path}: {body}");
-    body
+    http.post_ok(&path, &message).expect("send")
 }
 
 /// Returns the messages that match a query.

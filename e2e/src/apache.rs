@@ -23,11 +23,12 @@ use crate::client::{Client, SUCCESS, expect};
 use crate::cluster::Cluster;
 use crate::java::{Java, NEWEST_VERSION};
 use crate::ports::{Ports, Reserved};
+use crate::requests::{consumer_group_request, topic_request};
 use crate::settings::setting;
 use crate::{fault, links, packages, wait};
 
 /// The name of the cluster.
-pub const CLUSTER: &str = "apache";
+const CLUSTER: &str = "apache";
 /// The administrator of a cluster with users: name and password.
 pub const ADMIN: (&str, &str) = ("source-admin", "source-admins-secret");
 /// Another user of such a cluster, who may only send to the topic [`SHOP_TOPIC`].
@@ -363,12 +364,8 @@ impl ApacheCluster {
         queues_per_master: u32,
         message_type: &str,
     ) -> Result<()> {
-        let create = RemotingCommand::request(request::UPDATE_AND_CREATE_TOPIC)
-            .with_field("topic", topic)
+        let create = topic_request(topic, queues_per_master, 6)
             .with_field("defaultTopic", "TBW102")
-            .with_field("readQueueNums", queues_per_master)
-            .with_field("writeQueueNums", queues_per_master)
-            .with_field("perm", "6")
             .with_field("topicFilterType", "SINGLE_TAG")
             .with_field("order", "false")
             .with_field("attributes", format!("+message.type={message_type}"));
@@ -386,9 +383,8 @@ impl ApacheCluster {
 
     /// Creates a consumer group. `is_ordered` matters only to gRPC consumers.
     pub fn create_group(&self, group: &str, is_ordered: bool) -> Result<()> {
-        let create = RemotingCommand::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP);
-        let settings = json!({ "groupName": group, "consumeMessageOrderly": is_ordered });
-        self.tell_masters(&create.with_body(settings.to_string()))
+        let settings = json!({ "consumeMessageOrderly": is_ordered });
+        self.tell_masters(&consumer_group_request(group, settings))
     }
 
     /// Kills the present master of a broker name.

@@ -100,6 +100,13 @@ impl Client {
         )
     }
 
+    /// Like [`Client::call_idempotent`], for a request that must succeed.
+    pub fn call_ok(&mut self, request: RemotingCommand) -> Result<RemotingCommand> {
+        let response = self.call_idempotent(request)?;
+        expect(&response, &[SUCCESS])?;
+        Ok(response)
+    }
+
     /// Sends a request and returns its id.
     pub fn ask(&mut self, request: RemotingCommand) -> Result<i32> {
         self.connection.send(request).context("write the request")
@@ -159,9 +166,7 @@ impl Client {
     }
 
     fn bound(&mut self, code: i32, topic: &str, queue: u32) -> Result<i64> {
-        let answer = self.call_idempotent(bound_request(code, topic, queue))?;
-        expect(&answer, &[SUCCESS])?;
-        number(&answer, "offset")
+        number(&self.call_ok(bound_request(code, topic, queue))?, "offset")
     }
 
     /// Returns a consumer group's offset in a queue.
@@ -171,10 +176,7 @@ impl Client {
 
     /// Commits a consumer offset and waits for the acknowledgement.
     pub fn set_consumer_offset(&mut self, group: &str, topic: &str, queue: u32, offset: i64) -> Result<()> {
-        expect(
-            &self.call_idempotent(commit_request(group, topic, queue, offset))?,
-            &[SUCCESS],
-        )
+        self.call_ok(commit_request(group, topic, queue, offset)).map(drop)
     }
 
     /// Appends `messages` messages to every queue, and commits a consumer offset halfway through them.

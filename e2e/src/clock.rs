@@ -1,9 +1,9 @@
-//! Shifts the wall clock of a process with Debian's `faketime`. Time advances at the normal rate, and monotonic clocks
-//! are unaffected.
+//! Reads the wall clock, and shifts that of a process with Debian's `faketime`. Shifted time advances at the normal rate, and
+//! monotonic clocks are unaffected.
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::SystemTime;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result};
 
@@ -27,4 +27,10 @@ fn library() -> Result<PathBuf> {
     files
         .find(|file| file.exists())
         .context("no libfaketime; `make test` installs it")
+}
+
+/// Returns the milliseconds since the Unix epoch.
+pub fn now_ms() -> i64 {
+    let since = UNIX_EPOCH.elapsed().expect("a clock after 1970");
+    i64::try_from(since.as_millis()).expect("a time of this age")
 }

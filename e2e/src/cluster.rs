@@ -7,7 +7,9 @@
 mod configuration;
 mod controllers;
 mod groups;
+mod nodes;
 mod shape;
+mod summaries;
 
 use std::fs;
 use std::io;
@@ -24,6 +26,7 @@ pub use shape::Shape;
 use tempfile::TempDir;
 
 use crate::client::Client;
+use crate::history::Dump;
 use crate::host::Host;
 use crate::http::Http;
 use crate::network::Network;
@@ -313,6 +316,13 @@ impl Cluster {
         Ok(client)
     }
 
+    /// Reads a whole topic through a node, and starts again on a new connection after an error.
+    pub fn await_dump(&self, node: usize, topic: &str, queues: u32, limit: Duration) -> Result<Dump> {
+        wait::until(&format!("node {node} serves all messages"), limit, || {
+            self.client(node)?.dump(topic, queues).map(Some)
+        })
+    }
+
     /// Returns the remoting address of a node.
     pub fn remoting(&self, number: usize) -> SocketAddr {
         let node = &self.nodes[number];
@@ -455,9 +465,7 @@ impl Cluster {
     pub fn limit_memory(&mut self, bytes: u64) -> Result<()> {
         for number in 0..self.nodes.len() {
             self.nodes[number].limit_memory(bytes)?;
-            self.terminate(number)?;
-            self.launch(number)?;
-            self.await_whole()?;
+            self.restart(number)?;
         }
         Ok(())
     }

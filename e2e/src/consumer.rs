@@ -4,19 +4,19 @@
 
 use std::io::ErrorKind;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use bytes::Bytes;
 use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::{self, RemotingCommand};
 use flotilla_client::blocking::{self, BlockingClient};
 use parking_lot::Mutex;
 use serde_json::json;
 
+use crate::background::Background;
 use crate::client::expect;
+use crate::requests::{consumer_data, heartbeat_request, unregister_request};
 use crate::timing;
 
 /// Between two heartbeats at one node, and before a lost connection is made anew.
@@ -41,8 +41,7 @@ pub struct Told {
 pub struct Consumer {
     client_id: String,
     told: Arc<Mutex<Told>>,
-    stop: Arc<AtomicBool>,
-    thread: Option<JoinHandle<Vec<Connection>>>,
+    thread: Option<Background<Vec<Connection>>>,
 }
 
 impl Consumer {
@@ -59,10 +58,9 @@ impl Consumer {
         for connection in &mut connections {
             connection.call(&heartbeat, &told)?;
         }
-        let stop = Arc::new(AtomicBool::new(false));
         let thread = {
-            let (told, stop) = (told.clone(), stop.clone());
-            std::thread::spawn(move || {
+            let told = told.clone();
+            Background::spawn(move |stop| {
                 while !stop.load(Ordering::Relaxed) {
                     for connection in &mut connections {
                         connection.beat(&heartbeat, &told);
@@ -74,7 +72,6 @@ impl Consumer {
         Ok(Self {
             client_id: client_id.to_owned(),
             told,
-            stop,
             thread: Some(thread),
         })
     }
@@ -88,18 +85,14 @@ impl Consumer {
     pub fn leave(mut self, groups: &[String]) -> Result<()> {
         for mut connection in self.stop() {
             for group in groups {
-                let mut farewell = RemotingCommand::request(request::UNREGISTER_CLIENT);
-                farewell.fields.push("clientID", &self.client_id);
-                farewell.fields.push("consumerGroup", group);
-                connection.call(&farewell, &self.told)?;
+                connection.call(&unregister_request(&self.client_id, group), &self.told)?;
             }
         }
         Ok(())
     }
 
     fn stop(&mut self) -> Vec<Connection> {
-        self.stop.store(true, Ordering::Relaxed);
-        let ended = self.thread.take().map(JoinHandle::join);
+        let ended = self.thread.take().map(Background::finish);
         ended.and_then(Result::ok).unwrap_or_default()
     }
 }
@@ -113,15 +106,11 @@ impl Drop for Consumer {
 /// Builds the heartbeat of a member of `groups`.
 pub fn heartbeat(client_id: &str, groups: &[String], topic: &str) -> RemotingCommand {
     let consumers = groups.iter().map(|group| {
-        json!({
-            "groupName": group, "consumeType": "CONSUME_PASSIVELY", "messageModel": "BROADCASTING",
-            "consumeFromWhere": "CONSUME_FROM_FIRST_OFFSET",
-            "subscriptionDataSet": [{"topic": topic, "subString": "*", "subVersion": 1}],
-        })
+        let mut consumer = consumer_data(group, topic, "*");
+        consumer["messageModel"] = json!("BROADCASTING");
+        consumer
     });
-    let consumers: Vec<_> = consumers.collect();
-    let body = json!({ "clientID": client_id, "consumerDataSet": consumers, "producerDataSet": [] });
-    RemotingCommand::request(request::HEART_BEAT).with_body(Bytes::from(body.to_string()))
+    heartbeat_request(client_id, &consumers.collect::<Vec<_>>(), &[])
 }
 
 /// A connection to one node, made again when it is lost.

@@ -6,12 +6,11 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use flotilla_api::remoting::codes::{request, response};
-use flotilla_api::remoting::frame::RemotingCommand;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
 use crate::grpc_clients::{GrpcClient, long_timeout};
+use crate::requests::consumer_group_request;
 use crate::{moves, wait};
 
 /// Number of queues of every topic created here.
@@ -35,12 +34,9 @@ pub fn topic(cluster: &Cluster, name: &str, kind: &str, raft_group: Option<&str>
 
 /// Creates a consumer group that starts at the first message.
 pub fn group(cluster: &Cluster, name: &str, topic: &str, settings: &Value) -> Result<()> {
-    let mut settings = settings.clone();
-    settings["groupName"] = json!(name);
-    let put = RemotingCommand::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP);
     let mut client = cluster.client(0)?;
-    let answer = client.call_idempotent(put.with_body(settings.to_string()))?;
-    ensure!(answer.code == response::SUCCESS, "group {name}: {answer:?}");
+    let create = consumer_group_request(name, settings.clone());
+    client.call_ok(create).with_context(|| format!("group {name}"))?;
     for queue in 0..QUEUES {
         client.set_consumer_offset(name, topic, queue, 0)?;
     }

@@ -29,8 +29,7 @@ impl Guide {
         for (placeholder, value) in &self.values {
             commands = commands.replace(placeholder, value);
         }
-        let node = (0..cluster.len()).find(|node| cluster.is_running(*node));
-        let node = &cluster.nodes()[node.context("no node is running")?];
+        let node = &cluster.nodes()[cluster.first_running()?];
         let output = Command::new("sh")
             .args(["-ec", &format!("flotilla() {{ \"$PROGRAM\" \"$@\"; }}\n{commands}")])
             .env("PROGRAM", process::program()?)

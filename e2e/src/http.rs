@@ -184,6 +184,20 @@ impl Http {
         Ok(body)
     }
 
+    /// Like [`Http::put_retrying`], for a request that must create or update its resource. Returns the response body.
+    pub fn put_ok(&self, path: &str, body: &Value) -> Result<Value> {
+        let (status, response) = self.put_retrying(path, body)?;
+        ensure!([200, 201].contains(&status), "PUT {path}: {status} {response}");
+        Ok(response)
+    }
+
+    /// Like [`Http::post_retrying`], for a request that must get status 200. Returns the response body.
+    pub fn post_ok(&self, path: &str, body: &Value) -> Result<Value> {
+        let (status, response) = self.post_retrying(path, body)?;
+        ensure!(status == 200, "POST {path}: {status} {response}");
+        Ok(response)
+    }
+
     /// Returns whether the node reports that it is ready for clients.
     pub fn is_ready(&self) -> Result<bool> {
         Ok(self.get("/readyz")?.0 == 200)
@@ -193,6 +207,27 @@ impl Http {
     pub fn create_topic(&self, topic: &str, queues: u32) -> Result<()> {
         self.put_ok(&format!("/v1/topics/{topic}"), &json!({ "queues": queues }))
             .map(drop)
+    }
+
+    /// Changes the settings of a topic that must exist.
+    pub fn update_topic(&self, topic: &str, settings: &Value) -> Result<()> {
+        let (status, response) = self.put_retrying(&format!("/v1/topics/{topic}"), settings)?;
+        ensure!(status == 200, "update {topic} with {settings}: {status} {response}");
+        Ok(())
+    }
+
+    /// Deletes a topic that must exist.
+    pub fn delete_topic(&self, topic: &str) -> Result<()> {
+        let response = self.request("DELETE", &format!("/v1/topics/{topic}"), None)?;
+        ensure!(response.status == 204, "delete {topic}: {response:?}");
+        Ok(())
+    }
+
+    /// Returns the members of a consumer group.
+    pub fn members(&self, group: &str) -> Result<Vec<Value>> {
+        let document = self.get_ok(&format!("/v1/consumer-groups/{group}"))?;
+        let members = document["members"].as_array().cloned();
+        members.with_context(|| format!("members in {document}"))
     }
 
     /// Returns the leader of a Raft group, as reported by this node.

@@ -3,15 +3,15 @@
 //! | module | purpose |
 //! |---|---|
 //! | [`cluster`] | the controllers, nodes and Raft groups of one cluster |
-//! | [`setup`], [`inspect`] | changes topics and consumer groups; summarizes processes, metrics and placement |
 //! | [`process`] | one process with its ports, data and log |
 //! | [`released`] | fixtures and binaries of earlier releases |
 //! | [`upgrade`] | the steps of a rolling upgrade under official clients |
 //! | [`certificates`] | certificates for TLS between processes |
-//! | [`clock`], [`unix_time`] | a shifted wall clock for a process; the current time |
+//! | [`clock`] | a shifted wall clock for a process; the current time |
 //! | [`host`], [`network`] | hosts with their own addresses, and partitions between them |
 //! | [`pods`], [`container`] | processes as Kubernetes runs them: from the image, with stable names and changing addresses |
 //! | [`fault`] | kills, pauses and stops processes that a [`cluster::Cluster`] started |
+//! | [`disturb`] | rounds of node kills and queue moves |
 //! | [`storage`] | buckets for backups: a directory, an S3 server that injects faults, and moto |
 //! | [`apache`], [`links`] | Apache RocketMQ's own servers; a link to them or to a second cluster |
 //! | [`damage`] | corrupts a node's files |
@@ -26,9 +26,10 @@
 //! | [`client_view`] | the effect of a fault on applications that use official clients |
 //! | [`java`] | official Java clients, built once per version |
 //! | [`calls`] | single sends, reads and lookups of the official Java client |
+//! | [`checking_program`] | Java programs that check their own messages |
 //! | [`grpc_clients`] | official gRPC clients in five languages, driven by commands |
 //! | [`grpc_flows`] | gRPC producers and consumers under faults, and their checks |
-//! | [`requests`], [`grpc_requests`] | request builders, and calls that must succeed |
+//! | [`requests`], [`grpc_requests`] | request builders |
 //! | [`packages`] | installs dependencies from package registries |
 //! | [`browser`] | Chromium, driven like a user of the console |
 //! | [`prometheus`] | a Prometheus server that scrapes a cluster and evaluates queries |
@@ -43,6 +44,7 @@
 //! | [`transaction`] | half messages and their commit or rollback |
 //! | [`settings`] | environment variables that configure a run |
 //! | [`ports`], [`wait`] | allocates free ports; polls for conditions |
+//! | [`background`] | a thread that runs until it is stopped |
 //! | [`timing`] | upper bounds on wall-clock time, which only `make soak` enforces |
 //! | [`retry`] | retries of requests that a stalled machine made a node reject |
 //! | [`skip`] | reports tests that cannot run on this machine |
@@ -61,9 +63,11 @@
 pub mod admin;
 pub mod apache;
 pub mod applications;
+pub mod background;
 pub mod browser;
 pub mod calls;
 pub mod certificates;
+pub mod checking_program;
 pub mod client;
 pub mod client_process;
 pub mod client_view;
@@ -75,6 +79,7 @@ pub mod consumer;
 pub mod container;
 mod control_group;
 pub mod damage;
+pub mod disturb;
 pub mod fault;
 pub mod filler;
 pub mod grpc_clients;
@@ -84,7 +89,6 @@ pub mod guide;
 pub mod history;
 pub mod host;
 pub mod http;
-pub mod inspect;
 pub mod java;
 pub mod kinds_history;
 pub mod light_queues;
@@ -94,7 +98,6 @@ pub mod memory_group;
 pub mod moves;
 pub mod mqadmin;
 pub mod network;
-mod nodes;
 pub mod packages;
 pub mod peers;
 pub mod pipeline;
@@ -112,7 +115,6 @@ pub mod resources;
 pub mod retry;
 pub mod samples;
 pub mod settings;
-pub mod setup;
 pub mod signed_clients;
 pub mod skip;
 pub mod slow_disk;
@@ -122,8 +124,6 @@ pub mod storage;
 pub mod timing;
 pub mod traffic;
 pub mod transaction;
-pub mod unix_time;
 pub mod upgrade;
 pub mod verify;
 pub mod wait;
-pub mod waits;

@@ -7,13 +7,14 @@ use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use flotilla_api::properties;
-use flotilla_api::remoting::codes::{request, response};
+use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
 use serde_json::{Value, json};
 
-use crate::client::{Client, bound_request, expect, number, pull_request, pulled, send_request};
+use crate::client::{Client, bound_request, number, pull_request, pulled, send_request};
 use crate::cluster::Cluster;
 use crate::http::Http;
+use crate::requests::consumer_group_request;
 use crate::wait;
 
 const DELIVERED_WITHIN: Duration = Duration::from_secs(20);
@@ -26,12 +27,14 @@ pub fn create(http: &Http, topic: &str, queues: u32) -> Result<()> {
 
 /// Creates a consumer group that is bound to a lite topic, with more `attributes`.
 pub fn bind(cluster: &Cluster, group: &str, topic: &str, attributes: &[(&str, &str)]) -> Result<()> {
-    let mut settings = json!({ "groupName": group, "attributes": { "+lite.bind.topic": topic } });
+    let mut settings = json!({ "attributes": { "+lite.bind.topic": topic } });
     for (name, value) in attributes {
         settings["attributes"][format!("+{name}")] = json!(value);
     }
-    let put = RemotingCommand::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_body(settings.to_string());
-    expect(&cluster.client(0)?.call_idempotent(put)?, &[response::SUCCESS])
+    cluster
+        .client(0)?
+        .call_ok(consumer_group_request(group, settings))
+        .map(drop)
 }
 
 fn with_property(topic: &str, property: (&str, &str), body: &str) -> RemotingCommand {
@@ -54,8 +57,7 @@ pub fn dispatch_request(topic: &str, list: &str, body: &str) -> RemotingCommand 
 
 /// Returns the bodies of all messages in an LMQ, which were sent to `topic`.
 pub fn read_lmq(client: &mut Client, name: &str, topic: &str) -> Result<Vec<String>> {
-    let end = client.call_idempotent(bound_request(request::GET_MAX_OFFSET, name, 0))?;
-    expect(&end, &[response::SUCCESS])?;
+    let end = client.call_ok(bound_request(request::GET_MAX_OFFSET, name, 0))?;
     let (end, mut next, mut bodies) = (number(&end, "offset")?, 0, Vec::new());
     while next < end {
         let answer = client.call_idempotent(pull_request(name, 0, next, Duration::ZERO))?;

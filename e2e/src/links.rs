@@ -50,6 +50,20 @@ pub fn await_topic(http: &Http, name: &str, field: &str, value: impl Into<Value>
     })
 }
 
+/// Waits until deleting the link is refused for all these reasons.
+pub fn await_refusal(http: &Http, reasons: &[&str], limit: Duration) -> Result<()> {
+    wait::until("the link stays", limit, || {
+        let answer = http.request("DELETE", PATH, None)?;
+        assert_ne!(answer.status, 200, "the link was deleted");
+        ensure!(
+            reasons.iter().all(|reason| answer.text.contains(reason)),
+            "{}",
+            answer.text
+        );
+        Ok(Some(()))
+    })
+}
+
 /// Waits until the queues of a topic end at these offsets.
 pub fn await_ends(http: &Http, name: &str, ends: &[i64]) -> Result<()> {
     wait::until(&format!("the queues of {name} end at {ends:?}"), SOON, || {

@@ -8,10 +8,10 @@ use std::time::Duration;
 use std::{fs, iter};
 
 use anyhow::Result;
-use offsets::Offsets;
 
+use crate::background::Background;
 use crate::cluster::Cluster;
-use crate::history::{Dump, History, load};
+use crate::history::{History, OffsetSample, load};
 use crate::java::{Java, Load};
 use crate::wait;
 
@@ -32,7 +32,7 @@ pub struct LoadRun {
     pub history: History,
     files: Vec<PathBuf>,
     topic: Loaded,
-    offsets: Option<Offsets>,
+    offsets: Option<Background<Vec<OffsetSample>>>,
 }
 
 struct Loaded {
@@ -60,8 +60,11 @@ impl LoadRun {
 
     /// Starts sampling the consumer offsets, so that the history can detect regressions.
     pub fn watch_offsets(&mut self, cluster: &Cluster) {
-        let ports = cluster.nodes().iter().map(|node| node.ports.remoting).collect();
-        self.offsets = Some(Offsets::watch(ports, self.topic.name.clone(), self.topic.queues));
+        let ports: Vec<u16> = cluster.nodes().iter().map(|node| node.ports.remoting).collect();
+        let (topic, queues) = (self.topic.name.clone(), self.topic.queues);
+        self.offsets = Some(Background::spawn(move |stop| {
+            offsets::watch(&ports, &topic, queues, stop)
+        }));
     }
 
     /// Starts an additional program. The histories of all programs are merged.
@@ -80,7 +83,8 @@ impl LoadRun {
 
     /// Records a full read of the topic through one node.
     pub fn dump(&mut self, cluster: &Cluster, node: usize) -> Result<()> {
-        self.history.dumps.push(self.topic.dump(cluster, node)?);
+        let dump = cluster.await_dump(node, &self.topic.name, self.topic.queues, ALIKE_WITHIN)?;
+        self.history.dumps.push(dump);
         Ok(())
     }
 
@@ -105,14 +109,18 @@ impl LoadRun {
         }
         cluster.await_alike(ALIKE_WITHIN)?;
         for node in 0..cluster.len() {
-            history.dumps.push(topic.dump(cluster, node)?);
+            history
+                .dumps
+                .push(cluster.await_dump(node, &topic.name, topic.queues, ALIKE_WITHIN)?);
         }
         for file in files {
             load::read(&file, &mut history)?;
         }
-        history
-            .consumer_offsets
-            .extend(offsets.into_iter().flat_map(Offsets::finish));
+        if let Some(offsets) = offsets {
+            history
+                .consumer_offsets
+                .extend(offsets.finish().expect("sampling does not panic"));
+        }
         Ok(history)
     }
 }
@@ -137,12 +145,6 @@ impl Loaded {
         ];
         properties.extend(further.iter().map(|(name, value)| (*name, (*value).to_owned())));
         Ok((java.load(&home, &file, &properties)?, file))
-    }
-
-    fn dump(&self, cluster: &Cluster, node: usize) -> Result<Dump> {
-        wait::until("a whole read", ALIKE_WITHIN, || {
-            cluster.client(node)?.dump(&self.name, self.queues).map(Some)
-        })
     }
 
     fn is_consumed(&self, cluster: &Cluster) -> Result<Option<()>> {

@@ -182,6 +182,15 @@ pub fn complete(http: &Http, topic: &str, queue: u32, group: &str, limit: Durati
     Ok(moved)
 }
 
+/// Moves a queue from `g1` to `g2`, or from any other Raft group to `g1`. Returns its new Raft group.
+pub fn move_elsewhere(http: &Http, topic: &str, queue: u32, limit: Duration) -> Result<&'static str> {
+    let owners = http.owners(topic)?;
+    let source = owners.get(queue as usize).context("no such queue")?;
+    let target = if source == "g1" { "g2" } else { "g1" };
+    complete(http, topic, queue, target, limit)?;
+    Ok(target)
+}
+
 /// Checks that the moves which a request to `path` started are done. Outside `make soak` a stall may have cancelled some:
 /// then the request is repeated until nothing is left to move.
 pub fn redo_cancelled(http: &Http, path: &str, ended: &[Moved], limit: Duration) -> Result<()> {

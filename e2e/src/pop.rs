@@ -118,8 +118,8 @@ impl Popper {
 
     /// Acknowledges a message.
     pub fn ack(&mut self, message: &Popped) -> Result<()> {
-        let answer = self.0.call_idempotent(ack_request(message, &message.handle))?;
-        expect(&answer, &[response::SUCCESS]).context("ack")
+        self.0.call_ok(ack_request(message, &message.handle)).context("ack")?;
+        Ok(())
     }
 
     /// Changes the invisibility time of a message and updates its handle.

@@ -216,9 +216,9 @@ impl Traffic {
         }
         let mut history = History::default();
         for node in self.nodes.clone() {
-            history.dumps.push(wait::until("a whole read", FINISH, || {
-                cluster.client(node)?.dump(&self.topic, self.queues).map(Some)
-            })?);
+            history
+                .dumps
+                .push(cluster.await_dump(node, &self.topic, self.queues, FINISH)?);
         }
         let last = history.dumps.last().context("no node")?;
         let ends = last.0.values().map(|queue| queue.end_offset).collect();

@@ -65,7 +65,7 @@ impl Cluster {
     pub fn leading_controller(&self) -> Result<usize> {
         wait::until("a controller that leads", READY, || {
             let mut leaders = Vec::new();
-            for node in (0..self.len()).filter(|node| self.is_running(*node)) {
+            for node in self.running() {
                 let seen = self.controllers_seen_at(node)?.into_iter();
                 leaders.push(
                     seen.filter(|controller| controller.leads && controller.alive)

@@ -153,7 +153,7 @@ impl Cluster {
 
     /// The admin API of the first node that runs.
     fn any_http(&self) -> Result<Http> {
-        self.running_http().next().context("no node runs")
+        Ok(self.http(self.first_running()?))
     }
 
     fn running_http(&self) -> impl Iterator<Item = Http> {

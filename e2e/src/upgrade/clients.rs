@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
+use crate::checking_program::CheckingProgram;
 use crate::cluster::Cluster;
 use crate::java::{Java, VERSIONS};
 use crate::load_run::LoadRun;
-use crate::waits::Waits;
 use crate::{history, progress, time_bound};
 
 /// The topic. Producers use default retries, and both client versions share the consumer group of the same name.
@@ -27,11 +27,11 @@ const TIMEOUT_MS: &str = "150000";
 /// The running client processes.
 pub struct Clients {
     load: LoadRun,
-    programs: Vec<(String, Waits)>,
+    programs: Vec<(String, CheckingProgram)>,
 }
 
 impl Clients {
-    /// Starts a producer and a consumer of each client version, and `programs`: [`Waits`] programs by name and index into
+    /// Starts a producer and a consumer of each client version, and `programs`: [`CheckingProgram`]s by name and index into
     /// [`VERSIONS`]. Returns once sends are acknowledged.
     pub fn start(cluster: &Cluster, programs: &[(&str, usize)]) -> Result<Self> {
         let java = VERSIONS.map(Java::build).into_iter().collect::<Result<Vec<_>>>()?;
@@ -49,7 +49,7 @@ impl Clients {
             http.create_topic(&topic, QUEUES)?;
             http.create_topic(&format!("{topic}-requests"), 2)?;
             let further = [("pause.ms", "100"), ("patience.ms", TIMEOUT_MS), ROUTES];
-            let started = Waits::start(program, java, cluster, &nodes, &topic, &further);
+            let started = CheckingProgram::start(program, java, cluster, &nodes, &topic, &further);
             started.with_context(|| topic.clone()).map(|started| (topic, started))
         };
         let start = &start;

@@ -15,7 +15,7 @@ use flotilla_e2e::pop::{PopAsk, Popped, Popper, popped};
 use flotilla_e2e::progress;
 use flotilla_e2e::settings::setting;
 use flotilla_e2e::traffic::{Traffic, outcome};
-use flotilla_e2e::{inspect, retry, time_bound, verify};
+use flotilla_e2e::{retry, time_bound, verify};
 
 use crate::{alone, requests};
 
@@ -210,7 +210,7 @@ fn die_at(cluster: &mut Cluster, traffic: &Traffic, point: &str, [from, to]: [&s
     let http = cluster.http(0);
     let id = requests::move_until(cluster, &http, point, MOVED, || moves::start(&http, TOPIC, 0, to))?;
     let dead = cluster.await_death(point, MOVED)?;
-    let living = inspect::running(cluster);
+    let living = cluster.running();
     let moved = moves::await_ended(&cluster.http(living[0]), &[id], MOVED)?;
     let end = Instant::now();
     let pause = verify::longest_pause(traffic, living.iter().copied(), 1, begin, end);

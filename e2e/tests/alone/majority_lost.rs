@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use flotilla_e2e::cluster::Shape;
 use flotilla_e2e::http::Http;
-use flotilla_e2e::{inspect, time_bound, wait};
+use flotilla_e2e::{time_bound, wait};
 use serde_json::Value;
 
 use crate::{alone, requests};
@@ -50,7 +50,7 @@ fn raft_groups_without_quorum_reject_sends_and_others_stay_available() {
     cluster.http(0).create_topic(TOPIC, QUEUES).expect("topic");
     let owners = cluster.http(0).owners(TOPIC).expect("owners");
     assert_eq!(owners.iter().collect::<BTreeSet<_>>().len(), 4, "{owners:?}");
-    let members = inspect::replica_nodes(&cluster).expect("members");
+    let members = cluster.replica_nodes().expect("members");
     let victims = victims(&members);
     let lives = |queue: u32| {
         !victims

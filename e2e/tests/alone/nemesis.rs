@@ -17,7 +17,7 @@ use flotilla_e2e::network::Direction;
 use flotilla_e2e::progress;
 use flotilla_e2e::settings::setting;
 use flotilla_e2e::traffic::Traffic;
-use flotilla_e2e::{inspect, time_bound, verify, wait};
+use flotilla_e2e::{time_bound, verify, wait};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
@@ -111,7 +111,7 @@ fn strike(cluster: &mut Cluster, fault: Fault, lasts: Duration, random: &mut Std
         Fault::CutOff | Fault::CutPair => {
             let others = match fault {
                 Fault::CutPair => vec![cluster.nodes()[other].name.as_str()],
-                _ => inspect::other_machines(cluster, &name),
+                _ => cluster.other_machines(&name),
             };
             let direction = *Direction::ALL.choose(random).context("a direction")?;
             cluster.network()?.cut(&name, &others, direction)?;

@@ -19,7 +19,7 @@ use flotilla_e2e::moves::{self, Moved};
 use flotilla_e2e::progress;
 use flotilla_e2e::samples::median_and_most;
 use flotilla_e2e::settings::setting;
-use flotilla_e2e::{inspect, retry, time_bound, wait};
+use flotilla_e2e::{retry, time_bound, wait};
 use serde_json::{Value, json};
 
 use crate::alone;
@@ -69,7 +69,7 @@ impl Totals {
 
 /// The queues lie evenly on exactly these groups.
 fn check_spread(cluster: &Cluster, groups: &BTreeSet<String>) -> Result<()> {
-    let spread = inspect::queue_counts(cluster, TOPIC)?;
+    let spread = cluster.queue_counts(TOPIC)?;
     let even = QUEUES as usize / groups.len();
     ensure!(
         spread.keys().eq(groups) && spread.values().all(|queues| *queues == even),

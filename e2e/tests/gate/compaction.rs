@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use flotilla_e2e::cluster::Shape;
 use flotilla_e2e::compaction::{self, KeyModel, Replay, key_path, write_request};
-use flotilla_e2e::requests::move_elsewhere;
+use flotilla_e2e::moves::move_elsewhere;
 
 const TOPIC: &str = "prices";
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use flotilla_e2e::cluster::Shape;
 use flotilla_e2e::light_queues::{self, check_order, dispatch_request, lite_request, read_lmq, receive_until};
-use flotilla_e2e::requests::move_elsewhere;
+use flotilla_e2e::moves::move_elsewhere;
 
 const TOPIC: &str = "chat";
 const LIMIT: Duration = Duration::from_secs(20);

@@ -5,12 +5,12 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use flotilla_e2e::checking_program::CheckingProgram;
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::history;
 use flotilla_e2e::java::Java;
 use flotilla_e2e::load_run::LoadRun;
 use flotilla_e2e::timing::HANG;
-use flotilla_e2e::waits::Waits;
 
 const QUEUES: u32 = 4;
 const ACKS: u64 = 200;
@@ -37,7 +37,8 @@ fn plain_and_ordered(cluster: &Cluster, java: &Java) -> Result<()> {
 fn delayed_and_transactional(cluster: &Cluster, java: &Java) -> Result<()> {
     cluster.http(0).create_topic("deferred", QUEUES)?;
     let settings = [("count", "60"), ("span.ms", "2000")];
-    let outcome = Waits::start("Waits", java, cluster, &[0], "deferred", &settings)?.outcome(VERDICT_TIMEOUT)?;
+    let outcome =
+        CheckingProgram::start("Waits", java, cluster, &[0], "deferred", &settings)?.outcome(VERDICT_TIMEOUT)?;
     ensure!(outcome.keeps_promises(), "{outcome:?}");
     for kind in DEFERRED {
         let acknowledged = outcome.kinds.get(kind).map_or(0, |counts| counts["messages"]);

@@ -28,7 +28,6 @@ use flotilla_e2e::cluster::{ADMINS_PASSWORD, Cluster, SECRETS_KEY, Shape};
 use flotilla_e2e::grpc_clients::{GrpcClient, Language, Program, long_timeout};
 use flotilla_e2e::grpc_requests::{block_on, code, connect_as, route};
 use flotilla_e2e::http::Http;
-use flotilla_e2e::inspect::metric_sum;
 use flotilla_e2e::java::{Java, VERSIONS};
 use flotilla_e2e::signed_clients::SignedClients;
 use flotilla_e2e::transaction::{Half, half_request};
@@ -497,7 +496,7 @@ fn run(cluster: &Cluster, outsider: usize) -> Result<()> {
     })?;
 
     // What waits ends with the right to it.
-    let waiting = || metric_sum(cluster, "flotilla_parked_pulls");
+    let waiting = || cluster.metric_sum("flotilla_parked_pulls");
     let waited = waiting()?;
     let mut client = Client::stall_tolerant(cluster.remoting(outsider))?;
     let timeout = timing::timeout(TIMEOUT);

@@ -9,7 +9,7 @@ use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::{Client, pull_request};
 use flotilla_e2e::cluster::Cluster;
-use flotilla_e2e::requests::consumer_data;
+use flotilla_e2e::requests::{consumer_data, heartbeat_request};
 use flotilla_e2e::{time_bound, wait};
 use serde_json::json;
 
@@ -25,9 +25,7 @@ fn connect(cluster: &Cluster, node: usize) -> Client {
 
 fn heartbeat(client: &str, expression: Option<&str>) -> RemotingCommand {
     let consumers = Vec::from_iter(expression.map(|expression| consumer_data(GROUP, TOPIC, expression)));
-    let producers = json!([{"groupName": "requesters"}]);
-    let body = json!({"clientID": client, "consumerDataSet": consumers, "producerDataSet": producers});
-    RemotingCommand::request(request::HEART_BEAT).with_body(body.to_string().into_bytes())
+    heartbeat_request(client, &consumers, &[json!({"groupName": "requesters"})])
 }
 
 fn alive(client: &mut Client, heartbeat: RemotingCommand) {

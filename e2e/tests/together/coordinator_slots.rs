@@ -3,15 +3,14 @@
 //! process dies during the move.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::admin::ask;
+use flotilla_e2e::background::Background;
 use flotilla_e2e::client::{Client, is_transient, pull_request, send_request};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::consumer::{Consumer, Told};
@@ -149,10 +148,7 @@ fn check_all_members(cluster: &Cluster) -> Result<()> {
 }
 
 /// Asks for members all the time, through nodes in turn, until it is ended.
-struct Asking {
-    stop: Arc<AtomicBool>,
-    thread: JoinHandle<Result<Asked>>,
-}
+struct Asking(Background<Result<Asked>>);
 
 /// How often it was told all members, and how often nobody could say.
 #[derive(Debug, Default)]
@@ -167,39 +163,33 @@ impl Asking {
         let nodes: Vec<_> = (0..cluster.len())
             .map(|node| (cluster.nodes()[node].ports.remoting, cluster.http(node)))
             .collect();
-        let stop = Arc::new(AtomicBool::new(false));
-        let thread = {
-            let stop = stop.clone();
-            std::thread::spawn(move || {
-                let mut asked = Asked::default();
-                let groups = groups();
-                let mut round = 0;
-                while !stop.load(Ordering::Relaxed) {
-                    let (port, http) = &nodes[round % nodes.len()];
-                    let told = ask_some(*port, http, &groups, round);
-                    match told {
-                        Ok(told) => {
-                            asked.told += told.told;
-                            asked.unsaid += told.unsaid;
-                            if strictly {
-                                time_bound!(told.unsaid == 0, "round {round}: {told:?}");
-                            }
+        Self(Background::spawn(move |stop| {
+            let mut asked = Asked::default();
+            let groups = groups();
+            let mut round = 0;
+            while !stop.load(Ordering::Relaxed) {
+                let (port, http) = &nodes[round % nodes.len()];
+                let told = ask_some(*port, http, &groups, round);
+                match told {
+                    Ok(told) => {
+                        asked.told += told.told;
+                        asked.unsaid += told.unsaid;
+                        if strictly {
+                            time_bound!(told.unsaid == 0, "round {round}: {told:?}");
                         }
-                        // A node that is dead or not yet back.
-                        Err(error) if !strictly && !error.is::<Wrong>() => asked.unsaid += 1,
-                        Err(error) => return Err(error.context(format!("round {round}"))),
                     }
-                    round += 1;
+                    // A node that is dead or not yet back.
+                    Err(error) if !strictly && !error.is::<Wrong>() => asked.unsaid += 1,
+                    Err(error) => return Err(error.context(format!("round {round}"))),
                 }
-                Ok(asked)
-            })
-        };
-        Self { stop, thread }
+                round += 1;
+            }
+            Ok(asked)
+        }))
     }
 
     fn end(self) -> Result<Asked> {
-        self.stop.store(true, Ordering::Relaxed);
-        self.thread.join().expect("it does not panic")
+        self.0.finish().expect("it does not panic")
     }
 }
 

@@ -21,7 +21,7 @@ use flotilla_e2e::grpc_flows::address;
 use flotilla_e2e::java::{Java, Load, VERSIONS};
 use flotilla_e2e::pop::{PopAsk, Popped, Popper};
 use flotilla_e2e::pop_consumers::PopConsumers;
-use flotilla_e2e::setup::consumer_group_request;
+use flotilla_e2e::requests::consumer_group_request;
 use flotilla_e2e::{filler, progress, time_bound, timing, wait};
 use serde_json::{Value, json};
 

@@ -3,13 +3,11 @@
 
 use std::time::{Duration, Instant};
 
-use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::raw::Raw;
-use flotilla_e2e::requests::{consumer_data, unregister_request};
+use flotilla_e2e::requests::{consumer_data, heartbeat_request, unregister_request};
 use flotilla_e2e::{time_bound, timing, wait};
-use serde_json::json;
 
 /// Consumer groups, each with a client that hangs up.
 const GROUPS: usize = 40;
@@ -19,9 +17,7 @@ const ABSENT_MAX: Duration = Duration::from_secs(45);
 const SOON: Duration = Duration::from_secs(15);
 
 fn heartbeat(client: &str, group: &str) -> RemotingCommand {
-    let consumers = [consumer_data(group, "T", "*")];
-    let body = json!({"clientID": client, "consumerDataSet": consumers, "producerDataSet": []});
-    RemotingCommand::request(request::HEART_BEAT).with_body(body.to_string().into_bytes())
+    heartbeat_request(client, &[consumer_data(group, "T", "*")], &[])
 }
 
 fn names(prefix: &str) -> Vec<(String, String)> {

@@ -11,11 +11,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use flotilla_e2e::checking_program::{CheckingProgram, Outcome};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::cluster::Shape;
+use flotilla_e2e::disturb::{kill_in_turn, move_in_turn};
 use flotilla_e2e::java::{Java, VERSIONS};
 use flotilla_e2e::settings::is_full;
-use flotilla_e2e::waits::{Outcome, Waits, kill_in_turn, move_in_turn};
 use flotilla_e2e::{progress, time_bound};
 use parking_lot::Mutex;
 
@@ -66,7 +67,7 @@ const MOVED_WITHIN: Duration = Duration::from_secs(30);
 /// The node that clients ask for routes; it stays.
 const HOME: usize = 2;
 
-type Runs = Vec<(&'static Program, Waits)>;
+type Runs = Vec<(&'static Program, CheckingProgram)>;
 
 /// Starts the programs one after the other, since a client that starts waits for no busy machine; those of both versions
 /// at once. In the short form the versions take turns, beginning with number `first`.
@@ -92,7 +93,7 @@ fn start(cluster: &Cluster, first: usize) -> Result<Runs> {
     Ok(runs)
 }
 
-fn run(cluster: &Cluster, program: &Program, java: &Java) -> Result<Waits> {
+fn run(cluster: &Cluster, program: &Program, java: &Java) -> Result<CheckingProgram> {
     let topic = format!("{}-{}", program.name, java.version.replace('.', "-"));
     let http = cluster.http(0);
     http.create_topic(&topic, QUEUES)?;
@@ -104,7 +105,7 @@ fn run(cluster: &Cluster, program: &Program, java: &Java) -> Result<Waits> {
         ("pause.ms", program.pause_ms),
         ("retries", RETRIES),
     ];
-    Waits::start(program.name, java, cluster, &[HOME], &topic, &further).context(topic)
+    CheckingProgram::start(program.name, java, cluster, &[HOME], &topic, &further).context(topic)
 }
 
 /// Every kind was there and kept its promise; returns the sums of what the programs say of themselves.

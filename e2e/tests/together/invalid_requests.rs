@@ -6,10 +6,10 @@ use flotilla_api::properties;
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::{Client, pull_request, send_request};
+use flotilla_e2e::clock::now_ms;
 use flotilla_e2e::cluster::Cluster;
-use flotilla_e2e::setup::consumer_group_request;
+use flotilla_e2e::requests::consumer_group_request;
 use flotilla_e2e::transaction::{Half, half_request};
-use flotilla_e2e::unix_time::now_ms;
 use serde_json::json;
 
 const TOPIC: &str = "bad-kinds";

@@ -13,7 +13,7 @@ use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::grpc_clients::{GrpcClient, Language, Program, long_timeout};
 use flotilla_e2e::grpc_flows::address;
 use flotilla_e2e::light_queues::{self, bind, check_order, dispatch_request, lite_request, read_lmq, received};
-use flotilla_e2e::requests::move_elsewhere;
+use flotilla_e2e::moves::move_elsewhere;
 use flotilla_e2e::resources::{Usage, mib};
 use flotilla_e2e::{command, progress, retry, timing, wait};
 use serde_json::json;

@@ -14,7 +14,7 @@ use flotilla_e2e::command::succeeds_with_progress;
 use flotilla_e2e::http::Http;
 use flotilla_e2e::java::Java;
 use flotilla_e2e::load_run::LoadRun;
-use flotilla_e2e::requests::move_elsewhere;
+use flotilla_e2e::moves::move_elsewhere;
 use flotilla_e2e::storage::restore::RestorePoint;
 use flotilla_e2e::{storage, time_bound, verify, wait};
 use serde_json::{Value, json};

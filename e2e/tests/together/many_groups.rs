@@ -7,7 +7,7 @@ use std::time::Duration;
 use flotilla_e2e::admin::{owner, steady_three, three};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::history::Dump;
-use flotilla_e2e::{inspect, retry, time_bound};
+use flotilla_e2e::{retry, time_bound};
 
 const TOPIC: &str = "many-groups";
 const QUEUES: u32 = 16;
@@ -52,7 +52,7 @@ fn queues_and_leaders_spread_and_every_node_serves_every_queue() {
     let cluster = steady_three();
     assert_every_node_leads_one_group(&cluster);
     cluster.http(1).create_topic(TOPIC, QUEUES).expect("topic");
-    let spread = inspect::queue_counts(&cluster, TOPIC).expect("owners");
+    let spread = cluster.queue_counts(TOPIC).expect("owners");
     assert_eq!(spread.keys().collect::<Vec<_>>(), ["g1", "g2", "g3"]);
     assert!(spread.values().all(|queues| [5, 6].contains(queues)), "{spread:?}");
     for http in cluster.nodes().iter().map(|node| node.http()) {
@@ -133,7 +133,7 @@ fn added_nodes_get_new_raft_groups_and_new_topics_use_them() {
         );
     }
     cluster.http(5).create_topic("new", 12).expect("topic");
-    let spread = inspect::queue_counts(&cluster, "new").expect("owners");
+    let spread = cluster.queue_counts("new").expect("owners");
     assert!(
         spread.len() == 6 && spread.values().all(|queues| *queues == 2),
         "{spread:?}"

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use flotilla_e2e::admin::{SOON, found, owner, send};
 use flotilla_e2e::client::WaitingPull;
 use flotilla_e2e::cluster::{Cluster, Shape};
-use flotilla_e2e::{inspect, time_bound, timing, wait};
+use flotilla_e2e::{time_bound, timing, wait};
 use serde_json::json;
 
 const TOPIC: &str = "elsewhere";
@@ -30,7 +30,7 @@ fn start() -> (Cluster, usize, usize) {
         .expect("four nodes start");
     cluster.http(0).create_topic(TOPIC, 1).expect("topic");
     let (group, leader) = owner(&cluster, TOPIC, 0);
-    let outsider = inspect::node_without_replica(&cluster, &group).expect("a node without a replica");
+    let outsider = cluster.node_without_replica(&group).expect("a node without a replica");
     (cluster, leader, outsider)
 }
 

@@ -15,7 +15,7 @@ use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::moves;
 use flotilla_e2e::pipeline::{Order, Pipeline, Plan};
 use flotilla_e2e::progress;
-use flotilla_e2e::{inspect, time_bound, wait};
+use flotilla_e2e::{time_bound, wait};
 use serde_json::json;
 
 const TOPIC: &str = "pipelined";
@@ -110,7 +110,7 @@ fn one_way_sends_outlive_their_connection(cluster: &Cluster, node: usize) -> Res
 
 /// Calls `disturb` so many times under pipelined sends. Some must be sent again, and all must keep their order.
 fn assert_order_survives(cluster: &Cluster, times: usize, disturb: impl Fn(usize)) {
-    let sent_again = || inspect::metric_sum(cluster, SENT_AGAIN).expect("metrics");
+    let sent_again = || cluster.metric_sum(SENT_AGAIN).expect("metrics");
     let pipelines = pipelines(cluster, u64::MAX);
     await_rounds(&pipelines, 4).expect("service");
     let before = sent_again();
@@ -163,7 +163,7 @@ fn batched_forwarded_sends_are_stored_once_with_their_origin_after_leader_kill()
     let order = order(pipelines, true);
     // After a kill no order is promised, and a send may be refused.
     assert_eq!((order.lost, order.doubled), (0, 0), "{order}");
-    let again = inspect::metric_sum(&cluster, SENT_AGAIN).expect("metrics");
+    let again = cluster.metric_sum(SENT_AGAIN).expect("metrics");
     assert!(again > 0.0, "no send met the kill");
 
     let mut client = cluster.client(others[0]).expect("a client");

@@ -12,9 +12,9 @@ use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::send_request;
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::pop::{ANY_QUEUE, PopAsk, Popped, Popper, ack_request};
+use flotilla_e2e::requests::consumer_group_request;
 use flotilla_e2e::samples::median;
-use flotilla_e2e::setup::consumer_group_request;
-use flotilla_e2e::{inspect, time_bound, timing, wait};
+use flotilla_e2e::{time_bound, timing, wait};
 use serde_json::json;
 
 const SOON: Duration = Duration::from_secs(10);
@@ -49,7 +49,7 @@ fn pop_all(cluster: &Cluster, ask: &PopAsk) -> Vec<Popped> {
 
 /// The same, and how long each pop took.
 fn pop_all_timed(cluster: &Cluster, ask: &PopAsk) -> (Vec<Popped>, Vec<Duration>) {
-    let running = inspect::running(cluster).into_iter();
+    let running = cluster.running().into_iter();
     let mut poppers: Vec<Popper> = running.map(|node| popper(cluster, node)).collect();
     let (mut all, mut times, mut empty) = (Vec::new(), Vec::new(), 0);
     for turn in 0.. {

@@ -14,8 +14,8 @@ use flotilla_e2e::grpc_clients::{GrpcClient, Language, Program, long_timeout};
 use flotilla_e2e::mqadmin::{End, Mqadmin};
 use flotilla_e2e::network::{self, Direction};
 use flotilla_e2e::pop::{PopAsk, Popper};
-use flotilla_e2e::setup::consumer_group_request;
-use flotilla_e2e::{admin, grpc_flows, moves, requests, wait};
+use flotilla_e2e::requests::consumer_group_request;
+use flotilla_e2e::{admin, grpc_flows, moves, wait};
 use serde_json::{Value, json};
 
 const TOPIC: &str = "growing";
@@ -94,7 +94,7 @@ fn java_message_groups_stay_in_order_through_growth_moves_and_failover() -> Resu
     assert_ordered(&client, "during", 3)?;
 
     for queue in [0, 2] {
-        requests::move_elsewhere(&cluster.http(0), TOPIC, queue, SOON)?;
+        moves::move_elsewhere(&cluster.http(0), TOPIC, queue, SOON)?;
     }
     let leader = cluster.leader_but_first(&cluster.owner(TOPIC, 2)?)?;
     tell("push as=after group=after")?;

@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use flotilla_e2e::clock::now_ms;
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::moves::{self, Moved};
 use flotilla_e2e::traffic::Traffic;
-use flotilla_e2e::unix_time::now_ms;
-use flotilla_e2e::{filler, inspect, progress, time_bound, verify};
+use flotilla_e2e::{filler, progress, time_bound, verify};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -131,7 +131,7 @@ fn die_at(cluster: &mut Cluster, traffic: &Traffic, point: &str, random: &mut St
     let living = cluster.first_running()?;
     let moved = moves::await_ended(&cluster.http(living), &ids, MOVED_DESPITE)?;
     let end = Instant::now();
-    let pause = verify::longest_pause(traffic, inspect::running(cluster), QUEUES, begin, end);
+    let pause = verify::longest_pause(traffic, cluster.running(), QUEUES, begin, end);
     report(
         &format!(
             "{point}: {dead:?} died, {from} to {to} in {:?}, longest pause of a lane {pause:?}",

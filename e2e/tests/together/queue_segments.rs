@@ -6,9 +6,9 @@ use std::time::Duration;
 use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::{Client, pull_request};
+use flotilla_e2e::clock::now_ms;
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::moves;
-use flotilla_e2e::unix_time::now_ms;
 
 const TOPIC: &str = "in-segments";
 const GROUP: &str = "reads-segments";

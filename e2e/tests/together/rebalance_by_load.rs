@@ -11,7 +11,7 @@ use flotilla_e2e::http::Http;
 use flotilla_e2e::moves;
 use flotilla_e2e::progress;
 use flotilla_e2e::traffic::Traffic;
-use flotilla_e2e::{inspect, time_bound, verify, wait};
+use flotilla_e2e::{time_bound, verify, wait};
 use serde_json::{Value, json};
 
 const TOPIC: &str = "skewed";
@@ -148,7 +148,9 @@ fn rebalance_evens_out_measured_rates_and_dry_run_reports_the_plan() {
         Ok((plan["remaining"] == 0).then_some(()))
     })
     .expect("it is even");
-    let measured = inspect::metric_sum(&cluster, "flotilla_group_messages_in_per_second").expect("metrics");
+    let measured = cluster
+        .metric_sum("flotilla_group_messages_in_per_second")
+        .expect("metrics");
     assert!(measured > 0.0, "no group reports a rate");
     time_bound!(measured >= 100.0, "{measured} messages/s of all groups");
     finish(&cluster, traffic, begin);

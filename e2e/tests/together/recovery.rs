@@ -17,7 +17,7 @@ use flotilla_e2e::light_queues::{self, lite_request, received};
 use flotilla_e2e::storage::restore::RestorePoint;
 use flotilla_e2e::storage::{self, S3Server, tiering};
 use flotilla_e2e::transaction::{Half, half_request};
-use flotilla_e2e::{moves, requests, wait};
+use flotilla_e2e::{moves, wait};
 use serde_json::{Value, json};
 
 const TOPIC: &str = "orders";
@@ -537,7 +537,7 @@ fn compacted_tiered_and_lite_topics_continue_after_a_restore_and_a_recovery() ->
         (GAP + 10, 2 * GAP + 20)
     );
     // A move copies the keys across both gaps.
-    requests::move_elsewhere(&cluster.http(0), COMPACTED, 0, TIMEOUT)?;
+    moves::move_elsewhere(&cluster.http(0), COMPACTED, 0, TIMEOUT)?;
     compaction::await_compacted(&cluster.http(0), COMPACTED, written.keys.values_max())?;
     cluster.await_alike(TIMEOUT)?;
     written.check(&cluster, "at-the-end")

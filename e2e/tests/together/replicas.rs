@@ -12,7 +12,7 @@ use flotilla_e2e::command::succeeds;
 use flotilla_e2e::progress;
 use flotilla_e2e::settings::setting;
 use flotilla_e2e::traffic::Traffic;
-use flotilla_e2e::{filler, inspect, time_bound, verify, wait};
+use flotilla_e2e::{filler, time_bound, verify, wait};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -157,7 +157,7 @@ fn cluster_shrinks_from_six_nodes_to_three_under_load() {
     // So many seconds of sends are compared with.
     std::thread::sleep(Duration::from_secs(3));
     let (median, slow) = latencies(&traffic, quiet);
-    let before = inspect::metric_sum(&cluster, TRANSFERRED).expect("metrics");
+    let before = cluster.metric_sum(TRANSFERRED).expect("metrics");
     let begin = Instant::now();
     for name in ["n4", "n5", "n6"] {
         let path = format!("/v1/nodes/{name}/evacuate");
@@ -168,7 +168,7 @@ fn cluster_shrinks_from_six_nodes_to_three_under_load() {
         await_evacuated(&cluster, name, 1).expect("emptied");
     }
     let took = begin.elapsed();
-    let after = inspect::metric_sum(&cluster, TRANSFERRED).expect("metrics");
+    let after = cluster.metric_sum(TRANSFERRED).expect("metrics");
     let (median_then, slow_then) = latencies(&traffic, begin);
     progress::line(format!(
         "six nodes became three in {took:?}, {:.1} MB between nodes meanwhile; a send took {median:?}, 99 % {slow:?} \
@@ -260,7 +260,7 @@ fn removing_a_node_retires_a_raft_group_and_adding_a_node_creates_one() {
     assert!(group(&cluster, &ending).expect("groups").is_some(), "it has messages");
     cluster.http(0).delete_topic(TOPIC).expect("delete");
     wait::until("nothing is left of the group", SERVED, || {
-        let running = inspect::running(&cluster).into_iter();
+        let running = cluster.running().into_iter();
         let mut directories = running.map(|node| cluster.replica_directory(node, &ending));
         let is_gone = group(&cluster, &ending)?.is_none() && !directories.any(|directory| directory.exists());
         Ok(is_gone.then_some(()))
@@ -275,11 +275,11 @@ fn permanently_lost_node_is_replaced_by_policy_and_rejoins_empty() {
     fill(&cluster, "ballast", 16).expect("fill");
     let traffic = start_traffic(&cluster, 3);
     cluster.kill(3).expect("kill");
-    let before = inspect::metric_sum(&cluster, TRANSFERRED).expect("metrics");
+    let before = cluster.metric_sum(TRANSFERRED).expect("metrics");
     let begin = Instant::now();
     cluster.wipe(3).expect("its disk is lost");
     await_only_on(&cluster, 1, 3, |name| name != "n4", EMPTIED).expect("replaced");
-    let after = inspect::metric_sum(&cluster, TRANSFERRED).expect("metrics");
+    let after = cluster.metric_sum(TRANSFERRED).expect("metrics");
     progress::line(format!(
         "a lost node was replaced {:?} after its death, {:.1} MB between nodes meanwhile",
         begin.elapsed(),

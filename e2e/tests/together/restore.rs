@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use flotilla_e2e::admin::{at, found, get, send, topics};
+use flotilla_e2e::checking_program::CheckingProgram;
 use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::java::{Java, VERSIONS};
 use flotilla_e2e::storage::restore::{RestorePoint, await_restored, await_status};
 use flotilla_e2e::storage::{self, Environment, S3Server};
-use flotilla_e2e::waits::Waits;
 use flotilla_e2e::{command, filler, moves, process, wait};
 use serde_json::{Value, json};
 
@@ -87,7 +87,8 @@ fn every_message_kind_is_restored_on_fewer_nodes_from_a_point_taken_during_moves
         offsets.collect()
     };
     let properties = [("credentials", "app:apps-password")];
-    let clients = Waits::start("Restored", &java, &original, &[0], TOPIC, &properties).expect("the clients start");
+    let clients =
+        CheckingProgram::start("Restored", &java, &original, &[0], TOPIC, &properties).expect("the clients start");
 
     let stop = AtomicBool::new(false);
     let (committed, point) = std::thread::scope(|scope| {

@@ -13,7 +13,7 @@ use flotilla_e2e::client::{Client, pull_request};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::command::succeeds;
 use flotilla_e2e::http::Http;
-use flotilla_e2e::setup::consumer_group_request;
+use flotilla_e2e::requests::consumer_group_request;
 use flotilla_e2e::{time_bound, wait};
 use serde_json::{Value, json};
 

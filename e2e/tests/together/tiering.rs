@@ -17,10 +17,10 @@ use flotilla_e2e::grpc_flows::address;
 use flotilla_e2e::java::Java;
 use flotilla_e2e::load_run::LoadRun;
 use flotilla_e2e::pop::{PopAsk, Popper};
-use flotilla_e2e::setup::consumer_group_request;
+use flotilla_e2e::requests::consumer_group_request;
 use flotilla_e2e::storage::restore::RestorePoint;
 use flotilla_e2e::storage::{self, BucketFault, S3Server, objects_in, tiering};
-use flotilla_e2e::{command, filler, moves, requests, verify, wait};
+use flotilla_e2e::{command, filler, moves, verify, wait};
 use serde_json::{Value, json};
 
 mod last_copy;
@@ -295,7 +295,7 @@ fn no_send_fails_while_the_bucket_is_down_and_a_deleted_topic_leaves_no_object()
         let offset = calls.send(TOPIC, Some(0), &[("key", body.as_str())])?;
         sent.push((offset.context("the outcome of a send is unknown")?, body));
         if sent.len() == 20 {
-            requests::move_elsewhere(&http, TOPIC, 0, LIMIT)?;
+            moves::move_elsewhere(&http, TOPIC, 0, LIMIT)?;
         }
         // Spreads a few hundred sends over the outage. Unpaced, the backlog to upload and compare below would grow with
         // the speed of the machine.

@@ -11,7 +11,7 @@ use flotilla_e2e::http::Http;
 use flotilla_e2e::java::{Java, VERSIONS};
 use flotilla_e2e::pop::{PopAsk, Popper};
 use flotilla_e2e::signed_clients::SignedClients;
-use flotilla_e2e::{links, requests, wait};
+use flotilla_e2e::{links, moves, wait};
 use serde_json::{Value, json};
 
 mod completeness;
@@ -103,7 +103,7 @@ fn sends_are_forwarded_to_the_source_and_consumer_group_switches_over_and_back()
     let mut delayed = client::send_request(TOPIC, 0, "d");
     delayed.fields.set("properties", "TIMER_DELAY_SEC\u{1}2\u{2}");
     client::expect(&cluster.client(0)?.call(delayed)?, &[SUCCESS])?;
-    requests::move_elsewhere(&cluster.http(0), TOPIC, 0, LIMIT)?;
+    moves::move_elsewhere(&cluster.http(0), TOPIC, 0, LIMIT)?;
     await_bodies(&cluster, &["a", "b", "c", "d"])?;
     assert_eq!(send(&cluster, "e")?, 4);
     assert_eq!(bodies(&mut source.client(0)?)?, ["a", "b", "c", "d", "e"]);

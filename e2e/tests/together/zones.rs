@@ -8,7 +8,6 @@ use flotilla_api::remoting::codes::request::GET_ROUTEINFO_BY_TOPIC;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::Client;
 use flotilla_e2e::cluster::{Cluster, Shape};
-use flotilla_e2e::inspect::replica_nodes;
 use flotilla_e2e::java::Java;
 use flotilla_e2e::load_run::LoadRun;
 use flotilla_e2e::{moves, verify, wait};
@@ -33,7 +32,7 @@ fn routes_lead_to_the_named_zone(cluster: &Cluster) -> Result<()> {
 /// A node without a replica reads from its neighbour, and from the leader once the neighbour is killed.
 fn reads_stay_in_their_zone(cluster: &mut Cluster) -> Result<()> {
     let leader = cluster.leader("g1")?;
-    let follower = replica_nodes(cluster)?["g1"]
+    let follower = cluster.replica_nodes()?["g1"]
         .iter()
         .copied()
         .find(|node| *node != leader)
@@ -68,14 +67,14 @@ fn a_doubled_cluster_balances_its_replicas_and_serves_clients_in_their_zones() -
         cluster.add_node()?;
     }
     wait::until("every node has three replicas", LIMIT, || {
-        let all: Vec<usize> = replica_nodes(&cluster)?.into_values().flatten().collect();
+        let all: Vec<usize> = cluster.replica_nodes()?.into_values().flatten().collect();
         let counts: Vec<usize> = (0..6)
             .map(|node| all.iter().filter(|other| **other == node).count())
             .collect();
         ensure!(counts == [3; 6], "{counts:?}");
         Ok(Some(()))
     })?;
-    for (group, nodes) in replica_nodes(&cluster)? {
+    for (group, nodes) in cluster.replica_nodes()? {
         ensure!(
             nodes.iter().map(|node| node % 3).collect::<BTreeSet<_>>().len() == 3,
             "{group}: {nodes:?}"

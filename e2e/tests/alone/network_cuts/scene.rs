@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::network::{self, Direction, Network};
 use flotilla_e2e::traffic::{Attempt, Traffic};
-use flotilla_e2e::{inspect, time_bound, timing, verify, wait};
+use flotilla_e2e::{time_bound, timing, verify, wait};
 use parking_lot::MutexGuard;
 
 use crate::alone;
@@ -92,7 +92,7 @@ impl Scene {
 
     /// Cuts a machine off from all others; returns when that was done.
     pub fn isolate(&self, machine: &str, direction: Direction) -> Instant {
-        self.cut(machine, &inspect::other_machines(&self.cluster, machine), direction)
+        self.cut(machine, &self.cluster.other_machines(machine), direction)
     }
 
     /// Cuts a machine off from others; returns when that was done.

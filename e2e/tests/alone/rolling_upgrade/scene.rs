@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use flotilla_e2e::cluster::Cluster;
+use flotilla_e2e::disturb::drain_and_refill;
 use flotilla_e2e::moves;
 use flotilla_e2e::progress;
 use flotilla_e2e::upgrade::{Binaries, Clients, Step, Upgrade};
 use flotilla_e2e::wait;
-use flotilla_e2e::waits::drain_and_refill;
 use rand::Rng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;

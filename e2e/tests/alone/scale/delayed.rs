@@ -9,10 +9,10 @@ use flotilla_api::remoting::codes::response::SUCCESS;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::{message, properties};
 use flotilla_e2e::client::{Client, expect, pull_request, send_back_request, send_request};
+use flotilla_e2e::clock::now_ms;
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::settings::sized;
 use flotilla_e2e::transaction::{Half, half_request};
-use flotilla_e2e::unix_time::now_ms;
 use flotilla_e2e::{progress, wait};
 use serde_json::json;
 

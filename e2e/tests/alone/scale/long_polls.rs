@@ -10,7 +10,7 @@ use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::pop::PopAsk;
 use flotilla_e2e::resources::Usage;
 use flotilla_e2e::settings::sized;
-use flotilla_e2e::{inspect, moves, time_bound, wait};
+use flotilla_e2e::{moves, time_bound, wait};
 use serde_json::json;
 
 use super::{NODE_MEMORY, ensure_within_memory, median, milliseconds, report};
@@ -101,7 +101,7 @@ fn idle_long_polls_do_not_delay_a_delivery_at_a_node_without_a_replica() -> Resu
         moves::topic_in(&cluster.http(0), topic, 1, "g1")?;
     }
     // The fourth node joined after g1 was created, unless it was among the first three to register.
-    let places = (inspect::node_without_replica(&cluster, "g1")?, cluster.leader("g1")?);
+    let places = (cluster.node_without_replica("g1")?, cluster.leader("g1")?);
     let many = sized(3_000, 20_000);
     for (kind, request) in [("pulls", idle_pull as fn() -> _), ("pops", idle_pop)] {
         let measure = |count| beside(&cluster, places, (count, request), || delivery_ms(&cluster, places.0));

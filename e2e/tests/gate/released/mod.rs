@@ -17,8 +17,8 @@ use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::command::succeeds;
 use flotilla_e2e::history::{Dump, Place};
 use flotilla_e2e::http::Http;
+use flotilla_e2e::moves::move_elsewhere;
 use flotilla_e2e::released::{self, Release};
-use flotilla_e2e::requests::move_elsewhere;
 use flotilla_e2e::{clock, retry, time_bound, wait};
 use serde_json::json;
 

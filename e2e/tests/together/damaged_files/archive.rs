@@ -133,9 +133,7 @@ impl Fixture {
     fn assert_intact(&mut self) -> Result<()> {
         self.send(1)?;
         for node in ALL {
-            let dump = wait::until(&format!("node {node} serves all messages"), LIMIT, || {
-                self.cluster.client(node)?.dump(KEPT, 1).map(Some)
-            })?;
+            let dump = self.cluster.await_dump(node, KEPT, 1, LIMIT)?;
             let served = &dump.0.get(&0).context("queue 0")?.messages;
             for message in &self.sent {
                 ensure!(

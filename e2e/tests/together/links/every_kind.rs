@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use flotilla_e2e::client::Client;
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::java::{Java, VERSIONS};
-use flotilla_e2e::requests::move_elsewhere;
+use flotilla_e2e::moves::move_elsewhere;
 use flotilla_e2e::{links, wait};
 use serde_json::json;
 

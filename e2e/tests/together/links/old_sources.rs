@@ -58,16 +58,6 @@ fn await_accepted(http: &Http, action: &str, body: &Value, limit: Duration) -> R
     })
 }
 
-/// Waits until deleting the link is refused for this reason.
-fn await_refusal(http: &Http, reason: &str) -> Result<()> {
-    wait::until("the link stays", SOON, || {
-        let answer = http.request("DELETE", PATH, None)?;
-        assert_ne!(answer.status, 200, "the link was deleted");
-        ensure!(answer.text.contains(reason), "{}", answer.text);
-        Ok(Some(()))
-    })
-}
-
 fn differences_are_reported_and_block_the_deletion(edition: Edition) -> Result<()> {
     let source = ApacheCluster::start_edition(edition, 2, false, SETTINGS)?;
     let target = Cluster::standalone()?;
@@ -118,8 +108,8 @@ fn differences_are_reported_and_block_the_deletion(edition: Edition) -> Result<(
     links::await_ends(&http, TOPIC, &[1, 0, 0, 0])?;
     move_group(&target)?;
     await_accepted(&http, "promote", &json!({}), 2 * SOON)?;
-    await_refusal(&http, "topic orders has 1 delayed messages")?;
-    await_refusal(&http, "its dead letters cannot be read")?;
+    links::await_refusal(&http, &["topic orders has 1 delayed messages"], SOON)?;
+    links::await_refusal(&http, &["its dead letters cannot be read"], SOON)?;
     set_permission(&source, DEAD_LETTERS, 1, 6)?;
     let dead = wait::until("the dead letter is copied", SOON, || {
         Ok(links::read(&mut target.client(0)?, DEAD_LETTERS, 0)?.pop())
@@ -153,7 +143,7 @@ fn an_oversized_message_stops_its_queue_and_blocks_the_deletion(edition: Edition
     links::await_ends(&http, TOPIC, &[1])?;
     http.post_ok(&format!("{PATH}/promote"), &json!({ "force": true }))?;
     http.post_ok(&format!("{PATH}/resume"), &json!({}))?;
-    await_refusal(&http, "topic orders")
+    links::await_refusal(&http, &["topic orders"], SOON)
 }
 
 fn an_expired_first_message_is_skipped_and_retries_return(edition: Edition) -> Result<()> {

@@ -5,7 +5,9 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use flotilla_e2e::checking_program::CheckingProgram;
 use flotilla_e2e::cluster::Cluster;
+use flotilla_e2e::disturb::drain_and_refill;
 use flotilla_e2e::grpc_clients::{GrpcClient, Language, Program};
 use flotilla_e2e::grpc_flows::{Flow, Kind};
 use flotilla_e2e::history::{self, Dump, Place};
@@ -14,7 +16,6 @@ use flotilla_e2e::load_run::LoadRun;
 use flotilla_e2e::pop::Popper;
 use flotilla_e2e::pop_consumers::{Got, PopConsumers};
 use flotilla_e2e::progress;
-use flotilla_e2e::waits::{Waits, drain_and_refill};
 use flotilla_e2e::{links, wait};
 use rand::Rng as _;
 use rand::rngs::StdRng;
@@ -56,7 +57,7 @@ struct Clients {
     load: LoadRun,
     poppers: PopConsumers,
     /// By name.
-    programs: Vec<(&'static str, Waits)>,
+    programs: Vec<(&'static str, CheckingProgram)>,
     grpc: GrpcClient,
     flows: Vec<Flow>,
 }
@@ -111,7 +112,7 @@ impl Clients {
                 ("pause.ms", pause_ms),
                 ("patience.ms", TIMEOUT_MS),
             ];
-            let started = Waits::start(program, java, cluster, &nodes, &topic, &further)?;
+            let started = CheckingProgram::start(program, java, cluster, &nodes, &topic, &further)?;
             programs.push((program, started));
         }
         let load = LoadRun::start(cluster, &java[1], TOPIC, QUEUES, &[("pause.micros", "50000")])?;

@@ -22,20 +22,6 @@ fn change(cluster: &Cluster, settings: &Value) -> Result<()> {
     cluster.http(0).update_topic(TOPIC, settings)
 }
 
-/// Waits until deleting the link is refused for all these reasons.
-fn await_refusal(http: &Http, reasons: &[&str]) -> Result<()> {
-    wait::until("the link stays", LIMIT, || {
-        let answer = http.request("DELETE", links::PATH, None)?;
-        assert_ne!(answer.status, 200, "the link was deleted");
-        ensure!(
-            reasons.iter().all(|reason| answer.text.contains(reason)),
-            "{}",
-            answer.text
-        );
-        Ok(Some(()))
-    })
-}
-
 fn detach(http: &Http) -> Result<()> {
     wait::until("the link is deleted", LIMIT, || {
         let answer = http.request("DELETE", links::PATH, None)?;
@@ -128,7 +114,7 @@ fn link_failed_over_without_topics_is_compared_with_its_source_before_deletion()
     main.http(0).create_topic(TOPIC, 1)?;
     send(&main, "a")?;
     send_back(&main, GROUP, 18)?;
-    await_refusal(&http, &["topic orders", "group billing has 1 retries"])
+    links::await_refusal(&http, &["topic orders", "group billing has 1 retries"], LIMIT)
 }
 
 #[test]
@@ -138,17 +124,17 @@ fn link_deletion_is_rejected_while_source_has_delayed_or_half_messages() -> Resu
     let half = Half::sent(&there.call_idempotent(half_request(TOPIC, 0, "half", "producers"))?)?;
     post(&http, "promote", &json!({ "force": true }))?;
     post(&http, "resume", &json!({}))?;
-    await_refusal(&http, &["topic orders has 1 delayed messages, half messages"])?;
+    links::await_refusal(&http, &["topic orders has 1 delayed messages, half messages"], LIMIT)?;
     let mut delayed = send_request(TOPIC, 0, "tomorrow");
     delayed.fields.set(
         "properties",
         properties::encode([(properties::TIMER_DELAY_SEC, "86400")]),
     );
     there.call_ok(delayed)?;
-    await_refusal(&http, &["topic orders has 2 delayed messages"])?;
+    links::await_refusal(&http, &["topic orders has 2 delayed messages"], LIMIT)?;
     there.call_ok(half.end("producers", true, false))?;
     await_bodies(&standby, &["a", "half"])?;
-    await_refusal(&http, &["topic orders has 1 delayed messages"])
+    links::await_refusal(&http, &["topic orders has 1 delayed messages"], LIMIT)
 }
 
 #[test]
@@ -177,9 +163,10 @@ fn post_failover_queues_settings_and_dead_letters_are_copied_before_link_deletio
     change(&main, &json!({ "queues": 2, "retention": { "time": "100000m" } }))?;
     main.client(0)?.send(TOPIC, 1, "in the new queue")?;
     replace_dead_letters(&main, &["dead"])?;
-    await_refusal(
+    links::await_refusal(
         &http,
         &["has queues", "has settings", "has dead letters", "resume the link"],
+        LIMIT,
     )?;
 
     post(&http, "resume", &json!({}))?;
@@ -202,7 +189,7 @@ fn retries_of_a_consumer_group_without_offsets_are_copied_before_link_deletion()
     wait::until("the first retry is due", LIMIT, || {
         Ok(links::read(&mut main.client(0)?, "%RETRY%due", 0)?.pop())
     })?;
-    await_refusal(&http, &["group due has retries", "group waiting has 1 retries"])?;
+    links::await_refusal(&http, &["group due has retries", "group waiting has 1 retries"], LIMIT)?;
 
     let deleted = main.http(0).request("DELETE", "/v1/consumer-groups/waiting", None)?;
     assert_eq!(deleted.status, 204, "{}", deleted.text);
@@ -256,7 +243,7 @@ fn a_new_topic_is_not_drained_in_part(late: &[&str]) -> Result<()> {
         let topic = links::topic(&http, TOPIC)?;
         Ok(topic["error"].to_string().contains("created again").then_some(()))
     })?;
-    await_refusal(&http, &["created again"])?;
+    links::await_refusal(&http, &["created again"], LIMIT)?;
     await_bodies(&standby, &all)
 }
 

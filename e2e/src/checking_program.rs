@@ -2,61 +2,17 @@
 //! and `Ways` for different ways to consume the same messages.
 
 use std::collections::BTreeMap;
-use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
-use serde_json::json;
+use anyhow::{Context as _, Result};
 
 use crate::client_process::{Dialogue, STARTED_WITHIN};
 use crate::cluster::Cluster;
 use crate::java::Java;
-use crate::moves;
 use crate::{progress, timing};
 
-/// Between two disturbances: messages come and go in each state of the cluster, and some become due amid each change.
-const UNDISTURBED: Duration = Duration::from_secs(2);
-const ROUNDS: usize = 4;
-
-/// Kills and restarts each node with an index below `stays`, in turn. Returns the number of Raft groups that lost their
-/// leader.
-pub fn kill_in_turn(cluster: &mut Cluster, stays: usize) -> Result<usize> {
-    let mut deposed = 0;
-    for round in 0..ROUNDS {
-        sleep(UNDISTURBED);
-        let node = round % stays;
-        deposed += cluster.leaders()?.values().filter(|leader| **leader == node).count();
-        cluster.kill(node)?;
-        sleep(UNDISTURBED);
-        cluster.launch(node)?;
-        cluster.await_ready()?;
-    }
-    Ok(deposed)
-}
-
-/// Drains, reopens and rebalances each Raft group in turn. Each step may take up to `limit`.
-pub fn move_in_turn(cluster: &Cluster, limit: Duration) -> Result<()> {
-    let groups = cluster.groups()?;
-    for round in 0..ROUNDS {
-        sleep(UNDISTURBED);
-        drain_and_refill(cluster, &groups[round % groups.len()], limit)?;
-    }
-    Ok(())
-}
-
-/// Drains a Raft group, reopens it and rebalances the queues.
-pub fn drain_and_refill(cluster: &Cluster, group: &str, limit: Duration) -> Result<()> {
-    let http = cluster.http(0);
-    moves::carry_out(&http, &format!("/v1/groups/{group}/drain"), limit)?;
-    sleep(UNDISTURBED);
-    let (status, answer) = http.post_retrying(&format!("/v1/groups/{group}/reopen"), &json!({}))?;
-    ensure!(status == 200, "reopen {group}: {status} {answer}");
-    moves::carry_out(&http, "/v1/rebalance", limit)?;
-    Ok(())
-}
-
 /// One run of a program.
-pub struct Waits(Dialogue);
+pub struct CheckingProgram(Dialogue);
 
 /// What nothing excuses.
 const BROKEN_PROMISES: [&str; 6] = ["missing", "doubled", "early", "unwanted", "disordered", "wrong"];
@@ -98,7 +54,7 @@ fn figures(line: &str) -> Result<Figures> {
     figures.collect()
 }
 
-impl Waits {
+impl CheckingProgram {
     /// Starts a program whose clients use the given nodes, and waits until they run. They do not start while a node is
     /// down.
     pub fn start(

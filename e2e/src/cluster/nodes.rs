@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
 
-use crate::cluster::Cluster;
+use super::Cluster;
 
 impl Cluster {
     /// Shuts a node down gracefully, starts it again and waits until the cluster is healthy.
@@ -31,9 +31,7 @@ impl Cluster {
 
     /// Returns the index of the first node that is running.
     pub fn first_running(&self) -> Result<usize> {
-        (0..self.len())
-            .find(|node| self.is_running(*node))
-            .context("no node runs")
+        self.running().into_iter().next().context("no node runs")
     }
 
     /// Returns the directory of a node's replica of a Raft group.
