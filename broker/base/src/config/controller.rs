@@ -291,20 +291,10 @@ impl Loadable for ControllerSettings {
             ("name_server", self.ports.name_server),
         ]);
         let policy = &self.policy;
-        if !(1..=REPLICAS_MAX).contains(&policy.replicas) {
-            errors.push(format!("policy.replicas: must be between 1 and {REPLICAS_MAX}"));
-        }
-        if !(1..=64).contains(&policy.groups_per_node) {
-            errors.push("policy.groups_per_node: must be between 1 and 64");
-        }
-        if policy.groups > GROUPS_MAX {
-            errors.push(format!("policy.groups: must be at most {GROUPS_MAX}"));
-        }
-        if !(1..=QUEUES_PER_TOPIC_MAX).contains(&policy.default_queues) {
-            errors.push(format!(
-                "policy.default_queues: must be between 1 and {QUEUES_PER_TOPIC_MAX}"
-            ));
-        }
+        errors.check_between("policy.replicas", policy.replicas, 1..=REPLICAS_MAX);
+        errors.check_between("policy.groups_per_node", policy.groups_per_node, 1..=64);
+        errors.check_at_most("policy.groups", policy.groups, GROUPS_MAX);
+        errors.check_between("policy.default_queues", policy.default_queues, 1..=QUEUES_PER_TOPIC_MAX);
         if !policy.replace_after.is_empty()
             && parse_duration(&policy.replace_after).is_none_or(|after| after < REPLACE_AFTER_MS_MIN)
         {
@@ -315,14 +305,16 @@ impl Loadable for ControllerSettings {
                 "policy.finish_upgrade_after: must be a duration such as 24h, or empty to finish upgrades manually",
             );
         }
-        if !(1..=MOVES_IN_FLIGHT_MAX).contains(&policy.rebalance_at_a_time) {
-            errors.push(format!(
-                "policy.rebalance_at_a_time: must be between 1 and {MOVES_IN_FLIGHT_MAX}"
-            ));
-        }
-        if !(10..=1_000).contains(&policy.rebalance_uneven_percent) {
-            errors.push("policy.rebalance_uneven_percent: must be between 10 and 1000");
-        }
+        errors.check_between(
+            "policy.rebalance_at_a_time",
+            policy.rebalance_at_a_time,
+            1..=MOVES_IN_FLIGHT_MAX,
+        );
+        errors.check_between(
+            "policy.rebalance_uneven_percent",
+            policy.rebalance_uneven_percent,
+            10..=1_000,
+        );
         for (name, time) in [
             ("rebalance_uneven_for", &policy.rebalance_uneven_for),
             ("rebalance_rest", &policy.rebalance_rest),
@@ -331,20 +323,17 @@ impl Loadable for ControllerSettings {
                 errors.push(format!("policy.{name}: must be a duration such as 10m"));
             }
         }
-        if errors.is_empty() { Ok(()) } else { Err(errors) }
+        errors.into_result()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::load::{Overrides, load, to_toml};
+    use super::super::load::{Overrides, load_text, to_toml};
     use super::*;
 
     fn read(text: &str) -> Result<ControllerSettings, ConfigErrors> {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("controller.toml");
-        std::fs::write(&path, text).unwrap();
-        load(Some(&path), &Overrides::default())
+        load_text(text, &Overrides::default())
     }
 
     #[test]

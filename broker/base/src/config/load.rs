@@ -54,26 +54,18 @@ pub struct Overrides {
 
 /// Reads the file (if given), the environment and the overrides. Fails unless all of them are valid.
 pub fn load<S: Loadable>(file: Option<&Path>, overrides: &Overrides) -> Result<S, ConfigErrors> {
-    read(file, overrides, |settings: &S| {
-        let mut errors = settings.validate().err().unwrap_or_default();
-        if let Some(missing) = settings.missing() {
-            errors.push(missing);
-        }
-        errors
-    })
+    read(file, overrides, S::missing)
 }
 
 /// Like [`load`], but allows required settings to be missing. Used to print settings.
 pub fn load_unfinished<S: Loadable>(file: Option<&Path>, overrides: &Overrides) -> Result<S, ConfigErrors> {
-    read(file, overrides, |settings: &S| {
-        settings.validate().err().unwrap_or_default()
-    })
+    read(file, overrides, |_| None)
 }
 
 fn read<S: Loadable>(
     file: Option<&Path>,
     overrides: &Overrides,
-    check: impl Fn(&S) -> ConfigErrors,
+    missing: impl Fn(&S) -> Option<&'static str>,
 ) -> Result<S, ConfigErrors> {
     let defaults = default_tree::<S>();
     let keys = keys(&defaults);
@@ -109,7 +101,10 @@ fn read<S: Loadable>(
         Ok(mut settings) => {
             settings.normalize();
             // Also if the shape is invalid, so that all errors are reported at once.
-            faults.extend(Some(check(&settings)));
+            faults.extend(settings.validate().err());
+            if let Some(missing) = missing(&settings) {
+                faults.push(missing);
+            }
             if faults.is_empty() {
                 return Ok(settings);
             }
@@ -202,18 +197,21 @@ fn default_tree<S: Loadable>() -> toml::Value {
     toml::Value::try_from(S::default()).expect("settings are tables of plain values")
 }
 
+/// Returns the dotted form of a key in the table `prefix`, which is empty at the top level.
+pub(super) fn dotted_key(prefix: &str, key: &str) -> String {
+    match prefix {
+        "" => key.to_owned(),
+        _ => format!("{prefix}.{key}"),
+    }
+}
+
 /// Returns every key in dotted form, with its default.
 fn keys(defaults: &toml::Value) -> Vec<(String, toml::Value)> {
     fn walk(prefix: &str, value: &toml::Value, keys: &mut Vec<(String, toml::Value)>) {
         match value {
             toml::Value::Table(table) => {
                 for (key, value) in table {
-                    let key = if prefix.is_empty() {
-                        key.clone()
-                    } else {
-                        format!("{prefix}.{key}")
-                    };
-                    walk(&key, value, keys);
+                    walk(&dotted_key(prefix, key), value, keys);
                 }
             }
             _ => keys.push((prefix.to_owned(), value.clone())),
@@ -222,4 +220,12 @@ fn keys(defaults: &toml::Value) -> Vec<(String, toml::Value)> {
     let mut found = Vec::new();
     walk("", defaults, &mut found);
     found
+}
+
+/// Loads settings from a file with this content.
+#[cfg(test)]
+pub(super) fn load_text<S: Loadable>(text: &str, overrides: &Overrides) -> Result<S, ConfigErrors> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), text).unwrap();
+    load(Some(file.path()), overrides)
 }

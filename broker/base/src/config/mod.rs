@@ -510,10 +510,7 @@ mod tests {
     use super::*;
 
     fn load(text: &str) -> Result<Settings, ConfigErrors> {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("broker.toml");
-        std::fs::write(&path, text).unwrap();
-        load::load(Some(&path), &Overrides::default())
+        load::load_text(text, &Overrides::default())
     }
 
     const CONTROLLERS: &str = "controllers = [\"c1:9878\"]\n";
@@ -675,13 +672,11 @@ mod tests {
 
     #[test]
     fn flags_override_config_file() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("broker.toml");
-        std::fs::write(&path, format!("{CONTROLLERS}[ports]\nhttp = 1\nname_server = 7")).unwrap();
+        let text = format!("{CONTROLLERS}[ports]\nhttp = 1\nname_server = 7");
         let overrides = Overrides {
             set: vec![("ports.http".into(), "2".into()), ("node".into(), "n7".into())],
         };
-        let settings: Settings = load::load(Some(&path), &overrides).unwrap();
+        let settings: Settings = load::load_text(&text, &overrides).unwrap();
         assert_eq!((settings.ports.http, settings.ports.name_server), (2, 7));
         assert_eq!(settings.node, "n7");
     }

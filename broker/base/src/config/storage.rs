@@ -209,10 +209,8 @@ impl StorageSettings {
     }
 
     fn check(&self, errors: &mut ConfigErrors) {
-        if !self.url.is_empty()
-            && let Err(fault) = self.location()
-        {
-            errors.push(format!("storage.url: {fault}"));
+        if !self.url.is_empty() {
+            errors.check("storage.url", self.location().err());
         }
         if !self.endpoint.is_empty() && self.endpoint_uri().is_none() {
             errors.push("storage.endpoint: must be an http:// or https:// URL without credentials");
@@ -221,13 +219,12 @@ impl StorageSettings {
         if !self.region.chars().all(is_allowed) {
             errors.push("storage.region: must be a name such as eu-central-1");
         }
-        if self.cache_bytes < CACHE_BYTES_MIN {
-            errors.push(format!("storage.cache_bytes: must be at least {CACHE_BYTES_MIN}"));
-        }
-        if self.object_bytes_min > Self::TIERED_OBJECT_BYTES {
-            let max = Self::TIERED_OBJECT_BYTES;
-            errors.push(format!("storage.object_bytes_min: must be at most {max}"));
-        }
+        errors.check_at_least("storage.cache_bytes", self.cache_bytes, CACHE_BYTES_MIN);
+        errors.check_at_most(
+            "storage.object_bytes_min",
+            self.object_bytes_min,
+            Self::TIERED_OBJECT_BYTES,
+        );
         check_duration("storage.delete_delay", &self.delete_delay, errors);
     }
 }
@@ -276,14 +273,12 @@ impl RestoreSettings {
         if self.cluster_id.is_empty() && !matches!(self.point.as_str(), "" | "latest") {
             errors.push("restore.point: has no effect unless restore.cluster_id is set");
         }
-        if self.offset_gap > OFFSET_GAP_MAX {
-            errors.push(format!("restore.offset_gap: must be at most {OFFSET_GAP_MAX}"));
+        errors.check_at_most("restore.offset_gap", self.offset_gap, OFFSET_GAP_MAX);
+        for address in &self.nodes {
+            errors.check("restore.nodes", address_fault(address));
         }
-        for fault in self.nodes.iter().filter_map(|address| address_fault(address)) {
-            errors.push(format!("restore.nodes: {fault}"));
-        }
-        for fault in self.lost_nodes.iter().filter_map(|name| node_name_fault(name)) {
-            errors.push(format!("restore.lost_nodes: {fault}"));
+        for name in &self.lost_nodes {
+            errors.check("restore.lost_nodes", node_name_fault(name));
         }
         if !self.cluster_id.is_empty() && !self.nodes.is_empty() {
             errors.push(
@@ -344,7 +339,7 @@ impl Loadable for StorageTables {
     fn validate(&self) -> Result<(), ConfigErrors> {
         let mut errors = ConfigErrors::default();
         check_tables(&self.storage, &self.backup, &self.restore, &mut errors);
-        if errors.is_empty() { Ok(()) } else { Err(errors) }
+        errors.into_result()
     }
 }
 

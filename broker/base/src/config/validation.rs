@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use flotilla_api::limits::MESSAGE_BYTES_MAX;
@@ -10,7 +11,7 @@ use toml::Value;
 use tracing::warn;
 
 use super::Policy;
-use super::load::Loadable;
+use super::load::{Loadable, dotted_key};
 use super::members::{advertise_fault, normalize_advertise, optional_address_fault, split_entries};
 use super::storage::{check_tables, normalize_tables};
 use super::{Ports, Settings, address_fault, node_name_fault};
@@ -60,6 +61,33 @@ impl ConfigErrors {
         self.lines.extend(other.into_iter().flat_map(|errors| errors.lines));
     }
 
+    pub(super) fn into_result(self) -> Result<(), Self> {
+        if self.is_empty() { Ok(()) } else { Err(self) }
+    }
+
+    /// Adds the fault of a setting, if it has one.
+    pub(super) fn check(&mut self, key: &str, fault: Option<impl fmt::Display>) {
+        self.lines.extend(fault.map(|fault| format!("{key}: {fault}")));
+    }
+
+    pub(super) fn check_between<T: Ord + fmt::Display>(&mut self, key: &str, value: T, range: RangeInclusive<T>) {
+        if !range.contains(&value) {
+            self.push(format!("{key}: must be between {} and {}", range.start(), range.end()));
+        }
+    }
+
+    pub(super) fn check_at_least<T: Ord + fmt::Display>(&mut self, key: &str, value: T, min: T) {
+        if value < min {
+            self.push(format!("{key}: must be at least {min}"));
+        }
+    }
+
+    pub(super) fn check_at_most<T: Ord + fmt::Display>(&mut self, key: &str, value: T, max: T) {
+        if value > max {
+            self.push(format!("{key}: must be at most {max}"));
+        }
+    }
+
     /// Compares a file with the tree of defaults to find unknown keys and values of the wrong type.
     pub(super) fn check_shape(&mut self, text: &str, defaults: &Value) {
         match text.parse::<toml::Table>() {
@@ -70,11 +98,7 @@ impl ConfigErrors {
 
     fn check_table(&mut self, prefix: &str, table: &toml::Table, defaults: &Value) {
         for (key, value) in table {
-            let name = if prefix.is_empty() {
-                key.clone()
-            } else {
-                format!("{prefix}.{key}")
-            };
+            let name = dotted_key(prefix, key);
             match (defaults.get(key), value) {
                 (None, _) => self.push(format!("{name}: unknown key")),
                 (Some(default @ Value::Table(_)), Value::Table(table)) => self.check_table(&name, table, default),
@@ -102,18 +126,14 @@ impl ConfigErrors {
 
     /// Validates the settings that nodes and controllers share.
     pub(super) fn check_process(&mut self, node: &str, data: &Path, listen: &str, advertise: &str) {
-        if let Some(fault) = node_name_fault(node) {
-            self.push(format!("node: {fault}"));
-        }
+        self.check("node", node_name_fault(node));
         if data.as_os_str().is_empty() {
             self.push("data: a directory is required");
         }
         if listen.parse::<IpAddr>().is_err() {
             self.push(format!("listen: `{listen}` is not an IP address"));
         }
-        if let Some(fault) = advertise_fault(advertise) {
-            self.push(format!("advertise: {fault}"));
-        }
+        self.check("advertise", advertise_fault(advertise));
     }
 
     /// Checks that no port is used twice, except 0, which lets the system choose.
@@ -126,15 +146,10 @@ impl ConfigErrors {
     }
 
     fn check_number(&mut self, name: &str, number: i64) {
-        let max = if name.starts_with("ports.") {
-            i64::from(u16::MAX)
-        } else {
-            i64::MAX
-        };
-        let max = if name == "policy.default_queues" {
-            i64::from(u32::MAX)
-        } else {
-            max
+        let max = match name {
+            "policy.default_queues" => i64::from(u32::MAX),
+            _ if name.starts_with("ports.") => i64::from(u16::MAX),
+            _ => i64::MAX,
         };
         if !(0..=max).contains(&number) {
             self.push(format!("{name}: {number} is not between 0 and {max}"));
@@ -173,7 +188,7 @@ impl Loadable for Settings {
         self.validate_proxies(&mut errors);
         self.validate_ports(&mut errors);
         self.validate_limits(&mut errors);
-        if errors.is_empty() { Ok(()) } else { Err(errors) }
+        errors.into_result()
     }
 
     fn missing(&self) -> Option<&'static str> {
@@ -185,9 +200,7 @@ impl Loadable for Settings {
 impl Settings {
     fn validate_controllers(&self, errors: &mut ConfigErrors) {
         for (index, address) in self.controllers.iter().enumerate() {
-            if let Some(fault) = address_fault(address) {
-                errors.push(format!("controllers: {fault}"));
-            }
+            errors.check("controllers", address_fault(address));
             if self.controllers[..index].contains(address) {
                 errors.push(format!("controllers: `{address}` is listed twice"));
             }
@@ -195,19 +208,11 @@ impl Settings {
     }
 
     fn validate_environment(&self, errors: &mut ConfigErrors) {
-        if !self.home_address.is_empty()
-            && let Some(fault) = address_fault(&self.home_address)
-        {
-            errors.push(format!("home_address: {fault}"));
+        if !self.home_address.is_empty() {
+            errors.check("home_address", address_fault(&self.home_address));
         }
-        for (name, address) in [
-            ("client_address", &self.client_address),
-            ("grpc.address", &self.grpc.address),
-        ] {
-            if let Some(fault) = optional_address_fault(address) {
-                errors.push(format!("{name}: {fault}"));
-            }
-        }
+        errors.check("client_address", optional_address_fault(&self.client_address));
+        errors.check("grpc.address", optional_address_fault(&self.grpc.address));
         self.tls.check(errors);
         self.audit.check(errors);
         self.console.check(errors);
@@ -221,9 +226,7 @@ impl Settings {
 
     fn validate_proxies(&self, errors: &mut ConfigErrors) {
         for proxy in &self.grpc.trusted_proxies {
-            if let Err(fault) = proxy.parse::<Network>() {
-                errors.push(format!("grpc.trusted_proxies: {fault}"));
-            }
+            errors.check("grpc.trusted_proxies", proxy.parse::<Network>().err());
         }
         if !self.grpc.trusted_proxies.is_empty() && !self.grpc.proxy_protocol {
             errors.push("grpc.trusted_proxies: has no effect unless grpc.proxy_protocol is true");
@@ -231,19 +234,13 @@ impl Settings {
     }
 
     fn validate_ports(&self, errors: &mut ConfigErrors) {
+        // The default gRPC port yields to any other listener on the same port.
+        let grpc_yields = self.ports.grpc == Ports::default().grpc;
         let ports = [
             ("remoting", self.ports.remoting),
             ("remoting - 2", self.ports.remoting.saturating_sub(2)),
             ("http", self.ports.http),
-            // The default gRPC port yields to any other listener on the same port.
-            (
-                "grpc",
-                if self.ports.grpc == Ports::default().grpc {
-                    0
-                } else {
-                    self.ports.grpc
-                },
-            ),
+            ("grpc", if grpc_yields { 0 } else { self.ports.grpc }),
             ("peer", self.ports.peer),
             ("name_server", self.ports.name_server),
         ];
@@ -255,40 +252,24 @@ impl Settings {
 
     fn validate_limits(&self, errors: &mut ConfigErrors) {
         let policy = &self.policy;
-        if self.log.file_bytes < LOG_FILE_BYTES_MIN {
-            errors.push(format!("log.file_bytes: must be at least {LOG_FILE_BYTES_MIN}"));
-        }
-        if policy.retention_hours == 0 {
-            errors.push("policy.retention_hours: must be at least 1");
-        }
-        if !(1..=99).contains(&policy.disk_used_percent_max) {
-            errors.push("policy.disk_used_percent_max: must be between 1 and 99");
-        }
+        errors.check_at_least("log.file_bytes", self.log.file_bytes, LOG_FILE_BYTES_MIN);
+        errors.check_at_least("policy.retention_hours", policy.retention_hours, 1);
+        errors.check_between("policy.disk_used_percent_max", policy.disk_used_percent_max, 1..=99);
         if policy.message_bytes_max == 0 || policy.message_bytes_max > MESSAGE_BYTES_TOLERATED {
             errors.push(format!(
                 "policy.message_bytes_max: must be between 1 and {MESSAGE_BYTES_MAX}"
             ));
         }
-        for (name, seconds) in [
-            ("delay_seconds_max", policy.delay_seconds_max),
-            ("delay_memory_seconds", policy.delay_memory_seconds),
-        ] {
-            if !(1..=Policy::DELAY_SECONDS_LIMIT).contains(&seconds) {
-                errors.push(format!(
-                    "policy.{name}: must be between 1 and {}",
-                    Policy::DELAY_SECONDS_LIMIT
-                ));
-            }
-        }
-        if policy.refill_bytes_per_second < 64 << 10 {
-            errors.push("policy.refill_bytes_per_second: must be at least 65536");
-        }
-        if policy.connections_max == 0 {
-            errors.push("policy.connections_max: must be at least 1");
-        }
-        if policy.heartbeat_ms == 0 {
-            errors.push("policy.heartbeat_ms: must be at least 1");
-        }
+        let delays = 1..=Policy::DELAY_SECONDS_LIMIT;
+        errors.check_between("policy.delay_seconds_max", policy.delay_seconds_max, delays.clone());
+        errors.check_between("policy.delay_memory_seconds", policy.delay_memory_seconds, delays);
+        errors.check_at_least(
+            "policy.refill_bytes_per_second",
+            policy.refill_bytes_per_second,
+            64 << 10,
+        );
+        errors.check_at_least("policy.connections_max", policy.connections_max, 1);
+        errors.check_at_least("policy.heartbeat_ms", policy.heartbeat_ms, 1);
         if policy.election_min_ms <= 2 * policy.heartbeat_ms {
             errors
                 .push("policy.election_min_ms: must be more than twice heartbeat_ms, or one late heartbeat starts an election");
