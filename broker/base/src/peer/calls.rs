@@ -474,14 +474,13 @@ async fn serve_call(
 
 #[cfg(test)]
 mod tests {
-    use flotilla_raft_store::identity::GroupIdentity;
     use tokio::net::TcpListener;
     use tokio_util::either::Either;
 
     use super::super::dial::dial;
-    use super::super::handshake::{Channel, Hello, respond};
+    use super::super::handshake::respond;
     use super::super::stream::split;
-    use super::super::stub::StubPeer;
+    use super::super::stub::{StubPeer, calls_hello};
     use super::super::surely_not_sent;
     use super::*;
     use crate::process::metrics::Metrics;
@@ -502,19 +501,7 @@ mod tests {
     async fn connected() -> [(PeerSender, PeerReceiver); 2] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let hello = Hello {
-            channel: Channel::Calls,
-            identity: GroupIdentity {
-                cluster: [1; 16],
-                group: 0,
-                creation: 0,
-            },
-            replica: 0,
-            from: "n1".to_owned(),
-            to: "n2".to_owned(),
-            program: None,
-            volume: String::new(),
-        };
+        let hello = calls_hello();
         let tls = PeerTls::disabled(Arc::new(Metrics::new()));
         let (dialled, stream) = tokio::join!(dial(&address, &hello, &tls), async {
             let (mut stream, _) = listener.accept().await.unwrap();

@@ -65,20 +65,23 @@ struct ControllerEndpoint {
     link: Arc<PeerLink>,
 }
 
+impl ControllerEndpoint {
+    fn new(address: String) -> Arc<Self> {
+        Arc::new(Self {
+            address,
+            link: Arc::default(),
+        })
+    }
+}
+
 impl ControllerClient {
     /// Creates the client of process `local` for the controllers at `addresses`. `cluster` is zero until it has joined
     /// a cluster.
     pub fn new(local: &str, addresses: &[String], cluster: [u8; 16], tls: Arc<PeerTls>) -> Arc<Self> {
-        let endpoint = |address: &String| {
-            Arc::new(ControllerEndpoint {
-                address: address.clone(),
-                link: Arc::default(),
-            })
-        };
         Arc::new(Self {
             local: local.to_owned(),
             tls,
-            endpoints: Mutex::new(addresses.iter().map(endpoint).collect()),
+            endpoints: Mutex::new(addresses.iter().cloned().map(ControllerEndpoint::new).collect()),
             cluster: Mutex::new(cluster),
             sends_version: AtomicBool::new(false),
         })
@@ -124,12 +127,7 @@ impl ControllerClient {
             .iter()
             .find(|endpoint| endpoint.address == address)
             .cloned();
-        let endpoint = known.unwrap_or_else(|| {
-            Arc::new(ControllerEndpoint {
-                address: address.to_owned(),
-                link: Arc::default(),
-            })
-        });
+        let endpoint = known.unwrap_or_else(|| ControllerEndpoint::new(address.to_owned()));
         let hello = || Hello {
             channel: Channel::Calls,
             identity: calls_identity(*self.cluster.lock()),

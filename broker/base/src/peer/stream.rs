@@ -117,13 +117,15 @@ impl PeerSender {
 
 fn frame_length(parts: &[Bytes]) -> io::Result<u32> {
     let length: usize = parts.iter().map(Bytes::len).sum();
-    if length > PEER_FRAME_BYTES_MAX {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidInput,
-            format!("frame of {length} bytes is too large"),
-        ));
-    }
+    check_length(length, io::ErrorKind::InvalidInput)?;
     Ok(length as u32)
+}
+
+fn check_length(length: usize, kind: io::ErrorKind) -> io::Result<()> {
+    if length > PEER_FRAME_BYTES_MAX {
+        return Err(io::Error::new(kind, format!("frame of {length} bytes is too large")));
+    }
+    Ok(())
 }
 
 impl FrameSender for PeerSender {
@@ -166,12 +168,7 @@ impl FrameReceiver for PeerReceiver {
         }
         self.stream.read_exact(&mut length[1..]).await?;
         let length = u32::from_be_bytes(length) as usize;
-        if length > PEER_FRAME_BYTES_MAX {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                format!("frame of {length} bytes is too large"),
-            ));
-        }
+        check_length(length, io::ErrorKind::InvalidData)?;
         let mut frame = match &mut self.slab {
             Some(slab) => slab.allocate(length),
             None => BytesMut::with_capacity(length),

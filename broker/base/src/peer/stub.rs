@@ -30,3 +30,17 @@ impl<F: Fn(Bytes) -> Bytes + Send + Sync + 'static> PeerHandler for StubPeer<F> 
         Box::pin(std::future::ready(Ok((self.0)(request))))
     }
 }
+
+/// Returns the handshake of `n1` for calls to `n2`.
+#[cfg(test)]
+pub(super) fn calls_hello() -> Hello {
+    Hello {
+        channel: super::Channel::Calls,
+        identity: super::calls_identity([1; 16]),
+        replica: 0,
+        from: "n1".to_owned(),
+        to: "n2".to_owned(),
+        program: None,
+        volume: String::new(),
+    }
+}

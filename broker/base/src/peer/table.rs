@@ -110,6 +110,10 @@ impl NodeInfo {
     pub fn sheds_clients(&self) -> bool {
         self.leaving || self.withdrawn
     }
+
+    fn takes_clients(&self) -> bool {
+        self.ready && !self.sheds_clients()
+    }
 }
 
 /// The status of a replica, as reported by its node.
@@ -177,10 +181,7 @@ pub struct NodeView {
 impl NodeView {
     /// Returns its remoting address if clients should be routed to it: it is live, ready and not shedding clients.
     pub fn routable(&self) -> Option<SocketAddr> {
-        let info = self
-            .info
-            .as_ref()
-            .filter(|info| self.live && info.ready && !info.sheds_clients())?;
+        let info = self.info.as_ref().filter(|info| self.live && info.takes_clients())?;
         info.remoting
     }
 }
@@ -198,7 +199,7 @@ pub struct Peers {
     volume: OnceLock<String>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct PeerEntry {
     address: RwLock<String>,
     seen: RwLock<Option<(NodeInfo, Instant)>>,
@@ -270,9 +271,7 @@ impl Peers {
                 }
                 None => Arc::new(PeerEntry {
                     address: RwLock::new(address),
-                    seen: RwLock::default(),
-                    link: RwLock::default(),
-                    lost: Notify::new(),
+                    ..PeerEntry::default()
                 }),
             };
             nodes.insert(name, node);
@@ -299,19 +298,7 @@ impl Peers {
 
     /// Updates the status of the local node.
     pub fn set_local(&self, info: NodeInfo) {
-        let local = self
-            .nodes
-            .write()
-            .entry(self.local.clone())
-            .or_insert_with(|| {
-                Arc::new(PeerEntry {
-                    address: RwLock::default(),
-                    seen: RwLock::default(),
-                    link: RwLock::default(),
-                    lost: Notify::new(),
-                })
-            })
-            .clone();
+        let local = self.nodes.write().entry(self.local.clone()).or_default().clone();
         *local.seen.write() = Some((info, Instant::now()));
     }
 
@@ -354,23 +341,25 @@ impl Peers {
     pub fn first_home_address(&self) -> Option<SocketAddr> {
         let nodes = self.nodes.read();
         let (name, node) = nodes.iter().nth(RouteRoles::first_home_index(nodes.len()))?;
-        let seen = node.seen.read();
-        let (info, at) = seen.as_ref()?;
-        let live = *name == self.local || at.elapsed() < LIVENESS_TIMEOUT;
-        info.remoting.filter(|_| live && info.ready && !info.sheds_clients())
+        self.if_routable(name, node, |info| info.remoting)
     }
 
     /// Returns the gRPC addresses of the routable nodes ([`NodeView::routable`]), by name.
     pub fn grpc_addresses(&self) -> BTreeMap<String, String> {
         let nodes = self.nodes.read();
         let ready = nodes.iter().filter_map(|(name, node)| {
-            let seen = node.seen.read();
-            let (info, at) = seen.as_ref()?;
-            let live = *name == self.local || at.elapsed() < LIVENESS_TIMEOUT;
-            let is_routable = live && info.ready && !info.sheds_clients();
-            Some((name.clone(), info.grpc.clone().filter(|_| is_routable)?))
+            let address = self.if_routable(name, node, |info| info.grpc.clone())?;
+            Some((name.clone(), address))
         });
         ready.collect()
+    }
+
+    /// Reads a part of a node's status, if clients should be routed to that node.
+    fn if_routable<T>(&self, name: &str, node: &PeerEntry, read: impl Fn(&NodeInfo) -> Option<T>) -> Option<T> {
+        let seen = node.seen.read();
+        let (info, at) = seen.as_ref()?;
+        let live = name == self.local || at.elapsed() < LIVENESS_TIMEOUT;
+        read(info).filter(|_| live && info.takes_clients())
     }
 
     /// Returns this process's gRPC address.

@@ -1,21 +1,18 @@
 //! Tests connections between processes with TLS, without it, and with another cluster's certificate.
 
+use std::convert::identity;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use flotilla_raft_store::identity::GroupIdentity;
-use flotilla_raft_store::transport::Purpose;
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, date_time_ymd};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use super::handler::PeerHandler;
+use super::stub::{StubPeer, calls_hello};
 use super::*;
 use crate::config::{Tls, TlsMode};
 use crate::process::metrics::Metrics;
@@ -23,50 +20,30 @@ use crate::process::timeouts::HANG;
 use crate::tls::authority_for_test::Authority;
 use crate::tls::peers::PeerTls;
 
-/// Says everything again.
-struct Echo;
-
-impl PeerHandler for Echo {
-    fn admit(&self, _: &Hello) -> Result<(), HandshakeRefusal> {
-        Ok(())
-    }
-
-    fn address(&self, _: &str) -> Option<String> {
-        None
-    }
-
-    fn raft(&self, _: GroupIdentity, _: Purpose, _: PeerSender, _: PeerReceiver) -> BoxFuture<'static, io::Result<()>> {
-        std::future::ready(Ok(())).boxed()
-    }
-
-    fn call(self: Arc<Self>, _: CallKind, request: Bytes, _: Instant) -> BoxFuture<'static, Result<Bytes, String>> {
-        std::future::ready(Ok(request)).boxed()
-    }
-}
-
-/// A process that listens until the sender is dropped.
+/// A process that echoes requests until the sender is dropped.
 async fn listen(settings: &Tls) -> (String, Arc<PeerTls>, watch::Sender<bool>) {
     let tls = PeerTls::open(settings, Arc::new(Metrics::new())).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let (stop, stopped) = watch::channel(false);
-    tokio::spawn(serve_peers(listener, tls.clone(), Arc::new(Echo), stopped));
+    tokio::spawn(serve_peers(
+        listener,
+        tls.clone(),
+        Arc::new(StubPeer(identity)),
+        stopped,
+    ));
     (address, tls, stop)
 }
 
-async fn ask(line: &Arc<PeerLink>, settings: &Tls, address: &str, request: Bytes) -> io::Result<Bytes> {
+/// Sends a request over a new connection.
+async fn ask(settings: &Tls, address: &str, request: Bytes) -> io::Result<Bytes> {
+    ask_over(&Arc::default(), settings, address, request).await
+}
+
+async fn ask_over(line: &Arc<PeerLink>, settings: &Tls, address: &str, request: Bytes) -> io::Result<Bytes> {
     let tls = PeerTls::open(settings, Arc::new(Metrics::new())).unwrap();
-    let hello = || Hello {
-        channel: Channel::Calls,
-        identity: calls_identity([1; 16]),
-        replica: 0,
-        from: "n1".to_owned(),
-        to: "n2".to_owned(),
-        program: None,
-        volume: String::new(),
-    };
     let deadline = Instant::now() + HANG;
-    line.call(address, hello, &tls, (CallKind::Info, request).into(), deadline)
+    line.call(address, calls_hello, &tls, (CallKind::Info, request).into(), deadline)
         .await
 }
 
@@ -89,7 +66,7 @@ async fn only_same_or_adjacent_tls_modes_connect() {
         drop(tokio::net::TcpStream::connect(&address).await.unwrap());
         for (other, (dialling, dialler)) in modes.iter().enumerate() {
             let request = Bytes::from(vec![7; 3_000_000]);
-            let response = ask(&Arc::default(), dialler, &address, request.clone()).await;
+            let response = ask(dialler, &address, request.clone()).await;
             if number.abs_diff(other) < 2 {
                 assert!(response.unwrap() == request, "{dialling:?} to {mode:?}");
             } else {
@@ -108,7 +85,7 @@ async fn repeated_rejections_are_all_counted_but_logged_once() {
     let settings = Authority::new().admit(&directory.path().join("n2"), TlsMode::Enforcing);
     let (address, tls, _stop) = listen(&settings).await;
     for _ in 0..3 {
-        let response = ask(&Arc::default(), &Tls::default(), &address, Bytes::new()).await;
+        let response = ask(&Tls::default(), &address, Bytes::new()).await;
         assert!(response.is_err());
     }
     assert_eq!(refused(&tls, "plain"), 3);
@@ -127,9 +104,7 @@ async fn foreign_certificate_is_rejected_and_renewal_keeps_open_connections() {
     let request = Bytes::from_static(b"?");
 
     let foreign = admit(&theirs, "n1");
-    ask(&Arc::default(), &foreign, &address, request.clone())
-        .await
-        .unwrap_err();
+    ask(&foreign, &address, request.clone()).await.unwrap_err();
     // A peer that trusts our authority, but has no certificate from it, hears that it is refused.
     let deceived = Tls {
         peer_authority: admit(&ours, "n3").peer_authority,
@@ -137,7 +112,7 @@ async fn foreign_certificate_is_rejected_and_renewal_keeps_open_connections() {
     };
     let both = [&deceived, &foreign].map(|tls| fs::read(&tls.peer_authority).unwrap());
     fs::write(&deceived.peer_authority, both.concat()).unwrap();
-    let error = ask(&Arc::default(), &deceived, &address, request.clone()).await;
+    let error = ask(&deceived, &address, request.clone()).await;
     let error = error.unwrap_err().to_string();
     assert!(error.contains("alert"), "{error}");
     // It may hear of it first.
@@ -147,17 +122,16 @@ async fn foreign_certificate_is_rejected_and_renewal_keeps_open_connections() {
 
     let kept = Arc::default();
     let known = admit(&ours, "n1");
-    ask(&kept, &known, &address, request.clone()).await.unwrap();
+    ask_over(&kept, &known, &address, request.clone()).await.unwrap();
     let connection = kept.connection();
     renew(&tls, &theirs, &directory.path().join("n2"));
-    assert_eq!(ask(&kept, &known, &address, request.clone()).await.unwrap(), request);
+    assert_eq!(
+        ask_over(&kept, &known, &address, request.clone()).await.unwrap(),
+        request
+    );
     assert_eq!(kept.connection(), connection);
-    ask(&Arc::default(), &known, &address, request.clone())
-        .await
-        .unwrap_err();
-    ask(&Arc::default(), &admit(&theirs, "n1"), &address, request)
-        .await
-        .unwrap();
+    ask(&known, &address, request.clone()).await.unwrap_err();
+    ask(&admit(&theirs, "n1"), &address, request).await.unwrap();
 }
 
 /// Replaces the files of a process, and has the process read them.
@@ -177,7 +151,7 @@ async fn clock_behind_own_certificate_still_accepts_equally_new_peers() {
     let (address, _tls, _stop) = listen(&admit(2200)).await;
     let request = Bytes::from_static(b"?");
     for (year, is_valid) in [(2200, true), (2300, false)] {
-        let response = ask(&Arc::default(), &admit(year), &address, request.clone()).await;
+        let response = ask(&admit(year), &address, request.clone()).await;
         assert_eq!(response.is_ok(), is_valid, "{year}: {response:?}");
     }
 }
@@ -226,7 +200,7 @@ async fn a_certificate_that_peers_would_reject_is_not_loaded() {
     let foreign = open(&settings).unwrap();
     admit_foreign();
     foreign.reload().unwrap();
-    ask(&Arc::default(), &other, &address, Bytes::new()).await.unwrap();
+    ask(&other, &address, Bytes::new()).await.unwrap();
 
     authority.admit_with(&own, TlsMode::Enforcing, |made| {
         made.extended_key_usages = vec![ServerAuth, ClientAuth];
@@ -249,7 +223,7 @@ async fn not_yet_valid_renewal_is_deferred_and_accepts_old_and_renewed_peers() {
     assert!(error.contains("not valid before 2200"), "{error}");
     let renewed = admit(&authority, "n3");
     for peer in [&not_renewed, &renewed] {
-        ask(&Arc::default(), peer, &address, Bytes::new()).await.unwrap();
+        ask(peer, &address, Bytes::new()).await.unwrap();
     }
 
     // Once the renewal is withdrawn, certificates are verified at the real time again.
@@ -257,9 +231,7 @@ async fn not_yet_valid_renewal_is_deferred_and_accepts_old_and_renewed_peers() {
         fs::write(path, bytes).unwrap();
     }
     tls.reload().unwrap();
-    ask(&Arc::default(), &renewed, &address, Bytes::new())
-        .await
-        .unwrap_err();
+    ask(&renewed, &address, Bytes::new()).await.unwrap_err();
 }
 
 #[tokio::test]
@@ -276,5 +248,5 @@ async fn new_authority_is_loaded_even_if_certificate_is_rejected() {
     let both = files.map(|file| fs::read(file).unwrap()).concat();
     files.iter().for_each(|file| fs::write(file, &both).unwrap());
     tls.reload().unwrap_err();
-    ask(&Arc::default(), &other, &address, Bytes::new()).await.unwrap();
+    ask(&other, &address, Bytes::new()).await.unwrap();
 }

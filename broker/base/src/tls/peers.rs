@@ -26,7 +26,7 @@ use tokio::time::timeout;
 use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::client::verify_server_cert_signed_by_trust_anchor;
-use tokio_rustls::rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
+use tokio_rustls::rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
@@ -159,11 +159,12 @@ impl CertificateFiles {
             .with_cert_resolver(presented.clone());
         // Connections are long-lived, so disable resumption: a reconnecting peer presents its certificate again.
         server.send_tls13_tickets = 0;
+        let algorithms = provider().signature_verification_algorithms;
         let client = ClientConfig::builder_with_details(provider(), clock.clone()).with_protocol_versions(&[&TLS13]);
         let mut client = client
             .map_err(io::Error::other)?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(ClusterCaVerifier(roots)))
+            .with_custom_certificate_verifier(Arc::new(ClusterCaVerifier { roots, algorithms }))
             .with_client_cert_resolver(presented);
         client.resumption = Resumption::disabled();
         client.enable_sni = false;
@@ -261,7 +262,10 @@ fn verify_server(
 
 /// Accepts any certificate signed by the cluster's authority, regardless of its names.
 #[derive(Debug)]
-struct ClusterCaVerifier(Arc<RootCertStore>);
+struct ClusterCaVerifier {
+    roots: Arc<RootCertStore>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
 
 impl ServerCertVerifier for ClusterCaVerifier {
     fn verify_server_cert(
@@ -272,7 +276,7 @@ impl ServerCertVerifier for ClusterCaVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        verify_server(presented, intermediates, &self.0, now)?;
+        verify_server(presented, intermediates, &self.roots, now)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -282,12 +286,7 @@ impl ServerCertVerifier for ClusterCaVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(
-            message,
-            certificate,
-            signed,
-            &provider().signature_verification_algorithms,
-        )
+        verify_tls12_signature(message, certificate, signed, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -296,16 +295,11 @@ impl ServerCertVerifier for ClusterCaVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(
-            message,
-            certificate,
-            signed,
-            &provider().signature_verification_algorithms,
-        )
+        verify_tls13_signature(message, certificate, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        provider().signature_verification_algorithms.supported_schemes()
+        self.algorithms.supported_schemes()
     }
 }
 
