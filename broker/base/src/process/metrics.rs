@@ -134,12 +134,11 @@ impl Metrics {
         let registry = Registry::new();
         let counter = |name: &str, help: &str| register(&registry, IntCounter::new(name, help));
         let gauge = |name: &str, help: &str| register(&registry, IntGauge::new(name, help));
-        let counters = |name: &str, help: &str, label: &str| {
-            register(&registry, IntCounterVec::new(Opts::new(name, help), &[label]))
-        };
+        let float_gauge = |name: &str, help: &str| register(&registry, Gauge::new(name, help));
         let counters_by = |name: &str, help: &str, labels: &[&str]| {
             register(&registry, IntCounterVec::new(Opts::new(name, help), labels))
         };
+        let counters = |name: &str, help: &str, label: &str| counters_by(name, help, &[label]);
         let gauges = |name: &str, help: &str, label: &str| {
             register(&registry, IntGaugeVec::new(Opts::new(name, help), &[label]))
         };
@@ -216,12 +215,9 @@ impl Metrics {
                 "time that a read of old log entries waited because of log.uncached_read_bytes",
             ),
             apply_seconds: seconds("flotilla_apply_seconds", "time to apply a log entry"),
-            pacing_turn_seconds: register(
-                &registry,
-                Gauge::new(
-                    "flotilla_pacing_turn_seconds",
-                    "deprecated and always 0, because leaders no longer propose at fixed intervals",
-                ),
+            pacing_turn_seconds: float_gauge(
+                "flotilla_pacing_turn_seconds",
+                "deprecated and always 0, because leaders no longer propose at fixed intervals",
             ),
             forward_seconds: seconds(
                 "flotilla_forward_seconds",
@@ -318,12 +314,9 @@ impl Metrics {
                 "requests to the bucket, including retries; the result is ok, missing, unreachable, denied or rejected",
                 &["operation", "result"],
             ),
-            backup_age_seconds: register(
-                &registry,
-                Gauge::new(
-                    "flotilla_backup_age_seconds",
-                    "age of the newest restore point, or the time without one since backup was enabled; 0 if it is disabled",
-                ),
+            backup_age_seconds: float_gauge(
+                "flotilla_backup_age_seconds",
+                "age of the newest restore point, or the time without one since backup was enabled; 0 if it is disabled",
             ),
             backup_pause_seconds: seconds(
                 "flotilla_backup_pause_seconds",

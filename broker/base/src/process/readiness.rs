@@ -175,11 +175,7 @@ mod tests {
     #[test]
     fn isolated_node_stays_unready_until_reconnected() {
         let mut readiness = Readiness::new(Instant::now());
-        assert!(
-            seen(&mut readiness, 0..600, &[cut_off("g1")])
-                .iter()
-                .all(|ready| !ready)
-        );
+        assert_eq!(seen(&mut readiness, 0..600, &[cut_off("g1")]), [false; 600]);
         assert_eq!(seen(&mut readiness, 600..601, &[whole("g1")]), [true]);
     }
 
@@ -218,7 +214,7 @@ mod tests {
         let ready = seen(&mut readiness, 0..20, &[whole("g1"), stuck.clone()]);
         assert!(!ready[9] && ready[10], "{ready:?}");
         let mut readiness = Readiness::new(Instant::now());
-        assert!(seen(&mut readiness, 0..60, &[stuck]).iter().all(|ready| !ready));
+        assert_eq!(seen(&mut readiness, 0..60, &[stuck]), [false; 60]);
     }
 
     #[test]
@@ -260,11 +256,7 @@ mod tests {
             ..whole("g1")
         };
         let mut readiness = Readiness::new(Instant::now());
-        assert!(
-            seen(&mut readiness, 0..60, std::slice::from_ref(&behind))
-                .iter()
-                .all(|ready| !ready)
-        );
+        assert_eq!(seen(&mut readiness, 0..60, std::slice::from_ref(&behind)), [false; 60]);
         let mut readiness = Readiness::new(Instant::now());
         assert_eq!(seen(&mut readiness, 0..4, &[unreached]), [false; 4]);
         let mut readiness = Readiness::new(Instant::now());

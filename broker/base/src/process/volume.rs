@@ -169,6 +169,16 @@ pub enum VolumeError {
     },
 }
 
+impl VolumeError {
+    /// Returns a function that adds `path` to the error of a file system operation.
+    fn io_at(path: &Path) -> impl Fn(io::Error) -> Self {
+        move |reason| Self::Io {
+            path: path.to_owned(),
+            reason,
+        }
+    }
+}
+
 impl Volume {
     /// Like [`Volume::open`], but waits briefly for the lock: a process that was killed, or whose pod was
     /// force-deleted, may still be exiting.
@@ -187,11 +197,7 @@ impl Volume {
 
     /// Locks the directory, creating and labelling it if it is new, and checks that it belongs to `owner`.
     pub fn open(directory: &Path, owner: &Owner) -> Result<Self, VolumeError> {
-        let io_at = |path: &Path| {
-            let path = path.to_owned();
-            move |reason| VolumeError::Io { path, reason }
-        };
-        fs::create_dir_all(directory).map_err(io_at(directory))?;
+        fs::create_dir_all(directory).map_err(VolumeError::io_at(directory))?;
         let lock = lock(directory)?;
         remove_claim(directory);
         let label_path = directory.join("volume.json");
@@ -199,13 +205,7 @@ impl Volume {
         let label = match fs::read(&label_path) {
             Ok(bytes) => read_label(&label_path, &bytes)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                if directory.join("groups").exists() {
-                    let reason = "file is missing, but the data directory contains Raft groups".to_owned();
-                    return Err(VolumeError::Unreadable {
-                        path: label_path,
-                        reason,
-                    });
-                }
+                check_unused(directory, &label_path)?;
                 let label = VolumeLabel {
                     head: LabelVersions {
                         format: None,
@@ -218,15 +218,10 @@ impl Volume {
                     opened: BTreeMap::new(),
                     founding: None,
                 };
-                write_label(&label_path, &label).map_err(io_at(&label_path))?;
+                write_label(&label_path, &label).map_err(VolumeError::io_at(&label_path))?;
                 label
             }
-            Err(reason) => {
-                return Err(VolumeError::Io {
-                    path: label_path,
-                    reason,
-                });
-            }
+            Err(reason) => return Err(VolumeError::io_at(&label_path)(reason)),
         };
         check_owner(directory, &label, owner)?;
         let mut volume = Self {
@@ -334,14 +329,11 @@ impl Volume {
         replica: OpenedReplica,
     ) -> Result<PathBuf, VolumeError> {
         let directory = self.directory.join(directory);
-        let io_error = |reason| VolumeError::Io {
-            path: directory.clone(),
-            reason,
-        };
         if self.opened(raft_group) == Some(replica) {
             // If the directory was set aside, the one in its place belongs to a successor that never joined the Raft
             // group.
-            let lost = set_aside_path(&directory, replica).exists() || is_missing(&directory).map_err(io_error)?;
+            let lost = set_aside_path(&directory, replica).exists()
+                || is_missing(&directory).map_err(VolumeError::io_at(&directory))?;
             return if lost {
                 Err(VolumeError::Lost(directory))
             } else {
@@ -371,15 +363,10 @@ impl Volume {
                 _ => {}
             }
             fs::create_dir_all(&directory)?;
-            match directory.parent() {
-                Some(parent) => File::open(parent)?.sync_all(),
-                None => Ok(()),
-            }
+            sync_parent(&directory)
         };
-        create().map_err(io_error)?;
-        let mut label = self.label.clone();
-        label.opened.insert(raft_group.to_owned(), replica);
-        self.write(label)?;
+        create().map_err(VolumeError::io_at(&directory))?;
+        self.record_opened(raft_group, replica)?;
         Ok(directory)
     }
 
@@ -390,6 +377,10 @@ impl Volume {
         if !self.opened(raft_group).is_none_or(is_older) {
             return Ok(());
         }
+        self.record_opened(raft_group, replica)
+    }
+
+    fn record_opened(&mut self, raft_group: &str, replica: OpenedReplica) -> Result<(), VolumeError> {
         let mut label = self.label.clone();
         label.opened.insert(raft_group.to_owned(), replica);
         self.write(label)
@@ -415,10 +406,7 @@ impl Volume {
             }
             fs::rename(&directory, &aside)
         };
-        move_aside().map_err(|reason| VolumeError::Io {
-            path: directory.clone(),
-            reason,
-        })
+        move_aside().map_err(VolumeError::io_at(&directory))
     }
 
     /// Returns the names of the Raft groups that were opened here and still have data in `directory`.
@@ -434,7 +422,7 @@ impl Volume {
 
     fn write(&mut self, label: VolumeLabel) -> Result<(), VolumeError> {
         let path = self.directory.join("volume.json");
-        write_label(&path, &label).map_err(|reason| VolumeError::Io { path, reason })?;
+        write_label(&path, &label).map_err(VolumeError::io_at(&path))?;
         self.label = label;
         Ok(())
     }
@@ -483,10 +471,7 @@ pub fn remove_group(directory: &Path) -> Result<(), VolumeError> {
         }
         Ok(())
     };
-    remove().map_err(|reason| VolumeError::Io {
-        path: directory.to_owned(),
-        reason,
-    })
+    remove().map_err(VolumeError::io_at(directory))
 }
 
 fn removed_directory(group: &Path) -> PathBuf {
@@ -536,21 +521,29 @@ fn remove_claim(directory: &Path) {
 /// Locks the directory. Fails if another process holds the lock.
 pub fn lock(directory: &Path) -> Result<File, VolumeError> {
     let path = directory.join("lock");
-    let io_error = |reason| VolumeError::Io {
-        path: path.clone(),
-        reason,
-    };
+    let io_error = VolumeError::io_at(&path);
     let file = File::options()
         .create(true)
         .truncate(false)
         .write(true)
         .open(&path)
-        .map_err(io_error)?;
+        .map_err(&io_error)?;
     match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(file),
         Err(rustix::io::Errno::WOULDBLOCK) => Err(VolumeError::InUse(directory.to_owned())),
         Err(error) => Err(io_error(error.into())),
     }
+}
+
+/// Fails if `directory` holds data, because only a new one may lack the file `missing`.
+fn check_unused(directory: &Path, missing: &Path) -> Result<(), VolumeError> {
+    if directory.join("groups").exists() {
+        return Err(VolumeError::Unreadable {
+            path: missing.to_owned(),
+            reason: "file is missing, but the data directory contains Raft groups".to_owned(),
+        });
+    }
+    Ok(())
 }
 
 fn read_label(path: &Path, bytes: &[u8]) -> Result<VolumeLabel, VolumeError> {
@@ -598,6 +591,11 @@ pub fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.write_all(bytes)?;
     file.sync_all()?;
     fs::rename(&aside, path)?;
+    sync_parent(path)
+}
+
+/// Makes the directory entry of `path` durable.
+fn sync_parent(path: &Path) -> io::Result<()> {
     match path.parent() {
         Some(directory) => File::open(directory)?.sync_all(),
         None => Ok(()),

@@ -11,6 +11,11 @@ fn owner(name: &str) -> Owner {
     }
 }
 
+/// Opens the directory as node `n1`.
+fn open(directory: &Path) -> Result<Volume, VolumeError> {
+    Volume::open(directory, &owner("n1"))
+}
+
 fn cluster(id: &str) -> ClusterLabel {
     ClusterLabel {
         name: "c".into(),
@@ -25,17 +30,17 @@ fn replica(replica: u64) -> OpenedReplica {
 #[test]
 fn a_volume_in_use_is_refused() {
     let directory = tempfile::tempdir().unwrap();
-    let first = Volume::open(directory.path(), &owner("n1")).unwrap();
-    let second = Volume::open(directory.path(), &owner("n1"));
+    let first = open(directory.path()).unwrap();
+    let second = open(directory.path());
     assert!(matches!(second, Err(VolumeError::InUse(_))), "{second:?}");
     drop(first);
-    Volume::open(directory.path(), &owner("n1")).unwrap();
+    open(directory.path()).unwrap();
 }
 
 #[tokio::test]
 async fn volume_holder_is_notified_of_new_claim() {
     let directory = tempfile::tempdir().unwrap();
-    let first = Volume::open(directory.path(), &owner("n1")).unwrap();
+    let first = open(directory.path()).unwrap();
     fs::write(directory.path().join(CLAIM), "").unwrap();
     let claims = ClaimWatcher::watch(directory.path());
     let nobody = timeout(2 * CLAIM_POLL, claims.wait()).await;
@@ -54,7 +59,7 @@ async fn volume_holder_is_notified_of_new_claim() {
 #[test]
 fn a_foreign_volume_is_refused() {
     let directory = tempfile::tempdir().unwrap();
-    let mut volume = Volume::open(directory.path(), &owner("n1")).unwrap();
+    let mut volume = open(directory.path()).unwrap();
     volume.join(cluster("1")).unwrap();
     volume.join(cluster("1")).unwrap();
     let outcome = volume.join(cluster("2"));
@@ -79,29 +84,23 @@ fn a_foreign_volume_is_refused() {
 fn label_keeps_newest_binary_version_and_newer_format_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("volume.json");
-    drop(Volume::open(directory.path(), &owner("n1")).unwrap());
+    drop(open(directory.path()).unwrap());
     let ours = fs::read_to_string(&path).unwrap();
     // As the first release writes it, and finds it.
     let first = ours.replace(&format!("  \"program\": \"{BINARY_VERSION}\",\n"), "");
     assert_ne!(first, ours);
     fs::write(&path, &first).unwrap();
-    assert_eq!(
-        Volume::open(directory.path(), &owner("n1")).unwrap().newest_version(),
-        BINARY_VERSION
-    );
+    assert_eq!(open(directory.path()).unwrap().newest_version(), BINARY_VERSION);
     assert_eq!(fs::read_to_string(&path).unwrap(), ours);
 
     let later = ours.replace(BINARY_VERSION, "99.10.0");
     fs::write(&path, &later).unwrap();
-    assert_eq!(
-        Volume::open(directory.path(), &owner("n1")).unwrap().newest_version(),
-        "99.10.0"
-    );
+    assert_eq!(open(directory.path()).unwrap().newest_version(), "99.10.0");
     assert_eq!(fs::read_to_string(&path).unwrap(), later);
 
     let later = later.replace("\"role\": \"node\"", "\"format\": 2, \"role\": {}");
     fs::write(&path, &later).unwrap();
-    let outcome = Volume::open(directory.path(), &owner("n1"));
+    let outcome = open(directory.path());
     assert!(matches!(outcome, Err(VolumeError::Newer { .. })), "{outcome:?}");
     assert_eq!(fs::read_to_string(&path).unwrap(), later);
 }
@@ -117,7 +116,7 @@ fn volume_reopens_after_blocking_first_release() {
     let directory = tempfile::tempdir().unwrap();
     let version = || fs::read_to_string(directory.path().join("version")).unwrap();
     for _ in 0..2 {
-        drop(Volume::open(directory.path(), &owner("n1")).unwrap());
+        drop(open(directory.path()).unwrap());
         // Several tasks see at once that it is time.
         std::thread::scope(|scope| {
             let closing = [(); 8].map(|()| scope.spawn(|| block_first_release(directory.path())));
@@ -131,7 +130,7 @@ fn volume_reopens_after_blocking_first_release() {
 fn data_without_a_label_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     fs::create_dir_all(directory.path().join("groups/g1")).unwrap();
-    let outcome = Volume::open(directory.path(), &owner("n1"));
+    let outcome = open(directory.path());
     assert!(matches!(outcome, Err(VolumeError::Unreadable { .. })), "{outcome:?}");
 }
 
@@ -139,11 +138,11 @@ fn data_without_a_label_is_refused() {
 fn lost_log_is_an_error_and_new_replica_id_starts_empty() {
     let directory = tempfile::tempdir().unwrap();
     let path = Path::new("groups/g1");
-    let mut volume = Volume::open(directory.path(), &owner("n1")).unwrap();
+    let mut volume = open(directory.path()).unwrap();
     let group = volume.open_group("g1", path, replica(4)).unwrap();
     fs::write(group.join("kept"), "x").unwrap();
     drop(volume);
-    let mut volume = Volume::open(directory.path(), &owner("n1")).unwrap();
+    let mut volume = open(directory.path()).unwrap();
     assert_eq!(volume.open_group("g1", path, replica(4)).unwrap(), group);
     assert!(group.join("kept").exists());
     assert_eq!(volume.open_group("g1", path, replica(9)).unwrap(), group);
@@ -159,7 +158,7 @@ fn lost_log_is_an_error_and_new_replica_id_starts_empty() {
 fn crash_during_replica_replacement_does_not_restart_old_replica_empty() {
     let directory = tempfile::tempdir().unwrap();
     let path = Path::new("groups/g1");
-    let mut volume = Volume::open(directory.path(), &owner("n1")).unwrap();
+    let mut volume = open(directory.path()).unwrap();
     let group = volume.open_group("g1", path, replica(4)).unwrap();
     fs::write(group.join("kept"), "x").unwrap();
     // The state after the crash: the old directory is set aside and the successor's is created.
@@ -180,7 +179,7 @@ fn crash_during_replica_replacement_does_not_restart_old_replica_empty() {
 fn reopened_volume_keeps_bootstrap_record_and_wiped_volume_gets_new_id() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("data");
-    let mut volume = Volume::open(&path, &owner("n1")).unwrap();
+    let mut volume = open(&path).unwrap();
     let id = volume.id().to_owned();
     let bootstrap = BootstrapRecord {
         cluster: "c".into(),
@@ -189,12 +188,12 @@ fn reopened_volume_keeps_bootstrap_record_and_wiped_volume_gets_new_id() {
     };
     volume.set_bootstrap(bootstrap.clone()).unwrap();
     drop(volume);
-    let volume = Volume::open(&path, &owner("n1")).unwrap();
+    let volume = open(&path).unwrap();
     assert_eq!(volume.bootstrap(), Some(&bootstrap));
     assert_eq!(volume.cluster().map(|cluster| cluster.name.as_str()), Some("c"));
     drop(volume);
     fs::remove_dir_all(&path).unwrap();
-    let volume = Volume::open(&path, &owner("n1")).unwrap();
+    let volume = open(&path).unwrap();
     assert_ne!(volume.id(), id);
     assert!(volume.bootstrap().is_none() && volume.cluster().is_none());
 }

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use flotilla_raft_store::format::Format;
 
-use super::{VolumeError, write_durably};
+use super::{VolumeError, check_unused, write_durably};
 
 /// The highest layout that this binary supports. Layout 3 is layout 2 under a number that the first release rejects:
 /// that release is unaware of feature levels and must not open the directories of clusters that have moved past its
@@ -38,24 +38,18 @@ pub(super) const MIGRATIONS: &[Migration] = &[];
 /// Migrates `directory` to the current layout, or initializes a new directory with it.
 pub(super) fn migrate(directory: &Path, steps: &[Migration]) -> Result<(), VolumeError> {
     let path = directory.join("version");
-    let io_error = |path: &Path| {
-        let path = path.to_owned();
-        move |reason| VolumeError::Io { path, reason }
-    };
-    let write = |layout: u32| write_durably(&path, format!("{PREFIX}{layout}\n").as_bytes()).map_err(io_error(&path));
+    let write =
+        |layout: u32| write_durably(&path, format!("{PREFIX}{layout}\n").as_bytes()).map_err(VolumeError::io_at(&path));
     let mut layout = match fs::read_to_string(&path) {
         Ok(found) => parse_layout(&found).ok_or(VolumeError::Version {
             path: path.clone(),
             found,
         })?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            if directory.join("groups").exists() {
-                let reason = "file is missing, but the data directory contains Raft groups".to_owned();
-                return Err(VolumeError::Unreadable { path, reason });
-            }
+            check_unused(directory, &path)?;
             return write(CURRENT);
         }
-        Err(reason) => return Err(io_error(&path)(reason)),
+        Err(reason) => return Err(VolumeError::Io { path, reason }),
     };
     if let Err(newer) = LAYOUT.check(layout) {
         return Err(VolumeError::Newer { path, newer });
@@ -66,7 +60,7 @@ pub(super) fn migrate(directory: &Path, steps: &[Migration]) -> Result<(), Volum
             return Err(VolumeError::Version { path, found });
         };
         tracing::info!(folder = %directory.display(), layout, "migrating data directory layout");
-        (step.run)(directory).map_err(io_error(directory))?;
+        (step.run)(directory).map_err(VolumeError::io_at(directory))?;
         layout += 1;
         write(layout)?;
     }
