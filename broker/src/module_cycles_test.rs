@@ -1,19 +1,20 @@
 //! Checks that the modules of each product crate import each other in one direction. Cargo does so for crates.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
 /// The path of a module in its crate.
 type Module = Vec<String>;
 
-/// Returns the paths that a `use` tree in `module` imports, from the root of the crate. Skips other crates.
+/// Returns the paths that a `use` tree in `module` imports, from the root of the crate. Another crate is taken for a child
+/// of `module`, whose import makes no cycle between siblings.
 fn imported_paths(module: &Module, tree: &str) -> Vec<Module> {
     let (mut all, mut path, mut open) = (Vec::new(), Vec::new(), Vec::new());
     for piece in tree.split_inclusive(['{', '}', ',', ';']) {
         let (names, end) = piece.split_at(piece.len() - 1);
         let names = names.split("::").filter_map(|name| name.split_whitespace().next());
-        path.extend(names.map(str::to_owned));
+        path.extend(names.filter(|name| *name != "self").map(str::to_owned));
         if end == "{" {
             open.push(path.len());
             continue;
@@ -22,7 +23,8 @@ fn imported_paths(module: &Module, tree: &str) -> Vec<Module> {
         match path.first().map(String::as_str) {
             Some("crate") => all.push(path[1..].to_vec()),
             Some("super") => all.push([&module[..module.len() - ups], &path[ups..]].concat()),
-            _ => {}
+            Some(_) => all.push([module.clone(), path.clone()].concat()),
+            None => {}
         }
         if end == "}" {
             open.pop();
@@ -32,8 +34,15 @@ fn imported_paths(module: &Module, tree: &str) -> Vec<Module> {
     all
 }
 
-/// Collects the imports between sibling modules. The imports of a directory's files count for the directory too.
-fn imports(path: &Path, module: &Module, found: &mut BTreeSet<(Module, Module)>) {
+#[derive(Default)]
+struct Imports {
+    /// Each importing module with the path that it imports.
+    uses: Vec<(Module, Module)>,
+    /// The path that each re-exported path stands for.
+    exports: BTreeMap<Module, Module>,
+}
+
+fn imports(path: &Path, module: &Module, found: &mut Imports) {
     if path.is_dir() {
         for entry in fs::read_dir(path).unwrap() {
             let path = entry.unwrap().path();
@@ -45,13 +54,36 @@ fn imports(path: &Path, module: &Module, found: &mut BTreeSet<(Module, Module)>)
         }
     } else if path.extension().is_some_and(|kind| kind == "rs") {
         let source = fs::read_to_string(path).unwrap();
-        let trees = source.split("\nuse ").skip(1);
-        for other in trees.flat_map(|rest| imported_paths(module, rest.split_inclusive(';').next().unwrap())) {
-            if let Some(level) = module.iter().zip(&other).position(|(own, other)| own != other) {
-                found.insert((module[..=level].to_vec(), other[..=level].to_vec()));
-            }
+        let paths = |keyword: &str| -> Vec<Module> {
+            let trees = source.split(keyword).skip(1);
+            trees
+                .flat_map(|rest| imported_paths(module, rest.split_inclusive(';').next().unwrap()))
+                .collect()
+        };
+        found
+            .uses
+            .extend(paths("\nuse ").into_iter().map(|other| (module.clone(), other)));
+        for original in ["\npub use ", "\npub(crate) use ", "\npub(super) use "]
+            .into_iter()
+            .flat_map(paths)
+        {
+            let exported = module.iter().chain(original.last()).cloned().collect();
+            found.exports.insert(exported, original);
         }
     }
+}
+
+/// Returns the imports between sibling modules, also through their parent's re-exports. The imports of a directory's files
+/// count for the directory too.
+fn sibling_imports(source: &Path) -> BTreeSet<(Module, Module)> {
+    let mut found = Imports::default();
+    imports(source, &Module::new(), &mut found);
+    let siblings = found.uses.iter().filter_map(|(module, other)| {
+        let other = found.exports.get(other).unwrap_or(other);
+        let level = module.iter().zip(other).position(|(own, other)| own != other)?;
+        Some((module[..=level].to_vec(), other[..=level].to_vec()))
+    });
+    siblings.collect()
 }
 
 #[test]
@@ -70,8 +102,7 @@ fn no_modules_import_each_other_in_a_cycle() {
 }
 
 fn assert_no_cycle(source: &Path) {
-    let mut left = BTreeSet::new();
-    imports(source, &Module::new(), &mut left);
+    let mut left = sibling_imports(source);
     assert!(!left.is_empty(), "no imports were found in {}", source.display());
     loop {
         let (importing, imported): (BTreeSet<_>, BTreeSet<_>) = left.iter().cloned().unzip();

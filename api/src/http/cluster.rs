@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Node, RaftGroup};
+use super::{FeatureLevels, Node, RaftGroup};
 
 /// Overview of the cluster: its processes, Raft groups and upgrade status.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -69,17 +69,6 @@ pub struct Controller {
     /// 16; omitted if there are none.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub failing_tasks: BTreeMap<String, String>,
-}
-
-/// The range of feature levels that a version supports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-#[schemars(inline)]
-pub struct FeatureLevels {
-    /// Lowest supported level.
-    pub oldest: u32,
-    /// Highest supported level.
-    pub newest: u32,
 }
 
 /// Progress of the upgrade to the next feature level.

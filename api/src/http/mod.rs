@@ -35,7 +35,7 @@ pub use access::{
     TokenRequest, User, UserPath, UserRules, UserSettings,
 };
 pub use backup::{Backup, BackupGroup, BackupQuery};
-pub use cluster::{Cluster, Controller, FeatureLevel, FeatureLevels, LateProcess, Upgrade};
+pub use cluster::{Cluster, Controller, FeatureLevel, LateProcess, Upgrade};
 pub use compaction::{Compaction, KeyPath, KeyQuery};
 pub use consumer::{
     ConsumerGroup, ConsumerGroupSettings, ConsumerMember, ConsumerQueue, ConsumerSubscription, DeliveryLimits,
@@ -52,7 +52,7 @@ pub use link::{
 };
 pub use list::Items;
 pub use message::{Message, MessageQuery, Messages, SendReceipt, SendRequest};
-pub use node::{Node, NodeReplica, RemovedNode};
+pub use node::{FeatureLevels, Node, NodeReplica, RemovedNode};
 pub use path::{ConsumerGroupPath, MemberPath, MovePath, NodePath, QueuePath, RaftGroupPath, TopicPath};
 pub use pop::{AckRequest, Acknowledged, ReceiveRequest, ReceivedMessage};
 pub use problem::{Outcome, Problem};

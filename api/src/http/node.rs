@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{FeatureLevels, Role};
+use super::Role;
 
 /// A node and the replicas that it hosts.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -74,3 +74,14 @@ pub struct NodeReplica {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
 pub struct RemovedNode {}
+
+/// The range of feature levels that a version supports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(inline)]
+pub struct FeatureLevels {
+    /// Lowest supported level.
+    pub oldest: u32,
+    /// Highest supported level.
+    pub newest: u32,
+}

@@ -12,7 +12,7 @@ use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::{Envelope, RemotingCommand};
 use flotilla_base::error::{Failure, catch_panic};
 use flotilla_base::process::metrics::observe_times;
-use flotilla_cluster::context::as_client::AsClient;
+use flotilla_cluster::context::AsClient;
 use flotilla_cluster::context::new_message::{NewMessage, Produced};
 use flotilla_cluster::context::{Broker, Origin};
 use flotilla_cluster::links::source::GET_TIMER_METRICS;

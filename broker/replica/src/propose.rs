@@ -1,4 +1,4 @@
-//! Proposes commands to a replica's Raft group and returns their replies.
+//! Encodes message frames, proposes commands to a replica's Raft group and returns their replies.
 
 use bytes::{Bytes, BytesMut};
 use flotilla_base::error::Failure;

@@ -9,7 +9,7 @@ use flotilla_base::peer::stub::StubPeer;
 use flotilla_base::peer::{CallKind, Channel, Hello, PeerLink, calls_identity};
 use flotilla_base::process::runner::{Next, Task};
 use flotilla_base::process::timeouts::{self, HANG};
-use flotilla_cluster::context::as_client::AsClient;
+use flotilla_cluster::context::AsClient;
 use flotilla_controller::features::{self, BinaryVersion};
 use flotilla_controller::protocol::{Request, Response, Status};
 use tokio::sync::watch;

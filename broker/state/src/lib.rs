@@ -24,6 +24,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 pub mod append;
+mod apply_pop;
 mod check;
 pub mod codec;
 pub mod command;

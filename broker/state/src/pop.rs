@@ -21,7 +21,6 @@ use super::limits::{POP_IN_FLIGHT_MAX, POP_IN_FLIGHT_PER_GROUP_MAX, POP_IN_FLIGH
 use super::records::{self, KeyBuilder, after_prefix, name_in_key};
 use super::reply::Refusal;
 
-mod apply;
 mod command;
 mod queue;
 mod take_over;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use flotilla_base::process::tasks::TaskGroup;
 use flotilla_cluster::access::KeyReloader;
-use flotilla_cluster::context::consumer_groups::NewGroupReceiver;
+use flotilla_cluster::context::new_groups::NewGroupReceiver;
 use flotilla_cluster::context::{Broker, OnReplica, metadata_copy, topic_changes};
 use flotilla_service::members::{membership, sharing};
 

@@ -15,7 +15,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tracing::warn;
 
-use super::ConfigErrors;
+use super::errors::{ConfigErrors, dotted_key};
 
 /// Prefix of the environment variables that hold settings.
 const ENVIRONMENT_PREFIX: &str = "FLOTILLA_";
@@ -195,14 +195,6 @@ pub fn to_toml(settings: &impl Serialize) -> String {
 /// Returns the default settings as a TOML tree, which defines the valid keys and their types.
 fn default_tree<S: Loadable>() -> toml::Value {
     toml::Value::try_from(S::default()).expect("settings are tables of plain values")
-}
-
-/// Returns the dotted form of a key in the table `prefix`, which is empty at the top level.
-pub(super) fn dotted_key(prefix: &str, key: &str) -> String {
-    match prefix {
-        "" => key.to_owned(),
-        _ => format!("{prefix}.{key}"),
-    }
 }
 
 /// Returns every key in dotted form, with its default.

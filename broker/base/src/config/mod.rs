@@ -5,6 +5,7 @@
 
 pub mod controller;
 mod duration;
+mod errors;
 pub mod load;
 mod members;
 mod storage;
@@ -16,6 +17,7 @@ use std::time::Duration;
 
 pub use controller::{ControllerSettings, RebalancePace};
 pub use duration::{format_duration, parse_duration};
+pub use errors::ConfigErrors;
 use flotilla_api::names::{is_system_topic, validate_topic};
 use flotilla_raft_store::group::Timing;
 pub use flotilla_store::Flush;
@@ -26,7 +28,6 @@ use serde::{Deserialize, Serialize};
 pub use storage::{
     BackupSettings, RestoreSettings, StorageCredentials, StorageLocation, StorageSettings, StorageTables,
 };
-pub use validation::ConfigErrors;
 
 pub use crate::deprecated::config::*;
 

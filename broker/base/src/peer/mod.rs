@@ -6,7 +6,7 @@
 //! with their responses by number. Nodes and controllers use the same protocol.
 //!
 //! Invariants: a connection dialled by name reaches the node of that name or is rejected, and its address is resolved
-//! on every connect (`names.rs`). Every buffer has a named limit. A killed process resets its connections (linger 0),
+//! on every connect (`process/dns.rs`). Every buffer has a named limit. A killed process resets its connections (linger 0),
 //! so its peers notice immediately. The meaning of calls is defined elsewhere (`broker/cluster/src/context/calls.rs`,
 //! `broker/http`).
 
@@ -24,6 +24,7 @@ pub mod stub;
 mod table;
 #[cfg(test)]
 mod tls_test;
+mod transport;
 
 use std::io;
 use std::time::Duration;
@@ -34,8 +35,9 @@ pub use handshake::FORMS as HANDSHAKE_FORMS;
 pub use handshake::{Channel, HandshakeRefusal, Hello};
 pub use link::PeerLink;
 pub use listener::serve_peers;
-pub use stream::{PeerReceiver, PeerSender, PeerTransport};
+pub use stream::{PeerReceiver, PeerSender};
 pub use table::{DigestInfo, DownloadInfo, NodeInfo, NodeView, Peers, ReplicaInfo, calls_identity};
+pub use transport::PeerTransport;
 
 use crate::process::timeouts::ShortTimeout;
 

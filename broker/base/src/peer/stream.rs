@@ -1,4 +1,4 @@
-//! Implements framing for connections between nodes, and the dialling side of raft-store's transport.
+//! Implements framing for connections between nodes.
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;
@@ -6,9 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use flotilla_raft_store::identity::GroupIdentity;
 use flotilla_raft_store::slab::Slab;
-use flotilla_raft_store::transport::{FrameReceiver, FrameSender, Purpose, Transport};
+use flotilla_raft_store::transport::{FrameReceiver, FrameSender};
 use prometheus::IntCounter;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
@@ -16,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_util::either::Either;
 
-use super::{PEER_FRAME_BYTES_MAX, Peers, SEND_STALL_MAX};
+use super::{PEER_FRAME_BYTES_MAX, SEND_STALL_MAX};
 use crate::process::timeouts::ShortTimeout;
 use crate::tls::peers::{self, PeerStream, ReadHalf, WriteHalf};
 
@@ -180,29 +179,6 @@ impl FrameReceiver for PeerReceiver {
             }
         }
         Ok(Some(frame.freeze()))
-    }
-}
-
-/// Dials members of one Raft group by name.
-#[derive(Clone, Debug)]
-pub struct PeerTransport {
-    peers: Arc<Peers>,
-    identity: GroupIdentity,
-}
-
-impl PeerTransport {
-    /// Creates a transport for the Raft group `identity` that dials members through `peers`.
-    pub fn new(peers: Arc<Peers>, identity: GroupIdentity) -> Self {
-        Self { peers, identity }
-    }
-}
-
-impl Transport for PeerTransport {
-    type Sender = PeerSender;
-    type Receiver = PeerReceiver;
-
-    async fn connect(&self, replica: u64, name: &str, purpose: Purpose) -> io::Result<(PeerSender, PeerReceiver)> {
-        self.peers.dial(name, purpose, self.identity, replica).await
     }
 }
 

@@ -6,7 +6,9 @@ use std::time::Instant;
 
 use anyhow::Context;
 use flotilla_api::remoting::bodies::MessageQueue;
+use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::config::Settings;
+use flotilla_base::error::Failure;
 use flotilla_base::peer::Peers;
 use flotilla_base::peer::controllers::ControllerClient;
 use flotilla_base::process::clock::Clock;
@@ -19,24 +21,47 @@ use flotilla_raft_store::disk::read_budget::ReadBudget;
 use flotilla_replica::tiers::cache::BlockCache;
 use flotilla_replica::{Replica, Replicas};
 use flotilla_state::limits::UNIQUE_KEYS_MAX;
+use futures_util::future::BoxFuture;
 use rand::seq::IndexedRandom;
 
-use super::as_client::AsClient;
-use super::consumer_groups::{GroupCreator, NewGroupReceiver};
 use super::cutover::Cutover;
 use super::directory::{Directory, RoutingKey};
 use super::history::History;
 use super::leaderships::Leaderships;
+use super::new_groups::{GroupCreator, NewGroupReceiver};
+use super::new_message::{NewMessage, Produced};
 use super::pools::Pools;
 use super::pulled_queues::PulledQueues;
 use super::retry_checks::RetryChecks;
 use super::sequences::Sequences;
-use super::topic_changes::LastCatchUp;
 use crate::access::Access;
 use crate::access::audit::AuditLog;
 use crate::clients::Clients;
 use crate::clients::traffic::TrafficAmount;
 use crate::links::Links;
+
+type Upcall<'a, T> = BoxFuture<'a, Result<T, Failure>>;
+
+/// Lets a leader send requests to other Raft groups as if it were a client of this node.
+///
+/// The request handlers are in a higher layer than the leaders, so leaders reach them through these function pointers.
+/// Pops need it: a queue's messages may be in segments of other Raft groups, and so may dead-letter topics.
+#[derive(Clone, Copy, Debug)]
+pub struct AsClient {
+    /// Serves a remoting request.
+    pub request: for<'a> fn(&'a Arc<Broker>, RemotingCommand) -> Upcall<'a, RemotingCommand>,
+    /// Stores a message.
+    pub produce: for<'a> fn(&'a Arc<Broker>, NewMessage<'a>) -> Upcall<'a, Produced>,
+}
+
+#[cfg(any(test, feature = "testing"))]
+impl AsClient {
+    /// Fails every call, as in a cluster without leaders.
+    pub const NO_LEADER: Self = Self {
+        request: |_, _| Box::pin(async { Err(Failure::NotLeader { leader: None }) }),
+        produce: |_, _| Box::pin(async { Err(Failure::NotLeader { leader: None }) }),
+    };
+}
 
 /// The shared state of a process. A controller has one without replicas, and forwards client requests.
 #[derive(Debug)]
@@ -82,8 +107,9 @@ pub struct Broker {
 
     /// Creates the records of new consumer groups.
     pub(super) consumer_groups: GroupCreator,
-    /// When this process last confirmed that its metadata is current.
-    pub(super) last_catch_up: LastCatchUp,
+    /// When this process last caught up with the controllers, and whether that succeeded. Concurrent callers share one
+    /// request.
+    pub(super) last_catch_up: tokio::sync::Mutex<Option<(Instant, bool)>>,
 }
 
 fn read_budget(settings: &Settings, metrics: &Metrics) -> ReadBudget {
@@ -140,7 +166,7 @@ impl Broker {
             access,
             audit: Arc::new(AuditLog::new(&settings, &metrics)),
             consumer_groups,
-            last_catch_up: LastCatchUp::default(),
+            last_catch_up: tokio::sync::Mutex::default(),
             metadata,
             metrics,
             settings,

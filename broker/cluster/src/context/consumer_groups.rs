@@ -14,51 +14,18 @@ use flotilla_controller::state::Command;
 use flotilla_controller::subscription_group::SubscriptionGroupConfig;
 use flotilla_controller::topic::TopicConfig;
 use futures_util::future::join_all;
-use parking_lot::Mutex;
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tracing::debug;
 
-use crate::context::{Broker, topic_changes};
+use super::new_groups::{NewGroup, NewGroupReceiver};
+use super::{Broker, topic_changes};
 
-/// Maximum queued groups. Further ones are left to their next heartbeat.
-const WAITING_MAX: usize = 4_096;
 /// Maximum groups per batch.
 const BATCH_MAX: usize = 256;
 /// How long a heartbeat waits for its groups' retry topics, which the client queries next.
 const RETRY_TOPIC_WAIT_MAX: Duration = Duration::from_millis(500);
 /// Heartbeats do not wait for this long after the controllers could not be reached.
 const NO_WAIT_AFTER_FAILURE: Duration = Duration::from_secs(30);
-
-/// A consumer group whose records are missing.
-#[derive(Debug)]
-struct NewGroup {
-    group: String,
-    with_retry_topic: bool,
-}
-
-/// Queues new consumer groups for creation.
-#[derive(Debug)]
-pub struct GroupCreator {
-    appeared: mpsc::Sender<NewGroup>,
-    failed_at: Mutex<Option<Instant>>,
-}
-
-/// The receiving end of [`GroupCreator`].
-#[derive(Debug)]
-pub struct NewGroupReceiver(mpsc::Receiver<NewGroup>);
-
-impl GroupCreator {
-    /// Creates both ends.
-    pub fn new() -> (Self, NewGroupReceiver) {
-        let (appeared, receiver) = mpsc::channel(WAITING_MAX);
-        let groups = Self {
-            appeared,
-            failed_at: Mutex::default(),
-        };
-        (groups, NewGroupReceiver(receiver))
-    }
-}
 
 /// Creates a consumer group's record if it is missing. A consumer in clustering mode also needs a retry topic.
 pub async fn ensure_exists(broker: &Broker, group: &str, with_retry_topic: bool) {

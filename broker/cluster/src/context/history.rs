@@ -14,7 +14,7 @@ use std::sync::Arc;
 use flotilla_api::http::HistoryMinute;
 use parking_lot::Mutex;
 
-use super::lags::QueueLag;
+use super::queue_lag::QueueLag;
 use crate::clients::traffic::{TrafficDelta, TrafficFlow};
 use crate::rate_window::RateWindow;
 

@@ -436,7 +436,7 @@ pub async fn persist_changes(metadata: Arc<Feed>, directory: PathBuf, mut stop: 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::context::as_client::AsClient;
+    use crate::context::AsClient;
     use flotilla_base::process::clock::Clock;
     use flotilla_base::process::metrics::Metrics;
     use flotilla_base::tls::peers::PeerTls;

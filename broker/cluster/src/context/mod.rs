@@ -1,7 +1,6 @@
 //! Holds a process's view of its cluster and the state that all request handlers share: [`Broker`].
 
 pub mod addressed_message;
-pub mod as_client;
 mod broker;
 pub mod calls;
 pub mod consumer_groups;
@@ -20,11 +19,13 @@ mod leaderships;
 mod linked;
 pub mod metadata_copy;
 mod moved_queues;
+pub mod new_groups;
 pub mod new_message;
 pub mod node_versions;
 mod origin;
 pub mod pools;
 pub mod pulled_queues;
+mod queue_lag;
 pub mod quorums;
 pub mod replies;
 pub mod retry_checks;
@@ -36,8 +37,9 @@ mod task_scopes;
 pub mod topic_changes;
 pub mod topic_rules;
 
-pub use broker::Broker;
+pub use broker::{AsClient, Broker};
 pub use directory::{Directory, RoutingKey};
 pub use leaderships::Leaderships;
-pub use origin::{Hosts, Origin, store_host};
+pub use origin::{Origin, store_host};
+pub use sends::Hosts;
 pub use task_scopes::OnReplica;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use flotilla_base::peer::NodeView;
 use flotilla_state::ForwardMark;
 
-use super::Broker;
+use super::{Broker, Hosts};
 use crate::clients::connection_table::Connection;
 use crate::clients::ipv4;
 
@@ -20,15 +20,6 @@ pub struct Origin {
     pub connection: Option<Arc<Connection>>,
     /// The sequence number that the forwarding node assigned.
     pub mark: Option<ForwardMark>,
-}
-
-/// The addresses that a message is stored with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Hosts {
-    /// Not for permission checks: it cannot hold an IPv6 address.
-    pub client: SocketAddrV4,
-    /// The address in the message's id, to which clients send lookups by that id.
-    pub store_host: SocketAddrV4,
 }
 
 impl Hosts {

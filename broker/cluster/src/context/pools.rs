@@ -9,8 +9,7 @@ use flotilla_state::ForwardMark;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::origin::Hosts;
-use super::sends::{PackedBundle, SendOutcome};
+use super::sends::{Hosts, PackedBundle, SendOutcome};
 use crate::clients::lanes::LaneTicket;
 
 /// Maximum bundles per pool. More would save little, and the first bundle would wait for all of them.

@@ -14,14 +14,24 @@
 //! | 2 | length: 4 | reply that says why it is not stored |
 //! ```
 
+use std::net::SocketAddrV4;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::error::Failure;
 use flotilla_state::ForwardMark;
 
 use super::fields::{put_address, put_text, take_address, take_text};
-use super::origin::Hosts;
 use super::replies::{decode_reply, encode_reply};
+
+/// The addresses that a message is stored with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Hosts {
+    /// Not for permission checks: it cannot hold an IPv6 address.
+    pub client: SocketAddrV4,
+    /// The address in the message's id, to which clients send lookups by that id.
+    pub store_host: SocketAddrV4,
+}
 
 /// First byte of a response with one outcome per send. [`super::replies`] uses the lower values.
 const PER_SEND: u8 = 6;

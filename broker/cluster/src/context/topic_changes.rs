@@ -182,11 +182,6 @@ pub async fn confirmed_owner(broker: &Arc<Broker>, key: RoutingKey<'_>) -> Optio
     broker.directory.owner(key)
 }
 
-/// When this process last caught up with the controllers, and whether that succeeded. Concurrent callers share one
-/// request.
-#[derive(Debug, Default)]
-pub struct LastCatchUp(tokio::sync::Mutex<Option<(Instant, bool)>>);
-
 /// Updates this node's metadata to the newest epoch. Returns false if that fails.
 pub async fn catch_up(broker: &Arc<Broker>) -> bool {
     let (broker, requested_at) = (broker.clone(), Instant::now());
@@ -196,7 +191,7 @@ pub async fn catch_up(broker: &Arc<Broker>) -> bool {
 }
 
 async fn sync_epoch(broker: &Broker, requested_at: Instant) -> bool {
-    let mut last = broker.last_catch_up.0.lock().await;
+    let mut last = broker.last_catch_up.lock().await;
     if let Some((begun, succeeded)) = *last
         && begun >= requested_at
     {

@@ -239,7 +239,7 @@ pub(super) fn requested_filter(
 }
 
 /// Returns the header of a pull of one message that has no filter, does not wait and commits no offset.
-pub(super) fn single_message_header<'a>(
+pub(super) fn plain_pull_header<'a>(
     consumer_group: &'a str,
     topic: &'a str,
     queue: u32,
@@ -291,7 +291,7 @@ mod tests {
             subscription_version: 11,
             expression_type,
             max_message_bytes: Some(i32::MAX),
-            ..single_message_header("G", "T", 3, 7)
+            ..plain_pull_header("G", "T", 3, 7)
         };
         header.encode(&mut request.fields);
         request

@@ -32,7 +32,7 @@ use tokio::time::{sleep, timeout};
 
 use super::propose_step;
 use crate::failures::final_unknown;
-use crate::leader::pull_request::single_message_header;
+use crate::leader::pull_request::plain_pull_header;
 use crate::leader::reset_offset::IS_NOTICED;
 use crate::leader::send_frames::CLIENT_SYS_FLAGS;
 use crate::leader::send_properties;
@@ -334,6 +334,7 @@ pub fn send_request(
 }
 
 fn forwarded_properties(stored: &str, cluster: &str) -> String {
+    // The source sets `TIMER_OUT_MS` itself.
     let kept =
         send_properties::of_copy(stored).filter(|(name, _)| !matches!(*name, properties::TIMER_OUT_MS | FORWARDED_BY));
     let mut forwarded = properties::encode(kept);
@@ -408,7 +409,7 @@ pub async fn read(
         suspend_timeout_millis: 500,
         subscription: selector.or(Some("*")),
         expression_type: selector.map(|_| filter::SQL92),
-        ..single_message_header(names::TOOLS_CONSUMER, topic, queue, queue_offset)
+        ..plain_pull_header(names::TOOLS_CONSUMER, topic, queue, queue_offset)
     };
     let mut request = RemotingCommand::request(codes::PULL_MESSAGE).with_field(IS_NOTICED, queue_offset);
     header.encode(&mut request.fields);

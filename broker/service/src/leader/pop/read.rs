@@ -19,7 +19,7 @@ use flotilla_state::{PopAck, light};
 use tokio::time::timeout;
 
 use super::pop_request::PopRequest;
-use crate::leader::pull_request::single_message_header;
+use crate::leader::pull_request::plain_pull_header;
 use crate::leader::pull_scan::{SCANNED_MAX, lookup_size};
 use crate::leader::{light_scope, reset_offset};
 
@@ -237,7 +237,7 @@ impl<'a> QueueReader<'a> {
             subscription: Some(expression),
             expression_type,
             max_message_bytes: i32::try_from(self.bytes_max).ok(),
-            ..single_message_header(&self.pop_request.group, &self.pop_request.topic, self.queue, offset)
+            ..plain_pull_header(&self.pop_request.group, &self.pop_request.topic, self.queue, offset)
         };
         pull_in_flight(self.broker, &wanted).await
     }
@@ -257,7 +257,7 @@ async fn pull_in_flight(broker: &Arc<Broker>, wanted: &PullMessageHeader<'_>) ->
 
 /// Returns the message at a queue offset, or `None` if it has been removed.
 pub(super) async fn message_at(broker: &Arc<Broker>, ack: &PopAck, offset: i64) -> Result<Option<Bytes>, Failure> {
-    let wanted = single_message_header(&ack.group, &ack.topic, ack.queue, offset);
+    let wanted = plain_pull_header(&ack.group, &ack.topic, ack.queue, offset);
     let pulled = pull_in_flight(broker, &wanted).await?;
     let found = pulled.messages.first().filter(|(found, _)| *found == offset);
     match found {

@@ -1,8 +1,8 @@
 //! Applies the POP commands to the whole state. Each requires the queue to be open here and keeps its consumer offset
 //! in sync.
 
-use super::{Pop, PopAck, PopChange};
 use crate::effects::Effects;
+use crate::pop::{Pop, PopAck, PopChange};
 use crate::reply::{Refusal, Reply};
 use crate::{Segment, State};
 
