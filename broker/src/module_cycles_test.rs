@@ -78,8 +78,11 @@ fn imports(path: &Path, module: &Module, found: &mut Imports) {
 fn sibling_imports(source: &Path) -> BTreeSet<(Module, Module)> {
     let mut found = Imports::default();
     imports(source, &Module::new(), &mut found);
-    let siblings = found.uses.iter().filter_map(|(module, other)| {
-        let other = found.exports.get(other).unwrap_or(other);
+    let uses = found.uses.iter().map(|(module, other)| (module, other));
+    let originals = uses
+        .clone()
+        .filter_map(|(module, other)| Some((module, found.exports.get(other)?)));
+    let siblings = uses.chain(originals).filter_map(|(module, other)| {
         let level = module.iter().zip(other).position(|(own, other)| own != other)?;
         Some((module[..=level].to_vec(), other[..=level].to_vec()))
     });

@@ -85,6 +85,8 @@ fn failed_round_backs_off_unless_only_a_part_failed() {
     let after = |outcome| step(TASK.backoff(backoff), &replica, outcome);
     assert_eq!(after(Err("no disk".into())), Some(Next::After(backoff)));
     assert_eq!(after(Next::NOW.despite(["no disk"])), Some(Next::NOW));
+    let without_interval = step(Schedule::on_metadata_change("test"), &replica, Err("no disk".into()));
+    assert_eq!(without_interval, Some(Next::After(Duration::from_secs(1))));
     assert_eq!(Next::NOW.despite(1..=6).unwrap_err().reason, "1; 2; 3; 4; and 2 more");
 }
 
