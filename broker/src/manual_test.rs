@@ -95,3 +95,24 @@ fn manual_has_no_broken_links() {
     let broken = links::broken();
     assert!(broken.is_empty(), "{}", broken.join("\n"));
 }
+
+#[test]
+fn chinese_pages_have_the_commands_of_the_english_ones() {
+    // Only the comments in code blocks are translated.
+    let code = |name: &str| -> Vec<String> {
+        let page = std::fs::read_to_string(root().join(name)).unwrap();
+        let lines = page.split("```").skip(1).step_by(2).flat_map(str::lines);
+        lines
+            .map(|line| format!(" {line}").split(" # ").next().unwrap().trim_end().to_owned())
+            .collect()
+    };
+    let mut pages = vec![("README.zh-CN.md".to_owned(), "README.md".to_owned())];
+    for entry in std::fs::read_dir(root().join("docs/zh-CN")).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        pages.push((format!("docs/zh-CN/{name}"), format!("docs/{name}")));
+    }
+    for (chinese, english) in pages {
+        assert!(!code(&english).is_empty(), "{english} has no code block");
+        assert_eq!(code(&chinese), code(&english), "update {chinese} to match {english}");
+    }
+}

@@ -30,11 +30,21 @@ fn anchors(page: &str) -> BTreeSet<String> {
 /// Returns the broken links, each with its page.
 pub fn broken() -> Vec<String> {
     let root = super::root();
-    let docs = ["docs", "docs/internals"].into_iter().flat_map(|directory| {
-        let entries = std::fs::read_dir(root.join(directory)).unwrap();
-        entries.map(move |entry| format!("{directory}/{}", entry.unwrap().file_name().to_string_lossy()))
-    });
-    let names = ["README", "ARCHITECTURE", "CHANGELOG", "CONTRIBUTING", "SECURITY"].map(|name| format!("{name}.md"));
+    let docs = ["docs", "docs/internals", "docs/zh-CN"]
+        .into_iter()
+        .flat_map(|directory| {
+            let entries = std::fs::read_dir(root.join(directory)).unwrap();
+            entries.map(move |entry| format!("{directory}/{}", entry.unwrap().file_name().to_string_lossy()))
+        });
+    let names = [
+        "README",
+        "README.zh-CN",
+        "ARCHITECTURE",
+        "CHANGELOG",
+        "CONTRIBUTING",
+        "SECURITY",
+    ]
+    .map(|name| format!("{name}.md"));
     let names = names.into_iter().chain(docs.filter(|name| name.ends_with(".md")));
     let pages: BTreeMap<String, String> = names
         .map(|name| {
