@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use flotilla_raft_store::log_id::LogId;
 use serde::{Deserialize, Serialize};
 
-/// The most objects of a run or of the metadata. A reader lists their names in memory. A writer closes a run at 256.
-const OBJECTS_MAX: u32 = 4_096;
+/// The most objects of a run or of the metadata. A reader lists their names in memory.
+pub const OBJECTS_MAX: u32 = 4_096;
 /// The largest log index, time or total size. It leaves room for the arithmetic of readers.
 const NUMBER_MAX: u64 = 1 << 62;
 

@@ -17,7 +17,9 @@ pub mod point_id;
 mod reader;
 
 pub use listing::PointPage;
-pub use manifest::{CheckpointFile, CheckpointRef, EntryId, EntryRun, FilePart, GroupBackup, Manifest, MetadataRef};
+pub use manifest::{
+    CheckpointFile, CheckpointRef, EntryId, EntryRun, FilePart, GroupBackup, Manifest, MetadataRef, OBJECTS_MAX,
+};
 pub use object::FORMAT as OBJECT_FORMAT;
 pub use object::{OBJECT_TARGET_BYTES, ObjectWriter};
 pub use reader::{BackupError, BackupReader};

@@ -3,13 +3,15 @@
 //! Invariants: the runs are adjacent, and begin no later than the entry after the checkpoint's freed index. A name that
 //! was given to a failed upload is never given out again, because that upload may still take effect.
 
-use flotilla_base::backup::{CheckpointRef, EntryId, EntryRun, GroupBackup};
+use flotilla_base::backup::{CheckpointRef, EntryId, EntryRun, GroupBackup, OBJECTS_MAX};
 use flotilla_controller::metadata::RaftGroup;
 use flotilla_tasks::backup::protocol::EntriesRequest;
 
 /// The number of objects at which a run is closed. Runs expire as a whole, so this bounds the entries that a restore
 /// point names without needing them.
 const RUN_OBJECTS: u32 = 256;
+// A manifest with a longer run counts as damaged, and its objects would expire. The last upload adds a few objects.
+const _: () = assert!(2 * RUN_OBJECTS <= OBJECTS_MAX);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Chain {
