@@ -1,8 +1,8 @@
 //! Runs the long forms of the fault tests in sequence, and accumulates their results.
 //!
-//! Each row prints lines of the form `figure: ROW what: count`, which are added to the results file as soon as the row
-//! passes. A failing row ends the run and is not counted. The least-run rows go first, so an interrupted run resumes
-//! where it stopped. Every row enforces the upper bounds on wall-clock time; see [`crate::timing`].
+//! The number of a row's tests, and its lines of the form `figure: ROW what: count`, are added to the results file as soon
+//! as the row passes. A failing row ends the run and is not counted. The least-run rows go first, so an interrupted run
+//! resumes where it stopped. Every row enforces the upper bounds on wall-clock time; see [`crate::timing`].
 
 mod results;
 mod rows;
@@ -70,14 +70,18 @@ fn figures(row: &Row, results: &Results) -> Result<Vec<(String, u64)>> {
     let (mut figures, mut lines) = (BTreeMap::new(), Vec::new());
     for line in BufReader::new(output).lines() {
         let line = line?;
-        match figure(&line).or_else(|| tests_passed(&line).filter(|_| row.is_suite())) {
+        match figure(&line).or_else(|| tests_passed(&line)) {
             Some((what, count)) => *figures.entry(what).or_default() += count,
             None => lines.push(line),
         }
     }
     let ended = child.wait()?;
     ensure!(ended.success(), "{}\n{} failed: {ended}", lines.join("\n"), row.name);
-    ensure!(!figures.is_empty(), "{} says nothing of what it tried", row.name);
+    ensure!(
+        figures.values().any(|count| *count > 0),
+        "{} ran no test: check its filter in e2e/src/soak/rows.rs",
+        row.name
+    );
     Ok(figures.into_iter().collect())
 }
 

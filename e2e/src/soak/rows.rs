@@ -36,18 +36,13 @@ enum Kind {
 const SEEDS: &str = "seeds";
 
 impl Row {
-    /// Whether it runs whole test binaries. Their tests need not print figures, so the row counts the tests.
-    pub(super) fn is_suite(&self) -> bool {
-        matches!(self.kind, Kind::Suite(_))
-    }
-
     /// What runs it. The simulator stands beside this program.
     pub(super) fn command(&self, results: &Results) -> io::Result<Command> {
         // Of the whole workspace: for a package alone, dependencies are compiled anew with other features.
         let cargo_test = |selection: &str| {
             (
                 std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()),
-                format!("test --release --locked --workspace {selection} --nocapture --test-threads=2"),
+                format!("test --release --locked --workspace {selection} --nocapture"),
             )
         };
         let (program, arguments) = match self.kind {
@@ -66,6 +61,7 @@ impl Row {
         command
             .args(arguments.split_whitespace())
             .env(timing::VARIABLE, "1")
+            .env("RUST_TEST_THREADS", "2")
             // Other runs repeat the cases of one fixed seed: see `.cargo/config.toml`.
             .env("PROPTEST_RNG_SEED", (results.runs(self.id) + 2).to_string())
             .envs(self.settings.iter().copied());
@@ -309,7 +305,8 @@ pub(super) const ROWS: &[Row] = &[
         ("M2", "link-dledger"),
         "links from Apache RocketMQ with DLedger",
         ("together", "links::apache::"),
-        &[("APACHE_EDITION", "dledger")],
+        // While another test starts its brokers, DLedger misses its fixed quorum timeout, and sends to it fail.
+        &[("APACHE_EDITION", "dledger"), ("RUST_TEST_THREADS", "1")],
     ),
     cluster(
         ("M3", "link-rocketmq4"),

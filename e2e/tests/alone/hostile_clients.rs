@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use flotilla_api::remoting::codes::response::SYSTEM_BUSY;
 use flotilla_e2e::client::{Client, SUCCESS, is_transient, pull_request, send_request};
-use flotilla_e2e::cluster::Cluster;
+use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::progress;
 use flotilla_e2e::raw::Raw;
 use flotilla_e2e::resources::{self, Usage, mib};
@@ -27,7 +27,9 @@ const KNOWN_WITHIN: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(5);
 
 fn start(queues: u32) -> (Cluster, Usage) {
-    let cluster = Cluster::start(1).expect("start");
+    // The long form of the overload writes as fast as the disk allows, which is tens of GB.
+    let retention = vec![("FLOTILLA_POLICY_RETENTION_BYTES", (4_u64 << 30).to_string())];
+    let cluster = Shape::of(1).start_with_environment(retention).expect("start");
     cluster.http(0).create_topic(TOPIC, queues).expect("topic");
     let usage = Usage::of(&cluster, "n1").expect("the process");
     (cluster, usage)

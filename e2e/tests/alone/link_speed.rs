@@ -10,7 +10,7 @@ use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::java::{Java, VERSIONS};
 use flotilla_e2e::resources::{Usage, mib};
 use flotilla_e2e::settings::sized;
-use flotilla_e2e::{filler, links, time_bound, wait};
+use flotilla_e2e::{filler, links, progress, time_bound, wait};
 use serde_json::json;
 
 const BODY_BYTES: usize = 1024;
@@ -65,11 +65,11 @@ impl Backlog {
         let messages_per_second = self.messages as f64 / begin.elapsed().as_secs_f64();
         let cpu_us_per_message = (usage.cpu_time()? - cpu_before).as_secs_f64() * 1e6 / self.messages as f64;
         println!("figure: M4 messages mirrored: {}", self.messages);
-        println!(
+        progress::line(format!(
             "{} queues: {messages_per_second:.0} messages/s, {cpu_us_per_message:.1} us of CPU each, at most {}",
             self.queues,
             mib(usage.peak_bytes()?)
-        );
+        ));
         Ok(Copied {
             messages_per_second,
             cpu_us_per_message,
@@ -90,7 +90,7 @@ fn the_mirror_is_at_least_half_as_fast_as_the_official_pull_consumer() -> Result
     let (mut speeds, mut costs) = (Vec::new(), Vec::new());
     for _ in 0..sized(1, 3) {
         let official = read()?;
-        println!("the official consumer read {official:.0} messages/s");
+        progress::line(format!("the official consumer read {official:.0} messages/s"));
         let (narrow, wide) = (few.copy(&source)?, many.copy(&source)?);
         speeds.push(narrow.messages_per_second / official);
         costs.push(wide.cpu_us_per_message / narrow.cpu_us_per_message);
