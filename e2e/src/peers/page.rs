@@ -212,7 +212,7 @@ mod tests {
         let once = replace_results(&page, "first results\n").unwrap();
         let twice = replace_results(&once, "second results\n").unwrap();
         assert_eq!(twice, once.replace("first results", "second results"));
-        assert!(twice.starts_with("# Performance") && twice.contains("## Sends"));
+        assert!(twice.starts_with("# Performance") && twice.contains("## Cost of a message"));
         assert!(replace_results("# Another page", "").is_err());
     }
 }
