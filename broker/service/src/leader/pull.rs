@@ -102,7 +102,7 @@ pub async fn long_poll(
     wait(broker, replica, &pull, prepared, origin).await
 }
 
-/// Waits until a message for the pull is applied on this node, or the pull times out.
+/// Waits until a message for the pull is applied on this node, the replica closes, or the pull times out.
 pub async fn wait(
     broker: &Arc<Broker>,
     replica: &Arc<Replica>,
@@ -121,6 +121,11 @@ pub async fn wait(
     let mut queue_offset = pull.queue_offset;
     let mut woken_at = None;
     loop {
+        // Closing a replica wakes only the pulls that are already parked, so this also runs before the first wait.
+        if !broker.replicas.contains(replica) {
+            let result = redirect(broker, pull, PullStatus::NoMatchedMessage, queue_offset);
+            return Ok(pull_response(prepared, pull.queue_offset, result, Bytes::new()));
+        }
         // This pull already counts as parked on its connection.
         let grant = admit(broker, replica, pull, queue_offset, None).await;
         let reading = broker
@@ -164,8 +169,7 @@ pub async fn wait(
             {
                 tokio::time::sleep(STALE_BACKOFF).await;
             }
-            Ok(WakeReason::Appended) if Instant::now() < deadline => {}
-            Ok(WakeReason::Moved) if Instant::now() < deadline && broker.replicas.contains(replica) => {}
+            Ok(WakeReason::Appended | WakeReason::Moved) if Instant::now() < deadline => {}
             Ok(_) | Err(_) => {
                 let passed_some = queue_offset > pull.queue_offset;
                 let status = if passed_some {

@@ -88,7 +88,8 @@ pub(super) async fn pop(
 pub(super) async fn wait(topic: LedTopic<'_>, consumer: &Consumer, limit: Duration) -> Result<bool, Failure> {
     let (session, _temporary) = open(topic, consumer)?;
     let until = Instant::now() + limit;
-    while Instant::now() < until {
+    // Closing a replica ends only the sessions that are already open.
+    while Instant::now() < until && topic.broker.replicas.contains(topic.replica) {
         if !next_ready(topic, consumer, &session, until).await?.is_empty() || check_place(topic, consumer).is_err() {
             return Ok(true);
         }

@@ -52,7 +52,8 @@ pub async fn wait(
         let has_message = is_ready(replica, &pop_request, replica.clock.now_ms());
         return Ok(notification_response(request, has_message, true));
     };
-    loop {
+    // Closing a replica wakes only the pops that are already registered, so this is also checked before the first wait.
+    while broker.replicas.contains(replica) {
         let now = replica.clock.now_ms();
         if is_ready(replica, &pop_request, now) {
             return Ok(notification_response(request, true, false));
@@ -60,14 +61,15 @@ pub async fn wait(
         let redelivery_at = next_redelivery(std::slice::from_ref(replica), &pop_request, now, until);
         tokio::select! {
             goes_on = registration.changed() => if !goes_on {
-                return Ok(notification_response(request, false, false));
+                break;
             },
             () = sleep_until(redelivery_at) => {}
         }
-        if Instant::now() >= until || !broker.replicas.contains(replica) {
-            return Ok(notification_response(request, false, false));
+        if Instant::now() >= until {
+            break;
         }
     }
+    Ok(notification_response(request, false, false))
 }
 
 /// Returns whether a local replica may have messages to pop.

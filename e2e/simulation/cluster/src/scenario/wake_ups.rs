@@ -2,19 +2,25 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use flotilla_api::remoting::codes::response::{POLLING_TIMEOUT, PULL_NOT_FOUND, PULL_OFFSET_MOVED};
+use anyhow::{Context as _, Result, ensure};
+use flotilla_api::remoting::codes::response::{
+    POLLING_TIMEOUT, PULL_NOT_FOUND, PULL_OFFSET_MOVED, PULL_RETRY_IMMEDIATELY,
+};
+use flotilla_api::remoting::headers::pull::{SYS_COMMIT_OFFSET, SYS_SUBSCRIPTION, SYS_SUSPEND};
 use flotilla_e2e::client::{SUCCESS, commit_request, pull_request, pulled, send_request};
 use flotilla_e2e::pop::{PopAsk, popped};
 use flotilla_virtual_os as os;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::driver::{Driver, TOPIC, ms};
+use super::driver::{Driver, Queue, TOPIC, ms};
 use super::failover::PAUSE_AFTER_KILL;
 use super::traffic::UNDISTURBED;
+use crate::http::items;
 
 /// Longer than any wait for a message here: a poll that misses its wake-up misses its bound by far.
 pub const LONG_POLL: Duration = ms(20_000);
+/// How long a node tries to store the consumer offset of a pull at the leader.
+const COMMIT_TIMEOUT: Duration = ms(2_500);
 /// The consumer group of [`pull_request`].
 const PULL_GROUP: &str = "e2e-reader";
 
@@ -41,7 +47,9 @@ pub fn play(driver: &mut Driver) -> Result<()> {
         offset += 1;
         driver.restore()?;
     }
-    woken_by_offset_reset(driver, leader % nodes + 1, offset)
+    let next = leader % nodes + 1;
+    ends_on_a_removed_replica(driver, next, offset)?;
+    woken_by_offset_reset(driver, next, offset)
 }
 
 fn expires(driver: &mut Driver, node: u16, offset: i64) -> Result<()> {
@@ -84,6 +92,38 @@ fn woken_by_send(driver: &mut Driver, node: u16, offset: i64, killed: Option<u16
     ensure!(messages.len() == 1 && messages[0].body == body, "{messages:?}");
     driver.at_most(&format!("send to pop {what}"), end - begin, UNDISTURBED);
     Ok(())
+}
+
+/// Removes a follower's replica while a pull there is still storing its consumer offset, and so is not parked yet.
+/// The node `spared` keeps its replica.
+fn ends_on_a_removed_replica(driver: &mut Driver, spared: u16, offset: i64) -> Result<()> {
+    let Queue {
+        group, leader, members, ..
+    } = driver.queues[0].clone();
+    let follower = members.iter().find(|node| ![leader, spared].contains(node));
+    let follower = *follower.context("no follower")?;
+    let target = (1..=driver.cluster.nodes).find(|node| !members.contains(node));
+    let target = target.context("every node has a replica")?;
+    let mut request = pull_request(TOPIC, 0, offset, LONG_POLL);
+    request
+        .fields
+        .set("sysFlag", SYS_COMMIT_OFFSET | SYS_SUSPEND | SYS_SUBSCRIPTION);
+    request.fields.set("commitOffset", offset);
+
+    driver.cut(&[(follower, leader)]);
+    let (begin, pull) = (os::now(), driver.start_call(follower, request));
+    let (path, name) = (format!("/v1/groups/{group}"), format!("n{follower}"));
+    let replacement = json!({ "node": format!("n{target}"), "replaces": name });
+    driver.http_at(leader, "POST", &format!("{path}/members"), replacement)?;
+    driver.until("the replica is removed", |driver| {
+        let group = driver.http_at(leader, "GET", &path, Value::Null)?;
+        Ok(items(&group["members"]).all(|member| member["node"] != name))
+    })?;
+    // After the commit's timeout the pull parks, and the removal would simply wake it.
+    driver.at_most("replica removal", os::now() - begin, COMMIT_TIMEOUT);
+    let (_, end) = driver.response(pull, PULL_RETRY_IMMEDIATELY)?;
+    driver.at_most("pull on a removed replica", end - begin, COMMIT_TIMEOUT + UNDISTURBED);
+    driver.restore()
 }
 
 fn woken_by_offset_reset(driver: &mut Driver, node: u16, offset: i64) -> Result<()> {
