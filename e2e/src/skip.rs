@@ -4,8 +4,14 @@ use std::fmt::Display;
 
 use crate::{progress, timing};
 
-/// Reports a skip that CI accepts, because its cause lies outside the machine's set-up.
+/// The name under which the results of `make soak` count expected skips.
+pub(crate) const FIGURE: &str = "skips";
+
+/// Reports a skip that CI accepts, because its cause lies outside the machine's set-up. `make soak` counts it.
 pub fn expected(reason: impl Display) {
+    if timing::enforced() {
+        println!("figure: T {FIGURE}: 1");
+    }
     report("expected", &reason);
 }
 

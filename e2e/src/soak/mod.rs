@@ -13,10 +13,15 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use clap::Parser;
 use results::{Results, with_commas};
-use rows::{ROWS, Row};
+use rows::{ROWS, Row, SEEDS};
+
+use crate::skip;
+
+/// The figure that counts a row's tests. The harness counts a skipped test as passed.
+const TESTS: &str = "tests passed";
 
 /// Runs the long forms of the fault tests and accumulates their results.
 #[derive(Parser)]
@@ -35,11 +40,7 @@ pub struct Arguments {
 
 /// Runs rows until the time is up, or each row once.
 pub fn run(arguments: &Arguments) -> Result<()> {
-    let named =
-        |row: &&Row| arguments.rows.is_empty() || arguments.rows.iter().any(|name| name == row.name || name == row.id);
-    let mut rows: Vec<&Row> = ROWS.iter().filter(named).collect();
-    let all: Vec<&str> = ROWS.iter().map(|row| row.name).collect();
-    ensure!(!rows.is_empty(), "no such row; there are {}", all.join(", "));
+    let mut rows = select(&arguments.rows)?;
     let mut results = Results::read(&arguments.results)?;
     rows.sort_by_key(|row| results.runs(row.id));
     let (begin, version) = (Instant::now(), version());
@@ -61,6 +62,17 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
+/// The rows with these names or ids, or all rows if there is no name.
+fn select(names: &[String]) -> Result<Vec<&'static Row>> {
+    let matches = |row: &Row, name: &String| name == row.name || name == row.id;
+    if let Some(unknown) = names.iter().find(|name| !ROWS.iter().any(|row| matches(row, name))) {
+        let all: Vec<&str> = ROWS.iter().map(|row| row.name).collect();
+        bail!("no row is named {unknown}; choose from {}", all.join(", "));
+    }
+    let selected = |row: &&Row| names.is_empty() || names.iter().any(|name| matches(row, name));
+    Ok(ROWS.iter().filter(selected).collect())
+}
+
 /// Runs a row; what it counted, by name.
 fn figures(row: &Row, results: &Results) -> Result<Vec<(String, u64)>> {
     let mut command = row.command(results)?;
@@ -78,11 +90,17 @@ fn figures(row: &Row, results: &Results) -> Result<Vec<(String, u64)>> {
     let ended = child.wait()?;
     ensure!(ended.success(), "{}\n{} failed: {ended}", lines.join("\n"), row.name);
     ensure!(
-        figures.values().any(|count| *count > 0),
-        "{} ran no test: check its filter in e2e/src/soak/rows.rs",
+        ran_a_test(&figures),
+        "{} ran no test: provide what its SKIP lines ask for, or check its filter in e2e/src/soak/rows.rs",
         row.name
     );
     Ok(figures.into_iter().collect())
+}
+
+/// Whether a seed ran, or a test that was not skipped.
+fn ran_a_test(figures: &BTreeMap<String, u64>) -> bool {
+    let count = |name: &str| figures.get(name).copied().unwrap_or(0);
+    count(SEEDS) > 0 || count(TESTS) > count(skip::FIGURE)
 }
 
 /// What was counted, without the row that counted it. A test's first line may begin with the harness's words.
@@ -96,7 +114,7 @@ fn figure(line: &str) -> Option<(String, u64)> {
 /// The count in the test harness's closing line, as a figure.
 fn tests_passed(line: &str) -> Option<(String, u64)> {
     let (count, _) = line.strip_prefix("test result: ok. ")?.split_once(" passed")?;
-    Some(("tests passed".to_owned(), count.parse().ok()?))
+    Some((TESTS.to_owned(), count.parse().ok()?))
 }
 
 fn version() -> String {
@@ -118,5 +136,22 @@ mod tests {
         assert_eq!(figure("test a_test ... ok"), None);
         let passed = tests_passed("test result: ok. 12 passed; 0 failed");
         assert_eq!(passed, Some(("tests passed".to_owned(), 12)));
+    }
+
+    #[test]
+    fn a_row_whose_tests_were_all_skipped_ran_no_test() {
+        let figures = |passed, skipped| [(TESTS.to_owned(), passed), (skip::FIGURE.to_owned(), skipped)].into();
+        assert!(ran_a_test(&figures(2, 1)));
+        assert!(!ran_a_test(&figures(2, 2)));
+        assert!(!ran_a_test(&figures(0, 0)));
+        assert!(ran_a_test(&[(SEEDS.to_owned(), 1)].into()));
+    }
+
+    #[test]
+    fn a_misspelled_row_is_rejected_beside_a_valid_one() {
+        let count = |names: [&str; 2]| select(&names.map(str::to_owned)).map(|rows| rows.len());
+        assert_eq!(count(["kills", "R10"]).unwrap(), 2);
+        let error = count(["kills", "upgrade"]).unwrap_err().to_string();
+        assert!(error.starts_with("no row is named upgrade;"), "{error}");
     }
 }

@@ -33,7 +33,7 @@ enum Kind {
 }
 
 /// What the simulator counts seeds as.
-const SEEDS: &str = "seeds";
+pub(super) const SEEDS: &str = "seeds";
 
 impl Row {
     /// What runs it. The simulator stands beside this program.
@@ -305,7 +305,7 @@ pub(super) const ROWS: &[Row] = &[
         ("M2", "link-dledger"),
         "links from Apache RocketMQ with DLedger",
         ("together", "links::apache::"),
-        // While another test starts its brokers, DLedger misses its fixed quorum timeout, and sends to it fail.
+        // One test at a time: with two on 2 cores, Apache rejected a send with "in-sync replicas not enough".
         &[("APACHE_EDITION", "dledger"), ("RUST_TEST_THREADS", "1")],
     ),
     cluster(

@@ -27,7 +27,8 @@ const KNOWN_WITHIN: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(5);
 
 fn start(queues: u32) -> (Cluster, Usage) {
-    // The long form of the overload writes as fast as the disk allows, which is tens of GB.
+    // The long form of the overload writes as fast as the disk allows. Retention runs once a minute, so the log still
+    // reaches this limit plus a minute of writes.
     let retention = vec![("FLOTILLA_POLICY_RETENTION_BYTES", (4_u64 << 30).to_string())];
     let cluster = Shape::of(1).start_with_environment(retention).expect("start");
     cluster.http(0).create_topic(TOPIC, queues).expect("topic");
