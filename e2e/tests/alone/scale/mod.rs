@@ -14,6 +14,7 @@ use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::{Client, expect};
 use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::resources::Usage;
+use flotilla_e2e::settings::is_full;
 use flotilla_e2e::{progress, time_bound};
 
 /// The chart's default.
@@ -33,7 +34,8 @@ fn start_limited(settings: &[(&'static str, String)]) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// Prints a ratio, and checks its goal where wall-clock bounds are enforced.
+/// Prints a ratio. The goal is for production size, so only `make scale` checks it. At the small sizes the memtables and
+/// the block cache are still filling, and CPU times are a few clock ticks.
 fn report(what: &str, unit: &str, figures: (f64, f64), goal: f64) {
     report_all([(what.to_owned(), unit, figures)], goal);
 }
@@ -48,7 +50,9 @@ fn report_all<'a>(rows: impl IntoIterator<Item = (String, &'a str, (f64, f64))>,
         let is_met = ratio <= goal;
         missed.extend((!is_met).then_some(line));
     }
-    time_bound!(missed.is_empty(), "{missed:?}");
+    if is_full() {
+        time_bound!(missed.is_empty(), "{missed:?}");
+    }
 }
 
 fn median(mut values: Vec<f64>) -> f64 {
