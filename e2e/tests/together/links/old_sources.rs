@@ -172,7 +172,9 @@ fn an_expired_first_message_is_skipped_and_retries_return(edition: Edition) -> R
     assert_eq!(offset.context("the source has no consumer offset")?, 2);
     let mut returned = SignedClients::java(&java, source.folder(), [&source.name_server(), TOPIC, GROUP])?;
     returned.consume("-")?;
-    wait::until("the consumer at the source gets the retry", 2 * SOON, || {
+    // The source creates the retry topic on this consumer's first heartbeat. The client finds it at its next rebalance.
+    let limit = Duration::from_secs(20) + 2 * SOON;
+    wait::until("the consumer at the source gets the retry", limit, || {
         Ok(returned.has_got("fails").then_some(()))
     })
 }
