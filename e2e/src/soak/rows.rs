@@ -42,7 +42,7 @@ impl Row {
         let cargo_test = |selection: &str| {
             (
                 std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()),
-                format!("test --release --locked --workspace {selection} --nocapture"),
+                format!("test --release --locked --no-fail-fast --workspace {selection} --nocapture"),
             )
         };
         let (program, arguments) = match self.kind {
