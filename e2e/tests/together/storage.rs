@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use flotilla_e2e::admin::{SOON, at};
@@ -12,7 +12,7 @@ use flotilla_e2e::http::Http;
 use flotilla_e2e::ports::Reserved;
 use flotilla_e2e::storage::restore::RestorePoint;
 use flotilla_e2e::storage::{self, BucketFault, Environment, Moto, S3Server, SECRET_KEY, await_state, objects_in};
-use flotilla_e2e::{command, packages, process, wait};
+use flotilla_e2e::{command, packages, process, time_bound, wait};
 use serde_json::json;
 
 const TOPIC: &str = "orders";
@@ -216,7 +216,12 @@ fn a_clone_reports_a_conflict_and_leaves_the_objects_alone() -> Result<()> {
     original.terminate(0)?;
     let objects = objects_in(&bucket);
     clone.client(0)?.send(TOPIC, 0, "a clone still serves")?;
-    assert!(http.post("/v1/backups", &json!({}))?.0 >= 400);
+    let requested = Instant::now();
+    let (status, problem) = http.post("/v1/backups", &json!({}))?;
+    let took = requested.elapsed();
+    assert_eq!(status, 503, "{problem}");
+    // Retries would take 7.75 s or more.
+    time_bound!(took < Duration::from_secs(5), "the rejection took {took:?}");
     // Longer than the interval, the retention and the delete delay together.
     std::thread::sleep(Duration::from_secs(4));
     assert_eq!(objects_in(&bucket), objects);

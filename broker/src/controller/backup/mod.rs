@@ -128,7 +128,7 @@ impl BackupTask {
         loop {
             let (started, waiters) = (Instant::now(), self.control.take_waiters());
             if started >= next_point || !waiters.is_empty() {
-                let outcome = take_with_retries(&mut taker).await;
+                let outcome = self.take_with_retries(&mut taker).await;
                 next_point = started + interval;
                 match &outcome {
                     Ok(()) if was_failing => info!("took a restore point again"),
@@ -161,15 +161,19 @@ impl BackupTask {
             let _ = timeout_at(wake, self.control.requested()).await;
         }
     }
-}
 
-async fn take_with_retries(taker: &mut PointTaker) -> Result<(), String> {
-    for backoff_ms in RETRY_BACKOFFS_MS {
-        let Err(error) = taker.take().await else {
-            return Ok(());
-        };
-        debug!(error = format!("{error:#}"), "an attempt at a restore point failed");
-        sleep(Duration::from_millis(backoff_ms)).await;
+    async fn take_with_retries(&self, taker: &mut PointTaker) -> Result<(), String> {
+        for backoff_ms in RETRY_BACKOFFS_MS {
+            let Err(error) = taker.take().await else {
+                return Ok(());
+            };
+            // A conflict lasts until an operator ends it, so retries would only delay the response.
+            if self.authority.feed.read(|metadata| metadata.storage.conflict) {
+                return Err(format!("{error:#}"));
+            }
+            debug!(error = format!("{error:#}"), "an attempt at a restore point failed");
+            sleep(Duration::from_millis(backoff_ms)).await;
+        }
+        taker.take().await.map_err(|error| format!("{error:#}"))
     }
-    taker.take().await.map_err(|error| format!("{error:#}"))
 }
