@@ -199,9 +199,10 @@ impl ApacheCluster {
             let rule = json!({ "resource": resource, "actions": ["Pub"], "decision": "Allow" });
             let acl = json!({ "subject": subject, "policies": [{ "policyType": "Custom", "entries": [rule] }] });
             let create = RemotingCommand::request(request::AUTH_CREATE_USER).with_field("username", user);
-            cluster.tell_masters(&create.with_body(account.to_string()))?;
+            // DLedger does not replicate users or their rules.
+            cluster.tell_members(0, &create.with_body(account.to_string()))?;
             let allow = RemotingCommand::request(request::AUTH_CREATE_ACL).with_field("subject", subject);
-            cluster.tell_masters(&allow.with_body(acl.to_string()))?;
+            cluster.tell_members(0, &allow.with_body(acl.to_string()))?;
         }
         Ok(cluster)
     }
@@ -338,9 +339,13 @@ impl ApacheCluster {
 
     /// Connects to the present master of a broker name, as [`ADMIN`] if the cluster has users.
     pub fn client(&self, master: usize) -> Result<Client> {
-        let mut client = wait::until("a master", STARTED_WITHIN, || {
-            Client::stall_tolerant(self.master_address(master)?).map(Some)
-        })?;
+        wait::until("a master", STARTED_WITHIN, || {
+            self.connect_to(self.master_address(master)?).map(Some)
+        })
+    }
+
+    fn connect_to(&self, address: SocketAddr) -> Result<Client> {
+        let mut client = Client::stall_tolerant(address)?;
         if self.has_users {
             client.sign_in(ADMIN.0, ADMIN.1);
         }
@@ -349,6 +354,15 @@ impl ApacheCluster {
 
     fn tell_masters(&self, request: &RemotingCommand) -> Result<()> {
         (0..self.masters()).try_for_each(|master| expect(&self.client(master)?.call(request.clone())?, &[SUCCESS]))
+    }
+
+    /// Sends a request to each running member of a broker name, where it must succeed.
+    fn tell_members(&self, master: usize, request: &RemotingCommand) -> Result<()> {
+        let mut running = self.brokers[master].iter().filter(|member| member.process.is_some());
+        running.try_for_each(|member| {
+            let mut client = self.connect_to(([127, 0, 0, 1], member.ports.remoting).into())?;
+            expect(&client.call(request.clone())?, &[SUCCESS])
+        })
     }
 
     /// Creates or changes a topic with this many queues on each broker name, and waits for its route.
@@ -370,6 +384,14 @@ impl ApacheCluster {
             .with_field("order", "false")
             .with_field("attributes", format!("+message.type={message_type}"));
         (0..masters).try_for_each(|master| expect(&self.client(master)?.call(create.clone())?, &[SUCCESS]))?;
+        if self.edition == Edition::DLedger {
+            // Followers copy topics from the master every few seconds. A failover before that would lose the topic.
+            let lookup = RemotingCommand::request(request::GET_TOPIC_CONFIG).with_field("topic", topic);
+            wait::until("the followers have the topic", STARTED_WITHIN, || {
+                let told = (0..masters).try_for_each(|master| self.tell_members(master, &lookup));
+                told.map(Some)
+            })?;
+        }
         wait::until("the topic's route", STARTED_WITHIN, || {
             let lookup = RemotingCommand::request(request::GET_ROUTEINFO_BY_TOPIC).with_field("topic", topic);
             let route: TopicRouteData = self.ask_name_server(lookup)?;
