@@ -27,17 +27,8 @@ pub fn row(command: &Command, reasons: &[String]) -> Result<Row> {
     };
     let plain = command.meaning == Meaning::Same;
     ensure!(plain || !note.is_empty(), "{} is not told why", command.name);
-    let calls: Vec<String> = command
-        .calls
-        .iter()
-        .map(|call| format!("`{}`", call.words).replace('|', "\\|"))
-        .map(|words| words.replace("``", "no argument"))
-        .collect();
     let note = note.replace('|', "\\|");
-    Ok((
-        command.name,
-        format!("| {} | {here} | {note} | {} |", command.name, calls.join(", ")),
-    ))
+    Ok((command.name, format!("| {} | {here} | {note} |", command.name)))
 }
 
 /// The whole page, with the commands in the order in which the tool lists them.
@@ -55,7 +46,7 @@ fn page(commands: &[String], mut rows: Vec<Row>) -> String {
         cluster, and broker statistics for itself. Only one broker of a route reports \
         [consumer lag](metrics.md#consumer-lag).\n\n\
         <!-- Generated and checked by e2e/tests/together/mqadmin. Set {WRITE}=1 to regenerate it. -->\n\n\
-        | Command | Support | Note | Tested with |\n|---|---|---|---|\n"
+        | Command | Support | Note |\n|---|---|---|\n"
     );
     for (_, row) in rows {
         page.push_str(&row);
