@@ -409,15 +409,21 @@ impl ApacheCluster {
         self.tell_masters(&consumer_group_request(group, settings))
     }
 
-    /// Kills the present master of a broker name.
+    /// Kills the present master of a broker name. A DLedger member also loses its log.
     pub fn kill(&mut self, master: usize) -> Result<()> {
         let port = wait::until("a master", STARTED_WITHIN, || {
             Ok(Some(self.master_address(master)?.port()))
         })?;
-        let member = self.brokers[master]
-            .iter_mut()
-            .find(|member| member.ports.remoting == port);
-        member.context("the master is not one of ours")?.kill()
+        let mut members = self.brokers[master].iter_mut().enumerate();
+        let found = members.find(|(_, member)| member.ports.remoting == port);
+        let (number, member) = found.context("the master is not one of ours")?;
+        member.kill()?;
+        if self.edition == Edition::DLedger {
+            // After a kill, RocketMQ 5.5.1 can leave a gap in a member's consume queues, and then reports wrong offsets if
+            // that member becomes master again. Without its log, the member copies and indexes all messages anew.
+            fs::remove_dir_all(member.home.join(format!("store/dledger-n{number}")))?;
+        }
+        Ok(())
     }
 
     /// Starts the members of a broker name that do not run, and waits for its master.
