@@ -420,7 +420,7 @@ impl ApacheCluster {
         member.kill()?;
         if self.edition == Edition::DLedger {
             // After a kill, RocketMQ 5.5.1 can leave a gap in a member's consume queues, and then reports wrong offsets if
-            // that member becomes master again. Without its log, the member copies and indexes all messages anew.
+            // that member becomes master again. Without its log, it drops those queues and copies all messages again.
             fs::remove_dir_all(member.home.join(format!("store/dledger-n{number}")))?;
         }
         Ok(())
