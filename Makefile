@@ -33,7 +33,7 @@ BENCH_ARGS ?=
 BENCH_RUNS ?= 5
 
 # The image that `make image-tar` and `make release` build, `make publish` pushes and `make e2e-k8s` installs.
-IMAGE ?= flotilla:0.4.0
+IMAGE ?= flotilla:0.5.0
 # The binary in that image. Default: build the release binary.
 K8S_PROGRAM ?=
 # Extra arguments for `make e2e-k8s`, for example K8S_ARGS="--steps killed --values my-storage-class.yaml".

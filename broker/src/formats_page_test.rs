@@ -13,7 +13,7 @@ use flotilla_state::formats;
 use flotilla_store::kv;
 
 /// The highest feature level of each release.
-const LEVELS: [(&str, u32); 4] = [("0.1.0", 1), ("0.2.0", 2), ("0.3.0", 3), ("0.4.0", 4)];
+const LEVELS: [(&str, u32); 5] = [("0.1.0", 1), ("0.2.0", 2), ("0.3.0", 3), ("0.4.0", 4), ("0.5.0", 5)];
 
 /// One version or kind on the page.
 struct Item {

@@ -1,6 +1,6 @@
 # The image for a registry, for amd64 and arm64 (arm64 is not tested):
 #
-#   docker buildx build --platform linux/amd64,linux/arm64 --file charts/image/Dockerfile --tag registry.example.com/flotilla:0.4.0 --push .
+#   docker buildx build --platform linux/amd64,linux/arm64 --file charts/image/Dockerfile --tag registry.example.com/flotilla:0.5.0 --push .
 #
 # `make image-tar` builds the same image for this machine without a container engine.
 

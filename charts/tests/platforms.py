@@ -38,7 +38,7 @@ def pods(objects: list[Any]) -> list[tuple[str, Any]]:
 def names_and_labels(helm: Path) -> Iterator[str]:
     """A version as Flux makes it, and a release and a namespace that YAML would read as numbers."""
     with tempfile.TemporaryDirectory() as directory:
-        package = [helm, "package", CHART, "--version", "0.4.0+" + 64 * "a", "--destination", directory]
+        package = [helm, "package", CHART, "--version", "0.5.0+" + 64 * "a", "--destination", directory]
         subprocess.run(package, check=True, stdout=subprocess.DEVNULL)
         (archive,) = Path(directory).iterdir()
         for values in ("secure", "encrypted", "monitoring", "load-balancers", "platform"):

@@ -19,7 +19,7 @@ CHART = HERE.parent / "flotilla"
 RELEASES = HERE.parent.parent / "e2e/fixtures/releases"
 # What a new install must set to equal an upgrade with a release's values. Without `service.podNames`, gRPC routes keep the
 # addresses that 0.2.0 gave them.
-RELEASED_DEFAULTS = {"c2fd885": ["service.podNames=false"], "cfbff32": []}
+RELEASED_DEFAULTS = {"c2fd885": ["service.podNames=false"], "cfbff32": [], "f2888ef": []}
 NEW_IMAGE = "image.digest=sha256:" + 64 * "0"
 
 # Objects by kind and by name without the release's prefix.

@@ -16,7 +16,7 @@ pub use crate::deprecated::features::*;
 /// The lowest feature level that this binary supports.
 pub const OLDEST: u32 = 1;
 /// The highest feature level that this binary supports.
-pub const NEWEST: u32 = 4;
+pub const NEWEST: u32 = 5;
 
 /// A format or protocol change that binaries of a lower level cannot read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -7,7 +7,7 @@ from common import ROOT, expect
 from release import NAME, image_values, merged, upgrade_command
 from trial import Scenario, Sends, Step, Trial
 
-COMMIT = "cfbff32"
+COMMIT = "f2888ef"
 
 
 def install(trial: Trial) -> None:

@@ -39,9 +39,9 @@ STEP_ERRORS = (Failure, subprocess.SubprocessError, OSError, LookupError, ValueE
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
-    add("--image", default="flotilla:0.4.0", help="the image to test, with its tag")
+    add("--image", default="flotilla:0.5.0", help="the image to test, with its tag")
     add("--program", type=Path, help="on the local cluster: make the image from this binary instead of building one")
-    add("--previous-image", default="flotilla:0.3.0", help="the image of the previous release")
+    add("--previous-image", default="flotilla:0.4.0", help="the image of the previous release")
     add("--previous-program", type=Path, help="the same for the previous release")
     add("--steps", type=re.compile, default="", metavar="REGEX", help="only the steps whose `scenario: step` matches")
     add("--list", action="store_true", help="print the names of the selected steps, and exit")

@@ -16,7 +16,7 @@ use crate::skip;
 /// The commit of the first release, 0.1.0.
 pub const FIRST: &str = "d6a685d";
 /// The commit of the latest release, from which users upgrade to this build.
-pub const PREVIOUS: &str = "cfbff32";
+pub const PREVIOUS: &str = "f2888ef";
 
 /// Names a directory that holds `<commit>/flotilla.zst`. A relative path starts at the root of the repository.
 const BINARIES_VARIABLE: &str = "FLOTILLA_RELEASES";

@@ -204,7 +204,7 @@ fn page_out(release: &Release) -> Result<()> {
 }
 
 #[test]
-fn delayed_messages_of_the_previous_release_move_to_disk_and_arrive() -> Result<()> {
+fn delayed_messages_of_release_0_3_0_move_to_disk_and_arrive() -> Result<()> {
     page_out(
         Release::all()?
             .iter()
