@@ -1,6 +1,6 @@
 //! Runs the processes of a simulated cluster with realistic settings, and restarts them when they exit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::ops::Range;
@@ -8,11 +8,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_base::process::volume::{Owner, Role, Volume, new_id};
 use flotilla_broker::config::controller::{BalanceReplicas, ControllerPolicy, ControllerPorts};
 use flotilla_broker::config::{ControllerSettings, Flush, Log, Policy, Ports, Settings, StorageTables};
 use flotilla_broker::{ControllerListeners, ControllerProcess, Listeners, Node, Options};
+use flotilla_controller::protocol::{BootstrapMember, BootstrapRecord};
 use flotilla_group_simulator::random::Random;
+use flotilla_virtual_os::mounts;
 use parking_lot::Mutex;
+use serde_json::Value;
 use tokio::sync::Notify;
 
 use crate::machines::Machines;
@@ -70,6 +74,11 @@ const fn port(process: u16, service: u16) -> u16 {
     PORTS_FROM + process * PORTS_EACH + service
 }
 
+/// Returns the number of the node that the admin API names.
+pub fn number_of_node(name: &Value) -> Option<u16> {
+    name.as_str()?.strip_prefix('n')?.parse().ok()
+}
+
 /// Returns the remoting port of a node.
 pub const fn remoting_port(node: u16) -> u16 {
     port(node, 11)
@@ -92,6 +101,8 @@ pub struct Layout {
     /// Whether the nodes are in [zones](zone_of).
     pub has_zones: bool,
     pub balance: BalanceReplicas,
+    /// The size of each node's disk, or `None` if it never fills.
+    pub disk_bytes: Option<u64>,
 }
 
 impl Layout {
@@ -102,6 +113,7 @@ impl Layout {
             nodes,
             has_zones,
             balance,
+            disk_bytes: None,
         }
     }
 }
@@ -118,13 +130,17 @@ pub struct Cluster {
     pub wires: Wires,
     /// The event trace.
     pub trace: Trace,
-    /// Number of nodes.
+    /// Number of nodes, including the absent ones.
     pub nodes: u16,
+    /// The nodes that nothing starts.
+    pub absent: BTreeSet<u16>,
     layout: Layout,
     /// The policy of the nodes that start from now on.
     pub policy: Policy,
-    /// `log.flush` of the nodes that start from now on.
-    pub flush: Flush,
+    /// The log settings of the nodes that start from now on.
+    pub log: Log,
+    /// The policy of the controllers that start from now on.
+    pub controller_policy: ControllerPolicy,
     /// The settings of storage, backup and restore of the processes that start from now on.
     pub tables: StorageTables,
     /// Whether the controllers that start from now on have `restore.nodes` set to the first node.
@@ -147,21 +163,21 @@ impl Cluster {
         fs::create_dir_all(directory)?;
         std::env::set_current_dir(directory)?;
         let wires = Wires::new(random.fork(), owner);
-        let network = Process::new(0, "network", PathBuf::from("network"), random.fork());
+        let network = Process::new(0, "network", None, random.fork())?;
         let mut processes = vec![network];
         let named = (1..=nodes).map(|number| (number, format!("n{number}")));
         let controllers = CONTROLLERS.map(|number| (number, controller_name(number)));
         let all = named.chain(controllers).chain([(CLIENTS, "clients".to_owned())]);
         for (number, name) in all {
-            let directory = PathBuf::from(&name);
-            fs::create_dir_all(&directory)?;
-            processes.push(Process::new(number, &name, directory, random.fork()));
+            let disk_bytes = layout.disk_bytes.filter(|_| number <= nodes);
+            processes.push(Process::new(number, &name, disk_bytes, random.fork())?);
         }
         let mut cluster = Self {
             machines: Machines::new(processes, random.fork()),
             wires: wires.clone(),
             trace,
             nodes,
+            absent: BTreeSet::new(),
             layout,
             policy: Policy {
                 // Delays of a few seconds then wait on disk, and shorter ones in memory.
@@ -169,7 +185,16 @@ impl Cluster {
                 leave_seconds: 0,
                 ..Policy::default()
             },
-            flush: Flush::Sync,
+            log: Log {
+                file_bytes: LOG_FILE_BYTES,
+                ..Log::default()
+            },
+            controller_policy: ControllerPolicy {
+                replicas: 3,
+                groups_per_node: 1,
+                balance_replicas: layout.balance,
+                ..ControllerPolicy::default()
+            },
             tables: StorageTables::default(),
             rebuilds_controllers: false,
             ended: Arc::default(),
@@ -186,9 +211,39 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Returns the numbers of all nodes and controllers.
+    /// Returns the numbers of the nodes that are not absent.
+    pub fn present_nodes(&self) -> Vec<u16> {
+        (1..=self.nodes).filter(|node| !self.absent.contains(node)).collect()
+    }
+
+    /// Returns the numbers of those nodes and of the controllers.
     pub fn servers(&self) -> Vec<u16> {
-        (1..=self.nodes).chain(CONTROLLERS).collect()
+        self.present_nodes().into_iter().chain(CONTROLLERS).collect()
+    }
+
+    /// Labels the empty volumes of the stopped controllers as a release with this feature level does when it bootstraps.
+    pub fn bootstrap_at(&mut self, feature_level: u32) -> anyhow::Result<()> {
+        let mut record = BootstrapRecord {
+            cluster: ControllerSettings::default().cluster,
+            id: new_id(),
+            members: BTreeMap::new(),
+            feature_level,
+        };
+        let mut volumes = Vec::new();
+        for (number, replica) in CONTROLLERS.zip(1..) {
+            let (role, name) = (Role::Controller, controller_name(number));
+            let volume = Volume::open(&self.machines.process(number).volume.data(), &Owner { role, name })?;
+            let member = BootstrapMember {
+                replica,
+                volume: volume.id().to_owned(),
+                address: controller_address(number),
+            };
+            record.members.insert(controller_name(number), member);
+            volumes.push(volume);
+        }
+        Ok(volumes
+            .iter_mut()
+            .try_for_each(|volume| volume.set_bootstrap(record.clone()))?)
     }
 
     /// Returns the links from and to a process, except those of clients.
@@ -211,13 +266,13 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a stopped process.
+    /// Starts a stopped process, unless it is absent.
     pub fn start(&mut self, number: u16) -> io::Result<()> {
         let process = self.machines.process(number);
-        if process.lives() {
+        if process.lives() || self.absent.contains(&number) {
             return Ok(());
         }
-        let (name, directory) = (process.name.clone(), process.folder.clone());
+        let (name, directory) = (process.name.clone(), process.volume.data());
         self.trace.add(&name, "starts");
         let ended = self.ended.clone();
         let trace = self.trace.clone();
@@ -241,7 +296,7 @@ impl Cluster {
                 } else {
                     String::new()
                 },
-                ..node_settings(number, directory, self.policy, self.flush)
+                ..node_settings(number, directory, self.policy, self.log)
             };
             process.start(async move { end(run_node(settings, &stop).await) })
         } else {
@@ -249,9 +304,9 @@ impl Cluster {
                 storage,
                 backup,
                 restore,
+                policy: self.controller_policy.clone(),
                 ..controller_settings(number, directory)
             };
-            settings.policy.balance_replicas = self.layout.balance;
             if self.rebuilds_controllers {
                 settings.restore.nodes = vec![format!("127.0.0.1:{}", port(1, 12))];
             }
@@ -262,7 +317,9 @@ impl Cluster {
     /// Starts one more node.
     pub fn add_node(&mut self) -> io::Result<()> {
         self.nodes += 1;
-        self.machines.process_or_new(self.nodes, &format!("n{}", self.nodes))?;
+        let name = format!("n{}", self.nodes);
+        self.machines
+            .process_or_new(self.nodes, &name, self.layout.disk_bytes)?;
         self.start(self.nodes)
     }
 
@@ -270,7 +327,7 @@ impl Cluster {
     pub fn start_site(&mut self, site: SmallSite, tables: &StorageTables) -> io::Result<()> {
         let ([node, controller], name) = (site.processes(), site.name);
         let address = controller_address(controller);
-        let process = self.machines.process_or_new(controller, &format!("{name}-c1"))?;
+        let process = self.machines.process_or_new(controller, &format!("{name}-c1"), None)?;
         if !process.lives() {
             let mut settings = ControllerSettings {
                 cluster: name.to_owned(),
@@ -278,19 +335,23 @@ impl Cluster {
                 ports: controller_ports(controller),
                 storage: tables.storage.clone(),
                 restore: tables.restore.clone(),
-                ..controller_settings(CONTROLLERS_FROM, process.folder.clone())
+                ..controller_settings(CONTROLLERS_FROM, process.volume.data())
             };
             settings.policy.replicas = 1;
             let trace = self.trace.clone();
             process.start(async move { trace.add(name, run_controller(settings, &Notify::new()).await) })?;
         }
-        let process = self.machines.process_or_new(node, &format!("{name}-n{node}"))?;
+        let process = self.machines.process_or_new(node, &format!("{name}-n{node}"), None)?;
         if !process.lives() {
             self.trace.add(&process.name, "starts");
+            let log = Log {
+                flush: Flush::Sync,
+                ..self.log
+            };
             let settings = Settings {
                 controllers: vec![address],
                 storage: tables.storage.clone(),
-                ..node_settings(node, process.folder.clone(), self.policy, Flush::Sync)
+                ..node_settings(node, process.volume.data(), self.policy, log)
             };
             let trace = self.trace.clone();
             process.start(async move { trace.add(name, run_node(settings, &Notify::new()).await) })?;
@@ -304,7 +365,7 @@ impl Cluster {
             self.kill(*number, false)?;
             let process = self.machines.process(*number);
             self.trace.add(&process.name, "loses its disk");
-            process.lose_disk()?;
+            process.volume.erase()?;
             // Otherwise data that a cut has held up would still arrive.
             self.wires.reset(*number);
         }
@@ -385,6 +446,10 @@ impl Drop for Cluster {
             process.end();
         }
         // Leftovers do no harm: `new` removes them.
+        let volumes = fs::read_dir(&self.directory).into_iter().flatten().flatten();
+        for volume in volumes.filter(|_| self.layout.disk_bytes.is_some()) {
+            let _ = mounts::unmount(&volume.path());
+        }
         let _ = fs::remove_dir_all(&self.directory);
     }
 }
@@ -435,7 +500,7 @@ fn controller_address(number: u16) -> String {
     format!("127.0.0.1:{}", port(number, 78))
 }
 
-fn node_settings(number: u16, data: PathBuf, policy: Policy, flush: Flush) -> Settings {
+fn node_settings(number: u16, data: PathBuf, policy: Policy, log: Log) -> Settings {
     Settings {
         node: format!("n{number}"),
         data,
@@ -447,11 +512,7 @@ fn node_settings(number: u16, data: PathBuf, policy: Policy, flush: Flush) -> Se
             peer: port(number, 12),
             name_server: name_server_port(number),
         },
-        log: Log {
-            file_bytes: LOG_FILE_BYTES,
-            flush,
-            ..Log::default()
-        },
+        log,
         policy,
         ..Settings::default()
     }
@@ -473,11 +534,6 @@ fn controller_settings(number: u16, data: PathBuf) -> ControllerSettings {
             .map(|number| format!("{}={}", controller_name(number), controller_address(number)))
             .collect(),
         ports: controller_ports(number),
-        policy: ControllerPolicy {
-            replicas: 3,
-            groups_per_node: 1,
-            ..ControllerPolicy::default()
-        },
         ..ControllerSettings::default()
     }
 }

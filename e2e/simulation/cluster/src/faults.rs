@@ -72,8 +72,9 @@ pub struct Faults {
     /// How far the slowest and the fastest clock of a node were off, in nanoseconds.
     clocks: (i64, i64),
     remedies: Vec<(Duration, Remedy)>,
-    /// The process whose disk was lost. At most one is: what a majority has is promised to survive, not what a single disk is
-    /// left with.
+    /// At most one disk is lost: what a majority has is promised to survive, not what a single disk is left with.
+    may_lose_disk: bool,
+    /// The process whose disk was lost.
     disk_lost: Option<u16>,
     /// Number of injected faults by kind.
     pub counts: BTreeMap<&'static str, u64>,
@@ -89,6 +90,7 @@ impl Faults {
             clocks_wrong,
             clocks: (0, 0),
             remedies: Vec::new(),
+            may_lose_disk: true,
             disk_lost: None,
             counts: BTreeMap::new(),
         }
@@ -100,9 +102,14 @@ impl Faults {
         Self { weights, ..self }
     }
 
-    /// Loses no disk from now on, because the caller takes all but one.
-    pub fn keep_disks(&mut self) {
-        self.weights.retain(|(fault, _)| *fault != Fault::DiskLoss);
+    /// Allows the loss of one disk from now on, or of none.
+    pub fn allow_disk_loss(&mut self, is_allowed: bool) {
+        self.may_lose_disk = is_allowed;
+    }
+
+    /// Returns whether the loss of a disk is allowed and has not happened yet.
+    pub fn may_lose_disk(&self) -> bool {
+        self.may_lose_disk
     }
 
     /// Advances time by one step, possibly injecting a fault.
@@ -261,11 +268,11 @@ impl Faults {
                 cluster.stop(one);
                 ("stop", Remedy::None)
             }
-            Fault::DiskLoss if self.disk_lost.is_none() => {
-                self.disk_lost = Some(one);
+            Fault::DiskLoss if self.may_lose_disk => {
+                (self.may_lose_disk, self.disk_lost) = (false, Some(one));
                 cluster.kill(one, true)?;
                 cluster.trace.add(&name, "loses its disk");
-                cluster.machines.process(one).lose_disk()?;
+                cluster.machines.process(one).volume.erase()?;
                 ("disk lost", Remedy::Start(vec![one]))
             }
             Fault::DiskLoss | Fault::UnheardRestart => {

@@ -3,7 +3,8 @@
 //!
 //! `flotilla-virtual-os` intercepts the operating system calls, so the processes run unmodified. Each process has its
 //! own runtime ([`process`]). [`machines`] runs them in turn until all are idle, then advances the clock to the next
-//! wake-up. [`wires`] carries their traffic, [`bucket`] stands in for S3, and [`power`] decides which data survives a power loss.
+//! wake-up. [`wires`] carries their traffic, [`bucket`] stands in for S3, [`volume`] is a disk,
+//! and [`power`] decides which of its data survives a power loss.
 //!
 //! [`clients`] send, read and commit offsets; the clients in [`kinds`] send and pop waiting messages; [`faults`]
 //! injects faults; and [`run`] runs one seed and checks the history, or plays a [`scenario`]. [`product`] adds backup,
@@ -29,4 +30,5 @@ pub mod run;
 pub mod scenario;
 pub mod summary;
 pub mod trace;
+pub mod volume;
 pub mod wires;

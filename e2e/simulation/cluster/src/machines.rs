@@ -1,8 +1,7 @@
 //! Schedules the simulated processes in a seeded order, and advances the clock when all are idle.
 
-use std::path::PathBuf;
+use std::io;
 use std::time::Duration;
-use std::{fs, io};
 
 use flotilla_group_simulator::random::Random;
 use flotilla_virtual_os as os;
@@ -34,11 +33,10 @@ impl Machines {
         found.expect("numbers come from the list of processes")
     }
 
-    /// Returns the process with this number, which is created with an empty directory if there is none.
-    pub fn process_or_new(&mut self, number: u16, name: &str) -> io::Result<&mut Process> {
+    /// Returns the process with this number, which is created with an empty disk if there is none.
+    pub fn process_or_new(&mut self, number: u16, name: &str, disk_bytes: Option<u64>) -> io::Result<&mut Process> {
         if self.processes.iter().all(|process| process.number != number) {
-            fs::create_dir_all(name)?;
-            let process = Process::new(number, name, PathBuf::from(name), self.random.fork());
+            let process = Process::new(number, name, disk_bytes, self.random.fork())?;
             self.processes.push(process);
         }
         Ok(self.process(number))

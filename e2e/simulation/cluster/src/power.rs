@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -19,9 +18,35 @@ const STATE: &str = "state";
 
 /// Copies a directory as it would be after the process exited or, with `power_loss`, after the machine lost power.
 pub fn copy_left(from: &Path, to: &Path, power_loss: Option<&Random>) -> io::Result<()> {
+    copy_directory(from, to, power_loss, &mut Copies::default())
+}
+
+/// Where each file was copied to. The hard links of snapshots must stay links, or a restart would fill the disk.
+#[derive(Default)]
+struct Copies(BTreeMap<u64, PathBuf>);
+
+impl Copies {
+    /// Links `target` to an earlier copy of the file, and returns whether there is one. Otherwise the caller writes `target`.
+    fn link(&mut self, number: u64, target: &Path) -> bool {
+        let is_linked = self
+            .0
+            .get(&number)
+            .is_some_and(|copy| fs::hard_link(copy, target).is_ok());
+        if !is_linked {
+            self.0.insert(number, target.to_owned());
+        }
+        is_linked
+    }
+}
+
+fn number_of(path: &Path) -> io::Result<u64> {
+    Ok(files::number_of(&fs::metadata(path)?))
+}
+
+fn copy_directory(from: &Path, to: &Path, power_loss: Option<&Random>, copies: &mut Copies) -> io::Result<()> {
     fs::create_dir_all(to)?;
     let written = files::names(from)?;
-    let synced = files::synced_names(fs::metadata(from)?.ino());
+    let synced = files::synced_names(number_of(from)?);
     // Names come and go in order: as far as they were synced, or all of them.
     let names = match (&synced, power_loss) {
         (Some(synced), Some(random)) if *synced != written && random.one_in(2) => synced,
@@ -33,8 +58,9 @@ pub fn copy_left(from: &Path, to: &Path, power_loss: Option<&Random>) -> io::Res
         let source = here.get(number).map(|name| from.join(name));
         let target = to.join(name);
         match source {
-            Some(source) if source.is_dir() && name == STATE => copy_state(&source, &target)?,
-            Some(source) if source.is_dir() => copy_left(&source, &target, power_loss)?,
+            Some(source) if source.is_dir() && name == STATE => copy_state(&source, &target, copies)?,
+            Some(source) if source.is_dir() => copy_directory(&source, &target, power_loss, copies)?,
+            _ if copies.link(*number, &target) => {}
             source => {
                 let durable = files::synced_content(*number);
                 let content = match source {
@@ -54,16 +80,16 @@ pub fn copy_left(from: &Path, to: &Path, power_loss: Option<&Random>) -> io::Res
                     None => (content, durable),
                 };
                 fs::write(&target, content)?;
-                files::set_synced_content(fs::metadata(&target)?.ino(), durable);
+                files::set_synced_content(number_of(&target)?, durable);
             }
         }
-        numbers.insert(*number, fs::metadata(&target)?.ino());
+        numbers.insert(*number, number_of(&target)?);
     }
     let durable = match power_loss {
         Some(_) => Some(files::names(to)?),
         None => synced.map(|names| renumbered(names, &numbers)),
     };
-    files::set_synced_names(fs::metadata(to)?.ino(), durable);
+    files::set_synced_names(number_of(to)?, durable);
     Ok(())
 }
 
@@ -101,10 +127,10 @@ fn left_of(written: Vec<u8>, synced: &[u8], random: &Random) -> Vec<u8> {
 ///
 /// RocksDB flushes and compacts on real threads, which a simulated kill does not stop. A copy that overlaps with their work can
 /// lack a table that its manifest names, so it is repeated.
-fn copy_state(from: &Path, to: &Path) -> io::Result<()> {
+fn copy_state(from: &Path, to: &Path, copies: &mut Copies) -> io::Result<()> {
     loop {
         let before = file_sizes(from)?;
-        let copied = copy_all(from, to);
+        let copied = copy_all(from, to, copies);
         if file_sizes(from)? == before {
             return copied;
         }
@@ -126,16 +152,20 @@ fn file_sizes(directory: &Path) -> io::Result<BTreeMap<PathBuf, Option<u64>>> {
 }
 
 /// Copies a directory whose files are either immutable (tables of the state) or small.
-fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
+fn copy_all(from: &Path, to: &Path, copies: &mut Copies) -> io::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let target = to.join(entry.file_name());
         if entry.file_type()?.is_dir() {
-            copy_all(&entry.path(), &target)?;
-        } else if entry.path().extension().is_some_and(|extension| extension == "sst") {
-            fs::hard_link(entry.path(), target)?;
-        } else {
+            copy_all(&entry.path(), &target, copies)?;
+            continue;
+        }
+        let is_table = entry.path().extension().is_some_and(|extension| extension == "sst");
+        // A link to the original is cheapest, but cannot cross file systems.
+        let is_linked = is_table
+            && (fs::hard_link(entry.path(), &target).is_ok() || copies.link(number_of(&entry.path())?, &target));
+        if !is_linked {
             fs::copy(entry.path(), target)?;
         }
     }

@@ -2,7 +2,6 @@
 //! next incarnation starts from the data that survived.
 
 use std::cell::RefCell;
-use std::fs;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,7 +11,7 @@ use flotilla_virtual_os as os;
 use os::Wish;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::power::copy_left;
+use crate::volume::Volume;
 
 thread_local! {
     /// The disk of the process that runs now: its chance, and how slow it is.
@@ -36,8 +35,7 @@ pub struct Process {
     /// Its number in the simulation; 0 is the network.
     pub number: u16,
     pub name: String,
-    /// Its data directory.
-    pub folder: PathBuf,
+    pub volume: Volume,
     /// Maximum additional disk latency in milliseconds.
     pub slow_ms: u64,
     /// Added to every disk call, unlike the random `slow_ms`.
@@ -50,17 +48,17 @@ pub struct Process {
     wake_up: Wish,
     epoll: Option<i32>,
     random: Random,
-    /// Number of times it was stopped. Each incarnation has its own directory.
+    /// Number of times it was stopped. Each incarnation has its own volume.
     ended: u32,
 }
 
 impl Process {
-    /// Creates a process that has not been started.
-    pub fn new(number: u16, name: &str, directory: PathBuf, random: Random) -> Self {
-        Self {
+    /// Creates a process that has not been started, with an empty disk of this size or one that never fills.
+    pub fn new(number: u16, name: &str, disk_bytes: Option<u64>, random: Random) -> io::Result<Self> {
+        Ok(Self {
             number,
             name: name.to_owned(),
-            folder: directory,
+            volume: Volume::create(PathBuf::from(name), disk_bytes)?,
             slow_ms: 0,
             disk_delay: Duration::ZERO,
             wall_offset: 0,
@@ -70,7 +68,7 @@ impl Process {
             epoll: None,
             random,
             ended: 0,
-        }
+        })
     }
 
     /// Returns whether the process is alive, even if paused.
@@ -143,19 +141,11 @@ impl Process {
         // Taken before the end of the runtime closes the state in order, which would save what a crash loses.
         self.ended += 1;
         let left = PathBuf::from(format!("{}.{}", self.name, self.ended));
-        copy_left(&self.folder, &left, power_loss.then_some(&self.random))?;
+        let left = self.volume.left(left, power_loss.then_some(&self.random))?;
         runtime.shutdown_background();
-        // Threads of its state may still write there: then some of it stays until the simulation ends.
-        let _ = fs::remove_dir_all(&self.folder);
-        self.folder = left;
+        std::mem::replace(&mut self.volume, left).discard();
         self.paused_until = None;
         Ok(())
-    }
-
-    /// Replaces its disk with an empty one. The process must be dead.
-    pub fn lose_disk(&self) -> io::Result<()> {
-        fs::remove_dir_all(&self.folder)?;
-        fs::create_dir(&self.folder)
     }
 
     /// Shuts its runtime down at the end of the simulation.

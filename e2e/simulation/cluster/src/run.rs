@@ -64,6 +64,18 @@ const STACK_BYTES: usize = 64 << 20;
 pub fn run(settings: Settings) -> io::Result<Summary> {
     open_files::raise_limit();
     invariant::enable_full_checks();
+    if settings
+        .product
+        .as_ref()
+        .is_some_and(|plan| plan.layout().disk_bytes.is_some())
+    {
+        os::mounts::enter_namespace().map_err(|error| {
+            let advice = "run as root, allow user namespaces, or pass --without backlog,foreign-data";
+            io::Error::other(format!(
+                "failed to create a mount namespace for small disks: {error}; {advice}"
+            ))
+        })?;
+    }
     // A new thread: hash maps take their randomness from where their thread began.
     let thread = Builder::new().name("simulation".to_owned()).stack_size(STACK_BYTES);
     let simulation = thread.spawn(move || simulate(settings))?;
@@ -82,8 +94,8 @@ fn simulate(settings: Settings) -> io::Result<Summary> {
     let trace = Trace::new(settings.trace);
     let random = Random::new(settings.seed);
     let mut summary = Summary::default();
-    let nodes = settings.product.as_ref().map_or(NODES, Plan::nodes);
-    let layout = settings.scenario.map_or(Layout::of(nodes), Scenario::layout);
+    let layout = settings.product.as_ref().map_or(Layout::of(NODES), Plan::layout);
+    let layout = settings.scenario.map_or(layout, Scenario::layout);
     let mut cluster = Cluster::new(layout, &folder_of(std::process::id()), trace.clone(), &random)?;
     if let Some(plan) = settings.product {
         product::play(&mut cluster, plan, settings.duration, &random, &mut summary);

@@ -17,12 +17,21 @@ thread_local! {
     static NAMES: RefCell<BTreeMap<u64, Names>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// The entries of a directory, with their inode numbers.
+/// The entries of a directory, with their [numbers](number_of).
 pub type Names = BTreeMap<OsString, u64>;
 
 /// Returns the addresses of the functions that this module overrides.
 pub fn functions() -> [*const (); 3] {
     [fsync as *const (), fdatasync as *const (), pwrite64 as *const ()]
+}
+
+/// Returns a number that identifies a file among those of all file systems.
+pub fn number_of(file: &fs::Metadata) -> u64 {
+    number(file.dev(), file.ino())
+}
+
+fn number(device: u64, inode: u64) -> u64 {
+    device.rotate_left(40) ^ inode
 }
 
 /// Returns the contents of a file at its last fsync, or `None` if it was never synced.
@@ -53,24 +62,25 @@ pub fn set_synced_names(directory: u64, names: Option<Names>) {
 
 /// Returns the current entries of a directory.
 pub fn names(directory: &Path) -> io::Result<Names> {
-    let entries = fs::read_dir(directory)?.map(|entry| entry.map(|entry| (entry.file_name(), entry.ino())));
-    entries.collect()
+    let device = fs::metadata(directory)?.dev();
+    let named = |entry: fs::DirEntry| (entry.file_name(), number(device, entry.ino()));
+    fs::read_dir(directory)?.map(|entry| entry.map(named)).collect()
 }
 
 fn note(file: c_int) -> io::Result<()> {
     let path = PathBuf::from(format!("/proc/self/fd/{file}"));
     let what = fs::metadata(&path)?;
     if what.is_dir() {
-        set_synced_names(what.ino(), Some(names(&path)?));
+        set_synced_names(number_of(&what), Some(names(&path)?));
     } else {
-        set_synced_content(what.ino(), Some(Arc::new(fs::read(&path)?)));
+        set_synced_content(number_of(&what), Some(Arc::new(fs::read(&path)?)));
     }
     Ok(())
 }
 
 /// What was written through a handle that syncs each write. The length of the file is synced with it.
 fn note_write(file: c_int, offset: usize, bytes: &[u8]) -> io::Result<()> {
-    let number = fs::metadata(format!("/proc/self/fd/{file}"))?.ino();
+    let number = number_of(&fs::metadata(format!("/proc/self/fd/{file}"))?);
     CONTENTS.with_borrow_mut(|contents| {
         let content = Arc::make_mut(contents.entry(number).or_default());
         content.resize(content.len().max(offset + bytes.len()), 0);

@@ -11,7 +11,7 @@
 //!   starting with a preamble that identifies the process and the target port;
 //! * an fsync records which data survives a power loss ([`files`]).
 //!
-//! Programs therefore run in a simulation unmodified.
+//! [`mounts`] provides disks that fill. Programs therefore run in a simulation unmodified.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -19,6 +19,7 @@ use std::task::{Poll, Waker};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub mod files;
+pub mod mounts;
 mod overrides;
 mod sockets;
 
@@ -59,6 +60,7 @@ pub enum Wish {
 pub fn begin(seed: u64) {
     // A linker takes functions out of a library only where something names them.
     std::hint::black_box((overrides::functions(), sockets::functions(), files::functions()));
+    std::hint::black_box(mounts::functions());
     RANDOM.set(seed);
     SIMULATED.set(true);
     let shown = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -20,6 +20,16 @@ pub enum Event {
     CrashOfSecondSite,
     LateMessage,
     DetachRefusedForWaitingMessage,
+    RepeatedRecovery,
+    DelayOutlastedRecovery,
+    DelayOutlastedRestore,
+    LostMoveTarget,
+    SendRefusedForSpace,
+    DiskWithoutSpace,
+    DelayedBacklogArrived,
+    FlippedLogBit,
+    FlippedIndexBit,
+    FlippedTableBit,
 }
 
 /// Names the states of a seed in which these features took effect.

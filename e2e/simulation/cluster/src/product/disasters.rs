@@ -1,9 +1,8 @@
 //! Follows the recipes of `docs/disaster-recovery.md`: a forced recovery, a restore, and a drill beside the live cluster.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use flotilla_api::light::LMQ_TOPIC;
 use flotilla_base::backup::point_id;
 use flotilla_broker::config::{RestoreSettings, StorageTables};
@@ -26,19 +25,24 @@ const DRILL: Site = Site::Small(SmallSite::DRILL);
 pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
     let replicated_at = now();
     let replicated = stage.await_replicated()?;
-    let stale = stage.world.node(Site::Main);
+    let random = stage.world.random.clone();
+    // A survivor with flipped bits would have lost more than the manual says.
+    let mut lost = stage.cluster.present_nodes();
+    let damaged = stage.damaged.take().filter(|node| lost.contains(node));
+    lost.retain(|node| Some(*node) != damaged);
+    let stale = random.pick(&lost);
     stage.cluster.kill(stale, false)?;
     stage.fall_behind(10)?;
-    let random = stage.world.random.clone();
-    let mut lost: Vec<u16> = (1..=stage.cluster.nodes).collect();
     if !random.one_in(8) {
         lost.retain(|node| *node != stale);
     }
-    // Every Raft group then has a survivor, and some keep their quorum.
-    if lost.len() > 2 && !lost.contains(&stale) && !random.one_in(4) {
+    // With four nodes every Raft group then has a survivor, and some keep their quorum.
+    if lost.len() + damaged.iter().len() > 2 && !lost.contains(&stale) && random.one_in(2) {
         lost.remove(random.below(lost.len() as u64) as usize);
     }
+    lost.extend(damaged);
     stage.cluster.wipe(&lost)?;
+    let lost_at = now() + CLOCKS_APART_MS;
     let in_bucket = stage.bucket.tiered_bytes();
     stage.heal()?;
     let plan = stage.insist(Site::Main, "POST", RECOVER, json!({}))?;
@@ -67,13 +71,14 @@ pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
             let queues: Vec<u32> = items(&group["topics"][&name])
                 .filter_map(|queue| queue.as_u64()?.try_into().ok())
                 .collect();
-            topic.forgive_queues(&queues, if keeps_older { replicated_at } else { 0 });
+            topic.forgive_queues(&queues, if keeps_older { replicated_at } else { 0 }..lost_at);
             // "Consumers may see duplicates."
             topic.forgive_acks(0);
         }
     });
     // "Choose a gap above the highest offset that the group's queues had."
-    let gap = (!has_survivors).then_some(1_u64 << 40);
+    let earlier: u64 = stage.recoveries.iter().map(|(_, gap)| gap).sum();
+    let gap = (!has_survivors).then_some((1 << 40) + earlier);
     stage.insist(
         Site::Main,
         "POST",
@@ -86,7 +91,11 @@ pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
         ensure!(recovery["state"] == "done", "{recovery}");
         Ok(())
     })?;
-    stage.recovered = Some((now(), gap.unwrap_or(RestoreSettings::default().offset_gap)));
+    stage.world.note(Event::RepeatedRecovery, !stage.recoveries.is_empty());
+    note_waiting(stage, Event::DelayOutlastedRecovery);
+    stage
+        .recoveries
+        .push((now(), gap.unwrap_or(RestoreSettings::default().offset_gap)));
     stage.check(Site::Main, now(), |_| true)?;
     if !in_bucket.is_empty() {
         wait_for_sweeps(stage)?;
@@ -95,19 +104,15 @@ pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Recovers a new Raft group that never had a leader, because its bootstrap replica has lost its disk. Nothing may be lost.
-pub fn recover_unstarted(stage: &mut Stage<'_>) -> Result<()> {
-    stage.until("every Raft group has a leader", |stage| {
-        let groups = stage.get(Site::Main, "/v1/groups")?;
-        let Some(group) = items(&groups["items"]).find(|group| group["leader"].is_null()) else {
-            return Ok(());
-        };
-        if group["quorum_lost"] == true && group["term"] == 0 {
-            let accepted = json!({ "accept_data_loss": true, "offset_gap": 1_000_000_000 });
-            stage.admin(Site::Main, "POST", RECOVER, accepted)?;
-        }
-        bail!("{group}")
-    })
+fn note_waiting(stage: &Stage<'_>, event: Event) {
+    let has_waiting = stage
+        .world
+        .state
+        .lock()
+        .topics
+        .iter()
+        .any(|topic| topic.has_waiting(now()));
+    stage.world.note(event, has_waiting);
 }
 
 /// Waits until an unused object with tiered messages is deleted.
@@ -128,9 +133,10 @@ fn check_last_copies(stage: &mut Stage<'_>, before: &[u8]) -> Result<()> {
             let topic = topic.clone();
             stage.run(|world| async move { reading::read(&world, Site::Main, &topic).await })
         })?;
-        let readable = BTreeSet::from_iter(read.bodies);
+        let readable = read.bodies();
         let mut bodies = topic.messages.iter().map(|write| &write.value.body);
-        let deleted = bodies.find(|body| !readable.contains(*body) && before.contains(*body) && !after.contains(*body));
+        let deleted =
+            bodies.find(|body| !readable.contains(body.as_str()) && before.contains(*body) && !after.contains(*body));
         ensure!(
             deleted.is_none(),
             "the last copy of {deleted:?} of {} was deleted",
@@ -160,10 +166,8 @@ fn restore_point(stage: &mut Stage<'_>) -> Result<(RestoreSettings, u64)> {
         ..RestoreSettings::default()
     };
     // "If the original had a recovery after the restore point, add that gap."
-    settings.offset_gap += stage
-        .recovered
-        .filter(|(at, _)| requested <= *at)
-        .map_or(0, |(_, gap)| gap);
+    let later = stage.recoveries.iter().filter(|(at, _)| requested <= *at);
+    settings.offset_gap += later.map(|(_, gap)| gap).sum::<u64>();
     Ok((settings, requested))
 }
 
@@ -218,6 +222,8 @@ pub fn restore(stage: &mut Stage<'_>) -> Result<()> {
     stage.wait(Duration::from_millis(500))?;
     stage.world.for_each_topic(|topic: &mut Topic| topic.rewind(requested));
     stage.world.state.lock().restore_point = None;
+    stage.damaged = None;
+    note_waiting(stage, Event::DelayOutlastedRestore);
     let adoption = json!({ "cluster_id": settings.cluster_id });
     stage.cluster.tables.restore = settings;
     stage.heal()?;

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::Feature;
 use super::coverage::Event;
-use super::model::{Kind, Topic};
+use super::model::{Kind, Outcome, Topic};
 use super::stage::Stage;
 use super::traffic::LMQ_INDEX;
 use super::world::Site;
@@ -50,10 +50,11 @@ fn crash_second(stage: &mut Stage<'_>) -> Result<()> {
 
 fn link(stage: &mut Stage<'_>, source: Site, target: Site, read_only: bool) -> Result<()> {
     let nodes = match source {
-        Site::Main => 1..=stage.cluster.nodes,
-        Site::Small(small) => small.node..=small.node,
+        Site::Main => stage.cluster.present_nodes(),
+        Site::Small(small) => vec![small.node],
     };
     let source: Vec<String> = nodes
+        .into_iter()
         .map(|node| format!("127.0.0.1:{}", name_server_port(node)))
         .collect();
     let settings = json!({ "source": source, "read_only": read_only });
@@ -86,13 +87,17 @@ fn await_acknowledgements(stage: &mut Stage<'_>, mirrored_at: u64) -> Result<u64
     Ok(mirrored_at)
 }
 
-/// Moves the applications. Acknowledgements from `copied_at` on, and those of light queues, stay behind.
-fn switch_to(stage: &mut Stage<'_>, site: Site, copied_at: u64) {
+/// Moves the applications. Acknowledgements from `copied_at` on, and those of light queues, stay behind. Messages from
+/// `mirrored_at` on may follow after newer ones.
+fn switch_to(stage: &mut Stage<'_>, site: Site, mirrored_at: u64, copied_at: u64) {
     let mut state = stage.world.state.lock();
     (state.active, state.standby) = (site, None);
     state.fails_messages &= stage.world.random.one_in(2);
     for topic in &mut state.topics {
         topic.forgive_acks(if topic.kind == Kind::Lite { 0 } else { copied_at });
+        for write in &mut topic.messages {
+            write.value.may_be_late |= !matches!(write.outcome, Outcome::Acknowledged(at) if at < mirrored_at);
+        }
     }
 }
 
@@ -106,7 +111,7 @@ pub fn fail_over(stage: &mut Stage<'_>) -> Result<()> {
     let no_changes = stage.hold_topic_changes()?;
     stage.kill_main(true)?;
     stage.insist(SECOND, "POST", &format!("{LINK}/promote"), json!({ "force": true }))?;
-    switch_to(stage, SECOND, copied_at);
+    switch_to(stage, SECOND, mirrored_at, copied_at);
     stage.world.for_each_topic(|topic| {
         // "Except for lower retention limits after a failover."
         topic.forgive_limits(mirrored_at);
@@ -160,7 +165,7 @@ fn migrate(stage: &mut Stage<'_>, source: Site, target: Site) -> Result<()> {
     let mirrored_at = now();
     stage.check(target, mirrored_at, is_mirrored)?;
     let copied_at = await_acknowledgements(stage, mirrored_at)?;
-    switch_to(stage, target, copied_at);
+    switch_to(stage, target, mirrored_at, copied_at);
     stage.insist(target, "POST", &format!("{LINK}/promote"), json!({}))?;
     detach(stage, source, target)
 }

@@ -1,16 +1,22 @@
 //! Simulates the whole product: `flotilla-sim --product`.
 //!
-//! A seed chooses a [`plan`] of features and faults. While [`traffic`] and routine [`operations`] run, the procedures
-//! of the manual follow each other: [`disasters`] and [`links`]. The [`model`] records what was acknowledged, and a
-//! [`reading`] of a site must agree with it.
+//! A seed chooses a [`plan`] of features and faults. While [`traffic`] and routine [`operations`] run, rounds of faults and
+//! [`incidents`] alternate with the procedures of the manual: [`disasters`] and [`links`]. After each round the site must
+//! [settle](settling). The [`model`] records what was acknowledged, and a [`reading`] of a site must agree with it.
 
 pub mod coverage;
 mod disasters;
+mod disks;
+mod ending;
+mod history;
+mod incidents;
 mod links;
 mod model;
+mod nodes;
 mod operations;
 mod plan;
 mod reading;
+mod settling;
 mod stage;
 mod traffic;
 mod world;
@@ -45,11 +51,15 @@ fn run(stage: &mut Stage<'_>, duration: Duration) -> Result<()> {
     if stage.world.plan.has(Feature::Failover) {
         links::set_up_standby(stage)?;
     }
-    stage.disturb(duration)?;
-    // Under dense faults few operations succeed.
-    stage.wait(duration / 2)?;
-    stage.faults.keep_disks();
-    disasters::recover_unstarted(stage)?;
+    incidents::round(stage, duration)?;
+    // Bits flip, and nodes are lost, only where every replica has a copy. A second round then meets the damage.
+    let plan = stage.world.plan.clone();
+    if plan.has(Feature::FlippedBit) && disks::flip_bits(stage)? {
+        stage.world.reach(Feature::FlippedBit);
+    }
+    if plan.has_any(&[Feature::FlippedBit, Feature::RaiseReplicas]) {
+        incidents::round(stage, duration / 2)?;
+    }
     for procedure in stage.world.plan.procedures.clone() {
         // A failover without a failback, or a migration, leaves only the second site.
         if !stage.world.is_main_active() {
@@ -66,6 +76,11 @@ fn run(stage: &mut Stage<'_>, duration: Duration) -> Result<()> {
         };
         outcome.with_context(|| format!("{procedure:?}"))?;
         stage.world.reach(procedure);
+        // Routine operations go on with what the procedure has left.
+        if procedure == Feature::Recovery || procedure == Feature::Restore {
+            stage.fall_behind(8)?;
+            settling::settle(stage)?;
+        }
     }
-    stage.finish()
+    ending::finish(stage)
 }

@@ -4,9 +4,12 @@
 //! affected writes into *unknown*, and nothing else relaxes a check. Times are in milliseconds.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
+
+use super::history::{Stored, label_of};
 
 /// The retention of an expiring topic.
 pub const EXPIRES_AFTER_MS: u64 = 15_000;
@@ -84,6 +87,13 @@ pub struct Message {
     pub is_tombstone: bool,
     /// Known if it was stored there at once.
     pub queue: Option<u32>,
+    /// If it waits before it is appended to its queue: the earliest and the latest time for that.
+    pub due: u64,
+    pub queued_by: u64,
+    /// Whether an operation may have undone the record of its delivery to the queue, so that it is delivered again.
+    pub may_repeat: bool,
+    /// Whether a link may have appended it after newer messages.
+    pub may_be_late: bool,
 }
 
 impl Message {
@@ -113,6 +123,10 @@ pub struct Topic {
     pub acks: Vec<Write<(&'static str, i64, String)>>,
     /// The offsets that the pull consumer has committed, by queue.
     pub commits: BTreeMap<u32, Vec<Write<i64>>>,
+    /// The label of the message that was seen in each queue at each offset.
+    pub places: BTreeMap<(u32, i64), String>,
+    /// When one of its Raft groups was last recovered.
+    pub recovered_at: u64,
 }
 
 /// What a site returns for a topic.
@@ -120,7 +134,13 @@ pub struct Topic {
 pub struct TopicReading {
     pub description: Value,
     /// In the order of each queue.
-    pub bodies: Vec<String>,
+    pub messages: Vec<Stored>,
+}
+
+impl TopicReading {
+    pub fn bodies(&self) -> BTreeSet<&str> {
+        self.messages.iter().map(|stored| stored.body.as_str()).collect()
+    }
 }
 
 impl Topic {
@@ -136,6 +156,8 @@ impl Topic {
             delivered: BTreeMap::new(),
             acks: Vec::new(),
             commits: BTreeMap::new(),
+            places: BTreeMap::new(),
+            recovered_at: 0,
         }
     }
 
@@ -152,14 +174,40 @@ impl Topic {
     }
 
     pub fn forgive_messages(&mut self, since: u64) {
-        self.messages.iter_mut().for_each(|write| write.forgive(since));
+        for write in &mut self.messages {
+            write.forgive(since);
+            write.value.may_repeat |= write.value.queued_by > since;
+        }
     }
 
-    /// Like [`Self::forgive_messages`], except for those that are known to be in other queues.
-    pub fn forgive_queues(&mut self, queues: &[u32], since: u64) {
+    /// Forgives what a Raft group with these queues may have lost: all that it logged in this period. That includes waiting
+    /// messages that were due by its end, because they may have come from another Raft group.
+    pub fn forgive_queues(&mut self, queues: &[u32], lost: Range<u64>) {
+        self.recovered_at = lost.end;
         let messages = self.messages.iter_mut();
-        let affected = messages.filter(|write| write.value.queue.is_none_or(|queue| queues.contains(&queue)));
-        affected.for_each(|write| write.forgive(since));
+        for write in messages.filter(|write| write.value.queue.is_none_or(|queue| queues.contains(&queue))) {
+            let was_due = write.value.queued_by > lost.start && write.value.due <= lost.end;
+            write.value.may_repeat |= was_due;
+            write.forgive(if was_due { 0 } else { lost.start });
+        }
+    }
+
+    /// Returns whether an acknowledged message is still waiting at `now`.
+    pub fn has_waiting(&self, now: u64) -> bool {
+        let mut acknowledged = self.messages.iter().filter(|write| write.is_acknowledged());
+        self.exists_since.is_some() && acknowledged.any(|write| write.value.due > now)
+    }
+
+    /// Forgives all that need not have taken effect before that time, for a reading of a copy.
+    pub fn cut_off(&mut self, time: u64) {
+        let may_repeat: Vec<bool> = self.messages.iter().map(|write| write.value.may_repeat).collect();
+        self.rewind(time);
+        for (write, may_repeat) in self.messages.iter_mut().zip(may_repeat) {
+            write.value.may_repeat = may_repeat;
+            if write.value.queued_by >= time {
+                write.forgive(0);
+            }
+        }
     }
 
     pub fn forgive_acks(&mut self, since: u64) {
@@ -210,19 +258,21 @@ impl Topic {
             let values: Vec<&Value> = values.map(|value| value.unwrap_or(&Value::Null)).collect();
             ensure!(values.contains(&found), "{pointer} is {found}, not one of {values:?}");
         }
-        let stored: BTreeSet<&str> = reading.bodies.iter().map(String::as_str).collect();
+        let stored = reading.bodies();
         let lost: Vec<&str> = self.required(now).filter(|body| !stored.contains(body)).collect();
-        let (count, first) = (lost.len(), lost.first());
+        let (count, first) = (lost.len(), lost.first().map(|body| label_of(body)));
         ensure!(count == 0, "{count} acknowledged messages are lost, such as {first:?}");
         let mut refused = self.messages.iter().filter(|write| write.outcome == Outcome::Refused);
         let refused = refused.find(|write| stored.contains(write.value.body.as_str()));
         ensure!(refused.is_none(), "a refused message is stored: {refused:?}");
-        self.check_keys(&reading.bodies)
+        self.check_sequence(&reading.messages)?;
+        self.check_keys(&reading.messages)
     }
 
     pub fn lacks_acknowledged(&self, reading: &TopicReading) -> bool {
         let mut acknowledged = self.messages.iter().filter(|write| write.is_acknowledged());
-        acknowledged.any(|write| !reading.bodies.contains(&write.value.body))
+        let stored = reading.bodies();
+        acknowledged.any(|write| !stored.contains(write.value.body.as_str()))
     }
 
     /// Fails if the pull consumer's offset in a queue is below what it has committed.
@@ -237,7 +287,7 @@ impl Topic {
         Ok(())
     }
 
-    fn check_keys(&self, bodies: &[String]) -> Result<()> {
+    fn check_keys(&self, stored: &[Stored]) -> Result<()> {
         let mut by_key: BTreeMap<&str, Vec<&Write<Message>>> = BTreeMap::new();
         for write in &self.messages {
             if let Some(key) = &write.value.key {
@@ -245,8 +295,8 @@ impl Topic {
             }
         }
         for (key, writes) in by_key {
-            let of_key = |body: &String| writes.iter().find(|write| write.value.body == *body);
-            let latest = bodies.iter().rev().find_map(of_key).map(|write| &write.value);
+            let of_key = |stored: &Stored| writes.iter().find(|write| write.value.body == stored.body);
+            let latest = stored.iter().rev().find_map(of_key).map(|write| &write.value);
             let value = |message: Option<&Message>| message.filter(|it| !it.is_tombstone).map(|it| it.body.clone());
             let values: Vec<Option<String>> = possible(&writes).into_iter().map(value).collect();
             let found = value(latest);

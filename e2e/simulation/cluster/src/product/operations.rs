@@ -1,9 +1,9 @@
-//! Runs routine operations through the HTTP API. One operator changes topics and consumer groups, while another one
-//! changes the placement.
+//! Runs routine operations through the HTTP API. One operator changes topics and consumer groups, another one the placement of
+//! queues, and a third one that of replicas.
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail, ensure};
 use flotilla_api::remoting::codes::request::UPDATE_AND_CREATE_TOPIC;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_e2e::client::{SUCCESS, expect};
@@ -15,6 +15,7 @@ use super::model::{EXPIRES_AFTER_MS, Kind, Outcome, Topic, Write};
 use super::traffic::{POPPERS, PULLERS};
 use super::world::{Site, World};
 use crate::clients::now;
+use crate::http::items;
 
 /// The settings that the model follows, as JSON pointers into a request and into a topic's description.
 const SETTINGS: [&str; 7] = [
@@ -47,9 +48,16 @@ pub async fn create_topics(world: &World) {
 
 /// Starts the operators on the current runtime.
 pub fn start(world: &World) {
-    use Feature::{Backup, Change, Create, DeliveryLimit, Drain, Evacuate, Grow, Move, Recreate};
+    use Feature::{
+        Backup, CancelReplicaMove, Change, Create, DeliveryLimit, Drain, Evacuate, Grow, Move, MoveReplica, Recreate,
+        Upgrade,
+    };
     let settings = vec![Create, Change, Grow, Recreate, DeliveryLimit];
-    for among in [settings, vec![Move, Drain, Evacuate, Backup]] {
+    for among in [
+        settings,
+        vec![Move, Drain, Evacuate, Backup],
+        vec![MoveReplica, CancelReplicaMove, Upgrade],
+    ] {
         let world = world.clone();
         tokio::spawn(async move {
             loop {
@@ -68,8 +76,20 @@ pub fn start(world: &World) {
 
 async fn operate(world: &World, operation: Feature) -> Result<()> {
     let (site, random) = (world.active(), &world.random);
-    let number = || random.one_to(world.plan.nodes());
+    // Also the numbers of nodes that are down or gone.
+    let number = || random.one_to(world.state.lock().nodes.1);
+    let pauses_placement = world.state.lock().pauses_placement;
     match operation {
+        Feature::Evacuate | Feature::MoveReplica | Feature::CancelReplicaMove if pauses_placement => {
+            bail!("the replicas stay where they are")
+        }
+        Feature::MoveReplica | Feature::CancelReplicaMove => {
+            let path = format!("/v1/groups/g{}", number());
+            move_replica(world, site, &path, number(), operation == Feature::CancelReplicaMove).await
+        }
+        // Rarely, so that other operations meet both feature levels.
+        Feature::Upgrade if random.one_in(12) => finish_upgrade(world).await,
+        Feature::Upgrade => bail!("the upgrade stays unfinished"),
         Feature::Move => {
             let index = world.pick_topic(|topic| topic.kind != Kind::Derived);
             let (name, queues) = world.with_topic(index.context("no topic")?, |it| (it.name.clone(), it.queues));
@@ -86,6 +106,29 @@ async fn operate(world: &World, operation: Feature) -> Result<()> {
             change_topics(world, operation).await
         }
     }
+}
+
+/// Moves a random replica of a Raft group to a node.
+async fn move_replica(world: &World, site: Site, path: &str, node: u16, cancels: bool) -> Result<()> {
+    let group = world.admin(site, "GET", path, &Value::Null).await?;
+    let members: Vec<&Value> = items(&group["members"]).map(|member| &member["node"]).collect();
+    ensure!(!members.is_empty(), "{group}");
+    let change = json!({ "node": format!("n{node}"), "replaces": world.random.pick(&members) });
+    world.admin(site, "POST", &format!("{path}/members"), &change).await?;
+    if cancels {
+        sleep(world.random.millis(0..300) / world.random.pick(&[1, 10])).await;
+        world
+            .admin(site, "POST", &format!("{path}/cancel-move"), &json!({}))
+            .await?;
+    }
+    Ok(())
+}
+
+pub async fn finish_upgrade(world: &World) -> Result<()> {
+    let finished = world
+        .admin(Site::Main, "POST", "/v1/cluster/finish-upgrade", &json!({}))
+        .await;
+    finished.map(|_| world.reach(Feature::Upgrade))
 }
 
 async fn empty_for_a_while(world: &World, site: Site, path: &str, action: &str) -> Result<()> {
@@ -144,7 +187,7 @@ async fn change_topics(world: &World, operation: Feature) -> Result<()> {
             world.with_topic(index, |topic| topic.queues += 1);
         }
         Feature::Change => put(world, index, &change_of(world, &topic)).await?,
-        _ => anyhow::bail!("there are enough topics"),
+        _ => bail!("there are enough topics"),
     }
     Ok(())
 }
@@ -167,10 +210,15 @@ fn retention(topic: &Topic, mut retention: Value) -> Value {
     json!({ "retention": retention })
 }
 
-async fn create(world: &World, kind: Kind, name: Option<String>) {
+async fn create(world: &World, kind: Kind, predecessor: Option<Topic>) {
     let index = world.state.lock().topics.len();
-    let name = name.unwrap_or_else(|| format!("{kind:?}-{index}").to_lowercase());
+    let name = format!("{kind:?}-{index}").to_lowercase();
     let mut topic = Topic::new(name, kind, 1 + world.random.below(2) as u32);
+    if let Some(mut predecessor) = predecessor {
+        // A send that had no response before the deletion may reach the new topic.
+        predecessor.messages.retain(|write| write.outcome == Outcome::Unknown);
+        (topic.name, topic.messages) = (predecessor.name, predecessor.messages);
+    }
     let is_tiered = world.plan.has(Feature::Tiered) && (kind == Kind::Plain || world.random.one_in(2));
     topic.is_tiered = is_tiered && kind != Kind::Compacted;
     // A link must not fall behind by more than the time of the tombstones.
@@ -234,7 +282,7 @@ async fn recreate(world: &World, index: usize) {
             sleep(RETRY_BACKOFF).await;
         }
     }
-    create(world, topic.kind, is_reusable.then_some(topic.name)).await;
+    create(world, topic.kind, is_reusable.then_some(topic)).await;
 }
 
 /// Sends settings to the active site, and records what they mean by the manual.
@@ -262,6 +310,6 @@ async fn put(world: &World, index: usize, settings: &Value) -> Result<()> {
             topic.settings.entry(pointer).or_default()[place].outcome = outcome;
         }
     });
-    anyhow::ensure!(matches!(outcome, Outcome::Acknowledged(_)), line);
+    ensure!(matches!(outcome, Outcome::Acknowledged(_)), line);
     Ok(())
 }

@@ -6,9 +6,11 @@ use std::fmt;
 use clap::ValueEnum;
 use flotilla_group_simulator::random::Random;
 
+use super::model::CLOCKS_APART_MS;
+use crate::cluster::Layout;
 use crate::faults::Fault;
 
-/// A part of the product, or a fault of the bucket, that a seed may include.
+/// A part of the product, an incident or a fault of the bucket that a seed may include.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Feature {
     // Kinds of topics. Every seed has an ordinary one.
@@ -20,6 +22,8 @@ pub enum Feature {
     Tiered,
     // Kinds of messages and consumers.
     Delayed,
+    /// Delays that outlast refills, trims and procedures.
+    LongDelay,
     Transactional,
     Lmq,
     Pull,
@@ -38,6 +42,23 @@ pub enum Feature {
     Drain,
     Evacuate,
     Backup,
+    MoveReplica,
+    CancelReplicaMove,
+    /// The cluster starts at the previous feature level, and an operator finishes the upgrade at some point.
+    Upgrade,
+    // Incidents.
+    Join,
+    /// A node never returns.
+    LostNode,
+    /// A node is down while logs are trimmed.
+    Outage,
+    /// The cluster starts with fewer replicas, and perhaps with one node.
+    RaiseReplicas,
+    /// Producers fill the disks with messages that are kept or delayed.
+    Backlog,
+    /// Other programs fill a disk.
+    ForeignData,
+    FlippedBit,
     // Faults of the bucket.
     BucketOutage,
     CorruptUploads,
@@ -55,7 +76,20 @@ pub enum Feature {
 /// The procedures that replace the main site or return to it.
 const DISASTERS: [Feature; 3] = [Feature::Recovery, Feature::Restore, Feature::Drill];
 const LINKS: [Feature; 2] = [Feature::Failover, Feature::Migration];
+/// The other features that take many times as long as the rest of a seed.
+const SLOW: [Feature; 6] = [
+    Feature::LongDelay,
+    Feature::LostNode,
+    Feature::Outage,
+    Feature::RaiseReplicas,
+    Feature::Backlog,
+    Feature::ForeignData,
+];
 const WEIGHT_MAX: u64 = 4;
+/// `policy.replicas`, at the latest when the site has settled.
+pub const REPLICAS: usize = 3;
+/// The size of a node's disk, if the plan fills it.
+pub const DISK_BYTES: u64 = 32 << 20;
 
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -64,6 +98,9 @@ pub struct Plan {
     pub(super) faults: Vec<(Fault, u64)>,
     /// In the order in which they run.
     pub(super) procedures: Vec<Feature>,
+    /// `policy.replicas` at the start.
+    pub(super) replicas: usize,
+    nodes: u16,
 }
 
 impl Plan {
@@ -71,9 +108,8 @@ impl Plan {
     pub fn draw(random: &Random, with: &[Feature], without: &[Feature]) -> Self {
         let mut weights = BTreeMap::new();
         for feature in Feature::value_variants() {
-            // A procedure takes many times as long as the rest of a seed.
-            let is_procedure = DISASTERS.contains(feature) || LINKS.contains(feature);
-            let is_drawn = random.below(100) < if is_procedure { 30 } else { 60 };
+            let is_slow = DISASTERS.contains(feature) || LINKS.contains(feature) || SLOW.contains(feature);
+            let is_drawn = random.below(100) < if is_slow { 30 } else { 60 };
             let weight = 1 + random.below(WEIGHT_MAX);
             if (is_drawn || with.contains(feature)) && !without.contains(feature) {
                 weights.insert(*feature, weight);
@@ -81,19 +117,47 @@ impl Plan {
         }
         let faults = Fault::USUAL.into_iter().filter(|_| random.one_in(2));
         let faults = faults.map(|(fault, _)| (fault, 1 + random.below(WEIGHT_MAX)));
-        let mut disasters = DISASTERS;
+        let faults = faults.collect();
+        let repeated = DISASTERS
+            .into_iter()
+            .chain([Feature::Recovery])
+            .filter(|_| random.one_in(2));
+        let mut disasters: Vec<Feature> = DISASTERS.into_iter().chain(repeated).collect();
         disasters.sort_by_cached_key(|_| random.next());
         let procedures = disasters.into_iter().chain(LINKS);
+        let has = |feature| weights.contains_key(&feature);
+        let replicas = match has(Feature::RaiseReplicas) {
+            true => random.pick(&[1, 1, 2]),
+            false => REPLICAS,
+        };
+        // Moving a replica needs a spare node.
+        let has_spare = [Feature::Evacuate, Feature::MoveReplica, Feature::CancelReplicaMove].map(has);
+        let is_trial = replicas == 1 && random.one_in(2);
         Self {
-            faults: faults.collect(),
-            procedures: procedures.filter(|feature| weights.contains_key(feature)).collect(),
+            faults,
+            procedures: procedures.filter(|feature| has(*feature)).collect(),
+            replicas,
+            nodes: if is_trial {
+                1
+            } else {
+                3 + u16::from(has_spare.contains(&true))
+            },
             weights,
         }
     }
 
-    /// Returns the number of nodes of the main site. An evacuation needs a spare one.
-    pub fn nodes(&self) -> u16 {
-        3 + u16::from(self.has(Feature::Evacuate))
+    /// Returns the main site at its start.
+    pub fn layout(&self) -> Layout {
+        let fills_disks = self.has_any(&[Feature::Backlog, Feature::ForeignData]);
+        Layout {
+            disk_bytes: fills_disks.then_some(DISK_BYTES),
+            ..Layout::of(self.nodes)
+        }
+    }
+
+    /// Returns how far the clocks of two nodes may differ, in milliseconds.
+    pub(super) fn clocks_apart_ms(&self) -> u64 {
+        CLOCKS_APART_MS * u64::from(self.faults.iter().any(|(fault, _)| *fault == Fault::ClockJump))
     }
 
     pub(super) fn has(&self, feature: Feature) -> bool {
@@ -115,6 +179,7 @@ impl Plan {
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (weights, faults, procedures) = (&self.weights, &self.faults, &self.procedures);
+        write!(f, "{} nodes, {} replicas, ", self.nodes, self.replicas)?;
         write!(f, "features {weights:?}, faults {faults:?}, procedures {procedures:?}")
     }
 }

@@ -11,18 +11,22 @@ use flotilla_e2e::links::pull_request;
 use serde_json::Value;
 
 use super::coverage::Event;
+use super::history::Stored;
 use super::model::{Kind, Topic, TopicReading};
 use super::world::{Site, World};
 use crate::clients::{bound, now};
 
-/// Returns the bodies in the response to a pull.
-pub fn bodies_of(response: &RemotingCommand) -> Result<Vec<String>> {
+/// Returns the messages in the response to a pull of a queue.
+pub fn messages_of(response: &RemotingCommand, queue: u32) -> Result<Vec<Stored>> {
     let codes = [SUCCESS, PULL_NOT_FOUND, PULL_RETRY_IMMEDIATELY, PULL_OFFSET_MOVED];
     expect(response, &codes)?;
-    let records = message::records(&response.body);
-    records
-        .map(|record| Ok(str::from_utf8(record?.body)?.to_owned()))
-        .collect()
+    let mut messages = Vec::new();
+    for record in message::records(&response.body) {
+        let record = record?;
+        let (offset, body) = (record.queue_offset, str::from_utf8(record.body)?.to_owned());
+        messages.push(Stored { queue, offset, body });
+    }
+    Ok(messages)
 }
 
 /// Fails unless the site holds what was acknowledged before `as_of` in the topics that `matches` selects.
@@ -31,7 +35,7 @@ pub async fn check(world: &World, site: Site, as_of: u64, matches: fn(&Topic) ->
     for index in 0..count {
         let expected = || {
             let mut topic = world.with_topic(index, |topic| topic.clone());
-            topic.rewind(as_of);
+            topic.cut_off(as_of);
             // A derived topic exists only once it has a message.
             let exists = topic.kind != Kind::Derived || topic.required(now()).next().is_some();
             (topic.exists_since.is_some() && exists && matches(&topic)).then_some(topic)
@@ -41,6 +45,7 @@ pub async fn check(world: &World, site: Site, as_of: u64, matches: fn(&Topic) ->
         // Again, because clients and operators have gone on meanwhile.
         if let Some(topic) = expected() {
             if let Ok(reading) = &reading {
+                world.observe(site, index, &reading.messages);
                 let is_shorter = topic.lacks_acknowledged(reading);
                 world.note(Event::CompactedMessage, is_shorter && topic.kind == Kind::Compacted);
                 world.note(Event::ExpiredMessage, is_shorter && topic.kind == Kind::Expiring);
@@ -64,7 +69,7 @@ pub async fn read(world: &World, site: Site, topic: &Topic) -> Result<TopicReadi
         while offset < end {
             let pull = pull_request(name, queue, offset, Duration::ZERO);
             let response = caller.call(pull).await?;
-            reading.bodies.extend(bodies_of(&response)?);
+            reading.messages.extend(messages_of(&response, queue)?);
             let next = number(&response, "nextBeginOffset")?;
             ensure!(next > offset, "queue {queue} stays at {offset} of {end}: {response:?}");
             offset = next;

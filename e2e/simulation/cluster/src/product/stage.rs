@@ -1,4 +1,4 @@
-//! Drives one seed from outside its processes: starts the main site, injects faults, waits, and checks the end.
+//! Drives one seed from outside its processes: starts the main site, injects faults, and waits.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -6,19 +6,20 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use flotilla_broker::config::StorageTables;
+use flotilla_controller::features;
 use flotilla_group_simulator::random::Random;
 use flotilla_virtual_os as os;
 use serde_json::{Value, json};
 use tokio::sync::OwnedMutexGuard;
 
-use super::coverage::Event;
+use super::disks::Backlog;
 use super::model::{CLOCKS_APART_MS, Kind, Topic};
-use super::traffic::{FAILERS, POPPERS, PULLERS, WAITS_MS_MAX};
+use super::plan::REPLICAS;
+use super::traffic::{FAILERS, POPPERS, PULLERS};
 use super::world::{Site, World};
 use super::{Feature, Plan, coverage, operations, reading, traffic};
 use crate::bucket::{BucketFault, SimulatedBucket};
-use crate::clients::now;
-use crate::cluster::Cluster;
+use crate::cluster::{CLIENTS, Cluster};
 use crate::faults::Faults;
 use crate::http::items;
 use crate::summary::Summary;
@@ -29,6 +30,8 @@ pub const DELETE_DELAY: Duration = Duration::from_secs(4);
 pub const BACKUP_RETENTION: Duration = Duration::from_secs(20);
 /// After faults have ended, whatever takes longer than this never finishes.
 const FINISHES_WITHIN: Duration = Duration::from_secs(90);
+/// The same for the aftermath of incidents: replicas are copied one at a time, and a leader trims its log once a minute.
+const SETTLES_WITHIN: Duration = Duration::from_secs(300);
 const SLOWDOWN_MAX: Duration = Duration::from_secs(2);
 
 pub struct Stage<'a> {
@@ -36,8 +39,18 @@ pub struct Stage<'a> {
     pub world: World,
     pub faults: Faults,
     pub bucket: SimulatedBucket,
-    /// When the recovery ended, and its offset gap.
-    pub recovered: Option<(u64, u64)>,
+    /// When each recovery ended, and its offset gap.
+    pub recoveries: Vec<(u64, u64)>,
+    /// Whether each Raft group has had all its replicas, so that one may be lost.
+    pub is_redundant: bool,
+    /// The nodes that never return, until they are removed from the cluster.
+    pub lost: Vec<u16>,
+    /// The node that is down for long.
+    pub in_outage: Option<u16>,
+    /// The node with flipped bits.
+    pub damaged: Option<u16>,
+    /// The backlogs since the site last settled.
+    pub backlogs: Vec<Backlog>,
     /// The node that runs without the volume of the bucket.
     unmounted: Option<u16>,
 }
@@ -47,9 +60,14 @@ impl<'a> Stage<'a> {
         let clocks_wrong = Duration::from_millis(CLOCKS_APART_MS / 2);
         Self {
             faults: Faults::new(random.fork(), &[], clocks_wrong).with_weights(plan.faults.clone()),
+            is_redundant: plan.replicas == REPLICAS,
             world: World::new(plan, random.fork(), cluster.trace.clone()),
             bucket: SimulatedBucket::install(random.fork()),
-            recovered: None,
+            recoveries: Vec::new(),
+            lost: Vec::new(),
+            in_outage: None,
+            damaged: None,
+            backlogs: Vec::new(),
             unmounted: None,
             cluster,
         }
@@ -71,11 +89,23 @@ impl<'a> Stage<'a> {
             let policy = &mut self.cluster.policy;
             (policy.heartbeat_ms, policy.election_min_ms, policy.election_max_ms) = (240, 600, 1_000);
         }
+        let random = &self.world.random;
+        self.cluster.policy.disk_used_percent_max = random.pick(&[80, 90, 95]);
+        // Slow enough that faults meet a copy.
+        self.cluster.policy.refill_bytes_per_second = if plan.has(Feature::Backlog) { 2 << 20 } else { 128 << 10 };
+        self.cluster.controller_policy.replicas = plan.replicas;
+        if plan.has(Feature::LostNode) && random.one_in(2) {
+            self.cluster.controller_policy.replace_after = "15s".to_owned();
+        }
         self.kill_main(false)?;
+        if plan.has(Feature::Upgrade) {
+            self.cluster.bootstrap_at(features::NEWEST - 1)?;
+        }
+        self.publish_nodes();
         self.heal()?;
         self.until("every node has a Raft group", |stage| {
             let groups = stage.group_names()?;
-            ensure!(groups.len() == usize::from(plan.nodes()), "{groups:?}");
+            ensure!(groups.len() == usize::from(stage.cluster.nodes), "{groups:?}");
             Ok(())
         })?;
         for (group, retries) in [(PULLERS, 16), (POPPERS, 1_000), (FAILERS, 0)] {
@@ -88,6 +118,16 @@ impl<'a> Stage<'a> {
             operations::start(&world);
             Ok(())
         })
+    }
+
+    /// Tells the clients and operators which nodes there are.
+    pub fn publish_nodes(&self) {
+        self.world.state.lock().nodes = (self.cluster.present_nodes(), self.cluster.nodes);
+    }
+
+    /// Starts a task among the clients.
+    pub fn spawn<F: Future<Output = ()> + Send + 'static>(&mut self, task: impl FnOnce(World) -> F) {
+        self.cluster.machines.process(CLIENTS).spawn(task(self.world.clone()));
     }
 
     /// Runs a task among the clients until it ends.
@@ -117,7 +157,16 @@ impl<'a> Stage<'a> {
     }
 
     /// Repeats an attempt until it succeeds.
-    pub fn until<T>(&mut self, what: &str, mut attempt: impl FnMut(&mut Self) -> Result<T>) -> Result<T> {
+    pub fn until<T>(&mut self, what: &str, attempt: impl FnMut(&mut Self) -> Result<T>) -> Result<T> {
+        self.retry(FINISHES_WITHIN, what, attempt)
+    }
+
+    /// Like [`Self::until`], for the aftermath of incidents.
+    pub fn eventually<T>(&mut self, what: &str, attempt: impl FnMut(&mut Self) -> Result<T>) -> Result<T> {
+        self.retry(SETTLES_WITHIN, what, attempt)
+    }
+
+    fn retry<T>(&mut self, limit: Duration, what: &str, mut attempt: impl FnMut(&mut Self) -> Result<T>) -> Result<T> {
         let begin = os::now();
         loop {
             let error = match attempt(self) {
@@ -125,8 +174,8 @@ impl<'a> Stage<'a> {
                 Err(error) => error,
             };
             let elapsed = os::now() - begin;
-            if elapsed > FINISHES_WITHIN {
-                bail!("not within {FINISHES_WITHIN:?}: {what}: {error:#}");
+            if elapsed > limit {
+                bail!("not within {limit:?}: {what}: {error:#}");
             }
             self.idle(Duration::from_millis(200).max(elapsed / 4))?;
         }
@@ -225,12 +274,23 @@ impl<'a> Stage<'a> {
 
     /// Waits until each Raft group of the main site has three equal replicas. Returns the entry that they all have.
     pub fn await_replicated(&mut self) -> Result<BTreeMap<String, u64>> {
-        self.until("three replicas are equal", |stage| {
-            let names = stage.group_names()?.into_iter();
-            names
-                .map(|name| Ok((name.clone(), stage.replicated_index(&name)?)))
-                .collect()
-        })
+        self.with_placement_paused(|stage| stage.until("three replicas are equal", Self::replicated_indexes))
+    }
+
+    /// Returns the same, or fails at once.
+    pub fn replicated_indexes(&mut self) -> Result<BTreeMap<String, u64>> {
+        let names = self.group_names()?.into_iter();
+        names
+            .map(|name| Ok((name.clone(), self.replicated_index(&name)?)))
+            .collect()
+    }
+
+    /// Keeps operators from moving replicas meanwhile.
+    pub fn with_placement_paused<T>(&mut self, action: impl FnOnce(&mut Self) -> T) -> T {
+        self.world.state.lock().pauses_placement = true;
+        let outcome = action(self);
+        self.world.state.lock().pauses_placement = false;
+        outcome
     }
 
     /// Returns the Raft groups of the main site. A drain may have removed some.
@@ -245,7 +305,7 @@ impl<'a> Stage<'a> {
         let computed = items(&digests["members"]).filter(|member| member["digest"].is_object());
         let all = items(&digests["members"]).count();
         ensure!(
-            all >= 3 && computed.count() == all && digests["equal"] == true,
+            all >= REPLICAS && computed.count() == all && digests["equal"] == true,
             "{digests}"
         );
         digests["members"][0]["digest"]["index"].as_u64().context("no index")
@@ -256,44 +316,6 @@ impl<'a> Stage<'a> {
         self.until("the model agrees", |stage| {
             stage.run(|world| async move { reading::check(&world, site, as_of, matches).await })
         })
-    }
-
-    /// Stops producers and operators, and checks that everything finishes and nothing is lost.
-    pub fn finish(&mut self) -> Result<()> {
-        self.world.state.lock().sends = false;
-        let _no_changes = self.hold_topic_changes()?;
-        self.wait(Duration::from_millis(WAITS_MS_MAX))?;
-        let site = self.world.active();
-        self.check(site, now(), |_| true)?;
-        for (feature, group) in [(Feature::Pull, PULLERS), (Feature::Pop, POPPERS)] {
-            self.until("consumers catch up", |stage| {
-                // Each time, because an earlier request of an operator may still take effect.
-                if stage.world.plan.has(Feature::DeliveryLimit) {
-                    let path = format!("/v1/consumer-groups/{group}");
-                    stage.admin(site, "PUT", &path, json!({ "limits": {} }))?;
-                }
-                let state = stage.world.state.lock();
-                let consumed = |topic: &&Topic| topic.exists_since.is_some() && topic.kind != Kind::Derived;
-                let mut topics = state
-                    .topics
-                    .iter()
-                    .filter(|_| stage.world.plan.has(feature))
-                    .filter(consumed);
-                topics.try_for_each(|topic| topic.check_delivered(group, now()))
-            })?;
-        }
-        self.until("all moves end", |stage| {
-            let moves = stage.get(site, "/v1/moves")?;
-            let running = items(&moves["moves"]);
-            let has_moved = items(&moves["moves"]).any(|one| one["state"] == "done");
-            stage.world.note(Event::FinishedMove, has_moved);
-            let mut running = running.filter(|one| !matches!(one["state"].as_str(), Some("done" | "cancelled")));
-            running.next().map_or(Ok(()), |one| bail!("{one}"))
-        })?;
-        if site == Site::Main {
-            self.await_replicated()?;
-        }
-        Ok(())
     }
 
     /// Adds the Raft groups, moves and queues of the main site to the trace, to explain a failure.

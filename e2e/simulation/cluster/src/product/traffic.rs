@@ -14,8 +14,9 @@ use flotilla_e2e::{filler, history};
 use serde_json::{Value, json};
 
 use super::Feature;
+use super::history::{Stored, label_of};
 use super::model::{CLOCKS_APART_MS, Kind, Message, Outcome, Topic, Write};
-use super::reading::bodies_of;
+use super::reading::messages_of;
 use super::world::{Site, World};
 use crate::caller::Caller;
 use crate::clients::{committed, now};
@@ -25,9 +26,16 @@ pub const PULLERS: &str = "pullers";
 pub const POPPERS: &str = "poppers";
 /// Acknowledges nothing, so that its messages become dead letters.
 pub const FAILERS: &str = "failers";
-/// The longest that a delayed message waits, with the time for its relay.
-pub const WAITS_MS_MAX: u64 = DELAY_MS_MAX + 2_000;
+/// The longest that a message takes to reach its queue once it is due, with the time for its relay.
+const QUEUED_WITHIN_MS: u64 = 4_000;
 const DELAY_MS_MAX: u64 = 2_000;
+const LONG_DELAY_MS_MAX: u64 = 50_000;
+const SPECIAL: [Feature; 4] = [
+    Feature::Delayed,
+    Feature::LongDelay,
+    Feature::Transactional,
+    Feature::Lmq,
+];
 pub const LMQ: &str = "%LMQ%all";
 const PRODUCERS: &str = "producers";
 const LIGHT_QUEUES: u64 = 2;
@@ -68,7 +76,10 @@ async fn run(world: World, role: Option<Feature>) {
         let kept = connection.take().filter(|(of, _)| *of == site);
         let mut caller = kept.map_or_else(|| world.caller(site), |(_, caller)| caller);
         let outcome = match role {
-            None if world.state.lock().sends => send(&world, &mut caller, index).await,
+            None if world.state.lock().sends => {
+                let queue = world.random.below(world.with_topic(index, |topic| topic.queues).into());
+                send(&world, site, &mut caller, (index, queue as u32), &SPECIAL).await
+            }
             Some(Feature::Pull) => pull(&world, site, &mut caller, index).await,
             Some(Feature::Pop) => pop(&world, site, index).await,
             Some(_) if world.state.lock().fails_messages => fail(&world, site, index).await,
@@ -79,17 +90,23 @@ async fn run(world: World, role: Option<Feature>) {
     }
 }
 
-async fn send(world: &World, caller: &mut Caller, index: usize) -> Result<()> {
-    let (name, kind, queues) = world.with_topic(index, |topic| (topic.name.clone(), topic.kind, topic.queues));
-    let (random, queue) = (&world.random, world.random.below(queues.into()) as i64);
+/// Sends a message to a topic, and to its queue if the kind of topic lets a producer choose. It may be one of the `special` kinds.
+pub async fn send(
+    world: &World,
+    site: Site,
+    caller: &mut Caller,
+    (index, queue): (usize, u32),
+    special: &[Feature],
+) -> Result<()> {
+    let (name, kind) = world.with_topic(index, |topic| (topic.name.clone(), topic.kind));
+    let (random, queue) = (&world.random, i64::from(queue));
     let mut message = new_message(world);
     let body = message.body.clone();
-    let special: &[Feature] = match kind {
-        Kind::Plain | Kind::Expiring => &[Feature::Delayed, Feature::Transactional, Feature::Lmq],
-        Kind::Lite => &[Feature::Delayed],
-        Kind::Fifo | Kind::Compacted | Kind::Priority | Kind::Derived => &[],
-    };
-    let special = world.plan.pick(random, special, 8);
+    let special = world.plan.pick(random, special, 8).filter(|special| match kind {
+        Kind::Plain | Kind::Expiring => true,
+        Kind::Lite => matches!(special, Feature::Delayed | Feature::LongDelay),
+        Kind::Fifo | Kind::Compacted | Kind::Priority | Kind::Derived => false,
+    });
     let mut request = match kind {
         Kind::Compacted => {
             // Some keys are written only once, because a later value would hide their loss.
@@ -110,13 +127,18 @@ async fn send(world: &World, caller: &mut Caller, index: usize) -> Result<()> {
     };
     let mut targets = vec![index];
     match special {
-        Some(Feature::Delayed) => {
-            request = with_property(
-                request,
-                properties::TIMER_DELAY_MS,
-                100 + random.below(DELAY_MS_MAX - 100),
-            );
+        Some(feature @ (Feature::Delayed | Feature::LongDelay)) => {
+            let delay_max = if feature == Feature::Delayed {
+                DELAY_MS_MAX
+            } else {
+                LONG_DELAY_MS_MAX
+            };
+            let delay = 100 + random.below(delay_max - 100);
+            request = with_property(request, properties::TIMER_DELAY_MS, delay);
+            message.due = (now() + delay).saturating_sub(world.plan.clocks_apart_ms());
+            message.queued_by = now() + delay + QUEUED_WITHIN_MS + world.plan.clocks_apart_ms();
         }
+        Some(Feature::Transactional) => message.queued_by = now() + QUEUED_WITHIN_MS,
         Some(Feature::Lmq) => {
             request = with_property(request, properties::INNER_MULTI_DISPATCH, LMQ);
             targets.push(LMQ_INDEX);
@@ -134,8 +156,6 @@ async fn send(world: &World, caller: &mut Caller, index: usize) -> Result<()> {
         history::Outcome::Failed => Outcome::Refused,
         _ if response.code != SUCCESS => Outcome::Unknown,
         _ if special == Some(Feature::Transactional) => end_transaction(world, caller, &response).await?,
-        // A loss can take a waiting message until it is in its queue.
-        _ if special == Some(Feature::Delayed) => Outcome::Acknowledged(now() + WAITS_MS_MAX),
         _ => Outcome::Acknowledged(now()),
     };
     let (body, remark) = (
@@ -147,9 +167,20 @@ async fn send(world: &World, caller: &mut Caller, index: usize) -> Result<()> {
     if special.is_none() && response.code == SUCCESS {
         let queue = u32::try_from(number(&response, "queueId")?)?;
         world.with_topic(index, |topic| topic.messages[places[0]].value.queue = Some(queue));
+        let (offset, body) = (number(&response, "queueOffset")?, write.value.body.clone());
+        if ensure_exists(world, index).is_ok() {
+            world.observe(site, index, &[Stored { queue, offset, body }]);
+        }
     }
     for (target, place) in targets.into_iter().zip(places) {
-        world.with_topic(target, |topic| topic.messages[place].outcome = outcome);
+        world.with_topic(target, |topic| {
+            let recorded = &mut topic.messages[place];
+            recorded.outcome = outcome;
+            // Its wait may have begun only now.
+            if recorded.value.queued_by > 0 {
+                recorded.value.queued_by += now() - write.begin;
+            }
+        });
     }
     expect(&response, &[SUCCESS])?;
     special.into_iter().for_each(|feature| world.reach(feature));
@@ -171,16 +202,11 @@ fn new_message(world: &World) -> Message {
     Message::new(body)
 }
 
-/// Returns a body without its padding.
-fn label_of(body: &str) -> &str {
-    body.split_inclusive('>').next().unwrap_or(body)
-}
-
 fn light_queue(world: &World) -> String {
     format!("room{}", world.random.below(LIGHT_QUEUES))
 }
 
-fn with_property(mut request: RemotingCommand, name: &str, value: impl ToString) -> RemotingCommand {
+pub fn with_property(mut request: RemotingCommand, name: &str, value: impl ToString) -> RemotingCommand {
     let mut all = request.fields.get("properties").unwrap_or_default().to_owned();
     properties::append(&mut all, name, &value.to_string());
     request.fields.set("properties", all);
@@ -194,7 +220,7 @@ async fn end_transaction(world: &World, caller: &mut Caller, sent: &RemotingComm
     }
     let commit = Half::sent(sent)?.end(PRODUCERS, true, false);
     expect(&caller.call(commit).await?, &[SUCCESS])?;
-    Ok(Outcome::Acknowledged(now() + WAITS_MS_MAX))
+    Ok(Outcome::Acknowledged(now()))
 }
 
 /// Pulls each queue from the committed offset to its end, as a consumer does that has just started.
@@ -203,19 +229,19 @@ async fn pull(world: &World, site: Site, caller: &mut Caller, index: usize) -> R
     for queue in 0..world.with_topic(index, |topic| topic.queues + u32::from(topic.has_pending_change())) {
         let mut offset = committed(caller, PULLERS, &name, queue).await?.unwrap_or(0);
         ensure_exists(world, index)?;
-        if let Err(violation) = world.with_topic(index, |topic| topic.check_offset(queue, offset)) {
-            world.state.lock().violations.push(violation.to_string());
-        }
+        world.report(world.with_topic(index, |topic| topic.check_offset(queue, offset)));
         loop {
             let mut request = pull_request(&name, queue.into(), offset, Duration::ZERO);
             request.fields.set("consumerGroup", PULLERS);
             let response = caller.call(request).await?;
             ensure_exists(world, index)?;
-            let (bodies, next) = (bodies_of(&response)?, number(&response, "nextBeginOffset")?);
-            if !bodies.is_empty() {
+            let (messages, next) = (messages_of(&response, queue)?, number(&response, "nextBeginOffset")?);
+            world.observe(site, index, &messages);
+            if !messages.is_empty() {
                 world.reach(Feature::Pull);
             }
             world.with_topic(index, |topic| {
+                let bodies = messages.into_iter().map(|stored| stored.body);
                 topic.delivered.entry(PULLERS).or_default().extend(bodies)
             });
             if next == offset && response.code != PULL_OFFSET_MOVED {
@@ -263,7 +289,8 @@ async fn send_back(world: &World, caller: &mut Caller, pulled: &RemotingCommand)
         format!("sends {} back: {:?}", label_of(&body), response.remark),
     );
     expect(&response, &[SUCCESS])?;
-    let (value, outcome) = (Message::new(body), Outcome::Acknowledged(now() + WAITS_MS_MAX));
+    let (mut value, outcome) = (Message::new(body), Outcome::Acknowledged(now()));
+    value.queued_by = now() + QUEUED_WITHIN_MS;
     world.with_topic(RETRIES_INDEX, |topic| {
         topic.messages.push(Write { value, begin, outcome })
     });
@@ -295,9 +322,10 @@ async fn pop(world: &World, site: Site, index: usize) -> Result<()> {
     let mut acks = Vec::new();
     for (body, number) in bodies.into_iter().zip(0..) {
         let offset = response["items"][number]["offset"].as_i64().context("no offset")?;
-        if let Err(violation) = world.with_topic(index, |topic| topic.pop(POPPERS, offset, &body, begin)) {
-            world.state.lock().violations.push(violation.to_string());
-        }
+        world.report(world.with_topic(index, |topic| {
+            topic.check_received(&body, now())?;
+            topic.pop(POPPERS, offset, &body, begin)
+        }));
         acks.push((POPPERS, offset, body));
     }
     if acks.is_empty() {

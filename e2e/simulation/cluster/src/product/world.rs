@@ -12,6 +12,7 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use super::coverage::Event;
+use super::history::Stored;
 use super::model::{Outcome, Topic};
 use super::{Feature, Plan};
 use crate::caller::Caller;
@@ -36,6 +37,10 @@ pub struct State {
     pub standby: Option<Site>,
     /// The id of the active cluster's newest restore point that an operator has requested, and the time of the request.
     pub restore_point: Option<(String, u64)>,
+    /// The main site's nodes that are not absent, and the number of all that it ever had.
+    pub nodes: (Vec<u16>, u16),
+    /// Whether operators leave the replicas where they are.
+    pub pauses_placement: bool,
     pub sends: bool,
     /// Lengthens the pauses of clients and operators during a long wait, whose traffic would cost most of the CPU time.
     pub slowdown: Duration,
@@ -67,6 +72,8 @@ impl World {
             active: Site::Main,
             standby: None,
             restore_point: None,
+            nodes: (Vec::new(), 0),
+            pauses_placement: false,
             sends: true,
             slowdown: Duration::ZERO,
             is_busy: false,
@@ -107,6 +114,25 @@ impl World {
         self.state.lock().events.extend(has_occurred.then_some(event));
     }
 
+    /// Records a failed check of a task that goes on.
+    pub fn report(&self, checked: Result<()>) {
+        let violation = checked.err().map(|violation| format!("{violation:#}"));
+        self.state.lock().violations.extend(violation);
+    }
+
+    /// Checks messages that a reader has just received from a site.
+    pub fn observe(&self, site: Site, index: usize, received: &[Stored]) {
+        // Other sites append messages of their own, at offsets that no client uses.
+        let is_active = site == self.active();
+        let checked = self.with_topic(index, |topic| {
+            received.iter().try_for_each(|stored| {
+                topic.check_received(&stored.body, now())?;
+                if is_active { topic.place(stored) } else { Ok(()) }
+            })
+        });
+        self.report(checked);
+    }
+
     pub fn with_topic<T>(&self, index: usize, action: impl FnOnce(&mut Topic) -> T) -> T {
         action(&mut self.state.lock().topics[index])
     }
@@ -126,7 +152,7 @@ impl World {
     /// Returns a random node of a site.
     pub fn node(&self, site: Site) -> u16 {
         match site {
-            Site::Main => self.random.one_to(self.plan.nodes()),
+            Site::Main => self.random.pick(&self.state.lock().nodes.0),
             Site::Small(small) => small.node,
         }
     }

@@ -16,7 +16,7 @@ const NODES: [u16; 3] = [1, 2, 3];
 type Acked = (u32, i64, String);
 
 pub fn play(driver: &mut Driver) -> Result<()> {
-    driver.cluster.flush = Flush::Async;
+    driver.cluster.log.flush = Flush::Async;
     driver.cluster.kill_all(NODES, false)?;
     driver.restore()?;
     let (mut kept, mut lost) = (Vec::new(), 0);

@@ -146,7 +146,7 @@ impl Scene {
         })?;
         for process in driver.cluster.servers() {
             driver.cluster.kill(process, true)?;
-            driver.cluster.machines.process(process).lose_disk()?;
+            driver.cluster.machines.process(process).volume.erase()?;
         }
         let originals = self.bucket.objects(&cluster_id);
         driver.cluster.tables.restore.cluster_id.clone_from(&cluster_id);

@@ -1,0 +1,265 @@
+//! Fills and damages the disks of the main site's nodes. Each incident returns whether it has happened.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use flotilla_api::properties;
+use flotilla_e2e::client::{GET_MAX_OFFSET, SUCCESS, send_request};
+use flotilla_e2e::filler;
+use flotilla_virtual_os as os;
+use parking_lot::Mutex;
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::coverage::Event;
+use super::plan::DISK_BYTES;
+use super::stage::Stage;
+use super::traffic::with_property;
+use super::world::{Site, World};
+use crate::clients::{bound, now};
+
+const QUEUES: u32 = 3;
+const MESSAGE_BYTES: u64 = 48 << 10;
+/// How long a producer keeps trying to send its backlog.
+const FILLS_WITHIN_MS: u64 = 20_000;
+/// What the other topics and the newest log files may take once the backlogs have expired.
+const LEFT_PERCENT_MAX: u64 = 40;
+
+/// Messages that take much of each disk, in a topic of their own. The model does not follow them one by one.
+#[derive(Clone)]
+pub struct Backlog {
+    topic: String,
+    bytes: u64,
+    /// When all its messages are due, on the true wall clock. They then expire after a second. Without it they are kept until
+    /// the backlog is released.
+    due: Option<Duration>,
+    progress: Arc<Mutex<Progress>>,
+}
+
+#[derive(Default)]
+struct Progress {
+    acknowledged: i64,
+    has_ended: bool,
+    is_released: bool,
+}
+
+impl Backlog {
+    /// Returns whether it is kept, and may break the rule for free space of `docs/sizing.md`.
+    fn is_oversized(&self) -> bool {
+        self.due.is_none() && self.bytes >= DISK_BYTES
+    }
+
+    async fn fill(&self, world: &World) {
+        let deadline = now() + FILLS_WITHIN_MS;
+        let time = if self.due.is_some() { "1s" } else { "365d" };
+        let mut caller = None;
+        let mut exists = false;
+        while now() < deadline && !self.progress.lock().is_released {
+            exists = exists || self.set_retention(world, time).await.is_ok();
+            let count = self.progress.lock().acknowledged;
+            if count as u64 * MESSAGE_BYTES >= self.bytes {
+                break;
+            }
+            let body = filler::text(world.random.next(), MESSAGE_BYTES as usize);
+            let mut request = send_request(&self.topic, count % i64::from(QUEUES), body);
+            if let Some(due) = self.due {
+                request = with_property(request, properties::TIMER_DELIVER_MS, due.as_millis());
+            }
+            match caller
+                .get_or_insert_with(|| world.caller(Site::Main))
+                .call(request)
+                .await
+            {
+                Ok(response) if response.code == SUCCESS => self.progress.lock().acknowledged += 1,
+                other => {
+                    let remark = other.ok().and_then(|response| response.remark).unwrap_or_default();
+                    world.note(Event::SendRefusedForSpace, remark.contains("disk"));
+                    caller = None;
+                    sleep(Duration::from_millis(300)).await;
+                }
+            }
+        }
+        let mut progress = self.progress.lock();
+        progress.has_ended = true;
+        let line = format!("{} has {} messages", self.topic, progress.acknowledged);
+        world.trace.add("incident", line);
+    }
+
+    async fn set_retention(&self, world: &World, time: &str) -> Result<()> {
+        let settings = json!({ "queues": QUEUES, "retention": { "time": time } });
+        let path = format!("/v1/topics/{}", self.topic);
+        world.admin(Site::Main, "PUT", &path, &settings).await.map(drop)
+    }
+
+    /// Stops the producer, and lets the messages expire.
+    async fn release(&self, world: &World) -> Result<()> {
+        self.progress.lock().is_released = true;
+        self.set_retention(world, "1s").await
+    }
+
+    /// Fails unless its queues have received every acknowledged message.
+    async fn check_arrived(&self, world: &World) -> Result<()> {
+        let (mut caller, mut arrived) = (world.caller(Site::Main), 0);
+        for queue in 0..QUEUES {
+            arrived += bound(&mut caller, GET_MAX_OFFSET, &self.topic, queue).await?;
+        }
+        let acknowledged = self.progress.lock().acknowledged;
+        ensure!(
+            arrived >= acknowledged,
+            "only {arrived} of {acknowledged} messages of {} have arrived",
+            self.topic
+        );
+        world.note(Event::DelayedBacklogArrived, self.due.is_some() && acknowledged > 0);
+        Ok(())
+    }
+}
+
+/// Releases the backlog, and mostly starts another: of half the disk, or as much as the nodes accept.
+pub fn change_backlog(stage: &mut Stage<'_>) -> Result<bool> {
+    let random = stage.world.random.clone();
+    let previous = stage.backlogs.last().cloned();
+    let percent = if random.one_in(3) { 100 } else { 45 + random.below(15) };
+    let backlog = Backlog {
+        topic: format!("backlog-{}", random.next() % 1_000_000),
+        bytes: DISK_BYTES * percent / 100,
+        due: random.one_in(2).then(|| os::true_wall() + random.millis(5_000..30_000)),
+        progress: Arc::default(),
+    };
+    let line = format!("{} takes {percent} % of a disk, due {:?}", backlog.topic, backlog.due);
+    stage.cluster.trace.add("incident", line);
+    stage.backlogs.push(backlog.clone());
+    stage.spawn(|world| async move {
+        // If this fails, the release is repeated when the site settles.
+        if let Some(previous) = previous {
+            let _ = previous.release(&world).await;
+        }
+        backlog.fill(&world).await;
+    });
+    Ok(true)
+}
+
+/// Waits for the producers, and releases backlogs until the rest meets the rule for free space: all but the last one, unless that
+/// is too large itself.
+pub fn shrink_backlogs(stage: &mut Stage<'_>) -> Result<()> {
+    let mut backlogs = stage.backlogs.clone();
+    while backlogs.iter().any(|backlog| !backlog.progress.lock().has_ended) {
+        stage.idle(Duration::from_secs(1))?;
+    }
+    backlogs.pop_if(|last| !last.is_oversized());
+    release(stage, &backlogs)
+}
+
+fn release(stage: &mut Stage<'_>, backlogs: &[Backlog]) -> Result<()> {
+    backlogs.iter().try_for_each(|backlog| {
+        stage.eventually("a retention is lowered", |stage| {
+            let backlog = backlog.clone();
+            stage.run(|world| async move { backlog.release(&world).await })
+        })
+    })
+}
+
+/// Releases all backlogs. Their messages must arrive, and then leave the disks.
+pub fn end_backlogs(stage: &mut Stage<'_>) -> Result<()> {
+    let backlogs = std::mem::take(&mut stage.backlogs);
+    release(stage, &backlogs)?;
+    for backlog in &backlogs {
+        stage.eventually("a backlog arrives", |stage| {
+            let backlog = backlog.clone();
+            stage.run(|world| async move { backlog.check_arrived(&world).await })
+        })?;
+    }
+    let nodes = stage.cluster.present_nodes();
+    stage.eventually("expired backlogs leave the disks", |stage| {
+        nodes.iter().filter(|_| !backlogs.is_empty()).try_for_each(|node| {
+            let percent = stage.cluster.machines.process(*node).volume.used_percent()?;
+            ensure!(percent <= LEFT_PERCENT_MAX, "the disk of n{node} is {percent} % full");
+            Ok(())
+        })
+    })
+}
+
+/// Another program fills a node's disk to about its limit, or completely.
+pub fn change_foreign_data(stage: &mut Stage<'_>) -> Result<bool> {
+    let random = stage.world.random.clone();
+    let (node, percent) = (stage.world.node(Site::Main), random.pick(&[0, 75, 90, 97, 100, 100]));
+    let line = format!("another program fills the disk of n{node} to {percent} %");
+    stage.cluster.trace.add("incident", line);
+    stage.world.note(Event::DiskWithoutSpace, percent == 100);
+    stage.cluster.machines.process(node).volume.fill_to(percent)?;
+    Ok(percent > 0)
+}
+
+pub fn remove_foreign_data(stage: &mut Stage<'_>) -> Result<()> {
+    for node in stage.cluster.present_nodes() {
+        stage.cluster.machines.process(node).volume.fill_to(0)?;
+    }
+    Ok(())
+}
+
+/// Flips bits in files that are no longer written. All replicas must have their contents, and a seed damages only one node: a
+/// good copy then remains even if another disk is lost.
+pub fn flip_bits(stage: &mut Stage<'_>) -> Result<bool> {
+    let random = stage.world.random.clone();
+    let node = *stage.damaged.get_or_insert(stage.world.node(Site::Main));
+    let data = stage.cluster.machines.process(node).volume.data();
+    let mut has_flipped = false;
+    for group in list(&data.join("groups"))? {
+        let kinds = [
+            (Event::FlippedLogBit, "log"),
+            (Event::FlippedLogBit, "log"),
+            (Event::FlippedIndexBit, "index"),
+            (Event::FlippedTableBit, "sst"),
+        ];
+        let (event, extension) = random.pick(&kinds);
+        let mut files = Vec::new();
+        for directory in list(&group.join("commitlog"))?
+            .into_iter()
+            .chain([group.join("state/live")])
+        {
+            let mut found = list(&directory)?;
+            found.retain(|path| path.extension().is_some_and(|found| found == extension));
+            // The newest log file is still written.
+            found.pop_if(|_| extension == "log");
+            files.extend(found);
+        }
+        // Mostly a new one, which retention does not delete first.
+        let skipped = if random.one_in(2) {
+            0
+        } else {
+            random.below(files.len().max(1) as u64)
+        };
+        let Some(path) = files.iter().rev().nth(skipped as usize) else {
+            continue;
+        };
+        let bytes = fs::read(path)?;
+        let Some(last) = bytes.iter().rposition(|byte| *byte != 0) else {
+            continue;
+        };
+        let at = random.below(last as u64 + 1);
+        let file = File::options().write(true).open(path)?;
+        file.write_all_at(&[bytes[at as usize] ^ (1 << random.below(8))], at)?;
+        file.sync_all()?;
+        let line = format!("a bit flips in byte {at} of {}", path.display());
+        stage.cluster.trace.add("incident", line);
+        stage.world.note(event, true);
+        has_flipped = true;
+    }
+    Ok(has_flipped)
+}
+
+/// Returns the sorted entries of a directory, and none of anything else.
+fn list(directory: &Path) -> Result<Vec<PathBuf>> {
+    if !directory.is_dir() {
+        return Ok(Vec::new());
+    }
+    let mut paths = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        paths.push(entry?.path());
+    }
+    paths.sort();
+    Ok(paths)
+}

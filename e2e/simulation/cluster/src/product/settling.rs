@@ -1,0 +1,98 @@
+//! Ends the incidents of the main site with the steps of the manual only, and checks that everything else ends by itself.
+
+use anyhow::{Result, bail, ensure};
+use serde_json::{Value, json};
+
+use super::plan::REPLICAS;
+use super::stage::Stage;
+use super::world::Site;
+use super::{Feature, disks, nodes, operations};
+use crate::cluster::number_of_node;
+use crate::http::items;
+
+/// Afterwards each Raft group has all its replicas, no node is lost, and the disks have room.
+pub fn settle(stage: &mut Stage<'_>) -> Result<()> {
+    stage.cluster.trace.add("incident", "the site settles");
+    nodes::end_outage(stage)?;
+    if nodes::raise_replicas(stage)? {
+        stage.world.reach(Feature::RaiseReplicas);
+    }
+    nodes::replenish(stage)?;
+    if stage.world.plan.has(Feature::ForeignData) {
+        disks::remove_foreign_data(stage)?;
+    }
+    disks::shrink_backlogs(stage)?;
+    stage.with_placement_paused(|stage| {
+        stage.eventually("the replicas are complete", |stage| {
+            follow_runbook(stage)?;
+            check_replicas(stage)
+        })
+    })?;
+    stage.lost.clear();
+    stage.is_redundant = true;
+    disks::end_backlogs(stage)
+}
+
+/// Takes the steps that the state of the cluster calls for. Fails while a lost node is still a member.
+fn follow_runbook(stage: &mut Stage<'_>) -> Result<()> {
+    recover_unstarted(stage)?;
+    let shown = stage.get(Site::Main, "/v1/nodes")?;
+    let mut remaining = Vec::new();
+    for node in items(&shown["items"]) {
+        let number = number_of_node(&node["node"]).unwrap_or_default();
+        let path = format!("/v1/nodes/n{number}");
+        if !stage.lost.contains(&number) {
+            // The operator's request to reopen it may have failed.
+            if node["evacuating"] == true {
+                stage.admin(Site::Main, "POST", &format!("{path}/reopen"), json!({}))?;
+            }
+            continue;
+        }
+        remaining.push(node);
+        if items(&node["replicas"]).count() == 0 {
+            stage.admin(Site::Main, "DELETE", &path, Value::Null)?;
+        } else if node["evacuating"] == false && stage.cluster.controller_policy.replace_after.is_empty() {
+            stage.admin(Site::Main, "POST", &format!("{path}/evacuate"), json!({}))?;
+        }
+    }
+    ensure!(remaining.is_empty(), "lost nodes remain: {}", json!(remaining));
+    // Replicas are added only from feature level 5 on.
+    if !stage.is_redundant && stage.world.plan.has(Feature::Upgrade) {
+        stage.run(|world| async move { operations::finish_upgrade(&world).await })?;
+    }
+    Ok(())
+}
+
+/// Recovers a new Raft group that never had a leader, because its bootstrap replica is lost. Nothing else may be lost by that.
+fn recover_unstarted(stage: &mut Stage<'_>) -> Result<()> {
+    let groups = stage.get(Site::Main, "/v1/groups")?;
+    let Some(group) = items(&groups["items"]).find(|group| group["leader"].is_null() && group["term"] == 0) else {
+        return Ok(());
+    };
+    let is_lost = |node: &Value| number_of_node(node).is_some_and(|node| stage.lost.contains(&node));
+    if group["quorum_lost"] == true || is_lost(&group["preferred_leader"]) {
+        let lost: Vec<String> = stage.lost.iter().map(|node| format!("n{node}")).collect();
+        let accepted = json!({ "accept_data_loss": true, "offset_gap": 1_000_000_000, "lost_nodes": lost });
+        stage.admin(Site::Main, "POST", "/v1/cluster/recover", accepted)?;
+    }
+    bail!("a Raft group has never had a leader: {group}")
+}
+
+/// Fails unless all controllers vote, and each Raft group has enough equal replicas and no change of them pending.
+fn check_replicas(stage: &mut Stage<'_>) -> Result<()> {
+    let cluster = stage.get(Site::Main, "/v1/cluster")?;
+    let controllers = &cluster["controllers"];
+    ensure!(items(controllers).all(|one| one["voter"] == true), "{controllers}");
+    let groups = stage.get(Site::Main, "/v1/groups")?;
+    for group in items(&groups["items"]) {
+        let is_settled =
+            |member: &Value| member["role"] != "learner" && member["leaving"] != true && member["joining"] != true;
+        let members = &group["members"];
+        ensure!(
+            items(members).count() >= REPLICAS && items(members).all(is_settled),
+            "{} has {members}",
+            group["name"]
+        );
+    }
+    stage.replicated_indexes().map(drop)
+}
