@@ -109,6 +109,10 @@ pub enum Feature {
     PullOffsets,
     /// The errors of calls for recovery, backup and compaction have the encoding of forwarded requests, instead of text.
     TypedErrors,
+    /// The frame that delivers a delayed message straight from disk.
+    PagedDelivery,
+    /// A recovery continues above the queue offsets and outbox numbers of earlier recoveries, even without a survivor.
+    RepeatedRecovery,
 }
 
 impl Feature {
@@ -158,6 +162,7 @@ impl Feature {
             | Self::DeliveryLimits
             | Self::PullOffsets
             | Self::TypedErrors => 4,
+            Self::PagedDelivery | Self::RepeatedRecovery => 5,
         }
     }
 }
@@ -203,6 +208,8 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     ("paged", "1", Feature::Paging),
     ("index hints", "1", Feature::IndexHints),
     ("limit unique keys", "1", Feature::Budgets),
+    ("deliver paged", "1", Feature::PagedDelivery),
+    ("skip and renumber", "1", Feature::RepeatedRecovery),
     ("skip offsets", "1", Feature::OffsetGaps),
     ("compact", "1", Feature::Compaction),
     ("survivor", "1", Feature::Compaction),

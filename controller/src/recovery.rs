@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 
 /// The default distance by which a recovery advances the offsets of open queues.
 pub const OFFSET_GAP_DEFAULT: u64 = 1_000_000_000;
+/// The largest distance that a Raft group accepts.
+pub const OFFSET_GAP_MAX: u64 = 1_000_000_000_000_000;
 
 /// The latest recovery of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +27,24 @@ pub struct Recovery {
     /// The Raft groups that have too few replicas, with the number that they should have. They get more as soon as
     /// there are nodes for them.
     pub wanted_replicas: BTreeMap<u16, usize>,
+    /// The sum of the offset gaps of this and all earlier recoveries, by Raft group. Empty below feature level 5.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub skipped_offsets: BTreeMap<u16, u64>,
+}
+
+impl Recovery {
+    /// Returns [`Self::skipped_offsets`] for the next recovery. One from a lower feature level knows only its own gaps.
+    pub(crate) fn skipped_so_far(&self) -> BTreeMap<u16, u64> {
+        let own = self.groups.iter().map(|(number, group)| (*number, group.offset_gap));
+        own.chain(self.skipped_offsets.clone()).collect()
+    }
+
+    /// Adds a gap of a Raft group, and returns the sum of all its gaps.
+    pub(crate) fn add_gap(&mut self, raft_group: u16, offset_gap: u64) -> u64 {
+        let skipped = self.skipped_offsets.entry(raft_group).or_default();
+        *skipped = skipped.saturating_add(offset_gap).min(OFFSET_GAP_MAX);
+        *skipped
+    }
 }
 
 /// The recovery of one Raft group.

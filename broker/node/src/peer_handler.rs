@@ -139,6 +139,7 @@ pub fn own_info(broker: &Broker) -> NodeInfo {
             .shortest()
             .map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX)),
         free_bytes: DiskUsage::of(&broker.settings.data).map(DiskUsage::free_bytes),
+        total_bytes: DiskUsage::of(&broker.settings.data).map(|usage| usage.total_bytes),
         usable_bytes: DiskUsage::of(&broker.settings.data).map(|usage| usage.usable_bytes(&broker.settings.policy)),
         unique_keys_max: Some(broker.replicas.unique_keys_max() as u64),
         clock_ms: Some(wall_ms()),

@@ -21,8 +21,10 @@ use flotilla_raft_store::state_machine::StateMachine;
 use flotilla_replica::load_meter::LoadMeter;
 use flotilla_replica::raft::BrokerGroup;
 use flotilla_replica::{MachineHandles, NodeHandles, Replica};
+use flotilla_store::kv::KvSettings;
 use flotilla_store::machine::{Machine, MachineSettings};
 use flotilla_tasks::repair::recovery::{self, CorruptReplica};
+use flotilla_tasks::retention::disk_usage::DiskUsage;
 use tokio::sync::watch;
 use tracing::{error, info};
 
@@ -99,6 +101,9 @@ pub(super) async fn open(
     });
     let state_directory = directory.join(STATE);
     let mut settings = MachineSettings::default();
+    if let Some(disk) = DiskUsage::of(&broker.settings.data) {
+        settings.kv = KvSettings::for_reserve(disk.reserve_bytes(broker.settings.policy.disk_used_percent_max));
+    }
     if !config.flush_sync {
         // Applied entries may not be on disk yet, and a power loss during a flush would leave the state ahead of its log.
         settings.replay_bytes = usize::MAX;

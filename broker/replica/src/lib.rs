@@ -15,6 +15,7 @@ mod sync_times;
 pub mod tiers;
 pub mod upload_limits;
 pub mod waiting_budget;
+pub mod waiting_space;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,6 +41,7 @@ use crate::sync_times::SyncTimes;
 use crate::tiers::cache::BlockCache;
 use crate::upload_limits::UploadLimits;
 use crate::waiting_budget::{WaitingBudget, WaitingUsage};
+use crate::waiting_space::WaitingSpace;
 
 #[derive(Debug)]
 pub struct Replica {
@@ -62,6 +64,8 @@ pub struct Replica {
     pub offset_commits: OffsetCommits,
     /// Signalled when the set of waiting messages or the leadership changes.
     pub waiting: Arc<watch::Sender<()>>,
+    /// The disk space that waiting messages may use while this replica is leader.
+    pub waiting_space: Mutex<WaitingSpace>,
     pub entry_cache: EntryCache,
     /// The node's cache of tiered messages.
     pub blocks: Arc<BlockCache>,
@@ -123,6 +127,7 @@ impl Replica {
             load,
             offset_commits: OffsetCommits::default(),
             waiting,
+            waiting_space: Mutex::default(),
             entry_cache: EntryCache::new(memory::budgets().entry_cache),
             blocks,
             tiering_backlog: Mutex::default(),

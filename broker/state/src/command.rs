@@ -70,6 +70,8 @@ pub(super) const KIND_POP_SUSPEND: u8 = 64;
 pub(super) const KIND_PAGED: u8 = 68;
 pub(super) const KIND_INDEX_HINTS: u8 = 69;
 pub(super) const KIND_LIMIT_UNIQUE_KEYS: u8 = 70;
+// 71 carries a message.
+pub(super) const KIND_SKIP_AND_RENUMBER: u8 = 72;
 
 /// One consumer offset to store.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -227,6 +229,8 @@ pub enum Command {
     },
     /// Raises the next offsets of open queues, and outbox numbers: see `skip.rs`.
     SkipOffsets(OffsetSkip),
+    /// Like [`Self::SkipOffsets`], but the outbox numbers follow from the recovery's id. Needs feature level 5.
+    SkipAndRenumber(OffsetSkip),
     /// Skips offsets at which the source of a link has no message: see `mirror.rs`.
     SkipMirrored(MirrorSkip),
     /// Hands a mirrored queue or its consumers over from the source of a link: see `cutover.rs`.
@@ -248,7 +252,7 @@ pub fn requires_fsync(frame: &[u8]) -> bool {
         KIND_ASSIGN_TOPIC | KIND_DELETE_TOPIC | KIND_RESERVE | KIND_BAR | KIND_SEAL | KIND_OPEN | KIND_DELIVERED
         | KIND_TRIM | KIND_EXPIRE | KIND_FREE_LOG | KIND_RELAY | KIND_SKIP_OFFSETS => true,
         KIND_OFFLOAD | KIND_COMPACT => true,
-        KIND_CUTOVER => true,
+        KIND_CUTOVER | KIND_SKIP_AND_RENUMBER => true,
         KIND_WAITING => matches!(
             Command::decode(frame),
             Ok(Command::Waiting(WaitingChange::Dispatch { .. }))
@@ -304,6 +308,7 @@ impl Command {
             Self::SetDue(_) => KIND_SET_DUE,
             Self::SetBack { .. } => KIND_SET_BACK,
             Self::SkipOffsets(_) => KIND_SKIP_OFFSETS,
+            Self::SkipAndRenumber(_) => KIND_SKIP_AND_RENUMBER,
         };
         [kind, VERSION]
     }
@@ -392,7 +397,7 @@ impl Command {
             Self::Cutover(change) => change.encode(out),
             Self::SkipMirrored(skip) => skip.encode(out),
             Self::SetDue(due) => due.encode(out),
-            Self::SkipOffsets(skip) => skip.encode(out),
+            Self::SkipOffsets(skip) | Self::SkipAndRenumber(skip) => skip.encode(out),
             Self::SetBack { now_ms } => {
                 out.i64(*now_ms);
             }
@@ -491,6 +496,7 @@ impl Command {
             KIND_SET_DUE => Self::SetDue(DueCorrection::decode(&mut from)?),
             KIND_SET_BACK => Self::SetBack { now_ms: from.i64()? },
             KIND_SKIP_OFFSETS => Self::SkipOffsets(OffsetSkip::decode(&mut from)?),
+            KIND_SKIP_AND_RENUMBER => Self::SkipAndRenumber(OffsetSkip::decode(&mut from)?),
             _ => return Err(Malformed),
         };
         from.finish()?;

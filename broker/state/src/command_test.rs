@@ -219,6 +219,11 @@ fn every_command() -> Vec<Command> {
             },
         }),
         Command::SetBack { now_ms: 60 },
+        Command::SkipAndRenumber(crate::OffsetSkip {
+            ends: Vec::new(),
+            recovery: 70,
+            gap: 71,
+        }),
         Command::SkipOffsets(crate::OffsetSkip {
             ends: vec![crate::KnownEnd {
                 topic: "T".to_owned(),

@@ -94,10 +94,18 @@ pub const FRAMES: &[(u8, Format)] = &[
         command::KIND_LIMIT_UNIQUE_KEYS,
         frame("limit unique keys", command::VERSION),
     ),
+    (
+        message_frame::KIND_DELIVER_PAGED,
+        frame("deliver paged", message_frame::VERSION),
+    ),
+    (
+        command::KIND_SKIP_AND_RENUMBER,
+        frame("skip and renumber", command::VERSION),
+    ),
 ];
 
 /// The range of frame kinds. A new kind gets a number above all others, including retired ones.
-pub const FRAME_KINDS: Format = Format::kinds("command", command::KIND_LIMIT_UNIQUE_KEYS as u32);
+pub const FRAME_KINDS: Format = Format::kinds("command", command::KIND_SKIP_AND_RENUMBER as u32);
 
 /// Record formats in key order, by the first byte of the key. The first byte of the value is the version, except for
 /// `WITHOUT_VERSION`.

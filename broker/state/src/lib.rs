@@ -225,7 +225,10 @@ impl State {
                 let done = self.topics.compact(&compact, log_index, effects);
                 done.map_or_else(Reply::Refused, |()| Reply::Done)
             }
-            Command::SkipOffsets(skip) => self.skip_offsets(&skip, effects),
+            Command::SkipOffsets(skip) => self.skip_offsets(&skip, skip::after_own_numbers, effects),
+            Command::SkipAndRenumber(skip) => {
+                self.skip_offsets(&skip, |next| next.max(skip::first_number_of(skip.recovery)), effects)
+            }
             Command::SkipMirrored(skip) => self.skip_mirrored(&skip, effects).unwrap_or_else(Reply::Refused),
             Command::Cutover(change) => self.cutover(&change, effects).unwrap_or_else(Reply::Refused),
             Command::DigestPoint { nonce } => {

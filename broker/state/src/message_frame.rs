@@ -13,6 +13,7 @@
 //! wait paged: | kind: 1 | version: 1 | due: 8 | append |
 //! page out: | kind: 1 | version: 1 | id: 8 | append |
 //! page in: | kind: 1 | version: 1 | wait kind: 1 | queue id: 8 | due: 8 | id: 8 | log index of the read: 8 | append |
+//! deliver paged: | kind: 1 | version: 1 | queue id: 8 | due: 8 | id: 8 | log index of the read: 8 | append |
 //! ```
 //!
 //! - *wait* stores a delayed or half message: see `waiting.rs`.
@@ -20,7 +21,7 @@
 //! - *relay* delivers a message that waited in another Raft group: see `relayed.rs`.
 //! - *carry* copies a waiting message to a new position in the log.
 //! - *wait paged* stores a delayed message on disk only, *page out* moves a waiting message there, and *page in* brings
-//!   one back: see `waiting/paged.rs`.
+//!   one back. *deliver paged* moves one from there straight to a queue that is open here: see `waiting/paged.rs`.
 //! - *keyed* appends a message whose ordering key selected the queue: see `key_queues.rs`.
 //! - *mirror* stores a message of another cluster at its offset there: see `mirror.rs`.
 //! - *archive* copies a message to the archive, so that it outlives its log file: see `topics/archive.rs`.
@@ -57,6 +58,8 @@ pub const KIND_WAIT_PAGED: u8 = 65;
 pub const KIND_PAGE_OUT: u8 = 66;
 /// Frame kind that moves a waiting message from disk to memory.
 pub const KIND_PAGE_IN: u8 = 67;
+/// Frame kind that delivers a message that waited on disk in this Raft group.
+pub const KIND_DELIVER_PAGED: u8 = 71;
 
 /// The head of a frame that archives the latest message of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,6 +96,8 @@ pub enum FrameHead {
         /// The id of the waiting message.
         id: WaitingId,
     },
+    /// Delivers a paged message to its queue, without paging it in.
+    DeliverPaged(PagedRead),
     /// Delivers a message that waited in another Raft group to its queue here.
     Relay {
         /// The Raft group in which the message waited.
@@ -145,6 +150,7 @@ impl FrameHead {
             Self::Wait { .. } => 11,
             Self::Deliver { .. } | Self::Carry { .. } | Self::WaitPaged { .. } | Self::PageOut { .. } => 10,
             Self::PageIn { .. } => 3 + PagedRead::ENCODED_BYTES,
+            Self::DeliverPaged(_) => 2 + PagedRead::ENCODED_BYTES,
             Self::Relay { .. } => 20,
             Self::Mirror { .. } => 18,
             Self::Archive(_) => 28,
@@ -161,6 +167,7 @@ impl FrameHead {
             Self::PageOut { .. } => KIND_PAGE_OUT,
             Self::PageIn { .. } => KIND_PAGE_IN,
             Self::Deliver { .. } => KIND_DELIVER,
+            Self::DeliverPaged(_) => KIND_DELIVER_PAGED,
             Self::Relay { .. } => KIND_RELAY,
             Self::Mirror { .. } => KIND_MIRROR,
             Self::Carry { .. } => KIND_CARRY,
@@ -181,6 +188,7 @@ impl FrameHead {
                 out.put_slice(read.to_bytes().as_flattened());
             }
             Self::Deliver { id } | Self::Carry { id } | Self::PageOut { id } => out.put_u64(id.0),
+            Self::DeliverPaged(read) => out.put_slice(read.to_bytes().as_flattened()),
             Self::Relay { source, sequence, uid } => {
                 out.put_u16(*source);
                 out.put_u64(*sequence);
@@ -223,7 +231,8 @@ pub fn carries_message(frame: &[u8]) -> bool {
                 | KIND_MIRROR
                 | KIND_WAIT_PAGED
                 | KIND_PAGE_OUT
-                | KIND_PAGE_IN)
+                | KIND_PAGE_IN
+                | KIND_DELIVER_PAGED)
         )
     )
 }
@@ -259,6 +268,7 @@ pub fn parse(frame: &[u8]) -> Result<(Option<FrameHead>, Append<'_>), Malformed>
         KIND_DELIVER => FrameHead::Deliver {
             id: WaitingId(from.u64()?),
         },
+        KIND_DELIVER_PAGED => FrameHead::DeliverPaged(PagedRead::decode(&mut from)?),
         KIND_RELAY => FrameHead::Relay {
             source: from.u16()?,
             sequence: from.u64()?,
@@ -294,6 +304,8 @@ mod tests {
 
     use super::super::append::{AppendHeader, KeyHashes};
     use super::*;
+    use crate::records::QueueId;
+    use crate::waiting::paged::PagedKey;
 
     fn append() -> Bytes {
         AppendHeader {
@@ -338,6 +350,20 @@ mod tests {
                     is_tombstone: true,
                 }),
                 vec![47, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 4, 1],
+            ),
+            (
+                FrameHead::DeliverPaged(PagedRead {
+                    key: PagedKey {
+                        queue: QueueId(1),
+                        due_ms: 2,
+                        id: WaitingId(3),
+                    },
+                    log_index: 4,
+                }),
+                [71, 1]
+                    .into_iter()
+                    .chain([1_u64, 2, 3, 4].into_iter().flat_map(u64::to_be_bytes))
+                    .collect(),
             ),
             (FrameHead::Keyed { hash: 0x0102 }, vec![39, 1, 0, 0, 1, 2]),
             (

@@ -11,7 +11,7 @@ use super::records::QueueId;
 use super::reply::{Refusal, Reply};
 use super::topics::AcceptedWhen;
 use super::unique_keys::{self, UniqueKeyEntry};
-use super::waiting::paged::{PagedKey, PagedMessage};
+use super::waiting::paged::{PagedKey, PagedMessage, PagedRead};
 use super::waiting::{self, WaitKind, WaitingId};
 use crate::State;
 
@@ -89,6 +89,7 @@ impl State {
                 self.waiting.page_in(what, read, position, append.store_time, effects)
             }
             Some(FrameHead::Deliver { id }) => self.deliver(id, append, at, cached_topic, effects),
+            Some(FrameHead::DeliverPaged(read)) => self.deliver_paged(read, append, at, cached_topic, effects),
             Some(FrameHead::Relay { source, sequence, uid }) => match self.topics.get(append.topic) {
                 // The message belongs to an earlier topic of the same name, or to a topic that has not arrived here
                 // yet.
@@ -243,6 +244,31 @@ impl State {
             .append(append, at, cached_topic, AcceptedWhen::Before, effects);
         if matches!(reply, Reply::Appended { .. }) {
             self.waiting.remove_delivered(id, effects);
+        }
+        reply
+    }
+
+    fn deliver_paged(
+        &mut self,
+        read: PagedRead,
+        append: &Append<'_>,
+        at: LogSlot,
+        cached_topic: &mut Option<u32>,
+        effects: &mut Effects,
+    ) -> Reply {
+        let queue = self
+            .topics
+            .id(append.topic)
+            .map(|topic| QueueId::new(topic, append.queue));
+        if queue != Some(read.key.queue) || !self.waiting.is_next_paged(read) {
+            return Reply::Refused(Refusal::NotWaiting);
+        }
+        let reply = self
+            .topics
+            .append(append, at, cached_topic, AcceptedWhen::Before, effects);
+        if matches!(reply, Reply::Appended { .. }) {
+            let removed = self.waiting.paged.remove(read, at.log_index, effects);
+            assert!(removed.is_ok(), "delivered paged message {:?} has no record", read.key);
         }
         reply
     }

@@ -64,7 +64,12 @@ impl State {
     pub(crate) fn intrudes_on_mirror(&self, head: Option<FrameHead>, append: &Append<'_>, cached: Option<u32>) -> bool {
         let appends = matches!(
             head,
-            None | Some(FrameHead::Keyed { .. } | FrameHead::Deliver { .. } | FrameHead::Relay { .. })
+            None | Some(
+                FrameHead::Keyed { .. }
+                    | FrameHead::Deliver { .. }
+                    | FrameHead::DeliverPaged(_)
+                    | FrameHead::Relay { .. }
+            )
         );
         let topic = cached.and_then(|id| self.topics.by_id(id));
         let topic = topic.filter(|topic| &*topic.name == append.topic);

@@ -3,6 +3,9 @@
 //! The lost entries may have used numbers that others remember. A consumer at offset 1,000 would never read new messages
 //! at offsets 990 to 999, and another Raft group would drop relayed messages as duplicates (`relayed.rs`). So a recovery
 //! continues both far above anything that can have been used. The skipped offsets form a gap (`gaps.rs`).
+//!
+//! The state may also have lost earlier recoveries. The controllers add their gaps to the new one, and the outbox numbers
+//! follow from the recovery's id, which only grows.
 
 use crate::State;
 use crate::codec::{Decoder, Encoder, Malformed};
@@ -13,10 +16,19 @@ use crate::reply::{Refusal, Reply};
 /// Maximum number of [`OffsetSkip::ends`].
 pub const ENDS_MAX: usize = 4_096;
 /// The largest [`OffsetSkip::gap`].
-pub const GAP_MAX: i64 = 1_000_000_000_000_000;
-/// Added to all outbox numbers by each recovery.
-const OUTBOX_GAP: u64 = 1 << 40;
+pub const GAP_MAX: i64 = flotilla_controller::recovery::OFFSET_GAP_MAX as i64;
 pub(crate) const RECORD_VERSION: u8 = 1;
+
+/// Returns the number at which an outbox continues after a recovery below feature level 5.
+pub(crate) fn after_own_numbers(next: u64) -> u64 {
+    next + (1 << 40)
+}
+
+/// Returns the first outbox number after a recovery. It is above those of 65,536 recoveries below feature level 5, and
+/// leaves 2³² numbers for each queue until the next recovery.
+pub(crate) fn first_number_of(recovery: u64) -> u64 {
+    (1 << 56) + (recovery.min(1 << 31) << 32)
+}
 
 /// Raises the next offsets of open queues.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -70,7 +82,13 @@ impl State {
         self.last_recovery
     }
 
-    pub(crate) fn skip_offsets(&mut self, skip: &OffsetSkip, effects: &mut Effects) -> Reply {
+    /// `renumber` maps the next number of an outbox to the one at which it continues.
+    pub(crate) fn skip_offsets(
+        &mut self,
+        skip: &OffsetSkip,
+        renumber: impl Fn(u64) -> u64,
+        effects: &mut Effects,
+    ) -> Reply {
         if !(0..=GAP_MAX).contains(&skip.gap) {
             return Reply::Refused(Refusal::QueueOutOfRange);
         }
@@ -85,7 +103,7 @@ impl State {
         }
         if is_new {
             self.last_recovery = skip.recovery;
-            self.waiting.raise_outboxes(OUTBOX_GAP, effects);
+            self.waiting.raise_outboxes(renumber, effects);
             let mut out = Encoder::starting(&[RECORD_VERSION]);
             out.u64(self.last_recovery).u64(self.waiting.first_sequence);
             effects.put(KeyBuilder::new(records::RECOVERY).finish(), out.finish());

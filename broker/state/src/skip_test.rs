@@ -193,6 +193,41 @@ fn messages_relayed_after_recovery_are_not_treated_as_duplicates() {
     }
 }
 
+#[test]
+fn outbox_numbers_are_not_used_again_after_a_recovery_without_a_survivor() {
+    let skip = |recovery| OffsetSkip {
+        recovery,
+        ..OffsetSkip::default()
+    };
+    // Each recovery starts from an empty state, and the last one follows a rebuild of the controllers.
+    let recoveries = [
+        Command::SkipOffsets(skip(4)),
+        Command::SkipAndRenumber(skip(5)),
+        Command::SkipAndRenumber(skip(6)),
+        Command::SkipAndRenumber(skip(1_000_007)),
+    ];
+    let mut target = bench();
+    for recovery in recoveries {
+        let mut empty = bench();
+        assert_eq!(empty.apply(recovery.clone()), Reply::Done);
+        let what = WaitKind::Time;
+        empty.message(("T", 0, 10), FrameHead::Wait { what, due_ms: 5 });
+        let id = WaitingId::new(empty.log_index, 0);
+        let queue = empty.state.waiting.get(id).unwrap().queue;
+        empty.apply(Command::Waiting(WaitingChange::Dispatch { queue, ids: vec![id] }));
+        let first = |bench: &Bench| bench.state.waiting.outboxes().next().unwrap().1.first;
+        let before = first(&empty);
+        empty.apply(recovery);
+        assert_eq!(first(&empty), before, "a repeated proposal changes nothing");
+        empty.check_records();
+        for sequence in [before, before + 1_000_000_000] {
+            let (source, uid) = (1, UID);
+            let reply = target.message(("T", 0, 10), FrameHead::Relay { source, sequence, uid });
+            assert!(matches!(reply, Reply::Appended { .. }), "{sequence}: {reply:?}");
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 enum Step {
     Append(usize),

@@ -371,6 +371,13 @@ impl WaitingTable {
         (!is_deliverable).then_some(Refusal::NotWaiting)
     }
 
+    /// Returns whether a paged message exists, and no message in memory must be delivered before it.
+    pub(super) fn is_next_paged(&self, read: paged::PagedRead) -> bool {
+        let paged::PagedKey { queue, due_ms, id } = read.key;
+        let is_first = self.due_of(queue).next().is_none_or(|first| (due_ms, id) < first);
+        is_first && !self.has_outbox(queue) && self.paged.is_current(read)
+    }
+
     /// Records the new position of a message that was carried forward.
     pub(super) fn carry(&mut self, id: WaitingId, position: WaitingId, since_ms: i64, effects: &mut Effects) -> Reply {
         let Some(message) = self.messages.get(id).copied() else {
@@ -406,9 +413,11 @@ impl WaitingTable {
 
     /// Raises the sequence numbers of all outboxes, including future ones. A message that was relayed but is still in its
     /// outbox is stored again.
-    pub(super) fn raise_outboxes(&mut self, by: u64, effects: &mut Effects) {
-        self.first_sequence += by;
-        self.outboxes.values_mut().for_each(|outbox| outbox.first += by);
+    pub(super) fn raise_outboxes(&mut self, raise: impl Fn(u64) -> u64, effects: &mut Effects) {
+        self.first_sequence = raise(self.first_sequence);
+        self.outboxes
+            .values_mut()
+            .for_each(|outbox| outbox.first = raise(outbox.first));
         for queue in self.outboxes.keys() {
             self.record_outbox(*queue, effects);
         }

@@ -53,7 +53,7 @@ pub use reader::compaction::{ArchivedMessage, CompactedSegment};
 pub use reader::expiry::{ExpiredMessages, SealedRetention, SizeLimitedTopic, TopicExtent};
 pub use reader::light::{LightExtent, LightLookup, LightQuery};
 pub use reader::links::LinkedQueue;
-pub use reader::paged::PagedFront;
+pub use reader::paged::{PagedFront, PagedGarbage};
 pub use reader::repair::RepairedStore;
 pub use reader::tiers::{ObjectQuery, TieredTopic};
 pub use reader::waiting::{DueMessage, RemoteDueMessages, WaitingMessage};

@@ -13,7 +13,8 @@ use flotilla_service::members::{membership, sharing};
 use crate::leadership::{cache_expiry, clock_check, group_reconciler, slow_disk};
 use crate::repair::scrub;
 use crate::retention::{
-    archive_compaction, disk_pressure, future_timestamps, log_reclaim, log_retention, tiering, topic_retention,
+    archive_compaction, disk_pressure, future_timestamps, log_reclaim, log_retention, paged_compaction, tiering,
+    topic_retention,
 };
 use crate::{
     backup, bucket_proof, compaction, cutover, light_queues, links, queue_moves, recovery, unique_key_limit, waiting,
@@ -62,6 +63,7 @@ pub fn for_replica(tasks: &mut TaskGroup, scope: &Arc<OnReplica>) {
     tasks.start(scope, compaction::Compaction::default());
     tasks.start(scope, log_reclaim::LogReclaim::default());
     tasks.start(scope, archive_compaction::ArchiveCompaction::default());
+    tasks.start(scope, paged_compaction::PagedCompaction::default());
     tasks.start(scope, light_queues::Sweep::default());
     tasks.start(scope, future_timestamps::FutureTimestamps::default());
     tasks.start(scope, group_reconciler::GroupReconciler::default());

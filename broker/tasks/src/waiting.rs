@@ -1,7 +1,7 @@
 //! Processes waiting messages on a Raft group's leader. Separate tasks prefetch messages that are due soon
 //! ([`prefetch`]), deliver them to local queues ([`delivery`]) and remote queues ([`relay`]), check half messages with
 //! their producers ([`checks`]), move messages to disk and back ([`page_out`], [`page_in`]), and copy messages forward
-//! before their entries are trimmed ([`carry`]).
+//! before their entries are trimmed ([`carry`]). [`space`] bounds what they write.
 //!
 //! The tasks are independent, so an unresponsive Raft group blocks nothing else. Each sleeps until a message is due or
 //! the state changes, so long delays cost nothing. All progress is in the replicated state ([`flotilla_state::waiting`]),
@@ -15,6 +15,7 @@ mod page_out;
 mod prefetch;
 pub(crate) mod relay;
 mod rendering;
+mod space;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,6 +48,7 @@ fn next_at(due_ms: Option<i64>, now_ms: i64) -> Next {
 /// Starts the tasks of a replica.
 pub fn start(tasks: &mut TaskGroup, scope: &Arc<OnReplica>) {
     let prefetched = Arc::new(PrefetchCache::default());
+    tasks.start(scope, space::SpaceCheck::default());
     tasks.start(scope, OnChange::new(scope, Delivery(prefetched.clone())));
     tasks.start(scope, OnChange::new(scope, Prefetch(prefetched)));
     tasks.start(scope, OnChange::new(scope, Relay));

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::Metadata;
+use crate::features::Feature;
 use crate::recovery::{GroupRecovery, Recovery, RecoverySource, RecoveryStep};
 use crate::restore::Restore;
 use crate::storage::StorageStatus;
@@ -15,7 +16,14 @@ impl Metadata {
             started_ms: now_ms,
             ..Recovery::default()
         };
+        let sums_gaps = self.cluster.allows(Feature::RepeatedRecovery);
+        if let Some(earlier) = self.recovery.as_ref().filter(|_| sums_gaps) {
+            recovery.skipped_offsets = earlier.skipped_so_far();
+        }
         for number in self.groups.keys() {
+            if sums_gaps {
+                recovery.add_gap(*number, offset_gap);
+            }
             let download = GroupRecovery {
                 step: RecoveryStep::Download,
                 source: RecoverySource::Backup,

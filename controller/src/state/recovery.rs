@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::limits::REPLICAS_MAX;
 use super::{ChangeSet, Refusal, State};
+use crate::features::Feature;
 use crate::metadata::{Change, RaftGroup, Replica, Segment};
 use crate::placement::NodeLoads;
 use crate::recovery::{GroupRecovery, LostGroup, Recovery, RecoveryPlan, RecoverySource, RecoveryStep};
@@ -24,12 +25,15 @@ impl State {
         let RecoveryPlan { lost_nodes, mut groups } = plan;
         let unfinished = self.metadata.recovering_groups();
         let earlier = self.metadata.recovery.as_ref();
+        let sums_gaps = self.metadata.cluster.allows(Feature::RepeatedRecovery);
         let mut recovery = Recovery {
             id: changes.log_index,
             started_ms: now_ms,
             lost_nodes: lost_nodes.keys().cloned().collect(),
             groups: unfinished.map(|(number, group)| (number, group.clone())).collect(),
             wanted_replicas: earlier.map_or_else(BTreeMap::new, |earlier| earlier.wanted_replicas.clone()),
+            skipped_offsets: (earlier.filter(|_| sums_gaps))
+                .map_or_else(BTreeMap::new, |earlier| earlier.skipped_so_far()),
         };
         for (name, volume) in lost_nodes {
             self.ban(volume, changes);
@@ -43,12 +47,16 @@ impl State {
             }
             if let Some(lost) = groups.remove(&number) {
                 self.renew_members(&mut group, &lost);
+                let all_gaps = sums_gaps.then(|| recovery.add_gap(number, offset_gap));
+                // An empty replica starts its queues where their segments began, before the gaps of earlier recoveries. So
+                // may the survivor of an unfinished recovery.
+                let lacks_gaps = lost.survivor.is_none() || recovery.groups.contains_key(&number);
                 let started = GroupRecovery {
                     step: RecoveryStep::Reconcile,
                     source: lost.survivor.map_or(RecoverySource::Nothing, RecoverySource::Survivor),
                     replica: group.founder,
                     above_term: lost.above_term,
-                    offset_gap,
+                    offset_gap: all_gaps.filter(|_| lacks_gaps).unwrap_or(offset_gap),
                     queues: self.metadata.open_queues_in(number),
                 };
                 if started.source == RecoverySource::Nothing {

@@ -111,6 +111,23 @@ fn group_without_surviving_replica_is_recreated_on_another_node() {
 }
 
 #[test]
+fn a_recovery_without_a_survivor_repeats_the_gaps_of_earlier_ones() {
+    let mut check = cluster();
+    let mut gap_of = |survivor, finishes: bool| {
+        check.done(start(&check, survivor, &[]));
+        let gap = check.state.metadata.recovery_of(1).unwrap().offset_gap;
+        if finishes {
+            check.done(finish(&check, 1));
+        }
+        gap
+    };
+    assert_eq!([gap_of(Some("n1"), true), gap_of(Some("n1"), true)], [1_000, 1_000]);
+    assert_eq!(gap_of(None, false), 3_000);
+    assert_eq!(gap_of(Some("n1"), true), 4_000, "the survivor may still be empty");
+    assert_eq!(gap_of(Some("n1"), true), 1_000);
+}
+
+#[test]
 fn move_is_rejected_until_both_groups_finish_recovery() {
     let mut check = cluster();
     check.done(start(&check, Some("n1"), &[]));

@@ -23,7 +23,7 @@ use serde_json::json;
 
 const TOPIC: &str = "full-disk";
 /// Size of the disk, and what somebody else has on it.
-const DISK_BYTES: u64 = 256 << 20;
+pub(super) const DISK_BYTES: u64 = 256 << 20;
 const BALLAST_BYTES: usize = 96 << 20;
 /// Share of the disk in percent that may be used.
 const USED_PERCENT_MAX: u64 = 80;
@@ -31,7 +31,7 @@ const USED_PERCENT_MAX: u64 = 80;
 const BODY_BYTES: usize = 128 << 10;
 const SENDERS: u32 = 3;
 /// Free space that remains when sends are rejected, regardless of the requests in flight.
-const FREE_BYTES_MIN: u64 = 8 << 20;
+pub(super) const FREE_BYTES_MIN: u64 = 8 << 20;
 /// The disk is full after this time at the latest.
 const FULL_WITHIN: Duration = Duration::from_secs(30);
 /// How long sends are tried while it is full.
@@ -46,11 +46,11 @@ const KEPT_MESSAGES: u32 = 3 * SENDERS;
 const FREED_BYTES_MIN: u64 = 32 << 20;
 const FREED_WITHIN: Duration = Duration::from_secs(60);
 /// Nodes reject sends with less free space than this, and delete messages with less than twice as much.
-const RESERVE_BYTES: u64 = 64 << 20;
+pub(super) const RESERVE_BYTES: u64 = 64 << 20;
 const DELETE_POLICY: &str = "on_disk_pressure = \"delete\"\n";
 
 /// A disk, or the reason why this cannot be tested here.
-fn disk() -> Option<SmallDisk> {
+pub(super) fn disk() -> Option<SmallDisk> {
     let disk = SmallDisk::mount(DISK_BYTES);
     disk.inspect_err(|error| skip::unexpected(format!("{error:#}"))).ok()
 }
@@ -82,7 +82,7 @@ fn in_turn(bytes: u64) -> impl Iterator<Item = (u32, String)> {
 }
 
 /// Whether a send failed because the disk is full, and for no other reason.
-fn is_refusal(error: &anyhow::Error) -> bool {
+pub(super) fn is_refusal(error: &anyhow::Error) -> bool {
     let told = format!("{error:#}");
     told.starts_with("code 14:") && told.contains("disk is full")
 }
@@ -240,7 +240,7 @@ fn full_disk_rejects_sends_but_serves_reads_and_allows_restart() {
 
 /// Starts a cluster with the default `log.file_bytes`, which exceeds the disk, and these lines in `[policy]`. The first
 /// nodes have their data on `disks`.
-fn start_with_large_files(nodes: usize, disks: &[SmallDisk], policy: &str) -> Result<Cluster> {
+pub(super) fn start_with_large_files(nodes: usize, disks: &[SmallDisk], policy: &str) -> Result<Cluster> {
     restart_with_large_files(Cluster::steady(nodes)?, disks, policy)
 }
 

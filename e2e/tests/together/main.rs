@@ -21,6 +21,7 @@ mod controllers_gone;
 mod coordinator_slots;
 mod damaged_files;
 mod declared;
+mod delayed_backlog;
 mod delivery_limit;
 mod disconnected_clients;
 mod every_kind;

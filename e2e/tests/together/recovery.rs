@@ -407,6 +407,42 @@ fn a_raft_group_without_a_survivor_starts_empty_and_the_others_are_untouched() -
     Ok(())
 }
 
+#[test]
+fn a_second_recovery_without_a_survivor_uses_no_offset_or_outbox_number_again() -> Result<()> {
+    let mut cluster = Shape::of(3).replicas(1).start()?;
+    let (http, mut client) = (cluster.http(0), cluster.client(0)?);
+    let leaders = cluster.leaders()?;
+    let led_by = |node| leaders.iter().find(|(_, leader)| **leader == node);
+    let (kept, lost) = (
+        led_by(0).context("no Raft group")?.0,
+        led_by(1).context("no Raft group")?.0,
+    );
+    // Queue 0 passes through the lost Raft group, and queue 1 stays there.
+    moves::topic_in(&http, TOPIC, 2, kept)?;
+    moves::complete(&http, TOPIC, 1, lost, TIMEOUT)?;
+    for round in 1..=2 {
+        let node = cluster.leader(lost)?;
+        replace_disks(&mut cluster, &[node])?;
+        plan(&cluster, &[], 1)?;
+        recover(&cluster, "--offset-gap 500");
+        cluster.await_whole()?;
+        assert_eq!(send_once_possible(&cluster, 0, TOPIC, 1, "new")?, 500 * round);
+
+        moves::complete(&http, TOPIC, 0, lost, TIMEOUT)?;
+        let delay = properties::encode([(properties::TIMER_DELAY_MS, "3000")]);
+        for _ in 0..5 {
+            client.call_ok(send_request(TOPIC, 0, "delayed").with_field("properties", delay.clone()))?;
+        }
+        moves::complete(&http, TOPIC, 0, kept, TIMEOUT)?;
+        wait::until("the delayed messages arrive", TIMEOUT, || {
+            let end = client.max_offset(TOPIC, 0)?;
+            ensure!(end == 5 * round, "the queue ends at {end}");
+            Ok(Some(()))
+        })?;
+    }
+    Ok(())
+}
+
 const COMPACTED: &str = "prices";
 const TIERED: &str = "history";
 const LITE: &str = "chat";

@@ -73,6 +73,9 @@ pub struct NodeInfo {
     /// Its free disk space in bytes, rounded down.
     #[serde(default)]
     pub free_bytes: Option<u64>,
+    /// The size of its disk in bytes.
+    #[serde(default)]
+    pub total_bytes: Option<u64>,
     /// The bytes that it can store before its disk is under pressure.
     #[serde(default)]
     pub usable_bytes: Option<u64>,

@@ -39,7 +39,7 @@ pub async fn store(
         uid: number("uid")?,
     };
     let RelayHeader { topic, queue, .. } = header;
-    if broker.condition.is_disk_full() {
+    if replica.waiting_space.lock().delivery_room() == 0 {
         return Err(Failure::Busy("the disk is full".to_owned()));
     }
     let generation = offset::open_generation(replica, topic, queue)?;
@@ -48,6 +48,7 @@ pub async fn store(
         sends::forward_due(broker, replica, topic, queue, &frames).await?;
         return Ok(RemotingCommand::response(request, response::SUCCESS));
     }
+    replica.waiting_space.lock().spend(request.body.len());
     // After an earlier send in the same entry they would get its store time, which may be before their due time.
     let proposed = replica.group.propose_first(frames).await?;
     for reply in proposed.replies {

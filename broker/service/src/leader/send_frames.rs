@@ -280,7 +280,8 @@ impl<'a> FrameEncoder<'a> {
         let is_admitted = match what {
             WaitKind::Time if can_page => {
                 let is_soon = due_ms - self.now_ms <= broker.settings.policy.delay_memory_ms();
-                if !is_soon || !budget.keeps_delayed() {
+                let bytes = FRAME_OVERHEAD_BYTES + message.properties.len() + message.body.len();
+                if !is_soon || !budget.keeps_delayed() || !replica.waiting_space.lock().admit_to_memory(due_ms, bytes) {
                     return Ok(FrameHead::WaitPaged { due_ms });
                 }
                 true

@@ -2,7 +2,8 @@
 //! need neither memory nor the log.
 //!
 //! The leader decides which messages are paged out, and pages them in again shortly before they are due. From then on
-//! they are ordinary waiting messages. Memory holds only a count per queue.
+//! they are ordinary waiting messages. One that is already due goes straight to its queue, which saves a copy in the log.
+//! Memory holds only a count per queue.
 //!
 //! Apply never reads these records. A command that removes one names the entry as of which the leader has read it
 //! ([`PagedRead`]). The latest removals are part of the state, so apply can tell whether the record still exists. Each
@@ -226,16 +227,22 @@ impl PagedTable {
         *first = Some(first.map_or(key.due_ms, |first| first.min(key.due_ms)));
     }
 
-    /// Deletes a record in the entry `log_index`, unless it may have been deleted since the leader read it.
-    pub(crate) fn remove(&mut self, read: PagedRead, log_index: u64, effects: &mut Effects) -> Result<(), Refusal> {
-        let PagedKey { queue, id, .. } = read.key;
+    /// Returns whether a record is known not to have been deleted since the leader read it.
+    pub(super) fn is_current(&self, read: PagedRead) -> bool {
         let oldest = self
             .removals
             .front()
             .filter(|_| self.removals.len() == PAGED_REMOVALS_MAX);
         let forgotten_to = oldest.map_or(0, |oldest| oldest.log_index);
-        let changed_in = self.removed_in.get(&id).copied().unwrap_or(forgotten_to);
-        let paged = self.queues.get_mut(&queue).filter(|_| changed_in <= read.log_index);
+        let changed_in = self.removed_in.get(&read.key.id).copied().unwrap_or(forgotten_to);
+        changed_in <= read.log_index && self.queues.contains_key(&read.key.queue)
+    }
+
+    /// Deletes a record in the entry `log_index`, unless it may have been deleted since the leader read it.
+    pub(crate) fn remove(&mut self, read: PagedRead, log_index: u64, effects: &mut Effects) -> Result<(), Refusal> {
+        let PagedKey { queue, id, .. } = read.key;
+        let is_current = self.is_current(read);
+        let paged = self.queues.get_mut(&queue).filter(|_| is_current);
         let paged = paged.ok_or(Refusal::NotWaiting)?;
         paged.messages -= 1;
         if paged.messages == 0 {

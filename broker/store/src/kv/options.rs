@@ -58,6 +58,28 @@ pub struct KvSettings {
     pub memtables_max: i32,
     /// Maximum number of open files.
     pub open_files_max: i32,
+    /// Size of a table that a compaction writes, in bytes.
+    pub table_bytes: u64,
+}
+
+/// RocksDB's default size of a table, and the least that a small disk gets.
+const TABLE_BYTES_MAX: u64 = 64 << 20;
+const TABLE_BYTES_MIN: u64 = 128 << 10;
+
+impl KvSettings {
+    /// Returns the settings for a disk on which sends leave `reserve_bytes` free. A compaction writes about a dozen tables
+    /// before it deletes any, and checkpoints keep the old ones for longer. All that must fit into half of the reserve.
+    pub fn for_reserve(reserve_bytes: u64) -> Self {
+        let (table_bytes, default) = (
+            (reserve_bytes / 64).clamp(TABLE_BYTES_MIN, TABLE_BYTES_MAX),
+            Self::default(),
+        );
+        Self {
+            memtable_bytes: default.memtable_bytes.min(table_bytes as usize),
+            table_bytes,
+            ..default
+        }
+    }
 }
 
 impl Default for KvSettings {
@@ -66,6 +88,7 @@ impl Default for KvSettings {
             memtable_bytes: 16 << 20,
             memtables_max: 3,
             open_files_max: 400,
+            table_bytes: TABLE_BYTES_MAX,
         }
     }
 }
@@ -95,6 +118,14 @@ pub(super) fn options(settings: &KvSettings) -> Options {
     options.set_write_buffer_manager(&shared_budget().memtables);
     options.set_max_write_buffer_number(settings.memtables_max);
     options.set_max_open_files(settings.open_files_max);
+    if settings.table_bytes < TABLE_BYTES_MAX {
+        options.set_target_file_size_base(settings.table_bytes);
+        options.set_max_bytes_for_level_base(4 * settings.table_bytes);
+        options.set_max_compaction_bytes(12 * settings.table_bytes);
+        // By default, the manifest starts with 4 MiB and grows with every flush up to 1 GiB.
+        options.set_manifest_preallocation_size(settings.table_bytes as usize / 16);
+        options.set_max_manifest_file_size(settings.table_bytes as usize);
+    }
     options.set_max_background_jobs(2);
     // Almost all writes come from apply, one at a time, so the cheaper memtable without concurrent inserts is enough.
     options.set_allow_concurrent_memtable_write(false);

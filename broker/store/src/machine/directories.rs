@@ -12,6 +12,7 @@
 //! A state that fails to open is renamed, never deleted, and the newest intact checkpoint replaces it. Without a
 //! checkpoint, the state starts empty and is rebuilt from the log or from another replica's snapshot.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -201,6 +202,21 @@ impl StateDirectories {
             sources.push(empty);
         }
         Ok(sources)
+    }
+
+    /// Returns the size of the tables that a checkpoint has and the live state does not.
+    pub fn pinned_bytes(&self) -> io::Result<u64> {
+        let mut tables = BTreeMap::new();
+        for (_, checkpoint) in self.checkpoints()? {
+            // A checkpoint may be removed meanwhile.
+            for file in fs::read_dir(checkpoint).into_iter().flatten().flatten() {
+                let is_table = file.path().extension().is_some_and(|extension| extension == "sst");
+                if is_table && !self.path(LIVE).join(file.file_name()).exists() {
+                    tables.insert(file.file_name(), file.metadata().map_or(0, |file| file.len()));
+                }
+            }
+        }
+        Ok(tables.values().sum())
     }
 
     fn checkpoints(&self) -> io::Result<Vec<(u64, PathBuf)>> {

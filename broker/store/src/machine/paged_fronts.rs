@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use flotilla_state::State;
 use flotilla_state::records::QueueId;
+use flotilla_state::waiting::WaitingId;
 use flotilla_state::waiting::paged::PagedKey;
 
 #[derive(Clone, Copy, Debug)]
@@ -42,9 +43,10 @@ impl PagedFronts {
         }
     }
 
-    /// Returns the time before which no paged message of a queue is due.
-    pub fn due_from(&self, queue: QueueId) -> i64 {
-        self.queues.get(&queue).map_or(i64::MAX, |front| front.key.due_ms)
+    /// Returns the due time and id that no paged message of a queue precedes.
+    pub fn due_from(&self, queue: QueueId) -> (i64, WaitingId) {
+        let front = self.queues.get(&queue);
+        front.map_or((i64::MAX, WaitingId::MAX), |front| (front.key.due_ms, front.key.id))
     }
 
     /// Returns the time and the queue of each front, earliest first.
@@ -99,7 +101,7 @@ mod tests {
         assert_eq!(fronts.begin_scan(queue), Some(at(10)));
         fronts.lower(at(30));
         fronts.end_scan(at(50));
-        assert_eq!(fronts.due_from(queue), 30);
+        assert_eq!(fronts.due_from(queue).0, 30);
         fronts.begin_scan(queue);
         fronts.end_scan(at(50));
         assert_eq!(fronts.by_time().collect::<Vec<_>>(), [(50, queue)]);

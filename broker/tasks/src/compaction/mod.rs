@@ -34,7 +34,6 @@ use tokio::time::{Instant, sleep};
 use tracing::info;
 
 use crate::retention::disk_pressure;
-use crate::retention::disk_usage::has_space_for;
 
 /// Interval between rounds, unless a segment has more to do.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -179,8 +178,8 @@ fn is_cut_short(input: &PassInput) -> bool {
 async fn archive(broker: &Broker, replica: &Replica, segment: &CompactedSegment, input: PassInput) -> io::Result<bool> {
     // Every replica writes the survivors to the log, to the state, and again when it merges the state's files.
     let bytes = 3 * input.body.len() as u64;
-    let mut nodes = disk_pressure::free_bytes(broker, replica).into_iter();
-    if let Some((node, _)) = nodes.find(|(_, free)| !has_space_for(*free, bytes)) {
+    let mut nodes = disk_pressure::disks(broker, replica).into_iter();
+    if let Some((node, _)) = nodes.find(|(_, disk)| !disk.has_space_for(bytes)) {
         let reason = format!("{node} lacks the disk space to archive messages; free up space on that node");
         return Err(io::Error::other(reason));
     }

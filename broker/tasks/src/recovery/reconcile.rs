@@ -78,7 +78,7 @@ async fn round(broker: &Arc<Broker>, replica: &Arc<Replica>) -> Result<(), Strin
     reopen_queues(broker, replica, &metadata).await?;
     skip_overlaps(broker, replica, &metadata).await?;
     fail_point::reached(fail_point::RECOVERY_RECONCILED);
-    skip_offsets(replica, recovery).await?;
+    skip_offsets(replica, &metadata, recovery).await?;
     fail_point::reached(fail_point::RECOVERY_SKIPPED);
     // A restore point is a consistent cut, so it lacks no consumer offsets.
     if recovery.source != RecoverySource::Backup {
@@ -232,13 +232,17 @@ async fn skip_overlaps(broker: &Arc<Broker>, replica: &Replica, metadata: &Metad
     Ok(())
 }
 
-async fn skip_offsets(replica: &Replica, recovery: &GroupRecovery) -> Result<(), String> {
-    let skip = Command::SkipOffsets(OffsetSkip {
+async fn skip_offsets(replica: &Replica, metadata: &Metadata, recovery: &GroupRecovery) -> Result<(), String> {
+    let skip = OffsetSkip {
         ends: Vec::new(),
         // No other recovery forces a replica with this id, so the gap is added once.
         recovery: replica.id,
         gap: i64::try_from(recovery.offset_gap).unwrap_or(i64::MAX),
-    });
+    };
+    let skip = match metadata.cluster.allows(Feature::RepeatedRecovery) {
+        true => Command::SkipAndRenumber(skip),
+        false => Command::SkipOffsets(skip),
+    };
     match propose::reply(replica, &skip).await {
         Ok(Reply::Done) => Ok(()),
         Ok(Reply::Refused(refusal)) => Err(format!("failed to skip offsets: {refusal}")),

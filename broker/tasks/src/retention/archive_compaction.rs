@@ -25,9 +25,6 @@ const REWRITTEN_MAX: u64 = 1 << 30;
 /// Minimum reclaimable space that justifies a compaction while the disk is short of space.
 const PRESSURE_RECLAIMABLE_BYTES_MIN: u64 = 1 << 20;
 
-/// The same at other times, for the delayed messages of deleted topics and emptied queues.
-const PAGED_RECLAIMABLE_BYTES_MIN: u64 = 256 << 20;
-
 /// Sweeps and compacts the archive.
 #[derive(Default)]
 pub struct ArchiveCompaction {
@@ -58,15 +55,6 @@ async fn sweep_and_compact(data: &Path, replica: &Replica, progress: &mut Archiv
     }
     let usage = replica.read_state(StateReader::archive_usage).await?;
     let is_under_pressure = replica.disk_pressure_at.lock().is_some();
-    let paged_bytes_min = if is_under_pressure {
-        PRESSURE_RECLAIMABLE_BYTES_MIN
-    } else {
-        PAGED_RECLAIMABLE_BYTES_MIN
-    };
-    replica
-        .read_state(move |state| state.compact_paged(paged_bytes_min))
-        .await?;
-    renew_checkpoints(replica).await?;
     let is_due = match is_under_pressure {
         true => usage.would_reclaim(PRESSURE_RECLAIMABLE_BYTES_MIN, &progress.usage),
         false => usage.should_compact(&progress.usage),
@@ -100,7 +88,7 @@ pub async fn reclaim(data: &Path, replica: &Replica) -> io::Result<bool> {
 }
 
 /// Renews checkpoints that pin obsolete files, by flushing the state.
-async fn renew_checkpoints(replica: &Replica) -> io::Result<()> {
+pub(super) async fn renew_checkpoints(replica: &Replica) -> io::Result<()> {
     if replica.state.checkpoints_pin_files() {
         replica.group.flush_state().await?;
     }

@@ -25,6 +25,8 @@ const FILE_SIZE_DIVISOR: u64 = 8;
 /// Each file holds a descriptor, so a large log on a nearly full disk still uses files of this fraction of its size.
 const LOG_SIZE_DIVISOR: u64 = 64;
 const FILE_BYTES_MIN: u64 = 2 << 20;
+/// A file takes at most this fraction of a disk's reserve, so that its live messages can be copied on a full disk.
+const RESERVE_DIVISOR: u64 = 8;
 /// The file size of a small log with a tiered topic. A new replica copies whole files, also the tiered messages in them.
 const TIERED_FILE_BYTES: u64 = 16 << 20;
 
@@ -69,7 +71,8 @@ fn check_disk(broker: &Broker) {
 /// Returns the size at which a replica's log should roll. It follows the fullest disk of the Raft group, because the
 /// leader frees the log at the ends of its own files.
 pub fn log_file_bytes(broker: &Broker, replica: &Replica) -> u64 {
-    let free = free_bytes(broker, replica).into_iter().map(|(_, free)| free).min();
+    let disks = disks(broker, replica);
+    let free = disks.iter().map(|(_, disk)| disk.free_bytes()).min();
     let free_share = free.unwrap_or(u64::MAX) / broker.replicas.all().len().max(1) as u64;
     let (log_bytes, settings) = (replica.group.status().log_bytes, &broker.settings);
     let is_tiered = replica.state.with(|state| {
@@ -83,6 +86,10 @@ pub fn log_file_bytes(broker: &Broker, replica: &Replica) -> u64 {
             .min(TIERED_FILE_BYTES.max(log_bytes / LOG_SIZE_DIVISOR)),
         false => settings.log.file_bytes,
     };
+    let reserves = disks
+        .iter()
+        .map(|(_, disk)| disk.reserve_bytes(settings.policy.disk_used_percent_max));
+    let bytes_max = bytes_max.min(reserves.min().unwrap_or(u64::MAX) / RESERVE_DIVISOR);
     file_bytes_for(free_share, log_bytes, settings.policy.retention_bytes).min(bytes_max)
 }
 
@@ -97,16 +104,21 @@ fn file_bytes_for(free_share: u64, log_bytes: u64, retention_bytes: u64) -> u64 
         .max(FILE_BYTES_MIN)
 }
 
-/// Returns the free disk space of each live node with a replica. Omits nodes that do not report it.
-pub fn free_bytes(broker: &Broker, replica: &Replica) -> Vec<(String, u64)> {
+/// Returns the disk usage of each live node with a replica. Omits nodes that do not report it.
+pub fn disks(broker: &Broker, replica: &Replica) -> Vec<(String, DiskUsage)> {
+    let here = DiskUsage::of(&broker.settings.data);
     let members = replica.group.status().members.into_iter();
     let others = members.filter_map(|member| broker.peers.node(&member.node));
     let others = others.filter_map(|node| {
         let info = node.info.filter(|_| node.live && !node.is_local)?;
-        Some((node.name, info.free_bytes?))
+        // Releases before 0.5.0 do not report the size of their disk.
+        let total_bytes = info.total_bytes.or(here.map(|here| here.total_bytes))?;
+        Some((node.name, DiskUsage::new(total_bytes, info.free_bytes?)))
     });
-    let here = DiskUsage::of(&broker.settings.data).map(|level| (broker.node.clone(), level.free_bytes()));
-    here.into_iter().chain(others).collect()
+    here.map(|here| (broker.node.clone(), here))
+        .into_iter()
+        .chain(others)
+        .collect()
 }
 
 /// Returns the highest `disk_pressure_at` of the Raft group's live replicas, or `None` if none is short of space.

@@ -26,13 +26,16 @@ use crate::waiting::page_in;
 /// Interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum waiting messages corrected per round.
-const WAITING_MAX: usize = 256;
+const WAITING_MAX: usize = 2_000;
+/// Pause between rounds while messages are being corrected.
+const ROUND_PAUSE: Duration = Duration::from_millis(20);
 
 /// Holds where the searches among the messages in memory and on disk continue.
 #[derive(Default)]
 pub struct FutureTimestamps {
     from: u64,
     paged_from: Option<PagedKey>,
+    is_correcting: bool,
 }
 
 impl Task<OnReplica> for FutureTimestamps {
@@ -43,12 +46,19 @@ impl Task<OnReplica> for FutureTimestamps {
 
     async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
         let OnReplica { broker, replica } = &**scope;
-        if broker.clock.verdict() == ClockVerdict::Correct {
-            let searched = page_in::future_messages(broker, replica, self.paged_from).await;
-            self.from = correct_timestamps(replica, WaitingId(self.from)).await.0;
-            self.paged_from = searched.context("failed to search for future timestamps")?;
+        if broker.clock.verdict() != ClockVerdict::Correct {
+            return Ok(Next::Interval);
         }
-        Ok(Next::Interval)
+        let searched = page_in::future_messages(broker, replica, self.paged_from).await;
+        let (next, has_corrected) = correct_timestamps(replica, WaitingId(self.from)).await;
+        self.from = next.0;
+        // A search that has found something continues to its end without waiting.
+        self.is_correcting = has_corrected || self.is_correcting && self.from != 0;
+        self.paged_from = searched.context("failed to search for future timestamps")?;
+        Ok(match self.is_correcting || self.paged_from.is_some() {
+            true => Next::After(ROUND_PAUSE),
+            false => Next::Interval,
+        })
     }
 
     fn suspend(&mut self, _: &OnReplica) {
@@ -57,7 +67,8 @@ impl Task<OnReplica> for FutureTimestamps {
     }
 }
 
-async fn correct_timestamps(replica: &Replica, from: WaitingId) -> WaitingId {
+/// Returns where the search continues, and whether a message was corrected.
+async fn correct_timestamps(replica: &Replica, from: WaitingId) -> (WaitingId, bool) {
     let now_ms = replica.clock.now_ms();
     if replica.state.with(|state| state.runs_ahead(now_ms)) {
         info!(
@@ -70,9 +81,6 @@ async fn correct_timestamps(replica: &Replica, from: WaitingId) -> WaitingId {
         }
     }
     let (ahead, next) = replica.state.waiting_ahead(from, now_ms, WAITING_MAX);
-    if ahead.is_empty() {
-        return next;
-    }
     let mut reader = EntryReader::new(replica);
     let mut frames = Vec::new();
     for waiting in &ahead {
@@ -81,12 +89,14 @@ async fn correct_timestamps(replica: &Replica, from: WaitingId) -> WaitingId {
             Err(error) => warn!(group = replica.name, topic = %waiting.topic, %error, "failed to read waiting message"),
         }
     }
-    if !frames.is_empty()
-        && let Err(error) = replica.group.propose(frames).await
-    {
+    if frames.is_empty() {
+        return (next, false);
+    }
+    let proposed = replica.group.propose(frames).await;
+    if let Err(error) = &proposed {
         warn!(group = replica.name, %error, "failed to correct delivery times");
     }
-    next
+    (next, proposed.is_ok())
 }
 
 /// Computes the due time of a waiting message as if it had arrived at `now_ms`, never later than its current one.

@@ -26,13 +26,14 @@ use flotilla_store::machine::UnarchivedMessages;
 use tracing::{info, warn};
 
 use super::archiving::{THROTTLE_FACTOR, archive, locate};
-use super::disk_usage::has_space_for;
+use super::disk_usage::DiskUsage;
 use super::log_retention::expiry_cutoff_ms;
 use super::{disk_pressure, tiering};
 use crate::waiting::carry;
 
-/// Interval between rounds.
+/// Interval between rounds, and the shorter one while a disk is short of space.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
+const URGENT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A file is reclaimed once it is this many times larger than its live data.
 const SPACE_AMPLIFICATION_MAX: u64 = 2;
 /// Number of messages sampled to estimate the total size.
@@ -58,7 +59,7 @@ impl Task<OnReplica> for LogReclaim {
         }
         self.suspend(scope);
         reclaimed.context("failed to reclaim old log file")?;
-        Ok(Next::Interval)
+        Ok(disk_pressure::reported(broker, replica).map_or(Next::Interval, |_| Next::After(URGENT_POLL_INTERVAL)))
     }
 
     fn suspend(&mut self, scope: &OnReplica) {
@@ -81,6 +82,8 @@ struct LiveEstimate {
     /// Inputs of the estimate: the file's last entry, the start of the live data, and the number of waiting messages.
     inputs: (u64, (usize, i64), usize),
     bytes: u64,
+    /// The part of `bytes` that is in waiting messages.
+    waiting_bytes: u64,
     is_worth_it: bool,
 }
 
@@ -105,12 +108,14 @@ async fn reclaim_oldest(broker: &Broker, replica: &Arc<Replica>, cache: &mut Sca
         Some(measured) => measured,
         None => {
             let all = live_ranges_up_to(replica, last).await?;
-            let bytes = estimate_bytes(replica, &all).await? + carry::estimate_bytes(replica, last, waiting).await?;
+            let waiting_bytes = carry::estimate_bytes(replica, last, waiting).await?;
+            let bytes = estimate_bytes(replica, &all).await? + waiting_bytes;
             left = Some(all);
             let is_worth_it = is_sparse(bytes, &files[..1]);
             LiveEstimate {
                 inputs,
                 bytes,
+                waiting_bytes,
                 is_worth_it,
             }
         }
@@ -124,12 +129,14 @@ async fn reclaim_oldest(broker: &Broker, replica: &Arc<Replica>, cache: &mut Sca
         measured.is_worth_it = has_sparse_prefix(replica, &files, expiry_ms).await?;
     }
     let (bytes, is_worth_it) = (measured.bytes, measured.is_worth_it);
+    // Before the file is deleted, its live data is written to the log. What is archived is also written to the state,
+    // and again by compaction.
+    let written = bytes.saturating_add((bytes - measured.waiting_bytes).saturating_mul(2));
     cache.oldest = Some(measured);
-    // Before the file is deleted, its live data is written to the log, to the state, and again by compaction.
     let Some(_alone) = is_worth_it.then(|| broker.replicas.archiving.try_lock().ok()).flatten() else {
         return Ok(false);
     };
-    let full = node_without_space(disk_pressure::free_bytes(broker, replica), bytes.saturating_mul(3));
+    let full = node_without_space(disk_pressure::disks(broker, replica), written);
     if cache.full != full {
         if let Some(node) = &full {
             warn!(
@@ -161,7 +168,7 @@ async fn reclaim_oldest(broker: &Broker, replica: &Arc<Replica>, cache: &mut Sca
         .reclaim_bytes
         .fetch_add(bytes.saturating_mul(2), Ordering::Relaxed);
     archive(replica, &left).await?;
-    while !carry::forward(replica, last, expiry_ms, THROTTLE_FACTOR).await? {}
+    while !carry::forward(replica, last, expiry_ms, carry::BYTES_MAX, THROTTLE_FACTOR).await? {}
     let has_hints = broker.directory.allows(Feature::IndexHints);
     propose::with_hints(replica, vec![Command::FreeLog { log_index: last }], has_hints).await?;
     let freed = replica.state.freed() >= last;
@@ -184,11 +191,9 @@ fn is_compacted(replica: &Replica, topic: &str) -> bool {
 }
 
 /// Returns the first node without free space for `bytes`. Every replica has to write them.
-fn node_without_space(free_bytes: Vec<(String, u64)>, bytes: u64) -> Option<String> {
-    let mut nodes = free_bytes.into_iter().filter(|_| bytes > 0);
-    nodes
-        .find(|(_, free)| !has_space_for(*free, bytes))
-        .map(|(node, _)| node)
+fn node_without_space(disks: Vec<(String, DiskUsage)>, bytes: u64) -> Option<String> {
+    let mut nodes = disks.into_iter().filter(|_| bytes > 0);
+    nodes.find(|(_, disk)| !disk.has_space_for(bytes)).map(|(node, _)| node)
 }
 
 /// Returns the files with entries after `freed`, oldest first, excluding the active file and files that are not fully
@@ -316,7 +321,8 @@ mod tests {
 
     #[test]
     fn node_without_space_is_reported_unless_write_is_empty() {
-        let free = || vec![("n1".to_owned(), 1 << 30), ("n2".to_owned(), 1000)];
+        let disk = |node: &str, free_bytes| (node.to_owned(), DiskUsage::new(1 << 40, free_bytes));
+        let free = || vec![disk("n1", 1 << 30), disk("n2", 1000)];
         assert_eq!(node_without_space(free(), 1).as_deref(), Some("n2"));
         assert_eq!(node_without_space(free(), 1 << 30).as_deref(), Some("n1"));
         assert_eq!(node_without_space(free(), 0), None);

@@ -24,7 +24,7 @@ use flotilla_state::{Command, Reply};
 use tokio::time::Instant;
 use tracing::info;
 
-use super::disk_usage::{DiskUsage, has_space_for};
+use super::disk_usage::DiskUsage;
 use super::log_extent::{LogExtent, expendable_files};
 use super::{archive_compaction, disk_pressure};
 use crate::waiting::carry;
@@ -93,9 +93,13 @@ impl Task<OnReplica> for LogRetention {
         if !broker.directory.suspends_retention()
             && replica.is_reconciled_leader()
             && is_due(&mut self.decide_at, DECISION_INTERVAL)
-            && let Err(error) = expire(broker, replica).await
         {
-            errors.push(format!("failed to trim log: {error}"));
+            match expire(broker, replica).await {
+                Ok(true) => {}
+                // The files that the carried messages have left are deleted before more are carried.
+                Ok(false) => (self.decide_at, self.remove_at) = (Instant::now(), Instant::now()),
+                Err(error) => errors.push(format!("failed to trim log: {error}")),
+            }
         }
         if let Err(error) = self.remove_files().await {
             errors.push(format!("failed to remove log files: {error}"));
@@ -255,8 +259,12 @@ impl LogRetention {
     /// Deletes the oldest messages before they expire.
     async fn delete_oldest(&mut self) -> io::Result<()> {
         let (broker, replica) = (&self.broker, &self.replica);
-        let nodes = disk_pressure::free_bytes(broker, replica);
-        let least_free = nodes.iter().map(|(_, free)| *free).min().unwrap_or(u64::MAX);
+        let nodes = disk_pressure::disks(broker, replica);
+        let least_free = nodes
+            .iter()
+            .map(|(_, disk)| disk.free_bytes())
+            .min()
+            .unwrap_or(u64::MAX);
         if let Some((at, free_before)) = self.last_deletion
             && !may_delete_again(at.elapsed(), free_before, least_free)
         {
@@ -276,8 +284,8 @@ impl LogRetention {
         let ended_ms = expiry_cutoff_ms(clock.allows_expiry(), clock.now_ms(), retention_ms);
         let waiting = carry::count(replica, point, ended_ms).await?;
         let carried = carry::estimate_bytes(replica, point, waiting).await?;
-        let batch = carried.min(carry::BYTES_MAX as u64);
-        if let Some((node, _)) = nodes.iter().find(|(_, free)| batch > 0 && !has_space_for(*free, batch)) {
+        let batch = carried.min(carry_bytes_max(broker) as u64);
+        if let Some((node, _)) = nodes.iter().find(|(_, disk)| carried > 0 && !disk.has_space_for(batch)) {
             return Err(io::Error::other(format!(
                 "{node} lacks the disk space to copy delayed and half messages forward; free up space on that node"
             )));
@@ -287,7 +295,9 @@ impl LogRetention {
             self.delete_at = Instant::now() + DELETE_BACKOFF;
         }
         self.last_deletion = Some((Instant::now(), least_free));
-        trim(broker, replica, point, ended_ms).await?;
+        if !trim(broker, replica, point, ended_ms).await? {
+            return Ok(());
+        }
         let is_spared = replica.state.with(|state| {
             let mut segments = state.topics.segments_up_to(point).into_iter();
             segments.any(|segment| state.topics.is_spared(segment))
@@ -321,8 +331,8 @@ fn extent_of(replica: &Replica) -> LogExtent {
     }
 }
 
-/// Trims the messages beyond the limits of time and size.
-async fn expire(broker: &Broker, replica: &Arc<Replica>) -> io::Result<()> {
+/// Trims the messages beyond the limits of time and size. Returns false if more remain.
+async fn expire(broker: &Broker, replica: &Arc<Replica>) -> io::Result<bool> {
     let (policy, reader) = (broker.settings.policy, replica.clone());
     // This reads the index of every queue, so keep it off the threads that serve clients.
     let point = blocking::spawn(move || {
@@ -356,22 +366,30 @@ async fn expire(broker: &Broker, replica: &Arc<Replica>) -> io::Result<()> {
     });
     match point.await.map_err(io::Error::other)?? {
         (Some(point), ended_ms) => trim(broker, replica, point, ended_ms).await,
-        (None, _) => Ok(()),
+        (None, _) => Ok(true),
     }
 }
 
-/// Removes the messages up to `point` on all replicas, after carrying the waiting ones forward.
-async fn trim(broker: &Broker, replica: &Arc<Replica>, point: u64, ended_ms: i64) -> io::Result<()> {
-    let from = replica.state.trimmed();
-    loop {
-        // Trim after each batch, so that carried messages take at most one batch of extra space.
-        let all = carry::forward(replica, point, ended_ms, 0).await?;
-        submit(broker, replica, Command::Trim { log_index: point }).await?;
-        if all {
-            info!(group = replica.name, from, to = point, "expired the oldest messages");
-            return Ok(());
-        }
+/// Returns the bytes of waiting messages that are carried forward before their old files are deleted.
+fn carry_bytes_max(broker: &Broker) -> usize {
+    let room = DiskUsage::of(&broker.settings.data).map_or(u64::MAX, DiskUsage::reclaim_room);
+    (room / 2).min(carry::BYTES_MAX as u64) as usize
+}
+
+/// Removes the messages up to `point` on all replicas, after carrying one batch of the waiting ones forward. Returns false
+/// if others remain, at the first of which the trim has stopped.
+async fn trim(broker: &Broker, replica: &Arc<Replica>, point: u64, ended_ms: i64) -> io::Result<bool> {
+    let (from, bytes_max) = (replica.state.trimmed(), carry_bytes_max(broker));
+    let all = carry::forward(replica, point, ended_ms, bytes_max, 0).await?;
+    submit(broker, replica, Command::Trim { log_index: point }).await?;
+    if all {
+        info!(group = replica.name, from, to = point, "expired the oldest messages");
+    } else if bytes_max == 0 {
+        return Err(io::Error::other(
+            "too little free disk space to copy delayed and half messages forward; free up space on this node",
+        ));
     }
+    Ok(all)
 }
 
 async fn submit(broker: &Broker, replica: &Replica, command: Command) -> io::Result<()> {

@@ -8,6 +8,7 @@ pub(crate) mod future_timestamps;
 mod log_extent;
 pub(crate) mod log_reclaim;
 pub(crate) mod log_retention;
+pub(crate) mod paged_compaction;
 pub(crate) mod tiering;
 pub(crate) mod topic_bytes;
 pub(crate) mod topic_retention;

@@ -23,18 +23,24 @@ pub const BYTES_MAX: usize = 64 * 1024 * 1024;
 const SAMPLES_MAX: usize = 256;
 const LISTED_MAX: usize = 16 * 1024;
 
-/// Copies forward a bounded amount of the waiting messages in entries up to and including `log_index`. Returns true if
+/// Copies forward about `bytes_max` of the waiting messages in entries up to and including `log_index`. Returns true if
 /// none remain there. Undecided half messages stored at or before `expiry_ms` are dropped. To leave disk bandwidth for
 /// others, sleeps after each entry for `throttle` times as long as the entry took.
-pub async fn forward(replica: &Replica, log_index: u64, expiry_ms: i64, throttle: u32) -> io::Result<bool> {
+pub async fn forward(
+    replica: &Replica,
+    log_index: u64,
+    expiry_ms: i64,
+    bytes_max: usize,
+    throttle: u32,
+) -> io::Result<bool> {
     let mut bytes = 0;
-    while bytes < BYTES_MAX {
+    loop {
         let started = Instant::now();
         let batch = replica.state.waiting_up_to(log_index, MESSAGES_MAX);
-        if batch.is_empty() {
-            return Ok(true);
+        if batch.is_empty() || bytes >= bytes_max {
+            return Ok(batch.is_empty());
         }
-        let frames = frames(replica, &batch, expiry_ms).await?;
+        let frames = frames(replica, &batch, expiry_ms, ENTRY_BYTES_MAX.min(bytes_max - bytes)).await?;
         bytes += frames.iter().map(Bytes::len).sum::<usize>();
         let proposed = replica.group.propose(frames).await.map_err(io::Error::other)?;
         for reply in proposed.replies {
@@ -44,7 +50,6 @@ pub async fn forward(replica: &Replica, log_index: u64, expiry_ms: i64, throttle
         }
         tokio::time::sleep(started.elapsed() * throttle).await;
     }
-    Ok(false)
 }
 
 /// Counts the unexpired waiting messages in entries up to `log_index`.
@@ -69,7 +74,12 @@ pub async fn estimate_bytes(replica: &Replica, log_index: u64, count: usize) -> 
     Ok(bytes.saturating_mul(count as u64) / measured.max(1))
 }
 
-async fn frames(replica: &Replica, batch: &[WaitingMessage], expiry_ms: i64) -> io::Result<Vec<Bytes>> {
+async fn frames(
+    replica: &Replica,
+    batch: &[WaitingMessage],
+    expiry_ms: i64,
+    bytes_max: usize,
+) -> io::Result<Vec<Bytes>> {
     let mut reader = EntryReader::new(replica);
     let (mut frames, mut bytes) = (Vec::with_capacity(batch.len()), 0);
     for waiting in batch {
@@ -90,7 +100,7 @@ async fn frames(replica: &Replica, batch: &[WaitingMessage], expiry_ms: i64) -> 
             false => replica.clock.now_ms(),
         };
         bytes += append.message.len();
-        if !frames.is_empty() && bytes > ENTRY_BYTES_MAX {
+        if !frames.is_empty() && bytes > bytes_max {
             break;
         }
         let head = FrameHead::Carry { id };

@@ -33,15 +33,19 @@ pub(super) async fn round(broker: &Broker, replica: &Replica, prefetched: &Prefe
     if due.now.is_empty() {
         return Ok(next_at(due.next_ms, replica.clock.now_ms()));
     }
-    // A delivery needs free disk space, like any other append.
-    if broker.condition.is_disk_full() {
-        return Ok(BACKOFF);
+    let room = replica.waiting_space.lock().delivery_room();
+    if room == 0 {
+        return Ok(Next::WHEN_WOKEN);
     }
     let (delivered, frames): (Vec<&DueMessage>, Vec<Bytes>) =
-        frames(replica, prefetched, &due.now).await.into_iter().unzip();
+        frames(replica, prefetched, &due.now, room.min(BYTES_MAX))
+            .await
+            .into_iter()
+            .unzip();
     if frames.is_empty() {
         return Err("failed to read any of the due messages".into());
     }
+    replica.waiting_space.lock().spend(frames.iter().map(Bytes::len).sum());
     // A queue's messages in one entry get the store time of the first, and that of an earlier send may precede their
     // due time.
     let proposed = replica.group.propose_first(frames).await;
@@ -49,11 +53,7 @@ pub(super) async fn round(broker: &Broker, replica: &Replica, prefetched: &Prefe
     let mut outcome = Ok(Next::NOW);
     for (due, reply) in delivered.iter().zip(proposed.replies) {
         match reply {
-            Reply::Appended { store_time, .. } => {
-                let late = u64::try_from(store_time - due.waiting.message.due_ms).unwrap_or(0);
-                let late = Duration::from_millis(late);
-                broker.metrics.waiting_late_seconds.observe(late.as_secs_f64());
-            }
+            Reply::Appended { store_time, .. } => observe_lateness(broker, due.waiting.message.due_ms, store_time),
             // The message was recalled, or its queue is moving.
             Reply::Refused(Refusal::NotWaiting | Refusal::Moved(_) | Refusal::StaleGeneration) => {}
             reply => {
@@ -69,18 +69,24 @@ pub(super) async fn round(broker: &Broker, replica: &Replica, prefetched: &Prefe
     outcome
 }
 
-/// Builds frames for as many of `due` as fit into an entry, in order. Skips unreadable messages, so that they block no
+pub(super) fn observe_lateness(broker: &Broker, due_ms: i64, store_time: i64) {
+    let late = Duration::from_millis(u64::try_from(store_time - due_ms).unwrap_or(0));
+    broker.metrics.waiting_late_seconds.observe(late.as_secs_f64());
+}
+
+/// Builds frames for as many of `due` as fit into `bytes_max`, in order. Skips unreadable messages, so that they block no
 /// others.
 async fn frames<'a>(
     replica: &Replica,
     prefetched: &PrefetchCache,
     due: &'a [DueMessage],
+    bytes_max: usize,
 ) -> Vec<(&'a DueMessage, Bytes)> {
     let mut reader = EntryReader::new(replica);
     let (mut frames, mut bytes) = (Vec::with_capacity(due.len()), 0);
     let store_time = replica.clock.now_ms();
     for due in due {
-        if bytes >= BYTES_MAX {
+        if bytes >= bytes_max {
             break;
         }
         let message = match prefetched.take(&due.waiting, store_time) {

@@ -1,28 +1,34 @@
 //! Brings paged messages back into memory before they are due ([`flotilla_state::waiting::paged`]).
 //!
-//! They are written to the log again in the order of their due times, so delivery reads them sequentially.
+//! They are written to the log again in the order of their due times, so delivery reads them sequentially. Messages that
+//! are already due, because memory or disk space was short, go straight to their queue. That copy replaces the one on disk.
 
 use std::io;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use anyhow::Context;
 use bytes::Bytes;
 use flotilla_base::process::runner::{Next, Outcome};
 use flotilla_cluster::context::Broker;
+use flotilla_controller::features::Feature;
 use flotilla_replica::Replica;
+use flotilla_service::leader::relay;
 use flotilla_state::records::QueueId;
 use flotilla_state::set_back::is_ahead;
 use flotilla_state::waiting::paged::{PagedChange, PagedKey, PagedMessage, PagedRead};
 use flotilla_state::{Command, FrameHead, Refusal, Reply};
 use flotilla_store::machine::{PagedFront, StateReader};
 
-use super::{SOON, carry, next_at};
+use super::{SOON, carry, delivery, next_at, rendering};
 
 /// Maximum messages in one entry, and its bytes. The last message may exceed them.
 const MESSAGES_MAX: usize = 2_000;
 const BYTES_MAX: usize = 1024 * 1024;
 /// Messages that a queue gets at a time if it has nothing else to deliver, although the memory for reading ahead is used.
 const URGENT_MESSAGES: usize = 256;
+/// The same in bytes, while the disks have no room for reading ahead. The last message may exceed them.
+const URGENT_BYTES: usize = 64 * 1024;
 /// A queue whose delivery is behind by this many messages gains nothing from more.
 const BACKLOG_MAX: usize = 16_384;
 /// Maximum queues that one round reads.
@@ -30,35 +36,58 @@ const QUEUES_MAX: usize = 256;
 /// Records that one round examines for times from a wrong clock.
 const EXAMINED_MAX: usize = 100_000;
 
-/// Returns how many messages each queue gets now. `capacity` is what may be read ahead.
-fn plan(fronts: &[PagedFront], mut capacity: usize, is_full: bool, now_ms: i64) -> Vec<(QueueId, usize)> {
-    let share = (MESSAGES_MAX / fronts.len().max(1)).max(URGENT_MESSAGES);
+/// Returns the messages of one entry that each of this many queues may have.
+fn share(queues: usize) -> usize {
+    (MESSAGES_MAX / queues.max(1)).max(URGENT_MESSAGES)
+}
+
+/// Returns how many messages each queue may page in now. `capacity` is what may be read ahead.
+fn plan(fronts: &[PagedFront], mut capacity: usize, is_full: bool, now_ms: i64) -> Vec<(PagedFront, usize)> {
+    let share = share(fronts.len());
     let counts = fronts.iter().filter_map(|front| {
-        let is_next = front.first_in_memory_ms.is_none_or(|first| front.due_ms < first);
-        let is_behind = front.in_memory >= BACKLOG_MAX && front.first_in_memory_ms.is_some_and(|first| first <= now_ms);
-        let count = match (is_next && front.due_ms <= now_ms, is_full) {
+        let is_late = front.first_in_memory.is_some_and(|(first_ms, _)| first_ms <= now_ms);
+        let count = match (front.is_next && front.due_ms <= now_ms, is_full) {
             // Delivery keeps the order of due times, so the queue stands still until it gets this message.
             (true, true) => 1,
             (true, false) => capacity.clamp(URGENT_MESSAGES, share),
-            (false, _) if is_behind => 0,
+            (false, _) if is_late && front.in_memory >= BACKLOG_MAX => 0,
             (false, _) => capacity.min(share),
         };
         capacity = capacity.saturating_sub(count);
-        (count > 0).then_some((front.queue, count))
+        (count > 0).then_some((*front, count))
     });
     counts.take(QUEUES_MAX).collect()
 }
 
 /// The frames of one entry.
-#[derive(Default)]
 struct PageInEntry {
     frames: Vec<Bytes>,
+    /// The due time of each frame's message.
+    due_ms: Vec<i64>,
     bytes: usize,
+    bytes_max: usize,
 }
 
 impl PageInEntry {
+    /// Returns `None` if the disks have no room for an entry.
+    fn new(replica: &Replica) -> Option<Self> {
+        let room = replica.waiting_space.lock().delivery_room();
+        (room > 0).then(|| Self {
+            frames: Vec::new(),
+            due_ms: Vec::new(),
+            bytes: 0,
+            bytes_max: room.min(BYTES_MAX),
+        })
+    }
+
     fn is_full(&self) -> bool {
-        self.frames.len() >= MESSAGES_MAX || self.bytes >= BYTES_MAX
+        self.frames.len() >= MESSAGES_MAX || self.bytes >= self.bytes_max
+    }
+
+    fn push(&mut self, paged: &PagedMessage<'_>, frame: Bytes) {
+        self.bytes += frame.len();
+        self.frames.push(frame);
+        self.due_ms.push(paged.key.due_ms);
     }
 
     fn add(&mut self, paged: &PagedMessage<'_>, log_index: u64, topic: &str, now_ms: i64) {
@@ -68,28 +97,37 @@ impl PageInEntry {
             read: PagedRead { key, log_index },
         };
         // A time from a wrong clock stays, so that `future_timestamps.rs` corrects the message.
-        let frame = carry::frame(
-            &head,
-            topic,
-            key.queue.queue(),
-            paged.since_ms.max(now_ms),
-            paged.message,
+        let since_ms = paged.since_ms.max(now_ms);
+        self.push(
+            paged,
+            carry::frame(&head, topic, key.queue.queue(), since_ms, paged.message),
         );
-        self.bytes += frame.len();
-        self.frames.push(frame);
     }
 
-    /// Returns false if a message was recalled or paged in meanwhile, or may have been.
-    async fn propose(self, replica: &Replica) -> io::Result<bool> {
+    /// Returns false if a message was recalled or paged in meanwhile, or may have been, or if its queue is moving.
+    async fn propose(self, broker: &Broker, replica: &Replica) -> io::Result<bool> {
         if self.frames.is_empty() {
             return Ok(true);
         }
-        let proposed = replica.group.propose(self.frames).await.map_err(io::Error::other)?;
-        match proposed.replies.iter().find(|reply| **reply != Reply::Done) {
-            None => Ok(true),
-            Some(Reply::Refused(Refusal::NotWaiting)) => Ok(false),
-            Some(reply) => Err(io::Error::other(format!("unexpected reply {reply:?}"))),
+        replica.waiting_space.lock().spend(self.bytes);
+        // After an earlier send in the same entry, a delivery would get its store time, which may precede the due time.
+        let proposed = replica
+            .group
+            .propose_first(self.frames)
+            .await
+            .map_err(io::Error::other)?;
+        let mut is_complete = true;
+        for (reply, due_ms) in proposed.replies.into_iter().zip(self.due_ms) {
+            match reply {
+                Reply::Done => {}
+                Reply::Appended { store_time, .. } => delivery::observe_lateness(broker, due_ms, store_time),
+                Reply::Refused(Refusal::NotWaiting | Refusal::Moved(_) | Refusal::StaleGeneration) => {
+                    is_complete = false
+                }
+                reply => return Err(io::Error::other(format!("unexpected reply {reply:?}"))),
+            }
         }
+        Ok(is_complete)
     }
 }
 
@@ -97,8 +135,70 @@ fn topic_of(state: &StateReader, queue: QueueId) -> Option<String> {
     state.with(|state| Some(state.topics.by_id(queue.topic())?.config.name.clone()))
 }
 
-/// Pages in one entry's worth of messages, or says when that is next needed.
-pub(super) async fn round(broker: &Broker, replica: &Replica) -> Outcome {
+/// Reads the first paged messages of queues into an entry.
+struct FrontScan {
+    replica: Arc<Replica>,
+    now_ms: i64,
+    /// Later messages stay on disk.
+    until_ms: i64,
+    /// The messages of a queue that may go straight to it.
+    deliveries_max: usize,
+}
+
+impl FrontScan {
+    /// Delivers the due messages that precede all in memory, and pages in up to `count` more.
+    fn read(&self, entry: &mut PageInEntry, front: &PagedFront, mut count: usize) -> io::Result<()> {
+        let (replica, state) = (&self.replica, &self.replica.state);
+        let Some(topic) = topic_of(state, front.queue) else {
+            return Ok(());
+        };
+        let mut generation = state
+            .delivery_generation(front.queue)
+            .filter(|_| self.deliveries_max > 0);
+        let urgent_end = entry.bytes + if generation.is_none() { URGENT_BYTES } else { 0 };
+        let deliveries_end = entry.frames.len() + self.deliveries_max;
+        let mut is_blocking = false;
+        state.scan_paged_front(front.queue, |paged, log_index| {
+            let key = paged.key;
+            if key.due_ms > self.until_ms || entry.is_full() {
+                return ControlFlow::Break(());
+            }
+            let is_due = key.due_ms <= self.now_ms;
+            let is_next = is_due && front.first_in_memory.is_none_or(|first| (key.due_ms, key.id) < first);
+            is_blocking |= is_next;
+            let mut is_urgent = is_blocking && is_due && entry.bytes < urgent_end;
+            if let Some(generation) = generation.filter(|_| is_next) {
+                if entry.frames.len() == deliveries_end {
+                    return ControlFlow::Break(());
+                }
+                let head = FrameHead::DeliverPaged(PagedRead { key, log_index });
+                let message = rendering::paged_for_delivery(replica.number, paged);
+                if let Ok(frame) = message.and_then(|message| relay::frame(&head, &message, generation, self.now_ms)) {
+                    entry.push(paged, frame);
+                    return ControlFlow::Continue(());
+                }
+                // From memory, delivery reports the message and goes on with the others.
+                is_urgent = true;
+            }
+            if count == 0 {
+                return ControlFlow::Break(());
+            }
+            let is_admitted = replica
+                .waiting_space
+                .lock()
+                .admit_to_memory(key.due_ms, paged.message.len());
+            if !is_admitted && !is_urgent {
+                return ControlFlow::Break(());
+            }
+            (generation, count) = (None, count - 1);
+            entry.add(paged, log_index, &topic, self.now_ms);
+            ControlFlow::Continue(())
+        })
+    }
+}
+
+/// Pages in or delivers one entry's worth of messages, or says when that is next needed.
+pub(super) async fn round(broker: &Broker, replica: &Arc<Replica>) -> Outcome {
     let (now_ms, window_ms) = (broker.clock.now_ms(), broker.settings.policy.delay_memory_ms());
     // Starting at half of the window makes a steady stream of messages arrive in batches.
     let lead_ms = window_ms / 2;
@@ -109,36 +209,38 @@ pub(super) async fn round(broker: &Broker, replica: &Replica) -> Outcome {
             replica.clock.now_ms(),
         ));
     }
+    let Some(mut entry) = PageInEntry::new(replica) else {
+        return Ok(Next::WHEN_WOKEN);
+    };
     let budget = broker.replicas.waiting_budget(replica);
-    let mut wanted = plan(&fronts, budget.page_in_capacity(), budget.is_full(), now_ms);
-    if broker.condition.is_disk_full() {
-        wanted.clear();
-    }
+    let has_room = replica.waiting_space.lock().has_memory_room();
+    let capacity = if has_room { budget.page_in_capacity() } else { 0 };
+    let wanted = plan(&fronts, capacity, budget.is_full(), now_ms);
     if wanted.is_empty() {
         return Ok(SOON);
     }
-    let read = replica.read_state(move |state| {
-        let (mut entry, mut failure) = (PageInEntry::default(), None);
-        for (queue, count) in wanted {
-            let (Some(topic), false) = (topic_of(state, queue), entry.is_full()) else {
-                continue;
-            };
-            let end = entry.frames.len() + count;
-            let scanned = state.scan_paged_front(queue, |paged, log_index| {
-                if paged.key.due_ms > now_ms + window_ms || entry.frames.len() == end || entry.is_full() {
-                    return ControlFlow::Break(());
-                }
-                entry.add(paged, log_index, &topic, now_ms);
-                ControlFlow::Continue(())
-            });
+    // A message that is delivered too early cannot be taken back.
+    let may_deliver = broker.clock.is_settled() && broker.directory.allows(Feature::PagedDelivery);
+    let scan = FrontScan {
+        replica: replica.clone(),
+        now_ms,
+        until_ms: now_ms + window_ms,
+        deliveries_max: if may_deliver { share(wanted.len()) } else { 0 },
+    };
+    let read = replica.read_state(move |_| {
+        let mut failure = None;
+        for (front, count) in wanted {
+            if entry.is_full() {
+                break;
+            }
             // An unreadable queue must not hold up the others.
-            failure = failure.or(scanned.err());
+            failure = failure.or(scan.read(&mut entry, &front, count).err());
         }
         Ok((entry, failure))
     });
     let done = async {
         let (entry, failure) = read.await?;
-        entry.propose(replica).await?;
+        entry.propose(broker, replica).await?;
         failure.map_or(Ok(()), Err)
     };
     let done = done.await;
@@ -162,11 +264,13 @@ pub(crate) async fn future_messages(
         Some(PagedKey::first(queue, i64::MIN))
     });
     let capacity = broker.replicas.waiting_budget(replica).page_in_capacity();
-    let Some(from) = from.or(first).filter(|_| capacity > 0) else {
+    // A message stays in memory once its time is corrected, so this does not wait for `has_memory_room`.
+    let entry = PageInEntry::new(replica).filter(|_| capacity > 0 && !broker.condition.is_disk_full());
+    let Some((from, mut entry)) = from.or(first).zip(entry) else {
         return Ok(None);
     };
     let read = replica.read_state(move |state| {
-        let (mut entry, mut examined, mut next) = (PageInEntry::default(), 0, None);
+        let (mut examined, mut next) = (0, None);
         let topic = topic_of(state, from.queue).unwrap_or_default();
         state.scan_paged(from.onwards(), |paged, log_index| {
             examined += 1;
@@ -182,7 +286,7 @@ pub(crate) async fn future_messages(
         Ok((entry, next))
     });
     let (entry, next) = read.await?;
-    if !entry.propose(replica).await? {
+    if !entry.propose(broker, replica).await? {
         return Ok(Some(from));
     }
     if next.is_none() {
@@ -195,6 +299,8 @@ pub(crate) async fn future_messages(
 
 #[cfg(test)]
 mod tests {
+    use flotilla_state::waiting::WaitingId;
+
     use super::*;
 
     const NOW: i64 = 1_000;
@@ -204,14 +310,15 @@ mod tests {
         PagedFront {
             queue,
             due_ms,
+            is_next: first_in_memory_ms.is_none_or(|first_ms| due_ms < first_ms),
             in_memory,
-            first_in_memory_ms,
+            first_in_memory: first_in_memory_ms.map(|first_ms| (first_ms, WaitingId(1))),
         }
     }
 
     fn counts(fronts: &[PagedFront], capacity: usize, is_full: bool) -> Vec<(u32, usize)> {
         let planned = plan(fronts, capacity, is_full, NOW).into_iter();
-        planned.map(|(queue, count)| (queue.queue(), count)).collect()
+        planned.map(|(front, count)| (front.queue.queue(), count)).collect()
     }
 
     #[test]

@@ -56,7 +56,7 @@ async fn pass(broker: &Broker, replica: &Replica, after_ms: i64) -> io::Result<(
         let started = Instant::now();
         let (mut distant, next) = replica.state.waiting_where(from, MESSAGES_MAX, is_distant);
         distant.sort_unstable_by_key(|waiting| waiting.message.place);
-        page_out(replica, &distant).await?;
+        page_out(broker, replica, &distant).await?;
         if next == WaitingId(0) {
             break;
         }
@@ -67,7 +67,7 @@ async fn pass(broker: &Broker, replica: &Replica, after_ms: i64) -> io::Result<(
     Ok(())
 }
 
-async fn page_out(replica: &Replica, distant: &[WaitingMessage]) -> io::Result<()> {
+async fn page_out(broker: &Broker, replica: &Replica, distant: &[WaitingMessage]) -> io::Result<()> {
     let (mut reader, mut frames, mut bytes) = (EntryReader::new(replica), Vec::new(), 0);
     for (index, waiting) in distant.iter().enumerate() {
         let WaitingRecord { place, queue, .. } = waiting.message;
@@ -89,6 +89,9 @@ async fn page_out(replica: &Replica, distant: &[WaitingMessage]) -> io::Result<(
             let proposed = replica.group.propose(std::mem::take(&mut frames)).await;
             proposed.map_err(io::Error::other)?;
             bytes = 0;
+            if broker.condition.is_disk_full() {
+                break;
+            }
         }
     }
     Ok(())

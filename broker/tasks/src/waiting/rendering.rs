@@ -13,6 +13,7 @@ use flotilla_replica::Replica;
 use flotilla_replica::entry_reader::{self, EntryReader};
 use flotilla_service::leader::send_properties;
 use flotilla_state::waiting::WaitKind;
+use flotilla_state::waiting::paged::PagedMessage;
 use flotilla_store::machine::WaitingMessage;
 
 /// Reads a waiting message and renders it in wire format for its queue.
@@ -31,6 +32,15 @@ pub async fn for_delivery(
         io::Error::new(io::ErrorKind::InvalidData, what)
     })?;
     rendered(&message, waiting.message.what, position)
+}
+
+/// Renders a paged message in wire format for its queue.
+pub fn paged_for_delivery(raft_group: u16, paged: &PagedMessage<'_>) -> io::Result<BytesMut> {
+    let position = Position::new(raft_group, paged.key.id.log_index(), paged.key.id.slot());
+    let found = message::view(paged.message).ok().zip(position);
+    let (message, position) =
+        found.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "paged message is corrupt"))?;
+    rendered(&message, paged.kind, position)
 }
 
 fn rendered(message: &MessageView<'_>, what: WaitKind, position: Position) -> io::Result<BytesMut> {

@@ -16,6 +16,7 @@ use flotilla_state::topics::archive::{index_key, message_key, position_hash};
 
 use super::{SegmentView, StateReader, unless_tiered};
 use crate::key_index::{KeyHit, KeyIndex};
+use crate::machine::directories::StateDirectories;
 use crate::queue_index::LocatedMessage;
 use crate::read_scope::{self, ReadScope};
 
@@ -324,8 +325,22 @@ impl StateReader {
     pub fn compact_archive(&self, part: &ArchiveRange) -> io::Result<()> {
         let kv = self.shared.kv()?;
         kv.compact(&bound_key(part.from), &bound_key(part.to))?;
-        self.shared.checkpoints_pin_files.store(true, Ordering::Relaxed);
+        self.release_pinned_files();
         Ok(())
+    }
+
+    /// Makes the next flush of the state replace its checkpoints.
+    pub fn release_pinned_files(&self) {
+        self.shared.checkpoints_pin_files.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the size of the tables that only checkpoints still have. Those of a corrupt store are needed, and do not count.
+    pub fn pinned_bytes(&self) -> io::Result<u64> {
+        let kv = self.shared.kv()?;
+        match kv.is_damaged() {
+            true => Ok(0),
+            false => StateDirectories::of_store(&kv).pinned_bytes(),
+        }
     }
 
     /// Returns whether checkpoints still pin files that a compaction has dropped.

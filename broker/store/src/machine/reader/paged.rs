@@ -2,10 +2,10 @@
 
 use std::io;
 use std::ops::{ControlFlow, RangeInclusive};
-use std::sync::atomic::Ordering;
 
 use flotilla_state::formats::PAGED_MESSAGES;
 use flotilla_state::records::{KeyBuilder, PAGED_MESSAGE, QueueId, after_prefix};
+use flotilla_state::waiting::WaitingId;
 use flotilla_state::waiting::paged::{PagedKey, PagedMessage};
 
 use super::StateReader;
@@ -16,9 +16,20 @@ pub struct PagedFront {
     pub queue: QueueId,
     /// None of its paged messages is due before this time.
     pub due_ms: i64,
-    /// The number of its deliverable messages in memory, and when the first is due.
+    /// Whether one of them may precede all its deliverable messages in memory.
+    pub is_next: bool,
+    /// The number of its deliverable messages in memory, and the due time and id of the first.
     pub in_memory: usize,
-    pub first_in_memory_ms: Option<i64>,
+    pub first_in_memory: Option<(i64, WaitingId)>,
+}
+
+/// A range of keys that has no paged messages any more.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PagedGarbage {
+    from: Vec<u8>,
+    to: Vec<u8>,
+    /// The approximate size of the deleted messages that the range still has on disk.
+    pub bytes: u64,
 }
 
 impl StateReader {
@@ -30,11 +41,13 @@ impl StateReader {
             if due_ms > until_ms {
                 return (fronts, Some(due_ms));
             }
+            let first_in_memory = waiting.due_of(queue).next();
             fronts.push(PagedFront {
                 queue,
                 due_ms,
                 in_memory: waiting.scheduled_in(queue),
-                first_in_memory_ms: waiting.due_of(queue).next().map(|(due_ms, _)| due_ms),
+                is_next: first_in_memory.is_none_or(|first| memory.paged_fronts.due_from(queue) < first),
+                first_in_memory,
             });
         }
         (fronts, None)
@@ -87,19 +100,49 @@ impl StateReader {
         Ok(())
     }
 
-    /// Reclaims the disk space of deleted topics and emptied queues, where it exceeds `bytes_min`. RocksDB would do so
-    /// only while messages are written. Checkpoints pin the old files until the next flush.
-    pub fn compact_paged(&self, bytes_min: u64) -> io::Result<()> {
+    /// Returns the disk space that paged messages take, including deleted ones.
+    pub fn paged_disk_bytes(&self) -> io::Result<u64> {
+        Ok(self.shared.kv()?.bytes_within(&[PAGED_MESSAGE], &[PAGED_MESSAGE + 1]))
+    }
+
+    /// Returns the ranges before the first paged message of each queue, and after the last queue, that take disk space.
+    /// They hold the messages that were delivered or paged in, and those of deleted topics. Reads the disk.
+    pub fn paged_garbage(&self) -> io::Result<Vec<PagedGarbage>> {
         let queues: Vec<QueueId> = self.with(|state| state.waiting.paged.queues().map(|(queue, _)| queue).collect());
-        let key = |queue: &QueueId| KeyBuilder::new(PAGED_MESSAGE).u64(queue.0).finish();
-        let starts = std::iter::once(vec![PAGED_MESSAGE]).chain(queues.iter().map(|queue| after_prefix(key(queue))));
-        let ends = queues.iter().map(key).chain([vec![PAGED_MESSAGE + 1]]);
+        let (mut garbage, mut from) = (Vec::new(), vec![PAGED_MESSAGE]);
+        for queue in queues {
+            let end = after_prefix(KeyBuilder::new(PAGED_MESSAGE).u64(queue.0).finish());
+            let mut to = end.clone();
+            self.scan_paged_front(queue, |paged, _| {
+                to = paged.key.encode();
+                ControlFlow::Break(())
+            })?;
+            let from = std::mem::replace(&mut from, end);
+            garbage.push(PagedGarbage { from, to, bytes: 0 });
+        }
+        let to = vec![PAGED_MESSAGE + 1];
+        garbage.push(PagedGarbage { from, to, bytes: 0 });
         let kv = self.shared.kv()?;
-        for (from, to) in starts.zip(ends) {
-            if from < to && kv.bytes_within(&from, &to) > bytes_min {
-                kv.compact(&from, &to)?;
-                self.shared.checkpoints_pin_files.store(true, Ordering::Relaxed);
-            }
+        for range in &mut garbage {
+            range.bytes = kv.bytes_within(&range.from, &range.to);
+        }
+        garbage.retain(|range| range.bytes > 0);
+        Ok(garbage)
+    }
+
+    /// Returns the disk space that these ranges take now.
+    pub fn paged_bytes_left(&self, ranges: &[PagedGarbage]) -> io::Result<u64> {
+        let kv = self.shared.kv()?;
+        Ok(ranges.iter().map(|range| kv.bytes_within(&range.from, &range.to)).sum())
+    }
+
+    /// Reclaims the space of a range, unless less than `bytes_min` is left of it. RocksDB would do so only while messages
+    /// are written. Checkpoints pin the old files until the next flush.
+    pub fn compact_paged(&self, range: &PagedGarbage, bytes_min: u64) -> io::Result<()> {
+        let kv = self.shared.kv()?;
+        if kv.bytes_within(&range.from, &range.to) >= bytes_min {
+            kv.compact(&range.from, &range.to)?;
+            self.release_pinned_files();
         }
         Ok(())
     }

@@ -111,6 +111,11 @@ impl StateReader {
         })
     }
 
+    /// Returns the generation of a queue whose due messages can be appended here now.
+    pub fn delivery_generation(&self, queue: QueueId) -> Option<u32> {
+        self.with(|state| local_generation(state, queue).filter(|_| !state.waiting.has_outbox(queue)))
+    }
+
     /// Returns the first `max` messages for queues open here that are due after `after` and by `until_ms`, ordered by
     /// due time.
     pub fn due_between(&self, after: (i64, WaitingId), until_ms: i64, max: usize) -> Vec<WaitingMessage> {
@@ -268,11 +273,8 @@ fn deliverable<'a>(
     queue: QueueId,
     now_ms: i64,
 ) -> impl Iterator<Item = (i64, WaitingId)> + use<'a> {
-    let until_ms = now_ms.min(fronts.due_from(queue));
-    state
-        .waiting
-        .due_of(queue)
-        .take_while(move |(due_ms, _)| *due_ms <= until_ms)
+    let until = fronts.due_from(queue).min((now_ms, WaitingId::MAX));
+    state.waiting.due_of(queue).take_while(move |due| *due <= until)
 }
 
 /// Returns the queues open here with messages due by `until_ms`, earliest first, with their generations.

@@ -167,3 +167,67 @@ fn deleting_a_topic_removes_its_paged_messages() {
         .scan_paged(all, |paged, _| panic!("{paged:?} is left"))
         .unwrap();
 }
+
+#[test]
+fn messages_with_the_same_due_time_keep_the_order_of_sending() {
+    let mut node = with_topic();
+    node.apply(&[in_memory(100), paged(100), in_memory(100)]);
+    let read = scan(&node)[0];
+    assert_eq!(deliverable(&node, 500), [100]);
+    let (first, deliver_paged) = (WaitingId::new(2, 0), framed(FrameHead::DeliverPaged(read)));
+    assert!(!node.reader.paged_fronts(500).0[0].is_next);
+    assert_eq!(node.apply(std::slice::from_ref(&deliver_paged)), [NOT_WAITING]);
+    assert_eq!(
+        node.apply(&[framed(FrameHead::Deliver { id: first })]),
+        [appended(0, 10)]
+    );
+    assert!(node.reader.paged_fronts(500).0[0].is_next && deliverable(&node, 500).is_empty());
+    assert_eq!(node.apply(&[deliver_paged]), [appended(1, 10)]);
+    assert_eq!(deliverable(&node, 500), [100]);
+}
+
+#[test]
+fn a_paged_message_is_delivered_once_and_only_to_its_open_queue() {
+    let mut node = with_topic();
+    node.apply(&[paged(1), paged(2), paged(3), assign_topic("U", 1)]);
+    let reads = scan(&node);
+    let deliver = |number: usize| framed(FrameHead::DeliverPaged(reads[number]));
+    let elsewhere = with_head(FrameHead::DeliverPaged(reads[0]), &message("U", 0, 10, "k"));
+    assert_eq!(
+        node.apply(&[elsewhere, deliver(0), deliver(0), recall(reads[1]), deliver(1)]),
+        [NOT_WAITING, appended(0, 10), NOT_WAITING, Reply::Done, NOT_WAITING]
+    );
+    let mut node = reopened(node);
+    assert_eq!(node.apply(&[deliver(0), page_in(reads[0])]), [NOT_WAITING; 2]);
+    node.apply(&[seal(move_step("T", 2))]);
+    assert!(matches!(
+        node.apply(&[deliver(2)])[0],
+        Reply::Refused(Refusal::Moved(_))
+    ));
+    assert_eq!((node.reader.waiting_count().0, scan(&node).len()), (1, 1));
+}
+
+#[test]
+fn delivered_messages_are_reclaimed_while_others_of_their_queue_wait() {
+    let mut node = with_topic();
+    for _ in 0..4 {
+        node.apply(&vec![paged(1); 1_000]);
+    }
+    node.machine.flush().unwrap();
+    let before = node.reader.paged_disk_bytes().unwrap();
+    for reads in scan(&node).chunks(1_000).take(3) {
+        let frames: Vec<Bytes> = reads
+            .iter()
+            .map(|read| framed(FrameHead::DeliverPaged(*read)))
+            .collect();
+        node.apply(&frames);
+    }
+    for range in node.reader.paged_garbage().unwrap() {
+        node.reader.compact_paged(&range, before / 2).unwrap();
+    }
+    let after = node.reader.paged_disk_bytes().unwrap();
+    assert!(after < before / 3, "{after} of {before} bytes are left");
+    assert!(node.reader.pinned_bytes().unwrap() >= before);
+    node.machine.flush().unwrap();
+    assert_eq!((node.reader.pinned_bytes().unwrap(), scan(&node).len()), (0, 1_000));
+}

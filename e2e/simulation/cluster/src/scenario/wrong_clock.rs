@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use flotilla_api::properties;
 use flotilla_broker::wall_ms;
+use flotilla_e2e::client::{SUCCESS, expect};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::{LEADERS_LOOK_WITHIN, ask, steps};
+use super::{LEADERS_LOOK_WITHIN, ask, driver, steps};
+use crate::clients::delayed_request;
 use crate::cluster::Cluster;
 
 /// How far the clock is off: further than messages are kept.
@@ -68,7 +71,43 @@ pub fn play(cluster: &mut Cluster) -> Result<()> {
         Ok(())
     })?;
     cluster.machines.process(1).wall_offset = 0;
-    steps(cluster, await_leader("n1", true))
+    steps(cluster, await_leader("n1", true))?;
+    all_clocks_are_set_back(cluster)
+}
+
+/// Many delayed messages are sent while all clocks are an hour ahead. Their delay starts again at the correction.
+fn all_clocks_are_set_back(cluster: &mut Cluster) -> Result<()> {
+    const MESSAGES: i64 = 2_500;
+    const DELAY: Duration = Duration::from_secs(20);
+    const NOTICED_WITHIN: Duration = Duration::from_secs(10);
+    let set_ahead = |cluster: &mut Cluster, seconds: i64| {
+        for server in cluster.servers() {
+            cluster.machines.process(server).wall_offset = seconds * 1_000_000_000;
+        }
+    };
+    set_ahead(cluster, 3_600);
+    steps(cluster, async {
+        ask("PUT", "/v1/topics/many", json!({ "queues": 1 })).await?;
+        sleep(NOTICED_WITHIN).await;
+        let mut producer = driver::caller(1);
+        for _ in 0..MESSAGES / 100 {
+            for _ in 0..100 {
+                let delay = (properties::TIMER_DELAY_SEC, DELAY.as_secs());
+                producer.tell(delayed_request("many", 0, "x", delay)).await?;
+            }
+            for _ in 0..100 {
+                expect(&producer.next().await?, &[SUCCESS])?;
+            }
+        }
+        Ok(())
+    })?;
+    set_ahead(cluster, 0);
+    steps(cluster, async {
+        sleep(DELAY + NOTICED_WITHIN).await;
+        let lengths = lengths("many").await?;
+        ensure!(lengths == [(0, MESSAGES)], "{lengths:?}");
+        Ok(())
+    })
 }
 
 /// Sends a message to a queue, where it must have this offset and the time it is.
