@@ -20,7 +20,7 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{AsyncRuntime, EntryPayload, OptionalSend, Snapshot, SnapshotMeta};
 
 use crate::blocking;
-use crate::commit_log::CommitLog;
+use crate::commit_log::{CommitLog, staged};
 use crate::convert;
 use crate::decoded::DecodedEntries;
 use crate::disk::Disk;
@@ -204,6 +204,26 @@ impl<Rt: AsyncRuntime, D: Disk, S: StateMachine> Applier<Rt, D, S> {
                 tracing::warn!(folder = %files.directory.display(), %error, "failed to remove outgoing snapshot; it will be removed when the replica is reopened");
             }
         }
+    }
+
+    /// Removes the unused snapshots, and returns whether any remain. If the disk `is_short` of space, these lose the
+    /// log files that were trimmed since: a transfer that still needs one fails, and resumes with a newer snapshot.
+    pub async fn release_outgoing(&mut self, is_short: bool) -> io::Result<bool> {
+        self.prune_outgoing(None).await;
+        let (applied, first) = (self.state.applied(), self.log.first_index());
+        for files in &self.outgoing {
+            // These two may be offered again.
+            if !is_short || files.is_building() || Some(files.manifest.last) == applied {
+                continue;
+            }
+            let directory = files.log_directory();
+            for name in self.disk.list(&directory).await.unwrap_or_default() {
+                if staged::first_index_of(&name) < first {
+                    self.disk.unlink_if_there(&directory.join(name)).await?;
+                }
+            }
+        }
+        Ok(!self.outgoing.is_empty())
     }
 
     /// Returns a snapshot of the applied state. A snapshot that is still being built is shared by all requests: without

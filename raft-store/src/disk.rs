@@ -92,7 +92,7 @@ pub trait Disk: Clone + Send + Sync + 'static {
 /// The chunk size of a copy.
 const COPY_BYTES: u64 = 4 << 20;
 /// A copy must leave `1 / FREE_SHARE` of the disk free.
-const FREE_SHARE: u64 = 10;
+pub(crate) const FREE_SHARE: u64 = 10;
 
 /// Creates a hard link. Falls back to a durable copy if the file system does not support links or has reached its
 /// limit.

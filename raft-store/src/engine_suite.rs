@@ -30,7 +30,7 @@ type State = Applier<TokioRuntime, FileDisk, Memory>;
 
 /// Counts nothing, answers nothing, remembers where it is. Its checkpoint is one file.
 #[derive(Default)]
-struct Memory {
+pub(crate) struct Memory {
     applied: Option<LogId>,
     membership: Option<(LogId, Bytes)>,
     cannot_flush: bool,
@@ -212,6 +212,41 @@ async fn entries_are_applied_while_a_snapshot_is_copied() {
             LogId::new(1, applied + 1)
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_pins_trimmed_files_only_while_it_is_sent_and_space_is_not_short() {
+    let (directory, disk) = (tempfile::tempdir().unwrap(), FileDisk::default());
+    let (identity, snapshots) = (
+        crate::snapshot::tests::manifest().identity,
+        directory.path().join("snapshot"),
+    );
+    let options = LogOptions {
+        file_bytes: 64 * 1024,
+        ..LogOptions::default()
+    };
+    let log = CommitLog::open(disk.clone(), &directory.path().join("log"), identity, options, None).await;
+    let log = log.unwrap();
+    // One record per file.
+    let record = |index| Record::new(LogId::new(1, index), RecordKind::Normal, vec![7; 40_000].into());
+    log.append((0..4).map(record).collect(), Box::new(drop)).unwrap();
+    log.wait_flushed(3).await.unwrap();
+    let mut state = State::new(Memory::default(), log.clone(), disk, snapshots.clone(), identity);
+    state.set_running();
+    state.state().apply_membership(LogId::new(1, 2), None).unwrap();
+    let sent = state.get_current_snapshot().await.unwrap().unwrap().snapshot;
+    let sent = sent.wait_complete().await.unwrap();
+    state.state().apply_membership(LogId::new(1, 3), None).unwrap();
+    log.purge(LogId::new(1, 1)).await.unwrap();
+    log.remove_before(2).await.unwrap();
+    for (is_short, files) in [(false, 3), (true, 1)] {
+        assert!(state.release_outgoing(is_short).await.unwrap());
+        assert_eq!(std::fs::read_dir(sent.log_directory()).unwrap().count(), files);
+    }
+    drop(sent);
+    assert!(!state.release_outgoing(false).await.unwrap());
+    assert_eq!(std::fs::read_dir(snapshots).unwrap().count(), 0);
+    log.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -9,6 +9,7 @@ mod export;
 mod import;
 mod members;
 mod opening;
+mod refill;
 mod status;
 mod trimming;
 
@@ -41,9 +42,10 @@ use crate::early_election::EarlyElection;
 use crate::error::{ProposeError, ReadError};
 use crate::flushed_mark::FlushedMark;
 use crate::leadership::{LeaderContact, Leadership, LeadershipWatch};
-use crate::network::fetch;
 use crate::network::pipeline::Followers;
 use crate::network::records;
+pub use crate::network::room::{RefillShortage, RefillSpace};
+use crate::network::room::{Replay, Room};
 use crate::network::server;
 use crate::read_index::ReadIndex;
 use crate::state_machine::StateMachine;
@@ -82,8 +84,9 @@ struct GroupShared<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> {
     /// The replica that last sent entries or a heartbeat, and when.
     leader_contact: watch::Sender<LeaderContact<Rt::Instant>>,
     early_election: EarlyElection<Rt>,
-    /// Held while a snapshot is received.
-    receiving: tokio::sync::Mutex<()>,
+    room: Room<D>,
+    /// Held while a snapshot is received. Holds when the last transfer ended, or else when the replica was opened.
+    receiving: tokio::sync::Mutex<Rt::Instant>,
     /// Held by the one caller of [`Group::closed`] that watches the engine.
     watching: tokio::sync::Mutex<()>,
     stopped: Arc<OnceLock<StopReason>>,
@@ -268,8 +271,8 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
                 server::serve_append::<Rt, D, S>(
                     &shared.raft,
                     &shared.divergence,
-                    sender,
-                    receiver,
+                    Replay::new(&shared.room, &shared.log),
+                    (sender, receiver),
                     leader_contact,
                     may_trail,
                     || self.discard_staged(),
@@ -294,49 +297,20 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
             }
             Purpose::Files => {
                 // Two concurrent transfers would write the same files.
-                let _alone = shared
+                let mut ended = shared
                     .receiving
                     .try_lock()
                     .map_err(|_| io::Error::new(io::ErrorKind::ResourceBusy, "another snapshot is being received"))?;
-                let directory = shared.config.folder.join("snapshot");
-                let identity = shared.config.identity;
                 let refills = &shared.followers.refills;
                 let (raft, divergence, disk) = (&shared.raft, &shared.divergence, &shared.disk);
-                let place = (directory.as_path(), identity);
+                let place = (&shared.room, shared.config.identity);
                 let served =
                     server::serve_files::<Rt, D, S>(raft, divergence, disk, place, refills, sender, receiver).await;
                 refills.set_incoming(0, 0);
+                *ended = Rt::Instant::now();
                 served
             }
         }
-    }
-
-    /// Removes the files of an interrupted snapshot transfer, which a replica that accepts entries no longer needs.
-    fn discard_staged(&self) {
-        let has_staged = &self.shared.followers.refills.has_staged;
-        if !has_staged.load(Ordering::Relaxed) || !has_staged.swap(false, Ordering::Relaxed) {
-            return;
-        }
-        let shared = Arc::downgrade(&self.shared);
-        drop(Rt::spawn(async move {
-            let Some(shared) = shared.upgrade() else { return };
-            let Ok(_alone) = shared.receiving.try_lock() else {
-                return shared.followers.refills.has_staged.store(true, Ordering::Relaxed);
-            };
-            if let Err(error) = fetch::discard(&shared.disk, &shared.config.folder.join("snapshot")).await {
-                tracing::warn!(%error, "failed to remove an unfinished snapshot; it takes disk space until the replica is reopened");
-            }
-        }));
-    }
-
-    /// Limits the rate at which this replica fetches a snapshot, or as the leader sends its log to a new replica.
-    pub fn limit_refill_rate(&self, bytes_per_second: u64) {
-        self.shared.followers.refills.set_rate(bytes_per_second);
-    }
-
-    /// Returns the bytes that remain to be fetched of an incoming snapshot, and its size. Both are 0 without a transfer.
-    pub fn refill_progress(&self) -> (u64, u64) {
-        self.shared.followers.refills.incoming()
     }
 
     /// Shuts down gracefully: transfers leadership if held, flushes and closes. The caller must have stopped proposing.

@@ -4,7 +4,7 @@
 //! `snapshot/installing` (the manifest and the directory name, with a checksum) is therefore made durable first. While
 //! it exists, opening the replica finishes the installation from the fetched files before anything else reads them.
 //! Both parts are verified before anything is replaced. A corrupt snapshot at worst stops the running process: the next
-//! startup discards it and continues with the old data.
+//! startup continues with the old data, and removes the corrupt files so that only these are fetched again.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,6 +14,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::blocking;
 use crate::bytes_reader::BytesReader;
 use crate::commit_log::CommitLog;
+use crate::commit_log::staged::StagedLog;
 use crate::disk::{Disk, DiskFile};
 use crate::format::INSTALLATION;
 use crate::invariant::is_violation;
@@ -57,20 +58,40 @@ pub async fn recover<D: Disk, S: StateMachine>(
         match finish(disk, directory, log, state, &files, None).await {
             // The fetched files are corrupt and nothing was replaced yet, so keep the old replica.
             Err(error) if error.kind() == io::ErrorKind::InvalidData && log.purged() != Some(files.manifest.last) => {
-                tracing::warn!(%error, "failed to install snapshot; discarding it");
+                tracing::warn!(%error, "failed to install snapshot; fetching its corrupt files again");
                 disk.unlink(&directory.join(MARKER)).await?;
                 disk.sync_folder(directory).await?;
-                snapshot::remove(disk, &files.directory).await?;
+                remove_corrupt(disk, state, &files).await?;
             }
             outcome => outcome?,
         }
     }
-    for name in disk.list(directory).await? {
-        if name.starts_with("out-") || name.starts_with("in-") && name != snapshot::STAGING {
-            snapshot::remove(disk, &directory.join(name)).await?;
+    remove_transfers(disk, directory, Some(directory.join(snapshot::STAGING))).await
+}
+
+/// Removes the outgoing and incoming snapshots in `directory`, except the one at `kept`.
+pub async fn remove_transfers<D: Disk>(disk: &D, directory: &Path, kept: Option<PathBuf>) -> io::Result<()> {
+    for name in disk.list(directory).await.unwrap_or_default() {
+        let path = directory.join(&name);
+        if (name.starts_with("out-") || name.starts_with("in-")) && Some(&path) != kept.as_ref() {
+            snapshot::remove(disk, &path).await?;
         }
     }
     Ok(())
+}
+
+/// Removes the corrupt log files of a snapshot, or else its corrupt state, or else all of it.
+async fn remove_corrupt<D: Disk, S: StateMachine>(disk: &D, state: &mut S, files: &SnapshotFiles) -> io::Result<()> {
+    if let Ok(mut staged) = StagedLog::open(disk, &files.log_directory(), files.manifest.identity).await
+        && staged.remove_corrupt().await?
+    {
+        return Ok(());
+    }
+    let checkpoint = disk.local_path(&files.state_directory());
+    match blocking::in_place(|| state.verify(&checkpoint)) {
+        Err(_) => snapshot::remove_part(disk, &files.state_directory()).await,
+        Ok(()) => snapshot::remove(disk, &files.directory).await,
+    }
 }
 
 async fn finish<D: Disk, S: StateMachine>(

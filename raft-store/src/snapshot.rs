@@ -29,6 +29,8 @@ const FILES_MAX: u32 = 1_000_000;
 
 /// The directory of an incoming snapshot. Earlier releases remove it at startup, because it starts with `in-`.
 pub const STAGING: &str = "in-staged";
+/// The extension of the state's immutable files.
+pub const TABLE_EXTENSION: &str = ".sst";
 
 /// Describes the contents of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -254,15 +256,20 @@ async fn finish<D: Disk>(
 /// Removes a snapshot directory and its contents. Succeeds if it does not exist.
 pub async fn remove<D: Disk>(disk: &D, directory: &Path) -> io::Result<()> {
     for directory in [directory.join("log"), directory.join("state"), directory.to_owned()] {
-        for name in disk.list(&directory).await.unwrap_or_default() {
-            disk.unlink(&directory.join(name)).await?;
-        }
-        match disk.remove_folder(&directory).await {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        remove_part(disk, &directory).await?;
     }
     Ok(())
+}
+
+/// Removes a directory that holds only files. Succeeds if it does not exist.
+pub async fn remove_part<D: Disk>(disk: &D, directory: &Path) -> io::Result<()> {
+    for name in disk.list(directory).await.unwrap_or_default() {
+        disk.unlink(&directory.join(name)).await?;
+    }
+    match disk.remove_folder(directory).await {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
 }
 
 fn put_id(bytes: &mut BytesMut, id: LogId) {

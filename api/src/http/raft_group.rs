@@ -104,6 +104,8 @@ pub struct Member {
     pub applied_index: Option<u64>,
     /// Replication lag in bytes of log.
     pub lag_bytes: Option<u64>,
+    /// Free disk space in bytes that its node lacks for it to catch up. 0 if it does not wait for space.
+    pub refill_lacking_bytes: u64,
     /// Reason that the replica stopped. Null if it is running.
     pub closed: Option<String>,
     /// Most recent state digest. Null if it has never computed one.

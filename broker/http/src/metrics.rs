@@ -7,6 +7,7 @@ mod queue_lag;
 mod rocketmq;
 
 use std::collections::HashMap;
+use std::sync::atomic::Ordering;
 
 use flotilla_api::http::Rate;
 use flotilla_base::process::clock::ClockVerdict;
@@ -142,6 +143,11 @@ const REPLICA_GAUGES: &[ReplicaGauge] = &[
         "flotilla_refill_remaining_bytes",
         "bytes of that snapshot that remain to be fetched",
         |replica, _| replica.group.refill_progress().0,
+    ),
+    (
+        "flotilla_refill_lacking_bytes",
+        "free disk space that this replica lacks to catch up; 0 if it does not wait for space",
+        |replica, _| replica.refill_lacking_bytes.load(Ordering::Relaxed),
     ),
     (
         "flotilla_unique_keys",

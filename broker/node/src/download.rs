@@ -14,6 +14,7 @@ use anyhow::{Context, ensure};
 use flotilla_base::backup::{BackupError, BackupReader, CheckpointFile, CheckpointRef, FilePart, GroupBackup};
 use flotilla_base::peer::DownloadInfo;
 use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_base::process::volume::GROUPS;
 use flotilla_base::process::{fail_point, memory};
 use flotilla_cluster::context::{Broker, topic_changes};
 use flotilla_controller::features::Feature;
@@ -30,7 +31,7 @@ use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, sleep};
 use tracing::{error, info, warn};
 
-use super::replica_opening::{GROUPS, STATE, config_of};
+use super::replica_opening::{STATE, config_of};
 
 /// Backoff after a failure that may pass by itself.
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);

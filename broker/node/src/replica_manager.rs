@@ -27,13 +27,14 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use flotilla_base::process::fail_point;
 use flotilla_base::process::tasks::{TaskGroup, stopped};
-use flotilla_base::process::volume::{OpenedReplica, Volume, VolumeError, remove_group};
+use flotilla_base::process::volume::{GROUPS, OpenedReplica, Volume, VolumeError, remove_group};
 use flotilla_cluster::context::OnReplica;
 use flotilla_cluster::context::{Broker, topic_changes};
 use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::RaftGroup;
 use flotilla_controller::recovery::{GroupRecovery, RecoverySource, RecoveryStep};
 use flotilla_raft_store::blocking;
+use flotilla_raft_store::disk::files::FileDisk;
 use flotilla_raft_store::format;
 use flotilla_raft_store::invariant::is_violation;
 use flotilla_replica::{Replica, StoppedReplica};
@@ -47,7 +48,7 @@ use tokio::task::JoinHandle;
 use tracing::{error, info, warn};
 
 use super::assigned_replicas::{AssignedReplicas, assigned_replicas, without_replica_here};
-use super::replica_opening::{GROUPS, STATE, bootstrap_group, config_of, disk_and_transport, open};
+use super::replica_opening::{STATE, bootstrap_group, config_of, disk_and_transport, open};
 use super::running_replica::RunningReplica;
 
 /// Backoff before reopening a replica that failed to open or closed itself.
@@ -74,7 +75,7 @@ pub struct ReplicaManager {
     /// Failed recovery attempts, by Raft group and replica id.
     attempts: BTreeMap<(u16, u64), u32>,
     repairs: StateRepairs,
-    /// Files of corrupt replicas may remain on the volume.
+    /// Files of re-created replicas may remain on the volume.
     has_leftovers: bool,
     /// The set of assigned groups when the volume was last cleaned up.
     cleaned_for: Option<BTreeSet<u16>>,
@@ -224,11 +225,9 @@ impl ReplicaManager {
         self.delete_removed(numbers).await;
         if self.has_leftovers {
             let groups = self.volume.directory().join(GROUPS);
-            let used_percent_max = self.broker.settings.policy.disk_used_percent_max;
-            let is_full = DiskUsage::of(&groups).is_some_and(|level| level.is_full(used_percent_max));
-            let tidied = recovery::remove_leftovers(&groups, &self.broker.replicas, is_full).await;
+            let tidied = recovery::remove_leftovers(&groups, &self.broker.replicas).await;
             self.has_leftovers = tidied.unwrap_or_else(|error| {
-                warn!(%error, "failed to remove leftover files of corrupt replica");
+                warn!(%error, "failed to remove leftover files of re-created replica");
                 false
             });
         }
@@ -413,7 +412,11 @@ impl ReplicaManager {
             }
             opened => opened?,
         };
-        let replica = Arc::new(self.open_or_recover(number, group, id, &directory, forced).await?);
+        let replica = self.open_or_recover(number, group, id, &directory, forced).await;
+        if replica.is_err() {
+            self.remove_snapshots_if_full(number, group, id, &directory).await;
+        }
+        let replica = Arc::new(replica?);
         info!(group = group.name, replica = id, "opened replica");
         let mut running = RunningReplica {
             replica: replica.clone(),
@@ -431,6 +434,17 @@ impl ReplicaManager {
             }
         }
         Ok(running)
+    }
+
+    /// Frees the space of a replica's unfinished transfers, which may be why it does not open.
+    async fn remove_snapshots_if_full(&self, number: u16, group: &RaftGroup, id: u64, directory: &Path) {
+        if DiskUsage::of(directory).is_none_or(|usage| usage.has_space_for(0)) {
+            return;
+        }
+        let config = config_of(&self.broker, number, group, id, directory);
+        if let Err(error) = config.remove_snapshots(&FileDisk::default()).await {
+            warn!(group = group.name, %error, "failed to remove unfinished snapshots from the full disk");
+        }
     }
 
     /// Opens a replica. If it is corrupt, repairs it first or requests its re-creation.

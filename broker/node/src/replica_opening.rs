@@ -34,8 +34,6 @@ use super::events::NodeEvents;
 const FIRST_ELECTION_WAIT_MAX: Duration = Duration::from_secs(3);
 const FIRST_ELECTION_POLL: Duration = Duration::from_millis(5);
 
-/// Directory in the volume with one subdirectory per Raft group.
-pub(super) const GROUPS: &str = "groups";
 /// Directory of a Raft group that holds its state.
 pub(super) const STATE: &str = "state";
 
@@ -132,6 +130,7 @@ pub(super) async fn open(
     };
     let handles = MachineHandles { state, load, waiting };
     opened.limit_refill_rate(broker.settings.policy.refill_bytes_per_second);
+    opened.share_refill_space(broker.replicas.refill_space.clone());
     if broker.settings.policy.pacing {
         opened.enable_gathering();
     }

@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 use flotilla_base::peer::{DigestInfo, DownloadInfo, ReplicaInfo};
 use flotilla_base::process::clock::Clock;
 use flotilla_base::process::memory;
-use flotilla_raft_store::group::StopReason;
+use flotilla_raft_store::group::{RefillSpace, StopReason};
 use flotilla_raft_store::identity::GroupIdentity;
 use flotilla_state::limits::{UNIQUE_KEY_BYTES, WAITING_BYTES};
 use flotilla_store::machine::StateReader;
@@ -73,6 +73,8 @@ pub struct Replica {
     pub bucket_findings: Mutex<tiers::BucketFindings>,
     /// See [`ReplicaInfo::disk_pressure_at`].
     pub disk_pressure_at: Mutex<Option<u64>>,
+    /// See [`ReplicaInfo::refill_lacking_bytes`].
+    pub refill_lacking_bytes: AtomicU64,
     /// The bytes that the current series of reclaims adds to the archive and the log before it frees more than that.
     pub reclaim_bytes: AtomicU64,
     /// The term of the uninterrupted leadership in which this replica brought its topics in line with the metadata.
@@ -133,6 +135,7 @@ impl Replica {
             tiering_backlog: Mutex::default(),
             bucket_findings: Mutex::default(),
             disk_pressure_at: Mutex::default(),
+            refill_lacking_bytes: AtomicU64::new(0),
             reclaim_bytes: AtomicU64::new(0),
             reconciled_term: Mutex::default(),
             caught_up,
@@ -204,6 +207,7 @@ impl Replica {
     /// Returns the status that is reported to other processes.
     pub fn info(&self) -> ReplicaInfo {
         let status = self.group.status();
+        let ((found, repaired), (remaining, total)) = (self.group.damage(), self.group.refill_progress());
         ReplicaInfo {
             id: self.id,
             voters: self.group.voter_sets(),
@@ -219,6 +223,9 @@ impl Replica {
             closed: status.closed,
             digest: self.last_digest(),
             disk_pressure_at: *self.disk_pressure_at.lock(),
+            is_damaged: found > repaired || self.state.is_damaged(),
+            refill_fetched_bytes: total - remaining,
+            refill_lacking_bytes: self.refill_lacking_bytes.load(Ordering::Relaxed),
         }
     }
 
@@ -251,6 +258,8 @@ pub struct Replicas {
     pub syncs: Arc<SyncTimes>,
     /// Held while a replica archives old messages: the disk has free space for only one at a time.
     pub archiving: tokio::sync::Mutex<()>,
+    /// Makes refills take turns if the disk has no room for all of them.
+    pub refill_space: Arc<RefillSpace>,
     pub uploads: UploadLimits,
     /// When a replica on this node last transferred its leadership.
     pub last_transfer: Mutex<Option<Instant>>,

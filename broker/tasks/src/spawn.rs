@@ -11,7 +11,7 @@ use flotilla_cluster::context::{Broker, OnReplica, metadata_copy, topic_changes}
 use flotilla_service::members::{membership, sharing};
 
 use crate::leadership::{cache_expiry, clock_check, group_reconciler, slow_disk};
-use crate::repair::scrub;
+use crate::repair::{refill_room, scrub};
 use crate::retention::{
     archive_compaction, disk_pressure, future_timestamps, log_reclaim, log_retention, paged_compaction, tiering,
     topic_retention,
@@ -38,6 +38,7 @@ pub fn for_ingress(tasks: &mut TaskGroup, broker: &Arc<Broker>, new_groups: NewG
 pub fn for_node(tasks: &mut TaskGroup, broker: &Arc<Broker>) {
     tasks.start(broker, metadata_copy::Follower::new(broker));
     tasks.start(broker, disk_pressure::DiskCheck::default());
+    tasks.start(broker, refill_room::RefillRoom::default());
     tasks.start(broker, slow_disk::SlowDiskCheck::default());
     tasks.start(broker, links::LinkTasks::default());
     tasks.start(broker, membership::Expiry::default());

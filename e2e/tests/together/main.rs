@@ -68,6 +68,7 @@ mod queue_moves;
 mod queue_segments;
 mod rebalance_by_load;
 mod recovery;
+mod refills;
 mod replicas;
 mod restart;
 mod restore;

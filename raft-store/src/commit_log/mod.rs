@@ -69,6 +69,7 @@ use ops::{WriterAction, WriterOp};
 use read::Reader;
 pub use rebuild::RebuiltFile;
 pub use record::{Record, RecordKind};
+pub(crate) use scrub::FileScrub;
 pub use scrub::ScrubProgress;
 use shared::LogShared;
 pub use source::{FetchedRecords, RecordSource};
@@ -417,6 +418,11 @@ impl<D: Disk> CommitLog<D> {
     /// Reads about `bytes_max` bytes of records from disk, starting at `from`, and repairs any corruption.
     pub async fn scrub(&self, from: u64, bytes_max: usize) -> io::Result<ScrubProgress> {
         scrub::step(self.shared(), from, bytes_max).await
+    }
+
+    /// Prepares to scrub parts of the file `name`. Returns `None` if it was removed.
+    pub(crate) async fn scrub_file(&self, name: &str) -> io::Result<Option<FileScrub<D>>> {
+        FileScrub::open(self.shared(), name).await
     }
 
     /// Returns the number of corrupt records and file headers found since the log was opened, and the number repaired.

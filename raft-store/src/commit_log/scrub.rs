@@ -1,12 +1,15 @@
-//! Scrubs the log files to detect corruption before a reader needs the data.
+//! Scrubs the log files to detect corruption before a reader needs the data, and before a snapshot carries it to
+//! another replica.
 //!
 //! Records are read from their file even if they are in memory. Corruption is repaired as for any reader (see
 //! [`super::repair`]).
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::file::{FILE_HEADER_BYTES, FileHeader, LogFile};
+use super::positions;
 use super::read::{Reader, locate};
 use super::record::Record;
 use super::shared::LogShared;
@@ -46,6 +49,62 @@ pub(super) async fn step<D: Disk>(
                 bytes: records.iter().map(Record::stored_bytes).sum(),
             });
         }
+    }
+}
+
+/// Scrubs the parts of one log file that are about to be sent. A snapshot links the file, so it shares the repairs.
+pub(crate) struct FileScrub<D: Disk> {
+    shared: Arc<LogShared<D>>,
+    file: Arc<LogFile<D>>,
+    /// The position of each record, relative to the first.
+    starts: Vec<u32>,
+    /// The log indexes that were scrubbed last. A large record is sent in several parts.
+    scrubbed: Range<u64>,
+}
+
+impl<D: Disk> FileScrub<D> {
+    /// Returns `None` if the log no longer has the file.
+    pub(super) async fn open(shared: &Arc<LogShared<D>>, name: &str) -> io::Result<Option<Self>> {
+        let file = {
+            let state = shared.state.lock();
+            let entry = state.files.iter().find(|entry| entry.file.name == name);
+            entry.map(|entry| entry.file.clone())
+        };
+        let Some(file) = file else { return Ok(None) };
+        let starts = positions::load(shared, &file).await?;
+        Ok(Some(Self {
+            shared: shared.clone(),
+            file,
+            starts,
+            scrubbed: 0..0,
+        }))
+    }
+
+    /// Verifies the header and the records that overlap these bytes of the file. Fails if one cannot be repaired.
+    pub async fn verify(&mut self, bytes: Range<u64>) -> io::Result<()> {
+        if bytes.start < FILE_HEADER_BYTES {
+            check_header(&self.shared, &self.file).await?;
+        }
+        let starting_before = |position| {
+            let is_before = |start: &u32| FILE_HEADER_BYTES + u64::from(*start) < position;
+            self.starts.partition_point(is_before) as u64
+        };
+        let first = self.file.header.first_index;
+        let start = first + starting_before(bytes.start + 1).saturating_sub(1);
+        let end = first + starting_before(bytes.end);
+        let mut from = match self.scrubbed.contains(&start) {
+            true => self.scrubbed.end,
+            false => start,
+        };
+        loop {
+            let located = locate(&self.shared.state.lock(), from, end, usize::MAX);
+            let Some(located) = located else { break };
+            if let Some(records) = located.read(&self.shared, Reader::Raft).await? {
+                from += records.len() as u64;
+            }
+        }
+        self.scrubbed = start..from;
+        Ok(())
     }
 }
 

@@ -27,6 +27,11 @@ pub(crate) fn offsets_of(file: &LinkedFile) -> Option<Range<u64>> {
     Some(first..first.checked_add(file.bytes.checked_sub(FILE_HEADER_BYTES)?)?)
 }
 
+/// Returns the index of the first entry in the log file `name`.
+pub(crate) fn first_index_of(name: &str) -> Option<u64> {
+    parse_file_name(name).map(|(_, index)| index)
+}
+
 /// The last record of consecutive staged files.
 pub(crate) struct LastRecord(RecordHeader);
 
@@ -143,6 +148,20 @@ impl<'a, D: Disk> StagedLog<'a, D> {
             self.disk.unlink(&self.directory.join(name)).await?;
         }
         Ok(())
+    }
+
+    /// Verifies every record, and removes the files that have a corrupt one. Returns whether there were any.
+    pub async fn remove_corrupt(&mut self) -> io::Result<bool> {
+        let mut corrupt = Vec::new();
+        for (start, (name, end)) in &self.files {
+            let handle = self.disk.open(&self.directory.join(name)).await?;
+            let scanned = self.scan(&handle).await.ok().flatten();
+            if scanned.is_none_or(|(_, found)| start + u64::from(found.index.end) != *end) {
+                corrupt.push(*start);
+            }
+        }
+        self.remove(|file| corrupt.contains(&file.start)).await?;
+        Ok(!corrupt.is_empty())
     }
 
     /// Creates the partial file. If its records start within a file of the sender, `after` is their log offset and the

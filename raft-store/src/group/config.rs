@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use crate::commit_log::{CommitLog, LogOptions, OpenError, RecordCheck};
 use crate::disk::Disk;
 use crate::identity::GroupIdentity;
+use crate::install;
 use crate::log_id::LogId;
 use crate::timing::Timing;
 
@@ -48,6 +49,18 @@ impl GroupConfig {
         let continues = from == log.purged() || (from > log.purged() && is_in_log);
         log.close().await;
         Ok(continues)
+    }
+
+    /// Frees the space of the snapshots that a closed replica was sending or fetching, so that it can open on a full disk.
+    pub async fn remove_snapshots<D: Disk>(&self, disk: &D) -> io::Result<()> {
+        let directory = self.snapshot_directory();
+        let installing = install::interrupted(disk, &directory).await?;
+        let kept = installing.map(|files| files.directory.to_path_buf());
+        install::remove_transfers(disk, &directory, kept).await
+    }
+
+    pub(super) fn snapshot_directory(&self) -> PathBuf {
+        self.folder.join("snapshot")
     }
 
     pub(super) fn log_directory(&self) -> PathBuf {

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
-use openraft::{AsyncRuntime, Raft};
+use openraft::{AsyncRuntime, Instant, Raft};
 use tokio::sync::watch;
 
 use super::status::stop_reason;
@@ -33,6 +33,7 @@ use crate::network::client::RaftClientFactory;
 use crate::network::pipeline::Followers;
 use crate::network::quiet::HeartbeatGate;
 use crate::network::records::PeerRecordSource;
+use crate::network::room::Room;
 use crate::read_index::ReadIndex;
 use crate::state_machine::StateMachine;
 use crate::transport::Transport;
@@ -137,7 +138,7 @@ pub(super) async fn recover_log<D: Disk, S: StateMachine>(
     if let Some((_, members)) = state.membership() {
         convert::check_membership(&members)?;
     }
-    let snapshots = config.folder.join("snapshot");
+    let snapshots = config.snapshot_directory();
     let interrupted = install::interrupted(disk, &snapshots).await?;
     let log = open_log::<D, S>(config, disk, state.applied()).await?;
     let recovered = async {
@@ -211,7 +212,8 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
         others: Vec<(u64, String)>,
     ) -> io::Result<Self> {
         let log = recover_log(&config, &disk, &mut state).await?;
-        let snapshots = config.folder.join("snapshot");
+        let snapshots = config.snapshot_directory();
+        let room = Room::new(disk.clone(), snapshots.clone());
         let engine = engine_config(config.identity.to_string(), config.timing);
         let members = Arc::new(OnceLock::new());
         let source = peer_record_source::<Rt, T, S>(transport.clone(), config.replica, members.clone(), others);
@@ -225,7 +227,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
         let quiet = Arc::new(HeartbeatGate::new(config.timing));
         let network = RaftClientFactory::new(
             transport.clone(),
-            disk.clone(),
+            (disk.clone(), log.clone()),
             config.timing.heartbeat,
             followers.clone(),
             quiet.clone(),
@@ -279,7 +281,8 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
             leadership,
             leader_contact,
             early_election: EarlyElection::new(),
-            receiving: tokio::sync::Mutex::new(()),
+            room,
+            receiving: tokio::sync::Mutex::new(Rt::Instant::now()),
             watching: tokio::sync::Mutex::new(()),
             stopped,
             _flushed_mark: flushed_mark,

@@ -7,6 +7,7 @@ use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,6 +24,7 @@ use openraft::raft::{
 use openraft::{AsyncRuntime, OptionalSend};
 use parking_lot::Mutex;
 
+use crate::commit_log::CommitLog;
 use crate::disk::Disk;
 use crate::network::codec::{self, RaftResponse};
 use crate::network::files;
@@ -45,16 +47,17 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
 pub struct RaftClientFactory<Rt: AsyncRuntime, D: Disk, T: Transport, R: Send + Sync + 'static> {
     transport: T,
     disk: D,
+    log: CommitLog<D>,
     heartbeat: Duration,
     followers: Arc<Followers<Rt, R>>,
     quiet: Arc<HeartbeatGate<Rt>>,
 }
 
 impl<Rt: AsyncRuntime, D: Disk, T: Transport, R: Send + Sync + 'static> RaftClientFactory<Rt, D, T, R> {
-    /// Connects through `transport`, reads snapshot files from `disk`. Heartbeats are due every `heartbeat`.
+    /// Connects through `transport`, sends snapshots of `log` from `disk`. Heartbeats are due every `heartbeat`.
     pub fn new(
         transport: T,
-        disk: D,
+        (disk, log): (D, CommitLog<D>),
         heartbeat: Duration,
         followers: Arc<Followers<Rt, R>>,
         quiet: Arc<HeartbeatGate<Rt>>,
@@ -62,6 +65,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, R: Send + Sync + 'static> RaftClie
         Self {
             transport,
             disk,
+            log,
             heartbeat,
             followers,
             quiet,
@@ -72,6 +76,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, R: Send + Sync + 'static> RaftClie
         RaftClient {
             transport: self.transport.clone(),
             disk: self.disk.clone(),
+            log: self.log.clone(),
             replica,
             node: node.node.clone(),
             purpose,
@@ -106,6 +111,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, R: Send + Sync + 'static> RaftNetw
 pub struct RaftClient<Rt: AsyncRuntime, D: Disk, T: Transport, R: Send + Sync + 'static> {
     transport: T,
     disk: D,
+    log: CommitLog<D>,
     replica: u64,
     node: String,
     purpose: Purpose,
@@ -254,6 +260,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, R: Send + Sync + 'static> RaftNetw
             return Err(StreamingError::Unreachable(Unreachable::new(&error)));
         }
         let followers = self.followers.clone();
+        followers.refills.has_outgoing.store(true, Ordering::Relaxed);
         let transfer = async {
             let unreachable = |error| StreamingError::Unreachable(Unreachable::new(&error));
             let files = snapshot.snapshot.wait_complete().await.map_err(unreachable)?;
@@ -269,7 +276,7 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, R: Send + Sync + 'static> RaftNetw
                 }
             };
             let transfer = followers.refills.hold(self.replica, files.manifest.last.index);
-            let sent = files::send_snapshot(&self.disk, sender, receiver, &vote, &files).await;
+            let sent = files::send_snapshot::<Rt, D>((&self.disk, &self.log), sender, receiver, &vote, files).await;
             let their_vote = sent.map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
             transfer.installed();
             Ok(SnapshotResponse::new(their_vote))

@@ -8,17 +8,19 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::{AsyncRuntime, Instant};
 
 use super::files::{self, PIECE_BYTES};
 use super::refills::Refills;
+use super::room::Claim;
 use crate::commit_log::staged::{PARTIAL, StagedLog, offsets_of};
 use crate::commit_log::{FILE_HEADER_BYTES, LinkedFile};
 use crate::disk::{Disk, DiskFile};
 use crate::log_id::LogId;
-use crate::snapshot::{self, Manifest, STAGING, SnapshotFiles};
+use crate::snapshot::{Manifest, STAGING, SnapshotFiles, TABLE_EXTENSION};
 use crate::transport::{FrameReceiver, FrameSender};
 
 /// After each piece, the transfer pauses for the piece's duration divided by this. That leaves disk and network
@@ -26,9 +28,10 @@ use crate::transport::{FrameReceiver, FrameSender};
 const PAUSE_DIVISOR: u32 = 4;
 /// At a low rate, pieces shrink so that about this many are pulled per second.
 const PIECES_PER_SECOND: u64 = 16;
-/// The extension of the state's immutable files. Their last [`TABLE_TAIL_BYTES`] hold an id that is unique to the table.
-const TABLE_EXTENSION: &str = ".sst";
+/// This many bytes at the end of a table hold an id that is unique to it.
 const TABLE_TAIL_BYTES: u64 = 16 << 10;
+/// A sender that hangs must not keep its claim, nor keep the next leader from sending its snapshot.
+const PULL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One transfer, at the receiver.
 pub struct Fetch<'a, Rt: AsyncRuntime, D, S, R> {
@@ -36,18 +39,26 @@ pub struct Fetch<'a, Rt: AsyncRuntime, D, S, R> {
     sender: &'a mut S,
     receiver: &'a mut R,
     refills: &'a Refills<Rt::Instant>,
+    claim: &'a mut Claim,
     /// When the next piece may be pulled.
     due: Rt::Instant,
 }
 
 impl<'a, Rt: AsyncRuntime, D: Disk, S: FrameSender, R: FrameReceiver> Fetch<'a, Rt, D, S, R> {
-    pub fn new(disk: &'a D, sender: &'a mut S, receiver: &'a mut R, refills: &'a Refills<Rt::Instant>) -> Self {
+    pub fn new(
+        disk: &'a D,
+        sender: &'a mut S,
+        receiver: &'a mut R,
+        refills: &'a Refills<Rt::Instant>,
+        claim: &'a mut Claim,
+    ) -> Self {
         let due = Rt::Instant::now();
         Self {
             disk,
             sender,
             receiver,
             refills,
+            claim,
             due,
         }
     }
@@ -174,6 +185,7 @@ impl<'a, Rt: AsyncRuntime, D: Disk, S: FrameSender, R: FrameReceiver> Fetch<'a, 
             let piece_bytes = (self.refills.rate() / PIECES_PER_SECOND).clamp(FILE_HEADER_BYTES, PIECE_BYTES.into());
             let length = (bytes.end - bytes.start).min(piece_bytes);
             let piece = self.pull(number, bytes.start, length).await?;
+            self.claim.spend(self.disk, directory, length).await?;
             // With an fsync per piece, other fsyncs on this disk wait for at most one.
             let written = async {
                 partial.write_at(at, &[piece]).await?;
@@ -195,18 +207,18 @@ impl<'a, Rt: AsyncRuntime, D: Disk, S: FrameSender, R: FrameReceiver> Fetch<'a, 
     }
 
     async fn pull(&mut self, number: usize, offset: u64, length: u64) -> io::Result<Bytes> {
-        files::pull(self.sender, self.receiver, number, offset, length).await
+        let pulled = Rt::timeout(
+            PULL_TIMEOUT,
+            files::pull(self.sender, self.receiver, number, offset, length),
+        )
+        .await;
+        pulled.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "timed out fetching a part of the snapshot"))?
     }
 
     fn count_done(&self, bytes: u64) {
         let (remaining, total) = self.refills.incoming();
         self.refills.set_incoming(remaining.saturating_sub(bytes), total);
     }
-}
-
-/// Removes what interrupted transfers have left below `snapshots`.
-pub async fn discard<D: Disk>(disk: &D, snapshots: &Path) -> io::Result<()> {
-    snapshot::remove(disk, &snapshots.join(STAGING)).await
 }
 
 /// Returns the parts of `wanted` that lie in none of the ascending `runs`.

@@ -4,13 +4,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use futures_util::future::{BoxFuture, FutureExt};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 
 use super::*;
-use crate::commit_log::{CommitLog, LogOptions, Record, RecordKind};
+use crate::commit_log::{CommitLog, FetchedRecords, LogOptions, Record, RecordKind, RecordSource};
 use crate::disk::files::FileDisk;
+use crate::engine_suite::Memory;
 use crate::identity::GroupIdentity;
+use crate::install;
+use crate::network::room::Room;
 use crate::runtime::TokioRuntime;
 use crate::type_config::EngineVote;
 
@@ -114,6 +118,18 @@ fn size(snapshot: &SnapshotFiles) -> u64 {
 
 /// Transfers at most `limit` bytes. Returns their number, and the snapshot if it is complete.
 async fn transfer(root: &TempDir, snapshot: &SnapshotFiles, limit: u64) -> (u64, Option<SnapshotFiles>) {
+    let log = open(snapshot.directory.join("commitlog"), 1 << 20).await;
+    let transferred = transfer_from(root, &log, snapshot, limit).await;
+    log.close().await;
+    transferred
+}
+
+async fn transfer_from(
+    root: &TempDir,
+    log: &CommitLog<FileDisk>,
+    snapshot: &SnapshotFiles,
+    limit: u64,
+) -> (u64, Option<SnapshotFiles>) {
     let (disk, refills, vote) = (FileDisk::default(), Refills::new(), EngineVote::new(1, 1));
     // Pieces of 64 KiB end within records.
     refills.set_rate(PIECES_PER_SECOND << 16);
@@ -122,8 +138,10 @@ async fn transfer(root: &TempDir, snapshot: &SnapshotFiles, limit: u64) -> (u64,
     let fetching = async move {
         let (_, manifest) = files::read_offer(from_sender.receive().await?.unwrap())?;
         let disk = FileDisk::default();
-        let fetch = Fetch::<TokioRuntime, _, _, _>::new(&disk, &mut to_sender, &mut from_sender, &refills);
-        let fetched = fetch.run(manifest, &root.path().join("snapshot")).await?;
+        let room = Room::new(disk.clone(), root.path().join("snapshot"));
+        let mut claim = room.claim_snapshot::<TokioRuntime>(&manifest).await?;
+        let fetch = Fetch::<TokioRuntime, _, _, _>::new(&disk, &mut to_sender, &mut from_sender, &refills, &mut claim);
+        let fetched = fetch.run(manifest, room.directory()).await?;
         assert!(
             refills.incoming().0 <= 4 * FILE_HEADER_BYTES * ENTRIES / 10,
             "{:?}",
@@ -132,7 +150,7 @@ async fn transfer(root: &TempDir, snapshot: &SnapshotFiles, limit: u64) -> (u64,
         io::Result::Ok(fetched)
     };
     let (_, fetched) = tokio::join!(
-        files::send_snapshot(&disk, to_receiver, from_receiver, &vote, snapshot),
+        files::send_snapshot::<TokioRuntime, _>((&disk, log), to_receiver, from_receiver, &vote, snapshot.clone()),
         fetching
     );
     (received.load(Ordering::Relaxed), fetched.ok())
@@ -187,6 +205,69 @@ async fn transfer_discards_divergent_log_and_tables_of_another_replica() {
     let recovered = snapshot(&root, "b", 300_000, 2, (1, ENTRIES)).await;
     assert!(transfer(&root, &lost, u64::MAX).await.1.is_some());
     assert!(finish(&root, &recovered, 1).await >= size(&recovered));
+}
+
+/// A third replica, whose entries are all of term 1.
+struct Intact;
+
+impl RecordSource for Intact {
+    fn borrow(&self, from: u64, _to: u64) -> BoxFuture<'_, io::Result<FetchedRecords>> {
+        let (vote, records) = (None, vec![record(1, from)]);
+        std::future::ready(Ok(FetchedRecords { vote, records })).boxed()
+    }
+}
+
+/// Flips a bit in place, so that every link to the file has it.
+fn flip(path: &Path, position: u64) {
+    use std::os::unix::fs::FileExt;
+    let byte = std::fs::read(path).unwrap()[position as usize];
+    let file = std::fs::File::options().write(true).open(path).unwrap();
+    file.write_all_at(&[byte ^ 1], position).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_sender_reports_and_repairs_corruption_and_nothing_is_fetched_twice() {
+    let root = TempDir::new().unwrap();
+    let offered = snapshot(&root, "a", 300_000, 1, (1, ENTRIES)).await;
+    let log = open(offered.directory.join("commitlog"), 300_000).await;
+    let name = |number: usize| &offered.manifest.log[number].name;
+    let index = name(0).replace(".log", ".index");
+    flip(&offered.directory.join("commitlog/files-0").join(index), 80);
+    flip(&offered.log_directory().join(name(1)), 20);
+    flip(&offered.log_directory().join(name(2)), 150_000);
+
+    let (before, fetched) = transfer_from(&root, &log, &offered, u64::MAX).await;
+    assert!(fetched.is_none(), "no replica has the record");
+    assert_eq!(log.damage(), (2, 1), "the header needs no other replica");
+    log.borrow_from(Arc::new(Intact));
+    let (after, fetched) = transfer_from(&root, &log, &offered, u64::MAX).await;
+    assert!(fetched.is_some());
+    assert_eq!(log.damage(), (2, 2));
+    log.close().await;
+    let total = before + after + finish(&root, &offered, 1).await;
+    assert!(total < size(&offered) * 11 / 10, "{total} of {}", size(&offered));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_corrupt_staged_file_is_fetched_again() {
+    let root = TempDir::new().unwrap();
+    let offered = snapshot(&root, "a", 300_000, 1, (1, ENTRIES)).await;
+    let fetched = transfer(&root, &offered, u64::MAX).await.1.unwrap();
+    let corrupt = &fetched.manifest.log[1];
+    flip(&fetched.log_directory().join(&corrupt.name), 150_000);
+    let (disk, snapshots) = (FileDisk::default(), root.path().join("snapshot"));
+    let (log, mut state) = (open(root.path().join("own"), 1 << 20).await, Memory::default());
+    // The test's state machine accepts a checkpoint that has this file.
+    std::fs::write(fetched.state_directory().join("memory"), []).unwrap();
+    let installed = install::install(&disk, &snapshots, &log, &mut state, &fetched).await;
+    assert_eq!(installed.unwrap_err().kind(), io::ErrorKind::InvalidData);
+    let interrupted = install::interrupted(&disk, &snapshots).await.unwrap();
+    install::recover(&disk, &snapshots, interrupted, &log, &mut state)
+        .await
+        .unwrap();
+    log.close().await;
+    let bytes = finish(&root, &offered, 1).await;
+    assert!((corrupt.bytes..corrupt.bytes + 50_000).contains(&bytes), "{bytes}");
 }
 
 #[test]

@@ -10,10 +10,14 @@
 //! `fetch.rs` decides what the receiver pulls.
 
 use std::io;
+use std::pin::pin;
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use openraft::AsyncRuntime;
 
 use crate::bytes_reader::{BytesReader, MalformedBytes};
+use crate::commit_log::{CommitLog, FileScrub};
 use crate::disk::{Disk, DiskFile};
 use crate::network::codec;
 use crate::network::version::{self, frame_error};
@@ -23,6 +27,9 @@ use crate::type_config::EngineVote;
 
 /// Bytes pulled at once.
 pub(super) const PIECE_BYTES: u32 = 1024 * 1024;
+/// A snapshot pins files on the sender's disk. It is released once the receiver has pulled nothing for this long,
+/// because it hangs or is installing.
+const IDLE_MAX: Duration = Duration::from_secs(60);
 const OFFER: u8 = 16;
 const PULL: u8 = 17;
 const PIECE: u8 = 18;
@@ -32,22 +39,37 @@ fn closed() -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, "peer closed the transfer")
 }
 
-/// Offers `snapshot` and serves pulls until the receiver is done. Returns the receiver's vote.
-pub async fn send_snapshot<D: Disk>(
-    disk: &D,
+/// Offers `snapshot`, which was built from `log`, and serves pulls until the receiver is done. Returns the receiver's vote.
+///
+/// Log files are scrubbed as they are sent. The receiver would find a corrupt record too, but only this replica can
+/// repair it. The state was verified when the snapshot was built.
+pub async fn send_snapshot<Rt: AsyncRuntime, D: Disk>(
+    (disk, log): (&D, &CommitLog<D>),
     mut sender: impl FrameSender,
     mut receiver: impl FrameReceiver,
     vote: &EngineVote,
-    snapshot: &SnapshotFiles,
+    snapshot: SnapshotFiles,
 ) -> io::Result<EngineVote> {
+    let SnapshotFiles {
+        directory, manifest, ..
+    } = snapshot;
     let mut head = BytesMut::new();
     head.put_u8(OFFER);
     codec::put_vote(&mut head, vote);
-    sender.send(&[head.freeze(), snapshot.manifest.encode()]).await?;
-    let files: Vec<_> = snapshot.manifest.files().collect();
-    let mut open: Option<(usize, D::File)> = None;
+    sender.send(&[head.freeze(), manifest.encode()]).await?;
+    let files: Vec<_> = manifest.files().collect();
+    let mut directory = Some(directory);
+    let mut open: Option<(usize, D::File, Option<FileScrub<D>>)> = None;
     loop {
-        let mut frame = BytesReader::new(receiver.receive().await?.ok_or_else(closed)?);
+        let mut receiving = pin!(receiver.receive());
+        let frame = match Rt::timeout(IDLE_MAX, &mut receiving).await {
+            Ok(frame) => frame,
+            Err(_) => {
+                (directory, open) = (None, None);
+                receiving.await
+            }
+        };
+        let mut frame = BytesReader::new(frame?.ok_or_else(closed)?);
         match version::kind(&mut frame).map_err(frame_error)? {
             PULL => {
                 let number = frame.u32().map_err(frame_error)? as usize;
@@ -57,12 +79,21 @@ pub async fn send_snapshot<D: Disk>(
                 if offset.saturating_add(length as u64) > *bytes {
                     return Err(frame_error(MalformedBytes));
                 }
-                if open.as_ref().is_none_or(|(held, _)| *held != number) {
-                    open = Some((number, disk.open(&snapshot.directory.join(path)).await?));
+                if open.as_ref().is_none_or(|(held, ..)| *held != number) {
+                    let released = || io::Error::new(io::ErrorKind::TimedOut, "the snapshot was idle and is removed");
+                    let path = directory.as_ref().ok_or_else(released)?.join(path);
+                    let scrub = match number.checked_sub(manifest.state.len()) {
+                        Some(number) => log.scrub_file(&manifest.log[number].name).await?,
+                        None => None,
+                    };
+                    open = Some((number, disk.open(&path).await?, scrub));
                 }
-                let Some((_, file)) = &open else {
+                let Some((_, file, scrub)) = &mut open else {
                     return Err(frame_error(MalformedBytes));
                 };
+                if let Some(scrub) = scrub {
+                    scrub.verify(offset..offset + length as u64).await?;
+                }
                 let piece = file.read_at(offset, length).await?;
                 let mut head = BytesMut::with_capacity(5);
                 head.put_u8(PIECE);

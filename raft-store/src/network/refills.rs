@@ -31,6 +31,8 @@ pub struct Refills<I> {
     incoming: Mutex<(u64, u64)>,
     /// Whether files of an interrupted transfer may exist.
     pub has_staged: AtomicBool,
+    /// Whether snapshots for other replicas may exist.
+    pub has_outgoing: AtomicBool,
     /// For each learner, the last entry that was committed before it joined. Only these are paced, because a learner
     /// would never catch up with a Raft group that is written faster than the rate.
     paced: Mutex<BTreeMap<u64, u64>>,
@@ -43,6 +45,7 @@ impl<I: Instant> Refills<I> {
             rate: AtomicU64::new(DEFAULT_RATE),
             incoming: Mutex::default(),
             has_staged: AtomicBool::new(true),
+            has_outgoing: AtomicBool::new(false),
             paced: Mutex::default(),
             holds: Mutex::default(),
         }

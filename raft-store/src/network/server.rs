@@ -1,7 +1,6 @@
 //! Handles Raft requests on incoming connections, with one task per connection.
 
 use std::io;
-use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::StreamExt;
@@ -15,6 +14,7 @@ use tokio::sync::mpsc;
 
 use crate::apply::Applier;
 use crate::bytes_reader::MalformedBytes;
+use crate::commit_log::record::RECORD_HEADER_BYTES;
 use crate::convert;
 use crate::disk::Disk;
 use crate::divergence::DivergenceGuard;
@@ -24,6 +24,7 @@ use crate::network::codec::{self, RaftRequest, RaftResponse};
 use crate::network::fetch::Fetch;
 use crate::network::files;
 use crate::network::refills::Refills;
+use crate::network::room::{Replay, Room};
 use crate::network::version;
 use crate::state_machine::StateMachine;
 use crate::timing::Timing;
@@ -41,8 +42,8 @@ type Engine<Rt, D, S> = Raft<Types<Rt, <S as StateMachine>::Reply>, Applier<Rt, 
 pub async fn serve_append<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
     raft: &Engine<Rt, D, S>,
     divergence: &DivergenceGuard<Rt, D, S>,
-    mut sender: impl FrameSender,
-    mut receiver: impl FrameReceiver,
+    replay: Replay<'_, D>,
+    (mut sender, mut receiver): (impl FrameSender, impl FrameReceiver),
     mut leader: impl FnMut(u64) + Send,
     mut may_trail: impl FnMut() -> bool + Send,
     mut accepted: impl FnMut() + Send,
@@ -63,7 +64,12 @@ pub async fn serve_append<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
             leader(request.vote.leader_id.voted_for);
             divergence.check_append(&request).await?;
             if let Some(first) = request.entries.first() {
-                first_sent.fetch_min(first.log_id.index, Ordering::Relaxed);
+                let (first, count) = (first.log_id.index, request.entries.len());
+                let bytes = codec::payload_bytes(&request.entries) + count * RECORD_HEADER_BYTES;
+                let committed = request.leader_commit.map_or(0, |id| id.index);
+                let indexes = first..first.saturating_add(count as u64);
+                replay.admit::<Rt>(indexes, bytes as u64, committed).await?;
+                first_sent.fetch_min(first, Ordering::Relaxed);
             }
             if requests.send(request).await.is_err() {
                 // The engine ended the stream; the response with the reason is still being written.
@@ -76,7 +82,10 @@ pub async fn serve_append<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
         while let Some(response) = responses.next().await {
             let response = match response {
                 Ok(result) => {
-                    if matches!(&result, Ok(Some(matched)) if matched.index >= first_sent.load(Ordering::Relaxed)) {
+                    if let Ok(Some(matched)) = &result
+                        && matched.index >= first_sent.load(Ordering::Relaxed)
+                    {
+                        replay.written(matched.index);
                         accepted();
                     }
                     RaftResponse::<Rt, S::Reply>::Appended(result.map_err(StreamAppendError::from), may_trail())
@@ -210,7 +219,7 @@ pub async fn serve_files<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
     raft: &Engine<Rt, D, S>,
     divergence: &DivergenceGuard<Rt, D, S>,
     disk: &D,
-    (directory, identity): (&Path, GroupIdentity),
+    (room, identity): (&Room<D>, GroupIdentity),
     refills: &Refills<Rt::Instant>,
     mut sender: impl FrameSender,
     mut receiver: impl FrameReceiver,
@@ -228,10 +237,12 @@ pub async fn serve_files<Rt: AsyncRuntime, D: Disk, S: StateMachine>(
     let last = manifest.last;
     divergence.check_snapshot(vote, last).await?;
     let membership = convert::stored_membership(manifest.membership.clone()).map_err(version::frame_error)?;
+    // Held until the installation has freed the old copy.
+    let mut claim = room.claim_snapshot::<Rt>(&manifest).await?;
     tracing::info!(%last, files = manifest.log.len() + manifest.state.len(), "fetching a snapshot");
     refills.has_staged.store(true, Ordering::Relaxed);
-    let fetch = Fetch::<Rt, D, _, _>::new(disk, &mut sender, &mut receiver, refills);
-    let fetched = fetch.run(manifest, directory).await?;
+    let fetch = Fetch::<Rt, D, _, _>::new(disk, &mut sender, &mut receiver, refills, &mut claim);
+    let fetched = fetch.run(manifest, room.directory()).await?;
     let meta = SnapshotMeta {
         last_log_id: Some(convert::engine_log_id(last)),
         last_membership: membership,

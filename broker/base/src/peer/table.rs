@@ -154,6 +154,15 @@ pub struct ReplicaInfo {
     /// Set while its disk is short of space: the log index up to which it has freed the space of trimmed messages.
     #[serde(default)]
     pub disk_pressure_at: Option<u64>,
+    /// Whether it has found corruption that is not repaired yet.
+    #[serde(default)]
+    pub is_damaged: bool,
+    /// The bytes that it has of the snapshot that it is fetching; 0 between two transfers.
+    #[serde(default)]
+    pub refill_fetched_bytes: u64,
+    /// The free disk space that it lacks to catch up.
+    #[serde(default)]
+    pub refill_lacking_bytes: u64,
 }
 
 /// The digest a replica computed at a digest point.

@@ -285,7 +285,7 @@ impl Metrics {
             ),
             replicas_renewed: counter(
                 "flotilla_replicas_renewed_total",
-                "replicas re-created after file corruption or an invariant violation",
+                "replicas re-created after file corruption or an invariant violation, or to make room for their refill",
             ),
             invariant_violations: counter(
                 "flotilla_state_contradictions_total",

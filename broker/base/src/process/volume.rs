@@ -34,6 +34,8 @@ pub use layout::LAYOUT;
 
 /// The format of `volume.json`.
 pub const LABEL: Format = Format::new("volume.json", 1);
+/// The directory with one subdirectory per Raft group.
+pub const GROUPS: &str = "groups";
 /// The version of this binary.
 const BINARY_VERSION: &str = env!("CARGO_PKG_VERSION");
 /// How long to wait for another process to release the directory.
@@ -537,7 +539,7 @@ pub fn lock(directory: &Path) -> Result<File, VolumeError> {
 
 /// Fails if `directory` holds data, because only a new one may lack the file `missing`.
 fn check_unused(directory: &Path, missing: &Path) -> Result<(), VolumeError> {
-    if directory.join("groups").exists() {
+    if directory.join(GROUPS).exists() {
         return Err(VolumeError::Unreadable {
             path: missing.to_owned(),
             reason: "file is missing, but the data directory contains Raft groups".to_owned(),

@@ -88,6 +88,7 @@ pub(super) fn describe_members(broker: &Broker, leader: &Replica) -> Vec<Member>
             matched_index,
             applied_index: replica.as_ref().map(|replica| replica.applied_index),
             lag_bytes: replica.as_ref().map(|replica| lag_bytes(&here, replica)),
+            refill_lacking_bytes: replica.as_ref().map_or(0, |replica| replica.refill_lacking_bytes),
             closed: replica.as_ref().and_then(|replica| replica.closed.clone()),
             digest: replica.and_then(|replica| replica.digest).map(to_api_digest),
             // Set from the metadata by `mark_leaving`.

@@ -187,16 +187,15 @@ pub async fn recreate(broker: &Broker, number: u16, group: &RaftGroup, replica: 
     }
 }
 
-/// Removes the files that corrupt replicas left in `groups`, once their successors have caught up. On a full disk they
-/// go as soon as the successors know a leader, since these need the space. Returns true if any remain.
-pub async fn remove_leftovers(groups: &Path, replicas: &Replicas, is_full: bool) -> io::Result<bool> {
+/// Removes the files that re-created replicas left in `groups`, once their successors have caught up. Returns true if any
+/// remain. If space is short, [`super::refill_room`] deletes them earlier.
+pub async fn remove_leftovers(groups: &Path, replicas: &Replicas) -> io::Result<bool> {
     let mut left = false;
     for (name, directory) in volume::list_set_aside(groups)? {
-        let has_rejoined = |replica: &Replica| is_voter(replica) || is_full && replica.group.status().leader.is_some();
         if replicas
             .all()
             .iter()
-            .any(|replica| replica.name == name && has_rejoined(replica))
+            .any(|replica| replica.name == name && is_voter(replica))
         {
             let shown = directory.display().to_string();
             let removed = blocking::spawn(move || std::fs::remove_dir_all(directory)).await;
@@ -204,7 +203,7 @@ pub async fn remove_leftovers(groups: &Path, replicas: &Replicas, is_full: bool)
             info!(
                 group = name,
                 folder = shown,
-                "removed leftover files of corrupt replica"
+                "removed leftover files of re-created replica"
             );
         } else {
             left = true;
