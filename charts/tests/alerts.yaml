@@ -221,3 +221,44 @@ tests:
               summary: b has reached a limit of the metrics by topic and consumer group; alerts may miss lag or dead letters
               runbook_url: docs/alerts.md#flotillametricsincomplete
       - { eval_time: 55m, alertname: FlotillaMetricsIncomplete }
+
+  - name: a warning fires once it has lasted, although a restarted process does not see it yet
+    interval: 1m
+    input_series:
+      - series: 'flotilla_raft_groups_under_replicated{namespace="flotilla",job="flotilla",instance="a"}'
+        values: 2x16
+      - series: 'flotilla_raft_groups_under_replicated{namespace="flotilla",job="flotilla",instance="b"}'
+        values: 0x16
+      - series: 'flotilla_nodes_over_disk_limit{namespace="flotilla",job="flotilla",instance="a"}'
+        values: 2x16
+      - series: 'flotilla_nodes_over_disk_limit{namespace="flotilla",job="flotilla",instance="b"}'
+        values: 0x16
+      - series: 'flotilla_operations_stalled{namespace="flotilla",job="flotilla",instance="a"}'
+        values: 2x16
+      - series: 'flotilla_operations_stalled{namespace="flotilla",job="flotilla",instance="b"}'
+        values: 0x16
+    alert_rule_test:
+      - { eval_time: 14m, alertname: FlotillaTooFewReplicas }
+      - eval_time: 15m
+        alertname: FlotillaTooFewReplicas
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: 2 Raft group(s) have fewer replicas than the policy; a lost volume may lose messages
+              runbook_url: docs/alerts.md#flotillatoofewreplicas
+      - { eval_time: 4m, alertname: FlotillaDiskOverLimit }
+      - eval_time: 5m
+        alertname: FlotillaDiskOverLimit
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: 2 node(s) have a disk over its limit; they get no replicas, and reject sends or delete messages early
+              runbook_url: docs/alerts.md#flotilladiskoverlimit
+      - { eval_time: 9m, alertname: FlotillaOperationStalled }
+      - eval_time: 10m
+        alertname: FlotillaOperationStalled
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: 2 operation(s) make no progress; flotilla admin health says why
+              runbook_url: docs/alerts.md#flotillaoperationstalled

@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use crate::features::NEWEST;
-use crate::metadata::Metadata;
+use crate::metadata::{Metadata, RaftGroup};
 use crate::replacement::Replacement;
 use crate::spread::Sites;
 
@@ -55,8 +55,8 @@ pub fn pause_reason(metadata: &Metadata, sight: &ClusterSight) -> Option<&'stati
         Some("an upgrade is unfinished")
     } else if metadata.suspends_retention() || metadata.is_recovering() {
         Some("a restore or a recovery is unfinished")
-    } else if members
-        .any(|member| member.leaving || metadata.nodes.get(&member.node).is_none_or(|node| node.evacuating))
+    } else if metadata.groups.values().any(RaftGroup::is_changing)
+        || members.any(|member| metadata.nodes.get(&member.node).is_none_or(|node| node.evacuating))
     {
         Some("another replica is moving")
     } else if nodes.any(|(name, _)| !sight.steady.contains_key(name)) {

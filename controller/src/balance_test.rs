@@ -2,6 +2,7 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::metadata::Policy;
+use crate::observed::Observed;
 use crate::replacement::{self, NodeLiveness};
 use crate::state::Command;
 use crate::testing::{Controllers, register_in_zone};
@@ -125,7 +126,7 @@ fn thirty_nodes_are_balanced_after_growing_and_after_shrinking() {
         living,
         lost: BTreeSet::new(),
     };
-    while let Some(replacement) = replacement::due(cluster.metadata(), &liveness).first() {
+    while let Some(replacement) = replacement::plan(cluster.metadata(), &liveness, &Observed::default()).first() {
         cluster.replace(replacement);
     }
     cluster.balance();

@@ -1,6 +1,11 @@
 //! Deprecated names of earlier releases, kept so that programs written against them still compile.
 
+use std::collections::BTreeSet;
+
+use crate::observed::{Observed, Room};
 use crate::queue_move::QueueMove;
+use crate::replacement::Replacement;
+use crate::spread::Sites;
 use crate::topic::{Aspect, TopicConfig};
 
 impl TopicConfig {
@@ -77,6 +82,16 @@ pub mod protocol {
 }
 
 pub mod replacement {
+    use crate::metadata::Metadata;
+    use crate::observed::Observed;
+    use crate::replacement::{NodeLiveness, Replacement, plan};
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.5.0", note = "use `plan`, which also looks at votes and free space")]
+    pub fn due(metadata: &Metadata, liveness: &NodeLiveness) -> Vec<Replacement> {
+        plan(metadata, liveness, &Observed::default())
+    }
+
     #[doc(hidden)]
     #[deprecated(since = "0.3.0", note = "renamed to `NodeLiveness`")]
     pub type Sight = crate::replacement::NodeLiveness;
@@ -124,6 +139,14 @@ pub mod upgrade {
     #[doc(hidden)]
     #[deprecated(since = "0.3.0", note = "renamed to `UpgradeStatus`")]
     pub use crate::upgrade::UpgradeStatus as Outlook;
+}
+
+impl Sites<'_> {
+    #[doc(hidden)]
+    #[deprecated(since = "0.5.0", note = "use `next_repair`, which also looks at free space")]
+    pub fn next_move(&self, living: &BTreeSet<String>, is_healthy: impl Fn(u16) -> bool) -> Option<Replacement> {
+        self.next_repair(&Room::of(self.metadata, &Observed::default(), living), is_healthy)
+    }
 }
 
 impl QueueMove {

@@ -113,6 +113,9 @@ pub enum Feature {
     PagedDelivery,
     /// A recovery continues above the queue offsets and outbox numbers of earlier recoveries, even without a survivor.
     RepeatedRecovery,
+    /// The metadata records which replicas are joining and which nodes are full. Replica moves can be cancelled, and the
+    /// controllers add the replicas that the policy requires.
+    ReplicaMoves,
 }
 
 impl Feature {
@@ -162,7 +165,7 @@ impl Feature {
             | Self::DeliveryLimits
             | Self::PullOffsets
             | Self::TypedErrors => 4,
-            Self::PagedDelivery | Self::RepeatedRecovery => 5,
+            Self::PagedDelivery | Self::RepeatedRecovery | Self::ReplicaMoves => 5,
         }
     }
 }
@@ -328,6 +331,13 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     ("errors of calls to a leader", "typed", Feature::TypedErrors),
     ("long polls between nodes", "more than 2048 at a time", Feature::Budgets),
     ("long polls between nodes", "pulls at a follower", Feature::Zones),
+    (COMMANDS, "cancel_replica_moves", Feature::ReplicaMoves),
+    (COMMANDS, "settle_members", Feature::ReplicaMoves),
+    (COMMANDS, "set_node_full", Feature::ReplicaMoves),
+    ("fields of a Raft group or node", "joining", Feature::ReplicaMoves),
+    ("fields of a Raft group or node", "members_epoch", Feature::ReplicaMoves),
+    ("fields of a Raft group or node", "replicas_max", Feature::ReplicaMoves),
+    ("fields of a Raft group or node", "full", Feature::ReplicaMoves),
 ];
 
 /// The version and supported feature levels that a process reports to its peers.

@@ -6,7 +6,7 @@
 //! a copy in a [`feed::Feed`]. A feed retains recent changes, so that copies can be updated incrementally.
 //!
 //! [`planning`] decides which queues should move, and [`replacement`] and [`spread`] decide which replicas should be
-//! re-created elsewhere.
+//! re-created elsewhere. [`growth`] adds those that the policy requires, and [`health`] reports what is missing or stalled.
 //!
 //! Reading order: [`metadata`], [`features`], [`upgrade`], [`topic`], [`coordinator_slots`], [`queue_move`],
 //! [`subscription_group`], [`access`], [`state`], [`placement`], [`planning`], [`replacement`], [`spread`], [`feed`], [`machine`].
@@ -17,11 +17,14 @@ pub mod coordinator_slots;
 pub mod counters;
 pub mod features;
 pub mod feed;
+pub mod growth;
+pub mod health;
 pub mod light;
 pub mod limits;
 pub mod link;
 pub mod machine;
 pub mod metadata;
+pub mod observed;
 pub mod placement;
 pub mod planning;
 pub mod protocol;

@@ -153,6 +153,9 @@ pub struct Node {
     /// Whether its replicas are being re-created on other nodes. It gets no new replicas.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub evacuating: bool,
+    /// Whether its disk was at its limit when the leading controller last looked. It gets no new Raft groups.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub full: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -173,6 +176,13 @@ pub struct RaftGroup {
     /// Whether the group is surplus for the number of nodes. It is drained, and removed once it is empty.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ending: bool,
+    /// The epoch at which `members` last changed; `None` if that was below [`Feature::ReplicaMoves`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub members_epoch: Option<u64>,
+    /// The number of replicas that an operator has left, if that is fewer than the policy's. The controllers add none
+    /// beyond it until the policy is raised.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replicas_max: Option<usize>,
 }
 
 /// A replica of a Raft group.
@@ -184,6 +194,16 @@ pub struct Replica {
     /// Whether the replica will be removed once all remaining replicas are voters.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaving: bool,
+    /// Set from its addition until the Raft group's leader reports that it votes. Until then it can be cancelled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub joining: Option<Joining>,
+}
+
+/// The purpose of a replica that is being added.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Joining {
+    /// The node of the leaving replica that it replaces; `None` if the Raft group grows.
+    pub replaces: Option<String>,
 }
 
 /// A topic and the placement of its queues.
@@ -294,6 +314,11 @@ impl Metadata {
         node.or_else(|| Some(self.controllers.get(name)?.address.as_str()))
     }
 
+    /// Returns whether a node's replicas are being re-created on other nodes.
+    pub fn is_evacuating(&self, node: &str) -> bool {
+        self.nodes.get(node).is_some_and(|node| node.evacuating)
+    }
+
     /// Returns whether two nodes are in one zone, and the feature level lets them serve each other's reads.
     pub fn share_zone(&self, one: &str, other: &str) -> bool {
         let zone = |name: &str| self.nodes.get(name).map_or("", |node| node.zone.as_str());
@@ -398,6 +423,29 @@ impl RaftGroup {
     /// Iterates over the replicas that are not leaving.
     pub fn staying(&self) -> impl Iterator<Item = &Replica> {
         self.members.iter().filter(|member| !member.leaving)
+    }
+
+    /// Iterates over the replicas that are joining.
+    pub fn joining(&self) -> impl Iterator<Item = &Replica> {
+        self.members.iter().filter(|member| member.joining.is_some())
+    }
+
+    /// Returns whether a replica is joining or leaving.
+    pub fn is_changing(&self) -> bool {
+        let mut members = self.members.iter();
+        members.any(|member| member.leaving || member.joining.is_some())
+    }
+}
+
+impl Replica {
+    /// Returns a replica that is neither joining nor leaving.
+    pub fn new(id: u64, node: String) -> Self {
+        Self {
+            id,
+            node,
+            leaving: false,
+            joining: None,
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 //! Apply calls this module, so changing these rules changes the meaning of existing logs: a replica that replays a log
 //! would compute a different placement than the replicas that applied it before the change.
 //!
-//! Invariants: a node has at most one replica of a Raft group. Leaders are spread evenly across nodes, and queues
+//! Invariants: a node has at most one replica of a Raft group. A full node gets no new Raft group. Leaders are spread evenly across nodes, and queues
 //! across Raft groups.
 //!
 //! See `planning.rs` for moving queues after they are placed.
@@ -16,9 +16,9 @@ pub use crate::deprecated::placement::*;
 use crate::metadata::{Metadata, Policy, RaftGroup, Replica, Segment};
 
 /// Returns the Raft groups that the policy requires but that do not exist yet. Ending groups and evacuating nodes are
-/// not counted. The result is empty while there are fewer nodes than replicas per group. The `newcomer` node gets
-/// groups to lead even if there are enough groups, unless it already has replicas or will receive some from evacuated
-/// nodes.
+/// not counted. The result is empty while there are fewer nodes with room than replicas per group. The `newcomer` node
+/// gets groups to lead even if there are enough groups, unless it already has replicas or will receive some from
+/// evacuated nodes.
 pub fn missing_groups(
     metadata: &Metadata,
     newcomer: Option<&str>,
@@ -28,7 +28,9 @@ pub fn missing_groups(
     let policy = &metadata.cluster.policy;
     let mut loads = NodeLoads::of(metadata, |_| true);
     let nodes = loads.0.len();
-    if nodes == 0 || nodes < policy.replicas {
+    // Without its first Raft groups, a cluster would serve nothing.
+    loads.0.retain(|load| !load.full || metadata.groups.is_empty());
+    if nodes == 0 || loads.0.len() < policy.replicas {
         return Vec::new();
     }
     let newcomer = newcomer.filter(|node| !metadata.groups.is_empty() && loads.is_idle(node));
@@ -54,11 +56,7 @@ pub fn missing_groups(
         let members: Vec<Replica> = loads
             .place_followers(first, policy.replicas)
             .into_iter()
-            .map(|node| Replica {
-                id: counters.next_replica(),
-                node: node.to_owned(),
-                leaving: false,
-            })
+            .map(|node| Replica::new(counters.next_replica(), node.to_owned()))
             .collect();
         let group = RaftGroup {
             name: RaftGroup::name_of(number),
@@ -68,10 +66,21 @@ pub fn missing_groups(
             members,
             draining: false,
             ending: false,
+            members_epoch: None,
+            replicas_max: None,
         };
         (number, group)
     });
     groups.collect()
+}
+
+/// Returns whether Raft groups are missing only because too many nodes are full.
+pub fn lacks_room_for_groups(metadata: &Metadata) -> bool {
+    let policy = &metadata.cluster.policy;
+    let nodes = || metadata.nodes.values().filter(|node| !node.evacuating);
+    let (all, with_room) = (nodes().count(), nodes().filter(|node| !node.full).count());
+    (with_room + 1..=all).contains(&policy.replicas)
+        && active_groups(metadata).count() < target_group_count(policy, all)
 }
 
 /// Returns the Raft groups in excess of the policy. They are taken from the nodes that lead the most groups, draining
@@ -110,9 +119,8 @@ fn target_group_count(policy: &Policy, nodes: usize) -> usize {
 
 /// Returns whether an evacuating node has a replica that must still be re-created elsewhere.
 fn has_pending_evacuation(metadata: &Metadata) -> bool {
-    let is_evacuating = |node: &str| metadata.nodes.get(node).is_some_and(|node| node.evacuating);
     let mut members = metadata.groups.values().flat_map(RaftGroup::staying);
-    members.any(|member| is_evacuating(&member.node))
+    members.any(|member| metadata.is_evacuating(&member.node))
 }
 
 /// Iterates over the Raft groups that are not ending.
@@ -175,6 +183,7 @@ pub struct NodeLoads<'a>(Vec<NodeLoad<'a>>);
 struct NodeLoad<'a> {
     node: &'a str,
     zone: &'a str,
+    full: bool,
     replicas: usize,
     preferred: usize,
 }
@@ -195,6 +204,7 @@ impl<'a> NodeLoads<'a> {
         let loads = nodes.map(|(name, node)| NodeLoad {
             node: name,
             zone: &node.zone,
+            full: node.full,
             replicas: replicas.get(name.as_str()).copied().unwrap_or(0),
             preferred: preferred.get(name.as_str()).copied().unwrap_or(0),
         });
@@ -209,10 +219,24 @@ impl<'a> NodeLoads<'a> {
     /// Chooses the node for a replica that replaces the one on `leaving`. Prefers zones without a remaining replica,
     /// then nodes with the fewest replicas. Returns `None` if every node already has a replica of the group.
     pub fn place_instead(&mut self, metadata: &Metadata, group: &RaftGroup, leaving: &str) -> Option<&'a str> {
+        self.place_among(metadata, group, leaving, |_| true)
+    }
+
+    /// Like [`Self::place_instead`], but chooses only among the nodes for which `fits` holds.
+    pub fn place_among(
+        &mut self,
+        metadata: &Metadata,
+        group: &RaftGroup,
+        leaving: &str,
+        fits: impl Fn(&str) -> bool,
+    ) -> Option<&'a str> {
         let staying = group.staying().filter(|member| member.node != leaving);
         let zones = staying.filter_map(|member| Some(metadata.nodes.get(&member.node)?.zone.as_str()));
         let zones: BTreeSet<&str> = zones.collect();
-        let others = self.0.iter_mut().filter(|load| group.on(load.node).is_none());
+        let others = self
+            .0
+            .iter_mut()
+            .filter(|load| group.on(load.node).is_none() && fits(load.node));
         let load = others.min_by_key(|load| (zones.contains(load.zone), load.replicas))?;
         load.replicas += 1;
         Some(load.node)

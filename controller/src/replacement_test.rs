@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::metadata::Policy;
-use crate::testing::{Controllers, register_in_zone};
+use crate::testing::{Controllers, change_members, raise_level, register_in_zone};
 
 struct Cluster {
     state: Controllers,
@@ -37,7 +37,7 @@ impl Cluster {
     }
 
     fn due(&self) -> Vec<Replacement> {
-        due(self.state.metadata(), &self.sight)
+        plan(self.state.metadata(), &self.sight, &Observed::default())
     }
 
     /// Begins what is due; returns how many that are.
@@ -119,8 +119,8 @@ fn replacement_continues_after_second_node_is_lost() {
     cluster.lose(2);
     let groups = &cluster.state.metadata().groups;
     let without_majority = groups
-        .values()
-        .filter(|group| !has_live_quorum(group, &cluster.sight))
+        .iter()
+        .filter(|(number, group)| !Observed::default().has_quorum(**number, group, &cluster.sight.living))
         .count();
     for _ in 0..10 {
         cluster.begin();
@@ -187,4 +187,108 @@ fn replacement_keeps_replicas_in_distinct_zones() {
     for number in 1..=5 {
         assert_eq!(zones(&cluster, number), 3, "{number}");
     }
+}
+
+/// Five nodes. The replica of `g1` on `n2` is moving to `n4`.
+fn moving(level: u32) -> Cluster {
+    let mut cluster = Cluster::of(5);
+    cluster.state.apply(raise_level(level));
+    cluster.state.apply(change_members(1, Some("n4"), Some("n2")));
+    cluster
+}
+
+impl Cluster {
+    /// Returns the replacement in `g1`.
+    fn of_g1(&self, observed: &Observed) -> Option<String> {
+        let due = plan(self.state.metadata(), &self.sight, observed);
+        let found = due.iter().find(|replacement| replacement.group == 1)?;
+        Some(format!("{} to {}", found.leaving, found.node))
+    }
+
+    /// Returns reports in which the replicas of `g1` on these nodes vote.
+    fn with_voters(&self, nodes: &[&str]) -> Observed {
+        let group = &self.state.metadata().groups[&1];
+        let voters: Vec<u64> = nodes.iter().map(|node| group.on(node).unwrap().id).collect();
+        let mut observed = self.state.observed(1_000, 100);
+        for status in observed.nodes.values_mut().filter_map(|node| node.replicas.get_mut(&1)) {
+            status.voters = vec![voters.clone()];
+        }
+        observed
+    }
+}
+
+#[test]
+fn learners_do_not_count_for_a_quorum() {
+    // Below level 5 only the reports tell which replica is the learner.
+    for level in [4, 5] {
+        let mut cluster = moving(level);
+        cluster.lose(3);
+        cluster.sight.living.remove("n4");
+        let observed = cluster.with_voters(&["n1", "n2", "n3"]);
+        assert_eq!(cluster.of_g1(&observed).unwrap(), "n3 to n5");
+        cluster.sight.living.insert("n4".to_owned());
+        cluster.sight.living.remove("n2");
+        assert_eq!(cluster.of_g1(&observed), None, "one of three voters is live");
+    }
+}
+
+#[test]
+fn a_move_to_a_lost_node_is_cancelled() {
+    let mut cluster = moving(5);
+    cluster.sight.living.remove("n4");
+    assert_eq!(cancellations(cluster.state.metadata(), &cluster.sight), []);
+    cluster.lose(4);
+    assert_eq!(cluster.of_g1(&Observed::default()), None);
+    for command in cancellations(cluster.state.metadata(), &cluster.sight) {
+        cluster.state.apply(command);
+    }
+    cluster.state.settle(1);
+    let members = cluster.state.metadata().groups[&1].members.iter();
+    assert_eq!(
+        members.map(|member| member.node.as_str()).collect::<Vec<_>>(),
+        ["n1", "n2", "n3"]
+    );
+}
+
+#[test]
+fn a_cancelled_target_stays_if_its_source_cannot_regain_its_vote() {
+    let mut cluster = moving(5);
+    cluster.evacuate(2);
+    cluster.sight.living.remove("n2");
+    cluster
+        .state
+        .apply(Command::CancelReplicaMoves { group: 1, target: None });
+    assert_eq!(cluster.of_g1(&cluster.with_voters(&["n1", "n2", "n3"])), None);
+    assert_eq!(
+        cluster.of_g1(&cluster.with_voters(&["n1", "n3", "n4"])).unwrap(),
+        "n2 to n4"
+    );
+    cluster.state.apply(change_members(1, Some("n4"), Some("n2")));
+    cluster.state.settle(1);
+    assert!(cluster.state.metadata().groups[&1].on("n2").is_none());
+}
+
+#[test]
+fn a_target_has_room_also_for_the_copies_in_flight() {
+    let mut cluster = Cluster::of(3);
+    cluster.state.apply(raise_level(5));
+    cluster.add_node(4, "");
+    cluster.evacuate(1);
+    let started = |cluster: &Cluster, usable| {
+        let due = plan(
+            cluster.state.metadata(),
+            &cluster.sight,
+            &cluster.state.observed(usable, 100),
+        );
+        due.into_iter()
+            .filter(|replacement| replacement.node == "n4")
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(
+        [100, 101, 200, 201].map(|usable| started(&cluster, usable).len()),
+        [0, 1, 1, 2]
+    );
+    let first = started(&cluster, 101)[0].command();
+    cluster.state.apply(first);
+    assert_eq!([200, 201].map(|usable| started(&cluster, usable).len()), [0, 1]);
 }

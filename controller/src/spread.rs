@@ -8,12 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::metadata::{Metadata, RaftGroup};
+use crate::observed::Room;
 use crate::replacement::Replacement;
 
 /// Where the nodes run.
 #[derive(Debug)]
 pub struct Sites<'a> {
-    metadata: &'a Metadata,
+    pub(crate) metadata: &'a Metadata,
     /// The machine of each node that reports one.
     machines: BTreeMap<String, String>,
     /// The zones that replicas could be in.
@@ -66,37 +67,50 @@ impl<'a> Sites<'a> {
         ))
     }
 
-    /// Returns a replacement that improves the spread of a Raft group for which `is_healthy` holds, using a node in
-    /// `living`. Copying a replica is not urgent, so there is none while any other replica is leaving.
-    pub fn next_move(&self, living: &BTreeSet<String>, is_healthy: impl Fn(u16) -> bool) -> Option<Replacement> {
+    /// Returns a replacement that improves the spread of a Raft group for which `is_healthy` holds, using a node with
+    /// room. Copying a replica is not urgent, so there is none while any other replica is joining or leaving.
+    pub fn next_repair(&self, room: &Room<'_>, is_healthy: impl Fn(u16) -> bool) -> Option<Replacement> {
         let groups = &self.metadata.groups;
-        let mut members = groups.values().flat_map(|group| &group.members);
-        if members.any(|member| member.leaving) {
+        if groups.values().any(RaftGroup::is_changing) {
             return None;
         }
-        let shared = groups
+        let mut shared = groups
             .iter()
-            .filter(|(_, group)| !group.ending && self.shared_site(group).is_some());
-        shared
-            .filter(|(number, _)| is_healthy(**number))
-            .find_map(|(number, group)| self.best_move(*number, group, living))
+            .filter(|(number, group)| self.needs_repair(group) && is_healthy(**number));
+        shared.find_map(|(&number, group)| {
+            self.best_move(number, group, room.nodes().filter(|node| room.fits(number, node)))
+        })
     }
 
-    fn best_move(&self, number: u16, group: &RaftGroup, living: &BTreeSet<String>) -> Option<Replacement> {
+    /// Returns whether the spread of a Raft group would improve if a node had room.
+    pub fn lacks_room(&self, number: u16, group: &RaftGroup, room: &Room<'_>) -> bool {
+        let with_room = room.nodes().filter(|node| room.fits(number, node));
+        self.needs_repair(group)
+            && self.best_move(number, group, with_room).is_none()
+            && self.best_move(number, group, room.nodes()).is_some()
+    }
+
+    fn needs_repair(&self, group: &RaftGroup) -> bool {
+        !group.ending && self.shared_site(group).is_some()
+    }
+
+    fn best_move<'t>(
+        &self,
+        number: u16,
+        group: &RaftGroup,
+        targets: impl Iterator<Item = &'t str>,
+    ) -> Option<Replacement> {
         let nodes = staying_nodes(group);
         let replicas_on = |node: &str| {
             let groups = self.metadata.groups.values();
             groups.filter(|group| group.on(node).is_some()).count()
         };
         let mut moves = Vec::new();
-        for (target, record) in &self.metadata.nodes {
-            if record.evacuating || !living.contains(target) || group.on(target).is_some() {
-                continue;
-            }
+        for target in targets.filter(|target| group.on(target).is_none()) {
             for (index, leaving) in nodes.iter().enumerate() {
                 if self.is_comparable(leaving, target) {
                     let mut after = nodes.clone();
-                    after[index] = target.as_str();
+                    after[index] = target;
                     let cost = (*leaving == group.preferred, replicas_on(target));
                     moves.push((self.overlap(&after), cost, *leaving, target));
                 }
@@ -106,7 +120,7 @@ impl<'a> Sites<'a> {
         (overlap < self.overlap(&nodes)).then(|| Replacement {
             group: number,
             leaving: leaving.to_owned(),
-            node: target.clone(),
+            node: target.to_owned(),
         })
     }
 
@@ -162,7 +176,12 @@ pub fn sharing<'n, 's>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::observed::{NodeStatus, Observed};
     use crate::testing::{node, raft_group};
+
+    fn room<'a>(metadata: &'a Metadata, living: &BTreeSet<String>) -> Room<'a> {
+        Room::of(metadata, &Observed::default(), living)
+    }
 
     /// Raft group 1 is on the first three nodes, and prefers `n1`. A site is `machine/zone`.
     fn cluster(sites: &[&str]) -> (Metadata, BTreeMap<String, String>) {
@@ -205,7 +224,7 @@ mod tests {
         let moved = |sites: &[&str]| {
             let (metadata, machines) = cluster(sites);
             let living = metadata.nodes.keys().cloned().collect();
-            let next = Sites::new(&metadata, machines, []).next_move(&living, |_| true);
+            let next = Sites::new(&metadata, machines, []).next_repair(&room(&metadata, &living), |_| true);
             next.map(|next| format!("{} to {}", next.leaving, next.node))
         };
         assert_eq!(moved(&["m1/", "m1/", "m2/", "m2/", "m3/"]).unwrap(), "n2 to n5");
@@ -216,14 +235,36 @@ mod tests {
     }
 
     #[test]
+    fn a_replica_moves_only_to_a_site_with_room() {
+        let (metadata, machines) = cluster(&["m1/", "m1/", "m2/", "m3/", "m4/"]);
+        let living = metadata.nodes.keys().cloned().collect();
+        let sites = Sites::new(&metadata, machines, []);
+        let mut observed = Observed::default();
+        for (full, target) in [("n4", Some("n5")), ("n5", None)] {
+            let status = NodeStatus {
+                usable_bytes: Some(0),
+                ..NodeStatus::default()
+            };
+            observed.nodes.insert(full.to_owned(), status);
+            let room = Room::of(&metadata, &observed, &living);
+            let next = sites.next_repair(&room, |_| true);
+            assert_eq!(next.map(|next| next.node).as_deref(), target);
+            assert_eq!(sites.lacks_room(1, &metadata.groups[&1], &room), target.is_none());
+        }
+    }
+
+    #[test]
     fn no_replica_moves_in_unhealthy_or_reconfiguring_group() {
         let (mut metadata, machines) = cluster(&["m1/", "m1/", "m2/", "m3/"]);
         let living: BTreeSet<String> = metadata.nodes.keys().cloned().collect();
         let sites = Sites::new(&metadata, machines.clone(), []);
-        assert!(sites.next_move(&living, |_| true).is_some());
-        assert_eq!(sites.next_move(&living, |_| false), None);
-        assert_eq!(sites.next_move(&BTreeSet::new(), |_| true), None);
+        assert!(sites.next_repair(&room(&metadata, &living), |_| true).is_some());
+        assert_eq!(sites.next_repair(&room(&metadata, &living), |_| false), None);
+        assert_eq!(sites.next_repair(&room(&metadata, &BTreeSet::new()), |_| true), None);
         metadata.groups.get_mut(&1).unwrap().members[2].leaving = true;
-        assert_eq!(Sites::new(&metadata, machines, []).next_move(&living, |_| true), None);
+        assert_eq!(
+            Sites::new(&metadata, machines, []).next_repair(&room(&metadata, &living), |_| true),
+            None
+        );
     }
 }

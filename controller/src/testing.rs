@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::link::{LinkPhase, LinkedTopic, SourceQueue};
 use crate::metadata::{Metadata, Node, Policy, RaftGroup, Replica, Segment, Topic};
+use crate::observed::{NodeStatus, Observed, ReplicaStatus};
 use crate::queue_move::{MoveOutcome, MoveRequest};
 use crate::state::{Command, Reply, State};
 use crate::topic::TopicConfig;
@@ -34,6 +35,66 @@ impl Controllers {
     pub fn metadata(&self) -> &Metadata {
         self.state.metadata()
     }
+
+    /// Ends the change of a Raft group's members, as its leader would.
+    pub fn settle(&mut self, group: u16) {
+        self.apply(settle(self.metadata(), group));
+    }
+
+    /// Returns the reports of a cluster in which all nodes are live and can store `usable_bytes` more. Every replica that
+    /// is not joining votes, and has `bytes`.
+    pub fn observed(&self, usable_bytes: u64, bytes: u64) -> Observed {
+        let mut observed = Observed::default();
+        for name in self.metadata().nodes.keys() {
+            let status = NodeStatus {
+                usable_bytes: Some(usable_bytes),
+                ..NodeStatus::default()
+            };
+            observed.nodes.insert(name.clone(), status);
+        }
+        for (number, group) in &self.metadata().groups {
+            let voters = || group.members.iter().filter(|member| member.joining.is_none());
+            for member in voters() {
+                let status = ReplicaStatus {
+                    id: member.id,
+                    voters: vec![voters().map(|voter| voter.id).collect()],
+                    bytes,
+                    ..ReplicaStatus::default()
+                };
+                let node = observed.nodes.entry(member.node.clone()).or_default();
+                node.replicas.insert(*number, status);
+            }
+        }
+        observed
+    }
+}
+
+/// Reports that a Raft group has the members that `metadata` lists.
+pub fn settle(metadata: &Metadata, group: u16) -> Command {
+    let members_epoch = metadata.groups[&group].members_epoch;
+    Command::SettleMembers { group, members_epoch }
+}
+
+pub fn change_members(group: u16, add: Option<&str>, remove: Option<&str>) -> Command {
+    Command::ChangeMembers {
+        group,
+        add: add.map(str::to_owned),
+        remove: remove.map(str::to_owned),
+    }
+}
+
+pub fn evacuate(node: &str, evacuating: bool) -> Command {
+    let node = node.to_owned();
+    Command::SetEvacuating { node, evacuating }
+}
+
+/// Sets the default policy with this number of replicas.
+pub fn set_replicas(replicas: usize) -> Command {
+    let policy = Policy {
+        replicas,
+        ..Policy::default()
+    };
+    Command::SetPolicy { policy }
 }
 
 /// Bootstraps the cluster `c` with the id `1`, at feature level 1.
@@ -122,16 +183,13 @@ pub fn node(name: &str, zone: &str) -> Node {
         zone: zone.to_owned(),
         peer: format!("{name}:10912"),
         evacuating: false,
+        full: false,
     }
 }
 
 /// Returns a Raft group that was bootstrapped by replica 1 and prefers `n1`. Replica `i` is on node `n{i}`.
 pub fn raft_group(number: u16, replicas: impl IntoIterator<Item = u64>) -> RaftGroup {
-    let members = replicas.into_iter().map(|id| Replica {
-        id,
-        node: format!("n{id}"),
-        leaving: false,
-    });
+    let members = replicas.into_iter().map(|id| Replica::new(id, format!("n{id}")));
     RaftGroup {
         name: RaftGroup::name_of(number),
         creation: 1,
@@ -140,6 +198,8 @@ pub fn raft_group(number: u16, replicas: impl IntoIterator<Item = u64>) -> RaftG
         founder: 1,
         draining: false,
         ending: false,
+        members_epoch: None,
+        replicas_max: None,
     }
 }
 

@@ -23,6 +23,8 @@ pub struct Cluster {
     pub groups: Vec<RaftGroup>,
     /// Lost quorums and other conditions that need an operator, each with its remedy.
     pub problems: Vec<String>,
+    /// Risks in a cluster that works. `flotilla admin health` fails on them only with `--strict`.
+    pub warnings: Vec<Warning>,
     /// Version of the process that served the request.
     pub version: String,
     /// Active feature level. Features of higher levels stay disabled, so that a rollback to an older version remains
@@ -35,6 +37,37 @@ pub struct Cluster {
     /// True if no leader was reachable, so the response may be stale.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stale: bool,
+}
+
+/// A risk to the cluster's data or availability.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Warning {
+    /// The kind of risk. Later releases may add kinds.
+    pub kind: WarningKind,
+    /// The Raft group, process or topic that it concerns. Empty if it concerns the whole cluster.
+    pub subject: String,
+    /// What is wrong, and why.
+    pub message: String,
+    /// What to do about it.
+    pub remedy: String,
+}
+
+/// The kind of a warning.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[schemars(inline)]
+pub enum WarningKind {
+    /// A Raft group has fewer replicas than `policy.replicas`.
+    TooFewReplicas,
+    /// A node's disk is over its limit.
+    DiskOverLimit,
+    /// An operation has not advanced for a minute, or lacks disk space or a node.
+    NoProgress,
+    /// A kind of a later release.
+    #[default]
+    #[serde(other)]
+    Other,
 }
 
 /// A controller.

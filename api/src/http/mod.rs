@@ -35,7 +35,7 @@ pub use access::{
     TokenRequest, User, UserPath, UserRules, UserSettings,
 };
 pub use backup::{Backup, BackupGroup, BackupQuery};
-pub use cluster::{Cluster, Controller, FeatureLevel, LateProcess, Upgrade};
+pub use cluster::{Cluster, Controller, FeatureLevel, LateProcess, Upgrade, Warning, WarningKind};
 pub use compaction::{Compaction, KeyPath, KeyQuery};
 pub use consumer::{
     ConsumerGroup, ConsumerGroupSettings, ConsumerMember, ConsumerQueue, ConsumerSubscription, DeliveryLimits,

@@ -45,6 +45,10 @@ pub struct RaftGroup {
     pub term: u64,
     /// Replicas of the Raft group.
     pub members: Vec<Member>,
+    /// Number of replicas that vote and whose disks are not lost.
+    pub replicas: u64,
+    /// The distinct zones of those replicas.
+    pub zones: Vec<String>,
     /// Names two replicas that share a machine or a zone, so that one failure stops both. Omitted if the replicas are
     /// well spread.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -112,6 +116,13 @@ pub struct Member {
     pub digest: Option<Digest>,
     /// Whether it will be removed once all remaining replicas are voters.
     pub leaving: bool,
+    /// Whether it is being added. Until that has finished, it can be cancelled.
+    pub joining: bool,
+    /// Node whose replica it replaces. Omitted unless it is the target of a move.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<String>,
+    /// Failure zone of its node. Empty if the node has none.
+    pub zone: String,
 }
 
 /// The role of a replica in its Raft group.

@@ -147,7 +147,7 @@ enum AdminCommand {
     Health(HealthArgs),
     Restore(RestoreArgs),
     Recover(RecoverArgs),
-    /// Show the replicas of a Raft group, or add, remove or replace one.
+    /// Show the replicas of a Raft group, add, remove or replace one, or cancel a move.
     Members {
         /// Raft group name.
         group: String,
@@ -157,9 +157,12 @@ enum AdminCommand {
         /// Remove the replica on this node once the new replica is a voter.
         #[arg(long, value_name = "NODE", requires = "add", conflicts_with = "remove")]
         replaces: Option<String>,
-        /// Remove the replica on this node.
+        /// Remove the replica on this node. If it is the target of a move, that move is cancelled.
         #[arg(long, value_name = "NODE")]
         remove: Option<String>,
+        /// Cancel the move or addition of a replica. The replica that was to be replaced stays.
+        #[arg(long, conflicts_with_all = ["add", "replaces", "remove"])]
+        cancel: bool,
     },
     /// List consumer groups, show the members, offsets and lag of one, or create, update or delete one.
     Consumers {
@@ -330,10 +333,17 @@ impl AdminCommand {
             Self::Scale(scale) => (scale.run(client)?, &[("items", NODES)]),
             Self::Health(health) => (health.run(client)?, &[("nodes", NODES)]),
             Self::Members {
+                group, cancel: true, ..
+            } => (
+                nodes::cancel_move(client, &group)?,
+                &[("", GROUPS), ("members", MEMBERS)],
+            ),
+            Self::Members {
                 group,
                 add,
                 replaces,
                 remove,
+                ..
             } => (
                 nodes::members(client, &group, add, replaces, remove)?,
                 &[("", GROUPS), ("members", MEMBERS)],

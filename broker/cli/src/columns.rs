@@ -14,6 +14,8 @@ pub(super) const NODES: &[Column] = &[
     ("name server", "name_server"),
     ("peer", "peer"),
     ("version", "version"),
+    ("zone", "zone"),
+    ("replicas", "replicas.group"),
 ];
 pub(super) const CONTROLLERS: &[Column] = &[
     ("controller", "node"),
@@ -35,6 +37,9 @@ pub(super) const GROUPS: &[Column] = &[
     ("committed", "committed_index"),
     ("applied", "applied_index"),
     ("log bytes", "commitlog.bytes"),
+    ("replicas", "replicas"),
+    ("nodes", "members.node"),
+    ("zones", "zones"),
 ];
 pub(super) const MEMBERS: &[Column] = &[
     ("node", "node"),
@@ -46,6 +51,9 @@ pub(super) const MEMBERS: &[Column] = &[
     ("lag bytes", "lag_bytes"),
     ("digest at", "digest.index"),
     ("digest", "digest.value"),
+    ("zone", "zone"),
+    ("joining", "joining"),
+    ("replaces", "replaces"),
 ];
 pub(super) const TOPICS: &[Column] = &[
     ("topic", "topic"),
@@ -115,6 +123,9 @@ mod tests {
         }
         if let Some(choices) = schema["oneOf"].as_array() {
             return choices.iter().any(|choice| has(document, choice, path));
+        }
+        if schema["type"] == "array" {
+            return has(document, &schema["items"], path);
         }
         let (name, rest) = path.split_once('.').unwrap_or((path, ""));
         let fields = schema.get("properties").unwrap_or(schema);

@@ -21,7 +21,7 @@ pub(super) const ABSENT_AFTER: Duration = Duration::from_secs(15);
 const LAG_BYTES_MAX: u64 = 16 << 20;
 
 /// Check that every controller responds and every Raft group has a leader and all its replicas. Prints the problems and
-/// fails if any remain after --wait.
+/// fails if any remain after --wait. Also warns about too few replicas, full disks and stalled operations.
 #[derive(Debug, Args)]
 pub struct HealthArgs {
     /// How long to wait for the cluster to become healthy, such as `2m`.
@@ -33,6 +33,9 @@ pub struct HealthArgs {
     /// Fail if this binary's version could not join the cluster, as after a finished upgrade to a newer one.
     #[arg(long, env = "FLOTILLA_CHECK_VERSION")]
     check_version: bool,
+    /// Fail on warnings too.
+    #[arg(long, env = "FLOTILLA_HEALTH_STRICT")]
+    strict: bool,
 }
 
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
@@ -58,7 +61,17 @@ impl HealthArgs {
                     if self.check_version {
                         check_version(&parsed)?;
                     }
-                    let missing = missing(&parsed);
+                    let mut missing = missing(&parsed);
+                    if self.strict && cluster.get("warnings").is_none() {
+                        let version = &parsed.version;
+                        missing.push(format!(
+                            "the node runs version {version}, which reports no warnings; upgrade it"
+                        ));
+                    }
+                    // The warnings of a check that passes are printed with its response.
+                    let passes = missing.is_empty() && !self.strict;
+                    let warnings = parsed.warnings.iter().filter(|_| !passes);
+                    missing.extend(warnings.map(|warning| format!("warning: {} {}", warning.message, warning.remedy)));
                     if missing.is_empty() {
                         return Ok(cluster);
                     }
@@ -144,6 +157,7 @@ mod tests {
             wait,
             if_any: true,
             check_version: false,
+            strict: false,
         }
         .run_with_clock(&client, elapsed);
         assert!(is_unreachable(&outcome.unwrap_err()));
@@ -159,11 +173,38 @@ mod tests {
                 wait,
                 if_any,
                 check_version: false,
+                strict: false,
             }
             .run_with_clock(&client, || ABSENT_AFTER)
         };
         assert!(is_unreachable(&run(false).unwrap_err()));
         assert_eq!(run(true).unwrap(), Value::Null);
+    }
+
+    #[test]
+    fn warnings_fail_only_a_strict_check() {
+        let check = |strict, warnings: Option<Value>| {
+            let mut cluster = json!({ "version": "0.4.0", "controllers": [{ "alive": true, "leader": true }] });
+            if let Some(warnings) = warnings {
+                cluster["warnings"] = warnings;
+            }
+            let (address, answering) = respond(&["200 OK"], cluster.to_string());
+            let args = HealthArgs {
+                wait: Duration::ZERO,
+                if_any: false,
+                check_version: false,
+                strict,
+            };
+            let outcome = args.run(&AdminClient::new(&address, None).unwrap());
+            answering.join().unwrap();
+            outcome.err().map(|error| error.to_string())
+        };
+        let warned = Some(json!([{ "kind": "of_a_later_release", "message": "Wrong.", "remedy": "Act." }]));
+        assert_eq!(check(false, warned.clone()), None);
+        assert_eq!(check(true, warned).unwrap(), "warning: Wrong. Act.");
+        assert_eq!(check(true, Some(json!([]))), None);
+        assert_eq!(check(false, None), None);
+        assert!(check(true, None).unwrap().contains("0.4.0, which reports no warnings"));
     }
 
     fn cluster(member: Value) -> Cluster {

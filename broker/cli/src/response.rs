@@ -17,6 +17,11 @@ pub(super) fn print_tables(response: &Value, tables: Tables) -> anyhow::Result<(
     for problem in response["problems"].as_array().into_iter().flatten() {
         eprintln!("{}", problem.as_str().unwrap_or_default());
     }
+    for warning in response["warnings"].as_array().into_iter().flatten() {
+        if let Some((message, remedy)) = warning["message"].as_str().zip(warning["remedy"].as_str()) {
+            eprintln!("warning: {message} {remedy}");
+        }
+    }
     let mut groups = response["items"].as_array().into_iter().flatten().chain([response]);
     if groups.any(|group| group["quorum_lost"] == true) {
         eprintln!("quorum lost: start the nodes that are down, or run `flotilla admin recover` if their data is lost");

@@ -7,6 +7,8 @@ use serde_json::Value;
 
 /// The fields that hold a time in milliseconds since the Unix epoch.
 const TIMES: [&str; 2] = ["stored_at", "last_store_time"];
+/// The fields that are shown as `-` if they are empty.
+const FILLED: [&str; 3] = ["zone", "zones", "replicas.group"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Output {
@@ -16,7 +18,7 @@ pub enum Output {
     Json,
 }
 
-/// A column: its heading and the dotted path of its value in an item.
+/// A column: its heading and the dotted path of its value in an item. In a list, a key selects from each element.
 pub type Column = (&'static str, &'static str);
 
 /// Renders items as a table.
@@ -44,10 +46,18 @@ pub fn render(items: &[Value], columns: &[Column]) -> String {
 }
 
 fn field(item: &Value, path: &str) -> String {
-    let value = path.split('.').fold(item, |value, key| &value[key]);
+    let value = path.split('.').fold(None, |value: Option<Value>, key| {
+        Some(match value.as_ref().unwrap_or(item) {
+            Value::Array(items) => items.iter().map(|item| item[key].clone()).collect(),
+            one => one[key].clone(),
+        })
+    });
+    let value = value.unwrap_or_default();
     match value.as_i64() {
         Some(time_ms) if TIMES.contains(&path) => rfc3339(time_ms),
-        _ => cell(value),
+        // An empty cell would shift the later ones for a script that splits at spaces.
+        _ if FILLED.contains(&path) && cell(&value).is_empty() => "-".to_owned(),
+        _ => cell(&value),
     }
 }
 
@@ -91,6 +101,12 @@ mod tests {
             assert_eq!(parse_time(shown), Ok(1_700_000_000_123));
         }
         assert!(parse_time("yesterday").is_err());
+    }
+
+    #[test]
+    fn a_path_leads_through_lists() {
+        let item = json!({ "zone": "", "replicas": [{ "group": "g1" }, { "group": "g2" }] });
+        assert_eq!([field(&item, "replicas.group"), field(&item, "zone")], ["g1,g2", "-"]);
     }
 
     #[test]

@@ -43,6 +43,8 @@ pub fn diagnose(cluster: &Cluster) -> Vec<Advice> {
     all.extend(check_controllers(&cluster.controllers));
     all.extend(check_spread(cluster));
     all.extend(check_tasks(cluster));
+    let warnings = cluster.warnings.iter();
+    all.extend(warnings.map(|warning| advice(Severity::Warning, warning.message.clone(), &warning.remedy)));
     if let Some(upgrade) = &cluster.upgrade {
         let late: Vec<&str> = upgrade.waits_for.iter().map(|late| late.process.as_str()).collect();
         if !late.is_empty() {

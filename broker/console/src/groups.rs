@@ -108,6 +108,7 @@ fn member_row(group: &str, member: &Member) -> Markup {
                 @if let Some(reason) = &member.closed { span.state.weak { "stopped" } " " (text(reason)) }
                 @else if !member.alive { span.state.weak { "unreachable" } }
                 @else if member.leaving { span.state.open { "leaving" } }
+                @else if member.joining { span.state.open { "joining" } }
                 @else { span.state.well { "running" } }
             }
             td.number { (member.lag_bytes.map_or("–".to_owned(), size)) }

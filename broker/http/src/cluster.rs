@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
-use flotilla_api::http::{Cluster, Controller};
+use flotilla_api::http::{Cluster, Controller, Warning, WarningKind};
 use flotilla_cluster::context::Broker;
 use flotilla_cluster::context::quorums::{self, LostQuorum, REBUILD_ADVICE};
+use flotilla_controller::health;
+use flotilla_tasks::cluster_health;
 
 use super::local_metadata::epoch;
 use super::nodes;
@@ -23,11 +25,16 @@ pub async fn cluster(broker: &Arc<Broker>) -> ReadResult<Cluster> {
     let controllers = describe_controllers(controllers);
     let mut problems: Vec<String> = quorums::all_lost(broker).iter().map(LostQuorum::message).collect();
     problems.extend(controller_problem(&controllers));
+    let warnings = cluster_health::warnings(broker)
+        .into_iter()
+        .map(describe_warning)
+        .collect();
     let value = Cluster {
         cluster: broker.cluster.clone(),
         id,
         controllers,
         problems,
+        warnings,
         nodes: nodes::all(broker, &groups.value),
         groups: groups.value,
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -39,6 +46,19 @@ pub async fn cluster(broker: &Arc<Broker>) -> ReadResult<Cluster> {
     ReadResult {
         value,
         stale: groups.stale,
+    }
+}
+
+fn describe_warning(warning: health::Warning) -> Warning {
+    Warning {
+        kind: match warning.kind {
+            health::WarningKind::TooFewReplicas => WarningKind::TooFewReplicas,
+            health::WarningKind::DiskOverLimit => WarningKind::DiskOverLimit,
+            health::WarningKind::NoProgress => WarningKind::NoProgress,
+        },
+        subject: warning.subject,
+        message: warning.message,
+        remedy: warning.remedy,
     }
 }
 

@@ -14,10 +14,12 @@ use flotilla_base::process::clock::ClockVerdict;
 use flotilla_cluster::context::pulled_queues::QueueKey;
 use flotilla_cluster::context::{Broker, lags, quorums, sites};
 use flotilla_controller::balance;
+use flotilla_controller::health::WarningKind;
 use flotilla_controller::{coordinator_slots, features};
 use flotilla_raft_store::group::GroupStatus;
 use flotilla_raft_store::log_id::LogId;
 use flotilla_replica::Replica;
+use flotilla_tasks::cluster_health;
 use prometheus::core::Collector;
 use prometheus::proto::MetricFamily;
 use prometheus::{IntGauge, IntGaugeVec, Opts, TextEncoder};
@@ -320,6 +322,8 @@ fn cluster(broker: &Broker) -> Vec<MetricFamily> {
     let metadata = broker.metadata.snapshot();
     let sites = sites::of(broker, &metadata);
     let badly_spread = metadata.groups.values().filter_map(|group| sites.shared_site(group));
+    let warnings = cluster_health::warnings(broker);
+    let warned = |kind: WarningKind| warnings.iter().filter(|warning| warning.kind == kind).count() as u64;
     let mut samples = vec![
         ("flotilla_topics", "number of topics", topics as u64),
         ("flotilla_groups", "number of Raft groups", groups as u64),
@@ -337,6 +341,21 @@ fn cluster(broker: &Broker) -> Vec<MetricFamily> {
             "flotilla_raft_groups_quorum_lost",
             "Raft groups with too few reachable replicas with data to elect a leader, as seen by this process",
             quorums::all_lost(broker).len() as u64,
+        ),
+        (
+            "flotilla_raft_groups_under_replicated",
+            "Raft groups with fewer voting replicas than the policy, as seen by this process",
+            warned(WarningKind::TooFewReplicas),
+        ),
+        (
+            "flotilla_nodes_over_disk_limit",
+            "reachable nodes whose disk is over its limit",
+            warned(WarningKind::DiskOverLimit),
+        ),
+        (
+            "flotilla_operations_stalled",
+            "copies, moves, drains and recoveries that have not advanced for a minute, or that lack disk space or a node",
+            warned(WarningKind::NoProgress),
         ),
         (
             "flotilla_replica_imbalance",

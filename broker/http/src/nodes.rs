@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::http::StatusCode;
 use flotilla_api::http::{self, Items, Node, NodeReplica, RemovedNode};
@@ -9,13 +10,17 @@ use flotilla_base::peer::NodeView;
 use flotilla_base::peer::controllers::ControllerError;
 use flotilla_cluster::context::{Broker, quorums, topic_changes};
 use flotilla_controller::metadata::{Metadata, RaftGroup};
-use flotilla_controller::state::{self, Command};
+use flotilla_controller::state::{self, Command, Refusal};
+use tokio::time::timeout;
 
 use super::local_metadata::{change_metadata, epoch, group_number};
 use super::problem::Problem;
 use super::raft_groups;
 use super::response::{ApiResponse, ReadResult};
 use super::{LIST_ITEMS_MAX, upgrade};
+
+/// How long the removal of a node waits for the Raft groups to drop its cancelled replicas.
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Describes all nodes. `groups` must contain all Raft groups.
 pub fn all(broker: &Broker, groups: &[http::RaftGroup]) -> Vec<Node> {
@@ -145,7 +150,7 @@ async fn check_can_bootstrap(broker: &Arc<Broker>, node: &str) -> Result<(), Pro
     Ok(())
 }
 
-/// `DELETE /v1/nodes/{node}`: removes a stopped node that has no replicas.
+/// `DELETE /v1/nodes/{node}`: removes a stopped node that has no replicas, or only joining ones.
 pub async fn remove(broker: &Arc<Broker>, node: String) -> Result<ApiResponse<RemovedNode>, Problem> {
     topic_changes::catch_up(broker).await;
     let is_running = broker.peers.node(&node).is_some_and(|seen| seen.live);
@@ -157,8 +162,38 @@ pub async fn remove(broker: &Arc<Broker>, node: String) -> Result<ApiResponse<Re
         let detail = format!("{node} is running and would register again; stop it first");
         return Err(Problem::conflict(detail));
     }
+    cancel_moves_to(broker, &node).await?;
     change_metadata(broker, Command::RemoveNode { node }).await?;
     Ok(ApiResponse::ok(RemovedNode {}, epoch(broker)))
+}
+
+/// Cancels the moves to a node whose replicas are all joining, and waits until it has none.
+async fn cancel_moves_to(broker: &Broker, node: &str) -> Result<(), Problem> {
+    let metadata = broker.metadata.snapshot();
+    let staying = metadata.groups.iter().filter_map(|(number, group)| {
+        let member = group.on(node).filter(|member| !member.leaving)?;
+        Some(member.joining.as_ref().map(|_| *number))
+    });
+    let Some(groups) = staying
+        .collect::<Option<Vec<u16>>>()
+        .filter(|groups| !groups.is_empty())
+    else {
+        return Ok(());
+    };
+    let mut epochs = broker.metadata.subscribe();
+    for group in groups {
+        let target = Some(node.to_owned());
+        match change_metadata(broker, Command::CancelReplicaMoves { group, target }).await {
+            Ok(_) | Err(ControllerError::Refused(Refusal::NoReplicaMove)) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let is_in_use = |metadata: &Metadata| metadata.groups.values().any(|group| group.on(node).is_some());
+    let emptied = async { while broker.metadata.read(is_in_use) && epochs.changed().await.is_ok() {} };
+    timeout(CANCEL_TIMEOUT, emptied).await.map_err(|_| {
+        let detail = format!("the moves to {node} are cancelled, but its replicas have not left yet; try again");
+        Problem::unavailable(detail).unknown()
+    })
 }
 
 /// `POST /v1/groups/{group}/members`: adds a replica on a node, optionally replacing another. Returns 202 while it
@@ -207,6 +242,24 @@ async fn change_members(
         add,
         remove,
     };
+    change_group(broker, group, command).await
+}
+
+/// `POST /v1/groups/{group}/cancel-move`. Needs no quorum of the Raft group, because it deletes nothing by itself.
+pub async fn cancel_move(broker: &Arc<Broker>, group: &str) -> Result<ApiResponse<http::RaftGroup>, Problem> {
+    topic_changes::catch_up(broker).await;
+    let command = Command::CancelReplicaMoves {
+        group: group_number(broker, group).map_err(Problem::refused)?,
+        target: None,
+    };
+    change_group(broker, group, command).await
+}
+
+async fn change_group(
+    broker: &Arc<Broker>,
+    group: &str,
+    command: Command,
+) -> Result<ApiResponse<http::RaftGroup>, Problem> {
     change_metadata(broker, command).await?;
     let ReadResult { value, .. } = raft_groups::group(broker, group).await.map_err(Problem::unknown)?;
     Ok(ApiResponse::new(StatusCode::ACCEPTED, value, epoch(broker)))

@@ -172,6 +172,7 @@ impl From<ControllerError> for Problem {
             | Refusal::ReplicaNotExist
             | Refusal::ReplicaExists
             | Refusal::ReplicaStays
+            | Refusal::NoReplicaMove
             | Refusal::LastReplica
             | Refusal::NodeEvacuating
             | Refusal::NodeInUse

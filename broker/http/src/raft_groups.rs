@@ -1,17 +1,20 @@
 //! Lists Raft groups, compares the digests of their replicas and transfers their leadership.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flotilla_api::http::{DigestAnswer, Items, Leadership, Member, RaftGroup, Role};
 use flotilla_cluster::context::{Broker, quorums, sites};
 use flotilla_controller::metadata::Metadata;
+use flotilla_controller::observed::Observed;
 use flotilla_controller::spread::Sites;
 use flotilla_controller::state::{Command as ControllerCommand, QueueCounts};
+use flotilla_tasks::cluster_health;
 use tracing::info;
 
 use super::LIST_ITEMS_MAX;
 use super::execute::{read, read_each, write};
-use super::leader_handlers::raft_group::mark_leaving;
+use super::leader_handlers::raft_group::mark_members;
 use super::leader_handlers::requests::{reads, writes};
 use super::local_metadata::group_number;
 use super::problem::Problem;
@@ -36,6 +39,12 @@ pub async fn group(broker: &Arc<Broker>, group: &str) -> Result<ReadResult<RaftG
     let sites = sites::of(broker, &metadata);
     add_placement(&mut found.value, &metadata, number, &open_queues(&metadata), &sites);
     add_losses(&mut found, broker, &metadata, number);
+    add_voters(
+        &mut found.value,
+        &metadata,
+        number,
+        &cluster_health::observe(broker, &metadata),
+    );
     Ok(found)
 }
 
@@ -48,10 +57,12 @@ pub async fn all_groups(broker: &Arc<Broker>) -> ReadResult<Vec<RaftGroup>> {
     let metadata = broker.metadata.snapshot();
     let open = open_queues(&metadata);
     let sites = sites::of(broker, &metadata);
+    let observed = cluster_health::observe(broker, &metadata);
     for (number, found) in numbers.into_iter().zip(found) {
         let mut found = found.unwrap_or_else(|| unreachable_group(broker, number));
         add_placement(&mut found.value, &metadata, number, &open, &sites);
         add_losses(&mut found, broker, &metadata, number);
+        add_voters(&mut found.value, &metadata, number, &observed);
         stale |= found.stale;
         groups.push(found.value);
     }
@@ -68,9 +79,21 @@ fn add_placement(shown: &mut RaftGroup, metadata: &Metadata, number: u16, open: 
     shown.shared_site = group.and_then(|group| sites.shared_site(group));
     shown.draining = group.is_some_and(|group| group.draining);
     shown.ending = group.is_some_and(|group| group.ending);
-    mark_leaving(&mut shown.members, metadata, number);
+    mark_members(&mut shown.members, metadata, number);
     shown.open_queues = open.open_in(number);
     shown.coordinator_slots = metadata.slots_in(number) as u64;
+}
+
+/// Counts the replicas as the warnings do, also while no leader reports the roles.
+fn add_voters(shown: &mut RaftGroup, metadata: &Metadata, number: u16, observed: &Observed) {
+    let group = metadata.groups.get(&number);
+    let voters = group.map(|group| observed.voters(number, group)).unwrap_or_default();
+    let zones = voters
+        .iter()
+        .filter_map(|voter| Some(&metadata.nodes.get(&voter.node)?.zone));
+    let zones: BTreeSet<&String> = zones.filter(|zone| !zone.is_empty()).collect();
+    shown.replicas = voters.len() as u64;
+    shown.zones = zones.into_iter().cloned().collect();
 }
 
 /// Marks a lost quorum, and the replicas that their nodes have lost.

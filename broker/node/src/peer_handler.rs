@@ -15,6 +15,7 @@ use flotilla_controller::features::{BinaryVersion, Feature};
 use flotilla_controller::metadata::Metadata;
 use flotilla_raft_store::identity::GroupIdentity;
 use flotilla_raft_store::transport::Purpose;
+use flotilla_tasks::cluster_health;
 use flotilla_tasks::retention::disk_usage::DiskUsage;
 use futures_util::future::{BoxFuture, FutureExt};
 
@@ -140,12 +141,9 @@ pub fn own_info(broker: &Broker) -> NodeInfo {
             .map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX)),
         free_bytes: DiskUsage::of(&broker.settings.data).map(DiskUsage::free_bytes),
         total_bytes: DiskUsage::of(&broker.settings.data).map(|usage| usage.total_bytes),
-        usable_bytes: DiskUsage::of(&broker.settings.data).map(|usage| usage.usable_bytes(&broker.settings.policy)),
         unique_keys_max: Some(broker.replicas.unique_keys_max() as u64),
         clock_ms: Some(wall_ms()),
-        replicas: broker.replicas.infos(),
-        downloads: broker.replicas.downloads.lock().clone(),
         program: BinaryVersion::own(),
-        ..known.unwrap_or_default()
+        ..cluster_health::with_storage(broker, known.unwrap_or_default())
     }
 }

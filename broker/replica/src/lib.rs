@@ -207,7 +207,7 @@ impl Replica {
     /// Returns the status that is reported to other processes.
     pub fn info(&self) -> ReplicaInfo {
         let status = self.group.status();
-        let ((found, repaired), (remaining, total)) = (self.group.damage(), self.group.refill_progress());
+        let ((found, repaired), (remaining, size)) = (self.group.damage(), self.group.refill_progress());
         ReplicaInfo {
             id: self.id,
             voters: self.group.voter_sets(),
@@ -220,11 +220,11 @@ impl Replica {
             applied_index: status.applied.map_or(0, |id| id.index),
             log_offset_end: status.log_offsets.1,
             bytes: status.log_bytes + self.state.table_bytes(),
+            refill_fetched_bytes: (size > 0).then(|| size.saturating_sub(remaining)),
             closed: status.closed,
             digest: self.last_digest(),
             disk_pressure_at: *self.disk_pressure_at.lock(),
             is_damaged: found > repaired || self.state.is_damaged(),
-            refill_fetched_bytes: total - remaining,
             refill_lacking_bytes: self.refill_lacking_bytes.load(Ordering::Relaxed),
         }
     }

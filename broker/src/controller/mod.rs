@@ -20,6 +20,7 @@ mod rebuild;
 mod reconciler;
 mod recovery;
 mod replacements;
+mod replica_planner;
 mod restore;
 mod seed;
 mod seed_error;

@@ -14,22 +14,19 @@ use flotilla_base::peer::Peers;
 use flotilla_base::process::clock::wall_ms;
 use flotilla_base::process::fail_point;
 use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::context::sites;
 use flotilla_controller::features::{BinaryVersion, Feature};
 use flotilla_controller::feed::Feed;
 use flotilla_controller::metadata::{Controller, Policy};
 use flotilla_controller::protocol::BootstrapRecord;
-use flotilla_controller::replacement;
 use flotilla_controller::state::{Command, Reply};
 use flotilla_raft_store::blocking;
 use tokio::time::{Instant, timeout};
 use tracing::{debug, info, warn};
 
 use super::ControllerGroup;
-use super::balancer::Balancer;
 use super::change_gate::ChangeGate;
 use super::drains::{self, DrainTracker};
-use super::replacements::AbsenceTracker;
+use super::replica_planner::ReplicaPlanner;
 use super::restore::PlacementTimer;
 use crate::controller::task_scope::OnController;
 
@@ -59,8 +56,7 @@ pub struct Reconciler {
 #[derive(Debug, Default)]
 pub struct ReconcilerState {
     drains: DrainTracker,
-    absences: AbsenceTracker,
-    balancer: Balancer,
+    replicas: ReplicaPlanner,
     placement: PlacementTimer,
 }
 
@@ -120,7 +116,7 @@ impl Reconciler {
         for group in state.drains.due(&self.feed.snapshot(), Instant::now()) {
             self.resume_drain(group).await;
         }
-        self.replace_replicas(&mut state.absences, &mut state.balancer).await;
+        self.change_replicas(&mut state.replicas).await;
         self.change_members(&controllers).await;
     }
 
@@ -134,41 +130,17 @@ impl Reconciler {
         }
     }
 
-    async fn replace_replicas(&self, absences: &mut AbsenceTracker, balancer: &mut Balancer) {
-        let metadata = self.feed.snapshot();
-        let lives = |name: &str| match &self.nodes {
-            Some(stage) => stage.get().is_some_and(|broker| broker.peers.is_live(name)),
-            None => true,
-        };
-        let nodes = metadata.nodes.keys().map(|name| (name.clone(), lives(name)));
-        let after = Some(self.policy.replace_after_ms).filter(|after| *after > 0);
-        let sight = absences.observe(nodes, Instant::now(), after.map(Duration::from_millis));
-        let mut due = replacement::due(&metadata, &sight);
-        if due.is_empty()
-            && let Some(broker) = self.nodes.as_ref().and_then(|stage| stage.get())
-        {
-            let is_healthy = |number: u16| {
-                let replicas = broker.peers.replicas(number).into_iter();
-                let following = replicas.filter(|(_, replica)| replica.leader.is_some() && replica.closed.is_none());
-                following.count() == metadata.groups[&number].members.len()
-            };
-            due.extend(sites::of(broker, &metadata).next_move(&sight.living, is_healthy));
-            if due.is_empty() {
-                due.extend(balancer.next_move(broker, &metadata, Instant::now()));
-            }
+    async fn change_replicas(&self, planner: &mut ReplicaPlanner) {
+        let broker = self.nodes.as_ref().and_then(|stage| stage.get());
+        if self.nodes.is_some() && broker.is_none() {
+            return;
         }
-        for replacement in due {
-            let group = metadata.groups.get(&replacement.group).map(|group| &group.name);
-            let lost = sight.lost.contains(&replacement.leaving);
-            info!(
-                group,
-                lost,
-                from = replacement.leaving,
-                to = replacement.node,
-                "replacing replica"
-            );
-            self.propose(replacement.command()).await;
-            fail_point::reached(fail_point::MEMBERS_REQUESTED);
+        for command in planner.plan(&self.feed.snapshot(), broker.map(Arc::as_ref), Instant::now()) {
+            let changes_members = matches!(command, Command::ChangeMembers { .. });
+            self.propose(command).await;
+            if changes_members {
+                fail_point::reached(fail_point::MEMBERS_REQUESTED);
+            }
         }
     }
 

@@ -315,7 +315,9 @@ impl ControllerServer {
         match command {
             Command::StartMoves { .. } => fail_point::reached(fail_point::START_LOGGED),
             Command::EndMove { .. } => fail_point::reached(fail_point::END_LOGGED),
-            Command::EndReplica { .. } => fail_point::reached(fail_point::REPLICA_ENDED),
+            Command::EndReplica { .. } | Command::SettleMembers { .. } => {
+                fail_point::reached(fail_point::REPLICA_ENDED)
+            }
             _ => {}
         }
         match proposed {

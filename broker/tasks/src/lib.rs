@@ -2,6 +2,7 @@
 
 pub mod backup;
 pub mod bucket_proof;
+pub mod cluster_health;
 pub mod compaction;
 pub mod cutover;
 mod leadership;

@@ -17,7 +17,8 @@ use crate::retention::{
     topic_retention,
 };
 use crate::{
-    backup, bucket_proof, compaction, cutover, light_queues, links, queue_moves, recovery, unique_key_limit, waiting,
+    backup, bucket_proof, cluster_health, compaction, cutover, light_queues, links, queue_moves, recovery,
+    unique_key_limit, waiting,
 };
 
 /// Starts the tasks that nodes and controllers both need to serve clients.
@@ -27,6 +28,7 @@ pub fn for_ingress(tasks: &mut TaskGroup, broker: &Arc<Broker>, new_groups: NewG
     tasks.start(broker, new_groups);
     tasks.start(broker, clock_check::ClockCheck::NEW);
     tasks.start(broker, cache_expiry::CacheExpiry);
+    tasks.start(broker, cluster_health::ProgressCheck);
     if broker.bucket.is_some() {
         tasks.start(broker, backup::gauges::Gauges::new(broker));
     }

@@ -103,6 +103,27 @@ spec:
           annotations:
             summary: {{ `{{ $value }} node(s) are unreachable; another failure may cause a loss of quorum` | quote }}
             runbook_url: "{{ $runbook }}#flotillanodesilent"
+        - alert: FlotillaTooFewReplicas
+          expr: max(flotilla_raft_groups_under_replicated{ {{- $of -}} }) > 0
+          for: 15m
+          labels: { severity: warning }
+          annotations:
+            summary: {{ `{{ $value }} Raft group(s) have fewer replicas than the policy; a lost volume may lose messages` | quote }}
+            runbook_url: "{{ $runbook }}#flotillatoofewreplicas"
+        - alert: FlotillaDiskOverLimit
+          expr: max(flotilla_nodes_over_disk_limit{ {{- $of -}} }) > 0
+          for: 5m
+          labels: { severity: warning }
+          annotations:
+            summary: {{ `{{ $value }} node(s) have a disk over its limit; they get no replicas, and reject sends or delete messages early` | quote }}
+            runbook_url: "{{ $runbook }}#flotilladiskoverlimit"
+        - alert: FlotillaOperationStalled
+          expr: max(flotilla_operations_stalled{ {{- $of -}} }) > 0
+          for: 10m
+          labels: { severity: warning }
+          annotations:
+            summary: {{ `{{ $value }} operation(s) make no progress; flotilla admin health says why` | quote }}
+            runbook_url: "{{ $runbook }}#flotillaoperationstalled"
         - alert: FlotillaReplicasBadlySpread
           expr: min(flotilla_raft_groups_badly_spread{ {{- $of -}} }) > 0
           for: 30m

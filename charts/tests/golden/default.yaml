@@ -8,9 +8,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: "mq"
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.4.0
+    helm.sh/chart: flotilla-0.5.0
 spec:
   podSelector:
     matchLabels:
@@ -49,9 +49,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.4.0
+    helm.sh/chart: flotilla-0.5.0
 spec:
   maxUnavailable: 1
   # An unready pod may be needed to restore a quorum.
@@ -72,9 +72,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.4.0
+    helm.sh/chart: flotilla-0.5.0
 spec:
   maxUnavailable: 1
   # An unready pod may be needed to restore a quorum.
@@ -94,9 +94,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: "mq"
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.4.0
+    helm.sh/chart: flotilla-0.5.0
 automountServiceAccountToken: false
 ---
 # Source: flotilla/templates/controller-configmap.yaml
@@ -109,9 +109,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.4.0
+    helm.sh/chart: flotilla-0.5.0
 data:
   controller.toml: |
     # The pod's name and address come from its environment.
@@ -138,9 +138,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.4.0
+    helm.sh/chart: flotilla-0.5.0
 data:
   broker.toml: |
     zones = []
@@ -171,9 +171,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: "mq"
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.4.0
+    helm.sh/chart: flotilla-0.5.0
 rules:
   - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list] }
 ---
@@ -186,9 +186,9 @@ metadata:
   labels:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: "mq"
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.4.0
+    helm.sh/chart: flotilla-0.5.0
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: mq-flotilla-zones }
 subjects:
   - { kind: ServiceAccount, name: mq-flotilla, namespace: "messaging" }
@@ -203,9 +203,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.4.0
+    helm.sh/chart: flotilla-0.5.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -227,9 +227,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.4.0
+    helm.sh/chart: flotilla-0.5.0
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -252,9 +252,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: client
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.4.0
+    helm.sh/chart: flotilla-0.5.0
 spec:
   type: ClusterIP
   selector:
@@ -278,12 +278,12 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: controller
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.4.0
+    helm.sh/chart: flotilla-0.5.0
   annotations:
     # Lets an upgrade detect whether it replaces pods.
-    checksum/pods: 6579a9280e5bbc5998282e67c343663e6742af46f61670f93563198c32b6d58e
+    checksum/pods: e6daa45bac6c01475bf544469beac938adb6ba848a9b977fd04b8efc65f91ae1
 spec:
   serviceName: mq-flotilla-controller
   replicas: 3
@@ -346,7 +346,7 @@ spec:
       terminationGracePeriodSeconds: 3630
       containers:
         - name: controller
-          image: "flotilla:0.4.0"
+          image: "flotilla:0.5.0"
           imagePullPolicy: IfNotPresent
           args:
             - controller
@@ -407,12 +407,12 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.4.0
+    helm.sh/chart: flotilla-0.5.0
   annotations:
     # Lets an upgrade detect whether it replaces pods.
-    checksum/pods: 006ed287c68c7bbe0e4ed0608b7c795bd5ce9fa338a9c8c3562bbfd93329ffdf
+    checksum/pods: e69de2d7bdef3a2667ee95fda69fd0d62abb5a33f684bd8147f35a8c8af9804f
 spec:
   serviceName: mq-flotilla-node
   replicas: 3
@@ -474,7 +474,7 @@ spec:
       terminationGracePeriodSeconds: 3660
       containers:
         - name: node
-          image: "flotilla:0.4.0"
+          image: "flotilla:0.5.0"
           imagePullPolicy: IfNotPresent
           args:
             - broker
@@ -555,7 +555,7 @@ spec:
 # Stable pod names, published before readiness: pods must reach each other to become ready.
 ---
 # Source: flotilla/templates/tests/send-and-consume.yaml
-# `helm test`: creates a topic, sends and consumes a message, and deletes the topic.
+# `helm test`: runs `admin health --strict`, creates a topic, sends and consumes a message, and deletes the topic.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -565,9 +565,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: test
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.4.0
+    helm.sh/chart: flotilla-0.5.0
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -586,8 +586,23 @@ spec:
     seccompProfile: { type: RuntimeDefault }
   initContainers:
     -
+      name: health
+      image: "flotilla:0.5.0"
+      imagePullPolicy: IfNotPresent
+      args: ["admin","whole","--wait","120s"]
+      env:
+        - { name: FLOTILLA_HTTP, value: "mq-flotilla.messaging.svc.cluster.local:9880" }
+        - {"name":"FLOTILLA_HEALTH_STRICT","value":"true"}
+      securityContext:
+        allowPrivilegeEscalation: false
+        readOnlyRootFilesystem: true
+        capabilities: { drop: [ALL] }
+      resources:
+        requests: { cpu: 50m, memory: 64Mi }
+        limits: { memory: 128Mi }
+    -
       name: topic
-      image: "flotilla:0.4.0"
+      image: "flotilla:0.5.0"
       imagePullPolicy: IfNotPresent
       args: ["admin","topics","mq-flotilla-helm-test","--put","--queues","3"]
       env:
@@ -601,7 +616,7 @@ spec:
         limits: { memory: 128Mi }
     -
       name: send
-      image: "flotilla:0.4.0"
+      image: "flotilla:0.5.0"
       imagePullPolicy: IfNotPresent
       args: ["produce","--server","mq-flotilla.messaging.svc.cluster.local:9876","--topic","mq-flotilla-helm-test","--body","it works"]
       env:
@@ -615,7 +630,7 @@ spec:
         limits: { memory: 128Mi }
     -
       name: consume
-      image: "flotilla:0.4.0"
+      image: "flotilla:0.5.0"
       imagePullPolicy: IfNotPresent
       args: ["consume","--server","mq-flotilla.messaging.svc.cluster.local:9876","--topic","mq-flotilla-helm-test","--group","mq-flotilla-helm-test","--from","first","--count","1"]
       env:
@@ -630,7 +645,7 @@ spec:
   containers:
     -
       name: delete
-      image: "flotilla:0.4.0"
+      image: "flotilla:0.5.0"
       imagePullPolicy: IfNotPresent
       args: ["admin","topics","mq-flotilla-helm-test","--delete"]
       env:
@@ -653,9 +668,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: scale
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.4.0
+    helm.sh/chart: flotilla-0.5.0
   annotations:
     helm.sh/hook: pre-upgrade,pre-rollback
     helm.sh/hook-weight: "-2"
@@ -689,7 +704,7 @@ spec:
       containers:
         -
           name: scale
-          image: "flotilla:0.4.0"
+          image: "flotilla:0.5.0"
           imagePullPolicy: IfNotPresent
           args: ["--version"]
           env:
@@ -712,9 +727,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: scale
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.4.0
+    helm.sh/chart: flotilla-0.5.0
   annotations:
     helm.sh/hook: pre-upgrade
     helm.sh/hook-weight: "-1"
@@ -748,7 +763,7 @@ spec:
       containers:
         -
           name: scale
-          image: "flotilla:0.4.0"
+          image: "flotilla:0.5.0"
           imagePullPolicy: IfNotPresent
           args: ["admin","whole","--wait","120s","--if-any"]
           env:
@@ -772,9 +787,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: scale
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.4.0
+    helm.sh/chart: flotilla-0.5.0
   annotations:
     helm.sh/hook: pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -804,7 +819,7 @@ spec:
       containers:
         -
           name: scale
-          image: "flotilla:0.4.0"
+          image: "flotilla:0.5.0"
           imagePullPolicy: IfNotPresent
           args: ["admin","scale","mq-flotilla-node","3","--if-any"]
           env:
@@ -828,9 +843,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: scale
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.4.0
+    helm.sh/chart: flotilla-0.5.0
   annotations:
     helm.sh/hook: pre-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -860,7 +875,7 @@ spec:
       containers:
         -
           name: scale
-          image: "flotilla:0.4.0"
+          image: "flotilla:0.5.0"
           imagePullPolicy: IfNotPresent
           args: ["admin","scale","mq-flotilla-node","3","--if-any"]
           env:
@@ -884,9 +899,9 @@ metadata:
     app.kubernetes.io/name: flotilla
     app.kubernetes.io/instance: "mq"
     app.kubernetes.io/component: scale
-    app.kubernetes.io/version: "0.4.0"
+    app.kubernetes.io/version: "0.5.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: flotilla-0.4.0
+    helm.sh/chart: flotilla-0.5.0
   annotations:
     helm.sh/hook: post-upgrade,post-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -917,7 +932,7 @@ spec:
       containers:
         -
           name: scale
-          image: "flotilla:0.4.0"
+          image: "flotilla:0.5.0"
           imagePullPolicy: IfNotPresent
           args: ["admin","scale","mq-flotilla-node","3","--forget"]
           env:

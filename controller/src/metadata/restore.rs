@@ -39,6 +39,7 @@ impl Metadata {
             let ids = group.members.drain(..).map(|member| member.id);
             group.founder = ids.fold(group.founder, u64::max);
             group.preferred.clear();
+            group.replicas_max = None;
         }
         self.cluster.id = id;
         self.nodes.clear();

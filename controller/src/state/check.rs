@@ -165,6 +165,13 @@ impl State {
                 "has two replicas on {}",
                 member.node
             );
+            let source = member.joining.as_ref().and_then(|joining| joining.replaces.as_ref());
+            must_hold!(
+                source.is_none_or(|source| !member.leaving && group.on(source).is_some_and(|source| source.leaving)),
+                GROUPS,
+                number,
+                "has {member:?}, which replaces no leaving replica"
+            );
             must_hold!(
                 member.id <= last,
                 GROUPS,

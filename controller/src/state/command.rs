@@ -114,7 +114,8 @@ pub enum Command {
         node: String,
     },
     /// Adds a replica to a Raft group, removes one, or both. With both, the old replica leaves once the new one is a
-    /// voter.
+    /// voter. From [`Feature::ReplicaMoves`] on, adding a leaving replica keeps it, and removing a joining one cancels
+    /// its move.
     ChangeMembers {
         /// The Raft group's number.
         group: u16,
@@ -130,6 +131,23 @@ pub enum Command {
         /// The replica's id.
         replica: u64,
     },
+    /// Cancels moves of a Raft group's replicas: each joining replica leaves, and the one that it was to replace stays.
+    CancelReplicaMoves {
+        /// The Raft group's number.
+        group: u16,
+        /// The node whose joining replica is cancelled. `None` cancels all on behalf of an operator, so that a replica
+        /// that replaced none is not added again.
+        target: Option<String>,
+    },
+    /// Records that the voters of a Raft group are its remaining replicas: removes the leaving ones, and ends the joining.
+    SettleMembers {
+        /// The Raft group's number.
+        group: u16,
+        /// The command has no effect unless this is still [`crate::metadata::RaftGroup::members_epoch`].
+        members_epoch: Option<u64>,
+    },
+    /// Records whether a node's disk is at its limit.
+    SetNodeFull { node: String, full: bool },
     /// Re-creates an irreparably corrupt replica on the same node, with a new Raft id.
     RenewReplica {
         /// The Raft group's number.
@@ -364,6 +382,9 @@ impl Command {
             Self::PlaceRestore | Self::FinishRestore => Some(Feature::Restore),
             Self::ChangeLink { .. } => Some(Feature::Links),
             Self::SetKvConfig { .. } => Some(Feature::KvConfig),
+            Self::CancelReplicaMoves { .. } | Self::SettleMembers { .. } | Self::SetNodeFull { .. } => {
+                Some(Feature::ReplicaMoves)
+            }
             Self::Found { .. }
             | Self::SetPolicy { .. }
             | Self::PutController { .. }

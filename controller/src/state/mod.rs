@@ -207,6 +207,11 @@ impl State {
             Command::PreferLeader { group, node } => self.prefer_leader(group, node, changes)?,
             Command::ChangeMembers { group, add, remove } => self.change_members(group, add, remove, changes)?,
             Command::EndReplica { group, replica } => self.end_replica(group, replica, changes)?,
+            Command::CancelReplicaMoves { group, target } => {
+                self.cancel_replica_moves(group, target.as_deref(), changes)?;
+            }
+            Command::SettleMembers { group, members_epoch } => self.settle_members(group, members_epoch, changes)?,
+            Command::SetNodeFull { node, full } => self.set_node_full(node, full, changes)?,
             Command::RenewReplica { group, replica } => self.renew_replica(group, replica, changes)?,
             Command::SetEvacuating { node, evacuating } => self.set_evacuating(node, evacuating, changes)?,
             Command::RemoveNode { node } => self.remove_node(node, changes)?,
@@ -327,6 +332,9 @@ impl State {
         check_policy(&policy)?;
         let counts = |policy: &Policy| (policy.groups, policy.groups_per_node);
         let counts_differ = counts(&self.metadata.cluster.policy) != counts(&policy);
+        if policy.replicas > self.metadata.cluster.policy.replicas {
+            self.lift_replica_limits(changes);
+        }
         if self.metadata.cluster.policy != policy {
             let cluster = Cluster {
                 policy,
@@ -343,12 +351,16 @@ impl State {
 
     fn raise_level(&mut self, level: u32, version: String, changes: &mut ChangeSet) {
         if level > self.metadata.cluster.feature_level {
+            let recorded_moves = self.records_replica_moves();
             let cluster = Cluster {
                 feature_level: level,
                 feature_version: version,
                 ..self.metadata.cluster.clone()
             };
             self.change(Change::Cluster(cluster), changes);
+            if self.records_replica_moves() && !recorded_moves {
+                self.adopt_replica_moves(changes);
+            }
         }
     }
 
@@ -557,7 +569,10 @@ impl State {
         Ok(())
     }
 
-    fn change(&mut self, change: Change, changes: &mut ChangeSet) {
+    fn change(&mut self, mut change: Change, changes: &mut ChangeSet) {
+        if let Change::Group(number, Some(group)) = &mut change {
+            self.track_members(*number, group, changes.log_index);
+        }
         self.metadata.apply(changes.log_index, [change.clone()]);
         changes.recorded.push(change);
     }

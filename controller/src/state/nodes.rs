@@ -11,7 +11,10 @@ pub fn check_evacuation(metadata: &Metadata, node: &str) -> Result<(), Refusal> 
     let nodes = metadata.nodes.iter();
     let others = nodes.filter(|(name, other)| *name != node && !other.evacuating).count();
     for group in metadata.groups.values() {
-        let is_here = group.staying().any(|member| member.node == node);
+        // A joining replica is cancelled, and needs no other node.
+        let is_here = group
+            .staying()
+            .any(|member| member.node == node && member.joining.is_none());
         if is_here && others < group.staying().count() {
             return Err(Refusal::TooFewNodes(group.name.clone()));
         }
@@ -40,6 +43,7 @@ impl State {
             zone,
             peer,
             evacuating: present.is_some_and(|present| present.evacuating),
+            full: lost_disk.is_none() && present.is_some_and(|present| present.full),
         };
         if present != Some(&node) {
             self.change(Change::Node(name.clone(), Some(node)), changes);
@@ -88,8 +92,19 @@ impl State {
             ..node.clone()
         };
         self.change(Change::Node(name.clone(), Some(node)), changes);
-        if !evacuating {
+        if evacuating {
+            self.cancel_moves_to(&name, changes);
+        } else {
             self.create_missing_groups(Some(&name), changes);
+        }
+        Ok(())
+    }
+
+    pub(super) fn set_node_full(&mut self, name: String, full: bool, changes: &mut ChangeSet) -> Result<(), Refusal> {
+        let node = self.metadata.nodes.get(&name).ok_or(Refusal::NodeNotExist)?;
+        if node.full != full {
+            let node = Node { full, ..node.clone() };
+            self.change(Change::Node(name, Some(node)), changes);
         }
         Ok(())
     }

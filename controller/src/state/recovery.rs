@@ -35,6 +35,9 @@ impl State {
             skipped_offsets: (earlier.filter(|_| sums_gaps))
                 .map_or_else(BTreeMap::new, |earlier| earlier.skipped_so_far()),
         };
+        for name in lost_nodes.keys() {
+            self.cancel_moves_to(name, changes);
+        }
         for (name, volume) in lost_nodes {
             self.ban(volume, changes);
             self.change(Change::Node(name, None), changes);
@@ -114,8 +117,9 @@ impl State {
         let mut group = present.clone();
         let is_lost = |node: &String| recovery.lost_nodes.contains(node);
         group.members.retain(|member| !is_lost(&member.node));
-        if group.members.is_empty() {
-            self.add_replica(&mut group);
+        // The Raft group starts empty, so a full node is better than none.
+        if group.members.is_empty() && self.add_replica(&mut group, false).is_none() {
+            self.add_replica(&mut group, true);
         }
         if group.staying().next().is_none() {
             group.members.iter_mut().for_each(|member| member.leaving = false);
@@ -143,14 +147,12 @@ impl State {
     }
 
     /// Adds a replica on the best node that has none. Returns that node, or `None` if there is no such node.
-    fn add_replica(&mut self, group: &mut RaftGroup) -> Option<String> {
-        let mut loads = NodeLoads::of(&self.metadata, |_| true);
+    fn add_replica(&mut self, group: &mut RaftGroup, even_if_full: bool) -> Option<String> {
+        let mut loads = NodeLoads::of(&self.metadata, |node| even_if_full || !self.metadata.nodes[node].full);
         let node = loads.place_instead(&self.metadata, group, "")?.to_owned();
-        group.members.push(Replica {
-            id: self.counters.next_replica(),
-            node: node.clone(),
-            leaving: false,
-        });
+        group
+            .members
+            .push(Replica::new(self.counters.next_replica(), node.clone()));
         Some(node)
     }
 
@@ -164,19 +166,20 @@ impl State {
             let Some(mut group) = self.metadata.groups.get(number).cloned() else {
                 continue;
             };
+            let wanted = group.replicas_max.map_or(*wanted, |max| max.min(*wanted));
             let step = self.metadata.recovery_of(*number).map(|recovery| recovery.step);
             while step != Some(RecoveryStep::Download)
-                && group.staying().count() < *wanted
+                && group.staying().count() < wanted
                 && group.members.len() < REPLICAS_MAX
-                && let Some(node) = self.add_replica(&mut group)
+                && let Some(node) = self.add_replica(&mut group, false)
             {
                 if self.preferred_count(&node) + 1 < self.preferred_count(&group.preferred) {
                     group.preferred = node;
                 }
                 self.change(Change::Group(*number, Some(group.clone())), changes);
             }
-            if group.staying().count() < *wanted {
-                wanted_replicas.insert(*number, *wanted);
+            if group.staying().count() < wanted {
+                wanted_replicas.insert(*number, wanted);
             }
         }
         if wanted_replicas != recovery.wanted_replicas {

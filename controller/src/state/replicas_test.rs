@@ -1,24 +1,13 @@
 //! Tests the commands that add and remove replicas. There are three nodes, and three groups with a replica on each.
 
 use crate::metadata::RaftGroup;
+use crate::recovery::RecoveryPlan;
 use crate::state::tests::{Check, prefer};
 use crate::state::{Command, Refusal, Reply};
-use crate::testing::{finish_empty_move, move_request, put_topic, register, set_draining, start_moves};
-
-fn change(raft_group: u16, add: Option<&str>, remove: Option<&str>) -> Command {
-    Command::ChangeMembers {
-        group: raft_group,
-        add: add.map(str::to_owned),
-        remove: remove.map(str::to_owned),
-    }
-}
-
-fn evacuate(node: &str, evacuating: bool) -> Command {
-    Command::SetEvacuating {
-        node: node.to_owned(),
-        evacuating,
-    }
-}
+use crate::testing::{
+    change_members as change, evacuate, finish_empty_move, move_request, put_topic, raise_level, register,
+    set_draining, set_replicas, settle, start_moves,
+};
 
 fn remove_node(node: &str) -> Command {
     Command::RemoveNode { node: node.to_owned() }
@@ -289,4 +278,127 @@ fn nodes_that_were_lost_get_no_replicas_of_a_new_group() {
     let group = check.group(6);
     assert_eq!(group.preferred, "n6");
     assert!(group.on("n4").is_none() && group.on("n5").is_none(), "{group:?}");
+}
+
+const CANCEL: Command = Command::CancelReplicaMoves { group: 1, target: None };
+
+/// Five nodes at feature level 5. The replica of `g1` on `n2` is moving to `n4`.
+fn moving() -> Check {
+    let mut check = four_nodes();
+    check.done(register("n5", "v5"));
+    check.done(raise_level(5));
+    check.done(change(1, Some("n4"), Some("n2")));
+    assert_eq!(check.members(1), ["n1", "-n2", "n3", "n4"]);
+    check
+}
+
+impl Check {
+    /// Ends the change of `g1`, and returns its members.
+    fn settled(&mut self) -> Vec<String> {
+        self.done(settle(self.state.metadata(), 1));
+        assert!(!self.group(1).is_changing());
+        self.members(1)
+    }
+}
+
+#[test]
+fn every_way_to_cancel_a_move_keeps_its_source() {
+    let recovery = Command::StartRecovery {
+        plan: RecoveryPlan {
+            lost_nodes: [("n4".to_owned(), "v".to_owned())].into(),
+            ..RecoveryPlan::default()
+        },
+        offset_gap: 1,
+        now_ms: 0,
+    };
+    let (removal, reversal) = (change(1, None, Some("n4")), change(1, Some("n2"), Some("n4")));
+    for command in [CANCEL, removal, reversal, evacuate("n4", true), recovery] {
+        let mut check = moving();
+        let source = check.group(1).on("n2").unwrap().id;
+        check.done(prefer(1, "n4"));
+        check.done(command.clone());
+        assert_eq!(check.settled(), ["n1", "n2", "n3"], "{command:?}");
+        assert_eq!(
+            (check.group(1).members[1].id, check.group(1).replicas_max),
+            (source, None)
+        );
+        check.refused(CANCEL, Refusal::NoReplicaMove);
+    }
+}
+
+#[test]
+fn a_late_report_of_the_leader_removes_no_replica() {
+    let mut check = moving();
+    let late = settle(check.state.metadata(), 1);
+    check.done(CANCEL);
+    check.unchanged(late.clone());
+    check.refused(end(1, check.group(1).members[1].id), Refusal::ReplicaStays);
+    // The same move again: the leader may have given the source its vote back meanwhile.
+    check.done(change(1, Some("n4"), Some("n2")));
+    check.unchanged(late);
+    assert_eq!(check.settled(), ["n1", "n3", "n4"]);
+    check.refused(CANCEL, Refusal::NoReplicaMove);
+}
+
+#[test]
+fn a_move_keeps_its_source_through_other_targets_and_lost_disks() {
+    let mut check = moving();
+    check.refused(change(1, Some("n4"), Some("n4")), Refusal::ReplicaExists);
+    check.done(change(1, Some("n5"), Some("n4")));
+    assert_eq!(check.members(1), ["n1", "-n2", "n3", "-n4", "n5"]);
+    let late = settle(check.state.metadata(), 1);
+    check.done(register("n5", "new"));
+    check.unchanged(late);
+    check.done(CANCEL);
+    assert_eq!(check.settled(), ["n1", "n2", "n3"]);
+
+    // A move in two commands.
+    check.done(change(1, Some("n4"), None));
+    check.done(change(1, None, Some("n1")));
+    check.done(change(1, None, Some("n4")));
+    assert_eq!(check.settled(), ["n1", "n2", "n3"]);
+}
+
+#[test]
+fn a_move_from_a_lower_level_can_be_cancelled_after_the_upgrade() {
+    let mut check = four_nodes();
+    check.done(raise_level(4));
+    check.done(change(1, Some("n4"), Some("n2")));
+    check.done(change(2, None, Some("n2")));
+    let stored = serde_json::to_string(&check.state).unwrap();
+    for field in ["joining", "members_epoch", "replicas_max", "full"] {
+        assert!(
+            !stored.contains(field),
+            "release 0.4.0 must reach the same state: {stored}"
+        );
+    }
+    check.done(raise_level(5));
+    assert_eq!(check.group(2).joining().count(), 0);
+    check.done(CANCEL);
+    assert_eq!(check.settled(), ["n1", "n2", "n3"]);
+}
+
+#[test]
+fn a_removal_limits_the_replicas_until_one_is_added_or_the_policy_is_raised() {
+    let mut check = moving();
+    check.settled();
+    for (command, limit) in [
+        (change(1, None, Some("n1")), Some(2)),
+        (change(1, Some("n5"), Some("n3")), Some(2)),
+        (change(1, Some("n1"), None), None),
+        (change(1, None, Some("n1")), Some(2)),
+        (set_replicas(2), Some(2)),
+        (set_replicas(3), None),
+    ] {
+        check.done(command.clone());
+        check.settled();
+        assert_eq!(check.group(1).replicas_max, limit, "{command:?}");
+    }
+    // Only an operator's cancellation of an added replica lasts.
+    for (cancel, limit) in [(evacuate("n1", true), None), (CANCEL, Some(2))] {
+        check.done(evacuate("n1", false));
+        check.done(change(1, Some("n1"), None));
+        check.done(cancel);
+        assert_eq!((check.settled().len(), check.group(1).replicas_max), (2, limit));
+    }
 }

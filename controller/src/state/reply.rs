@@ -89,6 +89,9 @@ pub enum Refusal {
     /// The replica is not leaving.
     #[error("the replica is not marked for removal")]
     ReplicaStays,
+    /// No replica is joining, or none on that node.
+    #[error("no replica of this Raft group is being moved or added; the move may have finished")]
+    NoReplicaMove,
     /// A Raft group keeps at least one replica.
     #[error("cannot remove the last remaining replica of the Raft group")]
     LastReplica,

@@ -43,11 +43,7 @@ impl State {
             *load += bytes(&number);
             let id = self.counters.next_replica();
             let mut group = metadata.groups[&number].clone();
-            group.members = vec![Replica {
-                id,
-                node: node.clone(),
-                leaving: false,
-            }];
+            group.members = vec![Replica::new(id, node.clone())];
             (group.founder, group.preferred) = (id, node.clone());
             placed.push(Change::Group(number, Some(group)));
             recovery

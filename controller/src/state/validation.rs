@@ -47,6 +47,9 @@ impl Command {
                 is_valid_name(node)
             }
             Self::ChangeMembers { add, remove, .. } => add.iter().chain(remove).all(|node| is_valid_name(node)),
+            Self::CancelReplicaMoves { target, .. } => target.as_deref().is_none_or(is_valid_name),
+            Self::SettleMembers { .. } => true,
+            Self::SetNodeFull { node, .. } => is_valid_name(node),
             Self::StartMoves { moves, reason, .. } => {
                 is_valid_text(reason) && moves.iter().all(|requested| is_valid_name(&requested.topic))
             }

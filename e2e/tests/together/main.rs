@@ -69,6 +69,7 @@ mod queue_segments;
 mod rebalance_by_load;
 mod recovery;
 mod refills;
+mod replica_changes;
 mod replicas;
 mod restart;
 mod restore;

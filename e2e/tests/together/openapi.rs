@@ -180,7 +180,16 @@ fn every_openapi_operation_is_served_as_documented_and_other_methods_are_rejecte
             } else {
                 ""
             };
+            let cancels = operation["operationId"] == "cancelReplicaMove";
+            if cancels {
+                cluster.arm("members-report-stalls").expect("arm");
+                let members = format!("/v1/groups/{GROUP}/members");
+                ask(&http, "POST", &members, &json!({ "node": without }).to_string());
+            }
             let answer = ask(&http, &method.to_uppercase(), &format!("{path}{query}"), body);
+            if cancels {
+                cluster.disarm("members-report-stalls").expect("disarm");
+            }
             let right = match operation {
                 Value::Null => is_problem(&answer, 405, false) && !answer.header("allow").is_empty(),
                 operation => is_as_described(&document, operation, &answer),

@@ -73,7 +73,7 @@ pub struct ControllerPorts {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ControllerPolicy {
-    /// Number of replicas per Raft group.
+    /// Number of replicas per Raft group. Raising it adds replicas to existing Raft groups; lowering it removes none.
     pub replicas: usize,
     /// Number of Raft groups created per node.
     pub groups_per_node: usize,

@@ -79,6 +79,9 @@ pub struct NodeInfo {
     /// The bytes that it can store before its disk is under pressure.
     #[serde(default)]
     pub usable_bytes: Option<u64>,
+    /// Whether its disk is over `policy.disk_used_percent_max`, or nearly full.
+    #[serde(default)]
+    pub disk_over_limit: bool,
     /// The deduplication keys that each of its replicas has memory for.
     #[serde(default)]
     pub unique_keys_max: Option<u64>,
@@ -147,6 +150,9 @@ pub struct ReplicaInfo {
     /// The size of its log and its state on disk.
     #[serde(default)]
     pub bytes: u64,
+    /// The bytes that it has fetched of a snapshot, during a transfer.
+    #[serde(default)]
+    pub refill_fetched_bytes: Option<u64>,
     /// Why it stopped, if it did.
     pub closed: Option<String>,
     /// Its last digest.
@@ -157,9 +163,6 @@ pub struct ReplicaInfo {
     /// Whether it has found corruption that is not repaired yet.
     #[serde(default)]
     pub is_damaged: bool,
-    /// The bytes that it has of the snapshot that it is fetching; 0 between two transfers.
-    #[serde(default)]
-    pub refill_fetched_bytes: u64,
     /// The free disk space that it lacks to catch up.
     #[serde(default)]
     pub refill_lacking_bytes: u64,

@@ -72,6 +72,8 @@ pub const BEFORE_MANIFEST: &str = "backup-manifest-next";
 pub const LIGHT_WAKE_UPS_LOST: &str = "light-wake-ups-lost";
 /// A condition too: the shutdown of a replica does not end, as on a stalled disk.
 pub const REPLICA_SHUTDOWN_STALLS: &str = "replica-shutdown-stalls";
+/// A condition too: a Raft group's leader does not tell the controllers that the members have changed.
+pub const MEMBERS_REPORT_STALLS: &str = "members-report-stalls";
 
 /// Decides what happens at fail points.
 pub trait Trigger: Send + Sync {

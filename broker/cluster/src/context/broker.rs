@@ -16,6 +16,7 @@ use flotilla_base::process::health::ProcessHealth;
 use flotilla_base::process::metrics::Metrics;
 use flotilla_base::storage::{Bucket, Usage};
 use flotilla_controller::feed::Feed;
+use flotilla_controller::health::HealthTracker;
 use flotilla_controller::protocol::cluster_id_bytes;
 use flotilla_raft_store::disk::read_budget::ReadBudget;
 use flotilla_replica::tiers::cache::BlockCache;
@@ -74,6 +75,8 @@ pub struct Broker {
     /// Whether this process is a controller. Its `settings.policy` then holds the built-in defaults, not the nodes' values.
     pub is_controller: bool,
     pub condition: ProcessHealth,
+    /// The progress of the cluster's operations, as this process has seen it.
+    pub health: parking_lot::Mutex<HealthTracker>,
     pub clock: Arc<Clock>,
     pub metrics: Arc<Metrics>,
     pub history: History,
@@ -144,6 +147,7 @@ impl Broker {
             cluster: cluster.name,
             is_controller: false,
             condition: ProcessHealth::default(),
+            health: parking_lot::Mutex::default(),
             clock,
             history: History::default(),
             blocks: Arc::new(BlockCache::new(bucket.clone(), settings.storage.cache_memory())),

@@ -116,11 +116,9 @@ mod tests {
         reporters: &[&str],
     ) -> Option<String> {
         let nodes: Vec<_> = ["n1", "n2", "n3"].into_iter().zip(nodes).collect();
-        let members = nodes.iter().map(|(node, (id, _))| Replica {
-            id: *id,
-            node: (*node).to_owned(),
-            leaving: false,
-        });
+        let members = nodes
+            .iter()
+            .map(|(node, (id, _))| Replica::new(*id, (*node).to_owned()));
         let group = RaftGroup {
             members: members.collect(),
             ..raft_group(1, [])

@@ -12,7 +12,7 @@ use flotilla_state::Command;
 use futures_util::future::join_all;
 use tokio::time::timeout_at;
 
-use super::raft_group::{describe_members, mark_leaving, to_api_digest};
+use super::raft_group::{describe_members, mark_members, to_api_digest};
 use crate::problem::Problem;
 
 /// Interval at which replicas are polled for their digests.
@@ -126,7 +126,7 @@ fn build_response(broker: &Broker, replica: &Replica, comparison: &Comparison) -
     let mut members = describe_members(broker, replica);
     broker
         .metadata
-        .read(|metadata| mark_leaving(&mut members, metadata, replica.number));
+        .read(|metadata| mark_members(&mut members, metadata, replica.number));
     for member in &mut members {
         member.digest = comparison.digest_of(member.replica).map(to_api_digest);
     }

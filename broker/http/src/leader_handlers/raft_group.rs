@@ -17,12 +17,18 @@ use crate::problem::Problem;
 /// Timeout of a leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub fn mark_leaving(members: &mut [Member], metadata: &Metadata, number: u16) {
+/// Fills in the fields of the members that come from the metadata.
+pub fn mark_members(members: &mut [Member], metadata: &Metadata, number: u16) {
     let group = metadata.groups.get(&number);
     for member in members {
         let known = group.and_then(|group| group.members.iter().find(|known| known.id == member.replica));
         // A replica that is no longer in the metadata is about to be removed.
         member.leaving = known.is_none_or(|known| known.leaving);
+        let joining = known.and_then(|known| known.joining.as_ref());
+        member.joining = joining.is_some();
+        member.replaces = joining.and_then(|joining| joining.replaces.clone());
+        let node = metadata.nodes.get(&member.node);
+        member.zone = node.map(|node| node.zone.clone()).unwrap_or_default();
     }
 }
 
@@ -91,8 +97,8 @@ pub(super) fn describe_members(broker: &Broker, leader: &Replica) -> Vec<Member>
             refill_lacking_bytes: replica.as_ref().map_or(0, |replica| replica.refill_lacking_bytes),
             closed: replica.as_ref().and_then(|replica| replica.closed.clone()),
             digest: replica.and_then(|replica| replica.digest).map(to_api_digest),
-            // Set from the metadata by `mark_leaving`.
-            leaving: false,
+            // The remaining fields come from the metadata.
+            ..Member::default()
         }
     };
     status.members.iter().map(shown).collect()

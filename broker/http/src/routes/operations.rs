@@ -124,10 +124,21 @@ pub(super) fn nodes_and_groups(table: RouteTable) -> RouteTable {
             "/v1/groups/{group}/members/{node}",
             about(
                 "removeMember",
-                "Remove a replica from a Raft group",
+                "Remove a replica from a Raft group. If it is the target of a move, that move is cancelled",
                 &[(202, "the Raft group; the replica is being removed")],
             ),
             |broker, PathParams(MemberPath { group, node })| async move { nodes::remove_member(&broker, &group, node).await },
+        )
+        .write(
+            Method::POST,
+            "/v1/groups/{group}/cancel-move",
+            about(
+                "cancelReplicaMove",
+                "Cancel the move or addition of a replica: the joining replica leaves, and the one that it was to replace \
+                 stays. 409 if no replica is joining",
+                &[(202, "the Raft group; the joining replica is being removed")],
+            ),
+            |broker, PathParams(RaftGroupPath { group })| async move { nodes::cancel_move(&broker, &group).await },
         )
         .read(
             "/v1/nodes",
@@ -144,7 +155,7 @@ pub(super) fn nodes_and_groups(table: RouteTable) -> RouteTable {
             "/v1/nodes/{node}",
             about(
                 "removeNode",
-                "Remove a stopped node that has no replicas",
+                "Remove a stopped node that has no replicas. If it has only joining ones, their moves are cancelled",
                 &[(200, "removed")],
             ),
             |broker, PathParams(NodePath { node })| async move { nodes::remove(&broker, node).await },

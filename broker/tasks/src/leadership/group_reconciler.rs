@@ -13,6 +13,7 @@ use flotilla_base::process::fail_point;
 use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::OnReplica;
 use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_controller::features::Feature;
 use flotilla_controller::feed::Feed;
 use flotilla_controller::metadata::RaftGroup;
 use flotilla_controller::state::Command;
@@ -54,9 +55,11 @@ impl Task<OnReplica> for GroupReconciler {
             self.caught_up_since = None;
             return Ok(Next::Interval);
         };
-        // Stale metadata could name a replica whose disk is lost, so act only on the latest.
+        // Stale metadata could name a replica whose disk is lost, or a cancelled move, so act only on the latest.
+        let term = replica.group.leadership().term;
         if next_step(replica, group).is_some() && topic_changes::catch_up(broker).await {
-            let latest = desired_group(&broker.metadata, replica);
+            // A leader in between may have acted on newer metadata.
+            let latest = desired_group(&broker.metadata, replica).filter(|_| replica.group.leadership().term == term);
             let Some((step, group)) = latest.and_then(|group| Some((next_step(replica, &group)?, group))) else {
                 return Ok(Next::Interval);
             };
@@ -139,15 +142,7 @@ async fn execute_step(broker: &Broker, replica: &Replica, group: &RaftGroup, ste
                 fail_point::reached(fail_point::LEADERSHIP_TRANSFERRED);
                 transferred.map_err(|error| error.to_string())
             }
-            MembershipStep::EndReplica(id) => {
-                info!(group = name, replica = id, "removing former member from the metadata");
-                let command = Command::EndReplica {
-                    group: replica.number,
-                    replica: id,
-                };
-                let ended = broker.controllers.propose(command).await;
-                ended.map(|_| ()).map_err(|error| error.to_string())
-            }
+            MembershipStep::Settle => settle(broker, replica, group).await,
         }
     };
     match timeout(MEMBER_CHANGE_TIMEOUT, change).await {
@@ -158,6 +153,34 @@ async fn execute_step(broker: &Broker, replica: &Replica, group: &RaftGroup, ste
             Ok(Next::NOW)
         }
     }
+}
+
+/// Reports the end of a membership change. The nodes of the leaving replicas then delete their data.
+async fn settle(broker: &Broker, replica: &Replica, group: &RaftGroup) -> Result<(), String> {
+    fail_point::stall_while(fail_point::MEMBERS_REPORT_STALLS).await;
+    // A deposed leader may not know that the target of a cancelled move has become a voter.
+    replica.group.read_index().await.map_err(|error| error.to_string())?;
+    if next_step(replica, group) != Some(MembershipStep::Settle) {
+        return Ok(());
+    }
+    let left = group
+        .members
+        .iter()
+        .find(|member| member.leaving)
+        .map(|member| member.id);
+    info!(group = replica.name, left, "recording the new members in the metadata");
+    let command = match left.filter(|_| !broker.directory.allows(Feature::ReplicaMoves)) {
+        Some(id) => Command::EndReplica {
+            group: replica.number,
+            replica: id,
+        },
+        None => Command::SettleMembers {
+            group: replica.number,
+            members_epoch: group.members_epoch,
+        },
+    };
+    let settled = broker.controllers.propose(command).await;
+    settled.map(|_| ()).map_err(|error| error.to_string())
 }
 
 /// Removes a Raft group that is marked for removal from the metadata, if it holds no stored or waiting messages. None

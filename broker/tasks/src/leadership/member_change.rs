@@ -14,8 +14,8 @@ pub enum MembershipStep {
     SetMembers(Vec<(u64, String)>),
     /// Transfer leadership, because this replica is being removed.
     TransferLeadership,
-    /// Delete this former member from the metadata.
-    EndReplica(u64),
+    /// Tell the controllers that the leaving replicas have left, and that the joining ones vote.
+    Settle,
 }
 
 /// Returns the next step for the leader `own`, or `None` if there is nothing to do.
@@ -40,12 +40,12 @@ pub fn next(group: &RaftGroup, own: u64, status: &GroupStatus) -> Option<Members
         // The only member of a Raft group cannot transfer leadership.
         return (wanted.len() > 1).then_some(MembershipStep::TransferLeadership);
     }
-    let gone = group.members.iter().find(|member| member.leaving);
-    gone.map(|member| MembershipStep::EndReplica(member.id))
+    group.is_changing().then_some(MembershipStep::Settle)
 }
 
 #[cfg(test)]
 mod tests {
+    use flotilla_controller::metadata::Joining;
     use flotilla_controller::testing::raft_group;
     use flotilla_raft_store::group::MemberStatus;
 
@@ -86,10 +86,7 @@ mod tests {
         // A staying replica leads.
         assert_eq!(next(&wanted, 2, &status(&[1, 2, 3], &[])), set(&[2, 3, 4]));
         assert_eq!(next(&wanted, 2, &status(&[1, 2, 3], &[4])), set(&[2, 3, 4]));
-        assert_eq!(
-            next(&wanted, 2, &status(&[2, 3, 4], &[])),
-            Some(MembershipStep::EndReplica(1))
-        );
+        assert_eq!(next(&wanted, 2, &status(&[2, 3, 4], &[])), Some(MembershipStep::Settle));
         assert_eq!(next(&group(&[2, 3, 4]), 2, &status(&[2, 3, 4], &[])), None);
     }
 
@@ -110,10 +107,7 @@ mod tests {
         // The disk of a leaving replica is lost: the old id goes, then the new id, which never took part.
         let wanted = group(&[-7, 2, 3, 4]);
         assert_eq!(next(&wanted, 2, &status(&[1, 2, 3], &[])), set(&[2, 3, 4]));
-        assert_eq!(
-            next(&wanted, 2, &status(&[2, 3, 4], &[])),
-            Some(MembershipStep::EndReplica(7))
-        );
+        assert_eq!(next(&wanted, 2, &status(&[2, 3, 4], &[])), Some(MembershipStep::Settle));
     }
 
     #[test]
@@ -124,6 +118,28 @@ mod tests {
             ..status(&[2, 3, 4], &[])
         };
         assert_eq!(next(&wanted, 2, &unsettled), set(&[2, 3, 4]));
+    }
+
+    #[test]
+    fn cancelled_target_leaves_only_once_its_source_votes() {
+        let cancelled = group(&[1, 2, 3, -4]);
+        assert_eq!(next(&cancelled, 2, &status(&[1, 2, 3], &[4])), set(&[1, 2, 3]));
+        // The source has already lost its vote.
+        assert_eq!(next(&cancelled, 2, &status(&[2, 3, 4], &[])), set(&[1, 2, 3]));
+        assert_eq!(next(&cancelled, 2, &status(&[2, 3, 4], &[1])), set(&[1, 2, 3]));
+        assert_eq!(next(&cancelled, 4, &status(&[2, 3, 4], &[])), set(&[1, 2, 3, 4]));
+        assert_eq!(
+            next(&cancelled, 2, &status(&[1, 2, 3], &[])),
+            Some(MembershipStep::Settle)
+        );
+    }
+
+    #[test]
+    fn added_replica_is_reported_once_it_votes() {
+        let mut wanted = group(&[1, 2]);
+        wanted.members[1].joining = Some(Joining { replaces: None });
+        assert_eq!(next(&wanted, 1, &status(&[1], &[2])), set(&[1, 2]));
+        assert_eq!(next(&wanted, 1, &status(&[1, 2], &[])), Some(MembershipStep::Settle));
     }
 
     #[test]

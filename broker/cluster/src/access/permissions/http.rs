@@ -146,6 +146,7 @@ pub fn check<'a>(
             | "/v1/groups/{group}/leader"
             | "/v1/groups/{group}/members"
             | "/v1/groups/{group}/members/{node}"
+            | "/v1/groups/{group}/cancel-move"
             | "/v1/groups/{group}/drain"
             | "/v1/groups/{group}/reopen"
             | "/v1/nodes/{node}"
