@@ -108,7 +108,7 @@ def check(program: Path) -> list[str]:
     try:
         helm = Helm(program, server.server_port)
         installed = {name: helm.render({}, name) for name in ("default", "encrypted", "secure")}
-        checks = (needed_jobs, access_of_jobs, security_is_kept, secrets_are_kept, declared_lists, released_values)
+        checks = (needed_jobs, resized_controllers, access_of_jobs, security_is_kept, secrets_are_kept, declared_lists, released_values)
         return [fault for one in checks for fault in one(helm, installed)]
     finally:
         server.shutdown()
@@ -164,6 +164,28 @@ def needed_jobs(helm: Helm, installed: dict[str, Objects]) -> Iterator[str]:
         given = pod(helm.render(running, "controller.resources.limits.memory=512Mi"), health)["containers"][0]["args"]
         if ("--if-any" in given) != (ready == 0):
             yield f"with {ready} ready nodes, the upgrade check runs {given}"
+
+
+def resized_controllers(helm: Helm, installed: dict[str, Objects]) -> Iterator[str]:
+    """Controllers leave before their pods do, no other pod is replaced, and only this upgrade needs a new image."""
+    live = installed["default"]
+    stopped = copy.deepcopy(live)
+    stopped["StatefulSet", "controller"]["spec"]["replicas"] = 0
+    for before, count in ((live, 1), (live, 5), (stopped, 1), (helm.render({}, "controllers=1"), 3)):
+        objects, wanted = helm.render(before, f"controllers={count}"), f"mq-flotilla-controller={count}"
+        if before_upgrade(objects) != {"scale-before"}:
+            yield f"an upgrade to {count} controllers first runs {before_upgrade(objects)}"
+        elif (given := pod(objects, "scale-before")["containers"][0]["args"])[4:] != ["--controllers", wanted]:
+            yield f"an upgrade to {count} controllers first runs {given}"
+        for job in ("scale-before-rollback", "scale-after"):
+            if variables(objects, job).get("FLOTILLA_SCALE_CONTROLLERS") != wanted:
+                yield f"with {count} controllers, {job} does not resize them"
+    if before_upgrade(helm.render(stopped)):
+        yield "an upgrade that starts the stopped controllers again waits for them"
+    yield from helm.refuses("set controllers=3", live, "controllers=5", "image.tag=0.4.0")
+    for (kind, name), one in helm.render(live, "nodes=1", "replicas=1", "image.tag=0.4.0").items():
+        if kind == "Job" and "--controllers" in json.dumps(one):
+            yield f"{name} passes a flag that release 0.4.0 does not know"
 
 
 def access_of_jobs(helm: Helm, installed: dict[str, Objects]) -> Iterator[str]:

@@ -116,6 +116,8 @@ pub enum Feature {
     /// The metadata records which replicas are joining and which nodes are full. Replica moves can be cancelled, and the
     /// controllers add the replicas that the policy requires.
     ReplicaMoves,
+    /// The commands that remove controllers, and the resulting metadata change.
+    ControllerRemoval,
 }
 
 impl Feature {
@@ -165,7 +167,7 @@ impl Feature {
             | Self::DeliveryLimits
             | Self::PullOffsets
             | Self::TypedErrors => 4,
-            Self::PagedDelivery | Self::RepeatedRecovery | Self::ReplicaMoves => 5,
+            Self::PagedDelivery | Self::RepeatedRecovery | Self::ReplicaMoves | Self::ControllerRemoval => 5,
         }
     }
 }
@@ -290,6 +292,10 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     (REQUESTS, "follow", Feature::Timelines),
     (COMMANDS, "lead", Feature::Timelines),
     (CHANGES, "timelines", Feature::Timelines),
+    (COMMANDS, "remove_controller", Feature::ControllerRemoval),
+    (COMMANDS, "end_controller", Feature::ControllerRemoval),
+    (COMMANDS, "admit_controller", Feature::ControllerRemoval),
+    (CHANGES, "controller_removal", Feature::ControllerRemoval),
     (COMMANDS, "raise_level", Feature::RaisedLevel),
     (COMMANDS, "create_user", Feature::Users),
     (COMMANDS, "change_user", Feature::Users),

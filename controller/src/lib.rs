@@ -7,6 +7,7 @@
 //!
 //! [`planning`] decides which queues should move, and [`replacement`] and [`spread`] decide which replicas should be
 //! re-created elsewhere. [`growth`] adds those that the policy requires, and [`health`] reports what is missing or stalled.
+//! [`membership`] decides how the controllers' own Raft group changes.
 //!
 //! Reading order: [`metadata`], [`features`], [`upgrade`], [`topic`], [`coordinator_slots`], [`queue_move`],
 //! [`subscription_group`], [`access`], [`state`], [`placement`], [`planning`], [`replacement`], [`spread`], [`feed`], [`machine`].
@@ -23,6 +24,7 @@ pub mod light;
 pub mod limits;
 pub mod link;
 pub mod machine;
+pub mod membership;
 pub mod metadata;
 pub mod observed;
 pub mod placement;

@@ -9,7 +9,7 @@ pub const NAME_BYTES_MAX: usize = 255;
 pub const TEXT_BYTES_MAX: usize = 16 * 1024;
 /// Maximum number of attributes of one topic or subscription group.
 pub const ATTRIBUTES_MAX: usize = 64;
-/// Maximum number of controllers, including former ones.
+/// Maximum number of controllers, and of removed ones that are remembered.
 pub const CONTROLLERS_MAX: usize = 64;
 pub const NODES_MAX: usize = 1_024;
 /// Maximum number of banned volumes. Beyond it, the oldest ban is lifted.

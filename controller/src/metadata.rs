@@ -8,6 +8,7 @@
 //! two copies with the same epoch are equal. Group numbers, topic ids, move ids, generations of moved queues and
 //! replica ids are never reused.
 
+mod controllers;
 mod links;
 mod recovery;
 mod restore;
@@ -29,6 +30,8 @@ use crate::subscription_group::SubscriptionGroupConfig;
 use crate::timeline::{Revision, Timelines};
 use crate::topic::TopicConfig;
 
+pub use controllers::{ControllerRemoval, RemovalStep};
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Metadata {
     /// The controllers' log index of the last change.
@@ -40,6 +43,9 @@ pub struct Metadata {
     pub timelines: Timelines,
     /// Controllers by name.
     pub controllers: BTreeMap<String, Controller>,
+    /// The controllers that are being removed or were removed, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub controller_removals: BTreeMap<String, ControllerRemoval>,
     /// Nodes by name.
     pub nodes: BTreeMap<String, Node>,
     /// Raft groups by number.
@@ -248,6 +254,8 @@ pub enum Change {
     /// The timelines, after the first change of a new leader.
     Timelines(Timelines),
     Controller(String, Option<Controller>),
+    /// The removal of a controller, by its name.
+    ControllerRemoval(String, Option<ControllerRemoval>),
     Node(String, Option<Node>),
     /// A Raft group, by number.
     Group(u16, Option<RaftGroup>),
@@ -332,6 +340,7 @@ impl Metadata {
                 Change::Cluster(cluster) => self.cluster = cluster,
                 Change::Timelines(timelines) => self.timelines = timelines,
                 Change::Controller(name, controller) => set(&mut self.controllers, name, controller),
+                Change::ControllerRemoval(name, removal) => set(&mut self.controller_removals, name, removal),
                 Change::Node(name, node) => set(&mut self.nodes, name, node),
                 Change::Group(number, group) => {
                     if group.is_none() {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::deprecated::protocol::*;
 use crate::features::BinaryVersion;
-use crate::metadata::{Controller, Update};
+use crate::metadata::{Controller, ControllerRemoval, Update};
 use crate::state::{Command, Reply};
 use crate::timeline::Revision;
 
@@ -153,7 +153,7 @@ pub struct Status {
     /// Whether it is shutting down. It keeps running until the other controllers no longer need it.
     #[serde(default)]
     pub stopping: bool,
-    /// Names of the controllers in its configuration. The first release does not report them.
+    /// Names of the controllers that an upgrade must wait for: see [`crate::upgrade::expected`]. The first release does not report them.
     #[serde(default)]
     pub configured: BTreeSet<String>,
     /// The machine that it runs on; empty if unknown.
@@ -162,6 +162,12 @@ pub struct Status {
     /// The latest errors of its background tasks that keep failing.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub failing_tasks: BTreeMap<String, String>,
+    /// The controllers in its metadata. Releases before 0.5.0 do not report them.
+    #[serde(default)]
+    pub controllers: BTreeMap<String, Controller>,
+    /// See [`crate::metadata::Metadata::controller_removals`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub controller_removals: BTreeMap<String, ControllerRemoval>,
 }
 
 /// An upgrade that can be finished because every process supports a higher feature level.

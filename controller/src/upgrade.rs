@@ -7,7 +7,8 @@
 use std::collections::BTreeSet;
 
 pub use crate::deprecated::upgrade::*;
-use crate::features::BinaryVersion;
+use crate::features::{BinaryVersion, Feature};
+use crate::metadata::Metadata;
 use crate::protocol::Status;
 
 /// A registered node or a controller.
@@ -18,8 +19,17 @@ pub struct Process {
     pub program: Option<BinaryVersion>,
 }
 
-/// Returns the controllers that an upgrade must consider. Renamed or removed controllers stay in the state; such a
-/// controller is ignored once it is unreachable and no other controller has it in its configuration.
+/// Returns the controllers that one with these `configured` peers expects to take part. Once controllers can be removed,
+/// the metadata decides, because a configuration may lack the newer ones.
+pub fn expected(metadata: &Metadata, configured: impl Iterator<Item = String>) -> BTreeSet<String> {
+    match metadata.cluster.allows(Feature::ControllerRemoval) {
+        true => metadata.controllers.keys().cloned().collect(),
+        false => configured.collect(),
+    }
+}
+
+/// Returns the controllers that an upgrade must consider. Below the feature level that can remove them, retired
+/// controllers stay in the state; such a controller is ignored once it is unreachable and no other controller expects it.
 pub fn controllers(statuses: Vec<(String, Option<Status>)>) -> Vec<Process> {
     let responses = statuses.iter().filter_map(|(_, status)| status.as_ref());
     let expected: BTreeSet<String> = responses.flat_map(|status| status.configured.iter().cloned()).collect();
@@ -159,6 +169,22 @@ mod tests {
         assert!(obstacle.contains("n2 is unreachable"), "{obstacle}");
         let silent = outlook(1, &[("c1", Some((1, 2))), ("n2", None)]);
         assert!(!silent.has_older() && silent.obstacle().is_some());
+    }
+
+    #[test]
+    fn metadata_decides_which_controllers_are_expected_once_they_can_be_removed() {
+        let mut metadata = Metadata::default();
+        let added = crate::metadata::Controller {
+            address: String::new(),
+            replica: 2,
+            volume: String::new(),
+        };
+        metadata.controllers.insert("added".to_owned(), added);
+        for (level, name) in [(4, "removed"), (5, "added")] {
+            metadata.cluster.feature_level = level;
+            let configured = ["removed".to_owned()].into_iter();
+            assert_eq!(expected(&metadata, configured), [name.to_owned()].into());
+        }
     }
 
     #[test]

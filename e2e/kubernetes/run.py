@@ -23,6 +23,7 @@ from pathlib import Path
 
 import cluster
 import disasters
+import growth
 import previous
 import secure
 import setups
@@ -31,7 +32,7 @@ from common import HERE, LOGS, TARGET, Document, Failure, expect, say
 from release import image_values, merged, own_namespace
 from trial import Results, Scenario, Step, Trial
 
-SCENARIOS = [secure.SCENARIO, *setups.SCENARIOS, previous.SCENARIO, disasters.SCENARIO]
+SCENARIOS = [secure.SCENARIO, *setups.SCENARIOS, growth.SCENARIO, previous.SCENARIO, disasters.SCENARIO]
 # These fail a step rather than the run: an unexpected response must not cost the remaining scenarios.
 STEP_ERRORS = (Failure, subprocess.SubprocessError, OSError, LookupError, ValueError, queue.Empty)
 

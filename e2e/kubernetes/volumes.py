@@ -28,12 +28,18 @@ def badly_spread(release: Release) -> list[str]:
 
 
 def replace(release: Release, pod: str, script: str) -> None:
-    def claim() -> str:
+    replace_all(release, [pod], script)
+
+
+def replace_all(release: Release, pods: list[str], script: str) -> None:
+    """Runs the manual's script for each pod, and waits until all have new volumes."""
+
+    def claim(pod: str) -> str:
         return str(release.get("pvc", f"data-{pod}")["metadata"]["uid"])
 
-    before = claim()
-    release.shell(script.replace(POD, pod))
-    until(f"{pod} with a new volume", lambda: claim() != before and is_serving(release.get("pod", pod)))
+    before = {pod: claim(pod) for pod in pods}
+    release.shell("\n".join(script.replace(POD, pod) for pod in pods))
+    until(f"new volumes of {pods}", lambda: all(claim(pod) != before[pod] and is_serving(release.get("pod", pod)) for pod in pods))
     release.await_health()
 
 
@@ -55,9 +61,13 @@ def await_report(release: Release, groups: int) -> None:
         expect(warns == (groups > 0), f"the console's warning does not match {groups} badly spread Raft groups")
 
 
+def replacement_commands() -> str:
+    """The manual's commands for a lost volume whose machine is up."""
+    return "\n".join(line for line in manual.block(PAGE, "kubectl cordon").splitlines() if "cordon" not in line)
+
+
 def lose_volume(trial: Trial) -> None:
-    lines = manual.block(PAGE, "kubectl cordon").splitlines()
-    replace(trial.release, POD, "\n".join(line for line in lines if "cordon" not in line))
+    replace(trial.release, POD, replacement_commands())
 
 
 def share_a_machine(trial: Trial) -> str:

@@ -99,7 +99,7 @@ impl Cluster {
             ports: Reserved::default(),
             network: shape.networked.then(Network::new).transpose()?,
         };
-        cluster.configure_controllers()?;
+        cluster.add_controllers(shape.controllers)?;
         for _ in 0..shape.nodes {
             cluster.configure_node()?;
         }
@@ -165,15 +165,17 @@ impl Cluster {
         Ok(cluster)
     }
 
-    fn configure_controllers(&mut self) -> Result<()> {
+    /// Configures more controllers without starting them. Their `peers` are all controllers; no other configuration changes.
+    pub fn add_controllers(&mut self, count: usize) -> Result<()> {
         let mut places: Vec<(String, Host, ControllerPorts)> = Vec::new();
-        for number in 1..=self.shape.controllers {
+        for number in (self.controllers.len() + 1..).take(count) {
             let name = format!("c{number}");
             let host = self.host(&name)?;
             places.push((name, host, self.ports.controller()?));
         }
-        let peers = places.iter();
-        let peers: Vec<String> = peers
+        let earlier = self.controllers.iter().map(|one| (&one.name, &one.host, &one.ports));
+        let peers: Vec<String> = earlier
+            .chain(places.iter().map(|(name, host, ports)| (name, host, ports)))
             .map(|(name, host, ports)| format!("{name}={}:{}", host.address, ports.controller))
             .collect();
         for (name, host, ports) in places {

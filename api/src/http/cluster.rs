@@ -70,6 +70,19 @@ pub enum WarningKind {
     Other,
 }
 
+/// The current and the removed controllers.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Controllers {
+    /// The controllers, including those that are joining or leaving.
+    pub items: Vec<Controller>,
+    /// Names of the removed controllers, which cannot join until they are admitted again.
+    pub removed: Vec<String>,
+    /// True if no leader was reachable, so the response may be stale.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub stale: bool,
+}
+
 /// A controller.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -85,6 +98,8 @@ pub struct Controller {
     pub replica: u64,
     /// Whether it is a voter and no earlier replica of the same controller still is.
     pub voter: bool,
+    /// Whether it is being removed. It must keep running until it is no longer listed.
+    pub leaving: bool,
     /// Whether it is the leader of the controllers.
     pub leader: bool,
     /// Why it changes nothing: its metadata went backwards, or the nodes belong to another cluster. Omitted otherwise.

@@ -35,7 +35,7 @@ pub use access::{
     TokenRequest, User, UserPath, UserRules, UserSettings,
 };
 pub use backup::{Backup, BackupGroup, BackupQuery};
-pub use cluster::{Cluster, Controller, FeatureLevel, LateProcess, Upgrade, Warning, WarningKind};
+pub use cluster::{Cluster, Controller, Controllers, FeatureLevel, LateProcess, Upgrade, Warning, WarningKind};
 pub use compaction::{Compaction, KeyPath, KeyQuery};
 pub use consumer::{
     ConsumerGroup, ConsumerGroupSettings, ConsumerMember, ConsumerQueue, ConsumerSubscription, DeliveryLimits,
@@ -53,7 +53,9 @@ pub use link::{
 pub use list::Items;
 pub use message::{Message, MessageQuery, Messages, SendReceipt, SendRequest};
 pub use node::{FeatureLevels, Node, NodeReplica, RemovedNode};
-pub use path::{ConsumerGroupPath, MemberPath, MovePath, NodePath, QueuePath, RaftGroupPath, TopicPath};
+pub use path::{
+    ConsumerGroupPath, ControllerPath, MemberPath, MovePath, NodePath, QueuePath, RaftGroupPath, TopicPath,
+};
 pub use pop::{AckRequest, Acknowledged, ReceiveRequest, ReceivedMessage};
 pub use problem::{Outcome, Problem};
 pub use queue_move::{Move, MoveQuery, MoveState, MoveTarget, Moves, PlannedGroup, RebalanceRequest};
@@ -89,6 +91,7 @@ may_be_stale!(
     CheckAnswer,
     Cluster,
     ConsumerGroup,
+    Controllers,
     DeadLetters,
     History,
     Link,

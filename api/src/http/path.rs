@@ -26,6 +26,13 @@ pub struct NodePath {
     pub node: String,
 }
 
+/// `/v1/controllers/{controller}` and below.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ControllerPath {
+    /// Name of the controller.
+    pub controller: String,
+}
+
 /// `/v1/moves/{id}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MovePath {

@@ -9,6 +9,7 @@ use super::admin_client::{AdminClient, group_path, parse, path_part, query};
 use super::backups::AdminBackupsArgs;
 use super::columns::{CONSUMER_GROUPS, CONTROLLERS, GROUPS, MEMBERS, MESSAGES, MOVED, NODES, PINNED, QUEUES, TOPICS};
 use super::consumer_groups::ConsumerGroupChange;
+use super::controllers::ControllersArgs;
 use super::dead_letters::{DEAD_LETTERS, DeadLetterSelection, NEXT, RESENT};
 use super::declared::{self, ApplyArgs};
 use super::health::HealthArgs;
@@ -142,6 +143,7 @@ enum AdminCommand {
         #[arg(long)]
         cancel: bool,
     },
+    Controllers(ControllersArgs),
     Scale(ScaleArgs),
     #[command(alias = "whole")]
     Health(HealthArgs),
@@ -330,6 +332,7 @@ impl AdminCommand {
                 &[("", NODES), ("replicas", nodes::REPLICAS)],
             ),
             Self::Recover(args) => (args.run(client)?, recover::TABLES),
+            Self::Controllers(controllers) => controllers.execute(client)?,
             Self::Scale(scale) => (scale.run(client)?, &[("items", NODES)]),
             Self::Health(health) => (health.run(client)?, &[("nodes", NODES)]),
             Self::Members {

@@ -23,6 +23,8 @@ pub(super) const CONTROLLERS: &[Column] = &[
     ("address", "address"),
     ("leader", "leader"),
     ("version", "version"),
+    ("voter", "voter"),
+    ("leaving", "leaving"),
 ];
 pub(super) const GROUPS: &[Column] = &[
     ("group", "name"),

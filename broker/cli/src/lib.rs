@@ -7,6 +7,7 @@ mod columns;
 mod connect;
 mod consume;
 mod consumer_groups;
+mod controllers;
 mod dead_letters;
 mod declared;
 mod health;

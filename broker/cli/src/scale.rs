@@ -1,5 +1,6 @@
 //! Implements `flotilla admin scale`, which prepares the cluster for resizing a numbered set of nodes, such as a
-//! Kubernetes StatefulSet. Surplus nodes are evacuated before they stop, and removed afterwards.
+//! Kubernetes StatefulSet. Surplus nodes are evacuated before they stop, and removed afterwards. Surplus controllers
+//! leave their Raft group before they stop.
 //!
 //! The command is a reconciliation loop, so it can be interrupted and rerun at any time, and it tolerates node
 //! restarts.
@@ -10,10 +11,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use clap::Args;
-use flotilla_api::http::{Items, Node, RaftGroup};
+use flotilla_api::http::{Cluster, Controllers, Items, Node, RaftGroup};
+use flotilla_controller::features::Feature;
 use serde_json::{Value, json};
 
 use super::admin_client::{AdminClient, is_unreachable, parse};
+use super::controllers;
 use super::health::ABSENT_AFTER;
 use super::moves::ProgressPrinter;
 use super::nodes::path;
@@ -34,12 +37,85 @@ pub struct ScaleArgs {
     /// Wait for the surplus nodes to stop, then remove them from the cluster.
     #[arg(long)]
     forget: bool,
+    /// Also resize the controllers NAME-0, NAME-1, ...: remove the surplus ones, and admit the others if they were removed.
+    #[arg(long, value_name = "NAME=COUNT", env = "FLOTILLA_SCALE_CONTROLLERS", value_parser = ControllerSet::parse)]
+    controllers: Option<ControllerSet>,
     /// Succeed if no node responds, as when the cluster does not exist yet.
     #[arg(long)]
     if_any: bool,
     /// Fail if this binary's version could not join the cluster, as after a finished upgrade to a newer one.
     #[arg(long, env = "FLOTILLA_CHECK_VERSION")]
     check_version: bool,
+}
+
+/// The controllers `name-0` to `name-(count - 1)`.
+#[derive(Clone, Debug)]
+struct ControllerSet {
+    name: String,
+    count: usize,
+}
+
+/// Returns the number of a process, or `None` if it is not in the set with this prefix.
+fn number_in(prefix: &str, process: &str) -> Option<usize> {
+    process.strip_prefix(prefix)?.strip_prefix('-')?.parse().ok()
+}
+
+impl ControllerSet {
+    fn parse(text: &str) -> Result<Self, String> {
+        let parsed = text.split_once('=').and_then(|(name, count)| {
+            let count = count.parse().ok().filter(|count| *count > 0)?;
+            let name = name.to_owned();
+            Some(Self { name, count })
+        });
+        parsed.ok_or_else(|| "expected a prefix and a count of at least 1, such as mq-controller=3".to_owned())
+    }
+
+    /// Fails unless the cluster can get these controllers.
+    fn check(&self, cluster: &Cluster) -> anyhow::Result<()> {
+        let Some(any) = cluster.controllers.first() else {
+            return Ok(());
+        };
+        let numbers = cluster
+            .controllers
+            .iter()
+            .filter_map(|one| number_in(&self.name, &one.node));
+        let (present, level) = (numbers.count(), Feature::ControllerRemoval.level());
+        if present == 0 {
+            bail!(
+                "no controller is named {0}-0, {0}-1 and so on; the cluster has controllers such as {1}",
+                self.name,
+                any.node
+            );
+        }
+        // Also when they grow, because a rollback could not remove them again.
+        if present != self.count && cluster.feature_level < level {
+            bail!(
+                "changing the number of controllers requires feature level {level}; keep {present} until the upgrade is \
+                 finished: `flotilla admin upgrade --finish`"
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns the next steps, and the number of surplus controllers. They leave one at a time, those that are down first.
+    fn plan(&self, controllers: &Controllers) -> ScalePlan {
+        let number = |name: &str| number_in(&self.name, name);
+        let leaving = controllers.items.iter().filter(|one| one.leaving).map(|one| &one.node);
+        let wanted = leaving.chain(&controllers.removed);
+        let wanted = wanted.filter(|name| number(name).is_some_and(|number| number < self.count));
+        let mut steps: Vec<ScaleStep> = wanted.cloned().map(ScaleStep::Admit).collect();
+        let surplus = controllers.items.iter();
+        let surplus: Vec<_> = surplus.filter(|one| number(&one.node) >= Some(self.count)).collect();
+        let next = surplus
+            .iter()
+            .max_by_key(|one| (!one.alive, one.leaving, number(&one.node)));
+        let next = next.filter(|one| !one.leaving);
+        steps.extend(next.map(|one| ScaleStep::Remove(one.node.clone())));
+        ScalePlan {
+            steps,
+            remaining: surplus.len() as u64,
+        }
+    }
 }
 
 /// An admin request that the command sends next.
@@ -51,6 +127,10 @@ enum ScaleStep {
     Evacuate(String),
     /// Remove a node that is stopped and empty.
     Forget(String),
+    /// Let a controller that stays join again.
+    Admit(String),
+    /// Remove a surplus controller.
+    Remove(String),
 }
 
 impl fmt::Display for ScaleStep {
@@ -58,7 +138,8 @@ impl fmt::Display for ScaleStep {
         match self {
             Self::Reopen(node) => write!(out, "cancelling the evacuation of {node}"),
             Self::Evacuate(node) => write!(out, "evacuating {node}"),
-            Self::Forget(node) => write!(out, "removing {node} from the cluster"),
+            Self::Forget(name) | Self::Remove(name) => write!(out, "removing {name} from the cluster"),
+            Self::Admit(controller) => write!(out, "admitting {controller} again"),
         }
     }
 }
@@ -67,7 +148,8 @@ impl fmt::Display for ScaleStep {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct ScalePlan {
     steps: Vec<ScaleStep>,
-    /// Number of replicas on surplus nodes; with `--forget`, the number of surplus nodes that are still running.
+    /// Number of replicas on surplus nodes; with `--forget`, the number of surplus nodes that are still running. Once
+    /// that is 0, the number of surplus controllers.
     remaining: u64,
 }
 
@@ -75,16 +157,11 @@ impl ScaleArgs {
     pub(super) fn run(self, client: &AdminClient) -> anyhow::Result<Value> {
         let mut progress = ProgressPrinter::default();
         let (mut last_success, mut cluster_exists) = (Instant::now(), false);
-        let what = if self.forget {
-            "nodes still running"
-        } else {
-            "replicas left"
-        };
         loop {
             match self.reconcile(client) {
                 Ok(plan) => {
                     (last_success, cluster_exists) = (Instant::now(), true);
-                    let plan = plan?;
+                    let (plan, what) = plan?;
                     let is_done = plan.steps.is_empty() && !progress.remains(plan.remaining, what);
                     if is_done {
                         return client.get("/v1/nodes");
@@ -107,33 +184,61 @@ impl ScaleArgs {
         }
     }
 
-    /// Runs one reconciliation round. The outer error is retryable; the inner error is fatal.
-    fn reconcile(&self, client: &AdminClient) -> anyhow::Result<anyhow::Result<ScalePlan>> {
-        if self.check_version
-            && let Err(error) = check_version(&parse(&client.get("/v1/cluster")?)?)
-        {
-            return Ok(Err(error));
+    /// Runs one reconciliation round, and returns its plan and what remains in it. The outer error is retryable; the inner
+    /// error is fatal.
+    fn reconcile(&self, client: &AdminClient) -> anyhow::Result<anyhow::Result<(ScalePlan, &'static str)>> {
+        let mut controllers = None;
+        if self.check_version || self.controllers.is_some() {
+            let cluster: Cluster = parse(&client.get("/v1/cluster")?)?;
+            if let Err(error) = self.check(&cluster) {
+                return Ok(Err(error));
+            }
+            let can_change = cluster.feature_level >= Feature::ControllerRemoval.level();
+            controllers = self.controllers.as_ref().filter(|_| can_change);
         }
         let nodes: Items<Node> = parse(&client.get("/v1/nodes")?)?;
         let groups: Items<RaftGroup> = parse(&client.get("/v1/groups")?)?;
-        let plan = match self.plan(&nodes.items, &groups.items) {
+        let mut plan = match self.plan(&nodes.items, &groups.items) {
             Ok(plan) => plan,
             Err(error) => return Ok(Err(error)),
         };
+        let mut what = if self.forget {
+            "nodes still running"
+        } else {
+            "replicas left"
+        };
+        // The controllers come last, so that an evacuation that fails leaves them unchanged.
+        if let Some(set) = controllers.filter(|_| plan == ScalePlan::default()) {
+            plan = set.plan(&parse(&client.get(controllers::LIST_PATH)?)?);
+            if plan.remaining > 0 {
+                what = "controllers left to remove";
+            }
+        }
         for step in &plan.steps {
             eprintln!("{step}");
             match step {
                 ScaleStep::Reopen(node) => client.post(&format!("{}/reopen", path(node)), &json!({}))?,
                 ScaleStep::Evacuate(node) => client.post(&format!("{}/evacuate", path(node)), &json!({}))?,
                 ScaleStep::Forget(node) => client.delete(&path(node))?,
+                ScaleStep::Admit(name) => controllers::admit(client, name)?,
+                ScaleStep::Remove(name) => controllers::remove(client, name)?,
             };
         }
-        Ok(Ok(plan))
+        Ok(Ok((plan, what)))
+    }
+
+    fn check(&self, cluster: &Cluster) -> anyhow::Result<()> {
+        if self.check_version {
+            check_version(cluster)?;
+        }
+        // With `--forget` the processes have stopped already, so there is nothing to prevent.
+        let set = self.controllers.as_ref().filter(|_| !self.forget);
+        set.map_or(Ok(()), |set| set.check(cluster))
     }
 
     /// Returns the node's number, or `None` if it is not in the set.
     fn number(&self, node: &Node) -> Option<usize> {
-        node.node.strip_prefix(&self.name)?.strip_prefix('-')?.parse().ok()
+        number_in(&self.name, &node.node)
     }
 
     /// Returns true if the node's number is beyond the target size.
@@ -193,7 +298,7 @@ impl ScaleArgs {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_api::http::{Member, NodeReplica};
+    use flotilla_api::http::{Controller, Member, NodeReplica};
 
     use super::*;
 
@@ -225,6 +330,7 @@ mod tests {
             name,
             nodes,
             forget,
+            controllers: None,
             if_any: false,
             check_version: false,
         }
@@ -247,6 +353,56 @@ mod tests {
         assert_eq!(plan, ScalePlan { steps, remaining: 2 });
         assert_eq!(plan.steps[1].to_string(), "evacuating mq-node-2");
         assert_eq!(scale(11, false).plan(&nodes[1..3], &[]).unwrap(), ScalePlan::default());
+    }
+
+    fn controllers(count: usize) -> Vec<Controller> {
+        let controller = |number| Controller {
+            node: format!("c-{number}"),
+            alive: true,
+            ..Controller::default()
+        };
+        (0..count).map(controller).collect()
+    }
+
+    #[test]
+    fn surplus_controllers_leave_one_at_a_time_and_wanted_ones_are_admitted() {
+        let plan =
+            |count: usize, listed: &Controllers| ControllerSet::parse(&format!("c={count}")).unwrap().plan(listed);
+        let mut listed = Controllers {
+            items: controllers(3),
+            removed: ["c-3", "c-5", "other"].map(str::to_owned).into(),
+            stale: false,
+        };
+        assert_eq!(plan(3, &listed), ScalePlan::default());
+        assert_eq!(plan(5, &listed).steps, [ScaleStep::Admit("c-3".into())]);
+        assert_eq!(plan(1, &listed).steps, [ScaleStep::Remove("c-2".into())]);
+        listed.items[2].leaving = true;
+        let waiting = plan(1, &listed);
+        assert_eq!((waiting.steps.len(), waiting.remaining), (0, 2));
+        assert_eq!(plan(3, &listed).steps, [ScaleStep::Admit("c-2".into())]);
+        listed.items[1].alive = false;
+        assert_eq!(plan(1, &listed).steps, [ScaleStep::Remove("c-1".into())]);
+    }
+
+    #[test]
+    fn number_of_controllers_changes_only_after_the_upgrade_and_with_matching_names() {
+        let check = |set: &str, feature_level| {
+            let cluster = Cluster {
+                controllers: controllers(3),
+                feature_level,
+                ..Cluster::default()
+            };
+            let checked = ControllerSet::parse(set).unwrap().check(&cluster);
+            checked.err().map(|error| error.to_string()).unwrap_or_default()
+        };
+        assert_eq!([check("c=3", 4), check("c=1", 5), check("c=5", 5)], ["", "", ""]);
+        assert!(check("c=1", 4).contains("keep 3") && check("c=5", 4).contains("keep 3"));
+        assert!(check("typo=3", 5).contains("such as c-0"));
+        assert!(
+            ["c", "c=0", "c=x"]
+                .iter()
+                .all(|text| ControllerSet::parse(text).is_err())
+        );
     }
 
     #[test]

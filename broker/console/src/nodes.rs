@@ -57,6 +57,7 @@ fn row(node: &Node) -> Markup {
 fn controller_row(controller: &Controller) -> Markup {
     let (kind, state) = match controller {
         Controller { alive: false, .. } => ("weak", "unreachable"),
+        Controller { leaving: true, .. } => ("weak", "being removed"),
         Controller { leader: true, .. } => ("well", "leader"),
         Controller { voter: true, .. } => ("well", "follower"),
         _ => ("weak", "not yet a voter"),

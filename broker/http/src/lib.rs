@@ -13,6 +13,7 @@ pub mod audit;
 pub mod backups;
 pub mod cluster;
 pub mod consumer_groups;
+mod controllers;
 mod cutover;
 pub mod dead_letters;
 mod execute;

@@ -165,6 +165,7 @@ impl From<ControllerError> for Problem {
             | Refusal::GroupNotExist
             | Refusal::MoveNotExist
             | Refusal::NodeNotExist
+            | Refusal::ControllerNotExist
             | Refusal::LinkNotExist
             | Refusal::UserNotExist
             | Refusal::RuleNotExist => StatusCode::NOT_FOUND,
@@ -179,6 +180,8 @@ impl From<ControllerError> for Problem {
             | Refusal::TooFewNodes(_)
             | Refusal::Changed
             | Refusal::NameTaken
+            | Refusal::ControllerNeeded(_)
+            | Refusal::ControllerRemoved(_)
             | Refusal::NameReserved
             | Refusal::MoveUnderWay
             | Refusal::CopyingKeys

@@ -6,6 +6,9 @@
 //! controller that has it. With `restore` settings, the cluster starts from existing metadata (`seed.rs`). Unless they
 //! ask for a rebuild, it is not bootstrapped while nodes of an existing cluster call (`objections.rs`).
 //!
+//! A controller that is added later finds the record at one of its `peers`, and joins like one whose disk was wiped. So
+//! does a removed controller, which the leader refuses until an operator admits it again.
+//!
 //! Invariants: a volume participates only if the bootstrap record names it, or under a new replica id assigned by the
 //! leader. A controller whose disk was wiped may have forgotten votes or acknowledgements, so it never returns under
 //! its old id. The cluster is not bootstrapped while any controller is unreachable. After a crash, a volume without the
@@ -22,8 +25,10 @@ use flotilla_base::process::volume::{OpenedReplica, Volume, VolumeError, new_id}
 use flotilla_cluster::context::quorums::REBUILD_ADVICE;
 use flotilla_controller::features::{self, BinaryVersion, WrongLevel};
 use flotilla_controller::protocol::{BootstrapMember, BootstrapRecord, Request, Response, Status};
+use flotilla_controller::state::Reply;
 use tracing::info;
 
+use super::address_book::AddressBook;
 use super::objections::Objections;
 use super::seed_error::SeedError;
 use super::{GROUP_CREATION, GROUP_NAME, seed};
@@ -33,8 +38,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long after its start a controller listens for the nodes of an existing cluster before it bootstraps. A node that
 /// has no controller calls one every 200 ms.
 const LISTEN_TIME: Duration = Duration::from_millis(400);
-/// Backoff while the seed is not available.
-const SEED_RETRY_BACKOFF: Duration = Duration::from_secs(1);
+/// Backoff while the seed is not available, or this controller is removed.
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// Timeout of a round of status requests.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of a join request, including the search for the leader.
@@ -96,6 +101,7 @@ enum BootstrapDecision {
 pub struct BootstrapContext<'a> {
     pub settings: &'a ControllerSettings,
     pub members: &'a [ControllerPeer],
+    pub book: &'a AddressBook,
     pub others: &'a ControllerClient,
     pub objections: &'a Objections,
     /// Receives the reason why the controller is still waiting.
@@ -118,6 +124,9 @@ pub async fn bootstrap_or_join(
                 theirs: known.bootstrap.cluster,
                 ours: settings.cluster.clone(),
             });
+        }
+        if context.book.is_removed(known.replica) {
+            return Ok(rejoin(volume.id(), &known.bootstrap.id, context).await);
         }
         return Ok(known);
     }
@@ -162,7 +171,7 @@ pub async fn bootstrap_or_join(
                 Err("listening for the nodes of an existing cluster".to_owned())
             }
             (BootstrapDecision::Bootstrap(members), None) => {
-                pause = SEED_RETRY_BACKOFF;
+                pause = RETRY_BACKOFF;
                 match new_record(members, common_level(&responses), context).await {
                     Ok(bootstrap) => {
                         info!(cluster = bootstrap.cluster, id = bootstrap.id, "bootstrapping cluster");
@@ -179,13 +188,35 @@ pub async fn bootstrap_or_join(
                 context.startup.set_not_ready(None);
                 return Ok(membership);
             }
-            Err(reason) => {
-                if context.startup.set_not_ready(Some(reason.clone())).as_ref() != Some(&reason) {
-                    info!("{reason}");
-                }
-            }
+            Err(reason) => report_waiting(context, reason),
         }
         tokio::time::sleep(pause).await;
+    }
+}
+
+/// Waits until the leader gives this removed controller a new replica id. It keeps its bootstrap record, so it never
+/// bootstraps another cluster.
+async fn rejoin(volume: &str, cluster_id: &str, context: &BootstrapContext<'_>) -> ControllerMembership {
+    loop {
+        // Its addresses may lead to another cluster by now.
+        let joined = match context.book.poll(cluster_id).await.is_empty() {
+            true => Err("this controller was removed, and no controller of its cluster responds; stop it".to_owned()),
+            false => join(volume, context).await,
+        };
+        match joined {
+            Ok(membership) => {
+                context.startup.set_not_ready(None);
+                return membership;
+            }
+            Err(reason) => report_waiting(context, reason),
+        }
+        tokio::time::sleep(RETRY_BACKOFF).await;
+    }
+}
+
+fn report_waiting(context: &BootstrapContext<'_>, reason: String) {
+    if context.startup.set_not_ready(Some(reason.clone())).as_ref() != Some(&reason) {
+        info!("{reason}");
     }
 }
 
@@ -258,6 +289,7 @@ async fn join(volume: &str, context: &BootstrapContext<'_>) -> Result<Controller
                 bootstraps: false,
             })
         }
+        Ok(Response::Reply(Reply::Refused(refusal))) => Err(refusal.to_string()),
         Ok(other) => Err(format!("failed to join cluster: unexpected response {other:?}")),
         Err(error) => Err(format!(
             "waiting for the controller leader to admit this controller ({error}); if most controllers have lost their \
@@ -283,9 +315,10 @@ fn stored_membership(
         .opened(GROUP_NAME)
         .filter(|OpenedReplica { creation, .. }| *creation == GROUP_CREATION)
         .map(|opened| opened.replica);
+    let replica = opened.or(named)?;
     Some(ControllerMembership {
-        replica: opened.or(named)?,
-        bootstraps: named.is_some() && settings.node == bootstrap_controller(members),
+        replica,
+        bootstraps: named == Some(replica) && settings.node == bootstrap_controller(members),
         bootstrap,
     })
 }

@@ -7,11 +7,13 @@
 //! Invariant: the controller does not participate in Raft until the bootstrap record names its volume or the leader has
 //! assigned it a new replica id.
 
+mod address_book;
 mod backup;
 mod balancer;
 mod bootstrap;
 mod change_gate;
 mod drains;
+mod members;
 mod objections;
 mod quorum;
 mod rebalancer;
@@ -34,6 +36,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use address_book::AddressBook;
 use anyhow::Context;
 use bootstrap::BootstrapContext;
 use change_gate::ChangeGate;
@@ -90,7 +93,7 @@ const TIMING: Timing = Timing {
 /// How long to wait for a routable node before serving clients, and how often to check for one.
 const FIRST_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 const FIRST_NODE_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Interval between checks whether another controller has refused this one as banned.
+/// Interval between checks whether this controller was removed, or refused as banned.
 const BAN_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a graceful shutdown waits for the leadership transfer.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -189,16 +192,22 @@ impl ControllerProcess {
         let ownership = Ownership::default();
         let peer_tls =
             PeerTls::open(&settings.tls, metrics.clone()).context("failed to load the peer TLS certificate")?;
-        let members = members(&settings, &listeners)?;
+        let members = configured_members(&settings, &listeners)?;
         let addresses: Vec<String> = members.iter().map(|member| member.address.clone()).collect();
         let feed = Arc::new(Feed::new(Metadata::default()));
         // Controllers send no cluster id to each other, because they may not have one yet.
         let others = ControllerClient::new(&settings.node, &addresses, [0; 16], peer_tls.clone());
+        let book = Arc::new(AddressBook::open(
+            &settings.node,
+            &settings.data,
+            &members,
+            others.clone(),
+        ));
         let objections = Arc::new(Objections::new(feed.clone()));
         let server = Arc::new(ControllerServer::new(
             &settings,
             &volume,
-            members.clone(),
+            book.clone(),
             feed.clone(),
             others.clone(),
             objections.clone(),
@@ -240,6 +249,7 @@ impl ControllerProcess {
         let context = BootstrapContext {
             settings: &settings,
             members: &members,
+            book: &book,
             others: &others,
             objections: &objections,
             startup: &startup,
@@ -250,11 +260,7 @@ impl ControllerProcess {
         server.set_bootstrap(membership.bootstrap.clone());
         let peers = Peers::new(&settings.node, id_bytes(&membership.bootstrap)?, peer_tls.clone());
         peers.set_volume(volume.id());
-        peers.set_members(
-            members
-                .iter()
-                .map(|member| (member.name.clone(), member.address.clone())),
-        );
+        peers.set_members(book.addresses());
         let opening = recovery::ReplicaOpener {
             volume: &mut volume,
             context: &context,
@@ -264,7 +270,7 @@ impl ControllerProcess {
         let (membership, group) = opening.open(membership).await?;
         let bootstrap = membership.bootstrap;
         let gate = Arc::new(ChangeGate::new(group.clone(), feed.clone(), objections.clone()));
-        server.set_group(membership.replica, group.clone(), gate.clone());
+        server.set_group(volume.id(), membership.replica, group.clone(), gate.clone());
         if membership.bootstraps {
             let initial_members = bootstrap.members.iter();
             let initial_members = initial_members
@@ -282,7 +288,7 @@ impl ControllerProcess {
             gate: gate.clone(),
             feed: feed.clone(),
             others: others.clone(),
-            members: members.clone(),
+            book: book.clone(),
             nodes: nodes.clone(),
             finish_after: settings.policy.finish_upgrade_after(),
             timer: Mutex::new(UpgradeTimer::default()),
@@ -294,24 +300,32 @@ impl ControllerProcess {
         });
         tasks.start(&scope, upgrade::UpgradeCheck(upgrade));
         tasks.start(&scope, upgrade::DowngradeBlock(settings.data.clone()));
+        let address_sync = members::AddressSync {
+            book: book.clone(),
+            peers: peers.clone(),
+        };
+        tasks.start(&scope, address_sync);
+        let member_sync = members::MemberSync {
+            name: settings.node.clone(),
+            replica: membership.replica,
+            cluster_id: bootstrap.id.clone(),
+            to_clean: Some(settings.data.clone()),
+            book: book.clone(),
+            peers: peers.clone(),
+            gate: gate.clone(),
+            gauges: metrics.member_gauges(),
+            polled_at: None,
+        };
+        tasks.start(&scope, member_sync);
         let reconciler = reconciler::Reconciler {
-            group: group.clone(),
             feed: feed.clone(),
             gate: gate.clone(),
             bootstrap,
             policy,
             balance: settings.policy.balance_replicas,
-            members: members.clone(),
             nodes,
             state: reconciler::ReconcilerState::default(),
         };
-        tasks.start(
-            &scope,
-            reconciler::AddressSync {
-                peers: peers.clone(),
-                configured: members.clone(),
-            },
-        );
         tasks.start(&scope, reconciler);
         if let Some(bucket) = Bucket::open(&settings.storage, &metrics) {
             server.set_bucket(bucket.clone());
@@ -352,7 +366,8 @@ impl ControllerProcess {
         let quorum = QuorumMonitor {
             name: settings.node.clone(),
             group: group.clone(),
-            members,
+            replica: membership.replica,
+            book,
             others,
             server,
             objections: objections.clone(),
@@ -401,7 +416,7 @@ impl ControllerProcess {
         tokio::select! {
             outcome = has_metadata => outcome.context("failed to wait for cluster bootstrap")?,
             // A replica that no leader reaches may never apply its log.
-            refusal = banned(&self.peers) => return Err(refusal.into()),
+            refusal = excluded(&self.peers, &self.quorum) => return Err(refusal.into()),
         }
         let id = self.feed.read(|metadata| metadata.cluster.id.clone());
         let id = flotilla_controller::protocol::cluster_id_bytes(&id).context("invalid cluster id")?;
@@ -460,15 +475,15 @@ impl ControllerProcess {
         &self.feed
     }
 
-    /// Waits for a fatal error and returns its description: the volume is banned, the replica closed itself, or an
-    /// essential task panicked.
+    /// Waits for a fatal error and returns its description: the controller was removed, the volume is banned, the replica
+    /// closed itself, or an essential task panicked.
     pub fn must_end(&self) -> BoxFuture<'_, String> {
         Box::pin(self.wait_for_fatal_error())
     }
 
     async fn wait_for_fatal_error(&self) -> String {
         let reason = tokio::select! {
-            refusal = banned(&self.peers) => refusal.to_string(),
+            refusal = excluded(&self.peers, &self.quorum) => refusal.to_string(),
             reason = self.group.closed() => format!("its replica closed itself: {reason}"),
             () = self.clients.panicked() => "a client listener panicked".to_owned(),
             () = self.tasks.panicked() => "a task panicked".to_owned(),
@@ -497,9 +512,12 @@ impl ControllerProcess {
     }
 }
 
-/// Waits until another controller has refused this one because its volume is banned.
-async fn banned(peers: &Peers) -> Refusal {
+/// Waits until this controller was removed, or another has refused it because its volume is banned.
+async fn excluded(peers: &Peers, quorum: &QuorumMonitor) -> Refusal {
     while !peers.is_refused_as_banned() {
+        if quorum.book.is_removed(quorum.replica) {
+            return Refusal::ControllerRemoved(quorum.name.clone());
+        }
         tokio::time::sleep(BAN_POLL_INTERVAL).await;
     }
     Refusal::VolumeBanned(peers.volume().to_owned())
@@ -510,7 +528,10 @@ fn id_bytes(bootstrap: &BootstrapRecord) -> anyhow::Result<[u8; 16]> {
 }
 
 /// Returns all configured controllers, or only this one at its advertised address if none are configured.
-fn members(settings: &ControllerSettings, listeners: &ControllerListeners) -> anyhow::Result<Vec<ControllerPeer>> {
+fn configured_members(
+    settings: &ControllerSettings,
+    listeners: &ControllerListeners,
+) -> anyhow::Result<Vec<ControllerPeer>> {
     let listed = settings.members();
     if !listed.is_empty() {
         return Ok(listed);

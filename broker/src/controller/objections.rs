@@ -25,6 +25,9 @@ pub enum Objection {
     OtherCluster([u8; 16]),
     /// The node has metadata that these controllers' history does not contain.
     NewerMetadata,
+    /// The caller is not in this controller's `peers`, but takes it for a member of the cluster with this id. So the
+    /// configuration is older than that cluster's members. It counts like [`Self::OtherCluster`].
+    UnlistedPeer([u8; 16]),
 }
 
 #[derive(Debug)]
@@ -63,12 +66,20 @@ impl Objections {
     pub fn current(&self) -> Option<String> {
         let mut by_node = self.by_node.lock();
         by_node.retain(|_, (known, at)| self.counts(*known, *at));
-        let (first, _) = by_node.values().next()?;
+        // It shows that the metadata is not lost, so its advice comes first.
+        let unlisted = by_node
+            .values()
+            .find(|(known, _)| matches!(known, Objection::UnlistedPeer(_)));
+        let (first, _) = unlisted.or_else(|| by_node.values().next())?;
         let nodes = by_node.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
         Some(match first {
             Objection::OtherCluster(_) => format!(
                 "quorum lost: the controllers are empty, but the nodes that call them ({nodes}) belong to an existing \
                  cluster; {REBUILD_ADVICE}. To start a new cluster instead, stop those nodes"
+            ),
+            Objection::UnlistedPeer(_) => format!(
+                "this controller is empty, but an existing cluster calls it ({nodes}); to join that cluster, add its \
+                 controllers to `peers`, and start this one with an empty data directory"
             ),
             Objection::NewerMetadata => format!(
                 "the metadata went backwards: the controllers lack changes that nodes have ({nodes}), as after a restore \
@@ -79,7 +90,7 @@ impl Objections {
 
     fn counts(&self, objection: Objection, expiry: Instant) -> bool {
         let applies = match objection {
-            Objection::OtherCluster(id) => {
+            Objection::OtherCluster(id) | Objection::UnlistedPeer(id) => {
                 self.cluster.get() != Some(&id) && self.feed.read(|metadata| metadata.groups.is_empty())
             }
             Objection::NewerMetadata => true,

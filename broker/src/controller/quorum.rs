@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::config::ControllerPeer;
 use flotilla_base::peer::controllers::ControllerClient;
 use flotilla_base::process::dns;
 use flotilla_base::process::health::ProcessHealth;
@@ -12,6 +11,7 @@ use flotilla_base::process::readiness::{GroupObservation, Readiness};
 use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_base::process::shutdown_guard::{self, VoterStatus, is_needed};
 use flotilla_cluster::context::quorums::REBUILD_ADVICE;
+use flotilla_controller::membership;
 use flotilla_controller::protocol::Status;
 use futures_util::future::join_all;
 use prometheus::IntGauge;
@@ -19,6 +19,7 @@ use tokio::time::{Instant, timeout};
 use tracing::{error, info};
 
 use super::ControllerGroup;
+use super::address_book::AddressBook;
 use super::objections::Objections;
 use super::server::ControllerServer;
 use crate::controller::task_scope::OnController;
@@ -34,8 +35,9 @@ const EPOCH_LAG_MAX: u64 = 64;
 pub struct QuorumMonitor {
     pub(super) name: String,
     pub(super) group: ControllerGroup,
-    /// The configured controllers, including this one.
-    pub(super) members: Vec<ControllerPeer>,
+    /// The Raft id of this controller.
+    pub(super) replica: u64,
+    pub(super) book: Arc<AddressBook>,
     pub(super) others: Arc<ControllerClient>,
     pub(super) server: Arc<ControllerServer>,
     pub(super) objections: Arc<Objections>,
@@ -83,16 +85,18 @@ impl Task<OnController> for ReadinessCheck {
 
 impl QuorumMonitor {
     fn group_health(&self, has_leader: bool) -> GroupObservation {
-        let mut others = self.members.iter().filter(|member| member.name != self.name);
+        let mut others = self.book.addresses();
+        others.remove(&self.name);
         GroupObservation {
             group: "the controller Raft group".to_owned(),
             has_leader,
             is_reached: self.group.takes_part(),
-            is_caught_up: true,
+            // A rolling restart must not stop a voter while this controller cannot take its place.
+            is_caught_up: membership::votes(&self.group.status(), self.replica),
             has_violation: false,
             all_respond: true,
             quorum_responds: false,
-            others_are_absent: others.all(|member| dns::is_absent(&member.address)),
+            others_are_absent: others.values().all(|address| dns::is_absent(address)),
         }
     }
 
@@ -108,10 +112,9 @@ impl QuorumMonitor {
         let own = self.server.status();
         let others = own.voters.values().filter(|name| **name != self.name);
         let requests = others.map(|name| async move {
-            let member = self.members.iter().find(|member| member.name == *name);
             let deadline = std::time::Instant::now() + STATUS_TIMEOUT;
-            let status = match member {
-                Some(member) => self.others.status(&member.address, deadline).await,
+            let status = match self.book.address(name) {
+                Some(address) => self.others.status(&address, deadline).await,
                 None => None,
             };
             (name.clone(), status.filter(|status| status.takes_part))

@@ -1,29 +1,24 @@
 //! Reconciliation loop of the controller leader. It records the cluster's bootstrap, applies the configured policy,
-//! resumes stalled drains, replaces replicas on evacuated or lost nodes and on shared machines, balances replicas, and
-//! aligns the membership of the controllers' Raft group with the metadata.
+//! resumes stalled drains, replaces replicas on evacuated or lost nodes and on shared machines, and balances replicas.
 //!
 //! Every step is idempotent, so a new leader simply repeats them.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::config::ControllerPeer;
 use flotilla_base::config::controller::BalanceReplicas;
-use flotilla_base::peer::Peers;
 use flotilla_base::process::clock::wall_ms;
 use flotilla_base::process::fail_point;
 use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_controller::features::{BinaryVersion, Feature};
 use flotilla_controller::feed::Feed;
-use flotilla_controller::metadata::{Controller, Policy};
+use flotilla_controller::metadata::Policy;
 use flotilla_controller::protocol::BootstrapRecord;
 use flotilla_controller::state::{Command, Reply};
 use flotilla_raft_store::blocking;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
-use super::ControllerGroup;
 use super::change_gate::ChangeGate;
 use super::drains::{self, DrainTracker};
 use super::replica_planner::ReplicaPlanner;
@@ -34,19 +29,14 @@ use crate::controller::task_scope::OnController;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval while restored Raft groups wait for nodes to download them.
 const PLACEMENT_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a round waits for a membership change. The change continues after the timeout.
-const MEMBER_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub struct Reconciler {
-    pub(super) group: ControllerGroup,
     pub(super) feed: Arc<Feed>,
     pub(super) gate: Arc<ChangeGate>,
     pub(super) bootstrap: BootstrapRecord,
     pub(super) policy: Policy,
     pub(super) balance: BalanceReplicas,
-    /// The configured controllers and their addresses.
-    pub(super) members: Vec<ControllerPeer>,
     /// Source of node liveness, once initialized. `None` if the nodes run in this process.
     pub(super) nodes: Option<flotilla_http::BrokerCell>,
     pub(super) state: ReconcilerState,
@@ -88,9 +78,7 @@ impl Reconciler {
         if !self.gate.pass_as_leader().await {
             return;
         }
-        let (cluster, controllers) = self
-            .feed
-            .read(|metadata| (metadata.cluster.clone(), metadata.controllers.clone()));
+        let cluster = self.feed.read(|metadata| metadata.cluster.clone());
         if cluster.name.is_empty() {
             self.propose(self.bootstrap_command()).await;
             return;
@@ -100,24 +88,11 @@ impl Reconciler {
             info!(policy = %serde_json::json!(policy), "applying the policy from this controller's configuration");
             self.propose(Command::SetPolicy { policy }).await;
         }
-        for member in &self.members {
-            if let Some(known) = controllers.get(&member.name)
-                && known.address != member.address
-            {
-                self.propose(Command::PutController {
-                    name: member.name.clone(),
-                    address: member.address.clone(),
-                    volume: known.volume.clone(),
-                })
-                .await;
-            }
-        }
         self.place_restore(&mut state.placement).await;
         for group in state.drains.due(&self.feed.snapshot(), Instant::now()) {
             self.resume_drain(group).await;
         }
         self.change_replicas(&mut state.replicas).await;
-        self.change_members(&controllers).await;
     }
 
     async fn place_restore(&self, timer: &mut PlacementTimer) {
@@ -198,54 +173,5 @@ impl Reconciler {
             Ok(_) => {}
             Err(error) => debug!(%error, "failed to propose reconciliation command"),
         }
-    }
-
-    async fn change_members(&self, controllers: &BTreeMap<String, Controller>) {
-        let status = self.group.status();
-        let is_wanted = |id: u64| controllers.values().any(|wanted| wanted.replica == id);
-        let is_reconciled = status.members_settled
-            && status.members.len() == controllers.len()
-            && status
-                .members
-                .iter()
-                .all(|member| member.voter && is_wanted(member.replica));
-        if is_reconciled {
-            return;
-        }
-        let wanted = controllers.iter().map(|(name, wanted)| (wanted.replica, name.clone()));
-        let wanted: Vec<(u64, String)> = wanted.collect();
-        info!(members = ?wanted, "changing controller membership");
-        let change = self.group.set_members(&wanted);
-        match timeout(MEMBER_CHANGE_TIMEOUT, change).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => debug!(%error, "failed to change controller membership"),
-            Err(_) => info!("controller membership change is still in progress"),
-        }
-    }
-}
-
-/// Keeps the controller addresses in the peer table up to date. Configured addresses take precedence over those in the
-/// metadata, which may be stale.
-pub struct AddressSync {
-    pub peers: Arc<Peers>,
-    pub configured: Vec<ControllerPeer>,
-}
-
-impl Task<OnController> for AddressSync {
-    const SCHEDULE: Schedule = Schedule::on_metadata_change("controller-addresses").during_restore();
-
-    async fn round(&mut self, scope: &Arc<OnController>) -> Outcome {
-        let (peers, feed) = (&self.peers, &scope.feed);
-        let mut addresses: BTreeMap<String, String> = feed.read(|metadata| {
-            let controllers = metadata.controllers.iter();
-            controllers
-                .map(|(name, controller)| (name.clone(), controller.address.clone()))
-                .collect()
-        });
-        let configured = self.configured.iter();
-        addresses.extend(configured.map(|member| (member.name.clone(), member.address.clone())));
-        peers.set_members(addresses);
-        peers.set_version_handshake(feed.read(|metadata| metadata.cluster.allows(Feature::Introduction)));
-        Ok(Next::WHEN_WOKEN)
     }
 }

@@ -57,7 +57,7 @@ impl ReplicaOpener<'_> {
                 Err(lost @ VolumeError::Lost(_)) => anyhow::Error::from(lost),
                 Err(other) => return Err(other.into()),
             };
-            if self.context.members.len() < 2 {
+            if self.context.book.addresses().len() < 2 {
                 return Err(reason).context("failed to open controller replica");
             }
             match self.context.others.epoch().await {
@@ -86,7 +86,7 @@ impl ReplicaOpener<'_> {
             let newer = metadata.controllers.iter();
             members.extend(newer.map(|(name, controller)| (name.clone(), controller.replica)));
         });
-        members.retain(|_, replica| *replica != membership.replica);
+        members.retain(|name, _| *name != self.context.settings.node && self.context.book.address(name).is_some());
         members.into_iter().map(|(name, replica)| (replica, name)).collect()
     }
 

@@ -1,7 +1,7 @@
 //! Starts empty controllers from existing metadata, the *seed*, instead of bootstrapping an empty cluster.
 //!
 //! The bootstrap controller builds a replica whose log starts at the seed's epoch, with itself as the only member. The
-//! reconciler then adds the other controllers, which receive the state as a snapshot. So the seed never passes through
+//! leader then adds the other controllers, which receive the state as a snapshot. So the seed never passes through
 //! a log entry, and epochs remain log indexes.
 //!
 //! The replica is built in a staging directory, and moved into place after the bootstrap record is written. After a

@@ -1,13 +1,13 @@
 //! Handles requests and Raft connections on the controller port.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use flotilla_base::config::{ControllerPeer, ControllerSettings};
+use flotilla_base::config::ControllerSettings;
 use flotilla_base::peer::controllers::ControllerClient;
 use flotilla_base::peer::{CallKind, Channel, HandshakeRefusal, Hello, PeerHandler, PeerReceiver, PeerSender};
 use flotilla_base::process::fail_point;
@@ -16,18 +16,21 @@ use flotilla_base::process::volume::Volume;
 use flotilla_base::storage::{Bucket, check};
 use flotilla_controller::features::BinaryVersion;
 use flotilla_controller::feed::Feed;
+use flotilla_controller::membership;
 use flotilla_controller::protocol::{BootstrapRecord, Request, Response, Status};
 use flotilla_controller::state::limits::NAME_BYTES_MAX;
 use flotilla_controller::state::{Command, Refusal as CommandRefusal, Reply};
 use flotilla_controller::timeline::Revision;
-use flotilla_controller::upgrade::UpgradeStatus;
+use flotilla_controller::upgrade::{UpgradeStatus, expected};
 use flotilla_raft_store::error::{ProposeError, ReadError};
 use flotilla_raft_store::group::GroupStatus;
 use flotilla_raft_store::identity::GroupIdentity;
 use flotilla_raft_store::transport::Purpose;
 use futures_util::future::{BoxFuture, FutureExt};
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
+use super::address_book::AddressBook;
 use super::backup::BackupControl;
 use super::change_gate::ChangeGate;
 use super::objections::{Objection, Objections};
@@ -54,9 +57,10 @@ struct Watcher {
 pub struct ControllerServer {
     name: String,
     cluster: String,
-    volume: String,
+    /// Changes if the controller gives up a corrupt replica.
+    volume: Mutex<String>,
     machine: String,
-    members: Vec<ControllerPeer>,
+    book: Arc<AddressBook>,
     feed: Arc<Feed>,
     others: Arc<ControllerClient>,
     objections: Arc<Objections>,
@@ -77,7 +81,7 @@ impl ControllerServer {
     pub fn new(
         settings: &ControllerSettings,
         volume: &Volume,
-        members: Vec<ControllerPeer>,
+        book: Arc<AddressBook>,
         feed: Arc<Feed>,
         others: Arc<ControllerClient>,
         objections: Arc<Objections>,
@@ -90,9 +94,9 @@ impl ControllerServer {
         Self {
             name: settings.node.clone(),
             cluster: settings.cluster.clone(),
-            volume: volume.id().to_owned(),
+            volume: Mutex::new(volume.id().to_owned()),
             machine: settings.machine.clone(),
-            members,
+            book,
             feed,
             others,
             objections,
@@ -118,7 +122,8 @@ impl ControllerServer {
     }
 
     /// Records that the replica is open.
-    pub fn set_group(&self, replica: u64, group: ControllerGroup, gate: Arc<ChangeGate>) {
+    pub fn set_group(&self, volume: &str, replica: u64, group: ControllerGroup, gate: Arc<ChangeGate>) {
+        volume.clone_into(&mut self.volume.lock());
         self.gate.get_or_init(|| gate);
         self.group.get_or_init(|| (replica, group));
     }
@@ -173,6 +178,10 @@ impl ControllerServer {
                 let why = "only the controller leader can raise the feature level".to_owned();
                 Response::Reply(Reply::Refused(CommandRefusal::NotUpgraded(why)))
             }
+            Request::Propose(Command::EndController { .. }) => {
+                let why = "only the controller leader knows when a controller has left the Raft group".to_owned();
+                Response::Reply(Reply::Refused(CommandRefusal::ControllerNeeded(why)))
+            }
             Request::Propose(command) => self.propose(&command).await,
             Request::FinishUpgrade => self.finish_upgrade().await,
             Request::CheckStorage { marker } => {
@@ -194,15 +203,19 @@ impl ControllerServer {
     pub fn status(&self) -> Status {
         let raft = self.group().map(|group| group.status());
         let cluster = self.feed.read(|metadata| metadata.cluster.clone());
+        let (epoch, controllers, controller_removals) = self.feed.read(|metadata| {
+            let removals = metadata.controller_removals.clone();
+            (metadata.epoch, metadata.controllers.clone(), removals)
+        });
         Status {
             name: self.name.clone(),
             cluster: self.cluster.clone(),
-            volume: self.volume.clone(),
+            volume: self.volume.lock().clone(),
             machine: self.machine.clone(),
             founding: self.bootstrap.get().cloned(),
             leader: raft.as_ref().and_then(|raft| raft.leader.clone()),
             term: raft.as_ref().map_or(0, |raft| raft.term),
-            epoch: self.feed.epoch(),
+            epoch,
             takes_part: raft.is_some(),
             voters: raft.map(voters).unwrap_or_default(),
             program: BinaryVersion::own(),
@@ -213,7 +226,9 @@ impl ControllerServer {
             failing_tasks: self.tasks.failing(),
             is_empty: self.feed.read(|metadata| metadata.groups.is_empty()),
             stopping: self.stopping.load(Ordering::Relaxed),
-            configured: self.members.iter().map(|member| member.name.clone()).collect(),
+            configured: self.feed.read(|metadata| expected(metadata, self.book.configured())),
+            controllers,
+            controller_removals,
         }
     }
 
@@ -224,15 +239,7 @@ impl ControllerServer {
     fn not_leader(&self, leader: Option<String>) -> Response {
         let known = || self.group()?.leadership().leader.as_deref().map(str::to_owned);
         let leader = leader.or_else(known).filter(|leader| *leader != self.name);
-        let recorded = |name: &str| {
-            self.feed
-                .read(|metadata| Some(metadata.controllers.get(name)?.address.clone()))
-        };
-        let configured = |name: &str| {
-            let member = self.members.iter().find(|member| member.name == name)?;
-            Some(member.address.clone())
-        };
-        let leader = leader.and_then(|name| configured(&name).or_else(|| recorded(&name)));
+        let leader = leader.and_then(|name| self.book.address(&name));
         Response::NotLeader { leader }
     }
 
@@ -308,6 +315,9 @@ impl ControllerServer {
         if let Some(refusal) = self.check_feature_level(command) {
             return Response::Reply(Reply::Refused(refusal));
         }
+        if let Some(refusal) = self.check_members(group, command).await {
+            return Response::Reply(Reply::Refused(refusal));
+        }
         if let Command::EndMove { .. } = command {
             fail_point::reached(fail_point::END_REQUESTED);
         }
@@ -345,6 +355,28 @@ impl ControllerServer {
         )))
     }
 
+    /// Rejects a removal that would lose the quorum. Also keeps the retries of a removed controller out of the log.
+    async fn check_members(&self, group: &ControllerGroup, command: &Command) -> Option<CommandRefusal> {
+        match command {
+            Command::PutController { name, volume, .. } => {
+                let is_refused = self.feed.read(|metadata| metadata.refuses_controller(name, volume));
+                is_refused.then(|| CommandRefusal::ControllerRemoved(name.clone()))
+            }
+            Command::RemoveController { name } => {
+                let statuses = self.book.poll(&self.bootstrap.get()?.id).await;
+                let statuses = statuses.into_values().chain([self.status()]);
+                let reliable = statuses.filter(|status| status.takes_part && !status.stopping);
+                let reliable: BTreeSet<String> = reliable.map(|status| status.name).collect();
+                let raft = group.status();
+                let obstacle = self
+                    .feed
+                    .read(|metadata| membership::removal_obstacle(metadata, name, &raft, &reliable));
+                obstacle.map(CommandRefusal::ControllerNeeded)
+            }
+            _ => None,
+        }
+    }
+
     async fn finish_upgrade(&self) -> Response {
         let Some(upgrade) = self.upgrade.get().filter(|_| self.is_leader()) else {
             return self.not_leader(None);
@@ -370,16 +402,22 @@ impl ControllerServer {
         }
     }
 
-    /// Assigns an unused replica id to a controller with an empty disk. The reconciler then adds it to the Raft group.
+    /// Assigns an unused replica id to a new or empty controller. `members.rs` then adds it to the Raft group.
     async fn join(&self, name: String, address: String, volume: String) -> Response {
         let Some(bootstrap) = self.bootstrap.get() else {
             return Response::Unavailable("the cluster is not bootstrapped yet".to_owned());
         };
+        if self.feed.read(|metadata| metadata.nodes.contains_key(&name)) {
+            return Response::Unavailable(format!(
+                "a node is named {name}; choose another `node` for the controller"
+            ));
+        }
         match self.propose(&Command::PutController { name, address, volume }).await {
             Response::Reply(Reply::Controller { replica, .. }) => Response::Joined {
                 replica,
                 founding: bootstrap.clone(),
             },
+            removed @ Response::Reply(Reply::Refused(CommandRefusal::ControllerRemoved(_))) => removed,
             Response::Reply(Reply::Refused(refusal)) => Response::Unavailable(refusal.to_string()),
             Response::Reply(other) => Response::Unavailable(format!("unexpected reply {other:?}")),
             other => other,
@@ -415,6 +453,11 @@ impl PeerHandler for ControllerServer {
                 Err(ours.map_or(HandshakeRefusal::NotReady, |_| HandshakeRefusal::Cluster))
             }
             Channel::Raft(_) => {
+                let known = self.book.address(&hello.from).is_some();
+                if ours != Some(hello.identity.cluster) && !known {
+                    self.objections
+                        .record(&hello.from, Objection::UnlistedPeer(hello.identity.cluster));
+                }
                 let ours = ours.ok_or(HandshakeRefusal::NotReady)?;
                 if hello.identity.cluster != ours {
                     return Err(HandshakeRefusal::Cluster);
@@ -422,10 +465,6 @@ impl PeerHandler for ControllerServer {
                 if hello.identity != identity(ours) {
                     return Err(HandshakeRefusal::Group);
                 }
-                let known = self.members.iter().any(|member| member.name == hello.from)
-                    || self
-                        .feed
-                        .read(|metadata| metadata.controllers.contains_key(&hello.from));
                 if !known {
                     return Err(HandshakeRefusal::Stranger);
                 }
@@ -440,8 +479,7 @@ impl PeerHandler for ControllerServer {
 
     fn address(&self, peer: &str) -> Option<String> {
         let known = self.feed.read(|metadata| metadata.address(peer).map(str::to_owned));
-        let member = || self.members.iter().find(|member| member.name == peer);
-        known.or_else(|| Some(member()?.address.clone()))
+        known.or_else(|| self.book.address(peer))
     }
 
     fn raft(

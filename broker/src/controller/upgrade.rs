@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use flotilla_base::config::ControllerPeer;
 use flotilla_base::peer::controllers::ControllerClient;
 use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_base::process::volume::block_first_release;
@@ -18,7 +17,7 @@ use flotilla_controller::features::{self, BinaryVersion, Feature};
 use flotilla_controller::feed::Feed;
 use flotilla_controller::protocol::{Status, UpgradeReady};
 use flotilla_controller::state::Command;
-use flotilla_controller::upgrade::{Process, UpgradeStatus, controllers};
+use flotilla_controller::upgrade::{Process, UpgradeStatus, controllers, expected};
 use flotilla_raft_store::blocking;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -26,6 +25,7 @@ use tokio::time::Instant;
 use tracing::{debug, info};
 
 use super::ControllerGroup;
+use super::address_book::AddressBook;
 use super::change_gate::ChangeGate;
 use crate::controller::task_scope::OnController;
 
@@ -41,8 +41,7 @@ pub struct UpgradeMonitor {
     pub(super) gate: Arc<ChangeGate>,
     pub(super) feed: Arc<Feed>,
     pub(super) others: Arc<ControllerClient>,
-    /// The configured controllers and their addresses.
-    pub(super) members: Vec<ControllerPeer>,
+    pub(super) book: Arc<AddressBook>,
     /// Source of the nodes' versions, once initialized. `None` if the nodes run in this process.
     pub(super) nodes: Option<flotilla_http::BrokerCell>,
     /// Delay after which the level is raised automatically, if enabled.
@@ -186,14 +185,13 @@ impl UpgradeMonitor {
             if name == self.name {
                 let own = Status {
                     program: BinaryVersion::own(),
-                    configured: self.members.iter().map(|member| member.name.clone()).collect(),
+                    configured: self.feed.read(|metadata| expected(metadata, self.book.configured())),
                     ..Status::default()
                 };
                 return (name, Some(own));
             }
-            let configured = self.members.iter().find(|member| member.name == name);
-            let address = configured.map_or(&controller.address, |member| &member.address);
-            let status = self.others.status(address, deadline).await;
+            let address = self.book.address(&name).unwrap_or(controller.address);
+            let status = self.others.status(&address, deadline).await;
             (name, status)
         });
         join_all(requests).await

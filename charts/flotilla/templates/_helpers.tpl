@@ -55,6 +55,19 @@ helm.sh/chart: {{ printf "%s-%s" $.Chart.Name $.Chart.Version | replace "+" "_" 
 {{- toJson $addresses }}
 {{- end }}
 
+{{/* The number of controllers before this upgrade; empty if Helm sees none. It comes from their configuration, because
+`kubectl scale` changes only the pods. */}}
+{{- define "flotilla.controllersBefore" -}}
+{{- with lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-controller" (include "flotilla.name" .)) }}
+{{- index .data "controller.toml" | regexFind "(?m)^peers = .*" | splitList "," | len }}
+{{- end }}
+{{- end }}
+
+{{/* The checksum of a configuration, without its list of controllers: running processes find those by themselves. */}}
+{{- define "flotilla.checksum" -}}
+{{- regexReplaceAll "(?m)^(peers|controllers) = \\[.*" . "" | sha256sum }}
+{{- end }}
+
 {{/* The Service shared by all external clients. */}}
 {{- define "flotilla.external" -}}
 {{ include "flotilla.name" . }}-external

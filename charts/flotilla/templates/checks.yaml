@@ -49,10 +49,8 @@
 {{- fail "external.type: NodePort supports at most 10 nodes; use LoadBalancer" }}
 {{- end }}
 {{- end }}
-{{- $name := printf "%s-controller" (include "flotilla.name" .) }}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- /* Zero replicas: the cluster was stopped for a backup. */}}
-{{- if and .spec.replicas (ne (int .spec.replicas) (int $.Values.controllers)) }}
-{{- fail (printf "the number of controllers cannot be changed after installation; set controllers=%d" (int .spec.replicas)) }}
+{{- with include "flotilla.controllersBefore" . }}
+{{- if and (ne (int .) (int $.Values.controllers)) (regexMatch "^v?0\\.[1-4]\\." (toString $.Values.image.tag)) }}
+{{- fail (printf "images before 0.5.0 cannot change the number of controllers; set controllers=%s until the upgrade to a newer one is finished" .) }}
 {{- end }}
 {{- end }}

@@ -27,7 +27,7 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
   annotations:
-    checksum/configuration: {{ include "flotilla.controllerConfiguration" . | sha256sum }}
+    checksum/configuration: {{ include "flotilla.controllerConfiguration" . | include "flotilla.checksum" }}
     {{- with .Values.controller.podAnnotations }}
     {{- toYaml . | nindent 4 }}
     {{- end }}

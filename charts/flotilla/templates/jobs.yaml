@@ -3,9 +3,10 @@ Before anything changes, one job verifies that the new image can be pulled. Helm
 job, so the name gives the reason. An upgrade that replaces pods also requires a healthy cluster, because Kubernetes replaces them
 without checking the others.
 
-On scale-in, one job evacuates the departing nodes and another removes them from the metadata afterwards. An ordinary upgrade skips
-the first, so that it does not block the repair of a broken cluster. A rollback runs the jobs of its target revision,
-which cannot know at render time whether nodes will depart or whether a later upgrade was finished, so they check at run time.
+On scale-in, one job evacuates the departing nodes and another removes them from the metadata afterwards. The first also removes
+departing controllers from their Raft group, and admits returning ones. An ordinary upgrade skips it, so that it does not block the
+repair of a broken cluster. A rollback runs the jobs of its target revision, which cannot know at render time what will depart or
+whether a later upgrade was finished, so they check at run time.
 
 Rendering without cluster access, as Argo CD does, has the same problem: all jobs run, even before the cluster exists, and check
 at run time.
@@ -50,7 +51,12 @@ at run time.
 {{- $prepare := and (not $nodes) (eq .Values.volumes.whenScaled "Retain") | ternary (append $scale "--if-any") $scale }}
 {{- /* An image before 0.3.0 cannot check its version, but the nodes reject its `admin scale` once it cannot join them. */}}
 {{- $downgrades := and (include "flotilla.oldImage" .) (ne $image (include "flotilla.image" .)) (gt $wait 0) }}
-{{- if or (not $nodes) $downgrades (gt (int (dig "spec" "replicas" 0 $nodes)) (int .Values.nodes)) }}
+{{- $controllers := printf "%s-controller=%d" $name (int .Values.controllers) }}
+{{- $resizes := ne (include "flotilla.controllersBefore" . | default .Values.controllers | int) (int .Values.controllers) }}
+{{- if $resizes }}
+{{- /* A flag, so that an image that cannot resize the controllers fails the job. */}}
+{{- $jobs = append $jobs (dict "name" "scale-before" "hooks" "pre-upgrade" "arguments" (concat $scale (list "--controllers" $controllers)) "access" $before) }}
+{{- else if or (not $nodes) $downgrades (gt (int (dig "spec" "replicas" 0 $nodes)) (int .Values.nodes)) }}
 {{- $jobs = append $jobs (dict "name" "scale-before" "hooks" "pre-upgrade" "arguments" $prepare "access" $before) }}
 {{- end }}
 {{- $jobs = append $jobs (dict "name" "scale-before-rollback" "hooks" "pre-rollback" "arguments" $prepare "access" $access) }}
@@ -61,6 +67,10 @@ at run time.
 {{- if and $given (hasPrefix "pre" .hooks) }}
 {{- /* A variable rather than a flag, which images before 0.3.0 would reject. */}}
 {{- $_ := set $given "environment" (append $given.environment (dict "name" "FLOTILLA_CHECK_VERSION" "value" "true")) }}
+{{- end }}
+{{- if hasPrefix "scale" .name }}
+{{- /* Images before 0.5.0 ignore the variable. They cannot join a cluster whose controllers have changed, so the version check fails. */}}
+{{- $_ := set $given "environment" (append $given.environment (dict "name" "FLOTILLA_SCALE_CONTROLLERS" "value" $controllers)) }}
 {{- end }}
 ---
 {{ include "flotilla.job" (list $ (merge (dict "commands" (dict "scale" .arguments) "access" (toJson $given)) .)) }}

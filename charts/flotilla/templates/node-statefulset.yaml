@@ -26,7 +26,7 @@ metadata:
     {{- toYaml . | nindent 4 }}
     {{- end }}
   annotations:
-    checksum/configuration: {{ include "flotilla.nodeConfiguration" . | sha256sum }}
+    checksum/configuration: {{ include "flotilla.nodeConfiguration" . | include "flotilla.checksum" }}
     {{- with .Values.node.podAnnotations }}
     {{- toYaml . | nindent 4 }}
     {{- end }}

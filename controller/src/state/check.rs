@@ -31,7 +31,7 @@ impl State {
                 Change::Move(id, _) => self.check_move(*id)?,
                 Change::Restore(_) => {}
                 Change::Recovery(_) | Change::BannedVolume(..) => {}
-                Change::Controller(..) => self.check_controllers()?,
+                Change::Controller(..) | Change::ControllerRemoval(..) => self.check_controllers()?,
                 Change::User(name, _) => self.check_user(name)?,
                 Change::Timelines(_) => {}
                 Change::Link(..) => {}
@@ -309,6 +309,16 @@ impl State {
             );
             let other = ids.insert(id, name);
             must_hold!(other.is_none(), CONTROLLERS, name, "shares id {id} with {other:?}");
+        }
+        for (name, removal) in &self.metadata.controller_removals {
+            let listed = self.metadata.controllers.get(name).map(|known| known.replica);
+            let expected = self.metadata.is_leaving(name).then_some(removal.replica);
+            must_hold!(
+                listed == expected,
+                CONTROLLERS,
+                name,
+                "has id {listed:?} after {removal:?}"
+            );
         }
         Ok(())
     }

@@ -61,6 +61,16 @@ pub enum Command {
         address: String,
         volume: String,
     },
+    /// Begins the removal of a controller. Its name cannot join again until it is admitted.
+    RemoveController { name: String },
+    /// Deletes a leaving controller from the metadata once it has left the Raft group.
+    EndController {
+        name: String,
+        /// Its Raft id.
+        replica: u64,
+    },
+    /// Cancels the removal of a controller, or lets a removed one join again.
+    AdmitController { name: String },
     /// Registers a node and may create Raft groups. A node with a new volume has lost its disk, so each of its replicas
     /// gets a new Raft id.
     RegisterNode {
@@ -365,6 +375,9 @@ impl Command {
         match self {
             Self::RaiseLevel { .. } => Some(Feature::RaisedLevel),
             Self::Lead { .. } => Some(Feature::Timelines),
+            Self::RemoveController { .. } | Self::EndController { .. } | Self::AdmitController { .. } => {
+                Some(Feature::ControllerRemoval)
+            }
             Self::SetStorageStatus { .. } => Some(Feature::Storage),
             Self::StartRecovery { .. } | Self::AdvanceRecovery { .. } | Self::ReopenQueue { .. } => {
                 Some(Feature::Recovery)

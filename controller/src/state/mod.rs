@@ -5,7 +5,7 @@
 //! that applies the same changes stays identical.
 //!
 //! Invariants: a rejected command modifies nothing and returns no change, and neither does a command that requests the
-//! current state. Names of nodes and controllers are never reused, nor are numbers and ids ([`Counters`]). Invariants
+//! current state. Numbers and ids are never reused ([`Counters`]). Invariants
 //! between the tables are in `check.rs`.
 //!
 //! See also: [`crate::placement`] for the placement of Raft groups and queues, and `machine.rs` for persistence.
@@ -26,6 +26,7 @@ pub mod command;
 pub mod reply;
 
 mod check;
+mod controllers;
 mod kv_config;
 mod links;
 mod move_index;
@@ -159,6 +160,9 @@ impl State {
             Command::PutController { name, address, volume } => {
                 return self.put_controller(name, address, volume, changes);
             }
+            Command::RemoveController { name } => self.remove_controller(name, changes)?,
+            Command::EndController { name, replica } => self.end_controller(name, replica, changes),
+            Command::AdmitController { name } => self.admit_controller(name, changes)?,
             Command::RegisterNode { name, .. } if self.metadata.controllers.contains_key(&name) => {
                 return Err(Refusal::NameTaken);
             }
@@ -362,33 +366,6 @@ impl State {
                 self.adopt_replica_moves(changes);
             }
         }
-    }
-
-    fn put_controller(
-        &mut self,
-        name: String,
-        address: String,
-        volume: String,
-        changes: &mut ChangeSet,
-    ) -> Result<Reply, Refusal> {
-        let present = self.metadata.controllers.get(&name);
-        if present.is_none() && self.metadata.controllers.len() >= CONTROLLERS_MAX {
-            return Err(Refusal::limit("controllers"));
-        }
-        let replica = match present {
-            Some(present) if present.volume == volume => present.replica,
-            _ => self.counters.next_controller(),
-        };
-        let controller = Controller {
-            address,
-            replica,
-            volume,
-        };
-        if self.metadata.controllers.get(&name) != Some(&controller) {
-            self.change(Change::Controller(name, Some(controller)), changes);
-        }
-        let epoch = self.metadata.epoch;
-        Ok(Reply::Controller { replica, epoch })
     }
 
     /// Creates the Raft groups that the policy requires, and groups to lead for a new node without replicas.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::limits::GROUP_NUMBER_MAX;
 use super::{ChangeSet, Counters, PersistedState, State};
 use crate::features::Feature;
-use crate::metadata::{Controller, Metadata};
+use crate::metadata::{Controller, Metadata, RemovalStep};
 use crate::timeline::Timelines;
 
 /// Number of epochs and ids that are skipped.
@@ -27,6 +27,12 @@ impl State {
             counters.controller = counters.controller.max(controller.replica);
         }
         metadata.epoch += u64::from(MARGIN);
+        metadata.controller_removals.retain(|name, removal| {
+            if removal.step == RemovalStep::Leaving {
+                removal.step = RemovalStep::Removed;
+            }
+            !controllers.contains_key(name)
+        });
         let replaced = std::mem::replace(&mut metadata.controllers, controllers);
         if metadata.cluster.allows(Feature::Timelines) {
             metadata.timelines = Timelines::starting_at(metadata.epoch);

@@ -74,6 +74,17 @@ pub enum Refusal {
     /// A controller already uses the node's name.
     #[error("the name is already used by a controller")]
     NameTaken,
+    /// No controller has this name.
+    #[error("controller does not exist")]
+    ControllerNotExist,
+    /// The controllers would have no quorum without this one.
+    #[error("{0}")]
+    ControllerNeeded(String),
+    /// The controller with this name was removed.
+    #[error(
+        "{0} was removed from the cluster; stop it, or run `flotilla admin controllers {0} --admit` to let it join again"
+    )]
+    ControllerRemoved(String),
     /// The topic name is reserved for the coordinator slots.
     #[error("the name is reserved for internal use")]
     NameReserved,

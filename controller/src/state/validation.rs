@@ -29,6 +29,9 @@ impl Command {
             Self::PutController { name, address, volume } => {
                 is_valid_name(name) && is_valid_text(address) && is_valid_text(volume)
             }
+            Self::RemoveController { name } | Self::EndController { name, .. } | Self::AdmitController { name } => {
+                is_valid_name(name)
+            }
             Self::RegisterNode {
                 name,
                 volume,

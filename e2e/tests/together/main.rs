@@ -16,6 +16,7 @@ mod console_actions;
 mod console_pages;
 mod console_scale;
 mod consumer_lag;
+mod controller_members;
 mod controllers;
 mod controllers_gone;
 mod coordinator_slots;

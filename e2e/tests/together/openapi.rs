@@ -142,6 +142,7 @@ fn every_openapi_operation_is_served_as_documented_and_other_methods_are_rejecte
                 .replace("{queue}", "0")
                 .replace("{id}", &id)
                 .replace("{user}", USER)
+                .replace("{controller}", "c3")
                 .replace("{link}", "old")
                 .replace("{node}", node);
             assert!(!path.contains('{'), "what stands in {path}?");

@@ -35,7 +35,8 @@ pub struct ControllerSettings {
     pub advertise: String,
     /// Name of the cluster.
     pub cluster: String,
-    /// `name=host:port` of every controller's controller port, including this one. Empty: a single controller.
+    /// `name=host:port` of every controller's controller port, including this one. Empty: a single controller. Those that
+    /// join later are found without a change.
     pub peers: Vec<String>,
     /// Ports to listen on.
     pub ports: ControllerPorts,

@@ -52,6 +52,8 @@ pub enum ControllerError {
 pub struct ControllerClient {
     local: String,
     tls: Arc<PeerTls>,
+    /// The configured addresses. They are always tried, because the metadata may be that of lost controllers.
+    configured: Vec<String>,
     /// All known controllers, in the order in which they are tried.
     endpoints: Mutex<Vec<Arc<ControllerEndpoint>>>,
     cluster: Mutex<[u8; 16]>,
@@ -81,6 +83,7 @@ impl ControllerClient {
         Arc::new(Self {
             local: local.to_owned(),
             tls,
+            configured: addresses.to_vec(),
             endpoints: Mutex::new(addresses.iter().cloned().map(ControllerEndpoint::new).collect()),
             cluster: Mutex::new(cluster),
             sends_version: AtomicBool::new(false),
@@ -100,6 +103,14 @@ impl ControllerClient {
     /// Sets the cluster id that new connections send.
     pub fn set_cluster(&self, cluster: [u8; 16]) {
         *self.cluster.lock() = cluster;
+    }
+
+    /// Sets the addresses of the controllers in the metadata, which are tried as well as the configured ones.
+    pub fn set_members(&self, members: impl IntoIterator<Item = String>) {
+        let mut new: BTreeSet<String> = members.into_iter().collect();
+        let mut endpoints = self.endpoints.lock();
+        endpoints.retain(|endpoint| new.remove(&endpoint.address) || self.configured.contains(&endpoint.address));
+        endpoints.extend(new.into_iter().map(ControllerEndpoint::new));
     }
 
     /// Addresses of all controllers this process knows.

@@ -377,6 +377,19 @@ impl Metrics {
         register(&self.registry, gauge)
     }
 
+    /// Registers the gauges of the controllers that vote, and that are joining or leaving. Only a controller calls this, once.
+    pub fn member_gauges(&self) -> (IntGauge, IntGauge) {
+        let voters = IntGauge::new(
+            "flotilla_controller_voters",
+            "controllers that vote, as seen by this controller",
+        );
+        let changing = IntGauge::new(
+            "flotilla_controllers_changing",
+            "controllers that are being removed or are not voters yet, as seen by this controller",
+        );
+        (register(&self.registry, voters), register(&self.registry, changing))
+    }
+
     /// Registers the gauge that shows whether nodes object to the controllers' metadata. Only a controller calls this, once.
     pub fn blocked_gauge(&self) -> IntGauge {
         let gauge = IntGauge::new(

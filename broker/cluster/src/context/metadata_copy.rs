@@ -388,7 +388,8 @@ impl Task<Broker> for PeerSync {
     }
 }
 
-/// Updates the peer table with the registered nodes, and with whether they understand this process's version handshake.
+/// Updates the peer table and the controllers' client with the registered processes, and with whether they understand this
+/// process's version handshake.
 pub fn set_peers(broker: &Broker) {
     let introduces = broker.directory.allows(Feature::Introduction);
     broker.peers.set_version_handshake(introduces);
@@ -400,6 +401,10 @@ pub fn set_peers(broker: &Broker) {
             .collect::<Vec<_>>()
     });
     broker.peers.set_members(nodes);
+    broker.metadata.read(|metadata| {
+        let addresses = metadata.controllers.values().map(|known| known.address.clone());
+        broker.controllers.set_members(addresses);
+    });
 }
 
 /// Saves the copy to `directory` after changes, until `stop`.

@@ -2,15 +2,15 @@
 
 use axum::http::Method;
 use flotilla_api::http::{
-    Adoption, ForceQuery, LeaderChange, MemberPath, MovePath, MoveTarget, NewMember, NodePath, QueuePath,
-    RaftGroupPath, RebalanceRequest,
+    Adoption, ControllerPath, ForceQuery, LeaderChange, MemberPath, MovePath, MoveTarget, NewMember, NodePath,
+    QueuePath, RaftGroupPath, RebalanceRequest,
 };
 use flotilla_cluster::access::audit::AuditDetail;
 
 use crate::input::{JsonBody, OptionalJsonBody, PathParams, QueryParams};
 use crate::response::ReadResult;
 use crate::route_table::{RouteTable, about};
-use crate::{backups, cluster, history, moves, nodes, raft_groups, recovery, restore, storage, upgrade};
+use crate::{backups, cluster, controllers, history, moves, nodes, raft_groups, recovery, restore, storage, upgrade};
 
 /// Registers the operations on the cluster, its nodes and its Raft groups.
 pub(super) fn nodes_and_groups(table: RouteTable) -> RouteTable {
@@ -30,6 +30,32 @@ pub(super) fn nodes_and_groups(table: RouteTable) -> RouteTable {
                 &[(200, "the new feature level")],
             ),
             |broker, ()| async move { upgrade::finish(&broker).await },
+        )
+        .read(
+            "/v1/controllers",
+            about("controllers", "List the current and the removed controllers", &[(200, "the controllers")]),
+            |broker, ()| async move { Ok(ReadResult::fresh(controllers::list(&broker).await)) },
+        )
+        .write(
+            Method::DELETE,
+            "/v1/controllers/{controller}",
+            about(
+                "removeController",
+                "Remove a controller. It must keep running until it is no longer listed. 409, with nothing changed, if the \
+                 remaining controllers would have no quorum",
+                &[(200, "the controllers; it has left"), (202, "the controllers; it is leaving")],
+            ),
+            |broker, PathParams(ControllerPath { controller })| async move { controllers::remove(&broker, controller).await },
+        )
+        .write(
+            Method::POST,
+            "/v1/controllers/{controller}/admit",
+            about(
+                "admitController",
+                "Cancel the removal of a controller, or let a removed controller join again",
+                &[(200, "the controllers")],
+            ),
+            |broker, PathParams(ControllerPath { controller })| async move { controllers::admit(&broker, controller).await },
         )
         .read(
             "/v1/restore",

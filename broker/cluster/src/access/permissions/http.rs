@@ -125,6 +125,7 @@ pub fn check<'a>(
             | "/metrics"
             | "/v1/cluster"
             | "/v1/cluster/recover"
+            | "/v1/controllers"
             | "/v1/groups"
             | "/v1/groups/{group}"
             | "/v1/nodes"
@@ -142,6 +143,8 @@ pub fn check<'a>(
         (
             "POST" | "DELETE",
             "/v1/cluster/finish-upgrade"
+            | "/v1/controllers/{controller}"
+            | "/v1/controllers/{controller}/admit"
             | "/v1/groups/{group}/digest"
             | "/v1/groups/{group}/leader"
             | "/v1/groups/{group}/members"

@@ -1,0 +1,130 @@
+//! Lists and removes controllers, and admits removed ones again.
+
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use flotilla_api::http::{Controller, Controllers};
+use flotilla_cluster::context::quorums::REBUILD_ADVICE;
+use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_controller::features::Feature;
+use flotilla_controller::metadata::RemovalStep;
+use flotilla_controller::protocol::Status;
+use flotilla_controller::state::Command;
+
+use super::local_metadata::change_metadata;
+use super::problem::Problem;
+use super::response::ApiResponse;
+use super::upgrade::{self, PolledController};
+
+/// `GET /v1/controllers`.
+pub async fn list(broker: &Broker) -> Controllers {
+    let items = describe(broker, upgrade::poll_controllers(broker).await);
+    let removed = broker.metadata.read(|metadata| {
+        let removals = metadata.controller_removals.iter();
+        let removed = removals.filter(|(_, removal)| removal.step == RemovalStep::Removed);
+        removed.map(|(name, _)| name.clone()).collect()
+    });
+    Controllers {
+        items,
+        removed,
+        stale: false,
+    }
+}
+
+/// `DELETE /v1/controllers/{controller}`: 202 until the controller has left the Raft group.
+pub async fn remove(broker: &Arc<Broker>, name: String) -> Result<ApiResponse<Controllers>, Problem> {
+    check_request(broker, &name).await?;
+    let epoch = change_metadata(broker, Command::RemoveController { name: name.clone() }).await?;
+    let shown = list(broker).await;
+    let status = match shown.items.iter().any(|controller| controller.node == name) {
+        true => StatusCode::ACCEPTED,
+        false => StatusCode::OK,
+    };
+    Ok(ApiResponse::new(status, shown, epoch))
+}
+
+/// `POST /v1/controllers/{controller}/admit`.
+pub async fn admit(broker: &Arc<Broker>, name: String) -> Result<ApiResponse<Controllers>, Problem> {
+    check_request(broker, &name).await?;
+    let epoch = change_metadata(broker, Command::AdmitController { name }).await?;
+    Ok(ApiResponse::ok(list(broker).await, epoch))
+}
+
+/// Rejects unknown names, and requests that a leader of an earlier release could not read.
+async fn check_request(broker: &Arc<Broker>, name: &str) -> Result<(), Problem> {
+    let is_current = topic_changes::catch_up(broker).await;
+    let is_known = broker
+        .metadata
+        .read(|metadata| metadata.controllers.contains_key(name) || metadata.removal_step(name).is_some());
+    if is_current && !is_known {
+        return Err(Problem::missing("controller", name).refused());
+    }
+    if !broker.directory.allows(Feature::ControllerRemoval) {
+        return Err(Problem::conflict(format!(
+            "removing and admitting controllers requires feature level {}; finish the upgrade first",
+            Feature::ControllerRemoval.level()
+        )));
+    }
+    Ok(())
+}
+
+/// Returns the status with the highest term: a partitioned leader may still consider itself the leader.
+fn newest(responses: &[PolledController]) -> Option<&Status> {
+    let statuses = responses.iter().filter_map(|(_, _, status)| status.as_ref());
+    statuses.max_by_key(|status| (status.term, status.leader.is_some()))
+}
+
+/// Returns why the controllers cannot change the metadata without an operator, if that is so.
+pub fn problem(responses: &[PolledController]) -> Option<String> {
+    let blocked = responses
+        .iter()
+        .find_map(|(_, _, status)| status.as_ref()?.blocked.clone());
+    // Learners do not count. Unless a controller knows the voters, all are taken for voters.
+    let known = newest(responses)
+        .map(|status| &status.voters)
+        .filter(|voters| !voters.is_empty());
+    let votes = |name: &String| known.is_none_or(|voters| voters.values().any(|voter| voter == name));
+    let voters: Vec<_> = responses.iter().filter(|(name, ..)| votes(name)).collect();
+    let down = voters.iter().filter(|(_, _, status)| status.is_none());
+    let down: Vec<&str> = down.map(|(name, ..)| name.as_str()).collect();
+    let lost = || {
+        let down = down.join(", ");
+        format!(
+            "quorum lost: the controllers have no leader; start {down}; if their data is lost, then {REBUILD_ADVICE}"
+        )
+    };
+    blocked.or_else(|| (2 * down.len() >= voters.len().max(1)).then(lost))
+}
+
+/// Describes the controllers.
+pub fn describe(broker: &Broker, responses: Vec<PolledController>) -> Vec<Controller> {
+    let newest = newest(&responses);
+    let leader = newest.and_then(|status| status.leader.clone());
+    let voters = newest.map(|status| status.voters.clone()).unwrap_or_default();
+    let shown = responses.into_iter().map(|(name, controller, status)| {
+        let lost = voters
+            .iter()
+            .any(|(id, voter)| *voter == name && *id != controller.replica);
+        let program = status.as_ref().map(|status| &status.program);
+        Controller {
+            leader: leader.as_ref() == Some(&name),
+            leaving: broker.metadata.read(|metadata| metadata.is_leaving(&name)),
+            node: name,
+            address: controller.address,
+            machine: status.as_ref().map(|status| status.machine.clone()).unwrap_or_default(),
+            replica: controller.replica,
+            // While the replica of a lost disk still counts as a voter, a quorum is harder to reach.
+            voter: voters.contains_key(&controller.replica) && !lost,
+            blocked: status.as_ref().and_then(|status| status.blocked.clone()),
+            alive: status.is_some(),
+            failing_tasks: status
+                .as_ref()
+                .map(|status| status.failing_tasks.clone())
+                .unwrap_or_default(),
+            epoch: status.as_ref().map(|status| status.epoch),
+            version: program.map(|program| program.version.clone()),
+            feature_levels: program.map(upgrade::feature_levels),
+        }
+    });
+    shown.collect()
+}
