@@ -118,6 +118,10 @@ pub enum Feature {
     ReplicaMoves,
     /// The commands that remove controllers, and the resulting metadata change.
     ControllerRemoval,
+    /// The call that resets a consumer group's offsets in light queues.
+    LightResets,
+    /// A link passes over the dead letters that this cluster already has.
+    KnownDeadLetters,
 }
 
 impl Feature {
@@ -167,7 +171,12 @@ impl Feature {
             | Self::DeliveryLimits
             | Self::PullOffsets
             | Self::TypedErrors => 4,
-            Self::PagedDelivery | Self::RepeatedRecovery | Self::ReplicaMoves | Self::ControllerRemoval => 5,
+            Self::PagedDelivery
+            | Self::RepeatedRecovery
+            | Self::ReplicaMoves
+            | Self::ControllerRemoval
+            | Self::LightResets
+            | Self::KnownDeadLetters => 5,
         }
     }
 }
@@ -207,6 +216,7 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     ("skip mirrored offsets", "1", Feature::Links),
     ("cutover", "1", Feature::Links),
     ("cutover", "2", Feature::Completeness),
+    ("cutover", "3", Feature::KnownDeadLetters),
     ("wait paged", "1", Feature::Paging),
     ("page out", "1", Feature::Paging),
     ("page in", "1", Feature::Paging),
@@ -287,6 +297,7 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
         Feature::LightQueues,
     ),
     ("requests and fields for light queues", "suspend", Feature::LightQueues),
+    ("requests and fields for light queues", "Reset", Feature::LightResets),
     ("fields of a node's status", "withdrawn", Feature::EarlyWithdrawal),
     (REQUESTS, "finish_upgrade", Feature::RaisedLevel),
     (REQUESTS, "follow", Feature::Timelines),
@@ -330,6 +341,11 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
         "calls of a link to the leader of a Raft group",
         "CountWaiting",
         Feature::Completeness,
+    ),
+    (
+        "calls of a link to the leader of a Raft group",
+        "PassOver",
+        Feature::KnownDeadLetters,
     ),
     (QUERIES, "light_progress", Feature::Completeness),
     (QUERIES, "segments", Feature::Completeness),

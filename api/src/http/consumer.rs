@@ -26,6 +26,9 @@ pub struct ConsumerGroup {
     /// only when a single consumer group is requested.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub subscriptions_differ: Option<bool>,
+    /// Settings that are stored but have no effect, each with the reason. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// True if no leader was reachable, so the response may be stale.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stale: bool,

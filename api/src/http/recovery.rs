@@ -64,9 +64,13 @@ pub struct RecoveredGroup {
     pub last_store_time: Option<i64>,
     /// Number of queues that are open in the group.
     pub queues: usize,
-    /// The queues that may lose messages, by topic. Only a plan lists them.
+    /// The queues that may lose stored or waiting messages, by topic. Only a plan lists them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub topics: BTreeMap<String, Vec<u32>>,
+    /// Those of `topics` that have no stored messages in the group, but may have left delayed messages, half messages or
+    /// retries there when they moved away.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub waiting_only: BTreeMap<String, Vec<u32>>,
     /// Whether the group serves clients again.
     pub done: bool,
 }

@@ -81,6 +81,9 @@ pub struct Topic {
     pub pinned_queues: BTreeMap<u32, Vec<String>>,
     /// Additional attributes set through the remoting protocol.
     pub attributes: BTreeMap<String, String>,
+    /// Settings that are stored but have no effect, each with the reason. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// True if the process that responds publishes its audit log to this topic. Omitted otherwise.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub audit: bool,
@@ -124,7 +127,8 @@ pub struct Retention {
     /// Maximum stored bytes of the whole topic, divided among its queues. Unlimited if omitted or 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
-    /// Age at which messages move to the bucket, such as `24h`. Needs `storage.url`. If omitted, they stay on the nodes.
+    /// Age at which messages move to the bucket, such as `24h`. Needs `storage.url`. If it is omitted, or not shorter
+    /// than the retention time, they stay on the nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(example = &"24h")]
     pub local: Option<String>,

@@ -252,6 +252,7 @@ impl AdminCommand {
     /// Returns the check that decides the exit status once the response is printed.
     fn outcome_check(&self) -> OutcomeCheck {
         match self {
+            Self::Topics { .. } | Self::Consumers { .. } => outcome::print_warnings,
             Self::Digest { .. } => outcome::digests_equal,
             Self::DeadLetters(selection) if selection.resends() => outcome::all_resent,
             Self::Users(users) if users.renews_secrets() => outcome::all_renewed,

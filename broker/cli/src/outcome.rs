@@ -10,6 +10,23 @@ use super::admin_client::parse;
 /// Fails if a response shows that the command did not do all of its work.
 pub(super) type OutcomeCheck = fn(&Value) -> anyhow::Result<()>;
 
+/// Prints the warnings of the topics or consumer groups in a response. They do not change the exit status.
+pub(super) fn print_warnings(response: &Value) -> anyhow::Result<()> {
+    let items = response["items"].as_array();
+    for item in items.map_or(std::slice::from_ref(response), Vec::as_slice) {
+        let name = item["topic"].as_str().or(item["name"].as_str()).unwrap_or_default();
+        for warning in item["warnings"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str)
+        {
+            eprintln!("warning: {name}: {warning}");
+        }
+    }
+    Ok(())
+}
+
 pub(super) fn digests_equal(response: &Value) -> anyhow::Result<()> {
     let DigestAnswer {
         equal, index, members, ..

@@ -92,8 +92,16 @@ fn consequences(recovery: &Recovery) -> String {
             (None, _) => format!("{name} has no surviving replica; all its messages are lost"),
         });
         for (topic, queues) in &group.topics {
-            let queues: Vec<String> = queues.iter().map(u32::to_string).collect();
-            lines.push(format!("  topic {topic}, queues {}", queues.join(",")));
+            let former = group.waiting_only.get(topic).map_or(&[][..], Vec::as_slice);
+            let (waiting, stored): (Vec<u32>, Vec<u32>) = queues.iter().partition(|queue| former.contains(queue));
+            let only =
+                ": only the delayed messages, half messages and retries that may have stayed when they moved away";
+            for (queues, remark) in [(stored, ""), (waiting, only)] {
+                let queues: Vec<String> = queues.iter().map(u32::to_string).collect();
+                if !queues.is_empty() {
+                    lines.push(format!("  topic {topic}, queues {}{remark}", queues.join(",")));
+                }
+            }
         }
     }
     if !recovery.lost_nodes.is_empty() {

@@ -112,6 +112,7 @@ pub async fn one(
                      with the same subscriptions."
                 }
             }
+            @for warning in &group.warnings { p.problem { "Warning: " (text(warning)) "." } }
             (last_hour)
             p { "Delivery limit: " (delivery_limit(group.settings.limits.unwrap_or_default())) "." }
             p { (links::dead_letters(&name)) " " (LimitDelivery::link(&group)) }

@@ -79,6 +79,7 @@ pub async fn one(
         let columns = ["Queue", "#Messages", "#Start offset", "#End offset", "#Messages/s", "Raft group", "Leader", "Segments"];
         let own = page_url("topics", &name);
         let body = html! {
+            @for warning in &topic.warnings { p.problem { "Warning: " (text(warning)) "." } }
             dl {
                 div { dt { "Type" } dd { (topic_kind(topic.kind)) } }
                 div { dt { "Messages" } dd { (count(messages)) } }

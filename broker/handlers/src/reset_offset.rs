@@ -2,7 +2,8 @@
 //!
 //! A clustering group's offsets are reset where they are stored, with the queue. Its consumers, of any version, are
 //! redirected by their next pull and need not be online (`broker/state/src/resets.rs`). A broadcasting group's consumers keep
-//! their own offsets and are notified over their connections (RESET_CONSUMER_CLIENT_OFFSET).
+//! their own offsets and are notified over their connections (RESET_CONSUMER_CLIENT_OFFSET). In a lite topic, each light queue
+//! has its own offset (`broker/service/src/leader/light/reset.rs`).
 //!
 //! A reset ends when the queue's consumer has certainly reached the target. When a pull returns the target, most
 //! clients drop the queue, keep committing their old offset for up to 10 s, then commit the target and pull from there;
@@ -13,6 +14,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_api::light::{LMQ_PREFIX, LMQ_TOPIC};
 use flotilla_api::remoting::bodies::{ConsumerConnection, MessageModel, ResetOffsets};
 use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
@@ -24,7 +26,10 @@ use flotilla_cluster::clients::Clients;
 use flotilla_cluster::clients::known_topics::ConsumerGroupQueue;
 use flotilla_cluster::context::envelopes::body_of;
 use flotilla_cluster::context::{Broker, Origin, RoutingKey};
+use flotilla_controller::features::Feature;
+use flotilla_controller::metadata::Topic;
 use flotilla_service::forward::{self, Idempotency};
+use flotilla_service::leader::light::protocol::ResetPage;
 use flotilla_service::leader::offset::offset_request;
 use flotilla_service::leader::pull_result::PullStatus;
 use flotilla_service::leader::reset_offset::IS_NOTICED;
@@ -32,7 +37,7 @@ use flotilla_service::members::client_calls;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use tokio::time::{Instant, sleep};
 
-use super::{consumer_offset, consumer_stats, offset};
+use super::{consumer_offset, consumer_stats, light, offset};
 use crate::topic_admin::existing_topic;
 
 /// Queues queried or reset concurrently.
@@ -59,19 +64,31 @@ pub async fn execute(
     header: &ResetOffsetHeader<'_>,
     origin: &Origin,
 ) -> Result<Vec<(u32, i64)>, Failure> {
-    let (members, targets) = plan(broker, header, origin).await?;
-    match members {
-        Some(members) => {
-            let table = table(broker, header.topic, &targets);
-            notify_members(broker, header, &members, &table).await?;
-        }
-        None => {
-            let resets = stream::iter(targets.clone());
-            let resets = resets.map(|(queue, offset)| reset_at_owner(broker, header, queue, offset, origin));
-            resets.buffered(CONCURRENT_QUEUES_MAX).try_collect::<Vec<()>>().await?;
-        }
+    let plan = plan(broker, header, origin).await?;
+    let offsets = plan.offsets(header);
+    if let Some(members) = &plan.broadcasters {
+        notify_members(broker, header, members, &table(broker, header.topic, &offsets)).await?;
+        return Ok(offsets);
     }
-    Ok(targets)
+    if plan.resets_whole_queues() {
+        let resets = stream::iter(offsets.clone());
+        let resets = resets.map(|(queue, offset)| reset_at_owner(broker, header, queue, offset, origin));
+        resets.buffered(CONCURRENT_QUEUES_MAX).try_collect::<Vec<()>>().await?;
+    }
+    if plan.topic.config.is_lite() && broker.directory.allows(Feature::LightResets) {
+        let resets = stream::iter(plan.targets.clone()).map(|target| {
+            let first = ResetPage {
+                queue: target.queue,
+                group: header.consumer_group.to_owned(),
+                offset: target.offset,
+                force: may_skip(header),
+                after: String::new(),
+            };
+            light::reset(broker, &plan.topic, first)
+        });
+        resets.buffered(CONCURRENT_QUEUES_MAX).try_collect::<Vec<()>>().await?;
+    }
+    Ok(offsets)
 }
 
 /// Returns each queue with the offset that a reset would set, without executing it.
@@ -80,17 +97,53 @@ pub async fn targets(
     header: &ResetOffsetHeader<'_>,
     origin: &Origin,
 ) -> Result<Vec<(u32, i64)>, Failure> {
-    Ok(plan(broker, header, origin).await?.1)
+    Ok(plan(broker, header, origin).await?.offsets(header))
 }
 
-/// Plans a reset. Returns the members to notify if the group is broadcasting, and each queue with its target offset.
-async fn plan(
-    broker: &Arc<Broker>,
-    header: &ResetOffsetHeader<'_>,
-    origin: &Origin,
-) -> Result<(Option<ConsumerConnection>, Vec<(u32, i64)>), Failure> {
+/// Where a reset leads in one queue.
+#[derive(Clone, Copy)]
+struct Target {
+    queue: u32,
+    offset: i64,
+    /// The stored consumer offset. Only queried if the reset depends on it.
+    stored: Option<i64>,
+}
+
+struct Plan {
+    topic: Arc<Topic>,
+    /// The members to notify, if the consumer group is broadcasting.
+    broadcasters: Option<ConsumerConnection>,
+    targets: Vec<Target>,
+}
+
+impl Plan {
+    /// Returns each queue with its new offset.
+    fn offsets(&self, header: &ResetOffsetHeader<'_>) -> Vec<(u32, i64)> {
+        let offset = |target: &Target| match target.stored {
+            Some(stored) if !may_skip(header) => stored.min(target.offset),
+            _ => target.offset,
+        };
+        self.targets
+            .iter()
+            .map(|target| (target.queue, offset(target)))
+            .collect()
+    }
+
+    /// A consumer group that reads only light queues never advances an offset in the whole queue, which would count as lag.
+    fn resets_whole_queues(&self) -> bool {
+        !self.topic.config.is_lite() || self.targets.iter().any(|target| target.stored.is_some())
+    }
+}
+
+/// Without `force`, a reset by time only moves a consumer group backwards.
+fn may_skip(header: &ResetOffsetHeader<'_>) -> bool {
+    header.force || header.offset.is_some_and(|offset| offset >= 0)
+}
+
+async fn plan(broker: &Arc<Broker>, header: &ResetOffsetHeader<'_>, origin: &Origin) -> Result<Plan, Failure> {
     check_group(header.consumer_group)?;
-    let queues = existing_topic(broker, header.topic).await?.config.queues;
+    let topic = existing_topic(broker, header.topic).await?;
+    let queues = topic.config.queues;
     if broker.directory.subscription_group(header.consumer_group).is_none() {
         let remark = format!("subscription group [{}] not exist", header.consumer_group);
         return Err(Failure::with_code(response::SUBSCRIPTION_GROUP_NOT_EXIST, remark));
@@ -107,13 +160,24 @@ async fn plan(
         None => (0..queues).collect(),
     };
     let members = members(broker, header.consumer_group, origin).await?;
-    let broadcasting = members
-        .as_ref()
-        .is_some_and(|members| members.message_model == MessageModel::Broadcasting);
-    let targets = stream::iter(wanted)
-        .map(|queue| target(broker, header, queue, origin, broadcasting))
-        .buffered(CONCURRENT_QUEUES_MAX);
-    Ok((members.filter(|_| broadcasting), targets.try_collect().await?))
+    let mut subscribed = members.iter().flat_map(|members| members.subscriptions.keys());
+    if header.topic == LMQ_TOPIC && subscribed.any(|name| name.starts_with(LMQ_PREFIX)) {
+        let remark = "running consumers of LMQs would overwrite the new offsets; stop them first";
+        return Err(Failure::invalid(remark));
+    }
+    let broadcasters = members.filter(|members| members.message_model == MessageModel::Broadcasting);
+    let needs_stored = broadcasters.is_none() && (topic.config.is_lite() || !may_skip(header));
+    let targets = stream::iter(wanted).map(|queue| target(broker, header, queue, origin, needs_stored));
+    let plan = Plan {
+        targets: targets.buffered(CONCURRENT_QUEUES_MAX).try_collect().await?,
+        topic,
+        broadcasters,
+    };
+    if plan.broadcasters.is_none() && !plan.resets_whole_queues() {
+        let allowed = broker.directory.require(Feature::LightResets, "resets of light queues");
+        allowed.map_err(Failure::invalid)?;
+    }
+    Ok(plan)
 }
 
 fn table(broker: &Broker, topic: &str, offsets: &[(u32, i64)]) -> ResetOffsets {
@@ -142,14 +206,14 @@ pub async fn members(
     }
 }
 
-/// Computes the target offset of a queue. Without `force`, a consumer group only moves backwards.
+/// Computes the target of a queue.
 async fn target(
     broker: &Arc<Broker>,
     header: &ResetOffsetHeader<'_>,
     queue: u32,
     origin: &Origin,
-    broadcasting: bool,
-) -> Result<(u32, i64), Failure> {
+    needs_stored: bool,
+) -> Result<Target, Failure> {
     let bound = |code| query_offset(broker, header.topic, queue, code, None, origin);
     let offset = match header.offset.filter(|offset| *offset >= 0) {
         Some(offset) => {
@@ -158,7 +222,7 @@ async fn target(
                 let remark = format!("Target offset {offset} not in consume queue range [{min}-{max}]");
                 return Err(Failure::with_code(response::SYSTEM_ERROR, remark));
             }
-            return Ok((queue, offset));
+            offset
         }
         None if header.timestamp < 0 => bound(codes::GET_MAX_OFFSET).await?,
         None => {
@@ -166,16 +230,16 @@ async fn target(
             query_offset(broker, header.topic, queue, code, Some(header.timestamp), origin).await?
         }
     };
-    if header.force || broadcasting {
-        return Ok((queue, offset));
-    }
     let consumer_queue = ConsumerGroupQueue {
         group: header.consumer_group,
         topic: header.topic,
         queue,
     };
-    let stored = committed_offset(broker, consumer_queue, origin).await?;
-    Ok((queue, stored.map_or(offset, |stored| stored.min(offset))))
+    let stored = match needs_stored {
+        true => committed_offset(broker, consumer_queue, origin).await?,
+        false => None,
+    };
+    Ok(Target { queue, offset, stored })
 }
 
 async fn query_offset(

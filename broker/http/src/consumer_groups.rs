@@ -13,7 +13,7 @@ use flotilla_api::http::{ConsumerGroup, ConsumerGroupSettings, ConsumerQueue, It
 use flotilla_api::remoting::bodies::GroupList;
 use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_base::api_settings::consumer_group;
+use flotilla_base::api_settings::{consumer_group, warnings};
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::{Broker, Directory, Origin, RoutingKey};
 use flotilla_controller::coordinator_slots::{SLOTS, TOPIC, slot};
@@ -249,6 +249,7 @@ async fn describe(
         queues.sort_by(|left, right| (&left.topic, left.queue).cmp(&(&right.topic, right.queue)));
         ConsumerGroup {
             settings: settings_of(&broker.directory, &name),
+            warnings: warnings_of(&broker.directory, &name),
             name,
             members: known.members,
             subscriptions: known.subscriptions,
@@ -261,6 +262,14 @@ async fn describe(
         value: described.collect(),
         stale: coordinated.stale || progress.stale,
     }
+}
+
+fn warnings_of(directory: &Directory, name: &str) -> Vec<String> {
+    let retry_queues = directory
+        .topic(&flotilla_api::names::retry_topic(name))
+        .map(|topic| topic.config.queues);
+    let config = directory.subscription_group(name);
+    config.map_or_else(Vec::new, |config| warnings::of_consumer_group(&config, retry_queues))
 }
 
 /// Returns the settings of a consumer group. One without a record has the defaults.

@@ -118,8 +118,15 @@ pub fn describe(request: &RecoveryRequest) -> String {
 fn planned(metadata: &Metadata, plan: &RecoveryPlan) -> Recovery {
     let groups = plan.groups.iter().map(|(number, lost)| {
         let queues = metadata.open_queues_in(*number);
+        let (mut topics, waiting_only) = (metadata.queues_in(*number), metadata.former_queues_of(*number));
+        for (topic, former) in &waiting_only {
+            let all = topics.entry(topic.clone()).or_default();
+            all.extend(former);
+            all.sort_unstable();
+        }
         RecoveredGroup {
-            topics: metadata.queues_in(*number),
+            topics,
+            waiting_only,
             ..shown_group(metadata.group_name(*number), lost.survivor.as_ref(), queues)
         }
     });

@@ -13,7 +13,7 @@ use flotilla_api::http::{
     TopicSettings, TopicType,
 };
 use flotilla_api::names::{is_system_topic, validate_topic};
-use flotilla_base::api_settings::{self, compaction};
+use flotilla_base::api_settings::{self, compaction, warnings};
 use flotilla_base::config::format_duration;
 use flotilla_cluster::context::{Broker, Directory, RoutingKey, topic_changes};
 use flotilla_controller::feed::Feed;
@@ -107,6 +107,7 @@ fn to_api_topic(broker: &Broker, topic: &metadata::Topic) -> Topic {
             .map(|(queue, groups)| (*queue, group_names(directory, groups)))
             .collect(),
         attributes: config.attributes.into(),
+        warnings: warnings::of_topic(&topic.config, broker.default_retention_ms()),
         audit: topic.config.name == broker.settings.audit.topic,
         stale: false,
     }

@@ -410,7 +410,7 @@ impl Command {
         let (kind, version) = (from.u8()?, from.u8()?);
         let is_known = match kind {
             KIND_OPEN => (1..=SegmentOpening::WITH_GAPS_VERSION).contains(&version),
-            KIND_CUTOVER => (1..=CutoverChange::WITH_POPS_VERSION).contains(&version),
+            KIND_CUTOVER => (1..=CutoverChange::PASS_OVER_VERSION).contains(&version),
             KIND_POP => Pop::VERSIONS.contains(&version),
             _ => version == VERSION,
         };

@@ -57,15 +57,24 @@ pub enum CutoverStep {
         group: String,
         popped: PopQueue,
     },
+    /// Advances the cursor of a source queue past dead letters that this queue's topic already has. Needs feature level 5.
+    PassOver {
+        cursor: u16,
+        /// The next source offset to copy.
+        next: u64,
+    },
 }
 
 impl CutoverChange {
     /// The version of the frame with [`CutoverStep::CopyPops`].
     pub(crate) const WITH_POPS_VERSION: u8 = 2;
+    /// The version of the frame with [`CutoverStep::PassOver`].
+    pub(crate) const PASS_OVER_VERSION: u8 = 3;
 
     pub(crate) const fn version(&self) -> u8 {
         match self.step {
             CutoverStep::CopyPops { .. } => Self::WITH_POPS_VERSION,
+            CutoverStep::PassOver { .. } => Self::PASS_OVER_VERSION,
             _ => 1,
         }
     }
@@ -85,6 +94,7 @@ impl CutoverChange {
                 popped.encode(out.u8(4).text(group));
                 out
             }
+            CutoverStep::PassOver { cursor, next } => out.u8(5).u16(*cursor).u64(*next),
         };
     }
 
@@ -108,6 +118,10 @@ impl CutoverChange {
                 4 => CutoverStep::CopyPops {
                     group: from.name()?,
                     popped: PopQueue::decode(from)?,
+                },
+                5 => CutoverStep::PassOver {
+                    cursor: from.u16()?,
+                    next: from.u64()?,
                 },
                 _ => return Err(Malformed),
             },
@@ -143,7 +157,12 @@ impl State {
             CutoverStep::Promote { .. } if !self.is_mirrored(topic, queue) => {}
             CutoverStep::Promote { gap } => return self.promote(id, end, *gap, effects),
             CutoverStep::Forwarded { source, .. } if *source >= DRAIN_SOURCE => return Err(Refusal::Malformed),
-            CutoverStep::Forwarded { source, sequence } => {
+            CutoverStep::PassOver { cursor, .. } if *cursor < FIRST_COPY_SOURCE => return Err(Refusal::Malformed),
+            CutoverStep::Forwarded { source, sequence }
+            | CutoverStep::PassOver {
+                cursor: source,
+                next: sequence,
+            } => {
                 if !self.relayed.contains(id, *source, *sequence) {
                     self.relayed.set(id, *source, *sequence, effects);
                 }

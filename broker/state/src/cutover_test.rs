@@ -76,6 +76,20 @@ fn message_forwarded_to_source_is_deduplicated_after_promotion() {
 }
 
 #[test]
+fn passing_over_dead_letters_only_advances_the_cursor_of_a_copy() {
+    let (mut bench, cursor) = (mirrored(), FIRST_COPY_SOURCE);
+    for next in [5, 4] {
+        assert_eq!(apply(&mut bench, CutoverStep::PassOver { cursor, next }), Reply::Done);
+    }
+    assert_eq!(bench.state.relay_cursor("T", 0, cursor), Some(5));
+    let forged = CutoverStep::PassOver {
+        cursor: DRAIN_SOURCE,
+        next: 9,
+    };
+    assert_eq!(apply(&mut bench, forged), Reply::Refused(Refusal::Malformed));
+}
+
+#[test]
 fn takeover_applies_only_to_messages_behind_the_pop_cursor() {
     let mut bench = mirrored();
     let resets = vec![offset_update("G", "T", 0, 2)];

@@ -75,7 +75,7 @@ pub const FRAMES: &[(u8, Format)] = &[
     ),
     (
         command::KIND_CUTOVER,
-        frame("cutover", CutoverChange::WITH_POPS_VERSION),
+        frame("cutover", CutoverChange::PASS_OVER_VERSION),
     ),
     (
         command::KIND_CLEAN_UP_LIGHT,

@@ -215,14 +215,14 @@ fn field_value<'a>(page: &'a str, name: &str) -> &'a str {
 }
 
 /// A browser at the console of one node, with the cookie that it was given.
-struct Browser {
+pub(super) struct Browser {
     agent: Agent,
     address: String,
     cookie: String,
 }
 
 impl Browser {
-    fn at(port: u16) -> Self {
+    pub(super) fn at(port: u16) -> Self {
         let config = Agent::config_builder()
             .http_status_as_error(false)
             .max_redirects(0)
@@ -265,7 +265,7 @@ impl Browser {
     }
 
     /// Fills a form in, sees that it says what will happen, looks at things as they are, and has it happen. Where it leads.
-    fn act(&self, path: &str, fields: &[(&str, &str)], says: &str, before: impl FnOnce()) -> String {
+    pub(super) fn act(&self, path: &str, fields: &[(&str, &str)], says: &str, before: impl FnOnce()) -> String {
         let mut fields = [fields, &[("token", self.token())]].concat();
         let (status, _, page) = self.send(path, &fields);
         assert!(

@@ -5,6 +5,7 @@ pub mod compaction;
 pub mod consumer_group;
 pub mod rule;
 pub mod topic;
+pub mod warnings;
 
 use crate::config::parse_duration;
 

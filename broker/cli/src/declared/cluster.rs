@@ -25,6 +25,9 @@ pub fn read(client: &AdminClient, kinds: impl IntoIterator<Item = Kind>) -> anyh
                     if topic.audit {
                         present.audit_topic = Some(topic.topic.clone());
                     }
+                    present
+                        .warnings
+                        .insert((kind, topic.topic.clone()), topic.warnings.clone());
                     items.push((topic.topic.clone(), json!(topic_settings(topic))));
                 }
             }
@@ -33,6 +36,7 @@ pub fn read(client: &AdminClient, kinds: impl IntoIterator<Item = Kind>) -> anyh
                     if !group.members.is_empty() {
                         present.consuming.insert(group.name.clone());
                     }
+                    present.warnings.insert((kind, group.name.clone()), group.warnings);
                     items.push((group.name, json!(group.settings)));
                 }
             }
@@ -104,12 +108,12 @@ fn topic_settings(topic: Topic) -> TopicSettings {
     }
 }
 
-/// Makes one change. `password` is the declared password of a user.
-pub fn execute(client: &AdminClient, change: &Change, password: Option<&str>) -> anyhow::Result<()> {
+/// Makes one change, and returns the cluster's warnings for the item. `password` is the declared password of a user.
+pub fn execute(client: &AdminClient, change: &Change, password: Option<&str>) -> anyhow::Result<Vec<String>> {
     let name = path_part(&change.name);
     let path = format!("{}/{name}", change.kind.path());
     if change.action == Action::Delete {
-        return client.delete(&path).map(drop);
+        return client.delete(&path).map(|_| Vec::new());
     }
     let mut settings = change.to.clone();
     let rules = settings.remove("rules");
@@ -126,14 +130,18 @@ pub fn execute(client: &AdminClient, change: &Change, password: Option<&str>) ->
             .map(drop),
         None => Ok(()),
     };
+    let put_settings = || {
+        let response = client.put(&path, &settings)?;
+        response.get("warnings").map_or(Ok(Vec::new()), parse)
+    };
     if change.action == Action::Create {
-        client.put(&path, &settings)?;
-        return put_rules();
+        let warnings = put_settings()?;
+        return put_rules().map(|()| warnings);
     }
     // Rules first: a caller that has changed its own password cannot send another request.
     put_rules()?;
-    if !settings.is_empty() {
-        client.put(&path, &settings)?;
+    match settings.is_empty() {
+        true => Ok(Vec::new()),
+        false => put_settings(),
     }
-    Ok(())
 }

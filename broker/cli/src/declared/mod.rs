@@ -19,7 +19,7 @@ use clap::Args;
 use flotilla_api::text::decode;
 use flotilla_client::credentials::Credentials;
 use item::{Declared, Fields, Kind};
-use plan::Change;
+use plan::{Change, Warnings};
 use serde::Serialize;
 use serde_json::json;
 
@@ -72,17 +72,23 @@ impl ApplyArgs {
     }
 
     fn attempt(&self, client: &AdminClient, text: &str, as_json: bool) -> anyhow::Result<()> {
-        let (declared, changes) = self.plan(client, text)?;
+        let (declared, changes, mut warnings) = self.plan(client, text)?;
         for (done, change) in changes.iter().enumerate() {
             if !self.dry_run {
                 let item = declared[&change.kind].get(&change.name);
-                cluster::execute(client, change, item.and_then(|item| item.password.as_deref())).with_context(|| {
+                let reported = cluster::execute(client, change, item.and_then(|item| item.password.as_deref())).with_context(|| {
                     let (kind, name, all) = (change.kind, &change.name, changes.len());
                     format!("failed to change {kind} {name} after {done} of {all} changes; apply the file again to continue")
                 })?;
+                warnings.insert((change.kind, change.name.clone()), reported);
             }
             if !as_json {
                 stdout::print(&change.to_string())?;
+            }
+        }
+        for ((kind, name), of_item) in &warnings {
+            for warning in of_item {
+                eprintln!("warning: {kind} {name}: {warning}");
             }
         }
         stdout::print(&match changes.len() {
@@ -93,15 +99,16 @@ impl ApplyArgs {
         })
     }
 
-    fn plan(&self, client: &AdminClient, text: &str) -> anyhow::Result<(Declared, Vec<Change>)> {
+    fn plan(&self, client: &AdminClient, text: &str) -> anyhow::Result<(Declared, Vec<Change>, Warnings)> {
         let name = self.file.display();
         let (declared, mut errors) = file::read(text, &|field, reference| self.password(field, reference));
-        let mut changes = Vec::new();
+        let (mut changes, mut warnings) = (Vec::new(), Warnings::new());
         match cluster::read_for(client, &declared) {
             Ok(mut present) => {
                 present.caller = Credentials::given()?.map(|credentials| credentials.user);
                 // An item with an invalid name would look undeclared.
                 let (planned, conflicts) = plan::plan(&declared, &present, self.prune && errors.is_empty());
+                warnings = plan::warnings(&declared, &present, &planned);
                 changes = planned;
                 errors.extend(conflicts);
             }
@@ -110,7 +117,7 @@ impl ApplyArgs {
             Err(_) => {}
         }
         if errors.is_empty() {
-            return Ok((declared, changes));
+            return Ok((declared, changes, warnings));
         }
         errors.sort();
         let lines = errors.iter().map(|error| match error.line {

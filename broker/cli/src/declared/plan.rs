@@ -3,12 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use flotilla_base::api_settings::topic;
+use flotilla_base::api_settings::{topic, warnings};
 use flotilla_controller::topic::{Aspect, TopicConfig};
 use serde::Serialize;
 use serde_json::Value;
 
 use super::item::{Declared, Fields, FileError, Item, Kind};
+
+/// By kind and name.
+pub type Warnings = BTreeMap<(Kind, String), Vec<String>>;
 
 /// What a cluster has.
 #[derive(Debug, Default)]
@@ -25,6 +28,8 @@ pub struct Present {
     pub audit_topic: Option<String>,
     /// Whether the cluster is known to have no `storage.url`.
     pub lacks_bucket: bool,
+    /// The settings of each item that have no effect.
+    pub warnings: Warnings,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -150,8 +155,29 @@ fn conflicts(kind: Kind, name: &str, item: &Item, existing: Option<&Fields>, pre
     errors
 }
 
-/// Applies the server's rules to the settings that a topic would have.
-fn check_topic(name: &str, declared: &Fields, existing: Option<&Fields>, present: &Present) -> Result<(), String> {
+/// Returns the warnings for the declared items. Those of a topic that changes are predicted.
+pub fn warnings(declared: &Declared, present: &Present, changes: &[Change]) -> Warnings {
+    let mut all = present.warnings.clone();
+    all.retain(|(kind, name), _| declared.get(kind).is_some_and(|items| items.contains_key(name)));
+    for change in changes.iter().filter(|change| change.action != Action::Delete) {
+        let (kind, name) = (change.kind, &change.name);
+        let existing = present.items.get(&kind).and_then(|items| items.get(name));
+        all.remove(&(kind, name.clone()));
+        if kind == Kind::Topic
+            && let Ok((_, after)) = topic_configs(name, &change.to, existing)
+        {
+            all.insert((kind, name.clone()), warnings::of_topic(&after, None));
+        }
+    }
+    all
+}
+
+/// Returns a topic's settings before and after a change.
+fn topic_configs(
+    name: &str,
+    declared: &Fields,
+    existing: Option<&Fields>,
+) -> Result<(Option<TopicConfig>, TopicConfig), String> {
     let apply = |config: TopicConfig, fields: &Fields| {
         let settings = serde_json::from_value(fields.clone().into()).map_err(|error| error.to_string())?;
         topic::apply(config, &settings)
@@ -159,6 +185,12 @@ fn check_topic(name: &str, declared: &Fields, existing: Option<&Fields>, present
     let new = TopicConfig::new(name, 1);
     let before = existing.map(|fields| apply(new.clone(), fields)).transpose()?;
     let after = apply(before.clone().unwrap_or(new), declared)?;
+    Ok((before, after))
+}
+
+/// Applies the server's rules to the settings that a topic would have.
+fn check_topic(name: &str, declared: &Fields, existing: Option<&Fields>, present: &Present) -> Result<(), String> {
+    let (before, after) = topic_configs(name, declared, existing)?;
     after.check_settings(before.as_ref())?;
     let becomes_tiered = after.has(Aspect::Tiered) && before.is_none_or(|before| !before.has(Aspect::Tiered));
     if becomes_tiered && present.lacks_bucket {

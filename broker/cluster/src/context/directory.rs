@@ -198,7 +198,7 @@ impl Directory {
     }
 
     /// Fails unless the cluster's feature level allows a feature. `subjects` names what needs it, in the plural.
-    pub(super) fn require(&self, feature: Feature, subjects: &str) -> Result<(), String> {
+    pub fn require(&self, feature: Feature, subjects: &str) -> Result<(), String> {
         if self.allows(feature) {
             return Ok(());
         }

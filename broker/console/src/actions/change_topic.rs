@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use flotilla_api::http::{Retention, SendLimits, Topic, TopicSettings};
-use flotilla_base::api_settings::parse_local_retention;
+use flotilla_base::api_settings::{self, parse_local_retention, warnings};
 use flotilla_cluster::access::permissions::PermissionCheck;
 use flotilla_cluster::access::{self, AccessDenied, Resource};
 use flotilla_cluster::context::Broker;
@@ -179,10 +179,15 @@ impl FormAction for ChangeTopic {
             }
         };
         let changes_retention = changes.iter().any(|(what, ..)| what.starts_with("Retention"));
+        let stored = broker.directory.topic(&now.topic).ok_or_else(Problem::changed)?;
+        let changed = api_settings::topic::apply(stored.config.clone(), &wanted);
+        let changed = changed.map_err(|reason| Problem::malformed(reason).refused())?;
+        let warnings = warnings::of_topic(&changed, broker.default_retention_ms());
         Ok(Preview {
             summary: html! {
                 (links::topic(&now.topic)) " will be updated immediately."
                 @if changes_retention { " Messages outside the new retention will be permanently deleted." }
+                @for warning in &warnings { " Warning: " (text(warning)) "." }
             },
             details: table("Settings", &["Setting", "Current", "New"], &rows),
         })

@@ -175,6 +175,7 @@ impl FormAction for Drain {
         let rest = html! {
             ", and " (links::raft_group(group)) " will accept no queues until it is reopened"
             @if plan.pinned > 0 { "; " (count(plan.pinned)) " queues will stay because they are pinned to no other open group" }
+            ". It keeps its stored messages until they expire, and its delayed messages, half messages and retries until they are delivered"
         };
         Ok(preview(&plan, rest))
     }

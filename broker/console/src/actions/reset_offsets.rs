@@ -96,10 +96,18 @@ impl FormAction for ResetOffsets {
                 }
             }
         };
+        let topic = broker.directory.topic(&wanted.topic);
+        let is_lite = topic.is_some_and(|topic| topic.config.is_lite());
         Ok(Preview {
             summary: html! {
-                "Consumer group " (text(name)) " will replay " (count(replayed)) " messages of " (text(&wanted.topic))
-                " and skip " (count(skipped)) ". Its consumers can keep running."
+                "Consumer group " (text(name))
+                @if is_lite {
+                    " will continue every light queue of " (text(&wanted.topic)) " at the new offset of its queue: earlier "
+                    "messages are skipped, and later ones are replayed"
+                } @else {
+                    " will replay " (count(replayed)) " messages of " (text(&wanted.topic)) " and skip " (count(skipped))
+                }
+                ". Its consumers can keep running."
             },
             details: html! {
             (table("Queues", &["Queue", "#Current offset", "#New offset"], &rows))

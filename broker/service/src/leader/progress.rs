@@ -19,6 +19,7 @@ use flotilla_state::limits::OFFSETS_PER_COMMAND_MAX;
 use flotilla_state::{Command, OffsetUpdate};
 use flotilla_store::queue_index::InBucket;
 
+use super::light_scope::scoped_group;
 use super::partial_response;
 
 /// Serves GET_CONSUME_STATS: a consumer group's progress in the queues that are open here.
@@ -137,7 +138,7 @@ pub async fn clone_offsets(replica: &Arc<Replica>, request: &RemotingCommand) ->
             .is_none_or(|wanted| wanted == topic)
     };
     let offsets = replica.state.consumer_offsets_of(header.source).into_iter();
-    let updates: Vec<OffsetUpdate> = offsets
+    let mut updates: Vec<OffsetUpdate> = offsets
         .filter(|(topic, ..)| wanted(topic))
         .map(|(topic, queue, offset)| OffsetUpdate {
             group: header.destination.to_owned(),
@@ -146,10 +147,42 @@ pub async fn clone_offsets(replica: &Arc<Replica>, request: &RemotingCommand) ->
             offset,
         })
         .collect();
+    let lite_topics: Vec<Arc<str>> = replica.state.with(|state| {
+        let lite = state.topics.iter().filter(|topic| topic.config.is_lite());
+        lite.map(|topic| topic.name.clone()).collect()
+    });
+    for topic in lite_topics.iter().filter(|topic| wanted(topic)) {
+        for queue in replica.state.queues_of(topic) {
+            updates.extend(
+                replica
+                    .state
+                    .with(|state| cloned_light_offsets(state, &header, topic, queue))?,
+            );
+        }
+    }
     for updates in updates.chunks(OFFSETS_PER_COMMAND_MAX) {
         propose::one(replica, &Command::UpdateConsumerOffsets(updates.to_vec())).await?;
     }
     Ok(RemotingCommand::response(request, response::SUCCESS))
+}
+
+/// Returns the source's offsets in the light queues of one queue, as those of the destination.
+fn cloned_light_offsets(
+    state: &flotilla_state::State,
+    header: &CloneOffsetHeader<'_>,
+    topic: &str,
+    queue: u32,
+) -> Result<Vec<OffsetUpdate>, Failure> {
+    let cloned = state.light_queues_of(header.source, topic, queue).map(|name| {
+        let source = scoped_group(header.source, topic, name)?;
+        Ok(OffsetUpdate {
+            group: scoped_group(header.destination, topic, name)?,
+            topic: topic.to_owned(),
+            queue,
+            offset: state.consumer_offsets.get(&source, topic, queue).unwrap_or(0),
+        })
+    });
+    cloned.collect()
 }
 
 /// Serves DELETE_SUBSCRIPTIONGROUP: removes the consumer group from this Raft group.

@@ -17,8 +17,9 @@ use flotilla_service::leader::cutover::PromotedQueue;
 
 use super::pending::Pending;
 use super::round::{LinkRound, is_active_here};
-use super::{drain, offsets, pending, report, retries, try_all};
+use super::{drain, pending, report, retries, try_all};
 use crate::links::check::hidden_dead_letters;
+use crate::links::offsets;
 use crate::links::survey::{Survey, survey};
 
 /// Returns what deleting a link with promoted topics would leave behind, or that this cannot be told.

@@ -14,8 +14,10 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
+use super::known_dead_letters::KnownDeadLetters;
 use super::round::{LinkRound, is_active_here};
-use super::{offsets, pops, retries, revert, run_all, set_active};
+use super::{pops, retries, revert, run_all, set_active};
+use crate::links::offsets;
 
 /// How long a group must have had no members and unchanged offsets at the source. Clients commit every 5 s, and the
 /// brokers do not list consumers that connect through a proxy.
@@ -33,6 +35,7 @@ pub(super) struct Activity {
     changed_at: Option<Instant>,
     /// Since when every observation has shown no members and the same offsets.
     quiet_since: Option<Instant>,
+    dead_letters: KnownDeadLetters,
 }
 
 impl Activity {
@@ -171,7 +174,7 @@ impl LinkRound<'_> {
             // Retries belong to the members at the source, if there are any.
             let takes_retries = outside.is_none() && !self.linked.values().any(|topic| topic.paused);
             if members? == 0 && takes_retries {
-                self.take_retries(group, &topics).await;
+                self.take_retries(group, &topics, &mut activity.dead_letters).await;
             }
             return Ok(None);
         }
@@ -186,7 +189,7 @@ impl LinkRound<'_> {
             && outside.is_none()
             && (!topics.is_empty() || self.selects_all_topics())
             && !self.linked.values().any(|topic| topic.paused)
-            && let Err(failure) = retries::copy_dead_letters(self, group).await
+            && let Err(failure) = retries::copy_dead_letters(self, group, &mut activity.dead_letters).await
         {
             warn!(link = %self.link.name, consumer_group = group, %failure, "failed to copy dead letters; retrying");
         }
@@ -214,8 +217,8 @@ impl LinkRound<'_> {
         Ok(Some(reason))
     }
 
-    async fn take_retries(&self, group: &str, topics: &BTreeSet<String>) {
-        let (copied, popped) = tokio::join!(retries::copy(self, group), pops::take_over(self, group, topics));
+    async fn take_retries(&self, group: &str, topics: &BTreeSet<String>, known: &mut KnownDeadLetters) {
+        let (copied, popped) = tokio::join!(retries::copy(self, group, known), pops::take_over(self, group, topics));
         if let Err(failure) = copied.and(popped) {
             warn!(link = %self.link.name, consumer_group = group, %failure, "failed to fetch retries from the source");
         }

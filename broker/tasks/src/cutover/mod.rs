@@ -7,7 +7,7 @@
 pub mod completeness;
 mod drain;
 mod groups;
-mod offsets;
+mod known_dead_letters;
 pub mod pending;
 mod pops;
 pub mod promotion;

@@ -17,7 +17,8 @@ use flotilla_service::leader::offset::offset_request;
 use tokio::time::{Instant, sleep};
 
 use super::round::{LinkRound, is_active_here};
-use super::{change_link, offsets, report, set_active, try_all};
+use super::{change_link, report, set_active, try_all};
+use crate::links::offsets;
 
 /// A message that was sent to the source this recently shows that a producer has not moved.
 const DIRECT_SEND_WINDOW_MS: i64 = 30_000;

@@ -1,23 +1,28 @@
 //! Copies the retries and dead letters of a consumer group from the source: each once, unless the source loses messages.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use flotilla_api::names;
 use flotilla_api::remoting::bodies;
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::{Origin, envelopes};
-use flotilla_cluster::context::{RoutingKey, topic_changes};
+use flotilla_cluster::context::{RoutingKey, leader_call, topic_changes};
 use flotilla_cluster::links::message::SourceMessage;
+use flotilla_cluster::links::source::is_flotilla;
+use flotilla_controller::features::Feature;
 use flotilla_controller::link::SourceQueue;
 use flotilla_controller::topic::TopicConfig;
 use flotilla_service::forward::{self, Idempotency};
-use flotilla_service::leader::cutover::copy_request;
+use flotilla_service::leader::cutover::{calls, copy_request};
 use flotilla_state::cutover::FIRST_COPY_SOURCE;
 use flotilla_state::key_hash;
 
+use super::known_dead_letters::KnownDeadLetters;
+use super::pending;
 use super::round::LinkRound;
-use super::{offsets, pending};
 use crate::links::divergence::{Comparison, compare_appended};
+use crate::links::offsets;
 use crate::links::pull::pull_at;
 
 /// Pulls per source queue and round, so that a long backlog does not delay other groups.
@@ -25,7 +30,7 @@ const PULLS_MAX: usize = 64;
 /// How often a source's retry or dead-letter topic can be created again, which is how operators purge it.
 const GENERATIONS_MAX: usize = 32;
 
-pub(super) async fn copy(round: &LinkRound<'_>, group: &str) -> Result<(), Failure> {
+pub(super) async fn copy(round: &LinkRound<'_>, group: &str, known: &mut KnownDeadLetters) -> Result<(), Failure> {
     let topic = names::retry_topic(group);
     for (queue, cursors) in &queues_with_cursors(round, &topic).await? {
         let consumed = round.source.consumer_offset(group, &topic, queue).await?.unwrap_or(0);
@@ -34,19 +39,53 @@ pub(super) async fn copy(round: &LinkRound<'_>, group: &str) -> Result<(), Failu
             continue;
         }
         let (cursor, _) = current_cursor(round, &topic, queue, cursors, end).await?;
-        let next = copy_queue(round, group, (&topic, queue), cursor, consumed).await?;
+        round.check_not_circular().await?;
+        ensure_topic(round, &topic).await?;
+        let none = &mut KnownDeadLetters::default();
+        let next = copy_queue(round, group, (&topic, queue), cursor, consumed, none).await?;
         // The source then shows what is left, and does not deliver these retries again after a revert.
         if next > consumed {
             offsets::commit(&round.source, group, &topic, queue, next).await?;
         }
     }
-    copy_dead_letters(round, group).await
+    copy_dead_letters(round, group, known).await
 }
 
-pub(super) async fn copy_dead_letters(round: &LinkRound<'_>, group: &str) -> Result<(), Failure> {
+pub(super) async fn copy_dead_letters(
+    round: &LinkRound<'_>,
+    group: &str,
+    known: &mut KnownDeadLetters,
+) -> Result<(), Failure> {
     let topic = names::dlq_topic(group);
-    for (queue, cursor, _) in dead_letter_queues(round, &topic).await? {
-        copy_queue(round, group, (&topic, &queue), cursor, 0).await?;
+    let left = dead_letter_queues(round, &topic).await?;
+    if left.is_empty() {
+        return Ok(());
+    }
+    if let Err(failure) = round.check_not_circular().await {
+        // The source may be copying dead letters from here, so the comparison must start again.
+        *known = KnownDeadLetters::default();
+        return Err(failure);
+    }
+    ensure_topic(round, &topic).await?;
+    // Only Flotilla can have copied dead letters from here.
+    let compares =
+        left.iter().any(|(queue, ..)| is_flotilla(queue)) && round.broker.directory.allows(Feature::KnownDeadLetters);
+    if compares && !known.read(round.broker, &topic).await? {
+        return Ok(());
+    }
+    let mut has_caught_up = true;
+    for (queue, cursor, offsets) in left {
+        has_caught_up &= copy_queue(round, group, (&topic, &queue), cursor, 0, known).await? >= offsets.end;
+    }
+    if has_caught_up {
+        known.finish();
+    }
+    Ok(())
+}
+
+async fn ensure_topic(round: &LinkRound<'_>, topic: &str) -> Result<(), Failure> {
+    if round.broker.directory.topic(topic).is_none() {
+        topic_changes::create(round.broker, TopicConfig::new(topic, 1)).await?;
     }
     Ok(())
 }
@@ -70,8 +109,8 @@ pub(super) async fn has_retries_left(round: &LinkRound<'_>, group: &str) -> Resu
 /// Returns whether the source has dead letters of a consumer group behind the cursors here.
 pub(super) async fn has_dead_letters_left(round: &LinkRound<'_>, group: &str) -> Result<bool, Failure> {
     let topic = names::dlq_topic(group);
-    for (queue, _, next) in dead_letter_queues(round, &topic).await? {
-        if pending::has_message(round, &topic, &queue, next).await? {
+    for (queue, _, offsets) in dead_letter_queues(round, &topic).await? {
+        if pending::has_message(round, &topic, &queue, offsets.start).await? {
             return Ok(true);
         }
     }
@@ -86,14 +125,17 @@ async fn queues_with_cursors(round: &LinkRound<'_>, topic: &str) -> Result<Vec<(
     Ok(queues.into_iter().zip(generations).collect())
 }
 
-/// Returns the source queues with dead letters that may not be copied yet, each with its cursor and the next offset to copy.
-async fn dead_letter_queues(round: &LinkRound<'_>, topic: &str) -> Result<Vec<(SourceQueue, u16, i64)>, Failure> {
+/// Returns the source queues with dead letters that may not be copied yet, each with its cursor and the offsets to copy.
+async fn dead_letter_queues(
+    round: &LinkRound<'_>,
+    topic: &str,
+) -> Result<Vec<(SourceQueue, u16, Range<i64>)>, Failure> {
     let mut left = Vec::new();
     for (queue, cursors) in queues_with_cursors(round, topic).await? {
         let end = round.source.max_offset(topic, &queue).await?;
         let (cursor, next) = current_cursor(round, topic, &queue, &cursors, end).await?;
         if next < end {
-            left.push((queue, cursor, next));
+            left.push((queue, cursor, next..end));
         }
     }
     Ok(left)
@@ -154,25 +196,34 @@ fn cursors(link: &str, queues: &[SourceQueue]) -> Vec<u16> {
     all.map_while(cursor).collect()
 }
 
-/// Copies the messages of a source queue that are at or after both `from` and the cursor. Returns the next offset to copy.
+/// Copies the messages of a source queue that are at or after both `from` and the cursor, except the `known` ones.
+/// Returns the next offset to copy.
 async fn copy_queue(
     round: &LinkRound<'_>,
     group: &str,
     (topic, queue): (&str, &SourceQueue),
     cursor: u16,
     from: i64,
+    known: &mut KnownDeadLetters,
 ) -> Result<i64, Failure> {
-    round.check_not_circular().await?;
-    if round.broker.directory.topic(topic).is_none() {
-        topic_changes::create(round.broker, TopicConfig::new(topic, 1)).await?;
-    }
     let mut next = append(round, topic, cursor, &[]).await?.max(from);
     for _ in 0..PULLS_MAX {
         let pulled = round.source.pull(pull_at(group, topic, queue, next)).await?;
         if pulled.next <= next {
             break;
         }
-        append(round, topic, cursor, &pulled.messages).await?;
+        let last = pulled.messages.last().map_or(0, |last| last.offset);
+        let (new, passed) = known.split(pulled.messages)?;
+        append(round, topic, cursor, &new).await?;
+        if !passed.is_empty() {
+            let call = calls::PassOver {
+                topic: topic.to_owned(),
+                cursor,
+                next: last.unsigned_abs() + 1,
+            };
+            leader_call::call(round.broker, RoutingKey::Queue(topic, 0), call).await?;
+            known.remove(&passed);
+        }
         next = pulled.next;
     }
     Ok(next)

@@ -17,7 +17,8 @@ use flotilla_service::leader::reset_offset::IS_NOTICED;
 use tokio::time::sleep;
 
 use super::round::LinkRound;
-use super::{offsets, promotion, set_active, try_all};
+use super::{promotion, set_active, try_all};
+use crate::links::offsets;
 
 /// How long to let a pop by the link finish (`pops.rs`), which advances the offsets at the source.
 const POP_GRACE: Duration = Duration::from_secs(1);

@@ -12,8 +12,8 @@ use flotilla_controller::link::{Link, LinkPhase, SourceQueue};
 use flotilla_controller::topic::attributes::LINK_PHASE;
 use tokio::sync::OnceCell;
 
-use super::offsets::{self, LinkedTopics, SourceOffsets};
 use super::try_all;
+use crate::links::offsets::{self, LinkedTopics, SourceOffsets};
 
 /// What one round knows about a link and its source.
 pub(super) struct LinkRound<'a> {

@@ -1,12 +1,13 @@
 //! Lists what a link with given settings could not move, or would move with a different behavior.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use flotilla_api::http::{LinkFinding, Severity};
 use flotilla_api::names;
 use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_base::config::parse_duration;
+use flotilla_base::error::Failure;
 use flotilla_base::retry_policy::LEVEL_SECONDS;
 use flotilla_cluster::context::Broker;
 use flotilla_cluster::links::source::{self, REQUEST_TIMEOUT, Source, SourceError};
@@ -14,6 +15,7 @@ use flotilla_controller::link::LinkSettings;
 use flotilla_service::leader::send_check::body_bytes_max;
 use futures_util::future::join_all;
 
+use super::offsets::{self, SourceOffsets};
 use super::survey::{self, CONCURRENT_REQUESTS_MAX, Survey, finding};
 use super::users;
 
@@ -74,6 +76,12 @@ async fn examine(
         }
     }
     find_broadcasters(source, &survey, findings).await?;
+    let mut copied: BTreeSet<String> = offsets::linked_topics(broker, name).into_keys().collect();
+    copied.extend(survey.topics.iter().map(|(config, _)| config.name.clone()));
+    if let Err(failure) = find_split_groups(source, &copied, settings.read_only, findings).await {
+        let reason = format!("failed to read which topics its consumer groups consume: {failure}");
+        findings.push(finding(Severity::Error, "source".to_owned(), reason));
+    }
     match users::fetch(source, &survey.masters).await {
         Ok(accounts) => {
             findings.extend(accounts.allow_list_findings());
@@ -141,6 +149,47 @@ fn of_broker(
         findings.push(finding(Severity::Warning, format!("broker {master}"), reason));
     }
     findings
+}
+
+/// Finds the consumer groups that have offsets both in `copied` topics and in others. They stay active at the source.
+async fn find_split_groups(
+    source: &Source,
+    copied: &BTreeSet<String>,
+    is_read_only: bool,
+    findings: &mut Vec<LinkFinding>,
+) -> Result<(), Failure> {
+    let mut offsets = SourceOffsets::fetch(source).await?;
+    offsets.failure.take().map_or(Ok(()), Err)?;
+    let (severity, effect) = match is_read_only {
+        true => (Severity::Warning, "its retries and dead letters are never copied"),
+        false => (
+            Severity::Error,
+            "its members get no messages here until the promotion, and its retries and dead letters are never copied",
+        ),
+    };
+    // RocketMQ 4 keeps the consumer offsets of a deleted topic.
+    let mut exists: BTreeMap<String, bool> = BTreeMap::new();
+    for group in offsets.groups() {
+        let topics = offsets.topics(group);
+        if !topics.iter().any(|topic| copied.contains(topic))
+            && !offsets.lite_topics(group).any(|it| copied.contains(it))
+        {
+            continue;
+        }
+        for topic in topics.difference(copied) {
+            if !exists.contains_key(topic) {
+                exists.insert(topic.clone(), source.route(topic).await?.is_some());
+            }
+            if exists[topic] {
+                let reason = format!(
+                    "it also consumes topic {topic}, which is not in the link, so {effect}; add that topic to the link, or \
+                     delete the topic or the group's offsets in it at the source"
+                );
+                findings.push(finding(severity, format!("consumer group {group}"), reason));
+            }
+        }
+    }
+    Ok(())
 }
 
 async fn find_broadcasters(

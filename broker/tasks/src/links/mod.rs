@@ -4,6 +4,7 @@ pub mod check;
 pub(crate) mod divergence;
 pub mod import;
 mod mirror;
+pub(crate) mod offsets;
 mod pace;
 pub(crate) mod pull;
 pub mod survey;

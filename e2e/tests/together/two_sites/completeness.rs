@@ -98,6 +98,83 @@ fn a_failover_and_its_failback_copy_each_dead_letter_once() -> Result<()> {
 }
 
 #[test]
+fn a_failback_passes_over_the_dead_letters_that_the_main_site_still_has() -> Result<()> {
+    let (main, topic) = (source_with(&["a"])?, format!("%DLQ%{GROUP}"));
+    replace_dead_letters(&main, &["1", "2", "2"])?;
+    let standby = standby_of(&main)?;
+    let assert_has = |site: &Cluster, bodies: &[&str]| -> Result<()> {
+        let stored = links::read(&mut site.client(0)?, &topic, 0)?;
+        assert!(stored.iter().map(|message| &message.body).eq(bodies), "{stored:?}");
+        Ok(())
+    };
+    let fail_over = || {
+        post(&standby.http(0), "promote", &json!({ "force": true }))?;
+        post(&standby.http(0), "resume", &json!({}))?;
+        detach(&standby.http(0))
+    };
+    let fail_back = || {
+        let http = main.http(0);
+        http.delete_topic(TOPIC)?;
+        links::put(&http, &json!({ "source": [standby.name_servers()] }))?;
+        await_bodies(&main, &["a"])?;
+        wait::until("the topic is promoted", LIMIT, || {
+            post(&http, "promote", &json!({})).map(Some)
+        })?;
+        detach(&http)
+    };
+    fail_over()?;
+    // The second equals two that both sites have.
+    for body in ["3", "2"] {
+        standby.client(0)?.send(&topic, 0, body)?;
+    }
+    fail_back()?;
+    let all = ["1", "2", "2", "3", "2"];
+    assert_has(&main, &all)?;
+
+    // The standby site is set up again. Its link can be deleted although it appends nothing.
+    standby.http(0).delete_topic(TOPIC)?;
+    let settings = json!({ "source": [main.name_servers()], "read_only": true });
+    links::put(&standby.http(0), &settings)?;
+    await_bodies(&standby, &["a"])?;
+    fail_over()?;
+    assert_has(&standby, &all)
+}
+
+#[test]
+fn the_check_names_a_consumer_group_that_also_consumes_a_topic_outside_the_link() -> Result<()> {
+    let (source, here) = (source_with(&["a"])?, Cluster::standalone_named("here")?);
+    let mut client = source.client(0)?;
+    source.http(0).create_topic("legacy", 1)?;
+    light_queues::create(&source.http(0), "chat", 1)?;
+    client.call_ok(lite_request("chat", "room", "hello"))?;
+    receive_until(&source.http(0), "chat", "phones", "room", "hello")?;
+    client.set_consumer_offset("moves", TOPIC, 0, 0)?;
+    for group in [GROUP, "phones", "stays"] {
+        client.set_consumer_offset(group, "legacy", 0, 0)?;
+    }
+    let named = |topics: &[&str], read_only: bool| -> Result<Vec<String>> {
+        let settings = json!({ "source": [source.name_servers()], "topics": topics, "read_only": read_only });
+        let check = here.http(0).post_ok(&format!("{}/check", links::PATH), &settings)?;
+        let findings = check["findings"].as_array().into_iter().flatten();
+        let named = findings.filter(|finding| finding["reason"].to_string().contains("consumes topic legacy"));
+        let shown = named.map(|finding| format!("{} {}", finding["severity"], finding["subject"]).replace('"', ""));
+        Ok(shown.collect())
+    };
+    assert_eq!(named(&[TOPIC], false)?, ["error consumer group billing"]);
+    assert_eq!(named(&[TOPIC], true)?, ["warning consumer group billing"]);
+    assert_eq!(named(&["chat"], false)?, ["error consumer group phones"]);
+    assert!(named(&[TOPIC, "legacy"], false)?.is_empty());
+
+    links::put(
+        &here.http(0),
+        &json!({ "source": [source.name_servers()], "topics": [TOPIC] }),
+    )?;
+    await_bodies(&here, &["a"])?;
+    assert_eq!(named(&[TOPIC], false)?, ["error consumer group billing"]);
+    Ok(())
+}
+
+#[test]
 fn link_failed_over_without_topics_is_compared_with_its_source_before_deletion() -> Result<()> {
     let (main, standby) = (Cluster::start(1)?, Cluster::standalone_named("standby")?);
     let http = standby.http(0);

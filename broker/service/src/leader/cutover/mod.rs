@@ -87,6 +87,8 @@ leader_calls! {
             message: QueueOffset,
             attempts: u32,
         } => (),
+        /// See [`CutoverStep::PassOver`]. It applies to the topic's first queue.
+        PassOver { topic: String, cursor: u16, next: u64 } => (),
         /// Returns the number of a consumer group's retries that are waiting or not consumed yet.
         CountRetries { group: String } => u64,
         /// Returns the number of delayed messages, half messages and retries that wait for each topic.
@@ -124,10 +126,10 @@ impl CallFamily for CutoverCall {
     type Error = Failure;
 
     fn feature(&self) -> Option<Feature> {
-        Some(if matches!(self, Self::CountWaiting) {
-            Feature::Completeness
-        } else {
-            Feature::Links
+        Some(match self {
+            Self::CountWaiting => Feature::Completeness,
+            Self::PassOver { .. } => Feature::KnownDeadLetters,
+            _ => Feature::Links,
         })
     }
 
@@ -182,6 +184,11 @@ pub async fn serve(
             let (uid, _) = open_queue(replica, &topic, queue)?;
             propose_step(replica, &topic, uid, queue, step).await?;
             calls::TakeOver::respond(&())
+        }
+        CutoverCall::PassOver { topic, cursor, next } => {
+            let (uid, _) = open_queue(replica, &topic, 0)?;
+            propose_step(replica, &topic, uid, 0, CutoverStep::PassOver { cursor, next }).await?;
+            calls::PassOver::respond(&())
         }
         CutoverCall::CountRetries { group } => {
             OffsetCommits::read_barrier(replica).await?;

@@ -5,6 +5,7 @@ mod index;
 pub mod lag;
 pub mod protocol;
 mod receive;
+mod reset;
 mod subscribe;
 
 use std::sync::Arc;
@@ -65,7 +66,10 @@ impl CallFamily for LightRequest {
     type Error = Failure;
 
     fn feature(&self) -> Option<Feature> {
-        Some(Feature::LightQueues)
+        Some(match self.action {
+            LightAction::Reset(_) => Feature::LightResets,
+            _ => Feature::LightQueues,
+        })
     }
 
     fn is_idempotent(&self) -> bool {
@@ -160,6 +164,7 @@ pub async fn serve(
             OffsetCommits::commit(replica, update, !request.is_one_way()).await?;
             calls::Commit::respond(&())
         }
+        LightAction::Reset(page) => calls::Reset::respond(&reset::reset(topic, page).await?),
     };
     Ok(RemotingCommand::response(request, SUCCESS).with_body(body))
 }

@@ -55,7 +55,22 @@ leader_calls! {
             scoped_group: String,
             offset: i64,
         } => (),
+        /// Resets a page of light queues. Returns the `after` of the next page, if there may be one.
+        Reset(ResetPage) => Option<String>,
     }
+}
+
+/// A part of the reset of a consumer group in the light queues of one queue.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ResetPage {
+    pub queue: u32,
+    pub group: String,
+    /// Each light queue continues with its first message at or after this queue offset.
+    pub offset: i64,
+    /// Whether a consumer offset may also move forwards.
+    pub force: bool,
+    /// The page starts after this name.
+    pub after: String,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

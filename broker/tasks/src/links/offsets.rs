@@ -21,9 +21,9 @@ use futures_util::future::join_all;
 const OFFSETS_PER_CALL: usize = 1_024;
 
 /// The topics of a link, by name.
-pub(super) type LinkedTopics = BTreeMap<String, Arc<LinkedTopic>>;
+pub(crate) type LinkedTopics = BTreeMap<String, Arc<LinkedTopic>>;
 
-pub(super) fn linked_topics(broker: &Broker, link: &str) -> LinkedTopics {
+pub(crate) fn linked_topics(broker: &Broker, link: &str) -> LinkedTopics {
     broker.metadata.read(|metadata| {
         let topics = metadata.topics_of_link(link);
         topics.map(|(name, linked)| (name.clone(), linked.clone())).collect()
@@ -31,7 +31,7 @@ pub(super) fn linked_topics(broker: &Broker, link: &str) -> LinkedTopics {
 }
 
 /// Returns whether a topic is one of these and is not promoted.
-pub(super) fn is_mirroring(linked: &LinkedTopics, topic: &str) -> bool {
+pub(crate) fn is_mirroring(linked: &LinkedTopics, topic: &str) -> bool {
     linked
         .get(topic)
         .is_some_and(|topic| topic.phase == LinkPhase::Mirroring)
@@ -39,12 +39,14 @@ pub(super) fn is_mirroring(linked: &LinkedTopics, topic: &str) -> bool {
 
 /// The consumer offsets of all masters of a source.
 #[derive(Debug, Default)]
-pub(super) struct SourceOffsets {
+pub(crate) struct SourceOffsets {
     pub masters: Vec<String>,
     /// Why a master's offsets are missing.
     pub failure: Option<Failure>,
     /// By consumer group, topic and source queue.
     groups: BTreeMap<String, BTreeMap<String, BTreeMap<SourceQueue, i64>>>,
+    /// The lite topics in whose light queues each consumer group has offsets.
+    lite_topics: BTreeMap<String, BTreeSet<String>>,
     /// By consumer group. Only Flotilla reports them, and its queues keep their numbers here.
     pops: BTreeMap<String, PopsByQueue>,
 }
@@ -95,7 +97,9 @@ impl SourceOffsets {
                 continue;
             };
             // The offsets of light queues are not copied.
-            if light::split(group).1.is_some() {
+            if let (consumer_group, Some(_)) = light::split(group) {
+                let topics = self.lite_topics.entry(consumer_group.to_owned()).or_default();
+                topics.insert(topic.to_owned());
                 continue;
             }
             let topics = self.groups.entry(group.to_owned()).or_default();
@@ -142,6 +146,11 @@ impl SourceOffsets {
         topics.filter(|topic| !is_internal(topic)).cloned().collect()
     }
 
+    /// Returns the topics in whose light queues a consumer group has offsets.
+    pub fn lite_topics(&self, group: &str) -> impl Iterator<Item = &String> {
+        self.lite_topics.get(group).into_iter().flatten()
+    }
+
     /// Returns a consumer group's offsets in one topic, by the master that reported them.
     pub fn queues(&self, group: &str, topic: &str) -> Option<&BTreeMap<SourceQueue, i64>> {
         self.groups.get(group)?.get(topic)
@@ -173,7 +182,7 @@ async fn offsets_at(source: &Source, master: &str) -> Result<(ConsumerOffsets, A
 }
 
 /// Counts the members of a consumer group at the source. Fails unless every master responds.
-pub(super) async fn count_members(source: &Source, masters: &[String], group: &str) -> Result<u64, Failure> {
+pub(crate) async fn count_members(source: &Source, masters: &[String], group: &str) -> Result<u64, Failure> {
     let mut members = BTreeSet::new();
     for master in masters {
         let query = request(codes::GET_CONSUMER_CONNECTION_LIST, &[("consumerGroup", group)]);
@@ -189,7 +198,7 @@ pub(super) async fn count_members(source: &Source, masters: &[String], group: &s
     Ok(members.len() as u64)
 }
 
-pub(super) async fn final_offset(
+pub(crate) async fn final_offset(
     source: &Source,
     group: &str,
     topic: &str,
@@ -205,7 +214,7 @@ pub(super) async fn final_offset(
 }
 
 /// Stores offsets at the owners of their queues. Returns whether the mirror has reached them all.
-pub(super) async fn store(
+pub(crate) async fn store(
     broker: &Arc<Broker>,
     known: &SourceOffsets,
     group: &str,
@@ -233,7 +242,7 @@ pub(super) async fn store(
     Ok(is_reached)
 }
 
-pub(super) fn commit_request(group: &str, topic: &str, queue: u32, offset: i64) -> RemotingCommand {
+pub(crate) fn commit_request(group: &str, topic: &str, queue: u32, offset: i64) -> RemotingCommand {
     let fields = [("consumerGroup", group), ("topic", topic)];
     request(codes::UPDATE_CONSUMER_OFFSET, &fields)
         .with_field("queueId", queue)
@@ -241,7 +250,7 @@ pub(super) fn commit_request(group: &str, topic: &str, queue: u32, offset: i64) 
 }
 
 /// Sets a consumer group's offset at the source.
-pub(super) async fn commit(
+pub(crate) async fn commit(
     source: &Source,
     group: &str,
     topic: &str,

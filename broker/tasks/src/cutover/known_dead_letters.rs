@@ -1,0 +1,130 @@
+//! Recognizes the dead letters of a source that this cluster already has.
+//!
+//! After a failover, the source of the link back has copies of this cluster's own dead letters. Copies get new offsets and
+//! store times, and not every message has a unique key, so they are compared by content. Each dead letter here stands for
+//! one at the source. Once a link has caught up, the source's new dead letters are its own, and nothing is compared.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use flotilla_base::error::Failure;
+use flotilla_cluster::context::Broker;
+use flotilla_cluster::links::message::SourceMessage;
+use flotilla_cluster::links::source::Pulled;
+use flotilla_handlers::offset;
+use flotilla_service::leader::cutover::sends;
+use tracing::warn;
+use xxhash_rust::xxh3::Xxh3;
+
+use super::promotion;
+
+/// Dead letters of a consumer group that are compared, the oldest first. Each takes about 40 bytes until the link has caught up.
+const COMPARED_MAX: usize = 250_000;
+/// Reads per round, so that a long topic does not delay other consumer groups.
+const READS_MAX: usize = 256;
+
+/// The dead letters that a consumer group had here when its coordinator began to copy.
+#[derive(Debug, Default)]
+pub(super) struct KnownDeadLetters {
+    /// The id of the topic that is read. The messages of a deleted topic stand for nothing.
+    topic_id: Option<u64>,
+    /// The offsets that are not read yet, by queue.
+    unread: BTreeMap<u32, Range<i64>>,
+    /// How many there are with each content.
+    counts: BTreeMap<u128, u32>,
+}
+
+impl KnownDeadLetters {
+    /// Continues to read the dead letters in `topic`. Returns whether all are read.
+    pub async fn read(&mut self, broker: &Arc<Broker>, topic: &str) -> Result<bool, Failure> {
+        let here = broker.directory.topic(topic).ok_or_else(|| Failure::no_topic(topic))?;
+        if self.topic_id != Some(here.id) {
+            *self = Self {
+                topic_id: Some(here.id),
+                unread: retained_offsets(broker, topic, here.config.queues).await?,
+                counts: BTreeMap::new(),
+            };
+        }
+        for _ in 0..READS_MAX {
+            self.unread.retain(|_, offsets| !offsets.is_empty());
+            let Some((queue, offsets)) = self.unread.iter_mut().next() else {
+                return Ok(true);
+            };
+            let pulled = Pulled::of(sends::read(broker, (topic, *queue), offsets.start, usize::MAX, None).await?)?;
+            // The bucket has not returned the messages yet.
+            if pulled.next <= offsets.start {
+                break;
+            }
+            let messages = pulled.messages.iter().filter(|message| message.offset < offsets.end);
+            for content in messages.map(content).collect::<Result<Vec<_>, _>>()? {
+                *self.counts.entry(content).or_default() += 1;
+            }
+            offsets.start = pulled.next;
+            if self.counts.len() >= COMPARED_MAX {
+                warn!(
+                    topic,
+                    compared = COMPARED_MAX,
+                    "too many dead letters to compare; a link may copy the later ones again"
+                );
+                self.unread.clear();
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the messages that are not here yet, and the contents of the others, for [`Self::remove`].
+    pub fn split(&self, messages: Vec<SourceMessage>) -> Result<(Vec<SourceMessage>, Vec<u128>), Failure> {
+        if self.counts.is_empty() {
+            return Ok((messages, Vec::new()));
+        }
+        let (mut new, mut known) = (Vec::new(), Vec::new());
+        for message in messages {
+            let content = content(&message)?;
+            let taken = known.iter().filter(|other| **other == content).count();
+            match self.counts.get(&content).is_some_and(|count| *count as usize > taken) {
+                true => known.push(content),
+                false => new.push(message),
+            }
+        }
+        Ok((new, known))
+    }
+
+    /// Forgets dead letters once the cursor has passed their counterparts at the source.
+    pub fn remove(&mut self, contents: &[u128]) {
+        for content in contents {
+            if let Some(count @ 2..) = self.counts.remove(content) {
+                self.counts.insert(*content, count - 1);
+            }
+        }
+    }
+
+    /// Ends the comparison, because the link has caught up.
+    pub fn finish(&mut self) {
+        self.counts.clear();
+    }
+}
+
+async fn retained_offsets(
+    broker: &Arc<Broker>,
+    topic: &str,
+    queues: u32,
+) -> Result<BTreeMap<u32, Range<i64>>, Failure> {
+    let mut offsets = BTreeMap::new();
+    for queue in 0..queues {
+        let first = offset::min_offset(broker, topic, queue).await?;
+        offsets.insert(queue, first..promotion::max_offset(broker, topic, queue).await?);
+    }
+    Ok(offsets)
+}
+
+/// Hashes what a copy keeps.
+fn content(message: &SourceMessage) -> Result<u128, Failure> {
+    let (view, mut hash) = (message.view()?, Xxh3::new());
+    hash.update(&view.born_timestamp.to_be_bytes());
+    hash.update(&view.reconsume_times.to_be_bytes());
+    hash.update(&view.body.len().to_be_bytes());
+    hash.update(view.body);
+    hash.update(view.properties.as_bytes());
+    Ok(hash.digest128())
+}
