@@ -237,7 +237,17 @@ tests:
         values: 2x16
       - series: 'flotilla_operations_stalled{namespace="flotilla",job="flotilla",instance="b"}'
         values: 0x16
+      - series: 'flotilla_controllers_changing{namespace="flotilla",job="flotilla",instance="a"}'
+        values: 2x16
     alert_rule_test:
+      - { eval_time: 14m, alertname: FlotillaControllersChanging }
+      - eval_time: 15m
+        alertname: FlotillaControllersChanging
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: 2 controller(s) have not finished joining or leaving
+              runbook_url: docs/alerts.md#flotillacontrollerschanging
       - { eval_time: 14m, alertname: FlotillaTooFewReplicas }
       - eval_time: 15m
         alertname: FlotillaTooFewReplicas

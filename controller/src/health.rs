@@ -83,13 +83,13 @@ impl HealthTracker {
         let living: BTreeSet<String> = observed.nodes.keys().cloned().collect();
         let room = Room::of(metadata, observed, &living);
         let (mut warnings, mut operations) = (Vec::new(), queue_moves(metadata));
-        for (number, group) in &metadata.groups {
+        for number in metadata.groups.keys() {
             if let Some(recovery) = recovery(metadata, observed, *number) {
                 operations.push(recovery);
                 continue;
             }
             warnings.extend(too_few_replicas(metadata, observed, &room, *number));
-            operations.extend(member_changes(observed, *number, group));
+            operations.extend(member_changes(metadata, observed, *number));
             operations.extend(missing_targets(metadata, observed, sites, &room, *number));
         }
         operations.extend(drains(metadata).chain(missing_groups(metadata)));
@@ -155,7 +155,8 @@ fn too_few_replicas(metadata: &Metadata, observed: &Observed, room: &Room<'_>, n
 }
 
 /// Returns the copies to a Raft group's replicas, or else the membership change that waits for no copy.
-fn member_changes(observed: &Observed, number: u16, group: &RaftGroup) -> Vec<Operation> {
+fn member_changes(metadata: &Metadata, observed: &Observed, number: u16) -> Vec<Operation> {
+    let group = &metadata.groups[&number];
     let (name, learners) = (&group.name, observed.learners(number, group));
     let copies = group.staying().filter_map(|member| {
         let (node, key) = (&member.node, format!("copy {}", member.id));
@@ -170,8 +171,11 @@ fn member_changes(observed: &Observed, number: u16, group: &RaftGroup) -> Vec<Op
             return None;
         }
         let message = format!("The copy of {name} to {node} makes no progress.");
-        let remedy =
-            format!("Start {node} or read its log. If it will not return, run `flotilla admin evacuate {node}`.");
+        let command = match metadata.cluster.allows(Feature::ReplicaMoves) {
+            true => format!("evacuate {node}"),
+            false => format!("members {name} --add OTHER --replaces {node}"),
+        };
+        let remedy = format!("Start {node} or read its log. If it will not return, run `flotilla admin {command}`.");
         let progress = (status.last_index, status.fetched_bytes.unwrap_or(0));
         Some(Operation::new(key, name, message, remedy).at(progress))
     });

@@ -168,6 +168,9 @@ pub struct Status {
     /// See [`crate::metadata::Metadata::controller_removals`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub controller_removals: BTreeMap<String, ControllerRemoval>,
+    /// `policy.replicas` in its configuration. 0 for releases before 0.5.0.
+    #[serde(default)]
+    pub configured_replicas: usize,
 }
 
 /// An upgrade that can be finished because every process supports a higher feature level.

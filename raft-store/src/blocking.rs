@@ -3,16 +3,20 @@
 //! In a single-threaded process such as a simulation, a second thread would make the outcome nondeterministic. After
 //! [`stay_on_this_thread`], such work runs on the calling thread instead.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io;
+use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::JoinHandle;
 
 thread_local! {
     static ALONE: Cell<Option<fn() -> Duration>> = const { Cell::new(None) };
+    /// On a thread that takes turns with the single one: where it sends the futures that it waits for.
+    static WAITS: RefCell<Option<mpsc::Sender<BoxFuture<'static, ()>>>> = const { RefCell::new(None) };
 }
 
 /// Runs all later blocking work of this thread on the thread itself, each time after the delay that `takes` returns.
@@ -37,6 +41,40 @@ pub fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Jo
         }
         work()
     })
+}
+
+/// Like [`spawn`], for work that calls [`block_on`]. In a single-threaded process it gets a second thread, but only one of the two
+/// runs at a time.
+pub fn spawn_waiting<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    if !is_single_threaded() {
+        return spawn(work);
+    }
+    tokio::spawn(async move {
+        let (waits, requested) = mpsc::channel();
+        let worker = thread::spawn(move || {
+            WAITS.set(Some(waits));
+            work()
+        });
+        // Ends with the worker, which drops the sender.
+        while let Ok(wait) = requested.recv() {
+            wait.await;
+        }
+        worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
+/// Runs `future` on `runtime`, and blocks the work of [`spawn_waiting`] until it ends.
+pub fn block_on<T: Send + 'static>(
+    runtime: &Handle,
+    future: impl Future<Output = io::Result<T>> + Send + 'static,
+) -> io::Result<T> {
+    let Some(waits) = WAITS.with_borrow(Clone::clone) else {
+        return runtime.block_on(future);
+    };
+    let (response, responded) = mpsc::channel();
+    // If the runtime has ended, so has the sender of the response.
+    drop(waits.send(Box::pin(async move { drop(response.send(future.await)) })));
+    responded.recv().map_err(io::Error::other)?
 }
 
 /// Runs `work` on this thread and moves the thread's other tasks elsewhere. Use it for work that borrows.
@@ -105,6 +143,15 @@ mod tests {
             answered
         });
         assert_eq!(runtime.block_on(blocked).unwrap(), Ok("went on"));
+    }
+
+    #[tokio::test]
+    async fn work_waits_for_tasks_of_a_single_thread() {
+        stay_on_this_thread(|| Duration::ZERO);
+        let (runtime, task) = (Handle::current(), tokio::spawn(async { Ok(7) }));
+        let work = spawn_waiting(move || block_on(&runtime, async { task.await? }));
+        assert_eq!(work.await.unwrap().unwrap(), 7);
+        ALONE.set(None);
     }
 
     #[tokio::test]

@@ -64,6 +64,8 @@ pub enum WarningKind {
     DiskOverLimit,
     /// An operation has not advanced for a minute, or lacks disk space or a node.
     NoProgress,
+    /// A controller is joining or leaving, so the number of controllers does not show how many may fail.
+    ControllersChanging,
     /// A kind of a later release.
     #[default]
     #[serde(other)]

@@ -9,7 +9,7 @@ use std::fmt;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use clap::Args;
 use flotilla_api::http::{Cluster, Controllers, Items, Node, RaftGroup};
 use flotilla_controller::features::Feature;
@@ -209,7 +209,12 @@ impl ScaleArgs {
         };
         // The controllers come last, so that an evacuation that fails leaves them unchanged.
         if let Some(set) = controllers.filter(|_| plan == ScalePlan::default()) {
-            plan = set.plan(&parse(&client.get(controllers::LIST_PATH)?)?);
+            let listed: Controllers = parse(&client.get(controllers::LIST_PATH)?)?;
+            ensure!(
+                self.forget || !listed.stale,
+                "the node's list of controllers may be out of date"
+            );
+            plan = set.plan(&listed);
             if plan.remaining > 0 {
                 what = "controllers left to remove";
             }

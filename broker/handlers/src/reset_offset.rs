@@ -173,7 +173,11 @@ async fn plan(broker: &Arc<Broker>, header: &ResetOffsetHeader<'_>, origin: &Ori
         topic,
         broadcasters,
     };
-    if plan.broadcasters.is_none() && !plan.resets_whole_queues() {
+    let config = broker.directory.subscription_group(header.consumer_group);
+    let light = config.map(|config| config.light()).unwrap_or_default();
+    let is_light =
+        plan.topic.config.is_lite() && (light.is_wildcard || light.bound_topic.as_deref() == Some(header.topic));
+    if plan.broadcasters.is_none() && (is_light || !plan.resets_whole_queues()) {
         let allowed = broker.directory.require(Feature::LightResets, "resets of light queues");
         allowed.map_err(Failure::invalid)?;
     }

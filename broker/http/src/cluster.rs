@@ -25,11 +25,11 @@ pub async fn cluster(broker: &Arc<Broker>) -> ReadResult<Cluster> {
     });
     let mut problems: Vec<String> = quorums::all_lost(broker).iter().map(LostQuorum::message).collect();
     problems.extend(controllers::problem(&controllers));
+    let warnings = cluster_health::warnings(broker).into_iter().map(describe_warning);
+    let mut warnings: Vec<Warning> = warnings.collect();
+    warnings.extend(controllers::policy_warning(broker, &controllers));
     let controllers = controllers::describe(broker, controllers);
-    let warnings = cluster_health::warnings(broker)
-        .into_iter()
-        .map(describe_warning)
-        .collect();
+    warnings.extend(controllers.iter().filter_map(controllers::change_warning));
     let value = Cluster {
         cluster: broker.cluster.clone(),
         id,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::http::StatusCode;
-use flotilla_api::http::{Controller, Controllers};
+use flotilla_api::http::{Controller, Controllers, Warning, WarningKind};
 use flotilla_cluster::context::quorums::REBUILD_ADVICE;
 use flotilla_cluster::context::{Broker, topic_changes};
 use flotilla_controller::features::Feature;
@@ -94,6 +94,42 @@ pub fn problem(responses: &[PolledController]) -> Option<String> {
         )
     };
     blocked.or_else(|| (2 * down.len() >= voters.len().max(1)).then(lost))
+}
+
+/// Warns if a controller is configured with more replicas than the policy in force, which is that of the leader.
+pub fn policy_warning(broker: &Broker, responses: &[PolledController]) -> Option<Warning> {
+    let in_force = broker.metadata.read(|metadata| metadata.cluster.policy.replicas);
+    let mut statuses = responses.iter().filter_map(|(_, _, status)| status.as_ref());
+    let status = statuses.find(|status| status.configured_replicas > in_force)?;
+    let (name, configured) = (&status.name, status.configured_replicas);
+    Some(Warning {
+        kind: WarningKind::TooFewReplicas,
+        subject: name.clone(),
+        message: format!("{name} is configured with {configured} replicas, but the leader applies {in_force}."),
+        remedy: "Give all controllers the same `policy.replicas`, and restart them.".to_owned(),
+    })
+}
+
+/// Warns about a controller that is joining or leaving.
+pub fn change_warning(controller: &Controller) -> Option<Warning> {
+    let name = &controller.node;
+    let (message, remedy) = match (controller.leaving, controller.voter) {
+        (false, true) => return None,
+        (true, _) => (
+            format!("The removal of {name} has not ended."),
+            "Wait, and keep the other controllers running.".to_owned(),
+        ),
+        (false, false) => (
+            format!("{name} does not vote yet."),
+            format!("Start it and wait, or run `flotilla admin controllers {name} --remove`."),
+        ),
+    };
+    Some(Warning {
+        kind: WarningKind::ControllersChanging,
+        subject: name.clone(),
+        message,
+        remedy,
+    })
 }
 
 /// Describes the controllers.

@@ -9,6 +9,7 @@ use flotilla_api::http::{self, Items, Node, NodeReplica, RemovedNode};
 use flotilla_base::peer::NodeView;
 use flotilla_base::peer::controllers::ControllerError;
 use flotilla_cluster::context::{Broker, quorums, topic_changes};
+use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::{Metadata, RaftGroup};
 use flotilla_controller::state::{self, Command, Refusal};
 use tokio::time::timeout;
@@ -252,6 +253,11 @@ pub async fn cancel_move(broker: &Arc<Broker>, group: &str) -> Result<ApiRespons
         group: group_number(broker, group).map_err(Problem::refused)?,
         target: None,
     };
+    // A leader of an earlier release could not read the command.
+    let allowed = broker
+        .directory
+        .require(Feature::ReplicaMoves, "cancellations of replica moves");
+    allowed.map_err(Problem::conflict)?;
     change_group(broker, group, command).await
 }
 

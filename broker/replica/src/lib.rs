@@ -224,7 +224,7 @@ impl Replica {
             closed: status.closed,
             digest: self.last_digest(),
             disk_pressure_at: *self.disk_pressure_at.lock(),
-            is_damaged: found > repaired || self.state.is_damaged(),
+            is_damaged: Some(found > repaired || self.state.is_damaged()),
             refill_lacking_bytes: self.refill_lacking_bytes.load(Ordering::Relaxed),
         }
     }

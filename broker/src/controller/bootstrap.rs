@@ -131,6 +131,14 @@ pub async fn bootstrap_or_join(
         return Ok(known);
     }
     seed::discard_staged(&settings.data).context("failed to remove an unused seed")?;
+    // Its `peers` may name only itself, and it would then bootstrap a second cluster.
+    let is_configured = |name: &String| members.iter().any(|member| member.name == *name);
+    let has_grown = settings.restore.nodes.is_empty() && !context.book.addresses().keys().all(is_configured);
+    if let Some(label) = volume.cluster().filter(|_| has_grown).cloned() {
+        let membership = rejoin(volume.id(), &label.id, context).await;
+        volume.set_bootstrap(membership.bootstrap.clone())?;
+        return Ok(membership);
+    }
     let started = Instant::now();
     loop {
         let responses = fetch_statuses(settings, members, context.others).await;
@@ -194,13 +202,12 @@ pub async fn bootstrap_or_join(
     }
 }
 
-/// Waits until the leader gives this removed controller a new replica id. It keeps its bootstrap record, so it never
-/// bootstraps another cluster.
+/// Waits until the leader gives this controller a new replica id, because it was removed or has given up a corrupt replica.
 async fn rejoin(volume: &str, cluster_id: &str, context: &BootstrapContext<'_>) -> ControllerMembership {
     loop {
         // Its addresses may lead to another cluster by now.
         let joined = match context.book.poll(cluster_id).await.is_empty() {
-            true => Err("this controller was removed, and no controller of its cluster responds; stop it".to_owned()),
+            true => Err("this controller is not a member, and no other controller of its cluster responds; start them, or stop it".to_owned()),
             false => join(volume, context).await,
         };
         match joined {

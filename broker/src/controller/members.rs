@@ -107,7 +107,9 @@ impl Task<OnController> for MemberSync {
 impl MemberSync {
     async fn lead(&self, scope: &OnController, statuses: &BTreeMap<String, Status>) {
         let group = &scope.group;
-        let open = statuses.values().filter(|status| status.takes_part);
+        // A learner that is shutting down would take the quorum with it once it votes.
+        let stays = |status: &Status| !status.stopping || status.voters.values().any(|voter| *voter == status.name);
+        let open = statuses.values().filter(|status| status.takes_part && stays(status));
         let responding: BTreeSet<String> = open
             .map(|status| status.name.clone())
             .chain([self.name.clone()])

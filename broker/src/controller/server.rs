@@ -60,6 +60,7 @@ pub struct ControllerServer {
     /// Changes if the controller gives up a corrupt replica.
     volume: Mutex<String>,
     machine: String,
+    configured_replicas: usize,
     book: Arc<AddressBook>,
     feed: Arc<Feed>,
     others: Arc<ControllerClient>,
@@ -96,6 +97,7 @@ impl ControllerServer {
             cluster: settings.cluster.clone(),
             volume: Mutex::new(volume.id().to_owned()),
             machine: settings.machine.clone(),
+            configured_replicas: settings.policy.replicas,
             book,
             feed,
             others,
@@ -229,6 +231,7 @@ impl ControllerServer {
             configured: self.feed.read(|metadata| expected(metadata, self.book.configured())),
             controllers,
             controller_removals,
+            configured_replicas: self.configured_replicas,
         }
     }
 

@@ -124,6 +124,13 @@ spec:
           annotations:
             summary: {{ `{{ $value }} operation(s) make no progress; flotilla admin health says why` | quote }}
             runbook_url: "{{ $runbook }}#flotillaoperationstalled"
+        - alert: FlotillaControllersChanging
+          expr: max(flotilla_controllers_changing{ {{- $of -}} }) > 0
+          for: 15m
+          labels: { severity: warning }
+          annotations:
+            summary: {{ `{{ $value }} controller(s) have not finished joining or leaving` | quote }}
+            runbook_url: "{{ $runbook }}#flotillacontrollerschanging"
         - alert: FlotillaReplicasBadlySpread
           expr: min(flotilla_raft_groups_badly_spread{ {{- $of -}} }) > 0
           for: 30m

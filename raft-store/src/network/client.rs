@@ -277,9 +277,20 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, R: Send + Sync + 'static> RaftNetw
             };
             let transfer = followers.refills.hold(self.replica, files.manifest.last.index);
             let sent = files::send_snapshot::<Rt, D>((&self.disk, &self.log), sender, receiver, &vote, files).await;
-            let their_vote = sent.map_err(|error| StreamingError::Network(NetworkError::new(&error)))?;
-            transfer.installed();
-            Ok(SnapshotResponse::new(their_vote))
+            let has_refused = matches!(&sent, Err(error) if error.kind() == io::ErrorKind::ConnectionRefused);
+            let pause = followers.refills.backoff(self.replica, has_refused);
+            match sent {
+                Ok(their_vote) => {
+                    transfer.installed();
+                    Ok(SnapshotResponse::new(their_vote))
+                }
+                Err(error) => {
+                    // A replica that lacks space refuses one snapshot after the other.
+                    drop(transfer);
+                    Rt::sleep(pause).await;
+                    Err(StreamingError::Network(NetworkError::new(&error)))
+                }
+            }
         };
         match select(Box::pin(cancel), Box::pin(transfer)).await {
             Either::Left((closed, _)) => Err(StreamingError::Closed(closed)),

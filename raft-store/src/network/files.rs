@@ -40,6 +40,7 @@ fn closed() -> io::Error {
 }
 
 /// Offers `snapshot`, which was built from `log`, and serves pulls until the receiver is done. Returns the receiver's vote.
+/// Fails with `ConnectionRefused` if the receiver leaves without pulling anything.
 ///
 /// Log files are scrubbed as they are sent. The receiver would find a corrupt record too, but only this replica can
 /// repair it. The state was verified when the snapshot was built.
@@ -58,7 +59,7 @@ pub async fn send_snapshot<Rt: AsyncRuntime, D: Disk>(
     codec::put_vote(&mut head, vote);
     sender.send(&[head.freeze(), manifest.encode()]).await?;
     let files: Vec<_> = manifest.files().collect();
-    let mut directory = Some(directory);
+    let (mut directory, mut has_pulled) = (Some(directory), false);
     let mut open: Option<(usize, D::File, Option<FileScrub<D>>)> = None;
     loop {
         let mut receiving = pin!(receiver.receive());
@@ -69,9 +70,16 @@ pub async fn send_snapshot<Rt: AsyncRuntime, D: Disk>(
                 receiving.await
             }
         };
+        if !has_pulled && !matches!(frame, Ok(Some(_))) {
+            return Err(io::Error::new(
+                io::ErrorKind::ConnectionRefused,
+                "peer refused the snapshot",
+            ));
+        }
         let mut frame = BytesReader::new(frame?.ok_or_else(closed)?);
         match version::kind(&mut frame).map_err(frame_error)? {
             PULL => {
+                has_pulled = true;
                 let number = frame.u32().map_err(frame_error)? as usize;
                 let offset = frame.u64().map_err(frame_error)?;
                 let length = frame.u32().map_err(frame_error)?.min(PIECE_BYTES) as usize;

@@ -13,6 +13,8 @@ use parking_lot::Mutex;
 const DEFAULT_RATE: u64 = 200 << 20;
 /// The log is no longer held for a replica that has installed its snapshot but accepts no entries for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The longest pause between two snapshots for a replica that refuses them.
+const REFUSAL_BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// The part of the leader's log that a refilled replica needs next.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +39,8 @@ pub struct Refills<I> {
     /// would never catch up with a Raft group that is written faster than the rate.
     paced: Mutex<BTreeMap<u64, u64>>,
     holds: Mutex<BTreeMap<u64, Hold<I>>>,
+    /// The next pause for each replica that has refused its last snapshot.
+    backoffs: Mutex<BTreeMap<u64, Duration>>,
 }
 
 impl<I: Instant> Refills<I> {
@@ -48,6 +52,7 @@ impl<I: Instant> Refills<I> {
             has_outgoing: AtomicBool::new(false),
             paced: Mutex::default(),
             holds: Mutex::default(),
+            backoffs: Mutex::default(),
         }
     }
 
@@ -90,6 +95,16 @@ impl<I: Instant> Refills<I> {
         let progress_at = None;
         self.holds.lock().insert(replica, Hold { index, progress_at });
         Transfer { refills: self, replica }
+    }
+
+    /// Returns the pause before the next snapshot for a replica, which doubles while it refuses them.
+    pub fn backoff(&self, replica: u64, has_refused: bool) -> Duration {
+        let mut backoffs = self.backoffs.lock();
+        let pause = backoffs.remove(&replica).filter(|_| has_refused).unwrap_or_default();
+        if has_refused {
+            backoffs.insert(replica, (2 * pause).clamp(Duration::from_secs(1), REFUSAL_BACKOFF_MAX));
+        }
+        pause
     }
 
     /// Returns how far the log may be purged if `wanted` is no longer needed otherwise. `matched` returns the last entry
@@ -138,6 +153,14 @@ mod tests {
     use openraft_rt_tokio::TokioInstant;
 
     use super::*;
+
+    #[test]
+    fn pauses_grow_only_while_a_replica_refuses_snapshots() {
+        let refills = Refills::<TokioInstant>::new();
+        let pauses = [true, true, true, true, true, true, true, false, true].map(|refused| refills.backoff(2, refused));
+        assert_eq!(pauses.map(|pause| pause.as_secs()), [0, 1, 2, 4, 8, 16, 30, 0, 0]);
+        assert_eq!(refills.backoff(3, true), Duration::ZERO);
+    }
 
     #[test]
     fn the_log_is_held_from_the_snapshot_until_the_replica_has_caught_up() {

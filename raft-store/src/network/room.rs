@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 
 use crate::commit_log::{CommitLog, staged};
 use crate::disk::{BLOCK_BYTES, Disk, DiskFile, DiskSpace, FREE_SHARE};
+use crate::install;
 use crate::snapshot::{self, Manifest, STAGING, TABLE_EXTENSION};
 
 /// A snapshot leaves this fraction of the disk free, or [`RESERVE_BYTES_MAX`] if that is less.
@@ -171,8 +172,11 @@ impl<D: Disk> Room<D> {
         self.claim::<Rt>(Kind::Snapshot, bytes((0, 0))).await
     }
 
-    /// Removes what interrupted transfers have left. None may be running.
+    /// Removes what interrupted transfers have left. None may be running. An interrupted installation still needs its files.
     pub async fn discard_staged(&self) -> io::Result<()> {
+        if install::interrupted(&self.disk, &self.directory).await?.is_some() {
+            return Ok(());
+        }
         snapshot::remove(&self.disk, &self.directory.join(STAGING)).await
     }
 

@@ -160,9 +160,9 @@ pub struct ReplicaInfo {
     /// Set while its disk is short of space: the log index up to which it has freed the space of trimmed messages.
     #[serde(default)]
     pub disk_pressure_at: Option<u64>,
-    /// Whether it has found corruption that is not repaired yet.
+    /// Whether it has found corruption that is not repaired yet. Releases before 0.5.0 do not say.
     #[serde(default)]
-    pub is_damaged: bool,
+    pub is_damaged: Option<bool>,
     /// The free disk space that it lacks to catch up.
     #[serde(default)]
     pub refill_lacking_bytes: u64,

@@ -23,6 +23,9 @@ use super::promotion;
 const COMPARED_MAX: usize = 250_000;
 /// Reads per round, so that a long topic does not delay other consumer groups.
 const READS_MAX: usize = 256;
+/// Rounds without progress after which the rest is not compared. A dead letter that is copied twice does less harm than one
+/// that is never copied.
+const STALLS_MAX: u32 = 15;
 
 /// The dead letters that a consumer group had here when its coordinator began to copy.
 #[derive(Debug, Default)]
@@ -33,6 +36,10 @@ pub(super) struct KnownDeadLetters {
     unread: BTreeMap<u32, Range<i64>>,
     /// How many there are with each content.
     counts: BTreeMap<u128, u32>,
+    /// The rounds since a read last succeeded.
+    stalls: u32,
+    /// By cursor, the source's offsets that were copied or passed over before, and whose contents still count.
+    copied: BTreeMap<u16, Range<i64>>,
 }
 
 impl KnownDeadLetters {
@@ -43,8 +50,16 @@ impl KnownDeadLetters {
             *self = Self {
                 topic_id: Some(here.id),
                 unread: retained_offsets(broker, topic, here.config.queues).await?,
-                counts: BTreeMap::new(),
+                ..Self::default()
             };
+        }
+        self.stalls = self.stalls.saturating_add(1);
+        if self.stalls > STALLS_MAX && !self.unread.is_empty() {
+            warn!(
+                topic,
+                "failed to read the dead letters here; a link may copy them again"
+            );
+            self.unread.clear();
         }
         for _ in 0..READS_MAX {
             self.unread.retain(|_, offsets| !offsets.is_empty());
@@ -60,7 +75,7 @@ impl KnownDeadLetters {
             for content in messages.map(content).collect::<Result<Vec<_>, _>>()? {
                 *self.counts.entry(content).or_default() += 1;
             }
-            offsets.start = pulled.next;
+            (offsets.start, self.stalls) = (pulled.next, 0);
             if self.counts.len() >= COMPARED_MAX {
                 warn!(
                     topic,
@@ -71,6 +86,25 @@ impl KnownDeadLetters {
             }
         }
         Ok(false)
+    }
+
+    /// Returns the next source offset for [`Self::forget_copied`], if any. The cursor stands at `next`.
+    pub fn next_copied(&mut self, cursor: u16, next: i64) -> Option<i64> {
+        let copied = self.copied.entry(cursor).or_insert(0..next);
+        (!self.counts.is_empty() && !copied.is_empty()).then_some(copied.start)
+    }
+
+    /// Forgets the dead letters that an earlier coordinator has copied or matched. The same message may die again at the source.
+    pub fn forget_copied(&mut self, cursor: u16, pulled: &Pulled) -> Result<(), Failure> {
+        let copied = self.copied.entry(cursor).or_default();
+        let messages = pulled
+            .messages
+            .iter()
+            .filter(|message| copied.contains(&message.offset));
+        let contents = messages.map(content).collect::<Result<Vec<_>, _>>()?;
+        copied.start = copied.start.max(pulled.next);
+        self.remove(&contents);
+        Ok(())
     }
 
     /// Returns the messages that are not here yet, and the contents of the others, for [`Self::remove`].

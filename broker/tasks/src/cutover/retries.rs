@@ -73,6 +73,15 @@ pub(super) async fn copy_dead_letters(
     if compares && !known.read(round.broker, &topic).await? {
         return Ok(());
     }
+    for (queue, cursor, offsets) in &left {
+        let mut pulls = 0..PULLS_MAX;
+        while let Some(next) = known.next_copied(*cursor, offsets.start) {
+            if pulls.next().is_none() {
+                return Ok(());
+            }
+            known.forget_copied(*cursor, &round.source.pull(pull_at(group, &topic, queue, next)).await?)?;
+        }
+    }
     let mut has_caught_up = true;
     for (queue, cursor, offsets) in left {
         has_caught_up &= copy_queue(round, group, (&topic, &queue), cursor, 0, known).await? >= offsets.end;

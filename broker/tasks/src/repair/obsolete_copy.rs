@@ -37,18 +37,28 @@ pub fn makes_room(shortage: RefillShortage, own: &ReplicaInfo, others: &Others) 
     own.last_index > 0 && needed.is_some_and(|needed| needed + shortage.bytes <= own.bytes)
 }
 
+/// The copy that is about to be deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OldCopy {
+    /// It still has its id, and with it a vote.
+    Open,
+    /// Its replica was re-created before.
+    SetAside,
+}
+
 /// Returns whether `others` include their leader and a quorum that are intact, and have applied and stored the log up to
-/// `index`. Replicas that are leaving do not count, because the quorum would shrink to include the old id.
-pub fn are_healthy(group: &RaftGroup, others: &Others, index: u64) -> bool {
+/// `index`. For an open copy, replicas that are leaving do not count, because the quorum would shrink to include the old id.
+/// Neither do those of release 0.4.0, which do not report corruption.
+pub fn are_healthy(group: &RaftGroup, others: &Others, index: u64, copy: OldCopy) -> bool {
     let Some(leader) = leader(others) else {
         return false;
     };
     let is_healthy = |(node, info): &&(String, ReplicaInfo)| {
         is_current(group, node, info)
-            && group.staying().any(|member| member.id == info.id)
+            && (copy == OldCopy::SetAside || group.staying().any(|member| member.id == info.id))
             && info.term == leader.term
             && info.applied_index.min(info.flushed_index) >= index
-            && !info.is_damaged
+            && !info.is_damaged.unwrap_or(copy == OldCopy::Open)
             && info.refill_lacking_bytes == 0
     };
     let healthy: Vec<u64> = others.iter().filter(is_healthy).map(|(_, info)| info.id).collect();
@@ -73,6 +83,7 @@ mod tests {
             applied_index: 100,
             log_offset_end: 5_000,
             bytes: 800,
+            is_damaged: Some(false),
             ..ReplicaInfo::default()
         };
         ids.iter().map(|id| (format!("n{id}"), info(*id))).collect()
@@ -80,7 +91,9 @@ mod tests {
 
     #[test]
     fn the_others_must_form_a_quorum_of_every_voter_set() {
-        let healthy = |ids: &[u64], voters: &[&[u64]]| are_healthy(&raft_group(1, 1..=5), &others(ids, voters), 100);
+        let healthy = |ids: &[u64], voters: &[&[u64]]| {
+            are_healthy(&raft_group(1, 1..=5), &others(ids, voters), 100, OldCopy::Open)
+        };
         assert!(healthy(&[1, 2], &[&[1, 2, 3]]));
         assert!(healthy(&[1, 2, 4], &[&[1, 2, 3, 4, 5]]));
         assert!(healthy(&[1], &[&[1]]), "the old copy is that of a learner");
@@ -94,13 +107,14 @@ mod tests {
 
     #[test]
     fn any_doubt_about_a_replica_of_the_quorum_keeps_the_old_copy() {
-        let doubts: [fn(&mut ReplicaInfo); 7] = [
+        let doubts: [fn(&mut ReplicaInfo); 8] = [
             |info| info.closed = Some("disk failure".to_owned()),
             |info| info.id = 9,
             |info| info.term = 3,
             |info| info.applied_index = 99,
             |info| info.flushed_index = 99,
-            |info| info.is_damaged = true,
+            |info| info.is_damaged = Some(true),
+            |info| info.is_damaged = None,
             |info| info.refill_lacking_bytes = 1,
         ];
         let mut group = raft_group(1, 1..=3);
@@ -108,11 +122,16 @@ mod tests {
             for doubted in 0..2 {
                 let mut others = others(&[1, 2], &[&[1, 2, 3]]);
                 doubt(&mut others[doubted].1);
-                assert!(!are_healthy(&group, &others, 100), "doubt {number} about {doubted}");
+                assert!(
+                    !are_healthy(&group, &others, 100, OldCopy::Open),
+                    "doubt {number} about {doubted}"
+                );
             }
         }
         group.members[1].leaving = true;
-        assert!(!are_healthy(&group, &others(&[1, 2], &[&[1, 2, 3]]), 100));
+        let healthy = |copy| are_healthy(&group, &others(&[1, 2], &[&[1, 2, 3]]), 100, copy);
+        assert!(!healthy(OldCopy::Open));
+        assert!(healthy(OldCopy::SetAside), "the leaving replica waits for the refill");
     }
 
     #[test]

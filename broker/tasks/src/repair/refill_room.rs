@@ -24,7 +24,7 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::obsolete_copy;
+use super::obsolete_copy::{self, OldCopy};
 use crate::retention::disk_usage::DiskUsage;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -138,7 +138,7 @@ async fn give_up(broker: &Arc<Broker>, replica: &Replica, shortage: RefillShorta
     if !obsolete_copy::makes_room(shortage, &own, &last_reports(broker, replica.number)) {
         return Err("giving up the old copy would not make enough room".to_owned());
     }
-    if !prove_others(broker, replica.number, own.last_index + 1).await {
+    if !prove_others(broker, replica.number, own.last_index + 1, OldCopy::Open).await {
         return Err("the old copy is kept until the controllers respond and the other replicas are healthy".to_owned());
     }
     if broker.replicas.refill_space.has_transfer() || replica.group.refill_shortage().await.is_none() {
@@ -166,7 +166,7 @@ async fn empty_set_aside(broker: &Arc<Broker>) -> io::Result<bool> {
         });
         let has_files = fs::read_dir(&directory).is_ok_and(|mut entries| entries.next().is_some());
         if let Some(number) = number.filter(|_| has_files)
-            && prove_others(broker, number, 0).await
+            && prove_others(broker, number, 0, OldCopy::SetAside).await
         {
             match blocking::spawn(move || empty(&directory))
                 .await
@@ -197,7 +197,7 @@ fn empty(directory: &Path) -> io::Result<()> {
 }
 
 /// Returns true if fresh reports show that the other replicas are healthy, keep up with their leader, and have the entry `index`.
-async fn prove_others(broker: &Arc<Broker>, number: u16, index: u64) -> bool {
+async fn prove_others(broker: &Arc<Broker>, number: u16, index: u64, copy: OldCopy) -> bool {
     let Some(committed) = obsolete_copy::leader(&last_reports(broker, number)).map(|leader| leader.committed_index)
     else {
         return false;
@@ -216,7 +216,7 @@ async fn prove_others(broker: &Arc<Broker>, number: u16, index: u64) -> bool {
         Some((member.node.clone(), info.replicas.remove(&number)?))
     });
     let reports: Vec<_> = join_all(reports).await.into_iter().flatten().collect();
-    obsolete_copy::are_healthy(&group, &reports, committed.max(index))
+    obsolete_copy::are_healthy(&group, &reports, committed.max(index), copy)
 }
 
 fn last_reports(broker: &Broker, number: u16) -> Vec<(String, ReplicaInfo)> {

@@ -75,9 +75,7 @@ impl PageSource for PeerStore {
     fn page(&self, from: &[u8], to: &[u8]) -> io::Result<RecordPage> {
         let fetched = match self.failed_at.get().is_some_and(|at| at.elapsed() < SKIPPED_FOR) {
             true => Err(io::Error::other("an earlier request failed")),
-            false => self
-                .runtime
-                .block_on(self.fetch(from, to))
+            false => blocking::block_on(&self.runtime, self.fetch(from, to))
                 .inspect_err(|_| self.failed_at.set(Some(Instant::now()))),
         };
         fetched.or_else(|error| {

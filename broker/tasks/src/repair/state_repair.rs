@@ -98,8 +98,9 @@ impl StateRepairs {
         let cancelled = Arc::new(AtomicBool::new(false));
         let (state, flag) = (replica.state.clone(), cancelled.clone());
         let (flush, has_space) = (broker.settings.log.flush, space_check(broker));
-        let task =
-            blocking::spawn(move || state.repair(&sources(&peers), flush, has_space, || flag.load(Ordering::Relaxed)));
+        let task = blocking::spawn_waiting(move || {
+            state.repair(&sources(&peers), flush, has_space, || flag.load(Ordering::Relaxed))
+        });
         let attempt = RepairAttempt {
             replica: replica.id,
             is_only_replica,
@@ -239,9 +240,10 @@ pub async fn copy_from_peer(
             continue;
         }
         let (directory, flush, has_space) = (directory.clone(), broker.settings.log.flush, space_check(broker));
-        let copied =
-            blocking::spawn(move || RepairedStore::from_peers(&directory, theirs, &sources(&peers), flush, has_space))
-                .await;
+        let copied = blocking::spawn_waiting(move || {
+            RepairedStore::from_peers(&directory, theirs, &sources(&peers), flush, has_space)
+        })
+        .await;
         match copied.map_err(io::Error::other)? {
             Ok(repaired) => return Ok(install(broker, raft_group, repaired).await),
             Err(error) => warn!(node = others[first].1, %error, "failed to copy state from another replica"),

@@ -37,10 +37,11 @@ pub async fn forward(
     loop {
         let started = Instant::now();
         let batch = replica.state.waiting_up_to(log_index, MESSAGES_MAX);
-        if batch.is_empty() || bytes >= bytes_max {
+        let room = ENTRY_BYTES_MAX.min(bytes_max.saturating_sub(bytes));
+        let frames = frames(replica, &batch, expiry_ms, room).await?;
+        if frames.is_empty() {
             return Ok(batch.is_empty());
         }
-        let frames = frames(replica, &batch, expiry_ms, ENTRY_BYTES_MAX.min(bytes_max - bytes)).await?;
         bytes += frames.iter().map(Bytes::len).sum::<usize>();
         let proposed = replica.group.propose(frames).await.map_err(io::Error::other)?;
         for reply in proposed.replies {
@@ -87,6 +88,9 @@ async fn frames(
         if message.what.is_undecided() && message.since_ms <= expiry_ms {
             frames.push(Command::Waiting(WaitingChange::RollBack { id }).encode());
             continue;
+        }
+        if bytes_max == 0 {
+            break;
         }
         let frame = reader.frame(message.place.log_index(), message.place.slot()).await?;
         let append = frame.as_deref().and_then(entry_reader::append);

@@ -20,6 +20,8 @@ use crate::retention::disk_usage::DiskUsage;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long deliveries wait for a minority of the replicas to free space.
 const FOLLOWER_WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long overdue messages count as in memory. An unreadable one stays there, and must not stop reading ahead for good.
+const COUNTED_LATE_MS: i64 = 60_000;
 
 /// Runs on followers too, so that a new leader can deliver at once.
 #[derive(Default)]
@@ -42,12 +44,13 @@ impl Task<OnReplica> for SpaceCheck {
         let (here, others): (Vec<_>, Vec<_>) = disks.iter().partition(|(node, _)| *node == broker.node);
         let mut needed: Vec<DiskUsage> = others.iter().map(|(_, disk)| *disk).collect();
         if has_waited {
-            let members = replica.group.status().members;
-            keep_quorum(
-                &mut needed,
-                members.iter().filter(|member| member.voter).count(),
-                policy,
-            );
+            let mut voters = replica.group.status().members;
+            voters.retain(|member| member.voter);
+            let voting = others
+                .iter()
+                .filter(|(node, _)| voters.iter().any(|voter| voter.node == *node));
+            needed = voting.map(|(_, disk)| *disk).collect();
+            keep_quorum(&mut needed, voters.len(), policy);
         }
         needed.extend(here.iter().map(|(_, disk)| *disk));
         let limits = limits(&needed, broker.replicas.all().len(), policy);
@@ -58,7 +61,7 @@ impl Task<OnReplica> for SpaceCheck {
             let mut space = replica.waiting_space.lock();
             let had_room = space.delivery_room() > 0;
             // Messages that were admitted a moment ago are not in the state yet.
-            space.renew(limits, first_due_ms.min(now_ms));
+            space.renew(limits, first_due_ms.clamp(now_ms - COUNTED_LATE_MS, now_ms));
             had_room
         };
         if !had_room && limits.delivery_bytes > 0 {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use flotilla_base::process::volume::{Owner, Role, Volume, new_id};
 use flotilla_broker::config::controller::{BalanceReplicas, ControllerPolicy, ControllerPorts};
 use flotilla_broker::config::{ControllerSettings, Flush, Log, Policy, Ports, Settings, StorageTables};
@@ -30,7 +31,7 @@ pub const CONTROLLERS_FROM: u16 = 50;
 pub const SOURCE: u16 = SmallSite::SECOND.node;
 /// Number of the process in which all clients run.
 pub const CLIENTS: u16 = 90;
-/// Numbers of the controllers.
+/// Numbers of the controllers that a cluster starts with.
 pub const CONTROLLERS: Range<u16> = CONTROLLERS_FROM..CONTROLLERS_FROM + 3;
 /// Ports of one process.
 const PORTS_EACH: u16 = 100;
@@ -74,9 +75,11 @@ const fn port(process: u16, service: u16) -> u16 {
     PORTS_FROM + process * PORTS_EACH + service
 }
 
-/// Returns the number of the node that the admin API names.
-pub fn number_of_node(name: &Value) -> Option<u16> {
-    name.as_str()?.strip_prefix('n')?.parse().ok()
+/// Returns the process of a node name such as `n2` or a controller name such as `c1`.
+pub fn process_number(name: &Value) -> anyhow::Result<u16> {
+    let split = name.as_str().and_then(|name| name.split_at_checked(1));
+    let (kind, number) = split.with_context(|| format!("not a process name: {name}"))?;
+    Ok(number.parse::<u16>()? + if kind == "c" { CONTROLLERS_FROM - 1 } else { 0 })
 }
 
 /// Returns the remoting port of a node.
@@ -134,6 +137,8 @@ pub struct Cluster {
     pub nodes: u16,
     /// The nodes that nothing starts.
     pub absent: BTreeSet<u16>,
+    /// The controllers that run, and that the settings of the processes list from now on.
+    pub controllers: Vec<u16>,
     layout: Layout,
     /// The policy of the nodes that start from now on.
     pub policy: Policy,
@@ -178,6 +183,7 @@ impl Cluster {
             trace,
             nodes,
             absent: BTreeSet::new(),
+            controllers: CONTROLLERS.collect(),
             layout,
             policy: Policy {
                 // Delays of a few seconds then wait on disk, and shorter ones in memory.
@@ -218,7 +224,7 @@ impl Cluster {
 
     /// Returns the numbers of those nodes and of the controllers.
     pub fn servers(&self) -> Vec<u16> {
-        self.present_nodes().into_iter().chain(CONTROLLERS).collect()
+        [self.present_nodes(), self.controllers.clone()].concat()
     }
 
     /// Labels the empty volumes of the stopped controllers as a release with this feature level does when it bootstraps.
@@ -268,8 +274,9 @@ impl Cluster {
 
     /// Starts a stopped process, unless it is absent.
     pub fn start(&mut self, number: u16) -> io::Result<()> {
+        let is_removed = number >= CONTROLLERS_FROM && !self.controllers.contains(&number);
         let process = self.machines.process(number);
-        if process.lives() || self.absent.contains(&number) {
+        if process.lives() || is_removed || self.absent.contains(&number) {
             return Ok(());
         }
         let (name, directory) = (process.name.clone(), process.volume.data());
@@ -289,6 +296,7 @@ impl Cluster {
         } = self.tables.clone();
         if number < CONTROLLERS_FROM {
             let settings = Settings {
+                controllers: self.controllers.iter().copied().map(controller_address).collect(),
                 storage,
                 backup,
                 zone: if self.layout.has_zones {
@@ -300,7 +308,9 @@ impl Cluster {
             };
             process.start(async move { end(run_node(settings, &stop).await) })
         } else {
+            let peer = |number: &u16| format!("{}={}", controller_name(*number), controller_address(*number));
             let mut settings = ControllerSettings {
+                peers: self.controllers.iter().map(peer).collect(),
                 storage,
                 backup,
                 restore,
@@ -321,6 +331,15 @@ impl Cluster {
         self.machines
             .process_or_new(self.nodes, &name, self.layout.disk_bytes)?;
         self.start(self.nodes)
+    }
+
+    /// Starts one more controller, with a name that none had before.
+    pub fn add_controller(&mut self) -> io::Result<()> {
+        let known = self.machines.processes.iter().map(|process| process.number);
+        let number = known.filter(|number| *number < CLIENTS).max().unwrap_or_default() + 1;
+        self.machines.process_or_new(number, &controller_name(number), None)?;
+        self.controllers.push(number);
+        self.start(number)
     }
 
     /// Starts the stopped processes of another cluster. It exists only in the runs that call this.
@@ -492,7 +511,8 @@ async fn run_controller(settings: ControllerSettings, stop: &Notify) -> String {
     }
 }
 
-fn controller_name(number: u16) -> String {
+/// Returns the name of the controller with this process number.
+pub fn controller_name(number: u16) -> String {
     format!("c{}", number - CONTROLLERS_FROM + 1)
 }
 
@@ -504,7 +524,6 @@ fn node_settings(number: u16, data: PathBuf, policy: Policy, log: Log) -> Settin
     Settings {
         node: format!("n{number}"),
         data,
-        controllers: CONTROLLERS.map(controller_address).collect(),
         ports: Ports {
             remoting: remoting_port(number),
             http: http_port(number),
@@ -530,9 +549,6 @@ fn controller_settings(number: u16, data: PathBuf) -> ControllerSettings {
     ControllerSettings {
         node: controller_name(number),
         data,
-        peers: CONTROLLERS
-            .map(|number| format!("{}={}", controller_name(number), controller_address(number)))
-            .collect(),
         ports: controller_ports(number),
         ..ControllerSettings::default()
     }

@@ -13,6 +13,9 @@ use flotilla_simulator::summary::{REACHED, Summary};
 
 /// Seeds, each run twice: a few seconds of work.
 const SEEDS: u64 = 2;
+/// Features that make a seed several times as long. A test includes only those that it names.
+const SLOW: &str = "long-delay,join,change-controllers,lost-node,outage,raise-replicas,backlog,foreign-data";
+const PROCEDURES: &str = "backup,recovery,restore,drill,failover,migration";
 
 /// Runs seeds with these arguments, and checks that none has a violation. Returns the summaries by seed.
 fn simulate(seeds: Range<u64>, arguments: &str) -> BTreeMap<u64, Summary> {
@@ -68,6 +71,10 @@ fn a_seed_ignores_the_files_of_a_killed_simulator_with_the_same_process_id() {
 
 /// Runs seeds of the whole product with these features, of which each must take effect in one seed.
 fn simulate_product(seeds: Range<u64>, with: &str, without: &str) {
+    let slow = SLOW
+        .split(',')
+        .filter(|name| !with.split(',').any(|wanted| wanted == *name));
+    let without = slow.chain([without]).collect::<Vec<_>>().join(",");
     let arguments = format!("--product --seconds 10 --with {with} --without {without}");
     let total = sum(simulate(seeds, &arguments));
     for name in with.split(',') {
@@ -84,7 +91,18 @@ fn routine_operations_on_every_kind_of_topic_lose_nothing() {
     let kinds = "fifo,compacted,lite,expiring,tiered,delayed,transactional,lmq,pull,pop";
     let operations = "create,change,grow,recreate,delivery-limit,move,drain,evacuate";
     let with = format!("{kinds},{operations},bucket-outage,corrupt-uploads,missing-mount");
-    simulate_product(0..6, &with, "backup,recovery,restore,drill,failover,migration");
+    simulate_product(0..6, &with, PROCEDURES);
+}
+
+#[test]
+fn full_disks_delay_messages_but_lose_none_and_empty_again() {
+    simulate_product(0..2, "backlog,foreign-data,outage", PROCEDURES);
+}
+
+#[test]
+fn replicas_and_controllers_become_complete_while_nodes_come_and_go() {
+    let with = "raise-replicas,change-controllers,lost-node,join,upgrade,flipped-bit";
+    simulate_product(0..2, with, PROCEDURES);
 }
 
 #[test]

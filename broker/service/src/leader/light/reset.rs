@@ -6,6 +6,7 @@
 use flotilla_base::error::Failure;
 use flotilla_replica::offset_commits::OffsetCommits;
 use flotilla_replica::propose;
+use flotilla_state::limits::CONSUMER_OFFSETS_MAX;
 use flotilla_state::{Command, OffsetUpdate, State};
 use flotilla_store::machine::{LightExtent, LightQuery};
 
@@ -15,6 +16,8 @@ use crate::leader::light_scope::scoped_group;
 
 /// Names per page, whose commands form one log entry.
 const NAMES_MAX: usize = 512;
+/// A reset adds no offsets beyond this many, because those of all other topics share their limit.
+const LIGHT_OFFSETS_MAX: usize = CONSUMER_OFFSETS_MAX / 2;
 
 /// Resets one page. Returns its last name if more may follow.
 pub(super) async fn reset(topic: LedTopic<'_>, page: ResetPage) -> Result<Option<String>, Failure> {
@@ -31,6 +34,7 @@ pub(super) async fn reset(topic: LedTopic<'_>, page: ResetPage) -> Result<Option
     };
     let extents = index::whole(topic, queue, query).await?;
     let mut commands = Vec::new();
+    let mut light_offsets = replica.state.with(State::light_offsets);
     for extent in &extents {
         // A consumer group cannot read a light queue if their names are too long together.
         let Ok(group) = scoped_group(&page.group, topic.name, &extent.name) else {
@@ -43,6 +47,13 @@ pub(super) async fn reset(topic: LedTopic<'_>, page: ResetPage) -> Result<Option
         let Some(offset) = new_offset(&page, extent, stored, is_in_flight) else {
             continue;
         };
+        light_offsets += usize::from(stored.is_none());
+        if stored.is_none() && light_offsets > LIGHT_OFFSETS_MAX {
+            return Err(Failure::invalid(format!(
+                "cannot skip more light queues: their Raft group has {LIGHT_OFFSETS_MAX} consumer offsets in light queues; \
+                 delete unused consumer groups, or move queues of the topic to other Raft groups"
+            )));
+        }
         // One command per name: a command with several offsets does not report those that exceed the limit.
         let updates = vec![OffsetUpdate {
             group: group.clone(),

@@ -24,6 +24,7 @@ pub enum Event {
     DelayOutlastedRecovery,
     DelayOutlastedRestore,
     LostMoveTarget,
+    SingleController,
     SendRefusedForSpace,
     DiskWithoutSpace,
     DelayedBacklogArrived,

@@ -1,14 +1,15 @@
-//! Lets the things happen to the main site that outlast a fault, in any order and overlapping: its [`nodes`](super::nodes) come and
-//! go, and its [`disks`](super::disks) fill and rot.
+//! Causes the events that outlast a fault, in any order and overlapping: the main site's [`nodes`] and [`controllers`] come and go,
+//! and its [`disks`] fill.
 
 use std::time::Duration;
 
 use anyhow::Result;
 
 use super::stage::Stage;
-use super::{Feature, disks, nodes, settling};
+use super::{Feature, controllers, disks, nodes, settling};
 
-const INCIDENTS: [Feature; 6] = [
+const INCIDENTS: [Feature; 7] = [
+    Feature::ChangeControllers,
     Feature::Join,
     Feature::LostNode,
     Feature::Outage,
@@ -45,6 +46,7 @@ pub fn round(stage: &mut Stage<'_>, duration: Duration) -> Result<()> {
 
 fn begin(stage: &mut Stage<'_>, incident: Feature) -> Result<()> {
     let has_begun = match incident {
+        Feature::ChangeControllers => controllers::change(stage)?,
         Feature::Join => nodes::join(stage)?,
         Feature::LostNode => nodes::lose(stage)?,
         Feature::Outage => nodes::toggle_outage(stage)?,

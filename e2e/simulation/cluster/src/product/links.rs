@@ -95,6 +95,10 @@ fn switch_to(stage: &mut Stage<'_>, site: Site, mirrored_at: u64, copied_at: u64
     state.fails_messages &= stage.world.random.one_in(2);
     for topic in &mut state.topics {
         topic.forgive_acks(if topic.kind == Kind::Lite { 0 } else { copied_at });
+        // A link appends retries and dead letters to the site's own, at other offsets.
+        if !is_mirrored(topic) {
+            topic.places.clear();
+        }
         for write in &mut topic.messages {
             write.value.may_be_late |= !matches!(write.outcome, Outcome::Acknowledged(at) if at < mirrored_at);
         }
@@ -133,7 +137,9 @@ pub fn fail_over(stage: &mut Stage<'_>) -> Result<()> {
     if stage.world.plan.has(Feature::Failback) {
         let topics = stage.insist(Site::Main, "GET", "/v1/topics", Value::Null)?;
         let names = items(&topics["items"]).filter_map(|topic| topic["topic"].as_str());
-        for name in names.filter(|name| !name.starts_with('%') || name.starts_with(DLQ_PREFIX)) {
+        // "The `%DLQ%` topics can stay", but not below feature level 5.
+        let keeps_dead_letters = !stage.world.plan.has(Feature::Upgrade) && stage.world.random.one_in(2);
+        for name in names.filter(|name| !name.starts_with('%') || name.starts_with(DLQ_PREFIX) && !keeps_dead_letters) {
             stage.insist(
                 Site::Main,
                 "DELETE",

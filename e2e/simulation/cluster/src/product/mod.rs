@@ -4,6 +4,7 @@
 //! [`incidents`] alternate with the procedures of the manual: [`disasters`] and [`links`]. After each round the site must
 //! [settle](settling). The [`model`] records what was acknowledged, and a [`reading`] of a site must agree with it.
 
+mod controllers;
 pub mod coverage;
 mod disasters;
 mod disks;

@@ -7,7 +7,7 @@ use super::coverage::Event;
 use super::plan::REPLICAS;
 use super::stage::Stage;
 use super::world::Site;
-use crate::cluster::{CONTROLLERS, number_of_node};
+use crate::cluster::process_number;
 use crate::http::items;
 
 const NODES_MAX: usize = 5;
@@ -43,7 +43,7 @@ pub fn lose(stage: &mut Stage<'_>) -> Result<bool> {
     let groups = stage.get(Site::Main, "/v1/groups").unwrap_or_default();
     let members = items(&groups["items"]).flat_map(|group| items(&group["members"]));
     let mut learners = members.filter(|member| member["role"] == "learner");
-    let target = learners.find_map(|member| number_of_node(&member["node"]));
+    let target = learners.find_map(|member| process_number(&member["node"]).ok());
     stage.world.note(Event::LostMoveTarget, target.is_some());
     let node = target.unwrap_or_else(|| stage.world.node(Site::Main));
     stage.cluster.trace.add("incident", format!("n{node} never returns"));
@@ -91,7 +91,7 @@ pub fn raise_replicas(stage: &mut Stage<'_>) -> Result<bool> {
     stage.cluster.controller_policy.replicas = REPLICAS;
     replenish(stage)?;
     stage.wait_up_to(2)?;
-    for controller in CONTROLLERS {
+    for controller in stage.cluster.controllers.clone() {
         stage.cluster.kill(controller, false)?;
         stage.cluster.start(controller)?;
         stage.wait_up_to(1)?;

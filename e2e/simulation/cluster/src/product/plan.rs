@@ -54,6 +54,8 @@ pub enum Feature {
     Outage,
     /// The cluster starts with fewer replicas, and perhaps with one node.
     RaiseReplicas,
+    /// Controllers are added and removed.
+    ChangeControllers,
     /// Producers fill the disks with messages that are kept or delayed.
     Backlog,
     /// Other programs fill a disk.
@@ -77,8 +79,10 @@ pub enum Feature {
 const DISASTERS: [Feature; 3] = [Feature::Recovery, Feature::Restore, Feature::Drill];
 const LINKS: [Feature; 2] = [Feature::Failover, Feature::Migration];
 /// The other features that take many times as long as the rest of a seed.
-const SLOW: [Feature; 6] = [
+const SLOW: [Feature; 8] = [
+    Feature::Join,
     Feature::LongDelay,
+    Feature::ChangeControllers,
     Feature::LostNode,
     Feature::Outage,
     Feature::RaiseReplicas,
@@ -109,7 +113,7 @@ impl Plan {
         let mut weights = BTreeMap::new();
         for feature in Feature::value_variants() {
             let is_slow = DISASTERS.contains(feature) || LINKS.contains(feature) || SLOW.contains(feature);
-            let is_drawn = random.below(100) < if is_slow { 30 } else { 60 };
+            let is_drawn = random.below(100) < if is_slow { 20 } else { 60 };
             let weight = 1 + random.below(WEIGHT_MAX);
             if (is_drawn || with.contains(feature)) && !without.contains(feature) {
                 weights.insert(*feature, weight);
@@ -131,17 +135,13 @@ impl Plan {
             false => REPLICAS,
         };
         // Moving a replica needs a spare node.
-        let has_spare = [Feature::Evacuate, Feature::MoveReplica, Feature::CancelReplicaMove].map(has);
+        let has_spare = has(Feature::Evacuate);
         let is_trial = replicas == 1 && random.one_in(2);
         Self {
             faults,
             procedures: procedures.filter(|feature| has(*feature)).collect(),
             replicas,
-            nodes: if is_trial {
-                1
-            } else {
-                3 + u16::from(has_spare.contains(&true))
-            },
+            nodes: if is_trial { 1 } else { 3 + u16::from(has_spare) },
             weights,
         }
     }

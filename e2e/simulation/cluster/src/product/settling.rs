@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use super::plan::REPLICAS;
 use super::stage::Stage;
 use super::world::Site;
-use super::{Feature, disks, nodes, operations};
-use crate::cluster::number_of_node;
+use super::{Feature, controllers, disks, nodes, operations};
+use crate::cluster::process_number;
 use crate::http::items;
 
 /// Afterwards each Raft group has all its replicas, no node is lost, and the disks have room.
@@ -30,16 +30,19 @@ pub fn settle(stage: &mut Stage<'_>) -> Result<()> {
     })?;
     stage.lost.clear();
     stage.is_redundant = true;
-    disks::end_backlogs(stage)
+    disks::end_backlogs(stage)?;
+    stage.with_placement_paused(|stage| stage.eventually("the cluster is healthy", check_health))
 }
 
 /// Takes the steps that the state of the cluster calls for. Fails while a lost node is still a member.
 fn follow_runbook(stage: &mut Stage<'_>) -> Result<()> {
+    // Replicas are added, and controllers removed, only from feature level 5 on.
+    let needs_upgrade = stage.world.plan.has(Feature::Upgrade) && !(stage.is_redundant && stage.leaving.is_empty());
     recover_unstarted(stage)?;
     let shown = stage.get(Site::Main, "/v1/nodes")?;
     let mut remaining = Vec::new();
     for node in items(&shown["items"]) {
-        let number = number_of_node(&node["node"]).unwrap_or_default();
+        let number = process_number(&node["node"])?;
         let path = format!("/v1/nodes/n{number}");
         if !stage.lost.contains(&number) {
             // The operator's request to reopen it may have failed.
@@ -56,11 +59,10 @@ fn follow_runbook(stage: &mut Stage<'_>) -> Result<()> {
         }
     }
     ensure!(remaining.is_empty(), "lost nodes remain: {}", json!(remaining));
-    // Replicas are added only from feature level 5 on.
-    if !stage.is_redundant && stage.world.plan.has(Feature::Upgrade) {
+    if needs_upgrade {
         stage.run(|world| async move { operations::finish_upgrade(&world).await })?;
     }
-    Ok(())
+    controllers::complete(stage)
 }
 
 /// Recovers a new Raft group that never had a leader, because its bootstrap replica is lost. Nothing else may be lost by that.
@@ -69,7 +71,7 @@ fn recover_unstarted(stage: &mut Stage<'_>) -> Result<()> {
     let Some(group) = items(&groups["items"]).find(|group| group["leader"].is_null() && group["term"] == 0) else {
         return Ok(());
     };
-    let is_lost = |node: &Value| number_of_node(node).is_some_and(|node| stage.lost.contains(&node));
+    let is_lost = |node: &Value| process_number(node).is_ok_and(|node| stage.lost.contains(&node));
     if group["quorum_lost"] == true || is_lost(&group["preferred_leader"]) {
         let lost: Vec<String> = stage.lost.iter().map(|node| format!("n{node}")).collect();
         let accepted = json!({ "accept_data_loss": true, "offset_gap": 1_000_000_000, "lost_nodes": lost });
@@ -78,11 +80,16 @@ fn recover_unstarted(stage: &mut Stage<'_>) -> Result<()> {
     bail!("a Raft group has never had a leader: {group}")
 }
 
-/// Fails unless all controllers vote, and each Raft group has enough equal replicas and no change of them pending.
-fn check_replicas(stage: &mut Stage<'_>) -> Result<()> {
+/// Fails while `flotilla admin health --strict` would report a risk.
+fn check_health(stage: &mut Stage<'_>) -> Result<()> {
     let cluster = stage.get(Site::Main, "/v1/cluster")?;
-    let controllers = &cluster["controllers"];
-    ensure!(items(controllers).all(|one| one["voter"] == true), "{controllers}");
+    let findings: Vec<&Value> = items(&cluster["problems"]).chain(items(&cluster["warnings"])).collect();
+    ensure!(findings.is_empty(), "{}", json!(findings));
+    Ok(())
+}
+
+/// Fails unless each Raft group has enough equal replicas, and no change of them pending.
+fn check_replicas(stage: &mut Stage<'_>) -> Result<()> {
     let groups = stage.get(Site::Main, "/v1/groups")?;
     for group in items(&groups["items"]) {
         let is_settled =

@@ -1,6 +1,6 @@
 //! Drives one seed from outside its processes: starts the main site, injects faults, and waits.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
@@ -45,6 +45,8 @@ pub struct Stage<'a> {
     pub is_redundant: bool,
     /// The nodes that never return, until they are removed from the cluster.
     pub lost: Vec<u16>,
+    /// The controllers whose removal was requested, until it has ended.
+    pub leaving: BTreeSet<u16>,
     /// The node that is down for long.
     pub in_outage: Option<u16>,
     /// The node with flipped bits.
@@ -65,6 +67,7 @@ impl<'a> Stage<'a> {
             bucket: SimulatedBucket::install(random.fork()),
             recoveries: Vec::new(),
             lost: Vec::new(),
+            leaving: BTreeSet::new(),
             in_outage: None,
             damaged: None,
             backlogs: Vec::new(),
@@ -93,6 +96,10 @@ impl<'a> Stage<'a> {
         self.cluster.policy.disk_used_percent_max = random.pick(&[80, 90, 95]);
         // Slow enough that faults meet a copy.
         self.cluster.policy.refill_bytes_per_second = if plan.has(Feature::Backlog) { 2 << 20 } else { 128 << 10 };
+        // The first step of a scrub would cover these small logs, and repair them before a refill reads them.
+        if !random.one_in(4) {
+            self.cluster.log.scrub_seconds = 0;
+        }
         self.cluster.controller_policy.replicas = plan.replicas;
         if plan.has(Feature::LostNode) && random.one_in(2) {
             self.cluster.controller_policy.replace_after = "15s".to_owned();

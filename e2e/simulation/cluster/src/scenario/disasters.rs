@@ -15,10 +15,10 @@ use flotilla_virtual_os as os;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::driver::{self, Driver, HANG, TOPIC, ms, process_number};
+use super::driver::{self, Driver, HANG, TOPIC, ms};
 use super::traffic::STAGGER;
 use crate::clients::delayed_request;
-use crate::cluster::{CONTROLLERS, CONTROLLERS_FROM};
+use crate::cluster::{CONTROLLERS, CONTROLLERS_FROM, process_number};
 use crate::http::items;
 
 /// Delays after the request of a move, which takes about 30 ms.

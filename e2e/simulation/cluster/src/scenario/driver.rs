@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use crate::bucket::SimulatedBucket;
 use crate::caller::Caller;
-use crate::cluster::{CLIENTS, CONTROLLERS, CONTROLLERS_FROM, Cluster};
+use crate::cluster::{CLIENTS, CONTROLLERS, Cluster, process_number};
 use crate::http::{self, items};
 
 /// Has one queue in each Raft group.
@@ -330,11 +330,4 @@ impl<'a> Driver<'a> {
 /// Returns a client of a node that waits for each response until it counts as hung.
 pub fn caller(node: u16) -> Caller {
     Caller::new(node).with_timeout(HANG)
-}
-
-/// The process of a node name such as `n2` or a controller name such as `c1`.
-pub fn process_number(name: &Value) -> Result<u16> {
-    let split = name.as_str().and_then(|name| name.split_at_checked(1));
-    let (kind, number) = split.with_context(|| format!("not a process name: {name}"))?;
-    Ok(number.parse::<u16>()? + if kind == "c" { CONTROLLERS_FROM - 1 } else { 0 })
 }

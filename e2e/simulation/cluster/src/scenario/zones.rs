@@ -8,9 +8,9 @@ use flotilla_e2e::client::{pull_request, pulled};
 use flotilla_virtual_os as os;
 use serde_json::json;
 
-use super::driver::{Driver, TOPIC, ms, process_number};
+use super::driver::{Driver, TOPIC, ms};
 use super::traffic::Sends;
-use crate::cluster::zone_of;
+use crate::cluster::{process_number, zone_of};
 use crate::http::items;
 
 /// Moves run one at a time, and a large cluster needs dozens.
