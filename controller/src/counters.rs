@@ -5,10 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::GROUP_NUMBER_MAX;
+pub use crate::metadata::FIRST_GENERATION;
 use crate::metadata::Topic;
-
-/// The generation of a queue's first segment.
-pub const FIRST_GENERATION: u32 = 1;
 
 /// The last allocated id of each kind; 0 before the first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -232,6 +232,9 @@ pub struct Topic {
     pub queues: Vec<Vec<Segment>>,
 }
 
+/// The generation of a queue's first segment.
+pub const FIRST_GENERATION: u32 = 1;
+
 /// The part of a queue that is stored in one Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Segment {

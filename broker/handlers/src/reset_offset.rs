@@ -25,11 +25,11 @@ use flotilla_base::error::{Failure, check_group};
 use flotilla_cluster::clients::Clients;
 use flotilla_cluster::clients::known_topics::ConsumerGroupQueue;
 use flotilla_cluster::context::envelopes::body_of;
-use flotilla_cluster::context::{Broker, Origin, RoutingKey};
+use flotilla_cluster::context::{Broker, Origin, RoutingKey, leader_call};
 use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::Topic;
 use flotilla_service::forward::{self, Idempotency};
-use flotilla_service::leader::light::protocol::ResetPage;
+use flotilla_service::leader::light::protocol::{InTopic, ResetPage, calls};
 use flotilla_service::leader::offset::offset_request;
 use flotilla_service::leader::pull_result::PullStatus;
 use flotilla_service::leader::reset_offset::IS_NOTICED;
@@ -37,7 +37,7 @@ use flotilla_service::members::client_calls;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use tokio::time::{Instant, sleep};
 
-use super::{consumer_offset, consumer_stats, light, offset};
+use super::{consumer_offset, consumer_stats, offset};
 use crate::topic_admin::existing_topic;
 
 /// Queues queried or reset concurrently.
@@ -84,7 +84,7 @@ pub async fn execute(
                 force: may_skip(header),
                 after: String::new(),
             };
-            light::reset(broker, &plan.topic, first)
+            reset_light_queues(broker, header.topic, first)
         });
         resets.buffered(CONCURRENT_QUEUES_MAX).try_collect::<Vec<()>>().await?;
     }
@@ -316,6 +316,17 @@ async fn reset_at_owner(
     // A reset to an exact offset is idempotent.
     let response = forward::to_owner(broker, owned, &reset_request, origin, Idempotency::Idempotent).await?;
     body_of(response).map(drop)
+}
+
+/// Resets a consumer group in the light queues of one queue, from `page` on.
+async fn reset_light_queues(broker: &Arc<Broker>, topic: &str, mut page: ResetPage) -> Result<(), Failure> {
+    loop {
+        let call = InTopic(topic, calls::Reset { request: page.clone() });
+        match leader_call::call(broker, RoutingKey::Queue(topic, page.queue), call).await? {
+            Some(last) => page.after = last,
+            None => return Ok(()),
+        }
+    }
 }
 
 /// Notifies the members of a broadcasting group to reset their own offsets.

@@ -16,7 +16,7 @@ use flotilla_controller::metadata::Metadata;
 use flotilla_raft_store::identity::GroupIdentity;
 use flotilla_raft_store::transport::Purpose;
 use flotilla_tasks::cluster_health;
-use flotilla_tasks::retention::disk_usage::DiskUsage;
+use flotilla_tasks::disk_usage::DiskUsage;
 use futures_util::future::{BoxFuture, FutureExt};
 
 use super::{metadata_report, peer_calls};

@@ -38,9 +38,10 @@ use flotilla_raft_store::disk::files::FileDisk;
 use flotilla_raft_store::format;
 use flotilla_raft_store::invariant::is_violation;
 use flotilla_replica::{Replica, StoppedReplica};
+use flotilla_tasks::disk_usage::DiskUsage;
 use flotilla_tasks::repair::recovery::{self, RecoveryAction};
+use flotilla_tasks::repair::refill_room;
 use flotilla_tasks::repair::state_repair::{self, StateRepairs};
-use flotilla_tasks::retention::disk_usage::DiskUsage;
 use flotilla_tasks::spawn;
 use futures_util::future::join_all;
 use tokio::sync::watch;
@@ -51,6 +52,8 @@ use super::assigned_replicas::{AssignedReplicas, assigned_replicas, without_repl
 use super::replica_opening::{STATE, bootstrap_group, config_of, disk_and_transport, open};
 use super::running_replica::RunningReplica;
 
+/// The time that a copy has to make room before the next one is given up.
+const GIVE_UP_INTERVAL: Duration = Duration::from_secs(30);
 /// Backoff before reopening a replica that failed to open or closed itself.
 const REOPEN_BACKOFF: Duration = Duration::from_secs(5);
 /// Backoff before re-creating a replica again after an invariant violation, because the others may send the same bad
@@ -77,6 +80,8 @@ pub struct ReplicaManager {
     repairs: StateRepairs,
     /// Files of re-created replicas may remain on the volume.
     has_leftovers: bool,
+    /// When a replica that could not open last gave up its copy.
+    given_up_at: Option<Instant>,
     /// The set of assigned groups when the volume was last cleaned up.
     cleaned_for: Option<BTreeSet<u16>>,
 }
@@ -105,6 +110,7 @@ impl ReplicaManager {
             attempts: BTreeMap::new(),
             repairs: StateRepairs::default(),
             has_leftovers: true,
+            given_up_at: None,
             cleaned_for: None,
         }
     }
@@ -414,7 +420,7 @@ impl ReplicaManager {
         };
         let replica = self.open_or_recover(number, group, id, &directory, forced).await;
         if replica.is_err() {
-            self.remove_snapshots_if_full(number, group, id, &directory).await;
+            self.make_room(number, group, id, &directory).await;
         }
         let replica = Arc::new(replica?);
         info!(group = group.name, replica = id, "opened replica");
@@ -436,14 +442,31 @@ impl ReplicaManager {
         Ok(running)
     }
 
-    /// Frees the space of a replica's unfinished transfers, which may be why it does not open.
-    async fn remove_snapshots_if_full(&self, number: u16, group: &RaftGroup, id: u64, directory: &Path) {
-        if DiskUsage::of(directory).is_none_or(|usage| usage.has_space_for(0)) {
+    /// Frees space if the lack of it may be why a replica does not open: first its unfinished transfers, and then its whole copy.
+    async fn make_room(&mut self, number: u16, group: &RaftGroup, id: u64, directory: &Path) {
+        let has_space = || DiskUsage::of(directory).is_none_or(|usage| usage.has_space_for(0));
+        if has_space() {
             return;
         }
         let config = config_of(&self.broker, number, group, id, directory);
         if let Err(error) = config.remove_snapshots(&FileDisk::default()).await {
             warn!(group = group.name, %error, "failed to remove unfinished snapshots from the full disk");
+        }
+        if has_space() || self.given_up_at.is_some_and(|at| at.elapsed() < GIVE_UP_INTERVAL) {
+            return;
+        }
+        match refill_room::give_up_closed(&self.broker, number, id, directory.to_owned()).await {
+            Ok(()) => {
+                warn!(
+                    group = group.name,
+                    "giving up the old copy of a replica that cannot open on the full disk"
+                );
+                self.given_up_at = Some(Instant::now());
+            }
+            Err(reason) => warn!(
+                group = group.name,
+                reason, "replica lacks the disk space to open; free up space on this node, or enlarge its disk"
+            ),
         }
     }
 

@@ -23,8 +23,8 @@ use flotilla_replica::raft::BrokerGroup;
 use flotilla_replica::{MachineHandles, NodeHandles, Replica};
 use flotilla_store::kv::KvSettings;
 use flotilla_store::machine::{Machine, MachineSettings};
+use flotilla_tasks::disk_usage::DiskUsage;
 use flotilla_tasks::repair::recovery::{self, CorruptReplica};
-use flotilla_tasks::retention::disk_usage::DiskUsage;
 use tokio::sync::watch;
 use tracing::{error, info};
 

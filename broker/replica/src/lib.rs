@@ -73,6 +73,8 @@ pub struct Replica {
     pub bucket_findings: Mutex<tiers::BucketFindings>,
     /// See [`ReplicaInfo::disk_pressure_at`].
     pub disk_pressure_at: Mutex<Option<u64>>,
+    /// Whether too few voters have disk space for a quorum.
+    pub is_quorum_full: AtomicBool,
     /// See [`ReplicaInfo::refill_lacking_bytes`].
     pub refill_lacking_bytes: AtomicU64,
     /// The bytes that the current series of reclaims adds to the archive and the log before it frees more than that.
@@ -135,6 +137,7 @@ impl Replica {
             tiering_backlog: Mutex::default(),
             bucket_findings: Mutex::default(),
             disk_pressure_at: Mutex::default(),
+            is_quorum_full: AtomicBool::new(false),
             refill_lacking_bytes: AtomicU64::new(0),
             reclaim_bytes: AtomicU64::new(0),
             reconciled_term: Mutex::default(),
@@ -227,6 +230,11 @@ impl Replica {
             is_damaged: Some(found > repaired || self.state.is_damaged()),
             refill_lacking_bytes: self.refill_lacking_bytes.load(Ordering::Relaxed),
         }
+    }
+
+    /// Returns whether new messages must be rejected for the sake of the followers' disks.
+    pub fn is_quorum_full(&self) -> bool {
+        self.is_quorum_full.load(Ordering::Relaxed)
     }
 
     /// Returns the most recently computed state digest.

@@ -10,7 +10,7 @@ use flotilla_controller::health::Warning;
 use flotilla_controller::metadata::Metadata;
 use flotilla_controller::observed::{NodeStatus, Observed, ReplicaStatus};
 
-use crate::retention::disk_usage::DiskUsage;
+use crate::disk_usage::DiskUsage;
 
 /// Follows the progress of operations, so that the first request already finds one that has stalled.
 pub struct ProgressCheck;

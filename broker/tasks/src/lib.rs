@@ -5,6 +5,8 @@ pub mod bucket_proof;
 pub mod cluster_health;
 pub mod compaction;
 pub mod cutover;
+mod disk_pressure;
+pub mod disk_usage;
 mod leadership;
 mod light_queues;
 pub mod links;

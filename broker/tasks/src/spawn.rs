@@ -13,12 +13,11 @@ use flotilla_service::members::{membership, sharing};
 use crate::leadership::{cache_expiry, clock_check, group_reconciler, slow_disk};
 use crate::repair::{refill_room, scrub};
 use crate::retention::{
-    archive_compaction, disk_pressure, future_timestamps, log_reclaim, log_retention, paged_compaction, tiering,
-    topic_retention,
+    archive_compaction, future_timestamps, log_reclaim, log_retention, paged_compaction, tiering, topic_retention,
 };
 use crate::{
-    backup, bucket_proof, cluster_health, compaction, cutover, light_queues, links, queue_moves, recovery,
-    unique_key_limit, waiting,
+    backup, bucket_proof, cluster_health, compaction, cutover, disk_pressure, light_queues, links, queue_moves,
+    recovery, unique_key_limit, waiting,
 };
 
 /// Starts the tasks that nodes and controllers both need to serve clients.

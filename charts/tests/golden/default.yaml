@@ -283,7 +283,7 @@ metadata:
     helm.sh/chart: flotilla-0.5.0
   annotations:
     # Lets an upgrade detect whether it replaces pods.
-    checksum/pods: e6daa45bac6c01475bf544469beac938adb6ba848a9b977fd04b8efc65f91ae1
+    checksum/pods: aa8aba6e7723c7520d482de066ba8d62dd178bcc48c9676d8a208f19be9a84a1
 spec:
   serviceName: mq-flotilla-controller
   replicas: 3
@@ -312,7 +312,7 @@ spec:
         app.kubernetes.io/instance: "mq"
         app.kubernetes.io/component: controller
       annotations:
-        checksum/configuration: 6c5655295294252ab6a27d5a5d9140780e63963542cecd16d7bdc3026e487f48
+        checksum/configuration: 279c81786fc0f0d5bf5ef2abcaaf3f8d9260f2cfa9155ca9461415ef5c35ac5a
     spec:
       automountServiceAccountToken: false
       serviceAccountName: mq-flotilla
@@ -412,7 +412,7 @@ metadata:
     helm.sh/chart: flotilla-0.5.0
   annotations:
     # Lets an upgrade detect whether it replaces pods.
-    checksum/pods: e69de2d7bdef3a2667ee95fda69fd0d62abb5a33f684bd8147f35a8c8af9804f
+    checksum/pods: 4f233cc8c4f9477546ce04a415f40542a0421fe2b3410cd675bb1c5178c6ca5d
 spec:
   serviceName: mq-flotilla-node
   replicas: 3
@@ -440,7 +440,7 @@ spec:
         app.kubernetes.io/instance: "mq"
         app.kubernetes.io/component: node
       annotations:
-        checksum/configuration: 7bbdfd972f8f63f64b0b3fbd458821571cf5ae6298d15bdef2c1bd5e2464e82e
+        checksum/configuration: bb59d93b365c98a976f6e2ba036bcbfb014b07381ac1a0b88f0d2fa60db08880
     spec:
       automountServiceAccountToken: false
       serviceAccountName: mq-flotilla
@@ -825,6 +825,7 @@ spec:
           env:
             - { name: FLOTILLA_HTTP, value: "mq-flotilla.messaging.svc.cluster.local:9880" }
             - {"name":"FLOTILLA_CHECK_VERSION","value":"true"}
+            - {"name":"FLOTILLA_SCALE_CONTROLLERS","value":"mq-flotilla-controller=3"}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -881,6 +882,7 @@ spec:
           env:
             - { name: FLOTILLA_HTTP, value: "mq-flotilla.messaging.svc.cluster.local:9880" }
             - {"name":"FLOTILLA_CHECK_VERSION","value":"true"}
+            - {"name":"FLOTILLA_SCALE_CONTROLLERS","value":"mq-flotilla-controller=3"}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -937,6 +939,7 @@ spec:
           args: ["admin","scale","mq-flotilla-node","3","--forget"]
           env:
             - { name: FLOTILLA_HTTP, value: "mq-flotilla.messaging.svc.cluster.local:9880" }
+            - {"name":"FLOTILLA_SCALE_CONTROLLERS","value":"mq-flotilla-controller=3"}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::FIRST_GENERATION;
 use super::Metadata;
-use crate::counters::FIRST_GENERATION;
 use crate::limits::BANNED_VOLUMES_MAX;
 use crate::queue_move::MoveState;
 use crate::recovery::{GroupRecovery, RecoveryStep};

@@ -151,6 +151,11 @@ impl Cluster {
         Ok(())
     }
 
+    /// Makes the checks of this cluster expect as many replicas as a test has set in the policy.
+    pub fn expect_replicas(&mut self, replicas: usize) {
+        self.shape.replicas = replicas;
+    }
+
     /// The admin API of the first node that runs.
     fn any_http(&self) -> Result<Http> {
         Ok(self.http(self.first_running()?))

@@ -273,6 +273,9 @@ impl Browser {
             "{path} does not say {says}: {status} {page}"
         );
         before();
+        if page.contains("name=\"seen\"") {
+            fields.push(("seen", field_value(&page, "seen")));
+        }
         fields.push(("button", "confirm"));
         let (status, location, page) = self.send(path, &fields);
         assert_eq!(status, 303, "{path}: {page}");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use flotilla_api::properties;
 use flotilla_e2e::client::send_request;
 use flotilla_e2e::clock::now_ms;
@@ -31,6 +31,8 @@ struct Backlog<'a> {
     disk: &'a SmallDisk,
     due_ms: i64,
     sent: u64,
+    /// The number of those that were acknowledged before their due time.
+    sent_in_time: u64,
 }
 
 impl<'a> Backlog<'a> {
@@ -44,6 +46,7 @@ impl<'a> Backlog<'a> {
             disk,
             due_ms: now_ms() + DELAY_MS,
             sent: 0,
+            sent_in_time: 0,
         })
     }
 
@@ -60,7 +63,10 @@ impl<'a> Backlog<'a> {
             // Leaders reject nothing for a follower's sake.
             let has_room = self.cluster.len() == 1 || self.disk.free_bytes()? >= RESERVE_BYTES;
             match has_room.then(|| client.call_ok(request.with_field("properties", due.clone()))) {
-                Some(Ok(_)) => self.sent += 1,
+                Some(Ok(_)) => {
+                    self.sent += 1;
+                    self.sent_in_time += u64::from(now_ms() < self.due_ms);
+                }
                 Some(Err(error)) if !is_refusal(&error) => return Err(error),
                 _ => std::thread::sleep(Duration::from_millis(50)),
             }
@@ -151,9 +157,18 @@ fn a_backlog_that_has_filled_the_disk_arrives_in_order_although_nothing_expires(
     backlog.send_up_to_the_limit()?;
     backlog.await_delivered()?;
     for (queue, found) in backlog.cluster.client(0)?.dump(TOPIC, QUEUES)?.0 {
-        let sent = (u64::from(queue)..backlog.sent).step_by(QUEUES as usize).map(body);
-        let found = found.messages.into_iter().map(|(_, body)| body);
-        ensure!(found.eq(sent), "queue {queue} has other messages, or another order");
+        let numbers = |end| (u64::from(queue)..end).step_by(QUEUES as usize);
+        let mut found: Vec<String> = found.messages.into_iter().map(|(_, body)| body).collect();
+        // A send that reaches the node after its due time is an ordinary one, and passes the backlog.
+        for late in numbers(backlog.sent)
+            .filter(|number| *number >= backlog.sent_in_time)
+            .map(body)
+        {
+            let place = found.iter().position(|body| *body == late);
+            found.remove(place.context("a late message is missing")?);
+        }
+        let is_in_order = numbers(backlog.sent_in_time).map(body).eq(found);
+        ensure!(is_in_order, "queue {queue} has other messages, or another order");
     }
     Ok(())
 }

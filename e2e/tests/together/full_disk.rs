@@ -430,6 +430,29 @@ fn a_tiered_message_that_is_too_small_for_an_object_does_not_fill_the_disk() -> 
 }
 
 #[test]
+fn a_leader_rejects_sends_before_both_followers_run_out_of_space() -> Result<()> {
+    let Some(disks) = [disk(), disk()].into_iter().collect::<Option<Vec<_>>>() else {
+        return Ok(());
+    };
+    let cluster = start_with_large_files(3, &disks, "")?;
+    cluster
+        .http(0)
+        .put_ok("/v1/topics/led", &json!({ "queues": 1, "groups": ["g3"] }))?;
+    for disk in &disks {
+        fs::write(
+            disk.path().join("ballast"),
+            vec![7; (disk.free_bytes()? - RESERVE_BYTES / 2) as usize],
+        )?;
+    }
+    let send = || cluster.client(2)?.send("led", 0, "small");
+    wait::until("the send is rejected", FREED_WITHIN, || {
+        Ok(send().is_err_and(|error| is_refusal(&error)).then_some(()))
+    })?;
+    fs::remove_file(disks[0].path().join("ballast"))?;
+    wait::until("one follower is enough", FREED_WITHIN, || send().map(|_| Some(())))
+}
+
+#[test]
 fn leaders_delete_data_when_a_follower_is_low_on_disk_space() {
     let Some(disk) = disk() else { return };
     let cluster = start_with_large_files(3, std::slice::from_ref(&disk), DELETE_POLICY).expect("start");

@@ -208,6 +208,34 @@ fn a_replay_of_the_log_waits_for_space_instead_of_filling_the_disk() -> Result<(
 }
 
 #[test]
+fn a_follower_that_has_run_out_of_space_is_refilled_once_the_messages_are_gone() -> Result<()> {
+    const GROUPS: [&str; 1] = ["g1"];
+    let Some(disk) = disk() else { return Ok(()) };
+    let mut cluster = start()?;
+    cluster.kill(RETURNING)?;
+    disk.take_over(&cluster, RETURNING)?;
+    fs::write(
+        disk.path().join("ballast"),
+        vec![7; (disk.free_bytes()? - 100 * MIB) as usize],
+    )?;
+    cluster.launch(RETURNING)?;
+    store(&cluster, "old", &GROUPS, 70)?;
+    cluster.await_alike(LIMIT)?;
+    cluster.kill(RETURNING)?;
+    fs::write(
+        disk.path().join("rest"),
+        vec![7; (disk.free_bytes()? - (32 << 10)) as usize],
+    )?;
+    cluster.launch(RETURNING)?;
+    store(&cluster, "missed", &GROUPS, 1)?;
+    cluster.http(0).delete_topic("old-g1")?;
+    store(&cluster, "new", &GROUPS, 18)?;
+    await_refilled(&cluster, None, &GROUPS)?;
+    ensure!(disk.free_bytes()? >= 16 * MIB);
+    has_new_messages(&cluster, &GROUPS, 18)
+}
+
+#[test]
 fn a_leader_repairs_a_corrupt_record_instead_of_sending_it() -> Result<()> {
     const GROUPS: [&str; 1] = ["g1"];
     let mut cluster = start()?;

@@ -93,6 +93,7 @@ fn a_trial_install_that_grows_to_three_replicas_survives_the_loss_of_its_first_v
     fails(&format!("{admin} health --strict"), 1, &[short]);
 
     cluster.add_node()?;
+    cluster.expect_replicas(3);
     succeeds_with_progress(&format!("{admin} health --strict --wait 2m"), "");
     assert_eq!(cluster.groups()?.len(), 3);
     for group in cluster.groups()? {

@@ -13,7 +13,7 @@ use flotilla_base::error::Failure;
 use flotilla_cluster::context::leader_call::{self, LeaderCall};
 use flotilla_cluster::context::{Broker, RoutingKey};
 use flotilla_controller::metadata::Topic;
-use flotilla_service::leader::light::protocol::{Description, InTopic, LightAction, ResetPage, calls};
+use flotilla_service::leader::light::protocol::{Description, InTopic, LightAction, calls};
 use flotilla_service::leader::light_scope::not_lite;
 use flotilla_state::light;
 use flotilla_store::machine::{LightExtent, LightLookup, LightQuery};
@@ -95,12 +95,4 @@ pub async fn describe(broker: &Arc<Broker>, topic: &Topic, name: &str) -> Result
     flotilla_api::light::validate(&topic.config.name, name).map_err(Failure::invalid)?;
     let (queue, name) = (queue_of(topic, name), name.to_owned());
     call_queue(broker, topic, queue, calls::Describe { queue, name }).await
-}
-
-/// Resets a consumer group in the light queues of one queue, from `page` on.
-pub(crate) async fn reset(broker: &Arc<Broker>, topic: &Topic, mut page: ResetPage) -> Result<(), Failure> {
-    while let Some(last) = call_queue(broker, topic, page.queue, calls::Reset { request: page.clone() }).await? {
-        page.after = last;
-    }
-    Ok(())
 }

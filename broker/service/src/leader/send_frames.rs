@@ -191,7 +191,7 @@ impl<'a> FrameEncoder<'a> {
         let name = message.topic;
         if self.topic.as_ref().is_none_or(|(last, _)| *last != name) {
             check_name(name)?;
-            if self.broker.condition.is_disk_full() {
+            if self.broker.condition.is_disk_full() || self.replica.is_quorum_full() {
                 let remark = "service not available now. It may be caused by one of the following reasons: the broker's \
                     disk is full";
                 return Err(Failure::with_code(response::SERVICE_NOT_AVAILABLE, remark));

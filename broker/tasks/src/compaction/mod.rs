@@ -33,7 +33,7 @@ use source::{PASS_BYTES_MAX, PassInput, PassQuery};
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
-use crate::retention::disk_pressure;
+use crate::disk_pressure;
 
 /// Interval between rounds, unless a segment has more to do.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -146,6 +146,10 @@ impl Mirror<'_> {
             // Only a pull shows that an earlier error is over.
             return job.link.paused.then_some(()).ok_or(Interruption::Retry);
         }
+        if job.replica.is_quorum_full() {
+            let reason = format!("most disks of Raft group {} are full", job.replica.name);
+            return Err(Interruption::Failed(reason));
+        }
         if self.broker.condition.is_disk_full() {
             return Err(Interruption::Failed(format!(
                 "the disk of node {} is full",

@@ -2,7 +2,7 @@
 
 mod obsolete_copy;
 pub mod recovery;
-pub(crate) mod refill_room;
+pub mod refill_room;
 pub(crate) mod scrub;
 pub mod state_pages;
 pub mod state_repair;

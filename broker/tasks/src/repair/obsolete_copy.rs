@@ -29,12 +29,17 @@ pub fn lacking_bytes(shortage: RefillShortage, own: &ReplicaInfo, others: &Other
 /// If all replicas of a node fit on its disk at their current size, this holds for one of them: their growth adds up to no
 /// more than the free space.
 pub fn makes_room(shortage: RefillShortage, own: &ReplicaInfo, others: &Others) -> bool {
-    let needed = match shortage.is_snapshot {
-        true => Some(0),
-        // The margin is for the indexes and the larger reserve of a snapshot.
-        false => leader(others).map(|leader| leader.bytes + leader.bytes / 8),
+    let needed = if shortage.is_snapshot {
+        Some(0)
+    } else {
+        new_copy_bytes(others)
     };
     own.last_index > 0 && needed.is_some_and(|needed| needed + shortage.bytes <= own.bytes)
+}
+
+/// Returns the size of the leader's copy, with a margin for the indexes and the larger reserve of a snapshot.
+pub fn new_copy_bytes(others: &Others) -> Option<u64> {
+    leader(others).map(|leader| leader.bytes + leader.bytes / 8)
 }
 
 /// The copy that is about to be deleted.

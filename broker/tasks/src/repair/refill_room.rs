@@ -4,10 +4,11 @@
 //! re-created. If a refill still does not fit, its replica is re-created, which sets its old copy aside. Both steps need
 //! proof that the other replicas are healthy ([`super::obsolete_copy`]). Neither keeps any state across a restart.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -25,7 +26,7 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::obsolete_copy::{self, OldCopy};
-use crate::retention::disk_usage::DiskUsage;
+use crate::disk_usage::DiskUsage;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a shortage must last before a copy is given up. Retention or another refill may just have freed space.
@@ -36,6 +37,9 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The time that the other replicas get to apply what their leader has committed.
 const APPLY_WAIT: Duration = Duration::from_secs(1);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+const NO_GAIN: &str = "giving up the old copy would not make enough room";
+const NO_PROOF: &str = "the old copy is kept until the controllers respond and the other replicas are healthy";
 
 #[derive(Default)]
 pub struct RefillRoom {
@@ -109,7 +113,6 @@ impl RefillRoom {
                     group,
                     lacking_bytes, "giving up the old copy of a replica to make room for its refill"
                 );
-                broker.metrics.replicas_renewed.inc();
                 self.given_up = Some((replica.number, replica.id, Instant::now()));
             }
             Err(reason) if stall.warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) => {
@@ -136,21 +139,50 @@ impl RefillRoom {
 async fn give_up(broker: &Arc<Broker>, replica: &Replica, shortage: RefillShortage) -> Result<(), String> {
     let own = replica.info();
     if !obsolete_copy::makes_room(shortage, &own, &last_reports(broker, replica.number)) {
-        return Err("giving up the old copy would not make enough room".to_owned());
+        return Err(NO_GAIN.to_owned());
     }
     if !prove_others(broker, replica.number, own.last_index + 1, OldCopy::Open).await {
-        return Err("the old copy is kept until the controllers respond and the other replicas are healthy".to_owned());
+        return Err(NO_PROOF.to_owned());
     }
     if broker.replicas.refill_space.has_transfer() || replica.group.refill_shortage().await.is_none() {
         return Err("space may have become free".to_owned());
     }
-    let command = Command::RenewReplica {
-        group: replica.number,
-        replica: replica.id,
-    };
-    let renewed = broker.controllers.propose(command).await;
+    renew(broker, replica.number, replica.id).await
+}
+
+/// Like [`give_up`], for a replica in `directory` that cannot open because its disk has no space at all. It would never learn
+/// that the others have removed messages.
+pub async fn give_up_closed(broker: &Arc<Broker>, number: u16, id: u64, directory: PathBuf) -> Result<(), String> {
+    let measured = blocking::spawn(move || stored_bytes(&directory, &mut BTreeSet::new())).await;
+    let own_bytes = measured.map_err(|error| error.to_string())?;
+    if obsolete_copy::new_copy_bytes(&last_reports(broker, number)).is_none_or(|needed| needed >= own_bytes) {
+        return Err(NO_GAIN.to_owned());
+    }
+    if !prove_others(broker, number, 0, OldCopy::Open).await {
+        return Err(NO_PROOF.to_owned());
+    }
+    renew(broker, number, id).await
+}
+
+async fn renew(broker: &Broker, group: u16, replica: u64) -> Result<(), String> {
+    let renewed = broker
+        .controllers
+        .propose(Command::RenewReplica { group, replica })
+        .await;
     renewed.map_err(|error| format!("failed to request a new replica id: {error}"))?;
+    broker.metrics.replicas_renewed.inc();
     Ok(())
+}
+
+/// Returns the size of the readable files below `directory`. Hard links count once.
+fn stored_bytes(directory: &Path, inodes: &mut BTreeSet<u64>) -> u64 {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let sizes = entries.map(|entry| match entry.metadata() {
+        Ok(file) if file.is_dir() => stored_bytes(&entry.path(), inodes),
+        Ok(file) if inodes.insert(file.ino()) => file.len(),
+        _ => 0,
+    });
+    sizes.sum()
 }
 
 /// Deletes the files of the copies that were set aside, where the other replicas are healthy. Returns true if it deleted any.

@@ -79,7 +79,9 @@ impl PageSource for PeerStore {
                 .inspect_err(|_| self.failed_at.set(Some(Instant::now()))),
         };
         fetched.or_else(|error| {
-            let alive = self.broker.peers.replicas(self.raft_group);
+            // On the runtime, whose clock a simulation controls.
+            let (broker, raft_group) = (self.broker.clone(), self.raft_group);
+            let alive = blocking::block_on(&self.runtime, async move { Ok(broker.peers.replicas(raft_group)) })?;
             match alive.iter().any(|(node, _)| *node == self.node) {
                 true => Err(io::Error::other(format!(
                     "failed to fetch records from {}: {error}",

@@ -24,7 +24,7 @@ use tracing::{error, info, warn};
 
 use super::recovery;
 use super::state_pages::PeerStore;
-use crate::retention::disk_usage::DiskUsage;
+use crate::disk_usage::DiskUsage;
 
 /// Minimum backoff after a failed attempt. The backoff is also at least [`BACKOFF_FACTOR`] times the attempt's
 /// duration.

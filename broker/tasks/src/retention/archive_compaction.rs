@@ -14,7 +14,7 @@ use flotilla_cluster::context::OnReplica;
 use flotilla_replica::Replica;
 use flotilla_store::machine::{ArchiveUsage, StateReader};
 
-use super::disk_usage::DiskUsage;
+use crate::disk_usage::DiskUsage;
 
 /// Interval between rounds.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);

@@ -26,9 +26,10 @@ use flotilla_store::machine::UnarchivedMessages;
 use tracing::{info, warn};
 
 use super::archiving::{THROTTLE_FACTOR, archive, locate};
-use super::disk_usage::DiskUsage;
 use super::log_retention::expiry_cutoff_ms;
-use super::{disk_pressure, tiering};
+use super::tiering;
+use crate::disk_pressure;
+use crate::disk_usage::DiskUsage;
 use crate::waiting::carry;
 
 /// Interval between rounds, and the shorter one while a disk is short of space.

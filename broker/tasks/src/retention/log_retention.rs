@@ -24,9 +24,10 @@ use flotilla_state::{Command, Reply};
 use tokio::time::Instant;
 use tracing::info;
 
-use super::disk_usage::DiskUsage;
+use super::archive_compaction;
 use super::log_extent::{LogExtent, expendable_files};
-use super::{archive_compaction, disk_pressure};
+use crate::disk_pressure;
+use crate::disk_usage::DiskUsage;
 use crate::waiting::carry;
 
 /// Pause between rounds, and the shorter one under disk pressure or with less than [`LOW_FREE_BYTES`] free.

@@ -1,9 +1,7 @@
-//! Expires messages, moves them to the bucket, reclaims log files and tracks free disk space.
+//! Expires messages, moves them to the bucket, and reclaims log files.
 
 pub(crate) mod archive_compaction;
 mod archiving;
-pub(crate) mod disk_pressure;
-pub mod disk_usage;
 pub(crate) mod future_timestamps;
 mod log_extent;
 pub(crate) mod log_reclaim;

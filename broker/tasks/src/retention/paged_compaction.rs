@@ -16,7 +16,7 @@ use flotilla_store::machine::{PagedGarbage, StateReader};
 use tokio::time::Instant;
 
 use super::archive_compaction::renew_checkpoints;
-use super::disk_usage::DiskUsage;
+use crate::disk_usage::DiskUsage;
 
 /// Interval between rounds under disk pressure, and at other times.
 const URGENT_INTERVAL: Duration = Duration::from_secs(1);

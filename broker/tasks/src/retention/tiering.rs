@@ -31,8 +31,8 @@ use flotilla_store::queue_index::InBucket;
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::disk_pressure;
 use crate::bucket_proof;
+use crate::disk_pressure;
 
 /// Pause between rounds while no topic has more to upload.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

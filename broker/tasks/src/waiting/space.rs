@@ -13,8 +13,8 @@ use flotilla_replica::waiting_space::SpaceLimits;
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::retention::disk_pressure;
-use crate::retention::disk_usage::DiskUsage;
+use crate::disk_pressure;
+use crate::disk_usage::DiskUsage;
 
 /// Interval between checks. Other nodes report their free space twice as often.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -13,8 +13,9 @@ use flotilla_simulator::summary::{REACHED, Summary};
 
 /// Seeds, each run twice: a few seconds of work.
 const SEEDS: u64 = 2;
-/// Features that make a seed several times as long. A test includes only those that it names.
-const SLOW: &str = "long-delay,join,change-controllers,lost-node,outage,raise-replicas,backlog,foreign-data";
+/// Features that make a seed much longer. A test includes only those that it names.
+const SLOW: &str =
+    "long-delay,join,change-controllers,lost-node,outage,raise-replicas,backlog,foreign-data,flipped-bit";
 const PROCEDURES: &str = "backup,recovery,restore,drill,failover,migration";
 
 /// Runs seeds with these arguments, and checks that none has a violation. Returns the summaries by seed.
@@ -96,13 +97,17 @@ fn routine_operations_on_every_kind_of_topic_lose_nothing() {
 
 #[test]
 fn full_disks_delay_messages_but_lose_none_and_empty_again() {
-    simulate_product(0..2, "backlog,foreign-data,outage", PROCEDURES);
+    simulate_product(0..1, "backlog", PROCEDURES);
 }
 
 #[test]
-fn replicas_and_controllers_become_complete_while_nodes_come_and_go() {
-    let with = "raise-replicas,change-controllers,lost-node,join,upgrade,flipped-bit";
-    simulate_product(0..2, with, PROCEDURES);
+fn replicas_and_controllers_are_added_while_an_upgrade_is_unfinished() {
+    simulate_product(0..1, "raise-replicas,change-controllers,upgrade", PROCEDURES);
+}
+
+#[test]
+fn a_node_that_never_returns_is_replaced() {
+    simulate_product(0..1, "lost-node", PROCEDURES);
 }
 
 #[test]

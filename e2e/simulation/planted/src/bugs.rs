@@ -456,7 +456,7 @@ pub const PLANTED: &[Planted] = &[
         name: "deliveries-without-reserve",
         what: "due messages wait for the space that only their delivery frees",
         finder: Finder::Product,
-        file: "broker/tasks/src/retention/disk_usage.rs",
+        file: "broker/tasks/src/disk_usage.rs",
         right: "self.reject_below_bytes(policy) / 2",
         wrong: "self.reject_below_bytes(policy) / (2 - u64::from(PLANTED))",
     },

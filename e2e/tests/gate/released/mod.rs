@@ -12,6 +12,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
+use flotilla_api::message;
 use flotilla_e2e::client::{self, Client};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::command::succeeds;
@@ -19,6 +20,8 @@ use flotilla_e2e::history::{Dump, Place};
 use flotilla_e2e::http::Http;
 use flotilla_e2e::moves::move_elsewhere;
 use flotilla_e2e::released::{self, Release};
+use flotilla_e2e::requests::{consumer_data, heartbeat_request};
+use flotilla_e2e::transaction::{Half, half_request};
 use flotilla_e2e::{clock, retry, time_bound, wait};
 use serde_json::json;
 
@@ -118,6 +121,29 @@ fn sending_goes_on(client: &mut Client, topic: &str, queue: u32, offset: i64) ->
     Ok(())
 }
 
+/// Runs transactions, makes a dead letter, and registers the client. Their metrics have no series before that.
+fn cause_series(client: &mut Client, http: &Http) -> Result<()> {
+    const NAME: &str = "measured";
+    http.create_topic(NAME, 1)?;
+    for commits in [Some(true), Some(false), None] {
+        let half = Half::sent(&client.call_ok(half_request(NAME, 0, "half", NAME))?)?;
+        if let Some(commits) = commits {
+            client.call_ok(half.end(NAME, commits, false))?;
+        }
+    }
+    let (consumer, producer) = (consumer_data(NAME, NAME, "*"), json!({ "groupName": NAME }));
+    client.call_ok(heartbeat_request(NAME, &[consumer], &[producer]))?;
+    let pulled = wait::until("the committed message arrives", DELIVERED_WITHIN, || {
+        client
+            .call_ok(client::pull_request(NAME, 0, 0, Duration::ZERO))
+            .map(Some)
+    })?;
+    let committed = message::records(&pulled.body).next().context("no message")??;
+    client
+        .call_ok(client::send_back_request(NAME, &committed, -1))
+        .map(drop)
+}
+
 /// Call it last: some metrics appear only after the first request or queue move.
 fn metrics_are_exported(release: &Release, http: &Http) -> Result<()> {
     let names: Vec<String> = serde_json::from_value(release.json("metrics.json")?)?;
@@ -173,6 +199,7 @@ fn open(release: &Release) -> Result<()> {
     move_elsewhere(&cluster.http(0), "orders", 0, MOVED_WITHIN)?;
     // The fixtures of the first release have no list of metrics.
     if release.name != released::FIRST {
+        cause_series(&mut client, &cluster.http(0))?;
         metrics_are_exported(release, &cluster.http(0))?;
     }
     Ok(())

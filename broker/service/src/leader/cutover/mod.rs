@@ -404,7 +404,7 @@ pub async fn append_once(
     if messages.is_empty() {
         return Ok(0);
     }
-    if broker.condition.is_disk_full() {
+    if broker.condition.is_disk_full() || replica.is_quorum_full() {
         return Err(Failure::Busy("the disk is full".to_owned()));
     }
     let to = Destination::new(broker, topic, queue, generation);

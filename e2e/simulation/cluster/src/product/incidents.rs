@@ -22,7 +22,9 @@ const INCIDENTS_MAX: u64 = 7;
 /// Mixes incidents with faults that last for `duration` in all, and then lets the site settle.
 pub fn round(stage: &mut Stage<'_>, duration: Duration) -> Result<()> {
     let (plan, random) = (stage.world.plan.clone(), stage.world.random.clone());
-    stage.faults.allow_disk_loss(stage.is_redundant);
+    stage
+        .faults
+        .allow_disk_loss(stage.is_redundant && !stage.has_damaged_tables);
     let count = if plan.has_any(&INCIDENTS) {
         2 + random.below(INCIDENTS_MAX - 1)
     } else {

@@ -4,6 +4,7 @@
 //! disk could fill up before any log has a second file. The file size therefore follows the free space.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
@@ -12,12 +13,12 @@ use flotilla_replica::Replica;
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::disk_usage::DiskUsage;
+use crate::disk_usage::DiskUsage;
 
 /// Interval between disk usage checks. The writes of a fast disk in this time fit into `FREE_BYTES_MIN` and the
 /// reserved percentage.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Interval between updates of the log file size.
+/// Interval between the checks of each Raft group's disks, which also update the log file size.
 const FILE_SIZE_INTERVAL: Duration = Duration::from_secs(1);
 /// The active files of a node's replicas together take at most this fraction of the free space, and one file at most
 /// this fraction of `policy.retention_bytes`.
@@ -43,6 +44,7 @@ impl Task<Broker> for DiskCheck {
             self.0 = Some(Instant::now());
             for replica in broker.replicas.all() {
                 replica.group.limit_log_file_bytes(log_file_bytes(broker, &replica));
+                check_followers(broker, &replica);
             }
         }
         Ok(Next::Interval)
@@ -64,6 +66,27 @@ fn check_disk(broker: &Broker) {
             free_bytes = level.free_bytes,
             refusing = full,
             "{change}"
+        );
+    }
+}
+
+/// Rejects sends once the followers with full disks are needed for a quorum. Without them, the Raft group could not even commit
+/// the commands that free space.
+fn check_followers(broker: &Broker, replica: &Replica) {
+    let mut voters = replica.group.status().members;
+    voters.retain(|member| member.voter);
+    let mut full = disks(broker, replica);
+    full.retain(|(node, disk)| {
+        let is_follower = *node != broker.node && voters.iter().any(|voter| voter.node == *node);
+        is_follower && disk.rejects_sends(&broker.settings.policy)
+    });
+    let is_full = !full.is_empty() && 2 * full.len() >= voters.len();
+    if replica.is_quorum_full.swap(is_full, Ordering::Relaxed) != is_full && is_full && replica.group.is_leader() {
+        let nodes: Vec<String> = full.into_iter().map(|(node, _)| node).collect();
+        warn!(
+            group = replica.name,
+            ?nodes,
+            "the disks of the followers are full; rejecting sends until space is freed"
         );
     }
 }
