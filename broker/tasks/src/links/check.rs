@@ -171,9 +171,7 @@ async fn find_split_groups(
     let mut exists: BTreeMap<String, bool> = BTreeMap::new();
     for group in offsets.groups() {
         let topics = offsets.topics(group);
-        if !topics.iter().any(|topic| copied.contains(topic))
-            && !offsets.lite_topics(group).any(|it| copied.contains(it))
-        {
+        if topics.is_disjoint(copied) {
             continue;
         }
         for topic in topics.difference(copied) {

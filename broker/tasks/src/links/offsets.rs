@@ -45,8 +45,6 @@ pub(crate) struct SourceOffsets {
     pub failure: Option<Failure>,
     /// By consumer group, topic and source queue.
     groups: BTreeMap<String, BTreeMap<String, BTreeMap<SourceQueue, i64>>>,
-    /// The lite topics in whose light queues each consumer group has offsets.
-    lite_topics: BTreeMap<String, BTreeSet<String>>,
     /// By consumer group. Only Flotilla reports them, and its queues keep their numbers here.
     pops: BTreeMap<String, PopsByQueue>,
 }
@@ -97,9 +95,7 @@ impl SourceOffsets {
                 continue;
             };
             // The offsets of light queues are not copied.
-            if let (consumer_group, Some(_)) = light::split(group) {
-                let topics = self.lite_topics.entry(consumer_group.to_owned()).or_default();
-                topics.insert(topic.to_owned());
+            if light::split(group).1.is_some() {
                 continue;
             }
             let topics = self.groups.entry(group.to_owned()).or_default();
@@ -144,11 +140,6 @@ impl SourceOffsets {
                 || names::is_system_topic(topic)
         };
         topics.filter(|topic| !is_internal(topic)).cloned().collect()
-    }
-
-    /// Returns the topics in whose light queues a consumer group has offsets.
-    pub fn lite_topics(&self, group: &str) -> impl Iterator<Item = &String> {
-        self.lite_topics.get(group).into_iter().flatten()
     }
 
     /// Returns a consumer group's offsets in one topic, by the master that reported them.

@@ -145,11 +145,8 @@ fn the_check_names_a_consumer_group_that_also_consumes_a_topic_outside_the_link(
     let (source, here) = (source_with(&["a"])?, Cluster::standalone_named("here")?);
     let mut client = source.client(0)?;
     source.http(0).create_topic("legacy", 1)?;
-    light_queues::create(&source.http(0), "chat", 1)?;
-    client.call_ok(lite_request("chat", "room", "hello"))?;
-    receive_until(&source.http(0), "chat", "phones", "room", "hello")?;
     client.set_consumer_offset("moves", TOPIC, 0, 0)?;
-    for group in [GROUP, "phones", "stays"] {
+    for group in [GROUP, "stays"] {
         client.set_consumer_offset(group, "legacy", 0, 0)?;
     }
     let named = |topics: &[&str], read_only: bool| -> Result<Vec<String>> {
@@ -162,7 +159,6 @@ fn the_check_names_a_consumer_group_that_also_consumes_a_topic_outside_the_link(
     };
     assert_eq!(named(&[TOPIC], false)?, ["error consumer group billing"]);
     assert_eq!(named(&[TOPIC], true)?, ["warning consumer group billing"]);
-    assert_eq!(named(&["chat"], false)?, ["error consumer group phones"]);
     assert!(named(&[TOPIC, "legacy"], false)?.is_empty());
 
     links::put(
