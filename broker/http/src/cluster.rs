@@ -28,6 +28,7 @@ pub async fn cluster(broker: &Arc<Broker>) -> ReadResult<Cluster> {
     let warnings = cluster_health::warnings(broker).into_iter().map(describe_warning);
     let mut warnings: Vec<Warning> = warnings.collect();
     warnings.extend(controllers::policy_warning(broker, &controllers));
+    warnings.extend(controllers::outdated_warning(&controllers));
     let controllers = controllers::describe(broker, controllers);
     warnings.extend(controllers.iter().filter_map(controllers::change_warning));
     let value = Cluster {

@@ -110,6 +110,24 @@ pub fn policy_warning(broker: &Broker, responses: &[PolledController]) -> Option
     })
 }
 
+/// Warns if a controller was down while others were added. It would refuse their requests for its vote.
+pub fn outdated_warning(responses: &[PolledController]) -> Option<Warning> {
+    let statuses = responses.iter().filter_map(|(_, _, status)| status.as_ref());
+    // Earlier releases report neither their replicas nor the controllers.
+    let mut statuses = statuses.filter(|status| status.configured_replicas > 0);
+    let status = statuses.find(|status| {
+        responses
+            .iter()
+            .any(|(name, ..)| !status.controllers.contains_key(name))
+    })?;
+    Some(Warning {
+        kind: WarningKind::ControllersChanging,
+        subject: status.name.clone(),
+        message: format!("{} does not know all the controllers yet.", status.name),
+        remedy: "Wait. If the controllers have no leader, list them all in its `peers`, and restart it.".to_owned(),
+    })
+}
+
 /// Warns about a controller that is joining or leaving.
 pub fn change_warning(controller: &Controller) -> Option<Warning> {
     let name = &controller.node;

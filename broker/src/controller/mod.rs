@@ -205,7 +205,7 @@ impl ControllerProcess {
         ));
         let objections = Arc::new(Objections::new(feed.clone()));
         let server = Arc::new(ControllerServer::new(
-            &settings,
+            (&settings, &policy),
             &volume,
             book.clone(),
             feed.clone(),

@@ -17,6 +17,7 @@ use flotilla_base::storage::{Bucket, check};
 use flotilla_controller::features::BinaryVersion;
 use flotilla_controller::feed::Feed;
 use flotilla_controller::membership;
+use flotilla_controller::metadata::Policy;
 use flotilla_controller::protocol::{BootstrapRecord, Request, Response, Status};
 use flotilla_controller::state::limits::NAME_BYTES_MAX;
 use flotilla_controller::state::{Command, Refusal as CommandRefusal, Reply};
@@ -80,7 +81,7 @@ pub struct ControllerServer {
 impl ControllerServer {
     /// Creates the server of a controller that has not opened its replica yet.
     pub fn new(
-        settings: &ControllerSettings,
+        (settings, policy): (&ControllerSettings, &Policy),
         volume: &Volume,
         book: Arc<AddressBook>,
         feed: Arc<Feed>,
@@ -97,7 +98,7 @@ impl ControllerServer {
             cluster: settings.cluster.clone(),
             volume: Mutex::new(volume.id().to_owned()),
             machine: settings.machine.clone(),
-            configured_replicas: settings.policy.replicas,
+            configured_replicas: policy.replicas,
             book,
             feed,
             others,

@@ -70,7 +70,7 @@ fn three_fresh_nodes_are_healthy_and_describe_one_cluster() {
         json!({ "node": node.name, "alive": true, "ready": true, "leaving": false, "zone": "", "machine": "", "address": address,
             "http": http, "name_server": at(ports.name_server), "peer": peer, "evacuating": false, "evacuated": false,
             "remaining_bytes": 0, "replicas": replicas.collect::<Value>(), "version": env!("CARGO_PKG_VERSION"),
-            "feature_levels": { "oldest": 1, "newest": 4 } })
+            "feature_levels": { "oldest": 1, "newest": 5 } })
     });
     let nodes: Value = nodes.collect();
     for http in all(&cluster) {

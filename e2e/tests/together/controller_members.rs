@@ -49,12 +49,14 @@ fn address(cluster: &Cluster, place: usize) -> String {
     at(cluster.controllers()[place].ports.controller)
 }
 
-/// Waits until exactly these controllers are listed, and all respond and vote.
+/// Waits until exactly these controllers are listed, and all respond, vote and know each other.
 fn await_voters(cluster: &Cluster, names: &[&str]) {
     wait::until(&format!("the voters {names:?}"), SOON, || {
         let seen = cluster.controllers_seen_at(0)?;
         let is_settled = seen.iter().all(|one| one.alive && one.votes) && seen.iter().any(|one| one.leads);
         ensure!(is_settled && seen.iter().map(|one| &one.name).eq(names), "{seen:?}");
+        let warnings = cluster.http(0).get_ok("/v1/cluster")?["warnings"].to_string();
+        ensure!(!warnings.contains("controllers_changing"), "{warnings}");
         Ok(Some(()))
     })
     .expect("the controllers settle");
