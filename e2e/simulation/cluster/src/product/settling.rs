@@ -1,6 +1,7 @@
 //! Ends the incidents of the main site with the steps of the manual only, and checks that everything else ends by itself.
 
 use anyhow::{Result, bail, ensure};
+use flotilla_controller::features;
 use serde_json::{Value, json};
 
 use super::plan::REPLICAS;
@@ -37,7 +38,11 @@ pub fn settle(stage: &mut Stage<'_>) -> Result<()> {
 /// Takes the steps that the state of the cluster calls for. Fails while a lost node is still a member.
 fn follow_runbook(stage: &mut Stage<'_>) -> Result<()> {
     // Replicas are added, and controllers removed, only from feature level 5 on.
-    let needs_upgrade = stage.world.plan.has(Feature::Upgrade) && !(stage.is_redundant && stage.leaving.is_empty());
+    let is_complete = stage.is_redundant && stage.leaving.is_empty() && stage.lost.is_empty();
+    let needs_upgrade = stage.world.plan.has(Feature::Upgrade) && !is_complete;
+    if needs_upgrade {
+        remove_lost_targets(stage)?;
+    }
     recover_unstarted(stage)?;
     let shown = stage.get(Site::Main, "/v1/nodes")?;
     let mut remaining = Vec::new();
@@ -63,6 +68,29 @@ fn follow_runbook(stage: &mut Stage<'_>) -> Result<()> {
         stage.run(|world| async move { operations::finish_upgrade(&world).await })?;
     }
     controllers::complete(stage)
+}
+
+/// Below feature level 5 a move to a lost node is not cancelled, and that node keeps the upgrade from finishing.
+fn remove_lost_targets(stage: &mut Stage<'_>) -> Result<()> {
+    let cluster = stage.get(Site::Main, "/v1/cluster")?;
+    for group in items(&cluster["groups"]).filter(|_| cluster["feature_level"] != features::NEWEST) {
+        let is_moving = items(&group["members"]).any(|member| member["leaving"] == true);
+        for target in items(&group["members"]).filter(|member| is_moving && member["role"] == "learner") {
+            let (name, node) = (
+                group["name"].as_str().unwrap_or_default(),
+                process_number(&target["node"])?,
+            );
+            if stage.lost.contains(&node) {
+                stage.admin(
+                    Site::Main,
+                    "DELETE",
+                    &format!("/v1/groups/{name}/members/n{node}"),
+                    Value::Null,
+                )?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Recovers a new Raft group that never had a leader, because its bootstrap replica is lost. Nothing else may be lost by that.
