@@ -68,6 +68,7 @@ impl<'a> Backlog<'a> {
                     self.sent_in_time += u64::from(now_ms() < self.due_ms);
                 }
                 Some(Err(error)) if !is_refusal(&error) => return Err(error),
+                // Polls: the disk gets room again as the node reclaims its log.
                 _ => std::thread::sleep(Duration::from_millis(50)),
             }
             ensure!(

@@ -79,6 +79,7 @@ impl Backlog {
                     let remark = other.ok().and_then(|response| response.remark).unwrap_or_default();
                     world.note(Event::SendRefusedForSpace, remark.contains("disk"));
                     caller = None;
+                    // Backs off in simulated time, because the disk may stay full until the deadline.
                     sleep(Duration::from_millis(300)).await;
                 }
             }
