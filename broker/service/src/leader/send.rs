@@ -102,6 +102,10 @@ async fn send_to_source(
     extras: ResponseExtras,
     frames: Vec<Bytes>,
 ) -> Result<RemotingCommand, Failure> {
+    // The source does not know the sequence number, so it would store the message again.
+    if origin.mark.is_some_and(|mark| mark.repeated) {
+        return Err(final_unknown("an earlier attempt may have reached the link's source"));
+    }
     let (queue_offset, positions) = sends::forward(broker, replica, message.topic, message.queue, &frames).await?;
     broker.metrics.messages_in.inc_by(positions.len() as u64);
     broker.metrics.message_bytes_in.inc_by(request.body.len() as u64);

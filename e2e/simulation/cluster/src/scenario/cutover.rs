@@ -1,5 +1,6 @@
 //! Moves producers and a consumer group from a link's source, and promotes the topic under traffic.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -37,7 +38,10 @@ struct Sent {
 pub fn play(driver: &mut Driver<'_>) -> Result<()> {
     start(driver)?;
     let mut sent = driver.with_producers([1, 2, SOURCE], Duration::ZERO, produce, |driver| {
+        // A forwarded send is then in flight whenever its leader is killed.
+        driver.cluster.machines.process(SOURCE).disk_delay = ms(100);
         kill_each_node(driver)?;
+        driver.cluster.machines.process(SOURCE).disk_delay = Duration::ZERO;
         start_move(driver, 0)?;
         driver.run_for(ms(3_000));
         Ok(())
@@ -108,10 +112,13 @@ fn switch_group(driver: &mut Driver<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Every acknowledged message is at its offset, and the delayed and late messages are there once.
+/// Every acknowledged message is at its offset, the delayed and late messages are there, and none is there twice.
 fn check(driver: &mut Driver<'_>, sent: &[Sent]) -> Result<()> {
     for queue in 0..QUEUES {
         let stored = read(driver, 1, queue)?;
+        let mut seen = BTreeSet::new();
+        let repeated = stored.iter().find(|message| !seen.insert(&message.body));
+        ensure!(repeated.is_none(), "{repeated:?} is stored twice");
         let acked = sent.iter().filter(|send| send.queue == queue);
         let acked: Vec<(i64, &Sent)> = acked.filter_map(|send| Some((send.offset?, send))).collect();
         ensure!(acked.len() > 10, "only {} sends were acknowledged", acked.len());
