@@ -90,7 +90,15 @@ impl State {
             if !member.leaving || joining.is_none() {
                 return Err(Refusal::ReplicaExists);
             }
-            (member.leaving, member.joining) = (false, joining.filter(|_| is_replacement));
+            member.leaving = false;
+            // If it was the source of a move, that move's target takes over the replacement. Were both to join, cancelling
+            // would remove two replicas and keep one.
+            let mut moves = group.members.iter_mut().filter_map(|member| member.joining.as_mut());
+            if let Some(joining) = moves.find(|joining| joining.replaces.as_ref() == Some(&node)) {
+                joining.replaces = None;
+            } else if let Some(member) = member_on(group, &node) {
+                member.joining = joining.filter(|_| is_replacement);
+            }
         } else if group.members.len() >= REPLICAS_MAX {
             return Err(Refusal::limit("replicas"));
         } else {

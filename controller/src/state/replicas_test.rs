@@ -327,6 +327,19 @@ fn every_way_to_cancel_a_move_keeps_its_source() {
 }
 
 #[test]
+fn a_source_that_replaces_another_replica_hands_it_its_target() {
+    for (cancels, members) in [(false, ["n2", "n3", "n4"]), (true, ["n1", "n2", "n3"])] {
+        let mut check = moving();
+        check.done(change(1, Some("n2"), Some("n1")));
+        if cancels {
+            check.done(CANCEL);
+        }
+        assert_eq!(check.settled(), members);
+        assert_eq!(check.group(1).replicas_max, None);
+    }
+}
+
+#[test]
 fn a_late_report_of_the_leader_removes_no_replica() {
     let mut check = moving();
     let late = settle(check.state.metadata(), 1);
