@@ -8,7 +8,7 @@ use flotilla_api::remoting::headers::offset::{QueryConsumerOffsetHeader, QueueHe
 use flotilla_base::error::{Failure, check_group};
 use flotilla_cluster::clients::known_topics::ConsumerGroupQueue;
 use flotilla_cluster::context::pulled_queues::QueueKey;
-use flotilla_cluster::context::{Broker, Origin, RoutingKey, consumer_groups, topic_changes};
+use flotilla_cluster::context::{Broker, Origin, RoutingKey, consumer_groups};
 use flotilla_service::forward::{self, Idempotency};
 use flotilla_service::leader::consumer_offset::not_found;
 use flotilla_service::leader::offset::{offset_response, queue_number};
@@ -25,7 +25,7 @@ pub async fn route(
 ) -> Result<RemotingCommand, Failure> {
     let header = QueueHeader::decode(&request.fields)?;
     let owned = RoutingKey::Queue(header.topic, queue_number(header.queue));
-    if topic_changes::confirmed_owner(broker, owned).await.is_none() {
+    if offset::is_missing(broker, owned).await? {
         if idempotency == Idempotency::Idempotent {
             return Err(not_found());
         }

@@ -27,7 +27,7 @@ pub async fn route(
     let header = QueueHeader::decode(&request.fields)?;
     let queue = queue_number(header.queue);
     let owned = RoutingKey::Queue(header.topic, queue);
-    if topic_changes::confirmed_owner(broker, owned).await.is_none() {
+    if is_missing(broker, owned).await? {
         return Ok(match request.code {
             codes::GET_EARLIEST_MSG_STORETIME => timestamp_response(request, -1),
             _ => offset_response(request, 0),
@@ -41,6 +41,17 @@ pub async fn route(
             return Ok(found);
         }
     }
+}
+
+/// Returns whether a queue certainly does not exist. A consumer that was told of no offset, or of an empty queue, by a node with
+/// outdated metadata would skip or repeat messages.
+pub(crate) async fn is_missing(broker: &Arc<Broker>, queue: RoutingKey<'_>) -> Result<bool, Failure> {
+    let is_unknown = || broker.directory.owner(queue).is_none();
+    if is_unknown() && !topic_changes::catch_up(broker).await && is_unknown() {
+        let reason = "this node does not know the queue and cannot reach the controllers; retry, or use another node";
+        return Err(Failure::Unavailable(reason.to_owned()));
+    }
+    Ok(is_unknown())
 }
 
 /// Queries the relevant segments one after another.

@@ -1,16 +1,31 @@
-//! A topic is deleted and created again while its Raft groups have no leader.
+//! A topic is deleted and created again while its Raft groups have no leader, or created while a node is cut off.
 
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use flotilla_e2e::client::{pull_request, send_request};
+use flotilla_e2e::client::{committed, committed_request, pull_request, send_request};
 use serde_json::{Value, json};
 
 use super::driver::{Driver, TOPIC, ms};
 
 pub fn play(driver: &mut Driver<'_>) -> Result<()> {
     after_power_loss(driver)?;
-    without_controllers(driver)
+    without_controllers(driver)?;
+    unknown_to_a_node(driver)
+}
+
+/// A node that has missed the creation of a topic must not report its queue as empty or unread.
+fn unknown_to_a_node(driver: &mut Driver<'_>) -> Result<()> {
+    const MISSED: &str = "missed";
+    driver.cut(&driver.cluster.links_of(3));
+    driver.retry("the topic is created", |driver| {
+        driver.http("PUT", &format!("/v1/topics/{MISSED}"), json!({ "queues": 1 }))
+    })?;
+    let offset = driver.try_call(3, committed_request("readers", MISSED, 0))?;
+    ensure!(committed(&offset).is_err(), "{offset:?}");
+    let end = driver.end_offset(3, MISSED, 0);
+    ensure!(end.is_err(), "{end:?}");
+    Ok(())
 }
 
 /// Cuts the nodes off from each other, and replaces the topic in the metadata.
