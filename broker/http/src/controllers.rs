@@ -59,13 +59,10 @@ async fn check_request(broker: &Arc<Broker>, name: &str) -> Result<(), Problem> 
     if is_current && !is_known {
         return Err(Problem::missing("controller", name).refused());
     }
-    if !broker.directory.allows(Feature::ControllerRemoval) {
-        return Err(Problem::conflict(format!(
-            "removing and admitting controllers requires feature level {}; finish the upgrade first",
-            Feature::ControllerRemoval.level()
-        )));
-    }
-    Ok(())
+    let allowed = broker
+        .directory
+        .require(Feature::ControllerRemoval, "changes of the controllers");
+    allowed.map_err(Problem::conflict)
 }
 
 /// Returns the status with the highest term: a partitioned leader may still consider itself the leader.

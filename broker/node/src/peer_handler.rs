@@ -16,7 +16,6 @@ use flotilla_controller::metadata::Metadata;
 use flotilla_raft_store::identity::GroupIdentity;
 use flotilla_raft_store::transport::Purpose;
 use flotilla_tasks::cluster_health;
-use flotilla_tasks::disk_usage::DiskUsage;
 use futures_util::future::{BoxFuture, FutureExt};
 
 use super::{metadata_report, peer_calls};
@@ -139,8 +138,6 @@ pub fn own_info(broker: &Broker) -> NodeInfo {
             .syncs
             .shortest()
             .map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX)),
-        free_bytes: DiskUsage::of(&broker.settings.data).map(DiskUsage::free_bytes),
-        total_bytes: DiskUsage::of(&broker.settings.data).map(|usage| usage.total_bytes),
         unique_keys_max: Some(broker.replicas.unique_keys_max() as u64),
         clock_ms: Some(wall_ms()),
         program: BinaryVersion::own(),

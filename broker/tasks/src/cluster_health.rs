@@ -55,6 +55,8 @@ pub fn observe(broker: &Broker, metadata: &Metadata) -> Observed {
 pub fn with_storage(broker: &Broker, info: NodeInfo) -> NodeInfo {
     let (disk, policy) = (DiskUsage::of(&broker.settings.data), &broker.settings.policy);
     NodeInfo {
+        free_bytes: disk.map(DiskUsage::free_bytes),
+        total_bytes: disk.map(|disk| disk.total_bytes),
         usable_bytes: disk.map(|disk| disk.usable_bytes(policy)),
         disk_over_limit: disk.is_some_and(|disk| disk.is_full(policy.disk_used_percent_max)),
         replicas: broker.replicas.infos(),

@@ -78,7 +78,9 @@ fn check_followers(broker: &Broker, replica: &Replica) {
     let mut full = disks(broker, replica);
     full.retain(|(node, disk)| {
         let is_follower = *node != broker.node && voters.iter().any(|voter| voter.node == *node);
-        is_follower && disk.rejects_sends(&broker.settings.policy)
+        // The reported free space is rounded down, so it also looks too small on a disk that frees nothing and warns nobody.
+        let info = broker.peers.node(node).and_then(|node| node.info);
+        is_follower && info.is_some_and(|info| info.disk_over_limit) && disk.rejects_sends(&broker.settings.policy)
     });
     let is_full = !full.is_empty() && 2 * full.len() >= voters.len();
     if replica.is_quorum_full.swap(is_full, Ordering::Relaxed) != is_full && is_full && replica.group.is_leader() {

@@ -37,6 +37,11 @@ impl DiskUsage {
         Some(Self::new(bytes(space.f_blocks), bytes(space.f_bavail)))
     }
 
+    /// Returns the usage once `bytes` are deleted.
+    pub fn after_freeing(self, bytes: u64) -> Self {
+        Self::new(self.total_bytes, self.free_bytes.saturating_add(bytes))
+    }
+
     /// Returns the free space below which the disk is over its limit.
     pub fn reserve_bytes(self, used_percent_max: u64) -> u64 {
         let by_percent = u128::from(self.total_bytes) * u128::from(100_u64.saturating_sub(used_percent_max));

@@ -34,7 +34,7 @@ const SHORT_FOR: Duration = Duration::from_secs(5);
 /// How long the successor of a copy that was given up has to start its refill before the next copy is given up.
 const SUCCESSOR_WAIT_MAX: Duration = Duration::from_secs(60);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// The time that the other replicas get to apply what their leader has committed.
+/// The time that the other replicas get to apply the log of their leader.
 const APPLY_WAIT: Duration = Duration::from_secs(1);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -155,7 +155,12 @@ async fn give_up(broker: &Arc<Broker>, replica: &Replica, shortage: RefillShorta
 pub async fn give_up_closed(broker: &Arc<Broker>, number: u16, id: u64, directory: PathBuf) -> Result<(), String> {
     let measured = blocking::spawn(move || stored_bytes(&directory, &mut BTreeSet::new())).await;
     let own_bytes = measured.map_err(|error| error.to_string())?;
-    if obsolete_copy::new_copy_bytes(&last_reports(broker, number)).is_none_or(|needed| needed >= own_bytes) {
+    let emptied = DiskUsage::of(&broker.settings.data).map(|disk| disk.after_freeing(own_bytes));
+    let needed = obsolete_copy::new_copy_bytes(&last_reports(broker, number));
+    if emptied
+        .zip(needed)
+        .is_none_or(|(disk, needed)| !disk.has_space_for(needed))
+    {
         return Err(NO_GAIN.to_owned());
     }
     if !prove_others(broker, number, 0, OldCopy::Open).await {
@@ -230,8 +235,8 @@ fn empty(directory: &Path) -> io::Result<()> {
 
 /// Returns true if fresh reports show that the other replicas are healthy, keep up with their leader, and have the entry `index`.
 async fn prove_others(broker: &Arc<Broker>, number: u16, index: u64, copy: OldCopy) -> bool {
-    let Some(committed) = obsolete_copy::leader(&last_reports(broker, number)).map(|leader| leader.committed_index)
-    else {
+    // Not its commit index: a leader that has restarted does not know what it committed with the help of this copy.
+    let Some(last) = obsolete_copy::leader(&last_reports(broker, number)).map(|leader| leader.last_index) else {
         return false;
     };
     sleep(APPLY_WAIT).await;
@@ -248,7 +253,7 @@ async fn prove_others(broker: &Arc<Broker>, number: u16, index: u64, copy: OldCo
         Some((member.node.clone(), info.replicas.remove(&number)?))
     });
     let reports: Vec<_> = join_all(reports).await.into_iter().flatten().collect();
-    obsolete_copy::are_healthy(&group, &reports, committed.max(index), copy)
+    obsolete_copy::are_healthy(&group, &reports, last.max(index), copy)
 }
 
 fn last_reports(broker: &Broker, number: u16) -> Vec<(String, ReplicaInfo)> {
