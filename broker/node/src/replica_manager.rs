@@ -77,6 +77,8 @@ pub struct ReplicaManager {
     recreate_at: BTreeMap<u16, Instant>,
     /// Failed recovery attempts, by Raft group and replica id.
     attempts: BTreeMap<(u16, u64), u32>,
+    /// How often a replica has closed with a log record that no other replica could supply, by Raft group and replica id.
+    unreadable: BTreeMap<(u16, u64), u32>,
     repairs: StateRepairs,
     /// Files of re-created replicas may remain on the volume.
     has_leftovers: bool,
@@ -108,6 +110,7 @@ impl ReplicaManager {
             violated: BTreeMap::new(),
             recreate_at: BTreeMap::new(),
             attempts: BTreeMap::new(),
+            unreadable: BTreeMap::new(),
             repairs: StateRepairs::default(),
             has_leftovers: true,
             given_up_at: None,
@@ -165,6 +168,9 @@ impl ReplicaManager {
             if let Some((running, (group, id))) = running.zip(wanted.get(&number)) {
                 self.repairs
                     .retry(&self.broker, &running.replica, recovery::other_replicas(group, *id));
+                let (found, repaired) = running.replica.group.damage();
+                let closings = self.unreadable.entry((number, *id)).or_default();
+                *closings = if found > repaired { *closings + 1 } else { 0 };
             }
             self.failed.insert(number, Instant::now());
             self.close(number).await;
@@ -204,6 +210,10 @@ impl ReplicaManager {
             }
             let forced = forced.get(&number);
             if forced.is_some_and(|forced| forced.step == RecoveryStep::Download) {
+                continue;
+            }
+            if self.recreate_unreadable(number, group, id).await {
+                self.failed.insert(number, Instant::now());
                 continue;
             }
             match self.open(number, group, id, forced).await {
@@ -324,6 +334,13 @@ impl ReplicaManager {
             };
             self.recreate_at.insert(*number, Instant::now() + pause);
         }
+    }
+
+    /// Re-creates a replica that cannot replay its log, because the others have already removed their copy of a corrupt
+    /// record. Returns true if that was granted. It has been closed for a while, so their leader has a quorum without it.
+    async fn recreate_unreadable(&self, number: u16, group: &RaftGroup, id: u64) -> bool {
+        let closings = self.unreadable.get(&(number, id)).copied().unwrap_or(0);
+        RecoveryAction::Refetch.should_recreate(closings) && recovery::recreate(&self.broker, number, group, id).await
     }
 
     /// Deletes the data of replicas that were removed from the metadata.

@@ -262,3 +262,30 @@ fn a_leader_repairs_a_corrupt_record_instead_of_sending_it() -> Result<()> {
     ensure!(sent < (90 * MIB) as f64, "{sent} bytes were sent");
     has_new_messages(&cluster, &GROUPS, 60)
 }
+
+#[test]
+fn a_replica_is_refilled_if_it_must_replay_a_corrupt_record_that_the_others_have_removed() -> Result<()> {
+    let mut cluster = start()?;
+    // More than a log file. The next one is kept, so the leader sees no reason for a snapshot.
+    store(&cluster, "old", &["g1"], 17)?;
+    store(&cluster, "new", &["g1"], 2)?;
+    wait::until("every replica has the log", LIMIT, || {
+        let has_all = members(&cluster, "g1")?.iter().all(|member| member["lag_bytes"] == 0);
+        Ok(has_all.then_some(()))
+    })?;
+    cluster.kill(RETURNING)?;
+    cluster.http(0).delete_topic("old-g1")?;
+    for node in 0..RETURNING {
+        wait::until("the first log file is removed", LIMIT, || {
+            Ok((gauge(&cluster, node, "flotilla_commitlog_min_offset", "g1")? > 0).then_some(()))
+        })?;
+    }
+    let directory = cluster.replica_directory(RETURNING, "g1");
+    damage::flip_bit_in_log(&directory, &body("old-g1", 20)[1_000..1_030])?;
+    cluster.launch(RETURNING)?;
+    wait::until("the replica is re-created", 2 * LIMIT, || {
+        Ok((cluster.http(RETURNING).metrics()?.get(RENEWED, &[]) == Some(1.0)).then_some(()))
+    })?;
+    await_refilled(&cluster, None, &["g1"])?;
+    has_new_messages(&cluster, &["g1"], 2)
+}
