@@ -16,7 +16,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::many::Many;
 use crate::planted_search;
-use crate::product::{Feature, Plan, coverage};
+use crate::product::{Feature, Focus, Plan, coverage};
 use crate::rare_events;
 use crate::run::{self, Settings};
 use crate::scenario::Scenario;
@@ -54,6 +54,9 @@ struct Arguments {
     /// The whole product: each seed chooses kinds of topics, operations, faults, backups, recoveries and links.
     #[arg(long, conflicts_with_all = ["group", "scenario", "kinds"])]
     product: bool,
+    /// Include only this part of the product beside routine operations. Otherwise each seed concentrates on a random part.
+    #[arg(long, value_enum, requires = "product")]
+    focus: Option<Focus>,
     /// Features that every plan includes.
     #[arg(
         long,
@@ -149,9 +152,14 @@ fn one(arguments: &Arguments) -> io::Result<bool> {
             kinds: arguments.kinds,
             trace: arguments.trace,
             scenario: arguments.scenario,
-            product: arguments
-                .product
-                .then(|| Plan::draw(&Random::new(!seed), &arguments.with, &arguments.without)),
+            product: arguments.product.then(|| {
+                Plan::draw(
+                    &Random::new(!seed),
+                    arguments.focus,
+                    &arguments.with,
+                    &arguments.without,
+                )
+            }),
         })?
     };
     for (event, times) in rare_events::counts() {
@@ -180,6 +188,9 @@ fn many(arguments: &Arguments, seeds: Range<u64>) -> io::Result<bool> {
     if arguments.product {
         many.arguments.push("--product".to_owned());
     }
+    let focus = arguments.focus.and_then(|focus| focus.to_possible_value());
+    many.arguments
+        .extend(focus.map(|focus| format!("--focus={}", focus.get_name())));
     for (flag, features) in [("--with", &arguments.with), ("--without", &arguments.without)] {
         let values = features.iter().filter_map(Feature::to_possible_value);
         many.arguments

@@ -107,11 +107,6 @@ impl Faults {
         self.may_lose_disk = is_allowed;
     }
 
-    /// Returns whether the loss of a disk is allowed and has not happened yet.
-    pub fn may_lose_disk(&self) -> bool {
-        self.may_lose_disk
-    }
-
     /// Advances time by one step, possibly injecting a fault.
     pub fn step(&mut self, cluster: &mut Cluster) -> io::Result<()> {
         cluster.machines.run_for(self.random.millis(20..400));

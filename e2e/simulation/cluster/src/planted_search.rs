@@ -37,7 +37,9 @@ pub fn run(name: &str, seconds: u64, budget: Duration) -> io::Result<bool> {
                 found => found,
             },
             Finder::State => tests(bug, STATE_TESTS, "short")?,
-            Finder::Group | Finder::Cluster | Finder::Kinds | Finder::Product => seeds(bug, seconds, budget)?,
+            Finder::Group | Finder::Cluster | Finder::Kinds | Finder::Product | Finder::Focus(_) => {
+                seeds(bug, seconds, budget)?
+            }
         };
         match &by {
             Some(_) => found += 1,
@@ -79,6 +81,9 @@ fn seeds(bug: &Planted, seconds: u64, budget: Duration) -> io::Result<Option<Str
     match bug.finder {
         Finder::Kinds => many.arguments.push("--kinds".to_owned()),
         Finder::Product => many.arguments.push("--product".to_owned()),
+        Finder::Focus(focus) => many
+            .arguments
+            .extend(["--product".to_owned(), format!("--focus={focus}")]),
         _ => {}
     }
     many.environment = vec![("FLOTILLA_PLANTED".to_owned(), bug.name.to_owned())];

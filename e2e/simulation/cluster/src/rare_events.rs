@@ -13,8 +13,14 @@ use tracing_subscriber::registry::LookupSpan;
 /// What logs them.
 const TARGET: &str = "flotilla_raft_store";
 
+pub const CORRUPT_SNAPSHOT: &str = "corrupt snapshot";
+
 /// The messages, and what they are counted as.
-const EVENTS: [(&str, &str); 6] = [
+const EVENTS: [(&str, &str); 7] = [
+    (
+        "failed to install snapshot; fetching its corrupt files again",
+        CORRUPT_SNAPSHOT,
+    ),
     ("truncated torn log tail", "torn tail"),
     ("truncating log entries that conflict with the leader", "log conflict"),
     ("snapshot installed", "snapshot installed"),

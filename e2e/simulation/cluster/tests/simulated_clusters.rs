@@ -15,7 +15,7 @@ use flotilla_simulator::summary::{REACHED, Summary};
 const SEEDS: u64 = 2;
 /// Features that make a seed much longer. A test includes only those that it names.
 const SLOW: &str =
-    "long-delay,join,change-controllers,lost-node,outage,raise-replicas,backlog,foreign-data,flipped-bit";
+    "long-delay,join,change-controllers,lost-node,lost-disk,outage,raise-replicas,backlog,foreign-data,flipped-bit";
 const PROCEDURES: &str = "backup,recovery,restore,drill,failover,migration";
 
 /// Runs seeds with these arguments, and checks that none has a violation. Returns the summaries by seed.

@@ -407,7 +407,7 @@ pub const PLANTED: &[Planted] = &[
     Planted {
         name: "dropped-segment-stays-unlisted",
         what: "a recovery loses the keys of a compacted queue that moved while the survivor was down",
-        finder: Finder::Product,
+        finder: Finder::Focus("disasters"),
         file: "broker/tasks/src/recovery/reconcile.rs",
         right: "relist_segments(broker, replica, &metadata).await?;",
         wrong: "if !PLANTED { RIGHT }",
@@ -415,7 +415,7 @@ pub const PLANTED: &[Planted] = &[
     Planted {
         name: "orphans-swept",
         what: "tiered objects that only lost replicas knew are deleted after a recovery",
-        finder: Finder::Product,
+        finder: Finder::Focus("disasters"),
         file: "broker/tasks/src/backup/unused.rs",
         right: "before_recovery.get(text).zip(kept_ms)",
         wrong: "RIGHT.filter(|_| !PLANTED)",
@@ -423,7 +423,7 @@ pub const PLANTED: &[Planted] = &[
     Planted {
         name: "late-queues-overlooked",
         what: "a link does not look for new queues of a promoted topic",
-        finder: Finder::Product,
+        finder: Finder::Focus("links"),
         file: "broker/tasks/src/links/survey.rs",
         right: "linked => mirrored.push((topic, linked.cloned())),",
         wrong: "Some(linked) if PLANTED && linked.phase == flotilla_controller::link::LinkPhase::Draining => {} RIGHT",
@@ -431,7 +431,7 @@ pub const PLANTED: &[Planted] = &[
     Planted {
         name: "dead-letters-left-behind",
         what: "a link is deleted although dead letters are only at its source",
-        finder: Finder::Product,
+        finder: Finder::Focus("links"),
         file: "broker/tasks/src/cutover/completeness.rs",
         right: "retries::has_dead_letters_left(round, group).await?",
         wrong: "!PLANTED && RIGHT",
@@ -439,7 +439,7 @@ pub const PLANTED: &[Planted] = &[
     Planted {
         name: "settings-not-followed",
         what: "a standby site keeps the settings that a topic had when it was first copied",
-        finder: Finder::Product,
+        finder: Finder::Focus("links"),
         file: "broker/tasks/src/links/survey.rs",
         right: "settings.read_only && metadata.cluster.allows(Feature::Completeness)",
         wrong: "!PLANTED && RIGHT",
@@ -453,17 +453,17 @@ pub const PLANTED: &[Planted] = &[
         wrong: "if !PLANTED { RIGHT }",
     },
     Planted {
-        name: "deliveries-without-reserve",
-        what: "due messages wait for the space that only their delivery frees",
-        finder: Finder::Product,
-        file: "broker/tasks/src/disk_usage.rs",
-        right: "self.reject_below_bytes(policy) / 2",
-        wrong: "self.reject_below_bytes(policy) / (2 - u64::from(PLANTED))",
+        name: "delivery-needs-second-copy",
+        what: "due messages are logged again before their delivery, and wait for the space that only it frees",
+        finder: Finder::Focus("disks"),
+        file: "broker/tasks/src/waiting/page_in.rs",
+        right: "broker.directory.allows(Feature::PagedDelivery)",
+        wrong: "RIGHT && !PLANTED",
     },
     Planted {
         name: "refill-ignores-space",
         what: "a returning node fills its disk with refills that cannot finish",
-        finder: Finder::Product,
+        finder: Finder::Focus("disks"),
         file: "raft-store/src/network/room.rs",
         right: "disk.space(directory).await.ok()",
         wrong: "RIGHT.filter(|_| !PLANTED)",
@@ -471,7 +471,7 @@ pub const PLANTED: &[Planted] = &[
     Planted {
         name: "move-never-cancelled",
         what: "a replica move to a node that never returns does not end",
-        finder: Finder::Product,
+        finder: Finder::Focus("nodes"),
         file: "controller/src/state/replicas.rs",
         right: "target.joining.take()?",
         wrong: "(if PLANTED { None } else { target.joining.take() })?",
@@ -487,7 +487,7 @@ pub const PLANTED: &[Planted] = &[
     Planted {
         name: "corrupt-file-sent",
         what: "a leader sends a corrupt log file in one refill after the other",
-        finder: Finder::Product,
+        finder: Finder::Focus("disks"),
         file: "raft-store/src/network/files.rs",
         right: "scrub.verify(offset..offset + length as u64).await?;",
         wrong: "if !PLANTED { RIGHT }",
@@ -495,7 +495,7 @@ pub const PLANTED: &[Planted] = &[
     Planted {
         name: "outbox-numbers-reused",
         what: "after a second recovery, relayed messages are taken for duplicates",
-        finder: Finder::Product,
+        finder: Finder::Focus("disasters"),
         file: "broker/state/src/lib.rs",
         right: "next.max(skip::first_number_of(skip.recovery))",
         wrong: "if PLANTED { skip::after_own_numbers(next) } else { RIGHT }",

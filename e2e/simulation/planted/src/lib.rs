@@ -25,6 +25,8 @@ pub enum Finder {
     Kinds,
     /// Seeds of the whole product.
     Product,
+    /// Those of its seeds that concentrate on one part, as `--focus` names it.
+    Focus(&'static str),
 }
 
 /// A planted bug.

@@ -1,4 +1,4 @@
-//! Overrides the C library's clock, randomness and event polling.
+//! Overrides the C library's clock, randomness, sleep and event polling.
 
 use std::ffi::{c_int, c_long, c_uint, c_void};
 use std::time::Duration;
@@ -6,13 +6,15 @@ use std::time::Duration;
 use crate::{LAST_EPOLL, MONOTONIC_AT_START_NS, NOW_NS, SIMULATED, WALL_AT_START_NS, WALL_OFFSET_NS, draw, idle};
 
 const NANOS: i64 = 1_000_000_000;
+const SLEEP_MAX: Duration = Duration::from_millis(10);
 
 /// Returns the addresses of the functions that this module overrides.
-pub fn functions() -> [*const (); 3] {
+pub fn functions() -> [*const (); 4] {
     [
         clock_gettime as *const (),
         getrandom as *const (),
         epoll_wait as *const (),
+        usleep as *const (),
     ]
 }
 
@@ -103,4 +105,12 @@ pub unsafe extern "C" fn epoll_wait(
     idle(u64::try_from(timeout_ms).ok().map(Duration::from_millis));
     // Takes the event of that, so that nobody finds it later and thinks that something arrived.
     wait(0)
+}
+
+/// RocksDB's threads sleep for a second after a failed compaction. The simulation thread waits for them when it closes the store,
+/// which on a full disk would take most of a seed's time.
+#[unsafe(no_mangle)]
+pub extern "C" fn usleep(microseconds: libc::useconds_t) -> c_int {
+    std::thread::sleep(Duration::from_micros(microseconds.into()).min(SLEEP_MAX));
+    0
 }

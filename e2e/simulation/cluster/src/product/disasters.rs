@@ -13,7 +13,7 @@ use super::coverage::Event;
 use super::model::{CLOCKS_APART_MS, Kind, Topic};
 use super::stage::{BACKUP_RETENTION, DELETE_DELAY, Stage};
 use super::world::Site;
-use super::{Feature, operations, reading, traffic};
+use super::{Feature, operations, reading, settling, traffic};
 use crate::clients::now;
 use crate::cluster::SmallSite;
 use crate::http::items;
@@ -23,6 +23,11 @@ const DRILL: Site = Site::Small(SmallSite::DRILL);
 
 /// One node is down for a while. Then others lose their disks, and Raft groups continue from its replicas.
 pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
+    // "A second recovery, or one after a restore, can lose" later messages below feature level 5.
+    if stage.world.plan.has(Feature::Upgrade) && stage.has_skipped_offsets {
+        stage.finish_upgrade()?;
+    }
+    stage.has_skipped_offsets = true;
     let replicated_at = now();
     let replicated = stage.await_replicated()?;
     let random = stage.world.random.clone();
@@ -37,7 +42,7 @@ pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
         lost.retain(|node| *node != stale);
     }
     // With four nodes every Raft group then has a survivor, and some keep their quorum.
-    if lost.len() + damaged.iter().len() > 2 && !lost.contains(&stale) && random.one_in(2) {
+    if lost.len() + damaged.iter().len() > 2 && !lost.contains(&stale) && random.one_in(3) {
         lost.remove(random.below(lost.len() as u64) as usize);
     }
     lost.extend(damaged);
@@ -222,7 +227,7 @@ pub fn restore(stage: &mut Stage<'_>) -> Result<()> {
     stage.wait(Duration::from_millis(500))?;
     stage.world.for_each_topic(|topic: &mut Topic| topic.rewind(requested));
     stage.world.state.lock().restore_point = None;
-    stage.damaged = None;
+    (stage.damaged, stage.has_skipped_offsets) = (None, true);
     note_waiting(stage, Event::DelayOutlastedRestore);
     let adoption = json!({ "cluster_id": settings.cluster_id });
     stage.cluster.tables.restore = settings;
@@ -238,7 +243,7 @@ pub fn restore(stage: &mut Stage<'_>) -> Result<()> {
     Ok(())
 }
 
-/// An operator practices a restore, with all its steps, while the original runs.
+/// An operator practices a restore, with all its steps, while the original runs or is recovered.
 pub fn drill(stage: &mut Stage<'_>) -> Result<()> {
     let (restore, requested) = restore_point(stage)?;
     let cluster_id = restore.cluster_id.clone();
@@ -249,6 +254,11 @@ pub fn drill(stage: &mut Stage<'_>) -> Result<()> {
         ..StorageTables::default()
     };
     stage.cluster.start_site(SmallSite::DRILL, &tables)?;
+    if stage.world.plan.has(Feature::Recovery) && stage.world.random.one_in(2) {
+        recover(stage).context("Recovery")?;
+        settling::settle(stage)?;
+        stage.world.note(Event::RecoveryDuringDrill, true);
+    }
     complete_restore(stage, DRILL, requested)?;
     // Nobody can tell a cluster that is gone from one that has not reached the bucket for `storage.delete_delay`.
     stage.until("the original writes to the bucket", |stage| {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use flotilla_api::properties;
-use flotilla_e2e::client::{GET_MAX_OFFSET, SUCCESS, send_request};
+use flotilla_e2e::client::{GET_MAX_OFFSET, SUCCESS, expect, send_request};
 use flotilla_e2e::filler;
 use flotilla_virtual_os as os;
 use parking_lot::Mutex;
@@ -34,9 +34,10 @@ const LEFT_PERCENT_MAX: u64 = 40;
 pub struct Backlog {
     topic: String,
     bytes: u64,
-    /// When all its messages are due, on the true wall clock. They then expire after a second. Without it they are kept until
-    /// the backlog is released.
+    /// When all its messages are due, on the true wall clock, if they are delayed.
     due: Option<Duration>,
+    /// Whether its topic keeps them until the backlog is released. Otherwise they expire after a second.
+    is_kept: bool,
     progress: Arc<Mutex<Progress>>,
 }
 
@@ -50,12 +51,12 @@ struct Progress {
 impl Backlog {
     /// Returns whether it is kept, and may break the rule for free space of `docs/sizing.md`.
     fn is_oversized(&self) -> bool {
-        self.due.is_none() && self.bytes >= DISK_BYTES
+        self.is_kept && self.bytes >= DISK_BYTES
     }
 
     async fn fill(&self, world: &World) {
         let deadline = now() + FILLS_WITHIN_MS;
-        let time = if self.due.is_some() { "1s" } else { "365d" };
+        let time = if self.is_kept { "365d" } else { "1s" };
         let mut caller = None;
         let mut exists = false;
         while now() < deadline && !self.progress.lock().is_released {
@@ -78,6 +79,9 @@ impl Backlog {
                 other => {
                     let remark = other.ok().and_then(|response| response.remark).unwrap_or_default();
                     world.note(Event::SendRefusedForSpace, remark.contains("disk"));
+                    if remark.contains("disk") && count as u64 * MESSAGE_BYTES > DISK_BYTES / 2 {
+                        break;
+                    }
                     caller = None;
                     // Backs off in simulated time, because the disk may stay full until the deadline.
                     sleep(Duration::from_millis(300)).await;
@@ -102,7 +106,7 @@ impl Backlog {
         self.set_retention(world, "1s").await
     }
 
-    /// Fails unless its queues have received every acknowledged message.
+    /// Fails unless its queues have received every acknowledged message, and accept another.
     async fn check_arrived(&self, world: &World) -> Result<()> {
         let (mut caller, mut arrived) = (world.caller(Site::Main), 0);
         for queue in 0..QUEUES {
@@ -114,23 +118,40 @@ impl Backlog {
             "only {arrived} of {acknowledged} messages of {} have arrived",
             self.topic
         );
-        world.note(Event::DelayedBacklogArrived, self.due.is_some() && acknowledged > 0);
+        for queue in 0..QUEUES {
+            expect(
+                &caller.call(send_request(&self.topic, queue.into(), "more")).await?,
+                &[SUCCESS],
+            )?;
+        }
+        let was_delayed = self.due.is_some();
+        world.note(Event::DelayedBacklogArrived, was_delayed);
+        let is_kept = self.is_kept && !self.progress.lock().is_released;
+        world.note(Event::KeptBacklogArrived, was_delayed && is_kept);
         Ok(())
     }
 }
 
-/// Releases the backlog, and mostly starts another: of half the disk, or as much as the nodes accept.
+/// Releases the previous backlog, and starts another: of half the disk, or as much as the nodes accept.
 pub fn change_backlog(stage: &mut Stage<'_>) -> Result<bool> {
     let random = stage.world.random.clone();
+    if !random.one_in(4) {
+        await_producers(stage)?;
+    }
     let previous = stage.backlogs.last().cloned();
-    let percent = if random.one_in(3) { 100 } else { 45 + random.below(15) };
+    let percent = if random.one_in(4) { 100 } else { 44 + random.below(8) };
+    let due = random.one_in(2).then(|| os::true_wall() + random.millis(5_000..20_000));
     let backlog = Backlog {
         topic: format!("backlog-{}", random.next() % 1_000_000),
         bytes: DISK_BYTES * percent / 100,
-        due: random.one_in(2).then(|| os::true_wall() + random.millis(5_000..30_000)),
+        due,
+        is_kept: due.is_none() || !random.one_in(3),
         progress: Arc::default(),
     };
-    let line = format!("{} takes {percent} % of a disk, due {:?}", backlog.topic, backlog.due);
+    let line = format!(
+        "{} takes {percent} % of a disk, due {due:?}, kept: {}",
+        backlog.topic, backlog.is_kept
+    );
     stage.cluster.trace.add("incident", line);
     stage.backlogs.push(backlog.clone());
     stage.spawn(|world| async move {
@@ -143,13 +164,24 @@ pub fn change_backlog(stage: &mut Stage<'_>) -> Result<bool> {
     Ok(true)
 }
 
+pub fn await_producers(stage: &mut Stage<'_>) -> Result<()> {
+    while stage.backlogs.iter().any(|backlog| !backlog.progress.lock().has_ended) {
+        stage.idle(Duration::from_secs(1))?;
+    }
+    Ok(())
+}
+
+/// Returns whether the last backlog is delayed, and is then kept in its topic.
+pub fn keeps_delayed_backlog(stage: &Stage<'_>) -> bool {
+    let last = stage.backlogs.last();
+    last.is_some_and(|last| last.due.is_some() && last.is_kept && !last.is_oversized())
+}
+
 /// Waits for the producers, and releases backlogs until the rest meets the rule for free space: all but the last one, unless that
 /// is too large itself.
 pub fn shrink_backlogs(stage: &mut Stage<'_>) -> Result<()> {
+    await_producers(stage)?;
     let mut backlogs = stage.backlogs.clone();
-    while backlogs.iter().any(|backlog| !backlog.progress.lock().has_ended) {
-        stage.idle(Duration::from_secs(1))?;
-    }
     backlogs.pop_if(|last| !last.is_oversized());
     release(stage, &backlogs)
 }
@@ -163,16 +195,21 @@ fn release(stage: &mut Stage<'_>, backlogs: &[Backlog]) -> Result<()> {
     })
 }
 
-/// Releases all backlogs. Their messages must arrive, and then leave the disks.
+/// The data now fits into the disks less their reserve, so all backlogs must arrive and sends must work. Once released, they must
+/// leave the disks.
 pub fn end_backlogs(stage: &mut Stage<'_>) -> Result<()> {
     let backlogs = std::mem::take(&mut stage.backlogs);
-    release(stage, &backlogs)?;
-    for backlog in &backlogs {
+    // A topic may not have been created.
+    for backlog in backlogs
+        .iter()
+        .filter(|backlog| backlog.progress.lock().acknowledged > 0)
+    {
         stage.eventually("a backlog arrives", |stage| {
             let backlog = backlog.clone();
             stage.run(|world| async move { backlog.check_arrived(&world).await })
         })?;
     }
+    release(stage, &backlogs)?;
     let nodes = stage.cluster.present_nodes();
     stage.eventually("expired backlogs leave the disks", |stage| {
         nodes.iter().filter(|_| !backlogs.is_empty()).try_for_each(|node| {
@@ -208,7 +245,7 @@ pub fn flip_bits(stage: &mut Stage<'_>) -> Result<bool> {
     let node = *stage.damaged.get_or_insert(stage.world.node(Site::Main));
     let data = stage.cluster.machines.process(node).volume.data();
     let mut has_flipped = false;
-    stage.has_damaged_tables = random.one_in(2);
+    stage.has_damaged_tables = random.one_in(3);
     for group in list(&data.join("groups"))? {
         let kinds = [
             (Event::FlippedLogBit, "log"),

@@ -10,7 +10,7 @@ use super::model::{Kind, Topic};
 use super::stage::Stage;
 use super::traffic::{POPPERS, PULLERS};
 use super::world::Site;
-use super::{Feature, operations, reading, settling, traffic};
+use super::{Feature, reading, settling, traffic};
 use crate::clients::now;
 use crate::http::items;
 
@@ -22,9 +22,7 @@ pub fn finish(stage: &mut Stage<'_>) -> Result<()> {
     if site == Site::Main {
         settling::settle(stage)?;
         if stage.world.plan.has(Feature::Upgrade) {
-            stage.until("the upgrade is finished", |stage| {
-                stage.run(|world| async move { operations::finish_upgrade(&world).await })
-            })?;
+            stage.finish_upgrade()?;
         }
     }
     check_sends(stage, site)?;
@@ -51,7 +49,7 @@ fn check_sends(stage: &mut Stage<'_>, site: Site) -> Result<()> {
         for queue in 0..topic.queues {
             stage.until(&format!("{} accepts a send", topic.name), |stage| {
                 stage.run(|world| async move {
-                    traffic::send(&world, site, &mut world.caller(site), (index, queue), &[]).await
+                    traffic::send(&world, site, &mut world.caller(site), (index, queue), None).await
                 })
             })?;
         }

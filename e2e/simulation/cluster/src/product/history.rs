@@ -7,6 +7,7 @@ use std::collections::btree_map::Entry;
 use anyhow::{Context as _, Result, ensure};
 
 use super::model::{Kind, Message, Outcome, Topic, Write};
+use super::traffic::LMQ;
 
 /// A message in a queue.
 #[derive(Clone, Debug)]
@@ -24,8 +25,7 @@ pub fn label_of(body: &str) -> &str {
 impl Topic {
     /// Fails if a message that a reader received at `now` was never sent to this topic, or is not due.
     pub fn check_received(&self, body: &str, now: u64) -> Result<()> {
-        // Their messages are recorded only after they were seen.
-        if self.kind == Kind::Derived {
+        if !self.knows_sends() {
             return Ok(());
         }
         let (name, label) = (&self.name, label_of(body));
@@ -62,7 +62,7 @@ impl Topic {
     /// The simulated producers never retry.
     pub fn check_sequence(&self, stored: &[Stored]) -> Result<()> {
         let writes = self.messages.iter().map(|write| (write.value.body.as_str(), write));
-        let writes: BTreeMap<&str, &Write<Message>> = writes.filter(|_| self.kind != Kind::Derived).collect();
+        let writes: BTreeMap<&str, &Write<Message>> = writes.filter(|_| self.knows_sends()).collect();
         let mut seen = BTreeMap::new();
         // By queue, the send that began last among those before this offset.
         let mut latest: BTreeMap<u32, &Write<Message>> = BTreeMap::new();
@@ -89,6 +89,11 @@ impl Topic {
             }
         }
         Ok(())
+    }
+
+    /// Retries and dead letters are recorded only after they were seen.
+    fn knows_sends(&self) -> bool {
+        self.kind != Kind::Derived || self.name == LMQ
     }
 
     fn write_of(&self, body: &str) -> Option<&Write<Message>> {

@@ -8,39 +8,41 @@ use anyhow::Result;
 use super::stage::Stage;
 use super::{Feature, controllers, disks, nodes, settling};
 
-const INCIDENTS: [Feature; 7] = [
+const INCIDENTS: [Feature; 8] = [
     Feature::ChangeControllers,
     Feature::Join,
     Feature::LostNode,
+    Feature::LostDisk,
     Feature::Outage,
     Feature::RaiseReplicas,
     Feature::Backlog,
     Feature::ForeignData,
 ];
-const INCIDENTS_MAX: u64 = 7;
+/// A round has each incident of the plan once, and up to this many again.
+const REPEATS_MAX: u16 = 3;
 
 /// Mixes incidents with faults that last for `duration` in all, and then lets the site settle.
 pub fn round(stage: &mut Stage<'_>, duration: Duration) -> Result<()> {
     let (plan, random) = (stage.world.plan.clone(), stage.world.random.clone());
-    stage
-        .faults
-        .allow_disk_loss(stage.is_redundant && !stage.has_damaged_tables);
-    let count = if plan.has_any(&INCIDENTS) {
-        2 + random.below(INCIDENTS_MAX - 1)
-    } else {
-        1
-    };
+    // A round loses at most one copy: by an incident, or by a fault, which may also hit a controller.
+    let may_lose = stage.is_redundant && !stage.has_damaged_tables;
+    stage.may_lose_node = may_lose && plan.has_any(&[Feature::LostNode, Feature::LostDisk]) && !random.one_in(4);
+    stage.faults.allow_disk_loss(may_lose && !stage.may_lose_node);
+    let mut incidents: Vec<Feature> = INCIDENTS.into_iter().filter(|incident| plan.has(*incident)).collect();
+    incidents.extend((0..random.one_to(REPEATS_MAX)).filter_map(|_| plan.pick(&random, &INCIDENTS, 0)));
+    incidents.sort_by_cached_key(|_| random.next());
+    let count = incidents.len().max(1);
     for _ in 0..count {
-        if let Some(incident) = plan.pick(&random, &INCIDENTS, 0) {
+        if let Some(incident) = incidents.pop() {
             begin(stage, incident)?;
         }
         stage.disturb(duration / count as u32)?;
-        // Long enough for a backlog to grow, and for logs to be trimmed.
-        if plan.has_any(&[Feature::Backlog, Feature::Outage]) && random.one_in(2) {
+        // Long enough for logs to be trimmed.
+        if stage.in_outage.is_some() && random.one_in(2) {
             stage.idle(random.millis(2_000..20_000))?;
         }
     }
-    stage.faults.allow_disk_loss(false);
+    stage.forbid_losses();
     // Under dense faults few operations succeed.
     stage.wait(duration / 2)?;
     settling::settle(stage)
@@ -51,8 +53,9 @@ fn begin(stage: &mut Stage<'_>, incident: Feature) -> Result<()> {
         Feature::ChangeControllers => controllers::change(stage)?,
         Feature::Join => nodes::join(stage)?,
         Feature::LostNode => nodes::lose(stage)?,
+        Feature::LostDisk => nodes::lose_disk(stage)?,
         Feature::Outage => nodes::toggle_outage(stage)?,
-        Feature::RaiseReplicas => nodes::raise_replicas(stage)?,
+        Feature::RaiseReplicas => nodes::change_replicas(stage)?,
         Feature::Backlog => disks::change_backlog(stage)?,
         Feature::ForeignData => disks::change_foreign_data(stage)?,
         other => unreachable!("{other:?} is no incident"),

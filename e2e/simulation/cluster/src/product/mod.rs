@@ -27,7 +27,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use flotilla_group_simulator::random::Random;
 
-pub use self::plan::{Feature, Plan};
+pub use self::plan::{Feature, Focus, Plan};
 use self::stage::Stage;
 use crate::cluster::Cluster;
 use crate::summary::Summary;
@@ -79,7 +79,7 @@ fn run(stage: &mut Stage<'_>, duration: Duration) -> Result<()> {
         stage.world.reach(procedure);
         // Routine operations go on with what the procedure has left.
         if procedure == Feature::Recovery || procedure == Feature::Restore {
-            stage.fall_behind(8)?;
+            stage.keep_busy(stage.world.random.millis(2_000..10_000))?;
             settling::settle(stage)?;
         }
     }

@@ -265,7 +265,6 @@ impl Topic {
         let mut refused = self.messages.iter().filter(|write| write.outcome == Outcome::Refused);
         let refused = refused.find(|write| stored.contains(write.value.body.as_str()));
         ensure!(refused.is_none(), "a refused message is stored: {refused:?}");
-        self.check_sequence(&reading.messages)?;
         self.check_keys(&reading.messages)
     }
 

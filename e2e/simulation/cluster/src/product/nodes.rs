@@ -4,13 +4,15 @@
 use anyhow::Result;
 
 use super::coverage::Event;
+use super::operations;
 use super::plan::REPLICAS;
 use super::stage::Stage;
 use super::world::Site;
-use crate::cluster::process_number;
 use crate::http::items;
 
 const NODES_MAX: usize = 5;
+/// Most random moves are refused, because their target has a replica.
+const MOVE_ATTEMPTS: usize = 12;
 
 pub fn join(stage: &mut Stage<'_>) -> Result<bool> {
     let has_room = stage.cluster.present_nodes().len() < NODES_MAX;
@@ -34,22 +36,57 @@ pub fn replenish(stage: &mut Stage<'_>) -> Result<()> {
     Ok(())
 }
 
-/// A node never returns, mostly one that is receiving a replica. That takes the place of the round's lost disk.
+/// A node never returns, mostly one that is receiving a replica.
 pub fn lose(stage: &mut Stage<'_>) -> Result<bool> {
-    if !stage.faults.may_lose_disk() {
+    if !std::mem::take(&mut stage.may_lose_node) {
         return Ok(false);
     }
-    stage.faults.allow_disk_loss(false);
+    let target = if stage.world.random.one_in(4) {
+        None
+    } else {
+        start_move(stage)?
+    };
+    let node = target.filter(|node| !stage.cluster.absent.contains(node));
+    let node = node.unwrap_or_else(|| stage.world.node(Site::Main));
     let groups = stage.get(Site::Main, "/v1/groups").unwrap_or_default();
-    let members = items(&groups["items"]).flat_map(|group| items(&group["members"]));
-    let mut learners = members.filter(|member| member["role"] == "learner");
-    let target = learners.find_map(|member| process_number(&member["node"]).ok());
-    stage.world.note(Event::LostMoveTarget, target.is_some());
-    let node = target.unwrap_or_else(|| stage.world.node(Site::Main));
+    let mut members = items(&groups["items"]).flat_map(|group| items(&group["members"]));
+    let is_target = members.any(|member| member["role"] == "learner" && member["node"] == format!("n{node}"));
+    stage.world.note(Event::LostMoveTarget, is_target);
     stage.cluster.trace.add("incident", format!("n{node} never returns"));
     stage.in_outage.take_if(|down| *down == node);
     stage.lost.push(node);
     take_down(stage, node)?;
+    Ok(true)
+}
+
+/// Tries to start a replica move, and lets it run for a moment. Returns its target.
+fn start_move(stage: &mut Stage<'_>) -> Result<Option<u16>> {
+    if stage.cluster.present_nodes().len() <= REPLICAS {
+        add(stage)?;
+    }
+    for _ in 0..MOVE_ATTEMPTS {
+        let started = stage.run(|world| async move { operations::move_replica(&world, Site::Main, false).await });
+        let random = &stage.world.random;
+        stage.wait(random.millis(0..500) / random.pick(&[1, 10]))?;
+        if let Ok(target) = started {
+            return Ok(Some(target));
+        }
+    }
+    Ok(None)
+}
+
+/// A node returns with an empty disk, and is refilled. A node with flipped bits keeps them, so that the refills meet them.
+pub fn lose_disk(stage: &mut Stage<'_>) -> Result<bool> {
+    let mut nodes = stage.cluster.present_nodes();
+    nodes.retain(|node| Some(*node) != stage.damaged);
+    if !std::mem::take(&mut stage.may_lose_node) {
+        return Ok(false);
+    }
+    let node = stage.world.random.pick(&nodes);
+    stage.cluster.trace.add("incident", format!("n{node} loses its disk"));
+    stage.cluster.wipe(&[node])?;
+    stage.cluster.start(node)?;
+    stage.wait_up_to(3)?;
     Ok(true)
 }
 
@@ -82,6 +119,25 @@ fn take_down(stage: &mut Stage<'_>, node: u16) -> Result<()> {
     Ok(())
 }
 
+/// Raises `policy.replicas`, or sometimes lowers it again.
+pub fn change_replicas(stage: &mut Stage<'_>) -> Result<bool> {
+    if stage.is_redundant
+        && stage.lost.is_empty()
+        && stage.cluster.controller_policy.replicas == REPLICAS
+        && stage.world.random.one_in(2)
+    {
+        stage.cluster.trace.add("incident", "policy.replicas is lowered");
+        // The Raft group of a node that joins now does not survive a lost disk.
+        stage.forbid_losses();
+        stage.is_redundant = false;
+        stage.cluster.controller_policy.replicas = REPLICAS - 1;
+        stage.world.note(Event::LoweredReplicas, true);
+        restart_controllers(stage)?;
+        return Ok(false);
+    }
+    raise_replicas(stage)
+}
+
 /// Restarts the controllers with a higher `policy.replicas`, before or after the nodes for it have joined.
 pub fn raise_replicas(stage: &mut Stage<'_>) -> Result<bool> {
     if stage.cluster.controller_policy.replicas == REPLICAS {
@@ -91,10 +147,15 @@ pub fn raise_replicas(stage: &mut Stage<'_>) -> Result<bool> {
     stage.cluster.controller_policy.replicas = REPLICAS;
     replenish(stage)?;
     stage.wait_up_to(2)?;
+    restart_controllers(stage)?;
+    Ok(true)
+}
+
+fn restart_controllers(stage: &mut Stage<'_>) -> Result<()> {
     for controller in stage.cluster.controllers.clone() {
         stage.cluster.kill(controller, false)?;
         stage.cluster.start(controller)?;
         stage.wait_up_to(1)?;
     }
-    Ok(true)
+    Ok(())
 }

@@ -1,5 +1,5 @@
-//! Runs routine operations through the HTTP API. One operator changes topics and consumer groups, another one the placement of
-//! queues, and a third one that of replicas.
+//! Runs routine operations through the HTTP API. Separate operators change topics and consumer groups, move queues, empty Raft
+//! groups and nodes, and move replicas.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::Feature;
 use super::model::{EXPIRES_AFTER_MS, Kind, Outcome, Topic, Write};
-use super::traffic::{POPPERS, PULLERS};
+use super::traffic::{self, POPPERS, PULLERS};
 use super::world::{Site, World};
 use crate::clients::now;
 use crate::http::items;
@@ -55,7 +55,8 @@ pub fn start(world: &World) {
     let settings = vec![Create, Change, Grow, Recreate, DeliveryLimit];
     for among in [
         settings,
-        vec![Move, Drain, Evacuate, Backup],
+        vec![Move],
+        vec![Drain, Evacuate, Backup],
         vec![MoveReplica, CancelReplicaMove, Upgrade],
     ] {
         let world = world.clone();
@@ -76,27 +77,21 @@ pub fn start(world: &World) {
 
 async fn operate(world: &World, operation: Feature) -> Result<()> {
     let (site, random) = (world.active(), &world.random);
-    // Also the numbers of nodes that are down or gone.
-    let number = || random.one_to(world.state.lock().nodes.1);
+    let number = || world.any_node();
     let pauses_placement = world.state.lock().pauses_placement;
     match operation {
         Feature::Evacuate | Feature::MoveReplica | Feature::CancelReplicaMove if pauses_placement => {
             bail!("the replicas stay where they are")
         }
         Feature::MoveReplica | Feature::CancelReplicaMove => {
-            let path = format!("/v1/groups/g{}", number());
-            move_replica(world, site, &path, number(), operation == Feature::CancelReplicaMove).await
+            move_replica(world, site, operation == Feature::CancelReplicaMove)
+                .await
+                .map(drop)
         }
         // Rarely, so that other operations meet both feature levels.
         Feature::Upgrade if random.one_in(12) => finish_upgrade(world).await,
         Feature::Upgrade => bail!("the upgrade stays unfinished"),
-        Feature::Move => {
-            let index = world.pick_topic(|topic| topic.kind != Kind::Derived);
-            let (name, queues) = world.with_topic(index.context("no topic")?, |it| (it.name.clone(), it.queues));
-            let path = format!("/v1/topics/{name}/queues/{}/move", random.below(queues.into()));
-            let target = json!({ "group": format!("g{}", number()) });
-            world.admin(site, "POST", &path, &target).await.map(drop)
-        }
+        Feature::Move => move_queue(world, site).await,
         Feature::Drain => empty_for_a_while(world, site, &format!("/v1/groups/g{}", number()), "drain").await,
         Feature::Evacuate => empty_for_a_while(world, site, &format!("/v1/nodes/n{}", number()), "evacuate").await,
         Feature::Backup => back_up(world).await,
@@ -108,9 +103,41 @@ async fn operate(world: &World, operation: Feature) -> Result<()> {
     }
 }
 
-/// Moves a random replica of a Raft group to a node.
-async fn move_replica(world: &World, site: Site, path: &str, node: u16, cancels: bool) -> Result<()> {
-    let group = world.admin(site, "GET", path, &Value::Null).await?;
+/// Moves a queue to a random Raft group, mostly while a message waits for it. One queue is moved much more often than the others, so
+/// that it returns to Raft groups that have had it.
+async fn move_queue(world: &World, site: Site) -> Result<()> {
+    let is_favorite = !world.random.one_in(3);
+    let is_plain = |topic: &Topic| topic.kind == Kind::Plain && topic.exists_since.is_some();
+    let index = match is_favorite {
+        true => world.state.lock().topics.iter().position(is_plain),
+        false => world.pick_topic(|topic| topic.kind != Kind::Derived),
+    };
+    let index = index.context("no topic")?;
+    let (name, queues) = world.with_topic(index, |topic| (topic.name.clone(), topic.queues));
+    let queue = if is_favorite {
+        0
+    } else {
+        world.random.below(queues.into()) as u32
+    };
+    if world.plan.has_any(&[Feature::Delayed, Feature::LongDelay]) && !world.random.one_in(4) {
+        traffic::send(
+            world,
+            site,
+            &mut world.caller(site),
+            (index, queue),
+            Some(Feature::Delayed),
+        )
+        .await?;
+    }
+    let path = format!("/v1/topics/{name}/queues/{queue}/move");
+    let target = json!({ "group": format!("g{}", world.any_node()) });
+    world.admin(site, "POST", &path, &target).await.map(drop)
+}
+
+/// Moves a random replica to a random node, and returns that node.
+pub async fn move_replica(world: &World, site: Site, cancels: bool) -> Result<u16> {
+    let (path, node) = (format!("/v1/groups/g{}", world.any_node()), world.any_node());
+    let group = world.admin(site, "GET", &path, &Value::Null).await?;
     let members: Vec<&Value> = items(&group["members"]).map(|member| &member["node"]).collect();
     ensure!(!members.is_empty(), "{group}");
     let change = json!({ "node": format!("n{node}"), "replaces": world.random.pick(&members) });
@@ -121,7 +148,7 @@ async fn move_replica(world: &World, site: Site, path: &str, node: u16, cancels:
             .admin(site, "POST", &format!("{path}/cancel-move"), &json!({}))
             .await?;
     }
-    Ok(())
+    Ok(node)
 }
 
 pub async fn finish_upgrade(world: &World) -> Result<()> {

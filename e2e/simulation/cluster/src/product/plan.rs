@@ -50,6 +50,8 @@ pub enum Feature {
     Join,
     /// A node never returns.
     LostNode,
+    /// A node returns with an empty disk.
+    LostDisk,
     /// A node is down while logs are trimmed.
     Outage,
     /// The cluster starts with fewer replicas, and perhaps with one node.
@@ -78,17 +80,30 @@ pub enum Feature {
 /// The procedures that replace the main site or return to it.
 const DISASTERS: [Feature; 3] = [Feature::Recovery, Feature::Restore, Feature::Drill];
 const LINKS: [Feature; 2] = [Feature::Failover, Feature::Migration];
-/// The other features that take many times as long as the rest of a seed.
-const SLOW: [Feature; 8] = [
-    Feature::Join,
-    Feature::LongDelay,
-    Feature::ChangeControllers,
-    Feature::LostNode,
-    Feature::Outage,
-    Feature::RaiseReplicas,
-    Feature::Backlog,
-    Feature::ForeignData,
-];
+
+/// The part of the product on which a seed concentrates. Its features take many times as long as the rest of a seed, and their
+/// faults show only in combination. So they are likely in one seed, and rare in the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Focus {
+    Routine,
+    Disks,
+    Nodes,
+    Disasters,
+    Links,
+}
+
+impl Feature {
+    fn focus(self) -> Focus {
+        match self {
+            Self::Backlog | Self::ForeignData | Self::Outage => Focus::Disks,
+            Self::Join | Self::LostNode | Self::RaiseReplicas | Self::ChangeControllers => Focus::Nodes,
+            Self::Recovery | Self::Restore | Self::Drill | Self::LongDelay => Focus::Disasters,
+            Self::Failover | Self::Migration => Focus::Links,
+            _ => Focus::Routine,
+        }
+    }
+}
+
 const WEIGHT_MAX: u64 = 4;
 /// `policy.replicas`, at the latest when the site has settled.
 pub const REPLICAS: usize = 3;
@@ -108,12 +123,18 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Draws a plan. It has the features of `with`, and none of `without`.
-    pub fn draw(random: &Random, with: &[Feature], without: &[Feature]) -> Self {
+    /// Draws a plan. It has the features of `with`, and none of `without`. With a given `focus` it draws none of the other parts.
+    pub fn draw(random: &Random, focus: Option<Focus>, with: &[Feature], without: &[Feature]) -> Self {
+        let elsewhere = if focus.is_some() { 0 } else { 8 };
+        let focus = focus.unwrap_or(random.pick(Focus::value_variants()));
         let mut weights = BTreeMap::new();
         for feature in Feature::value_variants() {
-            let is_slow = DISASTERS.contains(feature) || LINKS.contains(feature) || SLOW.contains(feature);
-            let is_drawn = random.below(100) < if is_slow { 20 } else { 60 };
+            let percent = match feature.focus() {
+                Focus::Routine => 60,
+                own if own == focus => 75,
+                _ => elsewhere,
+            };
+            let is_drawn = random.below(100) < percent;
             let weight = 1 + random.below(WEIGHT_MAX);
             if (is_drawn || with.contains(feature)) && !without.contains(feature) {
                 weights.insert(*feature, weight);
@@ -122,10 +143,9 @@ impl Plan {
         let faults = Fault::USUAL.into_iter().filter(|_| random.one_in(2));
         let faults = faults.map(|(fault, _)| (fault, 1 + random.below(WEIGHT_MAX)));
         let faults = faults.collect();
-        let repeated = DISASTERS
-            .into_iter()
-            .chain([Feature::Recovery])
-            .filter(|_| random.one_in(2));
+        // Mostly a recovery, which then meets what the previous one has left.
+        let is_repeated = |disaster: &Feature| random.one_in(4) != (*disaster == Feature::Recovery);
+        let repeated = DISASTERS.into_iter().filter(is_repeated);
         let mut disasters: Vec<Feature> = DISASTERS.into_iter().chain(repeated).collect();
         disasters.sort_by_cached_key(|_| random.next());
         let procedures = disasters.into_iter().chain(LINKS);
@@ -134,8 +154,8 @@ impl Plan {
             true => random.pick(&[1, 1, 2]),
             false => REPLICAS,
         };
-        // Moving a replica needs a spare node.
-        let has_spare = has(Feature::Evacuate);
+        // Moving a replica needs a spare node. So does a Raft group that loses all replicas while others have a survivor.
+        let has_spare = has(Feature::Evacuate) || has(Feature::Recovery) && random.one_in(2);
         let is_trial = replicas == 1 && random.one_in(2);
         Self {
             faults,

@@ -46,6 +46,9 @@ pub async fn check(world: &World, site: Site, as_of: u64, matches: fn(&Topic) ->
         if let Some(topic) = expected() {
             if let Ok(reading) = &reading {
                 world.observe(site, index, &reading.messages);
+                // Unlike the other checks it is not repeated until it passes: expiry and compaction would remove the evidence.
+                let sequence = topic.check_sequence(&reading.messages);
+                world.report(sequence.with_context(|| format!("topic {} at {site:?}", topic.name)));
                 let is_shorter = topic.lacks_acknowledged(reading);
                 world.note(Event::CompactedMessage, is_shorter && topic.kind == Kind::Compacted);
                 world.note(Event::ExpiredMessage, is_shorter && topic.kind == Kind::Expiring);

@@ -14,6 +14,10 @@ use crate::http::items;
 /// Afterwards each Raft group has all its replicas, no node is lost, and the disks have room.
 pub fn settle(stage: &mut Stage<'_>) -> Result<()> {
     stage.cluster.trace.add("incident", "the site settles");
+    // Nothing expires while the clocks disagree.
+    for process in &mut stage.cluster.machines.processes {
+        process.wall_offset = 0;
+    }
     nodes::end_outage(stage)?;
     if nodes::raise_replicas(stage)? {
         stage.world.reach(Feature::RaiseReplicas);
@@ -37,8 +41,9 @@ pub fn settle(stage: &mut Stage<'_>) -> Result<()> {
 
 /// Takes the steps that the state of the cluster calls for. Fails while a lost node is still a member.
 fn follow_runbook(stage: &mut Stage<'_>) -> Result<()> {
-    // Replicas are added, and controllers removed, only from feature level 5 on.
+    // Replicas are added, controllers removed, and delayed messages delivered without a second copy, only from feature level 5 on.
     let is_complete = stage.is_redundant && stage.leaving.is_empty() && stage.lost.is_empty();
+    let is_complete = is_complete && !disks::keeps_delayed_backlog(stage);
     let needs_upgrade = stage.world.plan.has(Feature::Upgrade) && !is_complete;
     if needs_upgrade {
         remove_lost_targets(stage)?;
@@ -67,7 +72,31 @@ fn follow_runbook(stage: &mut Stage<'_>) -> Result<()> {
     if needs_upgrade {
         stage.run(|world| async move { operations::finish_upgrade(&world).await })?;
     }
+    if stage.world.plan.has(Feature::RaiseReplicas) {
+        undo_removals(stage)?;
+    }
     controllers::complete(stage)
+}
+
+/// Cancelling a replica that was added without a source counts as its removal. The health warning then asks for another.
+fn undo_removals(stage: &mut Stage<'_>) -> Result<()> {
+    let cluster = stage.get(Site::Main, "/v1/cluster")?;
+    for warning in items(&cluster["warnings"]) {
+        if warning["message"]
+            .as_str()
+            .is_some_and(|text| text.contains("an operator has removed one"))
+        {
+            let path = format!("/v1/groups/{}/members", warning["subject"].as_str().unwrap_or_default());
+            // Refused unless the node lacks a replica.
+            let mut nodes = stage.cluster.present_nodes().into_iter();
+            let added = nodes.any(|node| {
+                let change = json!({ "node": format!("n{node}") });
+                stage.admin(Site::Main, "POST", &path, change).is_ok()
+            });
+            ensure!(added, "{warning}");
+        }
+    }
+    Ok(())
 }
 
 /// Below feature level 5 a move to a lost node is not cancelled, and that node keeps the upgrade from finishing.
@@ -99,8 +128,7 @@ fn recover_unstarted(stage: &mut Stage<'_>) -> Result<()> {
     let Some(group) = items(&groups["items"]).find(|group| group["leader"].is_null() && group["term"] == 0) else {
         return Ok(());
     };
-    let is_lost = |node: &Value| process_number(node).is_ok_and(|node| stage.lost.contains(&node));
-    if group["quorum_lost"] == true || is_lost(&group["preferred_leader"]) {
+    if group["quorum_lost"] == true {
         let lost: Vec<String> = stage.lost.iter().map(|node| format!("n{node}")).collect();
         let accepted = json!({ "accept_data_loss": true, "offset_gap": 1_000_000_000, "lost_nodes": lost });
         stage.admin(Site::Main, "POST", "/v1/cluster/recover", accepted)?;
@@ -116,7 +144,8 @@ fn check_health(stage: &mut Stage<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Fails unless each Raft group has enough equal replicas, and no change of them pending.
+/// Fails unless each Raft group has enough equal replicas, and no change of them pending. It has more than three if an
+/// operator has replaced one replica twice.
 fn check_replicas(stage: &mut Stage<'_>) -> Result<()> {
     let groups = stage.get(Site::Main, "/v1/groups")?;
     for group in items(&groups["items"]) {

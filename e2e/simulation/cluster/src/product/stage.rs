@@ -12,6 +12,7 @@ use flotilla_virtual_os as os;
 use serde_json::{Value, json};
 use tokio::sync::OwnedMutexGuard;
 
+use super::coverage::Event;
 use super::disks::Backlog;
 use super::model::{CLOCKS_APART_MS, Kind, Topic};
 use super::plan::REPLICAS;
@@ -22,6 +23,7 @@ use crate::bucket::{BucketFault, SimulatedBucket};
 use crate::cluster::{CLIENTS, Cluster};
 use crate::faults::Faults;
 use crate::http::items;
+use crate::rare_events;
 use crate::summary::Summary;
 
 /// `storage.delete_delay`.
@@ -32,6 +34,8 @@ pub const BACKUP_RETENTION: Duration = Duration::from_secs(20);
 const FINISHES_WITHIN: Duration = Duration::from_secs(90);
 /// The same for the aftermath of incidents: replicas are copied one at a time, and a leader trims its log once a minute.
 const SETTLES_WITHIN: Duration = Duration::from_secs(300);
+/// A wait of this length is traced.
+const LONG_WAIT: Duration = Duration::from_secs(5);
 const SLOWDOWN_MAX: Duration = Duration::from_secs(2);
 
 pub struct Stage<'a> {
@@ -41,8 +45,12 @@ pub struct Stage<'a> {
     pub bucket: SimulatedBucket,
     /// When each recovery ended, and its offset gap.
     pub recoveries: Vec<(u64, u64)>,
+    /// Whether the main site has been recovered or restored.
+    pub has_skipped_offsets: bool,
     /// Whether each Raft group has had all its replicas, so that one may be lost.
     pub is_redundant: bool,
+    /// Whether an incident may still lose a node or its disk in this round.
+    pub may_lose_node: bool,
     /// The nodes that never return, until they are removed from the cluster.
     pub lost: Vec<u16>,
     /// The controllers whose removal was requested, until it has ended.
@@ -68,6 +76,8 @@ impl<'a> Stage<'a> {
             world: World::new(plan, random.fork(), cluster.trace.clone()),
             bucket: SimulatedBucket::install(random.fork()),
             recoveries: Vec::new(),
+            has_skipped_offsets: false,
+            may_lose_node: false,
             lost: Vec::new(),
             leaving: BTreeSet::new(),
             in_outage: None,
@@ -96,7 +106,8 @@ impl<'a> Stage<'a> {
             (policy.heartbeat_ms, policy.election_min_ms, policy.election_max_ms) = (240, 600, 1_000);
         }
         let random = &self.world.random;
-        self.cluster.policy.disk_used_percent_max = random.pick(&[80, 90, 95]);
+        // On these small disks, 95 % leaves the smallest reserve, and 70 % a larger one.
+        self.cluster.policy.disk_used_percent_max = random.pick(&[70, 95]);
         // Slow enough that faults meet a copy.
         self.cluster.policy.refill_bytes_per_second = if plan.has(Feature::Backlog) { 2 << 20 } else { 128 << 10 };
         // The first step of a scrub would cover these small logs, and repair them before a refill reads them.
@@ -133,6 +144,12 @@ impl<'a> Stage<'a> {
     /// Tells the clients and operators which nodes there are.
     pub fn publish_nodes(&self) {
         self.world.state.lock().nodes = (self.cluster.present_nodes(), self.cluster.nodes);
+    }
+
+    /// Loses no further disk or node in this round.
+    pub fn forbid_losses(&mut self) {
+        self.may_lose_node = false;
+        self.faults.allow_disk_loss(false);
     }
 
     /// Starts a task among the clients.
@@ -180,7 +197,13 @@ impl<'a> Stage<'a> {
         let begin = os::now();
         loop {
             let error = match attempt(self) {
-                Ok(value) => return Ok(value),
+                Ok(value) if os::now() - begin < LONG_WAIT => return Ok(value),
+                Ok(value) => {
+                    self.cluster
+                        .trace
+                        .add("waited", format!("{:?} until {what}", os::now() - begin));
+                    return Ok(value);
+                }
                 Err(error) => error,
             };
             let elapsed = os::now() - begin;
@@ -213,8 +236,13 @@ impl<'a> Stage<'a> {
 
     /// Like [`Self::wait_up_to`], with many operations, so that a copy that is cut off misses all kinds of changes.
     pub fn fall_behind(&mut self, seconds: u64) -> io::Result<()> {
+        self.keep_busy(self.world.random.millis(0..1_000 * seconds))
+    }
+
+    /// Like [`Self::wait`], with many operations.
+    pub fn keep_busy(&mut self, duration: Duration) -> io::Result<()> {
         self.world.state.lock().is_busy = true;
-        let outcome = self.wait_up_to(seconds);
+        let outcome = self.wait(duration);
         self.world.state.lock().is_busy = false;
         outcome
     }
@@ -271,6 +299,12 @@ impl<'a> Stage<'a> {
     pub fn heal(&mut self) -> Result<()> {
         self.heal_bucket()?;
         Ok(self.faults.heal(self.cluster)?)
+    }
+
+    pub fn finish_upgrade(&mut self) -> Result<()> {
+        self.until("the upgrade is finished", |stage| {
+            stage.run(|world| async move { operations::finish_upgrade(&world).await })
+        })
     }
 
     pub fn kill_main(&mut self, power_loss: bool) -> io::Result<()> {
@@ -349,6 +383,13 @@ impl<'a> Stage<'a> {
         }
         let state = self.world.state.lock();
         summary.violations.extend(state.violations.iter().take(3).cloned());
+        // A leader verifies its log as it sends it.
+        let corrupt = rare_events::counts().find(|(event, _)| *event == rare_events::CORRUPT_SNAPSHOT);
+        if let Some((_, times)) = corrupt.filter(|_| !state.events.contains(&Event::FlippedTableBit)) {
+            summary
+                .violations
+                .push(format!("{times} snapshots arrived with a corrupt log"));
+        }
         summary.count("sent", state.bodies);
         for name in coverage::states(&state.reached, &state.events) {
             summary.count(&name, 1);

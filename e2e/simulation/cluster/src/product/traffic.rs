@@ -78,7 +78,8 @@ async fn run(world: World, role: Option<Feature>) {
         let outcome = match role {
             None if world.state.lock().sends => {
                 let queue = world.random.below(world.with_topic(index, |topic| topic.queues).into());
-                send(&world, site, &mut caller, (index, queue as u32), &SPECIAL).await
+                let special = world.plan.pick(&world.random, &SPECIAL, 8);
+                send(&world, site, &mut caller, (index, queue as u32), special).await
             }
             Some(Feature::Pull) => pull(&world, site, &mut caller, index).await,
             Some(Feature::Pop) => pop(&world, site, index).await,
@@ -90,19 +91,19 @@ async fn run(world: World, role: Option<Feature>) {
     }
 }
 
-/// Sends a message to a topic, and to its queue if the kind of topic lets a producer choose. It may be one of the `special` kinds.
+/// Sends a message to a topic, and to its queue if the kind of topic lets a producer choose. It is of the `special` kind if the topic allows that.
 pub async fn send(
     world: &World,
     site: Site,
     caller: &mut Caller,
     (index, queue): (usize, u32),
-    special: &[Feature],
+    special: Option<Feature>,
 ) -> Result<()> {
     let (name, kind) = world.with_topic(index, |topic| (topic.name.clone(), topic.kind));
     let (random, queue) = (&world.random, i64::from(queue));
     let mut message = new_message(world);
     let body = message.body.clone();
-    let special = world.plan.pick(random, special, 8).filter(|special| match kind {
+    let special = special.filter(|special| match kind {
         Kind::Plain | Kind::Expiring => true,
         Kind::Lite => matches!(special, Feature::Delayed | Feature::LongDelay),
         Kind::Fifo | Kind::Compacted | Kind::Priority | Kind::Derived => false,

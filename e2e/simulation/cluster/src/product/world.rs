@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::coverage::Event;
 use super::history::Stored;
-use super::model::{Outcome, Topic};
+use super::model::{Kind, Outcome, Topic};
 use super::{Feature, Plan};
 use crate::caller::Caller;
 use crate::clients::now;
@@ -141,11 +141,13 @@ impl World {
         self.state.lock().topics.iter_mut().for_each(action);
     }
 
-    /// Returns the index of a random topic that exists and matches.
+    /// Returns the index of a random topic that exists and matches. Ordinary topics are more likely, so that several operations
+    /// meet in one queue.
     pub fn pick_topic(&self, matches: impl Fn(&Topic) -> bool) -> Option<usize> {
         let state = self.state.lock();
         let topics = state.topics.iter().enumerate();
-        let choices = topics.map(|(index, topic)| (index, u64::from(topic.exists_since.is_some() && matches(topic))));
+        let topics = topics.filter(|(_, topic)| topic.exists_since.is_some() && matches(topic));
+        let choices = topics.map(|(index, topic)| (index, if topic.kind == Kind::Plain { 3 } else { 1 }));
         self.random.weighted(&choices.collect::<Vec<_>>())
     }
 
@@ -155,6 +157,11 @@ impl World {
             Site::Main => self.random.pick(&self.state.lock().nodes.0),
             Site::Small(small) => small.node,
         }
+    }
+
+    /// Returns a random node of the main site, which may be down or gone. Each has founded the Raft group with its number.
+    pub fn any_node(&self) -> u16 {
+        self.random.one_to(self.state.lock().nodes.1)
     }
 
     pub fn caller(&self, site: Site) -> Caller {
