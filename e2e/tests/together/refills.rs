@@ -269,9 +269,27 @@ fn a_replica_is_refilled_if_it_must_replay_a_corrupt_record_that_the_others_have
     // More than a log file. The next one is kept, so the leader sees no reason for a snapshot.
     store(&cluster, "old", &["g1"], 17)?;
     store(&cluster, "new", &["g1"], 2)?;
+    // When a replica opens, it reads its log backwards, 64 entries at a time, until it has the last two changes of the members. That
+    // must end before the corrupt record.
+    store(&cluster, "small", &["g1"], 0)?;
+    for _ in 0..80 {
+        wait::until("the message is stored", LIMIT, || {
+            cluster.client(0)?.send("small-g1", 0, "small").map(Some)
+        })?;
+    }
+    wait::until("a replica is removed", LIMIT, || {
+        cluster.http(0).request("DELETE", "/v1/groups/g1/members/n2", None)?;
+        Ok((members(&cluster, "g1")?.len() == 2).then_some(()))
+    })?;
+    wait::until("it is added again", LIMIT, || {
+        cluster
+            .http(0)
+            .post("/v1/groups/g1/members", &json!({ "node": "n2" }))?;
+        Ok((members(&cluster, "g1")?.len() == 3).then_some(()))
+    })?;
     wait::until("every replica has the log", LIMIT, || {
-        let has_all = members(&cluster, "g1")?.iter().all(|member| member["lag_bytes"] == 0);
-        Ok(has_all.then_some(()))
+        let is_whole = |member: &&Value| member["role"] != "learner" && member["lag_bytes"] == 0;
+        Ok((members(&cluster, "g1")?.iter().filter(is_whole).count() == 3).then_some(()))
     })?;
     cluster.kill(RETURNING)?;
     cluster.http(0).delete_topic("old-g1")?;
@@ -279,6 +297,9 @@ fn a_replica_is_refilled_if_it_must_replay_a_corrupt_record_that_the_others_have
         wait::until("the first log file is removed", LIMIT, || {
             Ok((gauge(&cluster, node, "flotilla_commitlog_min_offset", "g1")? > 0).then_some(()))
         })?;
+        // Otherwise it has the record in memory.
+        cluster.kill(node)?;
+        cluster.launch(node)?;
     }
     let directory = cluster.replica_directory(RETURNING, "g1");
     damage::flip_bit_in_log(&directory, &body("old-g1", 20)[1_000..1_030])?;
@@ -286,6 +307,11 @@ fn a_replica_is_refilled_if_it_must_replay_a_corrupt_record_that_the_others_have
     wait::until("the replica is re-created", 2 * LIMIT, || {
         Ok((cluster.http(RETURNING).metrics()?.get(RENEWED, &[]) == Some(1.0)).then_some(()))
     })?;
+    let log = cluster.nodes()[RETURNING].logged()?;
+    ensure!(
+        log.contains("replica closed after a failure"),
+        "it failed before its replay"
+    );
     await_refilled(&cluster, None, &["g1"])?;
     has_new_messages(&cluster, &["g1"], 2)
 }

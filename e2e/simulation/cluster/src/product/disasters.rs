@@ -210,7 +210,18 @@ fn complete_restore(stage: &mut Stage<'_>, site: Site, requested: u64) -> Result
     })?;
     // The original may go on to delete an expiring topic's objects.
     stage.check(site, requested, |topic| topic.kind != Kind::Expiring)?;
-    stage.insist(site, "POST", "/v1/restore/finish", json!({})).map(drop)
+    stage.until("the restore is finished", |stage| {
+        let finished = stage.admin(site, "POST", "/v1/restore/finish", json!({}));
+        match finished
+            .as_ref()
+            .is_err_and(|error| site == DRILL && error.to_string().contains("of topic expiring-"))
+        {
+            true => stage
+                .admin(site, "POST", "/v1/restore/finish?force=true", json!({}))
+                .map(drop),
+            false => finished.map(drop),
+        }
+    })
 }
 
 /// The main site is lost, and is restored on empty disks.
