@@ -240,12 +240,11 @@ pub fn remove_foreign_data(stage: &mut Stage<'_>) -> Result<()> {
 
 /// Flips bits in files that are no longer written. All replicas must have their contents, and a seed damages only one node: a
 /// good copy of each record then remains even if another disk is lost. A corrupt table can cost the whole replica.
-pub fn flip_bits(stage: &mut Stage<'_>) -> Result<bool> {
+pub fn flip_bits(stage: &mut Stage<'_>, has_tables: bool) -> Result<bool> {
     let random = stage.world.random.clone();
     let node = *stage.damaged.get_or_insert(stage.world.node(Site::Main));
     let data = stage.cluster.machines.process(node).volume.data();
     let mut has_flipped = false;
-    stage.has_damaged_tables = random.one_in(3);
     for group in list(&data.join("groups"))? {
         let kinds = [
             (Event::FlippedLogBit, "log"),
@@ -253,7 +252,7 @@ pub fn flip_bits(stage: &mut Stage<'_>) -> Result<bool> {
             (Event::FlippedIndexBit, "index"),
             (Event::FlippedTableBit, "sst"),
         ];
-        let (event, extension) = random.pick(&kinds[..3 + usize::from(stage.has_damaged_tables)]);
+        let (event, extension) = random.pick(&kinds[..3 + usize::from(has_tables)]);
         let mut files = Vec::new();
         for directory in list(&group.join("commitlog"))?
             .into_iter()

@@ -55,8 +55,8 @@ fn run(stage: &mut Stage<'_>, duration: Duration) -> Result<()> {
     incidents::round(stage, duration)?;
     // Bits flip, and nodes are lost, only where every replica has a copy. A second round then meets the damage.
     let plan = stage.world.plan.clone();
-    if plan.has(Feature::FlippedBit) && disks::flip_bits(stage)? {
-        stage.world.reach(Feature::FlippedBit);
+    if plan.has(Feature::FlippedBit) {
+        incidents::corrupt(stage)?;
     }
     if plan.has_any(&[Feature::FlippedBit, Feature::RaiseReplicas]) {
         incidents::round(stage, duration / 2)?;

@@ -4,10 +4,10 @@
 use anyhow::Result;
 
 use super::coverage::Event;
-use super::operations;
 use super::plan::REPLICAS;
 use super::stage::Stage;
 use super::world::Site;
+use super::{disks, operations};
 use crate::http::items;
 
 const NODES_MAX: usize = 5;
@@ -75,19 +75,23 @@ fn start_move(stage: &mut Stage<'_>) -> Result<Option<u16>> {
     Ok(None)
 }
 
-/// A node returns with an empty disk, and is refilled. A node with flipped bits keeps them, so that the refills meet them.
 pub fn lose_disk(stage: &mut Stage<'_>) -> Result<bool> {
+    let may_lose = std::mem::take(&mut stage.may_lose_node);
+    if may_lose {
+        empty_disk(stage)?;
+    }
+    Ok(may_lose)
+}
+
+/// A node without flipped bits returns with an empty disk, and is refilled.
+pub fn empty_disk(stage: &mut Stage<'_>) -> Result<()> {
     let mut nodes = stage.cluster.present_nodes();
     nodes.retain(|node| Some(*node) != stage.damaged);
-    if !std::mem::take(&mut stage.may_lose_node) {
-        return Ok(false);
-    }
     let node = stage.world.random.pick(&nodes);
     stage.cluster.trace.add("incident", format!("n{node} loses its disk"));
     stage.cluster.wipe(&[node])?;
     stage.cluster.start(node)?;
-    stage.wait_up_to(3)?;
-    Ok(true)
+    Ok(stage.wait_up_to(3)?)
 }
 
 /// Takes a node down until the next call, or brings it back.
@@ -96,10 +100,16 @@ pub fn toggle_outage(stage: &mut Stage<'_>) -> Result<bool> {
         end_outage(stage)?;
         return Ok(false);
     }
+    disks::await_producers(stage)?;
     let node = stage.world.node(Site::Main);
     stage.cluster.trace.add("incident", format!("n{node} is down for long"));
     stage.in_outage = Some(node);
     take_down(stage, node)?;
+    // The others mostly replace what it has.
+    if !stage.backlogs.is_empty() && !stage.world.random.one_in(4) {
+        disks::change_backlog(stage)?;
+        disks::await_producers(stage)?;
+    }
     Ok(true)
 }
 

@@ -59,8 +59,6 @@ pub struct Stage<'a> {
     pub in_outage: Option<u16>,
     /// The node with flipped bits.
     pub damaged: Option<u16>,
-    /// Whether some of them may be in RocksDB's tables.
-    pub has_damaged_tables: bool,
     /// The backlogs since the site last settled.
     pub backlogs: Vec<Backlog>,
     /// The node that runs without the volume of the bucket.
@@ -82,7 +80,6 @@ impl<'a> Stage<'a> {
             leaving: BTreeSet::new(),
             in_outage: None,
             damaged: None,
-            has_damaged_tables: false,
             backlogs: Vec::new(),
             unmounted: None,
             cluster,
