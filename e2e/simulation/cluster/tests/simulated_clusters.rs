@@ -107,7 +107,7 @@ fn replicas_and_controllers_are_added_while_an_upgrade_is_unfinished() {
 
 #[test]
 fn a_node_that_never_returns_is_replaced() {
-    simulate_product(0..1, "lost-node", PROCEDURES);
+    simulate_product(1..2, "lost-node", PROCEDURES);
 }
 
 #[test]
