@@ -170,7 +170,9 @@ impl ReplicaManager {
                     .retry(&self.broker, &running.replica, recovery::other_replicas(group, *id));
                 let (found, repaired) = running.replica.group.damage();
                 let closings = self.unreadable.entry((number, *id)).or_default();
-                *closings = if found > repaired { *closings + 1 } else { 0 };
+                // Without a leader, the others may only have been unreachable.
+                let is_unreadable = found > repaired && recovery::another_leads(&self.broker, number);
+                *closings = if is_unreadable { *closings + 1 } else { 0 };
             }
             self.failed.insert(number, Instant::now());
             self.close(number).await;
@@ -336,11 +338,15 @@ impl ReplicaManager {
         }
     }
 
-    /// Re-creates a replica that cannot replay its log, because the others have already removed their copy of a corrupt
-    /// record. Returns true if that was granted. It has been closed for a while, so their leader has a quorum without it.
-    async fn recreate_unreadable(&self, number: u16, group: &RaftGroup, id: u64) -> bool {
+    /// Re-creates a replica that cannot replay its log, because the others cannot supply a corrupt record. Returns true if
+    /// that was granted. It has been closed for a while, so their leader has a quorum without it.
+    async fn recreate_unreadable(&mut self, number: u16, group: &RaftGroup, id: u64) -> bool {
         let closings = self.unreadable.get(&(number, id)).copied().unwrap_or(0);
-        RecoveryAction::Refetch.should_recreate(closings) && recovery::recreate(&self.broker, number, group, id).await
+        if !RecoveryAction::Refetch.should_recreate(closings) {
+            return false;
+        }
+        self.unreadable.remove(&(number, id));
+        recovery::recreate(&self.broker, number, group, id).await
     }
 
     /// Deletes the data of replicas that were removed from the metadata.
