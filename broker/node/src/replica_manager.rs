@@ -77,7 +77,8 @@ pub struct ReplicaManager {
     recreate_at: BTreeMap<u16, Instant>,
     /// Failed recovery attempts, by Raft group and replica id.
     attempts: BTreeMap<(u16, u64), u32>,
-    /// How often a replica has closed with a log record that no other replica could supply, by Raft group and replica id.
+    /// How often a replica has closed with a log record that no other replica could supply, by Raft group and replica id. Unlike
+    /// `attempts`, it outlasts a successful open, which such a replica has each time.
     unreadable: BTreeMap<(u16, u64), u32>,
     repairs: StateRepairs,
     /// Files of re-created replicas may remain on the volume.
@@ -194,8 +195,10 @@ impl ReplicaManager {
             }
         }
         self.failed.retain(|_, at| at.elapsed() < REOPEN_BACKOFF);
-        self.stopped
-            .retain(|number, stopped| wanted.get(number).is_some_and(|(_, id)| *id == stopped.id));
+        let is_wanted = |number: &u16, replica: u64| wanted.get(number).is_some_and(|(_, id)| *id == replica);
+        self.stopped.retain(|number, stopped| is_wanted(number, stopped.id));
+        self.attempts.retain(|(number, id), _| is_wanted(number, *id));
+        self.unreadable.retain(|(number, id), _| is_wanted(number, *id));
         self.finish_repairs(&wanted).await;
         self.recreate_stopped(&wanted).await;
         let numbers = wanted.keys().copied().collect();
