@@ -2,7 +2,10 @@
 
 use std::fmt::{Debug, Write as _};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
+use flotilla_virtual_os as os;
+use parking_lot::Mutex;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Subscriber};
@@ -13,7 +16,7 @@ use tracing_subscriber::registry::LookupSpan;
 /// What logs them.
 const TARGET: &str = "flotilla_raft_store";
 
-pub const CORRUPT_SNAPSHOT: &str = "corrupt snapshot";
+const CORRUPT_SNAPSHOT: &str = "corrupt snapshot";
 
 /// The messages, and what they are counted as.
 const EVENTS: [(&str, &str); 7] = [
@@ -33,6 +36,12 @@ const EVENTS: [(&str, &str); 7] = [
 ];
 
 static COUNTS: [AtomicU64; EVENTS.len()] = [const { AtomicU64::new(0) }; EVENTS.len()];
+static CORRUPT_SNAPSHOTS: Mutex<Vec<(Duration, String)>> = Mutex::new(Vec::new());
+
+/// Returns when a replica reported a corrupt snapshot, and with which error.
+pub fn corrupt_snapshots() -> Vec<(Duration, String)> {
+    CORRUPT_SNAPSHOTS.lock().clone()
+}
 
 /// Returns the counts of rare events in this operating-system process.
 pub fn counts() -> impl Iterator<Item = (&'static str, u64)> {
@@ -53,22 +62,31 @@ struct Counter;
 
 impl<S: Subscriber> Layer<S> for Counter {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let mut message = Message::default();
-        event.record(&mut message);
-        if let Some(at) = EVENTS.iter().position(|(text, _)| *text == message.0) {
+        let mut fields = Fields::default();
+        event.record(&mut fields);
+        if let Some(at) = EVENTS.iter().position(|(text, _)| *text == fields.message) {
             COUNTS[at].fetch_add(1, Ordering::Relaxed);
+            if EVENTS[at].1 == CORRUPT_SNAPSHOT {
+                CORRUPT_SNAPSHOTS.lock().push((os::now(), fields.error));
+            }
         }
     }
 }
 
 #[derive(Default)]
-struct Message(String);
+struct Fields {
+    message: String,
+    error: String,
+}
 
-impl Visit for Message {
+impl Visit for Fields {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
-        if field.name() == "message" {
-            // Writing to a string does not fail.
-            let _ = write!(self.0, "{value:?}");
-        }
+        let text = match field.name() {
+            "message" => &mut self.message,
+            "error" => &mut self.error,
+            _ => return,
+        };
+        // Writing to a string does not fail.
+        let _ = write!(text, "{value:?}");
     }
 }

@@ -454,11 +454,11 @@ pub const PLANTED: &[Planted] = &[
     },
     Planted {
         name: "delivery-needs-second-copy",
-        what: "due messages are logged again before their delivery, and wait for the space that only it frees",
+        what: "delivered messages keep their space until no message waits, so deliveries wait for the space that only they free",
         finder: Finder::Focus("disks"),
-        file: "broker/tasks/src/waiting/page_in.rs",
-        right: "broker.directory.allows(Feature::PagedDelivery)",
-        wrong: "RIGHT && !PLANTED",
+        file: "broker/tasks/src/retention/paged_compaction.rs",
+        right: "replica.read_state(StateReader::paged_garbage).await",
+        wrong: "if PLANTED && !replica.state.paged_fronts(i64::MAX).0.is_empty() { Ok(Vec::new()) } else { RIGHT }",
     },
     Planted {
         name: "refill-ignores-space",

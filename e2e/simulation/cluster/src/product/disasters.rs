@@ -10,10 +10,10 @@ use flotilla_broker::wall_ms;
 use serde_json::{Value, json};
 
 use super::coverage::Event;
-use super::model::{CLOCKS_APART_MS, Kind, Topic};
+use super::model::{CLOCKS_APART_MS, Kind, LMQ, Topic};
 use super::stage::{BACKUP_RETENTION, DELETE_DELAY, Stage};
 use super::world::Site;
-use super::{Feature, operations, reading, settling, traffic};
+use super::{Feature, operations, reading, settling};
 use crate::clients::now;
 use crate::cluster::SmallSite;
 use crate::http::items;
@@ -33,7 +33,7 @@ pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
     let random = stage.world.random.clone();
     // A survivor with flipped bits would have lost more than the manual says.
     let mut lost = stage.cluster.present_nodes();
-    let damaged = stage.damaged.take().filter(|node| lost.contains(node));
+    let damaged = stage.damage.node.take().filter(|node| lost.contains(node));
     lost.retain(|node| Some(*node) != damaged);
     let stale = random.pick(&lost);
     stage.cluster.kill(stale, false)?;
@@ -64,12 +64,7 @@ pub fn recover(stage: &mut Stage<'_>) -> Result<()> {
     let moves = stage.insist(Site::Main, "GET", "/v1/moves", Value::Null)?;
     stage.world.for_each_topic(|topic| {
         let has_moved = items(&moves["moves"]).any(|one| one["topic"] == topic.name && one["state"] != "cancelled");
-        let name = if topic.name == traffic::LMQ {
-            LMQ_TOPIC
-        } else {
-            &topic.name
-        }
-        .to_owned();
+        let name = if topic.name == LMQ { LMQ_TOPIC } else { &topic.name }.to_owned();
         for group in items(&plan["groups"]).filter(|group| group["topics"][&name].is_array()) {
             // A survivor may lack the keys that a compacted queue has copied from another Raft group, which has deleted them.
             let keeps_older = has_survivor(group) && (are_all_stale || !has_moved || topic.kind != Kind::Compacted);
@@ -238,7 +233,7 @@ pub fn restore(stage: &mut Stage<'_>) -> Result<()> {
     stage.wait(Duration::from_millis(500))?;
     stage.world.for_each_topic(|topic: &mut Topic| topic.rewind(requested));
     stage.world.state.lock().restore_point = None;
-    (stage.damaged, stage.has_skipped_offsets) = (None, true);
+    (stage.damage.node, stage.has_skipped_offsets) = (None, true);
     note_waiting(stage, Event::DelayOutlastedRestore);
     let adoption = json!({ "cluster_id": settings.cluster_id });
     stage.cluster.tables.restore = settings;

@@ -1,8 +1,5 @@
-//! Fills and damages the disks of the main site's nodes. Each incident returns whether it has happened.
+//! Fills the disks of the main site's nodes. Each incident returns whether it has happened.
 
-use std::fs::{self, File};
-use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -139,13 +136,13 @@ pub fn change_backlog(stage: &mut Stage<'_>) -> Result<bool> {
         await_producers(stage)?;
     }
     let previous = stage.backlogs.last().cloned();
-    let percent = if random.one_in(4) { 100 } else { 44 + random.below(8) };
-    let due = random.one_in(2).then(|| os::true_wall() + random.millis(5_000..20_000));
+    let percent = if random.one_in(5) { 100 } else { 44 + random.below(8) };
+    let due = (!random.one_in(3)).then(|| os::true_wall() + random.millis(8_000..20_000));
     let backlog = Backlog {
         topic: format!("backlog-{}", random.next() % 1_000_000),
         bytes: DISK_BYTES * percent / 100,
         due,
-        is_kept: due.is_none() || !random.one_in(3),
+        is_kept: due.is_none() || !random.one_in(4),
         progress: Arc::default(),
     };
     let line = format!(
@@ -161,6 +158,10 @@ pub fn change_backlog(stage: &mut Stage<'_>) -> Result<bool> {
         }
         backlog.fill(&world).await;
     });
+    // Under dense faults a producer rarely fills the disks.
+    if !random.one_in(3) {
+        await_producers(stage)?;
+    }
     Ok(true)
 }
 
@@ -236,68 +237,4 @@ pub fn remove_foreign_data(stage: &mut Stage<'_>) -> Result<()> {
         stage.cluster.machines.process(node).volume.fill_to(0)?;
     }
     Ok(())
-}
-
-/// Flips bits in files that are no longer written. All replicas must have their contents, and a seed damages only one node: a
-/// good copy of each record then remains even if another disk is lost. A corrupt table can cost the whole replica.
-pub fn flip_bits(stage: &mut Stage<'_>, has_tables: bool) -> Result<bool> {
-    let random = stage.world.random.clone();
-    let node = *stage.damaged.get_or_insert(stage.world.node(Site::Main));
-    let data = stage.cluster.machines.process(node).volume.data();
-    let mut has_flipped = false;
-    for group in list(&data.join("groups"))? {
-        let kinds = [
-            (Event::FlippedLogBit, "log"),
-            (Event::FlippedLogBit, "log"),
-            (Event::FlippedIndexBit, "index"),
-            (Event::FlippedTableBit, "sst"),
-        ];
-        let (event, extension) = random.pick(&kinds[..3 + usize::from(has_tables)]);
-        let mut files = Vec::new();
-        for directory in list(&group.join("commitlog"))?
-            .into_iter()
-            .chain([group.join("state/live")])
-        {
-            let mut found = list(&directory)?;
-            found.retain(|path| path.extension().is_some_and(|found| found == extension));
-            // The newest log file is still written.
-            found.pop_if(|_| extension == "log");
-            files.extend(found);
-        }
-        // Mostly a new one, which retention does not delete first.
-        let skipped = if random.one_in(2) {
-            0
-        } else {
-            random.below(files.len().max(1) as u64)
-        };
-        let Some(path) = files.iter().rev().nth(skipped as usize) else {
-            continue;
-        };
-        let bytes = fs::read(path)?;
-        let Some(last) = bytes.iter().rposition(|byte| *byte != 0) else {
-            continue;
-        };
-        let at = random.below(last as u64 + 1);
-        let file = File::options().write(true).open(path)?;
-        file.write_all_at(&[bytes[at as usize] ^ (1 << random.below(8))], at)?;
-        file.sync_all()?;
-        let line = format!("a bit flips in byte {at} of {}", path.display());
-        stage.cluster.trace.add("incident", line);
-        stage.world.note(event, true);
-        has_flipped = true;
-    }
-    Ok(has_flipped)
-}
-
-/// Returns the sorted entries of a directory, and none of anything else.
-fn list(directory: &Path) -> Result<Vec<PathBuf>> {
-    if !directory.is_dir() {
-        return Ok(Vec::new());
-    }
-    let mut paths = Vec::new();
-    for entry in fs::read_dir(directory)? {
-        paths.push(entry?.path());
-    }
-    paths.sort();
-    Ok(paths)
 }

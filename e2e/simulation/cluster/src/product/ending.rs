@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::coverage::Event;
 use super::model::{Kind, Topic};
@@ -46,7 +46,9 @@ fn existing_topics(stage: &Stage<'_>) -> Vec<(usize, Topic)> {
 
 fn check_sends(stage: &mut Stage<'_>, site: Site) -> Result<()> {
     for (index, topic) in existing_topics(stage) {
-        for queue in 0..topic.queues {
+        // A restore or a failover may have undone its growth.
+        let shown = stage.insist(site, "GET", &format!("/v1/topics/{}", topic.name), Value::Null)?;
+        for queue in 0..shown["queues"].as_u64().context("a topic without queues")? as u32 {
             stage.until(&format!("{} accepts a send", topic.name), |stage| {
                 stage.run(|world| async move {
                     traffic::send(&world, site, &mut world.caller(site), (index, queue), None).await

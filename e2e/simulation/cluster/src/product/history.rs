@@ -6,8 +6,7 @@ use std::collections::btree_map::Entry;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::model::{Kind, Message, Outcome, Topic, Write};
-use super::traffic::LMQ;
+use super::model::{Kind, LMQ, Message, Outcome, Topic, Write};
 
 /// A message in a queue.
 #[derive(Clone, Debug)]

@@ -25,7 +25,7 @@ const REPEATS_MAX: u16 = 3;
 pub fn round(stage: &mut Stage<'_>, duration: Duration) -> Result<()> {
     let (plan, random) = (stage.world.plan.clone(), stage.world.random.clone());
     // A round loses at most one copy: by flipped bits, by an incident, or by a fault, which may also hit a controller.
-    let may_lose = stage.is_redundant && stage.damaged.is_none();
+    let may_lose = stage.is_redundant && stage.damage.node.is_none();
     stage.may_lose_node = may_lose && plan.has_any(&[Feature::LostNode, Feature::LostDisk]) && !random.one_in(4);
     stage.faults.allow_disk_loss(may_lose && !stage.may_lose_node);
     let mut incidents: Vec<Feature> = INCIDENTS.into_iter().filter(|incident| plan.has(*incident)).collect();
@@ -56,7 +56,7 @@ pub fn round(stage: &mut Stage<'_>, duration: Duration) -> Result<()> {
 /// Flips bits on one node, and may then empty the disk of another, so that its refills meet the damage.
 pub fn corrupt(stage: &mut Stage<'_>) -> Result<()> {
     let has_tables = stage.world.random.one_in(3);
-    if !disks::flip_bits(stage, has_tables)? {
+    if !stage.damage.flip_bits(stage.cluster, &stage.world, has_tables)? {
         return Ok(());
     }
     stage.world.reach(Feature::FlippedBit);

@@ -6,6 +6,7 @@
 
 mod controllers;
 pub mod coverage;
+mod damage;
 mod disasters;
 mod disks;
 mod ending;

@@ -11,6 +11,8 @@ use serde_json::Value;
 
 use super::history::{Stored, label_of};
 
+/// The light queue to which producers dispatch messages of several topics.
+pub const LMQ: &str = "%LMQ%all";
 /// The retention of an expiring topic.
 pub const EXPIRES_AFTER_MS: u64 = 15_000;
 /// How far the clocks of two nodes may differ.

@@ -86,7 +86,7 @@ pub fn lose_disk(stage: &mut Stage<'_>) -> Result<bool> {
 /// A node without flipped bits returns with an empty disk, and is refilled.
 pub fn empty_disk(stage: &mut Stage<'_>) -> Result<()> {
     let mut nodes = stage.cluster.present_nodes();
-    nodes.retain(|node| Some(*node) != stage.damaged);
+    nodes.retain(|node| Some(*node) != stage.damage.node);
     let node = stage.world.random.pick(&nodes);
     stage.cluster.trace.add("incident", format!("n{node} loses its disk"));
     stage.cluster.wipe(&[node])?;

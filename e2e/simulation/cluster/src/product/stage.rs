@@ -12,7 +12,7 @@ use flotilla_virtual_os as os;
 use serde_json::{Value, json};
 use tokio::sync::OwnedMutexGuard;
 
-use super::coverage::Event;
+use super::damage::Damage;
 use super::disks::Backlog;
 use super::model::{CLOCKS_APART_MS, Kind, Topic};
 use super::plan::REPLICAS;
@@ -23,7 +23,6 @@ use crate::bucket::{BucketFault, SimulatedBucket};
 use crate::cluster::{CLIENTS, Cluster};
 use crate::faults::Faults;
 use crate::http::items;
-use crate::rare_events;
 use crate::summary::Summary;
 
 /// `storage.delete_delay`.
@@ -57,8 +56,7 @@ pub struct Stage<'a> {
     pub leaving: BTreeSet<u16>,
     /// The node that is down for long.
     pub in_outage: Option<u16>,
-    /// The node with flipped bits.
-    pub damaged: Option<u16>,
+    pub damage: Damage,
     /// The backlogs since the site last settled.
     pub backlogs: Vec<Backlog>,
     /// The node that runs without the volume of the bucket.
@@ -79,7 +77,7 @@ impl<'a> Stage<'a> {
             lost: Vec::new(),
             leaving: BTreeSet::new(),
             in_outage: None,
-            damaged: None,
+            damage: Damage::default(),
             backlogs: Vec::new(),
             unmounted: None,
             cluster,
@@ -214,6 +212,7 @@ impl<'a> Stage<'a> {
     /// Lets time pass without new faults.
     pub fn wait(&mut self, duration: Duration) -> io::Result<()> {
         self.cluster.machines.run_for(duration);
+        self.damage.observe(self.cluster);
         self.cluster.supervise().map(drop)
     }
 
@@ -249,6 +248,7 @@ impl<'a> Stage<'a> {
         let end = os::now() + duration;
         while os::now() < end {
             self.faults.step(self.cluster)?;
+            self.damage.observe(self.cluster);
             self.cluster.supervise()?;
             if self.world.random.one_in(12) {
                 self.change_bucket_fault()?;
@@ -380,13 +380,9 @@ impl<'a> Stage<'a> {
         }
         let state = self.world.state.lock();
         summary.violations.extend(state.violations.iter().take(3).cloned());
-        // A leader verifies its log as it sends it.
-        let corrupt = rare_events::counts().find(|(event, _)| *event == rare_events::CORRUPT_SNAPSHOT);
-        if let Some((_, times)) = corrupt.filter(|_| !state.events.contains(&Event::FlippedTableBit)) {
-            summary
-                .violations
-                .push(format!("{times} snapshots arrived with a corrupt log"));
-        }
+        summary
+            .violations
+            .extend(self.damage.check_snapshots().err().map(|error| error.to_string()));
         summary.count("sent", state.bodies);
         for name in coverage::states(&state.reached, &state.events) {
             summary.count(&name, 1);

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::Feature;
 use super::history::{Stored, label_of};
-use super::model::{CLOCKS_APART_MS, Kind, Message, Outcome, Topic, Write};
+use super::model::{CLOCKS_APART_MS, Kind, LMQ, Message, Outcome, Topic, Write};
 use super::reading::messages_of;
 use super::world::{Site, World};
 use crate::caller::Caller;
@@ -36,7 +36,6 @@ const SPECIAL: [Feature; 4] = [
     Feature::Transactional,
     Feature::Lmq,
 ];
-pub const LMQ: &str = "%LMQ%all";
 const PRODUCERS: &str = "producers";
 const LIGHT_QUEUES: u64 = 2;
 const KEYS: u64 = 12;
