@@ -62,6 +62,7 @@ pub fn corrupt(stage: &mut Stage<'_>) -> Result<()> {
     stage.world.reach(Feature::FlippedBit);
     if !has_tables && stage.world.plan.has(Feature::LostDisk) {
         nodes::empty_disk(stage)?;
+        stage.world.reach(Feature::LostDisk);
         // Faults wait, because a damaged replica may not survive a restart, and only one would be left.
         stage.with_placement_paused(|stage| stage.eventually("the node is refilled", Stage::replicated_indexes))?;
     }

@@ -172,7 +172,14 @@ fn migrate(stage: &mut Stage<'_>, source: Site, target: Site) -> Result<()> {
     stage.check(target, mirrored_at, is_mirrored)?;
     let copied_at = await_acknowledgements(stage, mirrored_at)?;
     switch_to(stage, target, mirrored_at, copied_at);
+    let switched_at = now();
     stage.insist(target, "POST", &format!("{LINK}/promote"), json!({}))?;
+    // "The source does not deduplicate. [...] A message may also be stored twice without a retry if it was delayed."
+    stage.world.for_each_topic(|topic| {
+        for write in topic.messages.iter_mut().filter(|write| write.begin >= switched_at) {
+            write.value.may_repeat |= write.value.due > 0;
+        }
+    });
     detach(stage, source, target)
 }
 

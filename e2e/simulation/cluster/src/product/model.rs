@@ -236,6 +236,12 @@ impl Topic {
             .take_if(|created| *created >= since && self.kind != Kind::Derived);
         let settings = self.settings.values_mut().flatten();
         settings.for_each(|write| write.forgive(since));
+        // A queue that was added since then starts at offset 0 if it is added again.
+        let counts = self.settings.get("/queues").into_iter().flatten();
+        let counts = counts.filter(|write| write.is_acknowledged());
+        if let Some(kept) = counts.filter_map(|write| write.value.as_u64()).max() {
+            self.places.retain(|(queue, _), _| u64::from(*queue) < kept);
+        }
         self.forgive_messages(since);
         self.forgive_acks(since);
     }
