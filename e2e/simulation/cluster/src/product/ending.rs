@@ -46,7 +46,7 @@ fn existing_topics(stage: &Stage<'_>) -> Vec<(usize, Topic)> {
 
 fn check_sends(stage: &mut Stage<'_>, site: Site) -> Result<()> {
     for (index, topic) in existing_topics(stage) {
-        // A restore or a failover may have undone its growth.
+        // A restore may have undone its growth.
         let shown = stage.insist(site, "GET", &format!("/v1/topics/{}", topic.name), Value::Null)?;
         for queue in 0..shown["queues"].as_u64().context("a topic without queues")? as u32 {
             stage.until(&format!("{} accepts a send", topic.name), |stage| {

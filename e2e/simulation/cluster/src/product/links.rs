@@ -177,7 +177,7 @@ fn migrate(stage: &mut Stage<'_>, source: Site, target: Site) -> Result<()> {
     // "The source does not deduplicate. [...] A message may also be stored twice without a retry if it was delayed."
     stage.world.for_each_topic(|topic| {
         for write in topic.messages.iter_mut().filter(|write| write.begin >= switched_at) {
-            write.value.may_repeat |= write.value.due > 0;
+            write.value.may_repeat |= (1..=now()).contains(&write.value.due);
         }
     });
     detach(stage, source, target)
