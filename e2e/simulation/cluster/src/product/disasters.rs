@@ -134,7 +134,12 @@ fn check_last_copies(stage: &mut Stage<'_>, before: &[u8]) -> Result<()> {
             stage.run(|world| async move { reading::read(&world, Site::Main, &topic).await })
         })?;
         let readable = read.bodies();
-        let mut bodies = topic.messages.iter().map(|write| &write.value.body);
+        // An earlier send may have reached a deleted topic of this name, whose objects are removed.
+        let own = topic
+            .messages
+            .iter()
+            .filter(|write| Some(write.begin) >= topic.exists_since);
+        let mut bodies = own.map(|write| &write.value.body);
         let deleted =
             bodies.find(|body| !readable.contains(body.as_str()) && before.contains(*body) && !after.contains(*body));
         ensure!(
