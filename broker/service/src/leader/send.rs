@@ -46,7 +46,7 @@ pub async fn send(
     request: &RemotingCommand,
     origin: &Origin,
 ) -> Result<RemotingCommand, Failure> {
-    let (message, extras, goes_to_source, frames) = {
+    let (message, extras, is_linked, frames) = {
         let header = SendMessageHeader::decode(&request.fields, request.code != codes::SEND_MESSAGE)?;
         let message = AddressedMessage::of(&header, &request.body);
         let message = message.ok_or_else(|| Failure::invalid("a forwarded send must name its queue"))?;
@@ -60,12 +60,15 @@ pub async fn send(
             }
             false => encoder.add_single(&message, origin.mark, is_continuation(request))?,
         };
-        let (is_linked, frames) = (encoder.is_linked(), encoder.finish());
-        let goes_to_source =
-            is_linked && sends::goes_to_source(broker, replica, message.topic, message.queue, &frames)?;
-        (message, extras, goes_to_source, frames)
+        (message, extras, encoder.is_linked(), encoder.finish())
     };
-    if goes_to_source {
+    // A link's source does not know the sequence number, so it would store a repeated send again.
+    let may_be_at_source = is_linked && origin.mark.is_some_and(|mark| mark.repeated);
+    let unknown = || final_unknown("an earlier attempt may have reached the link's source");
+    if is_linked && sends::goes_to_source(broker, replica, message.topic, message.queue, &frames)? {
+        if may_be_at_source {
+            return Err(unknown());
+        }
         return Box::pin(send_to_source(
             broker, replica, request, origin, &message, extras, frames,
         ))
@@ -77,7 +80,11 @@ pub async fn send(
     let mut first = None;
     // A batch goes to one queue, so it is rejected entirely or not at all.
     for (slot, reply) in (proposed.first_slot..).zip(proposed.replies) {
-        let location = stored_location(broker, replica, proposed.log_id.index, slot, reply)?;
+        let location = match stored_location(broker, replica, proposed.log_id.index, slot, reply) {
+            // The ingress would take this as proof that nothing was stored, and the next Raft group would forward it again.
+            Err(Failure::Moved(_)) if may_be_at_source => return Err(unknown()),
+            location => location?,
+        };
         if first.is_some() {
             ids.push(',');
         }
@@ -102,10 +109,6 @@ async fn send_to_source(
     extras: ResponseExtras,
     frames: Vec<Bytes>,
 ) -> Result<RemotingCommand, Failure> {
-    // The source does not know the sequence number, so it would store the message again.
-    if origin.mark.is_some_and(|mark| mark.repeated) {
-        return Err(final_unknown("an earlier attempt may have reached the link's source"));
-    }
     let (queue_offset, positions) = sends::forward(broker, replica, message.topic, message.queue, &frames).await?;
     broker.metrics.messages_in.inc_by(positions.len() as u64);
     broker.metrics.message_bytes_in.inc_by(request.body.len() as u64);

@@ -46,6 +46,7 @@ pub fn play(driver: &mut Driver<'_>) -> Result<()> {
         driver.run_for(ms(3_000));
         Ok(())
     })?;
+    move_before_retry(driver)?;
     switch_group(driver)?;
 
     let promoted = driver.with_producers([1, 2], Duration::ZERO, produce, |driver| {
@@ -86,6 +87,29 @@ pub fn play(driver: &mut Driver<'_>) -> Result<()> {
         Ok(driver.get(PATH)?["topics"][0]["late_messages"] == late)
     })?;
     check(driver, &sent)
+}
+
+/// The response to a forwarded send is lost, and its queue moves before the ingress node retries.
+fn move_before_retry(driver: &mut Driver<'_>) -> Result<()> {
+    const BODY: &str = "moved before its retry";
+    driver.restore()?;
+    let group = driver.group_of(TOPIC, 0)?;
+    let (own, others): (Vec<_>, Vec<_>) = driver.queues.iter().cloned().partition(|queue| group == queue.group);
+    let (leader, ingress, target) = (own[0].leader, others[0].leader, &others[1]);
+    driver.call(ingress, send_request(TOPIC, 0, "over a working connection"))?;
+    driver.cut(&[(leader, ingress)]);
+    let send = driver.start_call(ingress, send_request(TOPIC, 0, BODY));
+    driver.run_for(ms(100));
+    driver.start_move(leader, TOPIC, 0, &target.group)?;
+    driver.run_for(ms(500));
+    driver.cluster.wires.reset(leader);
+    driver.cluster.wires.heal_all();
+    driver.join(send)?;
+    driver.restore()?;
+    let stored = read(driver, SOURCE, 0)?;
+    let count = stored.iter().filter(|message| message.body == BODY).count();
+    ensure!(count == 1, "{BODY:?} is stored {count} times");
+    Ok(())
 }
 
 /// A consumer here gets nothing until its group has been idle at the source, and then continues at its offset.
