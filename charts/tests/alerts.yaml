@@ -239,7 +239,19 @@ tests:
         values: 0x16
       - series: 'flotilla_controllers_changing{namespace="flotilla",job="flotilla",instance="a"}'
         values: 2x16
+      - series: 'flotilla_controller_replica_policy_pending{namespace="flotilla",job="flotilla",instance="a"}'
+        values: 1x16
+      - series: 'flotilla_controller_replica_policy_pending{namespace="flotilla",job="flotilla",instance="b"}'
+        values: 0x16
     alert_rule_test:
+      - { eval_time: 14m, alertname: FlotillaReplicaPolicyPending }
+      - eval_time: 15m
+        alertname: FlotillaReplicaPolicyPending
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: A controller is configured with more replicas than the leading controller applies
+              runbook_url: docs/alerts.md#flotillareplicapolicypending
       - { eval_time: 14m, alertname: FlotillaControllersChanging }
       - eval_time: 15m
         alertname: FlotillaControllersChanging

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use flotilla_raft_store::group::{GroupStatus, MemberStatus};
 
 use crate::metadata::Metadata;
+use crate::protocol::Status;
 
 /// A learner that lacks more entries than this does not hold up other changes.
 const LAG_MAX: u64 = 8;
@@ -45,17 +46,23 @@ fn has_exactly(status: &GroupStatus, voters: &BTreeMap<u64, String>) -> bool {
     status.members_settled && status.members.len() == voters.len() && voters.keys().all(|id| votes(status, *id))
 }
 
-/// Returns the number of controllers that are leaving, or are not voters yet.
-pub fn changing(metadata: &Metadata, status: &GroupStatus) -> usize {
+/// Returns whether a controller's metadata lacks one of the controllers `names`. It would refuse that one its vote.
+pub fn is_outdated<'a>(status: &Status, mut names: impl Iterator<Item = &'a String>) -> bool {
+    // Earlier releases report neither their replicas nor the controllers.
+    status.configured_replicas > 0 && names.any(|name| !status.controllers.contains_key(name))
+}
+
+/// Returns the number of controllers that are leaving, are not voters yet, or are among the `outdated` ones.
+pub fn changing(metadata: &Metadata, status: &GroupStatus, outdated: &[String]) -> usize {
     let controllers = metadata.controllers.iter();
     controllers
-        .filter(|(name, known)| metadata.is_leaving(name) || !votes(status, known.replica))
+        .filter(|(name, known)| metadata.is_leaving(name) || !votes(status, known.replica) || outdated.contains(name))
         .count()
 }
 
 /// Returns whether the Raft group has the members that the metadata asks for.
 pub fn is_settled(metadata: &Metadata, status: &GroupStatus) -> bool {
-    changing(metadata, status) == 0 && has_exactly(status, &staying(metadata))
+    changing(metadata, status, &[]) == 0 && has_exactly(status, &staying(metadata))
 }
 
 /// Returns the next step of the leader, whose Raft id is `own`. `responding` names the controllers whose replicas are open.
@@ -186,7 +193,7 @@ mod tests {
     #[test]
     fn new_controllers_are_added_only_while_they_respond() {
         let (three, alone) = (metadata(&[1, 2, 3]), status(&[1], &[]));
-        assert_eq!(changing(&three, &alone), 2);
+        assert_eq!(changing(&three, &alone, &[]), 2);
         assert_eq!(next(&three, 1, &alone, &up(&[1, 2, 3])), set(&[1, 2, 3]));
         assert_eq!(next(&three, 1, &alone, &up(&[1])), None);
         // It died after it had caught up. As a voter it would stop the group.

@@ -177,6 +177,17 @@ impl Http {
         })
     }
 
+    /// Waits for a health warning of this kind about `subject`. Returns its message.
+    pub fn await_warning(&self, kind: &str, subject: &str, limit: Duration) -> Result<String> {
+        wait::until(&format!("the warning {kind} about {subject}"), limit, || {
+            let warnings = self.get_ok("/v1/cluster")?["warnings"].take();
+            let mut all = warnings.as_array().context("no list of warnings")?.iter();
+            let found = all.find(|warning| warning["kind"] == kind && warning["subject"] == subject);
+            let found = found.with_context(|| format!("the warnings are {warnings}"))?;
+            Ok(found["message"].as_str().map(str::to_owned))
+        })
+    }
+
     /// Sends a `GET` request that must succeed.
     pub fn get_ok(&self, path: &str) -> Result<Value> {
         let (status, body) = self.get(path)?;

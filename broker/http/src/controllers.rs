@@ -7,6 +7,7 @@ use flotilla_api::http::{Controller, Controllers, Warning, WarningKind};
 use flotilla_cluster::context::quorums::REBUILD_ADVICE;
 use flotilla_cluster::context::{Broker, topic_changes};
 use flotilla_controller::features::Feature;
+use flotilla_controller::membership;
 use flotilla_controller::metadata::RemovalStep;
 use flotilla_controller::protocol::Status;
 use flotilla_controller::state::Command;
@@ -107,16 +108,10 @@ pub fn policy_warning(broker: &Broker, responses: &[PolledController]) -> Option
     })
 }
 
-/// Warns if a controller was down while others were added. It would refuse their requests for its vote.
+/// Warns if a controller was down while others were added.
 pub fn outdated_warning(responses: &[PolledController]) -> Option<Warning> {
-    let statuses = responses.iter().filter_map(|(_, _, status)| status.as_ref());
-    // Earlier releases report neither their replicas nor the controllers.
-    let mut statuses = statuses.filter(|status| status.configured_replicas > 0);
-    let status = statuses.find(|status| {
-        responses
-            .iter()
-            .any(|(name, ..)| !status.controllers.contains_key(name))
-    })?;
+    let mut statuses = responses.iter().filter_map(|(_, _, status)| status.as_ref());
+    let status = statuses.find(|status| membership::is_outdated(status, responses.iter().map(|(name, ..)| name)))?;
     Some(Warning {
         kind: WarningKind::ControllersChanging,
         subject: status.name.clone(),

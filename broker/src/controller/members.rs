@@ -8,14 +8,16 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use flotilla_base::peer::Peers;
+use flotilla_base::process::metrics::MemberGauges;
 use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_base::process::volume::list_set_aside;
 use flotilla_controller::features::Feature;
 use flotilla_controller::membership::{self, Step};
+use flotilla_controller::metadata::Metadata;
 use flotilla_controller::protocol::Status;
 use flotilla_controller::state::Command;
 use flotilla_raft_store::blocking;
-use prometheus::IntGauge;
+use flotilla_raft_store::group::GroupStatus;
 use tokio::time::{Instant, timeout};
 use tracing::{debug, info};
 
@@ -40,9 +42,12 @@ pub struct MemberSync {
     pub book: Arc<AddressBook>,
     pub peers: Arc<Peers>,
     pub gate: Arc<ChangeGate>,
-    /// The number of voters, and that of controllers that are joining or leaving.
-    pub gauges: (IntGauge, IntGauge),
+    /// `policy.replicas` in the configuration of this controller.
+    pub configured_replicas: usize,
+    pub gauges: MemberGauges,
     pub polled_at: Option<Instant>,
+    /// The controllers that did not know all the others at the last poll.
+    pub outdated: Vec<String>,
 }
 
 impl Task<OnController> for MemberSync {
@@ -50,13 +55,10 @@ impl Task<OnController> for MemberSync {
 
     async fn round(&mut self, scope: &Arc<OnController>) -> Outcome {
         let raft = scope.group.status();
-        let (is_settled, changing) = scope.feed.read(|metadata| {
-            let changing = membership::changing(metadata, &raft);
-            (membership::is_settled(metadata, &raft), changing)
+        let is_settled = scope.feed.read(|metadata| {
+            self.set_gauges(metadata, &raft);
+            membership::is_settled(metadata, &raft)
         });
-        let voters = raft.members.iter().filter(|member| member.voter).count();
-        self.gauges.0.set(voters as i64);
-        self.gauges.1.set(changing as i64);
         let is_recent = self.polled_at.is_some_and(|at| at.elapsed() < SETTLED_POLL_INTERVAL);
         let has_moved = scope.feed.read(|metadata| {
             let own = self.book.address(&self.name);
@@ -67,6 +69,11 @@ impl Task<OnController> for MemberSync {
         }
         self.polled_at = Some(Instant::now());
         let statuses = self.book.poll(&self.cluster_id).await;
+        self.outdated = scope.feed.read(|metadata| {
+            let is_outdated = |status: &&Status| membership::is_outdated(status, metadata.controllers.keys());
+            let outdated = statuses.values().filter(is_outdated);
+            outdated.map(|status| status.name.clone()).collect()
+        });
         self.peers.set_members(self.book.addresses());
         let mut removals = statuses
             .values()
@@ -105,6 +112,15 @@ impl Task<OnController> for MemberSync {
 }
 
 impl MemberSync {
+    fn set_gauges(&self, metadata: &Metadata, raft: &GroupStatus) {
+        let voters = raft.members.iter().filter(|member| member.voter).count();
+        self.gauges.voters.set(voters as i64);
+        let changing = membership::changing(metadata, raft, &self.outdated);
+        self.gauges.changing.set(changing as i64);
+        let is_pending = self.configured_replicas > metadata.cluster.policy.replicas;
+        self.gauges.is_policy_pending.set(is_pending.into());
+    }
+
     async fn lead(&self, scope: &OnController, statuses: &BTreeMap<String, Status>) {
         let group = &scope.group;
         // A learner that is shutting down would take the quorum with it once it votes.

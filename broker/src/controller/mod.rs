@@ -313,8 +313,10 @@ impl ControllerProcess {
             book: book.clone(),
             peers: peers.clone(),
             gate: gate.clone(),
+            configured_replicas: policy.replicas,
             gauges: metrics.member_gauges(),
             polled_at: None,
+            outdated: Vec::new(),
         };
         tasks.start(&scope, member_sync);
         let reconciler = reconciler::Reconciler {

@@ -110,6 +110,13 @@ spec:
           annotations:
             summary: {{ `{{ $value }} Raft group(s) have fewer replicas than the policy; a lost volume may lose messages` | quote }}
             runbook_url: "{{ $runbook }}#flotillatoofewreplicas"
+        - alert: FlotillaReplicaPolicyPending
+          expr: max(flotilla_controller_replica_policy_pending{ {{- $of -}} }) > 0
+          for: 15m
+          labels: { severity: warning }
+          annotations:
+            summary: A controller is configured with more replicas than the leading controller applies
+            runbook_url: "{{ $runbook }}#flotillareplicapolicypending"
         - alert: FlotillaDiskOverLimit
           expr: max(flotilla_nodes_over_disk_limit{ {{- $of -}} }) > 0
           for: 5m

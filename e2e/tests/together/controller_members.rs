@@ -270,6 +270,37 @@ fn controller_is_replaced_at_another_address_and_an_outdated_one_serves_no_secon
 }
 
 #[test]
+fn a_controller_that_has_missed_the_new_ones_is_reported() -> Result<()> {
+    const CHANGING: &str = "flotilla_controllers_changing";
+    let mut cluster = Shape::of(1).replicas(1).controllers(3).start()?;
+    await_voters(&cluster, &["c1", "c2", "c3"]);
+    kill(&mut cluster, &[2]);
+    cluster.add_controllers(2)?;
+    launch(&mut cluster, &[3, 4]);
+    for place in [0, 1, 3, 4] {
+        let http = cluster.controllers()[place].http();
+        http.await_metric("flotilla_controller_voters", SOON, |count| count == 5.0)?;
+    }
+    cluster.await_copies_on_disk()?;
+
+    // One follower remains. Together with c3 it has no quorum, so nobody sends c3 the entries that it lacks.
+    let leader = cluster.leading_controller()?;
+    let (follower, mut stopped) = (usize::from(leader == 0), vec![0, 1, 3, 4]);
+    stopped.retain(|place| ![leader, follower].contains(place));
+    stopped.push(leader);
+    kill(&mut cluster, &stopped);
+    launch(&mut cluster, &[2]);
+    let message = cluster.http(0).await_warning("controllers_changing", "c3", SOON)?;
+    assert_eq!(message, "c3 does not know all the controllers yet.");
+    let metrics = cluster.controllers()[follower].http();
+    metrics.await_metric(CHANGING, SOON, |count| count == 1.0)?;
+
+    launch(&mut cluster, &stopped);
+    await_voters(&cluster, &["c1", "c2", "c3", "c4", "c5"]);
+    metrics.await_metric(CHANGING, SOON, |count| count == 0.0)
+}
+
+#[test]
 fn removal_waits_for_the_end_of_an_upgrade() {
     let Some(old) = released::binary(released::PREVIOUS).expect("the released binary") else {
         return;

@@ -47,6 +47,7 @@ const FREED_BYTES_MIN: u64 = 32 << 20;
 const FREED_WITHIN: Duration = Duration::from_secs(60);
 /// Nodes reject sends with less free space than this, and delete messages with less than twice as much.
 pub(super) const RESERVE_BYTES: u64 = 64 << 20;
+const OVER_LIMIT: &str = "flotilla_nodes_over_disk_limit";
 const DELETE_POLICY: &str = "on_disk_pressure = \"delete\"\n";
 
 /// A disk, or the reason why this cannot be tested here.
@@ -164,6 +165,15 @@ fn stays_refused(cluster: &Cluster) -> Result<i32> {
     Ok(tried)
 }
 
+/// The API, the metric and a strict health check report the disk of the first node.
+fn is_reported(cluster: &Cluster) -> Result<()> {
+    let (http, admin) = (cluster.http(0), cluster.admin_command(0));
+    let message = http.await_warning("disk_over_limit", "n1", GOES_ON_WITHIN)?;
+    http.await_metric(OVER_LIMIT, GOES_ON_WITHIN, |nodes| nodes == 1.0)?;
+    command::fails(&format!("{admin} health --strict"), 1, &[&message]);
+    Ok(())
+}
+
 fn store_kept(cluster: &Cluster) -> Result<()> {
     cluster.http(0).create_topic(KEPT, SENDERS)?;
     let mut client = cluster.client(0)?;
@@ -216,6 +226,7 @@ fn full_disk_rejects_sends_but_serves_reads_and_allows_restart() {
     assert!(free >= FREE_BYTES_MIN, "{} are left", mib(free));
     let refused = stays_refused(&cluster).expect("refused");
     all_is_there(&cluster, 0, &sent).expect("readable while full");
+    is_reported(&cluster).expect("the full disk is reported");
 
     cluster.kill_and_restart(0).expect("starts on a full disk");
     wait::until("refused again", GOES_ON_WITHIN, || stays_refused(&cluster).map(Some)).expect("refused");
@@ -234,6 +245,9 @@ fn full_disk_rejects_sends_but_serves_reads_and_allows_restart() {
     }
     progress::line(format!("sends went on after {:?}", begin.elapsed()));
     all_is_there(&cluster, 0, &sent).expect("all there at the end");
+    let http = cluster.http(0);
+    let cleared = http.await_metric(OVER_LIMIT, GOES_ON_WITHIN, |nodes| nodes == 0.0);
+    cleared.expect("the warning ends");
     room_comes_back(&cluster, &disk).expect("room comes back");
     println!("figure: D7 sends refused by a full disk: {refused}");
 }

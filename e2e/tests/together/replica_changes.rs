@@ -57,8 +57,8 @@ fn settled(cluster: &Cluster, group: &str) -> Result<BTreeMap<String, u64>> {
     })
 }
 
-fn restart_controller(cluster: &mut Cluster, replicas: usize) -> Result<()> {
-    let controller = &mut cluster.controllers_mut()[0];
+fn restart_controller(cluster: &mut Cluster, place: usize, replicas: usize) -> Result<()> {
+    let controller = &mut cluster.controllers_mut()[place];
     controller.terminate()?;
     controller.add_environment([("FLOTILLA_POLICY_REPLICAS", replicas.to_string())]);
     controller.launch()?;
@@ -75,7 +75,7 @@ fn a_trial_install_that_grows_to_three_replicas_survives_the_loss_of_its_first_v
     succeeds_with_progress(&format!("{admin} health --strict --wait 2m"), "");
 
     // Two nodes cannot hold three replicas.
-    restart_controller(&mut cluster, 3)?;
+    restart_controller(&mut cluster, 0, 3)?;
     let short = "g1 has 2 of 3 replicas: it needs another, but no running node is left for it.";
     wait::until("both Raft groups have two replicas", LIMIT, || {
         let shown = http.get_ok("/v1/cluster")?;
@@ -113,6 +113,25 @@ fn a_trial_install_that_grows_to_three_replicas_survives_the_loss_of_its_first_v
     cluster.await_node(0)?;
     succeeds_with_progress(&format!("{admin} health --strict --wait 2m"), "");
     cluster.await_alike(LIMIT)
+}
+
+#[test]
+fn a_higher_policy_that_the_leading_controller_lacks_is_reported() -> Result<()> {
+    const PENDING: &str = "flotilla_controller_replica_policy_pending";
+    let mut cluster = Shape::of(1).replicas(1).controllers(3).start()?;
+    let place = (cluster.leading_controller()? + 1) % 3;
+    let follower = &cluster.controllers()[place];
+    let (name, metrics, admin) = (follower.name.clone(), follower.http(), cluster.admin_command(0));
+
+    restart_controller(&mut cluster, place, 2)?;
+    metrics.await_metric(PENDING, LIMIT, |value| value == 1.0)?;
+    let message = cluster.http(0).await_warning("too_few_replicas", &name, LIMIT)?;
+    assert!(message.ends_with("2 replicas, but the leader applies 1."), "{message}");
+    fails(&format!("{admin} health --strict"), 1, &[&message]);
+
+    restart_controller(&mut cluster, place, 1)?;
+    succeeds_with_progress(&format!("{admin} health --strict --wait 2m"), "");
+    metrics.await_metric(PENDING, LIMIT, |value| value == 0.0)
 }
 
 #[test]

@@ -367,6 +367,14 @@ impl Metrics {
     }
 }
 
+/// See [`Metrics::member_gauges`].
+#[derive(Debug)]
+pub struct MemberGauges {
+    pub voters: IntGauge,
+    pub changing: IntGauge,
+    pub is_policy_pending: IntGauge,
+}
+
 impl Metrics {
     /// Registers the gauge that shows whether the controllers have a leader. Only a controller calls this, once.
     pub fn controller_gauge(&self) -> IntGauge {
@@ -377,17 +385,23 @@ impl Metrics {
         register(&self.registry, gauge)
     }
 
-    /// Registers the gauges of the controllers that vote, and that are joining or leaving. Only a controller calls this, once.
-    pub fn member_gauges(&self) -> (IntGauge, IntGauge) {
-        let voters = IntGauge::new(
-            "flotilla_controller_voters",
-            "controllers that vote, as seen by this controller",
-        );
-        let changing = IntGauge::new(
-            "flotilla_controllers_changing",
-            "controllers that are being removed or are not voters yet, as seen by this controller",
-        );
-        (register(&self.registry, voters), register(&self.registry, changing))
+    /// Registers the gauges that compare a controller with the others. Only a controller calls this, once.
+    pub fn member_gauges(&self) -> MemberGauges {
+        let gauge = |name: &str, help: &str| register(&self.registry, IntGauge::new(name, help));
+        MemberGauges {
+            voters: gauge(
+                "flotilla_controller_voters",
+                "controllers that vote, as seen by this controller",
+            ),
+            changing: gauge(
+                "flotilla_controllers_changing",
+                "controllers that are being removed, are not voters yet or do not know all the others, as seen by this controller",
+            ),
+            is_policy_pending: gauge(
+                "flotilla_controller_replica_policy_pending",
+                "1 while this controller is configured with more replicas than the leading controller applies",
+            ),
+        }
     }
 
     /// Registers the gauge that shows whether nodes object to the controllers' metadata. Only a controller calls this, once.
