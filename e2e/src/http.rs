@@ -177,14 +177,16 @@ impl Http {
         })
     }
 
-    /// Waits for a health warning of this kind about `subject`. Returns its message.
-    pub fn await_warning(&self, kind: &str, subject: &str, limit: Duration) -> Result<String> {
-        wait::until(&format!("the warning {kind} about {subject}"), limit, || {
+    /// Waits for a health warning of this kind whose message contains `text`.
+    pub fn await_warning(&self, kind: &str, text: &str, limit: Duration) -> Result<()> {
+        wait::until(&format!("the warning {text:?}"), limit, || {
             let warnings = self.get_ok("/v1/cluster")?["warnings"].take();
-            let mut all = warnings.as_array().context("no list of warnings")?.iter();
-            let found = all.find(|warning| warning["kind"] == kind && warning["subject"] == subject);
-            let found = found.with_context(|| format!("the warnings are {warnings}"))?;
-            Ok(found["message"].as_str().map(str::to_owned))
+            let all = warnings.as_array().context("no list of warnings")?.iter();
+            let mut messages = all
+                .filter(|one| one["kind"] == kind)
+                .filter_map(|one| one["message"].as_str());
+            ensure!(messages.any(|message| message.contains(text)), "{warnings}");
+            Ok(Some(()))
         })
     }
 

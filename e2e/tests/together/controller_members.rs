@@ -281,7 +281,9 @@ fn a_controller_that_has_missed_the_new_ones_is_reported() -> Result<()> {
         let http = cluster.controllers()[place].http();
         http.await_metric("flotilla_controller_voters", SOON, |count| count == 5.0)?;
     }
-    cluster.await_copies_on_disk()?;
+    wait::until("the node knows five controllers", SOON, || {
+        Ok((cluster.controllers_seen_at(0)?.len() == 5).then_some(()))
+    })?;
 
     // One follower remains. Together with c3 it has no quorum, so nobody sends c3 the entries that it lacks.
     let leader = cluster.leading_controller()?;
@@ -289,10 +291,11 @@ fn a_controller_that_has_missed_the_new_ones_is_reported() -> Result<()> {
     stopped.retain(|place| ![leader, follower].contains(place));
     stopped.push(leader);
     kill(&mut cluster, &stopped);
-    launch(&mut cluster, &[2]);
-    let message = cluster.http(0).await_warning("controllers_changing", "c3", SOON)?;
-    assert_eq!(message, "c3 does not know all the controllers yet.");
     let metrics = cluster.controllers()[follower].http();
+    metrics.await_metric("flotilla_controller_knows_leader", SOON, |knows| knows == 0.0)?;
+    launch(&mut cluster, &[2]);
+    let message = "c3 does not know all the controllers yet.";
+    cluster.http(0).await_warning("controllers_changing", message, SOON)?;
     metrics.await_metric(CHANGING, SOON, |count| count == 1.0)?;
 
     launch(&mut cluster, &stopped);

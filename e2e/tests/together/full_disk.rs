@@ -168,9 +168,10 @@ fn stays_refused(cluster: &Cluster) -> Result<i32> {
 /// The API, the metric and a strict health check report the disk of the first node.
 fn is_reported(cluster: &Cluster) -> Result<()> {
     let (http, admin) = (cluster.http(0), cluster.admin_command(0));
-    let message = http.await_warning("disk_over_limit", "n1", GOES_ON_WITHIN)?;
+    let message = "The disk of n1 is over its limit.";
+    http.await_warning("disk_over_limit", message, GOES_ON_WITHIN)?;
     http.await_metric(OVER_LIMIT, GOES_ON_WITHIN, |nodes| nodes == 1.0)?;
-    command::fails(&format!("{admin} health --strict"), 1, &[&message]);
+    command::fails(&format!("{admin} health --strict"), 1, &[message]);
     Ok(())
 }
 

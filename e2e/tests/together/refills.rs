@@ -171,8 +171,7 @@ fn an_old_copy_is_given_up_only_once_that_helps_and_the_others_are_healthy() -> 
         Ok(short.map(|member| &member["node"]).eq([&json!("n3")]).then_some(()))
     })?;
     let http = cluster.http(0);
-    let message = http.await_warning("no_progress", "g1", LIMIT)?;
-    ensure!(message.starts_with("The refill of g1 on n3 lacks"), "{message}");
+    http.await_warning("no_progress", "The refill of g1 on n3 lacks", LIMIT)?;
     http.await_metric("flotilla_operations_stalled", LIMIT, |count| count >= 1.0)?;
 
     // Now the new copy would fit in place of the old one, but the leader would be left alone.

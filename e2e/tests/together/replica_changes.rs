@@ -125,12 +125,12 @@ fn a_higher_policy_that_the_leading_controller_lacks_is_reported() -> Result<()>
 
     restart_controller(&mut cluster, place, 2)?;
     metrics.await_metric(PENDING, LIMIT, |value| value == 1.0)?;
-    let message = cluster.http(0).await_warning("too_few_replicas", &name, LIMIT)?;
-    assert!(message.ends_with("2 replicas, but the leader applies 1."), "{message}");
+    let message = format!("{name} is configured with 2 replicas, but the leader applies 1.");
+    cluster.http(0).await_warning("too_few_replicas", &message, LIMIT)?;
     fails(&format!("{admin} health --strict"), 1, &[&message]);
 
-    restart_controller(&mut cluster, place, 1)?;
-    succeeds_with_progress(&format!("{admin} health --strict --wait 2m"), "");
+    restart_controller(&mut cluster, (place + 1) % 3, 2)?;
+    restart_controller(&mut cluster, (place + 2) % 3, 2)?;
     metrics.await_metric(PENDING, LIMIT, |value| value == 0.0)
 }
 

@@ -63,10 +63,11 @@ pub async fn send(
         (message, extras, encoder.is_linked(), encoder.finish())
     };
     // A link's source does not know the sequence number, so it would store a repeated send again.
-    let may_be_at_source = is_linked && origin.mark.is_some_and(|mark| mark.repeated);
+    let is_repeated = origin.mark.is_some_and(|mark| mark.repeated);
+    let may_be_at_source = is_repeated && sends::may_go_to_source(broker, message.topic, &frames);
     let unknown = || final_unknown("an earlier attempt may have reached the link's source");
     if is_linked && sends::goes_to_source(broker, replica, message.topic, message.queue, &frames)? {
-        if may_be_at_source {
+        if is_repeated {
             return Err(unknown());
         }
         return Box::pin(send_to_source(
@@ -81,7 +82,7 @@ pub async fn send(
     // A batch goes to one queue, so it is rejected entirely or not at all.
     for (slot, reply) in (proposed.first_slot..).zip(proposed.replies) {
         let location = match stored_location(broker, replica, proposed.log_id.index, slot, reply) {
-            // The ingress would take this as proof that nothing was stored, and the next Raft group would forward it again.
+            // The ingress takes `Moved` as proof that nothing was stored, and would retry at the next Raft group.
             Err(Failure::Moved(_)) if may_be_at_source => return Err(unknown()),
             location => location?,
         };

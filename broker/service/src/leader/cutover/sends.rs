@@ -82,11 +82,20 @@ pub fn goes_to_source(
     if !is_mirrored(replica, topic, queue) {
         return Ok(false);
     }
-    let waits = frames.first().is_some_and(|frame| message_frame::starts_wait(frame));
-    if waits {
+    if waits(frames) {
         Route::new(broker, replica, topic, queue)?;
     }
-    Ok(!waits)
+    Ok(!waits(frames))
+}
+
+/// Returns whether any leader may have forwarded such a send. A topic that this node does not know yet may be linked.
+pub fn may_go_to_source(broker: &Broker, topic: &str, frames: &[Bytes]) -> bool {
+    let topic = broker.directory.topic(topic);
+    !waits(frames) && topic.is_none_or(|topic| topic.config.attributes.is_linked())
+}
+
+fn waits(frames: &[Bytes]) -> bool {
+    frames.first().is_some_and(|frame| message_frame::starts_wait(frame))
 }
 
 /// Forwards a send, given as the frames that would have stored it. Returns the queue offset of the first message and the

@@ -11,7 +11,7 @@ use flotilla_e2e::client::{SUCCESS, commit_request, number, send_request};
 use flotilla_e2e::links::PATH;
 use flotilla_e2e::pop::{PopAsk, popped};
 use flotilla_virtual_os as os;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::driver::{self, Driver, ms};
@@ -100,11 +100,15 @@ fn move_before_retry(driver: &mut Driver<'_>) -> Result<()> {
     driver.cut(&[(leader, ingress)]);
     let send = driver.start_call(ingress, send_request(TOPIC, 0, BODY));
     driver.run_for(ms(100));
-    driver.start_move(leader, TOPIC, 0, &target.group)?;
-    driver.run_for(ms(500));
+    let path = driver.start_move(leader, TOPIC, 0, &target.group)?;
+    driver.until("the queue has moved", |driver| {
+        Ok(driver.http_at(leader, "GET", &path, Value::Null)?["state"] == "done")
+    })?;
     driver.cluster.wires.reset(leader);
+    driver.run_for(ms(10));
     driver.cluster.wires.heal_all();
-    driver.join(send)?;
+    let remark = driver.join(send)?.0.remark.unwrap_or_default();
+    ensure!(remark.starts_with("[UNKNOWN]"), "the response says {remark:?}");
     driver.restore()?;
     let stored = read(driver, SOURCE, 0)?;
     let count = stored.iter().filter(|message| message.body == BODY).count();
