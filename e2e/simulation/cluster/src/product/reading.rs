@@ -15,6 +15,7 @@ use super::history::Stored;
 use super::model::{Kind, Topic, TopicReading};
 use super::world::{Site, World};
 use crate::clients::{bound, now};
+use crate::cluster::SmallSite;
 
 /// Returns the messages in the response to a pull of a queue.
 pub fn messages_of(response: &RemotingCommand, queue: u32) -> Result<Vec<Stored>> {
@@ -36,6 +37,10 @@ pub async fn check(world: &World, site: Site, as_of: u64, matches: fn(&Topic) ->
         let expected = || {
             let mut topic = world.with_topic(index, |topic| topic.clone());
             topic.cut_off(as_of);
+            // A drill is a restore, which repeats a message that was on its way to another Raft group.
+            if site == Site::Small(SmallSite::DRILL) {
+                topic.forgive_messages(as_of);
+            }
             // A derived topic exists only once it has a message.
             let exists = topic.kind != Kind::Derived || topic.required(now()).next().is_some();
             (topic.exists_since.is_some() && exists && matches(&topic)).then_some(topic)
