@@ -109,7 +109,7 @@ pub enum Feature {
     PullOffsets,
     /// The errors of calls for recovery, backup and compaction have the encoding of forwarded requests, instead of text.
     TypedErrors,
-    /// The frame that delivers a delayed message straight from disk.
+    /// The frames that deliver or relay a delayed message straight from disk.
     PagedDelivery,
     /// A recovery continues above the queue offsets and outbox numbers of earlier recoveries, even without a survivor.
     RepeatedRecovery,
@@ -224,6 +224,7 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     ("index hints", "1", Feature::IndexHints),
     ("limit unique keys", "1", Feature::Budgets),
     ("deliver paged", "1", Feature::PagedDelivery),
+    ("dispatch paged", "1", Feature::PagedDelivery),
     ("skip and renumber", "1", Feature::RepeatedRecovery),
     ("skip offsets", "1", Feature::OffsetGaps),
     ("compact", "1", Feature::Compaction),
@@ -232,6 +233,7 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     // Records of the Raft groups' state.
     ("queue", "3", Feature::OffsetGaps),
     ("counters", "2", Feature::Budgets),
+    ("outbox", "2", Feature::PagedDelivery),
     ("paged queue", "1", Feature::Paging),
     ("paged removal", "1", Feature::Paging),
     ("paged message", "1", Feature::Paging),

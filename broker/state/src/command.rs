@@ -19,7 +19,7 @@ use super::topics::Assignment;
 use super::topics::compaction::Compact;
 use super::topics::moves::{MoveStep, QueueStatePart, SegmentOpening};
 use super::topics::tiers::Offload;
-use super::waiting::paged::PagedChange;
+use super::waiting::paged::{PagedChange, PagedDispatch};
 use super::waiting::{DueCorrection, WaitingChange};
 
 /// The version of every frame except openings, which use the version of the queue state that they carry, and pops,
@@ -72,6 +72,7 @@ pub(super) const KIND_INDEX_HINTS: u8 = 69;
 pub(super) const KIND_LIMIT_UNIQUE_KEYS: u8 = 70;
 // 71 carries a message.
 pub(super) const KIND_SKIP_AND_RENUMBER: u8 = 72;
+pub(super) const KIND_DISPATCH_PAGED: u8 = 73;
 
 /// One consumer offset to store.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -216,6 +217,8 @@ pub enum Command {
     Waiting(WaitingChange),
     /// Changes messages that are paged out.
     Paged(PagedChange),
+    /// Puts paged messages into an outbox. Needs feature level 5.
+    DispatchPaged(PagedDispatch),
     /// Gives the later commands of the entry the results of their index lookups: see `index_hints.rs`.
     IndexHints(IndexHints),
     /// Limits the unique keys of all queues together, and evicts some that exceed the limit: see `unique_keys.rs`.
@@ -252,7 +255,7 @@ pub fn requires_fsync(frame: &[u8]) -> bool {
         KIND_ASSIGN_TOPIC | KIND_DELETE_TOPIC | KIND_RESERVE | KIND_BAR | KIND_SEAL | KIND_OPEN | KIND_DELIVERED
         | KIND_TRIM | KIND_EXPIRE | KIND_FREE_LOG | KIND_RELAY | KIND_SKIP_OFFSETS => true,
         KIND_OFFLOAD | KIND_COMPACT => true,
-        KIND_CUTOVER | KIND_SKIP_AND_RENUMBER => true,
+        KIND_CUTOVER | KIND_SKIP_AND_RENUMBER | KIND_DISPATCH_PAGED => true,
         KIND_WAITING => matches!(
             Command::decode(frame),
             Ok(Command::Waiting(WaitingChange::Dispatch { .. }))
@@ -301,6 +304,7 @@ impl Command {
             Self::CleanUpLight(_) => KIND_CLEAN_UP_LIGHT,
             Self::Waiting(_) => KIND_WAITING,
             Self::Paged(_) => KIND_PAGED,
+            Self::DispatchPaged(_) => KIND_DISPATCH_PAGED,
             Self::IndexHints(_) => KIND_INDEX_HINTS,
             Self::LimitUniqueKeys { .. } => KIND_LIMIT_UNIQUE_KEYS,
             Self::Cutover(change) => return [KIND_CUTOVER, change.version()],
@@ -390,6 +394,7 @@ impl Command {
             Self::CleanUpLight(cleanup) => cleanup.encode(out),
             Self::Waiting(change) => change.encode(out),
             Self::Paged(change) => change.encode(out),
+            Self::DispatchPaged(dispatch) => dispatch.encode(out),
             Self::IndexHints(hints) => hints.encode(out),
             Self::LimitUniqueKeys { keys } => {
                 out.u64(*keys);
@@ -486,6 +491,7 @@ impl Command {
             KIND_CLEAN_UP_LIGHT => Self::CleanUpLight(LightCleanup::decode(&mut from)?),
             KIND_WAITING => Self::Waiting(WaitingChange::decode(&mut from)?),
             KIND_PAGED => Self::Paged(PagedChange::decode(&mut from)?),
+            KIND_DISPATCH_PAGED => Self::DispatchPaged(PagedDispatch::decode(&mut from)?),
             KIND_INDEX_HINTS => Self::IndexHints(IndexHints::decode(&mut from)?),
             KIND_LIMIT_UNIQUE_KEYS => Self::LimitUniqueKeys { keys: from.u64()? },
             KIND_CUTOVER => match CutoverChange::decode(&mut from)? {

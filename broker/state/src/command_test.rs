@@ -219,6 +219,11 @@ fn every_command() -> Vec<Command> {
             },
         }),
         Command::SetBack { now_ms: 60 },
+        Command::DispatchPaged(PagedDispatch {
+            queue: QueueId(72),
+            keys: vec![crate::waiting::paged::PagedKey::first(QueueId(72), -73)],
+            log_index: 74,
+        }),
         Command::SkipAndRenumber(crate::OffsetSkip {
             ends: Vec::new(),
             recovery: 70,

@@ -102,10 +102,11 @@ pub const FRAMES: &[(u8, Format)] = &[
         command::KIND_SKIP_AND_RENUMBER,
         frame("skip and renumber", command::VERSION),
     ),
+    (command::KIND_DISPATCH_PAGED, frame("dispatch paged", command::VERSION)),
 ];
 
 /// The range of frame kinds. A new kind gets a number above all others, including retired ones.
-pub const FRAME_KINDS: Format = Format::kinds("command", command::KIND_SKIP_AND_RENUMBER as u32);
+pub const FRAME_KINDS: Format = Format::kinds("command", command::KIND_DISPATCH_PAGED as u32);
 
 /// Record formats in key order, by the first byte of the key. The first byte of the value is the version, except for
 /// `WITHOUT_VERSION`.
@@ -125,7 +126,7 @@ pub const RECORDS: &[(u8, Format)] = &[
     (FORWARDED, record("forwarded messages", forwarded::WITH_DELTAS_VERSION)),
     (INTENT, record("queue move", moves::INTENT_WITH_COPY_VERSION)),
     (WAITING, record("waiting message", waiting::RECORD_VERSION)),
-    (OUTBOX, record("outbox", waiting::OUTBOX_VERSION)),
+    (OUTBOX, record("outbox", waiting::PAGED_OUTBOX_VERSION)),
     (RELAYED, record("relayed messages", 1)),
     (POP_QUEUE, record("popped queue", pop::RECORD_VERSION)),
     (POP_MESSAGE, record("message in flight", pop::RECORD_VERSION)),

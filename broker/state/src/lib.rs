@@ -155,7 +155,8 @@ impl State {
                 effects.hints = Some(Arc::new(hints));
                 Reply::Done
             }
-            Command::Paged(change) => self.waiting.paged.change(change, log_index, effects),
+            Command::Paged(change) => self.waiting.change_paged(change, log_index, effects),
+            Command::DispatchPaged(dispatch) => self.waiting.dispatch_paged(dispatch, effects),
             Command::LimitUniqueKeys { keys } => {
                 self.unique_keys.set_limit(keys, effects);
                 self.record_counters(effects);
@@ -252,7 +253,7 @@ impl State {
             }
             Command::Copy(part) => self.copy(&part, log_index, effects).unwrap_or_else(Reply::Refused),
             Command::Open(opening) => self.open(opening, log_index, effects).unwrap_or_else(Reply::Refused),
-            Command::Waiting(change) => self.waiting.change(change, effects),
+            Command::Waiting(change) => self.waiting.change(change, log_index, effects),
             Command::Delivered(step) => self.delivered(&step, effects).unwrap_or_else(Reply::Refused),
             Command::ForgetSegments(step) => self
                 .topics

@@ -29,12 +29,14 @@ mod check;
 pub mod paged;
 
 pub use change::{DueCorrection, WaitingChange};
-use paged::PagedTable;
+use paged::{PagedKey, PagedTable};
 
 pub use crate::deprecated::waiting::*;
 
 pub(super) const RECORD_VERSION: u8 = 1;
-pub(super) const OUTBOX_VERSION: u8 = 1;
+const OUTBOX_VERSION: u8 = 1;
+/// An outbox with paged messages.
+pub(super) const PAGED_OUTBOX_VERSION: u8 = 2;
 /// Bits for the slot in a [`WaitingId`], as in message positions.
 const SLOT_BITS: u32 = 11;
 /// Maximum number of transaction checks for a half message. After that, an operator must resolve it (RocketMQ:
@@ -143,6 +145,14 @@ pub struct Outbox {
     pub first: u64,
     /// The messages, in delivery order.
     pub ids: Vec<WaitingId>,
+    /// The same for messages that are paged out. At most one of the two lists has messages.
+    pub paged: Vec<PagedKey>,
+}
+
+impl Outbox {
+    fn is_empty(&self) -> bool {
+        self.ids.is_empty() && self.paged.is_empty()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -218,7 +228,7 @@ impl WaitingTable {
 
     /// Returns whether a queue's outbox contains messages.
     pub fn has_outbox(&self, queue: QueueId) -> bool {
-        self.outboxes.get(&queue).is_some_and(|outbox| !outbox.ids.is_empty())
+        self.outboxes.get(&queue).is_some_and(|outbox| !outbox.is_empty())
     }
 
     /// Returns a waiting message.
@@ -295,7 +305,7 @@ impl WaitingTable {
 
     /// Returns the non-empty outboxes.
     pub fn outboxes(&self) -> impl Iterator<Item = (QueueId, &Outbox)> {
-        let all = self.outboxes.iter().filter(|(_, outbox)| !outbox.ids.is_empty());
+        let all = self.outboxes.iter().filter(|(_, outbox)| !outbox.is_empty());
         all.map(|(queue, outbox)| (*queue, outbox))
     }
 
@@ -373,7 +383,7 @@ impl WaitingTable {
 
     /// Returns whether a paged message exists, and no message in memory must be delivered before it.
     pub(super) fn is_next_paged(&self, read: paged::PagedRead) -> bool {
-        let paged::PagedKey { queue, due_ms, id } = read.key;
+        let PagedKey { queue, due_ms, id } = read.key;
         let is_first = self.due_of(queue).next().is_none_or(|first| (due_ms, id) < first);
         is_first && !self.has_outbox(queue) && self.paged.is_current(read)
     }
@@ -498,11 +508,16 @@ impl WaitingTable {
     fn record_outbox(&self, queue: QueueId, effects: &mut Effects) {
         let key = KeyBuilder::new(records::OUTBOX).u64(queue.0).finish();
         if let Some(outbox) = self.outboxes.get(&queue) {
-            let mut out = Encoder::starting(&[OUTBOX_VERSION]);
+            let is_paged = !outbox.paged.is_empty();
+            let mut out = Encoder::starting(&[if is_paged { PAGED_OUTBOX_VERSION } else { OUTBOX_VERSION }]);
             out.u64(outbox.first);
-            out.list(&outbox.ids, |out, id| {
-                out.u64(id.0);
-            });
+            if is_paged {
+                paged::encode_keys(&mut out, &outbox.paged);
+            } else {
+                out.list(&outbox.ids, |out, id| {
+                    out.u64(id.0);
+                });
+            }
             effects.put(key, out.finish());
         }
         effects.waiting = true;
@@ -561,13 +576,13 @@ impl WaitingTable {
         let queue = QueueId(key.u64()?);
         key.finish()?;
         let mut from = Decoder::new(value);
-        if from.u8()? != OUTBOX_VERSION {
-            return Err(Malformed);
+        let (version, mut outbox) = (from.u8()?, Outbox::default());
+        outbox.first = from.u64()?;
+        match version {
+            OUTBOX_VERSION => outbox.ids = from.list(OUTBOX_MESSAGES_MAX, |from| Ok(WaitingId(from.u64()?)))?,
+            PAGED_OUTBOX_VERSION => outbox.paged = paged::decode_keys(&mut from, queue)?,
+            _ => return Err(Malformed),
         }
-        let outbox = Outbox {
-            first: from.u64()?,
-            ids: from.list(OUTBOX_MESSAGES_MAX, |from| Ok(WaitingId(from.u64()?)))?,
-        };
         from.finish()?;
         self.outboxes.insert(queue, outbox);
         Ok(())

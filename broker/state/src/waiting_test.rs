@@ -178,6 +178,7 @@ fn due_messages_of_moved_queue_are_dispatched_through_outbox() {
     let expected = Outbox {
         first: 1,
         ids: ids.to_vec(),
+        paged: Vec::new(),
     };
     assert_eq!(bench.state.waiting.outboxes().collect::<Vec<_>>(), [(queue, &expected)]);
     assert_eq!(due(&bench, 1_000), [(100, 1)]);

@@ -124,7 +124,8 @@ impl Task<OnReplica> for Prefetch {
 struct Relay;
 
 impl Task<OnReplica> for Relay {
-    const SCHEDULE: Schedule = schedule("delayed-relay").quiet();
+    /// It takes over the paged messages when the feature level rises.
+    const SCHEDULE: Schedule = schedule("delayed-relay").quiet().and_on_metadata_change();
 
     async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
         relay::round(&scope.broker, &scope.replica).await

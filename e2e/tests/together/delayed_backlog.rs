@@ -9,7 +9,7 @@ use flotilla_e2e::clock::now_ms;
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::resources::mib;
 use flotilla_e2e::small_disk::SmallDisk;
-use flotilla_e2e::{filler, progress, time_bound, wait};
+use flotilla_e2e::{filler, moves, progress, time_bound, wait};
 use serde_json::json;
 
 use super::full_disk::{DISK_BYTES, FREE_BYTES_MIN, RESERVE_BYTES, disk, is_refusal, start_with_large_files};
@@ -121,6 +121,24 @@ impl<'a> Backlog<'a> {
         Ok(())
     }
 
+    fn check_order(&self) -> Result<()> {
+        for (queue, found) in self.cluster.client(0)?.dump(TOPIC, QUEUES)?.0 {
+            let numbers = |end| (u64::from(queue)..end).step_by(QUEUES as usize);
+            let mut found: Vec<String> = found.messages.into_iter().map(|(_, body)| body).collect();
+            // A send that reaches the node after its due time is an ordinary one, and passes the backlog.
+            for late in numbers(self.sent)
+                .filter(|number| *number >= self.sent_in_time)
+                .map(body)
+            {
+                let place = found.iter().position(|body| *body == late);
+                found.remove(place.context("a late message is missing")?);
+            }
+            let is_in_order = numbers(self.sent_in_time).map(body).eq(found);
+            ensure!(is_in_order, "queue {queue} has other messages, or another order");
+        }
+        Ok(())
+    }
+
     fn await_space_and_sends(&self) -> Result<()> {
         wait::until("the disk is mostly free, and sends work", TIMEOUT, || {
             let free = self.disk.free_bytes()?;
@@ -157,21 +175,25 @@ fn a_backlog_that_has_filled_the_disk_arrives_in_order_although_nothing_expires(
     let mut backlog = Backlog::start(1, &disk, "72h")?;
     backlog.send_up_to_the_limit()?;
     backlog.await_delivered()?;
-    for (queue, found) in backlog.cluster.client(0)?.dump(TOPIC, QUEUES)?.0 {
-        let numbers = |end| (u64::from(queue)..end).step_by(QUEUES as usize);
-        let mut found: Vec<String> = found.messages.into_iter().map(|(_, body)| body).collect();
-        // A send that reaches the node after its due time is an ordinary one, and passes the backlog.
-        for late in numbers(backlog.sent)
-            .filter(|number| *number >= backlog.sent_in_time)
-            .map(body)
-        {
-            let place = found.iter().position(|body| *body == late);
-            found.remove(place.context("a late message is missing")?);
-        }
-        let is_in_order = numbers(backlog.sent_in_time).map(body).eq(found);
-        ensure!(is_in_order, "queue {queue} has other messages, or another order");
+    backlog.check_order()
+}
+
+/// Each Raft group then relays some messages while it stores others.
+#[test]
+fn a_kept_backlog_arrives_although_its_queues_have_moved() -> Result<()> {
+    let Some(disk) = disk() else { return Ok(()) };
+    let mut backlog = Backlog::start(3, &disk, "72h")?;
+    backlog.send_55_percent()?;
+    for queue in 0..QUEUES {
+        moves::move_elsewhere(&backlog.cluster.http(0), TOPIC, queue, TIMEOUT)?;
     }
-    Ok(())
+    backlog.cluster.kill_and_restart(1)?;
+    backlog.await_delivered()?;
+    backlog.check_order()?;
+    backlog.cluster.await_alike(TIMEOUT)?;
+    wait::until("the disk is below its limit", TIMEOUT, || {
+        Ok((disk.free_bytes()? >= RESERVE_BYTES).then_some(()))
+    })
 }
 
 #[test]

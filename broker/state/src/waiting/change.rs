@@ -1,6 +1,6 @@
 //! Applies the commands that commit, roll back, recall, check, dispatch, reschedule or page waiting messages.
 
-use super::paged::{PagedKey, PagedMessage, PagedRead};
+use super::paged::{PagedChange, PagedDispatch, PagedKey, PagedMessage, PagedRead};
 use super::{CHECKS_MAX, Outbox, WaitKind, WaitingId, WaitingRecord, WaitingTable};
 use crate::codec::{Decoder, Encoder, Malformed};
 use crate::effects::Effects;
@@ -130,7 +130,7 @@ impl WaitingChange {
 }
 
 impl WaitingTable {
-    pub(crate) fn change(&mut self, change: WaitingChange, effects: &mut Effects) -> Reply {
+    pub(crate) fn change(&mut self, change: WaitingChange, log_index: u64, effects: &mut Effects) -> Reply {
         let changed = match change {
             WaitingChange::Commit { id, due_ms } => {
                 self.update(id, WaitKind::is_undecided, effects, |message| WaitingRecord {
@@ -150,9 +150,45 @@ impl WaitingTable {
                 Ok(())
             }
             WaitingChange::Dispatch { queue, ids } => self.dispatch(queue, ids, effects),
-            WaitingChange::Settle { queue, first } => self.settle(queue, first, effects),
+            WaitingChange::Settle { queue, first } => self.settle(queue, first, log_index, effects),
         };
         changed.map_or_else(Reply::Refused, |()| Reply::Done)
+    }
+
+    pub(crate) fn change_paged(&mut self, change: PagedChange, log_index: u64, effects: &mut Effects) -> Reply {
+        match change {
+            PagedChange::Recall(read) => {
+                let removed = self.remove_paged(read, log_index, effects);
+                removed.map_or_else(Reply::Refused, |()| Reply::Done)
+            }
+            PagedChange::TimesCorrected { queue, now_ms } => {
+                self.paged.correct_times(queue, now_ms, effects);
+                Reply::Done
+            }
+        }
+    }
+
+    pub(crate) fn dispatch_paged(&mut self, dispatch: PagedDispatch, effects: &mut Effects) -> Reply {
+        let PagedDispatch { queue, keys, log_index } = dispatch;
+        if self.has_outbox(queue) {
+            return Reply::Refused(Refusal::OutboxInUse);
+        }
+        let is_next = |key: &PagedKey| self.is_next_paged(PagedRead { key: *key, log_index });
+        let dispatched: Vec<PagedKey> = keys.into_iter().take_while(is_next).collect();
+        if !dispatched.is_empty() {
+            self.outbox_of(queue).paged = dispatched;
+            self.record_outbox(queue, effects);
+        }
+        Reply::Done
+    }
+
+    /// Deletes the record of a paged message, unless it is in an outbox.
+    fn remove_paged(&mut self, read: PagedRead, log_index: u64, effects: &mut Effects) -> Result<(), Refusal> {
+        let outbox = self.outboxes.get(&read.key.queue);
+        if outbox.is_some_and(|outbox| outbox.paged.contains(&read.key)) {
+            return Err(Refusal::NotWaiting);
+        }
+        self.paged.remove(read, log_index, effects)
     }
 
     pub(crate) fn set_due(&mut self, due: DueCorrection, effects: &mut Effects) -> Reply {
@@ -202,7 +238,7 @@ impl WaitingTable {
         if !what.is_deliverable() || self.get(id).is_some() {
             return Reply::Refused(Refusal::NotWaiting);
         }
-        if let Err(refusal) = self.paged.remove(read, place.log_index(), effects) {
+        if let Err(refusal) = self.remove_paged(read, place.log_index(), effects) {
             return Reply::Refused(refusal);
         }
         let record = WaitingRecord {
@@ -271,20 +307,30 @@ impl WaitingTable {
         if dispatched.is_empty() {
             return Ok(());
         }
-        let first = self.first_sequence;
-        let outbox = self.outboxes.entry(queue).or_insert(Outbox { first, ids: Vec::new() });
-        outbox.ids = dispatched;
+        self.outbox_of(queue).ids = dispatched;
         self.record_outbox(queue, effects);
         Ok(())
     }
 
-    fn settle(&mut self, queue: QueueId, first: u64, effects: &mut Effects) -> Result<(), Refusal> {
+    fn outbox_of(&mut self, queue: QueueId) -> &mut Outbox {
+        self.outboxes.entry(queue).or_insert(Outbox {
+            first: self.first_sequence,
+            ..Outbox::default()
+        })
+    }
+
+    fn settle(&mut self, queue: QueueId, first: u64, log_index: u64, effects: &mut Effects) -> Result<(), Refusal> {
         let outbox = self.outboxes.get_mut(&queue).filter(|outbox| outbox.first == first);
         let outbox = outbox.ok_or(Refusal::NotWaiting)?;
-        let settled = std::mem::take(&mut outbox.ids);
-        outbox.first += settled.len() as u64;
-        for id in settled {
+        let (ids, paged) = (std::mem::take(&mut outbox.ids), std::mem::take(&mut outbox.paged));
+        outbox.first += (ids.len() + paged.len()) as u64;
+        for id in ids {
             self.remove(id, effects);
+        }
+        for key in paged {
+            // Nothing else removes a message that is in an outbox, so its record exists as of this entry.
+            let removed = self.paged.remove(PagedRead { key, log_index }, log_index, effects);
+            assert!(removed.is_ok(), "relayed paged message {key:?} has no record");
         }
         self.record_outbox(queue, effects);
         Ok(())

@@ -115,6 +115,13 @@ impl WaitingTable {
     fn check_outboxes(&self) -> CheckResult {
         let mut seen: BTreeMap<WaitingId, QueueId> = BTreeMap::new();
         for (queue, outbox) in &self.outboxes {
+            let on_disk = self.paged.queue(*queue).map_or(0, |paged| paged.messages);
+            must_hold!(
+                outbox.paged.len() as u64 <= on_disk && (outbox.paged.is_empty() || outbox.ids.is_empty()),
+                TABLE,
+                queue,
+                "has {on_disk} paged messages, and the outbox {outbox:?}"
+            );
             for id in &outbox.ids {
                 let message = self.get(*id);
                 let holds = message.is_some_and(|message| message.in_outbox && message.queue == *queue);

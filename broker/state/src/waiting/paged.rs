@@ -3,7 +3,7 @@
 //!
 //! The leader decides which messages are paged out, and pages them in again shortly before they are due. From then on
 //! they are ordinary waiting messages. One that is already due goes straight to its queue, which saves a copy in the log.
-//! Memory holds only a count per queue.
+//! If its queue has moved, it stays on disk while it is in the outbox ([`PagedDispatch`]). Memory holds only a count per queue.
 //!
 //! Apply never reads these records. A command that removes one names the entry as of which the leader has read it
 //! ([`PagedRead`]). The latest removals are part of the state, so apply can tell whether the record still exists. Each
@@ -27,9 +27,9 @@ use flotilla_raft_store::must_hold;
 use super::{WaitKind, WaitingId};
 use crate::codec::{Decoder, Encoder, Malformed};
 use crate::effects::Effects;
-use crate::limits::PAGED_REMOVALS_MAX;
+use crate::limits::{OUTBOX_MESSAGES_MAX, PAGED_REMOVALS_MAX};
 use crate::records::{self, KeyBuilder, QueueId, after_prefix};
-use crate::reply::{Refusal, Reply};
+use crate::reply::Refusal;
 
 /// Version of all three records.
 pub(crate) const VERSION: u8 = 1;
@@ -121,6 +121,47 @@ impl PagedRead {
         let log_index = from.u64()?;
         Ok(Self { key, log_index })
     }
+}
+
+/// Puts paged messages into the empty outbox of their queue, up to the first that is not the next to be delivered.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PagedDispatch {
+    pub queue: QueueId,
+    /// Keys of that queue, in ascending order.
+    pub keys: Vec<PagedKey>,
+    /// Their records existed after this entry, as in [`PagedRead`].
+    pub log_index: u64,
+}
+
+impl PagedDispatch {
+    pub(crate) fn encode(&self, out: &mut Encoder) {
+        out.u64(self.queue.0).u64(self.log_index);
+        encode_keys(out, &self.keys);
+    }
+
+    pub(crate) fn decode(from: &mut Decoder<'_>) -> Result<Self, Malformed> {
+        let (queue, log_index) = (QueueId(from.u64()?), from.u64()?);
+        let keys = decode_keys(from, queue)?;
+        Ok(Self { queue, keys, log_index })
+    }
+}
+
+/// Encodes the keys of an outbox, without their queue.
+pub(super) fn encode_keys(out: &mut Encoder, keys: &[PagedKey]) {
+    out.list(keys, |out, key| {
+        out.i64(key.due_ms).u64(key.id.0);
+    });
+}
+
+pub(super) fn decode_keys(from: &mut Decoder<'_>, queue: QueueId) -> Result<Vec<PagedKey>, Malformed> {
+    let keys = from.list(OUTBOX_MESSAGES_MAX, |from| {
+        let (due_ms, id) = (from.i64()?, WaitingId(from.u64()?));
+        Ok(PagedKey { queue, due_ms, id })
+    })?;
+    // A repeated key would be relayed and removed twice.
+    keys.is_sorted_by(|key, next| key < next)
+        .then_some(keys)
+        .ok_or(Malformed)
 }
 
 /// A change to paged messages that carries no message.
@@ -271,19 +312,11 @@ impl PagedTable {
         effects.put(key.finish(), out.finish());
     }
 
-    pub(crate) fn change(&mut self, change: PagedChange, log_index: u64, effects: &mut Effects) -> Reply {
-        match change {
-            PagedChange::Recall(read) => {
-                let removed = self.remove(read, log_index, effects);
-                removed.map_or_else(Reply::Refused, |()| Reply::Done)
-            }
-            PagedChange::TimesCorrected { queue, now_ms } => {
-                if let Some(paged) = self.queues.get_mut(&queue) {
-                    paged.latest_since_ms = paged.latest_since_ms.min(now_ms);
-                    effects.paged.entry(queue).or_default();
-                }
-                Reply::Done
-            }
+    /// See [`PagedChange::TimesCorrected`].
+    pub(super) fn correct_times(&mut self, queue: QueueId, now_ms: i64, effects: &mut Effects) {
+        if let Some(paged) = self.queues.get_mut(&queue) {
+            paged.latest_since_ms = paged.latest_since_ms.min(now_ms);
+            effects.paged.entry(queue).or_default();
         }
     }
 

@@ -2,6 +2,7 @@
 //!
 //! They are written to the log again in the order of their due times, so delivery reads them sequentially. Messages that
 //! are already due, because memory or disk space was short, go straight to their queue. That copy replaces the one on disk.
+//! From feature level 5 on, the messages of a moved or mirrored queue stay on disk until the relay has sent them.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -202,7 +203,10 @@ pub(super) async fn round(broker: &Broker, replica: &Arc<Replica>) -> Outcome {
     let (now_ms, window_ms) = (broker.clock.now_ms(), broker.settings.policy.delay_memory_ms());
     // Starting at half of the window makes a steady stream of messages arrive in batches.
     let lead_ms = window_ms / 2;
-    let (fronts, next_ms) = replica.state.paged_fronts(now_ms + lead_ms);
+    let (mut fronts, next_ms) = replica.state.paged_fronts(now_ms + lead_ms);
+    let allows_paged_delivery = broker.directory.allows(Feature::PagedDelivery);
+    // The relay sends the others, and a queue with an outbox waits for it.
+    fronts.retain(|front| !allows_paged_delivery || replica.state.delivery_generation(front.queue).is_some());
     if fronts.is_empty() {
         return Ok(next_at(
             next_ms.map(|next_ms| next_ms - lead_ms),
@@ -220,7 +224,7 @@ pub(super) async fn round(broker: &Broker, replica: &Arc<Replica>) -> Outcome {
         return Ok(SOON);
     }
     // A message that is delivered too early cannot be taken back.
-    let may_deliver = broker.clock.is_settled() && broker.directory.allows(Feature::PagedDelivery);
+    let may_deliver = broker.clock.is_settled() && allows_paged_delivery;
     let scan = FrontScan {
         replica: replica.clone(),
         now_ms,
@@ -272,13 +276,18 @@ pub(crate) async fn future_messages(
     let read = replica.read_state(move |state| {
         let (mut examined, mut next) = (0, None);
         let topic = topic_of(state, from.queue).unwrap_or_default();
+        // These are due already, and apply would refuse them.
+        let in_outbox = state.with(|state| {
+            let outbox = state.waiting.outboxes().find(|(queue, _)| *queue == from.queue);
+            outbox.map(|(_, outbox)| outbox.paged.clone()).unwrap_or_default()
+        });
         state.scan_paged(from.onwards(), |paged, log_index| {
             examined += 1;
             if entry.is_full() || entry.frames.len() == capacity || examined > EXAMINED_MAX {
                 next = Some(paged.key);
                 return ControlFlow::Break(());
             }
-            if is_ahead(paged.since_ms, now_ms) {
+            if is_ahead(paged.since_ms, now_ms) && !in_outbox.contains(&paged.key) {
                 entry.add(paged, log_index, &topic, now_ms);
             }
             ControlFlow::Continue(())

@@ -3,7 +3,12 @@
 //! One command puts messages into the outbox and assigns sequence numbers. This leader sends them in order to the
 //! leader that owns the queue, and retries until they are acknowledged. A second command then clears the outbox. The
 //! owner deduplicates by sequence number ([`flotilla_state::relayed`]), even if the queue has moved again.
+//!
+//! Paged messages are relayed straight from disk. Paging them in would leave dead copies between the live messages of this
+//! log, where reclaiming does not free them.
 
+use std::io;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,15 +17,17 @@ use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::process::runner::{Next, Outcome};
 use flotilla_cluster::context::{Broker, Origin, RoutingKey};
+use flotilla_controller::features::Feature;
 use flotilla_replica::entry_reader::EntryReader;
 use flotilla_replica::{Replica, propose};
 use flotilla_service::forward::{self, Idempotency};
 use flotilla_service::leader::relay::CODE;
 use flotilla_state::limits::OUTBOX_MESSAGES_MAX;
 use flotilla_state::waiting::WaitingChange;
+use flotilla_state::waiting::paged::{PagedDispatch, PagedKey};
 use flotilla_state::{Command, Reply};
-use flotilla_store::machine::{RemoteDueMessages, WaitingMessage};
-use futures_util::future::join_all;
+use flotilla_store::machine::{PagedFront, RemoteDueMessages, StateReader, WaitingMessage};
+use futures_util::future::{join, join_all};
 
 use super::{BACKOFF, next_at, rendering};
 
@@ -30,6 +37,9 @@ const RELAY_TIMEOUT: Duration = Duration::from_millis(1_000);
 const QUEUES_MAX: usize = 16;
 /// Maximum message bytes per request, unless a single message is larger.
 const BYTES_MAX: usize = 1024 * 1024;
+/// Maximum bytes of paged messages in an outbox, which its last message may exceed. Small, because they go in one request,
+/// and an owner stores a whole request even if it has little room.
+const PAGED_BYTES_MAX: usize = 256 * 1024;
 
 /// Advances the outbox of each moved queue with due messages by one step.
 pub(super) async fn round(broker: &Arc<Broker>, replica: &Arc<Replica>) -> Outcome {
@@ -38,13 +48,56 @@ pub(super) async fn round(broker: &Arc<Broker>, replica: &Arc<Replica>) -> Outco
     }
     let bounds = (QUEUES_MAX, OUTBOX_MESSAGES_MAX);
     let turn = rand::random_range(0..usize::MAX);
-    let (due, next_ms) = replica.state.due_elsewhere(broker.clock.now_ms(), bounds, turn);
-    if due.is_empty() {
+    let now_ms = broker.clock.now_ms();
+    let (due, next_ms) = replica.state.due_elsewhere(now_ms, bounds, turn);
+    let (fronts, next_paged_ms) = match broker.directory.allows(Feature::PagedDelivery) {
+        true => replica.state.paged_due_elsewhere(now_ms, QUEUES_MAX),
+        false => (Vec::new(), None),
+    };
+    if due.is_empty() && fronts.is_empty() {
+        let next_ms = next_ms.into_iter().chain(next_paged_ms).min();
         return Ok(next_at(next_ms, replica.clock.now_ms()));
     }
-    let steps = join_all(due.into_iter().map(|due| step(broker, replica, due))).await;
-    steps.into_iter().collect::<Result<(), String>>()?;
-    Ok(Next::NOW)
+    let steps = join_all(due.into_iter().map(|due| step(broker, replica, due)));
+    let dispatches = join_all(fronts.into_iter().map(|front| dispatch_paged(replica, front, now_ms)));
+    let (steps, dispatches) = join(steps, dispatches).await;
+    let mut results = steps.into_iter().chain(dispatches);
+    // A queue whose owner fails must not slow the others down.
+    match results.clone().any(|result| result.is_ok()) {
+        true => Next::NOW.despite(results.filter_map(Result::err)),
+        false => Ok(results.try_for_each(|result| result).map(|()| Next::NOW)?),
+    }
+}
+
+/// Fills an outbox with the paged messages that are due and precede all in memory. The scan also updates the front.
+async fn dispatch_paged(replica: &Replica, front: PagedFront, now_ms: i64) -> Result<(), String> {
+    let read = replica.read_state(move |state| {
+        let (queue, mut keys, mut log_index, mut bytes) = (front.queue, Vec::new(), 0, 0);
+        state.scan_paged_front(queue, |paged, read_at| {
+            let key = paged.key;
+            let is_next =
+                key.due_ms <= now_ms && front.first_in_memory.is_none_or(|first| (key.due_ms, key.id) < first);
+            if !is_next || keys.len() == OUTBOX_MESSAGES_MAX || bytes >= PAGED_BYTES_MAX {
+                return ControlFlow::Break(());
+            }
+            keys.push(key);
+            (log_index, bytes) = (read_at, bytes + paged.message.len());
+            ControlFlow::Continue(())
+        })?;
+        Ok(PagedDispatch { queue, keys, log_index })
+    });
+    let dispatch = read
+        .await
+        .map_err(|error| format!("failed to read paged messages: {error}"))?;
+    if dispatch.keys.is_empty() {
+        // If the queue has moved back meanwhile, its delivery waits for the front.
+        replica.waiting.send_replace(());
+        return Ok(());
+    }
+    match propose::reply(replica, &Command::DispatchPaged(dispatch)).await {
+        Ok(Reply::Done) => Ok(()),
+        other => Err(format!("failed to log an outbox of paged messages: {other:?}")),
+    }
 }
 
 /// Fills or sends one outbox.
@@ -54,6 +107,7 @@ async fn step(broker: &Arc<Broker>, replica: &Arc<Replica>, due: RemoteDueMessag
         topic,
         uid,
         outbox,
+        paged,
     } = due;
     let change = match outbox {
         Err(ids) => WaitingChange::Dispatch { queue, ids },
@@ -63,7 +117,10 @@ async fn step(broker: &Arc<Broker>, replica: &Arc<Replica>, due: RemoteDueMessag
                 uid,
                 queue: queue.queue(),
             };
-            let sent = send_all(broker, replica, to, first, &messages).await;
+            let sent = match paged.is_empty() {
+                true => send_all(broker, replica, to, first, &messages).await,
+                false => send_paged(broker, replica, to, first, paged).await,
+            };
             sent.map_err(|reason| format!("failed to relay waiting messages of {topic}: {reason}"))?;
             WaitingChange::Settle { queue, first }
         }
@@ -106,6 +163,43 @@ async fn send_all(
         true => Ok(()),
         false => send(broker, replica, to, first_in_body, body.freeze()).await,
     }
+}
+
+async fn send_paged(
+    broker: &Arc<Broker>,
+    replica: &Replica,
+    to: Destination<'_>,
+    first: u64,
+    keys: Vec<PagedKey>,
+) -> Result<(), String> {
+    let raft_group = replica.number;
+    let body = replica.read_state(move |state| render_paged(state, raft_group, &keys));
+    send(
+        broker,
+        replica,
+        to,
+        first,
+        body.await.map_err(|error| error.to_string())?,
+    )
+    .await
+}
+
+/// Renders the paged messages with these keys, which ascend. Fails if one is missing.
+fn render_paged(state: &StateReader, raft_group: u16, keys: &[PagedKey]) -> io::Result<Bytes> {
+    let mut rendered = Vec::new();
+    if let Some((first, last)) = keys.first().zip(keys.last()) {
+        state.scan_paged(*first..=*last, |paged, _| {
+            // Others may have been paged out between them since the dispatch.
+            if keys.binary_search(&paged.key).is_ok() {
+                rendered.push(rendering::paged_for_delivery(raft_group, paged));
+            }
+            ControlFlow::Continue(())
+        })?;
+    }
+    if rendered.len() < keys.len() {
+        return Err(io::Error::other("a paged message of the outbox is gone"));
+    }
+    Ok(rendered.into_iter().collect::<io::Result<Vec<_>>>()?.concat().into())
 }
 
 async fn send(

@@ -9,6 +9,7 @@ use flotilla_state::waiting::WaitingId;
 use flotilla_state::waiting::paged::{PagedKey, PagedMessage};
 
 use super::StateReader;
+use super::waiting::local_generation;
 
 /// A queue with paged messages that may be due soon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +52,18 @@ impl StateReader {
             });
         }
         (fronts, None)
+    }
+
+    /// Returns up to `max` queues whose next message may be a paged one that is due, and has to go to their empty outbox.
+    /// Also returns the time of the next front.
+    pub fn paged_due_elsewhere(&self, now_ms: i64, max: usize) -> (Vec<PagedFront>, Option<i64>) {
+        let (mut fronts, next_ms) = self.paged_fronts(now_ms);
+        self.with(|state| {
+            let is_elsewhere = |queue| local_generation(state, queue).is_none() && !state.waiting.has_outbox(queue);
+            fronts.retain(|front| front.is_next && is_elsewhere(front.queue));
+        });
+        fronts.truncate(max);
+        (fronts, next_ms)
     }
 
     /// Like [`Self::scan_paged`], from the first message of a queue. Also updates the queue's [`PagedFront::due_ms`].

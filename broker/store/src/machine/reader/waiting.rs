@@ -5,6 +5,7 @@ use std::sync::Arc;
 use flotilla_state::State;
 use flotilla_state::records::QueueId;
 use flotilla_state::set_back::is_ahead;
+use flotilla_state::waiting::paged::PagedKey;
 use flotilla_state::waiting::{WaitKind, WaitingId, WaitingRecord};
 
 use super::StateReader;
@@ -49,6 +50,8 @@ pub struct RemoteDueMessages {
     /// `Ok`: the outbox's first sequence number and its messages. `Err`: the outbox is empty, and these messages can be
     /// dispatched to it.
     pub outbox: Result<(u64, Vec<WaitingMessage>), Vec<WaitingId>>,
+    /// The outbox's messages if they are paged out. It then has no others.
+    pub paged: Vec<PagedKey>,
 }
 
 /// Maximum number of messages that one listing scans, because it blocks apply.
@@ -171,6 +174,7 @@ impl StateReader {
                     topic: topic(*queue)?.name.clone(),
                     uid: topic(*queue)?.uid,
                     outbox: Ok((outbox.first, messages.collect::<Option<_>>()?)),
+                    paged: outbox.paged.clone(),
                 })
             });
             let mut all: Vec<RemoteDueMessages> = in_turn.collect();
@@ -191,6 +195,7 @@ impl StateReader {
                     topic: topic.name.clone(),
                     uid: topic.uid,
                     outbox: Err(ids),
+                    paged: Vec::new(),
                 }));
             }
             (all, next_ms)
@@ -286,7 +291,7 @@ fn open_queues(state: &State, until_ms: i64) -> impl Iterator<Item = (QueueId, u
 
 /// Returns the generation of a queue to which due messages are appended here. Those of a mirrored queue take the outbox
 /// instead, which leads to the link's source.
-fn local_generation(state: &State, queue: QueueId) -> Option<u32> {
+pub(super) fn local_generation(state: &State, queue: QueueId) -> Option<u32> {
     let topic = state.topics.by_id(queue.topic())?;
     let segment = topic.queue(queue.queue())?;
     (!state.is_mirrored(topic, queue.queue())).then_some(segment.generation)

@@ -3,8 +3,8 @@
 use std::ops::ControlFlow;
 
 use flotilla_state::limits::PAGED_REMOVALS_MAX;
-use flotilla_state::waiting::paged::{PagedChange, PagedKey, PagedRead};
-use flotilla_state::waiting::{WaitKind, WaitingId};
+use flotilla_state::waiting::paged::{PagedChange, PagedDispatch, PagedKey, PagedRead};
+use flotilla_state::waiting::{WaitKind, WaitingChange, WaitingId};
 
 use super::*;
 
@@ -205,6 +205,45 @@ fn a_paged_message_is_delivered_once_and_only_to_its_open_queue() {
         Reply::Refused(Refusal::Moved(_))
     ));
     assert_eq!((node.reader.waiting_count().0, scan(&node).len()), (1, 1));
+}
+
+#[test]
+fn paged_messages_of_a_moved_queue_stay_on_disk_until_their_outbox_is_settled() {
+    let mut node = with_topic();
+    node.apply(&[paged(1), paged(2), in_memory(3), paged(4), seal(move_step("T", 2))]);
+    let dispatch = |reads: &[PagedRead]| {
+        let (keys, log_index) = (reads.iter().map(|read| read.key).collect(), reads[0].log_index);
+        let queue = QUEUE;
+        Command::DispatchPaged(PagedDispatch { queue, keys, log_index }).encode()
+    };
+    let settle = |first| Command::Waiting(WaitingChange::Settle { queue: QUEUE, first }).encode();
+    let outboxes = |node: &Node| node.reader.due_elsewhere(500, (9, 9), 0).0;
+    let reads = scan(&node);
+    assert_eq!(node.reader.paged_due_elsewhere(500, 9).0.len(), 1);
+    assert_eq!(
+        node.apply(&[dispatch(&reads), dispatch(&reads)]),
+        [Reply::Done, Reply::Refused(Refusal::OutboxInUse)]
+    );
+
+    let mut node = reopened(node);
+    assert_eq!(
+        outboxes(&node)[0].paged,
+        [reads[0].key, reads[1].key],
+        "the next is in memory"
+    );
+    assert_eq!(node.reader.paged_due_elsewhere(500, 9).0, []);
+    let reads = scan(&node);
+    assert_eq!(node.apply(&[recall(reads[0]), page_in(reads[1])]), [NOT_WAITING; 2]);
+    assert_eq!(node.apply(&[settle(1), settle(1)]), [Reply::Done, NOT_WAITING]);
+    // A repeated proposal must not give the relayed messages new sequence numbers.
+    assert_eq!(node.apply(&[dispatch(&reads)]), [Reply::Done]);
+
+    let node = reopened(node);
+    assert_eq!((node.reader.waiting_count().0, scan(&node).len()), (2, 1));
+    assert_eq!(
+        outboxes(&node)[0].outbox.as_ref().err(),
+        Some(&vec![WaitingId::new(2, 2)])
+    );
 }
 
 #[test]
