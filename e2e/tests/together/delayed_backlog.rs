@@ -19,6 +19,7 @@ const QUEUES: u32 = 6;
 const BODY_BYTES: u64 = 64 << 10;
 /// Sending takes less than this, unless the machine stalls. The remaining messages are then not delayed.
 const DELAY_MS: i64 = 40_000;
+const LOG_END: &str = "flotilla_commitlog_max_offset";
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn body(number: u64) -> String {
@@ -188,7 +189,11 @@ fn a_kept_backlog_arrives_although_its_queues_have_moved() -> Result<()> {
         moves::move_elsewhere(&backlog.cluster.http(0), TOPIC, queue, TIMEOUT)?;
     }
     backlog.cluster.kill_and_restart(1)?;
+    let logged = |backlog: &Backlog<'_>| Ok::<_, anyhow::Error>(backlog.cluster.http(0).metrics()?.sum(LOG_END));
+    let before = logged(&backlog)?;
     backlog.await_delivered()?;
+    let copies = (logged(&backlog)? - before) / (backlog.sent * BODY_BYTES) as f64;
+    ensure!(copies < 1.5, "delivery logged {copies:.2} copies of each message");
     backlog.check_order()?;
     backlog.cluster.await_alike(TIMEOUT)?;
     wait::until("the disk is below its limit", TIMEOUT, || {
