@@ -59,6 +59,13 @@ impl Volume {
         fs::create_dir(self.data())
     }
 
+    /// Doubles the size of a volume that has a fixed one.
+    pub fn enlarge(&mut self) -> io::Result<()> {
+        let bytes = 2 * self.size()?;
+        self.bytes = Some(bytes);
+        mounts::resize(&self.root, bytes)
+    }
+
     /// Returns how much of a volume with a fixed size is used.
     pub fn used_percent(&self) -> io::Result<u64> {
         Ok(100 * used_bytes(&self.root)? / self.size()?)

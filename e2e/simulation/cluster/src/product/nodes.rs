@@ -89,6 +89,7 @@ pub fn empty_disk(stage: &mut Stage<'_>) -> Result<()> {
     nodes.retain(|node| Some(*node) != stage.damage.node);
     let node = stage.world.random.pick(&nodes);
     stage.cluster.trace.add("incident", format!("n{node} loses its disk"));
+    stage.has_lost_disk = true;
     stage.cluster.wipe(&[node])?;
     stage.cluster.start(node)?;
     Ok(stage.wait_up_to(3)?)

@@ -1,5 +1,7 @@
 //! Ends the incidents of the main site with the steps of the manual only, and checks that everything else ends by itself.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Result, bail, ensure};
 use flotilla_controller::features;
 use serde_json::{Value, json};
@@ -26,17 +28,57 @@ pub fn settle(stage: &mut Stage<'_>) -> Result<()> {
     if stage.world.plan.has(Feature::ForeignData) {
         disks::remove_foreign_data(stage)?;
     }
+    if let Err(error) = complete_replicas(stage) {
+        if !enlarge_disks_for_quorum(stage)? {
+            return Err(error);
+        }
+        complete_replicas(stage)?;
+    }
+    stage.lost.clear();
+    (stage.is_redundant, stage.has_lost_disk) = (true, false);
+    disks::end_backlogs(stage)?;
+    stage.with_placement_paused(|stage| stage.eventually("the cluster is healthy", check_health))
+}
+
+fn complete_replicas(stage: &mut Stage<'_>) -> Result<()> {
     disks::shrink_backlogs(stage)?;
     stage.with_placement_paused(|stage| {
         stage.eventually("the replicas are complete", |stage| {
             follow_runbook(stage)?;
             check_replicas(stage)
         })
-    })?;
-    stage.lost.clear();
-    stage.is_redundant = true;
-    disks::end_backlogs(stage)?;
-    stage.with_placement_paused(|stage| stage.eventually("the cluster is healthy", check_health))
+    })
+}
+
+/// A Raft group that has lost one replica, while another lacks space, has no quorum to expire anything. The manual then asks for a
+/// larger disk. Enlarges only those that the cluster reports, and returns whether there were any.
+fn enlarge_disks_for_quorum(stage: &mut Stage<'_>) -> Result<bool> {
+    if !stage.has_lost_disk && stage.lost.is_empty() {
+        return Ok(false);
+    }
+    let cluster = stage.get(Site::Main, "/v1/cluster")?;
+    let is_over_limit = |node: &Value| {
+        items(&cluster["warnings"]).any(|warning| warning["kind"] == "disk_over_limit" && warning["subject"] == *node)
+    };
+    let mut short = BTreeSet::new();
+    for group in items(&cluster["groups"]) {
+        let voters = || items(&group["members"]).filter(|member| member["role"] != "learner");
+        let lacks_space = |member: &Value| member["refill_lacking_bytes"] != 0;
+        let working = voters().filter(|member| member["alive"] == true && !lacks_space(member));
+        if group["leader"].is_null() || 2 * working.count() <= voters().count() {
+            for member in voters().filter(|member| lacks_space(member) || is_over_limit(&member["node"])) {
+                short.insert(process_number(&member["node"])?);
+            }
+        }
+    }
+    for node in &short {
+        stage
+            .cluster
+            .trace
+            .add("operator", format!("enlarges the disk of n{node}"));
+        stage.cluster.machines.process(*node).volume.enlarge()?;
+    }
+    Ok(!short.is_empty())
 }
 
 /// Takes the steps that the state of the cluster calls for. Fails while a lost node is still a member.

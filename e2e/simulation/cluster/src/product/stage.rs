@@ -50,6 +50,8 @@ pub struct Stage<'a> {
     pub is_redundant: bool,
     /// Whether an incident may still lose a node or its disk in this round.
     pub may_lose_node: bool,
+    /// Whether an incident has emptied a disk since the site last settled.
+    pub has_lost_disk: bool,
     /// The nodes that never return, until they are removed from the cluster.
     pub lost: Vec<u16>,
     /// The controllers whose removal was requested, until it has ended.
@@ -74,6 +76,7 @@ impl<'a> Stage<'a> {
             recoveries: Vec::new(),
             has_skipped_offsets: false,
             may_lose_node: false,
+            has_lost_disk: false,
             lost: Vec::new(),
             leaving: BTreeSet::new(),
             in_outage: None,
