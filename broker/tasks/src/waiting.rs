@@ -24,6 +24,8 @@ use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_base::process::tasks::TaskGroup;
 use flotilla_cluster::context::OnReplica;
 use flotilla_controller::features::Feature;
+use flotilla_state::waiting::paged::PagedKey;
+use flotilla_store::machine::PagedFront;
 use prefetch::PrefetchCache;
 use tokio::sync::watch;
 
@@ -43,6 +45,11 @@ fn next_at(due_ms: Option<i64>, now_ms: i64) -> Next {
         let ms = u64::try_from(due_ms.saturating_sub(now_ms)).unwrap_or(0);
         Next::Within(Duration::from_millis(ms).min(SLEEP_MAX))
     })
+}
+
+/// Returns whether a paged message is due, and precedes all messages of its queue that are in memory.
+fn is_next(key: PagedKey, front: &PagedFront, now_ms: i64) -> bool {
+    key.due_ms <= now_ms && front.first_in_memory.is_none_or(|first| (key.due_ms, key.id) < first)
 }
 
 /// Starts the tasks of a replica.

@@ -21,7 +21,7 @@ use flotilla_state::waiting::paged::{PagedChange, PagedKey, PagedMessage, PagedR
 use flotilla_state::{Command, FrameHead, Refusal, Reply};
 use flotilla_store::machine::{PagedFront, StateReader};
 
-use super::{SOON, carry, delivery, next_at, rendering};
+use super::{SOON, carry, delivery, is_next, next_at, rendering};
 
 /// Maximum messages in one entry, and its bytes. The last message may exceed them.
 const MESSAGES_MAX: usize = 2_000;
@@ -165,7 +165,7 @@ impl FrontScan {
                 return ControlFlow::Break(());
             }
             let is_due = key.due_ms <= self.now_ms;
-            let is_next = is_due && front.first_in_memory.is_none_or(|first| (key.due_ms, key.id) < first);
+            let is_next = is_next(key, front, self.now_ms);
             is_blocking |= is_next;
             let mut is_urgent = is_blocking && is_due && entry.bytes < urgent_end;
             if let Some(generation) = generation.filter(|_| is_next) {

@@ -29,7 +29,7 @@ use flotilla_state::{Command, Reply};
 use flotilla_store::machine::{PagedFront, RemoteDueMessages, StateReader, WaitingMessage};
 use futures_util::future::{join, join_all};
 
-use super::{BACKOFF, next_at, rendering};
+use super::{BACKOFF, is_next, next_at, rendering};
 
 /// Timeout of a request to one owner, so that it does not hold up the others.
 const RELAY_TIMEOUT: Duration = Duration::from_millis(1_000);
@@ -61,12 +61,13 @@ pub(super) async fn round(broker: &Arc<Broker>, replica: &Arc<Replica>) -> Outco
     let steps = join_all(due.into_iter().map(|due| step(broker, replica, due)));
     let dispatches = join_all(fronts.into_iter().map(|front| dispatch_paged(replica, front, now_ms)));
     let (steps, dispatches) = join(steps, dispatches).await;
-    let mut results = steps.into_iter().chain(dispatches);
-    // A queue whose owner fails must not slow the others down.
-    match results.clone().any(|result| result.is_ok()) {
-        true => Next::NOW.despite(results.filter_map(Result::err)),
-        false => Ok(results.try_for_each(|result| result).map(|()| Next::NOW)?),
+    let attempts = steps.len() + dispatches.len();
+    let mut errors: Vec<String> = steps.into_iter().chain(dispatches).filter_map(Result::err).collect();
+    // Backs off only if nothing advanced: a queue whose owner fails must not slow the others down.
+    if errors.len() == attempts {
+        return Err(errors.swap_remove(0).into());
     }
+    Next::NOW.despite(errors)
 }
 
 /// Fills an outbox with the paged messages that are due and precede all in memory. The scan also updates the front.
@@ -75,9 +76,7 @@ async fn dispatch_paged(replica: &Replica, front: PagedFront, now_ms: i64) -> Re
         let (queue, mut keys, mut log_index, mut bytes) = (front.queue, Vec::new(), 0, 0);
         state.scan_paged_front(queue, |paged, read_at| {
             let key = paged.key;
-            let is_next =
-                key.due_ms <= now_ms && front.first_in_memory.is_none_or(|first| (key.due_ms, key.id) < first);
-            if !is_next || keys.len() == OUTBOX_MESSAGES_MAX || bytes >= PAGED_BYTES_MAX {
+            if !is_next(key, &front, now_ms) || keys.len() == OUTBOX_MESSAGES_MAX || bytes >= PAGED_BYTES_MAX {
                 return ControlFlow::Break(());
             }
             keys.push(key);
