@@ -102,11 +102,11 @@ fn add_losses(found: &mut ReadResult<RaftGroup>, broker: &Broker, metadata: &Met
     let lost = quorums::lost(broker, number).filter(|_| found.stale);
     let shown = &mut found.value;
     shown.quorum_lost = lost.is_some();
+    if shown.members.is_empty() {
+        // The replica that responded is empty, and learns the members only from a leader.
+        shown.members = unreachable_group(broker, number).value.members;
+    }
     if shown.quorum_lost {
-        if shown.members.is_empty() {
-            // The local replica is empty, and knows no members.
-            shown.members = unreachable_group(broker, number).value.members;
-        }
         // A new local replica still follows the last leader.
         shown.leader = None;
         for member in shown.members.iter_mut().filter(|member| member.role == Role::Leader) {

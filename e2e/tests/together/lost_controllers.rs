@@ -383,6 +383,27 @@ fn raft_group_quorum_loss_is_reported_everywhere_and_blocks_member_removal() -> 
 }
 
 #[test]
+fn node_with_an_empty_replica_lists_the_members_of_a_leaderless_raft_group() -> Result<()> {
+    let mut cluster = three();
+    (0..3).try_for_each(|node| cluster.kill(node))?;
+    cluster.wipe(1)?;
+    // n3 runs but cannot open its replica, so the quorum is not known to be lost.
+    let unusable = cluster.replica_directory(2, "g1").join("state");
+    fs::remove_dir_all(&unusable)?;
+    fs::write(&unusable, "not a directory")?;
+    (1..3).try_for_each(|node| cluster.launch(node))?;
+    wait::until("n2 responds from its empty replica", WITHIN, || {
+        let term = cluster.http(1).metrics()?.get("flotilla_raft_term", &[("group", "g1")]);
+        ensure!(term == Some(0.0), "the term of the replica is {term:?}");
+        let group = cluster.http(1).get_ok("/v1/groups/g1")?;
+        let members = group["members"].as_array().context("members")?;
+        let is_undecided = group["leader"].is_null() && group["quorum_lost"] == false;
+        ensure!(is_undecided && members.len() == 3, "{group}");
+        Ok(Some(()))
+    })
+}
+
+#[test]
 fn leftover_restore_settings_do_not_repeat_the_restore_while_nodes_run() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let variables = storage::directory_environment(directory.path());
