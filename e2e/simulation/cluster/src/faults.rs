@@ -107,6 +107,10 @@ impl Faults {
         self.may_lose_disk = is_allowed;
     }
 
+    pub fn has_erased_disk(&self) -> bool {
+        self.disk_lost.is_some()
+    }
+
     /// Advances time by one step, possibly injecting a fault.
     pub fn step(&mut self, cluster: &mut Cluster) -> io::Result<()> {
         cluster.machines.run_for(self.random.millis(20..400));

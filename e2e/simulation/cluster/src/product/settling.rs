@@ -53,7 +53,7 @@ fn complete_replicas(stage: &mut Stage<'_>) -> Result<()> {
 /// A Raft group that has lost one replica, while another lacks space, has no quorum to expire anything. The manual then asks for a
 /// larger disk. Enlarges only those that the cluster reports, and returns whether there were any.
 fn enlarge_disks_for_quorum(stage: &mut Stage<'_>) -> Result<bool> {
-    if !stage.has_lost_disk && stage.lost.is_empty() {
+    if !stage.has_lost_disk && !stage.faults.has_erased_disk() && stage.lost.is_empty() {
         return Ok(false);
     }
     let cluster = stage.get(Site::Main, "/v1/cluster")?;
