@@ -79,8 +79,11 @@ impl Topics {
         for (id, end_offset, store_time) in ends {
             let topic = self.by_id.get_mut(&id.topic());
             let queue = topic.and_then(|topic| topic.queues.get_mut(id.queue() as usize));
-            // A queue that left and came back starts after its earlier messages here.
+            // A queue that left and came back starts after its earlier messages here, unless a recovery has lost its end. Its own
+            // record covers all entries up to its first message.
             if let Some(Some(queue)) = queue
+                && (end_offset == queue.max_offset
+                    || queue.min_offset < queue.max_offset && queue.first_log_index <= log_index)
                 && end_offset >= queue.max_offset
                 && end_offset > queue.min_offset
             {

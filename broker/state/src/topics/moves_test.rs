@@ -90,6 +90,25 @@ fn moved_queue_continues_at_next_offset() {
 }
 
 #[test]
+fn queue_that_a_recovery_reopens_at_a_lower_offset_reloads_without_its_earlier_end() {
+    let (mut old, mut new) = (owning(), Bench::default());
+    for time in 0..3 {
+        send(&mut old, time);
+    }
+    move_queue(&mut old, &mut new, 5);
+    apply(&mut old, Command::ForgetSegments(step(5)));
+    apply(&mut old, reserve(7));
+    let at_zero = SegmentOpening {
+        step: step(7),
+        start: 0,
+        state: crate::QueueState::default(),
+        copied: None,
+    };
+    assert_eq!(apply(&mut old, Command::Open(at_zero)), Reply::Done);
+    assert_eq!(send(&mut old, 10), appended(0, 10));
+}
+
+#[test]
 fn clock_set_back_corrects_store_times_on_source_and_target() {
     let (mut old, mut new) = (owning(), Bench::default());
     send(&mut old, 900_000_000);
