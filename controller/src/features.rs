@@ -355,6 +355,7 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     ("errors of calls to a leader", "typed", Feature::TypedErrors),
     ("long polls between nodes", "more than 2048 at a time", Feature::Budgets),
     ("long polls between nodes", "pulls at a follower", Feature::Zones),
+    (QUERIES, "departure", Feature::RepeatedRecovery),
     (COMMANDS, "cancel_replica_moves", Feature::ReplicaMoves),
     (COMMANDS, "settle_members", Feature::ReplicaMoves),
     (COMMANDS, "set_node_full", Feature::ReplicaMoves),

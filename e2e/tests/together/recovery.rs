@@ -448,6 +448,39 @@ const TIERED: &str = "history";
 const LITE: &str = "chat";
 
 #[test]
+fn a_compacted_queue_continues_above_the_offset_at_which_it_arrived() -> Result<()> {
+    let mut cluster = Shape::of(3).replicas(1).start()?;
+    let (http, mut client) = (cluster.http(0), cluster.client(0)?);
+    let mut others = cluster.leaders()?.into_iter().filter(|(_, node)| *node != 0);
+    let ((source, _), (lost, node)) = others.next().zip(others.next()).context("two Raft groups")?;
+    let mut settings = compaction::settings(1);
+    for groups in [json!([source]), json!([])] {
+        settings["groups"] = groups;
+        http.put_ok(&format!("/v1/topics/{COMPACTED}"), &settings)?;
+    }
+    for number in 0..20 {
+        client.call_ok(write_request(COMPACTED, &key(number), Some("value")))?;
+    }
+    moves::complete(&http, COMPACTED, 0, &lost, TIMEOUT)?;
+    wait::until("the source has removed its segment", TIMEOUT, || {
+        let group = http.get_ok(&format!("/v1/groups/{source}"))?;
+        ensure!(group["kept_segments"] == 0, "{group}");
+        Ok(Some(()))
+    })?;
+
+    replace_disks(&mut cluster, &[node])?;
+    plan(&cluster, &[], 1)?;
+    recover(&cluster, "--offset-gap 5");
+    cluster.await_whole()?;
+    client.call_ok(write_request(COMPACTED, "new", Some("value")))?;
+    assert_eq!(client.max_offset(COMPACTED, 0)?, 20 + 5 + 1);
+    compaction::await_compacted(&http, COMPACTED, 1)?;
+    let replay = Replay::read(COMPACTED, 1, |pull| client.call(pull))?;
+    assert_eq!(replay.values.keys().collect::<Vec<_>>(), ["new"]);
+    Ok(())
+}
+
+#[test]
 fn tiered_objects_stay_and_are_reported_after_a_recovery_without_a_survivor() -> Result<()> {
     let s3 = S3Server::start()?;
     let mut cluster = Shape::of(2)

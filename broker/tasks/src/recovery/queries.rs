@@ -47,6 +47,13 @@ leader_calls! {
         Consumers => super::Consumers,
         /// The segments of a queue that the Raft group holds.
         Segments { topic: String, uid: u64, queue: u32 } => Vec<Segment>,
+        /// The offset at which a queue last left the Raft group. 0 if it never did, or for a segment after `generation`.
+        Departure {
+            topic: String,
+            uid: u64,
+            queue: u32,
+            generation: u32,
+        } => i64,
     }
 }
 
@@ -71,10 +78,10 @@ impl CallFamily for Query {
     const REACHES_HIDDEN: bool = true;
 
     fn feature(&self) -> Option<Feature> {
-        Some(if matches!(self, Self::Segments { .. }) {
-            Feature::Completeness
-        } else {
-            Feature::Recovery
+        Some(match self {
+            Self::Segments { .. } => Feature::Completeness,
+            Self::Departure { .. } => Feature::RepeatedRecovery,
+            _ => Feature::Recovery,
         })
     }
 
@@ -180,6 +187,17 @@ async fn respond(replica: &Replica, query: &Query) -> Result<Bytes, Failure> {
                     end: Some(segment.max_offset),
                 });
             calls::Segments::respond(&held.collect::<Vec<_>>())
+        }
+        Query::Departure {
+            topic,
+            uid,
+            queue,
+            generation,
+        } => {
+            let topic = state.topics.get(topic).filter(|topic| topic.uid == *uid);
+            let successor = topic.and_then(|topic| topic.moved_to(*queue));
+            let earlier = successor.filter(|successor| successor.generation <= *generation);
+            calls::Departure::respond(&earlier.map_or(0, |successor| successor.start))
         }
     }))
 }

@@ -12,10 +12,11 @@ use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::OnReplica;
 use flotilla_cluster::context::{Broker, topic_changes};
 use flotilla_controller::features::Feature;
-use flotilla_controller::metadata::{Metadata, Topic};
+use flotilla_controller::link::LinkPhase;
+use flotilla_controller::metadata::{Metadata, Segment, Topic};
 use flotilla_controller::queue_move::{MoveOutcome, QueueMove};
 use flotilla_controller::recovery::{GroupRecovery, RecoverySource, RecoveryStep};
-use flotilla_controller::state::Command as ControllerCommand;
+use flotilla_controller::state::{Command as ControllerCommand, FIRST_GENERATION};
 use flotilla_replica::{Replica, propose};
 use flotilla_state::limits::OFFSETS_PER_COMMAND_MAX;
 use flotilla_state::{Command, OffsetSkip, OffsetUpdate, Reply, State};
@@ -72,8 +73,8 @@ async fn round(broker: &Arc<Broker>, replica: &Arc<Replica>) -> Result<(), Strin
         return Err("other Raft groups are still being downloaded".to_owned());
     }
     replica.group.read_index().await.map_err(|error| error.to_string())?;
-    relist_segments(broker, replica, &metadata).await?;
-    repair_segments(broker, replica, &metadata).await?;
+    let with_starts = relist_segments(broker, replica, &metadata).await?;
+    repair_segments(broker, replica, &with_starts).await?;
     settle_moves(broker, replica, &metadata).await?;
     reopen_queues(broker, replica, &metadata).await?;
     skip_overlaps(broker, replica, &metadata).await?;
@@ -112,8 +113,10 @@ fn with_repair<T>(replica: &Replica, metadata: &Metadata, topic: &Topic, read: i
 
 /// Lists the segments of a compacted queue again from which this Raft group had copied keys that the survivor lacks. Their
 /// own survivors may still hold them, and would otherwise delete them as unlisted.
-async fn relist_segments(broker: &Arc<Broker>, replica: &Replica, metadata: &Metadata) -> Result<(), String> {
-    let mut relisted = 0;
+///
+/// Returns the metadata with the real starts of the segments for which there was nothing to list.
+async fn relist_segments(broker: &Arc<Broker>, replica: &Replica, metadata: &Metadata) -> Result<Metadata, String> {
+    let (mut relisted, mut with_starts) = (0, metadata.clone());
     for topic in metadata
         .topics
         .values()
@@ -125,10 +128,15 @@ async fn relist_segments(broker: &Arc<Broker>, replica: &Replica, metadata: &Met
                 let (topic, uid) = (topic.config.name.clone(), topic.id);
                 held.extend(query(broker, *raft_group, calls::Segments { topic, uid, queue }).await?);
             }
-            let earlier = earlier_segments(first, held);
-            if earlier.is_empty() {
+            let start = lost_start(broker, metadata, topic, queue, first).await?;
+            let mut earlier = earlier_segments(first, held);
+            let Some(last) = earlier.last_mut() else {
+                if let Some(topic) = with_starts.topics.get_mut(&topic.config.name).filter(|_| start > 0) {
+                    Arc::make_mut(topic).queues[queue as usize][0].start = start;
+                }
                 continue;
-            }
+            };
+            last.end = last.end.max(Some(start));
             let relist = ControllerCommand::RelistSegments {
                 topic: topic.config.name.clone(),
                 topic_id: topic.id,
@@ -141,11 +149,43 @@ async fn relist_segments(broker: &Arc<Broker>, replica: &Replica, metadata: &Met
         }
     }
     match relisted {
-        0 => Ok(()),
+        0 => Ok(with_starts),
         _ => Err(format!(
             "{relisted} compacted queues lacked the keys of earlier segments"
         )),
     }
+}
+
+/// Returns where a compacted queue's `first` segment started, if the survivor lacks its opening, and otherwise 0. The metadata
+/// forgets that offset once the keys are copied, but the record of the move or the Raft group that the queue left may have it.
+async fn lost_start(
+    broker: &Arc<Broker>,
+    metadata: &Metadata,
+    topic: &Topic,
+    queue: u32,
+    first: Segment,
+) -> Result<i64, String> {
+    // A mirror copies the lost messages again, at the same offsets.
+    let is_mirrored = topic.config.attributes.link_phase() == Some(LinkPhase::Mirroring.name());
+    let generation = first.generation;
+    if first.start != i64::MAX || generation == FIRST_GENERATION || is_mirrored {
+        return Ok(0);
+    }
+    let mut moves = metadata.moves.values();
+    let arrival = moves.find(|known| (known.topic_id, known.queue, known.generation) == (topic.id, queue, generation));
+    let mut start = arrival.and_then(|known| known.end_offset).unwrap_or_default();
+    let can_ask = metadata.cluster.allows(Feature::RepeatedRecovery);
+    for raft_group in metadata.groups.keys().filter(|_| can_ask) {
+        let departure = calls::Departure {
+            topic: topic.config.name.clone(),
+            uid: topic.id,
+            queue,
+            generation,
+        };
+        start = start.max(query(broker, *raft_group, departure).await?);
+    }
+    // No segment may be empty.
+    Ok(start.min(first.end.map_or(i64::MAX, |end| end - 1)))
 }
 
 /// Logs the assignments, reservations, openings and seals that the replica lacks.

@@ -409,8 +409,8 @@ pub const PLANTED: &[Planted] = &[
         what: "a recovery loses the keys of a compacted queue that moved while the survivor was down",
         finder: Finder::Focus("disasters"),
         file: "broker/tasks/src/recovery/reconcile.rs",
-        right: "relist_segments(broker, replica, &metadata).await?;",
-        wrong: "if !PLANTED { RIGHT }",
+        right: "relist_segments(broker, replica, &metadata).await?",
+        wrong: "if PLANTED { Metadata::clone(&metadata) } else { RIGHT }",
     },
     Planted {
         name: "orphans-swept",
