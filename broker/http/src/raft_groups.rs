@@ -105,6 +105,7 @@ fn add_losses(found: &mut ReadResult<RaftGroup>, broker: &Broker, metadata: &Met
     if shown.members.is_empty() {
         // The replica that responded is empty, and learns the members only from a leader.
         shown.members = unreachable_group(broker, number).value.members;
+        mark_members(&mut shown.members, metadata, number);
     }
     if shown.quorum_lost {
         // A new local replica still follows the last leader.
