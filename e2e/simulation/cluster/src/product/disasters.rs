@@ -212,10 +212,16 @@ fn complete_restore(stage: &mut Stage<'_>, site: Site, requested: u64) -> Result
     stage.check(site, requested, |topic| topic.kind != Kind::Expiring)?;
     stage.until("the restore is finished", |stage| {
         let finished = stage.admin(site, "POST", "/v1/restore/finish", json!({}));
-        match finished
-            .as_ref()
-            .is_err_and(|error| site == DRILL && error.to_string().contains("of topic expiring-"))
-        {
+        let topics = stage.world.state.lock().topics.clone();
+        // The original also deletes the objects of a deleted topic, once the restore point has expired.
+        let is_deleted = |topic: &Topic| topic.exists_since.is_none_or(|since| since > requested);
+        let has_expired = now() - requested > BACKUP_RETENTION.as_millis() as u64;
+        let mut removable = topics
+            .iter()
+            .filter(|topic| topic.kind == Kind::Expiring || has_expired && is_deleted(topic));
+        match finished.as_ref().is_err_and(|error| {
+            site == DRILL && removable.any(|topic| error.to_string().contains(&format!("of topic {} ", topic.name)))
+        }) {
             true => stage
                 .admin(site, "POST", "/v1/restore/finish?force=true", json!({}))
                 .map(drop),
