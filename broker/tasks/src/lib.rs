@@ -10,6 +10,7 @@ pub mod disk_usage;
 mod leadership;
 mod light_queues;
 pub mod links;
+mod needed_disks;
 pub mod queue_moves;
 pub mod recovery;
 pub mod repair;

@@ -373,6 +373,25 @@ fn deleting_a_topic_frees_disks_that_are_smaller_than_a_log_file() {
     await_sends_to_kept(&cluster).expect("sends resume");
 }
 
+/// The follower frees space only once the leader has reclaimed the log.
+#[test]
+fn a_follower_without_room_for_reclaiming_does_not_stop_it() -> Result<()> {
+    let Some(disks) = (0..3).map(|_| disk()).collect::<Option<Vec<_>>>() else {
+        return Ok(());
+    };
+    let cluster = start_with_large_files(3, &disks, "")?;
+    store_kept(&cluster)?;
+    send_until_rejected(&cluster)?;
+    let ballast = vec![7; (disks[0].free_bytes()? - FREE_BYTES_MIN) as usize];
+    fs::write(disks[0].path().join("ballast"), ballast)?;
+    delete_topic(&cluster)?;
+    for disk in &disks {
+        await_free_bytes(disk, 2 * RESERVE_BYTES)?;
+    }
+    kept_is_archived(&cluster)?;
+    await_sends_to_kept(&cluster)
+}
+
 /// The active files grew while there was space, nothing is written any more, and the full node leads only one of the
 /// three Raft groups.
 #[test]

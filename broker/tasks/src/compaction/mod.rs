@@ -33,7 +33,7 @@ use source::{PASS_BYTES_MAX, PassInput, PassQuery};
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
-use crate::disk_pressure;
+use crate::needed_disks::NeededDisks;
 
 /// Interval between rounds, unless a segment has more to do.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,6 +44,7 @@ pub struct Compaction {
     /// The offset before which this leader has removed all tombstones, by topic uid, queue and generation. Without it,
     /// every search for expired tombstones would pass the RocksDB deletion markers of all earlier ones.
     tombstone_starts: HashMap<(u64, u32, u32), i64>,
+    disks: NeededDisks,
 }
 
 impl Task<OnReplica> for Compaction {
@@ -62,7 +63,7 @@ impl Task<OnReplica> for Compaction {
             let started = Instant::now();
             let id = (segment.step.uid, segment.step.queue, segment.step.generation);
             let mut tombstones_from = known.get(&id).copied().unwrap_or_default();
-            let taken = take_step(broker, replica, &segment, &mut tombstones_from).await;
+            let taken = take_step(broker, replica, &segment, &mut tombstones_from, &mut self.disks).await;
             self.tombstone_starts.insert(id, tombstones_from);
             match taken {
                 Ok(false) => {}
@@ -93,6 +94,7 @@ async fn take_step(
     replica: &Replica,
     segment: &CompactedSegment,
     tombstones_from: &mut i64,
+    disks: &mut NeededDisks,
 ) -> io::Result<bool> {
     let step = &segment.step;
     let topic = broker.directory.topic(&step.topic).filter(|topic| topic.id == step.uid);
@@ -125,7 +127,7 @@ async fn take_step(
                 },
             };
             let has_more = input.next == to || is_cut_short(&input);
-            Ok(input.next > from && archive(broker, replica, segment, input).await? && has_more)
+            Ok(input.next > from && archive(broker, replica, segment, input, disks).await? && has_more)
         }
         Step::Adopt => pass::propose_alone(replica, segment, CompactAction::Adopt, Vec::new()).await,
         Step::Drop(generation) => {
@@ -153,7 +155,7 @@ async fn take_step(
             let offsets = segment.compacted_to..segment.bounds.max_offset;
             let input = source::read(replica, &query(step.generation, offsets)).await?;
             let has_more = is_cut_short(&input);
-            Ok(input.next > segment.compacted_to && archive(broker, replica, segment, input).await? && has_more)
+            Ok(input.next > segment.compacted_to && archive(broker, replica, segment, input, disks).await? && has_more)
         }
     }
 }
@@ -175,11 +177,16 @@ fn is_cut_short(input: &PassInput) -> bool {
     input.body.len() > PASS_BYTES_MAX / 4
 }
 
-async fn archive(broker: &Broker, replica: &Replica, segment: &CompactedSegment, input: PassInput) -> io::Result<bool> {
+async fn archive(
+    broker: &Broker,
+    replica: &Replica,
+    segment: &CompactedSegment,
+    input: PassInput,
+    disks: &mut NeededDisks,
+) -> io::Result<bool> {
     // Every replica writes the survivors to the log, to the state, and again when it merges the state's files.
     let bytes = 3 * input.body.len() as u64;
-    let mut nodes = disk_pressure::disks(broker, replica).into_iter();
-    if let Some((node, _)) = nodes.find(|(_, disk)| !disk.has_space_for(bytes)) {
+    if let Some(node) = disks.without_reclaim_room(broker, replica, bytes.max(1)) {
         let reason = format!("{node} lacks the disk space to archive messages; free up space on that node");
         return Err(io::Error::other(reason));
     }

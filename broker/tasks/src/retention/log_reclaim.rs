@@ -29,7 +29,7 @@ use super::archiving::{THROTTLE_FACTOR, archive, locate};
 use super::log_retention::expiry_cutoff_ms;
 use super::tiering;
 use crate::disk_pressure;
-use crate::disk_usage::DiskUsage;
+use crate::needed_disks::NeededDisks;
 use crate::waiting::carry;
 
 /// Interval between rounds, and the shorter one while a disk is short of space.
@@ -44,7 +44,7 @@ const PREFIX_SCAN_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Not during a restore: reclaiming also drops half messages that have outlived the retention time.
 #[derive(Default)]
-pub struct LogReclaim(ScanCache);
+pub struct LogReclaim(ScanCache, NeededDisks);
 
 impl Task<OnReplica> for LogReclaim {
     const SCHEDULE: Schedule = Schedule::every(POLL_INTERVAL, "log-reclaim")
@@ -54,7 +54,7 @@ impl Task<OnReplica> for LogReclaim {
 
     async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
         let OnReplica { broker, replica } = &**scope;
-        let reclaimed = reclaim_oldest(broker, replica, &mut self.0).await;
+        let reclaimed = reclaim_oldest(broker, replica, &mut self.0, &mut self.1).await;
         if let Ok(true) = reclaimed {
             return Ok(Next::NOW);
         }
@@ -89,7 +89,12 @@ struct LiveEstimate {
 }
 
 /// Reclaims the oldest file still in use, if that is worthwhile. Returns true if it did.
-async fn reclaim_oldest(broker: &Broker, replica: &Arc<Replica>, cache: &mut ScanCache) -> io::Result<bool> {
+async fn reclaim_oldest(
+    broker: &Broker,
+    replica: &Arc<Replica>,
+    cache: &mut ScanCache,
+    disks: &mut NeededDisks,
+) -> io::Result<bool> {
     let applied = replica.state.applied().map_or(0, |applied| applied.index);
     let files = closed_files(replica.group.log_files(), replica.state.freed(), applied);
     let Some(file) = files.first() else {
@@ -137,7 +142,7 @@ async fn reclaim_oldest(broker: &Broker, replica: &Arc<Replica>, cache: &mut Sca
     let Some(_alone) = is_worth_it.then(|| broker.replicas.archiving.try_lock().ok()).flatten() else {
         return Ok(false);
     };
-    let full = node_without_space(disk_pressure::disks(broker, replica), written);
+    let full = disks.without_reclaim_room(broker, replica, written);
     if cache.full != full {
         if let Some(node) = &full {
             warn!(
@@ -189,12 +194,6 @@ async fn reclaim_oldest(broker: &Broker, replica: &Arc<Replica>, cache: &mut Sca
 fn is_compacted(replica: &Replica, topic: &str) -> bool {
     let state = &replica.state;
     state.with(|state| state.topics.get(topic).is_some_and(|topic| topic.config.is_compacted()))
-}
-
-/// Returns the first node without free space for `bytes`. Every replica has to write them.
-fn node_without_space(disks: Vec<(String, DiskUsage)>, bytes: u64) -> Option<String> {
-    let mut nodes = disks.into_iter().filter(|_| bytes > 0);
-    nodes.find(|(_, disk)| !disk.has_space_for(bytes)).map(|(node, _)| node)
 }
 
 /// Returns the files with entries after `freed`, oldest first, excluding the active file and files that are not fully
@@ -318,15 +317,6 @@ mod tests {
         assert!(closed_files(Vec::new(), 0, 20).is_empty());
         assert!(is_sparse(5, &files()[..1]) && !is_sparse(6, &files()[..1]));
         assert!(is_sparse(6, &files()[..2]), "the second one is nearly empty");
-    }
-
-    #[test]
-    fn node_without_space_is_reported_unless_write_is_empty() {
-        let disk = |node: &str, free_bytes| (node.to_owned(), DiskUsage::new(1 << 40, free_bytes));
-        let free = || vec![disk("n1", 1 << 30), disk("n2", 1000)];
-        assert_eq!(node_without_space(free(), 1).as_deref(), Some("n2"));
-        assert_eq!(node_without_space(free(), 1 << 30).as_deref(), Some("n1"));
-        assert_eq!(node_without_space(free(), 0), None);
     }
 
     #[test]

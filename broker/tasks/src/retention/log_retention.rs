@@ -28,6 +28,7 @@ use super::archive_compaction;
 use super::log_extent::{LogExtent, expendable_files};
 use crate::disk_pressure;
 use crate::disk_usage::DiskUsage;
+use crate::needed_disks::NeededDisks;
 use crate::waiting::carry;
 
 /// Pause between rounds, and the shorter one under disk pressure or with less than [`LOW_FREE_BYTES`] free.
@@ -64,6 +65,7 @@ pub struct LogRetention {
     delete_at: Instant,
     /// When messages were last deleted early, and the free space of the fullest disk before that.
     last_deletion: Option<(Instant, u64)>,
+    disks: NeededDisks,
 }
 
 /// Returns true if messages may be deleted early again, `elapsed` after the last time. Deletion waits while it can: another
@@ -141,6 +143,7 @@ impl LogRetention {
             free_at: now,
             delete_at: now,
             last_deletion: None,
+            disks: NeededDisks::default(),
         }
     }
 
@@ -286,7 +289,10 @@ impl LogRetention {
         let waiting = carry::count(replica, point, ended_ms).await?;
         let carried = carry::estimate_bytes(replica, point, waiting).await?;
         let batch = carried.min(carry_bytes_max(broker) as u64);
-        if let Some((node, _)) = nodes.iter().find(|(_, disk)| carried > 0 && !disk.has_space_for(batch)) {
+        if let Some(node) = self
+            .disks
+            .without_reclaim_room(broker, replica, batch.max(carried.min(1)))
+        {
             return Err(io::Error::other(format!(
                 "{node} lacks the disk space to copy delayed and half messages forward; free up space on that node"
             )));

@@ -1,7 +1,4 @@
 //! Decides how much disk space the waiting messages of a Raft group may use ([`flotilla_replica::waiting_space`]).
-//!
-//! Every replica writes what the leader delivers, so the fullest disk sets the pace. A follower that frees no space holds
-//! deliveries back only briefly, if a quorum has room.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,24 +7,20 @@ use flotilla_base::config::Policy;
 use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::OnReplica;
 use flotilla_replica::waiting_space::SpaceLimits;
-use tokio::time::Instant;
 use tracing::warn;
 
-use crate::disk_pressure;
 use crate::disk_usage::DiskUsage;
+use crate::needed_disks::NeededDisks;
 
 /// Interval between checks. Other nodes report their free space twice as often.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long deliveries wait for a minority of the replicas to free space.
-const FOLLOWER_WAIT_MAX: Duration = Duration::from_secs(10);
 /// How long overdue messages count as in memory. An unreadable one stays there, and must not stop reading ahead for good.
 const COUNTED_LATE_MS: i64 = 60_000;
 
 /// Runs on followers too, so that a new leader can deliver at once.
 #[derive(Default)]
 pub(super) struct SpaceCheck {
-    /// Since when some replica has had no room for deliveries.
-    short_since: Option<Instant>,
+    disks: NeededDisks,
     was_stalled: bool,
 }
 
@@ -37,22 +30,10 @@ impl Task<OnReplica> for SpaceCheck {
     async fn round(&mut self, scope: &Arc<OnReplica>) -> Outcome {
         let OnReplica { broker, replica } = &**scope;
         let policy = &broker.settings.policy;
-        let disks = disk_pressure::disks(broker, replica);
-        let short = disks.iter().find(|(_, disk)| disk.delivery_room(policy) == 0);
-        self.short_since = short.map(|_| self.short_since.unwrap_or_else(Instant::now));
-        let has_waited = self.short_since.is_some_and(|at| at.elapsed() >= FOLLOWER_WAIT_MAX);
-        let (here, others): (Vec<_>, Vec<_>) = disks.iter().partition(|(node, _)| *node == broker.node);
-        let mut needed: Vec<DiskUsage> = others.iter().map(|(_, disk)| *disk).collect();
-        if has_waited {
-            let mut voters = replica.group.status().members;
-            voters.retain(|member| member.voter);
-            let voting = others
-                .iter()
-                .filter(|(node, _)| voters.iter().any(|voter| voter.node == *node));
-            needed = voting.map(|(_, disk)| *disk).collect();
-            keep_quorum(&mut needed, voters.len(), policy);
-        }
-        needed.extend(here.iter().map(|(_, disk)| *disk));
+        let room = |disk: DiskUsage| disk.delivery_room(policy);
+        let disks = self.disks.select(broker, replica, room, 1);
+        let short = disks.iter().find(|(_, disk)| room(*disk) == 0);
+        let needed: Vec<DiskUsage> = disks.iter().map(|(_, disk)| *disk).collect();
         let limits = limits(&needed, broker.replicas.all().len(), policy);
 
         let first_due_ms = replica.state.next_due(i64::MIN).unwrap_or(i64::MAX);
@@ -68,7 +49,7 @@ impl Task<OnReplica> for SpaceCheck {
             replica.waiting.send_replace(());
         }
         let is_due = || first_due_ms <= now_ms || !replica.state.paged_fronts(now_ms).0.is_empty();
-        let is_stalled = has_waited && limits.delivery_bytes == 0 && replica.group.is_leader() && is_due();
+        let is_stalled = self.disks.has_waited() && limits.delivery_bytes == 0 && replica.group.is_leader() && is_due();
         if let Some((node, _)) = short.filter(|_| is_stalled && !self.was_stalled) {
             warn!(
                 group = replica.name,
@@ -79,12 +60,6 @@ impl Task<OnReplica> for SpaceCheck {
         self.was_stalled = is_stalled;
         Ok(Next::Interval)
     }
-}
-
-/// Keeps the disks with the most room among the leader's `followers`, as many as a quorum of `voters` needs.
-fn keep_quorum(followers: &mut Vec<DiskUsage>, voters: usize, policy: &Policy) {
-    followers.sort_by_key(|disk| std::cmp::Reverse(disk.delivery_room(policy)));
-    followers.truncate(voters / 2);
 }
 
 /// Returns the limits for one of the `replicas` that share each of these disks.
@@ -132,17 +107,5 @@ mod tests {
     #[test]
     fn the_fullest_disk_sets_the_pace() {
         assert_eq!(mib(&[432, 40, 900], 1), (4, 0));
-    }
-
-    #[test]
-    fn only_a_minority_is_left_behind() {
-        let kept = |free_mib: &[u64], voters| {
-            let mut followers = disks(free_mib);
-            keep_quorum(&mut followers, voters, &Policy::default());
-            followers.iter().map(|disk| disk.free_bytes >> 20).collect::<Vec<_>>()
-        };
-        assert_eq!(kept(&[10, 500], 3), [500]);
-        assert_eq!(kept(&[10], 3), [10], "the third replica is down");
-        assert_eq!(kept(&[10, 500, 10, 10], 5), [500, 10]);
     }
 }
