@@ -12,12 +12,14 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::sleep;
 
+use super::Feature;
 use super::coverage::Event;
 use super::plan::DISK_BYTES;
 use super::stage::Stage;
 use super::traffic::with_property;
 use super::world::{Site, World};
 use crate::clients::{bound, now};
+use crate::http::items;
 
 const QUEUES: u32 = 3;
 const MESSAGE_BYTES: u64 = 48 << 10;
@@ -35,6 +37,9 @@ pub struct Backlog {
     due: Option<Duration>,
     /// Whether its topic keeps them until the backlog is released. Otherwise they expire after a second.
     is_kept: bool,
+    /// Whether expired messages may come to lie between its own in the log: those of an earlier backlog that are still to be written,
+    /// or the second copies that deliveries leave below feature level 5.
+    may_share_files: bool,
     progress: Arc<Mutex<Progress>>,
 }
 
@@ -138,11 +143,15 @@ pub fn change_backlog(stage: &mut Stage<'_>) -> Result<bool> {
     let previous = stage.backlogs.last().cloned();
     let percent = if random.one_in(5) { 100 } else { 44 + random.below(8) };
     let due = (!random.one_in(3)).then(|| os::true_wall() + random.millis(8_000..20_000));
+    let is_upgraded =
+        !stage.world.plan.has(Feature::Upgrade) || stage.world.state.lock().reached.contains(&Feature::Upgrade);
+    let may_be_written = |earlier: &Backlog| earlier.due.is_some() || !earlier.progress.lock().has_ended;
     let backlog = Backlog {
         topic: format!("backlog-{}", random.next() % 1_000_000),
         bytes: DISK_BYTES * percent / 100,
         due,
         is_kept: due.is_none() || !random.one_in(4),
+        may_share_files: due.is_some() && !is_upgraded || stage.backlogs.iter().any(may_be_written),
         progress: Arc::default(),
     };
     let line = format!(
@@ -200,15 +209,19 @@ fn release(stage: &mut Stage<'_>, backlogs: &[Backlog]) -> Result<()> {
 /// leave the disks.
 pub fn end_backlogs(stage: &mut Stage<'_>) -> Result<()> {
     let backlogs = std::mem::take(&mut stage.backlogs);
-    // A topic may not have been created.
-    for backlog in backlogs
-        .iter()
-        .filter(|backlog| backlog.progress.lock().acknowledged > 0)
-    {
-        stage.eventually("a backlog arrives", |stage| {
-            let backlog = backlog.clone();
-            stage.run(|world| async move { backlog.check_arrived(&world).await })
-        })?;
+    if let Err(error) = await_arrival(stage, &backlogs) {
+        // The rule counts expired messages while they take less than half of their log files. The manual then asks for a shorter retention.
+        let cluster = stage.get(Site::Main, "/v1/cluster")?;
+        let is_over_limit = items(&cluster["warnings"]).any(|warning| warning["kind"] == "disk_over_limit");
+        if !(is_over_limit && backlogs.last().is_some_and(|last| last.may_share_files)) {
+            return Err(error);
+        }
+        stage.cluster.trace.add(
+            "operator",
+            "shortens a retention, because expired messages break the rule",
+        );
+        release(stage, &backlogs)?;
+        await_arrival(stage, &backlogs)?;
     }
     release(stage, &backlogs)?;
     let nodes = stage.cluster.present_nodes();
@@ -217,6 +230,19 @@ pub fn end_backlogs(stage: &mut Stage<'_>) -> Result<()> {
             let percent = stage.cluster.machines.process(*node).volume.used_percent()?;
             ensure!(percent <= LEFT_PERCENT_MAX, "the disk of n{node} is {percent} % full");
             Ok(())
+        })
+    })
+}
+
+fn await_arrival(stage: &mut Stage<'_>, backlogs: &[Backlog]) -> Result<()> {
+    // A topic may not have been created.
+    let mut sent = backlogs
+        .iter()
+        .filter(|backlog| backlog.progress.lock().acknowledged > 0);
+    sent.try_for_each(|backlog| {
+        stage.eventually("a backlog arrives", |stage| {
+            let backlog = backlog.clone();
+            stage.run(|world| async move { backlog.check_arrived(&world).await })
         })
     })
 }
