@@ -93,7 +93,10 @@ fn follow_runbook(stage: &mut Stage<'_>) -> Result<()> {
     recover_unstarted(stage)?;
     let shown = stage.get(Site::Main, "/v1/nodes")?;
     let mut remaining = Vec::new();
-    for node in items(&shown["items"]) {
+    let mut nodes: Vec<&Value> = items(&shown["items"]).collect();
+    // A lost node's replicas may have nowhere to go until the other nodes are reopened.
+    nodes.sort_by_key(|node| process_number(&node["node"]).is_ok_and(|number| stage.lost.contains(&number)));
+    for node in nodes {
         let number = process_number(&node["node"])?;
         let path = format!("/v1/nodes/n{number}");
         if !stage.lost.contains(&number) {
