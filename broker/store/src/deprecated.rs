@@ -1,4 +1,4 @@
-//! Deprecated names of release 0.2.0, kept so that programs written against it still compile.
+//! Deprecated names of earlier releases, kept so that programs written against them still compile.
 
 use std::io;
 
@@ -81,6 +81,15 @@ impl StateReader {
     #[deprecated(since = "0.3.0", note = "renamed to `waiting_position_since`")]
     pub fn waiting_place_since(&self, since_ms: i64) -> Option<WaitingId> {
         self.waiting_position_since(since_ms)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(since = "0.5.0", note = "use `paged_garbage` and `compact_paged_range`")]
+    pub fn compact_paged(&self, bytes_min: u64) -> io::Result<()> {
+        let garbage = self.paged_garbage()?;
+        garbage
+            .iter()
+            .try_for_each(|range| self.compact_paged_range(range, bytes_min.saturating_add(1)))
     }
 }
 

@@ -49,7 +49,8 @@ fn next_at(due_ms: Option<i64>, now_ms: i64) -> Next {
 
 /// Returns whether a paged message is due, and precedes all messages of its queue that are in memory.
 fn is_next(key: PagedKey, front: &PagedFront, now_ms: i64) -> bool {
-    key.due_ms <= now_ms && front.first_in_memory.is_none_or(|first| (key.due_ms, key.id) < first)
+    let first_in_memory = front.first_in_memory_ms.zip(front.first_in_memory_id);
+    key.due_ms <= now_ms && first_in_memory.is_none_or(|first| (key.due_ms, key.id) < first)
 }
 
 /// Starts the tasks of a replica.

@@ -99,7 +99,7 @@ async fn reclaim_large(replica: &Replica, bytes_min: u64) -> io::Result<()> {
 async fn compact(replica: &Replica, ranges: Vec<PagedGarbage>, bytes_min: u64) -> io::Result<()> {
     for range in ranges.into_iter().filter(|range| range.bytes >= bytes_min) {
         replica
-            .read_state(move |state| state.compact_paged(&range, bytes_min))
+            .read_state(move |state| state.compact_paged_range(&range, bytes_min))
             .await?;
         renew_checkpoints(replica).await?;
     }

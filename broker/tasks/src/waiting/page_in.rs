@@ -46,7 +46,7 @@ fn share(queues: usize) -> usize {
 fn plan(fronts: &[PagedFront], mut capacity: usize, is_full: bool, now_ms: i64) -> Vec<(PagedFront, usize)> {
     let share = share(fronts.len());
     let counts = fronts.iter().filter_map(|front| {
-        let is_late = front.first_in_memory.is_some_and(|(first_ms, _)| first_ms <= now_ms);
+        let is_late = front.first_in_memory_ms.is_some_and(|first_ms| first_ms <= now_ms);
         let count = match (front.is_next && front.due_ms <= now_ms, is_full) {
             // Delivery keeps the order of due times, so the queue stands still until it gets this message.
             (true, true) => 1,
@@ -321,7 +321,8 @@ mod tests {
             due_ms,
             is_next: first_in_memory_ms.is_none_or(|first_ms| due_ms < first_ms),
             in_memory,
-            first_in_memory: first_in_memory_ms.map(|first_ms| (first_ms, WaitingId(1))),
+            first_in_memory_ms,
+            first_in_memory_id: first_in_memory_ms.map(|_| WaitingId(1)),
         }
     }
 

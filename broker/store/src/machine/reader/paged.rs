@@ -21,7 +21,8 @@ pub struct PagedFront {
     pub is_next: bool,
     /// The number of its deliverable messages in memory, and the due time and id of the first.
     pub in_memory: usize,
-    pub first_in_memory: Option<(i64, WaitingId)>,
+    pub first_in_memory_ms: Option<i64>,
+    pub first_in_memory_id: Option<WaitingId>,
 }
 
 /// A range of keys that has no paged messages any more.
@@ -48,7 +49,8 @@ impl StateReader {
                 due_ms,
                 in_memory: waiting.scheduled_in(queue),
                 is_next: first_in_memory.is_none_or(|first| memory.paged_fronts.due_from(queue) < first),
-                first_in_memory,
+                first_in_memory_ms: first_in_memory.map(|(due_ms, _)| due_ms),
+                first_in_memory_id: first_in_memory.map(|(_, id)| id),
             });
         }
         (fronts, None)
@@ -151,7 +153,7 @@ impl StateReader {
 
     /// Reclaims the space of a range, unless less than `bytes_min` is left of it. RocksDB would do so only while messages
     /// are written. Checkpoints pin the old files until the next flush.
-    pub fn compact_paged(&self, range: &PagedGarbage, bytes_min: u64) -> io::Result<()> {
+    pub fn compact_paged_range(&self, range: &PagedGarbage, bytes_min: u64) -> io::Result<()> {
         let kv = self.shared.kv()?;
         if kv.bytes_within(&range.from, &range.to) >= bytes_min {
             kv.compact(&range.from, &range.to)?;

@@ -261,9 +261,8 @@ fn delivered_messages_are_reclaimed_while_others_of_their_queue_wait() {
             .collect();
         node.apply(&frames);
     }
-    for range in node.reader.paged_garbage().unwrap() {
-        node.reader.compact_paged(&range, before / 2).unwrap();
-    }
+    #[expect(deprecated, reason = "it compacts every range of `paged_garbage`")]
+    node.reader.compact_paged(before / 2).unwrap();
     let after = node.reader.paged_disk_bytes().unwrap();
     assert!(after < before / 3, "{after} of {before} bytes are left");
     assert!(node.reader.pinned_bytes().unwrap() >= before);
