@@ -15,7 +15,8 @@ RUN_ARGS ?=
 # `make unit` and `make e2e` run the tests whose names contain FILTER; `make e2e` runs the test binaries that TEST names.
 FILTER ?=
 TEST ?= gate together alone
-SEEDS ?= 0..200
+# The coverage check of sim-product needs about 500 seeds.
+SEEDS ?= $(if $(filter sim-product,$(MAKECMDGOALS)),0..500,0..200)
 # Name filter for `make planted` (default: all bugs), and the time budget per bug.
 PLANTED ?=
 PLANTED_SECONDS ?= 600

@@ -61,7 +61,7 @@ jobs:
 
   simulation:
     runs-on: ubuntu-latest
-    # A seed of sim-product takes 7 s on 2 cores.
+    # A seed of sim-product takes about 11 s of CPU time.
     timeout-minutes: 300
     container: rust:1.95-bookworm
     strategy:

@@ -210,7 +210,7 @@ fn release(stage: &mut Stage<'_>, backlogs: &[Backlog]) -> Result<()> {
 pub fn end_backlogs(stage: &mut Stage<'_>) -> Result<()> {
     let backlogs = std::mem::take(&mut stage.backlogs);
     if let Err(error) = await_arrival(stage, &backlogs) {
-        // The rule counts expired messages while they take less than half of their log files. The manual then asks for a shorter retention.
+        // Expired messages use disk space until half of their log file has expired. The manual then asks for a shorter retention.
         let cluster = stage.get(Site::Main, "/v1/cluster")?;
         let is_over_limit = items(&cluster["warnings"]).any(|warning| warning["kind"] == "disk_over_limit");
         if !(is_over_limit && backlogs.last().is_some_and(|last| last.may_share_files)) {
