@@ -122,6 +122,9 @@ pub enum Feature {
     LightResets,
     /// A link passes over the dead letters that this cluster already has.
     KnownDeadLetters,
+    /// A gRPC route lists several addresses in one entry. Such entries change with the nodes, so every node must end the
+    /// telemetry streams that Java clients leave behind.
+    FailoverRoutes,
 }
 
 impl Feature {
@@ -176,7 +179,8 @@ impl Feature {
             | Self::ReplicaMoves
             | Self::ControllerRemoval
             | Self::LightResets
-            | Self::KnownDeadLetters => 5,
+            | Self::KnownDeadLetters
+            | Self::FailoverRoutes => 5,
         }
     }
 }

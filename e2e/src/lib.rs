@@ -9,6 +9,7 @@
 //! | [`certificates`] | certificates for TLS between processes |
 //! | [`clock`] | a shifted wall clock for a process; the current time |
 //! | [`host`], [`network`] | hosts with their own addresses, and partitions between them |
+//! | [`balancer`] | a TCP load balancer on loopback |
 //! | [`pods`], [`container`] | processes as Kubernetes runs them: from the image, with stable names and changing addresses |
 //! | [`fault`] | kills, pauses and stops processes that a [`cluster::Cluster`] started |
 //! | [`disturb`] | rounds of node kills and queue moves |
@@ -65,6 +66,7 @@ pub mod admin;
 pub mod apache;
 pub mod applications;
 pub mod background;
+pub mod balancer;
 pub mod browser;
 pub mod calls;
 pub mod certificates;

@@ -4,6 +4,8 @@
 pub const JAVA: u8 = 0;
 /// C++.
 pub const CPP: u8 = 1;
+/// Python.
+pub const PYTHON: u8 = 3;
 /// Any unrecognized language.
 pub const OTHER: u8 = 7;
 pub const GO: u8 = 9;

@@ -1,7 +1,6 @@
 //! Emulates a Kubernetes service: one address that forwards each new connection to one of the ready pods.
 
-use std::io::{Read as _, Write as _};
-use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
@@ -10,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use parking_lot::Mutex;
 
+use crate::balancer::relay;
 use crate::http::Http;
 
 /// Between two readiness probes, as in the chart.
@@ -88,22 +88,6 @@ impl Service {
         let Ok(pod) = TcpStream::connect_timeout(&SocketAddr::from((*pod, port)), CONNECT_MAX) else {
             return;
         };
-        let (Ok(from_pod), Ok(to_client)) = (pod.try_clone(), client.try_clone()) else {
-            return;
-        };
-        thread::spawn(move || copy(from_pod, to_client));
-        copy(client, pod);
+        relay(client, pod);
     }
-}
-
-/// Until either side ends; then both do.
-fn copy(mut from: TcpStream, mut to: TcpStream) {
-    let _ = (from.set_nodelay(true), to.set_nodelay(true));
-    let mut buffer = vec![0; 64 << 10];
-    while let Ok(length @ 1..) = from.read(&mut buffer) {
-        if to.write_all(&buffer[..length]).is_err() {
-            break;
-        }
-    }
-    let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
 }

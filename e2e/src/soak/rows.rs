@@ -223,6 +223,12 @@ pub(super) const ROWS: &[Row] = &[
         &[],
     ),
     cluster(
+        ("H3", "grpc-new-nodes"),
+        "Java gRPC producers, half an hour after nodes were added",
+        ("together", "grpc_failover::java_producers"),
+        &[],
+    ),
+    cluster(
         ("R4", "kills"),
         "processes killed under load",
         ("together", "kill_under_load::"),

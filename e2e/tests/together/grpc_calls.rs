@@ -501,7 +501,7 @@ fn prepare(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn run(calls: impl Future<Output = Result<()>>) -> Result<()> {
+fn run<T>(calls: impl Future<Output = Result<T>>) -> Result<T> {
     // On the heap: many cases at once are too much for the stack of a test.
     let calls = Box::pin(calls);
     block_on(async { tokio::time::timeout(2 * TIMEOUT, calls).await? })

@@ -36,6 +36,7 @@ mod graceful_shutdown;
 mod grpc_bursts;
 mod grpc_calls;
 mod grpc_clients;
+mod grpc_failover;
 mod grpc_namespaces;
 mod grpc_quick_starts;
 mod grpc_quirks;

@@ -15,7 +15,7 @@
 //! | `telemetry`, `settings`, `backoff`, `refusals`, `known_clients`, `client_commands` | the telemetry stream of each client |
 //! | `presence`, `streamless` | heartbeats and membership |
 //! | `delivery`, `unacked`, `renewal` | message delivery, and unacknowledged messages of push consumers |
-//! | `routes`, `send`, `transaction`, `recall`, `receive`, `acknowledge`, `offsets`, `lite` | handlers |
+//! | `routes`, `failover`, `send`, `transaction`, `recall`, `receive`, `acknowledge`, `offsets`, `lite` | handlers |
 
 mod acknowledge;
 mod admission;
@@ -28,6 +28,7 @@ mod connection;
 mod delivery;
 mod error;
 mod exchange;
+mod failover;
 mod filter;
 mod known_clients;
 mod listener;

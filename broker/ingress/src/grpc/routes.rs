@@ -5,6 +5,8 @@
 //! fail over. Each queue is listed at one of them, and the first queue at all of them, because Node.js clients use only
 //! that queue.
 //!
+//! A FIFO topic has a separate entry for sends: see [`failover`].
+//!
 //! A node's address can change, as a pod's does at every restart, and not every client notices: see [`nodes`].
 
 use std::collections::BTreeMap;
@@ -23,7 +25,7 @@ use flotilla_controller::topic::{PERM_READ, PERM_WRITE, TopicConfig, TopicKind};
 use flotilla_handlers::topic_admin::existing_topic;
 
 use super::error::{GrpcError, ok};
-use super::{CallContext, names, namespaces, presence, refusals};
+use super::{CallContext, failover, names, namespaces, presence, refusals};
 
 /// Maximum nodes in a route. A client tries no more than three.
 const NODES_MAX: usize = 3;
@@ -32,6 +34,8 @@ const ACCESS_POINT_ADDRESSES_MAX: usize = 8;
 const HOST_BYTES_MAX: usize = 255;
 /// Stands for all queues.
 const ALL_QUEUES: i32 = -1;
+/// The broker name of an entry that leads to several nodes.
+const ANY_NODE: &str = "any-node";
 
 /// Handles QueryRoute.
 pub(super) async fn query(call: CallContext, request: QueryRouteRequest) -> Result<QueryRouteResponse, GrpcError> {
@@ -39,20 +43,44 @@ pub(super) async fn query(call: CallContext, request: QueryRouteRequest) -> Resu
     let namespace = namespaces::added(request.topic.as_ref());
     let topic = existing_topic(&call.server.broker, &names::topic(request.topic)?).await?;
     presence::route_queried(&call, &topic.config.name).await;
-    let nodes = nodes(&call, request.endpoints, &call.server.broker.nodes_near(None))?;
-    let (permission, accepted) = (permission(topic.config.perm), accepted_types(&topic.config));
-    let accepted: Vec<i32> = accepted.iter().copied().map(i32::from).collect();
-    let queues = queue_placements(topic.config.queues, nodes.len()).map(|(queue, node)| MessageQueue {
+    let (broker, config) = (&call.server.broker, &topic.config);
+    let balanced = balanced_address(&call, request.endpoints);
+    let nodes = nodes(&call, balanced.as_ref(), &broker.nodes_near(None))?;
+    let accepted: Vec<i32> = accepted_types(config).iter().copied().map(i32::from).collect();
+    let entry = |queue: u32, perm: u8, named: Named| MessageQueue {
         topic: Some(client_name(&namespace, &topic)),
         id: i32::try_from(queue).unwrap_or(i32::MAX),
-        permission: permission.into(),
-        broker: Some(nodes[node].clone()),
+        permission: permission(perm).into(),
+        broker: Some(named),
         accept_message_types: accepted.clone(),
+    };
+    let needs_failover = config.kind == TopicKind::Fifo && config.perm & PERM_WRITE != 0 && nodes.len() > 1;
+    let for_sends = needs_failover
+        .then(|| failover::send_endpoints(&call, &nodes, balanced))
+        .flatten();
+    let perm = if for_sends.is_some() {
+        config.perm & !PERM_WRITE
+    } else {
+        config.perm
+    };
+    let queues =
+        queue_placements(config.queues, nodes.len()).map(|(queue, node)| entry(queue, perm, nodes[node].clone()));
+    let for_sends = for_sends.map(|endpoints| Named {
+        name: ANY_NODE.to_owned(),
+        id: 0,
+        endpoints: Some(endpoints),
     });
     Ok(QueryRouteResponse {
         status: Some(ok()),
-        message_queues: queues.collect(),
+        message_queues: queues
+            .chain(for_sends.map(|named| entry(0, PERM_WRITE, named)))
+            .collect(),
     })
+}
+
+/// Returns the address that the client connected to, if the nodes are behind a load balancer.
+fn balanced_address(call: &CallContext, access_point: Option<Endpoints>) -> Option<Endpoints> {
+    access_point.filter(|given| !call.server.broker.settings.home_address.is_empty() && is_listable(given))
 }
 
 /// Handles QueryAssignment. Every consumer receives from all queues. An ordered consumer group gets an assignment per
@@ -72,7 +100,8 @@ pub(super) async fn assignment(
         ));
     }
     // A consumer asks the nodes of its route in turn, and would start over if their zones changed the response.
-    let nodes = nodes(&call, request.endpoints, &BTreeSet::new())?;
+    let balanced = balanced_address(&call, request.endpoints);
+    let nodes = nodes(&call, balanced.as_ref(), &BTreeSet::new())?;
     let config = call.server.broker.directory.subscription_group(&group);
     // A receive from a lite topic covers all queues, whichever it names.
     let ordered = config.is_some_and(|config| config.consume_message_orderly) && !topic.config.is_lite();
@@ -111,20 +140,16 @@ fn queue_placements(queues: u32, nodes: usize) -> impl Iterator<Item = (u32, usi
 }
 
 /// Returns the nodes to list for this client, preferably those in `near`, or this node if no other is known.
-fn nodes(
-    call: &CallContext,
-    access_point: Option<Endpoints>,
-    near: &BTreeSet<String>,
-) -> Result<Vec<Named>, GrpcError> {
+fn nodes(call: &CallContext, balanced: Option<&Endpoints>, near: &BTreeSet<String>) -> Result<Vec<Named>, GrpcError> {
     let broker = &call.server.broker;
     // C++ producers and Rust clients keep their first route forever. Behind a load balancer, only the address that they
     // connected to outlives the nodes.
     let keeps_route = matches!(call.caller.language, language::CPP | language::RUST);
     let is_balanced = !broker.settings.home_address.is_empty();
-    let access_point = access_point.filter(|given| keeps_route && is_balanced && is_listable(given));
+    let access_point = balanced.filter(|_| keeps_route);
     let mut addresses = broker.peers.grpc_addresses();
-    // A JVM caches the address of a name for 30 s, so it would send to a restarted pod's old address. Sends to a
-    // message group fail then, because they try no other node.
+    // A JVM caches the address of a name for 30 s, so it would call a restarted pod's old address. Also, only IP
+    // addresses can share an entry.
     if is_balanced && call.caller.language == language::JAVA {
         let nodes = broker.peers.nodes();
         let resolved = nodes
@@ -149,7 +174,7 @@ fn nodes(
                 false => name.to_owned(),
             },
             id: 0,
-            endpoints: Some(access_point.clone().or_else(|| endpoints(address))?),
+            endpoints: Some(access_point.cloned().or_else(|| endpoints(address))?),
         })
     });
     let named: Vec<Named> = named.collect();

@@ -9,6 +9,7 @@ use std::time::Duration;
 use flotilla_api::grpc::{ReconnectEndpointsCommand, Settings, TelemetryCommand, settings, telemetry_command};
 use flotilla_api::remoting::bodies::{ConsumerData, HeartbeatData, ProducerData, SubscriptionData};
 use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::language;
 use flotilla_base::process::tasks::stopped;
 use flotilla_cluster::clients::connection_table::Connection;
 use flotilla_service::members::membership;
@@ -28,6 +29,10 @@ use super::{CallContext, GrpcServer, client_commands, filter, lite, names, prese
 
 /// Delay before the settings are sent again to a client that may have missed them.
 const RESEND_DELAY: Duration = Duration::from_secs(1);
+/// A Java client repeats its settings every 5 minutes on the streams to its routes' endpoints. It leaves other streams
+/// open, and after 30 minutes waits for them to end while it holds a lock that all its calls need. It reopens a stream
+/// that it still uses.
+const ABANDONED_AFTER: Duration = Duration::from_secs(11 * 60);
 
 /// The state of one telemetry stream.
 struct TelemetryStream {
@@ -52,6 +57,8 @@ struct TelemetryStream {
     access_changes: watch::Receiver<u64>,
     /// When to send the settings again, and the settings.
     resend: Option<(Instant, Box<Settings>)>,
+    /// When a Java client's stream ends unless the settings arrive again.
+    abandoned_at: Option<Instant>,
     is_finished: bool,
 }
 
@@ -83,6 +90,7 @@ pub(super) fn telemetry(
         pushes,
         registration: None,
         resend: None,
+        abandoned_at: None,
         is_finished: false,
     };
     Ok(stream::unfold(state, |mut state| async move {
@@ -140,6 +148,7 @@ impl TelemetryStream {
                         return None;
                     }
                 },
+                Some(()) = OptionFuture::from(self.abandoned_at.map(sleep_until)) => return None,
             }
         }
         None
@@ -194,6 +203,7 @@ impl TelemetryStream {
             namespace,
         } = ResolvedSettings::of(&self.call, own.clone());
         self.namespace = namespace;
+        self.abandoned_at = (self.caller.language == language::JAVA).then(|| Instant::now() + ABANDONED_AFTER);
         *self.stream.user.lock() = self.call.authorize(&resolved)?;
         let before = self
             .server

@@ -1,20 +1,23 @@
 //! Tests what single clients depend on, by making their calls. Those for C++ and C# are not installed for the tests.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use flotilla_api::grpc::{
     Address, AddressScheme, ClientType, Code, Encoding, Endpoints, HeartbeatRequest, NotifyClientTerminationRequest,
-    QueryRouteRequest, QueryRouteResponse, ReceiveMessageRequest,
+    Permission, QueryRouteRequest, QueryRouteResponse, ReceiveMessageRequest,
 };
 use flotilla_bench::caller::Caller;
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::grpc_requests::{message, message_with, named, seconds};
-use flotilla_e2e::{time_bound, wait};
+use flotilla_e2e::{grpc_flows, time_bound, wait};
 
 use super::telemetry::renewed;
 use super::wire::{Wire, framed};
-use super::{GROUP, TIMEOUT, TOPIC, create_consumed_topic, expect, give_up, handle, next, receive, run, some, take};
+use super::{
+    GROUP, ORDERED, TIMEOUT, TOPIC, create_consumed_topic, expect, give_up, handle, next, receive, run, some, take,
+};
 
 /// "hello", compressed with zlib.
 const ZLIB_HELLO: [u8; 13] = [120, 156, 203, 72, 205, 201, 201, 7, 0, 6, 44, 2, 21];
@@ -78,19 +81,71 @@ fn endpoints(scheme: AddressScheme, host: &str, port: u16) -> Endpoints {
     }
 }
 
-/// Returns the endpoints of the first queue in the route for a client in this language.
-async fn routed(cluster: &Cluster, language: &'static str, access_point: &Endpoints) -> Result<Endpoints> {
+/// Returns the permission and the endpoints of each entry in the route for a client in this language.
+async fn routed(
+    cluster: &Cluster,
+    topic: &str,
+    language: &'static str,
+    access_point: &Endpoints,
+) -> Result<Vec<(Permission, Endpoints)>> {
     let wire = Wire::connect(cluster.grpc(0), language).await?;
     let request = framed(&QueryRouteRequest {
-        topic: named(TOPIC),
+        topic: named(topic),
         endpoints: Some(access_point.clone()),
     });
     let mut responses = wire.ask("QueryRoute", &[("x-mq-language", language)], request).await?;
     let route = responses.next::<QueryRouteResponse>().await?.context("no response")?;
-    let broker = route.message_queues.first().and_then(|queue| queue.broker.clone());
-    broker
-        .and_then(|broker| broker.endpoints)
-        .with_context(|| format!("{route:?}"))
+    let entries = route.message_queues.iter();
+    let entries = entries.map(|queue| Some((queue.permission(), queue.broker.clone()?.endpoints?)));
+    let entries = entries
+        .collect::<Option<Vec<_>>>()
+        .filter(|entries| !entries.is_empty());
+    entries.with_context(|| format!("{route:?}"))
+}
+
+#[test]
+fn sends_to_a_fifo_topic_get_endpoints_that_outlive_any_node() -> Result<()> {
+    let mut cluster = start(3)?;
+    grpc_flows::topic(&cluster, ORDERED, "fifo", None)?;
+    let used = endpoints(AddressScheme::DomainName, "mq.example.com", 8081);
+    let mut all: Vec<i32> = (0..3).map(|node| cluster.grpc(node).port().into()).collect();
+    all.sort_unstable();
+    let for_sends = |cluster: &Cluster, topic: &str, language: &'static str| {
+        wait::until("a route of three nodes", TIMEOUT, || {
+            let mut entries = run(routed(cluster, topic, language, &used))?;
+            let for_sends = entries.pop_if(|(permission, _)| *permission == Permission::Write);
+            let expected = if for_sends.is_some() {
+                Permission::Read
+            } else {
+                Permission::ReadWrite
+            };
+            let mut nodes = BTreeSet::new();
+            for (permission, endpoints) in entries {
+                ensure!(
+                    permission == expected && endpoints.addresses.len() == 1,
+                    "{endpoints:?}"
+                );
+                nodes.insert(endpoints.addresses[0].port);
+            }
+            let mut ports: Vec<i32> = for_sends
+                .iter()
+                .flat_map(|(_, one)| &one.addresses)
+                .map(|one| one.port)
+                .collect();
+            ports.sort_unstable();
+            Ok(nodes.iter().eq(&all).then_some(ports))
+        })
+    };
+    assert_eq!(for_sends(&cluster, ORDERED, "JAVA")?, all);
+    assert!(for_sends(&cluster, TOPIC, "JAVA")?.is_empty());
+    assert!(for_sends(&cluster, ORDERED, "PYTHON")?.is_empty());
+    let home = ("FLOTILLA_HOME_ADDRESS", cluster.remoting(0).to_string());
+    cluster.nodes_mut()[0].add_environment([home]);
+    cluster.restart(0)?;
+    assert_eq!(for_sends(&cluster, ORDERED, "JAVA")?, all);
+    assert_eq!(for_sends(&cluster, ORDERED, "PYTHON")?, [8081]);
+    assert!(for_sends(&cluster, ORDERED, "GOLANG")?.is_empty());
+    Ok(())
 }
 
 #[test]
@@ -100,8 +155,8 @@ fn route_caching_clients_behind_a_load_balancer_get_the_address_they_dialed() ->
     let used = endpoints(AddressScheme::DomainName, "mq.example.com", 8081);
     let expect_route = |cluster: &Cluster, language: &'static str, given: &Endpoints, expected: &Endpoints| {
         run(async {
-            let listed = routed(cluster, language, given).await?;
-            ensure!(listed == *expected, "{language}: {listed:?}");
+            let (_, listed) = &routed(cluster, TOPIC, language, given).await?[0];
+            ensure!(listed == expected, "{language}: {listed:?}");
             Ok(())
         })
     };
