@@ -24,6 +24,7 @@ fn main() -> Result<()> {
         Java::build(NEWEST_VERSION)?;
         Java::mqadmin(MQADMIN_VERSION)?;
         Java::mqadmin(NEWEST_VERSION)?;
+        Java::differential()?;
         Program::all()?;
         SignedClients::build_go()?;
         Checker::install()?;

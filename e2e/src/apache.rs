@@ -1,5 +1,5 @@
-//! Runs Apache RocketMQ's own name server, brokers and proxy from Maven Central, as the source of links and for
-//! benchmarks.
+//! Runs Apache RocketMQ's own name server, brokers and proxy from Maven Central, as the source of links, for
+//! benchmarks and for the differential test.
 //!
 //! All addresses are on loopback, and `bindAddress` makes the name server and the brokers listen only there. No setting does
 //! that for a broker's replication port, for the proxy, or in RocketMQ 4: those listen on all interfaces.
@@ -28,7 +28,7 @@ use crate::settings::setting;
 use crate::{fault, links, packages, wait};
 
 /// The name of the cluster.
-const CLUSTER: &str = "apache";
+pub(crate) const CLUSTER: &str = "apache";
 /// The administrator of a cluster with users: name and password.
 pub const ADMIN: (&str, &str) = ("source-admin", "source-admins-secret");
 /// Another user of such a cluster, who may only send to the topic [`SHOP_TOPIC`].

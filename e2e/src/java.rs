@@ -74,6 +74,11 @@ impl Java {
         Self::compile("mqadmin", "flotilla.mqadmin", version)
     }
 
+    /// Compiles the differential test; see [`differential`](crate::differential).
+    pub fn differential() -> Result<Self> {
+        Self::compile("differential", "flotilla.differential", NEWEST_VERSION)
+    }
+
     /// Installs Apache RocketMQ's servers; see [`apache`](crate::apache).
     pub(crate) fn apache(version: &str) -> Result<Self> {
         // Without the second compiler, an idle broker spends a third of a core on flushing its timer wheel.

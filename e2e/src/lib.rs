@@ -15,6 +15,7 @@
 //! | [`disturb`] | rounds of node kills and queue moves |
 //! | [`storage`] | buckets for backups: a directory, an S3 server that injects faults, and moto |
 //! | [`apache`], [`links`] | Apache RocketMQ's own servers; a link to them or to a second cluster |
+//! | [`differential`] | plays the same scenarios against Apache RocketMQ and Flotilla |
 //! | [`damage`] | corrupts a node's files |
 //! | [`filler`] | message bodies that the log cannot compress |
 //! | [`client`] | a minimal remoting client that reads whole topics and offsets |
@@ -82,6 +83,7 @@ pub mod consumer;
 pub mod container;
 mod control_group;
 pub mod damage;
+pub mod differential;
 pub mod disturb;
 pub mod examples;
 pub mod fault;

@@ -308,6 +308,12 @@ pub(super) const ROWS: &[Row] = &[
         &[],
     ),
     cluster(
+        ("J6", "differential"),
+        "100 generated scenarios against Apache RocketMQ and Flotilla",
+        ("alone", "differential::generated"),
+        FULL,
+    ),
+    cluster(
         ("M2", "link-dledger"),
         "links from Apache RocketMQ with DLedger",
         ("together", "links::apache::"),

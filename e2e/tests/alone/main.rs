@@ -4,6 +4,7 @@
 //! and `tests/together`.
 
 mod client_view;
+mod differential;
 mod hostile_clients;
 mod idle_connections;
 mod large_state_moves;
