@@ -19,6 +19,7 @@ fn longest_pause(client: &GrpcClient, flow: &Flow, mut since: Instant) -> Result
     let (before, mut longest) = (sent(), Duration::ZERO);
     let mut seen = before;
     while seen < before + SENDS {
+        // The client's output has no times, so this interval is the resolution of the pause. `wait::until` would back off.
         sleep(Duration::from_millis(10));
         longest = longest.max(since.elapsed());
         ensure!(longest < timing::HANG, "sends have stopped: {}", flow.counts(client));
@@ -72,6 +73,7 @@ fn ordered_python_sends_survive_the_kill_of_any_node() -> Result<()> {
     kill_each_node_under_ordered_sends(Language::Python)
 }
 
+/// The client's 30 minutes are a constant, so an unchanged client cannot show this sooner.
 #[test]
 #[ignore = "33 minutes: make soak SOAK_ARGS=\"--rows grpc-new-nodes\""]
 fn java_producers_keep_sending_long_after_nodes_were_added() -> Result<()> {
