@@ -125,6 +125,9 @@ pub enum Feature {
     /// A gRPC route lists several addresses in one entry. Such entries change with the nodes, so every node must end the
     /// telemetry streams that Java clients leave behind.
     FailoverRoutes,
+    /// The commands and calls for consumers and producers that fail: retries of pops on disk, attempts that are not charged,
+    /// the recorded topics of consumer groups, and the repair of offsets and transactions.
+    FailingConsumers,
 }
 
 impl Feature {
@@ -180,7 +183,8 @@ impl Feature {
             | Self::ControllerRemoval
             | Self::LightResets
             | Self::KnownDeadLetters
-            | Self::FailoverRoutes => 5,
+            | Self::FailoverRoutes
+            | Self::FailingConsumers => 5,
         }
     }
 }
@@ -230,6 +234,11 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     ("deliver paged", "1", Feature::PagedDelivery),
     ("dispatch paged", "1", Feature::PagedDelivery),
     ("skip and renumber", "1", Feature::RepeatedRecovery),
+    ("pop paging", "1", Feature::FailingConsumers),
+    ("copy pop pages", "1", Feature::FailingConsumers),
+    ("pop discount", "1", Feature::FailingConsumers),
+    ("forget offsets", "1", Feature::FailingConsumers),
+    ("set checks", "1", Feature::FailingConsumers),
     ("skip offsets", "1", Feature::OffsetGaps),
     ("compact", "1", Feature::Compaction),
     ("survivor", "1", Feature::Compaction),
@@ -238,6 +247,7 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     ("queue", "3", Feature::OffsetGaps),
     ("counters", "2", Feature::Budgets),
     ("outbox", "2", Feature::PagedDelivery),
+    ("message in flight", "2", Feature::FailingConsumers),
     ("paged queue", "1", Feature::Paging),
     ("paged removal", "1", Feature::Paging),
     ("paged message", "1", Feature::Paging),
@@ -360,6 +370,21 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     ("long polls between nodes", "more than 2048 at a time", Feature::Budgets),
     ("long polls between nodes", "pulls at a follower", Feature::Zones),
     (QUERIES, "departure", Feature::RepeatedRecovery),
+    (QUERIES, "waiting_with_key", Feature::FailingConsumers),
+    (QUERIES, "decide_transaction", Feature::FailingConsumers),
+    (QUERIES, "delete_offsets", Feature::FailingConsumers),
+    (
+        "fields that nodes add to a request",
+        "repeatedReset",
+        Feature::FailingConsumers,
+    ),
+    (
+        "fields that nodes add to a request",
+        "orWaiting",
+        Feature::FailingConsumers,
+    ),
+    (COMMANDS, "record_topic_uses", Feature::FailingConsumers),
+    ("fields of a consumer group", "topics", Feature::FailingConsumers),
     (COMMANDS, "cancel_replica_moves", Feature::ReplicaMoves),
     (COMMANDS, "settle_members", Feature::ReplicaMoves),
     (COMMANDS, "set_node_full", Feature::ReplicaMoves),

@@ -42,6 +42,8 @@ pub const SOURCES_PER_RULE_MAX: usize = 32;
 pub const SEALED_SECRET_BYTES_MAX: usize = 2 * 1024;
 /// Maximum number of topics for which one subscription group has a non-default request mode.
 pub const REQUEST_MODES_PER_GROUP_MAX: usize = 1_024;
+/// Maximum number of topics whose use is recorded for one subscription group, and by one command.
+pub const TOPIC_USES_MAX: usize = 2_048;
 /// Maximum number of entries in the key-value configuration, across all namespaces.
 pub const KV_ENTRIES_MAX: usize = 10_000;
 /// Maximum size of all keys and values in the key-value configuration. A namespace is returned in one remoting frame of

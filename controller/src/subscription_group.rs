@@ -20,6 +20,18 @@ pub enum RequestMode {
     },
 }
 
+/// How a group is known to use a topic. Every node needs this for the lag, also after the group's members are gone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TopicUse {
+    /// Its members subscribe to the topic, or its last members did.
+    Subscribed,
+    /// It has offsets in the topic without a subscription, as consumers do that are assigned their queues.
+    Read,
+    /// Its members have stopped subscribing to the topic, and its offsets there have not advanced since.
+    Left,
+}
+
 /// The attribute that holds [`DeliveryLimits::messages`].
 pub const LIMIT_MESSAGES: &str = "limit.messages";
 /// The attribute that holds [`DeliveryLimits::bytes`].
@@ -73,6 +85,9 @@ pub struct SubscriptionGroupConfig {
     /// Request modes by topic, if not the default. Only [`crate::state::Command::SetRequestMode`] changes them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub request_modes: BTreeMap<String, RequestMode>,
+    /// The topics that the group consumes or has left. Only [`crate::state::Command::RecordTopicUses`] adds to them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub topics: BTreeMap<String, TopicUse>,
 }
 
 impl SubscriptionGroupConfig {
@@ -94,6 +109,7 @@ impl SubscriptionGroupConfig {
             retry_policy: None,
             attributes: BTreeMap::new(),
             request_modes: BTreeMap::new(),
+            topics: BTreeMap::new(),
         }
     }
 

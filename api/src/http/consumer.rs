@@ -20,7 +20,7 @@ pub struct ConsumerGroup {
     /// Consumer offset and lag in each queue that the group consumes.
     pub queues: Vec<ConsumerQueue>,
     /// Total lag of all queues, in messages. Null if a Raft group's leader was unreachable, because the sum could be too
-    /// low. Includes light queues only when a single consumer group is requested, and is null if they are too many.
+    /// low. Also null if the group reads too many light queues to count.
     pub lag: Option<i64>,
     /// Whether the members have inconsistent subscriptions, so that some receive messages meant for others. Returned
     /// only when a single consumer group is requested.
@@ -141,10 +141,14 @@ pub struct ConsumerQueue {
     pub consumer_offset: Option<i64>,
     /// Queue offset that the next message will get.
     pub max_offset: i64,
-    /// Number of messages not yet consumed.
+    /// Number of messages that the group is meant to consume and has not finished. With a filter or compaction, an upper
+    /// bound.
     pub lag: i64,
     /// Age of the oldest unconsumed message, in milliseconds. 0 if there is none.
     pub lag_ms: i64,
+    /// True while the queue's consumer has not adopted an offset reset. Omitted otherwise.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reset_pending: bool,
 }
 
 /// A request to reset consumer offsets to an offset in one queue or to a timestamp.

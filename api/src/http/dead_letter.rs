@@ -73,6 +73,10 @@ pub struct DeadLetterResend {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1), extend("nullable" = true))]
     pub max: Option<usize>,
+    /// Send the copies to the group's retry topic, so that only this consumer group receives them. By default they go to
+    /// their original topics, where every consumer group does.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub only_group: bool,
 }
 
 /// The result of resending dead letters.

@@ -55,7 +55,7 @@ pub struct Message {
     pub topic: String,
     /// Queue number, starting at 0.
     pub queue: u32,
-    /// Queue offset.
+    /// Queue offset. -1 for a delayed or half message as it was sent, which is in no queue.
     pub offset: i64,
     /// Message id, usable for lookups.
     pub message_id: String,

@@ -54,7 +54,8 @@ pub use list::Items;
 pub use message::{Message, MessageQuery, Messages, SendReceipt, SendRequest};
 pub use node::{FeatureLevels, Node, NodeReplica, RemovedNode};
 pub use path::{
-    ConsumerGroupPath, ControllerPath, MemberPath, MovePath, NodePath, QueuePath, RaftGroupPath, TopicPath,
+    ConsumerGroupPath, ControllerPath, MemberPath, MovePath, NodePath, OffsetsPath, QueuePath, RaftGroupPath,
+    TopicPath, WaitingPath,
 };
 pub use pop::{AckRequest, Acknowledged, ReceiveRequest, ReceivedMessage};
 pub use problem::{Outcome, Problem};

@@ -62,3 +62,21 @@ pub struct ConsumerGroupPath {
     /// Name of the consumer group.
     pub group: String,
 }
+
+/// `/v1/consumer-groups/{group}/offsets/{topic}`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct OffsetsPath {
+    /// Name of the consumer group.
+    pub group: String,
+    /// Name of the topic.
+    pub topic: String,
+}
+
+/// `/v1/topics/{topic}/waiting/{id}` and below.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct WaitingPath {
+    /// Name of the topic.
+    pub topic: String,
+    /// Message id of the half message, or the id assigned by its producer.
+    pub id: String,
+}

@@ -59,6 +59,7 @@ pub enum WaitsFor {
     Producer,
     /// Delivery to its queue; the producer has committed it.
     Delivery,
-    /// Transaction checks are exhausted and no more are sent. A producer may still commit or roll back.
+    /// Transaction checks are exhausted and no more are sent. A producer or an operator may still commit or roll back, and
+    /// an operator may resume the checks.
     Nobody,
 }

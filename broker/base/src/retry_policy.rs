@@ -3,14 +3,10 @@
 use flotilla_api::remoting::bodies::GroupRetryPolicy;
 use serde_json::Value;
 
-/// Delay levels 1 to 18 in seconds (RocketMQ: `messageDelayLevel`).
-pub const LEVEL_SECONDS: [i64; 18] = [
-    1, 5, 10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1_200, 1_800, 3_600, 7_200,
-];
+use crate::config::DEFAULT_LEVEL_SECONDS;
+
 /// The delay level of the first retry (10 s), unless the consumer or the policy sets another.
 const FIRST_LEVEL: i32 = 3;
-/// The longest level, two hours.
-const LAST_LEVEL: i32 = 18;
 /// Entries at the start of a delay list that retries do not use.
 const LISTED_BEFORE_FIRST: usize = 2;
 /// The longest delay that a policy can set; equal to the default retention.
@@ -31,9 +27,9 @@ pub enum RetryDelay {
 
 /// Returns the delay for a message that failed after `reconsume_times` retries. `requested_level` is the consumer's
 /// delay level, or 0 for none; `policy` is the consumer group's retry policy as JSON.
-pub fn retry_delay(policy: Option<&str>, requested_level: i32, reconsume_times: i32) -> RetryDelay {
+pub fn retry_delay(policy: Option<&str>, requested_level: i32, reconsume_times: i32, last_level: i32) -> RetryDelay {
     if requested_level > 0 {
-        return RetryDelay::Level(requested_level.min(LAST_LEVEL));
+        return RetryDelay::Level(requested_level.min(last_level));
     }
     let times = u32::try_from(reconsume_times).unwrap_or_default();
     let policy = policy.and_then(|text| serde_json::from_str::<GroupRetryPolicy>(text).ok());
@@ -43,7 +39,7 @@ pub fn retry_delay(policy: Option<&str>, requested_level: i32, reconsume_times: 
     });
     match millis {
         Some(millis) => RetryDelay::Millis(millis.min(DELAY_MS_MAX)),
-        None => RetryDelay::Level(FIRST_LEVEL.saturating_add(reconsume_times.max(0)).min(LAST_LEVEL)),
+        None => RetryDelay::Level(FIRST_LEVEL.saturating_add(reconsume_times.max(0)).min(last_level)),
     }
 }
 
@@ -82,8 +78,8 @@ pub fn delays(policy: Option<&str>) -> RetrySchedule {
         }
     });
     chosen.unwrap_or_else(|| {
-        let levels = LEVEL_SECONDS.iter();
-        RetrySchedule::Listed(levels.map(|seconds| seconds.unsigned_abs() * 1_000).collect())
+        let levels = DEFAULT_LEVEL_SECONDS.iter();
+        RetrySchedule::Listed(levels.map(|seconds| u64::from(*seconds) * 1_000).collect())
     })
 }
 
@@ -108,6 +104,10 @@ fn setting(policy: Option<&Value>, name: &str, default: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn retry_delay(policy: Option<&str>, requested_level: i32, reconsume_times: i32) -> RetryDelay {
+        super::retry_delay(policy, requested_level, reconsume_times, 18)
+    }
 
     #[test]
     fn default_policy_raises_delay_level_with_each_retry() {

@@ -29,6 +29,7 @@ use super::table::{Output, Tables, parse_time};
 use super::topics::TopicChange;
 use super::upgrade;
 use super::users::{AclsArgs, TokenArgs, UsersArgs};
+use super::waiting::WaitingArgs;
 
 /// Inspect and manage a running cluster.
 #[derive(Debug, Args)]
@@ -166,7 +167,7 @@ enum AdminCommand {
         #[arg(long, conflicts_with_all = ["add", "replaces", "remove"])]
         cancel: bool,
     },
-    /// List consumer groups, show the members, offsets and lag of one, or create, update or delete one.
+    /// List consumer groups, show the members, offsets and lag of one, create, update or delete one, or reset its offsets.
     Consumers {
         /// Consumer group name.
         consumer_group: Option<String>,
@@ -186,6 +187,7 @@ enum AdminCommand {
     Token(TokenArgs),
     Keys(KeysArgs),
     LightQueues(LightQueuesArgs),
+    Waiting(WaitingArgs),
     /// Look up stored messages.
     Messages(MessageSelection),
     /// Compare the state digests of all replicas at the same log index. Fails if they differ or a replica is down.
@@ -382,6 +384,7 @@ impl AdminCommand {
             Self::Users(users) => users.execute(client)?,
             Self::Acls(acls) => acls.execute(client)?,
             Self::Token(token) => (token.execute(client)?, &[]),
+            Self::Waiting(waiting) => waiting.execute(client)?,
             Self::Keys(keys) => keys.execute(client)?,
             Self::LightQueues(light_queues) => light_queues.execute(client)?,
             Self::Messages(selection) => {

@@ -92,6 +92,7 @@ pub(super) const CONSUMER_QUEUES: &[Column] = &[
     ("consumer offset", "consumer_offset"),
     ("max", "max_offset"),
     ("lag", "lag"),
+    ("reset pending", "reset_pending"),
 ];
 pub(super) const MESSAGES: &[Column] = &[
     ("queue", "queue"),
@@ -165,6 +166,7 @@ mod tests {
             (&schemas["ResentDeadLetter"], RESENT),
             (&schemas["DeadLetters"]["properties"]["next"], NEXT),
             (&schemas["Message"], MESSAGES),
+            (&schemas["WaitingMessage"], crate::waiting::WAITING),
             (&schemas["User"], users::USERS),
             (&schemas["Rule"], users::RULES),
             (&schemas["CheckAnswer"], users::DECISION),

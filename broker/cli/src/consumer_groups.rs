@@ -1,12 +1,12 @@
 //! Implements the options of `flotilla admin consumers` that change a consumer group.
 
 use clap::Args;
-use flotilla_api::http::{ConsumerGroupSettings, DeliveryLimits, RetryPolicy};
+use flotilla_api::http::{ConsumerGroupSettings, DeliveryLimits, OffsetReset, RetryPolicy};
 use serde_json::Value;
 
-use super::admin_client::AdminClient;
+use super::admin_client::{AdminClient, path_part};
 use super::columns::{CONSUMER_QUEUES, MEMBER_CLIENTS};
-use super::table::{Column, Tables};
+use super::table::{Column, Tables, parse_time};
 
 const SETTINGS: &[Column] = &[
     ("consumer group", "name"),
@@ -26,6 +26,15 @@ pub(super) struct ConsumerGroupChange {
     /// Delete the consumer group and its consumer offsets. It must have no members.
     #[arg(long, requires = "consumer_group", conflicts_with_all = ["enabled", "ordered", "max_retries", "retry_delays", "limit_messages", "limit_bytes"])]
     delete: bool,
+    /// Reset the group's offsets in this topic. The group then shows the reset as pending until its consumers have adopted it.
+    #[arg(long, value_name = "TOPIC", requires_all = ["consumer_group", "to"], conflicts_with_all = ["put", "delete"])]
+    reset: Option<String>,
+    /// Where to resume: `beginning`, `end`, or a time in RFC 3339 or in milliseconds since the Unix epoch; requires --reset.
+    #[arg(long, value_name = "POSITION", requires = "reset", value_parser = parse_position)]
+    to: Option<i64>,
+    /// Delete the group's offsets in this topic. No member may subscribe to it.
+    #[arg(long, value_name = "TOPIC", requires = "consumer_group", conflicts_with_all = ["put", "delete", "reset"])]
+    delete_offsets: Option<String>,
     /// Whether the group may consume; requires --put.
     #[arg(long, value_name = "BOOL", requires = "put")]
     enabled: Option<bool>,
@@ -52,6 +61,17 @@ impl ConsumerGroupChange {
         if self.delete {
             return Ok((client.delete(path)?, &[]));
         }
+        if let Some(topic) = &self.delete_offsets {
+            return Ok((client.delete(&format!("{path}/offsets/{}", path_part(topic)))?, &[]));
+        }
+        if let Some(topic) = self.reset {
+            let reset = OffsetReset {
+                topic,
+                timestamp: self.to,
+                ..OffsetReset::default()
+            };
+            client.post(&format!("{path}/reset"), &reset)?;
+        }
         if !self.put {
             return Ok((
                 client.get(path)?,
@@ -73,5 +93,14 @@ impl ConsumerGroupChange {
             ..ConsumerGroupSettings::default()
         };
         Ok((client.put(path, &settings)?, &[("", SETTINGS)]))
+    }
+}
+
+/// Parses the target of a reset into the `timestamp` of its request.
+fn parse_position(text: &str) -> Result<i64, String> {
+    match text {
+        "beginning" => Ok(0),
+        "end" => Ok(-1),
+        time => parse_time(time),
     }
 }

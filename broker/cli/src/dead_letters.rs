@@ -5,7 +5,7 @@ use flotilla_api::http::{DeadLetterQuery, DeadLetterResend};
 use serde_json::Value;
 
 use super::admin_client::{AdminClient, path_part, query};
-use super::table::Column;
+use super::table::{Column, TEXT_BODY};
 
 /// Selects the dead letters to list or resend.
 #[derive(Debug, Args)]
@@ -25,6 +25,9 @@ pub struct DeadLetterSelection {
     /// of them is not resent.
     #[arg(long)]
     resend: bool,
+    /// Resend to this consumer group alone, as retries. Without it, every consumer group of the topic gets the messages.
+    #[arg(long, requires = "resend")]
+    only_group: bool,
 }
 
 pub const DEAD_LETTERS: &[Column] = &[
@@ -34,7 +37,7 @@ pub const DEAD_LETTERS: &[Column] = &[
     ("id there", "original_message_id"),
     ("keys", "keys"),
     ("stored at", "stored_at"),
-    ("body (base64)", "body_base64"),
+    TEXT_BODY,
 ];
 pub const RESENT: &[Column] = &[
     ("queue", "queue"),
@@ -54,9 +57,23 @@ impl DeadLetterSelection {
     /// Runs the command and returns the response.
     pub fn execute(self, client: &AdminClient) -> anyhow::Result<Value> {
         let path = format!("/v1/consumer-groups/{}/dead-letters", path_part(&self.consumer_group));
-        let Self { queue, offset, max, .. } = self;
+        let Self {
+            queue,
+            offset,
+            max,
+            only_group,
+            ..
+        } = self;
         if self.resend {
-            return client.post(&format!("{path}/resend"), &DeadLetterResend { queue, offset, max });
+            return client.post(
+                &format!("{path}/resend"),
+                &DeadLetterResend {
+                    queue,
+                    offset,
+                    max,
+                    only_group,
+                },
+            );
         }
         client.get(&format!("{path}?{}", query(&DeadLetterQuery { queue, offset, max })?))
     }

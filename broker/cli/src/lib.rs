@@ -30,6 +30,7 @@ mod test_server;
 mod topics;
 mod upgrade;
 mod users;
+mod waiting;
 
 pub use admin::AdminArgs;
 pub use backups::BackupsArgs;

@@ -1,12 +1,14 @@
 //! Renders JSON documents as human-readable tables.
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::ValueEnum;
 use flotilla_api::text::escape_controls;
 use flotilla_base::backup::point_id::{parse_rfc3339, rfc3339};
 use serde_json::Value;
 
 /// The fields that hold a time in milliseconds since the Unix epoch.
-const TIMES: [&str; 2] = ["stored_at", "last_store_time"];
+const TIMES: [&str; 4] = ["born_at", "due_at", "stored_at", "last_store_time"];
 /// The fields that are shown as `-` if they are empty.
 const FILLED: [&str; 3] = ["zone", "zones", "replicas.group"];
 
@@ -20,6 +22,8 @@ pub enum Output {
 
 /// A column: its heading and the dotted path of its value in an item. In a list, a key selects from each element.
 pub type Column = (&'static str, &'static str);
+/// A message's body as text. Any other body is shown in Base64, behind `base64:`.
+pub const TEXT_BODY: Column = ("body", "body_base64");
 
 /// Renders items as a table.
 pub fn render(items: &[Value], columns: &[Column]) -> String {
@@ -28,7 +32,7 @@ pub fn render(items: &[Value], columns: &[Column]) -> String {
     rows.extend(
         items
             .iter()
-            .map(|item| columns.iter().map(|(_, path)| field(item, path)).collect()),
+            .map(|item| columns.iter().map(|column| shown(item, *column)).collect()),
     );
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let widths: Vec<usize> = (0..columns.len()).map(width).collect();
@@ -43,6 +47,15 @@ pub fn render(items: &[Value], columns: &[Column]) -> String {
         text.push('\n');
     }
     text
+}
+
+fn shown(item: &Value, column: Column) -> String {
+    let cell = field(item, column.1);
+    if column != TEXT_BODY {
+        return cell;
+    }
+    let text = BASE64.decode(&cell).ok().and_then(|body| String::from_utf8(body).ok());
+    text.map_or_else(|| format!("base64:{cell}"), |text| escape_controls(&text))
 }
 
 fn field(item: &Value, path: &str) -> String {

@@ -9,7 +9,7 @@ use flotilla_http::consumer_groups;
 use flotilla_http::input::{PathParams, QueryParams};
 use maud::{Markup, html};
 
-use super::actions::{self, LimitDelivery, ResetOffsets};
+use super::actions::{self, DeleteOffsets, LimitDelivery, ResetOffsets};
 use super::history_charts::TimeRange;
 use super::humanize::{count, span};
 use super::labels::delivery_limit;
@@ -89,12 +89,18 @@ pub async fn one(
                     th scope="row" { (links::topic(topic)) }
                     td.number { (count(*queues)) }
                     td.number { (count(*lag)) }
-                    td { (actions::link::<ResetOffsets>("Reset offsets", &[("group", &name), ("topic", topic)])) }
+                    td {
+                        (actions::link::<ResetOffsets>("Reset offsets", &[("group", &name), ("topic", topic)]))
+                        @if !topic.starts_with(flotilla_api::names::RETRY_PREFIX) && group.subscriptions.iter().all(|wanted| wanted.topic != *topic) {
+                            " " (actions::link::<DeleteOffsets>("Delete offsets", &[("group", &name), ("topic", topic)]))
+                        }
+                    }
                 }
             }
         };
         let most = group.queues.iter().map(|queue| queue.lag).max().unwrap_or_default();
         let oldest = oldest_ms(&group.queues);
+        let pending = group.queues.iter().filter(|queue| queue.reset_pending).count();
         group.queues.sort_by_key(|queue| std::cmp::Reverse(queue.lag));
         let (queues, all_queues) = query.rows(std::mem::take(&mut group.queues), |queue| &queue.topic);
         let own = page_url("consumers", &name);
@@ -112,6 +118,7 @@ pub async fn one(
                      with the same subscriptions."
                 }
             }
+            @if pending > 0 { p.hint { "An offset reset is pending in " (count(pending as u64)) " queues: their consumers have not adopted it yet." } }
             @for warning in &group.warnings { p.problem { "Warning: " (text(warning)) "." } }
             (last_hour)
             p { "Delivery limit: " (delivery_limit(group.settings.limits.unwrap_or_default())) "." }
@@ -140,7 +147,7 @@ fn queue_row(queue: &ConsumerQueue, most: i64) -> Markup {
             td.number { (count(queue.lag)) }
             td { (bar(queue.lag, most)) }
             td { @if queue.lag > 0 { (span(queue.lag_ms)) } }
-            td.number { (queue.consumer_offset.map_or("–".to_owned(), count)) }
+            td.number { (queue.consumer_offset.map_or("–".to_owned(), count)) @if queue.reset_pending { " (reset pending)" } }
             td.number { (count(queue.max_offset)) }
         }
     }

@@ -67,7 +67,7 @@ pub async fn show(
         Err(problem) => (ReadResult::fresh(SearchResult::Nothing), Some(problem)),
     };
     let delivery = match &found.value {
-        SearchResult::One(message) => delivery_details(&broker, &principal, message).await,
+        SearchResult::One(message) if message.offset >= 0 => delivery_details(&broker, &principal, message).await,
         _ => html! {},
     };
     Ok(found.map(|found| {
@@ -286,8 +286,11 @@ fn one(search: &Search, message: &Message, delivery: &Markup) -> Markup {
     html! {
         dl {
             div { dt { "Topic" } dd { (links::topic(&message.topic)) } }
-            div { dt { "Queue" } dd { a href=(queue_url(&message.topic, message.queue, message.offset)) { (message.queue) " (browse from here)" } } }
-            div { dt { "Offset" } dd { (count(message.offset)) } }
+            div { dt { "Queue" } dd { a href=(queue_url(&message.topic, message.queue, message.offset.max(0))) { (message.queue) " (browse from here)" } } }
+            div {
+                dt { "Offset" }
+                dd { @if message.offset < 0 { "None: this is a delayed or half message as it was sent." } @else { (count(message.offset)) } }
+            }
             div { dt { "Stored" } dd { (timestamp(message.stored_at)) } }
             div { dt { "Produced" } dd { (timestamp(message.born_at)) } }
             @if let Some(tag) = &message.tag { div { dt { "Tag" } dd { (text(tag)) } } }

@@ -8,6 +8,7 @@ use flotilla_http::input::{PathParams, QueryParams};
 use flotilla_http::waiting;
 use maud::{Markup, html};
 
+use super::actions::{self, ResolveTransaction};
 use super::humanize::{count, size, timestamp};
 use super::layout::{Page, PageResult};
 use super::links;
@@ -22,7 +23,7 @@ pub async fn list(
     Ok(found.map(|found| {
         let is_whole = found.items.len() < waiting::LISTED_MAX;
         let (shown, all) = query.rows(found.items, |_| "");
-        let columns = ["Produced", "Waiting for", "Due", "#Checks", "Producer group", "Tag", "Keys", "#Body", "Raft group"];
+        let columns = ["Produced", "Waiting for", "Due", "#Checks", "Producer group", "Tag", "Keys", "#Body", "Raft group", ""];
         let body = html! {
             p {
                 "These messages are not in a queue yet. Delayed messages wait for their delivery time, and half messages for \
@@ -45,7 +46,7 @@ fn row(message: &WaitingMessage) -> Markup {
     };
     html! {
         tr {
-            th scope="row" { (timestamp(message.born_at)) }
+            th scope="row" { a href=(links::message_address(&message.message_id)) { (timestamp(message.born_at)) } }
             td { (waits_for) }
             td { @if message.waits_for != WaitsFor::Nobody { (timestamp(message.due_at)) } }
             td.number { (count(message.checks)) }
@@ -54,6 +55,11 @@ fn row(message: &WaitingMessage) -> Markup {
             td { (text(&message.keys.join(" "))) }
             td.number { (size(message.body_bytes as u64)) }
             td { (links::raft_group(&message.group)) }
+            td {
+                @if matches!(message.waits_for, WaitsFor::Producer | WaitsFor::Nobody) {
+                    (actions::link::<ResolveTransaction>("Resolve", &[("topic", &message.topic), ("id", &message.message_id)]))
+                }
+            }
         }
     }
 }

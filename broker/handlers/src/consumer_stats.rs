@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flotilla_api::names;
+use flotilla_api::names::RETRY_PREFIX;
+use flotilla_api::remoting::bodies::ConsumerConnection;
 use flotilla_api::remoting::bodies::{
     Connection, ConsumeStats, GroupList, MessageQueue, OffsetWrapper, ProducerConnection, ProducerInfo, ProducerTable,
 };
@@ -33,11 +35,17 @@ pub async fn consume_stats(
     let group = header.consumer_group;
     let listed = header.topic_list.unwrap_or_default().split(';').map(str::to_owned);
     let mut topics: Vec<String> = listed.filter(|topic| !topic.is_empty()).collect();
+    let is_listed = !topics.is_empty();
     if topics.is_empty() {
         topics.extend(header.topic.filter(|topic| !topic.is_empty()).map(str::to_owned));
     }
     if topics.is_empty() {
         topics = consumed_topics(broker, group, origin).await?;
+    }
+    if !is_listed {
+        // As in RocketMQ, a running group has no lag in a topic that it does not subscribe to.
+        let subscribed = subscribed_topics(broker, group, origin).await;
+        topics.retain(|topic| subscribed.is_empty() || subscribed.contains(topic) || topic.starts_with(RETRY_PREFIX));
     }
     let mut part_request = RemotingCommand::request(request.code);
     part_request.fields.push("consumerGroup", group);
@@ -57,6 +65,15 @@ pub async fn consume_stats(
         }
     }
     Ok(response.with_body(stats.to_bytes()))
+}
+
+/// Returns the topics that the members of a consumer group subscribe to, or none if that is unknown.
+async fn subscribed_topics(broker: &Arc<Broker>, consumer_group: &str, origin: &Origin) -> Vec<String> {
+    let query =
+        RemotingCommand::request(codes::GET_CONSUMER_CONNECTION_LIST).with_field("consumerGroup", consumer_group);
+    let response = consumer_connections(broker, &query, origin).await.ok();
+    let members = response.and_then(|response| ConsumerConnection::from_bytes(&response.body).ok());
+    members.map_or_else(Vec::new, |members| members.subscriptions.into_keys().collect())
 }
 
 /// Handles GET_CONSUMER_CONNECTION_LIST. If this node does not see the consumer group online, its coordinator is

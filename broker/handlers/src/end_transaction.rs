@@ -1,4 +1,5 @@
-//! Forwards a producer's END_TRANSACTION decision to the Raft group that stores the half message.
+//! Forwards a producer's END_TRANSACTION decision, and an operator's RESUME_CHECK_HALF_MESSAGE, to the Raft group that
+//! stores the half message.
 
 use std::sync::Arc;
 
@@ -9,6 +10,7 @@ use flotilla_api::remoting::headers::transaction::{COMMIT, EndTransactionHeader,
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::{Broker, Origin};
 use flotilla_service::leader::end_transaction::not_found;
+use flotilla_service::leader::undecided;
 
 use crate::leaders;
 
@@ -27,4 +29,17 @@ pub async fn route(
     let known = |group: &u16| broker.metadata.read(|metadata| metadata.groups.contains_key(group));
     let group = group.filter(known).ok_or_else(not_found)?;
     leaders::to_group(broker, group, request, origin).await
+}
+
+/// Handles RESUME_CHECK_HALF_MESSAGE at the ingress node.
+pub async fn resume(
+    broker: &Arc<Broker>,
+    request: &RemotingCommand,
+    origin: &Origin,
+) -> Result<RemotingCommand, Failure> {
+    let group = undecided::position_to_resume(request)?.group();
+    match broker.metadata.read(|metadata| metadata.groups.contains_key(&group)) {
+        true => leaders::to_group(broker, group, request, origin).await,
+        false => Err(undecided::not_undecided()),
+    }
 }

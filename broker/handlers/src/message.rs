@@ -14,7 +14,7 @@ use flotilla_api::remoting::headers::query::{QueryMessageHeader, QueryMessageRes
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::{Broker, Origin};
 use flotilla_service::leader::message::PARTIAL_FIELD;
-use flotilla_service::leader::message::{messages_max, not_found, view_by_id};
+use flotilla_service::leader::message::{OR_WAITING, messages_max, not_found, view_by_id};
 
 use super::aggregate;
 use crate::{leaders, route};
@@ -42,7 +42,12 @@ fn message_ranges(body: &[u8]) -> impl Iterator<Item = (Range<usize>, wire::Mess
     })
 }
 
-/// Handles VIEW_MESSAGE_BY_ID. Reads the message from the local replica, or else from the leader: the local replica may
+/// Handles VIEW_MESSAGE_BY_ID of a tool, which may also ask for a delayed or half message.
+pub async fn view(broker: &Arc<Broker>, request: RemotingCommand, origin: &Origin) -> Result<RemotingCommand, Failure> {
+    route(broker, &request.with_field(OR_WAITING, "true"), origin).await
+}
+
+/// Routes VIEW_MESSAGE_BY_ID. Reads the message from the local replica, or else from the leader: the local replica may
 /// apply a message shortly after the leader has acknowledged it. The store host stays, because it is part of the id.
 pub async fn route(
     broker: &Arc<Broker>,

@@ -36,6 +36,18 @@ pub async fn commit(
         return consumer_offset::route(broker, request, origin, Idempotency::NonIdempotent).await;
     }
     let header = UpdateConsumerOffsetHeader::decode(&request.fields)?;
+    let (resets, queue) = (&broker.clients.notified_resets, header.queue.cast_unsigned());
+    if let Some(connection) = &origin.connection
+        && resets.is_stale_commit(
+            (header.consumer_group, header.topic, queue),
+            header.commit_offset,
+            connection.id,
+        )
+    {
+        return Ok(
+            RemotingCommand::response(request, response::SUCCESS).with_remark("Offset has been previously reset")
+        );
+    }
     let topic_id = topic_id(broker, header.topic);
     let pending = broker.clients.pending_commits.begin(CommitKey {
         consumer_group: header.consumer_group.to_owned(),

@@ -95,7 +95,8 @@ pub async fn all_offsets(replicas: &Replicas, request: &RemotingCommand) -> Resu
         #[serde(flatten)]
         pops: AllPops,
     }
-    /// Keeps the response within a frame. Of further queues, a link gets only the consumer offset.
+    /// Keeps the response within a frame. Of further queues, and of those with retries on disk, a link gets only the
+    /// consumer offset.
     const UNACKNOWLEDGED_MAX: usize = 100_000;
     let mut body = Body::default();
     let mut room = UNACKNOWLEDGED_MAX * usize::from(request.fields.contains(EXACT_FIELD));
@@ -109,7 +110,7 @@ pub async fn all_offsets(replicas: &Replicas, request: &RemotingCommand) -> Resu
                     if let Some(popped) = state
                         .pops
                         .get(group, topic, queue)
-                        .filter(|popped| (1..=room).contains(&popped.len()))
+                        .filter(|popped| (1..=room).contains(&popped.len()) && popped.pages().is_empty())
                     {
                         room -= popped.len();
                         let progress = PopProgress {

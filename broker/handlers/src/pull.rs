@@ -28,7 +28,7 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::consumer_context::ConsumerContext;
-use super::{link_gate, long_topic, reset_offset};
+use super::{link_gate, long_topic, reset_adoption};
 
 /// Handles a pull at the ingress node.
 pub async fn pull(broker: &Arc<Broker>, request: RemotingCommand, origin: &Origin) -> Result<RemotingCommand, Failure> {
@@ -92,7 +92,7 @@ pub async fn pull(broker: &Arc<Broker>, request: RemotingCommand, origin: &Origi
         served.body = long_topic::with_original_topics(&served.body)?;
     }
     if pull.follows_resets {
-        reset_offset::record_redirect(&broker.clients, &pull.consumer_group, pull.queue_key(), &served);
+        reset_adoption::record_redirect(&broker.clients, &pull.consumer_group, pull.queue_key(), &served);
     }
     Ok(served)
 }
@@ -108,7 +108,7 @@ async fn serve(
         pull.check(broker)?;
     }
     if pull.follows_resets {
-        reset_offset::end_if_reached(
+        reset_adoption::end_if_reached(
             broker,
             &pull.consumer_group,
             pull.queue_key(),

@@ -5,46 +5,36 @@
 //! their own offsets and are notified over their connections (RESET_CONSUMER_CLIENT_OFFSET). In a lite topic, each light queue
 //! has its own offset (`broker/service/src/leader/light/reset.rs`).
 //!
-//! A reset ends when the queue's consumer has certainly reached the target. When a pull returns the target, most
-//! clients drop the queue, keep committing their old offset for up to 10 s, then commit the target and pull from there;
-//! so a commit of exactly the target ends the reset. Other clients only pull from the target. That also ends it, but
-//! only after the node has redirected them ([`flotilla_cluster::clients::notified_resets`]), because a consumer that
-//! happens to be at the target may still hold earlier messages.
+//! `reset_adoption.rs` says when a reset ends, and `broker/tasks/src/stuck_resets.rs` reaches consumers that do not pull.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use flotilla_api::light::{LMQ_PREFIX, LMQ_TOPIC};
-use flotilla_api::remoting::bodies::{ConsumerConnection, MessageModel, ResetOffsets};
+use flotilla_api::remoting::bodies::{Connection, ConsumerConnection, MessageModel, ResetOffsets};
 use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::consumer::ResetOffsetHeader;
 use flotilla_api::remoting::headers::offset::QueryConsumerOffsetHeader;
 use flotilla_api::remoting::language;
 use flotilla_base::error::{Failure, check_group};
-use flotilla_cluster::clients::Clients;
 use flotilla_cluster::clients::known_topics::ConsumerGroupQueue;
 use flotilla_cluster::context::envelopes::body_of;
+use flotilla_cluster::context::pulled_queues::name_hash;
 use flotilla_cluster::context::{Broker, Origin, RoutingKey, leader_call};
 use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::Topic;
 use flotilla_service::forward::{self, Idempotency};
 use flotilla_service::leader::light::protocol::{InTopic, ResetPage, calls};
 use flotilla_service::leader::offset::offset_request;
-use flotilla_service::leader::pull_result::PullStatus;
-use flotilla_service::leader::reset_offset::IS_NOTICED;
+use flotilla_service::leader::reset_offset::{IS_EXECUTED, REPEATED, REQUEST_NUMBER};
 use flotilla_service::members::client_calls;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use tokio::time::{Instant, sleep};
 
-use super::{consumer_offset, consumer_stats, offset};
+use super::{consumer_offset, consumer_stats, leaders, offset};
 use crate::topic_admin::existing_topic;
 
 /// Queues queried or reset concurrently.
 const CONCURRENT_QUEUES_MAX: usize = 32;
-/// How long to wait for the local replica to apply the end of a reset, and how often to check.
-const APPLY_TIMEOUT: Duration = Duration::from_millis(500);
-const APPLY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Handles a reset at the ingress node.
 pub async fn reset(
@@ -53,9 +43,37 @@ pub async fn reset(
     origin: &Origin,
 ) -> Result<RemotingCommand, Failure> {
     let header = ResetOffsetHeader::decode(&request.fields)?;
-    let offsets = execute(broker, &header, origin).await?;
+    let offsets = if track_repeats(broker, request, &header, origin, false).await {
+        targets(broker, &header, origin).await?
+    } else {
+        let offsets = execute(broker, &header, origin).await?;
+        track_repeats(broker, request, &header, origin, true).await;
+        offsets
+    };
     let response = RemotingCommand::response(request, response::SUCCESS);
     Ok(response.with_body(table(broker, header.topic, &offsets).to_bytes()))
+}
+
+/// Tells the consumer group's coordinator of a tool's reset, and returns whether another node has just executed it. If the
+/// coordinator does not respond, the reset is executed again, which loses nothing.
+async fn track_repeats(
+    broker: &Arc<Broker>,
+    request: &RemotingCommand,
+    header: &ResetOffsetHeader<'_>,
+    origin: &Origin,
+    is_executed: bool,
+) -> bool {
+    // A tool sends the reset of a single queue to one broker.
+    if header.queue.is_some_and(|queue| queue >= 0) || !broker.directory.allows(Feature::FailingConsumers) {
+        return false;
+    }
+    let id = name_hash(&format!("{} {header:?}", origin.hosts.client.ip()));
+    let mut tracked = RemotingCommand::request(request.code);
+    tracked.fields.push(REPEATED, id.cast_signed());
+    tracked.fields.push(REQUEST_NUMBER, i64::from(request.opaque));
+    tracked.fields.push_some(IS_EXECUTED, is_executed.then_some(true));
+    let response = leaders::to_coordinator(broker, header.consumer_group, &tracked, origin).await;
+    response.is_ok_and(|response| response.fields.contains(REPEATED))
 }
 
 /// Executes a reset and returns each queue with its new offset.
@@ -67,8 +85,11 @@ pub async fn execute(
     let plan = plan(broker, header, origin).await?;
     let offsets = plan.offsets(header);
     if let Some(members) = &plan.broadcasters {
-        notify_members(broker, header, members, &table(broker, header.topic, &offsets)).await?;
-        return Ok(offsets);
+        if notify_members(broker, header, &members.connections, &offsets).await {
+            return Ok(offsets);
+        }
+        let remark = format!("the consumer group[{}] not online", header.consumer_group);
+        return Err(Failure::with_code(response::CONSUMER_NOT_ONLINE, remark));
     }
     if plan.resets_whole_queues() {
         let resets = stream::iter(offsets.clone());
@@ -329,85 +350,23 @@ async fn reset_light_queues(broker: &Arc<Broker>, topic: &str, mut page: ResetPa
     }
 }
 
-/// Notifies the members of a broadcasting group to reset their own offsets.
-async fn notify_members(
+/// Tells members to move to these offsets of the topic's queues. Returns false if none of them is connected.
+pub async fn notify_members(
     broker: &Arc<Broker>,
     header: &ResetOffsetHeader<'_>,
-    members: &ConsumerConnection,
-    table: &ResetOffsets,
-) -> Result<(), Failure> {
-    let mut is_notified = false;
-    for member in &members.connections {
+    members: &[Connection],
+    offsets: &[(u32, i64)],
+) -> bool {
+    let (table, mut is_notified) = (table(broker, header.topic, offsets), false);
+    for member in members {
         let mut push = RemotingCommand::request(codes::RESET_CONSUMER_CLIENT_OFFSET);
         header.encode(&mut push.fields);
         let body = match member.language == language::name(language::CPP) {
             true => table.to_cpp_bytes(),
             false => table.to_bytes(),
         };
-        is_notified |= client_calls::push_to_client(broker, &member.client_id, push.with_body(body)).await;
+        is_notified |=
+            client_calls::push_to_member(broker, header.consumer_group, &member.client_id, push.with_body(body)).await;
     }
-    match is_notified {
-        true => Ok(()),
-        false => {
-            let remark = format!("the consumer group[{}] not online", header.consumer_group);
-            Err(Failure::with_code(response::CONSUMER_NOT_ONLINE, remark))
-        }
-    }
-}
-
-/// Records that a consumer was redirected by a reset, if the pull response says so.
-pub fn record_redirect(clients: &Clients, consumer_group: &str, queue: RoutingKey<'_>, response: &RemotingCommand) {
-    if response.code != response::PULL_OFFSET_MOVED
-        || response.remark.as_deref() != Some(PullStatus::OffsetReset.remark())
-    {
-        return;
-    }
-    if let (RoutingKey::Queue(topic, number), Some(target)) = (queue, response.fields.i64("nextBeginOffset")) {
-        clients.notified_resets.record(consumer_group, topic, number, target);
-    }
-}
-
-/// Ends a reset if a consumer that was redirected now pulls from the target.
-pub async fn end_if_reached(
-    broker: &Arc<Broker>,
-    consumer_group: &str,
-    queue: RoutingKey<'_>,
-    offset: i64,
-    origin: &Origin,
-) {
-    let RoutingKey::Queue(topic, number) = queue else {
-        return;
-    };
-    if let Some(target) = broker
-        .clients
-        .notified_resets
-        .take(consumer_group, topic, number, offset)
-    {
-        // Boxed, because this rare path must not enlarge the future of every pull.
-        Box::pin(end(broker, consumer_group, topic, number, target, origin)).await;
-    }
-}
-
-async fn end(broker: &Arc<Broker>, consumer_group: &str, topic: &str, number: u32, target: i64, origin: &Origin) {
-    let mut update = RemotingCommand::request(codes::UPDATE_CONSUMER_OFFSET);
-    update.fields.push("consumerGroup", consumer_group);
-    update.fields.push("topic", topic);
-    update.fields.push("queueId", i64::from(number));
-    update.fields.push("commitOffset", target);
-    update.fields.push(IS_NOTICED, target);
-    // After a failure the consumer is redirected again, which retries this.
-    let key = RoutingKey::Queue(topic, number);
-    let committed = forward::to_owner(broker, key, &update, origin, Idempotency::NonIdempotent).await;
-    let Some(replica) = broker.replica_of(key) else {
-        return;
-    };
-    let is_pending = || {
-        let reset = replica.state.reset(consumer_group, topic, number);
-        reset.is_some_and(|reset| reset.offset == target)
-    };
-    let deadline = Instant::now() + APPLY_TIMEOUT;
-    while committed.is_ok() && Instant::now() < deadline && is_pending() {
-        // Otherwise the local replica would redirect this pull again.
-        sleep(APPLY_POLL_INTERVAL).await;
-    }
+    is_notified
 }

@@ -100,6 +100,13 @@ pub(super) async fn settings(broker: &Arc<Broker>, group: &str) -> Result<Arc<Su
     Ok(Arc::new(SubscriptionGroupConfig::new(group)))
 }
 
+/// Returns the retry topic of a consumer group, and creates it if it does not exist.
+pub async fn ensure_retry_topic(broker: &Arc<Broker>, group: &str) -> Result<String, Failure> {
+    let topic = names::retry_topic(group);
+    ensure_topic(broker, &topic, settings(broker, group).await?.retry_queues.max(1)).await?;
+    Ok(topic)
+}
+
 pub(super) async fn ensure_topic(broker: &Arc<Broker>, topic: &str, queues: u32) -> Result<(), Failure> {
     if topic_changes::confirmed_topic(broker, topic).await.is_none() {
         topic_changes::create(broker, TopicConfig::new(topic, queues)).await?;

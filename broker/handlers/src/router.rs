@@ -285,7 +285,7 @@ fn dispatch_other<'a>(
             }
 
             request::QUERY_MESSAGE => message::query(broker, &request, origin).await,
-            request::VIEW_MESSAGE_BY_ID => message::route(broker, &request, origin).await,
+            request::VIEW_MESSAGE_BY_ID => message::view(broker, request, origin).await,
             request::GET_TOPIC_STATS_INFO => topic_admin::stats(broker, &request, origin).await,
             request::GET_CONSUME_STATS => consumer_stats::consume_stats(broker, &request, origin).await,
 
@@ -334,6 +334,7 @@ async fn dispatch_admin(
         request::CONSUME_MESSAGE_DIRECTLY => client_info::consume_directly(broker, &request, origin).await,
         request::INVOKE_BROKER_TO_GET_CONSUMER_STATUS => client_info::consumer_status(broker, &request, origin).await,
         request::INVOKE_BROKER_TO_RESET_OFFSET => reset_offset::reset(broker, &request, origin).await,
+        request::RESUME_CHECK_HALF_MESSAGE => end_transaction::resume(broker, &request, origin).await,
         request::CLONE_GROUP_OFFSET => progress::clone_offsets(broker, &request, origin).await,
         request::QUERY_CONSUME_TIME_SPAN => progress::time_spans(broker, &request, origin).await,
         request::GET_BROKER_CONSUME_STATS => progress::broker_consume_stats(broker, &request).await,

@@ -106,7 +106,8 @@ async fn prepare(
         (names::dlq_topic(group), DEAD_LETTER_QUEUES, failed.for_dead_letter())
     } else {
         let policy = settings.retry_policy.as_deref();
-        let delay = retry_delay(policy, header.delay_level, message.reconsume_times);
+        let last_level = broker.settings.policy.delay_levels.last();
+        let delay = retry_delay(policy, header.delay_level, message.reconsume_times, last_level);
         (
             names::retry_topic(group),
             settings.retry_queues,

@@ -106,7 +106,7 @@ pub fn describe_deleted_rules(which: &RuleQuery) -> String {
     audit_detail::deleted_rules(which.resource.as_deref(), which.default)
 }
 
-/// Describes the change that a console form makes to a user or its rules; empty for other forms.
+/// Describes the change that a console form makes to a user, its rules or a transaction; empty for other forms.
 pub fn describe_form(path: &str, fields: &BTreeMap<String, String>) -> String {
     let field = |name: &str| fields.get(name).map_or("", String::as_str);
     let (resource, is_default) = (field("resource").trim(), field("default") == "yes");
@@ -125,6 +125,7 @@ pub fn describe_form(path: &str, fields: &BTreeMap<String, String>) -> String {
                 is_default,
             )
         }
+        "/console/resolve-transaction" => field("decision").to_owned(),
         "/console/delete-rule" => audit_detail::deleted_rules(Some(resource), is_default),
         _ => String::new(),
     }

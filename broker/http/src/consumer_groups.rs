@@ -23,6 +23,7 @@ use flotilla_controller::subscription_group::SubscriptionGroupConfig;
 use flotilla_handlers::consumer_stats;
 use flotilla_service::members::subscriptions;
 use futures_util::future::join_all;
+use futures_util::stream::{self, StreamExt};
 use tokio::time::{Instant, sleep};
 
 use super::LIST_ITEMS_MAX;
@@ -36,6 +37,8 @@ use super::response::ReadResult;
 const SLOTS_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Delay between these queries.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// Consumer groups whose light queues a list counts concurrently.
+const LIGHT_COUNTS_MAX: usize = 8;
 
 /// `GET /v1/consumer-groups`.
 pub async fn list(broker: &Arc<Broker>) -> ReadResult<Items<ConsumerGroup>> {
@@ -64,7 +67,15 @@ pub async fn page(
     found.value.retain(|name, _| name.contains(part));
     let all = found.value.len();
     found.value = found.value.into_iter().skip(from).take(max).collect();
-    let described = describe(broker, None, found).await;
+    let mut described = describe(broker, None, found).await;
+    if !described.stale && broker.directory.allows(Feature::Completeness) {
+        let readers = described
+            .value
+            .iter_mut()
+            .filter(|group| reads_lite_topic(&broker.directory, &group.name));
+        let readers: Vec<_> = readers.map(|group| add_light_queues(broker, group)).collect();
+        stream::iter(readers).buffer_unordered(LIGHT_COUNTS_MAX).count().await;
+    }
     described.map(|groups| (groups, all))
 }
 
@@ -116,6 +127,13 @@ pub async fn one(broker: &Arc<Broker>, consumer_group: &str) -> Result<ReadResul
     Ok(ReadResult {
         value: group,
         stale: described.stale,
+    })
+}
+
+fn reads_lite_topic(directory: &Directory, consumer_group: &str) -> bool {
+    directory.subscription_group(consumer_group).is_some_and(|config| {
+        let is_lite = |name: &String| directory.topic(name).is_some_and(|topic| topic.config.is_lite());
+        config.light().bound_topic.is_some() || config.topics.keys().any(is_lite)
     })
 }
 
@@ -201,8 +219,8 @@ async fn fetch_progress(broker: &Arc<Broker>, topics: ByGroup<Vec<String>>) -> R
     ReadResult { value: table, stale }
 }
 
-/// Adds the queues without an offset to each topic in which a consumer group has one. Without members a group has no
-/// subscriptions, so its offsets, which may be in other Raft groups, are the only record of what it consumes.
+/// Adds the queues without an offset to each topic in which a consumer group has one. The metadata records such a topic
+/// only a few seconds later, and not at all below feature level 5.
 async fn add_unread_queues(
     broker: &Arc<Broker>,
     mut progress: ReadResult<ByGroup<Vec<ConsumerQueue>>>,

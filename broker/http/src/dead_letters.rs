@@ -1,7 +1,8 @@
 //! Lists and resends the dead letters of a consumer group.
 //!
 //! Dead letters are the messages of the group's dead-letter topic, ordered by queue and offset. Resending leaves a dead
-//! letter in place and stores a copy as a new message, which every consumer group of the original topic receives.
+//! letter in place and stores a copy: as a new message, which every consumer group of the original topic receives, or as a
+//! retry, which only its own group does.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -16,6 +17,7 @@ use flotilla_base::error::Failure;
 use flotilla_cluster::access::permissions;
 use flotilla_cluster::context::{Broker, Origin, topic_changes};
 use flotilla_handlers::retry_properties::{resent, topic_of_dead_letter};
+use flotilla_handlers::retry_send::ensure_retry_topic;
 use flotilla_handlers::send_back::{MessageCopy, fetch_message};
 use flotilla_service::forward::FORWARD_TIMEOUT;
 
@@ -42,10 +44,7 @@ pub async fn list(
     let found = find(broker, consumer_group, cursor, max).await?;
     let describe = |message: Message| DeadLetter {
         original_topic: original_topic(&message),
-        original_message_id: first_property(
-            &message,
-            &[properties::DLQ_ORIGIN_MESSAGE_ID, properties::ORIGIN_MESSAGE_ID],
-        ),
+        original_message_id: original_id(&message),
         message,
     };
     Ok(found.map(|(messages, next)| DeadLetters {
@@ -66,7 +65,8 @@ pub async fn resend(
     let (letters, next) = select(broker, consumer_group, selection).await?.value;
     let mut items = Vec::with_capacity(letters.len());
     for letter in letters {
-        items.push(resend_one(broker, &letter, principal).await);
+        let only_for = selection.only_group.then_some(consumer_group);
+        items.push(resend_one(broker, &letter, only_for, principal).await);
     }
     Ok(ApiResponse::ok(ResentDeadLetters { items, next }, epoch(broker)))
 }
@@ -107,6 +107,13 @@ fn start_cursor(queue: Option<u32>, offset: Option<i64>) -> DeadLetterPlace {
 /// Returns the topic that a dead letter was originally sent to.
 pub fn original_topic(letter: &Message) -> Option<String> {
     first_property(letter, &[properties::DLQ_ORIGIN_TOPIC, properties::RETRY_TOPIC])
+}
+
+fn original_id(letter: &Message) -> Option<String> {
+    first_property(
+        letter,
+        &[properties::DLQ_ORIGIN_MESSAGE_ID, properties::ORIGIN_MESSAGE_ID],
+    )
 }
 
 /// Returns the first of the named properties that the message has.
@@ -181,9 +188,14 @@ async fn find(
 }
 
 /// Resends one dead letter and reports the outcome.
-async fn resend_one(broker: &Arc<Broker>, letter: &Message, principal: &Principal) -> ResentDeadLetter {
-    let topic = original_topic(letter);
-    let (message_id, problem) = match store_copy(broker, letter, principal).await {
+async fn resend_one(
+    broker: &Arc<Broker>,
+    letter: &Message,
+    only_for: Option<&str>,
+    principal: &Principal,
+) -> ResentDeadLetter {
+    let topic = only_for.map(names::retry_topic).or_else(|| original_topic(letter));
+    let (message_id, problem) = match store_copy(broker, letter, only_for, principal).await {
         Ok(message_id) => (Some(message_id), None),
         Err(failure) => (None, Some(failure.code_and_remark().1)),
     };
@@ -196,17 +208,43 @@ async fn resend_one(broker: &Arc<Broker>, letter: &Message, principal: &Principa
     }
 }
 
-/// Stores an exact copy of a dead letter in its original topic and returns the new id. The topic comes from the message
-/// itself, so the caller needs permission to send to it.
-async fn store_copy(broker: &Arc<Broker>, letter: &Message, principal: &Principal) -> Result<String, Failure> {
+/// Stores a copy of a dead letter in its original topic, or in the retry topic of the group `only_for`, and returns the new
+/// id. The original topic comes from the message itself, so the caller needs permission to send to it.
+async fn store_copy(
+    broker: &Arc<Broker>,
+    letter: &Message,
+    only_for: Option<&str>,
+    principal: &Principal,
+) -> Result<String, Failure> {
     let origin = Origin::local(broker);
     let position = message_id::decode(&letter.message_id).map(|(_, position)| position);
     let position = position.ok_or_else(|| Failure::corrupt(&"the id of a message"))?;
     let stored = fetch_message(broker, position, &origin).await?;
     let topic = topic_of_dead_letter(&stored.properties).map(str::to_owned);
     let topic = topic.ok_or_else(|| Failure::invalid("the dead letter does not name its original topic"))?;
-    principal.authorize(|may| permissions::publish(&topic, may))?;
     let mut properties = resent(&stored.properties);
+    let topic = match only_for {
+        Some(_)
+            if broker
+                .directory
+                .topic(&topic)
+                .is_some_and(|topic| topic.config.is_lite()) =>
+        {
+            return Err(Failure::invalid(
+                "consumers of a lite topic do not read retries; resend it to all groups",
+            ));
+        }
+        Some(group) => {
+            let first_id = original_id(letter).unwrap_or_else(|| letter.message_id.clone());
+            properties::append(&mut properties, properties::RETRY_TOPIC, &topic);
+            properties::append(&mut properties, properties::ORIGIN_MESSAGE_ID, &first_id);
+            ensure_retry_topic(broker, group).await?
+        }
+        None => {
+            principal.authorize(|may| permissions::publish(&topic, may))?;
+            topic
+        }
+    };
     if broker
         .directory
         .topic(&topic)

@@ -1,23 +1,30 @@
-//! Creates, changes and deletes consumer groups.
+//! Creates, changes and deletes consumer groups, and deletes their offsets in a topic.
 
 use std::sync::Arc;
 
 use axum::http::StatusCode;
 use flotilla_api::http::{ConsumerGroup, ConsumerGroupSettings};
+use flotilla_api::light::LMQ_TOPIC;
+use flotilla_api::names;
 use flotilla_api::names::{is_system_group, validate_group};
 use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::admin::DeleteGroupHeader;
 use flotilla_base::api_settings::consumer_group;
 use flotilla_cluster::context::{Broker, Origin, delivery_limit, topic_changes};
+use flotilla_controller::features::Feature;
+use flotilla_controller::metadata::Metadata;
 use flotilla_controller::state::Command;
 use flotilla_controller::subscription_group::SubscriptionGroupConfig;
 use flotilla_handlers::group_admin;
+use futures_util::future::try_join_all;
 
-use super::consumer_groups;
+use super::execute::write;
+use super::leader_handlers::requests::writes;
 use super::local_metadata::{change_metadata, epoch};
 use super::problem::Problem;
 use super::response::ApiResponse;
+use super::{consumer_groups, topics};
 
 /// `PUT /v1/consumer-groups/{group}`: 201 if the group was created, 200 if it existed.
 pub async fn put(
@@ -66,5 +73,59 @@ pub async fn delete(broker: &Arc<Broker>, name: &str) -> Result<ApiResponse<()>,
     let mut command = RemotingCommand::request(request::DELETE_SUBSCRIPTIONGROUP);
     header.encode(&mut command.fields);
     group_admin::delete(broker, &command, &Origin::local(broker)).await?;
+    Ok(ApiResponse::new(StatusCode::NO_CONTENT, (), epoch(broker)))
+}
+
+/// Checks that a consumer group's offsets in a topic can be deleted. Members that subscribe to it would store them again.
+pub async fn check_delete_offsets(broker: &Arc<Broker>, name: &str, topic: &str) -> Result<(), Problem> {
+    topic_changes::catch_up(broker).await;
+    let allowed = broker
+        .directory
+        .require(Feature::FailingConsumers, "deleting the offsets in a topic");
+    allowed.map_err(Problem::conflict)?;
+    topics::find(&broker.directory, topic).map_err(Problem::refused)?;
+    let group = consumer_groups::one(broker, name).await.map_err(Problem::refused)?;
+    if group.stale {
+        let detail = format!("a Raft group has no leader, so the members of {name} are unknown; try again later");
+        return Err(Problem::unavailable(detail).refused());
+    }
+    // Members read these two without naming them.
+    let is_implicit = topic == LMQ_TOPIC || topic == names::retry_topic(name);
+    let mut subscriptions = group.value.subscriptions.iter();
+    match subscriptions.any(|subscription| is_implicit || subscription.topic == topic) {
+        true => Err(Problem::conflict(format!(
+            "members of {name} subscribe to {topic}; stop them first, or reset the offsets"
+        ))),
+        false => Ok(()),
+    }
+}
+
+/// `DELETE /v1/consumer-groups/{group}/offsets/{topic}`.
+pub async fn delete_offsets(broker: &Arc<Broker>, name: &str, topic: &str) -> Result<ApiResponse<()>, Problem> {
+    check_delete_offsets(broker, name, topic).await?;
+    // A queue may carry its offset from a Raft group that still has it to one that has deleted it.
+    let moves = |metadata: &Metadata| {
+        let moves = || metadata.moves.iter().filter(|(_, known)| known.topic == topic);
+        (
+            moves().any(|(_, known)| known.is_in_flight()),
+            moves().next_back().map(|(id, _)| *id),
+        )
+    };
+    let before = broker.metadata.read(moves);
+    let part = writes::DeleteOffsets {
+        consumer_group: name.to_owned(),
+        topic: topic.to_owned(),
+    };
+    let groups = broker.directory.open_groups_of(topic).into_iter();
+    try_join_all(groups.map(|group| write(broker, group, part.clone())))
+        .await
+        .map_err(Problem::unknown)?;
+    if !topic_changes::catch_up(broker).await || before.0 || broker.metadata.read(moves) != before {
+        let detail = format!("a queue of {topic} may have moved meanwhile and kept its offset; repeat the request");
+        return Err(Problem::unavailable(detail).unknown());
+    }
+    let uses = [(name.to_owned(), [(topic.to_owned(), None)].into())].into();
+    let changed_at = change_metadata(broker, Command::RecordTopicUses { uses }).await?;
+    topic_changes::wait_for_propagation(broker, changed_at).await;
     Ok(ApiResponse::new(StatusCode::NO_CONTENT, (), epoch(broker)))
 }

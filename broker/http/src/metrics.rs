@@ -34,7 +34,11 @@ use super::problem::Problem;
 use super::storage;
 
 /// Renders all metrics in the Prometheus text format. `pull_offsets` tells how far consumers have pulled.
-pub fn render(broker: &Broker, pull_offsets: &HashMap<QueueKey, i64>) -> Result<String, Problem> {
+pub fn render(
+    broker: &Broker,
+    pull_offsets: &HashMap<QueueKey, i64>,
+    light: &lags::LightLags,
+) -> Result<String, Problem> {
     let metrics = &broker.metrics;
     metrics
         .connections
@@ -54,16 +58,12 @@ pub fn render(broker: &Broker, pull_offsets: &HashMap<QueueKey, i64>) -> Result<
     let metadata = broker.metadata.snapshot();
     let (mut queue_lags, mut backlogs) = (QueueLags::default(), Backlogs::new(broker, pull_offsets));
     for name in metadata.subscription_groups.keys() {
-        let topics = lags::topics_of(broker, name);
-        let queues = led.iter().flat_map(|replica| lags::of_replica(replica, name, &topics));
-        let mut queues: Vec<_> = queues.collect();
-        // A queue that moves between the reads of two replicas is open in both. Its later segment ends last.
-        queues.sort_unstable_by(|a, b| (&a.topic, a.queue, b.max_offset).cmp(&(&b.topic, b.queue, a.max_offset)));
-        queues.dedup_by(|a, b| a.queue == b.queue && a.topic == b.topic);
+        let queues = lags::of_led(broker, &led, name, light);
         backlogs.add(name, &queues);
         queue_lags.add(name, queues);
     }
     backlogs.look_up_ages();
+    backlogs.omitted += light.values().filter(|counted| counted.is_none()).count();
     // The encoder rejects a family that has no series yet.
     families.retain(|family| !family.get_metric().is_empty());
     let mut text = String::new();

@@ -76,7 +76,9 @@ pub async fn receive(
     let origin = Origin::local(broker);
     let received = async {
         let Some(name) = &request.light_queue else {
-            return pop::receive(broker, wanted, &origin).await.map_err(problem);
+            return pop::receive(broker, wanted, &origin, std::future::pending())
+                .await
+                .map_err(problem);
         };
         let received = pop::receive_light(broker, wanted, Source::Name(name.clone()), POP_MESSAGES_MAX, &origin);
         Box::pin(received).await.map_err(problem)

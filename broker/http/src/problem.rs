@@ -216,6 +216,9 @@ impl From<Failure> for Problem {
             Failure::Busy(_) => Self::new(StatusCode::TOO_MANY_REQUESTS, remark).refused(),
             Failure::Unavailable(_) => Self::unavailable(remark),
             Failure::Unknown(_) => Self::unavailable(remark).unknown(),
+            Failure::Final { code, .. } if code == flotilla_api::remoting::codes::response::QUERY_NOT_FOUND => {
+                Self::not_found(remark)
+            }
             Failure::Final { .. } => Self::new(StatusCode::INTERNAL_SERVER_ERROR, remark),
         }
     }

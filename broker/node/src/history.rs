@@ -6,6 +6,7 @@ use std::time::Duration;
 use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::history::{MINUTE_MS, RECENT_BUCKET_MS};
 use flotilla_cluster::context::{Broker, sampling};
+use flotilla_service::leader::light;
 
 /// Delay after the bucket boundary, so that a sample is certain to fall after it.
 const AFTER_MS: i64 = 50;
@@ -23,7 +24,7 @@ impl Task<Broker> for Sampling {
         let minute = broker.clock.now_ms().div_euclid(MINUTE_MS);
         // Lag is not sampled at startup: a node that leads nothing yet would report zero lag.
         if self.0.replace(minute).is_some_and(|before| before != minute) {
-            sampling::sample_lags(broker).await;
+            sampling::sample_lags(broker, &light::lag::of_led(broker).await).await;
         }
         let left = RECENT_BUCKET_MS - broker.clock.now_ms().rem_euclid(RECENT_BUCKET_MS) + AFTER_MS;
         Ok(Next::After(Duration::from_millis(left.unsigned_abs())))

@@ -35,15 +35,17 @@ pub async fn one(replica: &Replica, command: &Command) -> Result<Reply, Failure>
 /// Proposes commands as one entry, in order, and returns the reply to the last one. If any command is rejected, returns
 /// an error, but the others are still applied.
 pub async fn batch(replica: &Replica, commands: &[Command]) -> Result<Reply, Failure> {
-    let proposed = replica
-        .group
-        .propose(commands.iter().map(Command::encode).collect())
-        .await?;
     let mut last = Reply::Done;
-    for reply in proposed.replies {
+    for reply in replies(replica, commands).await? {
         last = outcome(Some(reply))?;
     }
     Ok(last)
+}
+
+/// Proposes commands as one entry, in order, and returns their replies, including rejections.
+pub async fn replies(replica: &Replica, commands: &[Command]) -> Result<Vec<Reply>, Failure> {
+    let frames = commands.iter().map(Command::encode).collect();
+    Ok(replica.group.propose(frames).await?.replies)
 }
 
 /// Converts a reply into a result. A rejection or a missing reply is an error.

@@ -113,6 +113,7 @@ pub fn table() -> String {
             vec![
                 ("Consumer offsets", count(group::CONSUMER_OFFSETS_MAX)),
                 ("In-flight popped messages", count(group::POP_IN_FLIGHT_MAX)),
+                ("Pages of waiting retries", count(group::POP_PAGES_MAX)),
             ],
         ),
         (

@@ -24,7 +24,11 @@ fn rows(source: &str, prefix: &str, name: &str, defaults: &Value, text: &mut Str
             continue;
         }
         let mut meaning = field.meaning;
-        for value in source::items(source, &field.kind) {
+        // The documented variants of an enum are the setting's values.
+        for value in source::items(source, &field.kind)
+            .into_iter()
+            .filter(|value| !value.meaning.is_empty())
+        {
             let (first, rest) = value.meaning.split_at(1);
             meaning += &format!(" `\"{}\"`: {}{rest}", value.name.to_lowercase(), first.to_lowercase());
         }

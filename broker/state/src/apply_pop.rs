@@ -2,7 +2,7 @@
 //! in sync.
 
 use crate::effects::Effects;
-use crate::pop::{Pop, PopAck, PopChange};
+use crate::pop::{Pop, PopAck, PopChange, PopPaging, PopScope};
 use crate::reply::{Refusal, Reply};
 use crate::{Segment, State};
 
@@ -46,6 +46,31 @@ impl State {
     pub(crate) fn pop_suspend(&mut self, change: &PopChange, effects: &mut Effects) -> Result<Reply, Refusal> {
         self.pop_change(change, effects)?;
         self.pops.discount_attempt(change, effects);
+        Ok(Reply::Done)
+    }
+
+    pub(crate) fn pop_discount(
+        &mut self,
+        scope: &PopScope,
+        pop_time: i64,
+        effects: &mut Effects,
+    ) -> Result<Reply, Refusal> {
+        self.open_queue(&scope.topic, scope.queue)?;
+        self.pops.discount_batch(scope, pop_time, effects);
+        Ok(Reply::Done)
+    }
+
+    pub(crate) fn pop_paging(
+        &mut self,
+        scope: &PopScope,
+        paging: &PopPaging,
+        effects: &mut Effects,
+    ) -> Result<Reply, Refusal> {
+        self.open_queue(&scope.topic, scope.queue)?;
+        match paging {
+            PopPaging::Out(offsets) => self.pops.page_out(scope, offsets, effects)?,
+            PopPaging::In(page) => self.pops.page_in(scope, page, effects)?,
+        }
         Ok(Reply::Done)
     }
 

@@ -7,20 +7,21 @@ use bytes::Bytes;
 
 use super::codec::{Decoder, Encoder, Malformed};
 use super::coordinator::Join;
+use super::copied_pages::CopiedPopPages;
 use super::cutover::CutoverChange;
 use super::index_hints::IndexHints;
 use super::light::LightCleanup;
-use super::limits::{GROUPS_PER_CLIENT_MAX, LOCKS_PER_COMMAND_MAX, OFFSETS_PER_COMMAND_MAX};
+use super::limits::{CHECKS_PER_COMMAND_MAX, GROUPS_PER_CLIENT_MAX, LOCKS_PER_COMMAND_MAX, OFFSETS_PER_COMMAND_MAX};
 use super::message_frame::KIND_RELAY;
 use super::mirror::MirrorSkip;
-use super::pop::{Pop, PopAck, PopChange};
+use super::pop::{Pop, PopAck, PopChange, PopPaging, PopScope};
 use super::skip::OffsetSkip;
 use super::topics::Assignment;
 use super::topics::compaction::Compact;
 use super::topics::moves::{MoveStep, QueueStatePart, SegmentOpening};
 use super::topics::tiers::Offload;
 use super::waiting::paged::{PagedChange, PagedDispatch};
-use super::waiting::{DueCorrection, WaitingChange};
+use super::waiting::{CheckCount, DueCorrection, WaitingChange};
 
 /// The version of every frame except openings, which use the version of the queue state that they carry, and pops,
 /// which have their own versions.
@@ -73,6 +74,11 @@ pub(super) const KIND_LIMIT_UNIQUE_KEYS: u8 = 70;
 // 71 carries a message.
 pub(super) const KIND_SKIP_AND_RENUMBER: u8 = 72;
 pub(super) const KIND_DISPATCH_PAGED: u8 = 73;
+pub(super) const KIND_POP_PAGING: u8 = 74;
+pub(super) const KIND_COPY_POP_PAGES: u8 = 75;
+pub(super) const KIND_POP_DISCOUNT: u8 = 76;
+pub(super) const KIND_FORGET_OFFSETS: u8 = 77;
+pub(super) const KIND_SET_CHECKS: u8 = 78;
 
 /// One consumer offset to store.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -243,6 +249,26 @@ pub enum Command {
         /// Returned with the digest.
         nonce: u64,
     },
+    /// Moves unacknowledged messages to disk or back: see `pop/paging.rs`. Needs feature level 5.
+    PopPaging(PopScope, PopPaging),
+    /// Like [`Command::Copy`], for the pages of those messages. Needs feature level 5.
+    CopyPopPages(CopiedPopPages),
+    /// Follows an ordered pop, so that only the first unacknowledged message is charged for earlier deliveries. Needs
+    /// feature level 5.
+    PopDiscount {
+        scope: PopScope,
+        /// The time of that pop.
+        pop_time: i64,
+    },
+    /// Removes the offsets, resets and unacknowledged messages of a consumer group in one topic. Needs feature level 5.
+    ForgetOffsets {
+        /// The consumer group.
+        group: String,
+        topic: String,
+    },
+    /// Sets the transaction checks of half messages. Skips those that are decided, and is rejected if all are. Needs
+    /// feature level 5.
+    SetChecks(Vec<CheckCount>),
 }
 
 /// Returns whether a frame must be fsynced before it commits, even with `log.flush = "async"`.
@@ -301,6 +327,11 @@ impl Command {
             Self::PopAck(_) => KIND_POP_ACK,
             Self::PopChange(_) => KIND_POP_CHANGE,
             Self::PopSuspend(_) => KIND_POP_SUSPEND,
+            Self::ForgetOffsets { .. } => KIND_FORGET_OFFSETS,
+            Self::SetChecks(_) => KIND_SET_CHECKS,
+            Self::PopPaging(..) => KIND_POP_PAGING,
+            Self::CopyPopPages(_) => KIND_COPY_POP_PAGES,
+            Self::PopDiscount { .. } => KIND_POP_DISCOUNT,
             Self::CleanUpLight(_) => KIND_CLEAN_UP_LIGHT,
             Self::Waiting(_) => KIND_WAITING,
             Self::Paged(_) => KIND_PAGED,
@@ -391,6 +422,21 @@ impl Command {
             Self::Pop(pop) => pop.encode(out),
             Self::PopAck(ack) => ack.encode(out),
             Self::PopChange(change) | Self::PopSuspend(change) => change.encode(out),
+            Self::PopPaging(scope, paging) => {
+                scope.encode(out);
+                paging.encode(out);
+            }
+            Self::ForgetOffsets { group, topic } => {
+                out.text(group).text(topic);
+            }
+            Self::SetChecks(counts) => {
+                out.list(counts, |out, count| count.encode(out));
+            }
+            Self::CopyPopPages(copied) => copied.encode(out),
+            Self::PopDiscount { scope, pop_time } => {
+                scope.encode(out);
+                out.i64(*pop_time);
+            }
             Self::CleanUpLight(cleanup) => cleanup.encode(out),
             Self::Waiting(change) => change.encode(out),
             Self::Paged(change) => change.encode(out),
@@ -488,6 +534,17 @@ impl Command {
             KIND_POP_ACK => Self::PopAck(PopAck::decode(&mut from)?),
             KIND_POP_CHANGE => Self::PopChange(PopChange::decode(&mut from)?),
             KIND_POP_SUSPEND => Self::PopSuspend(PopChange::decode(&mut from)?),
+            KIND_POP_PAGING => Self::PopPaging(PopScope::decode(&mut from)?, PopPaging::decode(&mut from)?),
+            KIND_FORGET_OFFSETS => Self::ForgetOffsets {
+                group: from.name()?,
+                topic: from.name()?,
+            },
+            KIND_SET_CHECKS => Self::SetChecks(from.list(CHECKS_PER_COMMAND_MAX, CheckCount::decode)?),
+            KIND_COPY_POP_PAGES => Self::CopyPopPages(CopiedPopPages::decode(&mut from)?),
+            KIND_POP_DISCOUNT => Self::PopDiscount {
+                scope: PopScope::decode(&mut from)?,
+                pop_time: from.i64()?,
+            },
             KIND_CLEAN_UP_LIGHT => Self::CleanUpLight(LightCleanup::decode(&mut from)?),
             KIND_WAITING => Self::Waiting(WaitingChange::decode(&mut from)?),
             KIND_PAGED => Self::Paged(PagedChange::decode(&mut from)?),

@@ -9,7 +9,7 @@ use super::*;
 use crate::coordinator::{ConsumerGroup, GroupShape, JoinGroup, Member};
 use crate::effects::StoredAt;
 use crate::limits::QUEUES_PER_TOPIC_MAX;
-use crate::pop::PopBasis;
+use crate::pop::{InFlight, PopBasis, PopPage};
 use crate::records::QueueId;
 use crate::resets::Reset;
 use crate::testing::subscription;
@@ -224,6 +224,28 @@ fn every_command() -> Vec<Command> {
             keys: vec![crate::waiting::paged::PagedKey::first(QueueId(72), -73)],
             log_index: 74,
         }),
+        Command::PopPaging(pop_scope(), PopPaging::Out(vec![75, 76])),
+        Command::PopPaging(pop_scope(), PopPaging::In(pop_page())),
+        Command::CopyPopPages(CopiedPopPages {
+            step: step(),
+            after: CopyProgress { copy: 77, parts: 78 },
+            group: "CG".to_owned(),
+            pages: vec![pop_page()],
+        }),
+        Command::PopDiscount {
+            scope: pop_scope(),
+            pop_time: 79,
+        },
+        Command::ForgetOffsets {
+            group: "CG".to_owned(),
+            topic: "T".to_owned(),
+        },
+        Command::SetChecks(vec![CheckCount {
+            id: WaitingId(80),
+            checks: 81,
+            next_ms: 82,
+            is_parked: true,
+        }]),
         Command::SkipAndRenumber(crate::OffsetSkip {
             ends: Vec::new(),
             recovery: 70,
@@ -284,6 +306,23 @@ fn every_command() -> Vec<Command> {
             visible_at: 38,
         }),
     ]
+}
+
+fn pop_scope() -> PopScope {
+    PopScope {
+        group: "G".to_owned(),
+        topic: "T".to_owned(),
+        queue: 2,
+    }
+}
+
+fn pop_page() -> PopPage {
+    let message = |pop_time, visible_at, attempts| InFlight {
+        visible_at,
+        pop_time,
+        attempts,
+    };
+    PopPage::new(vec![(5, message(10, 20, 2)), (6, message(9, 90, 2))]).unwrap()
 }
 
 fn ordered_pop() -> Pop {
@@ -426,6 +465,13 @@ fn commands_match_golden_bytes() {
             6, 1, 0, 0, 0, 1, 0, 1, b'G', 0, 1, b'T', 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 1, 2
         ]
     );
+}
+
+#[test]
+fn pop_page_matches_golden_bytes() {
+    let frame = Command::PopPaging(pop_scope(), PopPaging::In(pop_page())).encode();
+    assert_eq!(frame[..12], [74, 1, 0, 1, b'G', 0, 1, b'T', 0, 0, 0, 2]);
+    assert_eq!(frame[12..], [1, 0, 0, 0, 2, 10, 20, 40, 4, 2, 1, 140, 1, 0]);
 }
 
 #[test]

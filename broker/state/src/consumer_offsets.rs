@@ -83,6 +83,15 @@ impl ConsumerOffsets {
         self.groups.keys().map(String::as_str)
     }
 
+    /// Returns the topics in which a group has offsets.
+    pub fn topics_of(&self, group: &str) -> impl Iterator<Item = &str> {
+        self.groups
+            .get(group)
+            .into_iter()
+            .flat_map(BTreeMap::keys)
+            .map(String::as_str)
+    }
+
     /// Returns all offsets of a group as (topic, queue, offset).
     pub fn of_group(&self, group: &str) -> impl Iterator<Item = (&str, u32, i64)> {
         let topics = self.groups.get(group).into_iter().flatten();

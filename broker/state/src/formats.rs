@@ -103,10 +103,15 @@ pub const FRAMES: &[(u8, Format)] = &[
         frame("skip and renumber", command::VERSION),
     ),
     (command::KIND_DISPATCH_PAGED, frame("dispatch paged", command::VERSION)),
+    (command::KIND_POP_PAGING, frame("pop paging", command::VERSION)),
+    (command::KIND_COPY_POP_PAGES, frame("copy pop pages", command::VERSION)),
+    (command::KIND_POP_DISCOUNT, frame("pop discount", command::VERSION)),
+    (command::KIND_FORGET_OFFSETS, frame("forget offsets", command::VERSION)),
+    (command::KIND_SET_CHECKS, frame("set checks", command::VERSION)),
 ];
 
 /// The range of frame kinds. A new kind gets a number above all others, including retired ones.
-pub const FRAME_KINDS: Format = Format::kinds("command", command::KIND_DISPATCH_PAGED as u32);
+pub const FRAME_KINDS: Format = Format::kinds("command", command::KIND_SET_CHECKS as u32);
 
 /// Record formats in key order, by the first byte of the key. The first byte of the value is the version, except for
 /// `WITHOUT_VERSION`.
@@ -129,7 +134,7 @@ pub const RECORDS: &[(u8, Format)] = &[
     (OUTBOX, record("outbox", waiting::PAGED_OUTBOX_VERSION)),
     (RELAYED, record("relayed messages", 1)),
     (POP_QUEUE, record("popped queue", pop::RECORD_VERSION)),
-    (POP_MESSAGE, record("message in flight", pop::RECORD_VERSION)),
+    (POP_MESSAGE, record("message in flight", pop::PAGE_VERSION)),
     (UNIQUE_KEY, record("unique key", unique_keys::RECORD_VERSION)),
     (COMPACTION, record("compaction", compaction::VERSION)),
     (RESET, record("offset reset", resets::RECORD_VERSION)),

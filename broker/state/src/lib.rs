@@ -31,6 +31,7 @@ pub mod command;
 pub mod compacted_keys;
 pub mod consumer_offsets;
 pub mod coordinator;
+mod copied_pages;
 pub mod cutover;
 mod deprecated;
 pub mod effects;
@@ -69,6 +70,7 @@ pub use command::{Command, OffsetUpdate};
 use consumer_offsets::ConsumerOffsets;
 use coordinator::Coordinator;
 pub use coordinator::{ConsumerGroup, GroupShape, Join, JoinGroup, Member, Subscription};
+pub use copied_pages::CopiedPopPages;
 pub use effects::{Effects, StoredAt};
 pub use forwarded::ForwardMark;
 use forwarded::Forwarded;
@@ -246,6 +248,15 @@ impl State {
             Command::PopAck(ack) => self.pop_ack(&ack, effects).unwrap_or_else(Reply::Refused),
             Command::PopChange(change) => self.pop_change(&change, effects).unwrap_or_else(Reply::Refused),
             Command::PopSuspend(change) => self.pop_suspend(&change, effects).unwrap_or_else(Reply::Refused),
+            Command::PopDiscount { scope, pop_time } => self
+                .pop_discount(&scope, pop_time, effects)
+                .unwrap_or_else(Reply::Refused),
+            Command::PopPaging(scope, paging) => {
+                self.pop_paging(&scope, &paging, effects).unwrap_or_else(Reply::Refused)
+            }
+            Command::CopyPopPages(copied) => self.copy_pop_pages(&copied, effects).unwrap_or_else(Reply::Refused),
+            Command::ForgetOffsets { group, topic } => self.forget_offsets(&group, &topic, effects),
+            Command::SetChecks(counts) => self.waiting.set_checks(&counts, effects),
             Command::CleanUpLight(cleanup) => self.clean_up_light(&cleanup, effects).unwrap_or_else(Reply::Refused),
             Command::Seal { step, to, now_ms } => {
                 let sealed = self.topics.seal(&step, to, now_ms, effects);
@@ -301,6 +312,20 @@ impl State {
         self.locks.remove_group(group, effects);
         self.pops.remove_group(group, effects);
         self.remove_scoped_groups(group, effects);
+        Reply::Done
+    }
+
+    fn forget_offsets(&mut self, group: &str, topic: &str, effects: &mut Effects) -> Reply {
+        for queue in 0..self.topics.get(topic).map_or(0, |topic| topic.config.queues) {
+            let names = self.light_queues_of(group, topic, queue);
+            let scoped: Vec<String> = names.map(|name| light::scoped(group, name)).collect();
+            for group in scoped.iter().map(String::as_str).chain([group]) {
+                self.consumer_offsets.remove(group, topic, queue, effects);
+                self.resets.remove(group, topic, queue, effects);
+                self.pops.remove(group, topic, queue, effects);
+            }
+        }
+        self.topics.discard_copies(effects);
         Reply::Done
     }
 
@@ -418,6 +443,7 @@ impl State {
                     let kept = match (reset_at, pending) {
                         (Some(at_ms), _) => {
                             effects.resets.push((topic.clone(), *queue));
+                            effects.pop_ready.insert(topic.clone());
                             let reset = Reset { offset: *offset, at_ms };
                             self.resets.set(group, topic, *queue, reset, effects)
                         }

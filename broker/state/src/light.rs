@@ -137,6 +137,16 @@ impl State {
         self.consumer_offsets.light.names_of(consumer_group, topic, queue)
     }
 
+    /// Returns each consumer group with an offset in a light queue that is open here, with the topic. A pair may repeat.
+    pub fn light_readers(&self) -> impl Iterator<Item = (&str, &str)> {
+        let lite = self.topics.iter().filter(|topic| topic.config.is_lite());
+        let queues = lite.flat_map(|topic| topic.queues().map(move |(queue, _)| (&*topic.name, queue)));
+        queues.flat_map(|(topic, queue)| {
+            let groups = self.consumer_offsets.light.consumer_groups(topic, queue);
+            groups.map(move |group| (group, topic))
+        })
+    }
+
     /// Returns the number of consumer offsets in light queues.
     pub fn light_offsets(&self) -> usize {
         self.consumer_offsets.light.len()

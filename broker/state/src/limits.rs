@@ -81,6 +81,12 @@ pub const POP_IN_FLIGHT_PER_QUEUE_MAX: usize = 10_000;
 pub const POP_IN_FLIGHT_MAX: usize = 1_000_000;
 /// Messages in flight of one consumer group in one Raft group, so that capacity remains for other groups.
 pub const POP_IN_FLIGHT_PER_GROUP_MAX: usize = 250_000;
+/// Unacknowledged messages in one page on disk. They do not count as in flight.
+pub const POP_PAGE_MESSAGES_MAX: usize = 1_024;
+/// Such pages in one Raft group. Each takes about 100 bytes of memory.
+pub const POP_PAGES_MAX: usize = 262_144;
+/// Pages that one command copies when their queue moves.
+pub const POP_PAGES_PER_COMMAND_MAX: usize = 64;
 /// Messages that one pop command delivers. An ordered batch must fit.
 pub const POP_MESSAGES_PER_COMMAND_MAX: usize = 1_024;
 /// In-flight messages that one command marks as removed by retention. The next command marks the rest.

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use flotilla_controller::coordinator_slots;
 
 use super::coordinator::moves::group_bytes;
+use super::copied_pages::CopiedPopPages;
 use super::effects::Effects;
 use super::limits::GROUPS_FORGOTTEN_PER_COMMAND_MAX;
 use super::queue_state::{
@@ -23,7 +24,7 @@ fn queue_id(topics: &Topics, topic: &str, queue: u32) -> Option<QueueId> {
 }
 
 impl State {
-    /// Collects the state of a queue from all tables.
+    /// Collects the state of a queue from all tables, except the pages of waiting retries.
     pub fn state_of_queue(&self, topic: &str, queue: u32) -> QueueState {
         let id = queue_id(&self.topics, topic, queue);
         let consumers = self.consumers_of_queue(topic, queue);
@@ -45,7 +46,9 @@ impl State {
                 .collect(),
             relayed: id.map_or_else(Vec::new, |id| self.relayed.of_queue(id).collect()),
             resets: resets.map(|(group, reset)| (group.to_owned(), reset)).collect(),
-            pops: pops.map(|(group, popped)| (group.to_owned(), popped.clone())).collect(),
+            pops: pops
+                .map(|(group, popped)| (group.to_owned(), popped.without_pages()))
+                .collect(),
             unique_keys: id.map_or_else(Vec::new, |id| self.unique_keys.of_queue(id).collect()),
         }
     }
@@ -136,6 +139,22 @@ impl State {
                 self.remove_queue_state(topic, queue, usize::MAX, effects);
             }
             self.import(topic, queue, &part.changes, log_index, effects);
+        }
+        Ok(Reply::Done)
+    }
+
+    pub(super) fn copy_pop_pages(&mut self, copied: &CopiedPopPages, effects: &mut Effects) -> Result<Reply, Refusal> {
+        let part = QueueStatePart {
+            step: copied.step.clone(),
+            after: copied.after,
+            changes: QueueStateDelta::default(),
+        };
+        if self.topics.is_next_part(&part)? {
+            if part.after.parts == 0 || !self.pops.accepts_pages(&copied.scope(), &copied.pages) {
+                return Err(Refusal::StateMissing);
+            }
+            self.topics.copy(&part, effects)?;
+            self.pops.import_pages(&copied.scope(), &copied.pages, effects);
         }
         Ok(Reply::Done)
     }

@@ -3,10 +3,10 @@
 //! Like the consumer offset, this state moves with the open segment of its queue. After every change, the consumer
 //! offset is the lowest unacknowledged offset. Messages stay in their queue and are redelivered from there when their
 //! visibility timeout expires. The leader selects the messages (`leader/pop`), and apply verifies that the state has
-//! not changed since.
+//! not changed since. Messages that stay unacknowledged, such as waiting retries, move to pages on disk (`pop/paging.rs`).
 //!
-//! Invariants: every message between the consumer offset and the cursor is in flight, acknowledged, or excluded by the
-//! filter. A message is redelivered only after its visibility timeout has expired by the proposer's clock, or to the
+//! Invariants: every message between the consumer offset and the cursor is in flight, paged, acknowledged, or excluded by
+//! the filter. A message is redelivered only after its visibility timeout has expired by the proposer's clock, or to the
 //! same ordered attempt. All timestamps come from proposers' clocks and are only compared with each other.
 
 use std::collections::BTreeMap;
@@ -22,16 +22,25 @@ use super::records::{self, KeyBuilder, after_prefix, name_in_key};
 use super::reply::Refusal;
 
 mod command;
+mod in_flight;
+mod page;
+mod paging;
 mod queue;
 mod take_over;
 
 pub(super) use command::FROM_FIRST_VERSION;
 pub use command::{Pop, PopAck, PopBasis, PopChange};
-pub use queue::{InFlight, PopQueue};
+pub use in_flight::InFlight;
+pub(super) use page::PAGE_VERSION;
+pub use page::{PageSummary, PopPage, PopPages};
+pub use paging::{PopPaging, PopScope, page_key};
+pub use queue::PopQueue;
 
 pub use crate::deprecated::pop::*;
 
 pub(super) const RECORD_VERSION: u8 = 1;
+/// Ends the key of a page, which otherwise is that of its first message. So a range of messages includes their pages.
+const PAGE_SUFFIX: u8 = 0;
 
 type ByQueue = BTreeMap<u32, PopQueue>;
 
@@ -52,22 +61,14 @@ impl Pops {
 
     /// Returns the consumer group, topic and queue of each POP state.
     pub(super) fn keys(&self) -> impl Iterator<Item = (&str, &str, u32)> {
-        let topics = self
-            .groups
-            .iter()
-            .flat_map(|(group, topics)| topics.iter().map(move |topic| (group, topic)));
-        topics.flat_map(|(group, (topic, queues))| {
-            queues.keys().map(move |queue| (group.as_str(), topic.as_str(), *queue))
-        })
+        self.iter().map(|(key, _)| key)
     }
 
     pub(super) fn check(&self) -> CheckResult {
         let mut found: BTreeMap<&str, usize> = BTreeMap::new();
-        for key @ (group, topic, queue) in self.keys() {
-            if let Some(popped) = self.get(group, topic, queue) {
-                popped.check_invariants(key)?;
-                *found.entry(group).or_default() += popped.len();
-            }
+        for (key @ (group, ..), popped) in self.iter() {
+            popped.check_invariants(key)?;
+            *found.entry(group).or_default() += popped.len();
         }
         for (group, found) in found {
             let counted = self.in_flight_of(group);
@@ -232,6 +233,17 @@ impl Pops {
         }
     }
 
+    /// Charges only the first message of an ordered batch for earlier deliveries. The others have one attempt if the pop
+    /// at `pop_time` delivered them, and otherwise none.
+    pub(super) fn discount_batch(&mut self, scope: &PopScope, pop_time: i64, effects: &mut Effects) {
+        if let Some(popped) = self.queue_mut(&scope.group, &scope.topic, scope.queue) {
+            let keys = scope.keys();
+            popped.discount_batch(pop_time, |offset, message| {
+                effects.put(keys.message(offset), record(message));
+            });
+        }
+    }
+
     /// Restarts a consumer group at an externally set offset and drops its in-flight messages. An update to the current
     /// offset has no effect, but a reset to it redelivers all later messages.
     pub(super) fn handle_offset_update(
@@ -276,6 +288,10 @@ impl Pops {
             for (offset, _) in removed.messages() {
                 effects.delete(keys.message(offset));
             }
+            removed
+                .pages()
+                .firsts()
+                .for_each(|first| effects.delete(keys.page(first)));
             return;
         }
         let first = keys.messages();
@@ -382,6 +398,11 @@ impl Pops {
     pub(super) fn load_message(&mut self, mut key: Decoder<'_>, value: &[u8]) -> Result<(), Malformed> {
         let (group, topic, queue) = (name_in_key(&mut key)?, name_in_key(&mut key)?, key.u32()?);
         let offset = i64::try_from(key.u64()?).map_err(|_| Malformed)?;
+        if key.rest() == [PAGE_SUFFIX] {
+            let page = PopPage::from_record(value)?;
+            let popped = self.queue_mut(&group, &topic, queue).filter(|_| page.first() == offset);
+            return popped.ok_or(Malformed)?.add_page(&page);
+        }
         key.finish()?;
         let mut from = Decoder::new(value);
         if from.u8()? != RECORD_VERSION {
@@ -442,8 +463,17 @@ impl<'a> PopKeys<'a> {
     fn message(&self, offset: i64) -> Vec<u8> {
         self.key(records::POP_MESSAGE).u64(offset as u64).finish()
     }
+
+    fn page(&self, first: i64) -> Vec<u8> {
+        let mut key = self.message(first);
+        key.push(PAGE_SUFFIX);
+        key
+    }
 }
 
+#[cfg(test)]
+#[path = "pop/paging_test.rs"]
+mod paging_test;
 #[cfg(test)]
 #[path = "pop/tests.rs"]
 mod tests;

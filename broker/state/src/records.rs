@@ -48,7 +48,8 @@ pub const OUTBOX: u8 = 0x11;
 pub const RELAYED: u8 = 0x12;
 /// One record per (consumer group, topic, queue) with popped messages.
 pub const POP_QUEUE: u8 = 0x13;
-/// One record per in-flight message: (consumer group, topic, queue, queue offset). Loaded after [`POP_QUEUE`].
+/// One record per in-flight message: (consumer group, topic, queue, queue offset), and one per page of them: see
+/// `pop/page.rs`. Loaded after [`POP_QUEUE`].
 pub const POP_MESSAGE: u8 = 0x14;
 /// One record per (queue, sequence number of a unique key): see `unique_keys.rs`.
 pub const UNIQUE_KEY: u8 = 0x15;

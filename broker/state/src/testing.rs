@@ -347,6 +347,11 @@ impl Bench {
         }
     }
 
+    /// Returns the value of a record.
+    pub fn record(&self, key: &[u8]) -> &[u8] {
+        &self.records[key]
+    }
+
     /// Records of this kind.
     pub fn count(&self, kind: u8) -> usize {
         self.records.keys().filter(|key| key[0] == kind).count()

@@ -28,7 +28,7 @@ mod change;
 mod check;
 pub mod paged;
 
-pub use change::{DueCorrection, WaitingChange};
+pub use change::{CheckCount, DueCorrection, WaitingChange};
 use paged::{PagedKey, PagedTable};
 
 pub use crate::deprecated::waiting::*;
@@ -39,8 +39,8 @@ const OUTBOX_VERSION: u8 = 1;
 pub(super) const PAGED_OUTBOX_VERSION: u8 = 2;
 /// Bits for the slot in a [`WaitingId`], as in message positions.
 const SLOT_BITS: u32 = 11;
-/// Maximum number of transaction checks for a half message. After that, an operator must resolve it (RocketMQ:
-/// `transactionCheckMax`).
+/// The number of transaction checks after which [`WaitingChange::Checked`] parks a half message. From feature level 5 on,
+/// the leader's setting decides.
 pub const CHECKS_MAX: u8 = 15;
 
 /// Identifies a waiting message by the log index and slot at which it was first stored. Unique within a Raft group.

@@ -56,7 +56,7 @@ pub use reader::links::LinkedQueue;
 pub use reader::paged::{PagedFront, PagedGarbage};
 pub use reader::repair::RepairedStore;
 pub use reader::tiers::{ObjectQuery, TieredTopic};
-pub use reader::waiting::{DueMessage, RemoteDueMessages, WaitingMessage};
+pub use reader::waiting::{DueMessage, RemoteDueMessages, SCAN_MAX as WAITING_SCAN_MAX, WaitingMessage};
 pub use reader::{FoundByKey, SegmentBounds, StateReader};
 use rocksdb::WriteBatch;
 use shared::{LoadedState, MemoryState, SharedState, membership_record};

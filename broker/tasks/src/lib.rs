@@ -16,5 +16,7 @@ pub mod recovery;
 pub mod repair;
 pub mod retention;
 pub mod spawn;
+mod stuck_resets;
+mod topic_uses;
 mod unique_key_limit;
 pub mod waiting;

@@ -360,8 +360,12 @@ async fn open(
         None if has_large_state(replica, task) => Some(StateCopy::new()),
         copy => copy,
     };
-    let opening = replica.state.with(|state| state.opening(&task.step));
-    let mut opening = opening.ok_or_else(|| Failure::Unknown("it is open already".to_owned()))?;
+    let MoveStep { topic, queue, .. } = &task.step;
+    let sealed = |state: &State| Some((state.opening(&task.step)?, state.pops.pages_of_queue(topic, *queue)));
+    let (mut opening, pages) = replica
+        .state
+        .with(sealed)
+        .ok_or_else(|| Failure::Unknown("it is open already".to_owned()))?;
     opening.state = opening.state.leaving(replica.number);
     if let Some(mut copy) = copy {
         let uncopied = QueueState {
@@ -371,6 +375,7 @@ async fn open(
         };
         let known = std::mem::replace(&mut opening.state, uncopied);
         copy.send_changes(broker, task, known).await?;
+        copy.send_pages(broker, replica, task, pages).await?;
         opening.copied = Some(copy.copied());
     }
     propose_in_group(broker, task.to, &Command::Open(opening), ATTEMPT_TIMEOUT).await
@@ -411,7 +416,11 @@ async fn propagate_growth(broker: &Arc<Broker>, replica: &Replica, task: &MoveTa
 
 fn has_large_state(replica: &Replica, task: &MoveTask) -> bool {
     let MoveStep { topic, queue, .. } = &task.step;
-    replica.state.with(|state| state.bytes_of_queue(topic, *queue)) > PART_BYTES
+    // Only a copy carries the pages of waiting retries.
+    let is_large = |state: &State| {
+        state.bytes_of_queue(topic, *queue) > PART_BYTES || !state.pops.pages_of_queue(topic, *queue).is_empty()
+    };
+    replica.state.with(is_large)
 }
 
 fn state_of(replica: &Replica, task: &MoveTask) -> QueueState {

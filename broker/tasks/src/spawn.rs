@@ -17,7 +17,7 @@ use crate::retention::{
 };
 use crate::{
     backup, bucket_proof, cluster_health, compaction, cutover, disk_pressure, light_queues, links, queue_moves,
-    recovery, unique_key_limit, waiting,
+    recovery, stuck_resets, topic_uses, unique_key_limit, waiting,
 };
 
 /// Starts the tasks that nodes and controllers both need to serve clients.
@@ -70,6 +70,8 @@ pub fn for_replica(tasks: &mut TaskGroup, scope: &Arc<OnReplica>) {
     tasks.start(scope, future_timestamps::FutureTimestamps::default());
     tasks.start(scope, group_reconciler::GroupReconciler::default());
     tasks.start(scope, unique_key_limit::UniqueKeyLimit);
+    tasks.start(scope, stuck_resets::StuckResets::default());
+    tasks.start(scope, topic_uses::TopicUses::default());
     if scope.broker.settings.log.scrub_seconds > 0 {
         tasks.start(scope, scrub::LogScrub::default());
         tasks.start(scope, scrub::StateScrub::default());

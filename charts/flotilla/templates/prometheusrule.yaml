@@ -160,7 +160,7 @@ spec:
             summary: {{ `The p99 fsync latency on {{ $labels.pod }} is {{ $value | humanizeDuration }}, which delays sends` | quote }}
             runbook_url: "{{ $runbook }}#flotilladiskslow"
         - alert: FlotillaConsumerBehind
-          # The first metric has the higher series limit. Only the second covers retry topics and groups without an offset.
+          # The first metric has the higher series limit. Nodes of 0.4.0 report retry topics and groups without an offset only in the second.
           expr: |-
             sum by (consumer_group, topic) (rocketmq_consumer_lag_messages{ {{- $of -}} }) > {{ int64 .Values.monitoring.alerts.consumerLag }}
             or sum by (consumer_group, topic) (flotilla_consumer_lag{ {{- $of -}} }) > {{ int64 .Values.monitoring.alerts.consumerLag }}

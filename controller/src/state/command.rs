@@ -19,7 +19,7 @@ use crate::metadata::{Controller, Policy};
 use crate::queue_move::{MoveOutcome, MoveRequest};
 use crate::recovery::{RecoveryPlan, RecoveryStep};
 use crate::storage::StorageStatus;
-use crate::subscription_group::{RequestMode, SubscriptionGroupConfig};
+use crate::subscription_group::{RequestMode, SubscriptionGroupConfig, TopicUse};
 use crate::topic::TopicConfig;
 
 const VERSION: u8 = 1;
@@ -99,7 +99,7 @@ pub enum Command {
     },
     /// Removes a topic.
     DeleteTopic { name: String },
-    /// Creates or updates subscription groups atomically, except for their request modes.
+    /// Creates or updates subscription groups atomically, except for their request modes and topics.
     PutSubscriptionGroups {
         /// The whole configurations.
         configs: Vec<SubscriptionGroupConfig>,
@@ -115,6 +115,11 @@ pub enum Command {
         topic: String,
         /// The new request mode.
         mode: RequestMode,
+    },
+    /// Records how subscription groups use topics. Skips groups that do not exist.
+    RecordTopicUses {
+        /// By group and topic. `None` removes the record. [`TopicUse::Read`] replaces none.
+        uses: BTreeMap<String, BTreeMap<String, Option<TopicUse>>>,
     },
     /// Sets the preferred leader of a Raft group.
     PreferLeader {
@@ -394,6 +399,7 @@ impl Command {
             } => Some(Feature::Completeness),
             Self::PlaceRestore | Self::FinishRestore => Some(Feature::Restore),
             Self::ChangeLink { .. } => Some(Feature::Links),
+            Self::RecordTopicUses { .. } => Some(Feature::FailingConsumers),
             Self::SetKvConfig { .. } => Some(Feature::KvConfig),
             Self::CancelReplicaMoves { .. } | Self::SettleMembers { .. } | Self::SetNodeFull { .. } => {
                 Some(Feature::ReplicaMoves)
@@ -484,6 +490,9 @@ mod tests {
                 group: "g".to_owned(),
                 topic: "t".to_owned(),
                 mode: RequestMode::Pop { share: 2 },
+            },
+            Command::RecordTopicUses {
+                uses: [("g".to_owned(), [("t".to_owned(), Some(TopicUse::Left))].into())].into(),
             },
             Command::PreferLeader {
                 group: 1,

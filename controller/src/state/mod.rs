@@ -36,6 +36,7 @@ mod recovery;
 mod refound;
 mod replicas;
 mod restore;
+mod topic_uses;
 mod users;
 mod validation;
 
@@ -196,6 +197,7 @@ impl State {
                 self.queues.remove(&topic);
                 self.cancel_moves_of(topic.id, changes);
                 self.change(Change::Topic(name.clone(), None), changes);
+                self.forget_topic_uses(&name, changes);
                 self.set_linked(name, None, changes);
             }
             Command::PutSubscriptionGroups { configs, if_absent } => {
@@ -208,6 +210,7 @@ impl State {
                 self.change(Change::SubscriptionGroup(name, None), changes);
             }
             Command::SetRequestMode { group, topic, mode } => self.set_request_mode(group, topic, mode, changes)?,
+            Command::RecordTopicUses { uses } => self.record_topic_uses(uses, changes),
             Command::PreferLeader { group, node } => self.prefer_leader(group, node, changes)?,
             Command::ChangeMembers { group, add, remove } => self.change_members(group, add, remove, changes)?,
             Command::EndReplica { group, replica } => self.end_replica(group, replica, changes)?,
@@ -510,6 +513,7 @@ impl State {
         for mut config in configs {
             let present = self.metadata.subscription_groups.get(&config.name);
             config.request_modes = present.map_or_else(BTreeMap::new, |present| present.request_modes.clone());
+            config.topics = present.map_or_else(BTreeMap::new, |present| present.topics.clone());
             if present.is_none_or(|present| !if_absent && **present != config) {
                 let name = config.name.clone();
                 self.change(Change::SubscriptionGroup(name, Some(Arc::new(config))), changes);

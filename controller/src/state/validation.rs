@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::command::Command;
-use super::limits::{ATTRIBUTES_MAX, LINK_NAME_SERVERS_MAX, LINK_PATTERNS_MAX, NAME_BYTES_MAX, TEXT_BYTES_MAX};
+use super::limits::{
+    ATTRIBUTES_MAX, LINK_NAME_SERVERS_MAX, LINK_PATTERNS_MAX, NAME_BYTES_MAX, TEXT_BYTES_MAX, TOPIC_USES_MAX,
+};
 use crate::access::{SealedSecret, are_valid_rules, user_name_error};
 use crate::link::LinkChange;
 use crate::queue_move::MoveOutcome;
@@ -45,6 +47,10 @@ impl Command {
                     && config.retry_policy.as_deref().is_none_or(is_valid_text)
             }),
             Self::SetRequestMode { group, topic, .. } => is_valid_name(group) && is_valid_name(topic),
+            Self::RecordTopicUses { uses } => {
+                let topics = || uses.values().flat_map(BTreeMap::keys);
+                topics().count() <= TOPIC_USES_MAX && uses.keys().chain(topics()).all(|name| is_valid_name(name))
+            }
             Self::DeleteTopic { name } | Self::DeleteSubscriptionGroup { name } => is_valid_name(name),
             Self::PreferLeader { node, .. } | Self::SetEvacuating { node, .. } | Self::RemoveNode { node } => {
                 is_valid_name(node)

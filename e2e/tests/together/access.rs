@@ -100,9 +100,10 @@ const PAGES: [&str; 20] = [
 ];
 
 /// The console forms that any authenticated user may submit.
-const FORMS: [&str; 20] = [
+const FORMS: [&str; 22] = [
     "change-topic",
     "create-topic",
+    "delete-offsets",
     "delete-rule",
     "delete-topic",
     "delete-user",
@@ -120,6 +121,7 @@ const FORMS: [&str; 20] = [
     "reopen-node",
     "resend-dead-letters",
     "reset-offsets",
+    "resolve-transaction",
     "send-message",
 ];
 

@@ -4,6 +4,7 @@
 //! defined only in the `Default` implementations.
 
 pub mod controller;
+mod delay_levels;
 mod duration;
 mod errors;
 pub mod load;
@@ -16,6 +17,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub use controller::{ControllerSettings, RebalancePace};
+pub use delay_levels::{DEFAULT_LEVEL_SECONDS, DelayLevels};
 pub use duration::{format_duration, parse_duration};
 pub use errors::ConfigErrors;
 use flotilla_api::names::{is_system_topic, validate_topic};
@@ -300,6 +302,15 @@ pub struct Policy {
     pub delay_seconds_max: u64,
     /// Delayed messages are in memory for this long before they are due. Until then they wait on disk.
     pub delay_memory_seconds: u64,
+    /// The delays of the levels from 1 on, as in RocketMQ's `messageDelayLevel`. Remoting consumers retry from level 3 up.
+    pub delay_levels: DelayLevels,
+    /// How often producers are asked about an undecided transaction, up to 255. Then it waits for an operator.
+    pub transaction_checks_max: u8,
+    /// The interval between these checks.
+    pub transaction_check_seconds: u64,
+    /// Unacknowledged messages that a gRPC or POP consumer group has in memory per queue, up to 8,192. Beyond that, those
+    /// that have waited longest, such as retries, move to disk.
+    pub pop_memory_messages: usize,
     /// Maximum number of client connections.
     pub connections_max: usize,
     /// Maximum number of long-polling pulls and pops. The node lowers it to what a quarter of its memory holds.
@@ -392,6 +403,8 @@ impl Default for Log {
 impl Policy {
     /// The highest `delay_seconds_max`: fifty years.
     pub const DELAY_SECONDS_LIMIT: u64 = 18_263 * 24 * 3_600;
+    /// The highest `pop_memory_messages`. Pops use the rest of a queue's limit while messages move to disk.
+    pub const POP_MEMORY_MESSAGES_LIMIT: usize = 8_192;
 
     /// Returns the longest delay in milliseconds.
     pub fn delay_ms_max(&self) -> i64 {
@@ -401,6 +414,11 @@ impl Policy {
     /// Returns for how many milliseconds a delayed message is in memory.
     pub fn delay_memory_ms(&self) -> i64 {
         self.delay_memory_seconds.min(Self::DELAY_SECONDS_LIMIT) as i64 * 1_000
+    }
+
+    /// Returns the interval between the checks of a transaction in milliseconds.
+    pub fn transaction_check_ms(&self) -> i64 {
+        self.transaction_check_seconds.min(Self::DELAY_SECONDS_LIMIT) as i64 * 1_000
     }
 
     /// Returns the retention time in milliseconds.
@@ -419,6 +437,10 @@ impl Default for Policy {
             message_bytes_max: 4 << 20,
             delay_seconds_max: 3_653 * 24 * 3_600,
             delay_memory_seconds: 120,
+            delay_levels: DelayLevels::default(),
+            transaction_checks_max: 15,
+            transaction_check_seconds: 30,
+            pop_memory_messages: Self::POP_MEMORY_MESSAGES_LIMIT,
             connections_max: 16_384,
             parked_pulls_max: 100_000,
             refill_bytes_per_second: 200 << 20,

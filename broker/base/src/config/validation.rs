@@ -141,6 +141,14 @@ impl Settings {
         let delays = 1..=Policy::DELAY_SECONDS_LIMIT;
         errors.check_between("policy.delay_seconds_max", policy.delay_seconds_max, delays.clone());
         errors.check_between("policy.delay_memory_seconds", policy.delay_memory_seconds, delays);
+        let in_memory = 2..=Policy::POP_MEMORY_MESSAGES_LIMIT;
+        errors.check_between("policy.pop_memory_messages", policy.pop_memory_messages, in_memory);
+        errors.check_at_least("policy.transaction_checks_max", policy.transaction_checks_max, 1);
+        errors.check_between(
+            "policy.transaction_check_seconds",
+            policy.transaction_check_seconds,
+            1..=86_400,
+        );
         errors.check_at_least(
             "policy.refill_bytes_per_second",
             policy.refill_bytes_per_second,

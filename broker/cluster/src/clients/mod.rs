@@ -17,6 +17,7 @@ pub mod pending_responses;
 pub(crate) mod pop_target;
 pub mod pop_turns;
 pub mod pop_waits;
+mod recent_resets;
 pub(crate) mod refused_settings;
 pub mod response_budget;
 pub mod resubscriptions;
@@ -59,6 +60,7 @@ pub struct Clients {
     pub filters: filters::CompiledFilters,
     /// Offset resets that this node has reported to consumers.
     pub notified_resets: notified_resets::NotifiedResets,
+    pub recent_resets: recent_resets::RecentResets,
     /// Why the settings of gRPC clients were refused.
     pub refused_settings: refused_settings::RefusedSettings,
     /// Selects queues for messages that name none.
@@ -97,6 +99,7 @@ impl Clients {
             pop_target: pop_target::PopTarget::default(),
             filters: filters::CompiledFilters::default(),
             notified_resets: notified_resets::NotifiedResets::default(),
+            recent_resets: recent_resets::RecentResets::default(),
             refused_settings: refused_settings::RefusedSettings::default(),
             round_robin: round_robin::RoundRobin::default(),
             send_limiter: send_limits::SendLimiter::default(),

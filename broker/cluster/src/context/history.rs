@@ -323,8 +323,7 @@ mod tests {
             consumer_offset: Some(5),
             next: 5,
             max_offset: 5 + lag,
-            skipped: 0,
-            popped: None,
+            ..QueueLag::default()
         }
     }
 

@@ -25,23 +25,18 @@ pub fn sample_node(broker: &Broker) {
 }
 
 /// Adds the lag of each consumer group in the queues that this node leads.
-pub async fn sample_lags(broker: &Broker) {
+pub async fn sample_lags(broker: &Broker, light: &lags::LightLags) {
     let names: Vec<String> = broker
         .metadata
         .read(|metadata| metadata.subscription_groups.keys().cloned().collect());
     let (begun_ms, led) = (broker.clock.now_ms(), broker.replicas.leading());
     let (mut found, mut last_yield) = (LagSnapshot::default(), Instant::now());
     for name in &names {
-        let topics = lags::topics_of(broker, name);
-        let mut queues = Vec::new();
-        for replica in &led {
-            queues.extend(lags::of_replica(replica, name, &topics));
-            if last_yield.elapsed() >= YIELD_INTERVAL {
-                yield_now().await;
-                last_yield = Instant::now();
-            }
+        found.add(name, &lags::of_led(broker, &led, name, light));
+        if last_yield.elapsed() >= YIELD_INTERVAL {
+            yield_now().await;
+            last_yield = Instant::now();
         }
-        found.add(name, &queues);
     }
     broker.history.set_lags(found, begun_ms);
 }

@@ -5,6 +5,7 @@ mod backup;
 mod change_topic;
 mod create_topic;
 mod csrf;
+mod delete_offsets;
 mod delete_topic;
 mod evacuate;
 mod finish_upgrade;
@@ -13,6 +14,7 @@ mod limit_delivery;
 mod move_queues;
 mod resend_dead_letters;
 mod reset_offsets;
+mod resolve_transaction;
 mod send_message;
 mod transfer_leadership;
 mod users;
@@ -28,6 +30,7 @@ use axum::routing::get;
 pub use backup::{FinishRestore, TakeBackup};
 pub use change_topic::ChangeTopic;
 pub use create_topic::CreateTopic;
+pub use delete_offsets::DeleteOffsets;
 pub use delete_topic::DeleteTopic;
 pub use evacuate::{Evacuate, RemoveNode, ReopenNode};
 pub use finish_upgrade::FinishUpgrade;
@@ -49,6 +52,7 @@ use maud::{Markup, html};
 pub use move_queues::{Drain, MoveQueue, Rebalance, ReopenGroup};
 pub use resend_dead_letters::ResendDeadLetters;
 pub use reset_offsets::ResetOffsets;
+pub use resolve_transaction::ResolveTransaction;
 pub use send_message::SendMessage;
 pub use transfer_leadership::TransferLeadership;
 pub use users::{DeleteRule, DeleteUser, PutRule, PutUser};
@@ -64,9 +68,11 @@ const FORM_BYTES_MAX: usize = 1 << 20;
 /// The confirmation field that holds the digest of the previewed state.
 const DIGEST_FIELD: &str = "seen";
 /// The fields that identify the target of a form.
-const TARGET_FIELDS: [&str; 6] = ["topic", "queue", "group", "node", "user", "resource"];
+const TARGET_FIELDS: [&str; 7] = ["topic", "id", "queue", "group", "node", "user", "resource"];
 
-const FORMS: [FormRoute; 22] = [
+const FORMS: [FormRoute; 24] = [
+    FormRoute::of::<DeleteOffsets>(),
+    FormRoute::of::<ResolveTransaction>(),
     FormRoute::of::<ResendDeadLetters>(),
     FormRoute::of::<ResetOffsets>(),
     FormRoute::of::<LimitDelivery>(),

@@ -1,4 +1,4 @@
-//! Resends dead letters to their original topics.
+//! Resends dead letters to their original topics, or to their consumer group alone.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::super::humanize::count;
 use super::super::links;
 use super::super::list::table;
 use super::super::text::text;
-use super::{FormAction, Preview, field, number};
+use super::{FormAction, Preview, choice, field, number};
 
 /// Maximum number of failed dead letters listed in an error.
 const FAILURES_LISTED_MAX: usize = 5;
@@ -30,6 +30,7 @@ pub struct ResendDeadLetters {
     queue: String,
     offset: String,
     max: String,
+    to: String,
 }
 
 impl ResendDeadLetters {
@@ -40,6 +41,7 @@ impl ResendDeadLetters {
             queue: number("Queue", &self.queue)?,
             offset: Some(number("Offset", &self.offset)?.unwrap_or_default()),
             max,
+            only_group: self.to == "group",
         })
     }
 }
@@ -55,6 +57,7 @@ impl FormAction for ResendDeadLetters {
             (field("queue", "Dead-letter queue", &self.queue, "Leave empty for the first queue."))
             (field("offset", "Offset", &self.offset, "The offset of the first dead letter."))
             (field("max", "Count", &self.max, "Up to 100, starting at that offset. Leave empty for one."))
+            (choice("to", "Deliver to", &self.to, &[("topic", "Every consumer group of the original topic"), ("group", "Only this consumer group")]))
         }
     }
 
@@ -72,7 +75,9 @@ impl FormAction for ResendDeadLetters {
         for letter in &letters {
             *by_topic.entry(dead_letters::original_topic(letter)).or_default() += 1;
         }
+        let only_group = self.request()?.only_group;
         let effect = |topic: &str| match principal.authorize(|may| permissions::publish(topic, may)) {
+            _ if only_group => html! { "delivered to this consumer group only" },
             Ok(()) => html! { "delivered to every consumer group of the topic" },
             Err(denied) => html! { "cannot be sent: " (text(&denied.to_string())) },
         };
@@ -88,7 +93,9 @@ impl FormAction for ResendDeadLetters {
         };
         Ok(Preview {
             summary: html! {
-                (letters.len()) " dead letters of " (text(group)) " will be resent to their original topics as new messages. They also remain in the dead-letter queue."
+                (letters.len()) " dead letters of " (text(group))
+                @if only_group { " will be resent to it as retries." } @else { " will be resent to their original topics as new messages." }
+                " They also remain in the dead-letter queue."
             },
             details: table("Topics", &["Topic", "#Messages", ""], &rows),
         })

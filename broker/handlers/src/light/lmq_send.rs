@@ -135,7 +135,9 @@ async fn send_to_source(
         .get(SendFields::of(request.code).properties)
         .unwrap_or_default();
     // It would wait here, and reach no LMQ if its topic is promoted meanwhile.
-    if kind_of(sent, 0, 0, broker.clock.now_ms()).map_err(illegal)? != SendKind::Plain {
+    if kind_of(sent, 0, 0, broker.clock.now_ms(), &broker.settings.policy.delay_levels).map_err(illegal)?
+        != SendKind::Plain
+    {
         return Err(Failure::refused(format!(
             "topic {parent} is a mirror, so a message for LMQs cannot wait here; send it to the link's source"
         )));
@@ -173,7 +175,14 @@ async fn copies(broker: &Arc<Broker>, request: &RemotingCommand) -> Result<Vec<(
         )));
     }
     let reconsume_times = header.reconsume_times.unwrap_or(0);
-    let kind = kind_of(sent, header.sys_flag, reconsume_times, broker.clock.now_ms()).map_err(illegal)?;
+    let kind = kind_of(
+        sent,
+        header.sys_flag,
+        reconsume_times,
+        broker.clock.now_ms(),
+        &broker.settings.policy.delay_levels,
+    )
+    .map_err(illegal)?;
     if header.is_batch() || matches!(kind, SendKind::Half { .. }) {
         return Err(illegal(NO_DISPATCH));
     }

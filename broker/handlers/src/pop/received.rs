@@ -102,12 +102,14 @@ pub fn topic_of_handle(handle: &str, consumer_group: &str, topic: &str) -> Strin
     }
 }
 
-/// Long-polls for messages. Returns an empty list on timeout.
+/// Long-polls for messages. Returns an empty list on timeout, or when `cancelled` completes during the wait.
 pub async fn receive(
     broker: &Arc<Broker>,
     options: ReceiveOptions<'_>,
     origin: &Origin,
+    cancelled: impl Future<Output = ()>,
 ) -> Result<Vec<PoppedMessage>, Failure> {
+    let mut cancelled = std::pin::pin!(cancelled);
     let filter = broker.clients.filters.get(options.expression_type, options.expression);
     let filter = filter.map_err(|error| Failure::with_code(response::SUBSCRIPTION_PARSE_FAILED, error.to_string()))?;
     // Redeliveries bypass the filter at the leader, so filter again here.
@@ -127,8 +129,10 @@ pub async fn receive(
         if popped.is_empty() {
             let mut is_interrupted = false;
             let retry_due = async {
-                retries::wait(broker, options.group, options.topic, origin).await;
-                is_interrupted = true;
+                tokio::select! {
+                    () = &mut cancelled => {}
+                    () = retries::wait(broker, options.group, options.topic, origin) => is_interrupted = true,
+                }
             };
             let response = super::pop_interruptible(broker, build_request(broker, &options), origin, retry_due).await?;
             popped = decode_messages(&options, response)?;

@@ -1,12 +1,17 @@
 //! Reports the members of the consumer groups that a Raft group coordinates, and the consumer offsets in its queues.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use flotilla_api::http::{ConsumerMember, ConsumerQueue, ConsumerSubscription};
 use flotilla_api::remoting::language;
+use flotilla_base::error::Failure;
+use flotilla_cluster::context::Broker;
 use flotilla_cluster::context::lags::{self, QueueLag};
-use flotilla_replica::Replica;
+use flotilla_replica::offset_commits::OffsetCommits;
+use flotilla_replica::{Replica, propose};
 use flotilla_service::leader::progress::store_time;
+use flotilla_state::Command;
 use serde::{Deserialize, Serialize};
 
 /// The coordinator slots of one Raft group.
@@ -64,36 +69,46 @@ fn describe_group(group: &flotilla_state::ConsumerGroup, with_filters: bool) -> 
     CoordinatedGroup {
         members: members.collect(),
         subscriptions: subscriptions.collect(),
-        topics: group.subscriptions.keys().cloned().collect(),
+        topics: lags::subscribed_topics(group).cloned().collect(),
     }
 }
 
 /// Returns the offsets and lag of consumer groups in a replica's queues, by group name.
-pub fn local_progress(replica: &Replica, topics: &ByGroup<Vec<String>>) -> ByGroup<Vec<ConsumerQueue>> {
-    let progress = topics
-        .iter()
-        .map(|(name, topics)| (name.clone(), progress(replica, name, topics)));
+pub fn local_progress(
+    broker: &Broker,
+    replica: &Replica,
+    topics: &ByGroup<Vec<String>>,
+) -> ByGroup<Vec<ConsumerQueue>> {
+    let progress = topics.iter().map(|(name, subscribed)| {
+        let queues = lags::of_replica(replica, name, &lags::topics_of(broker, name, subscribed));
+        (name.clone(), describe_queues(replica, queues))
+    });
     progress.collect()
 }
 
-fn progress(replica: &Replica, consumer_group: &str, topics: &[String]) -> Vec<ConsumerQueue> {
+pub fn describe_queues(replica: &Replica, queues: Vec<QueueLag>) -> Vec<ConsumerQueue> {
     let now_ms = replica.clock.now_ms();
     let shown = |queue: QueueLag| {
-        let lag = queue.messages();
-        let next = (lag > 0).then(|| {
-            store_time(replica, &queue.topic, queue.queue, queue.next)
-                .ok()
-                .flatten()
-        });
+        let oldest = (queue.in_queue() > 0).then(|| store_time(replica, &queue.topic, queue.queue, queue.next).ok());
         ConsumerQueue {
+            lag: queue.messages(),
+            lag_ms: oldest.flatten().flatten().map_or(0, |at| (now_ms - at).max(0)),
+            reset_pending: queue.is_reset_pending,
             topic: queue.topic,
             queue: queue.queue,
             consumer_offset: queue.consumer_offset,
             max_offset: queue.max_offset,
-            lag,
-            lag_ms: next.flatten().map_or(0, |at| (now_ms - at).max(0)),
         }
     };
-    let queues = lags::of_replica(replica, consumer_group, topics).into_iter();
-    queues.map(shown).collect()
+    queues.into_iter().map(shown).collect()
+}
+
+/// Deletes the offsets of a consumer group in a topic.
+pub async fn delete_offsets(replica: &Arc<Replica>, consumer_group: &str, topic: &str) -> Result<(), Failure> {
+    // A commit that waits for the next entry would create its offset again.
+    OffsetCommits::read_barrier(replica).await?;
+    let (group, topic) = (consumer_group.to_owned(), topic.to_owned());
+    propose::one(replica, &Command::ForgetOffsets { group, topic })
+        .await
+        .map(drop)
 }

@@ -15,8 +15,9 @@ use flotilla_raft_store::blocking;
 use flotilla_replica::Replica;
 use flotilla_replica::cold::KeySearch;
 use flotilla_replica::entry_reader::{CopyOutcome, EntryReader};
-use flotilla_service::leader::message::locate;
+use flotilla_service::leader::message::find;
 use flotilla_service::leader::offset;
+use flotilla_service::leader::waiting_message::{self, Found};
 use flotilla_store::machine::LocatedMessage;
 use serde::{Deserialize, Serialize};
 
@@ -34,11 +35,27 @@ pub async fn at_position(replica: &Replica, position: i64) -> Result<Option<Mess
     let Some(position) = Position::from_i64(position) else {
         return Ok(None);
     };
-    let Some(located) = locate(replica, position).await? else {
-        return Ok(None);
+    match find(replica, position).await? {
+        Some(Found::Delivered(located)) => Ok(read_located(replica, vec![located], PLAIN_BODY_BYTES_MAX).await?.pop()),
+        Some(Found::Sent(sent)) => describe_sent(replica, &sent).await,
+        None => Ok(None),
+    }
+}
+
+/// Returns the waiting message with a unique key, and whether the search stopped at its limit.
+pub async fn waiting_with_key(replica: &Replica, topic: &str, key: &str) -> Result<(Option<Message>, bool), Problem> {
+    match waiting_message::with_unique_key(replica, topic, key).await? {
+        (Some(sent), _) => Ok((describe_sent(replica, &sent).await?, false)),
+        (None, is_cut) => Ok((None, is_cut)),
+    }
+}
+
+async fn describe_sent(replica: &Replica, sent: &[u8]) -> Result<Option<Message>, Problem> {
+    let stored = wire::StoredMessage {
+        queue_offset: -1,
+        ..wire::decode(sent).map_err(|error| Failure::corrupt(&error))?
     };
-    let mut found = read_located(replica, vec![located], PLAIN_BODY_BYTES_MAX).await?;
-    Ok(found.pop())
+    Ok(describe(replica, vec![stored], PLAIN_BODY_BYTES_MAX).await?.pop())
 }
 
 /// Returns the message at a queue offset, or up to `max` messages starting there.
@@ -147,6 +164,14 @@ pub(super) async fn read_located(
             .map_err(|error| storage(std::io::Error::new(std::io::ErrorKind::InvalidData, error.to_string())))?;
         messages.push(stored);
     }
+    describe(replica, messages, decompressed_max).await
+}
+
+async fn describe(
+    replica: &Replica,
+    messages: Vec<wire::StoredMessage>,
+    decompressed_max: usize,
+) -> Result<Vec<Message>, Problem> {
     let group = replica.name.clone();
     // Decompression is CPU-bound.
     let shown = blocking::spawn(move || {
@@ -156,7 +181,9 @@ pub(super) async fn read_located(
             .map(|stored| to_api_message(group.clone(), stored, &mut decompressor));
         shown.collect::<Vec<Message>>()
     });
-    shown.await.map_err(|error| storage(std::io::Error::other(error)))
+    shown
+        .await
+        .map_err(|error| Failure::storage(&std::io::Error::other(error)).into())
 }
 
 /// Returns the keys in the encoded properties of a message.

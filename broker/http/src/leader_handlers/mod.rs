@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
+use flotilla_api::positions::Position;
 use flotilla_api::remoting::bodies;
 use flotilla_base::peer::CallKind;
 use flotilla_cluster::context::Broker;
@@ -22,7 +23,7 @@ use flotilla_cluster::context::leader_call::{CallFamily, LeaderCall};
 use flotilla_controller::features::Feature;
 use flotilla_replica::Replica;
 use flotilla_replica::offset_commits::OffsetCommits;
-use flotilla_service::leader::{light, offset};
+use flotilla_service::leader::{light, offset, undecided};
 use flotilla_tasks::bucket_proof;
 use futures_util::future::BoxFuture;
 use requests::{LeaderRead, LeaderRequest, LeaderWrite, reads, writes};
@@ -49,6 +50,10 @@ impl CallFamily for LeaderRequest {
         match self {
             Self::Read(LeaderRead::IncompleteTopics | LeaderRead::LightProgress { .. }) => Some(Feature::Completeness),
             Self::Read(LeaderRead::LatestValue { .. }) => Some(Feature::Compaction),
+            Self::Read(LeaderRead::WaitingWithKey { .. })
+            | Self::Write(LeaderWrite::DecideTransaction { .. } | LeaderWrite::DeleteOffsets { .. }) => {
+                Some(Feature::FailingConsumers)
+            }
             _ => None,
         }
     }
@@ -116,12 +121,26 @@ async fn serve(
 
 async fn serve_write(
     broker: &Arc<Broker>,
-    replica: &Replica,
+    replica: &Arc<Replica>,
     part: &LeaderWrite,
     deadline: Instant,
 ) -> Result<ApiResponse, Problem> {
     let value = match part {
         LeaderWrite::Digest => to_json::<writes::Digest>(digest::compare(broker, replica, deadline).await?),
+        LeaderWrite::DecideTransaction {
+            topic,
+            position,
+            decision,
+        } => {
+            let position = Position::from_i64(*position).ok_or_else(|| Problem::malformed("invalid position"))?;
+            to_json::<writes::DecideTransaction>(
+                undecided::decide(broker, replica, Some(topic), position, *decision).await?,
+            )
+        }
+        LeaderWrite::DeleteOffsets { consumer_group, topic } => {
+            consumers::delete_offsets(replica, consumer_group, topic).await?;
+            Value::Null
+        }
         LeaderWrite::TransferLeader { node } => {
             to_json::<writes::TransferLeader>(raft_group::transfer(broker, replica, node).await?)
         }
@@ -137,6 +156,7 @@ pub(super) async fn serve_read(
 ) -> Result<Value, Problem> {
     if let LeaderRead::Queues { topic }
     | LeaderRead::Waiting { topic, .. }
+    | LeaderRead::WaitingWithKey { topic, .. }
     | LeaderRead::Place { topic, .. }
     | LeaderRead::Key { topic, .. }
     | LeaderRead::LatestValue { topic, .. } = part
@@ -149,19 +169,25 @@ pub(super) async fn serve_read(
         LeaderRead::Waiting { topic, undecided, max } => {
             to_json::<reads::Waiting>(waiting::in_group(replica, topic, *undecided, *max).await?)
         }
+        LeaderRead::WaitingWithKey { topic, key } => {
+            to_json::<reads::WaitingWithKey>(messages::waiting_with_key(replica, topic, key).await?)
+        }
         LeaderRead::Link { link } => to_json::<reads::Link>(links::report(broker, replica, link)),
         LeaderRead::IncompleteTopics => {
             let incomplete = bucket_proof::incomplete_topics(broker, replica).await;
             to_json::<reads::IncompleteTopics>(incomplete.map_err(|error| Problem::unavailable(format!("{error:#}")))?)
         }
         LeaderRead::LightProgress { consumer_group } => {
-            to_json::<reads::LightProgress>(light::lag::of_consumer_group(broker, replica, consumer_group).await?)
+            let queues = light::lag::of_consumer_group(broker, replica, consumer_group).await?;
+            to_json::<reads::LightProgress>(queues.map(|queues| consumers::describe_queues(replica, queues)))
         }
         LeaderRead::Load => to_json::<reads::Load>(load::report(replica)),
         LeaderRead::Members { consumer_group } => {
             to_json::<reads::Members>(consumers::members(replica, consumer_group.as_deref()))
         }
-        LeaderRead::Progress { topics } => to_json::<reads::Progress>(consumers::local_progress(replica, topics)),
+        LeaderRead::Progress { topics } => {
+            to_json::<reads::Progress>(consumers::local_progress(broker, replica, topics))
+        }
         LeaderRead::Place {
             topic,
             queue,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use flotilla_api::http::{ConsumerQueue, DigestAnswer, Leadership, Message, Messages, RaftGroup, WaitingMessage};
 use flotilla_cluster::leader_calls;
+use flotilla_service::leader::undecided::Decision;
 use serde::{Deserialize, Serialize};
 
 use super::consumers::{ByGroup, SlotReport};
@@ -38,6 +39,8 @@ leader_calls! {
             /// Maximum number of messages.
             max: usize,
         } => Vec<WaitingMessage>,
+        /// The waiting message of a topic that has this unique key, and whether the search stopped at its limit.
+        WaitingWithKey { topic: String, key: String } => (Option<Message>, bool),
         /// The progress of a link's queues.
         Link { link: String } => LinkReport,
         /// Why tiered topics cannot be read in full.
@@ -99,6 +102,10 @@ leader_calls! {
         Digest => DigestAnswer,
         /// Transfers leadership to a node.
         TransferLeader { node: String } => Leadership,
+        /// Resumes or ends the transaction of the half message at a position. False if it is not undecided.
+        DecideTransaction { topic: String, position: i64, decision: Decision } => bool,
+        /// Deletes the offsets of a consumer group in a topic.
+        DeleteOffsets { consumer_group: String, topic: String } => (),
     }
 }
 

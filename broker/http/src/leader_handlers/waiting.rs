@@ -34,7 +34,7 @@ pub async fn in_group(
             let WaitingRecord {
                 what, due_ms, checks, ..
             } = waiting.message;
-            messages.extend(describe(&group, place, (what, due_ms, checks), stored).map_err(internal)?);
+            messages.extend(describe(&group, waiting.id, (what, due_ms, checks), stored).map_err(internal)?);
             ids.insert(waiting.id);
         }
     }
@@ -77,7 +77,7 @@ pub fn count(replica: &Replica) -> WaitingCount {
     }
 }
 
-/// Describes the message `stored`, which was written to the position `place` of the Raft group with this number and name.
+/// Describes the message `stored`, which was first written to the position `place` of the Raft group with this number and name.
 fn describe(
     (number, name): &(u16, String),
     place: WaitingId,

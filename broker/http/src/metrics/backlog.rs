@@ -1,4 +1,4 @@
-//! Computes the backlog of each consumer group in each topic, as RocketMQ's lag metrics define it.
+//! Computes the backlog of each consumer group in each topic, in the parts that RocketMQ's lag metrics have.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -58,13 +58,15 @@ impl<'a> Backlogs<'a> {
     /// Adds all queues of a consumer group.
     pub fn add(&mut self, consumer_group: &'a str, queues: &[QueueLag]) {
         let mut topics: BTreeMap<&str, Option<usize>> = BTreeMap::new();
-        // RocketMQ leaves out the retry topic.
-        for queue in queues.iter().filter(|queue| !queue.topic.starts_with(RETRY_PREFIX)) {
+        // Most groups have a retry topic and no retries.
+        for queue in queues
+            .iter()
+            .filter(|queue| queue.messages() > 0 || !queue.topic.starts_with(RETRY_PREFIX))
+        {
             let at = *topics
                 .entry(&queue.topic)
                 .or_insert_with(|| self.begin(consumer_group, &queue.topic));
-            // As in RocketMQ, a group without an offset has no lag. A broadcasting group never has one.
-            let Some(at) = at.filter(|_| queue.consumer_offset.is_some() && queue.messages() > 0) else {
+            let Some(at) = at.filter(|_| queue.messages() > 0) else {
                 continue;
             };
             let pulled = self
@@ -73,14 +75,15 @@ impl<'a> Backlogs<'a> {
             let (ready, in_flight, undelivered_from) = split(queue, pulled.copied());
             let (.., backlog) = &mut self.found[at];
             backlog.ready += ready;
-            backlog.in_flight += in_flight;
+            backlog.in_flight += in_flight + queue.other;
             for (offset, is_undelivered) in [(queue.next, false), (undelivered_from, true)] {
-                self.lookups.extend((offset < queue.max_offset).then_some(Lookup {
-                    backlog: at,
-                    queue: queue.queue,
-                    offset,
-                    is_undelivered,
-                }));
+                self.lookups
+                    .extend((offset < queue.max_offset && queue.in_queue() > 0).then_some(Lookup {
+                        backlog: at,
+                        queue: queue.queue,
+                        offset,
+                        is_undelivered,
+                    }));
             }
             if self.lookups.len() >= LOOKUPS_MAX {
                 self.look_up_ages();
@@ -144,15 +147,15 @@ fn open_segment_time(broker: &Broker, topic: &str, queue: u32) -> Option<i64> {
 /// Returns the ready and the in-flight messages of a queue, and the first offset that was never delivered.
 fn split(queue: &QueueLag, pulled: Option<i64>) -> (i64, i64, i64) {
     let pulled = pulled.unwrap_or(0).min(queue.max_offset).max(queue.next);
-    match queue.popped.filter(|popped| popped.cursor >= pulled) {
+    match queue.popped {
         Some(popped) => (
             popped.fresh + popped.expired,
             popped.unacknowledged - popped.expired,
             popped.cursor,
         ),
         None => {
-            let in_flight = (pulled - queue.next).min(queue.messages());
-            (queue.messages() - in_flight, in_flight, pulled)
+            let in_flight = (pulled - queue.next).min(queue.in_queue());
+            (queue.in_queue() - in_flight, in_flight, pulled)
         }
     }
 }
@@ -171,8 +174,7 @@ mod tests {
             consumer_offset: Some(10),
             next: 10,
             max_offset: 100,
-            skipped: 0,
-            popped: None,
+            ..QueueLag::default()
         };
         assert_eq!(split(&queue, None), (90, 0, 10));
         assert_eq!(split(&queue, Some(42)), (58, 32, 42));

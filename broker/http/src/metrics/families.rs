@@ -29,7 +29,7 @@ families! {
     LAG: gauge rocketmq_consumer_lag_messages CONSUMED, "messages that are ready or in flight";
     READY: gauge rocketmq_consumer_ready_messages CONSUMED, "messages that wait for their delivery";
     IN_FLIGHT: gauge rocketmq_consumer_inflight_messages CONSUMED,
-        "messages that were delivered, and are neither committed nor acknowledged";
+        "messages that were delivered, and are neither committed nor acknowledged, including retries that are not due";
     LAG_LATENCY: gauge rocketmq_consumer_lag_latency CONSUMED,
         "age of the oldest message that is ready or in flight, in milliseconds";
     LAG_LATENCY_WITH_UNIT: gauge rocketmq_consumer_lag_latency_milliseconds CONSUMED,
@@ -52,7 +52,7 @@ families! {
     TOPICS: gauge rocketmq_topic_number &[], "topics in the cluster";
     CONSUMER_GROUPS: gauge rocketmq_consumer_group_number &[], "consumer groups in the cluster";
     OMITTED_BACKLOGS: gauge flotilla_omitted_backlogs &[],
-        "pairs of consumer group and topic that the lag metrics above omit because of their limit";
+        "pairs of consumer group and topic that the lag metrics above omit because of their limit, and groups whose light queues were not counted";
     UNCOUNTED: counter flotilla_uncounted_traffic_total &[],
         "writes and reads that the counters above miss because of their limit";
 }

@@ -10,7 +10,7 @@ use crate::LABELLED_SERIES_MAX;
 
 const LAG: Family = Family::gauge(
     "flotilla_consumer_lag",
-    "messages that a consumer group has not consumed yet",
+    "messages that a consumer group is meant to consume and has not finished",
     &["consumer_group", "queue", "topic"],
 );
 const OMITTED_SERIES: Family = Family::gauge(
@@ -76,8 +76,7 @@ mod tests {
             consumer_offset: Some(0),
             next: 0,
             max_offset,
-            skipped: 0,
-            popped: None,
+            ..QueueLag::default()
         };
         (0..count as u32).map(queue).collect()
     }

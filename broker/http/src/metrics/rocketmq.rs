@@ -114,7 +114,12 @@ impl Page<'_> {
             put_labels(
                 &mut labels,
                 families::LAG,
-                &[group, topic, is_system(group, topic), flag(false)],
+                &[
+                    group,
+                    topic,
+                    is_system(group, topic),
+                    flag(topic.starts_with(RETRY_PREFIX)),
+                ],
             );
             (labels, *backlog)
         });

@@ -1,13 +1,14 @@
 //! Registers the operations on topics, consumer groups and messages.
 
 use axum::http::Method;
-use flotilla_api::http::{ConsumerGroupPath, OffsetReset, QueuePath, TopicPath};
+use flotilla_api::http::{ConsumerGroupPath, OffsetReset, OffsetsPath, QueuePath, TopicPath, WaitingPath};
 use flotilla_cluster::access::{Action, Resource};
 
 use crate::admission::Principal;
 use crate::input::{JsonBody, OptionalJsonBody, PathParams, QueryParams};
 use crate::response::ReadResult;
 use crate::route_table::{RouteTable, about};
+use crate::waiting::Decision;
 use crate::{consumer_groups, dead_letters, group_changes, messages, offset_reset, pop, topics, waiting};
 
 pub(super) fn topics_and_queues(table: RouteTable) -> RouteTable {
@@ -113,6 +114,18 @@ pub(super) fn consumers(table: RouteTable) -> RouteTable {
                 offset_reset::reset(&broker, &group, wanted).await
             },
         )
+        .write(
+            Method::DELETE,
+            "/v1/consumer-groups/{group}/offsets/{topic}",
+            about(
+                "deleteOffsets",
+                "Delete a consumer group's offsets and unacknowledged messages in a topic. 409 while members subscribe to it",
+                &[(204, "deleted")],
+            ),
+            |broker, PathParams(OffsetsPath { group, topic })| async move {
+                group_changes::delete_offsets(&broker, &group, &topic).await
+            },
+        )
         .read(
             "/v1/consumer-groups/{group}/dead-letters",
             about(
@@ -129,7 +142,7 @@ pub(super) fn consumers(table: RouteTable) -> RouteTable {
             "/v1/consumer-groups/{group}/dead-letters/resend",
             about(
                 "resendDeadLetters",
-                "Resend copies of dead letters to their original topics: the one at an offset, or up to max starting there",
+                "Resend copies of dead letters to their original topics, or to this group alone: the one at an offset, or up to max starting there",
                 &[(200, "the outcome for each message, and the start of the next page")],
             ),
             |broker, (principal, (PathParams(ConsumerGroupPath { group }), OptionalJsonBody(selection))): (Principal, _)| async move {
@@ -192,6 +205,42 @@ pub(super) fn messages_in_topics(table: RouteTable) -> RouteTable {
             ),
             |broker, (PathParams(TopicPath { topic }), QueryParams(query))| async move {
                 waiting::list(&broker, &topic, query).await
+            },
+        )
+        .write(
+            Method::POST,
+            "/v1/topics/{topic}/waiting/{id}/resume",
+            about(
+                "resumeTransaction",
+                "Ask the producers about an undecided transaction again, from the first check on. 409 if it has ended",
+                &[(204, "done")],
+            ),
+            |broker, PathParams(WaitingPath { topic, id })| async move {
+                waiting::decide(&broker, &topic, &id, Decision::Resume).await
+            },
+        )
+        .write(
+            Method::POST,
+            "/v1/topics/{topic}/waiting/{id}/commit",
+            about(
+                "commitTransaction",
+                "Commit an undecided transaction, so that its message is delivered. 409 if it has ended",
+                &[(204, "done")],
+            ),
+            |broker, PathParams(WaitingPath { topic, id })| async move {
+                waiting::decide(&broker, &topic, &id, Decision::Commit).await
+            },
+        )
+        .write(
+            Method::POST,
+            "/v1/topics/{topic}/waiting/{id}/rollback",
+            about(
+                "rollBackTransaction",
+                "Roll back an undecided transaction, so that its message is never delivered. 409 if it has ended",
+                &[(204, "done")],
+            ),
+            |broker, PathParams(WaitingPath { topic, id })| async move {
+                waiting::decide(&broker, &topic, &id, Decision::Rollback).await
             },
         )
 }

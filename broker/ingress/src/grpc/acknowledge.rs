@@ -212,7 +212,7 @@ struct MessageLocation<'a> {
     topic: &'a str,
     queue: u32,
     offset: i64,
-    /// In a light queue: the message's last delivery does not count as an attempt.
+    /// The message's last delivery does not count as an attempt.
     suspends: bool,
 }
 
@@ -273,10 +273,27 @@ async fn set_invisible_time(
     ))
 }
 
+/// Whether a delivery that was not acknowledged counts towards the retry limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Attempt {
+    /// The message may be the reason why the delivery failed.
+    Charged,
+    /// The client never got the message, or shut down gracefully.
+    Free,
+}
+
 /// Schedules the redelivery of a message that no client is processing. Returns false if its Raft group does not
 /// respond.
-pub(super) async fn schedule_redelivery(server: Arc<GrpcServer>, received: PoppedMessage, after_ms: i64) -> bool {
-    let place = MessageLocation::of(&received.ack);
+pub(super) async fn schedule_redelivery(
+    server: Arc<GrpcServer>,
+    received: PoppedMessage,
+    after_ms: i64,
+    attempt: Attempt,
+) -> bool {
+    let place = MessageLocation {
+        suspends: attempt == Attempt::Free,
+        ..MessageLocation::of(&received.ack)
+    };
     let handle = received.handle("-", received.invisible_ms);
     let changed = set_invisible_time(&server, place, &handle, after_ms, &Origin::local(&server.broker)).await;
     if let Err(fault) = &changed {

@@ -15,17 +15,18 @@ use futures_util::future::join_all;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tonic::Status;
 
+use super::acknowledge::{self, Attempt};
 use super::error::{GrpcStream, ok};
 use super::message::{self, Receipt};
 use super::unacked::{HELD_MS_MAX, Holder};
 use super::unsent::{ActiveCall, BudgetCharge};
-use super::{GrpcServer, acknowledge, names, namespaces};
+use super::{GrpcServer, names, namespaces};
 
 /// Redelivery delay for messages that a client did not take.
 const UNTAKEN_MS: i64 = 1_000;
 /// Maximum concurrent decompressions. Each may grow far beyond the bytes that were charged to the budget.
 pub(super) const DECOMPRESSIONS_MAX: usize = 2;
-/// How many times to wait for capacity. A delivery that ends early counts as an attempt for all its messages.
+/// How many times to wait for capacity. After that, the delivery ends and the message is redelivered.
 const CAPACITY_ATTEMPTS: usize = 10;
 
 /// The response stream of one ReceiveMessage call.
@@ -41,6 +42,8 @@ pub(super) struct Delivery {
     holder: Option<Holder>,
     /// The messages written so far, kept until the response is complete.
     written: Vec<PoppedMessage>,
+    /// The first of `messages` is malformed. It is charged, or it would never reach the dead-letter queue.
+    is_stuck: bool,
     stage: Stage,
 }
 
@@ -68,6 +71,7 @@ impl Delivery {
             charge: Some(call.charge(bytes)),
             holder,
             written: Vec::new(),
+            is_stuck: false,
             stage: Stage::Status(ok()),
         }
     }
@@ -93,7 +97,9 @@ impl Delivery {
 
     async fn next_message(&mut self) -> Option<Message> {
         // Leave it in the queue until it can be written, because the client may disconnect meanwhile.
-        let mut message = to_grpc_message(&self.server, &self.messages.front()?.record).await?;
+        let message = to_grpc_message(&self.server, &self.messages.front()?.record).await;
+        self.is_stuck = matches!(message, Err(Unconverted::Malformed));
+        let mut message = message.ok()?;
         let received = self.messages.pop_front()?;
         let valid_ms = match self.holder {
             Some(_) => HELD_MS_MAX,
@@ -129,6 +135,7 @@ impl GrpcStream for Delivery {
             charge: None,
             holder: None,
             written: Vec::new(),
+            is_stuck: false,
             stage: Stage::Status(status),
         }
     }
@@ -149,19 +156,28 @@ impl GrpcStream for Delivery {
     }
 }
 
-/// Converts a stored message for clients. Returns `None` if it is malformed or there is no capacity to decompress it.
-pub(super) async fn to_grpc_message(server: &GrpcServer, record: &Bytes) -> Option<Message> {
-    if view(record).ok()?.sys_flag & SYS_COMPRESSED == 0 {
-        return message::from_record(record).ok();
+/// Why a stored message cannot be given to a client.
+pub(super) enum Unconverted {
+    Malformed,
+    /// There is no capacity to decompress it now.
+    NoCapacity,
+}
+
+/// Converts a stored message for clients.
+pub(super) async fn to_grpc_message(server: &GrpcServer, record: &Bytes) -> Result<Message, Unconverted> {
+    let convert = |record: &Bytes| message::from_record(record).map_err(|_| Unconverted::Malformed);
+    if view(record).map_err(|_| Unconverted::Malformed)?.sys_flag & SYS_COMPRESSED == 0 {
+        return convert(record);
     }
     for _ in 0..CAPACITY_ATTEMPTS {
-        let _turn = server.decompression_slots.acquire().await.ok()?;
+        let _turn = server.decompression_slots.acquire().await;
         if let Ok(_room) = server.broker.clients.response_budget.begin_read(None, || false).await {
             let record = record.clone();
-            return blocking::spawn(move || message::from_record(&record)).await.ok()?.ok();
+            let converted = blocking::spawn(move || convert(&record)).await;
+            return converted.unwrap_or(Err(Unconverted::Malformed));
         }
     }
-    None
+    Err(Unconverted::NoCapacity)
 }
 
 impl Drop for Delivery {
@@ -171,12 +187,20 @@ impl Drop for Delivery {
         for received in &untaken {
             self.server.unacked.forget(&received.ack);
         }
+        let stuck = self.is_stuck.then_some(untaken.len());
         untaken.extend(std::mem::take(&mut self.messages));
         // Without a runtime the process is going down.
         if let (false, Ok(runtime)) = (untaken.is_empty(), tokio::runtime::Handle::try_current()) {
             let server = self.server.clone();
-            let redeliver = move |received| acknowledge::schedule_redelivery(server.clone(), received, UNTAKEN_MS);
-            runtime.spawn(join_all(untaken.into_iter().map(redeliver)));
+            let redeliver = move |(index, received)| {
+                let attempt = if Some(index) == stuck {
+                    Attempt::Charged
+                } else {
+                    Attempt::Free
+                };
+                acknowledge::schedule_redelivery(server.clone(), received, UNTAKEN_MS, attempt)
+            };
+            runtime.spawn(join_all(untaken.into_iter().enumerate().map(redeliver)));
         }
     }
 }

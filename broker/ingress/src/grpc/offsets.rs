@@ -195,7 +195,7 @@ impl PullStream {
         if let Some(found) = &mut self.found
             && let Some(record) = found.records.pop_front()
         {
-            if let Some(mut message) = to_grpc_message(&found.server, &record).await {
+            if let Ok(mut message) = to_grpc_message(&found.server, &record).await {
                 namespaces::restore_message(&found.namespace, &mut message);
                 return Some(Content::Message(message));
             }

@@ -7,6 +7,7 @@ use flotilla_api::limits::{INVISIBLE_MILLIS_MAX, POP_MESSAGES_MAX};
 use flotilla_controller::features::Feature;
 use flotilla_handlers::pop::{self, ReceiveOptions};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::delivery::Delivery;
 use super::error::GrpcError;
@@ -30,8 +31,25 @@ const CAPACITY_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time reserved for the response to reach the client.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(200);
 
-/// Handles ReceiveMessage.
+/// Handles ReceiveMessage. A pop that has begun runs to its end even if the call is cancelled, so that its [`Delivery`]
+/// returns the messages without charging them an attempt.
 pub(super) async fn receive(call: CallContext, request: ReceiveMessageRequest) -> Result<Delivery, GrpcError> {
+    let cancelled = CancellationToken::new();
+    let _cancels = cancelled.clone().drop_guard();
+    let received = tokio::spawn(receive_unless(call, request, cancelled)).await;
+    received.unwrap_or_else(|error| {
+        Err(GrpcError::new(
+            Code::InternalServerError,
+            format!("the receive failed: {error}"),
+        ))
+    })
+}
+
+async fn receive_unless(
+    call: CallContext,
+    request: ReceiveMessageRequest,
+    cancelled: CancellationToken,
+) -> Result<Delivery, GrpcError> {
     let broker = &call.server.broker;
     let client = call.server.known_clients.get(&call.caller.client_id);
     let request_timeout = client
@@ -74,7 +92,7 @@ pub(super) async fn receive(call: CallContext, request: ReceiveMessageRequest) -
         renewal::release_attempt(&call.server, &call.caller.client_id, attempt).await;
     }
     while renews && call.server.unacked.is_full_for(&call.caller.client_id) {
-        if wanted.until < Instant::now() + CAPACITY_POLL_INTERVAL {
+        if wanted.until < Instant::now() + CAPACITY_POLL_INTERVAL || cancelled.is_cancelled() {
             let text = "push consumers on this node have too many unacknowledged messages";
             return Err(GrpcError::new(Code::MessageNotFound, text));
         }
@@ -86,9 +104,14 @@ pub(super) async fn receive(call: CallContext, request: ReceiveMessageRequest) -
             // Unless its group is ordered, a push consumer processes the messages of a response concurrently.
             let is_concurrent = request.auto_renew && !ordered;
             let per_name_max = if is_concurrent { 1 } else { POP_MESSAGES_MAX };
-            Box::pin(pop::receive_light(broker, wanted, source, per_name_max, &origin)).await?
+            let received = Box::pin(pop::receive_light(broker, wanted, source, per_name_max, &origin));
+            cancelled
+                .run_until_cancelled(received)
+                .await
+                .transpose()?
+                .unwrap_or_default()
         }
-        None => pop::receive(broker, wanted, &origin).await?,
+        None => pop::receive(broker, wanted, &origin, cancelled.cancelled()).await?,
     };
     if received.is_empty() {
         return Err(GrpcError::new(Code::MessageNotFound, "no new message"));

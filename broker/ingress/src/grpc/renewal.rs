@@ -7,6 +7,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_api::remoting::codes::response;
 use flotilla_base::error::Failure;
 use flotilla_base::process::runner::Scope;
 use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
@@ -19,7 +20,7 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::GrpcServer;
-use super::acknowledge;
+use super::acknowledge::{self, Attempt};
 
 /// The invisible time that each renewal grants.
 pub(super) const RENEWAL_MS: i64 = 60_000;
@@ -88,7 +89,7 @@ async fn renew(server: Arc<GrpcServer>, received: PoppedMessage) -> bool {
             .unacked
             .record_renewal(&ack, requested_at + Duration::from_millis(RENEWAL_MS.unsigned_abs())),
         // It was acknowledged on another node, or redelivered to another client.
-        Err(Failure::Final { code, remark }) => {
+        Err(Failure::Final { code, remark }) if code != response::SYSTEM_BUSY => {
             debug!(code, remark, ?ack, "message is no longer held by its client");
             server.unacked.forget(&ack);
         }
@@ -115,23 +116,23 @@ async fn release_departed(server: &Arc<GrpcServer>, absent: &mut HashMap<Arc<str
             left.extend(server.unacked.take(&client_id, None));
         }
     }
-    redeliver(server, left, REDELIVERY_DELAY_MS).await;
+    redeliver(server, left, REDELIVERY_DELAY_MS, Attempt::Charged).await;
 }
 
 /// Releases a terminating client's unacknowledged messages in these consumer groups.
 pub(super) async fn release(server: &Arc<GrpcServer>, client_id: &str, groups: &HashSet<String>) {
     let left = server.unacked.take_for_groups(client_id, groups);
-    redeliver(server, left, REDELIVERY_DELAY_MS).await;
+    redeliver(server, left, REDELIVERY_DELAY_MS, Attempt::Free).await;
 }
 
 /// Releases the messages of a receive attempt immediately. The client is repeating the attempt, so it never got them.
 pub(super) async fn release_attempt(server: &Arc<GrpcServer>, client_id: &str, attempt: &str) {
     let unseen = server.unacked.take(client_id, Some(attempt));
-    redeliver(server, unseen, 0).await;
+    redeliver(server, unseen, 0, Attempt::Free).await;
 }
 
-async fn redeliver(server: &Arc<GrpcServer>, messages: Vec<PoppedMessage>, after_ms: i64) {
+async fn redeliver(server: &Arc<GrpcServer>, messages: Vec<PoppedMessage>, after_ms: i64, attempt: Attempt) {
     // Messages skipped because their Raft group does not respond are redelivered when their invisible time expires.
-    let schedule = |server, received| acknowledge::schedule_redelivery(server, received, after_ms);
+    let schedule = |server, received| acknowledge::schedule_redelivery(server, received, after_ms, attempt);
     by_raft_group(server, messages, schedule).await;
 }

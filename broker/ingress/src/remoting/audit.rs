@@ -13,8 +13,9 @@ use flotilla_cluster::clients::connection_table::Connection;
 use flotilla_cluster::context::Broker;
 
 /// The header fields that name a request's target.
-const TARGET_FIELDS: [&str; 8] = [
+const TARGET_FIELDS: [&str; 9] = [
     "topic",
+    "msgId",
     "group",
     "groupName",
     "consumerGroup",
@@ -42,6 +43,7 @@ pub const fn is_change(code: i32) -> bool {
             | codes::SET_MESSAGE_REQUEST_MODE
             | codes::INVOKE_BROKER_TO_RESET_OFFSET
             | codes::CLONE_GROUP_OFFSET
+            | codes::RESUME_CHECK_HALF_MESSAGE
             | codes::AUTH_CREATE_USER
             | codes::AUTH_UPDATE_USER
             | codes::AUTH_DELETE_USER

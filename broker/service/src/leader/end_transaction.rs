@@ -84,7 +84,7 @@ pub async fn end(
         }
         WaitingChange::Commit {
             id,
-            due_ms: due_when_committed(message.properties, now_ms),
+            due_ms: due_when_committed(message.properties, now_ms, &broker.settings.policy.delay_levels),
         }
     };
     match propose::reply(replica, &Command::Waiting(change)).await? {

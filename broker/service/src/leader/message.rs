@@ -16,6 +16,7 @@ use flotilla_state::Append;
 use flotilla_store::machine::{FoundByKey, LocatedMessage};
 
 use super::tag_query;
+use super::waiting_message::{self, Found};
 
 /// Maximum number of messages returned by a query by unique key.
 const UNIQUE_KEY_MESSAGES_MAX: usize = 32;
@@ -32,7 +33,14 @@ pub async fn view_by_id(replica: &Replica, request: &RemotingCommand) -> Result<
     let not_found = || not_found(number);
     let position = Position::from_i64(number).filter(|position| position.group() == replica.number);
     let position = position.ok_or_else(not_found)?;
-    let located = locate(replica, position).await?.ok_or_else(not_found)?;
+    let found = match request.fields.contains(OR_WAITING) {
+        true => find(replica, position).await?,
+        false => locate(replica, position).await?.map(Found::Delivered),
+    };
+    let located = match found.ok_or_else(not_found)? {
+        Found::Delivered(located) => located,
+        Found::Sent(sent) => return Ok(RemotingCommand::response(request, response::SUCCESS).with_body(sent.freeze())),
+    };
     let mut body = BytesMut::new();
     let copied = EntryReader::new(replica)
         .copy(&located, PULL_BYTES_MAX, &mut body)
@@ -43,7 +51,18 @@ pub async fn view_by_id(replica: &Replica, request: &RemotingCommand) -> Result<
     }
 }
 
-/// Finds the message at `position`.
+/// A Flotilla extension of VIEW_MESSAGE_BY_ID: the position may also be that of a delayed or half message.
+pub const OR_WAITING: &str = "orWaiting";
+
+/// Finds the message at `position`, in a queue or waiting.
+pub async fn find(replica: &Replica, position: Position) -> Result<Option<Found>, Failure> {
+    match locate(replica, position).await? {
+        Some(located) => Ok(Some(Found::Delivered(located))),
+        None => Box::pin(waiting_message::at(replica, position)).await,
+    }
+}
+
+/// Finds the message of a queue at `position`.
 pub async fn locate(replica: &Replica, position: Position) -> Result<Option<LocatedMessage>, Failure> {
     if replica
         .state

@@ -34,6 +34,8 @@ pub mod send_properties;
 pub mod stale_position;
 mod tag_query;
 pub mod topic_stats;
+pub mod undecided;
+pub mod waiting_message;
 
 use std::sync::Arc;
 
@@ -111,6 +113,7 @@ fn serve_other<'a>(
             request::LOCK_BATCH_MQ => lock::lock(broker, replica, request).await,
             request::UNLOCK_BATCH_MQ => lock::unlock(replica, request).await,
             request::END_TRANSACTION => end_transaction::end(broker, replica, request, origin).await,
+            request::RESUME_CHECK_HALF_MESSAGE => undecided::resume(broker, replica, request).await,
             request::RECALL_MESSAGE => recall::recall(broker, replica, request).await,
             relay::CODE => relay::store(broker, replica, request).await,
             cutover::CALL_CODE => cutover::serve(broker, replica, request).await,
@@ -119,12 +122,15 @@ fn serve_other<'a>(
             request::HEART_BEAT => heartbeat::join(broker, replica, request, origin).await,
             request::UNREGISTER_CLIENT => heartbeat::leave(replica, request).await,
             request::DELETE_SUBSCRIPTIONGROUP => progress::delete_group(replica, request).await,
+            request::INVOKE_BROKER_TO_RESET_OFFSET if request.fields.contains(reset_offset::REPEATED) => {
+                reset_offset::track_repeats(broker, request, origin)
+            }
             request::INVOKE_BROKER_TO_RESET_OFFSET => reset_offset::reset(replica, request).await,
             request::GET_CONSUMER_CONNECTION_LIST => members::confirm_online(&broker.clients, replica, request).await,
             request::POP_MESSAGE => pop::deliver::pop(broker, replica, request).await,
-            request::ACK_MESSAGE => pop::ack::ack(replica, request).await,
-            request::BATCH_ACK_MESSAGE => pop::ack::batch_ack(replica, request).await,
-            request::CHANGE_MESSAGE_INVISIBLETIME => pop::change::change(replica, request).await,
+            request::ACK_MESSAGE => pop::ack::ack(broker, replica, request).await,
+            request::BATCH_ACK_MESSAGE => pop::ack::batch_ack(broker, replica, request).await,
+            request::CHANGE_MESSAGE_INVISIBLETIME => pop::change::change(broker, replica, request).await,
             request::NOTIFICATION => pop::notification::check(replica, request),
             request::PEEK_MESSAGE => pop::peek::peek(broker, replica, request).await,
             request::CLONE_GROUP_OFFSET => progress::clone_offsets(replica, request).await,

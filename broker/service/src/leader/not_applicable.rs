@@ -18,8 +18,6 @@ const POP_RECORDS: &str = "POP records are stored with their queues, not in a se
 const ENGINE: &str = "the storage engine has no such files";
 const GROUP_FORBIDDEN: &str = "consumer groups have no read flag per topic: stop a group with updateSubGroup -s false, or deny Sub on the topic with createAcl";
 const TIMERS: &str = "delayed messages wait in the log of their Raft group, without timer engines or schedule queues";
-const HALF_MESSAGES: &str =
-    "undecided transactions stay with their topic and are not moved to a system topic to resume them from";
 const CORRECTION_OFFSETS: &str =
     "offsets are not compared across consumer groups: read them with consumerProgress or GET /v1/consumer-groups";
 const LITE_TOPICS: &str = "no proxy is needed for lite topics: connect gRPC clients to any node";
@@ -49,7 +47,6 @@ fn reason(code: i32) -> Option<&'static str> {
         200_056 => POP_RECORDS,
         request::UPDATE_AND_GET_GROUP_FORBIDDEN => GROUP_FORBIDDEN,
         request::GET_ALL_DELAY_OFFSET | 60 | 61 | 5001 => TIMERS,
-        request::RESUME_CHECK_HALF_MESSAGE => HALF_MESSAGES,
         request::QUERY_CORRECTION_OFFSET => CORRECTION_OFFSETS,
         200_070..=200_073 => LITE_TOPICS,
         _ => return None,
@@ -84,7 +81,7 @@ mod tests {
 
     #[test]
     fn the_remaining_requests_of_a_5_5_broker_have_a_reason() {
-        for code in [45, 60, 61, 308, 323, 353, 5001, 200_070, 200_073] {
+        for code in [45, 60, 61, 308, 353, 5001, 200_070, 200_073] {
             assert!(reason(code).is_some(), "{code}");
         }
     }

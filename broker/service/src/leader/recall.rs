@@ -8,9 +8,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE;
-use flotilla_api::message::peek_properties;
 use flotilla_api::positions::Position;
-use flotilla_api::properties;
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::send::RecallMessageHeader;
@@ -26,6 +24,7 @@ use std::io;
 use std::ops::ControlFlow;
 
 use super::send_kind::DELAY_MAX_MS;
+use super::waiting_message::unique_key;
 
 /// Maximum length of a handle; the names in it are bounded.
 const HANDLE_BYTES_MAX: usize = 2_048;
@@ -170,10 +169,6 @@ fn find_paged(state: &StateReader, handle: &RecallHandle) -> io::Result<Option<P
         }
     }
     Ok(found)
-}
-
-fn unique_key(message: &[u8]) -> Option<&str> {
-    properties::get(peek_properties(message).ok()?, properties::UNIQUE_KEY)
 }
 
 /// Returns the id of the message that a handle names, if it is waiting in memory.

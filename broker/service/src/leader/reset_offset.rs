@@ -1,10 +1,13 @@
-//! Resets consumer offsets in the Raft group that owns the queue. `broker/handlers/src/reset_offset.rs` describes when
+//! Resets consumer offsets in the Raft group that owns the queue. `broker/handlers/src/reset_adoption.rs` describes when
 //! a reset ends.
+
+use std::time::Instant;
 
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::consumer::ResetOffsetHeader;
 use flotilla_base::error::Failure;
+use flotilla_cluster::context::{Broker, Origin};
 use flotilla_replica::{Replica, propose};
 use flotilla_state::{Command, OffsetUpdate};
 
@@ -13,6 +16,27 @@ use super::offset;
 /// A Flotilla extension. In an offset commit, it ends the reset to this offset and does nothing if there is none. In a
 /// pull, it marks an internal read that ignores resets.
 pub const IS_NOTICED: &str = "resetIsNoticed";
+
+/// A Flotilla extension that turns a reset into a request to the consumer group's coordinator. Its value identifies the
+/// tool's request. The response has this field if another node has just executed that request.
+pub const REPEATED: &str = "repeatedReset";
+/// With [`REPEATED`]: the number of the tool's request, and whether this node has executed it.
+pub const REQUEST_NUMBER: &str = "requestNumber";
+pub const IS_EXECUTED: &str = "isExecuted";
+
+/// Serves a request with [`REPEATED`].
+pub fn track_repeats(broker: &Broker, request: &RemotingCommand, origin: &Origin) -> Result<RemotingCommand, Failure> {
+    let id = request.fields.i64(REPEATED).zip(request.fields.i64(REQUEST_NUMBER));
+    let (id, number) = id.ok_or_else(|| Failure::malformed("a repeated reset needs its id and number"))?;
+    let (recent, node) = (&broker.clients.recent_resets, origin.node(broker));
+    let response = RemotingCommand::response(request, response::SUCCESS);
+    if request.fields.contains(IS_EXECUTED) {
+        recent.record(id, number, node, Instant::now());
+    } else if recent.is_repeat(id, number, node, Instant::now()) {
+        return Ok(response.with_field(REPEATED, id));
+    }
+    Ok(response)
+}
 
 /// Serves INVOKE_BROKER_TO_RESET_OFFSET for one queue and an exact offset.
 pub async fn reset(replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {

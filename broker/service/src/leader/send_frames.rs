@@ -9,6 +9,7 @@ use flotilla_api::message::{self, MessageParts, SYS_TRANSACTION_MASK};
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::headers::send::SendMessageHeader;
 use flotilla_api::{names, properties, tag};
+use flotilla_base::config::DelayLevels;
 use flotilla_base::error::Failure;
 use flotilla_cluster::clients::send_limits::SendUsage;
 use flotilla_cluster::context::addressed_message::AddressedMessage;
@@ -152,7 +153,16 @@ impl<'a> FrameEncoder<'a> {
     ) -> Result<(), Failure> {
         let target = self.resolve_target(batch, mark)?;
         MessageLimits::for_producer(self.broker, batch.producer_group).check_batch(batch.topic, body)?;
-        if kind_of(batch.properties, batch.sys_flag, 0, self.now_ms).map_err(illegal)? != SendKind::Plain {
+        if kind_of(
+            batch.properties,
+            batch.sys_flag,
+            0,
+            self.now_ms,
+            &self.broker.settings.policy.delay_levels,
+        )
+        .map_err(illegal)?
+            != SendKind::Plain
+        {
             return Err(illegal(
                 "a batch cannot be transactional or delayed: send its messages one by one",
             ));
@@ -236,13 +246,15 @@ impl<'a> FrameEncoder<'a> {
 
     fn kind(&self, message: &AddressedMessage<'_>) -> Result<SendKind, Failure> {
         // A retry or dead letter is never a half message, even if its consumer left the transaction bit set.
+        let levels = &self.broker.settings.policy.delay_levels;
         let kind = match is_retry(message) {
-            true => delay_of(message.properties, self.now_ms),
+            true => delay_of(message.properties, self.now_ms, levels),
             false => kind_of(
                 message.properties,
                 message.sys_flag,
                 message.reconsume_times,
                 self.now_ms,
+                levels,
             ),
         };
         let kind = kind.map_err(illegal)?;
@@ -255,7 +267,7 @@ impl<'a> FrameEncoder<'a> {
         if !is_retry(message) {
             let due_ms = match kind {
                 SendKind::Delayed { due_ms } => due_ms,
-                _ => due_when_committed(message.properties, self.now_ms),
+                _ => due_when_committed(message.properties, self.now_ms, levels),
             };
             check_delay(due_ms, self.now_ms, self.broker.settings.policy.delay_ms_max()).map_err(illegal)?;
         }
@@ -383,7 +395,8 @@ fn check_kind_in_batch(record: &BatchRecord, now_ms: i64) -> Result<(), Failure>
     if properties::get(record.properties(), properties::INNER_MULTI_DISPATCH).is_some() {
         return Err(illegal(NO_DISPATCH));
     }
-    match delay_of(record.properties(), now_ms).map_err(illegal)? {
+    // Any level is a delay, so the setting does not matter.
+    match delay_of(record.properties(), now_ms, &DelayLevels::default()).map_err(illegal)? {
         SendKind::Plain => Ok(()),
         _ => Err(illegal("messages in a batch cannot be delayed")),
     }

@@ -5,8 +5,7 @@
 
 use flotilla_api::message::{SYS_TRANSACTION_MASK, SYS_TRANSACTION_PREPARED};
 use flotilla_api::properties;
-use flotilla_base::config::Policy;
-use flotilla_base::retry_policy::LEVEL_SECONDS;
+use flotilla_base::config::{DelayLevels, Policy};
 use flotilla_controller::topic::{Aspect, TopicConfig};
 
 /// The longest delay that any setting allows. See [`check_delay`] for the configured one.
@@ -47,9 +46,15 @@ pub fn is_delivery_property(name: &str) -> bool {
 }
 
 /// Determines the kind of a message. The error describes an invalid or unsupported request.
-pub fn kind_of(sent: &str, sys_flag: i32, reconsume_times: i32, now_ms: i64) -> Result<SendKind, String> {
+pub fn kind_of(
+    sent: &str,
+    sys_flag: i32,
+    reconsume_times: i32,
+    now_ms: i64,
+    levels: &DelayLevels,
+) -> Result<SendKind, String> {
     let options = DeliveryOptions::parse(sent)?;
-    let without_transaction = options.delay(now_ms)?;
+    let without_transaction = options.delay(now_ms, levels)?;
     match sys_flag & SYS_TRANSACTION_MASK {
         0 => {}
         SYS_TRANSACTION_PREPARED if options.prepared => {}
@@ -71,8 +76,8 @@ pub fn kind_of(sent: &str, sys_flag: i32, reconsume_times: i32, now_ms: i64) -> 
 }
 
 /// Like [`kind_of`], but ignores the transaction property.
-pub fn delay_of(properties: &str, now_ms: i64) -> Result<SendKind, String> {
-    DeliveryOptions::parse(properties)?.delay(now_ms)
+pub fn delay_of(properties: &str, now_ms: i64, levels: &DelayLevels) -> Result<SendKind, String> {
+    DeliveryOptions::parse(properties)?.delay(now_ms, levels)
 }
 
 /// Rejects a message that its topic's type excludes: a typed topic accepts plain messages and messages of its type.
@@ -97,8 +102,8 @@ pub fn check_delay(due_ms: i64, now_ms: i64, max_ms: i64) -> Result<(), String> 
 }
 
 /// Returns the due time of a half message that is committed at `now_ms`.
-pub fn due_when_committed(stored: &str, now_ms: i64) -> i64 {
-    match delay_of(stored, now_ms) {
+pub fn due_when_committed(stored: &str, now_ms: i64, levels: &DelayLevels) -> i64 {
+    match delay_of(stored, now_ms, levels) {
         Ok(SendKind::Delayed { due_ms }) => due_ms,
         // An invalid delay was already rejected at send time.
         _ => now_ms,
@@ -144,17 +149,17 @@ impl<'a> DeliveryOptions<'a> {
         Ok(options)
     }
 
-    fn delay(&self, now_ms: i64) -> Result<SendKind, String> {
-        Ok(match self.due_ms(now_ms)? {
+    fn delay(&self, now_ms: i64, levels: &DelayLevels) -> Result<SendKind, String> {
+        Ok(match self.due_ms(now_ms, levels)? {
             Some(due_ms) if due_ms > now_ms => SendKind::Delayed { due_ms },
             _ => SendKind::Plain,
         })
     }
 
     /// Returns the due time. As in RocketMQ, the level takes precedence, then the timer properties in this order.
-    fn due_ms(&self, now_ms: i64) -> Result<Option<i64>, String> {
-        if let Some(last) = usize::try_from(self.level).ok().and_then(|level| level.checked_sub(1)) {
-            return Ok(Some(now_ms + LEVEL_SECONDS[last.min(LEVEL_SECONDS.len() - 1)] * 1_000));
+    fn due_ms(&self, now_ms: i64, levels: &DelayLevels) -> Result<Option<i64>, String> {
+        if let Some(delay_ms) = levels.delay_ms(self.level) {
+            return Ok(Some(now_ms + delay_ms));
         }
         let due_ms = if let Some(text) = self.seconds {
             let seconds: i64 = number(properties::TIMER_DELAY_SEC, text)?;
@@ -186,7 +191,13 @@ mod tests {
     const NOW: i64 = 1_700_000_000_000;
 
     fn kind(properties: &[(&str, &str)]) -> Result<SendKind, String> {
-        kind_of(&properties::encode(properties.iter().copied()), 0, 0, NOW)
+        kind_of(
+            &properties::encode(properties.iter().copied()),
+            0,
+            0,
+            NOW,
+            &DelayLevels::default(),
+        )
     }
 
     fn later(after_ms: i64) -> Result<SendKind, String> {
@@ -236,7 +247,13 @@ mod tests {
     #[test]
     fn transaction_property_marks_half_message_with_or_without_flag() {
         let half = |properties: &[(&str, &str)], sys_flag, times| {
-            kind_of(&properties::encode(properties.iter().copied()), sys_flag, times, NOW)
+            kind_of(
+                &properties::encode(properties.iter().copied()),
+                sys_flag,
+                times,
+                NOW,
+                &DelayLevels::default(),
+            )
         };
         let checked = |after_ms| {
             Ok(SendKind::Half {
@@ -280,8 +297,11 @@ mod tests {
     #[test]
     fn a_committed_message_keeps_its_delay() {
         let delayed = properties::encode([("TRAN_MSG", "true"), ("DELAY", "2")]);
-        assert_eq!(due_when_committed(&delayed, NOW), NOW + 5_000);
-        assert_eq!(due_when_committed("TRAN_MSG\u{1}true\u{2}", NOW), NOW);
+        assert_eq!(due_when_committed(&delayed, NOW, &DelayLevels::default()), NOW + 5_000);
+        assert_eq!(
+            due_when_committed("TRAN_MSG\u{1}true\u{2}", NOW, &DelayLevels::default()),
+            NOW
+        );
     }
 
     #[test]

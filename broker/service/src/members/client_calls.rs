@@ -54,6 +54,17 @@ pub async fn push_to_client(broker: &Arc<Broker>, client_id: &str, request: Remo
         == ClientCallOutcome::Sent
 }
 
+/// Like [`push_to_client`], for a member of a consumer group. Members of other groups may have the same client id.
+pub async fn push_to_member(
+    broker: &Arc<Broker>,
+    consumer_group: &str,
+    client_id: &str,
+    request: RemotingCommand,
+) -> bool {
+    let recipient = ClientSelector::Member(consumer_group, client_id);
+    deliver_to_client(broker, recipient, &request.mark_one_way(), None).await == ClientCallOutcome::Sent
+}
+
 /// Sends a request to a member of a consumer group and waits for the response.
 pub async fn call_client(
     broker: &Arc<Broker>,

@@ -49,20 +49,21 @@ impl LightOffsets {
 
     /// Returns up to `max` consumer groups with their offset in a light queue. Visits each consumer group once.
     pub(crate) fn of_name(&self, topic: &str, queue: u32, name: &str, max: usize) -> Vec<(String, i64)> {
-        let (mut found, mut from) = (Vec::new(), String::new());
-        let Some(groups) = self.queue(topic, queue) else {
-            return found;
-        };
-        while found.len() < max
-            && let Some(next) = starting_at(groups, &from).next()
-        {
-            let consumer_group = split(next).0;
-            if let Some(offset) = groups.get(scoped(consumer_group, name).as_str()) {
-                found.push((consumer_group.to_owned(), *offset));
-            }
+        let offset = |group: &str| Some((group.to_owned(), self.get(&scoped(group, name), topic, queue)?));
+        self.consumer_groups(topic, queue)
+            .filter_map(offset)
+            .take(max)
+            .collect()
+    }
+
+    /// Returns each consumer group that has an offset in a light queue of this queue.
+    pub(crate) fn consumer_groups(&self, topic: &str, queue: u32) -> impl Iterator<Item = &str> {
+        let (groups, mut from) = (self.queue(topic, queue), String::new());
+        std::iter::from_fn(move || {
+            let consumer_group = split(starting_at(groups?, &from).next()?).0;
             from = format!("{consumer_group}{}", char::from(SCOPE_SEPARATOR as u8 + 1));
-        }
-        found
+            Some(consumer_group)
+        })
     }
 
     /// Returns the light queues of a queue in which a consumer group has an offset.

@@ -1,4 +1,5 @@
-//! Holds the POP state of one consumer group in one queue: the delivery cursor and the in-flight messages.
+//! Holds the POP state of one consumer group in one queue: the delivery cursor, the in-flight messages, and the
+//! summaries of the pages on disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,50 +7,13 @@ use flotilla_raft_store::invariant::CheckResult;
 use flotilla_raft_store::must_hold;
 
 use super::command::{Pop, PopChange};
+use super::in_flight::InFlight;
+use super::page::{PopPage, PopPages};
 use crate::codec::{Decoder, Encoder, Malformed};
 use crate::limits::{NAME_BYTES_MAX, POP_IN_FLIGHT_PER_QUEUE_MAX};
 use crate::reply::Refusal;
-use crate::set_back::is_ahead;
 
 const TABLE: &str = "messages in flight";
-
-/// A message that was delivered and is not yet acknowledged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct InFlight {
-    /// When the message becomes visible again and may be redelivered.
-    pub visible_at: i64,
-    /// When the message was last delivered. Its receipt handle contains this time.
-    pub pop_time: i64,
-    /// How many times the message was delivered.
-    pub attempts: u32,
-}
-
-impl InFlight {
-    /// Encoded size in a command, including the queue offset.
-    const ENCODED_BYTES: usize = 28;
-
-    /// Returns whether the pop time is ahead of `now_ms` by more than the visibility timeout and has not been corrected
-    /// yet.
-    ///
-    /// A corrected message has a `visible_at` before its `pop_time`. A message whose visibility timeout exceeds the
-    /// clock error is left alone: its redelivery is late by less than that timeout.
-    fn is_ahead(&self, now_ms: i64) -> bool {
-        let invisible_ms = self.visible_at.saturating_sub(self.pop_time);
-        is_ahead(self.pop_time, now_ms) && (0..self.pop_time.saturating_sub(now_ms)).contains(&invisible_ms)
-    }
-
-    pub(super) fn encode(&self, out: &mut Encoder) {
-        out.i64(self.visible_at).i64(self.pop_time).u32(self.attempts);
-    }
-
-    pub(super) fn decode(from: &mut Decoder<'_>) -> Result<Self, Malformed> {
-        Ok(Self {
-            visible_at: from.i64()?,
-            pop_time: from.i64()?,
-            attempts: from.u32()?,
-        })
-    }
-}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PopQueue {
@@ -59,6 +23,7 @@ pub struct PopQueue {
     in_flight: BTreeMap<i64, InFlight>,
     /// The in-flight messages as (`visible_at`, queue offset).
     by_time: BTreeSet<(i64, i64)>,
+    pages: PopPages,
 }
 
 impl PopQueue {
@@ -95,6 +60,12 @@ impl PopQueue {
         let mut held = self.in_flight.iter();
         let lost = held.find(|(offset, message)| !self.by_time.contains(&(message.visible_at, **offset)));
         must_hold!(lost.is_none(), TABLE, key, "{lost:?} is missing from the time index");
+        must_hold!(
+            self.pages.is_consistent(cursor),
+            TABLE,
+            key,
+            "pages are beyond the cursor {cursor}, or their cached totals are wrong"
+        );
         Ok(())
     }
 
@@ -118,6 +89,40 @@ impl PopQueue {
         self.in_flight.is_empty()
     }
 
+    /// Returns the unacknowledged messages that are on disk, and therefore not in flight.
+    pub fn pages(&self) -> &PopPages {
+        &self.pages
+    }
+
+    /// Returns a copy without the pages, which a move transfers separately.
+    pub(crate) fn without_pages(&self) -> Self {
+        Self {
+            cursor: self.cursor,
+            ordered: self.ordered.clone(),
+            in_flight: self.in_flight.clone(),
+            by_time: self.by_time.clone(),
+            pages: PopPages::default(),
+        }
+    }
+
+    /// Returns whether a page is new and has only messages that were delivered.
+    pub(super) fn accepts_page(&self, page: &PopPage) -> bool {
+        let is_delivered = page.messages().last().is_some_and(|(last, _)| *last < self.cursor);
+        is_delivered && self.pages.get(page.first()).is_none()
+    }
+
+    pub(super) fn add_page(&mut self, page: &PopPage) -> Result<(), Malformed> {
+        if !self.accepts_page(page) {
+            return Err(Malformed);
+        }
+        self.pages.insert(page.first(), page.summary());
+        Ok(())
+    }
+
+    pub(super) fn remove_page(&mut self, first: i64) {
+        self.pages.remove(first);
+    }
+
     /// Returns the in-flight message at `offset`.
     pub fn get(&self, offset: i64) -> Option<&InFlight> {
         self.in_flight.get(&offset)
@@ -130,9 +135,8 @@ impl PopQueue {
 
     /// Returns the lowest unacknowledged queue offset, which is the consumer offset.
     pub fn committed(&self) -> i64 {
-        self.in_flight
-            .first_key_value()
-            .map_or(self.cursor, |(first, _)| *first)
+        let firsts = [self.in_flight.keys().next().copied(), self.pages.firsts().next()];
+        firsts.into_iter().flatten().min().unwrap_or(self.cursor)
     }
 
     /// Returns the offsets of messages whose visibility timeout has expired, earliest expiry first.
@@ -289,6 +293,20 @@ impl PopQueue {
         let message = self.in_flight.get_mut(&offset)?;
         message.attempts = message.attempts.saturating_sub(1);
         Some(*message)
+    }
+
+    /// See [`super::Pops::discount_batch`]. Calls `changed` for each message whose count is lowered.
+    pub(super) fn discount_batch(&mut self, pop_time: i64, mut changed: impl FnMut(i64, &InFlight)) {
+        if self.ordered.is_none() {
+            return;
+        }
+        for (offset, message) in self.in_flight.iter_mut().skip(1) {
+            let attempts = u32::from(message.pop_time == pop_time);
+            if attempts < message.attempts {
+                message.attempts = attempts;
+                changed(*offset, message);
+            }
+        }
     }
 
     fn put(&mut self, offset: i64, message: InFlight) {

@@ -49,6 +49,10 @@ impl Pops {
         for (offset, _) in before.messages().filter(|(offset, _)| popped.get(*offset).is_none()) {
             effects.delete(keys.message(offset));
         }
+        before
+            .pages()
+            .firsts()
+            .for_each(|first| effects.delete(keys.page(first)));
         effects.put(keys.queue(), queue_record(popped));
         for (offset, message) in popped.messages() {
             effects.put(keys.message(offset), record(message));

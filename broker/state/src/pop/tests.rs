@@ -9,11 +9,11 @@ use super::*;
 use crate::testing::{Bench, UID, assignment, commit, delete_topic, forget_group, move_step, offset_update, reserve};
 use crate::{Command, Reply};
 
-const GROUP: &str = "CG";
-const TOPIC: &str = "T";
-const QUEUE: u32 = 1;
+pub(super) const GROUP: &str = "CG";
+pub(super) const TOPIC: &str = "T";
+pub(super) const QUEUE: u32 = 1;
 
-fn bench(messages: usize) -> Bench {
+pub(super) fn bench(messages: usize) -> Bench {
     let mut bench = Bench::assigned(assignment(TOPIC, 2, [QUEUE]));
     send(&mut bench, messages);
     bench
@@ -25,16 +25,16 @@ fn send(bench: &mut Bench, messages: usize) {
     }
 }
 
-fn known(bench: &Bench) -> Option<&PopQueue> {
+pub(super) fn known(bench: &Bench) -> Option<&PopQueue> {
     bench.state.pops.get(GROUP, TOPIC, QUEUE)
 }
 
-fn stored(bench: &Bench) -> Option<i64> {
+pub(super) fn stored(bench: &Bench) -> Option<i64> {
     bench.state.consumer_offsets.get(GROUP, TOPIC, QUEUE)
 }
 
 /// As the leader would choose it, at this time: what is over first, then new ones.
-fn choose(bench: &Bench, max: usize, now: i64, invisible: i64) -> Pop {
+pub(super) fn choose(bench: &Bench, max: usize, now: i64, invisible: i64) -> Pop {
     let (_, queue) = bench.state.topics.queue(TOPIC, QUEUE).expect("open");
     let empty = bench.empty_pop(GROUP, TOPIC, QUEUE);
     let mut again: Vec<i64> = known(bench)
@@ -55,7 +55,7 @@ fn choose(bench: &Bench, max: usize, now: i64, invisible: i64) -> Pop {
     }
 }
 
-fn pop(bench: &mut Bench, max: usize, now: i64, invisible: i64) -> Vec<i64> {
+pub(super) fn pop(bench: &mut Bench, max: usize, now: i64, invisible: i64) -> Vec<i64> {
     let chosen = choose(bench, max, now, invisible);
     let mut offsets = [chosen.again.clone(), chosen.fresh.clone()].concat();
     assert_eq!(bench.apply(Command::Pop(chosen)), Reply::Done);
@@ -80,7 +80,7 @@ fn a_pipelined_pop_is_accepted_only_behind_its_predecessor() {
     assert_eq!(known(&bench).map(PopQueue::len), Some(6));
 }
 
-fn ack(bench: &mut Bench, offsets: &[i64], pop_time: i64) -> Reply {
+pub(super) fn ack(bench: &mut Bench, offsets: &[i64], pop_time: i64) -> Reply {
     let reply = bench.apply(Command::PopAck(PopAck {
         group: GROUP.to_owned(),
         topic: TOPIC.to_owned(),
@@ -92,7 +92,7 @@ fn ack(bench: &mut Bench, offsets: &[i64], pop_time: i64) -> Reply {
     reply
 }
 
-fn change(bench: &mut Bench, offset: i64, pop_time: i64, now: i64, invisible: i64) -> Reply {
+pub(super) fn change(bench: &mut Bench, offset: i64, pop_time: i64, now: i64, invisible: i64) -> Reply {
     let reply = bench.apply(Command::PopChange(PopChange {
         group: GROUP.to_owned(),
         topic: TOPIC.to_owned(),

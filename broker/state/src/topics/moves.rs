@@ -383,22 +383,33 @@ impl Topics {
         Ok(Reply::Sealed { end })
     }
 
-    /// Records the receipt of a part of a queue's state. Returns `None` for a duplicate or if the segment was already
-    /// opened. Returns true for the first part of a copy, in which case any state still held for the queue is stale.
-    pub(crate) fn copy(&mut self, part: &QueueStatePart, effects: &mut Effects) -> Result<Option<bool>, Refusal> {
+    /// Returns whether a part of a queue's state is the next of its copy. It is not if it is a duplicate, or if the segment
+    /// was already opened.
+    pub(crate) fn is_next_part(&mut self, part: &QueueStatePart) -> Result<bool, Refusal> {
         let QueueStatePart { step, after, .. } = part;
         let topic = self.topic_for_step(step)?;
         if topic.was_opened(step) {
-            return Ok(None);
+            return Ok(false);
         }
         let received = topic.reserved(step)?.copied;
         if received.is_some_and(|received| received.copy == after.copy && received.parts > after.parts) {
-            return Ok(None);
+            return Ok(false);
         }
         // Another leader started its own copy. A delayed part of the old copy is rejected, and its sender starts over.
         if after.parts > 0 && received != Some(*after) {
             return Err(Refusal::StateMissing);
         }
+        Ok(true)
+    }
+
+    /// Records the receipt of a part of a queue's state. Returns `None` unless it is the next one. Returns true for the
+    /// first part of a copy, in which case any state still held for the queue is stale.
+    pub(crate) fn copy(&mut self, part: &QueueStatePart, effects: &mut Effects) -> Result<Option<bool>, Refusal> {
+        if !self.is_next_part(part)? {
+            return Ok(None);
+        }
+        let QueueStatePart { step, after, .. } = part;
+        let topic = self.topic_for_step(step)?;
         topic.update_intent(step.queue, effects, |intent| {
             intent.copied = Some(CopyProgress {
                 parts: after.parts + 1,

@@ -39,6 +39,36 @@ pub enum WaitingChange {
     },
 }
 
+/// The transaction checks of a half message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CheckCount {
+    pub id: WaitingId,
+    /// The number of checks that were sent.
+    pub checks: u8,
+    /// The time of the next check, in milliseconds since the Unix epoch.
+    pub next_ms: i64,
+    /// Whether no more checks are sent.
+    pub is_parked: bool,
+}
+
+impl CheckCount {
+    pub(crate) fn encode(&self, out: &mut Encoder) {
+        out.u64(self.id.0)
+            .u8(self.checks)
+            .i64(self.next_ms)
+            .bool(self.is_parked);
+    }
+
+    pub(crate) fn decode(from: &mut Decoder<'_>) -> Result<Self, Malformed> {
+        Ok(Self {
+            id: WaitingId(from.u64()?),
+            checks: from.u8()?,
+            next_ms: from.i64()?,
+            is_parked: from.bool()?,
+        })
+    }
+}
+
 /// Corrected timestamps for a waiting message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DueCorrection {
@@ -153,6 +183,26 @@ impl WaitingTable {
             WaitingChange::Settle { queue, first } => self.settle(queue, first, log_index, effects),
         };
         changed.map_or_else(Reply::Refused, |()| Reply::Done)
+    }
+
+    pub(crate) fn set_checks(&mut self, counts: &[CheckCount], effects: &mut Effects) -> Reply {
+        let mut reply = Reply::Refused(Refusal::NotWaiting);
+        for count in counts {
+            let counted = |message| WaitingRecord {
+                checks: count.checks,
+                what: if count.is_parked {
+                    WaitKind::Parked
+                } else {
+                    WaitKind::Half
+                },
+                due_ms: count.next_ms,
+                ..message
+            };
+            if self.update(count.id, WaitKind::is_undecided, effects, counted).is_ok() {
+                reply = Reply::Done;
+            }
+        }
+        reply
     }
 
     pub(crate) fn change_paged(&mut self, change: PagedChange, log_index: u64, effects: &mut Effects) -> Reply {

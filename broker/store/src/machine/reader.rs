@@ -10,6 +10,7 @@ mod hints;
 pub mod light;
 pub mod links;
 pub mod paged;
+mod pop_pages;
 pub mod repair;
 mod store_times;
 pub mod tiers;

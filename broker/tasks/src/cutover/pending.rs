@@ -7,8 +7,8 @@ use flotilla_api::message::MessageView;
 use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::{names, properties};
+use flotilla_base::config::DEFAULT_LEVEL_SECONDS;
 use flotilla_base::error::Failure;
-use flotilla_base::retry_policy::LEVEL_SECONDS;
 use flotilla_cluster::context::Broker;
 use flotilla_cluster::links::source::{GET_TIMER_METRICS, REQUEST_TIMEOUT, SourceError, is_flotilla, json, pull_group};
 use flotilla_controller::link::{Link, SourceQueue};
@@ -175,7 +175,7 @@ async fn count_delayed(round: &LinkRound<'_>, master: &str, pending: &mut Pendin
         .get("messageDelayLevel")
         .map_or(0, |levels| levels.split_whitespace().count());
     let last = levels.keys().next_back().copied().unwrap_or(0);
-    for level in 1..=last.max(LEVEL_SECONDS.len().max(configured) as u32) {
+    for level in 1..=last.max(DEFAULT_LEVEL_SECONDS.len().max(configured) as u32) {
         let from = levels.get(&level).copied().unwrap_or(0);
         let queue = source_queue(master, level - 1);
         let (topics, unread) = match scan(round, names::SCHEDULE_TOPIC, &queue, from, real_topic).await {

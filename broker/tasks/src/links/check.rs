@@ -6,9 +6,8 @@ use std::sync::Arc;
 use flotilla_api::http::{LinkFinding, Severity};
 use flotilla_api::names;
 use flotilla_api::remoting::codes::{request as codes, response};
-use flotilla_base::config::parse_duration;
+use flotilla_base::config::Policy;
 use flotilla_base::error::Failure;
-use flotilla_base::retry_policy::LEVEL_SECONDS;
 use flotilla_cluster::context::Broker;
 use flotilla_cluster::links::source::{self, REQUEST_TIMEOUT, Source, SourceError};
 use flotilla_controller::link::LinkSettings;
@@ -64,6 +63,7 @@ async fn examine(
     for master in &survey.masters {
         let (config, bytes_max) = (source.broker_config(master).await?, body_bytes_max(&broker.settings));
         findings.extend(of_broker(master, &config, broker.default_retention_ms(), bytes_max));
+        findings.extend(of_timing(master, &config, &broker.settings.policy));
     }
     for some in survey.groups.chunks(CONCURRENT_REQUESTS_MAX) {
         let checks: Vec<_> = some
@@ -115,16 +115,6 @@ fn of_broker(
 ) -> Vec<LinkFinding> {
     let value = |name: &str| config.get(name).map(String::as_str);
     let mut findings = Vec::new();
-    if let Some(levels) = value("messageDelayLevel") {
-        let ours = LEVEL_SECONDS.iter().map(|seconds| Some(*seconds as u64 * 1_000));
-        if !levels.split_whitespace().map(parse_duration).eq(ours) {
-            let reason = format!(
-                "its delay levels are `{levels}`, while here they are RocketMQ's default of 18 levels up to 2h; make \
-                 producers set a delay in seconds before they move"
-            );
-            findings.push(finding(Severity::Warning, format!("broker {master}"), reason));
-        }
-    }
     let theirs = value("maxMessageSize").and_then(|bytes| bytes.parse::<usize>().ok());
     if let Some(theirs) = theirs.filter(|theirs| *theirs > bytes_max) {
         let reason = format!(
@@ -149,6 +139,39 @@ fn of_broker(
         findings.push(finding(Severity::Warning, format!("broker {master}"), reason));
     }
     findings
+}
+
+/// Compares a broker's delay levels and transaction checks with this node's.
+fn of_timing(master: &str, config: &BTreeMap<String, String>, policy: &Policy) -> Vec<LinkFinding> {
+    let number = |name: &str| config.get(name).and_then(|text| text.parse::<i64>().ok());
+    let mut reasons = Vec::new();
+    let (levels, checks_max, check_ms) = (
+        policy.delay_levels,
+        policy.transaction_checks_max,
+        policy.transaction_check_ms(),
+    );
+    if let Some(theirs) = config
+        .get("messageDelayLevel")
+        .filter(|theirs| theirs.parse() != Ok(levels))
+    {
+        reasons.push(format!(
+            "its delay levels are `{theirs}`, and here they are `{levels}`; set `policy.delay_levels` on every node before \
+             producers move"
+        ));
+    }
+    if let Some(theirs) = number("transactionCheckMax").filter(|theirs| *theirs != i64::from(checks_max)) {
+        reasons.push(format!(
+            "it checks a transaction {theirs} times, and this cluster {checks_max} times; set `policy.transaction_checks_max`"
+        ));
+    }
+    if let Some(theirs) = number("transactionCheckInterval").filter(|theirs| *theirs != check_ms) {
+        reasons.push(format!(
+            "it checks a transaction every {theirs} ms, and this cluster every {check_ms} ms; set \
+             `policy.transaction_check_seconds`"
+        ));
+    }
+    let warning = |reason| finding(Severity::Warning, format!("broker {master}"), reason);
+    reasons.into_iter().map(warning).collect()
 }
 
 /// Finds the consumer groups that have offsets both in `copied` topics and in others. They stay active at the source.
@@ -233,11 +256,19 @@ mod tests {
             ("enableLmq", "false", "true", "light queues"),
             ("fileReservedTime", "72", "168", "168 h"),
             ("messageDelayLevel", levels, &format!("{levels} 1d 7d"), "delay levels"),
+            ("transactionCheckMax", "15", "5", "policy.transaction_checks_max"),
+            (
+                "transactionCheckInterval",
+                "30000",
+                "60000",
+                "policy.transaction_check_seconds",
+            ),
             ("maxMessageSize", "4194304", "8388608", "8388608 bytes"),
         ] {
             let findings = |value: &str| {
                 let config = BTreeMap::from([(key.to_owned(), value.to_owned())]);
-                of_broker("a", &config, Some(72 * HOUR_MS), 4 << 20)
+                let timing = of_timing("a", &config, &Policy::default());
+                [of_broker("a", &config, Some(72 * HOUR_MS), 4 << 20), timing].concat()
             };
             assert_eq!(findings(same), []);
             assert!(findings(other)[0].reason.contains(reason), "{key}");

@@ -3,12 +3,17 @@
 //!
 //! Each copy has an id, and each part states how many parts precede it. The target therefore opens the queue with
 //! exactly the sealed state or not at all, even if parts are late, duplicated, or from another leader's copy. If it
-//! cannot open the queue, the copy restarts.
+//! cannot open the queue, the copy restarts. The pages of waiting retries are the last parts. They are sent after the
+//! seal, when they no longer change.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_base::error::Failure;
+use flotilla_replica::Replica;
+use flotilla_state::CopiedPopPages;
+use flotilla_state::limits::POP_PAGES_PER_COMMAND_MAX;
+use flotilla_state::pop::PopScope;
 use flotilla_state::{Command, CopyProgress, QueueState, QueueStateDelta, QueueStatePart};
 
 use super::steps::propose_in_group;
@@ -72,5 +77,37 @@ impl StateCopy {
         }
         self.sent = state;
         Ok(count)
+    }
+
+    /// Sends the pages of a sealed queue, after its last changes. `pages` has their lowest offsets by consumer group.
+    pub async fn send_pages(
+        &mut self,
+        broker: &Arc<Broker>,
+        replica: &Replica,
+        task: &MoveTask,
+        pages: Vec<(String, Vec<i64>)>,
+    ) -> Result<(), Failure> {
+        for (group, firsts) in pages {
+            for firsts in firsts.chunks(POP_PAGES_PER_COMMAND_MAX).map(<[i64]>::to_vec) {
+                let scope = PopScope {
+                    group: group.clone(),
+                    topic: task.step.topic.clone(),
+                    queue: task.step.queue,
+                };
+                let read = replica
+                    .read_state(move |state| firsts.iter().map(|first| state.pop_page(&scope, *first)).collect());
+                let pages: Option<Vec<_>> = read.await.map_err(|error| Failure::storage(&error))?;
+                let deleted = || Failure::Unavailable(format!("consumer group {group} was deleted during the move"));
+                let part = Command::CopyPopPages(CopiedPopPages {
+                    step: task.step.clone(),
+                    after: self.copied,
+                    group: group.clone(),
+                    pages: pages.ok_or_else(deleted)?,
+                });
+                propose_in_group(broker, task.to, &part, PART_TIMEOUT).await?;
+                self.copied.parts += 1;
+            }
+        }
+        Ok(())
     }
 }

@@ -156,7 +156,17 @@ impl TopicRepair<'_> {
     fn remaining_state(&self, queue: u32) -> QueueState {
         let name = &self.topic.config.name;
         match self.local().is_some() && self.state.bytes_of_queue(name, queue) <= STATE_BYTES_PER_COMMAND_MAX {
-            true => self.state.state_of_queue(name, queue),
+            true => {
+                // The pages of waiting retries do not fit, so their consumer groups resume at their consumer offsets.
+                let (mut state, paged) = (
+                    self.state.state_of_queue(name, queue),
+                    self.state.pops.pages_of_queue(name, queue),
+                );
+                state
+                    .pops
+                    .retain(|(group, _)| paged.iter().all(|(other, _)| other != group));
+                state
+            }
             false => QueueState {
                 last_store_time: -1,
                 ..QueueState::default()

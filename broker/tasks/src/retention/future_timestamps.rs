@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 use flotilla_api::message;
 use flotilla_base::backup::point_id::rfc3339;
+use flotilla_base::config::DelayLevels;
 use flotilla_base::process::clock::ClockVerdict;
 use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::OnReplica;
@@ -50,7 +51,8 @@ impl Task<OnReplica> for FutureTimestamps {
             return Ok(Next::Interval);
         }
         let searched = page_in::future_messages(broker, replica, self.paged_from).await;
-        let (next, has_corrected) = correct_timestamps(replica, WaitingId(self.from)).await;
+        let (next, has_corrected) =
+            correct_timestamps(replica, WaitingId(self.from), &broker.settings.policy.delay_levels).await;
         self.from = next.0;
         // A search that has found something continues to its end without waiting.
         self.is_correcting = has_corrected || self.is_correcting && self.from != 0;
@@ -68,7 +70,7 @@ impl Task<OnReplica> for FutureTimestamps {
 }
 
 /// Returns where the search continues, and whether a message was corrected.
-async fn correct_timestamps(replica: &Replica, from: WaitingId) -> (WaitingId, bool) {
+async fn correct_timestamps(replica: &Replica, from: WaitingId, levels: &DelayLevels) -> (WaitingId, bool) {
     let now_ms = replica.clock.now_ms();
     if replica.state.with(|state| state.runs_ahead(now_ms)) {
         info!(
@@ -84,7 +86,7 @@ async fn correct_timestamps(replica: &Replica, from: WaitingId) -> (WaitingId, b
     let mut reader = EntryReader::new(replica);
     let mut frames = Vec::new();
     for waiting in &ahead {
-        match corrected_due(&mut reader, waiting, now_ms).await {
+        match corrected_due(&mut reader, waiting, now_ms, levels).await {
             Ok(due) => frames.push(Command::SetDue(due).encode()),
             Err(error) => warn!(group = replica.name, topic = %waiting.topic, %error, "failed to read waiting message"),
         }
@@ -104,6 +106,7 @@ async fn corrected_due(
     reader: &mut EntryReader<'_>,
     waiting: &WaitingMessage,
     now_ms: i64,
+    levels: &DelayLevels,
 ) -> io::Result<DueCorrection> {
     let location = waiting.message.place;
     let frame = reader.frame(location.log_index(), location.slot()).await?;
@@ -112,7 +115,7 @@ async fn corrected_due(
     let message =
         message.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "waiting message not found in log"))?;
     let latest_ms = match waiting.message.what {
-        WaitKind::Time | WaitKind::Committed => due_when_committed(message.properties, now_ms),
+        WaitKind::Time | WaitKind::Committed => due_when_committed(message.properties, now_ms, levels),
         WaitKind::Half => now_ms + FIRST_CHECK_MS,
         WaitKind::Parked => i64::MAX,
     };

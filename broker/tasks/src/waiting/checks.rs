@@ -16,11 +16,12 @@ use flotilla_api::remoting::headers::transaction::CheckTransactionHeader;
 use flotilla_api::{message_id, properties};
 use flotilla_base::process::runner::{Next, Outcome};
 use flotilla_cluster::context::Broker;
+use flotilla_controller::features::Feature;
 use flotilla_replica::entry_reader::{self, EntryReader};
 use flotilla_replica::{Replica, propose};
 use flotilla_service::members::client_calls;
 use flotilla_state::Command;
-use flotilla_state::waiting::{WaitingChange, WaitingId};
+use flotilla_state::waiting::{CheckCount, WaitingChange};
 use flotilla_store::machine::WaitingMessage;
 use tracing::warn;
 
@@ -28,8 +29,6 @@ use super::{next_at, rendering};
 
 /// Maximum half messages checked in one round.
 const CHECKS_MAX: usize = 64;
-/// Interval between checks of a half message (RocketMQ: `transactionCheckInterval`).
-pub const CHECK_INTERVAL_MS: i64 = 30_000;
 
 /// Checks the half messages that are due.
 pub(super) async fn round(broker: &Arc<Broker>, replica: &Replica) -> Outcome {
@@ -38,7 +37,7 @@ pub(super) async fn round(broker: &Arc<Broker>, replica: &Replica) -> Outcome {
         return Ok(next_at(next_ms, replica.clock.now_ms()));
     }
     let mut reader = EntryReader::new(replica);
-    let (mut checked, mut postponed): (Vec<WaitingId>, Vec<WaitingId>) = (Vec::new(), Vec::new());
+    let (mut checked, mut postponed): (Vec<&WaitingMessage>, Vec<&WaitingMessage>) = (Vec::new(), Vec::new());
     let mut absent = BTreeSet::new();
     for half in &due {
         let reached = match build_check_request(broker, replica, &mut reader, half).await {
@@ -55,18 +54,36 @@ pub(super) async fn round(broker: &Arc<Broker>, replica: &Replica) -> Outcome {
                 false
             }
         };
-        if reached { &mut checked } else { &mut postponed }.push(half.id);
+        if reached { &mut checked } else { &mut postponed }.push(half);
     }
-    for (ids, counted) in [(checked, true), (postponed, false)] {
-        if ids.is_empty() {
+    for (halves, counted) in [(checked, true), (postponed, false)] {
+        if halves.is_empty() {
             continue;
         }
-        let next_ms = broker.clock.now_ms() + CHECK_INTERVAL_MS;
-        let change = WaitingChange::Checked { ids, next_ms, counted };
-        let logged = propose::reply(replica, &Command::Waiting(change)).await;
+        let logged = propose::reply(replica, &record_checks(broker, &halves, counted)).await;
         logged.context("failed to log transaction checks")?;
     }
     Ok(Next::NOW)
+}
+
+/// Returns the command that schedules the next check of these messages, or parks those that have had their last.
+fn record_checks(broker: &Broker, halves: &[&WaitingMessage], counted: bool) -> Command {
+    let policy = &broker.settings.policy;
+    let next_ms = broker.clock.now_ms() + policy.transaction_check_ms();
+    if !broker.directory.allows(Feature::FailingConsumers) {
+        let ids = halves.iter().map(|half| half.id).collect();
+        return Command::Waiting(WaitingChange::Checked { ids, next_ms, counted });
+    }
+    let count = |half: &&WaitingMessage| {
+        let checks = half.message.checks.saturating_add(counted.into());
+        CheckCount {
+            id: half.id,
+            checks,
+            next_ms,
+            is_parked: checks >= policy.transaction_checks_max,
+        }
+    };
+    Command::SetChecks(halves.iter().map(count).collect())
 }
 
 /// Returns the producer group of a half message and the check request to send to it.

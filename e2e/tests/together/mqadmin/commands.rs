@@ -150,9 +150,9 @@ const RUNTIME_INFORMATION: &[&str] = &[
 
 /// All of them, in the order in which they are run.
 pub const COMMANDS: &[Command] = &[
-    same(
+    differs(
         "updateTopic",
-        "the larger of the two queue numbers is taken, for reading and writing; the number only grows",
+        "`-b` applies to the whole cluster; the larger of the two queue numbers is taken, for reading and writing; the number only grows",
         &[
             call(
                 "-c {cluster} -t Made -r 3 -w 3",
@@ -167,27 +167,27 @@ pub const COMMANDS: &[Command] = &[
             newest(call("-c {cluster} -t Chat -a +message.type=LITE", &["success"], DONE)),
         ],
     ),
-    same(
+    differs(
         "updateTopicList",
-        "",
+        "`-b` applies to the whole cluster",
         &[call(
             "-c {cluster} -f {home}/topics.json",
             &["submit batch of topic config to {broker} success"],
             DONE,
         )],
     ),
-    same(
+    differs(
         "updateTopicPerm",
-        "",
+        "`-b` applies to the whole cluster",
         &[call(
             "-c {cluster} -t Made -p 4",
             &["update topic perm from 6 to 4"],
             DONE,
         )],
     ),
-    same(
+    differs(
         "updateSubGroup",
-        "`-m` (`consumeFromMinEnable`) is stored and shown and has no effect, as in RocketMQ",
+        "`-b` applies to the whole cluster; `-m` (`consumeFromMinEnable`) is stored and shown and has no effect, as in RocketMQ",
         &[
             call(
                 "-c {cluster} -g MadeGroup -r 5",
@@ -201,9 +201,9 @@ pub const COMMANDS: &[Command] = &[
             )),
         ],
     ),
-    same(
+    differs(
         "updateSubGroupList",
-        "",
+        "`-b` applies to the whole cluster",
         &[call(
             "-c {cluster} -f {home}/groups.json",
             &["submit batch of subscription group config to {broker} success"],
@@ -678,9 +678,9 @@ pub const COMMANDS: &[Command] = &[
         "",
         &[call("-c {cluster} -u app", &["delete user to", "success"], DONE)],
     ),
-    same(
+    differs(
         "deleteSubGroup",
-        "",
+        "`-b` applies to the whole cluster",
         &[call("-c {cluster} -g MadeGroup -r true", &["success"], DONE)],
     ),
     same(
@@ -692,9 +692,9 @@ pub const COMMANDS: &[Command] = &[
             DONE,
         )],
     ),
-    same(
+    differs(
         "setConsumeMode",
-        "",
+        "`-b` applies to the whole cluster",
         &[call("-c {cluster} -t Orders -g Billing -m POP", &["success"], DONE)],
     ),
     same(

@@ -48,6 +48,12 @@ pub fn check<'a>(
             may(READ, topic(parameter("topic")))
         }
         (
+            "POST",
+            "/v1/topics/{topic}/waiting/{id}/resume"
+            | "/v1/topics/{topic}/waiting/{id}/commit"
+            | "/v1/topics/{topic}/waiting/{id}/rollback",
+        ) => may(&[Action::Update], topic(parameter("topic"))),
+        (
             "GET",
             "/v1/topics/{topic}/light-queues"
             | "/v1/topics/{topic}/light-queues/{name}"
@@ -78,6 +84,10 @@ pub fn check<'a>(
         ("POST", "/v1/consumer-groups/{group}/reset" | "/v1/consumer-groups/{group}/dead-letters/resend") => {
             may(&[Action::Update], group())
         }
+        ("DELETE", "/v1/consumer-groups/{group}/offsets/{topic}") => {
+            may(&[Action::Update], group())?;
+            may(&[Action::Update], topic(parameter("topic")))
+        }
 
         // Any user may open a form: its action checks permissions on submission.
         (
@@ -85,6 +95,8 @@ pub fn check<'a>(
             "/console/create-topic"
             | "/console/send-message"
             | "/console/reset-offsets"
+            | "/console/delete-offsets"
+            | "/console/resolve-transaction"
             | "/console/limit-delivery"
             | "/console/hand-over"
             | "/console/resend-dead-letters"

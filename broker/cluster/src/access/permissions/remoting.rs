@@ -177,6 +177,8 @@ pub fn check(request: &RemotingCommand, may: &mut PermissionCheck<'_>) -> Result
             may(&[Action::Update], topic(field("topic")))?;
             may(&[Action::Update], Resource::Group(field("group")))?;
         }
+        // The leader checks that the half message belongs to this topic.
+        codes::RESUME_CHECK_HALF_MESSAGE => may(&[Action::Update], topic(field("topic")))?,
         codes::CLONE_GROUP_OFFSET => {
             may(&[Action::Get], Resource::Group(field("srcGroup")))?;
             may(&[Action::Update], Resource::Group(field("destGroup")))?;
@@ -338,7 +340,6 @@ mod tests {
             "QUERY_CORRECTION_OFFSET",
             "UPDATE_NAMESRV_CONFIG",
             "QUERY_DATA_VERSION",
-            "RESUME_CHECK_HALF_MESSAGE",
             "PUSH_REPLY_MESSAGE_TO_CLIENT",
             "ADD_WRITE_PERM_OF_BROKER",
             "UPDATE_AND_GET_GROUP_FORBIDDEN",

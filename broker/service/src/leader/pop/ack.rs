@@ -1,8 +1,8 @@
 //! Serves ACK_MESSAGE and BATCH_ACK_MESSAGE, which acknowledge popped messages.
 //!
 //! Acknowledgements are idempotent: a message that is no longer in flight counts as acknowledged. An old handle still
-//! acknowledges a message that was redelivered to another member, because it has been processed. Only an ordered pop
-//! requires the newest handle.
+//! acknowledges a message that was redelivered to another member, because it has been processed. Only an ordered pop,
+//! and a message that waits on disk, require the newest handle.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -12,10 +12,13 @@ use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::pop::AckMessageHeader;
 use flotilla_api::remoting::pop_handle::PopHandle;
 use flotilla_base::error::{Failure, check_group};
+use flotilla_cluster::context::Broker;
 use flotilla_replica::{Replica, propose};
 use flotilla_state::limits::POP_ACKS_PER_COMMAND_MAX;
+use flotilla_state::pop::PopScope;
 use flotilla_state::{Command, PopAck, State};
 
+use super::paging;
 use crate::leader::{light_scope, offset};
 
 /// Maximum number of messages in one ACK_MESSAGE.
@@ -106,7 +109,7 @@ pub fn check_offset(replica: &Replica, topic: &str, queue: u32, offset: i64) -> 
 }
 
 /// Serves ACK_MESSAGE.
-pub async fn ack(replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
+pub async fn ack(broker: &Broker, replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
     let mut ack = decode_ack(request)?;
     for offset in [ack.offsets.iter().min(), ack.offsets.iter().max()]
         .into_iter()
@@ -117,11 +120,50 @@ pub async fn ack(replica: &Replica, request: &RemotingCommand) -> Result<Remotin
     replica.state.with(|state| drop_stale_offsets(state, &mut ack));
     if !ack.offsets.is_empty() {
         // Each message had a request of its own.
-        let (callers, frame) = (ack.offsets.len(), Command::PopAck(ack).encode());
+        let (callers, frame) = (ack.offsets.len(), Command::PopAck(ack.clone()).encode());
         let proposed = replica.group.propose_for(callers, vec![frame]).await?;
         propose::outcome(proposed.replies.into_iter().next())?;
+        acknowledge_paged(broker, replica, ack).await?;
     }
     Ok(RemotingCommand::response(request, response::SUCCESS))
+}
+
+/// Repeats an applied acknowledgement for the messages that were on disk at the time.
+async fn acknowledge_paged(broker: &Broker, replica: &Replica, mut ack: PopAck) -> Result<(), Failure> {
+    let mut turn = None;
+    // The first round takes the lock, and each further one brings back a page with one of the messages.
+    for _ in 0..=ack.offsets.len() + paging::ATTEMPTS_MAX {
+        let remaining = |state: &State| {
+            let known = state.pops.get(&ack.group, &ack.topic, ack.queue)?;
+            let is_back = |offset: &i64| {
+                known
+                    .get(*offset)
+                    .is_some_and(|message| message.pop_time == ack.pop_time)
+            };
+            let remains =
+                |offset: &i64| is_back(offset) || known.pages().covering(*offset, ack.pop_time).next().is_some();
+            let offsets: Vec<i64> = ack.offsets.iter().copied().filter(remains).collect();
+            (!offsets.is_empty()).then(|| (offsets.iter().any(is_back), offsets))
+        };
+        let Some((is_back, offsets)) = replica.state.with(remaining) else {
+            return Ok(());
+        };
+        let scope = PopScope {
+            group: ack.group.clone(),
+            topic: ack.topic.clone(),
+            queue: ack.queue,
+        };
+        if turn.is_none() {
+            turn = Some(paging::lock(broker, &scope).await);
+            continue;
+        }
+        if !is_back && !Box::pin(paging::fetch(broker, replica, &scope, &offsets, ack.pop_time)).await? {
+            return Ok(());
+        }
+        ack.offsets = offsets;
+        propose::batch(replica, &commands(ack.clone())).await?;
+    }
+    Err(paging::no_room())
 }
 
 /// Drops offsets that were popped from a deleted topic of the same name, because they now refer to other messages. The
@@ -139,14 +181,21 @@ fn drop_stale_offsets(state: &State, ack: &mut PopAck) {
 }
 
 /// Serves BATCH_ACK_MESSAGE.
-pub async fn batch_ack(replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
+pub async fn batch_ack(
+    broker: &Broker,
+    replica: &Replica,
+    request: &RemotingCommand,
+) -> Result<RemotingCommand, Failure> {
     let mut acks = decode_batch(&request.body)?;
     for ack in &mut acks {
         offset::open_generation(replica, &ack.topic, ack.queue)?;
         replica.state.with(|state| drop_stale_offsets(state, ack));
     }
-    let commands: Vec<_> = acks.into_iter().flat_map(commands).collect();
+    let commands: Vec<_> = acks.iter().cloned().flat_map(commands).collect();
     propose::batch(replica, &commands).await?;
+    for ack in acks {
+        acknowledge_paged(broker, replica, ack).await?;
+    }
     Ok(RemotingCommand::response(request, response::SUCCESS))
 }
 

@@ -1,6 +1,5 @@
 //! Serves CHANGE_MESSAGE_INVISIBLETIME, which moves the redelivery time of a popped message.
 
-use flotilla_api::light::LIGHT_QUEUE;
 use flotilla_api::limits::INVISIBLE_MILLIS_MAX;
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
@@ -8,15 +7,19 @@ use flotilla_api::remoting::headers::pop::{
     ChangeInvisibleTimeHeader, ChangeInvisibleTimeResponse, REVIVE_QUEUE, REVIVE_QUEUE_ORDERED,
 };
 use flotilla_base::error::Failure;
+use flotilla_cluster::context::Broker;
+use flotilla_controller::features::Feature;
 use flotilla_replica::{Replica, propose};
-use flotilla_state::{Command, PopChange};
+use flotilla_state::pop::PopScope;
+use flotilla_state::{Command, PopChange, Refusal, Reply};
 
 use super::ack::{check_offset, parse_handle};
+use super::paging;
 use crate::leader::light_scope;
 
 /// A Flotilla extension: the message keeps its current handle.
 pub const KEEPS_HANDLE: &str = "keepsHandle";
-/// For a message of a light queue: its last delivery does not count as an attempt.
+/// The last delivery of the message does not count as an attempt.
 pub const SUSPEND: &str = "suspend";
 
 pub fn decode_change(request: &RemotingCommand, now: i64) -> Result<(PopChange, bool), Failure> {
@@ -46,7 +49,7 @@ pub fn decode_change(request: &RemotingCommand, now: i64) -> Result<(PopChange, 
 
 /// Changes a message's invisible time. Only the newest handle has an effect: the holder of an older one has lost the
 /// message to another member.
-pub async fn change(replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
+pub async fn change(broker: &Broker, replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
     let (change, ordered) = decode_change(request, replica.clock.now_ms())?;
     check_offset(replica, &change.topic, change.queue, change.offset)?;
     let header = ChangeInvisibleTimeResponse {
@@ -54,16 +57,56 @@ pub async fn change(replica: &Replica, request: &RemotingCommand) -> Result<Remo
         invisible_time: change.visible_at - change.new_pop_time,
         revive_queue: if ordered { REVIVE_QUEUE_ORDERED } else { REVIVE_QUEUE },
     };
-    // In-flight messages of light queues exist only at a feature level that has this command.
-    let suspends = request.fields.bool(SUSPEND) == Some(true)
-        && request.fields.contains(LIGHT_QUEUE)
+    // A node's metadata may lag, but light queues exist only at a feature level that has this command.
+    let is_light = flotilla_state::light::split(&change.group).1.is_some()
         && (replica.state).with(|state| state.pops.get(&change.group, &change.topic, change.queue).is_some());
-    let command = match suspends {
-        true => Command::PopSuspend(change),
-        false => Command::PopChange(change),
-    };
-    propose::one(replica, &command).await?;
+    let suspends =
+        request.fields.bool(SUSPEND) == Some(true) && (is_light || broker.directory.allows(Feature::LightQueues));
+    propose_change(broker, replica, change, suspends).await?;
     let mut response = RemotingCommand::response(request, response::SUCCESS);
     header.encode(&mut response.fields);
     Ok(response)
+}
+
+/// Proposes a change. If its message waits on disk, brings that back first.
+async fn propose_change(broker: &Broker, replica: &Replica, change: PopChange, suspends: bool) -> Result<(), Failure> {
+    let command = match suspends {
+        true => Command::PopSuspend(change.clone()),
+        false => Command::PopChange(change.clone()),
+    };
+    let PopChange {
+        group,
+        topic,
+        queue,
+        offset,
+        pop_time,
+        ..
+    } = change;
+    let scope = PopScope { group, topic, queue };
+    // Whether the message is in memory, and whether a page may have it.
+    let find = || {
+        replica.state.with(|state| {
+            state
+                .pops
+                .get(&scope.group, &scope.topic, queue)
+                .map_or((false, false), |known| {
+                    let is_back = known.get(offset).is_some_and(|message| message.pop_time == pop_time);
+                    (is_back, known.pages().covering(offset, pop_time).next().is_some())
+                })
+        })
+    };
+    let mut turn = None;
+    for _ in 0..=paging::ATTEMPTS_MAX {
+        let reply = propose::reply(replica, &command).await?;
+        let was_paged = reply == Reply::Refused(Refusal::NotInFlight) && find() != (false, false) && {
+            if turn.is_none() {
+                turn = Some(paging::lock(broker, &scope).await);
+            }
+            find().0 || Box::pin(paging::fetch(broker, replica, &scope, &[offset], pop_time)).await?
+        };
+        if !was_paged {
+            return propose::outcome(Some(reply)).map(drop);
+        }
+    }
+    Err(paging::no_room())
 }

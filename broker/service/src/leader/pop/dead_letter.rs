@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flotilla_api::limits::PROPERTIES_BYTES_MAX;
-use flotilla_api::message as wire;
+use flotilla_api::message::{self as wire, patch};
 use flotilla_api::message_id;
 use flotilla_api::names;
 use flotilla_api::properties;
@@ -24,8 +24,8 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::ack;
-use super::choose::{DEAD_LETTER_CLAIM_MS, DeadMessage};
 use super::read::message_at;
+use super::selection::{DEAD_LETTER_CLAIM_MS, DeadMessage};
 use crate::leader::send_properties;
 
 /// After this time, the remaining messages wait for the next claim, so that the current one does not expire while they
@@ -62,7 +62,7 @@ async fn send_claimed(broker: &Arc<Broker>, claim: &Pop, dead: &DeadMessage) {
         group, topic, queue, ..
     } = &acknowledged;
     let offset = dead.offset;
-    match dead_letter(broker, &acknowledged, &dead.message).await {
+    match dead_letter(broker, &acknowledged, &dead.message, Some(dead.attempts)).await {
         Ok(()) => info!(
             consumer_group = group,
             topic, queue, offset, "moved message to the dead-letter queue"
@@ -87,14 +87,28 @@ pub async fn dead_letter_now(broker: &Arc<Broker>, ack: &PopAck) -> Result<(), F
         };
         // Skip messages that have been removed.
         if let Some(message) = message_at(broker, &one, *offset).await? {
-            dead_letter(broker, &one, &message).await?;
+            dead_letter(broker, &one, &message, None).await?;
         }
     }
     Ok(())
 }
 
-async fn dead_letter(broker: &Arc<Broker>, acknowledged: &PopAck, message: &[u8]) -> Result<(), Failure> {
-    store_dead_letter(broker, light::split(&acknowledged.group).0, message).await?;
+/// `attempts` is the number of deliveries, unless the consumer has counted them itself.
+async fn dead_letter(
+    broker: &Arc<Broker>,
+    acknowledged: &PopAck,
+    message: &[u8],
+    attempts: Option<u32>,
+) -> Result<(), Failure> {
+    let stored = wire::view(message)
+        .map_err(|error| Failure::corrupt(&error))?
+        .reconsume_times;
+    let times = attempts.map_or(stored.saturating_add(1), |attempts| {
+        i32::try_from(attempts).unwrap_or(i32::MAX)
+    });
+    let mut message = message.to_vec();
+    patch::set_reconsume_times(&mut message, times).map_err(|error| Failure::corrupt(&error))?;
+    store_dead_letter(broker, light::split(&acknowledged.group).0, &message).await?;
     for offset in &acknowledged.offsets {
         let request = ack::ack_request(acknowledged, &[*offset]);
         envelopes::body_of((broker.as_client.request)(broker, request).await?)?;
@@ -144,11 +158,20 @@ fn properties_of_copy(stored: &str, topic: &str, id: &str, cluster: &str) -> Str
         let origin = |name| properties::get(stored, name).filter(|_| topic.starts_with(names::RETRY_PREFIX));
         let id = origin(properties::ORIGIN_MESSAGE_ID).unwrap_or(id);
         let topic = origin(properties::RETRY_TOPIC).unwrap_or(topic);
-        let length = copy.len();
-        properties::append(&mut copy, properties::DLQ_ORIGIN_TOPIC, topic);
-        properties::append(&mut copy, properties::DLQ_ORIGIN_MESSAGE_ID, id);
-        if send_properties::stored(&copy, cluster).len() > PROPERTIES_BYTES_MAX {
-            copy.truncate(length);
+        // gRPC consumers read the first pair, and remoting consumers the second.
+        for (topic_name, id_name) in [
+            (properties::DLQ_ORIGIN_TOPIC, properties::DLQ_ORIGIN_MESSAGE_ID),
+            (properties::RETRY_TOPIC, properties::ORIGIN_MESSAGE_ID),
+        ] {
+            let length = copy.len();
+            for (name, value) in [(topic_name, topic), (id_name, id)] {
+                if properties::get(&copy, name).is_none() {
+                    properties::append(&mut copy, name, value);
+                }
+            }
+            if send_properties::stored(&copy, cluster).len() > PROPERTIES_BYTES_MAX {
+                copy.truncate(length);
+            }
         }
     }
     copy
@@ -163,6 +186,7 @@ mod tests {
         let stored = |bytes: usize| send_properties::stored(&properties::encode([("long", "x".repeat(bytes))]), "c");
         let short = properties_of_copy(&stored(1), "T", "id", "c");
         assert_eq!(properties::get(&short, properties::DLQ_ORIGIN_TOPIC), Some("T"));
+        assert_eq!(properties::get(&short, properties::RETRY_TOPIC), Some("T"));
         let longest = stored(PROPERTIES_BYTES_MAX - stored(1).len() + 1);
         let copy = properties_of_copy(&longest, "T", "id", "c");
         assert_eq!(send_properties::stored(&copy, "c"), longest);

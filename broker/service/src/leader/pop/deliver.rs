@@ -15,15 +15,17 @@ use flotilla_cluster::clients::pop_turns::PopTurn;
 use flotilla_cluster::clients::traffic::TrafficAmount;
 use flotilla_cluster::context::Broker;
 use flotilla_replica::Replica;
-use flotilla_state::{Command, Refusal, Reply};
+use flotilla_state::{Refusal, Reply};
 use futures_util::future::join;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use super::choose::{PopSelection, SelectionLimits, candidates, choose};
+use super::candidates::candidates;
+use super::choose::{SelectionLimits, choose};
 use super::pop_request::PopRequest;
 use super::queue_growth::GrowthGate;
-use super::{dead_letter, empty_response};
+use super::selection::PopSelection;
+use super::{dead_letter, empty_response, paging};
 use crate::failures::overloaded;
 use crate::leader::offset;
 
@@ -31,7 +33,7 @@ use crate::leader::offset;
 const POP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an ordered pop may check whether added queues can start. Other queues may have messages meanwhile.
 const GATE_TIMEOUT: Duration = Duration::from_millis(700);
-/// Maximum queues changed by one attempt; each takes up to two frames of the log entry.
+/// Maximum queues changed by one attempt; each takes up to three frames of the log entry.
 const QUEUES_MAX: usize = 256;
 /// Maximum expired messages recorded by one attempt; the last queue may exceed it.
 const GONE_MAX: usize = 256;
@@ -110,9 +112,17 @@ async fn try_pop(
     request: &RemotingCommand,
 ) -> Result<PopAttempt, Failure> {
     let mut now = broker.clock.now_ms();
-    let mut queues: Vec<u32> = replica
-        .state
-        .with(|state| candidates(state, pop_request, now).collect());
+    let (mut queues, paged): (Vec<u32>, _) = replica.state.with(|state| {
+        let queues = candidates(state, pop_request, now).collect();
+        (queues, paging::needed(&broker.settings.policy, state, pop_request, now))
+    });
+    let mut failed = None;
+    if !paged.is_empty() {
+        // Other messages may be deliverable even if a page cannot be read.
+        failed = Box::pin(paging::run(broker, replica, pop_request, paged)).await.err();
+        now = broker.clock.now_ms();
+        queues = (replica.state).with(|state| candidates(state, pop_request, now).collect());
+    }
     if pop_request.attempt.is_some() {
         let mut gate = GrowthGate::new(broker, replica, &pop_request.group, GATE_TIMEOUT);
         for queue in std::mem::take(&mut queues) {
@@ -135,7 +145,7 @@ async fn try_pop(
     let reading = broker.clients.response_budget.begin_read(None, || false).await?;
     let begun = Instant::now();
     let (mut selections, mut messages, mut bytes, mut gone) = (Vec::new(), 0, 0, 0);
-    let (mut busy, mut failed, mut is_full, mut is_truncated) = (None, None, false, false);
+    let (mut busy, mut is_full, mut is_truncated) = (None, false, false);
     for queue in queues {
         if messages >= pop_request.messages_max || bytes >= PULL_BYTES_MAX {
             break;
@@ -207,11 +217,8 @@ pub(super) async fn propose_selections(
     is_truncated: bool,
     request: &RemotingCommand,
 ) -> Result<PopAttempt, Failure> {
-    let pops = selections.iter().flat_map(|selection| {
-        let pop = selection.needs_proposal.then(|| selection.pop.clone());
-        pop.into_iter().chain(selection.claim())
-    });
-    let frames = pops.map(|pop| Command::Pop(pop).encode()).collect();
+    let commands = selections.iter().flat_map(PopSelection::commands);
+    let frames = commands.map(|command| command.encode()).collect();
     // Consumers return with one acknowledgement per message, so the next entry lingers as for that many producers.
     let callers: usize = selections.iter().map(|selection| selection.delivered.len()).sum();
     // `join` polls in order, and the first poll queues the proposal.
@@ -231,6 +238,9 @@ pub(super) async fn propose_selections(
             // The claim succeeded, so no other pop has these messages.
             should_retry = true;
             dead_letter::spawn_send(broker, claim, std::mem::take(&mut selection.dead));
+        }
+        if selection.discounts {
+            replies.next();
         }
         if let Some(turn) = &selection.turn
             && reply != Some(Reply::Done)

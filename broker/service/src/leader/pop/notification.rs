@@ -11,7 +11,7 @@ use flotilla_cluster::context::Broker;
 use flotilla_replica::Replica;
 use tokio::time::{Instant, sleep_until};
 
-use super::choose;
+use super::candidates;
 use super::pop_request::PopRequest;
 
 pub fn notification_response(request: &RemotingCommand, has_message: bool, polling_full: bool) -> RemotingCommand {
@@ -74,12 +74,14 @@ pub async fn wait(
 
 /// Returns whether a local replica may have messages to pop.
 pub fn is_ready(replica: &Replica, pop_request: &PopRequest, now: i64) -> bool {
-    replica.state.with(|state| choose::has_message(state, pop_request, now))
+    replica
+        .state
+        .with(|state| candidates::has_message(state, pop_request, now))
 }
 
 /// Returns when the next in-flight message becomes visible on these replicas, but no later than `until`.
 pub fn next_redelivery(replicas: &[Arc<Replica>], pop_request: &PopRequest, now: i64, until: Instant) -> Instant {
-    let visible = |replica: &Arc<Replica>| replica.state.with(|state| choose::next_visible(state, pop_request));
+    let visible = |replica: &Arc<Replica>| replica.state.with(|state| candidates::next_visible(state, pop_request));
     replicas.iter().filter_map(visible).min().map_or(until, |at| {
         let left = u64::try_from(at.saturating_sub(now)).unwrap_or(0);
         until.min(Instant::now() + Duration::from_millis(left))

@@ -11,7 +11,8 @@ use flotilla_base::error::Failure;
 use flotilla_cluster::context::Broker;
 use flotilla_replica::Replica;
 
-use super::choose::{SelectionLimits, candidates, choose};
+use super::candidates::candidates;
+use super::choose::{SelectionLimits, choose};
 use super::pop_request::PopRequest;
 use super::{EMPTY_HEADER, empty_response};
 

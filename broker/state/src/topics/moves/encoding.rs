@@ -18,11 +18,11 @@ const SEALED_RECORD_VERSION: u8 = 1;
 pub(crate) const SEALED_WITH_GAPS_VERSION: u8 = 2;
 
 impl CopyProgress {
-    fn encode(&self, out: &mut Encoder) {
+    pub(crate) fn encode(&self, out: &mut Encoder) {
         out.u64(self.copy).u32(self.parts);
     }
 
-    fn decode(from: &mut Decoder<'_>) -> Result<Self, Malformed> {
+    pub(crate) fn decode(from: &mut Decoder<'_>) -> Result<Self, Malformed> {
         Ok(Self {
             copy: from.u64()?,
             parts: from.u32()?,
