@@ -31,7 +31,10 @@ fn longest_pause(client: &GrpcClient, flow: &Flow, mut since: Instant) -> Result
 }
 
 fn kill_each_node_under_ordered_sends(language: Language) -> Result<()> {
-    let program = Program::install(language)?;
+    // `Program::all` has reported the skip of a client that is missing.
+    let Some(program) = Program::all()?.into_iter().find(|program| program.language == language) else {
+        return Ok(());
+    };
     let (remoting, grpc) = (Balancer::bind()?, Balancer::bind()?);
     let home = vec![("FLOTILLA_HOME_ADDRESS", remoting.address.to_string())];
     let mut cluster = Shape::of(3).start_with_environment(home)?;
@@ -66,6 +69,11 @@ fn kill_each_node_under_ordered_sends(language: Language) -> Result<()> {
 #[test]
 fn ordered_java_sends_survive_the_kill_of_any_node() -> Result<()> {
     kill_each_node_under_ordered_sends(Language::Java)
+}
+
+#[test]
+fn ordered_go_sends_survive_the_kill_of_any_node() -> Result<()> {
+    kill_each_node_under_ordered_sends(Language::Go)
 }
 
 #[test]

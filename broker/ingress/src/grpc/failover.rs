@@ -5,6 +5,7 @@ use flotilla_api::grpc::{Address, AddressScheme, Broker as Named, Endpoints};
 use flotilla_api::remoting::language;
 use flotilla_base::peer::{NodeInfo, NodeView};
 use flotilla_controller::features::Feature;
+use flotilla_controller::topic::{TopicConfig, TopicKind};
 
 use super::CallContext;
 
@@ -12,7 +13,7 @@ use super::CallContext;
 /// the address that it connected to, if the cluster has a load balancer.
 ///
 /// Java and Python producers send only to writable entries. Their consumers receive only from readable ones, which stay at
-/// single nodes. Go clients ignore permissions.
+/// single nodes.
 pub(super) fn send_endpoints(call: &CallContext, nodes: &[Named], balanced: Option<Endpoints>) -> Option<Endpoints> {
     let broker = &call.server.broker;
     let balanced = || balanced.filter(|balanced| outlives(balanced, &broker.peers.nodes()));
@@ -23,6 +24,14 @@ pub(super) fn send_endpoints(call: &CallContext, nodes: &[Named], balanced: Opti
         language::JAVA | language::PYTHON => balanced(),
         _ => None,
     }
+}
+
+/// Returns whether every entry should have the address that the client connected to. Go producers ignore permissions and
+/// may choose any entry, and a route query does not say whether it comes from a producer.
+pub(super) fn is_for_all_entries(call: &CallContext, topic: &TopicConfig, balanced: &Endpoints) -> bool {
+    call.caller.language == language::GO
+        && topic.kind == TopicKind::Fifo
+        && outlives(balanced, &call.server.broker.peers.nodes())
 }
 
 /// Returns whether a client should stay at the address that it connected to. That must not be a node's own. And while a

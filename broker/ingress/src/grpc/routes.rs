@@ -45,7 +45,7 @@ pub(super) async fn query(call: CallContext, request: QueryRouteRequest) -> Resu
     presence::route_queried(&call, &topic.config.name).await;
     let (broker, config) = (&call.server.broker, &topic.config);
     let balanced = balanced_address(&call, request.endpoints);
-    let nodes = nodes(&call, balanced.as_ref(), &broker.nodes_near(None))?;
+    let nodes = nodes(&call, config, balanced.as_ref(), &broker.nodes_near(None))?;
     let accepted: Vec<i32> = accepted_types(config).iter().copied().map(i32::from).collect();
     let entry = |queue: u32, perm: u8, named: Named| MessageQueue {
         topic: Some(client_name(&namespace, &topic)),
@@ -101,7 +101,7 @@ pub(super) async fn assignment(
     }
     // A consumer asks the nodes of its route in turn, and would start over if their zones changed the response.
     let balanced = balanced_address(&call, request.endpoints);
-    let nodes = nodes(&call, balanced.as_ref(), &BTreeSet::new())?;
+    let nodes = nodes(&call, &topic.config, balanced.as_ref(), &BTreeSet::new())?;
     let config = call.server.broker.directory.subscription_group(&group);
     // A receive from a lite topic covers all queues, whichever it names.
     let ordered = config.is_some_and(|config| config.consume_message_orderly) && !topic.config.is_lite();
@@ -140,13 +140,18 @@ fn queue_placements(queues: u32, nodes: usize) -> impl Iterator<Item = (u32, usi
 }
 
 /// Returns the nodes to list for this client, preferably those in `near`, or this node if no other is known.
-fn nodes(call: &CallContext, balanced: Option<&Endpoints>, near: &BTreeSet<String>) -> Result<Vec<Named>, GrpcError> {
+fn nodes(
+    call: &CallContext,
+    topic: &TopicConfig,
+    balanced: Option<&Endpoints>,
+    near: &BTreeSet<String>,
+) -> Result<Vec<Named>, GrpcError> {
     let broker = &call.server.broker;
     // C++ producers and Rust clients keep their first route forever. Behind a load balancer, only the address that they
     // connected to outlives the nodes.
     let keeps_route = matches!(call.caller.language, language::CPP | language::RUST);
     let is_balanced = !broker.settings.home_address.is_empty();
-    let access_point = balanced.filter(|_| keeps_route);
+    let access_point = balanced.filter(|balanced| keeps_route || failover::is_for_all_entries(call, topic, balanced));
     let mut addresses = broker.peers.grpc_addresses();
     // A JVM caches the address of a name for 30 s, so it would call a restarted pod's old address. Also, only IP
     // addresses can share an entry.
