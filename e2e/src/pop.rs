@@ -124,14 +124,7 @@ impl Popper {
 
     /// Changes the invisibility time of a message and updates its handle.
     pub fn change(&mut self, message: &mut Popped, invisible: Duration) -> Result<RemotingCommand> {
-        let request = RemotingCommand::request(request::CHANGE_MESSAGE_INVISIBLETIME)
-            .with_field("consumerGroup", &message.group)
-            .with_field("topic", &message.topic)
-            .with_field("queueId", message.queue)
-            .with_field("extraInfo", &message.handle)
-            .with_field("offset", message.offset)
-            .with_field("invisibleTime", i64::try_from(invisible.as_millis())?);
-        let answer = self.0.call(request)?;
+        let answer = self.0.call(change_request(message, invisible))?;
         if answer.code == response::SUCCESS {
             message.handle = format!(
                 "{} {} {} {} 0 b {} {}",
@@ -153,6 +146,20 @@ impl Popper {
         let answer = self.0.call(request)?;
         expect(&answer, &[response::SUCCESS]).context("mode")
     }
+}
+
+/// Builds the request that makes a message visible again after this time.
+pub fn change_request(message: &Popped, invisible: Duration) -> RemotingCommand {
+    RemotingCommand::request(request::CHANGE_MESSAGE_INVISIBLETIME)
+        .with_field("consumerGroup", &message.group)
+        .with_field("topic", &message.topic)
+        .with_field("queueId", message.queue)
+        .with_field("extraInfo", &message.handle)
+        .with_field("offset", message.offset)
+        .with_field(
+            "invisibleTime",
+            i64::try_from(invisible.as_millis()).unwrap_or(i64::MAX),
+        )
 }
 
 /// Builds the request that acknowledges a message with this handle.

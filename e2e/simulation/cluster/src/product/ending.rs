@@ -10,7 +10,7 @@ use super::model::{Kind, Topic};
 use super::stage::Stage;
 use super::traffic::{POPPERS, PULLERS};
 use super::world::Site;
-use super::{Feature, reading, settling, traffic};
+use super::{Feature, failing, reading, settling, traffic};
 use crate::clients::now;
 use crate::http::items;
 
@@ -68,6 +68,7 @@ fn await_waiting_messages(stage: &mut Stage<'_>) -> Result<()> {
 }
 
 fn check_consumers(stage: &mut Stage<'_>, site: Site) -> Result<()> {
+    let plan = stage.world.plan.clone();
     for (feature, group) in [(Feature::Pull, PULLERS), (Feature::Pop, POPPERS)] {
         stage.until("consumers catch up", |stage| {
             // Each time, because an earlier request of an operator may still take effect.
@@ -80,6 +81,15 @@ fn check_consumers(stage: &mut Stage<'_>, site: Site) -> Result<()> {
                 .filter(|_| stage.world.plan.has(feature));
             topics.try_for_each(|(_, topic)| topic.check_delivered(group, now()))
         })?;
+        for (_, topic) in existing_topics(stage).into_iter().filter(|_| plan.has(feature)) {
+            stage.until("the lag ends", |stage| {
+                failing::check_lag(stage, site, group, &topic.name, 0)
+            })?;
+        }
+    }
+    let topics = existing_topics(stage).into_iter();
+    for (index, _) in topics.filter(|(_, topic)| plan.has(Feature::Failing) && failing::is_consumed(topic)) {
+        failing::check(stage, site, index)?;
     }
     Ok(())
 }

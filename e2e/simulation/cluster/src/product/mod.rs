@@ -10,6 +10,7 @@ mod damage;
 mod disasters;
 mod disks;
 mod ending;
+mod failing;
 mod history;
 mod incidents;
 mod links;

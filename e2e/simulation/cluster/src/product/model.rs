@@ -123,6 +123,9 @@ pub struct Topic {
     pub delivered: BTreeMap<&'static str, BTreeSet<String>>,
     /// The acknowledgements of POP consumers: consumer group, offset and body.
     pub acks: Vec<Write<(&'static str, i64, String)>>,
+    /// When the failing consumer last received each body, and its resets to the beginning, each with its number of queues.
+    pub last_received: BTreeMap<String, u64>,
+    pub resets: Vec<Write<u32>>,
     /// The offsets that the pull consumer has committed, by queue.
     pub commits: BTreeMap<u32, Vec<Write<i64>>>,
     /// The label of the message that was seen in each queue at each offset.
@@ -157,6 +160,8 @@ impl Topic {
             messages: Vec::new(),
             delivered: BTreeMap::new(),
             acks: Vec::new(),
+            last_received: BTreeMap::new(),
+            resets: Vec::new(),
             commits: BTreeMap::new(),
             places: BTreeMap::new(),
             recovered_at: 0,
@@ -214,6 +219,7 @@ impl Topic {
 
     pub fn forgive_acks(&mut self, since: u64) {
         self.acks.iter_mut().for_each(|write| write.forgive(since));
+        self.resets.iter_mut().for_each(|write| write.forgive(since));
         self.commits
             .values_mut()
             .flatten()
@@ -320,6 +326,23 @@ impl Topic {
                 && matches!(ack.outcome, Outcome::Acknowledged(at) if at < begin)
         });
         ensure!(earlier.is_none(), "{} delivered again: {earlier:?}", self.name);
+        Ok(())
+    }
+
+    /// Fails unless the failing consumer has received every message that must be readable, since the last reset of all queues.
+    pub fn check_received_since_reset(&self, now: u64) -> Result<()> {
+        let mut resets = self.resets.iter();
+        let reset = resets.rfind(|reset| reset.is_acknowledged() && reset.value >= self.queues);
+        let since = reset.map_or(0, |reset| reset.begin);
+        let skipped = self
+            .required(now)
+            .find(|body| self.last_received.get(*body) < Some(&since));
+        let skipped = skipped.map(label_of);
+        ensure!(
+            skipped.is_none(),
+            "{skipped:?} of {} was not received since {since}",
+            self.name
+        );
         Ok(())
     }
 

@@ -10,10 +10,10 @@ use flotilla_e2e::client::{SUCCESS, expect};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::Feature;
 use super::model::{EXPIRES_AFTER_MS, Kind, Outcome, Topic, Write};
 use super::traffic::{self, POPPERS, PULLERS};
 use super::world::{Site, World};
+use super::{Feature, failing};
 use crate::clients::now;
 use crate::http::items;
 
@@ -50,9 +50,9 @@ pub async fn create_topics(world: &World) {
 pub fn start(world: &World) {
     use Feature::{
         Backup, CancelReplicaMove, Change, Create, DeliveryLimit, Drain, Evacuate, Grow, Move, MoveReplica, Recreate,
-        Upgrade,
+        Reset, Upgrade,
     };
-    let settings = vec![Create, Change, Grow, Recreate, DeliveryLimit];
+    let settings = vec![Create, Change, Grow, Recreate, DeliveryLimit, Reset];
     for among in [
         settings,
         vec![Move],
@@ -96,6 +96,10 @@ async fn operate(world: &World, operation: Feature) -> Result<()> {
         Feature::Evacuate => empty_for_a_while(world, site, &format!("/v1/nodes/n{}", number()), "evacuate").await,
         Feature::Backup => back_up(world).await,
         Feature::DeliveryLimit => change_delivery_limit(world, site).await,
+        Feature::Reset => {
+            let _only_change = world.topic_changes.lock().await;
+            failing::reset(world, world.active()).await
+        }
         _ => {
             let _only_change = world.topic_changes.lock().await;
             change_topics(world, operation).await

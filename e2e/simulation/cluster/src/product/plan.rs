@@ -31,6 +31,8 @@ pub enum Feature {
     /// The pull consumer sends messages back.
     Retries,
     DeadLetters,
+    /// A POP consumer always fails on some messages, and retries wait on disk.
+    Failing,
     // Routine operations.
     Create,
     Change,
@@ -38,6 +40,8 @@ pub enum Feature {
     Recreate,
     /// The delivery limit of a consumer group is set, changed or removed.
     DeliveryLimit,
+    /// The offsets of the failing consumer are reset.
+    Reset,
     Move,
     Drain,
     Evacuate,

@@ -14,6 +14,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::damage::Damage;
 use super::disks::Backlog;
+use super::failing::RETURNERS;
 use super::model::{CLOCKS_APART_MS, Kind, Topic};
 use super::plan::REPLICAS;
 use super::traffic::{FAILERS, POPPERS, PULLERS};
@@ -112,6 +113,9 @@ impl<'a> Stage<'a> {
         if !random.one_in(4) {
             self.cluster.log.scrub_seconds = 0;
         }
+        if plan.has(Feature::Failing) {
+            self.cluster.policy.pop_memory_messages = random.pick(&[2, 8, 32]);
+        }
         self.cluster.controller_policy.replicas = plan.replicas;
         if plan.has(Feature::LostNode) && random.one_in(2) {
             self.cluster.controller_policy.replace_after = "15s".to_owned();
@@ -127,7 +131,7 @@ impl<'a> Stage<'a> {
             ensure!(groups.len() == usize::from(stage.cluster.nodes), "{groups:?}");
             Ok(())
         })?;
-        for (group, retries) in [(PULLERS, 16), (POPPERS, 1_000), (FAILERS, 0)] {
+        for (group, retries) in [(PULLERS, 16), (POPPERS, 1_000), (FAILERS, 0), (RETURNERS, 1_000_000)] {
             let path = format!("/v1/consumer-groups/{group}");
             self.insist(Site::Main, "PUT", &path, json!({ "max_retries": retries }))?;
         }

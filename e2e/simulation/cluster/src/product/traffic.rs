@@ -13,11 +13,11 @@ use flotilla_e2e::transaction::{Half, half_request};
 use flotilla_e2e::{filler, history};
 use serde_json::{Value, json};
 
-use super::Feature;
 use super::history::{Stored, label_of};
 use super::model::{CLOCKS_APART_MS, Kind, LMQ, Message, Outcome, Topic, Write};
 use super::reading::messages_of;
 use super::world::{Site, World};
+use super::{Feature, failing};
 use crate::caller::Caller;
 use crate::clients::{committed, now};
 
@@ -56,6 +56,7 @@ pub fn start(world: &World) {
         Some(Feature::Pull),
         Some(Feature::Pop),
         Some(Feature::DeadLetters),
+        Some(Feature::Failing),
     ] {
         if role.is_none_or(|feature| world.plan.has(feature)) {
             tokio::spawn(run(world.clone(), role));
@@ -82,6 +83,7 @@ async fn run(world: World, role: Option<Feature>) {
             }
             Some(Feature::Pull) => pull(&world, site, &mut caller, index).await,
             Some(Feature::Pop) => pop(&world, site, index).await,
+            Some(Feature::Failing) => failing::consume(&world, &mut caller, index).await,
             Some(_) if world.state.lock().fails_messages => fail(&world, site, index).await,
             _ => Ok(()),
         };
