@@ -102,8 +102,7 @@ final class Generator {
     }
 
     private void replay() {
-        // See Listed.LAG_AFTER_LITE_PULL_RESET.
-        if (canReset() && group.kind() != Kind.LITE_PULL) {
+        if (canReset()) {
             reset();
             settle(false);
         } else {

@@ -6,7 +6,7 @@ import java.util.Optional;
 import java.util.regex.Pattern;
 import java.util.stream.Collectors;
 
-/** The known differences from Apache RocketMQ. Running this class prints the tables of {@code docs/differences.md}. */
+/** The intended differences from Apache RocketMQ. Running this class prints the table of {@code docs/differences.md}. */
 public enum Listed {
     LONG_DELAYS("A delay of a week", "Rejected: the limit is 3 days, or 1 day over gRPC.", "Accepted.",
         "Delayed messages wait on disk, for up to `policy.delay_seconds_max`.",
@@ -40,10 +40,21 @@ public enum Listed {
         rule("dead letter property REAL_TOPIC", ".*", "%.*", "(?!%).*"),
         rule("dead letter property WAIT", ".*", ".*", "true|false"),
         rule("dead letter property DLQ_ORIGIN_(TOPIC|MESSAGE_ID)", ".*", "absent", ".*")),
-    GRPC_GROUPS_IN_TOOLS("`mqadmin consumerConnection` and `consumerProgress` for a running gRPC group", "Code 206 or 17.",
-        "The members and the lag.", "RocketMQ's brokers do not know the proxy's clients.",
+    POPPED_DEAD_LETTER("A dead letter of an unordered gRPC group",
+        "`RETRY_TOPIC` can name an internal retry topic, and the count of attempts is one more than the deliveries.",
+        "`RETRY_TOPIC` names the original topic, and the count equals the deliveries.", "The dead letters of push consumers are like this on both.",
+        rule("dead letter property RETRY_TOPIC", "GRPC_.*", "%RETRY%.*", "(?!%|absent).*"),
+        rule("dead letter attempt", "GRPC_.*", "3", "2"),
+        rule("dead letter attempt", "GRPC_.*", "4", "3"),
+        rule("dead letter attempt", "GRPC_.*", "5", "4")),
+    DELAYED_MESSAGE_BY_ID("`mqadmin queryMsgById` with the id that the send of a delayed message returned",
+        "Shows the message in `SCHEDULE_TOPIC_XXXX` or `rmq_sys_wheel_timer`.", "Shows it in its own topic.", "Those internal topics do not exist.",
+        rule("queryMsgById", ".*\\(DELAY .*", "m\\d+ in (SCHEDULE_TOPIC_XXXX|rmq_sys_wheel_timer)", "m\\d+ in s\\d+-DELAY")),
+    GRPC_GROUPS_IN_TOOLS("`mqadmin consumerConnection` and `consumerProgress` for a running gRPC group",
+        "Code 206 or 17. With `-t`, also a lag in a topic that the group does not subscribe to.", "The members, and the lag in their topics.", "RocketMQ's brokers do not know the proxy's clients.",
         rule("consumerConnection", "GRPC_.*", "error (17|206)", "\\[all members, .*"),
-        rule("consumerProgress", "GRPC_.*", "error 17", "0")),
+        rule("consumerProgress", "GRPC_.*", "error 17", "0"),
+        rule("consumerProgress -t", "GRPC_\\w+ unsubscribed .*", "\\d+", "0")),
     NEW_GROUP_IN_TOOLS("`mqadmin consumerConnection` for a group that never ran", "Code 17.", "Code 206.",
         "That is the code for a group without members.",
         rule("response", ".* CONNECTIONS_OF_OFFLINE_GROUP", "error 17", "error 206")),
@@ -61,21 +72,7 @@ public enum Listed {
     POP_SUBSCRIPTIONS("`mqadmin consumerConnection` for a POP group", "Also lists a retry topic for each subscribed topic.",
         "Does not list those.", "A popped message is retried from its own queue."),
     LOST_RESET("Resetting the offsets of a running remoting consumer", "Sometimes does not reach all queues.",
-        "Stays pending until the consumer has adopted it.", "The consumer would overwrite the new offsets with its own."),
-
-    // Defects. Remove an entry with its fix.
-    LAG_WITHOUT_SUBSCRIPTION("`mqadmin consumerProgress` for a topic that the running members do not subscribe to", "No lag.",
-        "All messages that the group has not consumed.", null,
-        rule("consumerProgress( -t)?", ".* unsubscribed .*", "0|error 17", "[1-9]\\d*")),
-    WAITING_MESSAGE_BY_ID("`mqadmin queryMsgById` with the id that the send of a delayed message returned", "Finds the message.",
-        "Finds nothing.", null,
-        rule("queryMsgById", ".*\\(DELAY .*", "m\\d+ in .*", "error 208")),
-    LAG_AFTER_LITE_PULL_RESET("The lag after a reset of a running lite pull consumer", "Returns to 0.",
-        "Sometimes stays above 0, although the consumer has received and committed every message again.", null),
-    POPPED_DEAD_LETTER("A dead letter of a gRPC group", "Has `RETRY_TOPIC`, `ORIGIN_MESSAGE_ID` and a count of its attempts.",
-        "Has none of them.", null,
-        rule("dead letter property (RETRY_TOPIC|ORIGIN_MESSAGE_ID)", "GRPC_.*", ".*", "absent"),
-        rule("dead letter attempt", "GRPC_.*", "\\d+", "1"));
+        "Stays pending until the consumer has adopted it.", "The consumer would overwrite the new offsets with its own.");
 
     /** The subject begins with the kind of the consumer group. */
     private record Rule(Pattern aspect, Pattern subject, Pattern apache, Pattern flotilla) {
@@ -86,13 +83,10 @@ public enum Listed {
     }
 
     private final List<String> cells;
-    /** Why the difference is intended, or null for a defect. */
-    private final String reason;
     private final List<Rule> rules;
 
     Listed(String subject, String apache, String flotilla, String reason, Rule... rules) {
-        this.cells = List.of(subject, apache, flotilla);
-        this.reason = reason;
+        this.cells = List.of(subject, apache, flotilla, reason);
         this.rules = List.of(rules);
     }
 
@@ -108,17 +102,8 @@ public enum Listed {
         return !rules.isEmpty();
     }
 
-    boolean isDefect() {
-        return reason == null;
-    }
-
-    private static String rows(boolean ofDefects) {
-        return Arrays.stream(values()).filter(entry -> entry.isDefect() == ofDefects)
-            .map(entry -> "| " + String.join(" | ", entry.cells) + (ofDefects ? "" : " | " + entry.reason) + " |\n").collect(Collectors.joining());
-    }
-
     public static void main(String[] arguments) {
-        System.out.print("## Intended differences\n\n| Case | RocketMQ | Flotilla | Reason |\n|---|---|---|---|\n" + rows(false)
-            + "\n## Known defects\n\nThese differences are not intended.\n\n| Case | RocketMQ | Flotilla |\n|---|---|---|\n" + rows(true));
+        System.out.print("| Case | RocketMQ | Flotilla | Reason |\n|---|---|---|---|\n"
+            + Arrays.stream(values()).map(entry -> "| " + String.join(" | ", entry.cells) + " |\n").collect(Collectors.joining()));
     }
 }
