@@ -6,7 +6,7 @@
 //! | `send` | `topic`; `count`, `pause` (ms), `body`, `tag`, `groups` of messages, `delay` (ms), `urgent`, `lite` topic, `sizes`, `recall`; `end` of a transaction: `commit`, `rollback`, or `check` to leave it to the checker | `sent BODY ID`, `refused BODY WHY`, `due MS` of the first, `recalled BODY`, `checked BODY`, `done` |
 //! | `burst` | Java only. `topic`, `bytes` per message, and `counts`: the number of concurrent sends in each round, such as `1,40`. Sends are not retried | `ready`, `started COUNT` per round, `sent BODY ID`, `refused BODY WHY`, `done` |
 //! | `next` | none. Starts the next round of the `burst` of this name | |
-//! | `push` | `topic`, `group`; `tag` or `sql`; `fail`: number of deliveries of each message to fail | `ready`, `got BODY ID ATTEMPT`; preceded by `size BODY SIZE` if it was sent with a size |
+//! | `push` | `topic`, `group`; `tag` or `sql`; `fail`: number of deliveries of each message to fail. Java only: `only`, the prefix of the bodies that fail; `work` (ms) per message | `ready`, `got BODY ID ATTEMPT`; preceded by `size BODY SIZE` if it was sent with a size |
 //! | `simple` | the same; `again`, instead of `fail`: seconds by which to defer each message once. Java only: `also`, a topic to subscribe to after the start; `idle`: receive nothing before `stop` | the same, `failed WHY` |
 //! | `lite` | `topic`, `group`, and the `lite` topic to subscribe to; Java takes a list, such as `a,b` | `ready`, `refused WHY`, `got BODY ID ATTEMPT` |
 //! | `lite-simple` | Java only. The same, with a simple consumer | `ready`, `got BODY ID ATTEMPT`, `failed WHY` |

@@ -103,7 +103,16 @@ impl SignedClients {
 
     /// Starts a consumer as a user.
     pub fn consume(&mut self, credentials: &str) -> Result<()> {
-        self.process.tell(&format!("consume {credentials}"))?;
+        self.start_consumer("consume", credentials)
+    }
+
+    /// Starts an orderly consumer, which retries a message with the body `poison` for ever.
+    pub fn consume_in_order(&mut self, credentials: &str) -> Result<()> {
+        self.start_consumer("order", credentials)
+    }
+
+    fn start_consumer(&mut self, verb: &str, credentials: &str) -> Result<()> {
+        self.process.tell(&format!("{verb} {credentials}"))?;
         let started = format!("consuming {credentials}");
         wait::until("a consumer starts", DONE_WITHIN, || {
             Ok(self.told.lock().contains(&started).then_some(()))

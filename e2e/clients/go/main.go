@@ -59,7 +59,7 @@ func send(user string) (string, error) {
 	return "SEND_OK", nil
 }
 
-func consume(user string) error {
+func consume(user string, orderly bool) error {
 	// Others see the name of an instance.
 	name, _, _ := strings.Cut(user, ":")
 	made, err := rocketmq.NewPushConsumer(
@@ -68,6 +68,7 @@ func consume(user string) error {
 		consumer.WithInstance("consumer-"+name),
 		consumer.WithConsumeFromWhere(consumer.ConsumeFromFirstOffset),
 		consumer.WithCredentials(credentials(user)),
+		consumer.WithConsumerOrder(orderly),
 	)
 	if err != nil {
 		return err
@@ -75,6 +76,9 @@ func consume(user string) error {
 	got := func(_ context.Context, messages ...*primitive.MessageExt) (consumer.ConsumeResult, error) {
 		for _, message := range messages {
 			fmt.Println("got", user, string(message.Body))
+			if orderly && string(message.Body) == "poison" {
+				return consumer.SuspendCurrentQueueAMoment, nil
+			}
 		}
 		return consumer.ConsumeSuccess, nil
 	}
@@ -94,7 +98,7 @@ func main() {
 				outcome = inOurWords.Replace(err.Error())
 			}
 			fmt.Println("sent", user, outcome)
-		} else if err := consume(user); err != nil {
+		} else if err := consume(user, verb == "order"); err != nil {
 			fmt.Println("failed", user, err)
 		} else {
 			fmt.Println("consuming", user)

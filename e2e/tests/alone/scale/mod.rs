@@ -5,6 +5,7 @@ mod delayed;
 mod long_polls;
 mod refill;
 mod retained;
+mod retries;
 
 use std::time::{Duration, Instant};
 

@@ -162,3 +162,48 @@ fn lmq_read_and_send_back_require_permission_for_that_lmq() -> Result<()> {
     ensure!(status == 403, "{status} {body}");
     Ok(())
 }
+
+#[test]
+fn resolving_a_transaction_and_deleting_offsets_need_update_permission_and_are_audited() -> Result<()> {
+    let rule = |resource: &str, actions| json!({ "resource": resource, "actions": actions, "decision": "allow" });
+    let everything_else = json!(["Pub", "Sub", "Get"]);
+    let (cluster, node) = start(
+        json!([
+            rule("Topic:salary", everything_else),
+            rule("Topic:other", json!(["Update"]))
+        ]),
+        &[("FLOTILLA_AUDIT_TOPIC", "audit")],
+    )?;
+    let (admin, ann) = (cluster.http(node), cluster.http(node).signed_in(ANN.0, ANN.1));
+    admin.create_topic("other", 1)?;
+    admin.put_ok("/v1/consumer-groups/payroll", &json!({}))?;
+    let mut client = connect(cluster.remoting(node))?;
+    let sent = client.call_ok(half_request(TOPIC, 0, "raise", "payers"))?;
+    let id = sent.fields.get("msgId").context("no id")?;
+    let commit = format!("/v1/topics/{TOPIC}/waiting/{id}/commit");
+    let offsets = format!("/v1/consumer-groups/payroll/offsets/{TOPIC}");
+
+    assert_eq!(ann.request("POST", &commit, None)?.status, 403);
+    assert_eq!(ann.request("DELETE", &offsets, None)?.status, 403);
+    // The permission for another topic does not reach this message.
+    let elsewhere = format!("/v1/topics/other/waiting/{id}/commit");
+    assert_eq!(ann.request("POST", &elsewhere, None)?.status, 404);
+    for (topic, code) in [(TOPIC, response::NO_PERMISSION), ("other", response::SYSTEM_ERROR)] {
+        let resume = RemotingCommand::request(codes::RESUME_CHECK_HALF_MESSAGE)
+            .with_field("topic", topic)
+            .with_field("msgId", id);
+        expect(&client.call_idempotent(resume)?, &[code])?;
+    }
+
+    assert_eq!(admin.request("POST", &commit, None)?.status, 204);
+    assert_eq!(admin.request("DELETE", &offsets, None)?.status, 204);
+    for expected in [
+        format!("admin POST {commit} done"),
+        format!("admin DELETE {offsets} done"),
+    ] {
+        wait::until(&expected, SENT_WITHIN, || {
+            Ok(super::tools::noted(&cluster, &expected)?.pop())
+        })?;
+    }
+    Ok(())
+}

@@ -83,7 +83,7 @@ pub fn run(cluster: &Cluster) -> Result<()> {
     ask("users cid --delete")?;
 
     let noted = wait::until("the audit topic has the last change", ASKED_WITHIN, || {
-        let noted = noted_of_cid(cluster)?;
+        let noted = noted(cluster, CID.0)?;
         Ok(noted
             .iter()
             .any(|line| line.contains("DELETE /v1/users/cid"))
@@ -103,8 +103,8 @@ pub fn run(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// The lines of the audit topic that name this user, in short.
-fn noted_of_cid(cluster: &Cluster) -> Result<Vec<String>> {
+/// The lines of the audit topic that contain `text`, in short.
+pub fn noted(cluster: &Cluster, text: &str) -> Result<Vec<String>> {
     let found = cluster
         .http(1)
         .get_ok("/v1/messages?topic=audit&queue=0&offset=0&max=100")?;
@@ -116,6 +116,6 @@ fn noted_of_cid(cluster: &Cluster) -> Result<Vec<String>> {
             ["user", "action", "on", "outcome", "what"].map(|name| line[name].as_str().unwrap_or_default());
         noted.push(format!("{user} {action} {on} {outcome}: {what}"));
     }
-    noted.retain(|line| line.contains(CID.0));
+    noted.retain(|line| line.contains(text));
     Ok(noted)
 }

@@ -3,6 +3,7 @@ package flotilla.e2e;
 import java.nio.charset.StandardCharsets;
 import java.util.HashMap;
 import java.util.Map;
+import java.util.function.Consumer;
 import org.apache.rocketmq.acl.common.AclClientRPCHook;
 import org.apache.rocketmq.acl.common.SessionCredentials;
 import org.apache.rocketmq.client.consumer.DefaultMQPullConsumer;
@@ -25,6 +26,8 @@ import org.apache.rocketmq.remoting.RPCHook;
  *
  * <p>A body and a delay in seconds may follow {@code send USER:PASSWORD}. {@code return USER:PASSWORD OFFSET LEVEL} pulls a
  * message from a topic with one queue, sends it back with that delay level, and prints like {@code send}.
+ *
+ * <p>{@code order USER:PASSWORD} starts an orderly consumer, which retries a message with the body {@code poison} for ever.
  *
  * <p>Properties: {@code namesrv}, {@code topic}, {@code group}.
  */
@@ -49,7 +52,7 @@ public final class SignedClients {
                 sendBack(words[1], Long.parseLong(words[2]), Integer.parseInt(words[3]));
                 Program.print("sent " + words[1] + " SEND_OK");
             } else {
-                consume(words[1]);
+                consume(words[1], words[0].equals("order"));
                 Program.print("consuming " + words[1]);
             }
         }
@@ -115,7 +118,7 @@ public final class SignedClients {
         consumer.shutdown();
     }
 
-    private static void consume(String credentials) throws Exception {
+    private static void consume(String credentials, boolean orderly) throws Exception {
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(
             System.getProperty("group"), hook(credentials), new AllocateMessageQueueAveragely());
         consumer.setNamesrvAddr(System.getProperty("namesrv"));
@@ -124,8 +127,16 @@ public final class SignedClients {
         consumer.setUseTLS(credentials.endsWith("@tls"));
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
         consumer.subscribe(System.getProperty("topic"), "*");
-        consumer.registerMessageListener(
-            Listeners.concurrent(message -> Program.print("got " + credentials + " " + Inbox.body(message))));
+        Consumer<MessageExt> print = message -> Program.print("got " + credentials + " " + Inbox.body(message));
+        if (orderly) {
+            consumer.registerMessageListener(Listeners.orderly(print.andThen(message -> {
+                if (Inbox.body(message).equals("poison")) {
+                    throw new IllegalStateException("poison");
+                }
+            })));
+        } else {
+            consumer.registerMessageListener(Listeners.concurrent(print));
+        }
         consumer.start();
     }
 }

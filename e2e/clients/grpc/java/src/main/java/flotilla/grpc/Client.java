@@ -16,6 +16,7 @@ import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.locks.LockSupport;
 import org.apache.rocketmq.client.apis.ClientConfiguration;
 import org.apache.rocketmq.client.apis.ClientConfigurationBuilder;
 import org.apache.rocketmq.client.apis.ClientException;
@@ -234,8 +235,9 @@ public final class Client {
             .setSubscriptionExpressions(Map.of(task.words.get("topic"), task.filter()))
             .setMessageListener(message -> {
                 task.got(message);
+                LockSupport.parkNanos(task.number("work", 0) * 1_000_000L);
                 // A consumer that never fails remembers nothing: it may run for hours.
-                boolean fails = task.words.containsKey("fail")
+                boolean fails = task.words.containsKey("fail") && body(message).startsWith(task.words.getOrDefault("only", ""))
                     && failures.merge(body(message), 1, Integer::sum) <= task.number("fail", 0);
                 return fails ? ConsumeResult.FAILURE : ConsumeResult.SUCCESS;
             })
