@@ -52,7 +52,16 @@ impl Consumer {
 
     /// Like `start`, with a subscription to `topic`.
     pub fn subscribing(client_id: &str, groups: &[String], topic: &str, ports: &[u16]) -> Result<Self> {
-        let heartbeat = heartbeat(client_id, groups, topic);
+        Self::beating(client_id, heartbeat(client_id, groups, topic), ports)
+    }
+
+    /// Like `subscribing`, but not broadcasting, so that the groups have a lag.
+    pub fn clustering(client_id: &str, groups: &[String], topic: &str, ports: &[u16]) -> Result<Self> {
+        let consumers: Vec<_> = groups.iter().map(|group| consumer_data(group, topic, "*")).collect();
+        Self::beating(client_id, heartbeat_request(client_id, &consumers, &[]), ports)
+    }
+
+    fn beating(client_id: &str, heartbeat: RemotingCommand, ports: &[u16]) -> Result<Self> {
         let told = Arc::new(Mutex::new(Told::default()));
         let mut connections: Vec<Connection> = ports.iter().map(|port| Connection::to(*port)).collect();
         for connection in &mut connections {

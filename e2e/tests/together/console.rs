@@ -73,7 +73,7 @@ fn all_links_resolve_and_user_input_is_escaped_on_every_page() {
     );
     let groups = ["billing".to_owned()];
     let ports = [cluster.nodes()[0].ports.remoting];
-    let _consumer = Consumer::subscribing(TYPED, &groups, "orders", &ports).expect("a consumer");
+    let _consumer = Consumer::clustering(TYPED, &groups, "orders", &ports).expect("a consumer");
     wait::until("a member with two messages left", SOON, || {
         let group = http.get_ok("/v1/consumer-groups/billing")?;
         let lags = group["queues"]

@@ -103,7 +103,7 @@ fn fill(cluster: &Cluster) -> (String, Consumer) {
         );
     }
     let ports = [cluster.nodes()[0].ports.remoting];
-    let consumer = Consumer::subscribing(TYPED, &[GROUP.to_owned()], TOPIC, &ports).expect("a consumer");
+    let consumer = Consumer::clustering(TYPED, &[GROUP.to_owned()], TOPIC, &ports).expect("a consumer");
     wait::until("a member with messages left", SOON, || {
         let group = http.get_ok("/v1/consumer-groups/%25%7Cbilling")?;
         Ok((group["members"][0]["client_id"] == TYPED).then_some(()))

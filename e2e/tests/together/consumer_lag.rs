@@ -85,9 +85,9 @@ fn the_series_limit_omits_the_least_lag_and_counts_it() -> Result<()> {
     http.create_topic("busy", 1)?;
     cluster.client(0)?.send("busy", 0, "unread")?;
     let idle: Vec<String> = (0..11).map(|number| format!("a{number}")).collect();
-    let _idle = Consumer::subscribing("c1", &idle, "idle", &[port])?;
+    let _idle = Consumer::clustering("c1", &idle, "idle", &[port])?;
     // The last name, which a limit in name order would omit.
-    let _behind = Consumer::subscribing("c2", &["z".to_owned()], "busy", &[port])?;
+    let _behind = Consumer::clustering("c2", &["z".to_owned()], "busy", &[port])?;
     let metrics = wait::until("the omitted series are counted", SOON, || {
         let metrics = http.metrics()?;
         let omitted = metrics.get("flotilla_consumer_lag_omitted_series", &[]);

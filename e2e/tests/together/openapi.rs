@@ -9,6 +9,7 @@ use flotilla_e2e::http::Answer;
 use flotilla_e2e::moves;
 use flotilla_e2e::storage;
 use flotilla_e2e::storage::restore::RestorePoint;
+use flotilla_e2e::transaction::half_request;
 use flotilla_e2e::wait;
 use serde_json::{Value, json};
 
@@ -116,7 +117,9 @@ fn every_openapi_operation_is_served_as_documented_and_other_methods_are_rejecte
     // What removes the topic comes last.
     for method in ["get", "put", "post", "patch", "delete"] {
         for (described, methods) in document["paths"].as_object().expect("paths") {
-            let group = if described.contains("consumer") {
+            let group = if described.contains("/offsets/") {
+                "openers"
+            } else if described.contains("consumer") {
                 "readers"
             } else {
                 GROUP
@@ -138,6 +141,15 @@ fn every_openapi_operation_is_served_as_documented_and_other_methods_are_rejecte
             } else {
                 EMPTIED
             };
+            if method == "post" && path.contains("/waiting/{id}") {
+                let sent = cluster
+                    .client(0)
+                    .and_then(|mut client| client.call_ok(half_request(topic, 0, "half", "payers")));
+                path = path.replace(
+                    "{id}",
+                    sent.expect("a half message").fields.get("msgId").expect("an id"),
+                );
+            }
             path = path
                 .replace("{queue}", "0")
                 .replace("{id}", &id)

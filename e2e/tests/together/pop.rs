@@ -316,7 +316,7 @@ fn in_order(cluster: &Cluster) {
         [1, 2, 3, 4],
         "over: from the first that is not acknowledged on"
     );
-    assert_eq!(tries(&rest), [1, 1, 1, 0]);
+    assert_eq!(tries(&rest), [1, 0, 0, 0], "only the first is charged an attempt");
     for message in &rest {
         one.ack(message).expect("ack");
     }

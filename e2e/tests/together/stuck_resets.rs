@@ -30,7 +30,7 @@ fn first_queue(cluster: &Cluster, name: &str) -> Result<Value> {
 fn a_reset_moves_on_orderly_consumers_that_are_stuck_with_a_full_buffer() -> Result<()> {
     let mut cluster = Cluster::start(3)?;
     let name_server = format!("127.0.0.1:{}", cluster.nodes()[0].ports.name_server);
-    // Each has a topic and a consumer group of its name. The Java clients have the same client id.
+    // Each has a topic and a consumer group of its name.
     let mut consumers = Vec::new();
     for (number, version) in VERSIONS.iter().map(Some).chain([None]).enumerate() {
         let name = format!("stuck-{number}");

@@ -57,9 +57,11 @@ fn an_imported_user_keeps_its_secret_and_its_rules() -> Result<()> {
     let (_, check) = http.post(&format!("{PATH}/check"), &settings("a-wrong-secret"))?;
     assert_eq!(check["findings"][0]["severity"], "error", "{check}");
     let (_, check) = http.post(&format!("{PATH}/check"), &settings(ADMIN.1))?;
-    // The tests' sources have short delay levels.
+    // The tests' sources have short delay levels and transaction checks.
     assert_eq!(check["findings"][0]["severity"], "warning", "{check}");
-    assert!(check["findings"][0].to_string().contains("delay levels"), "{check}");
+    for setting in ["policy.delay_levels", "policy.transaction_check_seconds"] {
+        assert!(check["findings"].to_string().contains(setting), "{check}");
+    }
 
     links::put(&http, &settings(ADMIN.1))?;
     links::await_ends(&http, "payments", &[1])?;

@@ -122,7 +122,8 @@ public final class SignedClients {
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(
             System.getProperty("group"), hook(credentials), new AllocateMessageQueueAveragely());
         consumer.setNamesrvAddr(System.getProperty("namesrv"));
-        consumer.setInstanceName("consumer-" + credentials.hashCode());
+        // A test runs orderly consumers in several processes, whose client ids must differ.
+        consumer.setInstanceName("consumer-" + (orderly ? consumer.getConsumerGroup() : credentials.hashCode()));
         consumer.setMqClientApiTimeout(ROUTE_MS);
         consumer.setUseTLS(credentials.endsWith("@tls"));
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
