@@ -139,6 +139,7 @@ fn unread_messages_of_a_lite_topic_are_lag_with_an_age() -> Result<()> {
     for _ in 0..3 {
         cluster.client(0)?.call_ok(lite_request("chat", "room", "unread"))?;
     }
+    // Gives the messages the age that is asserted below. A slow machine only makes them older.
     std::thread::sleep(Duration::from_secs(1));
     let group = await_lag(&cluster, 3)?;
     assert!(group["queues"][0]["lag_ms"].as_i64() >= Some(1_000), "{group}");
