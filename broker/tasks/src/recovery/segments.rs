@@ -162,9 +162,11 @@ impl TopicRepair<'_> {
                     self.state.state_of_queue(name, queue),
                     self.state.pops.pages_of_queue(name, queue),
                 );
+                // A move copies the pages last, so any group in an unfinished copy may lack them.
+                let is_complete = self.intent(queue).reserved.is_none();
                 state
                     .pops
-                    .retain(|(group, _)| paged.iter().all(|(other, _)| other != group));
+                    .retain(|(group, _)| is_complete && paged.iter().all(|(other, _)| other != group));
                 state
             }
             false => QueueState {

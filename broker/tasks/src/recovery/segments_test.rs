@@ -2,7 +2,7 @@ use std::convert::Infallible;
 
 use flotilla_controller::queue_move::{MoveState, QueueMove};
 use flotilla_controller::testing::{self, adjacent_segments};
-use flotilla_state::{Effects, Reply};
+use flotilla_state::{CopyProgress, Effects, PopQueue, QueueStateDelta, QueueStatePart, Reply};
 
 use super::*;
 
@@ -135,6 +135,29 @@ fn a_lost_reservation_is_repeated_for_a_move_in_flight() {
     survivor.repair(&topic(7, &[(1, 2, 0)]));
     let reserved: Vec<u32> = survivor.state.topics.reserved().map(|step| step.generation).collect();
     assert_eq!((reserved, survivor.segments()), (vec![5], vec![]));
+}
+
+#[test]
+fn consumer_groups_of_an_unfinished_copy_resume_at_their_offsets() {
+    let mut survivor = Survivor::default();
+    let moved = topic(7, &[(1, 2, 0), (2, HERE, 50)]);
+    survivor.apply(survivor.of(&moved).reserve(0, 2));
+    let offsets = vec![("G".to_owned(), 10)];
+    let state = QueueState {
+        last_store_time: -1,
+        offsets: offsets.clone(),
+        // Offsets 10 to 39 were in the pages, which did not arrive.
+        pops: vec![("G".to_owned(), PopQueue::with_unacknowledged(40, &[], 0).unwrap())],
+        ..QueueState::default()
+    };
+    survivor.apply(Command::Copy(QueueStatePart {
+        step: survivor.of(&moved).step(0, 2),
+        after: CopyProgress { copy: 1, parts: 0 },
+        changes: QueueStateDelta::between(&QueueState::default(), &state),
+    }));
+    survivor.repair(&moved);
+    let opened = survivor.state.state_of_queue("t", 0);
+    assert_eq!((opened.offsets, opened.pops), (offsets, Vec::new()));
 }
 
 #[test]
