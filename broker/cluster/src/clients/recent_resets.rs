@@ -10,14 +10,14 @@ use parking_lot::Mutex;
 
 /// How soon after one node's response the tool's request reaches the next.
 const REPEAT_WINDOW: Duration = Duration::from_secs(5);
-/// A tool numbers all its requests consecutively, so this many others may lie between two repeats.
-const NUMBERS_APART_MAX: i64 = 64;
 /// Maximum tracked resets. At the limit, a repeat is executed again.
 const ENTRIES_MAX: usize = 1_024;
 
 #[derive(Debug)]
 struct RecentReset {
     at: Instant,
+    /// A process numbers all its requests in one sequence, so a repeat has a higher number. The gap has no bound, because
+    /// other threads of a dashboard or an application send requests meanwhile.
     number: i64,
     /// The nodes that have received it.
     nodes: Vec<String>,
@@ -43,7 +43,7 @@ impl RecentResets {
         let mut all = self.0.lock();
         let Some(reset) = all.get_mut(&id) else { return false };
         let is_repeat = at.saturating_duration_since(reset.at) < REPEAT_WINDOW
-            && (1..=NUMBERS_APART_MAX).contains(&number.saturating_sub(reset.number))
+            && number > reset.number
             && reset.nodes.iter().all(|known| known != node);
         if is_repeat {
             (reset.at, reset.number) = (at, number);
@@ -58,14 +58,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_next_request_of_the_same_tool_at_another_node_is_a_repeat() {
+    fn only_a_later_request_of_the_same_tool_at_another_node_is_a_repeat() {
         let (recent, now) = (RecentResets::default(), Instant::now());
         assert!(!recent.is_repeat(1, 10, "n1", now));
         recent.record(1, 10, "n1", now);
         assert!(!recent.is_repeat(2, 11, "n2", now), "another reset");
         assert!(!recent.is_repeat(1, 10, "n2", now), "another run of the tool");
         assert!(!recent.is_repeat(1, 11, "n2", now + REPEAT_WINDOW));
-        assert!(recent.is_repeat(1, 11, "n2", now) && recent.is_repeat(1, 13, "n3", now));
-        assert!(!recent.is_repeat(1, 14, "n2", now), "the tool resets again");
+        assert!(recent.is_repeat(1, 11, "n2", now) && recent.is_repeat(1, 5_000, "n3", now));
+        assert!(!recent.is_repeat(1, 5_001, "n2", now), "the tool resets again");
     }
 }
