@@ -24,6 +24,8 @@ use super::{GrpcServer, names, namespaces};
 
 /// Redelivery delay for messages that a client did not take.
 const UNTAKEN_MS: i64 = 1_000;
+/// The default limit of gRPC libraries on a received message, less 64 KiB for its properties.
+const USUAL_INBOUND_LIMIT: usize = (4 << 20) - (64 << 10);
 /// Maximum concurrent decompressions. Each may grow far beyond the bytes that were charged to the budget.
 pub(super) const DECOMPRESSIONS_MAX: usize = 2;
 /// How many times to wait for capacity. After that, the delivery ends and the message is redelivered.
@@ -42,8 +44,9 @@ pub(super) struct Delivery {
     holder: Option<Holder>,
     /// The messages written so far, kept until the response is complete.
     written: Vec<PoppedMessage>,
-    /// The first of `messages` is malformed. It is charged, or it would never reach the dead-letter queue.
-    is_stuck: bool,
+    /// The index of the first message that may end every response: it is malformed, or a client or proxy may reject its size.
+    /// It is charged, or it would never reach the dead-letter queue.
+    stuck: Option<usize>,
     stage: Stage,
 }
 
@@ -71,7 +74,7 @@ impl Delivery {
             charge: Some(call.charge(bytes)),
             holder,
             written: Vec::new(),
-            is_stuck: false,
+            stuck: None,
             stage: Stage::Status(ok()),
         }
     }
@@ -98,7 +101,11 @@ impl Delivery {
     async fn next_message(&mut self) -> Option<Message> {
         // Leave it in the queue until it can be written, because the client may disconnect meanwhile.
         let message = to_grpc_message(&self.server, &self.messages.front()?.record).await;
-        self.is_stuck = matches!(message, Err(Unconverted::Malformed));
+        let is_stuck = match &message {
+            Ok(message) => message.body.len() >= USUAL_INBOUND_LIMIT,
+            Err(reason) => matches!(reason, Unconverted::Malformed),
+        };
+        self.stuck = self.stuck.or(is_stuck.then_some(self.written.len()));
         let mut message = message.ok()?;
         let received = self.messages.pop_front()?;
         let valid_ms = match self.holder {
@@ -135,7 +142,7 @@ impl GrpcStream for Delivery {
             charge: None,
             holder: None,
             written: Vec::new(),
-            is_stuck: false,
+            stuck: None,
             stage: Stage::Status(status),
         }
     }
@@ -187,7 +194,7 @@ impl Drop for Delivery {
         for received in &untaken {
             self.server.unacked.forget(&received.ack);
         }
-        let stuck = self.is_stuck.then_some(untaken.len());
+        let stuck = self.stuck;
         untaken.extend(std::mem::take(&mut self.messages));
         // Without a runtime the process is going down.
         if let (false, Ok(runtime)) = (untaken.is_empty(), tokio::runtime::Handle::try_current()) {
