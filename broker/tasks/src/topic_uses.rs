@@ -134,8 +134,9 @@ fn changes(state: &State, metadata: &Metadata, mut changes: Changes) -> Changes 
         else {
             continue;
         };
-        // Other names, such as those of LMQs, would fill the record.
-        let subscribed = lags::subscribed_topics(group).filter(|topic| metadata.topic(topic).is_some());
+        // Other names, such as those of LMQs, would fill the record. A subscription outlives the deletion of its topic.
+        let is_topic = |topic: &&String| metadata.topic(topic).is_some() || config.topics.contains_key(*topic);
+        let subscribed = lags::subscribed_topics(group).filter(is_topic);
         let changed = of_subscriptions(&config.topics, &subscribed.map(String::as_str).collect());
         if !changed.is_empty() {
             changes.entry(name.to_owned()).or_default().extend(changed);

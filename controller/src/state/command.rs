@@ -118,7 +118,7 @@ pub enum Command {
     },
     /// Records how subscription groups use topics. Skips groups that do not exist.
     RecordTopicUses {
-        /// By group and topic. `None` removes the record. [`TopicUse::Read`] replaces none.
+        /// By group and topic. `None` removes the record. [`TopicUse::Read`] does not replace a subscription.
         uses: BTreeMap<String, BTreeMap<String, Option<TopicUse>>>,
     },
     /// Sets the preferred leader of a Raft group.

@@ -434,6 +434,23 @@ fn subscription_groups_are_created_updated_and_deleted() {
 }
 
 #[test]
+fn a_deleted_topic_stays_in_a_subscription_group_only_while_it_is_subscribed() {
+    use crate::subscription_group::TopicUse::{Left, Subscribed};
+    let mut check = Check::with_groups();
+    check.done(put_groups(["a".to_owned()], false));
+    check.done(put_topic("t", 1, &[1]));
+    let record = |used| Command::RecordTopicUses {
+        uses: [("a".to_owned(), [("t".to_owned(), Some(used))].into())].into(),
+    };
+    let recorded = |check: &Check| check.state.metadata.subscription_groups["a"].topics.get("t").copied();
+    check.done(record(Subscribed));
+    check.done(Command::DeleteTopic { name: "t".to_owned() });
+    assert_eq!(recorded(&check), Some(Subscribed));
+    check.done(record(Left));
+    assert_eq!(recorded(&check), None);
+}
+
+#[test]
 fn request_modes_survive_subscription_group_update() {
     let mut check = Check::founded(Policy::default());
     let set = |topic: &str, mode| Command::SetRequestMode {

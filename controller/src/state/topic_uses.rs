@@ -23,6 +23,7 @@ impl State {
                 let known = config.topics.get(&topic).copied();
                 match used {
                     None => _ = config.topics.remove(&topic),
+                    Some(TopicUse::Left) if self.metadata.topic(&topic).is_none() => _ = config.topics.remove(&topic),
                     // Offsets outlive a subscription, and the report of them may outlive the topic.
                     Some(TopicUse::Read)
                         if known == Some(TopicUse::Subscribed) || self.metadata.topic(&topic).is_none() => {}
