@@ -56,7 +56,10 @@ pub(super) async fn round(broker: &Arc<Broker>, replica: &Replica) -> Outcome {
         };
         if reached { &mut checked } else { &mut postponed }.push(half);
     }
-    for (halves, counted) in [(checked, true), (postponed, false)] {
+    for (mut halves, counted) in [(checked, true), (postponed, false)] {
+        // An operator may have resumed a transaction meanwhile, which restarts its count.
+        let checks = |half: &WaitingMessage| replica.state.waiting(half.id).map(|now| now.message.checks);
+        halves.retain(|half| checks(half) == Some(half.message.checks));
         if halves.is_empty() {
             continue;
         }
