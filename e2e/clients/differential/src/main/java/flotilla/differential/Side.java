@@ -10,6 +10,7 @@ import org.apache.rocketmq.client.consumer.DefaultMQPullConsumer;
 import org.apache.rocketmq.client.consumer.PullResult;
 import org.apache.rocketmq.client.consumer.PullStatus;
 import org.apache.rocketmq.client.exception.MQClientException;
+import org.apache.rocketmq.client.impl.factory.MQClientInstance;
 import org.apache.rocketmq.client.producer.LocalTransactionState;
 import org.apache.rocketmq.client.producer.TransactionListener;
 import org.apache.rocketmq.client.producer.TransactionMQProducer;
@@ -87,6 +88,10 @@ final class Side {
             admin.createAndUpdateTopicConfig(master, config);
         }
         Waits.require(topic + " has a route", () -> isEverywhere(topic.name()));
+        // A send fails if it waits 3 s for the client's route lock, which all scenarios share.
+        MQClientInstance client = producer.getDefaultMQProducerImpl().getMqClientFactory();
+        Waits.require("the producer knows " + topic, () ->
+            client.updateTopicRouteInfoFromNameServer(topic.name()) || client.getAnExistTopicRouteData(topic.name()) != null);
     }
 
     void create(Group group, List<Topic> topics) throws Exception {
