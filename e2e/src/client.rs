@@ -127,6 +127,16 @@ impl Client {
         Ok(answers)
     }
 
+    /// Sends the requests, 500 at a time. All must succeed.
+    pub fn call_all_ok(&mut self, requests: impl Iterator<Item = RemotingCommand>) -> Result<()> {
+        let mut requests = requests.peekable();
+        while requests.peek().is_some() {
+            let responses = self.call_together(requests.by_ref().take(500).collect())?;
+            responses.iter().try_for_each(|response| expect(response, &[SUCCESS]))?;
+        }
+        Ok(())
+    }
+
     /// Waits for the response to the request with id `opaque`.
     pub fn answer(&mut self, opaque: i32) -> Result<RemotingCommand> {
         self.connection

@@ -7,7 +7,7 @@ use flotilla_api::http::{ConsumerGroup, Message, MessageQuery, Messages};
 use flotilla_api::remoting::bodies::{ConsumerConnection, MessageModel};
 use flotilla_api::{names, properties};
 use flotilla_cluster::context::{Broker, Origin};
-use flotilla_handlers::reset_offset;
+use flotilla_handlers::consumer_stats;
 use flotilla_http::problem::Problem;
 use flotilla_http::response::ReadResult;
 use flotilla_http::{consumer_groups, messages, topics};
@@ -69,7 +69,7 @@ pub async fn fetch(broker: &Arc<Broker>, message: &Message) -> Result<(Vec<Group
     let mut readers = Vec::with_capacity(groups.len());
     // Query sequentially, because copies are fetched with their bodies.
     for group in groups {
-        let clients = reset_offset::members(broker, &group.name, &Origin::local(broker)).await;
+        let clients = consumer_stats::members(broker, &group.name, &Origin::local(broker)).await;
         let clients = clients
             .map(|clients| clients.filter(|clients| !clients.connections.is_empty()))
             .ok();

@@ -42,10 +42,11 @@ pub async fn consume_stats(
     if topics.is_empty() {
         topics = consumed_topics(broker, group, origin).await?;
     }
-    if !is_listed {
+    if !is_listed && let Ok(Some(members)) = members(broker, group, origin).await {
         // As in RocketMQ, a running group has no lag in a topic that it does not subscribe to.
-        let subscribed = subscribed_topics(broker, group, origin).await;
-        topics.retain(|topic| subscribed.is_empty() || subscribed.contains(topic) || topic.starts_with(RETRY_PREFIX));
+        let subscribed = members.subscriptions;
+        topics
+            .retain(|topic| subscribed.is_empty() || subscribed.contains_key(topic) || topic.starts_with(RETRY_PREFIX));
     }
     let mut part_request = RemotingCommand::request(request.code);
     part_request.fields.push("consumerGroup", group);
@@ -67,13 +68,21 @@ pub async fn consume_stats(
     Ok(response.with_body(stats.to_bytes()))
 }
 
-/// Returns the topics that the members of a consumer group subscribe to, or none if that is unknown.
-async fn subscribed_topics(broker: &Arc<Broker>, consumer_group: &str, origin: &Origin) -> Vec<String> {
-    let query =
-        RemotingCommand::request(codes::GET_CONSUMER_CONNECTION_LIST).with_field("consumerGroup", consumer_group);
-    let response = consumer_connections(broker, &query, origin).await.ok();
-    let members = response.and_then(|response| ConsumerConnection::from_bytes(&response.body).ok());
-    members.map_or_else(Vec::new, |members| members.subscriptions.into_keys().collect())
+/// Returns the connected consumers, or `None` if there are none.
+pub async fn members(
+    broker: &Arc<Broker>,
+    consumer_group: &str,
+    origin: &Origin,
+) -> Result<Option<ConsumerConnection>, Failure> {
+    let mut query = RemotingCommand::request(codes::GET_CONSUMER_CONNECTION_LIST);
+    query.fields.push("consumerGroup", consumer_group);
+    match consumer_connections(broker, &query, origin).await {
+        Ok(response) if response.code == response::SUCCESS => Ok(Some(ConsumerConnection::from_bytes(&response.body)?)),
+        Ok(response) if response.code == response::CONSUMER_NOT_ONLINE => Ok(None),
+        Ok(response) => Err(Failure::with_code(response.code, response.remark.unwrap_or_default())),
+        Err(Failure::Final { code, .. }) if code == response::CONSUMER_NOT_ONLINE => Ok(None),
+        Err(failure) => Err(failure),
+    }
 }
 
 /// Handles GET_CONSUMER_CONNECTION_LIST. If this node does not see the consumer group online, its coordinator is

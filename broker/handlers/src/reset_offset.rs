@@ -180,7 +180,7 @@ async fn plan(broker: &Arc<Broker>, header: &ResetOffsetHeader<'_>, origin: &Ori
         Some(queue) => vec![queue],
         None => (0..queues).collect(),
     };
-    let members = members(broker, header.consumer_group, origin).await?;
+    let members = consumer_stats::members(broker, header.consumer_group, origin).await?;
     let mut subscribed = members.iter().flat_map(|members| members.subscriptions.keys());
     if header.topic == LMQ_TOPIC && subscribed.any(|name| name.starts_with(LMQ_PREFIX)) {
         let remark = "running consumers of LMQs would overwrite the new offsets; stop them first";
@@ -211,23 +211,6 @@ fn table(broker: &Broker, topic: &str, offsets: &[(u32, i64)]) -> ResetOffsets {
         offsets: offsets
             .map(|(queue, offset)| (broker.message_queue(topic, *queue), *offset))
             .collect(),
-    }
-}
-
-/// Returns the connected consumers, or `None` if there are none.
-pub async fn members(
-    broker: &Arc<Broker>,
-    consumer_group: &str,
-    origin: &Origin,
-) -> Result<Option<ConsumerConnection>, Failure> {
-    let mut query = RemotingCommand::request(codes::GET_CONSUMER_CONNECTION_LIST);
-    query.fields.push("consumerGroup", consumer_group);
-    match consumer_stats::consumer_connections(broker, &query, origin).await {
-        Ok(response) if response.code == response::SUCCESS => Ok(Some(ConsumerConnection::from_bytes(&response.body)?)),
-        Ok(response) if response.code == response::CONSUMER_NOT_ONLINE => Ok(None),
-        Ok(response) => Err(Failure::with_code(response.code, response.remark.unwrap_or_default())),
-        Err(Failure::Final { code, .. }) if code == response::CONSUMER_NOT_ONLINE => Ok(None),
-        Err(failure) => Err(failure),
     }
 }
 

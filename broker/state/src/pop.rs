@@ -284,14 +284,11 @@ impl Pops {
         let keys = PopKeys { group, topic, queue };
         effects.delete(keys.queue());
         if light::is_scoped(group) {
-            // This happens for every batch of a light queue, and each range deletion slows down later reads.
+            // This happens for every batch of a light queue, and each range deletion slows down later reads. Light
+            // queues are popped in order, so they have no pages.
             for (offset, _) in removed.messages() {
                 effects.delete(keys.message(offset));
             }
-            removed
-                .pages()
-                .firsts()
-                .for_each(|first| effects.delete(keys.page(first)));
             return;
         }
         let first = keys.messages();

@@ -16,7 +16,7 @@ use flotilla_base::error::Failure;
 use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::context::{Broker, OnReplica, Origin};
 use flotilla_controller::subscription_group::RequestMode;
-use flotilla_handlers::reset_offset;
+use flotilla_handlers::{consumer_stats, reset_offset};
 use flotilla_service::members::client_calls;
 use flotilla_state::State;
 use tokio::time::Instant;
@@ -142,7 +142,7 @@ async fn look(
 ) -> Result<(), Failure> {
     let config = broker.directory.subscription_group(group);
     let pulls = config.is_none_or(|config| config.request_mode(topic) == RequestMode::Pull);
-    let members = reset_offset::members(broker, group, &Origin::local(broker)).await?;
+    let members = consumer_stats::members(broker, group, &Origin::local(broker)).await?;
     let members = members.filter(|members| {
         let pushes =
             members.consume_type == ConsumeType::Passively && members.message_model == MessageModel::Clustering;

@@ -21,14 +21,7 @@ const HOUR: Duration = Duration::from_secs(3_600);
 /// Sends the messages `NAME-0` and so on to queue 0.
 fn send(cluster: &Cluster, name: &str, count: usize) -> Result<()> {
     let mut client = cluster.client(cluster.first_running()?)?;
-    let sends: Vec<_> = (0..count)
-        .map(|number| send_request(TOPIC, 0, format!("{name}-{number}")))
-        .collect();
-    for some in sends.chunks(500) {
-        let responses = client.call_together(some.to_vec())?;
-        responses.iter().try_for_each(|response| expect(response, &[SUCCESS]))?;
-    }
-    Ok(())
+    client.call_all_ok((0..count).map(|number| send_request(TOPIC, 0, format!("{name}-{number}"))))
 }
 
 fn java_consumer(cluster: &Cluster, name: &str, parameters: &str) -> Result<GrpcClient> {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_e2e::client::{SUCCESS, expect, send_request};
+use flotilla_e2e::client::send_request;
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::command::succeeds;
 use flotilla_e2e::java::{Java, VERSIONS};
@@ -35,13 +35,9 @@ fn a_reset_moves_on_orderly_consumers_that_are_stuck_with_a_full_buffer() -> Res
     for (number, version) in VERSIONS.iter().map(Some).chain([None]).enumerate() {
         let name = format!("stuck-{number}");
         cluster.http(0).create_topic(&name, 1)?;
-        let mut client = cluster.client(0)?;
-        for start in (0..BACKLOG).step_by(500) {
-            let body = |offset| if offset == 5 { "poison" } else { "old" };
-            let sends = (start..start + 500).map(|offset| send_request(&name, 0, body(offset)));
-            let responses = client.call_together(sends.collect())?;
-            responses.iter().try_for_each(|response| expect(response, &[SUCCESS]))?;
-        }
+        let body = |offset| if offset == 5 { "poison" } else { "old" };
+        let sends = (0..BACKLOG).map(|offset| send_request(&name, 0, body(offset)));
+        cluster.client(0)?.call_all_ok(sends)?;
         let (home, arguments) = (cluster.folder().join(&name), [name_server.as_str(), &name, &name]);
         std::fs::create_dir(&home)?;
         let started = match version {
@@ -105,8 +101,8 @@ fn a_reset_that_a_tool_sends_to_every_broker_is_executed_once() -> Result<()> {
     let mut tools = (0..3).map(|node| cluster.client(node)).collect::<Result<Vec<_>>>()?;
     let (mut replayed, start) = (Vec::new(), Instant::now());
     for (node, tool) in tools.iter_mut().enumerate() {
-        // One process numbers its requests to all brokers in one sequence.
-        (0..node).try_for_each(|_| tool.max_offset("replay", 0).map(drop))?;
+        // One process numbers its requests to all brokers in one sequence, and its other threads send many in between.
+        (0..node * 100).try_for_each(|_| tool.max_offset("replay", 0).map(drop))?;
         tool.call_ok(reset.clone())?;
         replayed.push(consume()?);
     }

@@ -38,7 +38,7 @@ pub async fn revert(broker: &Arc<Broker>, link: &Link, group: &str) -> Result<Re
         return Ok(Err("the link is read-only".to_owned()));
     }
     let origin = Origin::local(broker);
-    if let Some(members) = reset_offset::members(broker, group, &origin).await? {
+    if let Some(members) = consumer_stats::members(broker, group, &origin).await? {
         let count = members.connections.len();
         return Ok(Err(format!("it has {count} members here; stop them first")));
     }

@@ -16,7 +16,7 @@ use flotilla_e2e::transaction::{Half, half_request};
 use flotilla_e2e::{progress, wait};
 use serde_json::json;
 
-use super::{ensure_within_memory, report_all, resident_mib, restart_ms, send_all, start_limited};
+use super::{ensure_within_memory, report_all, resident_mib, restart_ms, start_limited};
 use crate::alone;
 
 const DISTANT: &str = "distant";
@@ -45,7 +45,7 @@ fn load(mut client: Client, numbers: impl Iterator<Item = u64>, sample_delay_ms:
             .into_iter()
             .chain([delayed(DISTANT, number / 2 % QUEUES, number, delay_ms)])
     });
-    send_all(&mut client, requests)
+    client.call_all_ok(requests)
 }
 
 fn on_disk(cluster: &Cluster, node: usize) -> Result<u64> {

@@ -10,9 +10,6 @@ mod retries;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use flotilla_api::remoting::codes::response::SUCCESS;
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_e2e::client::{Client, expect};
 use flotilla_e2e::cluster::{Cluster, Shape};
 use flotilla_e2e::resources::Usage;
 use flotilla_e2e::settings::is_full;
@@ -20,8 +17,6 @@ use flotilla_e2e::{progress, time_bound};
 
 /// The chart's default.
 const NODE_MEMORY: u64 = 1 << 30;
-/// Sends in flight on one connection.
-const WINDOW: usize = 500;
 
 /// Starts three nodes with these settings and the memory limit, and one controller.
 fn start_limited(settings: &[(&'static str, String)]) -> Result<Cluster> {
@@ -82,16 +77,6 @@ fn restart_ms(cluster: &mut Cluster, node: usize) -> Result<f64> {
         cluster.await_whole()?;
     }
     Ok(median(times))
-}
-
-/// Sends the requests, which must all succeed.
-fn send_all(client: &mut Client, requests: impl Iterator<Item = RemotingCommand>) -> Result<()> {
-    let mut requests = requests.peekable();
-    while requests.peek().is_some() {
-        let responses = client.call_together(requests.by_ref().take(WINDOW).collect())?;
-        responses.iter().try_for_each(|response| expect(response, &[SUCCESS]))?;
-    }
-    Ok(())
 }
 
 fn ensure_within_memory(cluster: &Cluster) -> Result<()> {

@@ -11,7 +11,7 @@ use flotilla_e2e::settings::sized;
 use flotilla_e2e::{filler, progress, wait};
 use serde_json::json;
 
-use super::{ensure_within_memory, report, send_all, start_limited};
+use super::{ensure_within_memory, report, start_limited};
 use crate::alone;
 
 const GROUP: &str = "g1";
@@ -30,7 +30,7 @@ struct Scene {
 fn send_mib(cluster: &Cluster, node: usize, topic: &str, mib: u64) -> Result<()> {
     let body = Bytes::from(filler::text(topic, MESSAGE_BYTES as usize));
     let sends = (0..mib * MIB / MESSAGE_BYTES).map(|_| send_request(topic, 0, body.clone()));
-    send_all(&mut cluster.client(node)?, sends)
+    cluster.client(node)?.call_all_ok(sends)
 }
 
 impl Scene {

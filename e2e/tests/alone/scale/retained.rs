@@ -17,7 +17,7 @@ use flotilla_raft_store::identity::GroupIdentity;
 use flotilla_raft_store::log_id::LogId;
 use serde_json::json;
 
-use super::{NODE_MEMORY, ensure_within_memory, report, resident_mib, restart_ms, send_all};
+use super::{NODE_MEMORY, ensure_within_memory, report, resident_mib, restart_ms};
 use crate::alone;
 
 /// Where a log file's header has the identity of its Raft group.
@@ -80,7 +80,7 @@ fn an_expiry_over_thousands_of_queues_searches_no_index_in_apply() -> Result<()>
     let queues = sized(1_000, 4_000);
     moves::topic_in(&cluster.http(0), "wide", queues, "g1")?;
     let sends = (0..2 * queues).map(|number| send_request("wide", (number % queues).into(), "old"));
-    send_all(&mut cluster.client(0)?, sends)?;
+    cluster.client(0)?.call_all_ok(sends)?;
     // The restarts empty the block caches.
     cluster.limit_memory(NODE_MEMORY)?;
     let brief = json!({ "retention": { "time": "1s" } });

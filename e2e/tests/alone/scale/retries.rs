@@ -12,7 +12,7 @@ use flotilla_e2e::settings::sized;
 use flotilla_e2e::{moves, progress, time_bound, timing, wait};
 use parking_lot::Mutex;
 
-use super::{NODE_MEMORY, ensure_within_memory, median, report, resident_mib, send_all};
+use super::{NODE_MEMORY, ensure_within_memory, median, report, resident_mib};
 use crate::alone;
 
 const GROUP: &str = "billing";
@@ -74,7 +74,7 @@ fn waiting_retries_do_not_slow_healthy_messages_and_arrive_on_time_after_a_kill(
     }
     let send = |topic: &str, count: usize| {
         let sends = (0..count).map(|_| send_request(topic, 0, "x".repeat(100)));
-        send_all(&mut cluster.client(cluster.leader("g1")?)?, sends)
+        cluster.client(cluster.leader("g1")?)?.call_all_ok(sends)
     };
     // By offset: the earliest time of a retry that has yet to arrive.
     let due = Mutex::new(vec![None; retries]);
@@ -82,7 +82,7 @@ fn waiting_retries_do_not_slow_healthy_messages_and_arrive_on_time_after_a_kill(
         for message in messages {
             due.lock()[message.offset as usize] = Some(Instant::now() + delay());
         }
-        send_all(client, messages.iter().map(|message| change_request(message, delay())))
+        client.call_all_ok(messages.iter().map(|message| change_request(message, delay())))
     };
     let arrived = AtomicUsize::new(0);
     // Acknowledges messages, and returns how many of them were not retries.
@@ -100,10 +100,7 @@ fn waiting_retries_do_not_slow_healthy_messages_and_arrive_on_time_after_a_kill(
             );
             arrived.fetch_add(1, Relaxed);
         }
-        send_all(
-            client,
-            messages.iter().map(|message| ack_request(message, &message.handle)),
-        )?;
+        client.call_all_ok(messages.iter().map(|message| ack_request(message, &message.handle)))?;
         Ok(fresh.len())
     };
 
