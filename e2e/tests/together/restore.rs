@@ -314,8 +314,8 @@ fn a_download_survives_crashes_at_every_step_and_the_loss_of_its_disk() {
 #[test]
 fn a_trimmed_and_archived_log_is_restored_on_more_nodes() {
     const FILLER: &str = "filler";
-    /// More than a log file holds.
-    const FILLER_MIB: usize = 34;
+    /// Together more than a log file holds.
+    const FILLER_MIB: [usize; 5] = [7; 5];
     let directory = tempfile::tempdir().expect("a directory");
     let variables = storage::directory_environment(directory.path());
     let checkpoints = storage::with(variables.clone(), &[("FLOTILLA_BACKUP_CHECKPOINT_INTERVAL", "1s")]);
@@ -335,7 +335,11 @@ fn a_trimmed_and_archived_log_is_restored_on_more_nodes() {
         json!({ "body": "keyed", "keys": ["order-17"] }),
     );
     sent.push((40, "keyed".to_owned()));
-    fill(&original, FILLER, FILLER_MIB, 1 << 20).expect("send");
+    for mib in FILLER_MIB {
+        fill(&original, FILLER, mib, 1 << 20).expect("send");
+        // A restore point keeps the whole upload in which its log begins. This keeps each upload below the bound that follows.
+        RestorePoint::take(&original.http(0)).expect("take a restore point");
+    }
     wait::until("the first log file is removed", LIMIT, || {
         let group = original.http(0).get_ok("/v1/groups/g1")?;
         Ok((group["commitlog"]["min_offset"].as_u64() > Some(0)).then_some(()))
