@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -85,15 +86,33 @@ impl Applications {
         self.process.await_start(|| output.lock().commands_done > before)
     }
 
-    /// Waits until every key has had another order acknowledged.
-    pub fn await_sends(&self) -> Result<()> {
-        let before = self.output.lock().sent.clone();
-        wait::until("more orders are acknowledged", STARTED_WITHIN, || {
+    /// Waits until every key has had another order acknowledged. Otherwise panics, which keeps the cluster's logs.
+    pub fn await_sends(&self) {
+        let (before, failed_before) = {
             let output = self.output.lock();
-            let has_more = output.sent.iter().all(|(key, sent)| before.get(key) < Some(sent));
-            ensure!(has_more && !output.sent.is_empty(), "{:?}", output.failed_sends.last());
+            (output.sent.clone(), output.failed_sends.len())
+        };
+        let waited = wait::until("more orders are acknowledged", STARTED_WITHIN, || {
+            let output = self.output.lock();
+            let stalled = output.sent.iter().filter(|(key, sent)| before.get(*key) >= Some(sent));
+            let (stalled, failed): (Vec<_>, _) = (stalled.collect(), &output.failed_sends[failed_before..]);
+            ensure!(
+                stalled.is_empty() && !output.sent.is_empty(),
+                "stalled keys: {stalled:?}; {} sends failed meanwhile, the last with {:?}",
+                failed.len(),
+                failed.last()
+            );
             Ok(Some(()))
-        })
+        });
+        if let Err(error) = waited {
+            // The threads show whether a client waits for a response or for one of its own locks.
+            let threads = Command::new("jstack").arg(self.process.id().to_string()).output();
+            let threads = threads.map_or_else(
+                |error| error.to_string(),
+                |dump| String::from_utf8_lossy(&dump.stdout).into(),
+            );
+            panic!("{error:#}\n{threads}");
+        }
     }
 
     /// Waits until the orders acknowledged so far have come back as invoices. Fails if a message overtook another of its key.

@@ -135,7 +135,7 @@ fn migrate(mut after_step: impl FnMut(&mut Cluster, &mut ApacheCluster) -> Resul
     for (application, instance) in instances {
         applications.start(application, instance, &source.name_server())?;
     }
-    applications.await_sends()?;
+    applications.await_sends();
     applications.await_round_trip()?;
 
     let guide = guide(source.name_server());
@@ -146,7 +146,7 @@ fn migrate(mut after_step: impl FnMut(&mut Cluster, &mut ApacheCluster) -> Resul
 
     for (moved, (application, instance)) in instances.into_iter().enumerate() {
         applications.start(application, instance, &cluster.name_servers())?;
-        applications.await_sends()?;
+        applications.await_sends();
         match (moved, &mut tracking) {
             (0, Some(tracking)) => tracking.restart_producer(&cluster, &links::grpc_addresses(&cluster))?,
             (3, Some(tracking)) => tracking.restart_consumer(&cluster, &links::grpc_addresses(&cluster))?,
@@ -168,13 +168,13 @@ fn migrate(mut after_step: impl FnMut(&mut Cluster, &mut ApacheCluster) -> Resul
     for topic in TOPICS {
         links::await_topic(&cluster.http(0), topic, "state", "draining")?;
     }
-    applications.await_sends()?;
+    applications.await_sends();
     after_step(&mut cluster, &mut source)?;
 
     guide.run(&cluster, "5. Detach", 0)?;
     after_step(&mut cluster, &mut source)?;
     drop(source);
-    applications.await_sends()?;
+    applications.await_sends();
     let mut failed = applications.finish()?;
     if let Some(tracking) = tracking {
         failed.extend(tracking.finish(&cluster)?);
