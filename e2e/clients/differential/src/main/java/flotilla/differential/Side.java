@@ -6,10 +6,12 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import org.apache.rocketmq.client.ClientConfig;
 import org.apache.rocketmq.client.consumer.DefaultMQPullConsumer;
 import org.apache.rocketmq.client.consumer.PullResult;
 import org.apache.rocketmq.client.consumer.PullStatus;
 import org.apache.rocketmq.client.exception.MQClientException;
+import org.apache.rocketmq.client.impl.MQClientManager;
 import org.apache.rocketmq.client.impl.factory.MQClientInstance;
 import org.apache.rocketmq.client.producer.LocalTransactionState;
 import org.apache.rocketmq.client.producer.TransactionListener;
@@ -88,10 +90,12 @@ final class Side {
             admin.createAndUpdateTopicConfig(master, config);
         }
         Waits.require(topic + " has a route", () -> isEverywhere(topic.name()));
-        // A send fails if it waits 3 s for the client's route lock, which all scenarios share.
-        MQClientInstance client = producer.getDefaultMQProducerImpl().getMqClientFactory();
-        Waits.require("the producer knows " + topic, () ->
-            client.updateTopicRouteInfoFromNameServer(topic.name()) || client.getAnExistTopicRouteData(topic.name()) != null);
+        // A send or a lookup fails if it waits 3 s for its client's route lock, which all scenarios share.
+        for (ClientConfig user : List.of(producer, admin)) {
+            MQClientInstance client = MQClientManager.getInstance().getOrCreateMQClientInstance(user);
+            Waits.require(user.getInstanceName() + " knows " + topic, () ->
+                client.updateTopicRouteInfoFromNameServer(topic.name()) || client.getAnExistTopicRouteData(topic.name()) != null);
+        }
     }
 
     void create(Group group, List<Topic> topics) throws Exception {
