@@ -18,6 +18,10 @@ use crate::http::items;
 
 /// Returns a third of the messages for a retry, again and again, and acknowledges the others.
 pub const RETURNERS: &str = "returners";
+/// Longer than the longest delay of a retry, plus an invisible time.
+const RETRIED_WITHIN_MS: u64 = 60_000;
+/// More than a topic has Raft groups, each of which may fill a response.
+const POPS_AT_END: usize = 16;
 
 /// Its topics keep all their messages, so that a reading tells what the lag must be.
 pub fn is_consumed(topic: &Topic) -> bool {
@@ -32,13 +36,26 @@ pub async fn consume(world: &World, caller: &mut Caller, index: usize) -> Result
     let Some(name) = world.with_topic(index, |topic| is_consumed(topic).then(|| topic.name.clone())) else {
         return Ok(());
     };
+    // At the end it pops without a pause, as real consumers do. Otherwise retries of a high priority are due at every pop, and
+    // messages of a low priority never get a turn.
+    let pops = if world.state.lock().sends { 1 } else { POPS_AT_END };
+    for _ in 0..pops {
+        if !pop_once(world, caller, index, &name).await? {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether there were messages.
+async fn pop_once(world: &World, caller: &mut Caller, index: usize, name: &str) -> Result<bool> {
     let ask = PopAsk {
         invisible: Duration::from_secs(8),
-        ..PopAsk::new(&name, RETURNERS)
+        ..PopAsk::new(name, RETURNERS)
     };
     let response = caller.call(ask.request()).await?;
     if response.code != SUCCESS {
-        return Ok(());
+        return Ok(false);
     }
     let messages = popped(&ask, &response)?;
     world.with_topic(index, |topic| {
@@ -53,7 +70,7 @@ pub async fn consume(world: &World, caller: &mut Caller, index: usize) -> Result
         expect(&caller.call(request).await?, &[SUCCESS])?;
         world.reach(Feature::Failing);
     }
-    Ok(())
+    Ok(true)
 }
 
 /// Resets the consumer to the beginning of a topic.
@@ -85,8 +102,22 @@ pub fn check(stage: &mut Stage<'_>, site: Site, index: usize) -> Result<()> {
         let name = topic.name.clone();
         let stored = stage.run(|world| async move { reading::read(&world, site, &topic).await })?;
         let failing = stored.messages.iter().filter(|stored| always_fails(&stored.body));
-        check_lag(stage, site, RETURNERS, &name, failing.count() as i64)
+        let may_be_skipped = stage.world.plan.has(Feature::Failover);
+        let is_skipped = |body| may_be_skipped && stage.world.with_topic(index, |topic| is_left_behind(topic, body));
+        let expected = failing.filter(|stored| !is_skipped(&stored.body)).count();
+        check_lag(stage, site, RETURNERS, &name, expected as i64)
     })
+}
+
+/// Returns whether a recovery may have lost a message, and it is no longer retried. The standby site can still have it, but
+/// takes the consumer's progress from the main site, where the message's offset is in a gap.
+fn is_left_behind(topic: &Topic, body: &str) -> bool {
+    let mut forgiven = topic
+        .messages
+        .iter()
+        .filter(|write| !write.is_acknowledged() && write.begin < topic.recovered_at);
+    let idle_since = now().saturating_sub(RETRIED_WITHIN_MS);
+    topic.last_received.get(body) < Some(&idle_since) && forgiven.any(|write| write.value.body == body)
 }
 
 /// Fails unless a consumer group has this lag in a topic, and has adopted all resets.
