@@ -8,10 +8,9 @@ use std::sync::Arc;
 
 use flotilla_api::remoting::bodies;
 use flotilla_api::remoting::bodies::{
-    ConsumeStats, ConsumeStatsList, ConsumeTimeSpan, ConsumeTimeSpans, ConsumerConnection, ConsumerOffsets,
-    QuerySubscription, TopicList,
+    ConsumeStats, ConsumeStatsList, ConsumeTimeSpan, ConsumeTimeSpans, ConsumerOffsets, QuerySubscription, TopicList,
 };
-use flotilla_api::remoting::codes::{request as codes, response};
+use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::consumer::{CloneOffsetHeader, ConsumeTimeSpanHeader, GroupHeader};
 use flotilla_base::error::{Failure, check_group};
@@ -149,15 +148,8 @@ pub async fn subscription(
 ) -> Result<RemotingCommand, Failure> {
     let header = GroupHeader::decode(&request.fields)?;
     let topic = header.topic.ok_or_else(|| Failure::malformed("topic is missing"))?;
-    let mut list_request = RemotingCommand::request(codes::GET_CONSUMER_CONNECTION_LIST);
-    list_request.fields.push("consumerGroup", header.consumer_group);
-    let subscription_data = match consumer_stats::consumer_connections(broker, &list_request, origin).await {
-        Ok(response) if response.code == response::SUCCESS => ConsumerConnection::from_bytes(&response.body)?
-            .subscriptions
-            .remove(topic),
-        Ok(_) | Err(Failure::Final { .. }) => None,
-        Err(failure) => return Err(failure),
-    };
+    let members = consumer_stats::members(broker, header.consumer_group, origin).await?;
+    let subscription_data = members.and_then(|mut members| members.subscriptions.remove(topic));
     let body = QuerySubscription {
         group: header.consumer_group.to_owned(),
         subscription_data,
