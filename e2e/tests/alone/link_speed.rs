@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use flotilla_bench::statistics::median;
 use flotilla_e2e::apache::ApacheCluster;
-use flotilla_e2e::client::{SUCCESS, expect, send_request};
+use flotilla_e2e::client::send_request;
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::java::{Java, VERSIONS};
 use flotilla_e2e::resources::{Usage, mib};
@@ -14,8 +14,6 @@ use flotilla_e2e::{filler, links, progress, time_bound, wait};
 use serde_json::json;
 
 const BODY_BYTES: usize = 1024;
-/// Sends in flight while a backlog is written.
-const PIPELINED: u64 = 250;
 
 struct Backlog {
     topic: &'static str,
@@ -33,15 +31,9 @@ impl Backlog {
         // A multiple of the queues; 1 GiB in the long form.
         let messages: u64 = sized(16, 1_049) * 1_000;
         source.create_topic(topic, queues)?;
-        let mut client = source.client(0)?;
-        for first in (0..messages).step_by(PIPELINED as usize) {
-            let queue = |number: u64| (number % u64::from(queues)) as i64;
-            let sends = (first..first + PIPELINED)
-                .map(|number| send_request(topic, queue(number), filler::text(number, BODY_BYTES)));
-            for response in client.call_together(sends.collect())? {
-                expect(&response, &[SUCCESS])?;
-            }
-        }
+        let queue = |number: u64| (number % u64::from(queues)) as i64;
+        let sends = (0..messages).map(|number| send_request(topic, queue(number), filler::text(number, BODY_BYTES)));
+        source.client(0)?.call_all_ok(sends)?;
         Ok(Self {
             topic,
             queues,

@@ -3,7 +3,6 @@
 use anyhow::Result;
 use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_e2e::client::{SUCCESS, expect};
 use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::http::Http;
 use flotilla_e2e::light_queues::{self, lite_request, receive_until, received};
@@ -64,12 +63,8 @@ fn a_reset_to_the_start_replays_the_light_queues() -> Result<()> {
 fn a_reset_to_the_end_skips_light_queues_that_were_never_read() -> Result<()> {
     let (cluster, http) = start(1)?;
     // More names than one page of a reset has.
-    for hundred in 0..6 {
-        let sends = (0..100).map(|number| lite_request(TOPIC, &format!("n{hundred}{number:02}"), "old"));
-        for answer in cluster.client(0)?.call_together(sends.collect())? {
-            expect(&answer, &[SUCCESS])?;
-        }
-    }
+    let sends = (0..600).map(|number| lite_request(TOPIC, &format!("n{number:03}"), "old"));
+    cluster.client(0)?.call_all_ok(sends)?;
     reset(&http, json!({ "timestamp": -1 }))?;
     for name in ["n000", "n511", "n512", "room", "unborn"] {
         send(&cluster, name, "new")?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use flotilla_e2e::client::{SUCCESS, expect, send_request};
+use flotilla_e2e::client::send_request;
 use flotilla_e2e::cluster::Shape;
 use flotilla_e2e::resources::Usage;
 use flotilla_e2e::{filler, moves, wait};
@@ -40,9 +40,7 @@ fn a_file_with_many_retained_queues_is_read_at_most_four_times() -> Result<()> {
             let fillers = seeds.by_ref().take(FILLERS);
             requests.extend(fillers.map(|seed| send_request(FILLER, 0, filler::text(seed, BODY_BYTES))));
         }
-        for response in client.call_together(requests)? {
-            expect(&response, &[SUCCESS])?;
-        }
+        client.call_all_ok(requests.into_iter())?;
     }
     // The restart removes the entries from memory.
     cluster.restart(0)?;
