@@ -80,7 +80,15 @@ pub async fn receive(
                 .await
                 .map_err(problem);
         };
-        let received = pop::receive_light(broker, wanted, Source::Name(name.clone()), POP_MESSAGES_MAX, &origin);
+        let source = Source::Name(name.clone());
+        let received = pop::receive_light(
+            broker,
+            wanted,
+            source,
+            POP_MESSAGES_MAX,
+            &origin,
+            std::future::pending(),
+        );
         Box::pin(received).await.map_err(problem)
     };
     let received = principal

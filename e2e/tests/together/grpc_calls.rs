@@ -1,6 +1,7 @@
 //! Tests gRPC calls that no official client makes: invalid calls are rejected with the protocol's status code, and
 //! calls at the limits succeed. The cases run concurrently on one node, each with its own topics.
 
+mod cancelled;
 mod compacted;
 mod consuming;
 mod frames;

@@ -23,14 +23,17 @@ use crate::light::wait::{LightWaiter, Woken};
 use crate::light::{lite_topic, queue_of};
 
 /// Long-polls for messages of light queues, at most `per_name_max` of each and in order. A consumer group without an
-/// offset starts at the first retained message. Returns an empty list on timeout.
+/// offset starts at the first retained message. Returns an empty list on timeout, or when `cancelled` completes during a
+/// wait. A pop that has begun runs to its end.
 pub async fn receive_light(
     broker: &Arc<Broker>,
     options: ReceiveOptions<'_>,
     source: Source,
     per_name_max: usize,
     origin: &Origin,
+    cancelled: impl Future<Output = ()>,
 ) -> Result<Vec<PoppedMessage>, Failure> {
+    let mut cancelled = std::pin::pin!(cancelled);
     PopRequest::any(options.group, options.topic, -1)?.check(broker).await?;
     let topic = lite_topic(broker, options.topic).await?;
     if let Some(name) = source.name() {
@@ -45,7 +48,11 @@ pub async fn receive_light(
     let mut waiter = LightWaiter::new(broker, &topic, options.until);
     let mut ready = None;
     loop {
-        let grant = delivery_limit::acquire(broker, options.group, wanted, Some(options.until), Some(origin)).await;
+        let grant = tokio::select! {
+            biased;
+            () = &mut cancelled => return Ok(Vec::new()),
+            grant = delivery_limit::acquire(broker, options.group, wanted, Some(options.until), Some(origin)) => grant,
+        };
         let action = calls::Pop {
             consumer: consumer.clone(),
             limits: PopLimits {
@@ -84,7 +91,12 @@ pub async fn receive_light(
         if let Some(failure) = failed.filter(|_| Instant::now() >= options.until) {
             return Err(failure);
         }
-        match waiter.wait(&consumer).await? {
+        let woken = tokio::select! {
+            biased;
+            () = &mut cancelled => return Ok(Vec::new()),
+            woken = waiter.wait(&consumer) => woken?,
+        };
+        match woken {
             Woken::Ready(raft_group) => ready = raft_group,
             Woken::TimedOut => return Ok(Vec::new()),
         }

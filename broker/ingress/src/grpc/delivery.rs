@@ -26,6 +26,8 @@ use super::{GrpcServer, names, namespaces};
 const UNTAKEN_MS: i64 = 1_000;
 /// The default limit of gRPC libraries on a received message, less 64 KiB for its properties.
 const USUAL_INBOUND_LIMIT: usize = (4 << 20) - (64 << 10);
+/// HTTP/2's default flow control window. A shorter response is sent whether or not the client reads it.
+const INITIAL_WINDOW_BYTES: usize = 65_535;
 /// Maximum concurrent decompressions. Each may grow far beyond the bytes that were charged to the budget.
 pub(super) const DECOMPRESSIONS_MAX: usize = 2;
 /// How many times to wait for capacity. After that, the delivery ends and the message is redelivered.
@@ -44,6 +46,8 @@ pub(super) struct Delivery {
     holder: Option<Holder>,
     /// The messages written so far, kept until the response is complete.
     written: Vec<PoppedMessage>,
+    /// The size of their bodies, which may have been decompressed.
+    written_bytes: usize,
     /// The index of the first message that may end every response: it is malformed, or a client or proxy may reject its size.
     /// It is charged, or it would never reach the dead-letter queue.
     stuck: Option<usize>,
@@ -74,6 +78,7 @@ impl Delivery {
             charge: Some(call.charge(bytes)),
             holder,
             written: Vec::new(),
+            written_bytes: 0,
             stuck: None,
             stage: Stage::Status(ok()),
         }
@@ -86,13 +91,19 @@ impl Delivery {
                 Some(message) => Content::Message(message),
                 None => {
                     self.stage = Stage::End;
-                    self.written = Vec::new();
                     self.charge = None;
                     Content::DeliveryTimestamp(names::timestamp(self.server.broker.clock.now_ms()))
                 }
             }),
             Stage::End => {
                 self.stage = Stage::End;
+                // HTTP/2 polls one chunk ahead of flow control. This pause flushes the last chunk, so the next poll waits until
+                // the client has made room for it.
+                if self.written_bytes > INITIAL_WINDOW_BYTES {
+                    tokio::task::yield_now().await;
+                }
+                self.stuck = self.stuck.and_then(|index| index.checked_sub(self.written.len()));
+                self.written = Vec::new();
                 None
             }
         }
@@ -121,6 +132,7 @@ impl Delivery {
         if let Some(holder) = &self.holder {
             self.server.unacked.hold(holder, &received);
         }
+        self.written_bytes += message.body.len();
         self.written.push(PoppedMessage {
             // Its location is enough.
             record: Bytes::new(),
@@ -142,6 +154,7 @@ impl GrpcStream for Delivery {
             charge: None,
             holder: None,
             written: Vec::new(),
+            written_bytes: 0,
             stuck: None,
             stage: Stage::Status(status),
         }

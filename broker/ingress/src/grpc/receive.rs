@@ -104,12 +104,8 @@ async fn receive_unless(
             // Unless its group is ordered, a push consumer processes the messages of a response concurrently.
             let is_concurrent = request.auto_renew && !ordered;
             let per_name_max = if is_concurrent { 1 } else { POP_MESSAGES_MAX };
-            let received = Box::pin(pop::receive_light(broker, wanted, source, per_name_max, &origin));
-            cancelled
-                .run_until_cancelled(received)
-                .await
-                .transpose()?
-                .unwrap_or_default()
+            let received = pop::receive_light(broker, wanted, source, per_name_max, &origin, cancelled.cancelled());
+            Box::pin(received).await?
         }
         None => pop::receive(broker, wanted, &origin, cancelled.cancelled()).await?,
     };

@@ -1,7 +1,7 @@
 //! Charges unsent gRPC response bytes to the budget that remoting responses also use, and disconnects stalled clients.
 //!
-//! HTTP/2 polls a call for its next chunk when the client has capacity, and keeps the chunk until it is written. So the
-//! unsent bytes are one chunk plus the data from which the rest is built. A client that reads nothing of a response is
+//! HTTP/2 polls a call for one chunk beyond what the client has capacity for, and keeps chunks until they are written. So the
+//! unsent bytes are two chunks plus the data from which the rest is built. A client that reads nothing of a response is
 //! disconnected after the same timeout as a remoting client.
 
 use std::pin::Pin;
