@@ -102,22 +102,46 @@ pub fn check(stage: &mut Stage<'_>, site: Site, index: usize) -> Result<()> {
         let name = topic.name.clone();
         let stored = stage.run(|world| async move { reading::read(&world, site, &topic).await })?;
         let failing = stored.messages.iter().filter(|stored| always_fails(&stored.body));
-        let may_be_skipped = stage.world.plan.has(Feature::Failover);
-        let is_skipped = |body| may_be_skipped && stage.world.with_topic(index, |topic| is_left_behind(topic, body));
+        let is_skipped = |body| stage.world.with_topic(index, |topic| is_left_behind(topic, body));
         let expected = failing.filter(|stored| !is_skipped(&stored.body)).count();
         check_lag(stage, site, RETURNERS, &name, expected as i64)
     })
 }
 
-/// Returns whether a recovery may have lost a message, and it is no longer retried. The standby site can still have it, but
-/// takes the consumer's progress from the main site, where the message's offset is in a gap.
+/// Records the messages that a standby site has, and the main site has lost.
+pub fn note_only_at_standby(stage: &mut Stage<'_>, standby: Site) -> Result<()> {
+    if !stage.has_skipped_offsets || !stage.world.plan.has(Feature::Failing) {
+        return Ok(());
+    }
+    let count = stage.world.state.lock().topics.len();
+    for index in 0..count {
+        stage.until("both sites are read", |stage| {
+            let topic = stage.world.with_topic(index, |topic| topic.clone());
+            if !is_consumed(&topic) || topic.exists_since.is_none() {
+                return Ok(());
+            }
+            stage.run(|world| async move {
+                // In this order, so that the main site also has what is sent meanwhile.
+                let copied = reading::read(&world, standby, &topic).await?;
+                let kept = reading::read(&world, Site::Main, &topic).await?;
+                let lost = copied
+                    .bodies()
+                    .difference(&kept.bodies())
+                    .map(|body| (*body).to_owned())
+                    .collect();
+                world.with_topic(index, |topic| topic.only_at_standby = lost);
+                Ok(())
+            })
+        })?;
+    }
+    Ok(())
+}
+
+/// Returns whether the main site had lost a message before a failover, and it is no longer retried. The standby site takes the
+/// consumer's progress from the main site, where the message's offset is in a gap.
 fn is_left_behind(topic: &Topic, body: &str) -> bool {
-    let mut forgiven = topic
-        .messages
-        .iter()
-        .filter(|write| !write.is_acknowledged() && write.begin < topic.recovered_at);
     let idle_since = now().saturating_sub(RETRIED_WITHIN_MS);
-    topic.last_received.get(body) < Some(&idle_since) && forgiven.any(|write| write.value.body == body)
+    topic.only_at_standby.contains(body) && topic.last_received.get(body) < Some(&idle_since)
 }
 
 /// Fails unless a consumer group has this lag in a topic, and has adopted all resets.

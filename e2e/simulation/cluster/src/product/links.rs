@@ -8,12 +8,12 @@ use flotilla_api::names::{DLQ_PREFIX, RETRY_PREFIX};
 use flotilla_broker::config::StorageTables;
 use serde_json::{Value, json};
 
-use super::Feature;
 use super::coverage::Event;
 use super::model::{Kind, Outcome, Topic};
 use super::stage::Stage;
 use super::traffic::LMQ_INDEX;
 use super::world::Site;
+use super::{Feature, failing};
 use crate::clients::now;
 use crate::cluster::{SmallSite, name_server_port};
 use crate::http::items;
@@ -107,6 +107,7 @@ fn switch_to(stage: &mut Stage<'_>, site: Site, mirrored_at: u64, copied_at: u64
 
 /// The standby site is cut off, and the main site fails a while later. It returns after the failover.
 pub fn fail_over(stage: &mut Stage<'_>) -> Result<()> {
+    failing::note_only_at_standby(stage, SECOND)?;
     let mirrored_at = now();
     stage.check(SECOND, mirrored_at, is_at_standby)?;
     let copied_at = await_acknowledgements(stage, mirrored_at)?;

@@ -132,6 +132,8 @@ pub struct Topic {
     pub places: BTreeMap<(u32, i64), String>,
     /// When one of its Raft groups was last recovered.
     pub recovered_at: u64,
+    /// The bodies that the standby site had before its failover, and that a recovery or a restore had lost at the main site.
+    pub only_at_standby: BTreeSet<String>,
 }
 
 /// What a site returns for a topic.
@@ -165,6 +167,7 @@ impl Topic {
             commits: BTreeMap::new(),
             places: BTreeMap::new(),
             recovered_at: 0,
+            only_at_standby: BTreeSet::new(),
         }
     }
 
