@@ -380,6 +380,11 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     ),
     (
         "fields that nodes add to a request",
+        "resetTurnOf",
+        Feature::FailingConsumers,
+    ),
+    (
+        "fields that nodes add to a request",
         "orWaiting",
         Feature::FailingConsumers,
     ),

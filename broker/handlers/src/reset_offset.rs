@@ -26,7 +26,7 @@ use flotilla_controller::metadata::Topic;
 use flotilla_service::forward::{self, Idempotency};
 use flotilla_service::leader::light::protocol::{InTopic, ResetPage, calls};
 use flotilla_service::leader::offset::offset_request;
-use flotilla_service::leader::reset_offset::{IS_EXECUTED, REPEATED, REQUEST_NUMBER};
+use flotilla_service::leader::reset_offset::{IS_EXECUTED, REPEATED, REQUEST_NUMBER, TURN_OF};
 use flotilla_service::members::client_calls;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
@@ -331,6 +331,14 @@ async fn reset_light_queues(broker: &Arc<Broker>, topic: &str, mut page: ResetPa
             None => return Ok(()),
         }
     }
+}
+
+/// Returns whether this node may now tell a client of a reset. The turn is per client id, because consumers of several groups
+/// can share one client.
+pub async fn take_turn(broker: &Arc<Broker>, client_id: &str) -> Result<bool, Failure> {
+    let request = RemotingCommand::request(codes::INVOKE_BROKER_TO_RESET_OFFSET).with_field(TURN_OF, client_id);
+    let response = leaders::to_coordinator(broker, client_id, &request, &Origin::local(broker)).await?;
+    Ok(response.fields.contains(TURN_OF))
 }
 
 /// Tells members to move to these offsets of the topic's queues. Returns false if none of them is connected.

@@ -1,5 +1,6 @@
 //! Tests that an offset reset reaches a consumer that does not pull, is pending until then, and is executed once.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -10,9 +11,10 @@ use flotilla_e2e::cluster::Cluster;
 use flotilla_e2e::command::succeeds;
 use flotilla_e2e::java::{Java, VERSIONS};
 use flotilla_e2e::pop::{PopAsk, Popper};
+use flotilla_e2e::requests::{consumer_data, heartbeat_request};
 use flotilla_e2e::signed_clients::SignedClients;
-use flotilla_e2e::wait;
-use serde_json::Value;
+use flotilla_e2e::{moves, wait};
+use serde_json::{Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// More than a consumer buffers.
@@ -77,6 +79,45 @@ fn a_reset_moves_on_orderly_consumers_that_are_stuck_with_a_full_buffer() -> Res
             Ok(Some(()))
         })?;
     }
+    Ok(())
+}
+
+/// Overlapping requests would stall all calls of a Java client on a machine with few processors.
+#[test]
+fn a_client_is_told_of_one_reset_at_a_time_and_not_while_its_group_is_disabled() -> Result<()> {
+    const TURN: Duration = Duration::from_secs(15);
+    let cluster = Cluster::steady(3)?;
+    let (http, mut client) = (cluster.http(0), cluster.client(0)?);
+    // Each has a topic of its name, in another Raft group.
+    let groups = ["disabled", "first", "second"];
+    for (name, raft_group) in groups.iter().zip(["g1", "g2", "g3"]) {
+        moves::topic_in(&http, name, 1, raft_group)?;
+        let settings = json!({ "enabled": *name != "disabled" });
+        http.put_ok(&format!("/v1/consumer-groups/{name}"), &settings)?;
+    }
+    let heartbeat = heartbeat_request("shared", &groups.map(|name| consumer_data(name, name, "*")), &[]);
+    let mut member = cluster.client(1)?;
+    member.call_ok(heartbeat)?;
+    let start = Instant::now();
+    for name in groups {
+        client.send(name, 0, "m")?;
+        let target = json!({ "topic": name, "timestamp": -1 });
+        http.post_ok(&format!("/v1/consumer-groups/{name}/reset"), &target)?;
+    }
+
+    let mut told = BTreeSet::new();
+    for turn in 1..=2 {
+        let asked = wait::until("the client is told", TIMEOUT, || {
+            member.asked(request::RESET_CONSUMER_CLIENT_OFFSET).map(Some)
+        })?;
+        // The first request comes after 12 s.
+        assert!(start.elapsed() >= turn * TURN - Duration::from_secs(3), "turn {turn}");
+        let name = asked.fields.get("group").unwrap_or_default().to_owned();
+        // Adopts the reset.
+        client.set_consumer_offset(&name, &name, 0, 1)?;
+        told.insert(name);
+    }
+    assert_eq!(Vec::from_iter(told), groups[1..]);
     Ok(())
 }
 

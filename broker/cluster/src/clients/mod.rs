@@ -19,6 +19,7 @@ pub mod pop_turns;
 pub mod pop_waits;
 mod recent_resets;
 pub(crate) mod refused_settings;
+pub mod reset_turns;
 pub mod response_budget;
 pub mod resubscriptions;
 pub(crate) mod round_robin;
@@ -61,6 +62,7 @@ pub struct Clients {
     /// Offset resets that this node has reported to consumers.
     pub notified_resets: notified_resets::NotifiedResets,
     pub recent_resets: recent_resets::RecentResets,
+    pub reset_turns: reset_turns::ResetTurns,
     /// Why the settings of gRPC clients were refused.
     pub refused_settings: refused_settings::RefusedSettings,
     /// Selects queues for messages that name none.
@@ -100,6 +102,7 @@ impl Clients {
             filters: filters::CompiledFilters::default(),
             notified_resets: notified_resets::NotifiedResets::default(),
             recent_resets: recent_resets::RecentResets::default(),
+            reset_turns: reset_turns::ResetTurns::default(),
             refused_settings: refused_settings::RefusedSettings::default(),
             round_robin: round_robin::RoundRobin::default(),
             send_limiter: send_limits::SendLimiter::default(),

@@ -125,6 +125,9 @@ fn serve_other<'a>(
             request::INVOKE_BROKER_TO_RESET_OFFSET if request.fields.contains(reset_offset::REPEATED) => {
                 reset_offset::track_repeats(broker, request, origin)
             }
+            request::INVOKE_BROKER_TO_RESET_OFFSET if request.fields.contains(reset_offset::TURN_OF) => {
+                Ok(reset_offset::grant_turn(broker, request))
+            }
             request::INVOKE_BROKER_TO_RESET_OFFSET => reset_offset::reset(replica, request).await,
             request::GET_CONSUMER_CONNECTION_LIST => members::confirm_online(&broker.clients, replica, request).await,
             request::POP_MESSAGE => pop::deliver::pop(broker, replica, request).await,

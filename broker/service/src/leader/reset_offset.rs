@@ -24,6 +24,19 @@ pub const REPEATED: &str = "repeatedReset";
 pub const REQUEST_NUMBER: &str = "requestNumber";
 pub const IS_EXECUTED: &str = "isExecuted";
 
+/// A Flotilla extension that turns a reset into a request for a turn to tell the client with this id. The response has this
+/// field if the turn is granted. See [`flotilla_cluster::clients::reset_turns`].
+pub const TURN_OF: &str = "resetTurnOf";
+
+/// Serves a request with [`TURN_OF`].
+pub fn grant_turn(broker: &Broker, request: &RemotingCommand) -> RemotingCommand {
+    let mut response = RemotingCommand::response(request, response::SUCCESS);
+    let client_id = request.fields.get(TURN_OF);
+    let granted = client_id.filter(|client_id| broker.clients.reset_turns.take(client_id, Instant::now()));
+    response.fields.push_some(TURN_OF, granted);
+    response
+}
+
 /// Serves a request with [`REPEATED`].
 pub fn track_repeats(broker: &Broker, request: &RemotingCommand, origin: &Origin) -> Result<RemotingCommand, Failure> {
     let id = request.fields.i64(REPEATED).zip(request.fields.i64(REQUEST_NUMBER));
