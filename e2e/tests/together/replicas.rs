@@ -322,15 +322,20 @@ fn die_at(cluster: &mut Cluster, traffic: &Traffic, point: &str, random: &mut St
     let leaving = &names[*leaders.choose(random).context("a leader")?];
     let begin = Instant::now();
     cluster.arm(point)?;
-    let asked = post(cluster, 0, &format!("/v1/nodes/{leaving}/evacuate"), &json!({}));
+    let evacuate = |cluster: &Cluster| post(cluster, 0, &format!("/v1/nodes/{leaving}/evacuate"), &json!({}));
+    let asked = evacuate(cluster);
     let dead = cluster.await_death(point, EMPTIED)?;
-    // The node that was asked may reach the point before it answers.
-    if !dead.contains(&names[0]) {
+    // The node that was asked, or a controller, may reach the point before it responds. The outcome is then unknown.
+    let is_unknown = asked.is_err() && dead.iter().any(|name| !names[1..].contains(name));
+    if !is_unknown {
         asked?;
     }
     // A while later it comes back: with two of five gone some groups could not do without it.
     std::thread::sleep(Duration::from_secs(1));
     cluster.launch_all()?;
+    if is_unknown {
+        evacuate(cluster)?;
+    }
     await_evacuated(cluster, leaving, 0)?;
     await_only_on(cluster, 0, 3, |name| name != leaving, EMPTIED)?;
     let end = Instant::now();
