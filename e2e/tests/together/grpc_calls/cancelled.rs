@@ -82,6 +82,7 @@ fn a_receive_that_is_cancelled_at_any_moment_charges_no_attempt() -> Result<()> 
             for round in 0..MESSAGES as u64 {
                 let (_response, mut request) = wire.begin("ReceiveMessage", &[]).await?;
                 request.send_data(framed(&receive(topic)), true)?;
+                // Varies the moment of the cancel: before, during and after the pop. The result must be the same for any delay.
                 sleep(Duration::from_millis(round / 2)).await;
                 request.send_reset(Reason::CANCEL);
             }
