@@ -17,6 +17,7 @@ mod cursor;
 mod options;
 mod snapshot;
 mod write_buffer;
+mod write_stall;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -65,10 +66,7 @@ const UNCACHED_FILES_MAX: i32 = 20;
 /// Batch size in bytes when a store is copied.
 const COPY_BYTES: usize = 1 << 20;
 
-/// Bytes written between two checks for a write stall.
-const STALL_CHECK_BYTES: u64 = 256 << 10;
-
-/// Number of level-0 tables at which early flushes are skipped. RocksDB throttles writes at 20.
+/// Number of level-0 tables at which early flushes are skipped.
 const LEVEL0_TABLES_MAX: u64 = 12;
 
 /// One in this many uncached reads fills the block cache anyway. Otherwise each of them could read the whole index and
@@ -114,18 +112,9 @@ pub struct Kv {
     options: Options,
     write_options: WriteOptions,
     health: StoreHealth,
-    /// Tracks whether flushes keep up with writes.
-    stall: StallMonitor,
     /// Stays locked until RocksDB has accepted the buffered batch.
     buffer: Mutex<WriteBuffer>,
     uncached_reads: AtomicU64,
-}
-
-struct StallMonitor {
-    written: AtomicU64,
-    is_stalling: AtomicBool,
-    /// The number of memtables awaiting a flush at which a write stall is imminent.
-    immutable_memtables_max: u64,
 }
 
 /// Records whether any read has found corruption or data from a newer release.
@@ -197,22 +186,15 @@ impl Kv {
 
     fn from_db(db: DB, settings: &KvSettings, is_read_only: bool) -> Self {
         let directory = db.path().to_owned();
-        let mut write_options = WriteOptions::new();
-        write_options.disable_wal(true);
         Self {
             db,
             options: options(settings),
-            write_options,
+            write_options: write_stall::write_options(),
             health: StoreHealth {
                 damaged: AtomicBool::new(directory.join(DAMAGED).exists()),
                 directory,
                 is_read_only,
                 newer_format: OnceLock::new(),
-            },
-            stall: StallMonitor {
-                written: AtomicU64::new(0),
-                is_stalling: AtomicBool::new(false),
-                immutable_memtables_max: u64::try_from(settings.memtables_max - 1).unwrap_or(1).max(1),
             },
             buffer: Mutex::default(),
             uncached_reads: AtomicU64::new(0),
@@ -228,7 +210,7 @@ impl Kv {
         self.health.record_error(error)
     }
 
-    /// Disables automatic compactions, and with them the write throttling that waits for them.
+    /// Disables automatic compactions, and with them the write stalls that wait for them.
     pub fn stop_compactions(&self) -> io::Result<()> {
         self.db
             .set_options(&[("disable_auto_compactions", "true")])
@@ -242,8 +224,7 @@ impl Kv {
 
     /// Returns the total size of all tables.
     pub fn table_bytes(&self) -> u64 {
-        let bytes = self.db.property_int_value(properties::LIVE_SST_FILES_SIZE);
-        bytes.ok().flatten().unwrap_or(0)
+        self.count(properties::LIVE_SST_FILES_SIZE)
     }
 
     /// Returns the first key of the table with this number, modulo the number of tables.
@@ -313,21 +294,7 @@ impl Kv {
     /// Writes a batch atomically.
     pub fn write(&self, batch: WriteBatch) -> io::Result<()> {
         self.drain_buffer()?;
-        self.write_now(batch)
-    }
-
-    fn write_now(&self, batch: WriteBatch) -> io::Result<()> {
-        let is_stalling = self.is_stalling(batch.size_in_bytes() as u64);
-        let write = || self.db.write_opt(batch, &self.write_options);
-        // While flushes are behind, a write may wait for the disk. Block in place only then, because each thread that
-        // takes over this thread's tasks retains memory of its own.
-        let written = if is_stalling {
-            blocking::in_place(write)
-        } else {
-            write()
-        };
-        self.settle(false);
-        written.map_err(|error| self.health.error(error))
+        self.write_waiting(&batch)
     }
 
     /// In a simulation, waits for RocksDB's flushes and compactions. They run on real threads, and how far they have got
@@ -340,24 +307,12 @@ impl Kv {
         }
     }
 
-    /// Returns whether flushes are so far behind that a write may stall. The result is refreshed periodically.
-    fn is_stalling(&self, bytes: u64) -> bool {
-        let StallMonitor {
-            written,
-            is_stalling,
-            immutable_memtables_max,
-        } = &self.stall;
-        if written.fetch_add(bytes, Ordering::Relaxed) + bytes >= STALL_CHECK_BYTES {
-            written.store(0, Ordering::Relaxed);
-            let signs = [
-                (properties::NUM_IMMUTABLE_MEM_TABLE, *immutable_memtables_max),
-                (properties::IS_WRITE_STOPPED, 1),
-                (properties::ACTUAL_DELAYED_WRITE_RATE, 1),
-            ];
-            let shows = |(sign, from)| matches!(self.db.property_int_value(sign), Ok(Some(value)) if value >= from);
-            is_stalling.store(signs.into_iter().any(shows), Ordering::Relaxed);
-        }
-        is_stalling.load(Ordering::Relaxed)
+    fn count(&self, property: &PropName) -> u64 {
+        self.db.property_int_value(property).ok().flatten().unwrap_or(0)
+    }
+
+    fn level0_tables(&self) -> u64 {
+        self.count(&properties::num_files_at_level(0))
     }
 
     /// Ingests the records that `fill` puts, in key order, as one table, which is durable on return. A crash may keep
@@ -450,6 +405,7 @@ impl Kv {
             ));
         }
         self.drain_buffer()?;
+        self.await_compaction()?;
         self.db.compact_range(Some(from), Some(to));
         // The compaction itself reports no failure.
         self.check_writable()
@@ -471,6 +427,7 @@ impl Kv {
 
     fn request_flush(&self, waits: bool) -> io::Result<()> {
         self.drain_buffer()?;
+        self.await_compaction()?;
         let mut options = FlushOptions::default();
         options.set_wait(waits);
         let flushed = self.db.flush_opt(&options);
@@ -480,11 +437,8 @@ impl Kv {
 
     /// Starts a flush without waiting for it. Returns false if RocksDB is still busy with earlier writes.
     pub fn begin_flush(&self) -> io::Result<bool> {
-        // RocksDB blocks even this call if one more table would throttle writes.
-        let count = |property: &PropName| self.db.property_int_value(property).ok().flatten().unwrap_or(0);
-        if count(properties::NUM_IMMUTABLE_MEM_TABLE) > 0
-            || count(&properties::num_files_at_level(0)) >= LEVEL0_TABLES_MAX
-        {
+        // RocksDB blocks even this call if one more table would stall writes.
+        if self.count(properties::NUM_IMMUTABLE_MEM_TABLE) > 0 || self.level0_tables() >= LEVEL0_TABLES_MAX {
             return Ok(false);
         }
         self.request_flush(false).map(|()| true)
@@ -494,6 +448,7 @@ impl Kv {
     /// should use [`KvSnapshot::copy`].
     pub fn link(&self, into: &Path) -> io::Result<bool> {
         self.drain_buffer()?;
+        self.await_compaction()?;
         self.settle(true);
         let linked = Checkpoint::new(&self.db).and_then(|checkpoint| checkpoint.create_checkpoint(into));
         let Err(error) = linked else { return Ok(true) };

@@ -283,8 +283,6 @@ fn memory_only_read_does_not_block_on_writes() {
     let writing = kv.buffer.lock();
     assert_eq!(read(ReadScope::Memory), Err(io::ErrorKind::WouldBlock));
     drop(writing);
-    kv.stall.is_stalling.store(true, Ordering::Relaxed);
-    assert_eq!(read(ReadScope::Memory), Err(io::ErrorKind::WouldBlock));
     assert_eq!([read(ReadScope::Disk), read(ReadScope::Memory)], [Ok(true), Ok(true)]);
 }
 

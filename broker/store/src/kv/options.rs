@@ -18,6 +18,9 @@ pub(super) const BLOOM_BITS: f64 = 10.0;
 /// makes the indexes, which stay in the block cache, several times as large.
 const INDEX_RESTART_INTERVAL: i32 = 16;
 
+/// Number of level-0 tables at which RocksDB stalls writes until a compaction has ended.
+pub(super) const LEVEL0_TABLES_STOP: i32 = 36;
+
 /// Memory shared by all stores of this process.
 struct SharedBudget {
     /// Blocks, index blocks and filters.
@@ -127,6 +130,10 @@ pub(super) fn options(settings: &KvSettings) -> Options {
         options.set_max_manifest_file_size(settings.table_bytes as usize);
     }
     options.set_max_background_jobs(2);
+    // Writes are never throttled, only stalled. A throttle would charge for each attempt that it rejects (`write_stall.rs`).
+    options.set_level_zero_slowdown_writes_trigger(LEVEL0_TABLES_STOP);
+    options.set_level_zero_stop_writes_trigger(LEVEL0_TABLES_STOP);
+    options.set_soft_pending_compaction_bytes_limit(0);
     // Almost all writes come from apply, one at a time, so the cheaper memtable without concurrent inserts is enough.
     options.set_allow_concurrent_memtable_write(false);
     options.set_bytes_per_sync(1 << 20);

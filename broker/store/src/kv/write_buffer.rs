@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use flotilla_raft_store::blocking;
@@ -52,7 +51,7 @@ impl Kv {
         let batch = &buffer.batch;
         let is_full = batch.len() >= BUFFER_RECORDS_MAX || batch.size_in_bytes() >= BUFFER_BYTES_MAX;
         if was_torn || is_full || buffer.held.len() >= HELD_RECORDS_MAX {
-            self.write_out(buffer)?;
+            self.write_out(buffer, Self::write_waiting)?;
         }
         Ok(added)
     }
@@ -62,7 +61,11 @@ impl Kv {
         soon.unwrap_or_else(|| blocking::in_place(|| self.buffer.lock()))
     }
 
-    fn write_out(&self, WriteBuffer { batch, held, is_torn }: &mut WriteBuffer) -> io::Result<()> {
+    fn write_out(
+        &self,
+        WriteBuffer { batch, held, is_torn }: &mut WriteBuffer,
+        write: fn(&Self, &WriteBatch) -> io::Result<()>,
+    ) -> io::Result<()> {
         if *is_torn {
             return Err(io::Error::other("write buffer contains a partial entry after a panic"));
         }
@@ -74,8 +77,8 @@ impl Kv {
             self.settle(false);
             return Ok(());
         }
-        // Write a copy: if the write fails, later batches must not be written without this one.
-        self.write_now(WriteBatch::from_data(batch.data()))?;
+        // If the write fails, the batch stays: later batches must not be written without this one.
+        write(self, batch)?;
         match batch.size_in_bytes() > 2 * BUFFER_BYTES_MAX {
             true => *batch = WriteBatch::default(),
             false => batch.clear(),
@@ -87,13 +90,11 @@ impl Kv {
     pub(super) fn try_drain_buffer(&self) -> io::Result<()> {
         // Other threads usually hold the lock only to see that the buffer is empty, or to add an entry.
         let buffer = self.buffer.try_lock_for(APPEND_LOCK_TIMEOUT);
-        let is_stalling = self.stall.is_stalling.load(Ordering::Relaxed);
-        let buffer = buffer.filter(|buffer| !is_stalling || (buffer.batch.is_empty() && buffer.held.is_empty()));
-        self.write_out(&mut *buffer.ok_or(io::ErrorKind::WouldBlock)?)
+        self.write_out(&mut *buffer.ok_or(io::ErrorKind::WouldBlock)?, Self::try_write)
     }
 
     /// Passes all buffered writes to RocksDB.
     pub(super) fn drain_buffer(&self) -> io::Result<()> {
-        self.write_out(&mut self.lock_buffer())
+        self.write_out(&mut self.lock_buffer(), Self::write_waiting)
     }
 }
