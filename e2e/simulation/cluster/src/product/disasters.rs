@@ -13,7 +13,7 @@ use super::coverage::Event;
 use super::model::{CLOCKS_APART_MS, Kind, LMQ, Topic};
 use super::stage::{BACKUP_RETENTION, DELETE_DELAY, Stage};
 use super::world::Site;
-use super::{Feature, disks, operations, reading, settling};
+use super::{Feature, operations, reading, settling};
 use crate::clients::now;
 use crate::cluster::SmallSite;
 use crate::http::items;
@@ -253,7 +253,6 @@ pub fn restore(stage: &mut Stage<'_>) -> Result<()> {
     complete_restore(stage, Site::Main, requested)?;
     stage.cluster.tables.restore = RestoreSettings::default();
     drop(no_changes);
-    disks::release_restored(stage)?;
     if stage.world.plan.has(Feature::Tiered) {
         stage.insist(Site::Main, "POST", "/v1/storage/adopt", adoption)?;
         wait_for_sweeps(stage)?;

@@ -9,7 +9,7 @@ use flotilla_e2e::client::{GET_MAX_OFFSET, SUCCESS, expect, send_request};
 use flotilla_e2e::filler;
 use flotilla_virtual_os as os;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::sleep;
 
 use super::Feature;
@@ -224,7 +224,6 @@ pub fn end_backlogs(stage: &mut Stage<'_>) -> Result<()> {
         await_arrival(stage, &backlogs)?;
     }
     release(stage, &backlogs)?;
-    stage.ended_backlogs.extend(backlogs.iter().cloned());
     let nodes = stage.cluster.present_nodes();
     stage.eventually("expired backlogs leave the disks", |stage| {
         nodes.iter().filter(|_| !backlogs.is_empty()).try_for_each(|node| {
@@ -233,26 +232,6 @@ pub fn end_backlogs(stage: &mut Stage<'_>) -> Result<()> {
             Ok(())
         })
     })
-}
-
-/// Releases again the backlogs whose release a restore has undone.
-pub fn release_restored(stage: &mut Stage<'_>) -> Result<()> {
-    let topics = stage.insist(Site::Main, "GET", "/v1/topics", Value::Null)?;
-    for backlog in stage.ended_backlogs.clone() {
-        if !items(&topics["items"]).any(|topic| topic["topic"] == backlog.topic) {
-            continue;
-        }
-        let shown = stage.insist(Site::Main, "GET", &format!("/v1/topics/{}", backlog.topic), Value::Null)?;
-        if shown["retention"]["time"] != "1s" {
-            let line = format!(
-                "the restore has brought back {}, of {} bytes",
-                backlog.topic, backlog.bytes
-            );
-            stage.cluster.trace.add("incident", line);
-            release(stage, &[backlog])?;
-        }
-    }
-    Ok(())
 }
 
 fn await_arrival(stage: &mut Stage<'_>, backlogs: &[Backlog]) -> Result<()> {

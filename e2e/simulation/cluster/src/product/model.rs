@@ -44,7 +44,7 @@ impl<T> Write<T> {
         }
     }
 
-    pub fn is_acknowledged(&self) -> bool {
+    fn is_acknowledged(&self) -> bool {
         matches!(self.outcome, Outcome::Acknowledged(_))
     }
 

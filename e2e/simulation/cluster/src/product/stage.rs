@@ -62,8 +62,6 @@ pub struct Stage<'a> {
     pub damage: Damage,
     /// The backlogs since the site last settled.
     pub backlogs: Vec<Backlog>,
-    /// The earlier ones, which a restore can bring back.
-    pub ended_backlogs: Vec<Backlog>,
     /// The node that runs without the volume of the bucket.
     unmounted: Option<u16>,
 }
@@ -85,7 +83,6 @@ impl<'a> Stage<'a> {
             in_outage: None,
             damage: Damage::default(),
             backlogs: Vec::new(),
-            ended_backlogs: Vec::new(),
             unmounted: None,
             cluster,
         }
