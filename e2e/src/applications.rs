@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use parking_lot::Mutex;
 
-use crate::client_process::{ClientProcess, STARTED_WITHIN};
+use crate::client_process::{ClientProcess, STARTED_WITHIN, thread_dump};
 use crate::java::Java;
 use crate::wait;
 
@@ -106,11 +105,7 @@ impl Applications {
         });
         if let Err(error) = waited {
             // The threads show whether a client waits for a response or for one of its own locks.
-            let threads = Command::new("jstack").arg(self.process.id().to_string()).output();
-            let threads = threads.map_or_else(
-                |error| error.to_string(),
-                |dump| String::from_utf8_lossy(&dump.stdout).into(),
-            );
+            let threads = thread_dump(self.process.id()).unwrap_or_default();
             panic!("{error:#}\n{threads}");
         }
     }

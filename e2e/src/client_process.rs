@@ -104,12 +104,17 @@ impl ClientProcess {
     }
 }
 
-/// The top of the stack of a JVM's main thread.
-fn main_thread(process: u32) -> Option<String> {
+/// The stacks of a JVM's threads, unless it does not respond.
+pub fn thread_dump(process: u32) -> Option<String> {
     let dump = Command::new("timeout")
         .args(["20", "jstack", &process.to_string()])
         .output();
-    let dump = String::from_utf8(dump.ok()?.stdout).ok()?;
+    String::from_utf8(dump.ok()?.stdout).ok()
+}
+
+/// The top of the stack of a JVM's main thread.
+fn main_thread(process: u32) -> Option<String> {
+    let dump = thread_dump(process)?;
     let main = dump.split("\n\n").find(|thread| thread.starts_with("\"main\""))?;
     Some(main.lines().take(TRACE_LINES_MAX).collect::<Vec<_>>().join("\n"))
 }
