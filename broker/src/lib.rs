@@ -13,6 +13,8 @@ mod manual_test;
 mod module_cycles_test;
 mod standalone;
 #[cfg(test)]
+mod typed_requests_test;
+#[cfg(test)]
 mod vocabulary_test;
 
 pub use cli::Cli;

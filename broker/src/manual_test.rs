@@ -4,6 +4,7 @@
 //! `FLOTILLA_WRITE_DOCS=1 make unit FILTER=manual`.
 
 mod commands;
+mod errors;
 mod http;
 mod limits;
 mod links;
@@ -83,6 +84,11 @@ fn limits_and_metrics_are_up_to_date() {
         "metrics.md",
         &[("metrics", metrics::table()), ("metrics by topic", metrics::by_topic())],
     );
+}
+
+#[test]
+fn errors_are_up_to_date() {
+    check("errors.md", &[("errors", errors::table())]);
 }
 
 #[test]

@@ -11,6 +11,7 @@ use super::codes::response;
 pub use super::command::{Envelope, FLAG_ONE_WAY, FLAG_RESPONSE, FrameError, HeaderEncoding, RemotingCommand, VERSION};
 use super::headers::pop::AckMessageHeader;
 use super::headers::send::{SendMessageHeader, SendMessageResponse};
+pub use super::json_send::SendSignature;
 use super::{binary_header, json_ack, json_header, json_send};
 use crate::limits::{FRAME_BYTES_MAX, FRAME_RESERVE_BYTES_MAX};
 
@@ -89,9 +90,15 @@ pub struct SendFrame<'a> {
 /// Java client. The unescaped properties are written to `unescaped`. Returns `None` for any other frame, valid or not;
 /// use [`decode`] for those.
 pub fn read_send<'a>(frame: &'a [u8], unescaped: &'a mut String) -> Option<SendFrame<'a>> {
+    let (send, signature) = read_signed_send(frame, unescaped)?;
+    signature.user.or(signature.signature).is_none().then_some(send)
+}
+
+/// Like [`read_send`], and also accepts a send with credentials.
+pub fn read_signed_send<'a>(frame: &'a [u8], unescaped: &'a mut String) -> Option<(SendFrame<'a>, SendSignature<'a>)> {
     let (header, body) = split_json_frame(frame)?;
-    let (envelope, header) = json_send::read(header, unescaped)?;
-    Some(SendFrame { envelope, header, body })
+    let (envelope, header, signature) = json_send::read(header, unescaped)?;
+    Some((SendFrame { envelope, header, body }, signature))
 }
 
 /// Like [`read_send`], for an acknowledgement.

@@ -8,7 +8,6 @@ use flotilla_base::process::clock::Clock;
 use flotilla_base::process::metrics::Metrics;
 use flotilla_base::tls::ClientTls;
 use flotilla_base::tls::peers::PeerTls;
-use flotilla_cluster::context::AsClient;
 use flotilla_cluster::context::Broker;
 use flotilla_controller::feed::Feed;
 use flotilla_controller::metadata::Metadata;
@@ -34,9 +33,8 @@ async fn changes_are_audited_regardless_of_name_and_messages_are_not() {
     let mut metadata = Metadata::default();
     metadata.cluster.id = "0".repeat(32);
     let feed = Arc::new(Feed::new(Arc::new(metadata)));
-    let as_client = AsClient::NO_LEADER;
     let clock = Arc::new(Clock::single_machine());
-    let (broker, _appeared) = Broker::new(settings, as_client, feed, controllers, metrics, clock).unwrap();
+    let (broker, _appeared) = Broker::new(settings, feed, controllers, metrics, clock).unwrap();
     let broker = Arc::new(broker);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

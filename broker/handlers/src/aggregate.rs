@@ -9,71 +9,75 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_api::remoting::bodies;
-use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_base::error::Failure;
-use flotilla_cluster::context::calls::{self, PeerCall};
-use flotilla_cluster::context::{Broker, Origin};
+use flotilla_base::error::{Failure, successful};
+use flotilla_cluster::context::calls::PeerCall;
+use flotilla_cluster::context::{Broker, Origin, calls};
 use flotilla_controller::features::Feature;
-use flotilla_service::leader;
+use flotilla_service::forward::LeaderRequest;
+use flotilla_service::requests::admin::GroupCall;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 
-use super::node_stats::local_part;
 use crate::leaders;
 
 /// How long another node may take to report its part.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Collects the result that the leader of each Raft group returns with `leader::partial_response`. Fails if a group has
-/// no leader, because a missing part would look like an empty one.
+/// Collects the responses of the leaders of these Raft groups. Fails if a group has no leader, because a missing part would look
+/// like an empty one.
+pub async fn group_responses<R: LeaderRequest>(
+    broker: &Arc<Broker>,
+    groups: Vec<u16>,
+    request: &R,
+    origin: &Origin,
+) -> Result<Vec<R::Response>, Failure> {
+    let mut responses = Vec::new();
+    if broker.directory.allows(Feature::WholeAnswers) {
+        let calls: Vec<_> = groups
+            .into_iter()
+            .map(|group| leaders::to_group(broker, group, request, origin))
+            .collect();
+        responses = join_all(calls).await;
+    } else {
+        for replica in groups.into_iter().filter_map(|group| broker.leaderships.led(group)) {
+            responses.push(request.serve(broker, &replica, origin).await);
+        }
+    }
+    responses.into_iter().collect()
+}
+
+/// Like [`group_responses`], and parses each response.
 pub async fn from_groups<T: DeserializeOwned>(
+    broker: &Arc<Broker>,
+    groups: Vec<u16>,
+    call: GroupCall<'_>,
+    origin: &Origin,
+) -> Result<Vec<T>, Failure> {
+    let responses = group_responses(broker, groups, &call, origin).await?;
+    responses.iter().map(|body| decode_part(body)).collect()
+}
+
+/// Like [`from_groups`], for a tool's request that leaders serve with `leader::partial_response`.
+pub async fn from_groups_untyped<T: DeserializeOwned>(
     broker: &Arc<Broker>,
     groups: Vec<u16>,
     request: &RemotingCommand,
     origin: &Origin,
 ) -> Result<Vec<T>, Failure> {
-    let responses = group_responses(broker, groups, request, origin).await?;
-    responses.iter().map(|response| decode_part(&response.body)).collect()
-}
-
-/// Like [`from_groups`], but returns the undecoded responses.
-pub async fn group_responses(
-    broker: &Arc<Broker>,
-    groups: Vec<u16>,
-    request: &RemotingCommand,
-    origin: &Origin,
-) -> Result<Vec<RemotingCommand>, Failure> {
-    let responses = if broker.directory.allows(Feature::WholeAnswers) {
-        let groups = groups.into_iter();
-        join_all(groups.map(|group| leaders::to_group(broker, group, request, origin))).await
-    } else {
-        let mut responses = Vec::new();
-        for replica in groups.into_iter().filter_map(|group| broker.leaderships.led(group)) {
-            responses.push(leader::serve(broker, &replica, request, origin).await);
-        }
-        responses
-    };
-    let check = |response: Result<RemotingCommand, Failure>| {
-        response.and_then(|response| match response.code {
-            response::SUCCESS => Ok(response),
-            code => Err(Failure::with_code(code, response.remark.unwrap_or_default())),
-        })
-    };
-    responses.into_iter().map(check).collect()
+    let responses = group_responses(broker, groups, request, origin).await?.into_iter();
+    responses
+        .map(|response| decode_part(&successful(response)?.body))
+        .collect()
 }
 
 fn decode_part<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
     bodies::from_bytes(body).map_err(|error| Failure::Unknown(format!("failed to decode a partial response: {error}")))
 }
 
-/// Collects the results of this node and of all other nodes that respond.
-pub async fn from_nodes<T: DeserializeOwned>(broker: &Broker, request: &RemotingCommand) -> Vec<T> {
-    let here = local_part(broker, request).ok();
-    let mut parts: Vec<T> = here
-        .and_then(|response| decode_part(&response.body).ok())
-        .into_iter()
-        .collect();
+/// Collects this node's result, `here`, and the responses of the other nodes to `request`.
+pub async fn from_nodes<T: DeserializeOwned>(broker: &Broker, here: Option<T>, request: &RemotingCommand) -> Vec<T> {
+    let mut parts = Vec::from_iter(here);
     if broker.directory.allows(Feature::WholeAnswers) {
         let responses = calls::call_other_nodes(broker, &PeerCall::Part(Cow::Borrowed(request)), PEER_TIMEOUT).await;
         parts.extend(

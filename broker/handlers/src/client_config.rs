@@ -3,14 +3,14 @@
 use flotilla_api::remoting::bodies::CheckClientRequest;
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_base::error::Failure;
+use flotilla_base::error::{ErrorKind, Failure};
 use flotilla_cluster::clients::filters::CompiledFilters;
 
 /// Returns code 0 if the filter compiles, otherwise code 23 and the reason.
 pub fn check(filters: &CompiledFilters, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
     let subscription = CheckClientRequest::from_bytes(&request.body)?.subscription_data;
     let filter = filters.get(Some(&subscription.expression_type), &subscription.sub_string);
-    filter.map_err(|error| Failure::with_code(response::SUBSCRIPTION_PARSE_FAILED, error.to_string()))?;
+    filter.map_err(|error| Failure::new(ErrorKind::IllegalFilter, error.to_string()))?;
     Ok(RemotingCommand::response(request, response::SUCCESS))
 }
 

@@ -13,6 +13,7 @@ use flotilla_base::error::Failure;
 use flotilla_cluster::context::envelopes::body_of;
 use flotilla_cluster::context::{Broker, Origin};
 use flotilla_service::members::client_calls;
+use flotilla_service::requests::stored_message::ViewMessage;
 use futures_util::stream::{self, StreamExt};
 
 use super::{consumer_list, message};
@@ -41,9 +42,11 @@ pub async fn consume_directly(
     let header = ConsumeDirectlyHeader::decode(&request.fields)?;
     let client_id = header.client_id.filter(|client_id| !client_id.is_empty());
     let client_id = client_id.ok_or_else(|| Failure::malformed("clientId is missing"))?;
-    let mut view = RemotingCommand::request(codes::VIEW_MESSAGE_BY_ID);
-    view.fields.push("offset", position_to_consume(request)?);
-    let found = body_of(message::route(broker, &view, origin).await?)?;
+    let view = ViewMessage {
+        position: position_to_consume(request)?,
+        or_waiting: false,
+    };
+    let found = message::view(broker, &view, origin).await?;
     let mut client_request = RemotingCommand::request(request.code).with_body(found);
     ConsumeDirectlyHeader {
         broker_name: Some(&broker.queue_name()),
@@ -63,7 +66,7 @@ pub fn position_to_consume(request: &RemotingCommand) -> Result<i64, Failure> {
     let position = message_id::decode(message_id).map(|(_, position)| position);
     position.ok_or_else(|| {
         let remark = format!("{message_id:?} is not an offset message id");
-        Failure::with_code(response::SYSTEM_ERROR, remark)
+        Failure::refused(remark)
     })
 }
 
@@ -122,7 +125,7 @@ pub async fn consumer_status(
         Some(failure) if status.consumers.is_empty() => Err(failure),
         None if status.consumers.is_empty() => {
             let remark = format!("No Any Consumer online in the consumer group: [{group}]");
-            Err(Failure::with_code(response::SYSTEM_ERROR, remark))
+            Err(Failure::refused(remark))
         }
         _ => Ok(RemotingCommand::response(request, response::SUCCESS).with_body(status.to_bytes())),
     }

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use flotilla_api::remoting::bodies::ConsumerList;
-use flotilla_api::remoting::codes::{request as codes, response};
+use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::consumer::ConsumerGroupHeader;
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::{Broker, Origin};
+use flotilla_service::requests::admin::GroupCall;
 
 use crate::leaders;
 
@@ -18,16 +19,15 @@ pub async fn route(
     origin: &Origin,
 ) -> Result<RemotingCommand, Failure> {
     let group = ConsumerGroupHeader::decode(&request.fields)?.consumer_group;
-    leaders::to_coordinator(broker, group, request, origin).await
+    let body = leaders::to_coordinator(broker, group, &GroupCall::ClientIds(group), origin).await?;
+    Ok(RemotingCommand::response(request, response::SUCCESS).with_body(body))
 }
 
 /// Returns the client ids of a consumer group, or an empty list if it has no members.
 pub async fn client_ids(broker: &Arc<Broker>, consumer_group: &str, origin: &Origin) -> Result<Vec<String>, Failure> {
-    let mut request = RemotingCommand::request(codes::GET_CONSUMER_LIST_BY_GROUP);
-    ConsumerGroupHeader { consumer_group }.encode(&mut request.fields);
-    match route(broker, &request, origin).await {
-        Ok(response) if response.code == response::SUCCESS => Ok(ConsumerList::from_bytes(&response.body)?.client_ids),
-        Ok(_) | Err(Failure::Final { .. }) => Ok(Vec::new()),
+    match leaders::to_coordinator(broker, consumer_group, &GroupCall::ClientIds(consumer_group), origin).await {
+        Ok(body) => Ok(ConsumerList::from_bytes(&body)?.client_ids),
+        Err(Failure::Final { .. }) => Ok(Vec::new()),
         Err(failure) => Err(failure),
     }
 }

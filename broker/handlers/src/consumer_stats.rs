@@ -3,21 +3,23 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use flotilla_api::names;
-use flotilla_api::names::RETRY_PREFIX;
-use flotilla_api::remoting::bodies::ConsumerConnection;
+use flotilla_api::names::{self, RETRY_PREFIX};
 use flotilla_api::remoting::bodies::{
-    Connection, ConsumeStats, GroupList, MessageQueue, OffsetWrapper, ProducerConnection, ProducerInfo, ProducerTable,
+    Connection, ConsumeStats, ConsumerConnection, GroupList, MessageQueue, OffsetWrapper, ProducerConnection,
+    ProducerInfo, ProducerTable,
 };
-use flotilla_api::remoting::codes::{request as codes, response};
+use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::consumer::{ConsumeStatsHeader, ConsumerGroupHeader, ProducerGroupHeader};
+use flotilla_api::remoting::headers::topic::TopicHeader;
 use flotilla_api::remoting::language;
-use flotilla_base::error::Failure;
+use flotilla_base::error::{ErrorKind, Failure};
 use flotilla_cluster::context::{Broker, Origin, coordinators};
 use flotilla_service::leader::members::connection_list;
+use flotilla_service::requests::admin::GroupCall;
 
 use super::{aggregate, broker_stats};
+use crate::node_stats::local_producers;
 use crate::{leaders, route};
 
 /// Handles GET_CONSUME_STATS: a consumer group's lag in each queue, and its consumption rate. Autoscalers add up the lag
@@ -48,13 +50,14 @@ pub async fn consume_stats(
         topics
             .retain(|topic| subscribed.is_empty() || subscribed.contains_key(topic) || topic.starts_with(RETRY_PREFIX));
     }
-    let mut part_request = RemotingCommand::request(request.code);
-    part_request.fields.push("consumerGroup", group);
-    part_request.fields.push("topicList", topics.join(";").as_str());
+    let call = GroupCall::Progress {
+        consumer_group: group,
+        topics: &topics.join(";"),
+    };
     let known = topics.iter().filter_map(|topic| broker.directory.topic(topic));
     let owners: BTreeSet<u16> = known.flat_map(|topic| topic.groups()).collect();
     let parts: Vec<Vec<(MessageQueue, OffsetWrapper)>> =
-        aggregate::from_groups(broker, owners.into_iter().collect(), &part_request, origin).await?;
+        aggregate::from_groups(broker, owners.into_iter().collect(), call, origin).await?;
     let mut stats = ConsumeStats {
         offsets: parts.into_iter().flatten().collect(),
         ..ConsumeStats::default()
@@ -74,47 +77,45 @@ pub async fn members(
     consumer_group: &str,
     origin: &Origin,
 ) -> Result<Option<ConsumerConnection>, Failure> {
-    let mut query = RemotingCommand::request(codes::GET_CONSUMER_CONNECTION_LIST);
-    query.fields.push("consumerGroup", consumer_group);
-    match consumer_connections(broker, &query, origin).await {
-        Ok(response) if response.code == response::SUCCESS => Ok(Some(ConsumerConnection::from_bytes(&response.body)?)),
-        Ok(response) if response.code == response::CONSUMER_NOT_ONLINE => Ok(None),
-        Ok(response) => Err(Failure::with_code(response.code, response.remark.unwrap_or_default())),
-        Err(Failure::Final { code, .. }) if code == response::CONSUMER_NOT_ONLINE => Ok(None),
-        Err(failure) => Err(failure),
+    match connections(broker, consumer_group, origin).await {
+        Err(failure) if failure.kind() == ErrorKind::ConsumerOffline => Ok(None),
+        found => found.map(Some),
     }
 }
 
-/// Handles GET_CONSUMER_CONNECTION_LIST. If this node does not see the consumer group online, its coordinator is
-/// queried.
+/// If this node does not see the consumer group online, its coordinator is queried.
+async fn connections(broker: &Arc<Broker>, group: &str, origin: &Origin) -> Result<ConsumerConnection, Failure> {
+    let known = coordinators::read_local(broker, group, |replica| {
+        replica.state.consumer_group(group, |known| known.cloned())
+    });
+    if let Some(known) = known.flatten() {
+        return Ok(connection_list(&broker.clients, known));
+    }
+    let body = leaders::to_coordinator(broker, group, &GroupCall::Connections(group), origin).await?;
+    Ok(ConsumerConnection::from_bytes(&body)?)
+}
+
+/// Handles GET_CONSUMER_CONNECTION_LIST.
 pub async fn consumer_connections(
     broker: &Arc<Broker>,
     request: &RemotingCommand,
     origin: &Origin,
 ) -> Result<RemotingCommand, Failure> {
     let group = ConsumerGroupHeader::decode(&request.fields)?.consumer_group;
-    let known = coordinators::read_local(broker, group, |replica| {
-        replica.state.consumer_group(group, |known| known.cloned())
-    });
-    match known.flatten() {
-        Some(known) => Ok(connection_list(&broker.clients, request, known)),
-        None => leaders::to_coordinator(broker, group, request, origin).await,
-    }
+    Ok(RemotingCommand::response(request, response::SUCCESS)
+        .with_body(connections(broker, group, origin).await?.to_bytes()))
 }
 
 /// Handles GET_PRODUCER_CONNECTION_LIST: the producers connected to any node.
 pub async fn producer_connections(broker: &Broker, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
     let group = ProducerGroupHeader::decode(&request.fields)?.producer_group;
-    let parts: Vec<ProducerConnection> = aggregate::from_nodes(broker, request).await;
+    let parts = aggregate::from_nodes(broker, Some(local_producers(&broker.clients, group)), request).await;
     let mut connections: Vec<Connection> = parts.into_iter().flat_map(|part| part.connections).collect();
     // A producer is connected to several nodes.
     connections.sort_by(|one, other| one.client_id.cmp(&other.client_id));
     connections.dedup_by(|one, other| one.client_id == other.client_id);
     if connections.is_empty() {
-        return Err(Failure::with_code(
-            response::SYSTEM_ERROR,
-            format!("the producer group[{group}] not exist"),
-        ));
+        return Err(Failure::refused(format!("the producer group[{group}] not exist")));
     }
     Ok(RemotingCommand::response(request, response::SUCCESS).with_body(ProducerConnection { connections }.to_bytes()))
 }
@@ -141,29 +142,32 @@ pub fn all_producers(broker: &Broker, request: &RemotingCommand) -> Result<Remot
     Ok(RemotingCommand::response(request, response::SUCCESS).with_body(body.to_bytes()))
 }
 
-/// Handles QUERY_TOPIC_CONSUME_BY_WHO: the consumer groups that have offsets in a topic or currently subscribe to it.
+/// Handles QUERY_TOPIC_CONSUME_BY_WHO.
 pub async fn groups_of_topic(
     broker: &Arc<Broker>,
     request: &RemotingCommand,
     origin: &Origin,
 ) -> Result<RemotingCommand, Failure> {
+    let groups = consumer_groups_of(broker, TopicHeader::decode(&request.fields)?.topic, origin).await?;
+    Ok(RemotingCommand::response(request, response::SUCCESS).with_body(GroupList { groups }.to_bytes()))
+}
+
+/// Returns the sorted consumer groups that have offsets in a topic or currently subscribe to it.
+pub async fn consumer_groups_of(broker: &Arc<Broker>, topic: &str, origin: &Origin) -> Result<Vec<String>, Failure> {
     // Offsets are stored with the queues, but members can be in any Raft group.
     let all = broker.directory.group_numbers();
-    let parts: Vec<Vec<String>> = aggregate::from_groups(broker, all, request, origin).await?;
+    let parts: Vec<Vec<String>> = aggregate::from_groups(broker, all, GroupCall::GroupsOfTopic(topic), origin).await?;
     let groups: BTreeSet<String> = parts.into_iter().flatten().collect();
-    let groups = groups.into_iter().filter(|group| !names::is_system_group(group));
-    let body = GroupList {
-        groups: groups.collect(),
-    };
-    Ok(RemotingCommand::response(request, response::SUCCESS).with_body(body.to_bytes()))
+    Ok(groups
+        .into_iter()
+        .filter(|group| !names::is_system_group(group))
+        .collect())
 }
 
 /// Returns the sorted topics in which a consumer group has offsets.
 pub async fn consumed_topics(broker: &Arc<Broker>, group: &str, origin: &Origin) -> Result<Vec<String>, Failure> {
-    let mut part_request = RemotingCommand::request(codes::QUERY_TOPICS_BY_CONSUMER);
-    part_request.fields.push("group", group);
     let all = broker.directory.group_numbers();
-    let parts: Vec<Vec<String>> = aggregate::from_groups(broker, all, &part_request, origin).await?;
+    let parts: Vec<Vec<String>> = aggregate::from_groups(broker, all, GroupCall::Topics(group), origin).await?;
     let topics: BTreeSet<String> = parts.into_iter().flatten().collect();
     Ok(topics.into_iter().collect())
 }

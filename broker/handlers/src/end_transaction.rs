@@ -4,28 +4,22 @@
 use std::sync::Arc;
 
 use flotilla_api::positions::Position;
-use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::transaction::{COMMIT, EndTransactionHeader, ROLLBACK};
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::{Broker, Origin};
 use flotilla_service::leader::end_transaction::not_found;
 use flotilla_service::leader::undecided;
+use flotilla_service::requests::stored_message::EndTransaction;
 
 use crate::leaders;
 
-/// Handles END_TRANSACTION at the ingress node.
-pub async fn route(
-    broker: &Arc<Broker>,
-    request: &RemotingCommand,
-    origin: &Origin,
-) -> Result<RemotingCommand, Failure> {
-    let header = EndTransactionHeader::decode(&request.fields)?;
-    if !matches!(header.outcome, COMMIT | ROLLBACK) {
+/// Ends a transaction.
+pub async fn end(broker: &Arc<Broker>, request: &EndTransaction<'_>, origin: &Origin) -> Result<(), Failure> {
+    if request.decision.is_none() {
         // Still undecided: a later transaction check queries the producer.
-        return Ok(RemotingCommand::response(request, response::SUCCESS));
+        return Ok(());
     }
-    let group = Position::from_i64(header.position).map(Position::group);
+    let group = Position::from_i64(request.position).map(Position::group);
     let known = |group: &u16| broker.metadata.read(|metadata| metadata.groups.contains_key(group));
     let group = group.filter(known).ok_or_else(not_found)?;
     leaders::to_group(broker, group, request, origin).await

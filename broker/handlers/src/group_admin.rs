@@ -7,17 +7,18 @@ use std::time::Duration;
 use flotilla_api::remoting::bodies::{
     self, DeleteGroupList, GroupRetryPolicy, SubscriptionGroupList, SubscriptionGroupTable,
 };
-use flotilla_api::remoting::codes::{request as codes, response};
+use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::admin::{DeleteGroupHeader, GroupPageHeader, GroupPageResponse};
 use flotilla_api::remoting::headers::consumer::GroupHeader;
-use flotilla_base::error::{Failure, check_group};
+use flotilla_base::error::{ErrorKind, Failure, check_group};
 use flotilla_base::peer::controllers::ControllerError;
 use flotilla_cluster::context::{Broker, Directory, Origin, delivery_limit, topic_changes};
 use flotilla_controller::feed::Feed;
 use flotilla_controller::state::limits::QUEUES_PER_TOPIC_MAX;
 use flotilla_controller::state::{Command as ControllerCommand, Refusal};
 use flotilla_controller::subscription_group::SubscriptionGroupConfig;
+use flotilla_service::requests::admin::GroupCall;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
@@ -64,14 +65,34 @@ async fn put_all(
     Ok(RemotingCommand::response(request, response::SUCCESS))
 }
 
-/// Handles DELETE_SUBSCRIPTIONGROUP: removes the consumer group from every Raft group, then from the metadata. Deleting
-/// a group that does not exist succeeds.
+/// Handles DELETE_SUBSCRIPTIONGROUP.
 pub async fn delete(
     broker: &Arc<Broker>,
     request: &RemotingCommand,
     origin: &Origin,
 ) -> Result<RemotingCommand, Failure> {
     let header = DeleteGroupHeader::decode(&request.fields)?;
+    delete_group(
+        broker,
+        header.consumer_group,
+        header.clean_offset.unwrap_or_default(),
+        origin,
+    )
+    .await?;
+    Ok(RemotingCommand::response(request, response::SUCCESS))
+}
+
+/// Removes a consumer group from every Raft group, then from the metadata. Deleting a group that does not exist succeeds.
+pub async fn delete_group(
+    broker: &Arc<Broker>,
+    consumer_group: &str,
+    clean_offsets: bool,
+    origin: &Origin,
+) -> Result<(), Failure> {
+    let request = &GroupCall::Delete {
+        consumer_group,
+        clean_offsets,
+    };
     let newest = broker.metadata.read(|metadata| metadata.moves.keys().last().copied());
     let mut moves = moves_in_progress(&broker.metadata);
     remove_from_raft_groups(broker, request, origin).await?;
@@ -85,14 +106,14 @@ pub async fn delete(
         remove_from_raft_groups(broker, request, origin).await?;
     }
     let command = ControllerCommand::DeleteSubscriptionGroup {
-        name: header.consumer_group.to_owned(),
+        name: consumer_group.to_owned(),
     };
     match broker.controllers.propose(command).await {
         Ok(reply) => drop(topic_changes::wait_for_epoch(broker, reply.epoch()).await),
         Err(ControllerError::Refused(Refusal::GroupNotExist)) => {}
         Err(error) => return Err(error.into()),
     }
-    Ok(RemotingCommand::response(request, response::SUCCESS))
+    Ok(())
 }
 
 /// Handles DELETE_SUBSCRIPTION_GROUP_LIST. Checks all names first, then deletes in order and stops at the first failure.
@@ -111,13 +132,7 @@ pub async fn delete_list(
         check_group(group)?;
     }
     for group in &list.groups {
-        let header = DeleteGroupHeader {
-            consumer_group: group,
-            clean_offset: Some(list.clean_offset),
-        };
-        let mut single = RemotingCommand::request(codes::DELETE_SUBSCRIPTIONGROUP);
-        header.encode(&mut single.fields);
-        delete(broker, &single, origin).await?;
+        delete_group(broker, group, list.clean_offset, origin).await?;
     }
     Ok(RemotingCommand::response(request, response::SUCCESS))
 }
@@ -145,7 +160,7 @@ async fn wait_for_moves(feed: &Feed, moves: &BTreeSet<u64>) {
 
 async fn remove_from_raft_groups(
     broker: &Arc<Broker>,
-    request: &RemotingCommand,
+    request: &GroupCall<'_>,
     origin: &Origin,
 ) -> Result<(), Failure> {
     let groups = broker.directory.groups().into_iter();
@@ -162,12 +177,9 @@ async fn remove_from_raft_groups(
 /// Handles GET_SUBSCRIPTIONGROUP_CONFIG. Returns code 26 if the group does not exist.
 pub fn group_config(directory: &Directory, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
     let group = GroupHeader::decode(&request.fields)?.consumer_group;
-    let config = directory.subscription_group(group).ok_or_else(|| {
-        Failure::with_code(
-            response::SUBSCRIPTION_GROUP_NOT_EXIST,
-            format!("No group in this broker: {group}"),
-        )
-    })?;
+    let config = directory
+        .subscription_group(group)
+        .ok_or_else(|| Failure::new(ErrorKind::NoConsumerGroup, format!("No group in this broker: {group}")))?;
     Ok(RemotingCommand::response(request, response::SUCCESS).with_body(to_wire(&config).to_bytes()))
 }
 

@@ -1,4 +1,4 @@
-//! Handles HEART_BEAT and UNREGISTER_CLIENT at the node that the client is connected to.
+//! Handles heartbeats and unregistrations at the node that the client is connected to.
 //!
 //! The node records the connection that carried a heartbeat. Only a heartbeat that changes the replicated membership is
 //! forwarded to the leaders of its consumer groups' coordinator slots, and acknowledged after the change is applied
@@ -8,18 +8,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_api::remoting::bodies::HeartbeatData;
-use flotilla_api::remoting::codes::response;
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::consumer::UnregisterClientHeader;
-use flotilla_base::error::Failure;
+use flotilla_base::error::{ErrorKind, Failure};
 use flotilla_cluster::clients::connection_table::SeenClient;
 use flotilla_cluster::context::pulled_queues::name_hash;
 use flotilla_cluster::context::{Broker, Origin, RoutingKey, consumer_groups, coordinators};
 use flotilla_controller::coordinator_slots::slot;
 use flotilla_replica::Replica;
 use flotilla_service::forward::{self, Idempotency};
-use flotilla_service::leader::heartbeat::{decode, heartbeat_response, membership_change, valid_subscriptions};
+use flotilla_service::leader::heartbeat::{membership_change, valid_subscriptions, validate};
 use flotilla_service::members::membership;
+use flotilla_service::requests::membership::{Heartbeat, Unregister};
 use futures_util::future::join_all;
 use tokio::sync::Semaphore;
 
@@ -28,13 +26,9 @@ use crate::leaders;
 /// Limits the membership changes in flight in this process. Further changes wait and stall their connections.
 static MEMBERSHIP_CHANGES: Semaphore = Semaphore::const_new(4_096);
 
-/// Handles HEART_BEAT at the ingress node.
-pub async fn heartbeat(
-    broker: &Arc<Broker>,
-    request: &RemotingCommand,
-    origin: &Origin,
-) -> Result<RemotingCommand, Failure> {
-    let (data, left_out) = decode(request)?;
+/// Registers a client's groups and subscriptions.
+pub async fn heartbeat(broker: &Arc<Broker>, mut heartbeat: Heartbeat, origin: &Origin) -> Result<(), Failure> {
+    let left_out = validate(&mut heartbeat.data)?;
     // Always forward the first heartbeat of a connection: the local replica may not show yet that the client was
     // removed from its groups when its previous connection closed.
     let known = match &origin.connection {
@@ -42,34 +36,36 @@ pub async fn heartbeat(
             let noted = broker
                 .clients
                 .connections
-                .heartbeat(connection, client_registration(&data, request));
-            noted.ok_or_else(|| Failure::with_code(response::SYSTEM_BUSY, "too many clients on one connection"))?
+                .heartbeat(connection, client_registration(&heartbeat));
+            noted.ok_or_else(|| Failure::new(ErrorKind::Overloaded, "too many clients on one connection"))?
         }
         None => false,
     };
     // Include broadcasting groups, which send nothing back: tools discover groups by their retry topics.
-    let used = data
+    let used = heartbeat
+        .data
         .consumers
         .iter()
         .map(|consumer| (consumer.group_name.as_str(), true));
     let used: Vec<(&str, bool)> = used.collect();
     consumer_groups::ensure_all_exist(broker, &used).await;
-    let parts = split_by_slot(&data).into_iter();
+    let parts = split_by_slot(&heartbeat).into_iter();
     let changed = parts.filter(|part| {
-        let change = |replica: &Replica| membership_change(broker, replica, &part.heartbeat, request, origin);
+        let change = |replica: &Replica| membership_change(broker, replica, &part.heartbeat, origin);
         // Without local state, let the leader decide.
         !known || coordinators::read_local(broker, &part.any_group, change).is_none_or(|join| join.is_some())
     });
-    let changed: Vec<_> = changed
-        .map(|part| (part.any_group, request.clone().with_body(part.heartbeat.to_bytes())))
-        .collect();
+    let changed: Vec<_> = changed.collect();
     if !changed.is_empty() {
-        let joined = run_to_completion(join_all_groups(Arc::clone(broker), data, changed, origin.clone())).await;
-        if let Some(refused) = joined? {
-            return Ok(refused);
-        }
+        run_to_completion(join_all_groups(
+            Arc::clone(broker),
+            heartbeat.data,
+            changed,
+            origin.clone(),
+        ))
+        .await?;
     }
-    left_out.map_or_else(|| Ok(heartbeat_response(request)), Err)
+    left_out.map_or(Ok(()), Err)
 }
 
 /// Runs a membership change in its own task. A request is cancelled when its connection closes, but a client that was
@@ -90,17 +86,16 @@ async fn run_to_completion<T: Send + 'static>(change: impl Future<Output = T> + 
     }
 }
 
-/// Adds a client to its consumer groups, with one request per coordinator slot. Returns the first unsuccessful
-/// response.
+/// Adds a client to its consumer groups, with one request per coordinator slot. Returns the first failure.
 async fn join_all_groups(
     broker: Arc<Broker>,
     data: HeartbeatData,
-    parts: Vec<(String, RemotingCommand)>,
+    parts: Vec<SlotHeartbeat>,
     origin: Origin,
-) -> Result<Option<RemotingCommand>, Failure> {
+) -> Result<(), Failure> {
     let joined = parts
         .iter()
-        .map(|(group, part)| leaders::to_coordinator(&broker, group, part, &origin));
+        .map(|part| leaders::to_coordinator(&broker, &part.any_group, &part.heartbeat, &origin));
     let joined = join_all(joined).await;
     // If the client left while its heartbeat was in flight, the heartbeat has added it again.
     if origin.connection.is_some() {
@@ -108,13 +103,7 @@ async fn join_all_groups(
             membership::leave_unless_announced(&broker, &data.client_id, &consumer.group_name).await;
         }
     }
-    for joined in joined {
-        let response = joined?;
-        if response.code != response::SUCCESS {
-            return Ok(Some(response));
-        }
-    }
-    Ok(None)
+    joined.into_iter().collect()
 }
 
 /// The part of a heartbeat that is sent to one coordinator slot.
@@ -122,33 +111,49 @@ struct SlotHeartbeat {
     /// Any consumer group of this part, for routing.
     any_group: String,
     /// The heartbeat, reduced to the slot's consumer groups.
-    heartbeat: HeartbeatData,
+    heartbeat: Heartbeat,
 }
 
-fn split_by_slot(data: &HeartbeatData) -> Vec<SlotHeartbeat> {
+fn split_by_slot(
+    Heartbeat {
+        data,
+        language,
+        version,
+    }: &Heartbeat,
+) -> Vec<SlotHeartbeat> {
     let mut parts: BTreeMap<u32, SlotHeartbeat> = BTreeMap::new();
     for consumer in &data.consumers {
         let part = parts
             .entry(slot(&consumer.group_name))
             .or_insert_with(|| SlotHeartbeat {
                 any_group: consumer.group_name.clone(),
-                heartbeat: HeartbeatData {
-                    client_id: data.client_id.clone(),
-                    fingerprint: data.fingerprint,
-                    without_subscriptions: data.without_subscriptions,
-                    ..HeartbeatData::default()
+                heartbeat: Heartbeat {
+                    language: *language,
+                    version: *version,
+                    data: HeartbeatData {
+                        client_id: data.client_id.clone(),
+                        fingerprint: data.fingerprint,
+                        without_subscriptions: data.without_subscriptions,
+                        ..HeartbeatData::default()
+                    },
                 },
             });
-        part.heartbeat.consumers.push(consumer.clone());
+        part.heartbeat.data.consumers.push(consumer.clone());
     }
     parts.into_values().collect()
 }
 
-fn client_registration(data: &HeartbeatData, request: &RemotingCommand) -> SeenClient {
+fn client_registration(
+    Heartbeat {
+        data,
+        language,
+        version,
+    }: &Heartbeat,
+) -> SeenClient {
     SeenClient {
         client_id: data.client_id.clone(),
-        language: request.language,
-        version: request.version,
+        language: *language,
+        version: *version,
         consumer_groups: data
             .consumers
             .iter()
@@ -173,37 +178,20 @@ fn client_registration(data: &HeartbeatData, request: &RemotingCommand) -> SeenC
     }
 }
 
-/// Handles UNREGISTER_CLIENT at the ingress node. A client sends it to every node; the first request removes the
-/// member.
-pub async fn unregister(
-    broker: &Arc<Broker>,
-    request: &RemotingCommand,
-    origin: &Origin,
-) -> Result<RemotingCommand, Failure> {
-    let header = UnregisterClientHeader::decode(&request.fields)?;
-    let producer_group = header.producer_group.filter(|group| !group.is_empty());
-    let consumer_group = header.consumer_group.filter(|group| !group.is_empty());
-    broker
-        .clients
-        .connections
-        .unregister(header.client_id, producer_group, consumer_group);
-    if let Some(group) = consumer_group {
-        if let Some(connection) = &origin.connection {
-            broker.pulled_queues.release(name_hash(group), connection.id);
-        }
-        let (broker, group) = (Arc::clone(broker), group.to_owned());
-        let (request, origin) = (request.clone(), origin.clone());
-        return run_to_completion(async move {
-            forward::to_owner(
-                &broker,
-                RoutingKey::Members(&group),
-                &request,
-                &origin,
-                Idempotency::NonIdempotent,
-            )
-            .await
-        })
-        .await;
+/// Removes a client from its groups. A client sends this to every node; the first request removes the member.
+pub async fn unregister(broker: &Arc<Broker>, request: Unregister, origin: &Origin) -> Result<(), Failure> {
+    let (producer_group, consumer_group) = (request.producer_group.as_deref(), request.consumer_group.as_deref());
+    (broker.clients.connections).unregister(&request.client_id, producer_group, consumer_group);
+    let Some(group) = request.consumer_group.clone() else {
+        return Ok(());
+    };
+    if let Some(connection) = &origin.connection {
+        broker.pulled_queues.release(name_hash(&group), connection.id);
     }
-    Ok(RemotingCommand::response(request, response::SUCCESS))
+    let (broker, origin) = (Arc::clone(broker), origin.clone());
+    run_to_completion(async move {
+        let coordinator = RoutingKey::Members(&group);
+        forward::to_owner(&broker, coordinator, &request, &origin, Idempotency::NonIdempotent).await
+    })
+    .await
 }

@@ -9,7 +9,7 @@ use flotilla_api::remoting::bodies::KvTable;
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::route::{KvHeader, KvResponse, NamespaceHeader, PutKvHeader};
-use flotilla_base::error::Failure;
+use flotilla_base::error::{ErrorKind, Failure};
 use flotilla_cluster::context::{Broker, topic_changes};
 use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::Metadata;
@@ -39,7 +39,7 @@ pub async fn put(broker: &Arc<Broker>, request: &RemotingCommand) -> Result<Remo
             "the key-value configuration requires feature level {}; finish the upgrade first",
             Feature::KvConfig.level()
         );
-        return Err(Failure::with_code(response::SYSTEM_ERROR, remark));
+        return Err(Failure::refused(remark));
     }
     set(broker, header.namespace, header.key, Some(header.value)).await?;
     Ok(RemotingCommand::response(request, response::SUCCESS))
@@ -99,5 +99,5 @@ fn is_valid_name(name: &str) -> bool {
 }
 
 fn not_found(what: &str) -> Failure {
-    Failure::with_code(response::QUERY_NOT_FOUND, format!("No config item, {what}"))
+    Failure::new(ErrorKind::NotFound, format!("No config item, {what}"))
 }

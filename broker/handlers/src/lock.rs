@@ -14,7 +14,7 @@ use flotilla_base::error::Failure;
 use flotilla_cluster::context::{Broker, Origin, RoutingKey};
 use flotilla_service::forward::{self, Idempotency};
 use flotilla_service::leader::lock::decode;
-use flotilla_service::leader::offset::queue_number;
+use flotilla_service::requests::queue_number;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 

@@ -6,15 +6,17 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use flotilla_api::limits::PULL_BYTES_MAX;
-use flotilla_api::message::{self as wire, patch};
+use flotilla_api::message as wire;
+use flotilla_api::message::patch;
 use flotilla_api::positions::Position;
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::query::{QueryMessageHeader, QueryMessageResponse, ViewMessageHeader};
-use flotilla_base::error::Failure;
+use flotilla_api::remoting::headers::query::QueryMessageResponse;
+use flotilla_base::error::{ErrorKind, Failure};
 use flotilla_cluster::context::{Broker, Origin};
-use flotilla_service::leader::message::PARTIAL_FIELD;
-use flotilla_service::leader::message::{OR_WAITING, messages_max, not_found, view_by_id};
+use flotilla_service::leader::message::{not_found, view_by_id};
+use flotilla_service::remoting::admin::decode_key_query;
+use flotilla_service::requests::stored_message::ViewMessage;
 
 use super::aggregate;
 use crate::{leaders, route};
@@ -42,19 +44,10 @@ fn message_ranges(body: &[u8]) -> impl Iterator<Item = (Range<usize>, wire::Mess
     })
 }
 
-/// Handles VIEW_MESSAGE_BY_ID of a tool, which may also ask for a delayed or half message.
-pub async fn view(broker: &Arc<Broker>, request: RemotingCommand, origin: &Origin) -> Result<RemotingCommand, Failure> {
-    route(broker, &request.with_field(OR_WAITING, "true"), origin).await
-}
-
-/// Routes VIEW_MESSAGE_BY_ID. Reads the message from the local replica, or else from the leader: the local replica may
-/// apply a message shortly after the leader has acknowledged it. The store host stays, because it is part of the id.
-pub async fn route(
-    broker: &Arc<Broker>,
-    request: &RemotingCommand,
-    origin: &Origin,
-) -> Result<RemotingCommand, Failure> {
-    let number = ViewMessageHeader::decode(&request.fields)?.position;
+/// Reads the message from the local replica, or else from the leader: the local replica may apply a message shortly after the
+/// leader has acknowledged it. The store host stays, because it is part of the id.
+pub async fn view(broker: &Arc<Broker>, request: &ViewMessage, origin: &Origin) -> Result<Bytes, Failure> {
+    let number = request.position;
     let position = Position::from_i64(number).filter(|position| {
         let group = position.group();
         broker.metadata.read(|metadata| metadata.groups.contains_key(&group))
@@ -80,15 +73,15 @@ pub async fn query(
     request: &RemotingCommand,
     origin: &Origin,
 ) -> Result<RemotingCommand, Failure> {
-    let header = QueryMessageHeader::decode(&request.fields)?;
+    let query = decode_key_query(request)?;
     let topic = broker
         .directory
-        .topic(header.topic)
+        .topic(query.topic)
         .filter(|_| route::reports_totals(broker));
     let groups = topic.map_or_else(Vec::new, |topic| broker.directory.groups_of(&topic));
-    let parts = aggregate::group_responses(broker, groups, request, origin).await?;
-    let found = newest_first(parts.iter().map(|part| part.body.as_ref()), messages_max(&header));
-    let is_partial = parts.iter().any(|part| part.fields.contains(PARTIAL_FIELD));
+    let parts = aggregate::group_responses(broker, groups, &query, origin).await?;
+    let found = newest_first(parts.iter().map(|part| part.body.as_ref()), query.messages_max);
+    let is_partial = parts.iter().any(|part| part.is_partial);
     let (body, newest) = found.ok_or_else(|| {
         let remark = match is_partial {
             true => {
@@ -96,7 +89,7 @@ pub async fn query(
             }
             false => "can not find message, maybe time range not correct",
         };
-        Failure::with_code(response::QUERY_NOT_FOUND, remark)
+        Failure::new(ErrorKind::NotFound, remark)
     })?;
     let mut response = RemotingCommand::response(request, response::SUCCESS);
     newest.encode(&mut response.fields);

@@ -4,32 +4,34 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use flotilla_api::remoting::bodies::{BrokerStats, BrokerStatsItem, Connection, ProducerConnection};
-use flotilla_api::remoting::codes::{request as codes, response};
+use flotilla_api::remoting::codes::request as codes;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::admin::StatsHeader;
 use flotilla_api::remoting::headers::consumer::ProducerGroupHeader;
 use flotilla_api::remoting::language;
-use flotilla_base::error::Failure;
 use flotilla_cluster::clients::Clients;
 use flotilla_cluster::clients::traffic::{RecentTraffic, TrafficAmount, TrafficStats, WindowTotal};
 use flotilla_cluster::context::Broker;
-use flotilla_service::leader::{not_applicable, partial_response};
 
 /// Serves another node's request. The result is empty if there is nothing to report.
 pub fn serve(broker: &Broker, request: &RemotingCommand) -> Bytes {
-    local_part(broker, request).map_or_else(|_| Bytes::new(), |response| response.body)
+    let body = match request.code {
+        codes::VIEW_BROKER_STATS_DATA => {
+            let counted = StatsHeader::decode(&request.fields)
+                .ok()
+                .and_then(|header| local_stats(broker, header));
+            counted.map(|counted| counted.to_bytes())
+        }
+        codes::GET_PRODUCER_CONNECTION_LIST => {
+            let header = ProducerGroupHeader::decode(&request.fields).ok();
+            header.map(|header| local_producers(&broker.clients, header.producer_group).to_bytes())
+        }
+        _ => None,
+    };
+    body.unwrap_or_default()
 }
 
-pub(super) fn local_part(broker: &Broker, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
-    match request.code {
-        codes::VIEW_BROKER_STATS_DATA => local_stats(broker, request),
-        codes::GET_PRODUCER_CONNECTION_LIST => local_producers(&broker.clients, request),
-        code => Err(not_applicable::failure(code)),
-    }
-}
-
-fn local_producers(clients: &Clients, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
-    let group = ProducerGroupHeader::decode(&request.fields)?.producer_group;
+pub(super) fn local_producers(clients: &Clients, group: &str) -> ProducerConnection {
     let producers = clients.connections.producers_of(group).into_iter();
     let connections = producers.map(|producer| Connection {
         client_addr: producer.peer.to_string(),
@@ -37,30 +39,19 @@ fn local_producers(clients: &Clients, request: &RemotingCommand) -> Result<Remot
         language: language::name(producer.language).to_owned(),
         version: producer.version,
     });
-    let body = ProducerConnection {
+    ProducerConnection {
         connections: connections.collect(),
-    };
-    Ok(partial_response(request, &body))
+    }
 }
 
-pub(super) fn stats_not_found(header: &StatsHeader<'_>) -> Failure {
-    let remark = format!("The stats <{}> <{}> not exist", header.name, header.key);
-    Failure::with_code(response::SYSTEM_ERROR, remark)
-}
-
-pub(super) fn local_stats(broker: &Broker, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
-    let header = StatsHeader::decode(&request.fields)?;
-    let counted = stats_by_name(
+pub(super) fn local_stats(broker: &Broker, header: StatsHeader<'_>) -> Option<BrokerStats> {
+    stats_by_name(
         &broker.clients.traffic,
         &broker.cluster,
         header.name,
         header.key,
         Instant::now(),
-    );
-    Ok(partial_response(
-        request,
-        &counted.ok_or_else(|| stats_not_found(&header))?,
-    ))
+    )
 }
 
 fn stats_by_name(counters: &TrafficStats, cluster: &str, name: &str, key: &str, now: Instant) -> Option<BrokerStats> {

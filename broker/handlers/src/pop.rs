@@ -15,7 +15,6 @@ mod peek;
 mod received;
 mod request_mode;
 mod retries;
-mod start;
 mod wait;
 
 use std::borrow::Cow;
@@ -23,61 +22,58 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use ack::{ack, acknowledge, batch_ack};
-pub use assignment::query as query_assignment;
-pub use change::{change, extend_invisible_time};
-use flotilla_api::remoting::codes::response;
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_base::error::Failure;
+use flotilla_base::error::{ErrorKind, Failure};
 use flotilla_cluster::clients::traffic::TrafficAmount;
 use flotilla_cluster::context::{Broker, Directory, Origin, RoutingKey, consumer_groups, delivery_limit};
 use flotilla_service::forward::{self, Idempotency};
-use flotilla_service::leader::pop::empty_response;
-use flotilla_service::leader::pop::pop_request::PopRequest;
 use flotilla_service::members::sharing;
+use flotilla_service::requests::pop::{PopRequest, PopResponse, Popped};
+use flotilla_service::start_offsets::store_start_offsets;
 use futures_util::future::OptionFuture;
-pub use light::receive_light;
-pub use notification::{notification, polling_info};
-pub use peek::peek;
-pub use received::{PoppedMessage, ReceiveOptions, group_of_handle, handle_source, receive, topic_of_handle};
-pub use request_mode::{all as all_request_modes, set as set_request_mode};
-pub use start::store_start_offsets;
 use tokio::time::Instant;
 use wait::{PopWaiter, WaitOutcome};
 
 use super::consumer_context::ConsumerContext;
 use super::link_gate;
 
+pub use ack::{acknowledge, batch_ack};
+pub use assignment::query as query_assignment;
+pub use change::{change, extend_invisible_time};
+pub use light::receive_light;
+pub use notification::{notification, polling_info};
+pub use peek::peek;
+pub use received::{PoppedMessage, ReceiveOptions, group_of_handle, handle_source, receive, topic_of_handle};
+pub use request_mode::{all as all_request_modes, set as set_request_mode};
+
 /// How long to wait for an owner to report whether it has messages.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Handles POP_MESSAGE at the ingress node.
-pub async fn pop(broker: &Arc<Broker>, request: RemotingCommand, origin: &Origin) -> Result<RemotingCommand, Failure> {
+/// Handles a pop at the ingress node.
+pub async fn pop(broker: &Arc<Broker>, request: PopRequest, origin: &Origin) -> Result<PopResponse, Failure> {
     pop_interruptible(broker, request, origin, std::future::pending()).await
 }
 
 /// A pop that returns empty when `interrupt` completes. Only its wait is interrupted, so no popped message is dropped.
 async fn pop_interruptible(
     broker: &Arc<Broker>,
-    mut request: RemotingCommand,
+    mut pop_request: PopRequest,
     origin: &Origin,
     interrupt: impl Future<Output = ()>,
-) -> Result<RemotingCommand, Failure> {
+) -> Result<PopResponse, Failure> {
     let mut interrupt = pin!(interrupt);
-    let mut pop_request = PopRequest::from_pop(&request, &broker.clients.filters, broker.clock.now_ms())?;
     pop_request.check(broker).await?;
     if let (true, Some(subscribed_ms)) = (pop_request.start_only, pop_request.subscribed_ms) {
         store_start_offsets(broker, &pop_request.group, &pop_request.topic, subscribed_ms);
-        return Ok(empty_response(&request, response::POLLING_TIMEOUT));
+        return Ok(PopResponse::TimedOut);
     }
     let Some(until) = pop_request.deadline() else {
-        return Ok(empty_response(&request, response::POLLING_TIMEOUT));
+        return Ok(PopResponse::TimedOut);
     };
     consumer_groups::ensure_exists(broker, &pop_request.group, false).await;
     if link_gate::is_closed(broker, &pop_request.group, &pop_request.topic) {
         let limit = until.saturating_duration_since(Instant::now());
         Box::pin(link_gate::hold(broker, &pop_request.group, &pop_request.topic, limit)).await;
-        return Ok(empty_response(&request, response::POLLING_TIMEOUT));
+        return Ok(PopResponse::TimedOut);
     }
     // Registered only after an empty attempt, because a waiting pop keeps this node's followers from trailing. No
     // wake-up is missed: a wait begins by checking for messages.
@@ -85,35 +81,32 @@ async fn pop_interruptible(
     let connection = origin.connection.as_ref();
     let consumer_context =
         connection.map(|connection| ConsumerContext::new(broker, connection, &pop_request.group, &pop_request.topic).0);
-    let (mut first, mut requested) = (None, pop_request.messages_max);
+    let (mut first, wanted) = (None, pop_request.messages_max);
     loop {
         // Before the pop, so that the wait does not count against the invisible time.
-        let wanted = pop_request.messages_max;
         let grant = delivery_limit::acquire(broker, &pop_request.group, wanted, Some(until), Some(origin)).await;
         if consumer_context
             .as_ref()
             .is_some_and(|consumer_context| consumer_context.is_outdated(broker))
         {
-            return Ok(empty_response(&request, response::POLLING_TIMEOUT));
+            return Ok(PopResponse::TimedOut);
         }
         pop_request.skipped_queues = sharing::pulled_queues(broker, &pop_request.group, &pop_request.topic).await;
-        pop_request.put_skipped_queues(&mut request);
-        if grant.messages() != requested {
-            requested = grant.messages();
-            request.fields.set("maxMsgNums", requested as i64);
-        }
-        let popped = match requested {
+        pop_request.messages_max = grant.messages();
+        let popped = match pop_request.messages_max {
             0 => Ok(None),
-            _ => pop_from_any_owner(broker, &pop_request, first.take(), &request, origin).await,
+            _ => pop_from_any_owner(broker, &pop_request, first.take(), origin).await,
         };
         grant.settle(|| match &popped {
-            Ok(Some(response)) => TrafficAmount::of_records(&response.body),
+            Ok(Some(popped)) => TrafficAmount::of_records(&popped.body),
             _ => TrafficAmount::default(),
         });
+        // The wait is for any message, even if the delivery limit has granted none.
+        pop_request.messages_max = wanted;
         match popped {
-            Ok(Some(response)) => {
-                ack::record_pop(broker, &pop_request, &response);
-                return Ok(response);
+            Ok(Some(popped)) => {
+                ack::record_pop(broker, &pop_request, &popped);
+                return Ok(PopResponse::Popped(popped));
             }
             Ok(None) => {}
             Err(failure @ Failure::Final { .. }) => return Err(failure),
@@ -126,7 +119,7 @@ async fn pop_interruptible(
             None => PopWaiter::new(broker, &pop_request, until),
         };
         let Ok(waiter) = waiter else {
-            return Ok(empty_response(&request, response::POLLING_FULL));
+            return Ok(PopResponse::PollingFull);
         };
         let waiter = registered.insert(waiter);
         let outdated = OptionFuture::from(
@@ -142,7 +135,7 @@ async fn pop_interruptible(
         };
         match woken {
             WaitOutcome::Ready(group) => first = group,
-            WaitOutcome::TimedOut => return Ok(empty_response(&request, response::POLLING_TIMEOUT)),
+            WaitOutcome::TimedOut => return Ok(PopResponse::TimedOut),
         }
     }
 }
@@ -152,13 +145,15 @@ async fn pop_from_any_owner(
     broker: &Arc<Broker>,
     pop_request: &PopRequest,
     first: Option<u16>,
-    request: &RemotingCommand,
     origin: &Origin,
-) -> Result<Option<RemotingCommand>, Failure> {
+) -> Result<Option<Popped>, Failure> {
     if let Some(queue) = pop_request.queue {
         let owned = RoutingKey::Queue(&pop_request.topic, queue);
-        let response = forward::to_owner(broker, owned, request, origin, Idempotency::NonIdempotent).await?;
-        return Ok(Some(response).filter(|response| response.code != response::PULL_NOT_FOUND));
+        let response = forward::to_owner(broker, owned, pop_request, origin, Idempotency::NonIdempotent).await?;
+        return Ok(match response {
+            PopResponse::Popped(popped) => Some(popped),
+            _ => None,
+        });
     }
     let topic = broker.directory.topic(&pop_request.topic);
     let mut owners: Vec<RoutingKey<'_>> = match topic.filter(|topic| topic.config.has_priorities()) {
@@ -192,20 +187,15 @@ async fn pop_from_any_owner(
         }
         attempted += 1;
         let request = match owned {
-            RoutingKey::Queue(_, queue) => {
-                let mut of_queue = request.clone();
-                of_queue.fields.set("queueId", i64::from(queue));
-                Cow::Owned(of_queue)
-            }
-            _ => Cow::Borrowed(request),
+            RoutingKey::Queue(_, queue) => Cow::Owned(PopRequest {
+                queue: Some(queue),
+                ..pop_request.clone()
+            }),
+            _ => Cow::Borrowed(pop_request),
         };
-        match forward::to_owner(broker, owned, &request, origin, Idempotency::NonIdempotent).await {
-            Ok(response) if response.code == response::PULL_NOT_FOUND => {}
-            // Other owners may still have capacity.
-            Ok(response) if response.code == response::SYSTEM_BUSY => {
-                failed = Some(Failure::with_code(response.code, response.remark.unwrap_or_default()));
-            }
-            Ok(response) => return Ok(Some(response)),
+        match forward::to_owner(broker, owned, &*request, origin, Idempotency::NonIdempotent).await {
+            Ok(PopResponse::Popped(popped)) => return Ok(Some(popped)),
+            Ok(_) => {}
             Err(failure) if is_final(&failure) => return Err(failure),
             Err(failure) => failed = Some(failure),
         }
@@ -213,9 +203,9 @@ async fn pop_from_any_owner(
     failed.map_or(Ok(None), Err)
 }
 
-/// Returns whether the other owners would fail in the same way.
+/// Returns whether the other owners would fail in the same way. They may still have capacity if one is overloaded.
 fn is_final(failure: &Failure) -> bool {
-    matches!(failure, Failure::Final { code, .. } if *code != response::SYSTEM_BUSY)
+    matches!(failure, Failure::Final { kind, .. } if *kind != ErrorKind::Overloaded)
 }
 
 /// Returns the Raft groups with open segments of the requested queues, in the order to try them.

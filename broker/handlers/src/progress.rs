@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flotilla_api::remoting::bodies;
 use flotilla_api::remoting::bodies::{
-    ConsumeStats, ConsumeStatsList, ConsumeTimeSpan, ConsumeTimeSpans, ConsumerOffsets, QuerySubscription, TopicList,
+    self, ConsumeStats, ConsumeStatsList, ConsumeTimeSpan, ConsumeTimeSpans, ConsumerOffsets, QuerySubscription,
+    TopicList,
 };
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
@@ -20,11 +20,13 @@ use flotilla_replica::Replicas;
 use flotilla_replica::offset_commits::OffsetCommits;
 use flotilla_service::leader::cutover::{AllPops, PopProgress};
 use flotilla_service::leader::progress::progress;
+use flotilla_service::queue_offsets;
+use flotilla_service::requests::offsets::QueueBound;
 use futures_util::future::join_all;
 use serde::Serialize;
 
 use super::topic_admin::EXACT_FIELD;
-use super::{aggregate, consumer_stats, offset};
+use super::{aggregate, consumer_stats};
 use crate::{leaders, route};
 
 /// Handles QUERY_CONSUME_TIME_SPAN: the range of store times in each queue, and the consumer group's progress within
@@ -41,12 +43,15 @@ pub async fn time_spans(
         .ok_or_else(|| Failure::no_topic(header.topic))?;
     let mut spans = Vec::new();
     if route::reports_totals(broker) {
-        let parts: Vec<Vec<ConsumeTimeSpan>> = aggregate::from_groups(broker, topic.groups(), request, origin).await?;
+        let parts: Vec<Vec<ConsumeTimeSpan>> =
+            aggregate::from_groups_untyped(broker, topic.groups(), request, origin).await?;
         spans.extend(parts.into_iter().flatten());
     }
     for span in &mut spans {
         let queue = u32::try_from(span.message_queue.queue).unwrap_or_default();
-        span.min_time_stamp = offset::first_store_time(broker, header.topic, queue).await?.max(0);
+        span.min_time_stamp = queue_offsets::bound(broker, header.topic, queue, QueueBound::FirstStoreTime)
+            .await?
+            .max(0);
     }
     Ok(RemotingCommand::response(request, response::SUCCESS).with_body(ConsumeTimeSpans { spans }.to_bytes()))
 }

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use flotilla_api::remoting::bodies::QueueEntries;
-use flotilla_api::remoting::codes::{request as codes, response};
+use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::query::QueryQueueHeader;
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::envelopes::body_of;
 use flotilla_cluster::context::{Broker, Origin, RoutingKey, topic_changes};
-use flotilla_service::forward::{self, Idempotency};
-use flotilla_service::leader::offset::{offset_request, queue_number};
-
-use super::offset;
+use flotilla_service::forward::Idempotency;
+use flotilla_service::requests::offsets::QueueBound;
+use flotilla_service::requests::queue_number;
+use flotilla_service::{forward, queue_offsets};
 
 /// Fetches the entries from the segment's owner and adds the bounds of the whole queue.
 pub async fn route(
@@ -27,10 +27,10 @@ pub async fn route(
         .is_none()
     {
         let remark = format!("{}-{} is not exist", header.queue, header.topic);
-        return Err(Failure::with_code(response::SYSTEM_ERROR, remark));
+        return Err(Failure::refused(remark));
     }
-    let min = offset::min_offset(broker, header.topic, queue).await?;
-    let max = max_offset(broker, header.topic, queue, origin).await?;
+    let min = queue_offsets::bound(broker, header.topic, queue, QueueBound::First).await?;
+    let max = queue_offsets::bound(broker, header.topic, queue, QueueBound::End).await?;
     let index = header.index.max(min);
     let mut query = request.clone();
     query.fields.set("index", index);
@@ -45,10 +45,4 @@ pub async fn route(
     entries.max_queue_index = max;
     entries.min_queue_index = min;
     Ok(RemotingCommand::response(request, response::SUCCESS).with_body(entries.to_bytes()))
-}
-
-async fn max_offset(broker: &Arc<Broker>, topic: &str, queue: u32, origin: &Origin) -> Result<i64, Failure> {
-    let query = offset_request(codes::GET_MAX_OFFSET, topic, queue);
-    let response = offset::route(broker, &query, origin).await?;
-    Ok(response.fields.i64("offset").unwrap_or_default())
 }

@@ -1,24 +1,19 @@
-//! Routes RECALL_MESSAGE to the Raft groups that may store the message named by the handle.
+//! Routes a recall to the Raft groups that may store the message named by the handle.
 
 use std::sync::Arc;
 
 use flotilla_api::positions::Position;
-use flotilla_api::remoting::codes::response;
-use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::{Broker, Origin};
-use flotilla_service::leader::recall::{decode_handle, illegal, recall_response};
+use flotilla_service::leader::recall::{decode_handle, illegal};
+use flotilla_service::requests::stored_message::Recall;
 use futures_util::future::join_all;
 
 use crate::leaders;
 use crate::topic_admin::existing_topic;
 
-/// Handles RECALL_MESSAGE at the ingress node.
-pub async fn route(
-    broker: &Arc<Broker>,
-    request: &RemotingCommand,
-    origin: &Origin,
-) -> Result<RemotingCommand, Failure> {
+/// Cancels a delayed message, and returns its unique key.
+pub async fn recall(broker: &Arc<Broker>, request: &Recall<'_>, origin: &Origin) -> Result<String, Failure> {
     let handle = decode_handle(request)?;
     existing_topic(broker, &handle.topic).await?;
     handle.check_time(broker.clock.now_ms())?;
@@ -33,12 +28,9 @@ pub async fn route(
     };
     let groups = groups.into_iter();
     let requests = groups.map(|group| leaders::to_group(broker, group, request, origin));
-    let mut merged = recall_response(request, &handle);
-    for outcome in join_all(requests).await {
-        let outcome = outcome?;
-        if outcome.code != response::SUCCESS {
-            merged = outcome;
-        }
-    }
-    Ok(merged)
+    join_all(requests)
+        .await
+        .into_iter()
+        .try_for_each(|outcome| outcome.map(drop))?;
+    Ok(handle.key)
 }

@@ -10,11 +10,11 @@ use flotilla_api::properties;
 use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::send::{PushReplyHeader, SendMessageHeader, SendMessageResponse};
-use flotilla_base::error::{Failure, check_topic};
+use flotilla_base::error::{ErrorKind, Failure, check_topic};
 use flotilla_cluster::context::{Broker, Origin};
 use flotilla_service::leader::send_check;
-use flotilla_service::leader::send_properties::REGION;
 use flotilla_service::members::client_calls::{self, ClientCallOutcome, ClientSelector};
+use flotilla_service::remoting::send::REGION;
 use tokio::time::{Instant, sleep};
 
 /// How long the requester may take to receive a reply.
@@ -33,7 +33,7 @@ pub async fn reply(
     let header = SendMessageHeader::decode(&request.fields, request.code == codes::SEND_REPLY_MESSAGE_V2)?;
     check_topic(header.topic)?;
     if let Some(fault) = send_check::body_size_error(request.body.len(), send_check::body_bytes_max(&broker.settings)) {
-        return Err(Failure::with_code(response::MESSAGE_ILLEGAL, fault));
+        return Err(Failure::new(ErrorKind::IllegalMessage, fault));
     }
     let sent = header.properties.unwrap_or_default();
     let requester = properties::get(sent, properties::REPLY_TO_CLIENT).filter(|client| !client.is_empty());
@@ -42,17 +42,14 @@ pub async fn reply(
             "cannot deliver the reply: its property {} is null",
             properties::REPLY_TO_CLIENT
         );
-        Failure::with_code(response::SYSTEM_ERROR, remark)
+        Failure::refused(remark)
     })?;
     let push = push(request, &header, sent, origin, broker.clock.now_ms());
     match deliver(broker, requester, &push).await {
         ClientCallOutcome::Responded(response) if response.code == response::SUCCESS => {
             Ok(reply_response(request, &header))
         }
-        outcome => Err(Failure::with_code(
-            response::SYSTEM_ERROR,
-            not_delivered(requester, &outcome),
-        )),
+        outcome => Err(Failure::refused(not_delivered(requester, &outcome))),
     }
 }
 

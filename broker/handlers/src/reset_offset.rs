@@ -14,23 +14,22 @@ use flotilla_api::remoting::bodies::{Connection, ConsumerConnection, MessageMode
 use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::consumer::ResetOffsetHeader;
-use flotilla_api::remoting::headers::offset::QueryConsumerOffsetHeader;
 use flotilla_api::remoting::language;
-use flotilla_base::error::{Failure, check_group};
+use flotilla_base::error::{ErrorKind, Failure, check_group};
 use flotilla_cluster::clients::known_topics::ConsumerGroupQueue;
-use flotilla_cluster::context::envelopes::body_of;
 use flotilla_cluster::context::pulled_queues::name_hash;
 use flotilla_cluster::context::{Broker, Origin, RoutingKey, leader_call};
 use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::Topic;
-use flotilla_service::forward::{self, Idempotency};
-use flotilla_service::leader::light::protocol::{InTopic, ResetPage, calls};
-use flotilla_service::leader::offset::offset_request;
-use flotilla_service::leader::reset_offset::{IS_EXECUTED, REPEATED, REQUEST_NUMBER, TURN_OF};
+use flotilla_service::forward::Idempotency;
 use flotilla_service::members::client_calls;
+use flotilla_service::requests::admin::ResetCall;
+use flotilla_service::requests::light::{InTopic, ResetPage, calls};
+use flotilla_service::requests::offsets::{OffsetKey, OffsetQuery, QueueBound};
+use flotilla_service::{forward, queue_offsets};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
-use super::{consumer_offset, consumer_stats, leaders, offset};
+use super::{consumer_offset, consumer_stats, leaders};
 use crate::topic_admin::existing_topic;
 
 /// Queues queried or reset concurrently.
@@ -68,12 +67,12 @@ async fn track_repeats(
         return false;
     }
     let id = name_hash(&format!("{} {header:?}", origin.hosts.client.ip()));
-    let mut tracked = RemotingCommand::request(request.code);
-    tracked.fields.push(REPEATED, id.cast_signed());
-    tracked.fields.push(REQUEST_NUMBER, i64::from(request.opaque));
-    tracked.fields.push_some(IS_EXECUTED, is_executed.then_some(true));
-    let response = leaders::to_coordinator(broker, header.consumer_group, &tracked, origin).await;
-    response.is_ok_and(|response| response.fields.contains(REPEATED))
+    let track = ResetCall::Track {
+        id: id.cast_signed(),
+        number: request.opaque.into(),
+        is_executed,
+    };
+    leaders::to_coordinator(broker, header.consumer_group, &track, origin).await == Ok(true)
 }
 
 /// Executes a reset and returns each queue with its new offset.
@@ -89,7 +88,7 @@ pub async fn execute(
             return Ok(offsets);
         }
         let remark = format!("the consumer group[{}] not online", header.consumer_group);
-        return Err(Failure::with_code(response::CONSUMER_NOT_ONLINE, remark));
+        return Err(Failure::new(ErrorKind::ConsumerOffline, remark));
     }
     if plan.resets_whole_queues() {
         let resets = stream::iter(offsets.clone());
@@ -167,7 +166,7 @@ async fn plan(broker: &Arc<Broker>, header: &ResetOffsetHeader<'_>, origin: &Ori
     let queues = topic.config.queues;
     if broker.directory.subscription_group(header.consumer_group).is_none() {
         let remark = format!("subscription group [{}] not exist", header.consumer_group);
-        return Err(Failure::with_code(response::SUBSCRIPTION_GROUP_NOT_EXIST, remark));
+        return Err(Failure::new(ErrorKind::NoConsumerGroup, remark));
     }
     let wanted: Vec<u32> = match header.queue.and_then(|queue| u32::try_from(queue).ok()) {
         Some(queue) if queue >= queues => {
@@ -222,21 +221,18 @@ async fn target(
     origin: &Origin,
     needs_stored: bool,
 ) -> Result<Target, Failure> {
-    let bound = |code| query_offset(broker, header.topic, queue, code, None, origin);
+    let bound = |bound| queue_offsets::bound(broker, header.topic, queue, bound);
     let offset = match header.offset.filter(|offset| *offset >= 0) {
         Some(offset) => {
-            let (min, max) = (bound(codes::GET_MIN_OFFSET).await?, bound(codes::GET_MAX_OFFSET).await?);
+            let (min, max) = (bound(QueueBound::First).await?, bound(QueueBound::End).await?);
             if !(min..=max).contains(&offset) {
                 let remark = format!("Target offset {offset} not in consume queue range [{min}-{max}]");
-                return Err(Failure::with_code(response::SYSTEM_ERROR, remark));
+                return Err(Failure::refused(remark));
             }
             offset
         }
-        None if header.timestamp < 0 => bound(codes::GET_MAX_OFFSET).await?,
-        None => {
-            let code = codes::SEARCH_OFFSET_BY_TIMESTAMP;
-            query_offset(broker, header.topic, queue, code, Some(header.timestamp), origin).await?
-        }
+        None if header.timestamp < 0 => bound(QueueBound::End).await?,
+        None => bound(QueueBound::FirstSince(header.timestamp)).await?,
     };
     let consumer_queue = ConsumerGroupQueue {
         group: header.consumer_group,
@@ -250,22 +246,6 @@ async fn target(
     Ok(Target { queue, offset, stored })
 }
 
-async fn query_offset(
-    broker: &Arc<Broker>,
-    topic: &str,
-    queue: u32,
-    code: i32,
-    timestamp: Option<i64>,
-    origin: &Origin,
-) -> Result<i64, Failure> {
-    let mut query = offset_request(code, topic, queue);
-    query.fields.push_some("timestamp", timestamp);
-    let response = offset::route(broker, &query, origin).await?;
-    let remark = || response.remark.clone().unwrap_or_default();
-    let found = response.fields.i64("offset");
-    found.ok_or_else(|| Failure::with_code(response.code.max(response::SYSTEM_ERROR), remark()))
-}
-
 /// Returns the stored consumer offset, or else the start of the queue.
 pub(super) async fn resume_offset(
     broker: &Arc<Broker>,
@@ -274,7 +254,7 @@ pub(super) async fn resume_offset(
 ) -> Result<i64, Failure> {
     match committed_offset(broker, consumer_queue, origin).await? {
         Some(stored) => Ok(stored),
-        None => offset::min_offset(broker, consumer_queue.topic, consumer_queue.queue).await,
+        None => queue_offsets::bound(broker, consumer_queue.topic, consumer_queue.queue, QueueBound::First).await,
     }
 }
 
@@ -284,22 +264,8 @@ pub async fn committed_offset(
     consumer_queue: ConsumerGroupQueue<'_>,
     origin: &Origin,
 ) -> Result<Option<i64>, Failure> {
-    let mut query = RemotingCommand::request(codes::QUERY_CONSUMER_OFFSET);
-    let header = QueryConsumerOffsetHeader {
-        consumer_group: consumer_queue.group,
-        topic: consumer_queue.topic,
-        queue: i32::try_from(consumer_queue.queue).unwrap_or(i32::MAX),
-        set_zero_if_not_found: Some(false),
-    };
-    header.encode(&mut query.fields);
-    match consumer_offset::route(broker, &query, origin, Idempotency::Idempotent).await {
-        Ok(response) => Ok(response
-            .fields
-            .i64("offset")
-            .filter(|_| response.code == response::SUCCESS)),
-        Err(Failure::Final { code, .. }) if code == response::QUERY_NOT_FOUND => Ok(None),
-        Err(failure) => Err(failure),
-    }
+    let key = OffsetKey::new(consumer_queue.group, consumer_queue.topic, consumer_queue.queue);
+    consumer_offset::query(broker, OffsetQuery::stored(key), origin).await
 }
 
 async fn reset_at_owner(
@@ -309,17 +275,17 @@ async fn reset_at_owner(
     offset: i64,
     origin: &Origin,
 ) -> Result<(), Failure> {
-    let mut reset_request = RemotingCommand::request(codes::INVOKE_BROKER_TO_RESET_OFFSET);
-    let exact = ResetOffsetHeader {
-        queue: i32::try_from(queue).ok(),
-        offset: Some(offset),
-        ..*header
+    let store = ResetCall::Store {
+        consumer_group: header.consumer_group,
+        topic: header.topic,
+        queue,
+        offset,
     };
-    exact.encode(&mut reset_request.fields);
     let owned = RoutingKey::Queue(header.topic, queue);
     // A reset to an exact offset is idempotent.
-    let response = forward::to_owner(broker, owned, &reset_request, origin, Idempotency::Idempotent).await?;
-    body_of(response).map(drop)
+    forward::to_owner(broker, owned, &store, origin, Idempotency::Idempotent)
+        .await
+        .map(drop)
 }
 
 /// Resets a consumer group in the light queues of one queue, from `page` on.
@@ -336,9 +302,13 @@ async fn reset_light_queues(broker: &Arc<Broker>, topic: &str, mut page: ResetPa
 /// Returns whether this node may now tell a client of a reset. The turn is per client id, because consumers of several groups
 /// can share one client.
 pub async fn take_turn(broker: &Arc<Broker>, client_id: &str) -> Result<bool, Failure> {
-    let request = RemotingCommand::request(codes::INVOKE_BROKER_TO_RESET_OFFSET).with_field(TURN_OF, client_id);
-    let response = leaders::to_coordinator(broker, client_id, &request, &Origin::local(broker)).await?;
-    Ok(response.fields.contains(TURN_OF))
+    leaders::to_coordinator(
+        broker,
+        client_id,
+        &ResetCall::TakeTurn(client_id),
+        &Origin::local(broker),
+    )
+    .await
 }
 
 /// Tells members to move to these offsets of the topic's queues. Returns false if none of them is connected.

@@ -3,11 +3,9 @@
 
 use std::sync::Arc;
 
-use flotilla_api::remoting::codes::{request as codes, response};
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::send::{SendFields, SendMessageHeader};
 use flotilla_api::{names, properties};
-use flotilla_base::error::{Failure, check_group};
+use flotilla_base::error::{ErrorKind, Failure, check_group};
+use flotilla_cluster::context::new_message::{MessageSource, NewMessage};
 use flotilla_cluster::context::{Broker, coordinators, topic_changes};
 use flotilla_controller::subscription_group::SubscriptionGroupConfig;
 use flotilla_controller::topic::TopicConfig;
@@ -17,55 +15,63 @@ use super::retry_properties::{FailedMessage, sent_by_client};
 
 /// Queue count of a new dead-letter topic.
 pub(super) const DEAD_LETTER_QUEUES: u32 = 1;
-/// The retry limit sent by clients older than this version (3.4.9) is ignored.
-const VERSION_WITH_LIMIT: i32 = 121;
 /// An orderly consumer that gives up sends a delay level this far above its retry count. For other consumers, which
 /// send the count of the next retry, the difference is one less.
 const ORDERLY_LEVEL_ABOVE_COUNT: i64 = 3;
 
-/// Validates and rewrites a send to a retry topic, redirecting it to the dead-letter queue if it has exceeded the retry
-/// limit. It may be larger than a new message, so it is checked here and forwarded as a copy.
-pub async fn rewrite(broker: &Arc<Broker>, mut request: RemotingCommand) -> Result<RemotingCommand, Failure> {
-    let header = SendMessageHeader::decode(&request.fields, request.code != codes::SEND_MESSAGE)?;
-    let Some(group) = names::group_of_retry_topic(header.topic) else {
-        return Ok(request);
-    };
+/// What a send to a retry topic is stored with.
+pub(super) struct RetryCopy {
+    /// Set if the message has exceeded its retry limit.
+    dead_letter_topic: Option<String>,
+    properties: String,
+}
+
+impl RetryCopy {
+    pub(super) fn of<'a>(&'a self, sent: NewMessage<'a>) -> NewMessage<'a> {
+        NewMessage {
+            source: MessageSource::Copy,
+            topic: self.dead_letter_topic.as_deref().unwrap_or(sent.topic),
+            queue: sent.queue.filter(|_| self.dead_letter_topic.is_none()),
+            properties: &self.properties,
+            ..sent
+        }
+    }
+}
+
+/// Validates a send to the retry topic of `group`, and creates the topic that will store it. It may be larger than a new message,
+/// so it is checked here and forwarded as a copy.
+pub(super) async fn prepare(broker: &Arc<Broker>, group: &str, sent: &NewMessage<'_>) -> Result<RetryCopy, Failure> {
     check_group(group)?;
     let settings = settings(broker, group).await?;
-    let times = header.reconsume_times.unwrap_or_default();
-    let times_max = times_max(&settings, request.version, header.max_reconsume_times);
-    let sent = header.properties.unwrap_or_default();
     let failed = FailedMessage {
-        topic: header.topic,
+        topic: sent.topic,
         message_id: "",
-        properties: sent,
+        properties: sent.properties,
     };
-    if header.is_batch() {
+    if sent.is_batch {
         return Err(illegal(NO_BATCH_OF_RETRIES));
     }
-    check_readable(header.sys_flag, &request.body)?;
+    check_readable(sent.sys_flag, sent.body)?;
     if !failed.copies_fit(&broker.cluster) {
-        let bytes = sent.len();
+        let bytes = sent.properties.len();
         return Err(illegal(format!(
             "the properties have {bytes} bytes and leave no room for those that a retry or a dead letter adds"
         )));
     }
-    let fields = SendFields::of(request.code);
-    if !is_exhausted(times, times_max, sent) {
-        ensure_topic(broker, header.topic, settings.retry_queues.max(1)).await?;
-        let properties = sent_by_client(sent);
-        request.fields.set(fields.producer_group, names::CLIENT_INNER_PRODUCER);
-        request.fields.set(fields.properties, &properties);
-        return Ok(request);
+    let times_max = sent.retry_limit.unwrap_or(settings.retry_times_max);
+    if !is_exhausted(sent.reconsume_times, times_max, sent.properties) {
+        ensure_topic(broker, sent.topic, settings.retry_queues.max(1)).await?;
+        return Ok(RetryCopy {
+            dead_letter_topic: None,
+            properties: sent_by_client(sent.properties),
+        });
     }
     let topic = names::dlq_topic(group);
     ensure_topic(broker, &topic, DEAD_LETTER_QUEUES).await?;
-    let properties = failed.for_dead_letter();
-    request.fields.set(fields.producer_group, names::CLIENT_INNER_PRODUCER);
-    request.fields.set(fields.topic, &topic);
-    request.fields.set(fields.queue, -1_i64);
-    request.fields.set(fields.properties, &properties);
-    Ok(request)
+    Ok(RetryCopy {
+        dead_letter_topic: Some(topic),
+        properties: failed.for_dead_letter(),
+    })
 }
 
 /// Returns whether a message sent to a retry topic has exhausted its retries. RocketMQ assumes so for every message of
@@ -75,11 +81,6 @@ fn is_exhausted(times: i32, times_max: i32, properties: &str) -> bool {
     let level = properties::get(properties, properties::DELAY).and_then(|level| level.parse::<i64>().ok());
     let in_order = level == Some(ORDERLY_LEVEL_ABOVE_COUNT + i64::from(times));
     times > times_max || (in_order && times >= times_max)
-}
-
-pub(super) fn times_max(settings: &SubscriptionGroupConfig, version: i32, requested: Option<i32>) -> i32 {
-    let requested = requested.filter(|_| version >= VERSION_WITH_LIMIT);
-    requested.unwrap_or(settings.retry_times_max)
 }
 
 /// Returns the settings of a consumer group. A group without a record is rejected if the controllers confirm that it
@@ -95,7 +96,7 @@ pub(super) async fn settings(broker: &Arc<Broker>, group: &str) -> Result<Arc<Su
     let has_members = || coordinators::read_last_known(broker, group, |known| known.is_some()).unwrap_or(true);
     if confirmed && !has_members() {
         let remark = format!("subscription group not exist, {group}");
-        return Err(Failure::with_code(response::SUBSCRIPTION_GROUP_NOT_EXIST, remark));
+        return Err(Failure::new(ErrorKind::NoConsumerGroup, remark));
     }
     Ok(Arc::new(SubscriptionGroupConfig::new(group)))
 }
@@ -132,16 +133,5 @@ mod tests {
         assert!(!is_exhausted(1, 2, &in_order(1)));
         assert!(!is_exhausted(2, 2, ""));
         assert!(!is_exhausted(i32::MAX, i32::MAX, "DELAY\u{1}x\u{2}"));
-    }
-
-    #[test]
-    fn consumer_retry_limit_applies_only_for_newer_client_versions() {
-        let settings = SubscriptionGroupConfig {
-            retry_times_max: 5,
-            ..SubscriptionGroupConfig::new("G")
-        };
-        assert_eq!(times_max(&settings, 479, None), 5);
-        assert_eq!(times_max(&settings, 479, Some(2)), 2);
-        assert_eq!(times_max(&settings, 120, Some(2)), 5);
     }
 }

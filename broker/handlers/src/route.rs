@@ -19,7 +19,7 @@ use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::route::RouteHeader;
 use flotilla_api::route::{Endpoint, PERM_READ, PERM_WRITE, RouteRoles, RouteView, choose_home};
-use flotilla_base::error::Failure;
+use flotilla_base::error::{ErrorKind, Failure};
 use flotilla_base::peer::{NodeInfo, NodeView};
 use flotilla_cluster::clients::ipv4;
 use flotilla_cluster::context::{Broker, Origin, topic_changes};
@@ -39,7 +39,7 @@ fn endpoints(broker: &Broker, nodes: &[NodeView]) -> Result<Vec<Endpoint>, Failu
         let own = broker
             .peers
             .remoting_address(&broker.node)
-            .ok_or_else(|| Failure::with_code(response::SERVICE_NOT_AVAILABLE, "no node is ready to accept clients"))?;
+            .ok_or_else(|| Failure::new(ErrorKind::Unavailable, "no node is ready to accept clients"))?;
         endpoints.push(endpoint(&broker.node, SocketAddr::V4(ipv4(own))));
     }
     Ok(endpoints)
@@ -260,7 +260,7 @@ pub async fn topic_route(
             None if names::group_of_retry_topic(topic).is_some() => (1, PERM_READ | PERM_WRITE),
             None => {
                 let remark = format!("No topic route info in name server for the topic: {topic}");
-                return Err(Failure::with_code(response::TOPIC_NOT_EXIST, remark));
+                return Err(Failure::new(ErrorKind::NoTopic, remark));
             }
         },
     };

@@ -6,53 +6,32 @@
 //! response. A panic in a handler fails only its own request.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use flotilla_api::remoting::codes::{request, response};
 use flotilla_api::remoting::frame::{Envelope, RemotingCommand};
 use flotilla_base::error::{Failure, catch_panic};
-use flotilla_base::process::metrics::observe_times;
-use flotilla_cluster::context::AsClient;
 use flotilla_cluster::context::new_message::{NewMessage, Produced};
+use flotilla_cluster::context::sends::Stored;
 use flotilla_cluster::context::{Broker, Origin};
 use flotilla_cluster::links::source::GET_TIMER_METRICS;
-use flotilla_service::forward::bundle::{Bundle, Bundler, CompletedSend, UnbundledSend};
-use flotilla_service::forward::{self, Idempotency};
+use flotilla_service::bundle::{Bundle, Bundler, CompletedSend, UnbundledSend};
+use flotilla_service::forward::Idempotency;
 use flotilla_service::leader::not_applicable;
-use flotilla_service::leader::send::is_continuation;
-use flotilla_service::leader::send_check::mark_as_new;
+use flotilla_service::remoting::{self, ack, membership, offsets, stored_message};
+use flotilla_service::requests::stored_message::ViewMessage;
 use flotilla_state::PopAck;
 use futures_util::future::{BoxFuture, OptionFuture};
 use tracing::info;
 
 use super::link_gate;
-use crate::light::{lmq, lmq_send, tools as lite_tools};
+use crate::light::tools as lite_tools;
+use crate::request_metrics::{count_requests, count_responses, counted, failure_code};
 use crate::{
     broker_stats, client_config, client_info, cluster_admin, consumer_list, consumer_offset, consumer_stats,
     end_transaction, group_admin, heartbeat, kv_config, lock, message, offset, offset_commit, pop, produce, progress,
-    pull, queue_view, recall, reply, reset_offset, route, runtime_info, send_back, send_batch, send_queue,
-    settings_view, topic_admin, users,
+    pull, queue_view, recall, reply, reset_offset, route, runtime_info, send_back, settings_view, topic_admin, users,
 };
-
-/// Serves the requests that this process's leaders make as clients.
-pub static AS_CLIENT: AsClient = AsClient {
-    request: |broker, request| Box::pin(async move { dispatch(broker, request, &Origin::local(broker)).await }),
-    produce: |broker, message| {
-        Box::pin(async move { produce::produce(broker, message, &Origin::local(broker), None).await })
-    },
-};
-
-/// Counts received requests, before they are processed.
-fn count_requests(broker: &Broker, code: i32, now: Instant, requests: usize) {
-    broker
-        .clients
-        .runtime_stats
-        .sample(|| runtime_info::totals(broker), now);
-    // Known names only: a closed set of labels.
-    let name = request::name(code).unwrap_or("unknown");
-    let counter = broker.metrics.requests.with_label_values(&[name]);
-    counter.inc_by(requests as u64);
-}
 
 /// Returns the bundles and the sends that go individually. Counts both, because they bypass [`handle`].
 pub fn finish_bundles<T>(broker: &Broker, bundler: Bundler<T>) -> (Vec<Bundle<T>>, Vec<(UnbundledSend, T)>) {
@@ -66,22 +45,17 @@ pub fn finish_bundles<T>(broker: &Broker, bundler: Bundler<T>) -> (Vec<Bundle<T>
         }
     }
     for (sent, _) in &alone {
-        count_requests(broker, sent.request.code, sent.begun.into_std(), 1);
+        count_requests(broker, sent.envelope.code, sent.begun.into_std(), 1);
     }
     (bundles, alone)
 }
 
 /// Serves one request. Returns `None` for a one-way request.
-pub async fn handle(broker: &Arc<Broker>, mut request: RemotingCommand, origin: Origin) -> Option<RemotingCommand> {
-    mark_as_new(&mut request);
-    let started = Instant::now();
-    let code = request.code;
-    count_requests(broker, code, started, 1);
-    let one_way = request.is_one_way();
-    let prepared = RemotingCommand::response(&request, response::SUCCESS);
-
-    let outcome = catch_panic(code, dispatch(broker, request, &origin)).await;
-    finish_request(broker, code, one_way, started, outcome, || prepared)
+pub async fn handle(broker: &Arc<Broker>, request: RemotingCommand, origin: Origin) -> Option<RemotingCommand> {
+    let (envelope, started) = (request.envelope(), Instant::now());
+    count_requests(broker, envelope.code, started, 1);
+    let outcome = catch_panic(envelope.code, dispatch(broker, request, &origin)).await;
+    finish_request(broker, envelope, started, outcome)
 }
 
 /// Stores a message of a gRPC or HTTP client, and counts it like a remoting send.
@@ -90,76 +64,35 @@ pub async fn handle_produce(
     message: NewMessage<'_>,
     origin: &Origin,
 ) -> Result<Produced, Failure> {
-    let started = Instant::now();
-    let code = message.request_code();
-    count_requests(broker, code, started, 1);
-    let outcome = catch_panic(code, produce::produce(broker, message, origin, None)).await;
-    count_produced(broker, started, &outcome);
-    outcome
+    let code = remoting::send::request_code(message.is_batch);
+    counted(broker, code, produce::produce(broker, message, origin, None)).await
 }
 
 /// Like [`handle_started_send`], for a send that did not arrive as a remoting request.
-pub async fn resume_produce(broker: &Arc<Broker>, send: UnbundledSend, origin: &Origin) -> Result<Produced, Failure> {
-    let (code, started) = (send.request.code, send.begun.into_std());
-    let response = catch_panic(code, send.forward(broker, origin)).await;
-    let outcome = response.and_then(|response| produce::parse_response(&response));
-    count_produced(broker, started, &outcome);
+pub async fn resume_produce(broker: &Arc<Broker>, send: UnbundledSend, origin: &Origin) -> Result<Stored, Failure> {
+    let (code, begun) = (send.envelope.code, send.begun);
+    let outcome = send.forward(broker, origin, |_, outcome| outcome).await;
+    let response_code = outcome.as_ref().map_or_else(failure_code, |_| response::SUCCESS);
+    count_responses(broker, code, begun.elapsed(), response_code, 1);
     outcome
-}
-
-fn count_produced(broker: &Broker, started: Instant, outcome: &Result<Produced, Failure>) {
-    let failure = outcome.as_ref().err();
-    count_responses(
-        broker,
-        failure.map_or(response::SUCCESS, |failure| failure.code_and_remark().0),
-        1,
-    );
-    count_sends(broker, started.elapsed(), outcome.is_ok(), 1);
 }
 
 /// Turns an outcome into a response and records its metrics. Returns `None` for a one-way request.
 fn finish_request(
     broker: &Broker,
-    code: i32,
-    one_way: bool,
+    envelope: Envelope,
     started: Instant,
     outcome: Result<RemotingCommand, Failure>,
-    prepared: impl FnOnce() -> RemotingCommand,
 ) -> Option<RemotingCommand> {
-    if one_way {
+    if envelope.is_one_way() {
         if let Err(failure) = outcome {
-            info!(code, %failure, "one-way request failed");
+            info!(code = envelope.code, %failure, "one-way request failed");
         }
         return None;
     }
-    let response = match outcome {
-        Ok(response) => response,
-        Err(failure) => failure.fill_response(prepared()),
-    };
-    count_responses(broker, response.code, 1);
-    match code {
-        request::SEND_MESSAGE | request::SEND_MESSAGE_V2 | request::SEND_BATCH_MESSAGE => {
-            count_sends(broker, started.elapsed(), response.code == response::SUCCESS, 1);
-        }
-        request::PULL_MESSAGE | request::LITE_PULL_MESSAGE if response.code == response::SUCCESS => {
-            broker.metrics.pull_seconds.observe(started.elapsed().as_secs_f64());
-        }
-        request::PULL_MESSAGE | request::LITE_PULL_MESSAGE => broker.clients.runtime_stats.record_missed_pull(),
-        _ => {}
-    }
+    let response = outcome.unwrap_or_else(|failure| failure.fill_response(envelope.response(response::SUCCESS)));
+    count_responses(broker, envelope.code, started.elapsed(), response.code, 1);
     Some(response)
-}
-
-fn count_responses(broker: &Broker, code: i32, responses: usize) {
-    // The protocol's own codes: a closed set as well.
-    let mut digits = itoa::Buffer::new();
-    let counter = broker.metrics.responses.with_label_values(&[digits.format(code)]);
-    counter.inc_by(responses as u64);
-}
-
-fn count_sends(broker: &Broker, took: Duration, stored: bool, sends: usize) {
-    observe_times(&broker.metrics.send_seconds, took, sends);
-    broker.clients.runtime_stats.record_sends(took, stored, sends as u64);
 }
 
 /// Stores a bundle, and calls `respond` for each completed send that expects a response. Returns the sends that must
@@ -176,27 +109,31 @@ pub async fn handle_bundle<T>(
             (Err(failure), true) => return info!(code = done.envelope.code, %failure, "one-way request failed"),
             (Ok(_), false) => stored += 1,
             (Err(failure), false) => {
-                count_responses(broker, failure.code_and_remark().0, 1);
-                count_sends(broker, begun.elapsed(), false, 1);
+                count_responses(broker, done.envelope.code, begun.elapsed(), failure_code(failure), 1)
             }
         }
         respond(done);
     };
     let left = bundle.send(broker, done).await;
     if stored > 0 {
-        count_responses(broker, response::SUCCESS, stored);
-        count_sends(broker, begun.elapsed(), true, stored);
+        count_responses(
+            broker,
+            request::SEND_MESSAGE_V2,
+            begun.elapsed(),
+            response::SUCCESS,
+            stored,
+        );
     }
     left
 }
 
 /// Completes a send that has already left the bundler, and keeps its order in its lane.
 pub async fn handle_started_send(broker: &Arc<Broker>, sent: UnbundledSend, origin: Origin) -> Option<RemotingCommand> {
-    let (code, started) = (sent.request.code, sent.begun.into_std());
-    let one_way = sent.request.is_one_way();
-    let prepared = RemotingCommand::response(&sent.request, response::SUCCESS);
-    let outcome = catch_panic(code, sent.forward(broker, &origin)).await;
-    finish_request(broker, code, one_way, started, outcome, || prepared)
+    let (envelope, started) = (sent.envelope, sent.begun.into_std());
+    let outcome = sent.forward(broker, &origin, |message, outcome| {
+        outcome.map(|stored| remoting::send::encode_response(envelope, origin.hosts.store_host, message, &stored))
+    });
+    finish_request(broker, envelope, started, outcome.await)
 }
 
 /// Serves a decoded ACK_MESSAGE. Returns `None` for a one-way request.
@@ -204,123 +141,147 @@ pub async fn handle_ack(broker: &Arc<Broker>, envelope: Envelope, ack: PopAck) -
     let (code, started) = (request::ACK_MESSAGE, Instant::now());
     count_requests(broker, code, started, 1);
     let outcome = catch_panic(code, pop::acknowledge(broker, ack)).await;
-    let prepared = || envelope.response(response::SUCCESS);
-    let outcome = outcome.map(|()| prepared());
-    finish_request(broker, code, envelope.is_one_way(), started, outcome, prepared)
+    finish_request(
+        broker,
+        envelope,
+        started,
+        outcome.map(|()| envelope.response(response::SUCCESS)),
+    )
 }
 
-/// Dispatches a request. All handlers but that of plain sends are boxed, to keep this frequently moved future small.
-async fn dispatch(
-    broker: &Arc<Broker>,
-    mut request: RemotingCommand,
-    origin: &Origin,
-) -> Result<RemotingCommand, Failure> {
-    match request.code {
-        request::SEND_MESSAGE | request::SEND_MESSAGE_V2 | request::SEND_BATCH_MESSAGE => {
-            if is_continuation(&request) {
-                return Err(Failure::malformed(
-                    "parts of a batch are internal and must not be sent by clients",
-                ));
-            }
-            send_queue::apply_priority(&broker.directory, &mut request);
-            send_queue::apply_light_queue(&broker.directory, &mut request);
-            if lmq_send::is_dispatched(&request) {
-                return Box::pin(lmq_send::send(broker, request, origin)).await;
-            }
-            if send_batch::needs_parts(&request) {
-                return Box::pin(send_batch::store_in_parts(broker, request, origin)).await;
-            }
-            match forward::named_queue(&broker.directory, &request) {
-                Some(key) => forward::to_owner(broker, key, &request, origin, Idempotency::Deduplicated).await,
-                None => Box::pin(send_queue::to_any_queue(broker, request, origin)).await,
-            }
-        }
-        _ => dispatch_other(broker, request, origin).await,
-    }
-}
-
-fn dispatch_other<'a>(
+/// Decodes the request of a producer or consumer, calls its handler and encodes the response. Passes other requests on.
+fn dispatch<'a>(
     broker: &'a Arc<Broker>,
     request: RemotingCommand,
     origin: &'a Origin,
 ) -> BoxFuture<'a, Result<RemotingCommand, Failure>> {
+    let (envelope, filters) = (request.envelope(), &broker.clients.filters);
+    let success = move |()| envelope.response(response::SUCCESS);
     Box::pin(async move {
-        match request.code {
-            _ if lmq::serves(broker, &request) => Box::pin(lmq::serve(broker, &request, origin)).await,
-            request::PULL_MESSAGE | request::LITE_PULL_MESSAGE => pull::pull(broker, request, origin).await,
-            request::CONSUMER_SEND_MSG_BACK => send_back::send_back(broker, &request, origin).await,
-
+        Ok(match request.code {
+            request::SEND_MESSAGE | request::SEND_MESSAGE_V2 | request::SEND_BATCH_MESSAGE => {
+                let message = remoting::send::decode(&request)?;
+                let Produced { queue, stored } = produce::produce_for_remoting(broker, message, origin).await?;
+                remoting::send::encode_response(envelope, origin.hosts.store_host, &message.to_queue(queue), &stored)
+            }
+            request::PULL_MESSAGE | request::LITE_PULL_MESSAGE => {
+                let mut pull = remoting::pull::decode(&request, filters)?;
+                // A long poll keeps only its decoded form.
+                drop(request);
+                let pulled = pull::pull(broker, &mut pull, origin).await?;
+                remoting::pull::encode_response(envelope, &pull, pulled)
+            }
+            request::POP_MESSAGE => {
+                let pop = remoting::pop::decode(&request, filters, broker.clock.now_ms())?;
+                drop(request);
+                remoting::pop::encode_response(envelope, pop::pop(broker, pop, origin).await?)
+            }
+            request::NOTIFICATION => {
+                let pop = remoting::pop::decode_notification(&request, broker.clock.now_ms())?;
+                remoting::pop::encode_notification(envelope, pop::notification(broker, pop, origin).await?)
+            }
+            request::ACK_MESSAGE => success(pop::acknowledge(broker, ack::decode_ack(&request)?).await?),
+            request::BATCH_ACK_MESSAGE => {
+                success(pop::batch_ack(broker, ack::decode_batch(&request.body)?, origin).await?)
+            }
+            request::CHANGE_MESSAGE_INVISIBLETIME => {
+                let change = ack::decode_change(&request)?;
+                ack::encode_changed(envelope, &change, pop::change(broker, &change, origin).await?)
+            }
             request::UPDATE_CONSUMER_OFFSET => {
                 let updates = origin.connection.as_ref().map(|connection| &connection.offset_updates);
                 let _shared = OptionFuture::from(updates.map(|updates| updates.read())).await;
-                offset_commit::commit(broker, &request, origin).await
+                let commit = offsets::decode_commit(&request)?;
+                offsets::encode_commit(envelope, offset_commit::commit(broker, &commit, origin).await?)
             }
             request::QUERY_CONSUMER_OFFSET => {
                 if let Some(connection) = &origin.connection {
                     drop(connection.offset_updates.write().await);
                 }
-                consumer_offset::route(broker, &request, origin, Idempotency::Idempotent).await
+                let query = offsets::decode_query(&request)?;
+                offsets::encode_offset(envelope, consumer_offset::query(broker, query, origin).await?)
             }
-            request::SEARCH_OFFSET_BY_TIMESTAMP
+            request::GET_MIN_OFFSET
             | request::GET_MAX_OFFSET
-            | request::GET_MIN_OFFSET
-            | request::GET_EARLIEST_MSG_STORETIME => offset::route(broker, &request, origin).await,
-            request::GET_CONSUMER_LIST_BY_GROUP => consumer_list::route(broker, &request, origin).await,
-            request::LOCK_BATCH_MQ => lock::route(broker, &request, origin, Idempotency::Idempotent).await,
-            request::UNLOCK_BATCH_MQ => lock::route(broker, &request, origin, Idempotency::NonIdempotent).await,
-
-            request::END_TRANSACTION => end_transaction::route(broker, &request, origin).await,
-            request::RECALL_MESSAGE => recall::route(broker, &request, origin).await,
-
-            request::UPDATE_AND_CREATE_TOPIC => topic_admin::put(broker, &request).await,
-            request::DELETE_TOPIC_IN_BROKER => topic_admin::delete(broker, &request).await,
-            request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP => group_admin::put(broker, &request).await,
-            request::DELETE_SUBSCRIPTIONGROUP => group_admin::delete(broker, &request, origin).await,
-
-            request::HEART_BEAT => heartbeat::heartbeat(broker, &request, origin).await,
-            request::UNREGISTER_CLIENT => heartbeat::unregister(broker, &request, origin).await,
-            request::CHECK_CLIENT_CONFIG => client_config::check(&broker.clients.filters, &request),
-            request::SEND_REPLY_MESSAGE | request::SEND_REPLY_MESSAGE_V2 => {
-                reply::reply(broker, &request, origin).await
+            | request::SEARCH_OFFSET_BY_TIMESTAMP
+            | request::GET_EARLIEST_MSG_STORETIME => {
+                offsets::encode_bound(envelope, offset::find(broker, offsets::decode_bound(&request)?).await?)
             }
-
-            request::QUERY_MESSAGE => message::query(broker, &request, origin).await,
-            request::VIEW_MESSAGE_BY_ID => message::view(broker, request, origin).await,
-            request::GET_TOPIC_STATS_INFO => topic_admin::stats(broker, &request, origin).await,
-            request::GET_CONSUME_STATS => consumer_stats::consume_stats(broker, &request, origin).await,
-
-            request::GET_ROUTEINFO_BY_TOPIC => route::topic_route(broker, &request, origin).await,
-            request::GET_BROKER_CLUSTER_INFO => route::cluster_info(broker, &request, origin),
-            request::GET_ALL_TOPIC_LIST_FROM_NAMESERVER => topic_admin::all_topics(&broker.metadata, &request),
-            request::GET_SYSTEM_TOPIC_LIST_FROM_NS => route::system_topics_of_cluster(broker, &request, origin),
-            request::GET_SYSTEM_TOPIC_LIST_FROM_BROKER => topic_admin::system_topics(broker, &request),
-            request::DELETE_TOPIC_IN_NAMESRV => cluster_admin::no_op(&request),
-
-            request::GET_TOPIC_CONFIG => topic_admin::topic_config(broker, &request).await,
-            request::GET_ALL_TOPIC_CONFIG => topic_admin::all_topic_configs(&broker.directory, &request),
-            request::GET_ALL_SUBSCRIPTIONGROUP_CONFIG => group_admin::all_groups(&broker.metadata, &request),
-            request::GET_SUBSCRIPTIONGROUP_CONFIG => group_admin::group_config(&broker.directory, &request),
-            request::GET_CONSUMER_CONNECTION_LIST => {
-                consumer_stats::consumer_connections(broker, &request, origin).await
+            request::HEART_BEAT => {
+                heartbeat::heartbeat(broker, membership::decode_heartbeat(&request)?, origin).await?;
+                membership::heartbeat_response(envelope)
             }
-            request::GET_PRODUCER_CONNECTION_LIST => consumer_stats::producer_connections(broker, &request).await,
-            request::QUERY_TOPIC_CONSUME_BY_WHO => consumer_stats::groups_of_topic(broker, &request, origin).await,
-            request::GET_BROKER_RUNTIME_INFO => runtime_info::report(broker, &request),
-
-            request::POP_MESSAGE => pop::pop(broker, request, origin).await,
-            request::ACK_MESSAGE => pop::ack(broker, &request, origin).await,
-            request::BATCH_ACK_MESSAGE => pop::batch_ack(broker, &request, origin).await,
-            request::CHANGE_MESSAGE_INVISIBLETIME => pop::change(broker, &request, origin).await,
-            request::NOTIFICATION => pop::notification(broker, &request, origin).await,
-            request::POLLING_INFO => pop::polling_info(broker, &request),
-            request::PEEK_MESSAGE => pop::peek(broker, &request, origin).await,
-            request::QUERY_ASSIGNMENT => pop::query_assignment(broker, &request, origin).await,
-            request::SET_MESSAGE_REQUEST_MODE => pop::set_request_mode(broker, &request).await,
-            request::GET_ALL_MESSAGE_REQUEST_MODE => Ok(pop::all_request_modes(broker, &request)),
-
-            _ => Box::pin(dispatch_admin(broker, request, origin)).await,
-        }
+            request::UNREGISTER_CLIENT => {
+                success(heartbeat::unregister(broker, membership::decode_unregister(&request)?, origin).await?)
+            }
+            request::END_TRANSACTION => {
+                success(end_transaction::end(broker, &stored_message::decode_end(&request)?, origin).await?)
+            }
+            request::RECALL_MESSAGE => {
+                let recall = stored_message::decode_recall(&request)?;
+                stored_message::recall_response(envelope, &recall::recall(broker, &recall, origin).await?)
+            }
+            request::VIEW_MESSAGE_BY_ID => {
+                // A tool may also ask for a delayed or half message.
+                let view = ViewMessage {
+                    or_waiting: true,
+                    ..stored_message::decode_view(&request)?
+                };
+                success(()).with_body(message::view(broker, &view, origin).await?)
+            }
+            _ => Box::pin(dispatch_untyped(broker, request, origin)).await?,
+        })
     })
+}
+
+/// Dispatches the requests that only remoting has, and whose handlers read and write its frames.
+async fn dispatch_untyped(
+    broker: &Arc<Broker>,
+    request: RemotingCommand,
+    origin: &Origin,
+) -> Result<RemotingCommand, Failure> {
+    match request.code {
+        request::CONSUMER_SEND_MSG_BACK => send_back::send_back(broker, &request, origin).await,
+        request::GET_CONSUMER_LIST_BY_GROUP => consumer_list::route(broker, &request, origin).await,
+        request::LOCK_BATCH_MQ => lock::route(broker, &request, origin, Idempotency::Idempotent).await,
+        request::UNLOCK_BATCH_MQ => lock::route(broker, &request, origin, Idempotency::NonIdempotent).await,
+
+        request::UPDATE_AND_CREATE_TOPIC => topic_admin::put(broker, &request).await,
+        request::DELETE_TOPIC_IN_BROKER => topic_admin::delete(broker, &request).await,
+        request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP => group_admin::put(broker, &request).await,
+        request::DELETE_SUBSCRIPTIONGROUP => group_admin::delete(broker, &request, origin).await,
+
+        request::CHECK_CLIENT_CONFIG => client_config::check(&broker.clients.filters, &request),
+        request::SEND_REPLY_MESSAGE | request::SEND_REPLY_MESSAGE_V2 => reply::reply(broker, &request, origin).await,
+
+        request::QUERY_MESSAGE => message::query(broker, &request, origin).await,
+        request::GET_TOPIC_STATS_INFO => topic_admin::stats(broker, &request, origin).await,
+        request::GET_CONSUME_STATS => consumer_stats::consume_stats(broker, &request, origin).await,
+
+        request::GET_ROUTEINFO_BY_TOPIC => route::topic_route(broker, &request, origin).await,
+        request::GET_BROKER_CLUSTER_INFO => route::cluster_info(broker, &request, origin),
+        request::GET_ALL_TOPIC_LIST_FROM_NAMESERVER => topic_admin::all_topics(&broker.metadata, &request),
+        request::GET_SYSTEM_TOPIC_LIST_FROM_NS => route::system_topics_of_cluster(broker, &request, origin),
+        request::GET_SYSTEM_TOPIC_LIST_FROM_BROKER => topic_admin::system_topics(broker, &request),
+        request::DELETE_TOPIC_IN_NAMESRV => cluster_admin::no_op(&request),
+
+        request::GET_TOPIC_CONFIG => topic_admin::topic_config(broker, &request).await,
+        request::GET_ALL_TOPIC_CONFIG => topic_admin::all_topic_configs(&broker.directory, &request),
+        request::GET_ALL_SUBSCRIPTIONGROUP_CONFIG => group_admin::all_groups(&broker.metadata, &request),
+        request::GET_SUBSCRIPTIONGROUP_CONFIG => group_admin::group_config(&broker.directory, &request),
+        request::GET_CONSUMER_CONNECTION_LIST => consumer_stats::consumer_connections(broker, &request, origin).await,
+        request::GET_PRODUCER_CONNECTION_LIST => consumer_stats::producer_connections(broker, &request).await,
+        request::QUERY_TOPIC_CONSUME_BY_WHO => consumer_stats::groups_of_topic(broker, &request, origin).await,
+        request::GET_BROKER_RUNTIME_INFO => runtime_info::report(broker, &request),
+
+        request::POLLING_INFO => pop::polling_info(broker, &request),
+        request::PEEK_MESSAGE => pop::peek(broker, &request, origin).await,
+        request::QUERY_ASSIGNMENT => pop::query_assignment(broker, &request, origin).await,
+        request::SET_MESSAGE_REQUEST_MODE => pop::set_request_mode(broker, &request).await,
+        request::GET_ALL_MESSAGE_REQUEST_MODE => Ok(pop::all_request_modes(broker, &request)),
+
+        _ => Box::pin(dispatch_admin(broker, request, origin)).await,
+    }
 }
 
 /// Dispatches the requests that only admin tools send.

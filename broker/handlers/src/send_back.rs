@@ -7,24 +7,25 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flotilla_api::message::{self, StoredMessage};
-use flotilla_api::remoting::codes::{request as codes, response};
+use flotilla_api::message::StoredMessage;
+use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::query::ViewMessageHeader;
 use flotilla_api::remoting::headers::send::SendBackHeader;
-use flotilla_api::{message_id, names, properties};
+use flotilla_api::{message, message_id, names, properties};
 use flotilla_base::error::{Failure, check_group};
 use flotilla_base::retry_policy::retry_delay;
 use flotilla_cluster::context::new_message::{MessageSource, NewMessage, Produced};
 use flotilla_cluster::context::{Broker, Hosts, Origin};
 use flotilla_service::leader::send_frames::CLIENT_SYS_FLAGS;
 use flotilla_service::leader::stale_position::names_another_message;
+use flotilla_service::remoting::send::retry_limit;
+use flotilla_service::requests::stored_message::ViewMessage;
 use tokio::time::timeout_at;
 
 use super::message as stored_messages;
 use super::produce::produce;
 use super::retry_properties::FailedMessage;
-use super::retry_send::{DEAD_LETTER_QUEUES, ensure_topic, settings, times_max};
+use super::retry_send::{DEAD_LETTER_QUEUES, ensure_topic, settings};
 
 /// The clients' 5 s timeout less a margin. A client that gets no response sends a copy itself, and both may be stored.
 const SEND_BACK_TIMEOUT: Duration = Duration::from_millis(4_500);
@@ -92,9 +93,9 @@ async fn prepare(
             "look message by offset failed, {}: another message is stored there",
             header.position
         );
-        return Err(Failure::with_code(response::SYSTEM_ERROR, remark));
+        return Err(Failure::refused(remark));
     }
-    let times_max = times_max(&settings, request.version, header.max_reconsume_times);
+    let times_max = retry_limit(request.version, header.max_reconsume_times).unwrap_or(settings.retry_times_max);
     let message_id = message_id::encode(message.store_host, message.position);
     let failed = FailedMessage {
         topic: &message.topic,
@@ -124,22 +125,21 @@ async fn prepare(
 
 /// Fetches the message at a position from the Raft group that stores it.
 pub async fn fetch_message(broker: &Arc<Broker>, position: i64, origin: &Origin) -> Result<StoredMessage, Failure> {
-    let mut view = RemotingCommand::request(codes::VIEW_MESSAGE_BY_ID);
-    ViewMessageHeader { position, topic: None }.encode(&mut view.fields);
+    let view = ViewMessage {
+        position,
+        or_waiting: false,
+    };
     let not_found = || {
         let remark = format!("look message by offset failed, {position}");
-        Failure::with_code(response::SYSTEM_ERROR, remark)
+        Failure::refused(remark)
     };
-    let viewed = stored_messages::route(broker, &view, origin).await;
+    let viewed = stored_messages::view(broker, &view, origin).await;
     let viewed = viewed.map_err(|failure| match failure {
         Failure::Final { .. } => not_found(),
         // A transient failure: the message may exist.
         other => other,
     })?;
-    if viewed.code != response::SUCCESS {
-        return Err(not_found());
-    }
-    message::decode(&viewed.body).map_err(|error| Failure::corrupt(&error))
+    message::decode(&viewed).map_err(|error| Failure::corrupt(&error))
 }
 
 /// The fields in which a copy differs from the original message.

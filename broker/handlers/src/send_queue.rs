@@ -1,30 +1,24 @@
-//! Selects the queue for a send.
+//! Selects the queue for a send, and forwards it to the leader of that queue.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flotilla_api::light::LIGHT_QUEUE;
 use flotilla_api::light::LMQ_TOPIC;
-use flotilla_api::names;
-use flotilla_api::properties;
-use flotilla_api::remoting::codes::request as codes;
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::send::{SendFields, SendMessageHeader};
 use flotilla_api::tag::java_string_hash;
-use flotilla_base::error::Failure;
+use flotilla_api::{names, properties};
+use flotilla_base::error::{ErrorKind, Failure};
 use flotilla_cluster::clients::lanes::{LaneError, LaneTicket};
+use flotilla_cluster::context::new_message::{NewMessage, Produced};
 use flotilla_cluster::context::{Broker, Directory, Leaderships, Origin, RoutingKey, topic_changes};
 use flotilla_controller::coordinator_slots;
 use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::Topic;
-use flotilla_controller::topic::QueueRule;
-use flotilla_controller::topic::TopicConfig;
+use flotilla_controller::topic::{QueueRule, TopicConfig};
 use flotilla_service::forward;
 use flotilla_service::leader::light_scope;
 use flotilla_service::leader::pop::queue_growth;
-use flotilla_service::leader::send::KEY_HASH;
 use flotilla_service::leader::send_check::{check_name, check_writable};
-use flotilla_state::reply::KEY_MOVED;
+use flotilla_service::requests::send::SendRequest;
 use flotilla_state::{compacted_keys, key_queues};
 use tokio::time::timeout_at;
 
@@ -35,106 +29,97 @@ const QUEUES_PROBED_MAX: usize = 64;
 /// How long a send waits for newer metadata after its ordering key has moved. Leaves the client time to try another node.
 const CATCH_UP_MAX: Duration = Duration::from_millis(1_500);
 
-/// Replaces the queue that a remoting producer chose with that of the message's priority, if it has one. If the topic
-/// is not known here yet, leaves the choice to [`select`].
-pub fn apply_priority(directory: &Directory, request: &mut RemotingCommand) {
-    let fields = SendFields::of(request.code);
-    let Some(priority) = request.fields.get(fields.properties).and_then(properties::priority) else {
-        return;
-    };
-    let topic = request.fields.get(fields.topic).and_then(|name| directory.topic(name));
-    let queue = topic.map_or(-1, |topic| i64::from(topic.config.queue_of_priority(priority)));
-    request.fields.set(fields.queue, queue);
-}
-
-/// Likewise replaces the queue with that of the message's light queue.
-pub fn apply_light_queue(directory: &Directory, request: &mut RemotingCommand) {
-    let fields = SendFields::of(request.code);
-    let sent = request.fields.get(fields.properties).unwrap_or_default();
-    if !sent.contains(properties::LITE_TOPIC) {
-        return;
+/// Returns the queue of the message's light queue or priority, if it has one, and otherwise the one that it names. If the topic is
+/// not known here yet, leaves the choice to [`select`].
+pub fn required_queue(directory: &Directory, message: &NewMessage<'_>) -> Option<u32> {
+    let priority = properties::priority(message.properties);
+    if priority.is_none() && !message.properties.contains(properties::LITE_TOPIC) {
+        return message.queue;
     }
-    let queue = match request.fields.get(fields.topic).and_then(|name| directory.topic(name)) {
-        Some(topic) => light_scope::queue_of_message(&topic.config, sent).map(i64::from),
-        None => Some(-1),
-    };
-    if let Some(queue) = queue {
-        request.fields.set(fields.queue, queue);
-    }
+    let config = &directory.topic(message.topic)?.config;
+    let of_priority = priority.map(|priority| config.queue_of_priority(priority));
+    light_scope::queue_of_message(config, message.properties)
+        .or(of_priority)
+        .or(message.queue)
 }
 
 /// Fails if the topic or the queue that a send names does not accept it. Creates the topic if that is allowed.
-pub async fn check_destination(broker: &Arc<Broker>, request: &RemotingCommand) -> Result<(), Failure> {
-    choose_queue(broker, request).await.map(drop)
+pub async fn check_destination(broker: &Arc<Broker>, message: &NewMessage<'_>) -> Result<(), Failure> {
+    choose_queue(broker, message).await.map(drop)
 }
 
-/// Handles a send to a retry topic, or one that names no queue known here: selects a queue and forwards the message to
-/// its owner. Creates the topic if that is allowed.
-pub async fn to_any_queue(
-    broker: &Arc<Broker>,
-    request: RemotingCommand,
-    origin: &Origin,
-) -> Result<RemotingCommand, Failure> {
-    if request.fields.contains(LIGHT_QUEUE) {
-        let name = request
-            .fields
-            .get(SendFields::of(request.code).topic)
-            .unwrap_or_default();
-        let topic = Box::pin(topic_changes::confirmed_topic(broker, name)).await;
+/// Stores a producer's send that fits into one Raft entry. Creates its topic if that is allowed.
+pub async fn store(broker: &Arc<Broker>, message: NewMessage<'_>, origin: &Origin) -> Result<Produced, Failure> {
+    if let Some(consumer_group) = names::group_of_retry_topic(message.topic) {
+        let copy = Box::pin(retry_send::prepare(broker, consumer_group, &message)).await?;
+        return to_chosen_queue(broker, copy.of(message), origin, None).await;
+    }
+    let known = (message.queue).filter(|queue| {
+        broker
+            .directory
+            .owner(RoutingKey::Queue(message.topic, *queue))
+            .is_some()
+    });
+    if let Some(queue) = known {
+        let (send, owned) = (
+            SendRequest::new(&message, queue),
+            RoutingKey::Queue(message.topic, queue),
+        );
+        let ticket = forward::ticket(owned, origin);
+        let stored = forward::send_to_owner(broker, owned, &send, origin, ticket, forward::FORWARD_TIMEOUT).await?;
+        return Ok(Produced { queue, stored });
+    }
+    if message.needs_lite_topic {
+        let topic = Box::pin(topic_changes::confirmed_topic(broker, message.topic)).await;
         if !topic.is_some_and(|topic| topic.config.is_lite()) {
-            return Err(light_scope::not_lite(name));
+            return Err(light_scope::not_lite(message.topic));
         }
     }
-    let request = retry_send::rewrite(broker, request).await?;
-    to_chosen_queue(broker, request, origin, None).await
+    to_chosen_queue(broker, message, origin, None).await
 }
 
-/// Like [`to_any_queue`], without the rewriting of sends to retry topics. With a deadline, nothing is proposed after it
-/// and the owner is awaited until then; otherwise the default timeout applies.
+/// Checks the queue that a message names, or selects one, and stores the message there. With a deadline, nothing is proposed after
+/// it and the owner is awaited until then; otherwise the default timeout applies.
 pub async fn to_chosen_queue(
     broker: &Arc<Broker>,
-    mut request: RemotingCommand,
+    mut message: NewMessage<'_>,
     origin: &Origin,
     deadline: Option<Instant>,
-) -> Result<RemotingCommand, Failure> {
-    let fields = SendFields::of(request.code);
-    let named = request.fields.get(fields.queue).and_then(|queue| queue.parse().ok());
-    let named = named.zip(request.fields.get(fields.topic));
-    let mut ticket = named.and_then(|(queue, topic)| forward::ticket(RoutingKey::Queue(topic, queue), origin));
+) -> Result<Produced, Failure> {
+    let mut ticket = (message.queue).and_then(|queue| forward::ticket(RoutingKey::Queue(message.topic, queue), origin));
     if let Some(Err(LaneError::Full | LaneError::Overtaken)) = ticket.as_mut().map(LaneTicket::enqueue) {
         return Err(Failure::Busy(
             "too many sends to this queue are already waiting".to_owned(),
         ));
     }
-    let mut choice = with_deadline(deadline, choose_queue(broker, &request)).await?;
+    let mut choice = with_deadline(deadline, choose_queue(broker, &message)).await?;
     loop {
-        let time_left = remaining_time(deadline, Instant::now())?;
-        request.fields.set(fields.queue, i64::from(choice.queue));
-        if let Some(hash) = choice.key_hash {
-            request.fields.set(KEY_HASH, i64::from(hash));
-        }
-        let owned = RoutingKey::Queue(&choice.topic, choice.queue);
+        let (queue, time_left) = (choice.queue, remaining_time(deadline, Instant::now())?);
+        let (mut send, owned) = (
+            SendRequest::new(&message, queue),
+            RoutingKey::Queue(message.topic, queue),
+        );
+        send.options.key_hash = choice.key_hash;
         let ticket = ticket.take().or_else(|| forward::ticket(owned, origin));
-        let outcome = forward::send_to_owner(broker, owned, &request, origin, ticket, time_left).await;
-        if choice.key_hash.is_none() || !is_key_moved(&outcome) {
-            return outcome;
-        }
+        let failure = match forward::send_to_owner(broker, owned, &send, origin, ticket, time_left).await {
+            Err(failure) if choice.key_hash.is_some() && failure.kind() == ErrorKind::KeyMoved => failure,
+            outcome => return outcome.map(|stored| Produced { queue, stored }),
+        };
         // The topic has grown. Keys only move to higher queues, so this ends.
-        request.fields.set(fields.queue, -1_i64);
+        message.queue = None;
         let again = async {
             topic_changes::catch_up(broker).await;
-            choose_queue(broker, &request).await
+            choose_queue(broker, &message).await
         };
         let until = deadline.unwrap_or_else(|| Instant::now() + CATCH_UP_MAX);
         match with_deadline(Some(until), Box::pin(again)).await {
             Ok(next) if next.queue > choice.queue => choice = next,
-            _ => return outcome,
+            _ => return Err(failure),
         }
     }
 }
 
 struct QueueChoice {
-    topic: String,
     queue: u32,
     /// The hash of the ordering key, if the queue's Raft group is to verify the choice.
     key_hash: Option<i32>,
@@ -150,15 +135,6 @@ async fn with_deadline(
             .unwrap_or_else(|_| Err(deadline_exceeded())),
         None => choice.await,
     }
-}
-
-fn is_key_moved(outcome: &Result<RemotingCommand, Failure>) -> bool {
-    let remark = match outcome {
-        Ok(response) => response.remark.as_deref(),
-        Err(Failure::Final { remark, .. }) => Some(remark.as_str()),
-        Err(_) => None,
-    };
-    remark.is_some_and(|remark| remark.starts_with(KEY_MOVED))
 }
 
 /// Returns the time left for the owner, or a failure if the deadline has passed.
@@ -179,29 +155,27 @@ fn deadline_exceeded() -> Failure {
 }
 
 /// Returns the requested queue or selects one, and creates the topic if that is allowed.
-async fn choose_queue(broker: &Arc<Broker>, request: &RemotingCommand) -> Result<QueueChoice, Failure> {
-    let header = SendMessageHeader::decode(&request.fields, request.code != codes::SEND_MESSAGE)?;
-    let name = header.topic;
+async fn choose_queue(broker: &Arc<Broker>, message: &NewMessage<'_>) -> Result<QueueChoice, Failure> {
+    let name = message.topic;
     check_name(name)?;
-    if let Ok(queue) = u32::try_from(header.queue) {
+    if let Some(queue) = message.queue {
         topic_changes::confirmed_owner(broker, RoutingKey::Queue(name, queue)).await;
     }
     let topic = match topic_changes::confirmed_topic(broker, name).await {
         Some(topic) => topic,
-        None => create_topic(broker, &header).await?,
+        None => create_topic(broker, message).await?,
     };
     check_writable(name, topic.config.perm)?;
     let queues = topic.config.queues;
-    let properties = header.properties.unwrap_or_default();
     let mut key_hash = None;
-    let queue = match u32::try_from(header.queue) {
-        Ok(queue) if queue < queues => queue,
-        Ok(queue) => {
+    let queue = match message.queue {
+        Some(queue) if queue < queues => queue,
+        Some(queue) => {
             return Err(Failure::invalid(format!(
                 "request queueId[{queue}] is illegal, topic[{name}] has {queues} queues"
             )));
         }
-        Err(_) => match select(broker, &topic, properties) {
+        None => match select(broker, &topic, message.properties) {
             Selection::Queue(queue) => queue,
             Selection::OrderingKey(hash) => {
                 key_hash = broker.directory.allows(Feature::OrderedGrowth).then_some(hash);
@@ -209,11 +183,7 @@ async fn choose_queue(broker: &Arc<Broker>, request: &RemotingCommand) -> Result
             }
         },
     };
-    Ok(QueueChoice {
-        topic: name.to_owned(),
-        queue,
-        key_hash,
-    })
+    Ok(QueueChoice { queue, key_hash })
 }
 
 /// The queue for a message that names none.
@@ -263,23 +233,23 @@ fn queue_with_leader(leaderships: &Leaderships, topic: &Topic, first: u32) -> u3
     after.take(QUEUES_PROBED_MAX).find(led).unwrap_or(first)
 }
 
-/// Creates a topic by the rules of the template topic: the client must name the template, which caps the queue count.
-async fn create_topic(broker: &Arc<Broker>, header: &SendMessageHeader<'_>) -> Result<Arc<Topic>, Failure> {
+/// Creates a topic by the rules of the template topic, which caps the queue count.
+async fn create_topic(broker: &Arc<Broker>, message: &NewMessage<'_>) -> Result<Arc<Topic>, Failure> {
     let policy = broker.directory.policy();
-    let reserved = names::group_of_retry_topic(header.topic).is_some()
-        || [coordinator_slots::TOPIC, LMQ_TOPIC].contains(&header.topic)
-        || light_scope::is_lmq(broker, header.topic);
-    if !policy.auto_create_topics || reserved || header.default_topic != names::AUTO_CREATE_TOPIC {
-        return Err(Failure::no_topic(header.topic));
-    }
-    let requested = u32::try_from(header.default_topic_queues).unwrap_or_default();
+    let reserved = names::group_of_retry_topic(message.topic).is_some()
+        || [coordinator_slots::TOPIC, LMQ_TOPIC].contains(&message.topic)
+        || light_scope::is_lmq(broker, message.topic);
+    let requested = message
+        .auto_create_queues
+        .filter(|_| policy.auto_create_topics && !reserved);
+    let requested = requested.ok_or_else(|| Failure::no_topic(message.topic))?;
     let queues = requested.clamp(1, policy.default_queues.max(1));
-    let config = TopicConfig::new(header.topic, queues);
+    let config = TopicConfig::new(message.topic, queues);
     topic_changes::create(broker, config).await?;
     broker
         .directory
-        .topic(header.topic)
-        .ok_or_else(|| Failure::no_topic(header.topic))
+        .topic(message.topic)
+        .ok_or_else(|| Failure::no_topic(message.topic))
 }
 
 #[cfg(test)]

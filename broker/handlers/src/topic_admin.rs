@@ -20,8 +20,10 @@ use flotilla_controller::state::Refusal;
 use flotilla_controller::topic::attributes::{CLEANUP_POLICY, COMPACTION, LINK_PHASE, RESERVE_TIME};
 use flotilla_controller::topic::{MESSAGE_TYPE, PERM_READ, PERM_WRITE, TopicConfig, TopicKind, attribute_error};
 use flotilla_service::leader::topic_stats::StatsPart;
+use flotilla_service::queue_offsets;
+use flotilla_service::requests::offsets::QueueBound;
 
-use super::{aggregate, offset};
+use super::aggregate;
 use crate::route;
 
 const HOUR_MS: u64 = 3_600_000;
@@ -91,7 +93,7 @@ fn parse_kind(name: &str) -> Result<TopicKind, Failure> {
     TopicKind::ALL
         .into_iter()
         .find(|kind| kind_name(*kind).eq_ignore_ascii_case(name))
-        .ok_or_else(|| Failure::with_code(response::SYSTEM_ERROR, format!("unknown {MESSAGE_TYPE} {name:?}")))
+        .ok_or_else(|| Failure::refused(format!("unknown {MESSAGE_TYPE} {name:?}")))
 }
 
 /// Handles UPDATE_AND_CREATE_TOPIC. Tools send it to every broker; the repetitions change nothing.
@@ -212,10 +214,9 @@ pub fn copied_config(name: &str, wire: Option<&bodies::TopicConfig>) -> Result<T
 /// `+key=value` sets, `-key` removes.
 fn change_attribute(config: &mut TopicConfig, change: &str) -> Result<(), Failure> {
     let wrong = || {
-        Failure::with_code(
-            response::SYSTEM_ERROR,
-            format!("invalid attribute change {change:?}; use +key=value, or -key for an attribute that is set"),
-        )
+        Failure::refused(format!(
+            "invalid attribute change {change:?}; use +key=value, or -key for an attribute that is set"
+        ))
     };
     if let Some(set) = change.strip_prefix('+') {
         let (key, value) = set.split_once('=').ok_or_else(wrong)?;
@@ -373,7 +374,7 @@ pub async fn stats(
 ) -> Result<RemotingCommand, Failure> {
     let name = TopicHeader::decode(&request.fields)?.topic;
     let topic = existing_topic(broker, name).await?;
-    let parts: Vec<StatsPart> = aggregate::from_groups(broker, topic.groups(), request, origin).await?;
+    let parts: Vec<StatsPart> = aggregate::from_groups_untyped(broker, topic.groups(), request, origin).await?;
     let mut table = TopicStatsTable::default();
     for part in parts {
         if route::reports_totals(broker) {
@@ -384,7 +385,7 @@ pub async fn stats(
     for (queue, bounds) in &mut table.offsets {
         let number = u32::try_from(queue.queue).unwrap_or_default();
         if broker.directory.segments(name, number).len() > 1 {
-            bounds.min_offset = offset::min_offset(broker, name, number).await?;
+            bounds.min_offset = queue_offsets::bound(broker, name, number, QueueBound::First).await?;
         }
     }
     Ok(RemotingCommand::response(request, response::SUCCESS).with_body(table.to_bytes()))

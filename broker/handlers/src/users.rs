@@ -10,7 +10,7 @@ use flotilla_api::remoting::bodies::{self, AclInfo, PolicyEntryInfo, PolicyInfo,
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::access::{AclListHeader, SubjectHeader, UserHeader, UserListHeader};
-use flotilla_base::error::Failure;
+use flotilla_base::error::{ErrorKind, Failure};
 use flotilla_base::peer::controllers::ControllerError;
 use flotilla_cluster::access::SecretError;
 use flotilla_cluster::context::{Broker, topic_changes};
@@ -213,8 +213,7 @@ pub async fn get_acl(broker: &Arc<Broker>, request: &RemotingCommand) -> Result<
     let name = user_of(SubjectHeader::decode(&request.fields)?.subject)?;
     topic_changes::catch_up(broker).await;
     let user = user(broker, name);
-    let user =
-        user.ok_or_else(|| Failure::with_code(response::USER_NOT_EXIST, format!("User:{name} does not exist")))?;
+    let user = user.ok_or_else(|| Failure::new(ErrorKind::NoUser, format!("User:{name} does not exist")))?;
     let response = RemotingCommand::response(request, response::SUCCESS);
     Ok(match acl_info(name, &user, "") {
         Some(acl) => response.with_body(acl.to_bytes()),

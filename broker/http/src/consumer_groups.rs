@@ -10,11 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_api::http::{ConsumerGroup, ConsumerGroupSettings, ConsumerQueue, Items};
-use flotilla_api::remoting::bodies::GroupList;
-use flotilla_api::remoting::codes::request;
-use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::api_settings::{consumer_group, warnings};
-use flotilla_base::error::Failure;
 use flotilla_cluster::context::{Broker, Directory, Origin, RoutingKey};
 use flotilla_controller::coordinator_slots::{SLOTS, TOPIC, slot};
 use flotilla_controller::features::Feature;
@@ -85,10 +81,7 @@ pub async fn of_topic(
     topic: &str,
     max: usize,
 ) -> Result<ReadResult<(Vec<ConsumerGroup>, usize)>, Problem> {
-    let mut command = RemotingCommand::request(request::QUERY_TOPIC_CONSUME_BY_WHO);
-    command.fields.push("topic", topic);
-    let response = consumer_stats::groups_of_topic(broker, &command, &Origin::local(broker)).await?;
-    let mut names = GroupList::from_bytes(&response.body).map_err(Failure::from)?.groups;
+    let mut names = consumer_stats::consumer_groups_of(broker, topic, &Origin::local(broker)).await?;
     let all = names.len();
     names.truncate(max);
     let mut known = ReadResult::fresh(ByGroup::new());

@@ -197,7 +197,7 @@ async fn resend_one(
     let topic = only_for.map(names::retry_topic).or_else(|| original_topic(letter));
     let (message_id, problem) = match store_copy(broker, letter, only_for, principal).await {
         Ok(message_id) => (Some(message_id), None),
-        Err(failure) => (None, Some(failure.code_and_remark().1)),
+        Err(failure) => (None, Some(failure.to_string())),
     };
     ResentDeadLetter {
         queue: letter.queue,

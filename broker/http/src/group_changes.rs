@@ -5,11 +5,7 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use flotilla_api::http::{ConsumerGroup, ConsumerGroupSettings};
 use flotilla_api::light::LMQ_TOPIC;
-use flotilla_api::names;
-use flotilla_api::names::{is_system_group, validate_group};
-use flotilla_api::remoting::codes::request;
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::admin::DeleteGroupHeader;
+use flotilla_api::names::{self, is_system_group, validate_group};
 use flotilla_base::api_settings::consumer_group;
 use flotilla_cluster::context::{Broker, Origin, delivery_limit, topic_changes};
 use flotilla_controller::features::Feature;
@@ -66,13 +62,7 @@ pub async fn delete(broker: &Arc<Broker>, name: &str) -> Result<ApiResponse<()>,
         let detail = format!("consumer group {name} has connected members; stop them first");
         return Err(Problem::conflict(detail));
     }
-    let header = DeleteGroupHeader {
-        consumer_group: name,
-        clean_offset: Some(true),
-    };
-    let mut command = RemotingCommand::request(request::DELETE_SUBSCRIPTIONGROUP);
-    header.encode(&mut command.fields);
-    group_admin::delete(broker, &command, &Origin::local(broker)).await?;
+    group_admin::delete_group(broker, name, true, &Origin::local(broker)).await?;
     Ok(ApiResponse::new(StatusCode::NO_CONTENT, (), epoch(broker)))
 }
 

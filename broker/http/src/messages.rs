@@ -7,11 +7,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use flotilla_api::http::{Items, Message, MessageQuery, Messages, SendReceipt, SendRequest};
-use flotilla_api::message_id;
 use flotilla_api::positions::Position;
-use flotilla_api::properties;
-use flotilla_api::remoting::codes::response;
-use flotilla_base::error::Failure;
+use flotilla_api::{message_id, properties};
+use flotilla_base::error::{ErrorKind, Failure};
 use flotilla_cluster::access::permissions::http::read_messages;
 use flotilla_cluster::context::new_message::{MessageSource, NewMessage, Produced};
 use flotilla_cluster::context::{Broker, Origin};
@@ -24,12 +22,12 @@ use super::admission::Principal;
 use super::execute::read;
 use super::leader_handlers::messages::{KeyMatches, MESSAGES_MAX};
 use super::leader_handlers::requests::reads;
-use super::light_queues;
 use super::local_metadata::epoch;
-use super::messages_by_time::{self, TimeOrder};
+use super::messages_by_time::TimeOrder;
 use super::problem::Problem;
 use super::response::{ApiResponse, ReadResult};
-use super::topics::{self, read_from_offset};
+use super::topics::read_from_offset;
+use super::{light_queues, messages_by_time, topics};
 
 /// The producer group of messages sent over HTTP.
 const PRODUCER_GROUP: &str = "flotilla-http";
@@ -286,15 +284,11 @@ fn check_properties(new: &SendRequest) -> Result<(), Problem> {
     checked.map_err(|error| Problem::malformed(error.to_string()).refused())
 }
 
+/// Two statuses differ from the table of errors, as they have in all releases.
 fn send_problem(failure: &Failure) -> Problem {
-    let (code, remark) = failure.code_and_remark();
-    let status = match code {
-        response::TOPIC_NOT_EXIST => StatusCode::NOT_FOUND,
-        response::NO_PERMISSION => StatusCode::CONFLICT,
-        response::SYSTEM_BUSY | response::FLOW_CONTROL => StatusCode::TOO_MANY_REQUESTS,
-        response::SERVICE_NOT_AVAILABLE => StatusCode::SERVICE_UNAVAILABLE,
-        response::SYSTEM_ERROR if remark.starts_with("[UNKNOWN]") => return Problem::unavailable(remark).unknown(),
-        _ => StatusCode::BAD_REQUEST,
-    };
-    Problem::new(status, remark).refused()
+    match failure.kind() {
+        ErrorKind::Rejected => Problem::malformed(failure.to_string()).refused(),
+        ErrorKind::Busy => Problem::unavailable(failure.to_string()).refused(),
+        _ => Problem::of_write(failure),
+    }
 }

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use flotilla_api::http::{Message, Messages, Queue};
 use flotilla_cluster::context::Broker;
-use flotilla_handlers::offset;
+use flotilla_service::queue_offsets;
+use flotilla_service::requests::offsets::QueueBound;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
@@ -126,7 +127,9 @@ impl TimeSearch<'_> {
     async fn first(&self, queue_index: usize) -> Result<ReadResult<Option<QueueHead>>, Problem> {
         let queue = &self.queues[queue_index];
         let first = match self.order {
-            TimeOrder::Since(ms) => offset::at_time(self.broker, self.topic, queue.queue, ms.max(0)).await?,
+            TimeOrder::Since(ms) => {
+                queue_offsets::bound(self.broker, self.topic, queue.queue, QueueBound::FirstSince(ms.max(0))).await?
+            }
             TimeOrder::NewestFirst => self.after(queue_index, queue.max_offset),
         };
         self.head(queue_index, first).await

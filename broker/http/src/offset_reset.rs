@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use flotilla_api::http::{Items, OffsetReset, ResetOffset};
-use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::headers::consumer::ResetOffsetHeader;
-use flotilla_base::error::{Failure, READ_FAILED};
+use flotilla_base::error::{ErrorKind, Failure};
 use flotilla_cluster::context::{Broker, Origin};
 use flotilla_handlers::reset_offset;
 
@@ -70,15 +69,13 @@ fn to_api_offsets(topic: &str, offsets: Vec<(u32, i64)>) -> Vec<ResetOffset> {
 }
 
 fn problem(failure: Failure) -> Problem {
-    let Failure::Final { code, remark } = failure else {
-        return failure.into();
-    };
-    match code {
-        response::TOPIC_NOT_EXIST | response::SUBSCRIPTION_GROUP_NOT_EXIST => Problem::not_found(remark).refused(),
-        response::CONSUMER_NOT_ONLINE => Problem::conflict(remark),
-        response::INVALID_PARAMETER => Problem::malformed(remark).refused(),
-        // RocketMQ has one code for a wrong offset and for a failed read.
-        response::SYSTEM_ERROR if !remark.starts_with(READ_FAILED) => Problem::malformed(remark).refused(),
-        _ => Failure::Final { code, remark }.into(),
+    match failure.kind() {
+        // The code of a wrong offset.
+        ErrorKind::Rejected => Problem::malformed(failure.to_string()).refused(),
+        // These are found before any queue is reset.
+        ErrorKind::NoTopic | ErrorKind::NoConsumerGroup | ErrorKind::ConsumerOffline | ErrorKind::InvalidArgument => {
+            Problem::of_write(&failure)
+        }
+        _ => failure.into(),
     }
 }

@@ -4,25 +4,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::StatusCode;
 use flotilla_api::http::{AckRequest, Acknowledged, Items, ReceiveRequest, ReceivedMessage};
 use flotilla_api::limits::{INVISIBLE_MILLIS_MAX, POP_MESSAGES_MAX, POP_SUSPEND_MILLIS_MAX};
-use flotilla_api::message::{self as wire, MessageError};
-use flotilla_api::names;
+use flotilla_api::message::MessageError;
 use flotilla_api::positions::Position;
-use flotilla_api::remoting::codes::response;
-use flotilla_api::remoting::headers::pop::INIT_MODE_MIN;
+use flotilla_api::{message as wire, names};
 use flotilla_base::config::parse_duration;
-use flotilla_base::error::Failure;
+use flotilla_base::error::{Failure, all_or_unknown};
 use flotilla_base::message_body::{Decompressor, PLAIN_BODY_BYTES_MAX};
 use flotilla_cluster::access::{Action, Resource, permissions};
 use flotilla_cluster::context::{Broker, Origin};
 use flotilla_handlers::pop::{self, PoppedMessage, ReceiveOptions};
 use flotilla_raft_store::blocking;
 use flotilla_raft_store::format::Unreadable;
-use flotilla_service::leader::light::protocol::Source;
+use flotilla_service::requests::light::Source;
 use flotilla_state::{PopAck, light};
 use futures_util::future::join_all;
+use handle::ReceiptHandle;
 use tokio::time::Instant;
 
 use super::admission::Principal;
@@ -34,7 +32,6 @@ use super::response::ApiResponse;
 mod handle;
 
 pub use handle::FORMAT as HANDLE_FORMAT;
-use handle::ReceiptHandle;
 
 /// Maximum number of handles per request.
 const HANDLES_MAX: usize = 1_024;
@@ -67,7 +64,7 @@ pub async fn receive(
         max,
         invisible_ms: invisible,
         until: Instant::now() + Duration::from_millis(wait.unsigned_abs()),
-        init_mode: INIT_MODE_MIN,
+        from_first: true,
         subscribed_ms: None,
         expression_type: None,
         expression: request.tags.as_deref().unwrap_or_default(),
@@ -180,9 +177,7 @@ pub async fn acknowledge(
     });
     let acks = acks.collect::<Result<Vec<_>, Problem>>()?;
     let acknowledged = join_all(acks.iter().map(|ack| pop::acknowledge(broker, ack.clone()))).await;
-    for outcome in acknowledged {
-        outcome.map_err(problem)?;
-    }
+    all_or_unknown(acknowledged, "handles were acknowledged").map_err(problem)?;
     let response = Acknowledged {
         acknowledged: acks.len(),
     };
@@ -203,20 +198,5 @@ fn duration(name: &str, text: Option<&str>, default: i64, min: i64, max: i64) ->
 }
 
 fn problem(failure: Failure) -> Problem {
-    let (code, remark) = failure.code_and_remark();
-    let status = match (&failure, code) {
-        (Failure::Final { .. }, response::TOPIC_NOT_EXIST) => StatusCode::NOT_FOUND,
-        (Failure::Final { .. }, response::NO_PERMISSION) => StatusCode::CONFLICT,
-        (Failure::Final { .. }, response::POLLING_FULL | response::SYSTEM_BUSY) => StatusCode::TOO_MANY_REQUESTS,
-        (
-            Failure::Final { .. },
-            response::INVALID_PARAMETER
-            | response::SUBSCRIPTION_PARSE_FAILED
-            | response::MESSAGE_ILLEGAL
-            | response::NO_MESSAGE,
-        ) => StatusCode::BAD_REQUEST,
-        (Failure::Unknown(_) | Failure::Final { .. }, _) => return Problem::from(failure),
-        _ => return Problem::from(failure).refused(),
-    };
-    Problem::new(status, remark).refused()
+    Problem::of_write(&failure)
 }

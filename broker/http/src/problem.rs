@@ -3,7 +3,7 @@
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use flotilla_api::http::{Outcome, Problem as Document};
-use flotilla_base::error::Failure;
+use flotilla_base::error::{Effect, ErrorKind, Failure};
 use flotilla_base::peer::controllers::ControllerError;
 use flotilla_cluster::context::leader_retry::CallError;
 use flotilla_cluster::context::topic_rules::SettingsRefused;
@@ -69,6 +69,21 @@ impl Problem {
         Self {
             not_leader: true,
             ..Self::unavailable("no leader could be reached")
+        }
+    }
+
+    /// Creates the error for a write that consists of one step.
+    pub fn of_write(failure: &Failure) -> Self {
+        match failure.kind().row().effect {
+            Effect::None => Self::of(failure).refused(),
+            Effect::Unknown => Self::of(failure).unknown(),
+        }
+    }
+
+    fn of(failure: &Failure) -> Self {
+        Self {
+            document: Document::new(failure.kind().row().http, failure.to_string()),
+            not_leader: false,
         }
     }
 
@@ -208,18 +223,13 @@ impl From<ControllerError> for Problem {
     }
 }
 
+/// Claims no outcome but an unknown one, because earlier steps of the operation may have taken effect. A read needs none.
 impl From<Failure> for Problem {
     fn from(failure: Failure) -> Self {
-        let (_, remark) = failure.code_and_remark();
         match failure {
             Failure::NotLeader { .. } | Failure::Moved(_) => Self::not_leader(),
-            Failure::Busy(_) => Self::new(StatusCode::TOO_MANY_REQUESTS, remark).refused(),
-            Failure::Unavailable(_) => Self::unavailable(remark),
-            Failure::Unknown(_) => Self::unavailable(remark).unknown(),
-            Failure::Final { code, .. } if code == flotilla_api::remoting::codes::response::QUERY_NOT_FOUND => {
-                Self::not_found(remark)
-            }
-            Failure::Final { .. } => Self::new(StatusCode::INTERNAL_SERVER_ERROR, remark),
+            _ if failure.is_unknown() || failure.kind() == ErrorKind::Busy => Self::of_write(&failure),
+            _ => Self::of(&failure),
         }
     }
 }

@@ -4,12 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_api::properties;
-use flotilla_api::remoting::codes::{request, response};
-use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_base::error::ErrorKind;
 use flotilla_cluster::access::audit::Publish;
 use flotilla_cluster::context::new_message::{MessageSource, NewMessage};
-use flotilla_cluster::context::{Broker, Origin};
-use flotilla_controller::topic::{PERM_READ, PERM_WRITE};
+use flotilla_cluster::context::{Broker, Origin, topic_changes};
+use flotilla_controller::topic::TopicConfig;
 use flotilla_handlers::produce::produce;
 use tokio::sync::watch;
 
@@ -40,29 +39,15 @@ async fn send(broker: &Arc<Broker>, line: Bytes) -> Result<(), String> {
         )
     };
     let outcome = produce(broker, message, &Origin::local(broker), None).await;
-    match outcome.map(drop).map_err(|failure| failure.code_and_remark()) {
-        Err((response::TOPIC_NOT_EXIST, _)) => {
-            let create = RemotingCommand::request(request::UPDATE_AND_CREATE_TOPIC)
-                .with_field("topic", topic.as_str())
-                .with_field("readQueueNums", 1_i32)
-                .with_field("writeQueueNums", 1_i32)
-                .with_field("perm", i32::from(PERM_READ | PERM_WRITE));
-            let created = execute(broker, create).await;
+    match outcome {
+        Err(failure) if failure.kind() == ErrorKind::NoTopic => {
+            let created = topic_changes::create(broker, TopicConfig::new(topic.as_str(), 1)).await;
             // The caller retries the send shortly.
-            Err(created
-                .err()
-                .map_or_else(|| "the audit topic did not exist".to_owned(), |(_, why)| why))
+            Err(created.map_or_else(
+                |error| error.to_string(),
+                |_| "the audit topic did not exist".to_owned(),
+            ))
         }
-        outcome => outcome.map_err(|(_, why)| why),
-    }
-}
-
-async fn execute(broker: &Arc<Broker>, request: RemotingCommand) -> Result<(), (i32, String)> {
-    let refused = RemotingCommand::response(&request, response::SUCCESS);
-    let response = (broker.as_client.request)(broker, request).await;
-    let response = response.unwrap_or_else(|failure| failure.fill_response(refused));
-    match response.code {
-        response::SUCCESS => Ok(()),
-        code => Err((code, response.remark.unwrap_or_default())),
+        outcome => outcome.map(drop).map_err(|failure| failure.to_string()),
     }
 }

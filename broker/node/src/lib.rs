@@ -43,26 +43,26 @@ use flotilla_base::process::tasks::{TaskGroup, stopped};
 use flotilla_base::process::volume::{ClusterLabel, Owner, Role, Volume};
 use flotilla_base::tls::peers::PeerTls;
 use flotilla_base::tls::{ClientTls, WithTls};
-use flotilla_cluster::context::Broker;
-use flotilla_cluster::context::metadata_copy::{self, Registration};
+use flotilla_cluster::context::metadata_copy::Registration;
 use flotilla_cluster::context::new_groups::NewGroupReceiver;
+use flotilla_cluster::context::{Broker, metadata_copy};
 use flotilla_controller::features::{self, BinaryVersion, WrongLevel};
 use flotilla_controller::feed::Feed;
 use flotilla_controller::protocol::{Status, cluster_id_bytes};
 use flotilla_controller::state::Refusal;
-use flotilla_handlers::router;
 use flotilla_ingress::grpc::serve_grpc;
 use flotilla_ingress::remoting::serve_remoting;
 use flotilla_replica::Replica;
 use flotilla_tasks::spawn;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-pub use listeners::{BoundPorts, Listeners, ReservedPort, bind};
-pub use peer_handler::NodePeerHandler;
 use replica_manager::ReplicaManager;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::{info, warn};
+
+pub use listeners::{BoundPorts, Listeners, ReservedPort, bind};
+pub use peer_handler::NodePeerHandler;
 
 /// How long a graceful shutdown waits for leadership transfers.
 const TRANSFER_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -145,7 +145,7 @@ impl Node {
             peer: format!("{}:{}", settings.advertised_host(), ports.peer),
         };
         let (feed, controllers) = load_metadata(&settings, &mut volume, &registration, peer_tls).await?;
-        let (broker, appeared) = Broker::new(settings, router::AS_CLIENT, feed, controllers, metrics, clock)?;
+        let (broker, appeared) = Broker::new(settings, feed, controllers, metrics, clock)?;
         let broker = Arc::new(broker);
         broker.peers.set_volume(volume.id());
         metadata_copy::set_peers(&broker);

@@ -5,8 +5,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use flotilla_api::remoting::codes::request as codes;
-use flotilla_base::error::Failure;
-use flotilla_base::error::catch_panic;
+use flotilla_base::error::{Failure, catch_panic};
 use flotilla_cluster::context::calls::{ForwardedRequest, PeerCall};
 use flotilla_cluster::context::replies::{
     encode_flag, encode_members, encode_optional_flag, encode_reply, encode_step, not_understood,
@@ -14,16 +13,14 @@ use flotilla_cluster::context::replies::{
 use flotilla_cluster::context::sends::{ForwardedSends, encode_outcomes};
 use flotilla_cluster::context::{Broker, Hosts, Origin, delivery_limit, topic_changes};
 use flotilla_handlers::node_stats;
-use flotilla_handlers::pull;
 use flotilla_replica::Replica;
-use flotilla_service::leader;
+use flotilla_service::leader::pull_route;
 use flotilla_service::leader::send::{DecodedBundles, send_bundles};
 use flotilla_service::members::{client_calls, membership, sharing, subscriptions};
-use flotilla_tasks::backup;
-use flotilla_tasks::compaction;
-use flotilla_tasks::queue_moves;
+use flotilla_service::{leader, remoting};
 use flotilla_tasks::recovery::queries;
 use flotilla_tasks::repair::state_pages;
+use flotilla_tasks::{backup, compaction, queue_moves};
 
 /// Handles a call from another node.
 pub async fn serve(broker: &Arc<Broker>, call: Bytes) -> Bytes {
@@ -132,11 +129,12 @@ async fn serve_request(broker: &Arc<Broker>, forwarded: ForwardedRequest<'_>) ->
         Ok(replica) => leader::serve_forwarded(broker, &replica, &request, &origin, waits).await,
         Err(failure) => match follower_for(broker, group, ingress).filter(|_| waits && is_pull) {
             Some(replica) => {
-                catch_panic(
-                    request.code,
-                    pull::pull_at_follower(broker, &replica, &request, &origin),
-                )
-                .await
+                let served = async {
+                    let mut pull = remoting::pull::decode(&request, &broker.clients.filters)?;
+                    let pulled = pull_route::pull_at_follower(broker, &replica, &mut pull, &origin).await?;
+                    Ok(remoting::pull::encode_response(request.envelope(), &pull, pulled))
+                };
+                catch_panic(request.code, served).await
             }
             None => Err(failure),
         },

@@ -1,9 +1,14 @@
-//! Serves requests at the leader of a Raft group, independent of sockets.
+//! Takes requests to the leader of a Raft group and serves them there, independent of sockets.
 //!
-//! A request enters through `flotilla-handlers` on the node that received it. [`forward`] sends it to the leader of the
-//! Raft group that owns its data, where [`leader`] serves it. [`members`] reaches the clients of other nodes.
+//! A request ([`requests`]) enters through `flotilla-handlers` on the node that received it. [`forward`] sends it to the leader of
+//! the Raft group that owns its data, where [`leader`] serves it. It is encoded ([`remoting`]) only if that is another node.
+//! [`members`] reaches the clients of other nodes.
 
-mod failures;
+pub mod bundle;
 pub mod forward;
 pub mod leader;
 pub mod members;
+pub mod queue_offsets;
+pub mod remoting;
+pub mod requests;
+pub mod start_offsets;

@@ -9,7 +9,6 @@ use flotilla_base::peer::stub::StubPeer;
 use flotilla_base::peer::{CallKind, Channel, Hello, PeerLink, calls_identity};
 use flotilla_base::process::runner::{Next, Task};
 use flotilla_base::process::timeouts::{self, HANG};
-use flotilla_cluster::context::AsClient;
 use flotilla_controller::features::{self, BinaryVersion};
 use flotilla_controller::protocol::{Request, Response, Status};
 use tokio::sync::watch;
@@ -148,9 +147,8 @@ async fn node_rejects_update_with_unknown_change_and_stops_at_unknown_level() {
     let before = Arc::new(metadata);
     let feed = Arc::new(Feed::new(before.clone()));
     let controllers = ControllerClient::new("n1", &[address], [0; 16], tls);
-    let as_client = AsClient::NO_LEADER;
     let clock = Arc::new(Clock::single_machine());
-    let (broker, _appeared) = Broker::new(settings, as_client, feed.clone(), controllers, metrics, clock).unwrap();
+    let (broker, _appeared) = Broker::new(settings, feed.clone(), controllers, metrics, clock).unwrap();
 
     let (mut follower, broker) = (metadata_copy::Follower::new(&broker), Arc::new(broker));
     let rounds = async { while follower.round(&broker).await.unwrap() != Next::Never {} };

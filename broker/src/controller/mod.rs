@@ -58,7 +58,6 @@ use flotilla_controller::feed::Feed;
 use flotilla_controller::metadata::{Metadata, Policy};
 use flotilla_controller::protocol::BootstrapRecord;
 use flotilla_controller::state::Refusal;
-use flotilla_handlers::router;
 use flotilla_ingress::remoting::serve_remoting;
 use flotilla_node::{BoundPorts, ReservedPort, bind, spawn_common};
 use flotilla_raft_store::group::{GroupConfig, Timing};
@@ -425,7 +424,6 @@ impl ControllerProcess {
         let controllers = ControllerClient::new(&settings.node, addresses, id, self.quorum.others.tls().clone());
         let (mut broker, appeared) = Broker::new(
             ingress_settings(settings),
-            router::AS_CLIENT,
             self.feed.clone(),
             controllers,
             metrics,

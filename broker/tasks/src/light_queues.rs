@@ -9,14 +9,14 @@ use anyhow::Context;
 use flotilla_base::error::Failure;
 use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::clients::light::SessionKey;
-use flotilla_cluster::context::Broker;
-use flotilla_cluster::context::OnReplica;
+use flotilla_cluster::context::{Broker, OnReplica};
 use flotilla_handlers::light::subscriptions;
-use flotilla_handlers::offset;
 use flotilla_replica::{Replica, propose};
 use flotilla_service::leader::pop::light::LIGHT_BATCHES_IN_FLIGHT_MAX;
-use flotilla_state::light::{self, LightCleanup, LightLock};
-use flotilla_state::{Command, Reply};
+use flotilla_service::queue_offsets;
+use flotilla_service::requests::offsets::QueueBound;
+use flotilla_state::light::{LightCleanup, LightLock};
+use flotilla_state::{Command, Reply, light};
 
 /// How often the node checks whether the leaders of subscribed topics have changed.
 const REGISTER_INTERVAL: Duration = Duration::from_millis(500);
@@ -99,7 +99,7 @@ async fn clean_up(broker: &Arc<Broker>, replica: &Replica, unlocks: &[Command]) 
     }
     for mut cleanup in cleanups(replica, broker.clock.now_ms()) {
         // The first segment may be in a Raft group that is down. That must not keep abandoned batches in flight.
-        let first = offset::min_offset(broker, &cleanup.topic, cleanup.queue).await;
+        let first = queue_offsets::bound(broker, &cleanup.topic, cleanup.queue, QueueBound::First).await;
         cleanup.first_offset = first.unwrap_or(0);
         let mut is_needed = replica.state.with(|state| state.needs_light_cleanup(&cleanup));
         let command = Command::CleanUpLight(cleanup);

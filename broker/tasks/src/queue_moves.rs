@@ -305,7 +305,7 @@ async fn advance(broker: &Arc<Broker>, replica: &Arc<Replica>, task: &MoveTask) 
             };
             // Log pending offset commits first; otherwise they could reach the target after newer ones.
             let settled = OffsetCommits::read_barrier(replica).await;
-            settled.map_err(|failure| failure.code_and_remark().1)?;
+            settled.map_err(|failure| failure.to_string())?;
             fail_point::reached(fail_point::BEFORE_SEAL);
             let seal = Command::Seal {
                 step: task.step.clone(),

@@ -1,3 +1,4 @@
+use crate::remoting::signature;
 use proptest::prelude::*;
 
 use super::super::headers::send::SendMessageHeader;
@@ -220,6 +221,41 @@ fn is_read_in_place(header: &str) -> bool {
     assert_eq!(send, expected, "{header}");
     assert!(command.code == 310 && !command.is_response() && command.fields.iter().all(|(key, _)| key.len() == 1));
     true
+}
+
+#[test]
+fn in_place_decoding_finds_what_a_send_has_signed() {
+    let is_read = |header: &str| {
+        let (frame, mut unescaped, mut signed) = (json_frame(header, b"body"), String::new(), vec![1]);
+        let Some((send, credentials)) = read_signed_send(&frame, &mut unescaped) else {
+            return false;
+        };
+        let command = read(frame.clone());
+        credentials.signed_fields(&mut signed);
+        assert_eq!(signed, signature::signed_fields(&command), "{header}");
+        assert_eq!(credentials.user, command.fields.get(signature::USER), "{header}");
+        assert_eq!(
+            credentials.signature,
+            command.fields.get(signature::SIGNATURE),
+            "{header}"
+        );
+        assert_eq!(
+            Ok(send.header),
+            SendMessageHeader::decode(&command.fields, true),
+            "{header}"
+        );
+        true
+    };
+    let signed = SEND.replace(r#""c":"#, r#""Signature":"a/b=","AccessKey":"u","c":"#);
+    assert!(is_read(SEND) && is_read(&signed));
+    for other in [r#""AccessKey":"v""#, r#""SecurityToken":"t""#] {
+        assert!(!is_read(&signed.replace(r#""n":"b""#, other)), "{other}");
+    }
+    for at in 0..signed.len() {
+        for piece in ["", "\"", "\\", ",", "}", " ", "b", "ä"] {
+            is_read(&[&signed[..at], piece, &signed[at + 1..]].concat());
+        }
+    }
 }
 
 #[test]

@@ -10,8 +10,7 @@
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use flotilla_api::remoting::codes::response;
-use flotilla_base::error::Failure;
+use flotilla_base::error::{ErrorKind, Failure};
 use flotilla_base::process::timeouts::ShortTimeout;
 use tokio::sync::SemaphorePermit;
 
@@ -115,7 +114,7 @@ impl ResponseBudget {
         while !self.has_capacity(max) {
             if Instant::now() >= deadline {
                 let remark = "[OVERLOAD]system busy, too many responses are queued for clients that do not read them";
-                return Err(Failure::with_code(response::SYSTEM_BUSY, remark));
+                return Err(Failure::new(ErrorKind::Overloaded, remark));
             }
             let of_all = POLL_INTERVAL_OF_ALL * waiting.0.load(Ordering::Relaxed);
             tokio::time::sleep(POLL_INTERVAL.max(of_all)).await;
@@ -164,11 +163,11 @@ impl Drop for ReadPermit<'_> {
 mod tests {
     use std::net::{Ipv4Addr, SocketAddr};
 
+    use flotilla_api::remoting::codes::response;
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::clients::connection_table::ConnectionTable;
-    use crate::clients::connection_table::READS_PER_CONNECTION_MAX;
+    use crate::clients::connection_table::{ConnectionTable, READS_PER_CONNECTION_MAX};
 
     #[tokio::test]
     async fn reads_are_bounded_for_one_connection_and_for_all() {

@@ -8,8 +8,7 @@ use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use flotilla_api::remoting::codes::response;
-use flotilla_base::error::Failure;
+use flotilla_base::error::{ErrorKind, Failure};
 use flotilla_controller::topic::SendLimits;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -172,7 +171,7 @@ impl SendLimiter {
             .find(|(debt, ..)| debt.is_exhausted() && !usage.is_continuation);
         if let Some((_, limit, unit)) = over {
             let remark = format!("topic {} takes at most {limit} {unit}", usage.topic);
-            return Err(Failure::with_code(response::FLOW_CONTROL, remark));
+            return Err(Failure::new(ErrorKind::RateLimited, remark));
         }
         topic.all.consume(usage, of_all);
         by_client.consume(usage, of_client);
@@ -193,6 +192,8 @@ fn evict_if_full<K, V>(entries: &mut HashMap<K, V>, now: Instant, last: impl Fn(
 
 #[cfg(test)]
 mod tests {
+    use flotilla_api::remoting::codes::response;
+
     use super::*;
 
     const ONE: (Ipv4Addr, &str) = (Ipv4Addr::LOCALHOST, "one");

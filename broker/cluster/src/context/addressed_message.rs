@@ -6,9 +6,8 @@
 //! | lengths of producer group, topic, properties and body: 4 each | producer group | topic | properties | body |
 //! ```
 
-use bytes::{Buf, BufMut, Bytes};
-use flotilla_api::remoting::codes::request as codes;
-use flotilla_api::remoting::frame::{Envelope, RemotingCommand};
+use bytes::{Buf, BufMut};
+use flotilla_api::properties;
 use flotilla_api::remoting::headers::send::SendMessageHeader;
 
 use super::RoutingKey;
@@ -51,22 +50,9 @@ impl<'a> AddressedMessage<'a> {
         RoutingKey::Queue(self.topic, self.queue)
     }
 
-    /// Builds the equivalent send request.
-    pub fn request(&self, envelope: Envelope) -> RemotingCommand {
-        let header = SendMessageHeader {
-            producer_group: self.producer_group,
-            topic: self.topic,
-            queue: self.queue.cast_signed(),
-            sys_flag: self.sys_flag,
-            flag: self.flag,
-            reconsume_times: Some(self.reconsume_times),
-            born_timestamp: self.born_timestamp,
-            properties: Some(self.properties),
-            ..SendMessageHeader::default()
-        };
-        let mut request = envelope.request().with_body(Bytes::copy_from_slice(self.body));
-        header.encode(&mut request.fields, envelope.code != codes::SEND_MESSAGE);
-        request
+    /// Returns the key that the leader has generated, or else the producer's.
+    pub fn unique_key(&self, generated: Option<&'a str>) -> Option<&'a str> {
+        generated.or_else(|| properties::get(self.properties, properties::UNIQUE_KEY))
     }
 
     fn parts(&self) -> [&'a [u8]; 4] {
@@ -95,7 +81,8 @@ impl<'a> AddressedMessage<'a> {
         self.parts().iter().for_each(|part| out.extend_from_slice(part));
     }
 
-    fn take(bytes: &mut &'a [u8]) -> Option<Self> {
+    /// Decodes the first message, and advances `bytes` past it.
+    pub fn take(bytes: &mut &'a [u8]) -> Option<Self> {
         let (head, rest) = bytes.split_first_chunk::<HEAD_BYTES>()?;
         let mut head = &head[..];
         let queue = head.get_u32();
@@ -178,17 +165,5 @@ mod tests {
         MESSAGE.put(&mut bytes);
         (bytes[27], bytes[31]) = (1, 2);
         assert_eq!(read(&bytes), None);
-    }
-
-    #[test]
-    fn message_round_trips_through_v1_and_v2_send_requests() {
-        for code in [codes::SEND_MESSAGE, codes::SEND_MESSAGE_V2] {
-            let mut asked = RemotingCommand::request(code).mark_one_way();
-            asked.opaque = 77;
-            let request = MESSAGE.request(asked.envelope());
-            assert_eq!(request.envelope(), asked.envelope());
-            let header = SendMessageHeader::decode(&request.fields, code != codes::SEND_MESSAGE).unwrap();
-            assert_eq!(AddressedMessage::of(&header, &request.body), Some(MESSAGE));
-        }
     }
 }

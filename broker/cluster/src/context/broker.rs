@@ -6,9 +6,7 @@ use std::time::Instant;
 
 use anyhow::Context;
 use flotilla_api::remoting::bodies::MessageQueue;
-use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::config::Settings;
-use flotilla_base::error::Failure;
 use flotilla_base::peer::Peers;
 use flotilla_base::peer::controllers::ControllerClient;
 use flotilla_base::process::clock::Clock;
@@ -22,7 +20,6 @@ use flotilla_raft_store::disk::read_budget::ReadBudget;
 use flotilla_replica::tiers::cache::BlockCache;
 use flotilla_replica::{Replica, Replicas};
 use flotilla_state::limits::UNIQUE_KEYS_MAX;
-use futures_util::future::BoxFuture;
 use rand::seq::IndexedRandom;
 
 use super::cutover::Cutover;
@@ -30,7 +27,6 @@ use super::directory::{Directory, RoutingKey};
 use super::history::History;
 use super::leaderships::Leaderships;
 use super::new_groups::{GroupCreator, NewGroupReceiver};
-use super::new_message::{NewMessage, Produced};
 use super::pools::Pools;
 use super::pulled_queues::PulledQueues;
 use super::retry_checks::RetryChecks;
@@ -40,29 +36,6 @@ use crate::access::audit::AuditLog;
 use crate::clients::Clients;
 use crate::clients::traffic::TrafficAmount;
 use crate::links::Links;
-
-type Upcall<'a, T> = BoxFuture<'a, Result<T, Failure>>;
-
-/// Lets a leader send requests to other Raft groups as if it were a client of this node.
-///
-/// The request handlers are in a higher layer than the leaders, so leaders reach them through these function pointers.
-/// Pops need it: a queue's messages may be in segments of other Raft groups, and so may dead-letter topics.
-#[derive(Clone, Copy, Debug)]
-pub struct AsClient {
-    /// Serves a remoting request.
-    pub request: for<'a> fn(&'a Arc<Broker>, RemotingCommand) -> Upcall<'a, RemotingCommand>,
-    /// Stores a message.
-    pub produce: for<'a> fn(&'a Arc<Broker>, NewMessage<'a>) -> Upcall<'a, Produced>,
-}
-
-#[cfg(any(test, feature = "testing"))]
-impl AsClient {
-    /// Fails every call, as in a cluster without leaders.
-    pub const NO_LEADER: Self = Self {
-        request: |_, _| Box::pin(async { Err(Failure::NotLeader { leader: None }) }),
-        produce: |_, _| Box::pin(async { Err(Failure::NotLeader { leader: None }) }),
-    };
-}
 
 /// The shared state of a process. A controller has one without replicas, and forwards client requests.
 #[derive(Debug)]
@@ -97,8 +70,6 @@ pub struct Broker {
     /// Numbers the requests that this process forwards.
     pub sequences: Sequences,
     pub pools: Pools,
-    /// Lets this node's leaders send requests to other Raft groups.
-    pub as_client: AsClient,
 
     pub clients: Clients,
     pub pulled_queues: PulledQueues,
@@ -130,7 +101,6 @@ impl Broker {
     /// Creates a broker without replicas, and the receiver for its background task that creates consumer groups.
     pub fn new(
         settings: Settings,
-        as_client: AsClient,
         metadata: Arc<Feed>,
         controllers: Arc<ControllerClient>,
         metrics: Arc<Metrics>,
@@ -161,7 +131,6 @@ impl Broker {
             controllers,
             sequences: Sequences::default(),
             pools: Pools::default(),
-            as_client,
             clients: Clients::new(&settings),
             pulled_queues: PulledQueues::default(),
             retry_checks: RetryChecks::default(),

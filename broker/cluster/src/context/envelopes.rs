@@ -13,9 +13,8 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use flotilla_api::remoting::bodies;
-use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_base::error::Failure;
+use flotilla_base::error::{Failure, successful};
 use flotilla_base::peer::CallKind;
 use flotilla_controller::features::Feature;
 
@@ -47,10 +46,7 @@ pub fn decode_remoting(reply: Bytes) -> Result<Bytes, Failure> {
 
 /// Returns the body of a successful response.
 pub fn body_of(response: RemotingCommand) -> Result<Bytes, Failure> {
-    match response.code {
-        response::SUCCESS => Ok(response.body),
-        code => Err(Failure::with_code(code, response.remark.unwrap_or_default())),
-    }
+    successful(response).map(|response| response.body)
 }
 
 /// An envelope whose errors are text in release 0.3.0.

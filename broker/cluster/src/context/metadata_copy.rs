@@ -441,7 +441,6 @@ pub async fn persist_changes(metadata: Arc<Feed>, directory: PathBuf, mut stop: 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::context::AsClient;
     use flotilla_base::process::clock::Clock;
     use flotilla_base::process::metrics::Metrics;
     use flotilla_base::tls::peers::PeerTls;
@@ -479,9 +478,8 @@ mod tests {
         let metrics = Arc::new(Metrics::new());
         let controllers = ControllerClient::new("n1", &[], [0; 16], PeerTls::disabled(metrics.clone()));
         let feed = Arc::new(Feed::new(of_level(1, 1)));
-        let as_client = AsClient::NO_LEADER;
         let clock = Arc::new(Clock::single_machine());
-        let (broker, _appeared) = Broker::new(settings, as_client, feed, controllers, metrics, clock).unwrap();
+        let (broker, _appeared) = Broker::new(settings, feed, controllers, metrics, clock).unwrap();
         let version = directory.path().join("version");
         for (epoch, level, expected) in [(2, 1, "flotilla volume 2\n"), (3, 2, "flotilla volume 3\n")] {
             std::fs::write(&version, "flotilla volume 2\n").unwrap();

@@ -37,7 +37,7 @@ mod task_scopes;
 pub mod topic_changes;
 pub mod topic_rules;
 
-pub use broker::{AsClient, Broker};
+pub use broker::Broker;
 pub use directory::{Directory, RoutingKey};
 pub use leaderships::Leaderships;
 pub use origin::{Origin, store_host};

@@ -1,13 +1,13 @@
-//! Defines the input and output of `produce`, the typed entry point for sends that do not arrive as remoting requests.
+//! Defines the input and output of `produce`, which stores the sends of all protocols.
 
 use bytes::Bytes;
 use flotilla_api::names;
-use flotilla_api::remoting::codes::request as codes;
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::send::SendMessageHeader;
 
 use super::addressed_message::AddressedMessage;
 use super::sends::Stored;
+
+/// Replaces the producer group of a client that uses the name reserved for copies.
+const SUBSTITUTE_PRODUCER_GROUP: &str = "CLIENT_PRODUCER";
 
 /// A message to store, or a batch of them.
 #[derive(Clone, Copy, Debug)]
@@ -20,14 +20,20 @@ pub struct NewMessage<'a> {
     /// The user's flag.
     pub flag: i32,
     pub reconsume_times: i32,
+    /// In a send to a retry topic: the consumer's own retry limit.
+    pub retry_limit: Option<i32>,
     pub born_timestamp: i64,
     /// Encoded properties. The leader adds a unique key if there is none.
     pub properties: &'a str,
     pub body: &'a Bytes,
     /// Whether `body` holds the records of a batch.
     pub is_batch: bool,
+    /// Whether this is a later part of a batch that the topic's limits have admitted.
+    pub is_continuation: bool,
     /// Creates a missing topic with this many queues, if the cluster's policy allows it.
     pub auto_create_queues: Option<u32>,
+    /// Rejects the send unless its topic exists and is a lite topic.
+    pub needs_lite_topic: bool,
 }
 
 /// Where a message comes from.
@@ -62,53 +68,43 @@ impl<'a> NewMessage<'a> {
             sys_flag: 0,
             flag: 0,
             reconsume_times: 0,
+            retry_limit: None,
             born_timestamp,
             properties,
             body,
             is_batch: false,
+            is_continuation: false,
             auto_create_queues: None,
+            needs_lite_topic: false,
         }
     }
 
     /// Returns the message as a bundle carries it, or `None` if it is a batch or has no queue yet.
     pub fn addressed(&self) -> Option<AddressedMessage<'a>> {
-        AddressedMessage::of(&self.header(), self.body).filter(|_| !self.is_batch)
+        self.queue.filter(|_| !self.is_batch).map(|queue| self.to_queue(queue))
     }
 
-    /// Returns the code of [`Self::request`].
-    pub fn request_code(&self) -> i32 {
-        if self.is_batch {
-            codes::SEND_BATCH_MESSAGE
-        } else {
-            codes::SEND_MESSAGE_V2
+    /// Returns the message as the leader of this queue gets it.
+    pub fn to_queue(&self, queue: u32) -> AddressedMessage<'a> {
+        AddressedMessage {
+            producer_group: self.producer_group(),
+            topic: self.topic,
+            queue,
+            sys_flag: self.sys_flag,
+            flag: self.flag,
+            reconsume_times: self.reconsume_times,
+            born_timestamp: self.born_timestamp,
+            properties: self.properties,
+            body: self.body,
         }
     }
 
-    /// Builds the request that carries the message to its leader. Nodes forward sends in this form, also to older releases.
-    pub fn request(&self) -> RemotingCommand {
-        let mut request = RemotingCommand::request(self.request_code()).with_body(self.body.clone());
-        self.header().encode(&mut request.fields, true);
-        request
-    }
-
-    fn header(&self) -> SendMessageHeader<'a> {
-        let signed = |number: u32| i32::try_from(number).unwrap_or(i32::MAX);
-        SendMessageHeader {
-            producer_group: match self.source {
-                MessageSource::Producer(producer_group) => producer_group,
-                MessageSource::Copy => names::CLIENT_INNER_PRODUCER,
-            },
-            topic: self.topic,
-            default_topic: self.auto_create_queues.map_or("", |_| names::AUTO_CREATE_TOPIC),
-            default_topic_queues: self.auto_create_queues.map_or(0, signed),
-            queue: self.queue.map_or(-1, signed),
-            sys_flag: self.sys_flag,
-            flag: self.flag,
-            reconsume_times: Some(self.reconsume_times),
-            born_timestamp: self.born_timestamp,
-            properties: Some(self.properties),
-            batch: self.is_batch.then_some(true),
-            ..SendMessageHeader::default()
+    /// Leaders recognize a copy by its producer group, as they did in release 0.1.0. So a client cannot use that name.
+    pub fn producer_group(&self) -> &'a str {
+        match self.source {
+            MessageSource::Copy => names::CLIENT_INNER_PRODUCER,
+            MessageSource::Producer(names::CLIENT_INNER_PRODUCER) => SUBSTITUTE_PRODUCER_GROUP,
+            MessageSource::Producer(producer_group) => producer_group,
         }
     }
 }

@@ -28,12 +28,12 @@ pub fn encode_reply(outcome: &Result<RemotingCommand, Failure>, request: Option<
     let mut out = BytesMut::new();
     match outcome {
         Ok(response) => return encode_response(reply::RESPONSE, response),
-        Err(failure @ Failure::Final { code, .. }) => match request {
+        Err(failure @ Failure::Final { .. }) => match request {
             Some(request) => {
-                let response = failure.fill_response(RemotingCommand::response(request, *code));
+                let response = failure.fill_response(RemotingCommand::response(request, 0));
                 return encode_response(reply::RESPONSE, &response);
             }
-            None => put_tagged(&mut out, reply::UNKNOWN, failure.code_and_remark().1),
+            None => put_tagged(&mut out, reply::UNKNOWN, failure.to_string()),
         },
         Err(Failure::NotLeader { leader }) => {
             put_tagged(&mut out, reply::NOT_LEADER, leader.as_deref().unwrap_or_default());
@@ -142,7 +142,7 @@ pub fn encode_step(outcome: &Result<(), Failure>) -> Bytes {
         Ok(()) => (0, String::new()),
         Err(Failure::Final { remark, .. }) => (1, remark.clone()),
         Err(Failure::Unknown(reason)) => (2, reason.clone()),
-        Err(failure) => (2, failure.code_and_remark().1),
+        Err(failure) => (2, failure.to_string()),
     };
     let mut out = BytesMut::with_capacity(1 + text.len());
     put_tagged(&mut out, kind, text);

@@ -103,6 +103,8 @@ impl<'a> ForwardedSends<'a> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stored {
     pub position: i64,
+    /// The positions of the other messages of a batch, which a bundle cannot contain.
+    pub later_positions: Vec<i64>,
     pub queue_offset: i64,
     /// Set if the producer gave no unique key.
     pub generated_key: Option<String>,
@@ -163,9 +165,7 @@ fn take_outcome(rest: &mut &[u8]) -> Option<SendOutcome> {
     if kind == FAILED {
         let length = rest.try_get_u32().ok()? as usize;
         let reply = decode_reply(Bytes::copy_from_slice(rest.split_off(..length)?));
-        let to_failure =
-            |response: RemotingCommand| Failure::with_code(response.code, response.remark.unwrap_or_default());
-        return Some(Err(reply.map_or_else(|failure| failure, to_failure)));
+        return Some(Err(reply.map_or_else(|failure| failure, Failure::of_response)));
     }
     let (position, queue_offset) = (rest.try_get_i64().ok()?, rest.try_get_i64().ok()?);
     let mut text = || match kind {
@@ -175,6 +175,7 @@ fn take_outcome(rest: &mut &[u8]) -> Option<SendOutcome> {
     };
     Some(Ok(Stored {
         position,
+        later_positions: Vec::new(),
         queue_offset,
         generated_key: text()?,
         recall_handle: text()?,

@@ -12,6 +12,7 @@ use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::pull::{PullMessageHeader, PullMessageResponse, SYS_SUBSCRIPTION, SYS_SUSPEND};
 use flotilla_api::route::PERM_READ;
 use flotilla_api::text::escape_controls;
+use flotilla_base::error::{ErrorKind, Failure};
 use flotilla_client::credentials::Credentials;
 use flotilla_controller::link::{LinkSettings, SourceQueue};
 use flotilla_controller::state::limits::QUEUES_PER_TOPIC_MAX;
@@ -137,6 +138,13 @@ pub fn success(response: RemotingCommand) -> Result<RemotingCommand, SourceError
     match response.code {
         response::SUCCESS => Ok(response),
         _ => Err(refusal(response)),
+    }
+}
+
+impl SourceError {
+    /// Returns whether a Flotilla source failed to read from its disk or bucket.
+    pub fn is_failed_read(&self) -> bool {
+        matches!(self, Self::Refused { code, remark } if Failure::from_remoting(*code, remark.clone()).kind() == ErrorKind::ReadFailed)
     }
 }
 

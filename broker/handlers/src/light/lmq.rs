@@ -6,27 +6,21 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use flotilla_api::light::LIGHT_QUEUE;
 use flotilla_api::light::{LMQ_PREFIX, LMQ_TOPIC, validate};
-use flotilla_api::message::{self, MessageError, MessageView};
-use flotilla_api::remoting::codes::{request as codes, response};
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::offset::{QueryConsumerOffsetHeader, UpdateConsumerOffsetHeader};
-use flotilla_api::remoting::headers::pull::{PullMessageResponse, SYS_SUBSCRIPTION};
-use flotilla_api::{filter, properties};
-use flotilla_base::error::{Failure, check_group};
-use flotilla_cluster::context::envelopes::body_of;
+use flotilla_api::message::{MessageError, MessageView};
+use flotilla_api::{message, properties};
+use flotilla_base::error::{ErrorKind, Failure, check_group};
+use flotilla_cluster::context::leader_call::LeaderCall;
 use flotilla_cluster::context::{Broker, Origin, RoutingKey};
 use flotilla_controller::metadata::{Metadata, Topic};
-use flotilla_service::forward::{self, Idempotency};
-use flotilla_service::leader::consumer_offset::not_found;
-use flotilla_service::leader::light::protocol::{Consumer, InTopic, Source, calls};
-use flotilla_service::leader::light_scope::{is_lmq, scoped_group};
-use flotilla_service::leader::offset::offset_response;
-use flotilla_service::leader::pull::pull_response;
-use flotilla_service::leader::pull_request::PullRequest;
-use flotilla_service::leader::pull_result::{PullResult, PullStatus};
-use flotilla_service::leader::reset_offset::IS_NOTICED;
+use flotilla_service::forward::Idempotency;
+use flotilla_service::leader::pull_route;
+use flotilla_service::requests::light::{Consumer, InTopic, Source, calls};
+use flotilla_service::requests::offsets::{BoundQuery, CommitOutcome, OffsetCommit, OffsetQuery, QueueBound};
+use flotilla_service::requests::pull::{MessageSelector, PullRequest};
+use flotilla_service::requests::pull_result::{PullResponse, PullResult, PullStatus};
+use flotilla_service::requests::scoped_group;
+use flotilla_service::{forward, queue_offsets};
 use flotilla_state::light::SCOPE_SEPARATOR;
 use tokio::time::Instant;
 
@@ -34,25 +28,9 @@ use super::lmq_send::{brings_lmqs, ensure_topic};
 use super::wait::{LightWaiter, Woken};
 use super::{call_queue, extent, queue_of};
 use crate::consumer_context::ConsumerContext;
-use crate::{offset, pull};
 
 /// Maximum reads for one pull. Each ends at the end of a segment, or after many messages that the filter skips.
 const READS_MAX: usize = 4;
-
-/// Returns whether [`serve`] handles a request.
-pub fn serves(broker: &Broker, request: &RemotingCommand) -> bool {
-    let is_read = matches!(
-        request.code,
-        codes::PULL_MESSAGE
-            | codes::LITE_PULL_MESSAGE
-            | codes::QUERY_CONSUMER_OFFSET
-            | codes::UPDATE_CONSUMER_OFFSET
-            | codes::GET_MAX_OFFSET
-            | codes::GET_MIN_OFFSET
-            | codes::SEARCH_OFFSET_BY_TIMESTAMP
-    );
-    is_read && request.fields.get("topic").is_some_and(|name| is_lmq(broker, name))
-}
 
 /// One LMQ. As in RocketMQ, the queue number in a request is ignored.
 struct Lmq<'a> {
@@ -62,40 +40,65 @@ struct Lmq<'a> {
     name: &'a str,
 }
 
-/// Handles a pull, or a request for an offset, whose topic is an LMQ.
-pub async fn serve(
-    broker: &Arc<Broker>,
-    request: &RemotingCommand,
-    origin: &Origin,
-) -> Result<RemotingCommand, Failure> {
-    let name = request.fields.get("topic").unwrap_or_default();
-    validate(LMQ_TOPIC, name).map_err(Failure::invalid)?;
-    // A consumer must not create the topic, because the link could then no longer copy it.
-    if broker.directory.topic(LMQ_TOPIC).is_none() && broker.metadata.read(expects_lmqs) {
-        return Err(Failure::no_topic(name));
-    }
-    let topic = ensure_topic(broker).await?;
-    let lmq = Lmq {
-        broker,
-        queue: queue_of(&topic, name),
-        topic,
-        name,
-    };
-    let offset = match request.code {
-        codes::PULL_MESSAGE | codes::LITE_PULL_MESSAGE => return lmq.pull(request, origin).await,
-        codes::UPDATE_CONSUMER_OFFSET => return lmq.commit(request, origin).await,
-        codes::QUERY_CONSUMER_OFFSET => lmq.consumer_offset(request).await?,
-        codes::GET_MIN_OFFSET => lmq.bounds().await?.0,
-        codes::GET_MAX_OFFSET => lmq.bounds().await?.1,
-        _ => {
-            let time_ms = request.fields.i64("timestamp");
-            let time_ms = time_ms.ok_or_else(|| Failure::malformed("timestamp is missing"))?;
-            let found = offset::at_time(broker, LMQ_TOPIC, lmq.queue, time_ms).await?;
-            let (first, end) = lmq.bounds().await?;
-            found.max(first).min(end)
+/// Returns a bound of the LMQ that a query names as its topic.
+pub(crate) async fn bound(broker: &Arc<Broker>, query: BoundQuery<'_>) -> Result<i64, Failure> {
+    let lmq = Lmq::open(broker, query.topic).await?;
+    let found = match query.bound {
+        QueueBound::FirstSince(ms) | QueueBound::LastUntil(ms) => {
+            queue_offsets::bound(broker, LMQ_TOPIC, lmq.queue, QueueBound::FirstSince(ms)).await?
         }
+        QueueBound::End | QueueBound::EndAfterGrowth(_) => i64::MAX,
+        QueueBound::First | QueueBound::FirstStoreTime => 0,
     };
-    Ok(offset_response(request, offset))
+    let (first, end) = lmq.bounds().await?;
+    Ok(found.max(first).min(end))
+}
+
+/// Without an offset, a consumer group starts at the first retained message. So dropping an offset that retention
+/// has passed loses nothing.
+pub(crate) async fn consumer_offset(broker: &Arc<Broker>, query: OffsetQuery<'_>) -> Result<Option<i64>, Failure> {
+    let lmq = Lmq::open(broker, query.key.topic).await?;
+    let (queue, scoped_group) = (lmq.queue, lmq.scoped_group(query.key.consumer_group)?);
+    match call_queue(broker, &lmq.topic, queue, calls::Offset { queue, scoped_group }).await? {
+        None if query.may_start_at_zero => Ok(Some(lmq.bounds().await?.0)),
+        stored => Ok(stored),
+    }
+}
+
+pub(crate) async fn commit(
+    broker: &Arc<Broker>,
+    commit: &OffsetCommit<'_>,
+    origin: &Origin,
+) -> Result<CommitOutcome, Failure> {
+    let (lmq, offset) = (Lmq::open(broker, commit.key.topic).await?, commit.offset);
+    if offset < 0 {
+        return Err(Failure::invalid(format!("consumer offset {offset} is negative")));
+    }
+    let action = calls::Commit {
+        queue: lmq.queue,
+        scoped_group: lmq.scoped_group(commit.key.consumer_group)?,
+        offset,
+    };
+    let (key, commit) = (
+        RoutingKey::Queue(LMQ_TOPIC, lmq.queue),
+        InTopic(LMQ_TOPIC, action).into_family(),
+    );
+    forward::to_owner(broker, key, &commit, origin, Idempotency::NonIdempotent).await?;
+    Ok(CommitOutcome::Done)
+}
+
+pub(crate) async fn pull(
+    broker: &Arc<Broker>,
+    wanted: &mut PullRequest,
+    origin: &Origin,
+) -> Result<PullResponse, Failure> {
+    if let Some(connection) = &origin.connection {
+        let own = ConsumerContext::new(broker, connection, &wanted.consumer_group, &wanted.topic).1;
+        wanted.set_own_subscription(own);
+    }
+    // The response's code depends on the offset.
+    wanted.queue_offset = wanted.queue_offset.max(0);
+    Lmq::open(broker, &wanted.topic).await?.pull(wanted, origin).await
 }
 
 /// Returns whether a link may still bring the LMQs of its source. One without topics may not have surveyed its source yet.
@@ -109,7 +112,22 @@ fn expects_lmqs(metadata: &Metadata) -> bool {
     })
 }
 
-impl Lmq<'_> {
+impl<'a> Lmq<'a> {
+    async fn open(broker: &'a Arc<Broker>, name: &'a str) -> Result<Self, Failure> {
+        validate(LMQ_TOPIC, name).map_err(Failure::invalid)?;
+        // A consumer must not create the topic, because the link could then no longer copy it.
+        if broker.directory.topic(LMQ_TOPIC).is_none() && broker.metadata.read(expects_lmqs) {
+            return Err(Failure::no_topic(name));
+        }
+        let topic = ensure_topic(broker).await?;
+        Ok(Self {
+            broker,
+            queue: queue_of(&topic, name),
+            topic,
+            name,
+        })
+    }
+
     /// Returns the first offset and the end, which are 0 if there are no messages.
     async fn bounds(&self) -> Result<(i64, i64), Failure> {
         let found = extent(self.broker, &self.topic, self.name).await?;
@@ -124,47 +142,9 @@ impl Lmq<'_> {
         scoped_group(&consumer_group.replace(SCOPE_SEPARATOR, "\u{1}"), LMQ_TOPIC, self.name)
     }
 
-    /// Without an offset, a consumer group starts at the first retained message. So dropping an offset that retention
-    /// has passed loses nothing.
-    async fn consumer_offset(&self, request: &RemotingCommand) -> Result<i64, Failure> {
-        let header = QueryConsumerOffsetHeader::decode(&request.fields)?;
-        let (queue, scoped_group) = (self.queue, self.scoped_group(header.consumer_group)?);
-        let action = calls::Offset { queue, scoped_group };
-        match call_queue(self.broker, &self.topic, queue, action).await? {
-            Some(offset) => Ok(offset),
-            None if header.set_zero_if_not_found == Some(false) => Err(not_found()),
-            None => Ok(self.bounds().await?.0),
-        }
-    }
-
-    async fn commit(&self, request: &RemotingCommand, origin: &Origin) -> Result<RemotingCommand, Failure> {
-        let header = UpdateConsumerOffsetHeader::decode(&request.fields)?;
-        let offset = header.commit_offset;
-        if offset < 0 {
-            return Err(Failure::invalid(format!("consumer offset {offset} is negative")));
-        }
-        let action = calls::Commit {
-            queue: self.queue,
-            scoped_group: self.scoped_group(header.consumer_group)?,
-            offset,
-        };
-        let (key, commit) = (
-            RoutingKey::Queue(LMQ_TOPIC, self.queue),
-            InTopic(LMQ_TOPIC, action).request(),
-        );
-        body_of(forward::to_owner(self.broker, key, &commit, origin, Idempotency::NonIdempotent).await?)?;
-        Ok(RemotingCommand::response(request, response::SUCCESS))
-    }
-
-    async fn pull(&self, request: &RemotingCommand, origin: &Origin) -> Result<RemotingCommand, Failure> {
-        let broker = self.broker;
-        let mut wanted = PullRequest::decode(request, &broker.clients.filters)?;
-        if let Some(connection) = &origin.connection {
-            let own = ConsumerContext::new(broker, connection, &wanted.consumer_group, self.name).1;
-            wanted.set_own_subscription(own);
-        }
-        let read = self.as_read(wanted.with_filter(broker, request))?;
-        let from = wanted.queue_offset.max(0);
+    async fn pull(&self, wanted: &PullRequest, origin: &Origin) -> Result<PullResponse, Failure> {
+        let (broker, from) = (self.broker, wanted.queue_offset);
+        let read = self.as_read(wanted.with_filter(broker))?;
         let consumer = Consumer {
             group: wanted.consumer_group.clone(),
             source: Source::Pull(self.name.to_owned(), from),
@@ -190,54 +170,38 @@ impl Lmq<'_> {
             min_offset,
             max_offset: max_offset.max(next_offset),
         };
-        let prepared = RemotingCommand::response(request, response::SUCCESS);
-        Ok(pull_response(prepared, from, result, body))
+        Ok(result.with_body(body))
     }
 
     /// Turns a client's pull into one of the queue that stores the LMQ, which neither waits nor commits an offset.
-    fn as_read(&self, mut pull: RemotingCommand) -> Result<RemotingCommand, Failure> {
-        if pull.fields.i32("sysFlag").unwrap_or_default() & SYS_SUBSCRIPTION == 0 {
-            if pull
-                .fields
-                .get("expressionType")
-                .is_some_and(|kind| kind != filter::TAG)
-            {
+    fn as_read(&self, mut pull: PullRequest) -> Result<PullRequest, Failure> {
+        if let MessageSelector::Subscription { by_tags, .. } = pull.selector {
+            if by_tags == Some(false) {
                 let remark = format!("the consumer's subscription not exist, {}", self.name);
-                return Err(Failure::with_code(response::SUBSCRIPTION_NOT_EXIST, remark));
+                return Err(Failure::new(ErrorKind::NoSubscription, remark));
             }
             // Clients also filter tags themselves.
-            pull.fields.set("subscription", "*");
+            pull.selector = MessageSelector::ALL;
         }
-        pull.fields.set("sysFlag", SYS_SUBSCRIPTION);
-        pull.fields.set("topic", LMQ_TOPIC);
-        pull.fields.set("queueId", i64::from(self.queue));
-        pull.fields.set(LIGHT_QUEUE, self.name);
-        pull.fields.set(IS_NOTICED, true);
+        (pull.topic, pull.queue, pull.light_queue) = (LMQ_TOPIC.to_owned(), self.queue, Some(self.name.to_owned()));
+        (pull.suspend, pull.commit_offset, pull.follows_resets, pull.is_internal) = (None, None, false, false);
         Ok(pull)
     }
 
     /// Reads from `next` until there are messages or `end` is reached. Returns the offset to continue from.
-    async fn read(&self, pull: RemotingCommand, mut next: i64, end: i64) -> Result<(PullStatus, i64, Bytes), Failure> {
-        let origin = Origin::local(self.broker);
+    async fn read(&self, mut pull: PullRequest, mut next: i64, end: i64) -> Result<(PullStatus, i64, Bytes), Failure> {
         for _ in 0..READS_MAX {
-            let mut one = pull.clone();
-            one.fields.set("queueOffset", next);
-            let pulled = Box::pin(pull::pull(self.broker, one, &origin)).await?;
-            match pulled.code {
-                response::SUCCESS => {
-                    let (body, last) = as_sent(&pulled.body).map_err(|error| Failure::corrupt(&error))?;
-                    return Ok((PullStatus::Found, last + 1, body));
-                }
-                response::PULL_NOT_FOUND | response::PULL_RETRY_IMMEDIATELY | response::PULL_OFFSET_MOVED => {
-                    let header = PullMessageResponse::decode(&pulled.fields)?;
-                    // A pull that has waited for the delivery limit makes no progress.
-                    if header.next_begin_offset == next {
-                        break;
-                    }
-                    next = header.next_begin_offset.clamp(next, end);
-                }
-                code => return Err(Failure::with_code(code, pulled.remark.unwrap_or_default())),
+            pull.queue_offset = next;
+            let PullResponse { result, body } = pull_route::read(self.broker, pull.clone()).await?;
+            if result.status == PullStatus::Found {
+                let (body, last) = as_sent(&body).map_err(|error| Failure::corrupt(&error))?;
+                return Ok((PullStatus::Found, last + 1, body));
             }
+            // A pull that has waited for the delivery limit makes no progress.
+            if result.next_offset == next {
+                break;
+            }
+            next = result.next_offset.clamp(next, end);
             if next == end {
                 break;
             }

@@ -8,32 +8,26 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_api::light::{LIST_SEPARATOR, LMQ_QUEUES, LMQ_TOPIC, dispatched};
-use flotilla_api::remoting::codes::{request as codes, response};
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::send::{SendFields, SendMessageHeader};
 use flotilla_api::{names, properties};
-use flotilla_base::error::Failure;
-use flotilla_cluster::context::new_message::{MessageSource, NewMessage};
-use flotilla_cluster::context::{Broker, Origin, RoutingKey, topic_changes};
+use flotilla_base::error::{Failure, all_or_unknown};
+use flotilla_cluster::context::new_message::{MessageSource, NewMessage, Produced};
+use flotilla_cluster::context::{Broker, Origin, topic_changes};
 use flotilla_cluster::links::source::is_flotilla;
 use flotilla_controller::features::Feature;
 use flotilla_controller::link::{LinkPhase, LinkedTopic};
 use flotilla_controller::metadata::{Metadata, Topic};
 use flotilla_controller::topic::{Aspect, TopicConfig};
-use flotilla_service::forward::{self, Idempotency};
 use flotilla_service::leader::send_check::{MessageLimits, NO_DISPATCH, illegal};
 use flotilla_service::leader::send_kind::{SendKind, check_type, kind_of};
 use flotilla_service::leader::send_properties;
 use futures_util::future::join_all;
 
 use super::queue_of;
-use crate::{produce, send_queue};
+use crate::send_queue;
 
 /// Returns whether a send must be dispatched.
-pub fn is_dispatched(request: &RemotingCommand) -> bool {
-    let fields = SendFields::of(request.code);
-    let field = |name| request.fields.get(name).unwrap_or_default();
-    properties::dispatch_list(field(fields.topic), field(fields.properties)).is_some()
+pub fn is_dispatched(message: &NewMessage<'_>) -> bool {
+    properties::dispatch_list(message.topic, message.properties).is_some()
 }
 
 /// Returns the topic that stores all LMQs, and creates it at its first use.
@@ -55,40 +49,30 @@ pub(super) async fn ensure_topic(broker: &Arc<Broker>) -> Result<Arc<Topic>, Fai
 }
 
 /// Handles a send for which [`is_dispatched`] is true.
-pub async fn send(broker: &Arc<Broker>, request: RemotingCommand, origin: &Origin) -> Result<RemotingCommand, Failure> {
-    let parent = request
-        .fields
-        .get(SendFields::of(request.code).topic)
-        .unwrap_or_default()
-        .to_owned();
-    if is_dispatched_at_source(broker, &parent)? {
-        return send_to_source(broker, &parent, request, origin).await;
+pub async fn send(broker: &Arc<Broker>, message: NewMessage<'_>, origin: &Origin) -> Result<Produced, Failure> {
+    if is_dispatched_at_source(broker, message.topic)? {
+        return send_to_source(broker, message, origin).await;
     }
-    let copies = copies(broker, &request).await?;
+    let copies = copies(broker, &message).await?;
     let mut sends = Vec::with_capacity(copies.len());
-    for (queue, copy) in &copies {
-        let key = RoutingKey::Queue(LMQ_TOPIC, *queue);
-        sends.push(forward::to_owner(broker, key, copy, origin, Idempotency::Deduplicated));
+    for (queue, properties) in &copies {
+        let copy = NewMessage {
+            queue: Some(*queue),
+            sys_flag: message.sys_flag,
+            flag: message.flag,
+            ..NewMessage::new(
+                MessageSource::Copy,
+                LMQ_TOPIC,
+                properties,
+                message.body,
+                message.born_timestamp,
+            )
+        };
+        sends.push(send_queue::store(broker, copy, origin));
     }
-    let mut failures = Vec::new();
-    for outcome in join_all(sends).await {
-        failures.extend(outcome.and_then(|response| produce::parse_response(&response)).err());
-    }
-    let partly = |reason: &str| Failure::Unknown(format!("some light queues may have the message: {reason}"));
-    if let Some(failure) = failures.first() {
-        let is_refused = |failure: &Failure| !failure.to_string().starts_with("[UNKNOWN]");
-        return Err(
-            match failures.len() == copies.len() && failures.iter().all(is_refused) {
-                true => failure.clone(),
-                false => partly(&failure.to_string()),
-            },
-        );
-    }
-    match send_queue::to_any_queue(broker, request, origin).await {
-        Ok(response) if response.code == response::SUCCESS => Ok(response),
-        Ok(response) => Err(partly(response.remark.as_deref().unwrap_or_default())),
-        Err(failure) => Err(partly(&failure.to_string())),
-    }
+    all_or_unknown(join_all(sends).await, "copies for light queues were stored")?;
+    let stored = send_queue::store(broker, message, origin).await;
+    stored.map_err(|failure| Failure::Unknown(format!("some light queues may have the message: {failure}")))
 }
 
 /// Returns whether a link's source stores the copies of a send to `parent`, and the link mirrors them. Fails if neither
@@ -124,16 +108,8 @@ pub(super) fn brings_lmqs(metadata: &Metadata, linked: &LinkedTopic) -> bool {
 }
 
 /// Sends a message only to its own topic, whose leader forwards it to a link's source.
-async fn send_to_source(
-    broker: &Arc<Broker>,
-    parent: &str,
-    request: RemotingCommand,
-    origin: &Origin,
-) -> Result<RemotingCommand, Failure> {
-    let sent = request
-        .fields
-        .get(SendFields::of(request.code).properties)
-        .unwrap_or_default();
+async fn send_to_source(broker: &Arc<Broker>, message: NewMessage<'_>, origin: &Origin) -> Result<Produced, Failure> {
+    let (parent, sent) = (message.topic, message.properties);
     // It would wait here, and reach no LMQ if its topic is promoted meanwhile.
     if kind_of(sent, 0, 0, broker.clock.now_ms(), &broker.settings.policy.delay_levels).map_err(illegal)?
         != SendKind::Plain
@@ -142,7 +118,7 @@ async fn send_to_source(
             "topic {parent} is a mirror, so a message for LMQs cannot wait here; send it to the link's source"
         )));
     }
-    let response = send_queue::to_any_queue(broker, request, origin).await?;
+    let produced = send_queue::store(broker, message, origin).await?;
     let is_mirroring = || {
         broker.metadata.read(|metadata| {
             metadata
@@ -150,18 +126,17 @@ async fn send_to_source(
                 .is_some_and(|(_, linked)| linked.phase == LinkPhase::Mirroring)
         })
     };
-    if response.code == response::SUCCESS && !(topic_changes::catch_up(broker).await && is_mirroring()) {
+    if !(topic_changes::catch_up(broker).await && is_mirroring()) {
         let reason = format!("topic {parent} may have been promoted, so its light queues may lack the message");
         return Err(Failure::Unknown(reason));
     }
-    Ok(response)
+    Ok(produced)
 }
 
-/// Validates a message as far as possible before anything is stored, and builds its copy for each queue.
-async fn copies(broker: &Arc<Broker>, request: &RemotingCommand) -> Result<Vec<(u32, RemotingCommand)>, Failure> {
-    let header = SendMessageHeader::decode(&request.fields, request.code != codes::SEND_MESSAGE)?;
-    let sent = header.properties.unwrap_or_default();
-    let list = properties::dispatch_list(header.topic, sent).unwrap_or_default();
+/// Validates a message as far as possible before anything is stored, and returns the properties of its copy for each queue.
+async fn copies(broker: &Arc<Broker>, message: &NewMessage<'_>) -> Result<Vec<(u32, String)>, Failure> {
+    let sent = message.properties;
+    let list = properties::dispatch_list(message.topic, sent).unwrap_or_default();
     let lmq_names = dispatched(list).map_err(illegal)?;
     if !broker.directory.allows(Feature::LightQueues) {
         let level = Feature::LightQueues.level();
@@ -174,25 +149,24 @@ async fn copies(broker: &Arc<Broker>, request: &RemotingCommand) -> Result<Vec<(
             "consumers of {name} read the topic of that name, not the LMQ; delete the topic or name another LMQ"
         )));
     }
-    let reconsume_times = header.reconsume_times.unwrap_or(0);
     let kind = kind_of(
         sent,
-        header.sys_flag,
-        reconsume_times,
+        message.sys_flag,
+        message.reconsume_times,
         broker.clock.now_ms(),
         &broker.settings.policy.delay_levels,
     )
     .map_err(illegal)?;
-    if header.is_batch() || matches!(kind, SendKind::Half { .. }) {
+    if message.is_batch || matches!(kind, SendKind::Half { .. }) {
         return Err(illegal(NO_DISPATCH));
     }
     let stored = send_properties::stored(sent, &broker.cluster);
-    MessageLimits::for_producer(broker, header.producer_group).check(header.sys_flag, &request.body, &stored)?;
-    send_queue::check_destination(broker, request).await?;
-    if let Some(parent) = broker.directory.topic(header.topic) {
+    MessageLimits::for_producer(broker, message.producer_group()).check(message.sys_flag, message.body, &stored)?;
+    send_queue::check_destination(broker, message).await?;
+    if let Some(parent) = broker.directory.topic(message.topic) {
         check_type(&parent.config, kind).map_err(illegal)?;
         parent.config.check_operation(Aspect::LmqSend).map_err(illegal)?;
-        if names::is_system_topic(header.topic) {
+        if names::is_system_topic(message.topic) {
             return Err(illegal(
                 "a message for a system topic cannot be dispatched to light queues",
             ));
@@ -207,23 +181,11 @@ async fn copies(broker: &Arc<Broker>, request: &RemotingCommand) -> Result<Vec<(
     }
     // Readers fall back to the message's own queue offset only if this property is missing.
     let mut shared = properties::without(sent, properties::INNER_MULTI_QUEUE_OFFSET);
-    properties::append(&mut shared, properties::LMQ_PARENT_TOPIC, header.topic);
+    properties::append(&mut shared, properties::LMQ_PARENT_TOPIC, message.topic);
     let copies = lists.into_iter().map(|(queue, list)| {
         let mut own = shared.clone();
         properties::append(&mut own, properties::LITE_TOPIC, &list);
-        let copy = NewMessage {
-            queue: Some(queue),
-            sys_flag: header.sys_flag,
-            flag: header.flag,
-            ..NewMessage::new(
-                MessageSource::Copy,
-                LMQ_TOPIC,
-                &own,
-                &request.body,
-                header.born_timestamp,
-            )
-        };
-        (queue, copy.request())
+        (queue, own)
     });
     Ok(copies.collect())
 }

@@ -5,16 +5,16 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use flotilla_api::limits::LIGHT_SUBSCRIPTIONS_PER_CLIENT_MAX;
-use flotilla_api::remoting::codes::{request as codes, response};
+use flotilla_api::remoting::codes::request as codes;
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_base::error::Failure;
+use flotilla_base::error::{ErrorKind, Failure};
 use flotilla_cluster::clients::light::{ClientKey, SetChange};
 use flotilla_cluster::context::leader_call::call;
 use flotilla_cluster::context::{Broker, RoutingKey};
 use flotilla_controller::light::LightGroupSettings;
 use flotilla_controller::metadata::Topic;
-use flotilla_service::leader::light::protocol::{InTopic, Start, Subscription, calls};
 use flotilla_service::members::client_calls;
+use flotilla_service::requests::light::{InTopic, Start, Subscription, calls};
 use futures_util::future::join_all;
 use tracing::debug;
 
@@ -67,7 +67,7 @@ pub async fn sync(
     let size = sets.size_after(client, change, &names)?;
     if size > quota && change != SetChange::Remove {
         let remark = format!("the client would subscribe to {size} light queues, at most {quota} are allowed");
-        return Err(Failure::with_code(response::LITE_SUBSCRIPTION_QUOTA_EXCEEDED, remark));
+        return Err(Failure::new(ErrorKind::TooManySubscriptions, remark));
     }
     let wanted = Subscription {
         group,

@@ -10,7 +10,7 @@ use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::Broker;
 use flotilla_controller::metadata::Topic;
-use flotilla_service::leader::light::protocol::calls;
+use flotilla_service::requests::light::calls;
 use serde_json::{Value, json};
 
 use super::{call_all, call_queue, describe, list, lite_topic, queue_of, subscriptions};

@@ -4,16 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_api::remoting::bodies;
-use flotilla_api::remoting::codes::response;
-use flotilla_base::error::Failure;
+use flotilla_base::error::{ErrorKind, Failure};
 use flotilla_cluster::clients::pop_waits::PopWait;
-use flotilla_cluster::context::envelopes::body_of;
+use flotilla_cluster::context::leader_call::LeaderCall;
 use flotilla_cluster::context::leader_retry::{BACKOFF_MAX, BACKOFF_MIN};
 use flotilla_cluster::context::{Broker, Origin, RoutingKey};
 use flotilla_controller::metadata::Topic;
-use flotilla_service::forward;
-use flotilla_service::leader::light::protocol::{Consumer, InTopic, calls};
-use flotilla_service::leader::light::serve;
+use flotilla_service::forward::{self, LeaderRequest};
+use flotilla_service::requests::light::{Consumer, InTopic, LightResponse, calls};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -67,7 +65,7 @@ impl<'a> LightWaiter<'a> {
         // other light queues do not wake it.
         let registered = self.broker.clients.pop_waits.register("", &consumer.group, None);
         let mut registration = registered
-            .map_err(|error| Failure::with_code(response::SYSTEM_BUSY, format!("[OVERLOAD]system busy, {error}")))?;
+            .map_err(|error| Failure::new(ErrorKind::Overloaded, format!("[OVERLOAD]system busy, {error}")))?;
         if !self.backoff.is_zero() {
             sleep(self.backoff).await;
         }
@@ -112,10 +110,10 @@ impl<'a> LightWaiter<'a> {
                 consumer: consumer.clone(),
                 timeout_ms: u64::try_from(left.as_millis()).unwrap_or(u64::MAX),
             };
-            let (request, seen) = (InTopic(topic, action).request(), broker.leaderships.of(raft_group));
+            let (request, seen) = (InTopic(topic, action).into_family(), broker.leaderships.of(raft_group));
             let waited = async {
                 match broker.leaderships.led(raft_group) {
-                    Some(replica) => Box::pin(serve(broker, &replica, &request)).await,
+                    Some(replica) => LeaderRequest::serve(&request, broker, &replica, &origin).await,
                     None => forward::long_poll_at_owner(broker, key, &request, &origin, left).await,
                 }
             };
@@ -123,9 +121,11 @@ impl<'a> LightWaiter<'a> {
                 response = waited => response,
                 () = broker.leaderships.leader_replaced(raft_group, &seen) => continue,
             };
-            match response.and_then(|response| Ok(bodies::from_bytes::<bool>(&body_of(response)?)?)) {
-                Ok(true) => return raft_group,
-                Ok(false) => {}
+            match response {
+                Ok(LightResponse::Json(is_ready)) if bodies::from_bytes(&is_ready).unwrap_or(false) => {
+                    return raft_group;
+                }
+                Ok(_) => {}
                 Err(failure) => debug!(topic, raft_group, ?failure, "failed to wait for light queues"),
             }
             sleep(BACKOFF_MAX).await;

@@ -1,20 +1,16 @@
-//! Routes ACK_MESSAGE and BATCH_ACK_MESSAGE to the owners of the acknowledged queues.
+//! Routes acknowledgements to the owners of the acknowledged queues.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_api::remoting::bodies::BatchAckRequest;
-use flotilla_api::remoting::codes::response;
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::pop::PopMessageResponse;
-use flotilla_base::error::Failure;
+use flotilla_base::error::{ErrorKind, Failure, all_or_unknown};
 use flotilla_cluster::clients::ack_bundles::{OpenedBundle, PendingAck};
-use flotilla_cluster::context::envelopes::body_of;
 use flotilla_cluster::context::{Broker, Origin, RoutingKey};
 use flotilla_controller::features::Feature;
 use flotilla_service::forward::{self, Idempotency};
-use flotilla_service::leader::pop::ack::{BATCH_ENTRIES_MAX, OFFSETS_MAX, ack_request, decode_ack, decode_batch};
-use flotilla_service::leader::pop::pop_request::PopRequest;
+use flotilla_service::requests::ack::{AckBatch, OFFSETS_MAX};
+use flotilla_service::requests::pop::{PopRequest, Popped};
 use flotilla_state::PopAck;
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -24,21 +20,13 @@ use crate::topic_admin::existing_topic;
 /// How long a bundle waits for the remaining acknowledgements of its pop.
 const BUNDLE_LINGER: Duration = Duration::from_millis(2);
 
-/// Handles ACK_MESSAGE at the ingress node.
-pub async fn ack(broker: &Arc<Broker>, request: &RemotingCommand, origin: &Origin) -> Result<RemotingCommand, Failure> {
-    let acknowledged = decode_ack(request)?;
-    check_queue_exists(broker, &acknowledged.topic, acknowledged.queue).await?;
-    let owned = RoutingKey::Queue(&acknowledged.topic, acknowledged.queue);
-    forward::to_owner(broker, owned, request, origin, Idempotency::Idempotent).await
-}
-
 /// Records a response with messages, so that their acknowledgements wait for each other. The messages of an ordered pop
 /// are acknowledged one after the other.
-pub(super) fn record_pop(broker: &Broker, pop_request: &PopRequest, response: &RemotingCommand) {
-    if let (None, Ok(header)) = (&pop_request.attempt, PopMessageResponse::decode(&response.fields)) {
-        let messages = header.message_offsets.map_or(0, |list| list.split([',', ';']).count());
+pub(super) fn record_pop(broker: &Broker, pop_request: &PopRequest, popped: &Popped) {
+    if !popped.is_ordered {
+        let messages = popped.offsets.message_offsets.split([',', ';']).count();
         let bundles = &broker.clients.ack_bundles;
-        bundles.record_pop(&pop_request.group, &pop_request.topic, header.pop_time, messages);
+        bundles.record_pop(&pop_request.group, &pop_request.topic, popped.pop_time, messages);
     }
 }
 
@@ -93,16 +81,18 @@ async fn forward_ack(broker: &Arc<Broker>, ack: &PopAck) -> Result<(), Failure> 
         false => 1,
     };
     let chunks = ack.offsets.chunks(chunk_size);
-    let requests: Vec<_> = chunks.map(|offsets| ack_request(ack, offsets)).collect();
+    let requests: Vec<_> = chunks
+        .map(|offsets| PopAck {
+            offsets: offsets.to_vec(),
+            ..ack.clone()
+        })
+        .collect();
     let (owned, origin) = (RoutingKey::Queue(&ack.topic, ack.queue), Origin::local(broker));
     let forwarded: Vec<_> = requests
         .iter()
         .map(|request| forward::to_owner(broker, owned, request, &origin, Idempotency::Idempotent))
         .collect();
-    for response in join_all(forwarded).await {
-        body_of(response?)?;
-    }
-    Ok(())
+    join_all(forwarded).await.into_iter().collect()
 }
 
 /// Rejects an unknown topic or queue with the same errors as RocketMQ.
@@ -110,37 +100,26 @@ pub async fn check_queue_exists(broker: &Arc<Broker>, topic: &str, queue: u32) -
     let queues = existing_topic(broker, topic).await?.config.queues;
     if queue >= queues {
         let remark = format!("queueId[{queue}] is illegal, topic:[{topic}] queues:[{queues}]");
-        return Err(Failure::with_code(response::MESSAGE_ILLEGAL, remark));
+        return Err(Failure::new(ErrorKind::IllegalMessage, remark));
     }
     Ok(())
 }
 
-/// Handles BATCH_ACK_MESSAGE at the ingress node, with one request per entry to the owner of its queue.
-pub async fn batch_ack(
-    broker: &Arc<Broker>,
-    request: &RemotingCommand,
-    origin: &Origin,
-) -> Result<RemotingCommand, Failure> {
-    let batch_request = BatchAckRequest::from_bytes(&request.body)?;
-    let mut parts = Vec::with_capacity(batch_request.acks.len().min(BATCH_ENTRIES_MAX));
-    for (entry, ack) in batch_request.acks.into_iter().zip(decode_batch(&request.body)?) {
+/// Forwards each entry of a batch to the owner of its queue.
+pub async fn batch_ack(broker: &Arc<Broker>, batch: AckBatch, origin: &Origin) -> Result<(), Failure> {
+    let mut parts = Vec::with_capacity(batch.acks.len());
+    for (entry, ack) in batch.sent.acks.into_iter().zip(batch.acks) {
         check_queue_exists(broker, &ack.topic, ack.queue).await?;
-        let body = BatchAckRequest {
+        let sent = BatchAckRequest {
             acks: vec![entry],
-            broker_name: batch_request.broker_name.clone(),
+            broker_name: batch.sent.broker_name.clone(),
         };
-        parts.push((ack, request.clone().with_body(body.to_bytes())));
+        parts.push(AckBatch { sent, acks: vec![ack] });
     }
-    let acknowledged = parts.iter().map(|(ack, part)| {
-        let owned = RoutingKey::Queue(&ack.topic, ack.queue);
-        forward::to_owner(broker, owned, part, origin, Idempotency::Idempotent)
-    });
-    let acknowledged: Vec<_> = acknowledged.collect();
-    for response in join_all(acknowledged).await {
-        let response = response?;
-        if response.code != response::SUCCESS {
-            return Ok(response);
-        }
+    let mut forwarded = Vec::with_capacity(parts.len());
+    for part in &parts {
+        let owned = RoutingKey::Queue(&part.acks[0].topic, part.acks[0].queue);
+        forwarded.push(forward::to_owner(broker, owned, part, origin, Idempotency::Idempotent));
     }
-    Ok(RemotingCommand::response(request, response::SUCCESS))
+    all_or_unknown(join_all(forwarded).await, "entries were acknowledged").map(drop)
 }

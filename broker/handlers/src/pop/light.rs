@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use flotilla_api::message::peek_properties;
 use flotilla_api::properties;
-use flotilla_api::remoting::codes::response;
 use flotilla_base::error::Failure;
 use flotilla_cluster::clients::traffic::TrafficAmount;
+use flotilla_cluster::context::leader_call::LeaderCall;
 use flotilla_cluster::context::{Broker, Origin, RoutingKey, consumer_groups, delivery_limit};
 use flotilla_controller::metadata::Topic;
 use flotilla_service::forward::{self, Idempotency};
-use flotilla_service::leader::light::protocol::{Consumer, InTopic, PopLimits, Source, calls};
-use flotilla_service::leader::light_scope;
-use flotilla_service::leader::pop::pop_request::PopRequest;
+use flotilla_service::requests::light::{Consumer, InTopic, LightResponse, PopLimits, Source, calls};
+use flotilla_service::requests::pop::PopRequest;
+use flotilla_service::requests::scoped_group;
 use flotilla_state::light;
 use rand::seq::SliceRandom;
 use tokio::time::Instant;
@@ -37,7 +37,7 @@ pub async fn receive_light(
     PopRequest::any(options.group, options.topic, -1)?.check(broker).await?;
     let topic = lite_topic(broker, options.topic).await?;
     if let Some(name) = source.name() {
-        light_scope::scoped_group(options.group, options.topic, name)?;
+        scoped_group(options.group, options.topic, name)?;
     }
     consumer_groups::ensure_exists(broker, options.group, false).await;
     let consumer = Consumer {
@@ -63,7 +63,7 @@ pub async fn receive_light(
                 expression: options.expression.to_owned(),
             },
         };
-        let request = InTopic(options.topic, action).request();
+        let request = InTopic(options.topic, action).into_family();
         let keys = match grant.messages() {
             0 => Vec::new(),
             _ => places(broker, &topic, &consumer, ready),
@@ -71,7 +71,11 @@ pub async fn receive_light(
         let mut failed = None;
         for key in keys {
             let response = forward::to_owner(broker, key, &request, origin, Idempotency::NonIdempotent).await;
-            match response.and_then(|response| decode_messages(&options, response)) {
+            let popped = response.and_then(|response| match response {
+                LightResponse::Pop(popped) => decode_messages(&options, popped),
+                LightResponse::Json(_) => unreachable!("the response to a pop"),
+            });
+            match popped {
                 Ok(popped) if popped.is_empty() => {}
                 Ok(popped) => {
                     grant.settle(|| TrafficAmount {
@@ -80,9 +84,7 @@ pub async fn receive_light(
                     });
                     return Ok(popped.into_iter().map(|one| in_scope(one, &consumer)).collect());
                 }
-                Err(Failure::Final { code, remark }) if code != response::SYSTEM_BUSY => {
-                    return Err(Failure::Final { code, remark });
-                }
+                Err(failure) if super::is_final(&failure) => return Err(failure),
                 // Other owners may have messages, and a long poll hides an election from the client.
                 Err(failure) => failed = Some(failure),
             }

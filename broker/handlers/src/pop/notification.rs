@@ -8,36 +8,44 @@ use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::pop::{NotificationResponse, PollingInfoResponse};
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::{Broker, Origin, RoutingKey};
-use flotilla_service::forward::{self, Idempotency};
-use flotilla_service::leader::pop::notification::notification_response;
-use flotilla_service::leader::pop::pop_request::PopRequest;
+use flotilla_service::forward::Idempotency;
 use flotilla_service::members::sharing;
+use flotilla_service::requests::pop::{Notification, PopRequest};
+use flotilla_service::{forward, remoting};
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use super::wait::{PopWaiter, WaitOutcome, notification_request};
+use super::wait::{PopWaiter, WaitOutcome};
 
 /// Handles NOTIFICATION at the ingress node.
 pub async fn notification(
     broker: &Arc<Broker>,
-    request: &RemotingCommand,
+    mut pop_request: PopRequest,
     origin: &Origin,
-) -> Result<RemotingCommand, Failure> {
-    let mut pop_request = PopRequest::from_notification(request, broker.clock.now_ms())?;
+) -> Result<NotificationResponse, Failure> {
     pop_request.check(broker).await?;
     pop_request.skipped_queues = sharing::pulled_queues(broker, &pop_request.group, &pop_request.topic).await;
     let until = pop_request.deadline().unwrap_or_else(Instant::now);
     let Ok(mut waiter) = PopWaiter::new(broker, &pop_request, until) else {
-        return Ok(notification_response(request, false, true));
+        return Ok(NotificationResponse {
+            has_message: false,
+            polling_full: true,
+        });
     };
     let has_message = any_owner_has_message(broker, &pop_request, origin).await
         || waiter.wait(broker, &pop_request, origin).await != WaitOutcome::TimedOut;
-    Ok(notification_response(request, has_message, false))
+    Ok(NotificationResponse {
+        has_message,
+        polling_full: false,
+    })
 }
 
 /// Returns whether any owner has a message to pop.
 pub(super) async fn any_owner_has_message(broker: &Arc<Broker>, pop_request: &PopRequest, origin: &Origin) -> bool {
-    let probe = notification_request(pop_request, Duration::ZERO);
+    let probe = Notification {
+        pop: pop_request,
+        timeout: Duration::ZERO,
+    };
     let owners = super::owners(&broker.directory, pop_request, None).into_iter();
     let probes = owners.map(|group| {
         let owned = RoutingKey::Group(group);
@@ -51,19 +59,12 @@ pub(super) async fn any_owner_has_message(broker: &Arc<Broker>, pop_request: &Po
         )
     });
     let probes: Vec<_> = probes.collect();
-    let responses = join_all(probes).await;
-    let reports_message = |response: RemotingCommand| {
-        let header = NotificationResponse::decode(&response.fields);
-        header.is_ok_and(|header| header.has_message)
-    };
-    responses
-        .into_iter()
-        .any(|response| response.is_ok_and(reports_message))
+    join_all(probes).await.contains(&Ok(true))
 }
 
 /// Handles POLLING_INFO: the number of a consumer group's pops that are waiting on this node.
 pub fn polling_info(broker: &Broker, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
-    let pop_request = PopRequest::from_peek(request)?;
+    let pop_request = remoting::pop::decode_peek(request)?;
     let waiting = broker
         .clients
         .pop_waits

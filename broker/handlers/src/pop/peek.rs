@@ -6,8 +6,8 @@ use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::{Broker, Origin};
-use flotilla_service::leader::pop::empty_response;
-use flotilla_service::leader::pop::pop_request::PopRequest;
+use flotilla_service::remoting;
+use flotilla_service::requests::pop::PopResponse;
 
 use crate::leaders;
 
@@ -17,7 +17,7 @@ pub async fn peek(
     request: &RemotingCommand,
     origin: &Origin,
 ) -> Result<RemotingCommand, Failure> {
-    let pop_request = PopRequest::from_peek(request)?;
+    let pop_request = remoting::pop::decode_peek(request)?;
     pop_request.check(broker).await?;
     for group in super::owners(&broker.directory, &pop_request, None) {
         let response = leaders::to_group(broker, group, request, origin).await?;
@@ -25,5 +25,5 @@ pub async fn peek(
             return Ok(response);
         }
     }
-    Ok(empty_response(request, response::PULL_NOT_FOUND))
+    Ok(remoting::pop::encode_response(request.envelope(), PopResponse::Empty))
 }

@@ -7,15 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use flotilla_api::message::{peek_properties, records};
 use flotilla_api::names;
-use flotilla_api::remoting::codes::{request as codes, response};
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::pop::{
-    INIT_MODE_MIN, PopMessageHeader, PopMessageResponse, REVIVE_QUEUE, REVIVE_QUEUE_ORDERED,
-};
-use flotilla_base::error::Failure;
+use flotilla_base::error::{ErrorKind, Failure};
 use flotilla_cluster::context::{Broker, Origin, delivery_limit};
 use flotilla_controller::features::Feature;
-use flotilla_service::leader::pop::pop_request::{PopRequest, RETRIES_OF, SUBSCRIBED_AT};
+use flotilla_service::remoting::pop::revive_queue;
+use flotilla_service::requests::pop::{PopRequest, PopResponse, attempt, remaining_wait};
 use flotilla_state::PopAck;
 use flotilla_state::light::SCOPE_SEPARATOR;
 use futures_util::future::join_all;
@@ -39,8 +35,8 @@ pub struct ReceiveOptions<'a> {
     pub invisible_ms: i64,
     /// The deadline of the long poll.
     pub until: Instant,
-    /// Where a consumer group without an offset starts; see `INIT_MODE_MIN`.
-    pub init_mode: i32,
+    /// A consumer group without an offset starts at the first message.
+    pub from_first: bool,
     /// When the consumer subscribed to the topic, if known.
     pub subscribed_ms: Option<i64>,
     /// `TAG` (the default) or `SQL92`.
@@ -68,7 +64,7 @@ impl PoppedMessage {
     /// Returns the message's remoting receipt handle with the given invisible time.
     pub fn handle(&self, broker_name: &str, invisible_ms: i64) -> String {
         let Self { ack, ordered, .. } = self;
-        let revive = if *ordered { REVIVE_QUEUE_ORDERED } else { REVIVE_QUEUE };
+        let revive = revive_queue(*ordered);
         let offset = ack.offsets.first().copied().unwrap_or_default();
         let (pop_time, queue) = (ack.pop_time, ack.queue);
         let broker_name = handle_source(&ack.group, &ack.topic, broker_name);
@@ -111,7 +107,7 @@ pub async fn receive(
 ) -> Result<Vec<PoppedMessage>, Failure> {
     let mut cancelled = std::pin::pin!(cancelled);
     let filter = broker.clients.filters.get(options.expression_type, options.expression);
-    let filter = filter.map_err(|error| Failure::with_code(response::SUBSCRIPTION_PARSE_FAILED, error.to_string()))?;
+    let filter = filter.map_err(|error| Failure::new(ErrorKind::IllegalFilter, error.to_string()))?;
     // Redeliveries bypass the filter at the leader, so filter again here.
     loop {
         let mut popped = Vec::new();
@@ -134,7 +130,8 @@ pub async fn receive(
                     () = retries::wait(broker, options.group, options.topic, origin) => is_interrupted = true,
                 }
             };
-            let response = super::pop_interruptible(broker, build_request(broker, &options), origin, retry_due).await?;
+            let response =
+                super::pop_interruptible(broker, build_request(broker, &options)?, origin, retry_due).await?;
             popped = decode_messages(&options, response)?;
             if popped.is_empty() && !is_interrupted {
                 return Ok(popped);
@@ -170,13 +167,16 @@ async fn pop_retries(
     let of_retry_topic = ReceiveOptions {
         topic: &retry_topic,
         until,
-        init_mode: INIT_MODE_MIN,
+        from_first: true,
         expression_type: None,
         expression: "*",
         attempt: None,
         ..*options
     };
-    let request = build_request(broker, &of_retry_topic).with_field(RETRIES_OF, options.topic);
+    let request = PopRequest {
+        retries_of: Some(options.topic.to_owned()),
+        ..build_request(broker, &of_retry_topic)?
+    };
     // Interrupted at once, so that it waits for the delivery limit but not for messages.
     let response = super::pop_interruptible(broker, request, origin, std::future::ready(())).await?;
     let mut popped = decode_messages(&of_retry_topic, response)?;
@@ -186,42 +186,29 @@ async fn pop_retries(
     Ok(popped)
 }
 
-fn build_request(broker: &Broker, options: &ReceiveOptions<'_>) -> RemotingCommand {
+fn build_request(broker: &Broker, options: &ReceiveOptions<'_>) -> Result<PopRequest, Failure> {
     let left = options.until.saturating_duration_since(Instant::now());
-    let mut request = RemotingCommand::request(codes::POP_MESSAGE);
-    let header = PopMessageHeader {
-        consumer_group: options.group,
-        topic: options.topic,
-        queue: -1,
-        max_messages: options.max,
-        invisible_time: options.invisible_ms,
-        poll_time: i64::try_from(left.as_millis()).ok(),
-        born_time: None,
-        init_mode: Some(options.init_mode),
-        expression_type: options.expression_type,
-        expression: Some(options.expression),
-        order: Some(options.attempt.is_some()),
-        attempt: options.attempt,
-    };
-    header.encode(&mut request.fields);
-    if broker.directory.allows(Feature::MixedConsumers) {
-        request.fields.push_some(SUBSCRIBED_AT, options.subscribed_ms);
-    }
-    request
+    let limited = PopRequest::any(options.group, options.topic, -1)?.with_limits(options.max, options.invisible_ms)?;
+    Ok(PopRequest {
+        from_first: options.from_first,
+        subscribed_ms: (options.subscribed_ms).filter(|_| broker.directory.allows(Feature::MixedConsumers)),
+        attempt: attempt(options.attempt.is_some(), options.attempt)?,
+        waits: remaining_wait(i64::try_from(left.as_millis()).ok(), None, 0),
+        ..limited.with_filter(&broker.clients.filters, options.expression_type, options.expression)?
+    })
 }
 
 pub(super) fn decode_messages(
     options: &ReceiveOptions<'_>,
-    response: RemotingCommand,
+    response: PopResponse,
 ) -> Result<Vec<PoppedMessage>, Failure> {
-    match response.code {
-        response::SUCCESS => {}
-        response::POLLING_TIMEOUT | response::PULL_NOT_FOUND => return Ok(Vec::new()),
-        code => return Err(Failure::with_code(code, response.remark.unwrap_or_default())),
-    }
+    let response = match response {
+        PopResponse::Popped(popped) => popped,
+        PopResponse::Empty | PopResponse::TimedOut => return Ok(Vec::new()),
+        PopResponse::PollingFull => return Err(Failure::new(ErrorKind::PollingFull, "polling full")),
+    };
     // The messages may already be invisible, so the outcome is unknown.
     let malformed = |error: &dyn Display| Failure::Unknown(format!("malformed response: {error}"));
-    let header = PopMessageResponse::decode(&response.fields).map_err(|error| malformed(&error))?;
     let mut start = 0;
     let messages = records(&response.body).map(|message| {
         let message = message.map_err(|error| malformed(&error))?;
@@ -233,11 +220,11 @@ pub(super) fn decode_messages(
                 group: options.group.to_owned(),
                 topic: options.topic.to_owned(),
                 queue: message.queue,
-                pop_time: header.pop_time,
+                pop_time: response.pop_time,
                 offsets: vec![message.queue_offset],
             },
-            invisible_ms: header.invisible_time,
-            ordered: header.revive_queue == REVIVE_QUEUE_ORDERED,
+            invisible_ms: response.invisible_ms,
+            ordered: response.is_ordered,
         })
     });
     messages.collect()

@@ -5,7 +5,7 @@ use flotilla_api::names::RETRY_PREFIX;
 use flotilla_api::remoting::bodies::{RequestMode, RequestModes, SetRequestMode};
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_base::error::{Failure, check_group, check_topic};
+use flotilla_base::error::{ErrorKind, Failure, check_group, check_topic};
 use flotilla_cluster::context::{Broker, topic_changes};
 use flotilla_controller::state::Command;
 use flotilla_controller::subscription_group::RequestMode as Mode;
@@ -17,7 +17,7 @@ pub async fn set(broker: &Broker, request: &RemotingCommand) -> Result<RemotingC
     check_topic(&body.topic)?;
     if body.topic.starts_with(RETRY_PREFIX) {
         let remark = "retry topic is not allowed to set mode";
-        return Err(Failure::with_code(response::NO_PERMISSION, remark));
+        return Err(Failure::new(ErrorKind::NoPermission, remark));
     }
     let mode = match body.mode {
         RequestMode::Pull => Mode::Pull,

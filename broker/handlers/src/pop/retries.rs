@@ -13,7 +13,7 @@ use flotilla_cluster::context::retry_checks::CHECK_INTERVAL;
 use flotilla_cluster::context::{Broker, Origin};
 use flotilla_controller::features::Feature;
 use flotilla_service::leader::pop::notification::is_ready;
-use flotilla_service::leader::pop::pop_request::PopRequest;
+use flotilla_service::requests::pop::PopRequest;
 use tokio::time::{Instant, sleep};
 
 use super::notification::any_owner_has_message;

@@ -3,16 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_api::remoting::codes::request as codes;
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::pop::{NotificationHeader, NotificationResponse};
 use flotilla_cluster::clients::pop_waits::{PopWait, TooManyWaiters};
 use flotilla_cluster::context::leader_retry::{BACKOFF_MAX, BACKOFF_MIN};
 use flotilla_cluster::context::{Broker, Origin, RoutingKey};
 use flotilla_service::forward;
 use flotilla_service::leader::pop::notification::{is_ready, next_redelivery};
-use flotilla_service::leader::pop::pop_request::PopRequest;
 use flotilla_service::members::sharing;
+use flotilla_service::requests::pop::{Notification, PopRequest};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -148,32 +145,14 @@ async fn wait_for_remote(
             sleep(BACKOFF_MAX).await;
             continue;
         }
-        let probe = notification_request(pop_request, left);
+        let probe = Notification {
+            pop: pop_request,
+            timeout: left,
+        };
         let response = forward::long_poll_at_owner(broker, RoutingKey::Group(raft_group), &probe, origin, left).await;
-        let header = response.map(|response| NotificationResponse::decode(&response.fields));
-        if let Ok(Ok(NotificationResponse { has_message: true, .. })) = header {
+        if response == Ok(true) {
             return raft_group;
         }
         sleep(BACKOFF_MAX).await;
     }
-}
-
-/// Builds a NOTIFICATION request that long-polls for the given time.
-pub(super) fn notification_request(pop_request: &PopRequest, timeout: Duration) -> RemotingCommand {
-    let mut request = RemotingCommand::request(codes::NOTIFICATION);
-    let header = NotificationHeader {
-        consumer_group: &pop_request.group,
-        topic: &pop_request.topic,
-        queue: pop_request
-            .queue
-            .and_then(|queue| i32::try_from(queue).ok())
-            .unwrap_or(-1),
-        poll_time: i64::try_from(timeout.as_millis()).ok(),
-        born_time: None,
-        order: Some(pop_request.attempt.is_some()),
-        attempt: pop_request.attempt.as_deref(),
-    };
-    header.encode(&mut request.fields);
-    pop_request.put_skipped_queues(&mut request);
-    request
 }

@@ -11,24 +11,21 @@ use flotilla_api::grpc::{
     ForwardMessageToDeadLetterQueueResponse,
 };
 use flotilla_api::limits::INVISIBLE_MILLIS_MAX;
-use flotilla_api::remoting::codes::{request as codes, response};
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::pop::{ChangeInvisibleTimeHeader, ChangeInvisibleTimeResponse};
 use flotilla_api::remoting::pop_handle::PopHandle;
 use flotilla_base::error::Failure;
 use flotilla_base::retry_policy::delays;
 use flotilla_cluster::context::Origin;
 use flotilla_handlers::pop::{self, PoppedMessage};
-use flotilla_service::leader::light_scope;
-use flotilla_service::leader::pop::change::SUSPEND;
 use flotilla_service::leader::pop::dead_letter_now;
-use flotilla_state::{PopAck, Refusal};
+use flotilla_service::remoting::pop::revive_queue;
+use flotilla_service::requests::ack::{ChangedHandle, InvisibleChange, parse_handle};
+use flotilla_state::PopAck;
 use futures_util::future::join_all;
 use tracing::debug;
 
 use super::error::{GrpcError, combined_status, ok};
-use super::names::{self, millis};
-use super::{CallContext, GrpcServer, backoff};
+use super::names::millis;
+use super::{CallContext, GrpcServer, backoff, names};
 
 /// Maximum entries per call. No client has this many unacknowledged messages.
 const ENTRIES_MAX: usize = 4_096;
@@ -236,40 +233,24 @@ async fn set_invisible_time(
     invisible_ms: i64,
     origin: &Origin,
 ) -> Result<String, GrpcError> {
-    let mut command = RemotingCommand::request(codes::CHANGE_MESSAGE_INVISIBLETIME);
-    let header = ChangeInvisibleTimeHeader {
-        consumer_group: location.group,
-        topic: location.topic,
-        queue: i32::try_from(location.queue).unwrap_or(i32::MAX),
-        extra_info: handle,
+    let (handle, queue) = parse_handle(handle, location.queue.cast_signed(), location.offset)?;
+    let change = InvisibleChange {
+        group: location.group.to_owned(),
+        topic: location.topic.to_owned(),
+        queue,
         offset: location.offset,
-        invisible_time: invisible_ms,
+        pop_time: handle.pop_time,
+        is_ordered: handle.ordered,
+        invisible_ms,
+        keeps_handle: false,
+        suspends: location.suspends,
     };
-    header.encode(&mut command.fields);
-    light_scope::split_group(&mut command, location.group);
-    command.fields.push_some(SUSPEND, location.suspends.then_some(true));
-    let response = pop::change(&server.broker, &command, origin).await;
-    let response = response.and_then(|response| match response.code {
-        response::SUCCESS => Ok(response),
-        code => Err(Failure::with_code(code, response.remark.unwrap_or_default())),
-    });
-    let response = response.map_err(|failure| match failure {
-        Failure::Final { remark, .. } if remark == Refusal::NotInFlight.to_string() => {
-            GrpcError::new(Code::InvalidReceiptHandle, remark)
-        }
-        failure => failure.into(),
-    })?;
-    let changed = ChangeInvisibleTimeResponse::decode(&response.fields).map_err(Failure::from)?;
-    let ChangeInvisibleTimeResponse {
-        pop_time,
-        invisible_time,
-        revive_queue,
-    } = changed;
-    let (offset, queue) = (location.offset, location.queue);
+    let ChangedHandle { pop_time, invisible_ms } = pop::change(&server.broker, &change, origin).await?;
+    let (offset, revive) = (location.offset, revive_queue(handle.ordered));
     let broker_name = server.broker.queue_name();
     let broker_name = pop::handle_source(location.group, location.topic, &broker_name);
     Ok(format!(
-        "{offset} {pop_time} {invisible_time} {revive_queue} 0 {broker_name} {queue} {offset}"
+        "{offset} {pop_time} {invisible_ms} {revive} 0 {broker_name} {queue} {offset}"
     ))
 }
 

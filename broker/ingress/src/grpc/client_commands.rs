@@ -3,13 +3,13 @@
 //!
 //! A request's number is used as the nonce, so no state is needed.
 
-use bytes::Bytes;
+use flotilla_api::grpc::telemetry_command::Command;
 use flotilla_api::grpc::{
     self, Code, NotifyUnsubscribeLiteCommand, PrintThreadStackTraceCommand, RecoverOrphanedTransactionCommand,
-    TelemetryCommand, VerifyMessageCommand, telemetry_command::Command,
+    TelemetryCommand, VerifyMessageCommand,
 };
 use flotilla_api::remoting::codes::{request as codes, response};
-use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::frame::{Envelope, RemotingCommand};
 use flotilla_api::remoting::headers::transaction::CheckTransactionHeader;
 use flotilla_handlers::light::subscriptions::LOST_NAME;
 use serde_json::json;
@@ -132,7 +132,7 @@ fn running_info(number: i32, stacks: Option<&str>) -> RemotingCommand {
 }
 
 fn new_response(number: i32, code: i32) -> RemotingCommand {
-    let mut request = RemotingCommand::request(0).with_body(Bytes::new());
-    request.opaque = number;
-    RemotingCommand::response(&request, code)
+    let mut response = Envelope::of(0).response(code);
+    response.opaque = number;
+    response
 }

@@ -1,12 +1,10 @@
-//! Maps failures and remoting response codes to gRPC statuses.
+//! Maps failures to gRPC statuses.
 //!
 //! A call that reaches a handler always succeeds at the HTTP level. The status in its response carries the outcome.
 
 use std::sync::Arc;
 
 use flotilla_api::grpc::{self, Code};
-use flotilla_api::remoting::codes::response;
-use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::error::Failure;
 use futures_util::stream::BoxStream;
 
@@ -36,43 +34,11 @@ impl GrpcError {
             message: format!("{}: {}", self.code.as_str_name(), self.text),
         }
     }
-
-    /// Returns the error in a remoting response, if it is not a success.
-    pub(super) fn check_response(response: &RemotingCommand) -> Result<(), Self> {
-        match response.code {
-            response::SUCCESS => Ok(()),
-            code => Err(Self::from_code(code, response.remark.clone().unwrap_or_default())),
-        }
-    }
-
-    fn from_code(code: i32, remark: String) -> Self {
-        let code = match code {
-            response::TOPIC_NOT_EXIST => Code::TopicNotFound,
-            response::SUBSCRIPTION_GROUP_NOT_EXIST => Code::ConsumerGroupNotFound,
-            response::NO_PERMISSION => Code::Forbidden,
-            // Not executed: clients retry after a backoff.
-            response::SYSTEM_BUSY
-            | response::FLOW_CONTROL
-            | response::POLLING_FULL
-            | response::SERVICE_NOT_AVAILABLE => Code::TooManyRequests,
-            response::SUBSCRIPTION_PARSE_FAILED => Code::IllegalFilterExpression,
-            response::MESSAGE_ILLEGAL | response::INVALID_PARAMETER => Code::BadRequest,
-            response::LITE_SUBSCRIPTION_QUOTA_EXCEEDED => Code::LiteSubscriptionQuotaExceeded,
-            response::NO_MESSAGE => Code::InvalidReceiptHandle,
-            response::POLLING_TIMEOUT | response::PULL_NOT_FOUND => Code::MessageNotFound,
-            response::REQUEST_CODE_NOT_SUPPORTED => Code::NotImplemented,
-            // The outcome is unknown.
-            response::SYSTEM_ERROR if remark.starts_with("[UNKNOWN]") => Code::ProxyTimeout,
-            _ => Code::InternalServerError,
-        };
-        Self::new(code, remark)
-    }
 }
 
 impl From<Failure> for GrpcError {
     fn from(failure: Failure) -> Self {
-        let (code, remark) = failure.code_and_remark();
-        Self::from_code(code, remark)
+        Self::new(failure.kind().row().grpc, failure.to_string())
     }
 }
 

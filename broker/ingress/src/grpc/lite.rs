@@ -14,7 +14,7 @@ use flotilla_cluster::context::{Broker, topic_changes};
 use flotilla_controller::light::LightGroupSettings;
 use flotilla_handlers::light::subscriptions::{self, QUOTA_MAX};
 use flotilla_handlers::topic_admin::existing_topic;
-use flotilla_service::leader::light::protocol::{Source, Start};
+use flotilla_service::requests::light::{Source, Start};
 use flotilla_state::limits::NAME_BYTES_MAX;
 use tracing::debug;
 

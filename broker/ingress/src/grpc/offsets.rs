@@ -5,37 +5,34 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flotilla_api::grpc::pull_message_response::Content;
 use flotilla_api::grpc::{
     self, Code, GetOffsetRequest, GetOffsetResponse, MessageQueue, PullMessageRequest, PullMessageResponse,
     QueryOffsetPolicy, QueryOffsetRequest, QueryOffsetResponse, UpdateOffsetRequest, UpdateOffsetResponse,
-    pull_message_response::Content,
 };
-use flotilla_api::limits::PULL_MESSAGES_MAX;
 use flotilla_api::message::{records, view};
 use flotilla_api::remoting::codes::{request as codes, response};
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::offset::{
-    OffsetResponse, QueryConsumerOffsetHeader, QueueHeader, SearchOffsetHeader, UpdateConsumerOffsetHeader,
-};
-use flotilla_api::remoting::headers::pull::{
-    PullMessageHeader, PullMessageResponse as PullMessageResponseHeader, SYS_SUBSCRIPTION, SYS_SUSPEND,
-};
 use flotilla_base::error::Failure;
-use flotilla_handlers::router;
+use flotilla_handlers::request_metrics::{counted, counted_as};
+use flotilla_handlers::{consumer_offset, offset, offset_commit, pull};
+use flotilla_service::remoting::offsets::bound_code;
+use flotilla_service::requests::offsets::{BoundQuery, OffsetCommit, OffsetKey, OffsetQuery, QueueBound};
+use flotilla_service::requests::pull::{MessageSelector, PullRequest};
+use flotilla_service::requests::pull_result::PullResponse;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tonic::Status;
 
 use super::delivery::to_grpc_message;
 use super::error::{GrpcError, GrpcStream, ok};
-use super::names::{self, millis, time_ms};
+use super::names::{millis, time_ms};
 use super::settings::POLLING_MS_MAX;
 use super::unsent::BudgetCharge;
-use super::{CallContext, GrpcServer, filter, namespaces};
+use super::{CallContext, GrpcServer, filter, names, namespaces};
 
 /// A queue that a request names.
 struct RequestedQueue {
     topic: String,
-    number: i32,
+    number: u32,
 }
 
 impl RequestedQueue {
@@ -45,7 +42,7 @@ impl RequestedQueue {
         match queue.id {
             0.. => Ok(Self {
                 topic,
-                number: queue.id,
+                number: queue.id.unsigned_abs(),
             }),
             _ => Err(GrpcError::new(
                 Code::BadRequest,
@@ -53,16 +50,6 @@ impl RequestedQueue {
             )),
         }
     }
-}
-
-async fn dispatch(call: &CallContext, request: RemotingCommand) -> Result<RemotingCommand, GrpcError> {
-    let response = router::handle(&call.server.broker, request, call.origin()).await;
-    Ok(response.ok_or_else(|| Failure::Unknown("no response".to_owned()))?)
-}
-
-fn offset_in(response: &RemotingCommand) -> Result<i64, GrpcError> {
-    GrpcError::check_response(response)?;
-    Ok(OffsetResponse::decode(&response.fields).map_err(Failure::from)?.offset)
 }
 
 fn check_offset(offset: i64) -> Result<(), GrpcError> {
@@ -77,15 +64,14 @@ pub(super) async fn update(call: CallContext, request: UpdateOffsetRequest) -> R
     let queue = RequestedQueue::of(request.message_queue)?;
     let group = names::group(request.group)?;
     check_offset(request.offset)?;
-    let mut command = RemotingCommand::request(codes::UPDATE_CONSUMER_OFFSET);
-    let header = UpdateConsumerOffsetHeader {
-        consumer_group: &group,
-        topic: &queue.topic,
-        queue: queue.number,
-        commit_offset: request.offset,
-    };
-    header.encode(&mut command.fields);
-    GrpcError::check_response(&dispatch(&call, command).await?)?;
+    let commit = OffsetCommit::new(OffsetKey::new(&group, &queue.topic, queue.number), request.offset);
+    let (broker, origin) = (&call.server.broker, call.origin());
+    counted(
+        broker,
+        codes::UPDATE_CONSUMER_OFFSET,
+        offset_commit::commit(broker, &commit, &origin),
+    )
+    .await?;
     Ok(UpdateOffsetResponse { status: Some(ok()) })
 }
 
@@ -93,22 +79,18 @@ pub(super) async fn update(call: CallContext, request: UpdateOffsetRequest) -> R
 pub(super) async fn get(call: CallContext, request: GetOffsetRequest) -> Result<GetOffsetResponse, GrpcError> {
     let queue = RequestedQueue::of(request.message_queue)?;
     let group = names::group(request.group)?;
-    let mut command = RemotingCommand::request(codes::QUERY_CONSUMER_OFFSET);
-    let header = QueryConsumerOffsetHeader {
-        consumer_group: &group,
-        topic: &queue.topic,
-        queue: queue.number,
-        set_zero_if_not_found: Some(false),
-    };
-    header.encode(&mut command.fields);
-    let response = dispatch(&call, command).await?;
-    if response.code == response::QUERY_NOT_FOUND {
-        let text = format!("the consumer group {group} has no offset in this queue");
-        return Err(GrpcError::new(Code::OffsetNotFound, text));
-    }
+    let query = OffsetQuery::stored(OffsetKey::new(&group, &queue.topic, queue.number));
+    let (broker, origin) = (&call.server.broker, call.origin());
+    let stored = counted(
+        broker,
+        codes::QUERY_CONSUMER_OFFSET,
+        consumer_offset::query(broker, query, &origin),
+    )
+    .await?;
+    let text = || format!("the consumer group {group} has no offset in this queue");
     Ok(GetOffsetResponse {
         status: Some(ok()),
-        offset: offset_in(&response)?,
+        offset: stored.ok_or_else(|| GrpcError::new(Code::OffsetNotFound, text()))?,
     })
 }
 
@@ -116,33 +98,20 @@ pub(super) async fn get(call: CallContext, request: GetOffsetRequest) -> Result<
 pub(super) async fn query(call: CallContext, request: QueryOffsetRequest) -> Result<QueryOffsetResponse, GrpcError> {
     let policy = request.query_offset_policy();
     let queue = RequestedQueue::of(request.message_queue)?;
-    let code = match policy {
-        QueryOffsetPolicy::Beginning => codes::GET_MIN_OFFSET,
-        QueryOffsetPolicy::End => codes::GET_MAX_OFFSET,
-        QueryOffsetPolicy::Timestamp => codes::SEARCH_OFFSET_BY_TIMESTAMP,
-    };
-    let mut command = RemotingCommand::request(code);
-    match (policy, request.timestamp) {
+    let bound = match (policy, request.timestamp) {
+        (QueryOffsetPolicy::Beginning, _) => QueueBound::First,
+        (QueryOffsetPolicy::End, _) => QueueBound::End,
+        (QueryOffsetPolicy::Timestamp, Some(timestamp)) => QueueBound::FirstSince(time_ms(timestamp)),
         (QueryOffsetPolicy::Timestamp, None) => {
             return Err(GrpcError::new(Code::BadRequest, "the timestamp is missing"));
         }
-        (QueryOffsetPolicy::Timestamp, Some(timestamp)) => SearchOffsetHeader {
-            topic: &queue.topic,
-            queue: queue.number,
-            timestamp: time_ms(timestamp),
-            boundary: None,
-        }
-        .encode(&mut command.fields),
-        _ => QueueHeader {
-            topic: &queue.topic,
-            queue: queue.number,
-            committed: None,
-        }
-        .encode(&mut command.fields),
-    }
+    };
+    let (broker, query) = (&call.server.broker, BoundQuery::new(&queue.topic, queue.number, bound));
     Ok(QueryOffsetResponse {
         status: Some(ok()),
-        offset: offset_in(&dispatch(&call, command).await?)?,
+        offset: counted(broker, bound_code(bound), offset::find(broker, query))
+            .await?
+            .value,
     })
 }
 
@@ -215,44 +184,30 @@ pub(super) async fn pull(call: CallContext, request: PullMessageRequest) -> Resu
     check_offset(request.offset)?;
     let (expression_type, expression) = filter::expression(request.filter_expression.as_ref());
     let waits = request.long_polling_timeout.and_then(millis).unwrap_or(0);
-    let waits = waits.min(i64::try_from(POLLING_MS_MAX).unwrap_or(i64::MAX));
-    let mut command = RemotingCommand::request(codes::PULL_MESSAGE);
-    let header = PullMessageHeader {
-        consumer_group: &group,
-        topic: &queue.topic,
-        queue: queue.number,
-        queue_offset: request.offset,
-        max_messages: request.batch_size.clamp(1, PULL_MESSAGES_MAX as i32),
-        sys_flag: if waits > 0 {
-            SYS_SUBSCRIPTION | SYS_SUSPEND
-        } else {
-            SYS_SUBSCRIPTION
-        },
-        commit_offset: 0,
-        suspend_timeout_millis: waits,
-        subscription: Some(expression),
-        subscription_version: 0,
-        expression_type,
-        max_message_bytes: None,
-        request_source: None,
-    };
-    header.encode(&mut command.fields);
-    let response = dispatch(&call, command).await?;
-    let status = match response.code {
+    let (broker, origin) = (&call.server.broker, call.origin());
+    let messages_max = usize::try_from(request.batch_size).unwrap_or_default();
+    let mut wanted = PullRequest::new(&group, &queue.topic, queue.number, request.offset, messages_max);
+    wanted.suspend = PullRequest::suspend_for(waits.min(i64::try_from(POLLING_MS_MAX).unwrap_or(i64::MAX)));
+    wanted.selector = MessageSelector::filter(&broker.clients.filters, expression_type, expression)?;
+    let code = |pulled: &PullResponse| pulled.result.status.code(request.offset);
+    let pulled = counted_as(
+        broker,
+        codes::PULL_MESSAGE,
+        pull::pull(broker, &mut wanted, &origin),
+        code,
+    )
+    .await?;
+    let status = match code(&pulled) {
         response::SUCCESS => ok(),
-        response::PULL_NOT_FOUND | response::PULL_RETRY_IMMEDIATELY => {
-            GrpcError::new(Code::MessageNotFound, "no new message").status(&call.caller)
-        }
         response::PULL_OFFSET_MOVED => {
             GrpcError::new(Code::IllegalOffset, "the queue has no message at this offset").status(&call.caller)
         }
-        code => return Err(Failure::with_code(code, response.remark.unwrap_or_default()).into()),
+        _ => GrpcError::new(Code::MessageNotFound, "no new message").status(&call.caller),
     };
-    let header = PullMessageResponseHeader::decode(&response.fields).map_err(Failure::from)?;
-    let found = (response.code == response::SUCCESS).then(|| split_records(&call, &response.body, namespace));
+    let found = (!pulled.body.is_empty()).then(|| split_records(&call, &pulled.body, namespace));
     Ok(PullStream {
         status: Some(status),
-        next: Some(header.next_begin_offset),
+        next: Some(pulled.result.next_offset),
         found: found.transpose()?,
     })
 }

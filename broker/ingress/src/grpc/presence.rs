@@ -9,14 +9,13 @@ use flotilla_api::grpc::{
     NotifyClientTerminationResponse, QueryAssignmentRequest,
 };
 use flotilla_api::remoting::bodies::{ConsumeFromWhere, ConsumeType, ConsumerData, HeartbeatData, MessageModel};
-use flotilla_api::remoting::codes::request as codes;
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::consumer::UnregisterClientHeader;
+use flotilla_api::remoting::frame::VERSION;
 use flotilla_cluster::access::permissions::grpc::GroupMembership;
 use flotilla_cluster::clients::connection_table::Connection;
 use flotilla_cluster::context::Origin;
 use flotilla_handlers::heartbeat as members;
-use flotilla_handlers::pop;
+use flotilla_service::requests::membership::{Heartbeat, Unregister};
+use flotilla_service::start_offsets::store_start_offsets;
 use tokio::time::timeout;
 
 use super::caller::GrpcCaller;
@@ -38,7 +37,7 @@ pub(super) async fn register(
     for consumer in &data.consumers {
         for subscription in &consumer.subscriptions {
             let (topic, subscribed_ms) = (&subscription.topic, subscription.sub_version);
-            pop::store_start_offsets(&server.broker, &consumer.group_name, topic, subscribed_ms);
+            store_start_offsets(&server.broker, &consumer.group_name, topic, subscribed_ms);
         }
     }
     announce(server, caller, data, stream).await
@@ -79,7 +78,7 @@ pub(super) async fn route_queried(call: &CallContext, topic: &str) {
     if is_new
         && call.check_owner(&client).is_ok()
         && call.authorize(&consume).is_ok()
-        && let Some(stored) = pop::store_start_offsets(broker, consumer_group, topic, broker.clock.now_ms())
+        && let Some(stored) = store_start_offsets(broker, consumer_group, topic, broker.clock.now_ms())
     {
         // During an election the task goes on after the response.
         let _ = timeout(START_TIMEOUT, stored).await;
@@ -93,10 +92,13 @@ async fn announce(
     data: &HeartbeatData,
     stream: &Arc<Connection>,
 ) -> Result<(), GrpcError> {
-    let mut request = RemotingCommand::request(codes::HEART_BEAT).with_body(data.to_bytes());
-    request.language = caller.language;
+    let heartbeat = Heartbeat {
+        data: data.clone(),
+        language: caller.language,
+        version: VERSION,
+    };
     let origin = Origin::client(&server.broker, stream);
-    GrpcError::check_response(&members::heartbeat(&server.broker, &request, &origin).await?)
+    Ok(members::heartbeat(&server.broker, heartbeat, &origin).await?)
 }
 
 /// Describes a gRPC consumer as a remoting heartbeat does, without its subscriptions.
@@ -175,15 +177,12 @@ pub(super) async fn terminate(
         .iter()
         .map(|consumer| (None, Some(consumer.group_name.as_str())));
     for (producer_group, consumer_group) in producers.chain(consumers) {
-        let mut request = RemotingCommand::request(codes::UNREGISTER_CLIENT);
-        let header = UnregisterClientHeader {
-            client_id: &caller.client_id,
-            producer_group,
-            consumer_group,
+        let request = Unregister {
+            client_id: caller.client_id.clone(),
+            producer_group: producer_group.map(str::to_owned),
+            consumer_group: consumer_group.map(str::to_owned),
         };
-        header.encode(&mut request.fields);
-        let origin = Origin::client(&server.broker, &client.stream);
-        GrpcError::check_response(&members::unregister(&server.broker, &request, &origin).await?)?;
+        members::unregister(&server.broker, request, &Origin::client(&server.broker, &client.stream)).await?;
     }
     release(&call).await;
     Ok(NotifyClientTerminationResponse { status: Some(ok()) })

@@ -20,8 +20,6 @@ use super::{CallContext, filter, lite, namespaces, presence};
 
 /// Minimum invisible time that a consumer may request.
 const INVISIBLE_MS_MIN: i64 = 10_000;
-/// A new consumer group starts at the end of each queue.
-const FROM_LAST: i32 = 1;
 /// The invisible time while the feature level does not allow renewal.
 const UNRENEWED_MS: i64 = 15 * 60_000;
 /// A deadline below this is too short for long polling.
@@ -77,7 +75,7 @@ async fn receive_unless(
         max: request.batch_size.clamp(1, POP_MESSAGES_MAX as i32),
         invisible_ms,
         until: Instant::now() + wait,
-        init_mode: FROM_LAST,
+        from_first: false,
         subscribed_ms: client.and_then(|client| presence::subscribed_ms(&client, &group, &topic)),
         expression_type,
         expression,

@@ -7,10 +7,8 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_api::remoting::codes::response;
-use flotilla_base::error::Failure;
-use flotilla_base::process::runner::Scope;
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_base::error::{ErrorKind, Failure};
+use flotilla_base::process::runner::{Next, Outcome, Schedule, Scope, Task};
 use flotilla_cluster::context::{Broker, RoutingKey};
 use flotilla_handlers::pop::{self, PoppedMessage};
 use flotilla_service::members::membership;
@@ -19,8 +17,8 @@ use futures_util::stream::{self, StreamExt};
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::GrpcServer;
-use super::acknowledge::{self, Attempt};
+use super::acknowledge::Attempt;
+use super::{GrpcServer, acknowledge};
 
 /// The invisible time that each renewal grants.
 pub(super) const RENEWAL_MS: i64 = 60_000;
@@ -89,8 +87,8 @@ async fn renew(server: Arc<GrpcServer>, received: PoppedMessage) -> bool {
             .unacked
             .record_renewal(&ack, requested_at + Duration::from_millis(RENEWAL_MS.unsigned_abs())),
         // It was acknowledged on another node, or redelivered to another client.
-        Err(Failure::Final { code, remark }) if code != response::SYSTEM_BUSY => {
-            debug!(code, remark, ?ack, "message is no longer held by its client");
+        Err(Failure::Final { kind, remark }) if kind != ErrorKind::Overloaded => {
+            debug!(?kind, remark, ?ack, "message is no longer held by its client");
             server.unacked.forget(&ack);
         }
         Err(failure) => {

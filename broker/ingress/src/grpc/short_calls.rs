@@ -15,7 +15,7 @@ use flotilla_cluster::clients::REQUESTS_IN_FLIGHT_MAX;
 use flotilla_cluster::clients::incoming::FREE_FRAME_BYTES;
 use flotilla_cluster::context::Broker;
 use flotilla_handlers::router;
-use flotilla_service::forward::bundle::{Bundle, Bundler, CompletedSend, UnbundledSend};
+use flotilla_service::bundle::{Bundle, Bundler, CompletedSend, UnbundledSend};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -198,15 +198,17 @@ impl PendingSend {
         let response = async {
             let stored = match progress {
                 SendProgress::Started(sent) => router::resume_produce(broker, *sent, &origin).await,
-                SendProgress::NotStarted(outgoing) => router::handle_produce(broker, outgoing.message(), &origin).await,
+                SendProgress::NotStarted(outgoing) => router::handle_produce(broker, outgoing.message(), &origin)
+                    .await
+                    .map(|produced| produced.stored),
             };
-            single.response(&call.caller, stored.map(|produced| produced.stored))
+            single.response(&call.caller, stored)
         };
         reply_unless_reset(&call, respond, response).await
     }
 }
 
-/// Serves a send that is rejected or does not qualify for the fast path.
+/// Serves a send that is rejected or cannot join a bundle.
 async fn send_alone(
     call: CallContext,
     request: Result<SendMessageRequest, GrpcError>,

@@ -8,18 +8,13 @@ use std::str::FromStr;
 use flotilla_api::grpc::{
     Code, EndTransactionRequest, EndTransactionResponse, TransactionResolution, TransactionSource,
 };
-use flotilla_api::remoting::codes::request as codes;
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::transaction::{COMMIT, EndTransactionHeader, ROLLBACK};
-use flotilla_api::remoting::signature;
+use flotilla_base::error::ErrorKind;
 use flotilla_handlers::end_transaction;
-use flotilla_service::leader::end_transaction::CLIENT_ADDRESS;
+use flotilla_service::requests::stored_message::{Decision, EndTransaction};
 
 use super::error::{GrpcError, ok};
 use super::{CallContext, names, namespaces};
 
-/// The producer has not decided yet.
-const UNDECIDED: i32 = 0;
 const DIGITS: usize = 16;
 
 /// The location of a half message, which clients see as the transaction id.
@@ -57,10 +52,10 @@ pub(super) async fn end(
     call: CallContext,
     request: EndTransactionRequest,
 ) -> Result<EndTransactionResponse, GrpcError> {
-    let outcome = match request.resolution() {
-        TransactionResolution::Commit => COMMIT,
-        TransactionResolution::Rollback => ROLLBACK,
-        TransactionResolution::Unspecified => UNDECIDED,
+    let decision = match request.resolution() {
+        TransactionResolution::Commit => Some(Decision::Commit),
+        TransactionResolution::Rollback => Some(Decision::RollBack),
+        TransactionResolution::Unspecified => None,
     };
     let from_check = request.source() == TransactionSource::SourceServerCheck;
     let namespace = namespaces::added(request.topic.as_ref());
@@ -77,36 +72,32 @@ pub(super) async fn end(
             "the transaction id was not issued by this cluster",
         )
     })?;
-    let mut command = RemotingCommand::request(codes::END_TRANSACTION);
-    let header = EndTransactionHeader {
-        topic: Some(&topic),
-        producer_group: &topic,
-        transaction_state_offset: half.id,
+    let user = call.user();
+    let mut ended = EndTransaction {
+        waiting_id: half.id,
         position: half.position,
-        outcome,
-        from_check: Some(from_check),
         message_id: &request.message_id,
-        transaction_id: Some(&request.message_id),
+        producer_group: &topic,
+        topic: Some(&topic),
+        decision,
+        is_from_check: from_check,
+        user,
+        client_address: user.map(|_| call.caller.address.ip()),
     };
-    header.encode(&mut command.fields);
-    if let Some(user) = call.user() {
-        command.fields.set(signature::USER, user);
-        command.fields.set(CLIENT_ADDRESS, call.caller.address.ip().to_string());
-    }
-    let origin = call.origin();
-    let broker = &call.server.broker;
-    let response = end_transaction::route(broker, &command, &origin).await;
-    if let Err(error) = response
-        .map_err(GrpcError::from)
-        .and_then(|response| GrpcError::check_response(&response))
-    {
+    let (broker, origin) = (&call.server.broker, call.origin());
+    if let Err(failure) = end_transaction::end(broker, &ended, &origin).await {
         // The half message may have gone to the plain topic before the namespaced one existed. The leader checks permissions
         // on the stored topic.
-        let plain = namespaces::unqualified(&namespace, &topic).filter(|_| error.code == Code::InternalServerError);
-        let Some(plain) = plain else { return Err(error) };
-        command.fields.set("producerGroup", plain);
-        let response = end_transaction::route(broker, &command, &origin).await?;
-        GrpcError::check_response(&response).map_err(|_| error)?;
+        let plain = namespaces::unqualified(&namespace, &topic).filter(|_| failure.kind() == ErrorKind::Rejected);
+        ended.producer_group = plain.as_deref().ok_or_else(|| failure.clone())?;
+        let again = end_transaction::end(broker, &ended, &origin).await;
+        again.map_err(|again| {
+            if again.kind() == ErrorKind::Rejected {
+                failure
+            } else {
+                again
+            }
+        })?;
     }
     Ok(EndTransactionResponse { status: Some(ok()) })
 }

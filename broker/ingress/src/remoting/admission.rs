@@ -13,19 +13,18 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use flotilla_api::remoting::codes::request as codes;
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::query::ViewMessageHeader;
+use flotilla_api::remoting::frame::{Envelope, SendFrame, SendSignature};
 use flotilla_api::remoting::headers::send::SendBackHeader;
 use flotilla_api::remoting::signature;
 use flotilla_api::{light, message as wire, properties};
 use flotilla_base::error::Failure;
 use flotilla_base::process::metrics::Metrics;
-use flotilla_cluster::access::permissions::{self, remoting};
-use flotilla_cluster::access::{Access, AccessDenied, Action, AuthenticatedUser, Resource};
-use flotilla_cluster::context::envelopes::body_of;
+use flotilla_cluster::access::permissions::remoting;
+use flotilla_cluster::access::{Access, AccessDenied, Action, AuthenticatedUser, Resource, permissions};
 use flotilla_cluster::context::{Broker, Origin};
-use flotilla_handlers::client_info;
-use flotilla_handlers::router;
-use flotilla_service::leader::end_transaction::CLIENT_ADDRESS;
+use flotilla_handlers::{client_info, message, router};
+use flotilla_service::remoting::stored_message::CLIENT_ADDRESS;
+use flotilla_service::requests::stored_message::ViewMessage;
 
 /// Returns whether a request needs only one synchronous check before it is executed.
 pub fn is_checked_inline(code: i32) -> bool {
@@ -53,10 +52,41 @@ pub fn check(
     match authorize(&broker.access, &request, client) {
         Ok(_) => ControlFlow::Continue(request),
         Err(failure) => {
-            let response = reject_unrouted(&broker.metrics, &request, failure);
+            let response = reject_unrouted(&broker.metrics, request.envelope(), failure);
             ControlFlow::Break((!request.is_one_way()).then_some(response))
         }
     }
+}
+
+/// Like [`check`], for a send that was decoded in place. `signed` is a buffer for its signed fields.
+pub fn check_send(
+    broker: &Broker,
+    (send, credentials): &(SendFrame<'_>, SendSignature<'_>),
+    client: SocketAddr,
+    signed: &mut Vec<u8>,
+) -> ControlFlow<Option<RemotingCommand>> {
+    let access = &broker.access;
+    credentials.signed_fields(signed);
+    let caller = authenticate(
+        access,
+        credentials.user,
+        credentials.signature,
+        &[signed, send.body],
+        client,
+    );
+    let checked = caller.and_then(|caller| match caller.is_super {
+        true => Ok(()),
+        false => remoting::check_send(
+            send.header.topic,
+            send.header.properties.unwrap_or_default(),
+            &mut |actions, resource| access.authorize_any(&caller, actions, resource),
+        ),
+    });
+    let Err(failure) = checked else {
+        return ControlFlow::Continue(());
+    };
+    let response = reject_unrouted(&broker.metrics, send.envelope, failure);
+    ControlFlow::Break((!send.envelope.is_one_way()).then_some(response))
 }
 
 /// Like [`router::handle`], with the checks that are asynchronous or repeated. Returns a rejection even for a one-way
@@ -71,7 +101,7 @@ pub async fn handle(
     let mut changes = broker.access.changes();
     let caller = match authorize(&broker.access, &request, client) {
         Ok(caller) => caller,
-        Err(failure) => return Some(reject_unrouted(&broker.metrics, &request, failure)),
+        Err(failure) => return Some(reject_unrouted(&broker.metrics, request.envelope(), failure)),
     };
     if request.code == codes::HEART_BEAT
         && let Some(connection) = &origin.connection
@@ -86,7 +116,7 @@ pub async fn handle(
     match (request.code, limited) {
         (codes::CONSUMER_SEND_MSG_BACK | codes::CONSUME_MESSAGE_DIRECTLY, Some(caller)) => {
             if let Err(failure) = check_redeliver(broker, &caller, &request).await {
-                return Some(reject_unrouted(&broker.metrics, &request, failure));
+                return Some(reject_unrouted(&broker.metrics, request.envelope(), failure));
             }
             router::handle(broker, request, origin).await
         }
@@ -106,7 +136,7 @@ pub async fn handle(
                     answer = &mut handled => return answer,
                     Ok(()) = changes.changed() => {
                         if let Err(failure) = authorize(&broker.access, &original, client) {
-                            return Some(reject(&broker.metrics, &original, failure));
+                            return Some(reject(&broker.metrics, original.envelope(), failure));
                         }
                     }
                 }
@@ -125,7 +155,17 @@ fn authorize(
     if remoting::is_public(request.code) {
         return Ok(None);
     }
-    let caller = authenticate(access, request, client)?;
+    let (user, signed) = (
+        request.fields.get(signature::USER),
+        request.fields.get(signature::SIGNATURE),
+    );
+    let caller = authenticate(
+        access,
+        user,
+        signed,
+        &[&signature::signed_fields(request), &request.body],
+        client,
+    )?;
     // Skip parsing the body for super users.
     if !caller.is_super {
         remoting::check(request, &mut |actions, resource| {
@@ -137,21 +177,20 @@ fn authorize(
 
 fn authenticate(
     access: &Access,
-    request: &RemotingCommand,
+    user: Option<&str>,
+    signed: Option<&str>,
+    content: &[&[u8]],
     client: SocketAddr,
-) -> Result<AuthenticatedUser, AccessDenied> {
-    let user = request.fields.get(signature::USER).filter(|user| !user.is_empty());
-    let user = user.ok_or(AccessDenied::Unauthenticated)?;
-    let signed = request.fields.get(signature::SIGNATURE).unwrap_or_default();
+) -> Result<AuthenticatedUser, Failure> {
+    let user = user
+        .filter(|user| !user.is_empty())
+        .ok_or(AccessDenied::Unauthenticated)?;
     // The decoder needs some spare bytes. Input that is too long or not Base64 counts as an invalid signature.
     let mut decoded = [0; signature::SIGNATURE_BYTES + 4];
-    let length = BASE64.decode_slice(signed, &mut decoded).unwrap_or_default();
-    access.verify_signature(
-        user,
-        &[&signature::signed_fields(request), &request.body],
-        &decoded[..length],
-        client.ip(),
-    )
+    let length = BASE64
+        .decode_slice(signed.unwrap_or_default(), &mut decoded)
+        .unwrap_or_default();
+    Ok(access.verify_signature(user, content, &decoded[..length], client.ip())?)
 }
 
 /// Both requests deliver the message at a position to a consumer group, so the user must be allowed to read its topic.
@@ -164,10 +203,12 @@ async fn check_redeliver(
         codes::CONSUMER_SEND_MSG_BACK => (SendBackHeader::decode(&request.fields)?.position, &[Action::Sub]),
         _ => (client_info::position_to_consume(request)?, &[Action::Sub, Action::Get]),
     };
-    let mut question = RemotingCommand::request(codes::VIEW_MESSAGE_BY_ID);
-    ViewMessageHeader { position, topic: None }.encode(&mut question.fields);
-    let message = (broker.as_client.request)(broker, question).await?;
-    check_readable(&broker.access, caller, actions, &body_of(message)?)
+    let view = ViewMessage {
+        position,
+        or_waiting: true,
+    };
+    let message = message::view(broker, &view, &Origin::local(broker)).await?;
+    check_readable(&broker.access, caller, actions, &message)
 }
 
 /// Checks that the caller may perform one of `actions` on the topic of every message in a response body.
@@ -186,14 +227,14 @@ fn check_readable(access: &Access, caller: &AuthenticatedUser, actions: &[Action
 }
 
 /// Counts and rejects a request that never reaches the router.
-fn reject_unrouted(metrics: &Metrics, request: &RemotingCommand, failure: Failure) -> RemotingCommand {
+fn reject_unrouted(metrics: &Metrics, request: Envelope, failure: Failure) -> RemotingCommand {
     let name = codes::name(request.code).unwrap_or("unknown");
     metrics.requests.with_label_values(&[name]).inc();
     reject(metrics, request, failure)
 }
 
-fn reject(metrics: &Metrics, request: &RemotingCommand, failure: Failure) -> RemotingCommand {
-    let response = failure.fill_response(RemotingCommand::response(request, 0));
+fn reject(metrics: &Metrics, request: Envelope, failure: Failure) -> RemotingCommand {
+    let response = failure.fill_response(request.response(0));
     if !request.is_one_way() {
         let responses = &metrics.responses;
         responses.with_label_values(&[&response.code.to_string()]).inc();

@@ -22,7 +22,6 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, Bytes, BytesMut};
 use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_base::error::Failure;
 use flotilla_base::process::tasks::stopped;
 use flotilla_base::tls::WithTls;
 use flotilla_cluster::clients::REQUESTS_IN_FLIGHT_MAX;
@@ -30,7 +29,7 @@ use flotilla_cluster::clients::connection_table::Connection;
 use flotilla_cluster::clients::incoming::{BudgetPermit, NextFrame, ReadBuffer};
 use flotilla_cluster::clients::response_budget::ResponseBudget;
 use flotilla_cluster::context::Broker;
-use flotilla_service::forward::bundle;
+use flotilla_service::bundle;
 use flotilla_service::members::membership;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -370,8 +369,7 @@ pub(crate) fn stalled_max(budget: &ResponseBudget) -> Duration {
 
 /// Builds a rejection, or `None` for a one-way request.
 fn rejection(request: &RemotingCommand, code: i32) -> Option<RemotingCommand> {
-    let response = RemotingCommand::response(request, response::SUCCESS);
-    (!request.is_one_way()).then(|| Failure::with_code(code, "this node is stopping").fill_response(response))
+    (!request.is_one_way()).then(|| RemotingCommand::response(request, code).with_remark("this node is stopping"))
 }
 
 /// Returns whether this is a send from a client that supports GO_AWAY.

@@ -1,7 +1,7 @@
 //! Drives the requests in flight on one connection and collects their responses.
 //!
 //! Each request is a future, first polled in arrival order. Sends that arrive together are bundled
-//! ([`flotilla_service::forward::bundle`]), but never overtake a send that has not started yet. Acknowledgements are
+//! ([`flotilla_service::bundle`]), but never overtake a send that has not started yet. Acknowledgements are
 //! bundled too ([`flotilla_cluster::clients::ack_bundles`]).
 
 use std::future::ready;
@@ -18,9 +18,9 @@ use flotilla_cluster::clients::connection_table::Connection;
 use flotilla_cluster::clients::incoming::{BudgetPermit, ReadBuffer};
 use flotilla_cluster::context::{Broker, Origin};
 use flotilla_handlers::router;
-use flotilla_service::forward::bundle::{self, Bundle, Bundler, CompletedSend, UnbundledSend};
-use flotilla_service::leader::pop::ack::{decode_ack, decode_plain_ack};
-use flotilla_service::leader::send;
+use flotilla_service::bundle::{self, Bundle, Bundler, CompletedSend, UnbundledSend};
+use flotilla_service::remoting::ack::{decode_ack, decode_plain_ack};
+use flotilla_service::remoting::send;
 use flotilla_state::PopAck;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -99,17 +99,26 @@ impl InFlightRequests {
         self.push_boxed(1, outlives_client, served.boxed());
     }
 
-    /// Takes the sends at the front of `input` that need no [`RemotingCommand`]. Returns whether there were any.
+    /// Takes the sends at the front of `input` that can be decoded in place, and treats them like [`Self::push_sends`]. Returns whether
+    /// there were any.
     pub fn take_sends(&mut self, input: &mut ReadBuffer) -> bool {
-        if self.broker.access.is_enabled() || self.connection.sends_to_begin.load(Ordering::Relaxed) > 0 {
+        if self.connection.sends_to_begin.load(Ordering::Relaxed) > 0 {
             return false;
         }
         let (bytes, mut bundler, mut unescaped) = (input.buffered().len(), None, String::new());
+        let mut signed = Vec::new();
         let took = input.take_in_place(|frame| {
-            let Some(send) = frame::read_send(frame, &mut unescaped) else {
+            let Some(read @ (send, _)) = &frame::read_signed_send(frame, &mut unescaped) else {
                 return false;
             };
             bundle::single_message(&send.header, send.body).is_some_and(|message| {
+                if self.broker.access.is_enabled()
+                    && let ControlFlow::Break(rejection) =
+                        admission::check_send(&self.broker, read, self.connection.peer, &mut signed)
+                {
+                    self.push_boxed(1, false, ready(Completion::One(rejection)).boxed());
+                    return true;
+                }
                 let bundler = bundler.get_or_insert_with(|| self.bundler(bytes / frame.len()));
                 let added = bundler.add(&self.broker, Some(&self.connection.lanes), send.envelope, message, ());
                 added.is_ok()
@@ -167,7 +176,8 @@ impl InFlightRequests {
     fn add(&mut self, bundler: &mut Bundler<()>, request: RemotingCommand) -> Option<RemotingCommand> {
         let request = self.admit(request)?;
         let lanes = Some(&self.connection.lanes);
-        let is_added = bundle::bundlable_message(&request).is_some_and(|message| {
+        let message = send::decode(&request).ok().and_then(|message| message.addressed());
+        let is_added = message.is_some_and(|message| {
             bundler
                 .add(&self.broker, lanes, request.envelope(), message, ())
                 .is_ok()
@@ -233,7 +243,7 @@ impl InFlightRequests {
 
     fn resume_send(&mut self, sent: UnbundledSend) {
         let (broker, connection) = (self.broker.clone(), self.connection.clone());
-        let is_one_way = sent.request.is_one_way();
+        let is_one_way = sent.envelope.is_one_way();
         let served = async move {
             let origin = Origin::client(&broker, &connection);
             Completion::One(router::handle_started_send(&broker, sent, origin).await)
@@ -285,7 +295,7 @@ async fn serve_bundle(broker: Arc<Broker>, bundle: Bundle<()>) -> Completion {
         }
         match done.outcome {
             Ok(stored) => {
-                let header = send::response(&mut id, done.store_host, done.message, &stored);
+                let header = send::response_header(&mut id, done.store_host, done.message, &stored);
                 header.encode_frame(done.envelope, &mut responses);
             }
             Err(failure) => failure

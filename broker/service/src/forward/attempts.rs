@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_api::remoting::codes::response;
-use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::error::Failure;
 use flotilla_cluster::clients::lanes::LaneTicket;
 use flotilla_cluster::context::leader_retry::{AttemptTarget, LeaderRetry, NextAttempt};
@@ -19,27 +17,27 @@ use super::Idempotency;
 const DEADLINE_MARGIN: Duration = Duration::from_millis(150);
 
 #[derive(Debug)]
-pub(super) struct Attempts {
-    pub(super) idempotency: Idempotency,
+pub(crate) struct Attempts {
+    pub(crate) idempotency: Idempotency,
     /// Orders the send among the sends of its connection.
-    pub(super) ticket: Option<LaneTicket>,
-    pub(super) timeout: Duration,
-    pub(super) deadline: Instant,
-    pub(super) retry_loop: LeaderRetry,
+    pub(crate) ticket: Option<LaneTicket>,
+    pub(crate) timeout: Duration,
+    pub(crate) deadline: Instant,
+    pub(crate) retry_loop: LeaderRetry,
     /// The Raft group and the sequence number assigned for it.
-    pub(super) sequence: Option<(u16, ForwardMark)>,
+    pub(crate) sequence: Option<(u16, ForwardMark)>,
     /// Set by the first attempt with an unknown outcome. After that, only a success is conclusive.
     uncertain: Option<(u16, Failure)>,
     /// The failure to report if no retry succeeds, and when to retry.
-    pub(super) pending_retry: Option<Box<(Failure, NextAttempt)>>,
+    pub(crate) pending_retry: Option<Box<(Failure, NextAttempt)>>,
 }
 
 impl Attempts {
-    pub(super) fn new(idempotency: Idempotency, ticket: Option<LaneTicket>, timeout: Duration) -> Self {
+    pub(crate) fn new(idempotency: Idempotency, ticket: Option<LaneTicket>, timeout: Duration) -> Self {
         Self::started_at(Instant::now(), idempotency, ticket, timeout)
     }
 
-    pub(super) fn started_at(
+    pub(crate) fn started_at(
         started_at: Instant,
         idempotency: Idempotency,
         ticket: Option<LaneTicket>,
@@ -65,12 +63,12 @@ impl Attempts {
     }
 
     /// Returns the Raft group that may have applied the request. Only that group can deduplicate a retry.
-    pub(super) fn uncertain_group(&self) -> Option<u16> {
+    pub(crate) fn uncertain_group(&self) -> Option<u16> {
         self.uncertain.as_ref().map(|(before, _)| *before)
     }
 
     /// Returns the sequence number by which the Raft group deduplicates the send. Retries to the same group reuse it.
-    pub(super) fn mark(&mut self, broker: &Broker, raft_group: u16) -> Option<ForwardMark> {
+    pub(crate) fn mark(&mut self, broker: &Broker, raft_group: u16) -> Option<ForwardMark> {
         let mark = (self.idempotency == Idempotency::Deduplicated).then(|| match self.sequence {
             Some((before, mark)) if before == raft_group => mark,
             _ => self.sequence.insert((raft_group, broker.sequences.next(raft_group))).1,
@@ -83,17 +81,16 @@ impl Attempts {
 
     /// Records the outcome of an attempt. Returns the result for the client, or `None` if the request should be
     /// retried.
-    pub(super) fn record_outcome(
+    pub(crate) fn record_outcome<T>(
         &mut self,
         broker: &Arc<Broker>,
         key: RoutingKey<'_>,
         target: AttemptTarget<'_>,
-        outcome: Result<RemotingCommand, Failure>,
-    ) -> Option<Result<RemotingCommand, Failure>> {
-        match (outcome, &self.uncertain) {
-            (Ok(response), Some((_, failure))) if response.code != response::SUCCESS => Some(Err(failure.clone())),
-            (Ok(response), _) => {
-                if self.idempotency == Idempotency::Deduplicated && response.code == response::SUCCESS {
+        outcome: Result<T, Failure>,
+    ) -> Option<Result<T, Failure>> {
+        match outcome {
+            Ok(response) => {
+                if self.idempotency == Idempotency::Deduplicated {
                     if broker.directory.is_owner_unconfirmed(key) {
                         broker.directory.confirm_owner(key, target.group);
                     }
@@ -103,12 +100,12 @@ impl Attempts {
                 }
                 Some(Ok(response))
             }
-            (Err(failure), _) => self.record_failure(broker, key, target, failure).map(Err),
+            Err(failure) => self.record_failure(broker, key, target, failure).map(Err),
         }
     }
 
     /// [`Attempts::record_outcome`] for a failed attempt.
-    pub(super) fn record_failure(
+    pub(crate) fn record_failure(
         &mut self,
         broker: &Arc<Broker>,
         key: RoutingKey<'_>,

@@ -16,17 +16,27 @@ use flotilla_raft_store::leadership::Leadership;
 use tokio::time::Instant;
 
 use super::{FORWARD_TIMEOUT, GroupRequest, call, rpc_of, send_rpc};
-use crate::failures::overloaded;
+use crate::remoting::RemotingForm;
 
 /// Forwards a long poll that lasts up to `timeout`.
-pub async fn long_poll_at_owner(
+pub async fn long_poll_at_owner<R: RemotingForm>(
+    broker: &Arc<Broker>,
+    key: RoutingKey<'_>,
+    request: &R,
+    origin: &Origin,
+    timeout: Duration,
+) -> Result<R::Response, Failure> {
+    request.decode_response(forward_encoded(broker, key, &request.encode(), origin, timeout).await?)
+}
+
+async fn forward_encoded(
     broker: &Arc<Broker>,
     key: RoutingKey<'_>,
     request: &RemotingCommand,
     origin: &Origin,
     timeout: Duration,
 ) -> Result<RemotingCommand, Failure> {
-    let full = || overloaded("too many long polls on this node");
+    let full = || Failure::overloaded("too many long polls on this node");
     let is_pull = matches!(request.code, request::PULL_MESSAGE | request::LITE_PULL_MESSAGE);
     // A pop has its permit already.
     let _permit = match is_pull && !timeout.is_zero() {

@@ -11,9 +11,7 @@
 //! outcome. `LeaderRetry` decides when to retry; meanwhile the sends of a connection to one queue stay in order
 //! ([`flotilla_cluster::clients::lanes`]).
 
-mod attempts;
-pub mod bundle;
-mod dispatch;
+pub(crate) mod attempts;
 mod long_poll;
 
 use std::borrow::Cow;
@@ -27,30 +25,42 @@ use std::time::Duration;
 
 use attempts::Attempts;
 use bytes::Bytes;
-use flotilla_api::names;
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::send::SendFields;
 use flotilla_base::error::Failure;
 use flotilla_base::peer::CallRequest;
 use flotilla_cluster::clients::lanes::{LaneError, LaneTicket, SendRoute};
 use flotilla_cluster::context::calls::{ForwardedRequest, PeerCall};
-pub use flotilla_cluster::context::leader_retry::FORWARD_TIMEOUT;
 use flotilla_cluster::context::leader_retry::{AttemptTarget, classify_rpc_error};
 use flotilla_cluster::context::replies::decode_reply;
-use flotilla_cluster::context::{Broker, Directory, Leaderships, Origin, RoutingKey};
+use flotilla_cluster::context::{Broker, Leaderships, Origin, RoutingKey};
 use flotilla_controller::features::Feature;
 use flotilla_raft_store::leadership::Leadership;
+use flotilla_replica::Replica;
 use flotilla_state::ForwardMark;
+use futures_util::future::BoxFuture;
 use futures_util::poll;
 use tokio::task::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
-use crate::leader;
+use crate::remoting::RemotingForm;
+
+pub use flotilla_cluster::context::leader_retry::FORWARD_TIMEOUT;
 
 pub use self::long_poll::long_poll_at_owner;
 
 /// How long to wait for the previous leader's response after a new leader is known.
 const OLD_LEADER_GRACE: Duration = Duration::from_millis(100);
+
+/// A request that the leader of a Raft group serves. `leader/mod.rs` has the implementations.
+pub trait LeaderRequest: RemotingForm + Sync {
+    /// Serves the request on this node, or fails with `NotLeader`. A send is proposed before the first poll returns.
+    fn serve<'a>(
+        &'a self,
+        broker: &'a Arc<Broker>,
+        replica: &'a Arc<Replica>,
+        origin: &'a Origin,
+    ) -> BoxFuture<'a, Result<Self::Response, Failure>>;
+}
 
 /// A request addressed to a Raft group.
 #[derive(Clone, Copy, Debug)]
@@ -73,51 +83,27 @@ pub enum Idempotency {
 }
 
 /// Executes `request` at the leader of the owning Raft group, on this node or one hop away.
-///
-/// Neither this nor the wrappers it calls are async functions, because each future would store another copy of the
-/// arguments.
-pub fn to_owner(
-    broker: &Arc<Broker>,
-    key: RoutingKey<'_>,
-    request: &RemotingCommand,
-    origin: &Origin,
+pub fn to_owner<'a, R: LeaderRequest>(
+    broker: &'a Arc<Broker>,
+    key: RoutingKey<'a>,
+    request: &'a R,
+    origin: &'a Origin,
     idempotency: Idempotency,
-) -> impl Future<Output = Result<RemotingCommand, Failure>> + Send {
+) -> BoxFuture<'a, Result<R::Response, Failure>> {
     to_owner_with_timeout(broker, key, request, origin, idempotency, FORWARD_TIMEOUT)
 }
 
 /// Like [`to_owner`], with a custom timeout.
-pub fn to_owner_with_timeout(
-    broker: &Arc<Broker>,
-    key: RoutingKey<'_>,
-    request: &RemotingCommand,
-    origin: &Origin,
+pub fn to_owner_with_timeout<'a, R: LeaderRequest>(
+    broker: &'a Arc<Broker>,
+    key: RoutingKey<'a>,
+    request: &'a R,
+    origin: &'a Origin,
     idempotency: Idempotency,
     timeout: Duration,
-) -> impl Future<Output = Result<RemotingCommand, Failure>> + Send {
-    let ticket = match idempotency {
-        Idempotency::Deduplicated => ticket(key, origin),
-        Idempotency::Idempotent | Idempotency::NonIdempotent => None,
-    };
-    forward_with_retries(
-        broker,
-        key,
-        request,
-        origin,
-        Attempts::new(idempotency, ticket, timeout),
-    )
-}
-
-/// Returns the queue that a send names, if this node knows it and the message will certainly be stored there.
-pub fn named_queue<'a>(directory: &Directory, request: &'a RemotingCommand) -> Option<RoutingKey<'a>> {
-    let fields = SendFields::of(request.code);
-    let queue = request.fields.get(fields.queue)?.parse().ok()?;
-    let topic = request.fields.get(fields.topic)?;
-    if names::group_of_retry_topic(topic).is_some() {
-        return None;
-    }
-    let key = RoutingKey::Queue(topic, queue);
-    directory.owner(key).map(|_| key)
+) -> BoxFuture<'a, Result<R::Response, Failure>> {
+    let attempts = Attempts::new(idempotency, None, timeout);
+    Box::pin(forward_with_retries(broker, key, request, origin, attempts))
 }
 
 /// Returns a ticket that orders a send among the sends of its connection to the same queue.
@@ -128,32 +114,27 @@ pub fn ticket(key: RoutingKey<'_>, origin: &Origin) -> Option<LaneTicket> {
     }
 }
 
-/// Forwards a send that may already hold a ticket.
-pub fn send_to_owner(
-    broker: &Arc<Broker>,
-    key: RoutingKey<'_>,
-    request: &RemotingCommand,
-    origin: &Origin,
+/// Like [`to_owner`], for a request that the Raft group deduplicates by its sequence number. The ticket orders it.
+pub fn send_to_owner<'a, R: LeaderRequest>(
+    broker: &'a Arc<Broker>,
+    key: RoutingKey<'a>,
+    request: &'a R,
+    origin: &'a Origin,
     ticket: Option<LaneTicket>,
     timeout: Duration,
-) -> impl Future<Output = Result<RemotingCommand, Failure>> + Send {
-    forward_with_retries(
-        broker,
-        key,
-        request,
-        origin,
-        Attempts::new(Idempotency::Deduplicated, ticket, timeout),
-    )
+) -> BoxFuture<'a, Result<R::Response, Failure>> {
+    let attempts = Attempts::new(Idempotency::Deduplicated, ticket, timeout);
+    Box::pin(forward_with_retries(broker, key, request, origin, attempts))
 }
 
 /// Retries the request until it succeeds, fails permanently or times out.
-async fn forward_with_retries(
+pub(crate) async fn forward_with_retries<R: LeaderRequest>(
     broker: &Arc<Broker>,
     key: RoutingKey<'_>,
-    request: &RemotingCommand,
+    request: &R,
     origin: &Origin,
     mut attempts: Attempts,
-) -> Result<RemotingCommand, Failure> {
+) -> Result<R::Response, Failure> {
     loop {
         let before = attempts.uncertain_group();
         let (mut group, mut leadership) = resolve_owner(broker, key, before)?;
@@ -184,19 +165,13 @@ async fn forward_with_retries(
             Some(replica)
                 if leadership.is_leader && idempotency != Idempotency::Idempotent && attempts.sequence.is_none() =>
             {
-                let served = leader::serve(broker, &replica, request, origin);
+                let served = request.serve(broker, &replica, origin);
                 timeout_at(deadline, served)
                     .await
                     .unwrap_or_else(|_| Err(timeout_failure(idempotency, attempts.timeout)))
             }
             _ => {
-                let group_request = GroupRequest {
-                    group,
-                    request,
-                    origin,
-                    mark: attempts.mark(broker, group),
-                };
-                let attempt = attempt(broker, group_request, &leadership, &mut attempts);
+                let attempt = attempt(broker, group, request, origin, &leadership, &mut attempts);
                 // A cooperative yield before the RPC is enqueued would let later sends overtake it.
                 Box::pin(unconstrained(attempt)).await
             }
@@ -234,7 +209,7 @@ fn shared_path<'a>(
 }
 
 /// Returns the id of the connection to the leader, if the leader is known and connected.
-fn connection_to(broker: &Broker, leadership: &Leadership) -> Option<NonZeroU64> {
+pub(crate) fn connection_to(broker: &Broker, leadership: &Leadership) -> Option<NonZeroU64> {
     match leadership.leader.as_deref()? {
         leader if leader == broker.node => Some(LOCAL_CONNECTION),
         leader => broker.peers.connection(leader),
@@ -271,33 +246,34 @@ async fn wait_for_turn(
 }
 
 /// Makes one attempt at the currently known leader. The attempt is abandoned when that leader is replaced.
-async fn attempt(
+async fn attempt<R: LeaderRequest>(
     broker: &Arc<Broker>,
-    group_request: GroupRequest<'_>,
+    group: u16,
+    request: &R,
+    origin: &Origin,
     leadership: &Leadership,
     attempts: &mut Attempts,
-) -> Result<RemotingCommand, Failure> {
-    let (idempotency, deadline) = (attempts.idempotency, attempts.deadline);
+) -> Result<R::Response, Failure> {
+    let (idempotency, deadline, mark) = (attempts.idempotency, attempts.deadline, attempts.mark(broker, group));
     let ticket = attempts.ticket.as_mut();
-    let group = group_request.group;
     let served = async {
-        match (broker.replicas.get(group), leadership.leader.as_deref()) {
+        let node = match (broker.replicas.get(group), leadership.leader.as_deref()) {
             (Some(replica), _) if leadership.is_leader => {
-                let numbered = Origin {
-                    mark: group_request.mark,
-                    ..group_request.origin.clone()
-                };
-                leader::serve(broker, &replica, group_request.request, &numbered).await
+                return request
+                    .serve(broker, &replica, &Origin { mark, ..origin.clone() })
+                    .await;
             }
-            (_, Some(leader)) if leader != broker.node => {
-                call(broker, leader, group_request, false, deadline, ticket).await
-            }
+            (_, Some(leader)) if leader != broker.node => Cow::Borrowed(leader),
             // Also if this node has a replica: it may not have heard from the other replicas yet.
-            _ => match broker.other_member(group) {
-                Some(member) => call(broker, &member, group_request, false, deadline, ticket).await,
-                None => Err(Failure::NotLeader { leader: None }),
-            },
-        }
+            _ => Cow::Owned(broker.other_member(group).ok_or(Failure::NotLeader { leader: None })?),
+        };
+        let group_request = GroupRequest {
+            group,
+            request: &request.encode(),
+            origin,
+            mark,
+        };
+        request.decode_response(call(broker, &node, group_request, false, deadline, ticket).await?)
     };
     // An unresponsive leader must not block a request that its successor could serve.
     tokio::select! {
@@ -314,13 +290,13 @@ async fn attempt(
 
 /// Fails a request once a new leader is known and the previous one has had time to respond. It does respond after a
 /// leadership transfer, but not if it has failed.
-async fn superseded(leaderships: &Leaderships, raft_group: u16, leadership: &Leadership) -> Failure {
+pub(crate) async fn superseded(leaderships: &Leaderships, raft_group: u16, leadership: &Leadership) -> Failure {
     leaderships.leader_replaced(raft_group, leadership).await;
     tokio::time::sleep(OLD_LEADER_GRACE).await;
     Failure::Unknown("a new leader was elected before the response arrived".to_owned())
 }
 
-fn timeout_failure(idempotency: Idempotency, timeout: Duration) -> Failure {
+pub(crate) fn timeout_failure(idempotency: Idempotency, timeout: Duration) -> Failure {
     let reason = format!("no response within {} ms", timeout.as_millis());
     match idempotency {
         Idempotency::Idempotent => Failure::Unavailable(reason),
@@ -375,7 +351,7 @@ async fn call(
 }
 
 /// Sends an RPC for the sends that hold these tickets. Later sends in their lanes wait until the RPC is enqueued.
-async fn send_rpc(
+pub(crate) async fn send_rpc(
     broker: &Broker,
     node: &str,
     request: CallRequest,

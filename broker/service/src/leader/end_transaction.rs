@@ -1,4 +1,4 @@
-//! Serves END_TRANSACTION, with which a producer commits or rolls back a half message.
+//! Commits or rolls back a half message for its producer.
 //!
 //! The half message is identified by the id that it got when it was stored (`tranStateTableOffset`), in the Raft group
 //! of its position. Once committed it is treated as a delayed message, due immediately unless it has a delay, and is
@@ -8,34 +8,30 @@ use std::time::Instant;
 
 use flotilla_api::positions::Position;
 use flotilla_api::properties;
-use flotilla_api::remoting::codes::response;
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::transaction::{EndTransactionHeader, ROLLBACK};
-use flotilla_api::remoting::signature;
-use flotilla_base::error::Failure;
+use flotilla_base::error::{ErrorKind, Failure};
 use flotilla_cluster::access::{Action, Resource};
 use flotilla_cluster::context::{Broker, Origin};
 use flotilla_controller::features::Feature;
-use flotilla_replica::entry_reader::{self, EntryReader};
-use flotilla_replica::{Replica, propose};
+use flotilla_replica::entry_reader::EntryReader;
+use flotilla_replica::{Replica, entry_reader, propose};
 use flotilla_state::waiting::{WaitingChange, WaitingId};
 use flotilla_state::{Command, Refusal, Reply};
 
 use super::send_kind::{FIRST_CHECK_MS, due_when_committed, immunity_ms};
 use super::stale_position::names_another_message;
-
-/// The field in which the node that authenticated the client passes on its IP address.
-pub const CLIENT_ADDRESS: &str = "clientAddress";
+use crate::requests::stored_message::{Decision, EndTransaction};
 
 /// Ends a transaction at the leader of the Raft group that stores the half message.
 pub async fn end(
     broker: &Broker,
     replica: &Replica,
-    request: &RemotingCommand,
+    request: &EndTransaction<'_>,
     origin: &Origin,
-) -> Result<RemotingCommand, Failure> {
-    let header = EndTransactionHeader::decode(&request.fields)?;
-    let id = WaitingId(u64::try_from(header.transaction_state_offset).map_err(|_| not_found())?);
+) -> Result<(), Failure> {
+    let Some(decision) = request.decision else {
+        return Ok(());
+    };
+    let id = WaitingId(u64::try_from(request.waiting_id).map_err(|_| not_found())?);
     let mut waiting = replica.state.waiting(id);
     if waiting.is_none() {
         // A new leader may not have applied it yet.
@@ -52,33 +48,32 @@ pub async fn end(
     let message = entry_reader::message(&frame).and_then(|message| flotilla_api::message::view(message).ok());
     let message = message.ok_or_else(not_found)?;
     authorize(broker, request, origin, message.topic)?;
-    if properties::get(message.properties, properties::PRODUCER_GROUP) != Some(header.producer_group) {
-        return Err(system_error("The producer group wrong"));
+    if properties::get(message.properties, properties::PRODUCER_GROUP) != Some(request.producer_group) {
+        return Err(Failure::refused("The producer group wrong"));
     }
     // Accept any position that it has had: a long-waiting half message is carried forward in the log.
     let named =
-        Position::from_i64(header.position).map(|position| WaitingId::new(position.log_index(), position.slot()));
+        Position::from_i64(request.position).map(|position| WaitingId::new(position.log_index(), position.slot()));
     if named.is_none_or(|named| named < id || named > half.place) {
-        return Err(system_error("The commit log offset wrong"));
+        return Err(Failure::refused("The commit log offset wrong"));
     }
-    if names_another_message(header.message_id, header.position, message.properties) {
-        return Err(system_error(
+    if names_another_message(request.message_id, request.position, message.properties) {
+        return Err(Failure::refused(
             "The message id wrong: another half message is stored at this position",
         ));
     }
-    let change = if header.outcome == ROLLBACK {
+    let change = if decision == Decision::RollBack {
         WaitingChange::RollBack { id }
     } else {
         let immunity = properties::get(message.properties, properties::CHECK_IMMUNITY_SECONDS);
         let immunity = immunity_ms(immunity).ok().flatten();
-        let checked = header.from_check == Some(true);
         let now_ms = replica.clock.now_ms();
-        if let Some(immunity) = immunity.filter(|_| !checked)
+        if let Some(immunity) = immunity.filter(|_| !request.is_from_check)
             && now_ms - half.since_ms > immunity.max(FIRST_CHECK_MS)
         {
             // RocketMQ's rule: a transaction check may have been sent by now, and the response to it decides.
-            return Err(Failure::with_code(
-                response::ILLEGAL_OPERATION,
+            return Err(Failure::new(
+                ErrorKind::IllegalOperation,
                 "ignore transaction message, it is being checked",
             ));
         }
@@ -92,28 +87,23 @@ pub async fn end(
         Reply::Refused(refusal) => Err(refusal.into()),
         _ => {
             let seconds = u64::try_from(replica.clock.now_ms() - half.since_ms).unwrap_or(0) / 1_000;
-            let committed_after = (header.outcome != ROLLBACK).then_some(seconds);
+            let committed_after = (decision == Decision::Commit).then_some(seconds);
             let traffic = &broker.clients.traffic;
             traffic.record_transaction(message.topic, committed_after, Instant::now());
-            Ok(RemotingCommand::response(request, response::SUCCESS))
+            Ok(())
         }
     }
 }
 
 /// Authorizes the request. Only the leader knows the topic: clients may omit it, drop its namespace or name another.
 /// The ingress node has already authenticated the user.
-fn authorize(broker: &Broker, request: &RemotingCommand, origin: &Origin, topic: &str) -> Result<(), Failure> {
+fn authorize(broker: &Broker, request: &EndTransaction<'_>, origin: &Origin, topic: &str) -> Result<(), Failure> {
     // A node without access control forwards unsigned requests.
-    let user = request.fields.get(signature::USER).filter(|user| !user.is_empty());
-    match user.filter(|_| broker.access.is_enabled()) {
+    match request.user.filter(|_| broker.access.is_enabled()) {
         Some(user) => {
             // A node of release 0.2.0 would forward a value that the client chose.
             let is_trusted = origin.ingress.is_none() || broker.directory.allows(Feature::ClientAddress);
-            let address = request
-                .fields
-                .get(CLIENT_ADDRESS)
-                .filter(|_| is_trusted)
-                .and_then(|text| text.parse().ok());
+            let address = request.client_address.filter(|_| is_trusted);
             let address = address.unwrap_or((*origin.hosts.client.ip()).into());
             let (allowed, _) = broker
                 .access
@@ -125,9 +115,5 @@ fn authorize(broker: &Broker, request: &RemotingCommand, origin: &Origin, topic:
 }
 
 pub fn not_found() -> Failure {
-    system_error("Find prepared transaction message failed")
-}
-
-fn system_error(remark: &str) -> Failure {
-    Failure::with_code(response::SYSTEM_ERROR, remark)
+    Failure::refused("Find prepared transaction message failed")
 }

@@ -1,4 +1,4 @@
-//! Serves HEART_BEAT and UNREGISTER_CLIENT at the leader of a coordinator slot, which maintains consumer group
+//! Serves heartbeats and unregistrations at the leader of a coordinator slot, which maintains consumer group
 //! membership.
 //!
 //! A client sends heartbeats to every node in its route, so the leader keeps a member's recorded node while that node
@@ -6,9 +6,6 @@
 
 use flotilla_api::names;
 use flotilla_api::remoting::bodies::{ConsumerData, HeartbeatData};
-use flotilla_api::remoting::codes::response;
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::consumer::{HeartbeatResponse, UnregisterClientHeader};
 use flotilla_base::error::{Failure, check_group};
 use flotilla_cluster::context::{Broker, Origin, coordinators};
 use flotilla_replica::{Replica, propose};
@@ -16,6 +13,8 @@ use flotilla_state::limits::{GROUPS_PER_CLIENT_MAX, NAME_BYTES_MAX, SUBSCRIPTION
 use flotilla_state::{Command, GroupShape, Join, JoinGroup, Refusal, Subscription};
 use tracing::warn;
 use xxhash_rust::xxh3::xxh3_64;
+
+use crate::requests::membership::{Heartbeat, Unregister};
 
 /// Maximum length of a client id.
 const CLIENT_ID_BYTES_MAX: usize = 255;
@@ -26,30 +25,28 @@ const CLIENT_BYTES_MAX: usize = 1024 * 1024;
 const ENTRY_BYTES: usize = 64;
 
 /// Applies a heartbeat that may change the membership.
-pub async fn join(
-    broker: &Broker,
-    replica: &Replica,
-    request: &RemotingCommand,
-    origin: &Origin,
-) -> Result<RemotingCommand, Failure> {
-    let (data, _) = decode(request)?;
-    let Some(any_group) = data.consumers.first().map(|consumer| consumer.group_name.as_str()) else {
-        return Ok(heartbeat_response(request));
+pub async fn join(broker: &Broker, replica: &Replica, heartbeat: &Heartbeat, origin: &Origin) -> Result<(), Failure> {
+    let Some(any_group) = heartbeat
+        .data
+        .consumers
+        .first()
+        .map(|consumer| consumer.group_name.as_str())
+    else {
+        return Ok(());
     };
     // A new leader may not have applied the client's current membership yet.
     replica.group.read_index().await?;
-    let change = membership_change(broker, replica, &data, request, origin);
+    let change = membership_change(broker, replica, heartbeat, origin);
     if let Some(join) = change.map_err(|refusal| coordinators::slot_not_open(any_group, refusal))? {
         warn_of_changes(replica, &join);
         propose::one(replica, &Command::Join(join)).await?;
     }
-    Ok(heartbeat_response(request))
+    Ok(())
 }
 
-/// Decodes a heartbeat and drops invalid groups. The failure of the first dropped group is returned to the client after
+/// Validates a heartbeat and drops invalid groups. The failure of the first dropped group is returned to the client after
 /// the other groups are registered.
-pub fn decode(request: &RemotingCommand) -> Result<(HeartbeatData, Option<Failure>), Failure> {
-    let mut data = HeartbeatData::from_bytes(&request.body)?;
+pub fn validate(data: &mut HeartbeatData) -> Result<Option<Failure>, Failure> {
     if data.client_id.is_empty() || data.client_id.len() > CLIENT_ID_BYTES_MAX {
         return Err(Failure::malformed("clientID is missing or too long"));
     }
@@ -63,8 +60,8 @@ pub fn decode(request: &RemotingCommand) -> Result<(HeartbeatData, Option<Failur
     };
     data.consumers.retain(|consumer| is_valid(&consumer.group_name));
     data.producers.retain(|producer| is_valid(&producer.group_name));
-    check_limits(&data)?;
-    Ok((data, left_out))
+    check_limits(data)?;
+    Ok(left_out)
 }
 
 /// Rejects a heartbeat that exceeds the per-client limits of a node or of a command.
@@ -97,32 +94,23 @@ fn check_limits(data: &HeartbeatData) -> Result<(), Failure> {
     limit("bytes of groups and subscriptions", bytes, CLIENT_BYTES_MAX)
 }
 
-/// Builds the heartbeat response. Fingerprints of version 2 heartbeats are not stored, so clients are made to send
-/// their subscriptions every time.
-pub fn heartbeat_response(request: &RemotingCommand) -> RemotingCommand {
-    let mut response = RemotingCommand::response(request, response::SUCCESS);
-    let header = HeartbeatResponse {
-        supports_heartbeat_v2: Some(true),
-        subscription_changed: Some(true),
-    };
-    header.encode(&mut response.fields);
-    response
-}
-
 /// Returns the replicated part of a heartbeat, its consumer groups, or `None` if nothing would change. Producers are
 /// tracked only by the nodes that they are connected to.
 pub fn membership_change(
     broker: &Broker,
     replica: &Replica,
-    data: &HeartbeatData,
-    request: &RemotingCommand,
+    Heartbeat {
+        data,
+        language,
+        version,
+    }: &Heartbeat,
     origin: &Origin,
 ) -> Result<Option<Join>, Refusal> {
     let mut join = Join {
         client_id: data.client_id.clone(),
         node: origin.node(broker).to_owned(),
-        language: request.language,
-        version: request.version,
+        language: *language,
+        version: *version,
         groups: data
             .consumers
             .iter()
@@ -181,14 +169,14 @@ fn join_group(consumer: &ConsumerData, without_subscriptions: bool) -> JoinGroup
 }
 
 /// Removes a client from a consumer group, regardless of its recorded node.
-pub async fn leave(replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
-    let header = UnregisterClientHeader::decode(&request.fields)?;
-    let response = RemotingCommand::response(request, response::SUCCESS);
-    let Some(group) = header.consumer_group.filter(|group| !group.is_empty()) else {
-        return Ok(response);
+pub async fn leave(replica: &Replica, request: &Unregister) -> Result<(), Failure> {
+    let Some(group) = request.consumer_group.as_deref() else {
+        return Ok(());
     };
     replica.group.read_index().await?;
-    let member = coordinators::read_at_leader(replica, group, |known| known?.members.get(header.client_id).cloned())?;
+    let member = coordinators::read_at_leader(replica, group, |known| {
+        known?.members.get(request.client_id.as_str()).cloned()
+    })?;
     if let Some(member) = member {
         let command = Command::Leave {
             client_id: member.client_id,
@@ -197,7 +185,7 @@ pub async fn leave(replica: &Replica, request: &RemotingCommand) -> Result<Remot
         };
         propose::one(replica, &command).await?;
     }
-    Ok(response)
+    Ok(())
 }
 
 /// Returns a hash of a client's subscriptions that ignores their versions.
@@ -238,7 +226,16 @@ pub fn warn_of_changes(replica: &Replica, join: &Join) {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_api::remoting::codes::response;
+    use flotilla_api::remoting::frame::{Envelope, RemotingCommand};
+
     use super::*;
+    use crate::remoting::membership::{decode_heartbeat, heartbeat_response};
+
+    fn decode(request: &RemotingCommand) -> Result<(HeartbeatData, Option<Failure>), Failure> {
+        let mut data = decode_heartbeat(request)?.data;
+        validate(&mut data).map(|left_out| (data, left_out))
+    }
 
     const BODY: &str = r#"{"clientID":"10.0.0.1@1#2","consumerDataSet":[
         {"consumeFromWhere":"CONSUME_FROM_FIRST_OFFSET","consumeType":"CONSUME_PASSIVELY","groupName":"CG",
@@ -335,7 +332,7 @@ mod tests {
 
     #[test]
     fn heartbeat_response_keeps_clients_sending_subscriptions() {
-        let response = heartbeat_response(&RemotingCommand::request(34));
+        let response = heartbeat_response(Envelope::of(34));
         assert_eq!(response.fields.get("IS_SUPPORT_HEART_BEAT_V2"), Some("true"));
         assert_eq!(response.fields.get("IS_SUB_CHANGE"), Some("true"));
         assert!(response.version >= 232, "clients read the broker's version from here");

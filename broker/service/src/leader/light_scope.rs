@@ -2,15 +2,12 @@
 
 use std::io;
 
-use flotilla_api::light::LIGHT_QUEUE;
-use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::{light as light_names, names, properties};
-use flotilla_base::error::{Failure, check_group};
+use flotilla_base::error::Failure;
 use flotilla_cluster::context::Broker;
 use flotilla_controller::features::Feature;
 use flotilla_controller::topic::TopicConfig;
 use flotilla_replica::Replica;
-use flotilla_state::limits::NAME_BYTES_MAX;
 use flotilla_state::{State, light};
 use flotilla_store::machine::LocatedMessage;
 
@@ -21,28 +18,6 @@ pub fn is_lmq(broker: &Broker, name: &str) -> bool {
     name.starts_with(light_names::LMQ_PREFIX)
         && broker.directory.topic(name).is_none()
         && broker.directory.allows(Feature::LightQueues)
-}
-
-/// Returns the scoped group for a consumer group and a light queue, or an error if the two do not form one.
-pub fn scoped_group(consumer_group: &str, topic: &str, name: &str) -> Result<String, Failure> {
-    light_names::validate(topic, name).map_err(Failure::invalid)?;
-    let group = light::scoped(consumer_group, name);
-    match group.len() <= NAME_BYTES_MAX {
-        true => Ok(group),
-        false => Err(Failure::invalid(format!(
-            "the names of the consumer group and the light queue must together be shorter than {NAME_BYTES_MAX} bytes"
-        ))),
-    }
-}
-
-/// Returns the group whose state a request refers to. The name of a light queue has its own field, so that permissions
-/// are checked for the consumer group itself.
-pub fn group_of_request(request: &RemotingCommand, consumer_group: &str, topic: &str) -> Result<String, Failure> {
-    check_group(consumer_group)?;
-    match request.fields.get(LIGHT_QUEUE) {
-        Some(name) => scoped_group(consumer_group, topic, name),
-        None => Ok(consumer_group.to_owned()),
-    }
 }
 
 /// The error for a request that names a light queue of an ordinary topic.
@@ -58,14 +33,6 @@ pub fn check_topic(replica: &Replica, group: &str, topic: &str) -> Result<(), Fa
     match light::split(group).1.is_none() || replica.state.with(is_lite) {
         true => Ok(()),
         false => Err(not_lite(topic)),
-    }
-}
-
-/// The inverse of [`group_of_request`], for a request whose header was encoded with `group`.
-pub fn split_group(request: &mut RemotingCommand, group: &str) {
-    if let (consumer_group, Some(name)) = light::split(group) {
-        request.fields.set("consumerGroup", consumer_group);
-        request.fields.set(LIGHT_QUEUE, name);
     }
 }
 
@@ -158,15 +125,5 @@ mod tests {
         let queue = queue_of_message(&config, &sent).unwrap();
         assert_eq!(check_send(&config, names::CLIENT_INNER_PRODUCER, queue, &sent), Ok(()));
         assert!(check_send(&config, "P", queue, &sent).is_err());
-    }
-
-    #[test]
-    fn scoped_group_round_trips_as_two_request_fields() {
-        let mut request = RemotingCommand::request(0).with_field("consumerGroup", "G/a");
-        assert!(group_of_request(&request, "G/a", "T").is_err());
-        split_group(&mut request, "G/a");
-        let consumer_group = request.fields.get("consumerGroup").unwrap();
-        assert_eq!(group_of_request(&request, consumer_group, "T").as_deref(), Ok("G/a"));
-        assert!(scoped_group(&"g".repeat(200), "T", &"n".repeat(55)).is_err());
     }
 }

@@ -5,50 +5,38 @@ use flotilla_api::filter::{Filter, TagFilter};
 use flotilla_api::remoting::bodies::{
     Connection, ConsumeFromWhere, ConsumeType, ConsumerConnection, ConsumerList, MessageModel, SubscriptionData,
 };
-use flotilla_api::remoting::codes::response;
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::consumer::ConsumerGroupHeader;
 use flotilla_api::remoting::language;
-use flotilla_base::error::Failure;
+use flotilla_base::error::{ErrorKind, Failure};
 use flotilla_cluster::clients::Clients;
 use flotilla_cluster::context::coordinators;
 use flotilla_replica::Replica;
 use flotilla_state::{ConsumerGroup, Subscription};
 
 /// Returns the client ids of a consumer group, or code 1 if it has none, which clients treat as temporary.
-pub async fn list(replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
-    let group = ConsumerGroupHeader::decode(&request.fields)?.consumer_group;
+pub async fn list(replica: &Replica, group: &str) -> Result<ConsumerList, Failure> {
     replica.group.read_index().await?;
     let client_ids: Vec<_> = coordinators::read_at_leader(replica, group, |known| {
         let members = known.into_iter().flat_map(|known| known.members.keys());
         members.cloned().collect()
     })?;
     if client_ids.is_empty() {
-        return Err(Failure::with_code(
-            response::SYSTEM_ERROR,
-            format!("no consumer for this group, {group}"),
-        ));
+        return Err(Failure::refused(format!("no consumer for this group, {group}")));
     }
-    Ok(RemotingCommand::response(request, response::SUCCESS).with_body(ConsumerList { client_ids }.to_bytes()))
+    Ok(ConsumerList { client_ids })
 }
 
 /// Returns the members of a consumer group after a ReadIndex, or code 206 if it has none.
-pub async fn confirm_online(
-    clients: &Clients,
-    replica: &Replica,
-    request: &RemotingCommand,
-) -> Result<RemotingCommand, Failure> {
-    let group = ConsumerGroupHeader::decode(&request.fields)?.consumer_group;
+pub async fn confirm_online(clients: &Clients, replica: &Replica, group: &str) -> Result<ConsumerConnection, Failure> {
     replica.group.read_index().await?;
     let known = coordinators::read_at_leader(replica, group, |known| known.cloned())?;
     let known = known.ok_or_else(|| {
         let remark = format!("the consumer group[{group}] not online");
-        Failure::with_code(response::CONSUMER_NOT_ONLINE, remark)
+        Failure::new(ErrorKind::ConsumerOffline, remark)
     })?;
-    Ok(connection_list(clients, request, known))
+    Ok(connection_list(clients, known))
 }
 
-pub fn connection_list(clients: &Clients, request: &RemotingCommand, group: ConsumerGroup) -> RemotingCommand {
+pub fn connection_list(clients: &Clients, group: ConsumerGroup) -> ConsumerConnection {
     let connections = group.members.into_values().map(|member| Connection {
         // Only the node a client is connected to knows its address.
         client_addr: clients.connections.address_of(&member.client_id).map_or_else(
@@ -60,7 +48,7 @@ pub fn connection_list(clients: &Clients, request: &RemotingCommand, group: Cons
         version: member.version,
     });
     let shape = group.shape;
-    let body = ConsumerConnection {
+    ConsumerConnection {
         connections: connections.collect(),
         consume_from_where: ConsumeFromWhere::from_ordinal(shape.consume_from_where).unwrap_or_default(),
         consume_type: ConsumeType::from_ordinal(shape.consume_type).unwrap_or_default(),
@@ -70,8 +58,7 @@ pub fn connection_list(clients: &Clients, request: &RemotingCommand, group: Cons
             .into_iter()
             .map(|(topic, subscription)| (topic, to_wire(subscription)))
             .collect(),
-    };
-    RemotingCommand::response(request, response::SUCCESS).with_body(body.to_bytes())
+    }
 }
 
 fn to_wire(subscription: Subscription) -> SubscriptionData {

@@ -1,58 +1,49 @@
 //! Looks up messages in a Raft group by position, key and tag.
 
-use bytes::BytesMut;
-use flotilla_api::limits::{PULL_BYTES_MAX, QUERY_MESSAGES_MAX};
-use flotilla_api::message as wire;
+use bytes::{Bytes, BytesMut};
+use flotilla_api::limits::PULL_BYTES_MAX;
 use flotilla_api::positions::Position;
-use flotilla_api::properties;
-use flotilla_api::remoting::codes::response;
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::query::{QueryIndexHeader, QueryMessageHeader, TAG_INDEX, ViewMessageHeader};
+use flotilla_api::{message as wire, properties};
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::Broker;
-use flotilla_replica::Replica;
-use flotilla_replica::entry_reader::{self, CopyOutcome, EntryReader};
+use flotilla_replica::entry_reader::{CopyOutcome, EntryReader};
+use flotilla_replica::{Replica, entry_reader};
 use flotilla_state::Append;
 use flotilla_store::machine::{FoundByKey, LocatedMessage};
 
-use super::tag_query;
-use super::waiting_message::{self, Found};
-
-/// Maximum number of messages returned by a query by unique key.
-const UNIQUE_KEY_MESSAGES_MAX: usize = 32;
+use super::waiting_message::Found;
+use super::{tag_query, waiting_message};
+use crate::requests::admin::{FoundMessages, KeyQuery};
+use crate::requests::stored_message::ViewMessage;
 
 pub fn not_found(position: i64) -> Failure {
     let remark = format!("can not find message by the offset, {position}");
-    Failure::with_code(response::SYSTEM_ERROR, remark)
+    Failure::refused(remark)
 }
 
-/// Reads the message at a position from a replica. The number is untrusted: tools also try ids of other systems as
-/// positions.
-pub async fn view_by_id(replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
-    let number = ViewMessageHeader::decode(&request.fields)?.position;
+/// Reads the message at a position from a replica.
+pub async fn view_by_id(replica: &Replica, request: &ViewMessage) -> Result<Bytes, Failure> {
+    let number = request.position;
     let not_found = || not_found(number);
     let position = Position::from_i64(number).filter(|position| position.group() == replica.number);
     let position = position.ok_or_else(not_found)?;
-    let found = match request.fields.contains(OR_WAITING) {
+    let found = match request.or_waiting {
         true => find(replica, position).await?,
         false => locate(replica, position).await?.map(Found::Delivered),
     };
     let located = match found.ok_or_else(not_found)? {
         Found::Delivered(located) => located,
-        Found::Sent(sent) => return Ok(RemotingCommand::response(request, response::SUCCESS).with_body(sent.freeze())),
+        Found::Sent(sent) => return Ok(sent.freeze()),
     };
     let mut body = BytesMut::new();
     let copied = EntryReader::new(replica)
         .copy(&located, PULL_BYTES_MAX, &mut body)
         .await;
     match copied.map_err(|error| Failure::storage(&error))? {
-        CopyOutcome::Appended => Ok(RemotingCommand::response(request, response::SUCCESS).with_body(body.freeze())),
+        CopyOutcome::Appended => Ok(body.freeze()),
         CopyOutcome::BufferFull | CopyOutcome::Removed => Err(not_found()),
     }
 }
-
-/// A Flotilla extension of VIEW_MESSAGE_BY_ID: the position may also be that of a delayed or half message.
-pub const OR_WAITING: &str = "orWaiting";
 
 /// Finds the message at `position`, in a queue or waiting.
 pub async fn find(replica: &Replica, position: Position) -> Result<Option<Found>, Failure> {
@@ -114,35 +105,21 @@ async fn bisect(replica: &Replica, append: &Append<'_>, position: Position) -> R
     Ok(None)
 }
 
-pub fn messages_max(header: &QueryMessageHeader<'_>) -> usize {
-    match header.unique_key {
-        Some(true) => UNIQUE_KEY_MESSAGES_MAX,
-        _ => usize::try_from(header.max_messages)
-            .unwrap_or_default()
-            .clamp(1, QUERY_MESSAGES_MAX),
-    }
-}
-
-/// The field of a response to QUERY_MESSAGE which says that tiered messages were not searched.
-pub const PARTIAL_FIELD: &str = "flotillaPartial";
-
 /// Serves QUERY_MESSAGE: the messages of a topic with a key or a tag. The body is empty if there are none.
-pub async fn query(broker: &Broker, replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
-    let header = QueryMessageHeader::decode(&request.fields)?;
-    let stored = header.begin_timestamp..=header.end_timestamp;
-    let respond = |body: BytesMut, is_partial: bool| {
-        let mut response = RemotingCommand::response(request, response::SUCCESS);
-        response.fields.push_some(PARTIAL_FIELD, is_partial.then_some("true"));
-        response.with_body(body.freeze())
+pub async fn query(broker: &Broker, replica: &Replica, query: &KeyQuery<'_>) -> Result<FoundMessages, Failure> {
+    let stored = query.stored.clone();
+    let respond = |body: BytesMut, is_partial| FoundMessages {
+        body: body.freeze(),
+        is_partial,
     };
     replica.group.read_index().await?;
-    if header.unique_key != Some(true) && QueryIndexHeader::decode(&request.fields)?.index_type == Some(TAG_INDEX) {
+    if query.by_tag {
         let _reading = broker.clients.response_budget.begin_read(None, || false).await?;
-        let found = tag_query::find(replica, header.topic, header.key, stored, messages_max(&header)).await;
+        let found = tag_query::find(replica, query.topic, query.key, stored, query.messages_max).await;
         let body = found.map_err(|error| Failure::storage(&error))?;
-        return Ok(respond(body, replica.state.tiered_topic_id(header.topic).is_some()));
+        return Ok(respond(body, replica.state.tiered_topic_id(query.topic).is_some()));
     }
-    let search = Box::pin(replica.find_by_key(header.topic, header.key, stored, messages_max(&header), false)).await;
+    let search = Box::pin(replica.find_by_key(query.topic, query.key, stored, query.messages_max, false)).await;
     let search = search.map_err(|error| Failure::storage(&error))?;
     let _reading = broker.clients.response_budget.begin_read(None, || false).await?;
     let mut body = BytesMut::new();
@@ -154,7 +131,7 @@ pub async fn query(broker: &Broker, replica: &Replica, request: &RemotingCommand
         }
         // The index stores only hashes, so compare the actual key.
         let has_key = wire::peek_properties(&body[start..])
-            .is_ok_and(|properties| properties::keys(properties).any(|has| has == header.key));
+            .is_ok_and(|properties| properties::keys(properties).any(|has| has == query.key));
         if !has_key || body.len() > PULL_BYTES_MAX && start > 0 {
             body.truncate(start);
         }

@@ -1,7 +1,7 @@
 //! Rejects RocketMQ admin requests that have no counterpart in Flotilla, with an explanation.
 
-use flotilla_api::remoting::codes::{request, response};
-use flotilla_base::error::Failure;
+use flotilla_api::remoting::codes::request;
+use flotilla_base::error::{ErrorKind, Failure};
 
 const MASTER_AND_SLAVES: &str =
     "there are no masters and slaves: replicas are Raft groups, shown by GET /v1/groups and `flotilla admin`";
@@ -60,7 +60,7 @@ pub fn failure(code: i32) -> Failure {
         Some(reason) => format!("{official}: not applicable, {reason}"),
         None => official,
     };
-    Failure::with_code(response::REQUEST_CODE_NOT_SUPPORTED, remark)
+    Failure::new(ErrorKind::NotSupported, remark)
 }
 
 #[cfg(test)]

@@ -1,9 +1,6 @@
 //! Serves the bounds of a queue's segments, by offset and by time, after a ReadIndex. Also checks whether a queue is
 //! open in a Raft group.
 
-use flotilla_api::remoting::codes::response;
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::offset::{OffsetResponse, QueueHeader, SearchOffsetHeader, TimestampResponse};
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::Directory;
 use flotilla_controller::metadata::Topic;
@@ -12,12 +9,7 @@ use flotilla_state::key_queues;
 use flotilla_state::records::QueueId;
 use flotilla_store::machine::SegmentBounds;
 
-/// In requests between nodes: the generation of the segment to query.
-pub const SEGMENT_FIELD: &str = "flotillaSegment";
-/// In GET_MAX_OFFSET between nodes: the topic's queue count that the Raft group must have applied first.
-pub const MIN_QUEUES_FIELD: &str = "minQueues";
-/// In the response to GET_MIN_OFFSET: that message is in the bucket.
-pub const TIERED_FIELD: &str = "flotillaTiered";
+use crate::requests::offsets::{BoundQuery, FoundBound, QueueBound};
 
 /// Returns the first queue offset and the end offset of the open segment, or (0, 0) if the queue does not exist.
 pub fn bounds(replica: &Replica, topic: &str, queue: u32) -> (i64, i64) {
@@ -48,27 +40,6 @@ pub fn is_added(replica: &Replica, topic: &str, queue: u32) -> bool {
             .and_then(|topic| key_queues::growths(&topic.config).next());
         first.is_some_and(|first| queue >= first.from)
     })
-}
-
-/// Builds an offset request for a queue.
-pub fn offset_request(code: i32, topic: &str, queue: u32) -> RemotingCommand {
-    let mut request = RemotingCommand::request(code);
-    request.fields.push("topic", topic);
-    request.fields.push("queueId", i64::from(queue));
-    request
-}
-
-/// Returns the segment that a request names, or else the open one. Fails if it is not in this Raft group.
-fn requested_segment(
-    replica: &Replica,
-    request: &RemotingCommand,
-    header: &QueueHeader<'_>,
-) -> Result<SegmentBounds, Failure> {
-    let (topic, queue) = (header.topic, queue_number(header.queue));
-    let named = request.fields.get(SEGMENT_FIELD).and_then(|named| named.parse().ok());
-    let generation = named.or_else(|| replica.state.generation(topic, queue));
-    let segment = generation.and_then(|generation| replica.state.segment(topic, queue, generation));
-    segment.ok_or_else(|| missing_segment(replica, topic, queue))
 }
 
 /// Returns the generation of a queue's open segment, or the reason why it is not in this Raft group.
@@ -150,74 +121,42 @@ pub fn missing_segment(replica: &Replica, topic: &str, queue: u32) -> Failure {
     }
 }
 
-/// Converts a queue id from the wire. A negative id maps to a queue that does not exist.
-pub fn queue_number(queue: i32) -> u32 {
-    u32::try_from(queue).unwrap_or(u32::MAX)
-}
-
-pub fn timestamp_response(request: &RemotingCommand, timestamp: i64) -> RemotingCommand {
-    let mut response = RemotingCommand::response(request, response::SUCCESS);
-    TimestampResponse { timestamp }.encode(&mut response.fields);
-    response
-}
-
-/// Builds a response that carries a queue offset.
-pub fn offset_response(request: &RemotingCommand, offset: i64) -> RemotingCommand {
-    let mut response = RemotingCommand::response(request, response::SUCCESS);
-    OffsetResponse { offset }.encode(&mut response.fields);
-    response
-}
-
-/// Serves GET_MAX_OFFSET: the queue offset of the next message.
-pub async fn max(replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
-    let header = QueueHeader::decode(&request.fields)?;
+/// Finds a bound of the segment that the query names. Fails if that is not in this Raft group.
+pub async fn find(replica: &Replica, query: &BoundQuery<'_>) -> Result<FoundBound, Failure> {
+    let BoundQuery {
+        topic,
+        queue,
+        bound,
+        segment,
+    } = *query;
     replica.group.read_index().await?;
-    if let Some(wanted) = request.fields.i64(MIN_QUEUES_FIELD) {
+    if let QueueBound::EndAfterGrowth(wanted) = bound {
         let applied = replica
             .state
-            .with(|state| state.topics.get(header.topic).map(|topic| topic.config.queues));
-        if applied.is_some_and(|applied| i64::from(applied) < wanted) {
+            .with(|state| state.topics.get(topic).map(|topic| topic.config.queues));
+        if applied.is_some_and(|applied| applied < wanted) {
             return Err(Failure::Unavailable(
                 "the Raft group has not applied the topic's added queues yet".to_owned(),
             ));
         }
     }
-    let end = requested_segment(replica, request, &header)?.max_offset;
-    Ok(offset_response(request, end))
-}
-
-/// Serves GET_MIN_OFFSET: the first readable queue offset, or 0 if all earlier offsets were skipped.
-pub async fn min(replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
-    let header = QueueHeader::decode(&request.fields)?;
-    replica.group.read_index().await?;
-    let generation = requested_segment(replica, request, &header)?.generation;
-    let first = replica
-        .state
-        .first_offset(header.topic, queue_number(header.queue), generation);
-    let mut response = offset_response(request, first);
-    let is_tiered = is_tiered(replica, header.topic, queue_number(header.queue), first);
-    response.fields.push_some(TIERED_FIELD, is_tiered.then_some("true"));
-    Ok(response)
-}
-
-/// Serves SEARCH_OFFSET_BY_TIMESTAMP: the first message at or after a time (`LOWER`), or the last at or before it.
-pub async fn by_timestamp(replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
-    let header = SearchOffsetHeader::decode(&request.fields)?;
-    let queue = QueueHeader::decode(&request.fields)?;
-    replica.group.read_index().await?;
-    let generation = requested_segment(replica, request, &queue)?.generation;
-    let (topic, number) = (header.topic, queue_number(header.queue));
-    let offset = replica
-        .offset_by_time(topic, number, generation, header.timestamp, header.is_upper())
-        .await
-        .map_err(|error| Failure::storage(&error))?;
-    Ok(offset_response(request, offset))
-}
-
-/// Serves GET_EARLIEST_MSG_STORETIME: the store time of the first readable message, or -1 if there is none.
-pub async fn earliest_store_time(replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
-    let header = QueueHeader::decode(&request.fields)?;
-    replica.group.read_index().await?;
-    let segment = requested_segment(replica, request, &header)?;
-    Ok(timestamp_response(request, segment.min_store_time))
+    let generation = segment.or_else(|| replica.state.generation(topic, queue));
+    let segment = generation.and_then(|generation| replica.state.segment(topic, queue, generation));
+    let segment = segment.ok_or_else(|| missing_segment(replica, topic, queue))?;
+    let value = match bound {
+        QueueBound::First => replica.state.first_offset(topic, queue, segment.generation),
+        QueueBound::End | QueueBound::EndAfterGrowth(_) => segment.max_offset,
+        QueueBound::FirstSince(ms) | QueueBound::LastUntil(ms) => {
+            let is_upper = bound == QueueBound::LastUntil(ms);
+            let found = replica
+                .offset_by_time(topic, queue, segment.generation, ms, is_upper)
+                .await;
+            found.map_err(|error| Failure::storage(&error))?
+        }
+        QueueBound::FirstStoreTime => segment.min_store_time,
+    };
+    Ok(FoundBound {
+        value,
+        is_tiered: bound == QueueBound::First && is_tiered(replica, topic, queue, value),
+    })
 }

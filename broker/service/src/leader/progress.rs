@@ -3,14 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use flotilla_api::remoting::bodies::{ConsumeTimeSpan, OffsetWrapper};
+use bytes::Bytes;
+use flotilla_api::remoting::bodies::{self, ConsumeTimeSpan, OffsetWrapper};
 use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::admin::DeleteGroupHeader;
-use flotilla_api::remoting::headers::consumer::{
-    CloneOffsetHeader, ConsumeStatsHeader, ConsumeTimeSpanHeader, GroupHeader,
-};
-use flotilla_api::remoting::headers::topic::TopicHeader;
+use flotilla_api::remoting::headers::consumer::{CloneOffsetHeader, ConsumeTimeSpanHeader};
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::Broker;
 use flotilla_replica::offset_commits::OffsetCommits;
@@ -19,26 +16,50 @@ use flotilla_state::limits::OFFSETS_PER_COMMAND_MAX;
 use flotilla_state::{Command, OffsetUpdate};
 use flotilla_store::queue_index::InBucket;
 
-use super::light_scope::scoped_group;
-use super::partial_response;
+use super::{members, partial_response};
+use crate::requests::admin::GroupCall;
+use crate::requests::scoped_group;
 
-/// Serves GET_CONSUME_STATS: a consumer group's progress in the queues that are open here.
-pub async fn consume_stats(
-    broker: &Broker,
-    replica: &Arc<Replica>,
-    request: &RemotingCommand,
-) -> Result<RemotingCommand, Failure> {
-    let header = ConsumeStatsHeader::decode(&request.fields)?;
-    OffsetCommits::read_barrier(replica).await?;
-    let mut offsets = Vec::new();
-    for topic in header.topic_list.unwrap_or_default().split(';') {
-        for queue in replica.state.queues_of(topic) {
-            if let Some(progress) = progress(replica, header.consumer_group, topic, queue)? {
-                offsets.push((broker.message_queue(topic, queue), progress));
-            }
-        }
+/// Serves a call about consumer groups.
+pub async fn serve(broker: &Broker, replica: &Arc<Replica>, call: &GroupCall<'_>) -> Result<Bytes, Failure> {
+    // Pending commits count as offsets. One would also restore an offset of a deleted consumer group.
+    if !matches!(call, GroupCall::ClientIds(_) | GroupCall::Connections(_)) {
+        OffsetCommits::read_barrier(replica).await?;
     }
-    Ok(partial_response(request, &offsets))
+    Ok(match *call {
+        GroupCall::ClientIds(group) => members::list(replica, group).await?.to_bytes(),
+        GroupCall::Connections(group) => members::confirm_online(&broker.clients, replica, group)
+            .await?
+            .to_bytes(),
+        GroupCall::Progress { consumer_group, topics } => {
+            let mut offsets = Vec::new();
+            for topic in topics.split(';') {
+                for queue in replica.state.queues_of(topic) {
+                    if let Some(progress) = progress(replica, consumer_group, topic, queue)? {
+                        offsets.push((broker.message_queue(topic, queue), progress));
+                    }
+                }
+            }
+            bodies::to_bytes(&offsets)
+        }
+        GroupCall::Topics(group) => {
+            let offsets = replica.state.consumer_offsets_of(group).into_iter();
+            bodies::to_bytes(&offsets.map(|(topic, ..)| topic).collect::<BTreeSet<_>>())
+        }
+        GroupCall::GroupsOfTopic(topic) => {
+            let mut groups = replica.state.groups_of_topic(topic);
+            groups.extend(replica.state.subscribers_of(topic));
+            bodies::to_bytes(&groups)
+        }
+        GroupCall::Delete {
+            consumer_group,
+            clean_offsets,
+        } => {
+            let group = consumer_group.to_owned();
+            propose::one(replica, &Command::ForgetSubscriptionGroup { group, clean_offsets }).await?;
+            Bytes::new()
+        }
+    })
 }
 
 /// Returns a consumer group's progress in a queue, or `None` if the queue is not open here.
@@ -60,15 +81,6 @@ pub fn progress(replica: &Replica, group: &str, topic: &str, queue: u32) -> Resu
         last_timestamp: last.unwrap_or_default(),
         pull_offset: consumer_offset,
     }))
-}
-
-/// Serves QUERY_TOPIC_CONSUME_BY_WHO: the consumer groups that have offsets in a topic or currently subscribe to it.
-pub async fn groups_of_topic(replica: &Arc<Replica>, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
-    let topic = TopicHeader::decode(&request.fields)?.topic;
-    OffsetCommits::read_barrier(replica).await?;
-    let mut groups = replica.state.groups_of_topic(topic);
-    groups.extend(replica.state.subscribers_of(topic));
-    Ok(partial_response(request, &groups))
 }
 
 /// Serves QUERY_CONSUME_TIME_SPAN: the range of store times in each queue, and a consumer group's progress within it.
@@ -116,15 +128,6 @@ pub fn store_time(replica: &Replica, topic: &str, queue: u32, queue_offset: i64)
             None => Err(Failure::storage(&error)),
         },
     }
-}
-
-/// Serves QUERY_TOPICS_BY_CONSUMER: the topics in which a consumer group has offsets.
-pub async fn consumed_topics(replica: &Arc<Replica>, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
-    let group = GroupHeader::decode(&request.fields)?.consumer_group;
-    OffsetCommits::read_barrier(replica).await?;
-    let read = replica.state.consumer_offsets_of(group).into_iter();
-    let topics: BTreeSet<String> = read.map(|(topic, ..)| topic).collect();
-    Ok(partial_response(request, &topics))
 }
 
 /// Serves CLONE_GROUP_OFFSET: copies one consumer group's offsets to another.
@@ -183,17 +186,4 @@ fn cloned_light_offsets(
         })
     });
     cloned.collect()
-}
-
-/// Serves DELETE_SUBSCRIPTIONGROUP: removes the consumer group from this Raft group.
-pub async fn delete_group(replica: &Arc<Replica>, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
-    let header = DeleteGroupHeader::decode(&request.fields)?;
-    // A pending commit would otherwise restore an offset.
-    OffsetCommits::read_barrier(replica).await?;
-    let command = Command::ForgetSubscriptionGroup {
-        group: header.consumer_group.to_owned(),
-        clean_offsets: header.clean_offset.unwrap_or_default(),
-    };
-    propose::one(replica, &command).await?;
-    Ok(RemotingCommand::response(request, response::SUCCESS))
 }

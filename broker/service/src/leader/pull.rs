@@ -4,10 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_api::remoting::codes::response;
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::pull::PullMessageResponse;
-use flotilla_base::error::Failure;
+use flotilla_base::error::{ErrorKind, Failure};
 use flotilla_cluster::clients::delivery_credit::Grant;
 use flotilla_cluster::clients::long_poll::WakeReason;
 use flotilla_cluster::clients::traffic::TrafficAmount;
@@ -15,11 +12,10 @@ use flotilla_cluster::context::{Broker, Origin, delivery_limit};
 use flotilla_replica::Replica;
 use tokio::time::{Instant, timeout_at};
 
-use super::pull_request::PullRequest;
-use super::pull_result::{BoundsCheck, PullResult, PullStatus, check_bounds};
 use super::pull_scan::{ScanOptions, ScanResult, scan};
 use super::{offset, reset_offset};
-use crate::failures::overloaded;
+use crate::requests::pull::PullRequest;
+use crate::requests::pull_result::{BoundsCheck, PullResponse, PullResult, PullStatus, check_bounds};
 
 /// A consumer with at most this lag counts as caught up.
 const RECENT_MESSAGES: i64 = 32;
@@ -28,78 +24,71 @@ const STALE_BACKOFF: Duration = Duration::from_millis(10);
 
 /// Returns whether the failure may only mean that this node's state is stale.
 pub fn may_be_stale(failure: &Failure) -> bool {
-    let code = match failure {
-        // The segment is not open here yet.
-        Failure::Unavailable(_) => return true,
-        Failure::Final { code, .. } => *code,
-        _ => return false,
-    };
-    matches!(
-        code,
-        response::TOPIC_NOT_EXIST
-            | response::INVALID_PARAMETER
-            | response::SUBSCRIPTION_NOT_EXIST
-            | response::SUBSCRIPTION_NOT_LATEST
-    )
+    // The segment is not open here yet.
+    matches!(failure, Failure::Unavailable(_))
+        || matches!(
+            failure.kind(),
+            ErrorKind::NoTopic
+                | ErrorKind::InvalidArgument
+                | ErrorKind::NoSubscription
+                | ErrorKind::OutdatedSubscription
+        )
 }
 
-/// Returns a result that makes the client pull again from `next_offset`.
-pub fn redirect(broker: &Broker, pull: &PullRequest, status: PullStatus, next_offset: i64) -> PullResult {
-    PullResult {
+/// Returns a response that makes the client pull again from `next_offset`.
+pub fn redirect(broker: &Broker, pull: &PullRequest, status: PullStatus, next_offset: i64) -> PullResponse {
+    let result = PullResult {
         status,
         next_offset,
         min_offset: next_offset,
-        max_offset: broker.known_end(&pull.topic, pull.queue_number()).max(next_offset),
-    }
+        max_offset: broker.known_end(&pull.topic, pull.queue).max(next_offset),
+    };
+    result.empty()
 }
 
 /// Serves a pull at the leader after a ReadIndex, without waiting for messages.
 pub async fn linearizable(
     broker: &Arc<Broker>,
     replica: &Arc<Replica>,
-    request: &RemotingCommand,
-) -> Result<RemotingCommand, Failure> {
-    let pull = PullRequest::decode(request, &broker.clients.filters)?;
+    pull: &PullRequest,
+) -> Result<PullResponse, Failure> {
     replica.group.read_index().await?;
-    let grant = admit(broker, replica, &pull, pull.queue_offset, None).await;
+    let grant = admit(broker, replica, pull, pull.queue_offset, None).await;
     let _reading = broker
         .clients
         .response_budget
-        .begin_read(None, || is_caught_up(replica, &pull))
+        .begin_read(None, || is_caught_up(replica, pull))
         .await?;
-    let (result, body) = read_once(broker, replica, &pull, pull.queue_offset, grant).await?;
-    let prepared = RemotingCommand::response(request, response::SUCCESS);
-    Ok(pull_response(prepared, pull.queue_offset, result, body))
+    let (result, body) = read_once(broker, replica, pull, pull.queue_offset, grant).await?;
+    Ok(result.with_body(body))
 }
 
 /// Serves a pull at the leader for a node without a replica, long-polling if the pull allows it.
 pub async fn long_poll(
     broker: &Arc<Broker>,
     replica: &Arc<Replica>,
-    request: &RemotingCommand,
+    pull: &PullRequest,
     origin: &Origin,
-) -> Result<RemotingCommand, Failure> {
-    let pull = PullRequest::decode(request, &broker.clients.filters)?;
-    let prepared = RemotingCommand::response(request, response::SUCCESS);
+) -> Result<PullResponse, Failure> {
     let budget = &broker.clients.response_budget;
-    let begin_read = || budget.begin_read(None, || is_caught_up(replica, &pull));
-    let grant = admit(broker, replica, &pull, pull.queue_offset, None).await;
-    let is_throttled = grant.messages() == 0 && has_backlog(broker, replica, &pull, pull.queue_offset);
+    let begin_read = || budget.begin_read(None, || is_caught_up(replica, pull));
+    let grant = admit(broker, replica, pull, pull.queue_offset, None).await;
+    let is_throttled = grant.messages() == 0 && has_backlog(broker, replica, pull, pull.queue_offset);
     let mut reading = begin_read().await?;
-    let (mut result, mut body) = read_once(broker, replica, &pull, pull.queue_offset, grant).await?;
+    let (mut result, mut body) = read_once(broker, replica, pull, pull.queue_offset, grant).await?;
     if result.status != PullStatus::Found && !is_throttled {
         // A burst of idle long polls would otherwise hold the whole response budget for a round trip.
         drop(reading);
         replica.group.read_index().await?;
-        let grant = admit(broker, replica, &pull, pull.queue_offset, None).await;
+        let grant = admit(broker, replica, pull, pull.queue_offset, None).await;
         reading = begin_read().await?;
-        (result, body) = read_once(broker, replica, &pull, pull.queue_offset, grant).await?;
+        (result, body) = read_once(broker, replica, pull, pull.queue_offset, grant).await?;
     }
     if pull.suspend.is_none() || !result.may_wait(pull.queue_offset) {
-        return Ok(pull_response(prepared, pull.queue_offset, result, body));
+        return Ok(result.with_body(body));
     }
     drop(reading);
-    wait(broker, replica, &pull, prepared, origin).await
+    wait(broker, replica, pull, origin).await
 }
 
 /// Waits until a message for the pull is applied on this node, the replica closes, or the pull times out.
@@ -107,24 +96,22 @@ pub async fn wait(
     broker: &Arc<Broker>,
     replica: &Arc<Replica>,
     pull: &PullRequest,
-    prepared: RemotingCommand,
     origin: &Origin,
-) -> Result<RemotingCommand, Failure> {
+) -> Result<PullResponse, Failure> {
     let deadline = Instant::now() + pull.suspend.unwrap_or_default();
     let _counted = origin.connection.as_ref().map(|connection| connection.parked());
     let mut parked = broker
         .clients
         .parked
-        .park(&pull.topic, pull.queue_number())
-        .map_err(overloaded)?;
+        .park(&pull.topic, pull.queue)
+        .map_err(Failure::overloaded)?;
     // Skip messages that fail the filter without responding for each.
     let mut queue_offset = pull.queue_offset;
     let mut woken_at = None;
     loop {
         // Closing a replica wakes only the pulls that are already parked, so this also runs before the first wait.
         if !broker.replicas.contains(replica) {
-            let result = redirect(broker, pull, PullStatus::NoMatchedMessage, queue_offset);
-            return Ok(pull_response(prepared, pull.queue_offset, result, Bytes::new()));
+            return Ok(redirect(broker, pull, PullStatus::NoMatchedMessage, queue_offset));
         }
         // This pull already counts as parked on its connection.
         let grant = admit(broker, replica, pull, queue_offset, None).await;
@@ -144,8 +131,7 @@ pub async fn wait(
             Err(Failure::Moved(segment)) => {
                 // The next message will be stored in another Raft group. The client's retry is routed there.
                 broker.directory.record_move(pull.queue_key(), segment);
-                let result = redirect(broker, pull, PullStatus::NoMatchedMessage, queue_offset);
-                return Ok(pull_response(prepared, pull.queue_offset, result, Bytes::new()));
+                return Ok(redirect(broker, pull, PullStatus::NoMatchedMessage, queue_offset));
             }
             outcome => outcome?,
         };
@@ -153,7 +139,7 @@ pub async fn wait(
         if !behind && !result.may_wait(queue_offset) {
             let exhausted = result.status == PullStatus::NoMatchedMessage && result.next_offset >= result.max_offset;
             if !exhausted {
-                return Ok(pull_response(prepared, pull.queue_offset, result, body));
+                return Ok(result.with_body(body));
             }
             if result.next_offset > queue_offset {
                 // The next offset may be in another segment.
@@ -182,7 +168,7 @@ pub async fn wait(
                     next_offset: queue_offset,
                     ..result
                 };
-                return Ok(pull_response(prepared, pull.queue_offset, result, Bytes::new()));
+                return Ok(result.empty());
             }
         }
     }
@@ -190,21 +176,13 @@ pub async fn wait(
 
 /// Returns whether the pull reads only the last few messages of the segment.
 pub fn is_caught_up(replica: &Replica, pull: &PullRequest) -> bool {
-    let segment = replica
-        .state
-        .segment_at(&pull.topic, pull.queue_number(), pull.queue_offset);
+    let segment = replica.state.segment_at(&pull.topic, pull.queue, pull.queue_offset);
     segment.is_some_and(|segment| segment.max_offset.saturating_sub(pull.queue_offset) <= RECENT_MESSAGES)
 }
 
 /// Uses the same bounds as [`read_once`], which include a gap after a sealed segment. A pull there needs a grant to pass it.
 fn has_backlog(broker: &Broker, replica: &Replica, pull: &PullRequest, queue_offset: i64) -> bool {
-    let segment = offset::segment_at(
-        &broker.directory,
-        replica,
-        &pull.topic,
-        pull.queue_number(),
-        queue_offset,
-    );
+    let segment = offset::segment_at(&broker.directory, replica, &pull.topic, pull.queue, queue_offset);
     segment.is_ok_and(|segment| queue_offset < segment.max_offset)
 }
 
@@ -233,7 +211,7 @@ pub async fn read_once(
     queue_offset: i64,
     grant: Grant,
 ) -> Result<(PullResult, Bytes), Failure> {
-    let (queue, filter) = pull.check(broker)?;
+    let (queue, filter) = (pull.queue, pull.check(broker)?);
     let segment = offset::segment_at(&broker.directory, replica, &pull.topic, queue, queue_offset)?;
     // Also if the consumer is already at the target: it may hold earlier messages and would commit their offsets.
     if pull.follows_resets
@@ -300,27 +278,6 @@ pub async fn read_once(
     ))
 }
 
-pub fn pull_response(
-    mut prepared: RemotingCommand,
-    queue_offset: i64,
-    result: PullResult,
-    body: Bytes,
-) -> RemotingCommand {
-    prepared.code = result.status.code(queue_offset);
-    let header = PullMessageResponse {
-        suggest_which_broker_id: 0,
-        next_begin_offset: result.next_offset,
-        min_offset: result.min_offset,
-        max_offset: result.max_offset,
-        offset_delta: None,
-        topic_sys_flag: Some(0),
-        group_sys_flag: Some(0),
-        forbidden_type: None,
-    };
-    header.encode(&mut prepared.fields);
-    prepared.with_remark(result.status.remark()).with_body(body)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -328,8 +285,8 @@ mod tests {
     #[test]
     fn only_missing_topic_or_subscription_failures_may_be_stale() {
         assert!(may_be_stale(&Failure::no_topic("T")));
-        assert!(may_be_stale(&Failure::with_code(24, "")));
-        assert!(!may_be_stale(&Failure::with_code(16, "")));
+        assert!(may_be_stale(&Failure::new(ErrorKind::NoSubscription, "")));
+        assert!(!may_be_stale(&Failure::new(ErrorKind::NoPermission, "")));
         assert!(!may_be_stale(&Failure::NotLeader { leader: None }));
     }
 }

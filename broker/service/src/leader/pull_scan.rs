@@ -10,7 +10,6 @@ use std::time::Instant;
 use bytes::{Bytes, BytesMut};
 use flotilla_api::filter::{Filter, TagFilter};
 use flotilla_api::message::peek_properties;
-use flotilla_api::remoting::codes::response;
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::Broker;
 use flotilla_replica::entry_reader::{CopyOutcome, EntryReader};
@@ -18,7 +17,7 @@ use flotilla_replica::{Replica, cold};
 use flotilla_store::machine::LocatedMessage;
 
 use super::light_scope;
-use super::pull_result::PullStatus;
+use crate::requests::pull_result::PullStatus;
 
 /// Maximum index entries scanned per response.
 pub(super) const SCANNED_MAX: usize = 4_096;
@@ -151,8 +150,7 @@ pub async fn scan(
         _ => PullStatus::Found,
     };
     if found == 0 && next == range.start && !is_postponed {
-        return Err(Failure::with_code(
-            response::SYSTEM_ERROR,
+        return Err(Failure::refused(
             "failed to read messages: the queue index ends before the queue's end offset",
         ));
     }

@@ -11,7 +11,7 @@ use flotilla_base::error::Failure;
 use flotilla_replica::Replica;
 use flotilla_replica::entry_reader::{CopyOutcome, EntryReader};
 
-use super::offset;
+use crate::requests::queue_number;
 
 /// Maximum entries per response.
 const ENTRIES_MAX: usize = 128;
@@ -19,7 +19,7 @@ const ENTRIES_MAX: usize = 128;
 /// Lists index entries of one segment.
 pub async fn list(replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
     let header = QueryQueueHeader::decode(&request.fields)?;
-    let queue = offset::queue_number(header.queue);
+    let queue = queue_number(header.queue);
     replica.group.read_index().await?;
     let count = usize::try_from(header.count).unwrap_or_default().clamp(1, ENTRIES_MAX);
     let located = replica.locate(header.topic, queue, header.index, count).await;

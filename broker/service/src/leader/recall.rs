@@ -6,25 +6,24 @@
 //!
 //! As in RocketMQ, recalling a missing message succeeds as long as its delivery time has not come.
 
+use std::io;
+use std::ops::ControlFlow;
+
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE;
 use flotilla_api::positions::Position;
-use flotilla_api::remoting::codes::response;
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::send::RecallMessageHeader;
-use flotilla_base::error::Failure;
+use flotilla_base::error::{ErrorKind, Failure};
 use flotilla_cluster::context::Broker;
-use flotilla_replica::entry_reader::{self, EntryReader};
-use flotilla_replica::{Replica, propose};
+use flotilla_replica::entry_reader::EntryReader;
+use flotilla_replica::{Replica, entry_reader, propose};
 use flotilla_state::waiting::paged::{PagedChange, PagedKey, PagedRead};
 use flotilla_state::waiting::{WaitKind, WaitingChange, WaitingId};
 use flotilla_state::{Command, Refusal, Reply};
 use flotilla_store::machine::StateReader;
-use std::io;
-use std::ops::ControlFlow;
 
 use super::send_kind::DELAY_MAX_MS;
 use super::waiting_message::unique_key;
+use crate::requests::stored_message::Recall;
 
 /// Maximum length of a handle; the names in it are bounded.
 const HANDLE_BYTES_MAX: usize = 2_048;
@@ -105,25 +104,25 @@ impl RecallHandle {
     }
 }
 
-/// Recalls the message if it is waiting in this Raft group.
-pub async fn recall(broker: &Broker, replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
+/// Recalls the message if it is waiting in this Raft group. Returns its unique key.
+pub async fn recall(broker: &Broker, replica: &Replica, request: &Recall<'_>) -> Result<String, Failure> {
     let handle = decode_handle(request)?;
     handle.check_time(broker.clock.now_ms())?;
     // Include messages that a previous leader accepted.
     replica.group.read_index().await?;
     for _ in 0..ATTEMPTS {
         let Some(command) = recall_command(replica, &handle).await? else {
-            return Ok(recall_response(request, &handle));
+            return Ok(handle.key);
         };
         match propose::reply(replica, &command).await? {
             // It was delivered, recalled, or moved between memory and disk concurrently.
             Reply::Refused(Refusal::NotWaiting) => handle.check_time(broker.clock.now_ms())?,
             Reply::Refused(refusal) => return Err(refusal.into()),
-            _ => return Ok(recall_response(request, &handle)),
+            _ => return Ok(handle.key),
         }
     }
     let remark = "recall failed, the message changed concurrently; try again";
-    Err(Failure::with_code(response::SYSTEM_BUSY, remark))
+    Err(Failure::new(ErrorKind::Overloaded, remark))
 }
 
 /// Returns the command that recalls the message, if it is waiting in this Raft group.
@@ -214,20 +213,13 @@ async fn has_key(reader: &mut EntryReader<'_>, location: WaitingId, key: &str) -
     Ok(frame.as_deref().and_then(entry_reader::message).and_then(unique_key) == Some(key))
 }
 
-pub fn recall_response(request: &RemotingCommand, handle: &RecallHandle) -> RemotingCommand {
-    let mut response = RemotingCommand::response(request, response::SUCCESS);
-    response.fields.set("msgId", &handle.key);
-    response
-}
-
-pub fn decode_handle(request: &RemotingCommand) -> Result<RecallHandle, Failure> {
-    let header = RecallMessageHeader::decode(&request.fields)?;
-    let handle = RecallHandle::decode(header.recall_handle).filter(|handle| handle.topic == header.topic);
+pub fn decode_handle(request: &Recall<'_>) -> Result<RecallHandle, Failure> {
+    let handle = RecallHandle::decode(request.handle).filter(|handle| handle.topic == request.topic);
     handle.ok_or_else(|| illegal("recall failed, handle is invalid"))
 }
 
 pub fn illegal(remark: &str) -> Failure {
-    Failure::with_code(response::ILLEGAL_OPERATION, remark)
+    Failure::new(ErrorKind::IllegalOperation, remark)
 }
 
 #[cfg(test)]

@@ -5,10 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_api::message;
-use flotilla_api::remoting::codes::response;
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::{properties, tag};
+use flotilla_api::{message, properties, tag};
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::Broker;
 use flotilla_replica::Replica;
@@ -19,36 +16,21 @@ use tracing::warn;
 
 use super::cutover::sends;
 use super::offset;
-
-/// The request code between nodes. It is not served to clients.
-pub const CODE: i32 = 90_001;
+use crate::requests::admin::RelayRequest;
 
 /// Stores relayed messages at the leader of the Raft group that now owns the queue.
-pub async fn store(
-    broker: &Arc<Broker>,
-    replica: &Arc<Replica>,
-    request: &RemotingCommand,
-) -> Result<RemotingCommand, Failure> {
-    let field = |name: &str| request.fields.get(name).ok_or_else(|| Failure::malformed(name));
-    let number = |name: &str| field(name)?.parse::<u64>().map_err(|_| Failure::malformed(name));
-    let header = RelayHeader {
-        topic: field("topic")?,
-        queue: u32::try_from(number("queueId")?).map_err(Failure::malformed)?,
-        source: u16::try_from(number("source")?).map_err(Failure::malformed)?,
-        first: number("first")?,
-        uid: number("uid")?,
-    };
-    let RelayHeader { topic, queue, .. } = header;
+pub async fn store(broker: &Arc<Broker>, replica: &Arc<Replica>, request: &RelayRequest<'_>) -> Result<(), Failure> {
+    let RelayRequest { topic, queue, .. } = *request;
     if replica.waiting_space.lock().delivery_room() == 0 {
         return Err(Failure::Busy("the disk is full".to_owned()));
     }
     let generation = offset::open_generation(replica, topic, queue)?;
-    let frames = frames(&request.body, &header, generation, broker.clock.now_ms())?;
+    let frames = frames(request.messages, request, generation, broker.clock.now_ms())?;
     if sends::is_mirrored(replica, topic, queue) {
         sends::forward_due(broker, replica, topic, queue, &frames).await?;
-        return Ok(RemotingCommand::response(request, response::SUCCESS));
+        return Ok(());
     }
-    replica.waiting_space.lock().spend(request.body.len());
+    replica.waiting_space.lock().spend(request.messages.len());
     // After an earlier send in the same entry they would get its store time, which may be before their due time.
     let proposed = replica.group.propose_first(frames).await?;
     for reply in proposed.replies {
@@ -69,23 +51,11 @@ pub async fn store(
             }
         }
     }
-    Ok(RemotingCommand::response(request, response::SUCCESS))
+    Ok(())
 }
 
-/// The header fields of a relay request.
-struct RelayHeader<'a> {
-    topic: &'a str,
-    queue: u32,
-    /// The uid of the topic.
-    uid: u64,
-    /// The Raft group that relays the messages.
-    source: u16,
-    /// The sequence number of the first message.
-    first: u64,
-}
-
-fn frames(mut body: &[u8], header: &RelayHeader<'_>, generation: u32, store_time: i64) -> Result<Vec<Bytes>, Failure> {
-    let RelayHeader { uid, source, .. } = *header;
+fn frames(mut body: &[u8], header: &RelayRequest<'_>, generation: u32, store_time: i64) -> Result<Vec<Bytes>, Failure> {
+    let RelayRequest { uid, source, .. } = *header;
     let mut frames = Vec::new();
     for sequence in header.first.. {
         if body.is_empty() {

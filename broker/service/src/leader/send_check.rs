@@ -2,17 +2,13 @@
 //! body, for example, permanently stalls 4.9 consumers.
 //!
 //! A copy of a stored message is not validated again, so that an accepted message can always be retried and
-//! dead-lettered. Leaders recognize a copy by its producer group, the same one as in release 0.1.0. The ingress node
-//! therefore replaces that name if a client uses it.
+//! dead-lettered.
 
 use flotilla_api::limits::{MESSAGE_BYTES_MAX, NEW_PROPERTIES_BYTES_MAX, PROPERTIES_BYTES_MAX};
 use flotilla_api::message::SYS_COMPRESSED;
 use flotilla_api::names;
-use flotilla_api::remoting::codes::{request as codes, response};
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::send::SendFields;
 use flotilla_base::config::Settings;
-use flotilla_base::error::{Failure, check_topic};
+use flotilla_base::error::{ErrorKind, Failure, check_topic};
 use flotilla_base::message_body::has_valid_compression_header;
 use flotilla_cluster::context::Broker;
 use flotilla_controller::topic::PERM_WRITE;
@@ -22,24 +18,6 @@ pub const NO_BATCH_OF_RETRIES: &str = "batches cannot be sent to retry topics";
 /// The remark for a message that names LMQs but is not stored at once and by itself.
 pub const NO_DISPATCH: &str =
     "a half message or a message in a batch cannot be dispatched to light queues: send it as a single, plain message";
-/// Replaces the producer group of a client that uses the name reserved for copies.
-const SUBSTITUTE_PRODUCER_GROUP: &str = "CLIENT_PRODUCER";
-
-/// Returns whether a request is a send under the producer group reserved for copies.
-fn uses_internal_producer(request: &RemotingCommand) -> bool {
-    matches!(
-        request.code,
-        codes::SEND_MESSAGE | codes::SEND_MESSAGE_V2 | codes::SEND_BATCH_MESSAGE
-    ) && request.fields.get(SendFields::of(request.code).producer_group) == Some(names::CLIENT_INNER_PRODUCER)
-}
-
-/// Ensures that a client's send is validated as a new message, whichever producer group it names.
-pub fn mark_as_new(request: &mut RemotingCommand) {
-    if uses_internal_producer(request) {
-        let fields = SendFields::of(request.code);
-        request.fields.set(fields.producer_group, SUBSTITUTE_PRODUCER_GROUP);
-    }
-}
 
 /// The size limits for one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,14 +95,14 @@ pub fn body_size_error(bytes: usize, bytes_max: usize) -> Option<String> {
 
 /// Returns the failure for a message that can never be accepted.
 pub fn illegal(remark: impl Into<String>) -> Failure {
-    Failure::with_code(response::MESSAGE_ILLEGAL, remark)
+    Failure::new(ErrorKind::IllegalMessage, remark)
 }
 
 /// Rejects a send to a topic that is not writable.
 pub fn check_writable(topic: &str, perm: u8) -> Result<(), Failure> {
     if perm & PERM_WRITE == 0 {
         let remark = format!("the topic[{topic}] is not writable");
-        return Err(Failure::with_code(response::NO_PERMISSION, remark));
+        return Err(Failure::new(ErrorKind::NoPermission, remark));
     }
     Ok(())
 }
@@ -133,8 +111,8 @@ pub fn check_writable(topic: &str, perm: u8) -> Result<(), Failure> {
 pub fn check_name(topic: &str) -> Result<(), Failure> {
     check_topic(topic)?;
     if names::is_send_forbidden(topic) {
-        return Err(Failure::with_code(
-            response::NO_PERMISSION,
+        return Err(Failure::new(
+            ErrorKind::NoPermission,
             format!("the topic[{topic}] is reserved for the server"),
         ));
     }
@@ -143,6 +121,8 @@ pub fn check_name(topic: &str) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_api::remoting::codes::response;
+
     use super::*;
 
     #[test]
@@ -173,19 +153,6 @@ mod tests {
         }
         assert!(limits.check_batch("T", &[0; 10]).is_ok() && limits.check_batch("T", &[0; 11]).is_err());
         assert!(limits.check_batch("%RETRY%G", &[0; 10]).is_err());
-    }
-
-    #[test]
-    fn client_cannot_send_as_inner_producer_group() {
-        for (code, field) in [
-            (codes::SEND_MESSAGE, "producerGroup"),
-            (codes::SEND_MESSAGE_V2, "a"),
-            (codes::SEND_BATCH_MESSAGE, "a"),
-        ] {
-            let mut send = RemotingCommand::request(code).with_field(field, names::CLIENT_INNER_PRODUCER);
-            mark_as_new(&mut send);
-            assert_eq!(send.fields.get(field), Some(SUBSTITUTE_PRODUCER_GROUP));
-        }
     }
 
     #[test]

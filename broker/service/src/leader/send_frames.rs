@@ -4,15 +4,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
-use flotilla_api::batch::{self, BatchRecord};
-use flotilla_api::message::{self, MessageParts, SYS_TRANSACTION_MASK};
-use flotilla_api::remoting::codes::response;
-use flotilla_api::remoting::headers::send::SendMessageHeader;
-use flotilla_api::{names, properties, tag};
+use flotilla_api::batch::BatchRecord;
+use flotilla_api::message::{MessageParts, SYS_TRANSACTION_MASK};
+use flotilla_api::{batch, message, names, properties, tag};
 use flotilla_base::config::DelayLevels;
-use flotilla_base::error::Failure;
+use flotilla_base::error::{ErrorKind, Failure};
 use flotilla_cluster::clients::send_limits::SendUsage;
 use flotilla_cluster::context::addressed_message::AddressedMessage;
+use flotilla_cluster::context::new_message::NewMessage;
 use flotilla_cluster::context::{Broker, Hosts};
 use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::Topic;
@@ -24,9 +23,8 @@ use flotilla_state::{AppendHeader, ForwardMark, FrameHead, KeyHashes, compacted_
 
 use super::send_check::{MessageLimits, NO_DISPATCH, check_name, check_writable, illegal};
 use super::send_kind::{SendKind, check_delay, check_type, delay_of, due_when_committed, kind_of};
-use super::send_properties::{self, ScannedProperties};
-use super::{light_scope, offset};
-use crate::failures::overloaded;
+use super::send_properties::ScannedProperties;
+use super::{light_scope, offset, send_properties};
 
 /// The sysFlag bits that a client may set: compression and its type. The broker owns the host and batch bits.
 pub const CLIENT_SYS_FLAGS: i32 = 0x701;
@@ -54,9 +52,11 @@ pub(super) struct FrameEncoder<'a> {
     frames: Vec<Bytes>,
 }
 
-/// The response fields of a single message other than its position and queue offset.
+/// What the response to a send needs besides its positions and queue offset.
 #[derive(Debug, Default)]
-pub(super) struct ResponseExtras {
+pub(super) struct FramedSend {
+    /// One for each of its messages.
+    pub frames: usize,
     pub generated_key: Option<String>,
     /// The recall deadline, if the message is delayed.
     pub until_ms: Option<i64>,
@@ -106,7 +106,7 @@ impl<'a> FrameEncoder<'a> {
         message: &AddressedMessage<'a>,
         mark: Option<ForwardMark>,
         is_admitted: bool,
-    ) -> Result<ResponseExtras, Failure> {
+    ) -> Result<FramedSend, Failure> {
         let target = self.resolve_target(message, mark)?;
         let mut scanned = ScannedProperties::scan(message.properties);
         let kind = match scanned.has_delivery_options || message.sys_flag & SYS_TRANSACTION_MASK != 0 {
@@ -137,7 +137,8 @@ impl<'a> FrameEncoder<'a> {
         let frame = self.frame(message, AppendTarget { head, ..target }, &scanned)?;
         self.admit(message, 1, is_admitted)?;
         self.frames.push(frame);
-        Ok(ResponseExtras {
+        Ok(FramedSend {
+            frames: 1,
             generated_key,
             until_ms,
         })
@@ -150,7 +151,7 @@ impl<'a> FrameEncoder<'a> {
         body: &Bytes,
         mark: Option<ForwardMark>,
         is_admitted: bool,
-    ) -> Result<(), Failure> {
+    ) -> Result<FramedSend, Failure> {
         let target = self.resolve_target(batch, mark)?;
         MessageLimits::for_producer(self.broker, batch.producer_group).check_batch(batch.topic, body)?;
         if kind_of(
@@ -189,7 +190,10 @@ impl<'a> FrameEncoder<'a> {
         }
         self.admit(batch, frames.len(), is_admitted)?;
         self.frames.append(&mut frames);
-        Ok(())
+        Ok(FramedSend {
+            frames: records.len(),
+            ..FramedSend::default()
+        })
     }
 
     /// Resolves the open segment for a message. Fails if the queue does not accept writes here.
@@ -204,7 +208,7 @@ impl<'a> FrameEncoder<'a> {
             if self.broker.condition.is_disk_full() || self.replica.is_quorum_full() {
                 let remark = "service not available now. It may be caused by one of the following reasons: the broker's \
                     disk is full";
-                return Err(Failure::with_code(response::SERVICE_NOT_AVAILABLE, remark));
+                return Err(Failure::new(ErrorKind::Unavailable, remark));
             }
             let topic = self.broker.directory.topic(name);
             if let Some(topic) = &topic {
@@ -303,7 +307,7 @@ impl<'a> FrameEncoder<'a> {
         };
         // A retried send may already be stored, which only apply can determine.
         if !is_admitted && !mark.is_some_and(|mark| mark.repeated) {
-            return Err(overloaded("too many delayed or half messages are waiting"));
+            return Err(Failure::overloaded("too many delayed or half messages are waiting"));
         }
         Ok(FrameHead::Wait { what, due_ms })
     }
@@ -403,8 +407,8 @@ fn check_kind_in_batch(record: &BatchRecord, now_ms: i64) -> Result<(), Failure>
 }
 
 /// Rejects a batch if any of its messages is invalid.
-pub fn check_batch(broker: &Broker, header: &SendMessageHeader<'_>, records: &[BatchRecord]) -> Result<(), Failure> {
-    let limits = MessageLimits::for_producer(broker, header.producer_group);
+pub fn check_batch(broker: &Broker, batch: &NewMessage<'_>, records: &[BatchRecord]) -> Result<(), Failure> {
+    let limits = MessageLimits::for_producer(broker, batch.producer_group());
     let (now_ms, mut stored) = (broker.clock.now_ms(), String::new());
     records.iter().try_for_each(|record| {
         check_kind_in_batch(record, now_ms)?;
@@ -413,6 +417,6 @@ pub fn check_batch(broker: &Broker, header: &SendMessageHeader<'_>, records: &[B
             record.properties(),
             &ScannedProperties::scan(record.properties()),
         );
-        limits.check(header.sys_flag, &record.body, &stored)
+        limits.check(batch.sys_flag, &record.body, &stored)
     })
 }

@@ -2,14 +2,12 @@
 
 use std::fmt::Write;
 
+use crate::remoting::send::REGION;
 use flotilla_api::limits::PROPERTIES_BYTES_MAX;
 use flotilla_api::properties;
 use flotilla_cluster::context::addressed_message::AddressedMessage;
 
 use super::send_kind::is_delivery_property;
-
-/// The only region, reported to clients.
-pub const REGION: &str = "DefaultRegion";
 
 /// Properties that make a message wait.
 const WAITING_PROPERTIES: [&str; 5] = [

@@ -108,8 +108,5 @@ pub async fn resume(broker: &Broker, replica: &Replica, request: &RemotingComman
 }
 
 pub fn not_undecided() -> Failure {
-    Failure::with_code(
-        response::SYSTEM_ERROR,
-        "no undecided transaction of this topic has that message id",
-    )
+    Failure::refused("no undecided transaction of this topic has that message id")
 }

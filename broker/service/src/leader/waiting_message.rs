@@ -10,15 +10,13 @@ use bytes::BytesMut;
 use flotilla_api::message::{patch, peek_properties};
 use flotilla_api::positions::Position;
 use flotilla_api::properties;
-use flotilla_api::remoting::codes::response;
-use flotilla_base::error::Failure;
-use flotilla_replica::Replica;
-use flotilla_replica::entry_reader::{self, CopyOutcome, EntryReader};
+use flotilla_base::error::{ErrorKind, Failure};
+use flotilla_replica::entry_reader::{CopyOutcome, EntryReader};
+use flotilla_replica::{Replica, entry_reader};
 use flotilla_state::records::QueueId;
 use flotilla_state::waiting::WaitingId;
 use flotilla_state::waiting::paged::{PagedKey, PagedMessage};
 use flotilla_state::{Append, FrameHead, message_frame};
-
 use flotilla_store::machine::{LocatedMessage, StateReader, WAITING_SCAN_MAX, WaitingMessage};
 
 /// Messages that a search reads from the log, and from those that are paged out. Neither has an index by id or key.
@@ -40,8 +38,8 @@ pub async fn at(replica: &Replica, position: Position) -> Result<Option<Found>, 
         .await
         .map_err(|error| Failure::storage(&error))?
     {
-        (None, true) => Err(Failure::with_code(
-            response::QUERY_NOT_FOUND,
+        (None, true) => Err(Failure::new(
+            ErrorKind::NotFound,
             "the message is in no queue, and too many delayed messages wait on disk to search them all",
         )),
         (found, _) => Ok(found),

@@ -13,20 +13,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use flotilla_api::remoting::codes::{request as codes, response};
+use flotilla_api::remoting::codes::request as codes;
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_base::error::Failure;
-use flotilla_cluster::access::Access;
-use flotilla_cluster::access::{Action, AuthenticatedUser, Resource};
+use flotilla_base::error::{ErrorKind, Failure};
+use flotilla_cluster::access::{Access, Action, AuthenticatedUser, Resource};
 use flotilla_cluster::clients::Clients;
 use flotilla_cluster::clients::connection_table::Connection;
 use flotilla_cluster::clients::pending_responses::ClientCallError;
-use flotilla_cluster::context::Broker;
-pub use flotilla_cluster::context::calls::ClientSelector;
-use flotilla_cluster::context::calls::{self, ClientAction, ClientRequest, PeerCall};
-pub use flotilla_cluster::context::replies::ClientCallOutcome;
+use flotilla_cluster::context::calls::{ClientAction, ClientRequest, PeerCall};
+use flotilla_cluster::context::{Broker, calls};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
+
+pub use flotilla_cluster::context::calls::ClientSelector;
+pub use flotilla_cluster::context::replies::ClientCallOutcome;
 
 /// How long other nodes may take to report whether they have a client.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -74,16 +74,16 @@ pub async fn call_client(
     timeout: Duration,
 ) -> Result<RemotingCommand, Failure> {
     let recipient = ClientSelector::Member(consumer_group, client_id);
-    let fail = |code, text: &str| {
+    let fail = |kind, text: &str| {
         let remark = format!("The Consumer <{consumer_group}> <{client_id}> {text}");
-        Err(Failure::with_code(code, remark))
+        Err(Failure::new(kind, remark))
     };
     match deliver_to_client(broker, recipient, &request, Some(timeout)).await {
         ClientCallOutcome::Responded(response) => Ok(response),
-        ClientCallOutcome::Absent => fail(response::SYSTEM_ERROR, "not online"),
-        ClientCallOutcome::Busy => fail(response::SYSTEM_BUSY, "has too many pending requests"),
+        ClientCallOutcome::Absent => fail(ErrorKind::Rejected, "not online"),
+        ClientCallOutcome::Busy => fail(ErrorKind::Overloaded, "has too many pending requests"),
         ClientCallOutcome::Sent | ClientCallOutcome::TimedOut => {
-            fail(response::CONSUME_MSG_TIMEOUT, "did not respond in time")
+            fail(ErrorKind::ConsumerTimeout, "did not respond in time")
         }
     }
 }

@@ -19,13 +19,14 @@ use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_cluster::clients::connection_table::{ConnectionTable, DepartedClient};
-use flotilla_cluster::context::calls::{self, PeerCall};
-use flotilla_cluster::context::replies::{self, Membership, decode_optional_flag};
-use flotilla_cluster::context::{Broker, Origin, RoutingKey, coordinators};
+use flotilla_cluster::context::calls::PeerCall;
+use flotilla_cluster::context::replies::{Membership, decode_optional_flag};
+use flotilla_cluster::context::{Broker, Origin, RoutingKey, calls, coordinators, replies};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
 
 use crate::forward::{self, Idempotency};
+use crate::requests::membership::Unregister;
 
 /// How long a member may be absent from all live nodes before it is removed.
 pub const ABSENCE_TIMEOUT: Duration = Duration::from_secs(45);
@@ -156,9 +157,11 @@ pub fn announced_locally(broker: &Broker, client_id: &str, consumer_group: &str)
 
 /// Removes a client from a consumer group. After a failure, the sweep removes it later.
 async fn leave(broker: &Arc<Broker>, client_id: &str, consumer_group: &str) {
-    let mut request = RemotingCommand::request(request::UNREGISTER_CLIENT);
-    request.fields.push("clientID", client_id);
-    request.fields.push("consumerGroup", consumer_group);
+    let request = Unregister {
+        client_id: client_id.to_owned(),
+        producer_group: None,
+        consumer_group: Some(consumer_group.to_owned()),
+    };
     let left = forward::to_owner(
         broker,
         RoutingKey::Members(consumer_group),
@@ -168,7 +171,7 @@ async fn leave(broker: &Arc<Broker>, client_id: &str, consumer_group: &str) {
     )
     .await;
     match left {
-        Ok(_) => debug!(
+        Ok(()) => debug!(
             client_id,
             consumer_group, "removed disconnected client from consumer group"
         ),

@@ -12,12 +12,14 @@ use flotilla_base::error::Failure;
 use flotilla_cluster::context::Broker;
 use flotilla_cluster::links::message::SourceMessage;
 use flotilla_cluster::links::source::Pulled;
-use flotilla_handlers::offset;
 use flotilla_service::leader::cutover::sends;
+use flotilla_service::queue_offsets;
+use flotilla_service::requests::offsets::QueueBound;
 use tracing::warn;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::promotion;
+use crate::links::pull::own_pulled;
 
 /// Dead letters of a consumer group that are compared, the oldest first. Each takes about 40 bytes until the link has caught up.
 const COMPARED_MAX: usize = 250_000;
@@ -66,7 +68,7 @@ impl KnownDeadLetters {
             let Some((queue, offsets)) = self.unread.iter_mut().next() else {
                 return Ok(true);
             };
-            let pulled = Pulled::of(sends::read(broker, (topic, *queue), offsets.start, usize::MAX, None).await?)?;
+            let pulled = own_pulled(sends::read(broker, (topic, *queue), offsets.start, usize::MAX, None).await?)?;
             // The bucket has not returned the messages yet.
             if pulled.next <= offsets.start {
                 break;
@@ -146,7 +148,7 @@ async fn retained_offsets(
 ) -> Result<BTreeMap<u32, Range<i64>>, Failure> {
     let mut offsets = BTreeMap::new();
     for queue in 0..queues {
-        let first = offset::min_offset(broker, topic, queue).await?;
+        let first = queue_offsets::bound(broker, topic, queue, QueueBound::First).await?;
         offsets.insert(queue, first..promotion::max_offset(broker, topic, queue).await?);
     }
     Ok(offsets)

@@ -111,7 +111,7 @@ async fn pop_once(round: &LinkRound<'_>, group: &str, topic: &str, master: &str)
     match popped.code {
         response::SUCCESS => {}
         response::POLLING_TIMEOUT | response::PULL_NOT_FOUND => return Ok(false),
-        code => return Err(Failure::with_code(code, popped.remark.unwrap_or_default())),
+        _ => return Err(Failure::of_response(popped)),
     }
     let header = PopMessageResponse::decode(&popped.fields)?;
     let mut acks = Vec::new();

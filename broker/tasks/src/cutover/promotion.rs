@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_api::remoting::bodies::GroupList;
-use flotilla_api::remoting::codes::{request as codes, response};
+use flotilla_api::remoting::codes::request as codes;
 use flotilla_api::{message, names};
 use flotilla_base::error::Failure;
-use flotilla_cluster::context::{Broker, Origin};
+use flotilla_cluster::context::Broker;
 use flotilla_cluster::links::source::{REQUEST_TIMEOUT, request};
 use flotilla_controller::link::{Link, LinkChange, SourceQueue};
-use flotilla_handlers::offset;
 use flotilla_service::leader::cutover::sends::{self, FORWARDED_BY};
-use flotilla_service::leader::offset::offset_request;
+use flotilla_service::queue_offsets;
+use flotilla_service::requests::offsets::QueueBound;
 use tokio::time::{Instant, sleep};
 
 use super::round::{LinkRound, is_active_here};
@@ -125,11 +125,16 @@ async fn check_queue(
          AND (DELAY IS NULL OR DELAY = '0')"
     );
     let now_ms = broker.clock.now_ms();
-    let mut next = offset::at_time(broker, topic, queue, now_ms - DIRECT_SEND_WINDOW_MS).await?;
+    let mut next = queue_offsets::bound(
+        broker,
+        topic,
+        queue,
+        QueueBound::FirstSince(now_ms - DIRECT_SEND_WINDOW_MS),
+    )
+    .await?;
     while next < end {
         let pulled = sends::read(broker, (topic, queue), next, 1, Some(&direct)).await?;
-        if pulled.code == response::SUCCESS
-            && let Ok(found) = message::view(&pulled.body)
+        if let Ok(found) = message::view(&pulled.body)
             && found.store_timestamp >= now_ms - DIRECT_SEND_WINDOW_MS
         {
             let (producer, seconds) = (found.born_host.ip(), (now_ms - found.store_timestamp).max(0) / 1_000);
@@ -137,19 +142,13 @@ async fn check_queue(
                 "received a message at the source from {producer} {seconds} s ago"
             )));
         }
-        next = pulled.fields.i64("nextBeginOffset").unwrap_or(end).max(next + 1);
+        next = pulled.result.next_offset.max(next + 1);
     }
     Ok(None)
 }
 
 pub(super) async fn max_offset(broker: &Arc<Broker>, topic: &str, queue: u32) -> Result<i64, Failure> {
-    let (query, origin) = (
-        offset_request(codes::GET_MAX_OFFSET, topic, queue),
-        Origin::local(broker),
-    );
-    let response = offset::route(broker, &query, &origin).await?;
-    let end = response.fields.i64("offset");
-    end.ok_or_else(|| Failure::Unavailable(response.remark.unwrap_or_default()))
+    queue_offsets::bound(broker, topic, queue, QueueBound::End).await
 }
 
 /// Records the promotion of topics, and waits briefly until their leaders have carried it out.

@@ -4,17 +4,16 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use flotilla_api::names;
-use flotilla_api::remoting::bodies;
 use flotilla_base::error::Failure;
-use flotilla_cluster::context::{Origin, envelopes};
-use flotilla_cluster::context::{RoutingKey, leader_call, topic_changes};
+use flotilla_cluster::context::{Origin, RoutingKey, leader_call, topic_changes};
 use flotilla_cluster::links::message::SourceMessage;
 use flotilla_cluster::links::source::is_flotilla;
 use flotilla_controller::features::Feature;
 use flotilla_controller::link::SourceQueue;
 use flotilla_controller::topic::TopicConfig;
 use flotilla_service::forward::{self, Idempotency};
-use flotilla_service::leader::cutover::{calls, copy_request};
+use flotilla_service::leader::cutover::calls;
+use flotilla_service::requests::admin::SourceCopy;
 use flotilla_state::cutover::FIRST_COPY_SOURCE;
 use flotilla_state::key_hash;
 
@@ -240,10 +239,15 @@ async fn copy_queue(
 
 /// Returns the next source offset to copy.
 async fn append(round: &LinkRound<'_>, topic: &str, cursor: u16, messages: &[SourceMessage]) -> Result<i64, Failure> {
-    let request = copy_request(topic, cursor, messages);
+    let wire: Vec<&[u8]> = messages.iter().map(|message| &message.wire[..]).collect();
+    let request = SourceCopy {
+        topic,
+        cursor,
+        messages: &wire.concat().into(),
+    };
     let (key, origin) = (RoutingKey::Queue(topic, 0), Origin::local(round.broker));
-    let response = forward::to_owner(round.broker, key, &request, &origin, Idempotency::Idempotent).await?;
-    Ok(bodies::from_bytes(&envelopes::body_of(response)?)?)
+    let next = forward::to_owner(round.broker, key, &request, &origin, Idempotency::Idempotent).await?;
+    Ok(next.cast_signed())
 }
 
 #[cfg(test)]

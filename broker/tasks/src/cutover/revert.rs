@@ -6,19 +6,19 @@ use std::time::Duration;
 use flotilla_api::{names, properties};
 use flotilla_base::error::Failure;
 use flotilla_cluster::clients::known_topics::ConsumerGroupQueue;
-use flotilla_cluster::context::leader_call;
-use flotilla_cluster::context::{Broker, Origin};
-use flotilla_cluster::links::source::{Pulled, REQUEST_TIMEOUT, Source, success};
+use flotilla_cluster::context::{Broker, Origin, leader_call};
+use flotilla_cluster::links::source::{REQUEST_TIMEOUT, Source};
 use flotilla_controller::features::Feature;
 use flotilla_controller::link::{Link, LinkPhase, SourceQueue};
-use flotilla_handlers::{consumer_stats, reset_offset};
+use flotilla_handlers::{consumer_stats, offset_commit, reset_offset};
 use flotilla_service::leader::cutover::{calls, sends};
-use flotilla_service::leader::reset_offset::IS_NOTICED;
+use flotilla_service::requests::offsets::{OffsetCommit, OffsetKey};
 use tokio::time::sleep;
 
 use super::round::LinkRound;
 use super::{promotion, set_active, try_all};
 use crate::links::offsets;
+use crate::links::pull::own_pulled;
 
 /// How long to let a pop by the link finish (`pops.rs`), which advances the offsets at the source.
 const POP_GRACE: Duration = Duration::from_secs(1);
@@ -112,13 +112,16 @@ pub(super) async fn return_retries(round: &LinkRound<'_>, group: &str) -> Result
             continue;
         }
         // Ends a pending reset, which would ignore the commit below.
-        let notice = offsets::commit_request(group, topic, queue, first).with_field(IS_NOTICED, first);
-        success((broker.as_client.request)(broker, notice).await?)?;
+        let (key, origin) = (OffsetKey::new(group, topic, queue), Origin::local(broker));
+        let notice = OffsetCommit {
+            ends_reset: true,
+            ..OffsetCommit::new(key, first)
+        };
+        offset_commit::commit(broker, &notice, &origin).await?;
         let mut next = first;
         let outcome = send_retries(round, (topic, queue), &mut next, end).await;
         if next > first {
-            let commit = offsets::commit_request(group, topic, queue, next);
-            success((broker.as_client.request)(broker, commit).await?)?;
+            offset_commit::commit(broker, &OffsetCommit::new(key, next), &origin).await?;
         }
         outcome?;
     }
@@ -138,7 +141,7 @@ async fn send_retries(
     };
     let mut sent = 0;
     while *next < end && sent < RETURNED_MAX {
-        let pulled = Pulled::of(sends::read(round.broker, (topic, queue), *next, RETURNED_MAX, None).await?)?;
+        let pulled = own_pulled(sends::read(round.broker, (topic, queue), *next, RETURNED_MAX, None).await?)?;
         for retry in &pulled.messages {
             let view = retry.view()?;
             let origin = properties::get(view.properties, properties::RETRY_TOPIC).unwrap_or_default();

@@ -2,21 +2,19 @@
 
 use std::sync::Arc;
 
-use flotilla_api::remoting::codes::request as codes;
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::query::QueryMessageHeader;
 use flotilla_api::{message, properties};
-use flotilla_base::error::Failure;
+use flotilla_base::error::{ErrorKind, Failure};
 use flotilla_cluster::context::{Broker, Origin};
 use flotilla_cluster::links::message::SourceMessage;
-use flotilla_cluster::links::source::{Pull, Pulled, Source, SourceError, pull_group};
+use flotilla_cluster::links::source::{Pull, Source, SourceError, pull_group};
 use flotilla_controller::link::SourceQueue;
-use flotilla_handlers::{aggregate, offset};
-use flotilla_service::leader::cutover::QueueOffset;
-use flotilla_service::leader::message::PARTIAL_FIELD;
-use flotilla_service::leader::offset::offset_request;
+use flotilla_handlers::aggregate;
+use flotilla_service::leader::cutover::{QueueOffset, sends};
+use flotilla_service::queue_offsets;
+use flotilla_service::requests::admin::{KeyQuery, UNIQUE_KEY_MESSAGES_MAX};
+use flotilla_service::requests::offsets::QueueBound;
 
-use super::pull::pull_at;
+use super::pull::{own_pulled, pull_at};
 
 /// How far the clocks of the two clusters may differ.
 const CLOCKS_APART_MS: i64 = 60_000;
@@ -68,14 +66,15 @@ pub(crate) async fn compare(
         return Ok(Comparison::Continues);
     }
     let last = end - 1;
-    let own_queue = SourceQueue {
-        broker_name: broker.queue_name(),
-        queue_id: queue,
+    let failure_of = |error: SourceError| match error.is_failed_read() {
+        true => Failure::new(ErrorKind::ReadFailed, error.to_string()),
+        false => error.into(),
     };
-    let ours = (broker.as_client.request)(broker, pull_one(topic, &own_queue, last).request());
-    let ours = Pulled::of(ours.await?)?;
+    let ours = own_pulled(sends::read(broker, (topic, queue), last, 1, None).await?)?;
     match ours.messages.first().filter(|message| message.offset == last) {
-        Some(ours) => Ok(find(source, topic, from, &Fingerprint::of(ours)?).await?),
+        Some(ours) => find(source, topic, from, &Fingerprint::of(ours)?)
+            .await
+            .map_err(failure_of),
         None => Ok(Comparison::Continues),
     }
 }
@@ -88,10 +87,7 @@ pub(super) async fn continues(
     queues: &[SourceQueue],
 ) -> Result<bool, Failure> {
     for (from, queue) in queues.iter().zip(0..) {
-        let ours = (broker.as_client.request)(broker, offset_request(codes::GET_MAX_OFFSET, topic, queue)).await?;
-        let Some(end) = ours.fields.i64("offset") else {
-            return Ok(false);
-        };
+        let end = queue_offsets::bound(broker, topic, queue, QueueBound::End).await?;
         let source_end = source.max_offset(topic, from).await?;
         if !matches!(
             compare(broker, source, (topic, queue), from, end, source_end).await?,
@@ -134,8 +130,9 @@ pub(crate) async fn compare_appended(
         }
     }
     // A copy is newer than its original, so retention cannot have removed it while an older message is left.
-    let is_provable = offset::min_offset(broker, topic, queue).await? == 0
-        || (0..theirs.store_time - CLOCKS_APART_MS).contains(&offset::first_store_time(broker, topic, queue).await?);
+    let is_provable = queue_offsets::bound(broker, topic, queue, QueueBound::First).await? == 0
+        || (0..theirs.store_time - CLOCKS_APART_MS)
+            .contains(&queue_offsets::bound(broker, topic, queue, QueueBound::FirstStoreTime).await?);
     Ok(match is_provable {
         true => diverged(topic, from, &format!("has another message at offset {last}")),
         false => Comparison::Continues,
@@ -157,16 +154,13 @@ pub(crate) async fn find_by_unique_key(
     since_ms: i64,
 ) -> Result<KeySearch, Failure> {
     let known = broker.directory.topic(topic).ok_or_else(|| Failure::no_topic(topic))?;
-    let header = QueryMessageHeader {
+    let query = KeyQuery {
         topic,
         key,
-        max_messages: 1,
-        begin_timestamp: since_ms,
-        end_timestamp: i64::MAX,
-        unique_key: Some(true),
+        by_tag: false,
+        stored: since_ms..=i64::MAX,
+        messages_max: UNIQUE_KEY_MESSAGES_MAX,
     };
-    let mut query = RemotingCommand::request(codes::QUERY_MESSAGE);
-    header.encode(&mut query.fields);
     let (groups, origin) = (broker.directory.groups_of(&known), Origin::local(broker));
     let parts = aggregate::group_responses(broker, groups, &query, &origin).await?;
     let found = parts.iter().flat_map(|part| message::records(&part.body)).flatten();
@@ -175,7 +169,7 @@ pub(crate) async fn find_by_unique_key(
         .min_by_key(|found| found.store_timestamp);
     Ok(KeySearch {
         first: first.map(|found| (topic.to_owned(), found.queue, found.queue_offset)),
-        is_partial: parts.iter().any(|part| part.fields.contains(PARTIAL_FIELD)),
+        is_partial: parts.iter().any(|part| part.is_partial),
     })
 }
 

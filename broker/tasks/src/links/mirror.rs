@@ -11,7 +11,7 @@ use flotilla_api::limits::PULL_MESSAGES_MAX;
 use flotilla_api::names;
 use flotilla_api::remoting::bodies::GroupList;
 use flotilla_api::remoting::codes::request as codes;
-use flotilla_base::error::{Failure, READ_FAILED};
+use flotilla_base::error::{ErrorKind, Failure};
 use flotilla_cluster::context::Broker;
 use flotilla_cluster::links::MirrorState;
 use flotilla_cluster::links::message::{Destination, SourceMessage};
@@ -64,12 +64,17 @@ enum Interruption {
     /// The next round will know more.
     Retry,
     Failed(String),
+    /// One side failed to read a message from its disk or bucket.
+    ReadFailed(String),
     Diverged(String),
 }
 
 impl From<SourceError> for Interruption {
     fn from(error: SourceError) -> Self {
-        Self::Failed(error.to_string())
+        match error.is_failed_read() {
+            true => Self::ReadFailed(error.to_string()),
+            false => Self::Failed(error.to_string()),
+        }
     }
 }
 
@@ -77,6 +82,7 @@ impl From<Failure> for Interruption {
     fn from(failure: Failure) -> Self {
         match failure {
             Failure::NotLeader { .. } | Failure::Moved(_) | Failure::Busy(_) | Failure::Unknown(_) => Self::Retry,
+            other if other.kind() == ErrorKind::ReadFailed => Self::ReadFailed(other.to_string()),
             other => Self::Failed(other.to_string()),
         }
     }
@@ -178,8 +184,7 @@ impl Mirror<'_> {
             if self.continued_at.elapsed() > COMPARE_AFTER {
                 match self.compare(&source, end, pulled.max.max(end)).await {
                     // The old message may be in a bucket that is slow or down, which must not hold back the new ones.
-                    Err(Interruption::Retry) => {}
-                    Err(Interruption::Failed(error)) if error.contains(READ_FAILED) => {}
+                    Err(Interruption::Retry | Interruption::ReadFailed(_)) => {}
                     compared => compared?,
                 }
             }
@@ -369,8 +374,10 @@ impl Mirror<'_> {
                 return Some(RETRY_BACKOFF);
             }
             // An unreachable source does not undo what is known about it.
-            Err(Interruption::Failed(error)) if !self.state.diverged => (Some(error), false, Some(ERROR_BACKOFF)),
-            Err(Interruption::Failed(_)) => return Some(STOPPED_INTERVAL),
+            Err(Interruption::Failed(error) | Interruption::ReadFailed(error)) if !self.state.diverged => {
+                (Some(error), false, Some(ERROR_BACKOFF))
+            }
+            Err(Interruption::Failed(_) | Interruption::ReadFailed(_)) => return Some(STOPPED_INTERVAL),
             Err(Interruption::Diverged(error)) => (Some(error), true, Some(STOPPED_INTERVAL)),
         };
         let (link, topic, queue) = (job.link.name.as_str(), job.topic.as_str(), job.queue);

@@ -233,7 +233,7 @@ pub(crate) async fn store(
     Ok(is_reached)
 }
 
-pub(crate) fn commit_request(group: &str, topic: &str, queue: u32, offset: i64) -> RemotingCommand {
+fn commit_request(group: &str, topic: &str, queue: u32, offset: i64) -> RemotingCommand {
     let fields = [("consumerGroup", group), ("topic", topic)];
     request(codes::UPDATE_CONSUMER_OFFSET, &fields)
         .with_field("queueId", queue)

@@ -13,15 +13,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use flotilla_api::remoting::codes::response;
-use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::process::runner::{Next, Outcome};
 use flotilla_cluster::context::{Broker, Origin, RoutingKey};
 use flotilla_controller::features::Feature;
 use flotilla_replica::entry_reader::EntryReader;
 use flotilla_replica::{Replica, propose};
 use flotilla_service::forward::{self, Idempotency};
-use flotilla_service::leader::relay::CODE;
+use flotilla_service::requests::admin::RelayRequest;
 use flotilla_state::limits::OUTBOX_MESSAGES_MAX;
 use flotilla_state::waiting::WaitingChange;
 use flotilla_state::waiting::paged::{PagedDispatch, PagedKey};
@@ -208,18 +206,16 @@ async fn send(
     first: u64,
     body: Bytes,
 ) -> Result<(), String> {
-    let mut request = RemotingCommand::request(CODE).with_body(body);
-    request.fields.set("topic", topic.to_owned());
-    request.fields.set("queueId", i64::from(queue));
-    request.fields.set("uid", uid.to_string());
-    request.fields.set("source", i64::from(replica.number));
-    request.fields.set("first", first.to_string());
+    let request = RelayRequest {
+        topic,
+        queue,
+        uid,
+        source: replica.number,
+        first,
+        messages: &body,
+    };
     let (key, origin) = (RoutingKey::Queue(topic, queue), Origin::local(broker));
     let sent =
         forward::to_owner_with_timeout(broker, key, &request, &origin, Idempotency::Idempotent, RELAY_TIMEOUT).await;
-    match sent {
-        Ok(response) if response.code == response::SUCCESS => Ok(()),
-        Ok(response) => Err(response.remark.unwrap_or_default()),
-        Err(failure) => Err(failure.code_and_remark().1),
-    }
+    sent.map_err(|failure| failure.to_string())
 }

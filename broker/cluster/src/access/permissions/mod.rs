@@ -8,8 +8,7 @@ pub mod http;
 pub mod remoting;
 
 use flotilla_api::light::LMQ_TOPIC;
-use flotilla_api::remoting::codes::response;
-use flotilla_base::error::Failure;
+use flotilla_base::error::{ErrorKind, Failure};
 
 use super::acl::group_of;
 use super::{AccessDenied, Action, Resource};
@@ -27,7 +26,7 @@ const ONLY_SUPER: &[Action] = &[];
 
 impl From<AccessDenied> for Failure {
     fn from(denied: AccessDenied) -> Self {
-        Self::with_code(response::NO_PERMISSION, denied.to_string())
+        Self::new(ErrorKind::NoPermission, denied.to_string())
     }
 }
 

@@ -21,6 +21,16 @@ pub fn is_public(code: i32) -> bool {
     matches!(code, codes::GET_ROUTEINFO_BY_TOPIC | codes::GET_BROKER_CLUSTER_INFO)
 }
 
+/// Checks the permissions for a send with these properties.
+pub fn check_send(topic: &str, sent: &str, may: &mut PermissionCheck<'_>) -> Result<(), Failure> {
+    publish(topic, may)?;
+    // An LMQ has the permissions of a topic of its name.
+    for name in light::listed(properties::dispatch_list(topic, sent).unwrap_or_default()) {
+        may(&[Action::Pub], Resource::Topic(name))?;
+    }
+    Ok(())
+}
+
 /// Checks every permission that a request requires.
 pub fn check(request: &RemotingCommand, may: &mut PermissionCheck<'_>) -> Result<(), Failure> {
     let field = |name: &str| request.fields.get(name).unwrap_or_default();
@@ -30,12 +40,7 @@ pub fn check(request: &RemotingCommand, may: &mut PermissionCheck<'_>) -> Result
 
         codes::SEND_MESSAGE | codes::SEND_MESSAGE_V2 | codes::SEND_BATCH_MESSAGE => {
             let fields = SendFields::of(request.code);
-            publish(field(fields.topic), may)?;
-            // An LMQ has the permissions of a topic of its name.
-            let list = properties::dispatch_list(field(fields.topic), field(fields.properties));
-            for name in light::listed(list.unwrap_or_default()) {
-                may(&[Action::Pub], Resource::Topic(name))?;
-            }
+            check_send(field(fields.topic), field(fields.properties), may)?;
         }
         codes::SEND_REPLY_MESSAGE | codes::RECALL_MESSAGE => publish(field("topic"), may)?,
         codes::SEND_REPLY_MESSAGE_V2 => publish(field("b"), may)?,

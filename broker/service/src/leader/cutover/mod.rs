@@ -8,16 +8,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flotilla_api::names;
-use flotilla_api::remoting::bodies;
-use flotilla_api::remoting::codes::response::SUCCESS;
-use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::error::Failure;
 use flotilla_base::peer::CallKind;
 use flotilla_cluster::context::cutover::{GroupStatus, consumes_at_source};
-use flotilla_cluster::context::envelopes;
-use flotilla_cluster::context::leader_call::within;
-use flotilla_cluster::context::leader_call::{CallFamily, LeaderCall};
-use flotilla_cluster::context::{Broker, RoutingKey};
+use flotilla_cluster::context::leader_call::{CallFamily, LeaderCall, within};
+use flotilla_cluster::context::{Broker, RoutingKey, envelopes};
 use flotilla_cluster::leader_calls;
 use flotilla_cluster::links::message::{self, Destination, SourceMessage};
 use flotilla_controller::features::Feature;
@@ -29,17 +24,13 @@ use flotilla_state::mirror::DRAIN_SOURCE;
 use flotilla_state::pop::PopQueue;
 use flotilla_state::records::QueueId;
 use flotilla_state::{Command, FrameHead, OffsetUpdate, Reply, State};
-use futures_util::future::BoxFuture;
-use futures_util::future::try_join_all;
+use futures_util::future::{BoxFuture, try_join_all};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{offset, partial_response};
-
-/// The request code of a [`CutoverCall`] between nodes. It is not served to clients.
-pub const CALL_CODE: i32 = 90_052;
-/// The request code of [`copy_request`], likewise.
-pub const COPY_CODE: i32 = 90_053;
+use super::offset;
+use crate::remoting::admin::{CUTOVER, json_request};
+use crate::requests::admin::SourceCopy;
 
 /// A consumer offset: topic, queue and offset.
 pub type QueueOffset = (String, u32, i64);
@@ -66,7 +57,7 @@ pub struct AllPops {
 
 leader_calls! {
     /// A request to the leader of a Raft group. Each can be repeated.
-    #[derive(Debug, Serialize, Deserialize)]
+    #[derive(Clone, Debug, Serialize, Deserialize)]
     pub enum CutoverCall in mod calls {
         /// Tells a consumer group's coordinator that a consumer is waiting.
         Demand { group: String, topic: String } => (),
@@ -115,12 +106,6 @@ pub struct PromotedQueue {
     pub error: Option<String>,
 }
 
-impl CutoverCall {
-    fn request(&self) -> RemotingCommand {
-        RemotingCommand::request(CALL_CODE).with_body(bodies::to_bytes(self))
-    }
-}
-
 impl CallFamily for CutoverCall {
     type Reply = Bytes;
     type Error = Failure;
@@ -139,11 +124,11 @@ impl CallFamily for CutoverCall {
         replica: &'a Arc<Replica>,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<Bytes, Failure>> {
-        Box::pin(async move { envelopes::body_of(within(deadline, serve(broker, replica, &self.request())).await?) })
+        Box::pin(within(deadline, serve(broker, replica, self.clone())))
     }
 
     fn encode(&self, broker: &Broker, raft_group: u16) -> (CallKind, Bytes) {
-        envelopes::encode_remoting(broker, raft_group, self.request())
+        envelopes::encode_remoting(broker, raft_group, json_request(CUTOVER, self))
     }
 
     fn decode(reply: Bytes) -> Result<Bytes, Failure> {
@@ -151,12 +136,8 @@ impl CallFamily for CutoverCall {
     }
 }
 
-pub async fn serve(
-    broker: &Broker,
-    replica: &Arc<Replica>,
-    request: &RemotingCommand,
-) -> Result<RemotingCommand, Failure> {
-    let body = match bodies::from_bytes::<CutoverCall>(&request.body)? {
+pub async fn serve(broker: &Broker, replica: &Arc<Replica>, call: CutoverCall) -> Result<Bytes, Failure> {
+    Ok(match call {
         CutoverCall::Demand { group, topic } => {
             broker.cutover.record_demand(&group, &topic);
             calls::Demand::respond(&())
@@ -202,8 +183,7 @@ pub async fn serve(
             replica.group.read_index().await?;
             calls::Report::respond(&report(broker, replica, &link))
         }
-    };
-    Ok(RemotingCommand::response(request, SUCCESS).with_body(body))
+    })
 }
 
 /// Logs a step for one queue.
@@ -367,29 +347,12 @@ fn report(broker: &Broker, replica: &Replica, link: &str) -> LinkReport {
     LinkReport { promoted, groups }
 }
 
-/// Builds the request that appends messages of a source queue to the first queue of `topic`, each once. `cursor`
-/// identifies the source queue. The response has the next source offset to copy, so an empty request fetches that.
-pub fn copy_request(topic: &str, cursor: u16, messages: &[SourceMessage]) -> RemotingCommand {
-    let body: Vec<&[u8]> = messages.iter().map(|message| &message.wire[..]).collect();
-    RemotingCommand::request(COPY_CODE)
-        .with_field("topic", topic)
-        .with_field("source", cursor)
-        .with_body(Bytes::from(body.concat()))
-}
-
-/// Serves a [`copy_request`].
-pub async fn copy(broker: &Broker, replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
-    let cursor = request
-        .fields
-        .i32("source")
-        .and_then(|cursor| u16::try_from(cursor).ok());
-    let (Some(topic), Some(cursor)) = (request.fields.get("topic"), cursor) else {
-        return Err(Failure::malformed("a copy must name its topic and source"));
-    };
-    let messages = message::split(request.body.clone())?;
+/// Returns the next source offset to copy.
+pub async fn copy(broker: &Broker, replica: &Replica, request: &SourceCopy<'_>) -> Result<u64, Failure> {
+    let (topic, cursor, messages) = (request.topic, request.cursor, message::split(request.messages.clone())?);
     append_once(broker, replica, (topic, 0), cursor, &messages).await?;
     let next = replica.state.with(|state| state.relay_cursor(topic, 0, cursor));
-    Ok(partial_response(request, &next.unwrap_or(0)))
+    Ok(next.unwrap_or(0))
 }
 
 /// Appends messages of a source queue as new messages, except those before its cursor. Returns how many it appended.

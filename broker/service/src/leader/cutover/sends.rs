@@ -9,15 +9,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use flotilla_api::limits::{PROPERTIES_BYTES_MAX, PULL_MESSAGES_MAX};
-use flotilla_api::message::{self, MessageView};
+use flotilla_api::limits::PROPERTIES_BYTES_MAX;
+use flotilla_api::message::MessageView;
 use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::pull::{PullMessageHeader, SYS_SUBSCRIPTION, SYS_SUSPEND};
 use flotilla_api::remoting::headers::send::{SendMessageHeader, SendMessageResponse};
-use flotilla_api::{batch, filter, names, properties};
-use flotilla_base::error::Failure;
+use flotilla_api::{batch, filter, message, names, properties};
+use flotilla_base::error::{ErrorKind, Failure};
 use flotilla_cluster::context::Broker;
+use flotilla_cluster::context::sends::Stored;
 use flotilla_cluster::links::source::{Source, SourceError};
 use flotilla_controller::link::{LinkPhase, SourceQueue};
 use flotilla_controller::metadata::Metadata;
@@ -31,11 +31,10 @@ use tokio::task::unconstrained;
 use tokio::time::{sleep, timeout};
 
 use super::propose_step;
-use crate::failures::final_unknown;
-use crate::leader::pull_request::plain_pull_header;
-use crate::leader::reset_offset::IS_NOTICED;
 use crate::leader::send_frames::CLIENT_SYS_FLAGS;
-use crate::leader::send_properties;
+use crate::leader::{pull_route, send_properties};
+use crate::requests::pull::{MessageSelector, PullRequest};
+use crate::requests::pull_result::PullResponse;
 
 /// The property that tells forwarded messages from those sent to the source directly. Its value is this cluster's name.
 pub const FORWARDED_BY: &str = "__FORWARDED_BY";
@@ -98,15 +97,14 @@ fn waits(frames: &[Bytes]) -> bool {
     frames.first().is_some_and(|frame| message_frame::starts_wait(frame))
 }
 
-/// Forwards a send, given as the frames that would have stored it. Returns the queue offset of the first message and the
-/// positions of all.
+/// Forwards a send, given as the frames that would have stored it.
 pub async fn forward(
     broker: &Arc<Broker>,
     replica: &Arc<Replica>,
     topic: &str,
     queue: u32,
     frames: &[Bytes],
-) -> Result<(i64, Vec<i64>), Failure> {
+) -> Result<Stored, Failure> {
     let parsed = parse(frames)?;
     let route = Route::new(broker, replica, topic, queue)?;
     check_mirror(broker, topic, queue)?;
@@ -121,11 +119,17 @@ pub async fn forward(
     )
     .await;
     let late = |_| {
-        Err(final_unknown(
+        Err(Failure::final_unknown(
             "the link's source has stored the message, but the mirror has not copied it yet",
         ))
     };
-    Ok((first, positions.unwrap_or_else(late)?))
+    let mut positions = positions.unwrap_or_else(late)?;
+    Ok(Stored {
+        position: positions.remove(0),
+        later_positions: positions,
+        queue_offset: first,
+        ..Stored::default()
+    })
 }
 
 /// Forwards due messages, given as relay frames. The relay cursor keeps a repeated request from forwarding them again;
@@ -188,7 +192,7 @@ fn check_mirror(broker: &Broker, topic: &str, queue: u32) -> Result<(), Failure>
 /// Final, so that the producer has time to try a queue of another source broker.
 fn source_unavailable(reason: &str) -> Failure {
     let remark = format!("rejected, nothing was stored: failed to forward to the link's source: {reason}");
-    Failure::with_code(response::SERVICE_NOT_AVAILABLE, remark)
+    Failure::new(ErrorKind::Unavailable, remark)
 }
 
 impl Route {
@@ -204,7 +208,7 @@ impl Route {
         if is_read_only {
             let name = &link.name;
             let remark = format!("topic {topic} mirrors the read-only link {name}; send to its source, or promote it");
-            return Err(Failure::with_code(response::NO_PERMISSION, remark));
+            return Err(Failure::new(ErrorKind::NoPermission, remark));
         }
         if link.settings.read_only {
             return Err(changing());
@@ -250,7 +254,7 @@ impl Route {
             work(self, end).await
         });
         let outcome = task.await;
-        outcome.unwrap_or_else(|_| Err(final_unknown("the forwarding task panicked or was cancelled")))
+        outcome.unwrap_or_else(|_| Err(Failure::final_unknown("the forwarding task panicked or was cancelled")))
     }
 
     fn request(&self, messages: &[MessageView<'_>]) -> Result<RemotingCommand, Failure> {
@@ -264,7 +268,7 @@ impl Route {
             .call(&self.source_queue.broker_name, request, SOURCE_TIMEOUT);
         let sent = called.await.map_err(|error| match &error {
             SourceError::Unreachable(_) | SourceError::Refused { .. } => source_unavailable(&error.to_string()),
-            _ => final_unknown(error.to_string()),
+            _ => Failure::final_unknown(error.to_string()),
         })?;
         let first = stored_offset(&sent)?;
         // A source that deduplicates by key may respond with an earlier offset.
@@ -366,11 +370,11 @@ pub fn stored_offset(sent: &RemotingCommand) -> Result<i64, Failure> {
         | response::FLUSH_SLAVE_TIMEOUT
         | response::SLAVE_NOT_AVAILABLE => match SendMessageResponse::decode(&sent.fields) {
             Ok(header) if header.queue_offset >= 0 => Ok(header.queue_offset),
-            _ => Err(final_unknown(reason())),
+            _ => Err(Failure::final_unknown(reason())),
         },
         response::SYSTEM_BUSY => Err(Failure::Busy(reason())),
-        response::SYSTEM_ERROR => Err(final_unknown(reason())),
-        code => Err(Failure::with_code(code, reason())),
+        response::SYSTEM_ERROR => Err(Failure::final_unknown(reason())),
+        code => Err(Failure::from_remoting(code, reason())),
     }
 }
 
@@ -390,7 +394,7 @@ async fn mirrored_positions(
         for (found, sent) in message::records(&body).map_while(Result::ok).zip(wanted) {
             let key = properties::get(found.properties, properties::UNIQUE_KEY);
             if key != properties::get(sent.properties, properties::UNIQUE_KEY) {
-                return Err(final_unknown(
+                return Err(Failure::final_unknown(
                     "the mirror has another message at the offset that the link's source assigned",
                 ));
             }
@@ -411,18 +415,13 @@ pub async fn read(
     queue_offset: i64,
     max: usize,
     selector: Option<&str>,
-) -> Result<RemotingCommand, Failure> {
-    let header = PullMessageHeader {
-        max_messages: max.min(PULL_MESSAGES_MAX) as i32,
-        sys_flag: SYS_SUBSCRIPTION | if selector.is_none() { SYS_SUSPEND } else { 0 },
-        suspend_timeout_millis: 500,
-        subscription: selector.or(Some("*")),
-        expression_type: selector.map(|_| filter::SQL92),
-        ..plain_pull_header(names::TOOLS_CONSUMER, topic, queue, queue_offset)
-    };
-    let mut request = RemotingCommand::request(codes::PULL_MESSAGE).with_field(IS_NOTICED, queue_offset);
-    header.encode(&mut request.fields);
-    (broker.as_client.request)(broker, request).await
+) -> Result<PullResponse, Failure> {
+    let mut pull = PullRequest::internal(names::TOOLS_CONSUMER, topic, queue, queue_offset, max);
+    match selector {
+        Some(sql) => pull.selector = MessageSelector::filter(&broker.clients.filters, Some(filter::SQL92), sql)?,
+        None => pull.suspend = Some(Duration::from_millis(500)),
+    }
+    pull_route::read(broker, pull).await
 }
 
 #[cfg(test)]
@@ -455,7 +454,13 @@ mod tests {
         assert_eq!(outcome(response::FLUSH_SLAVE_TIMEOUT), Ok(7));
         assert!(outcome(response::SYSTEM_BUSY).unwrap_err().is_safe_to_retry());
         let failure = outcome(response::SYSTEM_ERROR).unwrap_err();
-        assert!(matches!(&failure, Failure::Final { remark, .. } if remark.starts_with("[UNKNOWN]")));
+        assert!(matches!(
+            failure,
+            Failure::Final {
+                kind: ErrorKind::Unknown,
+                ..
+            }
+        ));
         assert_eq!(outcome(response::NO_PERMISSION).unwrap_err().code_and_remark().0, 16);
     }
 }

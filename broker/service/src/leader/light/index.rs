@@ -10,7 +10,7 @@ use flotilla_state::light;
 use flotilla_store::machine::{LightExtent, LightLookup, LightQuery};
 
 use super::LedTopic;
-use super::protocol::{Description, InTopic, calls};
+use crate::requests::light::{Description, InTopic, calls};
 
 /// Maximum consumer groups and subscribers in a description.
 const DESCRIBED_MAX: usize = 1_000;

@@ -3,7 +3,6 @@
 
 mod index;
 pub mod lag;
-pub mod protocol;
 mod receive;
 mod reset;
 mod subscribe;
@@ -12,25 +11,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_api::remoting::bodies;
-use flotilla_api::remoting::codes::response::SUCCESS;
-use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::error::Failure;
 use flotilla_base::peer::CallKind;
 use flotilla_cluster::clients::light::SessionKey;
-use flotilla_cluster::context::Broker;
-use flotilla_cluster::context::envelopes;
-use flotilla_cluster::context::leader_call::within;
-use flotilla_cluster::context::leader_call::{CallFamily, LeaderCall};
+use flotilla_cluster::context::leader_call::{CallFamily, LeaderCall, within};
+use flotilla_cluster::context::{Broker, envelopes};
 use flotilla_controller::features::Feature;
 use flotilla_replica::Replica;
 use flotilla_replica::offset_commits::OffsetCommits;
 use flotilla_state::OffsetUpdate;
 use futures_util::future::BoxFuture;
-use protocol::{LightAction, LightRequest, calls};
 use tokio::time::Instant;
 
 use super::offset;
+use crate::remoting::RemotingForm;
+use crate::requests::light::{LightAction, LightRequest, LightResponse, calls};
 
 /// A lite topic at one of its leaders.
 #[derive(Clone, Copy)]
@@ -82,11 +77,16 @@ impl CallFamily for LightRequest {
         replica: &'a Arc<Replica>,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<Bytes, Failure>> {
-        Box::pin(async move { envelopes::body_of(within(deadline, serve(broker, replica, &self.request())).await?) })
+        Box::pin(async move {
+            match within(deadline, serve(broker, replica, self.clone())).await? {
+                LightResponse::Json(body) => Ok(body),
+                LightResponse::Pop(_) => unreachable!("a pop is forwarded like that of a client"),
+            }
+        })
     }
 
     fn encode(&self, broker: &Broker, raft_group: u16) -> (CallKind, Bytes) {
-        envelopes::encode_remoting(broker, raft_group, self.request())
+        envelopes::encode_remoting(broker, raft_group, RemotingForm::encode(self))
     }
 
     fn decode(reply: Bytes) -> Result<Bytes, Failure> {
@@ -98,9 +98,8 @@ impl CallFamily for LightRequest {
 pub async fn serve(
     broker: &Arc<Broker>,
     replica: &Arc<Replica>,
-    request: &RemotingCommand,
-) -> Result<RemotingCommand, Failure> {
-    let LightRequest { topic: name, action } = bodies::from_bytes(&request.body)?;
+    LightRequest { topic: name, action }: LightRequest,
+) -> Result<LightResponse, Failure> {
     // A stale state only delays a receive: apply checks its pop, and reports later changes.
     if !matches!(action, LightAction::Pop { .. } | LightAction::Wait { .. }) {
         replica.group.read_index().await?;
@@ -124,7 +123,9 @@ pub async fn serve(
             }
             calls::Recheck::respond(&())
         }
-        LightAction::Pop { consumer, limits } => return receive::pop(topic, &consumer, limits, request).await,
+        LightAction::Pop { consumer, limits } => {
+            return receive::pop(topic, &consumer, limits).await.map(LightResponse::Pop);
+        }
         LightAction::Wait { consumer, timeout_ms } => {
             let is_ready = receive::wait(topic, &consumer, Duration::from_millis(timeout_ms)).await?;
             calls::Wait::respond(&is_ready)
@@ -161,10 +162,10 @@ pub async fn serve(
                 queue,
                 offset,
             };
-            OffsetCommits::commit(replica, update, !request.is_one_way()).await?;
+            OffsetCommits::commit(replica, update, true).await?;
             calls::Commit::respond(&())
         }
         LightAction::Reset(page) => calls::Reset::respond(&reset::reset(topic, page).await?),
     };
-    Ok(RemotingCommand::response(request, SUCCESS).with_body(body))
+    Ok(LightResponse::Json(body))
 }

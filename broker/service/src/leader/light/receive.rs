@@ -5,8 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_api::limits::POP_MESSAGES_MAX;
-use flotilla_api::remoting::codes::response;
-use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::error::Failure;
 use flotilla_cluster::clients::light::{Candidates, Idle, ScanPosition, Session, TemporarySession};
 use flotilla_state::{State, light};
@@ -14,11 +12,11 @@ use flotilla_store::machine::{LightExtent, LightLookup, LightQuery};
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::debug;
 
-use super::protocol::{Consumer, PopLimits, Source};
 use super::{LedTopic, index};
-use crate::leader::pop::pop_request::PopRequest;
-use crate::leader::pop::{self, empty_response};
-use crate::leader::pull_request::requested_filter;
+use crate::leader::pop;
+use crate::requests::light::{Consumer, PopLimits, Source};
+use crate::requests::pop::{PopRequest, PopResponse};
+use crate::requests::pull::requested_filter;
 
 /// How long a pop keeps checking names that turn out to have nothing.
 const POP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -53,12 +51,7 @@ fn check_place(topic: LedTopic<'_>, consumer: &Consumer) -> Result<(), Failure> 
 }
 
 /// Delivers messages without waiting for any.
-pub(super) async fn pop(
-    topic: LedTopic<'_>,
-    consumer: &Consumer,
-    limits: PopLimits,
-    request: &RemotingCommand,
-) -> Result<RemotingCommand, Failure> {
+pub(super) async fn pop(topic: LedTopic<'_>, consumer: &Consumer, limits: PopLimits) -> Result<PopResponse, Failure> {
     let LedTopic { broker, replica, .. } = topic;
     let filters = &broker.clients.filters;
     let filter = requested_filter(filters, limits.expression_type.as_deref(), &limits.expression);
@@ -76,12 +69,12 @@ pub(super) async fn pop(
         if ready.is_empty() {
             break;
         }
-        if let Some(response) = pop::light::deliver(broker, replica, &wanted, shape, &mut ready, request).await? {
-            return Ok(response);
+        if let Some(popped) = pop::light::deliver(broker, replica, &wanted, shape, &mut ready).await? {
+            return Ok(PopResponse::Popped(popped));
         }
     }
     check_place(topic, consumer)?;
-    Ok(empty_response(request, response::PULL_NOT_FOUND))
+    Ok(PopResponse::Empty)
 }
 
 /// Returns true once a pop or pull is worth trying, and false on a timeout or if the session has ended.

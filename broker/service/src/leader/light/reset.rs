@@ -10,9 +10,9 @@ use flotilla_state::limits::CONSUMER_OFFSETS_MAX;
 use flotilla_state::{Command, OffsetUpdate, State};
 use flotilla_store::machine::{LightExtent, LightQuery};
 
-use super::protocol::ResetPage;
 use super::{LedTopic, index};
-use crate::leader::light_scope::scoped_group;
+use crate::requests::light::ResetPage;
+use crate::requests::scoped_group;
 
 /// Names per page, whose commands form one log entry.
 const NAMES_MAX: usize = 512;

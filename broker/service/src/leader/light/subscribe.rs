@@ -4,16 +4,17 @@
 //! renewed: it lasts until its client unsubscribes, another client adds the name, or the leader finds that the holder is
 //! gone (`broker/tasks/src/light_queues.rs`). A repeated whole set takes only free names.
 
-use flotilla_api::remoting::codes::request as codes;
 use flotilla_base::error::Failure;
 use flotilla_cluster::clients::light::SetChange;
 use flotilla_replica::propose;
 use flotilla_state::{Command, OffsetUpdate, light};
 use flotilla_store::machine::LightLookup;
 
-use super::protocol::{Start, Subscription};
 use super::{LedTopic, index};
 use crate::leader::offset;
+use crate::queue_offsets;
+use crate::requests::light::{Start, Subscription};
+use crate::requests::offsets::QueueBound;
 
 /// Commands per log entry.
 const COMMANDS_MAX: usize = 512;
@@ -157,13 +158,7 @@ async fn start_offset(topic: LedTopic<'_>, queue: u32, name: &str, start: Start)
                 .and_then(|extent| extent.tail.get(tail - 1).copied())
                 .unwrap_or(0)
         }
-        Start::Time(time_ms) => {
-            let search = offset::offset_request(codes::SEARCH_OFFSET_BY_TIMESTAMP, topic.name, queue);
-            let search = search.with_field("timestamp", time_ms);
-            let response = (topic.broker.as_client.request)(topic.broker, search).await?;
-            let offset = response.fields.i64("offset");
-            offset.ok_or_else(|| Failure::Unavailable("the search by time returned no offset".to_owned()))?
-        }
+        Start::Time(ms) => queue_offsets::bound(topic.broker, topic.name, queue, QueueBound::FirstSince(ms)).await?,
     };
     Ok(found.clamp(0, end))
 }

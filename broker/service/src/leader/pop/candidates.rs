@@ -3,7 +3,7 @@
 use flotilla_state::limits::{LOCK_LEASE_MS, POP_IN_FLIGHT_PER_QUEUE_MAX};
 use flotilla_state::{PopQueue, State};
 
-use super::pop_request::PopRequest;
+use crate::requests::pop::PopRequest;
 
 /// Returns the open queues that may have messages for a pop.
 pub(super) fn candidates<'a>(

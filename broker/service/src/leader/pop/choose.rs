@@ -16,12 +16,12 @@ use flotilla_replica::entry_reader::CopyOutcome;
 use flotilla_state::limits::POP_PAGE_MESSAGES_MAX;
 use flotilla_state::{Pop, PopBasis, light};
 
-use super::pop_request::PopRequest;
 use super::read::{FreshMessages, QueueReader};
 use super::selection::{DeadMessage, PopSelection};
 use super::snapshot::{QueueSnapshot, REDELIVERY_SCAN_MAX};
 use super::start::start_offset;
 use crate::leader::offset;
+use crate::requests::pop::PopRequest;
 
 /// Maximum messages that one pop dead-letters per queue.
 const DEAD_MAX: usize = 16;

@@ -9,24 +9,23 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flotilla_api::limits::PROPERTIES_BYTES_MAX;
-use flotilla_api::message::{self as wire, patch};
-use flotilla_api::message_id;
-use flotilla_api::names;
-use flotilla_api::properties;
+use flotilla_api::message::patch;
+use flotilla_api::{message as wire, message_id, names, properties};
 use flotilla_base::error::Failure;
 use flotilla_base::peer::controllers::ControllerError;
 use flotilla_cluster::context::leader_retry::BACKOFF_MAX;
 use flotilla_cluster::context::new_message::{MessageSource, NewMessage};
-use flotilla_cluster::context::{Broker, envelopes, topic_changes};
+use flotilla_cluster::context::{Broker, Origin, RoutingKey, topic_changes};
 use flotilla_controller::topic::TopicConfig;
 use flotilla_state::{Pop, PopAck, light};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::ack;
 use super::read::message_at;
 use super::selection::{DEAD_LETTER_CLAIM_MS, DeadMessage};
+use crate::forward::{self, Idempotency};
 use crate::leader::send_properties;
+use crate::requests::send::SendRequest;
 
 /// After this time, the remaining messages wait for the next claim, so that the current one does not expire while they
 /// are sent.
@@ -109,9 +108,16 @@ async fn dead_letter(
     let mut message = message.to_vec();
     patch::set_reconsume_times(&mut message, times).map_err(|error| Failure::corrupt(&error))?;
     store_dead_letter(broker, light::split(&acknowledged.group).0, &message).await?;
+    let (owner, origin) = (
+        RoutingKey::Queue(&acknowledged.topic, acknowledged.queue),
+        Origin::local(broker),
+    );
     for offset in &acknowledged.offsets {
-        let request = ack::ack_request(acknowledged, &[*offset]);
-        envelopes::body_of((broker.as_client.request)(broker, request).await?)?;
+        let one = PopAck {
+            offsets: vec![*offset],
+            ..acknowledged.clone()
+        };
+        forward::to_owner(broker, owner, &one, &origin, Idempotency::Idempotent).await?;
     }
     Ok(())
 }
@@ -141,13 +147,21 @@ async fn store_copy(broker: &Arc<Broker>, message: &[u8], topic: &str) -> Result
     let properties = properties_of_copy(message.properties, message.topic, &id, &broker.cluster);
     let body = Bytes::copy_from_slice(message.body);
     let copy = NewMessage {
-        queue: Some(0),
         sys_flag: message.sys_flag & !wire::SYS_TRANSACTION_MASK,
         flag: message.flag,
         reconsume_times: message.reconsume_times,
         ..NewMessage::new(MessageSource::Copy, topic, &properties, &body, message.born_timestamp)
     };
-    (broker.as_client.produce)(broker, copy).await.map(drop)
+    let (send, origin) = (SendRequest::new(&copy, 0), Origin::local(broker));
+    forward::to_owner(
+        broker,
+        RoutingKey::Queue(topic, 0),
+        &send,
+        &origin,
+        Idempotency::Deduplicated,
+    )
+    .await
+    .map(drop)
 }
 
 /// Returns the properties of the copy: without delays, and with its origin if that fits.

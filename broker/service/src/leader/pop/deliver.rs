@@ -1,4 +1,4 @@
-//! Serves POP_MESSAGE: selects messages from the applied state, proposes the selection and responds once it is applied.
+//! Serves a pop: selects messages from the applied state, proposes the selection and responds once it is applied.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,9 +6,6 @@ use std::time::Duration;
 use bytes::BytesMut;
 use flotilla_api::limits::PULL_BYTES_MAX;
 use flotilla_api::message::records;
-use flotilla_api::remoting::codes::response;
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::pop::{PopMessageResponse, REVIVE_QUEUE, REVIVE_QUEUE_ORDERED};
 use flotilla_api::remoting::pop_handle::{PopOffsetInfo, PoppedOffset};
 use flotilla_base::error::Failure;
 use flotilla_cluster::clients::pop_turns::PopTurn;
@@ -22,12 +19,11 @@ use tokio::time::{Instant, timeout_at};
 
 use super::candidates::candidates;
 use super::choose::{SelectionLimits, choose};
-use super::pop_request::PopRequest;
 use super::queue_growth::GrowthGate;
 use super::selection::PopSelection;
-use super::{dead_letter, empty_response, paging};
-use crate::failures::overloaded;
+use super::{dead_letter, paging};
 use crate::leader::offset;
+use crate::requests::pop::{PopRequest, PopResponse, Popped};
 
 /// How long a pop keeps trying when it competes with other pops or its filter skips many messages.
 const POP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -40,21 +36,17 @@ const GONE_MAX: usize = 256;
 
 /// The outcome of one attempt.
 pub(super) enum PopAttempt {
-    Popped(RemotingCommand),
+    Popped(Popped),
     Empty,
     /// Messages were skipped or the state changed meanwhile; or another pop holds the lock of this queue.
     Retry(Option<u32>),
 }
 
-/// Serves POP_MESSAGE from the requested queue, or from any queue that is open in this Raft group.
+/// Serves a pop from the requested queue, or from any queue that is open in this Raft group.
 ///
 /// Runs in its own task: a connection polls its requests only while its client reads responses, and a stalled pop would
 /// block the other consumers of the group.
-pub async fn pop(
-    broker: &Arc<Broker>,
-    replica: &Arc<Replica>,
-    request: &RemotingCommand,
-) -> Result<RemotingCommand, Failure> {
+pub async fn pop(broker: &Arc<Broker>, replica: &Arc<Replica>, request: &PopRequest) -> Result<PopResponse, Failure> {
     let (broker, replica, request) = (broker.clone(), replica.clone(), request.clone());
     // The task ends when the caller stops waiting.
     let mut task = JoinSet::new();
@@ -68,18 +60,17 @@ pub async fn pop(
 async fn pop_with_retries(
     broker: &Arc<Broker>,
     replica: &Arc<Replica>,
-    request: &RemotingCommand,
-) -> Result<RemotingCommand, Failure> {
-    let pop_request = PopRequest::from_pop(request, &broker.clients.filters, broker.clock.now_ms())?;
+    pop_request: &PopRequest,
+) -> Result<PopResponse, Failure> {
     if let Some(queue) = pop_request.queue {
         offset::open_generation(replica, &pop_request.topic, queue)?;
     }
     let deadline = Instant::now() + POP_TIMEOUT;
     let mut turn = None;
     loop {
-        match try_pop(broker, replica, &pop_request, turn.take(), request).await? {
-            PopAttempt::Popped(response) => return Ok(response),
-            PopAttempt::Empty => return Ok(empty_response(request, response::PULL_NOT_FOUND)),
+        match try_pop(broker, replica, pop_request, turn.take()).await? {
+            PopAttempt::Popped(popped) => return Ok(PopResponse::Popped(popped)),
+            PopAttempt::Empty => return Ok(PopResponse::Empty),
             PopAttempt::Retry(None) => {}
             PopAttempt::Retry(Some(queue)) => {
                 let waited = timeout_at(
@@ -98,7 +89,7 @@ async fn pop_with_retries(
             if pop_request.start_only {
                 return Err(Failure::Unavailable("timed out storing start offsets".to_owned()));
             }
-            return Ok(empty_response(request, response::PULL_NOT_FOUND));
+            return Ok(PopResponse::Empty);
         }
     }
 }
@@ -109,7 +100,6 @@ async fn try_pop(
     replica: &Arc<Replica>,
     pop_request: &PopRequest,
     waited: Option<(u32, PopTurn<'_>)>,
-    request: &RemotingCommand,
 ) -> Result<PopAttempt, Failure> {
     let mut now = broker.clock.now_ms();
     let (mut queues, paged): (Vec<u32>, _) = replica.state.with(|state| {
@@ -189,13 +179,13 @@ async fn try_pop(
         return match (busy, failed) {
             (Some(queue), _) => Ok(PopAttempt::Retry(Some(queue))),
             (None, Some(failure)) => Err(failure),
-            (None, None) if is_full => Err(overloaded(Refusal::LimitReached("messages in flight"))),
+            (None, None) if is_full => Err(Failure::overloaded(Refusal::LimitReached("messages in flight"))),
             (None, None) => Ok(PopAttempt::Empty),
         };
     }
     // Start offsets are needed in every queue, not just in some.
     is_truncated |= pop_request.start_only && (failed.is_some() || busy.is_some());
-    propose_selections(broker, replica, pop_request, selections, is_truncated, request).await
+    propose_selections(broker, replica, pop_request, selections, is_truncated).await
 }
 
 /// Releases the locks of the selections that the next pop may follow.
@@ -215,7 +205,6 @@ pub(super) async fn propose_selections(
     pop_request: &PopRequest,
     mut selections: Vec<PopSelection<'_>>,
     is_truncated: bool,
-    request: &RemotingCommand,
 ) -> Result<PopAttempt, Failure> {
     let commands = selections.iter().flat_map(PopSelection::commands);
     let frames = commands.map(|command| command.encode()).collect();
@@ -275,7 +264,7 @@ pub(super) async fn propose_selections(
     if delivered.is_empty() {
         return match (should_retry, limit) {
             (true, _) => Ok(PopAttempt::Retry(None)),
-            (false, Some(refusal)) => Err(overloaded(refusal)),
+            (false, Some(refusal)) => Err(Failure::overloaded(refusal)),
             (false, None) => Ok(PopAttempt::Empty),
         };
     }
@@ -284,22 +273,14 @@ pub(super) async fn propose_selections(
         bytes: body.len() as u64,
     };
     broker.record_delivery(&pop_request.group, &pop_request.topic, all, retried(&delivered, &body));
-    let texts = PopOffsetInfo::of(&delivered);
-    let ordered = pop_request.attempt.is_some();
-    let mut response = RemotingCommand::response(request, response::SUCCESS);
-    let header = PopMessageResponse {
+    Ok(PopAttempt::Popped(Popped {
         pop_time,
-        invisible_time: pop_request.invisible_ms,
-        revive_queue: if ordered { REVIVE_QUEUE_ORDERED } else { REVIVE_QUEUE },
+        invisible_ms: pop_request.invisible_ms,
+        is_ordered: pop_request.attempt.is_some(),
         rest,
-        start_offsets: Some(&texts.start_offsets),
-        message_offsets: Some(&texts.message_offsets),
-        order_counts: ordered.then_some(texts.order_counts.as_str()),
-    };
-    header.encode(&mut response.fields);
-    Ok(PopAttempt::Popped(
-        response.with_remark("FOUND").with_body(body.freeze()),
-    ))
+        offsets: PopOffsetInfo::of(&delivered),
+        body: body.freeze(),
+    }))
 }
 
 /// Returns the part of a response that was delivered before.

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use flotilla_api::limits::PULL_BYTES_MAX;
-use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::error::Failure;
 use flotilla_cluster::clients::light::Candidates;
 use flotilla_cluster::context::Broker;
@@ -12,7 +11,7 @@ use flotilla_state::light;
 
 use super::choose::{SelectionLimits, choose};
 use super::deliver::{PopAttempt, propose_selections};
-use super::pop_request::PopRequest;
+use crate::requests::pop::{PopRequest, Popped};
 
 /// Maximum number of light queues with messages in flight in a Raft group, counted per consumer group. Each takes about
 /// 2 KiB of memory.
@@ -29,8 +28,7 @@ pub async fn deliver(
     wanted: &PopRequest,
     (queues, per_name_max): (u32, usize),
     candidates: &mut Candidates,
-    request: &RemotingCommand,
-) -> Result<Option<RemotingCommand>, Failure> {
+) -> Result<Option<Popped>, Failure> {
     let (turns, topic) = (&broker.clients.pop_turns, wanted.topic.as_str());
     let reading = broker.clients.response_budget.begin_read(None, || false).await?;
     // All messages of a response share one pop time.
@@ -87,7 +85,7 @@ pub async fn deliver(
     if selections.is_empty() {
         return failed.map_or(Ok(None), Err);
     }
-    let attempt = propose_selections(broker, replica, wanted, selections, false, request).await?;
+    let attempt = propose_selections(broker, replica, wanted, selections, false).await?;
     for name in selected {
         // The next check finds out whether the name is now blocked, and until when.
         candidates.resolve(&name, Some(0));

@@ -3,45 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_api::remoting::codes::response;
-use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::pop::NotificationResponse;
-use flotilla_base::error::Failure;
 use flotilla_cluster::context::Broker;
 use flotilla_replica::Replica;
 use tokio::time::{Instant, sleep_until};
 
 use super::candidates;
-use super::pop_request::PopRequest;
+use crate::requests::pop::PopRequest;
 
-pub fn notification_response(request: &RemotingCommand, has_message: bool, polling_full: bool) -> RemotingCommand {
-    let mut response = RemotingCommand::response(request, response::SUCCESS);
-    let header = NotificationResponse {
+/// Long-polls for messages on behalf of a node without a replica.
+pub async fn wait(broker: &Arc<Broker>, replica: &Arc<Replica>, pop_request: &PopRequest) -> NotificationResponse {
+    let response = |has_message, polling_full| NotificationResponse {
         has_message,
         polling_full,
     };
-    header.encode(&mut response.fields);
-    response
-}
-
-/// Responds immediately with whether there are messages.
-pub fn check(replica: &Replica, request: &RemotingCommand) -> Result<RemotingCommand, Failure> {
-    let now = replica.clock.now_ms();
-    let pop_request = PopRequest::from_notification(request, now)?;
-    Ok(notification_response(
-        request,
-        is_ready(replica, &pop_request, now),
-        false,
-    ))
-}
-
-/// Long-polls for messages on behalf of a node without a replica.
-pub async fn wait(
-    broker: &Arc<Broker>,
-    replica: &Arc<Replica>,
-    request: &RemotingCommand,
-) -> Result<RemotingCommand, Failure> {
-    let pop_request = PopRequest::from_notification(request, broker.clock.now_ms())?;
     let until = pop_request.deadline().unwrap_or_else(Instant::now);
     let entered = broker
         .clients
@@ -49,16 +24,16 @@ pub async fn wait(
         .register(&pop_request.topic, &pop_request.group, pop_request.queue);
     let Ok(mut registration) = entered else {
         // The ingress asks again shortly, and must still learn of messages.
-        let has_message = is_ready(replica, &pop_request, replica.clock.now_ms());
-        return Ok(notification_response(request, has_message, true));
+        let has_message = is_ready(replica, pop_request, replica.clock.now_ms());
+        return response(has_message, true);
     };
     // Closing a replica wakes only the pops that are already registered, so this is also checked before the first wait.
     while broker.replicas.contains(replica) {
         let now = replica.clock.now_ms();
-        if is_ready(replica, &pop_request, now) {
-            return Ok(notification_response(request, true, false));
+        if is_ready(replica, pop_request, now) {
+            return response(true, false);
         }
-        let redelivery_at = next_redelivery(std::slice::from_ref(replica), &pop_request, now, until);
+        let redelivery_at = next_redelivery(std::slice::from_ref(replica), pop_request, now, until);
         tokio::select! {
             goes_on = registration.changed() => if !goes_on {
                 break;
@@ -69,7 +44,7 @@ pub async fn wait(
             break;
         }
     }
-    Ok(notification_response(request, false, false))
+    response(false, false)
 }
 
 /// Returns whether a local replica may have messages to pop.

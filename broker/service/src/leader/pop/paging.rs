@@ -18,8 +18,7 @@ use flotilla_state::set_back::is_ahead;
 use flotilla_state::{Command, PopQueue, State};
 
 use super::candidates::requested_queues;
-use super::pop_request::PopRequest;
-use crate::failures::overloaded;
+use crate::requests::pop::PopRequest;
 
 const _: () = assert!(Policy::POP_MEMORY_MESSAGES_LIMIT < POP_IN_FLIGHT_PER_QUEUE_MAX);
 /// With less room than this in the Raft group's limits, the fullest queue pages out.
@@ -39,7 +38,7 @@ pub(super) const ATTEMPTS_MAX: usize = 3;
 
 /// Returns the failure after these attempts.
 pub(super) fn no_room() -> Failure {
-    overloaded("too many messages are in flight to read a waiting retry from disk; try again")
+    Failure::overloaded("too many messages are in flight to read a waiting retry from disk; try again")
 }
 
 /// Returns the queues of a pop that have messages to move.

@@ -4,24 +4,22 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use flotilla_api::limits::PULL_BYTES_MAX;
-use flotilla_api::remoting::codes::response;
 use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::pop::PopMessageResponse;
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::Broker;
 use flotilla_replica::Replica;
 
 use super::candidates::candidates;
 use super::choose::{SelectionLimits, choose};
-use super::pop_request::PopRequest;
-use super::{EMPTY_HEADER, empty_response};
+use crate::remoting;
+use crate::requests::pop::PopResponse;
 
 pub async fn peek(
     broker: &Arc<Broker>,
     replica: &Arc<Replica>,
     request: &RemotingCommand,
 ) -> Result<RemotingCommand, Failure> {
-    let pop_request = PopRequest::from_peek(request)?;
+    let pop_request = remoting::pop::decode_peek(request)?;
     replica.group.read_index().await?;
     let now = broker.clock.now_ms();
     let queues: Vec<u32> = replica
@@ -44,14 +42,12 @@ pub async fn peek(
         }
     }
     if messages == 0 {
-        return Ok(empty_response(request, response::PULL_NOT_FOUND));
+        return Ok(remoting::pop::encode_response(request.envelope(), PopResponse::Empty));
     }
-    let mut response = RemotingCommand::response(request, response::SUCCESS);
-    let header = PopMessageResponse {
-        pop_time: now,
+    Ok(remoting::pop::encode_peeked(
+        request.envelope(),
+        now,
         rest,
-        ..EMPTY_HEADER
-    };
-    header.encode(&mut response.fields);
-    Ok(response.with_remark("FOUND").with_body(body.freeze()))
+        body.freeze(),
+    ))
 }

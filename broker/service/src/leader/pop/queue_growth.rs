@@ -9,18 +9,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_api::remoting::codes::request as codes;
-use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::{Broker, RoutingKey};
 use flotilla_controller::metadata::Topic;
 use flotilla_replica::{Replica, propose};
-use flotilla_state::key_queues::{self, Growth};
-use flotilla_state::{Command, Pop, PopBasis, State};
+use flotilla_state::key_queues::Growth;
+use flotilla_state::{Command, Pop, PopBasis, State, key_queues};
 use futures_util::{StreamExt, TryStreamExt, future, stream};
 use tokio::time::{Instant, timeout_at};
 
 use crate::leader::offset;
+use crate::queue_offsets;
+use crate::requests::offsets::{OffsetKey, OffsetQuery, QueueBound};
 
 /// Concurrent offset requests of one check.
 const REQUESTS_MAX: usize = 32;
@@ -53,20 +53,12 @@ async fn fenced_end(broker: &Arc<Broker>, topic: &Topic, queue: u32, growth: Gro
     if let Some(end) = broker.directory.fenced_ends.lock().get(&key) {
         return Ok(*end);
     }
-    let mut request = offset::offset_request(codes::GET_MAX_OFFSET, &topic.config.name, queue);
-    request.fields.push(offset::MIN_QUEUES_FIELD, i64::from(growth.to));
-    let end = request_offset(broker, request).await?;
+    let end = queue_offsets::bound(broker, &topic.config.name, queue, QueueBound::EndAfterGrowth(growth.to)).await?;
     let mut ends = broker.directory.fenced_ends.lock();
     if ends.len() >= CACHED_ENDS_MAX {
         ends.clear();
     }
     Ok(*ends.entry(key).or_insert(end))
-}
-
-async fn request_offset(broker: &Arc<Broker>, request: RemotingCommand) -> Result<i64, Failure> {
-    let response = (broker.as_client.request)(broker, request).await?;
-    let offset = response.fields.i64("offset");
-    offset.ok_or_else(|| Failure::Unavailable(response.remark.unwrap_or_default()))
 }
 
 /// Decides, for one request, which queues an ordered consumer group must not start yet.
@@ -114,7 +106,7 @@ impl<'a> GrowthGate<'a> {
         // end, so holding it would skip what arrives meanwhile.
         let is_new = replica.state.consumer_offset(consumer_group, name, queue).is_none();
         if is_new && offset::bounds(replica, name, queue).0 > 0 {
-            let first = request_offset(broker, offset::offset_request(codes::GET_MIN_OFFSET, name, queue));
+            let first = queue_offsets::bound(broker, name, queue, QueueBound::First);
             if matches!(timeout_at(deadline, first).await, Ok(Ok(1..))) {
                 return false;
             }
@@ -178,17 +170,19 @@ async fn has_consumed_backlog(
     let ends = stream::iter(0..growth.from).map(|queue| fenced_end(broker, topic, queue, growth));
     let ends: Vec<i64> = ends.buffered(REQUESTS_MAX).try_collect().await?;
     let consumed = stream::iter((0..).zip(ends)).map(|(queue, end)| async move {
-        let mut request = offset::offset_request(codes::QUERY_CONSUMER_OFFSET, &topic.config.name, queue);
-        request.fields.push("consumerGroup", consumer_group);
         if end == 0 {
             return true;
         }
-        match request_offset(broker, request).await {
-            Ok(next) => next >= end,
+        let query = OffsetQuery {
+            key: OffsetKey::new(consumer_group, &topic.config.name, queue),
+            may_start_at_zero: true,
+        };
+        match queue_offsets::consumer_offset(broker, query).await {
+            Ok(Some(next)) => next >= end,
             // Without a consumer offset, a backlog that has expired counts as consumed.
-            Err(_) => {
-                let first = offset::offset_request(codes::GET_MIN_OFFSET, &topic.config.name, queue);
-                request_offset(broker, first).await.is_ok_and(|first| first >= end)
+            _ => {
+                let first = queue_offsets::bound(broker, &topic.config.name, queue, QueueBound::First);
+                first.await.is_ok_and(|first| first >= end)
             }
         }
     });

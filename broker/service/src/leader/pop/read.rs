@@ -6,11 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use flotilla_api::message::peek_properties;
-use flotilla_api::message::records;
-use flotilla_api::remoting::codes::{request as codes, response};
-use flotilla_api::remoting::frame::RemotingCommand;
-use flotilla_api::remoting::headers::pull::{PullMessageHeader, PullMessageResponse};
+use flotilla_api::message::{peek_properties, records};
 use flotilla_base::error::Failure;
 use flotilla_cluster::context::Broker;
 use flotilla_replica::entry_reader::{CopyOutcome, EntryReader};
@@ -18,10 +14,11 @@ use flotilla_replica::{Replica, cold};
 use flotilla_state::{PopAck, light};
 use tokio::time::timeout;
 
-use super::pop_request::PopRequest;
-use crate::leader::pull_request::plain_pull_header;
 use crate::leader::pull_scan::{SCANNED_MAX, lookup_size};
-use crate::leader::{light_scope, reset_offset};
+use crate::leader::{light_scope, pull_route};
+use crate::requests::pop::PopRequest;
+use crate::requests::pull::{MessageSelector, PullRequest};
+use crate::requests::pull_result::PullResponse;
 
 /// Maximum distance between the offsets in one response. A batch acknowledgement has one bit per offset, and the messages
 /// of a compacted topic can be far apart.
@@ -232,33 +229,31 @@ impl<'a> QueueReader<'a> {
         expression_type: Option<&str>,
         expression: &str,
     ) -> Result<PulledMessages, Failure> {
-        let wanted = PullMessageHeader {
-            max_messages: i32::try_from(max).unwrap_or(i32::MAX),
-            subscription: Some(expression),
-            expression_type,
-            max_message_bytes: i32::try_from(self.bytes_max).ok(),
-            ..plain_pull_header(&self.pop_request.group, &self.pop_request.topic, self.queue, offset)
-        };
-        pull_in_flight(self.broker, &wanted).await
+        let mut wanted = PullRequest::internal(
+            &self.pop_request.group,
+            &self.pop_request.topic,
+            self.queue,
+            offset,
+            max,
+        );
+        wanted.selector = MessageSelector::filter(&self.broker.clients.filters, expression_type, expression)?;
+        wanted.bytes_max = self.bytes_max.clamp(1, wanted.bytes_max);
+        pull_in_flight(self.broker, wanted).await
     }
 }
 
 /// Pulls messages for a pop from whichever Raft group stores them.
-async fn pull_in_flight(broker: &Arc<Broker>, wanted: &PullMessageHeader<'_>) -> Result<PulledMessages, Failure> {
-    let mut request = RemotingCommand::request(codes::PULL_MESSAGE);
-    wanted.encode(&mut request.fields);
-    light_scope::split_group(&mut request, wanted.consumer_group);
-    // Ignore a pending offset reset.
-    request.fields.push(reset_offset::IS_NOTICED, wanted.queue_offset);
-    let pulled = timeout(PULL_TIMEOUT, (broker.as_client.request)(broker, request));
+async fn pull_in_flight(broker: &Arc<Broker>, wanted: PullRequest) -> Result<PulledMessages, Failure> {
+    let queue_offset = wanted.queue_offset;
+    let pulled = timeout(PULL_TIMEOUT, pull_route::read(broker, wanted));
     let late = |_| Err(Failure::Unavailable("timed out reading an earlier segment".to_owned()));
-    PulledMessages::decode(pulled.await.unwrap_or_else(late)?, wanted.queue_offset)
+    PulledMessages::decode(pulled.await.unwrap_or_else(late)?, queue_offset)
 }
 
 /// Returns the message at a queue offset, or `None` if it has been removed.
 pub(super) async fn message_at(broker: &Arc<Broker>, ack: &PopAck, offset: i64) -> Result<Option<Bytes>, Failure> {
-    let wanted = plain_pull_header(&ack.group, &ack.topic, ack.queue, offset);
-    let pulled = pull_in_flight(broker, &wanted).await?;
+    let wanted = PullRequest::internal(&ack.group, &ack.topic, ack.queue, offset, 1);
+    let pulled = pull_in_flight(broker, wanted).await?;
     let found = pulled.messages.first().filter(|(found, _)| *found == offset);
     match found {
         Some((_, bytes)) => Ok(Some(pulled.body.slice(bytes.clone()))),
@@ -276,21 +271,16 @@ struct PulledMessages {
 }
 
 impl PulledMessages {
-    fn decode(response: RemotingCommand, requested_offset: i64) -> Result<Self, Failure> {
-        let next = match response.code {
-            response::SUCCESS | response::PULL_RETRY_IMMEDIATELY | response::PULL_OFFSET_MOVED => {
-                PullMessageResponse::decode(&response.fields)?.next_begin_offset
-            }
-            _ => requested_offset,
+    fn decode(response: PullResponse, requested_offset: i64) -> Result<Self, Failure> {
+        let next = match response.result.may_wait(requested_offset) {
+            true => requested_offset,
+            false => response.result.next_offset,
         };
-        let mut messages = Vec::new();
-        if response.code == response::SUCCESS {
-            let mut start = 0;
-            for message in records(&response.body) {
-                let message = message.map_err(|error| Failure::corrupt(&error))?;
-                messages.push((message.queue_offset, start..start + message.size));
-                start += message.size;
-            }
+        let (mut messages, mut start) = (Vec::new(), 0);
+        for message in records(&response.body) {
+            let message = message.map_err(|error| Failure::corrupt(&error))?;
+            messages.push((message.queue_offset, start..start + message.size));
+            start += message.size;
         }
         Ok(Self {
             body: response.body,
@@ -313,26 +303,21 @@ pub(super) fn passes_filter(pop_request: &PopRequest, message: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::requests::pull_result::{PullResult, PullStatus};
 
     #[test]
     fn read_advances_only_on_offset_moved_or_retry_immediately() {
-        let response = |code: i32, next: i64| {
-            let mut response = RemotingCommand::response(&RemotingCommand::request(codes::PULL_MESSAGE), code);
-            let header = PullMessageResponse {
-                suggest_which_broker_id: 0,
-                next_begin_offset: next,
+        let next = |status, next_offset| {
+            let result = PullResult {
+                status,
+                next_offset,
                 min_offset: 0,
                 max_offset: 9,
-                offset_delta: None,
-                topic_sys_flag: None,
-                group_sys_flag: None,
-                forbidden_type: None,
             };
-            header.encode(&mut response.fields);
-            PulledMessages::decode(response, 3).map(|pulled| pulled.next)
+            PulledMessages::decode(result.empty(), 3).map(|pulled| pulled.next)
         };
-        assert_eq!(response(response::PULL_OFFSET_MOVED, 7), Ok(7));
-        assert_eq!(response(response::PULL_RETRY_IMMEDIATELY, 5), Ok(5));
-        assert_eq!(response(response::PULL_NOT_FOUND, 7), Ok(3));
+        assert_eq!(next(PullStatus::OffsetTooSmall, 7), Ok(7));
+        assert_eq!(next(PullStatus::NoMatchedMessage, 5), Ok(5));
+        assert_eq!(next(PullStatus::OffsetOverflowOne, 7), Ok(3));
     }
 }

@@ -3,8 +3,8 @@
 use flotilla_state::limits::{POP_GONE_PER_COMMAND_MAX, POP_IN_FLIGHT_PER_QUEUE_MAX};
 use flotilla_state::{Gaps, InFlight, PopBasis, PopQueue, State};
 
-use super::pop_request::PopRequest;
 use super::read::SPAN_MAX;
+use crate::requests::pop::PopRequest;
 
 /// Maximum redelivery candidates examined per queue and pop; some may be removed or over the retry limit.
 pub(super) const REDELIVERY_SCAN_MAX: usize = 128;

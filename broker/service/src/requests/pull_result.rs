@@ -1,5 +1,6 @@
 //! Computes the status of a pull as a pure function of the queue's bounds and the scan result.
 
+use bytes::Bytes;
 use flotilla_api::remoting::codes::response;
 
 /// RocketMQ's `GetMessageStatus`: the remark of a pull response.
@@ -26,6 +27,18 @@ pub enum PullStatus {
 }
 
 impl PullStatus {
+    pub const ALL: [Self; 9] = [
+        Self::Found,
+        Self::NoMatchedMessage,
+        Self::MessageWasRemoving,
+        Self::OffsetOverflowOne,
+        Self::OffsetOverflowBadly,
+        Self::NoMessageInQueue,
+        Self::OffsetTooSmall,
+        Self::OffsetReset,
+        Self::OffsetOfFormerTopic,
+    ];
+
     pub fn remark(self) -> &'static str {
         match self {
             Self::Found => "FOUND",
@@ -93,7 +106,23 @@ pub struct PullResult {
     pub max_offset: i64,
 }
 
+/// The response to a pull.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PullResponse {
+    pub result: PullResult,
+    /// The messages in their stored form.
+    pub body: Bytes,
+}
+
 impl PullResult {
+    pub fn with_body(self, body: Bytes) -> PullResponse {
+        PullResponse { result: self, body }
+    }
+
+    pub fn empty(self) -> PullResponse {
+        self.with_body(Bytes::new())
+    }
+
     /// Returns whether a new message would change the response, so that the pull may wait for it.
     pub fn may_wait(&self, queue_offset: i64) -> bool {
         self.status.code(queue_offset) == response::PULL_NOT_FOUND

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_base::error::Failure;
-use flotilla_cluster::context::{Broker, Origin};
+use flotilla_cluster::context::{Broker, Origin, RoutingKey};
 use flotilla_controller::features::Feature;
-use flotilla_service::leader::pop::pop_request::start_request;
 use flotilla_state::State;
 use futures_util::future::join_all;
 use tokio::sync::Semaphore;
@@ -15,7 +14,8 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tracing::warn;
 
-use crate::leaders;
+use crate::forward::{self, Idempotency};
+use crate::requests::pop::PopRequest;
 
 /// Tasks of this process that store start offsets.
 static TASKS: Semaphore = Semaphore::const_new(4_096);
@@ -72,11 +72,22 @@ async fn store(broker: &Arc<Broker>, consumer_group: &str, topic: &str, subscrib
             .get(*owner)
             .is_none_or(|replica| !replica.state.with(has_all_offsets))
     });
-    let (request, origin) = (
-        start_request(consumer_group, topic, subscribed_ms),
-        Origin::local(broker),
-    );
-    let store = |owner| leaders::to_group(broker, owner, &request, &origin);
+    let request = PopRequest {
+        from_first: false,
+        subscribed_ms: Some(subscribed_ms),
+        start_only: true,
+        ..PopRequest::any(consumer_group, topic, -1)?
+    };
+    let origin = Origin::local(broker);
+    let store = |owner| {
+        forward::to_owner(
+            broker,
+            RoutingKey::Group(owner),
+            &request,
+            &origin,
+            Idempotency::Idempotent,
+        )
+    };
     let responses = join_all(owners.into_iter().map(store)).await;
     responses.into_iter().try_for_each(|response| response.map(drop))
 }

@@ -15,6 +15,7 @@ use flotilla_base::process::metrics::observe_times;
 use flotilla_cluster::clients::lanes::LaneTicket;
 use flotilla_cluster::context::Broker;
 use flotilla_cluster::context::calls::PeerCall;
+use flotilla_cluster::context::leader_retry::classify_rpc_error;
 use flotilla_cluster::context::pools::{BundlePayload, FirstAttempt, Pool, PoolTarget};
 use flotilla_cluster::context::sends::{ForwardedSends, PackedBundle, SendOutcome, decode_outcomes};
 use flotilla_raft_store::runtime::after_ready_tasks;
@@ -25,12 +26,12 @@ use tokio::sync::oneshot;
 use tokio::task::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
-use super::{FORWARD_TIMEOUT, Idempotency, classify_rpc_error, send_rpc, superseded, timeout_failure};
+use crate::forward::{FORWARD_TIMEOUT, Idempotency, send_rpc, superseded, timeout_failure};
 use crate::leader::send::{DecodedBundles, send_bundles};
 
 /// Dispatches a bundle immediately.
 pub(super) async fn immediate(
-    broker: &Broker,
+    broker: &Arc<Broker>,
     target: &PoolTarget,
     mut load: BundlePayload,
     deadline: Instant,
@@ -91,7 +92,7 @@ async fn send_pool(broker: Arc<Broker>, target: PoolTarget, deadline: Instant) {
 
 /// Stores the bundles at the leader, in order.
 async fn send_to_leader(
-    broker: &Broker,
+    broker: &Arc<Broker>,
     target: &PoolTarget,
     loads: &mut [BundlePayload],
     deadline: Instant,
@@ -125,7 +126,7 @@ async fn send_to_leader(
     FirstAttempt { first, outcomes }
 }
 
-async fn serve_locally(broker: &Broker, replica: &Replica, loads: &mut [BundlePayload]) -> Vec<SendOutcome> {
+async fn serve_locally(broker: &Arc<Broker>, replica: &Arc<Replica>, loads: &mut [BundlePayload]) -> Vec<SendOutcome> {
     let mut tickets = Vec::with_capacity(loads.len());
     let packed = loads.iter_mut().map(|load| {
         tickets.push(&mut load.tickets);

@@ -3,16 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use flotilla_api::remoting::bodies;
-use flotilla_api::remoting::frame::RemotingCommand;
+use bytes::Bytes;
 use flotilla_cluster::clients::light::SetChange;
 use flotilla_cluster::context::leader_call::LeaderCall;
 use flotilla_cluster::leader_calls;
 use flotilla_store::machine::{LightExtent, LightQuery};
 use serde::{Deserialize, Serialize};
 
-/// The request code. The router does not serve it, so clients cannot send it.
-pub const CODE: i32 = 90_010;
+use super::pop::PopResponse;
 
 /// A request about the light queues of one topic.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -160,15 +158,8 @@ impl<A: LeaderCall<Family = LightAction>> LeaderCall for InTopic<'_, A> {
     }
 }
 
-impl<A: LeaderCall<Family = LightAction>> InTopic<'_, A> {
-    /// Builds the remoting request, for an action that is forwarded like a client's pop, long poll or commit.
-    pub fn request(self) -> RemotingCommand {
-        self.into_family().request()
-    }
-}
-
-impl LightRequest {
-    pub(super) fn request(&self) -> RemotingCommand {
-        RemotingCommand::request(CODE).with_body(bodies::to_bytes(self))
-    }
+#[derive(Clone, Debug)]
+pub enum LightResponse {
+    Pop(PopResponse),
+    Json(Bytes),
 }

@@ -1,9 +1,11 @@
-//! Maps request failures to the response codes and remarks that clients receive.
+//! Defines why a request failed.
 //!
-//! There are three kinds of failure: final errors ([`Failure::Final`]); retryable errors, after which nothing was
-//! applied ([`Failure::NotLeader`], [`Failure::Busy`], [`Failure::Unavailable`]); and an unknown outcome
-//! ([`Failure::Unknown`]). For a client, a timeout or code 1 with a remark that starts with `[UNKNOWN]` means that the
-//! outcome is unknown. Every other code means that nothing was stored.
+//! A [`Failure`]'s variant tells the node whether to retry at the leader: never after [`Failure::Final`], only with
+//! deduplication after [`Failure::Unknown`], and always after the others. Its [`ErrorKind`] tells the client whether the request
+//! took effect, and has the code of each protocol.
+
+mod kind;
+mod remoting;
 
 use std::panic::AssertUnwindSafe;
 use std::{fmt, io};
@@ -11,25 +13,22 @@ use std::{fmt, io};
 use flotilla_api::names;
 use flotilla_api::remoting::HeaderError;
 use flotilla_api::remoting::bodies::BodyError;
-use flotilla_api::remoting::codes::response;
-use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_raft_store::error::{ProposeError, ReadError};
 use flotilla_state::{Refusal, Successor};
 use futures_util::FutureExt;
+pub use kind::{Effect, ErrorKind, ErrorRow, Retry};
+pub use remoting::successful;
+use remoting::{READ_FAILED, UNKNOWN};
 use tracing::error;
 
 use crate::peer::controllers::ControllerError;
-
-/// How the remark of a failed read from the disk or the bucket starts.
-pub const READ_FAILED: &str = "failed to read stored data";
 
 /// The reason why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
     /// A final error, returned to the client as it is.
     Final {
-        /// RocketMQ response code.
-        code: i32,
+        kind: ErrorKind,
         /// Human-readable description.
         remark: String,
     },
@@ -49,33 +48,43 @@ pub enum Failure {
 }
 
 impl Failure {
-    /// Creates a final error with a RocketMQ response code.
-    pub fn with_code(code: i32, remark: impl Into<String>) -> Self {
+    /// Creates a final error.
+    pub fn new(kind: ErrorKind, remark: impl Into<String>) -> Self {
         Self::Final {
-            code,
+            kind,
             remark: remark.into(),
         }
     }
 
+    /// The outcome is unknown. Unlike after [`Failure::Unknown`], a retry would not be deduplicated.
+    pub fn final_unknown(reason: impl Into<String>) -> Self {
+        Self::new(ErrorKind::Unknown, Self::Unknown(reason.into()).to_string())
+    }
+
+    /// The request exceeds a limit. Unlike after [`Failure::Busy`], the node does not retry it.
+    pub fn overloaded(reason: impl std::fmt::Display) -> Self {
+        Self::new(ErrorKind::Overloaded, format!("[OVERLOAD]system busy, {reason}"))
+    }
+
     /// The request lacks a field or has an invalid field.
     pub fn malformed(reason: impl std::fmt::Display) -> Self {
-        Self::with_code(response::SYSTEM_ERROR, format!("malformed request: {reason}"))
+        Self::new(ErrorKind::Rejected, format!("malformed request: {reason}"))
     }
 
     /// An argument is out of range.
     pub fn invalid(reason: impl std::fmt::Display) -> Self {
-        Self::with_code(response::INVALID_PARAMETER, reason.to_string())
+        Self::new(ErrorKind::InvalidArgument, reason.to_string())
     }
 
     /// The request was rejected, for example by a Raft group's state machine, and a retry would not help.
     pub fn refused(reason: impl Into<String>) -> Self {
-        Self::with_code(response::SYSTEM_ERROR, reason)
+        Self::new(ErrorKind::Rejected, reason)
     }
 
     /// The topic does not exist.
     pub fn no_topic(topic: &str) -> Self {
-        Self::with_code(
-            response::TOPIC_NOT_EXIST,
+        Self::new(
+            ErrorKind::NoTopic,
             format!("topic[{topic}] not exist, apply first please!"),
         )
     }
@@ -89,12 +98,12 @@ impl Failure {
 
     /// Reading this node's own data failed.
     pub fn storage(error: &io::Error) -> Self {
-        Self::with_code(response::SYSTEM_ERROR, format!("{READ_FAILED}: {error}"))
+        Self::corrupt(error)
     }
 
     /// Data stored on this node could not be decoded.
     pub fn corrupt(error: &impl std::fmt::Display) -> Self {
-        Self::with_code(response::SYSTEM_ERROR, format!("{READ_FAILED}: {error}"))
+        Self::new(ErrorKind::ReadFailed, format!("{READ_FAILED}: {error}"))
     }
 
     /// Returns true if nothing was applied, so that a retry cannot apply the request twice.
@@ -105,39 +114,18 @@ impl Failure {
         )
     }
 
-    /// Returns the response code and remark for this failure.
-    pub fn code_and_remark(&self) -> (i32, String) {
-        match self {
-            Self::Final { code, remark } => (*code, remark.clone()),
-            // 14 is the only code that makes every client retry on another broker (Java 4.9 does not retry 2).
-            Self::NotLeader { .. } => (
-                response::SERVICE_NOT_AVAILABLE,
-                "no leader is currently known for this queue".to_owned(),
-            ),
-            Self::Moved(_) => (
-                response::SERVICE_NOT_AVAILABLE,
-                "the queue is moving to another Raft group".to_owned(),
-            ),
-            Self::Busy(reason) => (
-                response::SERVICE_NOT_AVAILABLE,
-                format!("rejected, nothing was stored: {reason}"),
-            ),
-            Self::Unavailable(reason) => (
-                response::SERVICE_NOT_AVAILABLE,
-                format!("temporarily unavailable: {reason}"),
-            ),
-            Self::Unknown(reason) => (
-                response::SYSTEM_ERROR,
-                format!("[UNKNOWN] the request may or may not have been applied: {reason}"),
-            ),
-        }
+    /// Returns true if the request may have taken effect.
+    pub fn is_unknown(&self) -> bool {
+        self.kind().row().effect == Effect::Unknown
     }
 
-    /// Sets this failure's code and remark on a prepared response, keeping its other fields.
-    pub fn fill_response(&self, mut response: RemotingCommand) -> RemotingCommand {
-        let (code, remark) = self.code_and_remark();
-        response.code = code;
-        response.with_remark(remark)
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Final { kind, .. } => *kind,
+            Self::NotLeader { .. } | Self::Moved(_) | Self::Unavailable(_) => ErrorKind::Unavailable,
+            Self::Busy(_) => ErrorKind::Busy,
+            Self::Unknown(_) => ErrorKind::Unknown,
+        }
     }
 }
 
@@ -165,7 +153,14 @@ pub fn check_topic(topic: &str) -> Result<(), Failure> {
 
 impl fmt::Display for Failure {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.code_and_remark().1)
+        match self {
+            Self::Final { remark, .. } => out.write_str(remark),
+            Self::NotLeader { .. } => out.write_str("no leader is currently known for this queue"),
+            Self::Moved(_) => out.write_str("the queue is moving to another Raft group"),
+            Self::Busy(reason) => write!(out, "rejected, nothing was stored: {reason}"),
+            Self::Unavailable(reason) => write!(out, "temporarily unavailable: {reason}"),
+            Self::Unknown(reason) => write!(out, "{UNKNOWN} the request may or may not have been applied: {reason}"),
+        }
     }
 }
 
@@ -176,8 +171,8 @@ impl From<ProposeError> for Failure {
         match error {
             ProposeError::NotLeader { leader } => Self::NotLeader { leader },
             ProposeError::Busy(reason) => Self::Busy(reason.to_owned()),
-            ProposeError::TooLarge => Self::with_code(
-                response::MESSAGE_ILLEGAL,
+            ProposeError::TooLarge => Self::new(
+                ErrorKind::IllegalMessage,
                 "the request exceeds the limit on messages or bytes per request",
             ),
             ProposeError::Unknown(reason) => Self::Unknown(reason),
@@ -199,42 +194,43 @@ impl From<ControllerError> for Failure {
         use flotilla_controller::state::Refusal;
         let refusal = match error {
             ControllerError::Unreachable(_) => {
-                return Self::with_code(
-                    response::SERVICE_NOT_AVAILABLE,
+                return Self::new(
+                    ErrorKind::Unavailable,
                     format!("rejected, nothing was changed: {error}"),
                 );
             }
             ControllerError::Unknown(reason) => return Self::Unknown(reason),
             ControllerError::Refused(refusal) => refusal,
         };
-        let code = match refusal {
-            Refusal::TopicNotExist => response::TOPIC_NOT_EXIST,
-            Refusal::GroupNotExist => response::SUBSCRIPTION_GROUP_NOT_EXIST,
-            Refusal::UserNotExist => response::USER_NOT_EXIST,
-            Refusal::RuleNotExist => response::POLICY_NOT_EXIST,
-            Refusal::UserExists | Refusal::LastSuperUser => response::NO_PERMISSION,
-            Refusal::QueueOutOfRange | Refusal::FewerQueues => response::INVALID_PARAMETER,
-            Refusal::LinkConflict(_) => response::INVALID_PARAMETER,
-            Refusal::NoGroups | Refusal::NotFounded => response::SERVICE_NOT_AVAILABLE,
-            _ => response::SYSTEM_ERROR,
+        let kind = match refusal {
+            Refusal::TopicNotExist => ErrorKind::NoTopic,
+            Refusal::GroupNotExist => ErrorKind::NoConsumerGroup,
+            Refusal::UserNotExist => ErrorKind::NoUser,
+            Refusal::RuleNotExist => ErrorKind::NoRule,
+            Refusal::UserExists | Refusal::LastSuperUser => ErrorKind::NoPermission,
+            Refusal::QueueOutOfRange | Refusal::FewerQueues => ErrorKind::InvalidArgument,
+            Refusal::LinkConflict(_) => ErrorKind::InvalidArgument,
+            Refusal::NoGroups | Refusal::NotFounded => ErrorKind::Unavailable,
+            _ => ErrorKind::Rejected,
         };
-        Self::with_code(code, refusal.to_string())
+        Self::new(kind, refusal.to_string())
     }
 }
 
 impl From<Refusal> for Failure {
     fn from(refusal: Refusal) -> Self {
-        let code = match refusal {
+        let kind = match refusal {
             Refusal::Moved(successor) => return Self::Moved(successor),
-            Refusal::TopicNotExist => response::TOPIC_NOT_EXIST,
-            Refusal::QueueOutOfRange | Refusal::FewerQueues => response::INVALID_PARAMETER,
-            Refusal::NotWritable => response::NO_PERMISSION,
-            Refusal::Mirrored | Refusal::NotMirrored => response::SERVICE_NOT_AVAILABLE,
-            Refusal::StaleGeneration => response::SERVICE_NOT_AVAILABLE,
-            Refusal::OtherTopic => response::SERVICE_NOT_AVAILABLE,
-            Refusal::PopChanged | Refusal::KeyMoved => response::SERVICE_NOT_AVAILABLE,
+            Refusal::TopicNotExist => ErrorKind::NoTopic,
+            Refusal::QueueOutOfRange | Refusal::FewerQueues => ErrorKind::InvalidArgument,
+            Refusal::NotWritable => ErrorKind::NoPermission,
+            Refusal::Mirrored | Refusal::NotMirrored => ErrorKind::Unavailable,
+            Refusal::StaleGeneration => ErrorKind::Unavailable,
+            Refusal::OtherTopic => ErrorKind::Unavailable,
+            Refusal::PopChanged => ErrorKind::Unavailable,
+            Refusal::KeyMoved => ErrorKind::KeyMoved,
+            Refusal::NotInFlight => ErrorKind::NotInFlight,
             Refusal::Malformed
-            | Refusal::NotInFlight
             | Refusal::Forgotten
             | Refusal::LimitReached(_)
             | Refusal::TrimBeyondLog
@@ -243,10 +239,26 @@ impl From<Refusal> for Failure {
             | Refusal::TooLate
             | Refusal::NotWaiting
             | Refusal::NotNextToArchive
-            | Refusal::OutboxInUse => response::SYSTEM_ERROR,
+            | Refusal::OutboxInUse => ErrorKind::Rejected,
         };
-        Self::with_code(code, refusal.to_string())
+        Self::new(kind, refusal.to_string())
     }
+}
+
+/// Combines the outcomes of a request that was executed in independent parts. If some failed and another has or may have taken
+/// effect, the outcome is unknown. `succeeded` completes the text "2 of 3 …".
+pub fn all_or_unknown<T>(parts: Vec<Result<T, Failure>>, succeeded: &str) -> Result<Vec<T>, Failure> {
+    let failures = || parts.iter().filter_map(|part| part.as_ref().err());
+    let Some(failure) = failures().find(|failure| failure.is_unknown()).or(failures().next()) else {
+        return parts.into_iter().collect();
+    };
+    Err(match parts.len() - failures().count() {
+        0 => failure.clone(),
+        count => Failure::Unknown(format!(
+            "{count} of {} {succeeded}; another failed: {failure}",
+            parts.len()
+        )),
+    })
 }
 
 /// Catches a panic in a request handler, so that only this request fails, with an unknown outcome.
@@ -280,19 +292,17 @@ mod tests {
     #[test]
     fn only_unknown_outcome_has_unknown_remark_prefix() {
         let failures = [
-            Failure::NotLeader { leader: None },
-            Failure::Busy("full".to_owned()),
-            Failure::Unavailable("cut off".to_owned()),
-            Failure::no_topic("T"),
+            (Failure::NotLeader { leader: None }, false),
+            (Failure::Busy("full".to_owned()), false),
+            (Failure::Unavailable("cut off".to_owned()), false),
+            (Failure::no_topic("T"), false),
+            (Failure::Unknown("timeout".to_owned()), true),
+            (Failure::final_unknown("timeout"), true),
         ];
-        for failure in failures {
-            let (code, remark) = failure.code_and_remark();
-            assert!(!remark.starts_with("[UNKNOWN]"), "{remark}");
-            assert_ne!(code, response::SUCCESS);
+        for (failure, is_unknown) in failures {
+            assert_eq!(failure.to_string().starts_with("[UNKNOWN]"), is_unknown, "{failure}");
+            assert_eq!(failure.is_unknown(), is_unknown, "{failure}");
         }
-        let (code, remark) = Failure::Unknown("timeout".to_owned()).code_and_remark();
-        assert_eq!(code, response::SYSTEM_ERROR);
-        assert!(remark.starts_with("[UNKNOWN]"));
     }
 
     #[test]
@@ -305,6 +315,21 @@ mod tests {
         );
         assert_eq!(Failure::from(ProposeError::Busy("queue full")).code_and_remark().0, 14);
         assert!(!Failure::from(ProposeError::Unknown("lost".to_owned())).is_safe_to_retry());
+    }
+
+    #[test]
+    fn request_in_parts_is_rejected_only_if_no_part_can_have_taken_effect() {
+        let (busy, unknown) = (Failure::Busy("full".to_owned()), Failure::final_unknown("lost"));
+        let combined = |parts: &[Result<u8, &Failure>]| {
+            let parts = parts.iter().map(|part| part.map_err(Failure::clone));
+            all_or_unknown(parts.collect(), "parts were stored")
+        };
+        assert_eq!(combined(&[Ok(1), Ok(2)]), Ok(vec![1, 2]));
+        assert_eq!(combined(&[Err(&busy), Err(&busy)]), Err(busy.clone()));
+        assert_eq!(combined(&[Err(&busy), Err(&unknown)]), Err(unknown));
+        for half in [[Ok(1), Err(&busy)], [Err(&busy), Ok(1)]] {
+            assert!(combined(&half).unwrap_err().is_unknown());
+        }
     }
 
     #[tokio::test]

@@ -1,33 +1,36 @@
 //! Groups the concurrent sends of a connection by Raft group. Each *bundle* uses one buffer, one RPC to the leader and
-//! one proposal ([`super::dispatch`]). Small bundles share the RPC and the proposal with bundles of other connections.
+//! one proposal ([`dispatch`]). Small bundles share the RPC and the proposal with bundles of other connections.
 //!
 //! Each send keeps its own ticket in its lane ([`flotilla_cluster::clients::lanes`]), sequence number and response. A
 //! send whose first attempt fails is retried individually, under the same sequence number.
 
+mod dispatch;
+
 use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use flotilla_api::remoting::codes::request as codes;
 use flotilla_api::remoting::frame::{Envelope, RemotingCommand};
-use flotilla_api::remoting::headers::send::{SendFields, SendMessageHeader};
+use flotilla_api::remoting::headers::send::SendMessageHeader;
 use flotilla_api::{names, properties};
-use flotilla_base::error::Failure;
+use flotilla_base::error::{Failure, catch_panic};
 use flotilla_cluster::clients::incoming::READ_BYTES;
 use flotilla_cluster::clients::lanes::{LaneTicket, Lanes};
-use flotilla_cluster::context::addressed_message::{self, AddressedMessage};
+use flotilla_cluster::context::addressed_message::AddressedMessage;
 use flotilla_cluster::context::leader_retry::AttemptTarget;
 use flotilla_cluster::context::pools::{BundlePayload, FirstAttempt, PoolTarget};
 use flotilla_cluster::context::sends::Stored;
-use flotilla_cluster::context::{Broker, Hosts, Origin, RoutingKey};
+use flotilla_cluster::context::{Broker, Hosts, Origin, addressed_message};
 use flotilla_controller::features::Feature;
 use flotilla_controller::link::LinkPhase;
 use flotilla_controller::metadata::Topic;
 use tokio::time::Instant;
 
-use super::attempts::Attempts;
-use super::{FORWARD_TIMEOUT, Idempotency, connection_to, dispatch, forward_with_retries};
+use crate::forward::attempts::Attempts;
+use crate::forward::{FORWARD_TIMEOUT, Idempotency, connection_to, forward_with_retries};
 use crate::leader::light_scope;
-use crate::leader::send::is_continuation;
+use crate::requests::send::{SendOptions, SendRequest};
 
 /// Extra buffer capacity per expected send, in addition to the size of the bundle's first send.
 const SLACK_BYTES: usize = 16;
@@ -38,9 +41,10 @@ const POOLED_REQUESTS_MAX: usize = 8;
 /// A send that is forwarded or retried individually, outside a bundle.
 #[derive(Debug)]
 pub struct UnbundledSend {
-    pub request: RemotingCommand,
+    pub envelope: Envelope,
     pub begun: Instant,
-    queue: u32,
+    /// As in a bundle.
+    encoded: Bytes,
     attempts: Attempts,
 }
 
@@ -71,12 +75,6 @@ pub struct Bundler<T> {
 /// Returns whether the request code is that of a send that can join a bundle.
 pub fn can_bundle(request: &RemotingCommand) -> bool {
     matches!(request.code, codes::SEND_MESSAGE | codes::SEND_MESSAGE_V2)
-}
-
-/// Returns the message of such a request, if it is a single message that can be forwarded unchanged.
-pub fn bundlable_message(request: &RemotingCommand) -> Option<AddressedMessage<'_>> {
-    let header = SendMessageHeader::decode(&request.fields, request.code != codes::SEND_MESSAGE).ok()?;
-    single_message(&header, &request.body).filter(|_| !is_continuation(request))
 }
 
 /// Returns the message of a send, unless it is a batch or lets the server select the queue.
@@ -285,18 +283,30 @@ impl<T> Bundle<T> {
 
 impl UnbundledSend {
     fn new(envelope: Envelope, message: &AddressedMessage<'_>, begun: Instant, attempts: Attempts) -> Self {
+        let mut encoded = Vec::new();
+        message.put(&mut encoded);
         Self {
-            request: message.request(envelope),
+            envelope,
             begun,
-            queue: message.queue,
+            encoded: encoded.into(),
             attempts,
         }
     }
 
-    /// Retries the send until it succeeds, fails permanently or times out.
-    pub async fn forward(self, broker: &Arc<Broker>, origin: &Origin) -> Result<RemotingCommand, Failure> {
-        let topic = self.request.fields.get(SendFields::of(self.request.code).topic);
-        let owned = RoutingKey::Queue(topic.unwrap_or_default(), self.queue);
-        forward_with_retries(broker, owned, &self.request, origin, self.attempts).await
+    /// Retries the send until it succeeds, fails permanently or times out, and returns what `done` makes of its outcome.
+    pub async fn forward<T>(
+        self,
+        broker: &Arc<Broker>,
+        origin: &Origin,
+        done: impl FnOnce(&AddressedMessage<'_>, Result<Stored, Failure>) -> T,
+    ) -> T {
+        let message = AddressedMessage::take(&mut &self.encoded[..]).expect("encoded by `new`");
+        let request = SendRequest {
+            message,
+            body: &self.encoded.slice_ref(message.body),
+            options: SendOptions::default(),
+        };
+        let forwarded = forward_with_retries(broker, message.routing_key(), &request, origin, self.attempts);
+        done(&message, catch_panic(self.envelope.code, forwarded).await)
     }
 }
