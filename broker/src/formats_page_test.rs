@@ -3,14 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flotilla_base::peer::{CallKind, HANDSHAKE_FORMS};
-use flotilla_base::process::volume;
-use flotilla_cluster::access;
-use flotilla_cluster::context::calls;
+use flotilla_access as access;
+use flotilla_cluster_view::calls;
 use flotilla_controller::features;
+use flotilla_process::volume;
 use flotilla_raft_store::format::{self, Format};
 use flotilla_state::formats;
 use flotilla_store::kv;
+use flotilla_transport::peer::{CallKind, HANDSHAKE_FORMS};
 
 /// The highest feature level of each release.
 const LEVELS: [(&str, u32); 5] = [("0.1.0", 1), ("0.2.0", 2), ("0.3.0", 3), ("0.4.0", 4), ("0.5.0", 5)];
@@ -92,7 +92,7 @@ fn the_page_lists_all_formats_with_their_versions() {
         flotilla_http::HANDLE_FORMAT,
         access::SECRET_FORMAT,
         access::TOKEN_FORMAT,
-        flotilla_base::backup::OBJECT_FORMAT,
+        flotilla_bucket::backup::OBJECT_FORMAT,
         flotilla_replica::tiers::object::FORMAT,
     ];
     let commands = formats::FRAMES.iter().map(|(_, format)| *format);

@@ -19,10 +19,11 @@ mod vocabulary_test;
 
 pub use cli::Cli;
 pub use controller::{ControllerListeners, ControllerProcess, Options};
-pub use flotilla_base::process::clock::wall_ms;
-pub use flotilla_base::process::open_files;
-pub use flotilla_base::{config, storage};
-pub use flotilla_cluster::context::topic_changes::{lacking, settings_of};
+pub use flotilla_bucket::storage;
+pub use flotilla_cluster_view::topic_changes::{lacking, settings_of};
+pub use flotilla_config as config;
 pub use flotilla_node::{Listeners, Node};
+pub use flotilla_process::clock::wall_ms;
+pub use flotilla_process::open_files;
 pub use flotilla_state as state;
 pub use flotilla_store::machine::{Events, Machine, MachineSettings};

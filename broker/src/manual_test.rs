@@ -15,7 +15,7 @@ mod topic_kinds;
 
 use std::path::PathBuf;
 
-use flotilla_base::config::{ControllerSettings, Settings};
+use flotilla_config::{ControllerSettings, Settings};
 
 /// Returns the root of the repository.
 fn root() -> PathBuf {

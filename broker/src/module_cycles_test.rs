@@ -1,4 +1,5 @@
 //! Checks that the modules of each product crate import each other in one direction. Cargo does so for crates.
+//! Also checks which crates need RocksDB.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -127,4 +128,32 @@ fn assert_no_cycle(source: &Path) {
         source.display(),
         lines.join("\n")
     );
+}
+
+/// Adds the packages that a package needs to build, as `Cargo.toml` files of the workspace list them.
+fn add_dependencies(name: &str, workspace: &toml::Table, found: &mut BTreeSet<String>) {
+    let directory = workspace["workspace"]["dependencies"][name].get("path");
+    if found.insert(name.to_owned())
+        && let Some(directory) = directory.and_then(toml::Value::as_str)
+    {
+        let package = manifest(directory);
+        for dependency in package["dependencies"].as_table().unwrap().keys() {
+            add_dependencies(dependency, workspace, found);
+        }
+    }
+}
+
+fn manifest(directory: &str) -> toml::Table {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(directory);
+    fs::read_to_string(path.join("Cargo.toml")).unwrap().parse().unwrap()
+}
+
+#[test]
+fn command_line_does_not_depend_on_rocksdb() {
+    let needs_rocksdb = |name| {
+        let mut found = BTreeSet::new();
+        add_dependencies(name, &manifest("."), &mut found);
+        found.contains("rocksdb")
+    };
+    assert!(needs_rocksdb("flotilla-node") && !needs_rocksdb("flotilla-cli"));
 }

@@ -1,4 +1,4 @@
-//! Checks that the server does not build remoting requests for itself. It constructs those of `flotilla_service::requests`.
+//! Checks that the server does not build remoting requests for itself. It constructs those of `flotilla_leader_requests::requests`.
 
 use std::fs;
 use std::path::Path;
@@ -9,21 +9,21 @@ const EXEMPT: &[&str] = &[
     "bench/src",
     "cli/src",
     // The form in which requests and failures travel between nodes.
-    "cluster/src/context/envelopes.rs",
-    "cluster/src/context/sends.rs",
-    "service/src/remoting",
+    "cluster-view/src/envelopes.rs",
+    "cluster-view/src/sends.rs",
+    "leader-requests/src/remoting",
     // Requests to a link's source.
-    "cluster/src/links/source.rs",
-    "service/src/leader/cutover/sends.rs",
+    "cluster-view/src/links/source.rs",
+    "leader-requests/src/leader/cutover/sends.rs",
     "tasks/src/cutover/pending.rs",
     "tasks/src/cutover/pops.rs",
     "tasks/src/links/users.rs",
     // Requests to clients.
-    "handlers/src/client_info.rs",
-    "handlers/src/light/subscriptions.rs",
-    "handlers/src/reply.rs",
-    "handlers/src/reset_offset.rs",
-    "service/src/members/membership.rs",
+    "request-handlers/src/client_info.rs",
+    "request-handlers/src/light/subscriptions.rs",
+    "request-handlers/src/reply.rs",
+    "request-handlers/src/reset_offset.rs",
+    "leader-requests/src/members/membership.rs",
     "tasks/src/stuck_resets.rs",
     "tasks/src/waiting/checks.rs",
 ];

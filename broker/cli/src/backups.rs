@@ -6,12 +6,12 @@ use anyhow::Context;
 use clap::Args;
 use flotilla_api::http::BackupQuery;
 use flotilla_api::limits::BACKUP_WAIT_MAX;
-use flotilla_base::backup::{BackupReader, PointPage};
-use flotilla_base::config::load::{is_controller_config, load_unfinished, read_text};
-use flotilla_base::config::{ControllerSettings, Overrides, Settings, StorageSettings};
-use flotilla_base::process::metrics::Metrics;
-use flotilla_base::storage::Bucket;
+use flotilla_bucket::backup::{BackupReader, PointPage};
+use flotilla_bucket::storage::Bucket;
+use flotilla_config::load::{is_controller_config, load_unfinished, read_text};
+use flotilla_config::{ControllerSettings, Overrides, Settings, StorageSettings};
 use flotilla_controller::protocol::cluster_id_bytes;
+use flotilla_process::metrics::Metrics;
 use serde_json::{Value, json};
 
 use super::admin_client::{AdminClient, query};

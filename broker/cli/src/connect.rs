@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use clap::Args;
-use flotilla_base::process::dns;
-use flotilla_base::tls;
 use flotilla_client::credentials::Credentials;
 use flotilla_client::remoting::RemotingClient;
 use flotilla_client::trust::Trust;
+use flotilla_process::dns;
+use flotilla_transport::tls;
 use tokio::time::timeout;
 use tokio_util::either::Either;
 

@@ -28,9 +28,9 @@ use flotilla_api::remoting::headers::offset::{
 };
 use flotilla_api::remoting::headers::pull::{PullMessageHeader, PullMessageResponse, SYS_SUBSCRIPTION, SYS_SUSPEND};
 use flotilla_api::remoting::headers::route::RouteHeader;
-use flotilla_base::message_body::{plain_body, unsupported_compression};
-use flotilla_base::process::clock::wall_ms;
 use flotilla_client::remoting::RemotingClient;
+use flotilla_conversions::message_body::{plain_body, unsupported_compression};
+use flotilla_process::clock::wall_ms;
 use flotilla_state::light;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;

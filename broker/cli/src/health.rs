@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use clap::Args;
 use flotilla_api::http::{Cluster, Role};
-use flotilla_base::config::parse_duration;
+use flotilla_config::parse_duration;
 use serde_json::Value;
 
 use super::admin_client::{AdminClient, is_unreachable, parse};

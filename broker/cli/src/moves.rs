@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use clap::Subcommand;
 use flotilla_api::http::{Move, MoveState, MoveTarget, Moves, QueueSettings, RaftGroup, RebalanceRequest};
 use flotilla_api::limits::MOVE_WAIT_MAX;
-use flotilla_base::config::parse_duration;
+use flotilla_config::parse_duration;
 use serde_json::{Value, json};
 
 use super::admin_client::{AdminClient, group_path, parse, path_part};

@@ -13,8 +13,8 @@ use flotilla_api::remoting::codes::request;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::send::{SendMessageHeader, SendMessageResponse};
 use flotilla_api::{light, properties, text};
-use flotilla_base::process::clock::wall_ms;
 use flotilla_client::remoting::RemotingClient;
+use flotilla_process::clock::wall_ms;
 use tracing::warn;
 
 use super::connect::ServerArgs;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::Args;
 use flotilla_api::http::{Recovery, RecoveryRequest, RecoveryState};
-use flotilla_base::backup::point_id::rfc3339;
+use flotilla_bucket::backup::point_id::rfc3339;
 use flotilla_controller::recovery::OFFSET_GAP_DEFAULT;
 use serde_json::Value;
 

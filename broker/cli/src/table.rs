@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::ValueEnum;
 use flotilla_api::text::escape_controls;
-use flotilla_base::backup::point_id::{parse_rfc3339, rfc3339};
+use flotilla_bucket::backup::point_id::{parse_rfc3339, rfc3339};
 use serde_json::Value;
 
 /// The fields that hold a time in milliseconds since the Unix epoch.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use flotilla_api::http::{Cluster, Controller, Member, Node, RaftGroup, Role};
-use flotilla_cluster::context::quorums::REBUILD_ADVICE;
+use flotilla_cluster_view::quorums::REBUILD_ADVICE;
 use flotilla_controller::spread::sharing;
 
 use super::humanize::{count, size, span};

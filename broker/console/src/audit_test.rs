@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use flotilla_base::config::{Settings, Tls, TlsMode};
-use flotilla_base::peer::controllers::ControllerClient;
-use flotilla_base::process::clock::Clock;
-use flotilla_base::process::metrics::Metrics;
-use flotilla_base::tls::ClientTls;
-use flotilla_base::tls::peers::PeerTls;
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
+use flotilla_config::{Settings, Tls, TlsMode};
 use flotilla_controller::feed::Feed;
 use flotilla_controller::metadata::Metadata;
 use flotilla_http::BrokerCell;
+use flotilla_process::clock::Clock;
+use flotilla_process::metrics::Metrics;
+use flotilla_transport::peer::controllers::ControllerClient;
+use flotilla_transport::tls::ClientTls;
+use flotilla_transport::tls::peers::PeerTls;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -42,7 +42,7 @@ async fn changes_are_audited_regardless_of_name_and_messages_are_not() {
     let broker_cell = BrokerCell::default();
     assert!(broker_cell.set(broker.clone()).is_ok());
     tokio::spawn(flotilla_http::serve(
-        flotilla_base::tls::WithTls { socket: listener, tls },
+        flotilla_transport::tls::WithTls { socket: listener, tls },
         crate::router_with_api(broker_cell),
         Arc::default(),
         stopped.clone(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use flotilla_api::http::{
     Backup, BackupQuery, Items, Recovery, RecoveryState, Restore, RestoreState, Storage, StorageState,
 };
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_http::response::ReadResult;
 use flotilla_http::{backups, recovery, restore, storage};
 use maud::{Markup, html};

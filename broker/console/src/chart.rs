@@ -3,7 +3,7 @@
 //! The plot stretches to fit its container; the text around it does not. A chart is readable without the plot and
 //! without colour: series differ by dash pattern, and the legend lists each name with its last and peak values.
 
-use flotilla_cluster::context::history::MINUTE_MS;
+use flotilla_cluster_view::history::MINUTE_MS;
 use maud::{Markup, html};
 
 use super::humanize::{count, size};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use flotilla_api::http::{Link, LinkSide, LinkTopic, LinkTopicState};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_http::input::QueryParams;
 use flotilla_http::links as api;
 use flotilla_http::response::ReadResult;

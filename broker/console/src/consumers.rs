@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flotilla_api::http::{ConsumerGroup, ConsumerGroupPath, ConsumerQueue};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_http::consumer_groups;
 use flotilla_http::input::{PathParams, QueryParams};
 use maud::{Markup, html};

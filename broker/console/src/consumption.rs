@@ -6,11 +6,11 @@ use flotilla_api::filter::Filter;
 use flotilla_api::http::{ConsumerGroup, Message, MessageQuery, Messages};
 use flotilla_api::remoting::bodies::{ConsumerConnection, MessageModel};
 use flotilla_api::{names, properties};
-use flotilla_cluster::context::{Broker, Origin};
-use flotilla_handlers::consumer_stats;
+use flotilla_cluster_view::{Broker, Origin};
 use flotilla_http::problem::Problem;
 use flotilla_http::response::ReadResult;
 use flotilla_http::{consumer_groups, messages, topics};
+use flotilla_request_handlers::consumer_stats;
 use flotilla_state::Gaps;
 use maud::{Markup, html};
 

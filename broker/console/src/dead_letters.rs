@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use flotilla_api::http::{ConsumerGroupPath, DeadLetter, DeadLetterPlace, DeadLetterQuery};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_http::dead_letters;
 use flotilla_http::input::{PathParams, QueryParams};
 use maud::html;

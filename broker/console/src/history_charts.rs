@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use flotilla_api::http::{History, HistoryMinute};
-use flotilla_base::config::Console;
-use flotilla_cluster::context::Broker;
-use flotilla_cluster::context::history::{HistoryScope, MINUTE_MS};
+use flotilla_cluster_view::Broker;
+use flotilla_cluster_view::history::{HistoryScope, MINUTE_MS};
+use flotilla_config::Console;
 use flotilla_http::history::{self, Resolution, Window};
 use maud::{Markup, html};
 use schemars::JsonSchema;

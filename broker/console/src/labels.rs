@@ -1,7 +1,7 @@
 //! Provides display labels for rules, replica roles, topic types, retention times and delivery limits.
 
 use flotilla_api::http::{Decision, DeliveryLimits, Role, Rule, TopicType};
-use flotilla_base::config::parse_duration;
+use flotilla_config::parse_duration;
 use maud::{Markup, html};
 
 use super::humanize::{count, duration};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use flotilla_api::http::Outcome;
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_http::problem::Problem;
 use flotilla_http::response::ReadResult;
 use maud::{DOCTYPE, Markup, html};

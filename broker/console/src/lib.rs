@@ -49,7 +49,7 @@ use axum::http::request::Parts;
 use axum::middleware;
 use axum::response::{Redirect, Response};
 use axum::routing::{MethodRouter, get};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_http::BrokerCell;
 use flotilla_http::input::RequestInput;
 use flotilla_http::local_metadata::read_fresh;

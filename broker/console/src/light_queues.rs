@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use flotilla_api::http::{LightQueue, LightQueueDetails, LightQueueQuery, TopicPath};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_http::input::{PathParams, QueryParams};
 use flotilla_http::light_queues;
 use maud::{Markup, html};

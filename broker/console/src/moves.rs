@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_http::input::QueryParams;
 use flotilla_http::moves;
 use flotilla_http::response::ReadResult;

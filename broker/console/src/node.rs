@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use flotilla_api::http::{Node, NodePath};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_http::input::{PathParams, QueryParams};
 use flotilla_http::nodes;
 use maud::{Markup, html};

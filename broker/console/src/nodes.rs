@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use flotilla_api::http::{Controller, Node, Role};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_http::cluster;
 use flotilla_http::input::QueryParams;
 use maud::{Markup, html};

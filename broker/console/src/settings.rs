@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use flotilla_api::http::{FeatureLevels, Upgrade};
-use flotilla_base::config::load::to_toml;
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
+use flotilla_config::load::to_toml;
 use flotilla_http::input::QueryParams;
 use flotilla_http::response::ReadResult;
 use flotilla_http::{nodes, upgrade};

@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use flotilla_api::http::{Message, MessageQuery, Messages};
 use flotilla_api::{names, properties};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_http::messages;
 use flotilla_http::response::ReadResult;
 use maud::{Markup, html};

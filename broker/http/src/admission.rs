@@ -17,10 +17,10 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use flotilla_base::process::health::ProcessHealth;
-use flotilla_cluster::access::permissions::{PermissionCheck, http as needs};
-use flotilla_cluster::access::{Access, AccessDenied, Action, AuthenticatedUser, BearerToken, Resource};
-use flotilla_cluster::context::Broker;
+use flotilla_access::permissions::{PermissionCheck, http as needs};
+use flotilla_access::{Access, AccessDenied, Action, AuthenticatedUser, BearerToken, Resource};
+use flotilla_cluster_view::Broker;
+use flotilla_process::health::ProcessHealth;
 
 use super::BrokerCell;
 use super::input::RequestInput;

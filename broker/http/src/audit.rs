@@ -9,10 +9,10 @@ use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
+use flotilla_access::audit::{AuditDetail, AuditEvent, NO_CHANGE, REFUSED, UNKNOWN};
+use flotilla_access::audit_detail;
 use flotilla_api::http::{Decision, NewRules, RuleQuery, UserSettings};
-use flotilla_cluster::access::audit::{AuditDetail, AuditEvent, NO_CHANGE, REFUSED, UNKNOWN};
-use flotilla_cluster::access::audit_detail;
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 
 use super::BrokerCell;
 use super::admission::{AuthThrottled, claimed_user};

@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use flotilla_api::http::{Backup, BackupQuery, Items};
 use flotilla_api::limits::BACKUP_WAIT_MAX;
-use flotilla_base::backup::{BackupError, BackupReader, Manifest, PointPage};
-use flotilla_cluster::context::Broker;
+use flotilla_bucket::backup::{BackupError, BackupReader, Manifest, PointPage};
+use flotilla_cluster_view::Broker;
 use flotilla_controller::features::Feature;
 use flotilla_controller::protocol::{BackupStatus, Request, Response};
 use flotilla_tasks::backup::gauges::fetch_status;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use flotilla_api::http::{Cluster, Warning, WarningKind};
-use flotilla_cluster::context::Broker;
-use flotilla_cluster::context::quorums::{self, LostQuorum};
+use flotilla_cluster_view::Broker;
+use flotilla_cluster_view::quorums::{self, LostQuorum};
 use flotilla_controller::health;
 use flotilla_tasks::cluster_health;
 

@@ -10,14 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_api::http::{ConsumerGroup, ConsumerGroupSettings, ConsumerQueue, Items};
-use flotilla_base::api_settings::{consumer_group, warnings};
-use flotilla_cluster::context::{Broker, Directory, Origin, RoutingKey};
+use flotilla_cluster_view::{Broker, Directory, Origin, RoutingKey};
 use flotilla_controller::coordinator_slots::{SLOTS, TOPIC, slot};
 use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::Metadata;
 use flotilla_controller::subscription_group::SubscriptionGroupConfig;
-use flotilla_handlers::consumer_stats;
-use flotilla_service::members::subscriptions;
+use flotilla_conversions::api_settings::{consumer_group, warnings};
+use flotilla_leader_requests::members::subscriptions;
+use flotilla_request_handlers::consumer_stats;
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 use tokio::time::{Instant, sleep};

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use flotilla_api::http::{Controller, Controllers, Warning, WarningKind};
-use flotilla_cluster::context::quorums::REBUILD_ADVICE;
-use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_cluster_view::quorums::REBUILD_ADVICE;
+use flotilla_cluster_view::{Broker, topic_changes};
 use flotilla_controller::features::Feature;
 use flotilla_controller::membership;
 use flotilla_controller::metadata::RemovalStep;

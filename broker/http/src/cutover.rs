@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::http::Method;
+use flotilla_access::audit::AuditDetail;
 use flotilla_api::http::{Link, LinkPath, LinkTopicState, PromoteRequest, RevertRequest};
 use flotilla_api::names;
-use flotilla_cluster::access::audit::AuditDetail;
-use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_cluster_view::{Broker, topic_changes};
 use flotilla_tasks::cutover::{promotion, revert};
 use tracing::warn;
 

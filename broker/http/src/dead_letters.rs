@@ -8,18 +8,18 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use axum::http::StatusCode;
+use flotilla_access::permissions;
 use flotilla_api::http::{
     DeadLetter, DeadLetterPlace, DeadLetterQuery, DeadLetterResend, DeadLetters, Message, Messages, ResentDeadLetter,
     ResentDeadLetters,
 };
 use flotilla_api::{message_id, names, properties};
-use flotilla_base::error::Failure;
-use flotilla_cluster::access::permissions;
-use flotilla_cluster::context::{Broker, Origin, topic_changes};
-use flotilla_handlers::retry_properties::{resent, topic_of_dead_letter};
-use flotilla_handlers::retry_send::ensure_retry_topic;
-use flotilla_handlers::send_back::{MessageCopy, fetch_message};
-use flotilla_service::forward::FORWARD_TIMEOUT;
+use flotilla_cluster_view::{Broker, Origin, topic_changes};
+use flotilla_errors::Failure;
+use flotilla_leader_requests::forward::FORWARD_TIMEOUT;
+use flotilla_request_handlers::retry_properties::{resent, topic_of_dead_letter};
+use flotilla_request_handlers::retry_send::ensure_retry_topic;
+use flotilla_request_handlers::send_back::{MessageCopy, fetch_message};
 
 use super::admission::Principal;
 use super::execute::read;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use flotilla_cluster::context::leader_call::{LeaderCall, call_leader};
-use flotilla_cluster::context::{Broker, RoutingKey};
+use flotilla_cluster_view::leader_call::{LeaderCall, call_leader};
+use flotilla_cluster_view::{Broker, RoutingKey};
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde_json::Value;

@@ -6,13 +6,13 @@ use axum::http::StatusCode;
 use flotilla_api::http::{ConsumerGroup, ConsumerGroupSettings};
 use flotilla_api::light::LMQ_TOPIC;
 use flotilla_api::names::{self, is_system_group, validate_group};
-use flotilla_base::api_settings::consumer_group;
-use flotilla_cluster::context::{Broker, Origin, delivery_limit, topic_changes};
+use flotilla_cluster_view::{Broker, Origin, delivery_limit, topic_changes};
 use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::Metadata;
 use flotilla_controller::state::Command;
 use flotilla_controller::subscription_group::SubscriptionGroupConfig;
-use flotilla_handlers::group_admin;
+use flotilla_conversions::api_settings::consumer_group;
+use flotilla_request_handlers::group_admin;
 use futures_util::future::try_join_all;
 
 use super::execute::write;

@@ -1,4 +1,4 @@
-//! Serves the metrics history. Each node retains its own ([`flotilla_cluster::context::history`]), and any node can
+//! Serves the metrics history. Each node retains its own ([`flotilla_cluster_view::history`]), and any node can
 //! aggregate those of all nodes.
 
 use std::collections::BTreeMap;
@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flotilla_api::http::{History, HistoryMinute, HistoryQuery};
-use flotilla_cluster::context::calls::{self, PeerCall};
-use flotilla_cluster::context::history::{HistoryScope, MINUTE_MS, RECENT_BUCKET_MS};
-use flotilla_cluster::context::{Broker, sampling};
+use flotilla_cluster_view::calls::{self, PeerCall};
+use flotilla_cluster_view::history::{HistoryScope, MINUTE_MS, RECENT_BUCKET_MS};
+use flotilla_cluster_view::{Broker, sampling};
 use flotilla_controller::features::Feature;
 use flotilla_raft_store::blocking;
 use futures_util::future::join_all;
@@ -206,10 +206,10 @@ fn add(sum: &mut HistoryMinute, part: HistoryMinute) {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_cluster_view::replies;
     use serde_json::json;
 
     use super::*;
-    use flotilla_cluster::context::replies;
 
     const MINUTE: i64 = 60_000;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::http::{Method, StatusCode};
 use flotilla_api::http::{KeyPath, KeyQuery, Message, SendReceipt, SendRequest};
 use flotilla_api::properties;
-use flotilla_cluster::context::{Broker, RoutingKey, topic_changes};
+use flotilla_cluster_view::{Broker, RoutingKey, topic_changes};
 use flotilla_state::Successor;
 use flotilla_state::compacted_keys::{self, TOMBSTONE};
 use tokio::time::{Instant, sleep};

@@ -55,9 +55,9 @@ pub mod waiting;
 use std::sync::{Arc, OnceLock};
 
 use axum::Router;
-use flotilla_base::process::health::ProcessHealth;
-use flotilla_base::tls::WithTls;
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
+use flotilla_process::health::ProcessHealth;
+use flotilla_transport::tls::WithTls;
 use futures_util::future::BoxFuture;
 pub use history::serve as serve_history;
 pub use leader_handlers::serve_forwarded;

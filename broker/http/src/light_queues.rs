@@ -7,9 +7,9 @@ use flotilla_api::http::{
 };
 use flotilla_api::light::validate;
 use flotilla_api::limits::LMQ_NAME_BYTES_MAX;
-use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_cluster_view::{Broker, topic_changes};
 use flotilla_controller::metadata::Topic;
-use flotilla_handlers::light;
+use flotilla_request_handlers::light;
 use flotilla_store::machine::LightExtent;
 
 use super::input::{PathParams, QueryParams};

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::{Method, StatusCode};
+use flotilla_access::audit::AuditDetail;
 use flotilla_api::http::{
     DetachQuery, Items, Link, LinkCheck, LinkConsumerGroup, LinkCredentials, LinkPath, LinkSettings, LinkSide,
     LinkStart, LinkTopic, LinkTopicState,
@@ -12,16 +13,15 @@ use flotilla_api::http::{
 use flotilla_api::limits::LINK_CHECK_TIMEOUT;
 use flotilla_api::names;
 use flotilla_client::credentials::Credentials;
-use flotilla_cluster::access::audit::AuditDetail;
-use flotilla_cluster::context::{Broker, topic_changes};
-use flotilla_cluster::links::SurveyResult;
-use flotilla_cluster::links::source::{Source, SourceError};
+use flotilla_cluster_view::links::SurveyResult;
+use flotilla_cluster_view::links::source::{Source, SourceError};
+use flotilla_cluster_view::{Broker, topic_changes};
 use flotilla_controller::features::Feature;
 use flotilla_controller::link::{self as stored, LinkChange, LinkPhase, LinkedTopic};
 use flotilla_controller::metadata::Metadata;
 use flotilla_controller::state::Command;
 use flotilla_controller::state::limits::{LINK_NAME_SERVERS_MAX, LINK_PATTERNS_MAX, NAME_BYTES_MAX, TEXT_BYTES_MAX};
-use flotilla_handlers::users::UserChangeError;
+use flotilla_request_handlers::users::UserChangeError;
 use flotilla_tasks::cutover::{completeness, status};
 use flotilla_tasks::links::{check, import, survey};
 use tokio::time::timeout;

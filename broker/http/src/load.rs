@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_controller::planning::{GroupLoad, Loads};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt};

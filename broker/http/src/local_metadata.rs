@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use flotilla_base::peer::controllers::ControllerError;
-use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_cluster_view::{Broker, topic_changes};
 use flotilla_controller::state::Command;
+use flotilla_transport::peer::controllers::ControllerError;
 
 use super::problem::Problem;
 use super::response::ReadResult;

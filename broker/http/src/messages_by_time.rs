@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_api::http::{Message, Messages, Queue};
-use flotilla_cluster::context::Broker;
-use flotilla_service::queue_offsets;
-use flotilla_service::requests::offsets::QueueBound;
+use flotilla_cluster_view::Broker;
+use flotilla_leader_requests::queue_offsets;
+use flotilla_leader_requests::requests::offsets::QueueBound;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 

@@ -10,12 +10,12 @@ use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 
 use flotilla_api::http::Rate;
-use flotilla_base::process::clock::ClockVerdict;
-use flotilla_cluster::context::pulled_queues::QueueKey;
-use flotilla_cluster::context::{Broker, lags, quorums, sites};
+use flotilla_cluster_view::pulled_queues::QueueKey;
+use flotilla_cluster_view::{Broker, lags, quorums, sites};
 use flotilla_controller::balance;
 use flotilla_controller::health::WarningKind;
 use flotilla_controller::{coordinator_slots, features};
+use flotilla_process::clock::ClockVerdict;
 use flotilla_raft_store::group::GroupStatus;
 use flotilla_raft_store::log_id::LogId;
 use flotilla_replica::Replica;

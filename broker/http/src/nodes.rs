@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use flotilla_api::http::{self, Items, Node, NodeReplica, RemovedNode};
-use flotilla_base::peer::NodeView;
-use flotilla_base::peer::controllers::ControllerError;
-use flotilla_cluster::context::{Broker, quorums, topic_changes};
+use flotilla_cluster_view::{Broker, quorums, topic_changes};
 use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::{Metadata, RaftGroup};
 use flotilla_controller::state::{self, Command, Refusal};
+use flotilla_transport::peer::NodeView;
+use flotilla_transport::peer::controllers::ControllerError;
 use tokio::time::timeout;
 
 use super::local_metadata::{change_metadata, epoch, group_number};

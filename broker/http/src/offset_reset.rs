@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use flotilla_api::http::{Items, OffsetReset, ResetOffset};
 use flotilla_api::remoting::headers::consumer::ResetOffsetHeader;
-use flotilla_base::error::{ErrorKind, Failure};
-use flotilla_cluster::context::{Broker, Origin};
-use flotilla_handlers::reset_offset;
+use flotilla_cluster_view::{Broker, Origin};
+use flotilla_errors::{ErrorKind, Failure};
+use flotilla_request_handlers::reset_offset;
 
 use super::local_metadata::epoch;
 use super::problem::Problem;

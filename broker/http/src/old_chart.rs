@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use axum::extract::ConnectInfo;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 
 use super::limits::ClientAddress;
 use super::problem::Problem;

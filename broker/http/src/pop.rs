@@ -4,20 +4,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use flotilla_access::{Action, Resource, permissions};
 use flotilla_api::http::{AckRequest, Acknowledged, Items, ReceiveRequest, ReceivedMessage};
 use flotilla_api::limits::{INVISIBLE_MILLIS_MAX, POP_MESSAGES_MAX, POP_SUSPEND_MILLIS_MAX};
 use flotilla_api::message::MessageError;
 use flotilla_api::positions::Position;
 use flotilla_api::{message as wire, names};
-use flotilla_base::config::parse_duration;
-use flotilla_base::error::{Failure, all_or_unknown};
-use flotilla_base::message_body::{Decompressor, PLAIN_BODY_BYTES_MAX};
-use flotilla_cluster::access::{Action, Resource, permissions};
-use flotilla_cluster::context::{Broker, Origin};
-use flotilla_handlers::pop::{self, PoppedMessage, ReceiveOptions};
+use flotilla_cluster_view::{Broker, Origin};
+use flotilla_config::parse_duration;
+use flotilla_conversions::message_body::{Decompressor, PLAIN_BODY_BYTES_MAX};
+use flotilla_errors::{Failure, all_or_unknown};
+use flotilla_leader_requests::requests::light::Source;
 use flotilla_raft_store::blocking;
 use flotilla_raft_store::format::Unreadable;
-use flotilla_service::requests::light::Source;
+use flotilla_request_handlers::pop::{self, PoppedMessage, ReceiveOptions};
 use flotilla_state::{PopAck, light};
 use futures_util::future::join_all;
 use handle::ReceiptHandle;

@@ -3,12 +3,12 @@
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use flotilla_api::http::{Outcome, Problem as Document};
-use flotilla_base::error::{Effect, ErrorKind, Failure};
-use flotilla_base::peer::controllers::ControllerError;
-use flotilla_cluster::context::leader_retry::CallError;
-use flotilla_cluster::context::topic_rules::SettingsRefused;
+use flotilla_cluster_view::leader_retry::CallError;
+use flotilla_cluster_view::topic_rules::SettingsRefused;
+use flotilla_errors::{Effect, ErrorKind, Failure};
 use flotilla_raft_store::error::{ProposeError, ReadError};
 use flotilla_state::Refusal;
+use flotilla_transport::peer::controllers::ControllerError;
 use serde::{Deserialize, Serialize};
 
 /// A problem document, with a flag that only nodes exchange.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flotilla_api::http::{DigestAnswer, Items, Leadership, Member, RaftGroup, Role};
-use flotilla_cluster::context::{Broker, quorums, sites};
+use flotilla_cluster_view::{Broker, quorums, sites};
 use flotilla_controller::metadata::Metadata;
 use flotilla_controller::observed::Observed;
 use flotilla_controller::spread::Sites;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use flotilla_api::http::{RecoveredGroup, Recovery, RecoveryRequest, RecoveryState};
-use flotilla_base::backup::point_id::rfc3339;
-use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_bucket::backup::point_id::rfc3339;
+use flotilla_cluster_view::{Broker, topic_changes};
 use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::Metadata;
 use flotilla_controller::recovery::{OFFSET_GAP_DEFAULT, RecoveryPlan, RecoverySource, RecoveryStep, Survivor};

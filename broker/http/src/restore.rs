@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use flotilla_api::http::{Restore, RestoreState};
-use flotilla_base::peer::DownloadInfo;
-use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_cluster_view::{Broker, topic_changes};
 use flotilla_controller::metadata::Metadata;
 use flotilla_controller::state::Command;
+use flotilla_transport::peer::DownloadInfo;
 use tracing::info;
 
 use super::local_metadata::{epoch, wait_for_epoch};

@@ -12,7 +12,7 @@ use axum::http::{Method, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, MethodRouter, on};
 use flotilla_api::http::MayBeStale;
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use futures_util::future::BoxFuture;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::Serialize;

@@ -12,9 +12,9 @@ use axum::http::{Extensions, StatusCode, header};
 use axum::middleware;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use flotilla_base::process::clock::ClockVerdict;
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_controller::metadata::RaftGroup;
+use flotilla_process::clock::ClockVerdict;
 use flotilla_replica::Replicas;
 use schemars::SchemaGenerator;
 use serde_json::{Value, json};
@@ -168,8 +168,8 @@ async fn readyz(State(broker_cell): State<BrokerCell>, extensions: Extensions) -
 
 async fn scrape(State(broker_cell): State<BrokerCell>) -> Result<Response, Problem> {
     let broker = broker_cell.get().ok_or_else(Problem::starting)?.clone();
-    let pull_offsets = flotilla_service::members::sharing::pull_offsets(&broker).await;
-    let light = flotilla_service::leader::light::lag::of_led(&broker).await;
+    let pull_offsets = flotilla_leader_requests::members::sharing::pull_offsets(&broker).await;
+    let light = flotilla_leader_requests::leader::light::lag::of_led(&broker).await;
     // On a blocking thread, because it visits every queue of every consumer group.
     let rendered = flotilla_raft_store::blocking::spawn(move || metrics::render(&broker, &pull_offsets, &light)).await;
     let text = rendered.map_err(|error| Problem::unavailable(format!("failed to collect metrics: {error}")))??;

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use flotilla_api::http::{Adoption, Storage, StorageCheck, StorageCheckResult, StorageState};
-use flotilla_base::storage::check::{self, CHECK_TIMEOUT};
-use flotilla_base::storage::{Bucket, OWNER_OBJECT, StorageError, adoption, conflict_message};
-use flotilla_cluster::context::calls::{PeerCall, call_node, call_other_nodes};
-use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_bucket::storage::check::{self, CHECK_TIMEOUT};
+use flotilla_bucket::storage::{Bucket, OWNER_OBJECT, StorageError, adoption, conflict_message};
+use flotilla_cluster_view::calls::{PeerCall, call_node, call_other_nodes};
+use flotilla_cluster_view::{Broker, topic_changes};
 use flotilla_controller::features::Feature;
 use flotilla_controller::protocol::{Request, Response, cluster_id_bytes};
 use flotilla_controller::storage::StorageStatus;

@@ -13,14 +13,14 @@ use flotilla_api::http::{
     TopicSettings, TopicType,
 };
 use flotilla_api::names::{is_system_topic, validate_topic};
-use flotilla_base::api_settings::{self, compaction, warnings};
-use flotilla_base::config::format_duration;
-use flotilla_cluster::context::{Broker, Directory, RoutingKey, topic_changes};
+use flotilla_cluster_view::{Broker, Directory, RoutingKey, topic_changes};
+use flotilla_config::format_duration;
 use flotilla_controller::feed::Feed;
 use flotilla_controller::metadata;
 use flotilla_controller::planning::Rate;
 use flotilla_controller::state::Command;
 use flotilla_controller::topic::{TopicConfig, TopicKind};
+use flotilla_conversions::api_settings::{self, compaction, warnings};
 use flotilla_state::Gaps;
 use schemars::SchemaGenerator;
 use serde_json::Value;

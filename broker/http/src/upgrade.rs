@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flotilla_api::http::{FeatureLevel, FeatureLevels, LateProcess, Upgrade};
-use flotilla_base::peer::controllers::{ControllerError, PROPOSE_TIMEOUT};
-use flotilla_cluster::context::node_versions::{nodes, probe_nodes};
-use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_cluster_view::node_versions::{nodes, probe_nodes};
+use flotilla_cluster_view::{Broker, topic_changes};
 use flotilla_controller::features::BinaryVersion;
 use flotilla_controller::feed::Feed;
 use flotilla_controller::metadata::Controller;
 use flotilla_controller::protocol::{Request, Response, Status};
 use flotilla_controller::state::Reply;
 use flotilla_controller::upgrade::{self, Process, UpgradeStatus};
+use flotilla_transport::peer::controllers::{ControllerError, PROPOSE_TIMEOUT};
 use futures_util::future::join_all;
 
 use super::local_metadata::{epoch, wait_for_epoch};

@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use axum::http::StatusCode;
+use flotilla_access::{Action, Resource};
 use flotilla_api::http::{
     CheckAnswer, CheckQuery, Items, NewRules, PasswordCheck, PasswordMatch, RenewedSecrets, RuleQuery, Token,
     TokenRequest, User, UserRules, UserSettings,
 };
-use flotilla_base::api_settings::rule as api_rule;
-use flotilla_base::config::parse_duration;
-use flotilla_base::peer::controllers::ControllerError;
-use flotilla_cluster::access::{Action, Resource};
-use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_cluster_view::{Broker, topic_changes};
+use flotilla_config::parse_duration;
 use flotilla_controller::access;
 use flotilla_controller::state::{Command, Refusal};
-use flotilla_handlers::users::{self, UserChange, UserChangeError};
+use flotilla_conversions::api_settings::rule as api_rule;
+use flotilla_request_handlers::users::{self, UserChange, UserChangeError};
+use flotilla_transport::peer::controllers::ControllerError;
 use futures_util::future::join_all;
 
 use super::LIST_ITEMS_MAX;

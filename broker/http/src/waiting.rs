@@ -6,9 +6,9 @@ use axum::http::StatusCode;
 use flotilla_api::http::{Items, Message, WaitingMessage, WaitingQuery};
 use flotilla_api::message_id;
 use flotilla_api::positions::Position;
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_controller::features::Feature;
-pub use flotilla_service::leader::undecided::Decision;
+pub use flotilla_leader_requests::leader::undecided::Decision;
 
 use super::execute::{read_all, write};
 use super::leader_handlers::requests::{reads, writes};

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use flotilla_base::process::dns;
+use flotilla_process::dns;
 
 /// Resolves `host`. Prefers IPv4, because stored messages carry four-byte addresses.
 pub async fn resolve(host: &str, port: u16) -> Option<SocketAddr> {

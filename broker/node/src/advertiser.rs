@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::peer::{NodeInfo, Peers};
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_transport::peer::{NodeInfo, Peers};
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_controller::metadata::RaftGroup;
 use flotilla_controller::recovery::GroupRecovery;
 

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flotilla_access::audit::Publish;
 use flotilla_api::properties;
-use flotilla_base::error::ErrorKind;
-use flotilla_cluster::access::audit::Publish;
-use flotilla_cluster::context::new_message::{MessageSource, NewMessage};
-use flotilla_cluster::context::{Broker, Origin, topic_changes};
+use flotilla_cluster_view::new_message::{MessageSource, NewMessage};
+use flotilla_cluster_view::{Broker, Origin, topic_changes};
 use flotilla_controller::topic::TopicConfig;
-use flotilla_handlers::produce::produce;
+use flotilla_errors::ErrorKind;
+use flotilla_request_handlers::produce::produce;
 use tokio::sync::watch;
 
 /// Runs the audit log until `stop`.

@@ -10,10 +10,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::peer::NodeView;
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_controller::features::Feature;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_transport::peer::NodeView;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::info;
@@ -87,8 +87,9 @@ fn is_next(nodes: &[NodeView], ahead: usize) -> bool {
 mod tests {
     use std::net::SocketAddr;
 
+    use flotilla_transport::peer::NodeInfo;
+
     use super::*;
-    use flotilla_base::peer::NodeInfo;
 
     /// The view of node `local` in a cluster of `count` nodes, one of which is leaving.
     fn cluster(count: usize, local: usize, leaving: usize) -> Vec<NodeView> {

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::context::history::{MINUTE_MS, RECENT_BUCKET_MS};
-use flotilla_cluster::context::{Broker, sampling};
-use flotilla_service::leader::light;
+use flotilla_cluster_view::history::{MINUTE_MS, RECENT_BUCKET_MS};
+use flotilla_cluster_view::{Broker, sampling};
+use flotilla_leader_requests::leader::light;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
 
 /// Delay after the bucket boundary, so that a sample is certain to fall after it.
 const AFTER_MS: i64 = 50;

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use flotilla_base::process::clock::{Clock, ClockVerdict};
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_base::process::volume::write_durably;
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
+use flotilla_process::clock::{Clock, ClockVerdict};
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_process::volume::write_durably;
 use flotilla_raft_store::blocking;
 use tracing::warn;
 
@@ -77,7 +77,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn expiry_stays_suspended_across_restarts_after_clock_jump() {
-        flotilla_base::process::clock::freeze();
+        flotilla_process::clock::freeze();
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join(FILE);
         let start = || {

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use flotilla_base::config::{Ports, Settings};
+use flotilla_config::{Ports, Settings};
 use serde::Serialize;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket};

@@ -3,7 +3,7 @@
 use flotilla_api::properties::{
     self, DELAY, SHARDING_KEY, TIMER_DELAY_MS, TIMER_DELAY_SEC, TIMER_DELIVER_MS, TRANSACTION_PREPARED,
 };
-use flotilla_cluster::clients::totals::MessageType;
+use flotilla_connected_clients::totals::MessageType;
 
 /// Delayed and committed messages keep the properties that made them wait.
 pub fn of(stored_properties: &str) -> MessageType {

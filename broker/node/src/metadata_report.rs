@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_controller::metadata::{Metadata, Segment};
 use flotilla_controller::rebuild::{AppliedTopic, NodeReport, NodeRequest, ReplicaReport, SealedMove};
 use flotilla_raft_store::blocking;

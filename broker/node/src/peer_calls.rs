@@ -5,19 +5,19 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use flotilla_api::remoting::codes::request as codes;
-use flotilla_base::error::{Failure, catch_panic};
-use flotilla_cluster::context::calls::{ForwardedRequest, PeerCall};
-use flotilla_cluster::context::replies::{
+use flotilla_cluster_view::calls::{ForwardedRequest, PeerCall};
+use flotilla_cluster_view::replies::{
     encode_flag, encode_members, encode_optional_flag, encode_reply, encode_step, not_understood,
 };
-use flotilla_cluster::context::sends::{ForwardedSends, encode_outcomes};
-use flotilla_cluster::context::{Broker, Hosts, Origin, delivery_limit, topic_changes};
-use flotilla_handlers::node_stats;
+use flotilla_cluster_view::sends::{ForwardedSends, encode_outcomes};
+use flotilla_cluster_view::{Broker, Hosts, Origin, delivery_limit, topic_changes};
+use flotilla_errors::{Failure, catch_panic};
+use flotilla_leader_requests::leader::pull_route;
+use flotilla_leader_requests::leader::send::{DecodedBundles, send_bundles};
+use flotilla_leader_requests::members::{client_calls, membership, sharing, subscriptions};
+use flotilla_leader_requests::{leader, remoting};
 use flotilla_replica::Replica;
-use flotilla_service::leader::pull_route;
-use flotilla_service::leader::send::{DecodedBundles, send_bundles};
-use flotilla_service::members::{client_calls, membership, sharing, subscriptions};
-use flotilla_service::{leader, remoting};
+use flotilla_request_handlers::node_stats;
 use flotilla_tasks::recovery::queries;
 use flotilla_tasks::repair::state_pages;
 use flotilla_tasks::{backup, compaction, queue_moves};

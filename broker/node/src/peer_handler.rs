@@ -5,17 +5,17 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use bytes::Bytes;
-use flotilla_base::peer::{
-    CallKind, Channel, HandshakeRefusal, Hello, NodeInfo, PeerHandler, PeerReceiver, PeerSender,
-};
-use flotilla_base::process::clock::wall_ms;
-use flotilla_base::process::threads::RaftThread;
-use flotilla_cluster::context::{Broker, metadata_copy};
+use flotilla_cluster_view::{Broker, metadata_copy};
 use flotilla_controller::features::{BinaryVersion, Feature};
 use flotilla_controller::metadata::Metadata;
+use flotilla_process::clock::wall_ms;
+use flotilla_process::threads::RaftThread;
 use flotilla_raft_store::identity::GroupIdentity;
 use flotilla_raft_store::transport::Purpose;
 use flotilla_tasks::cluster_health;
+use flotilla_transport::peer::{
+    CallKind, Channel, HandshakeRefusal, Hello, NodeInfo, PeerHandler, PeerReceiver, PeerSender,
+};
 use futures_util::future::{BoxFuture, FutureExt};
 
 use super::{metadata_report, peer_calls};

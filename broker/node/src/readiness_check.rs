@@ -4,11 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::process::dns;
-use flotilla_base::process::readiness::{ALL_GROUPS, GroupObservation, Readiness};
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::context::{Broker, quorums};
+use flotilla_cluster_view::{Broker, quorums};
 use flotilla_controller::metadata::RaftGroup;
+use flotilla_process::dns;
+use flotilla_process::readiness::{ALL_GROUPS, GroupObservation, Readiness};
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
 use tokio::time::Instant;
 use tracing::{info, warn};
 

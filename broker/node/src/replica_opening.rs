@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use flotilla_base::config::Flush;
-use flotilla_base::peer::PeerTransport;
-use flotilla_base::process::threads::RaftThread;
-use flotilla_base::process::{fail_point, memory};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
+use flotilla_config::Flush;
 use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::RaftGroup;
 use flotilla_controller::recovery::GroupRecovery;
+use flotilla_process::threads::RaftThread;
+use flotilla_process::{fail_point, memory};
 use flotilla_raft_store::blocking;
 use flotilla_raft_store::disk::files::FileDisk;
 use flotilla_raft_store::group::GroupConfig;
@@ -25,6 +24,7 @@ use flotilla_store::kv::KvSettings;
 use flotilla_store::machine::{Machine, MachineSettings};
 use flotilla_tasks::disk_usage::DiskUsage;
 use flotilla_tasks::repair::recovery::{self, CorruptReplica};
+use flotilla_transport::peer::PeerTransport;
 use tokio::sync::watch;
 use tracing::{error, info};
 

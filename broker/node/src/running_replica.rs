@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::process::fail_point;
-use flotilla_base::process::tasks::TaskGroup;
-use flotilla_cluster::context::{Broker, OnReplica};
+use flotilla_cluster_view::{Broker, OnReplica};
+use flotilla_process::fail_point;
+use flotilla_process::tasks::TaskGroup;
 use flotilla_replica::Replica;
 use flotilla_tasks::spawn;
 use tokio::task::JoinHandle;

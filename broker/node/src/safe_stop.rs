@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use flotilla_base::peer::NodeView;
-use flotilla_base::process::shutdown_guard::{self, VoterStatus, is_needed};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
+use flotilla_process::shutdown_guard::{self, VoterStatus, is_needed};
 use flotilla_replica::{CAUGHT_UP_LAG_MAX, Replica};
+use flotilla_transport::peer::NodeView;
 
 /// Waits until it is safe to stop, `policy.stop_wait_seconds` elapse, or `hurry` completes.
 pub async fn wait(broker: &Broker, hurry: &mut (impl Future<Output = ()> + Unpin)) {

@@ -22,13 +22,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use flotilla_base::peer::{DigestInfo, DownloadInfo, ReplicaInfo};
-use flotilla_base::process::clock::Clock;
-use flotilla_base::process::memory;
+use flotilla_process::clock::Clock;
+use flotilla_process::memory;
 use flotilla_raft_store::group::{RefillSpace, StopReason};
 use flotilla_raft_store::identity::GroupIdentity;
 use flotilla_state::limits::{UNIQUE_KEY_BYTES, WAITING_BYTES};
 use flotilla_store::machine::StateReader;
+use flotilla_transport::peer::{DigestInfo, DownloadInfo, ReplicaInfo};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flotilla_base::error::Failure;
+use flotilla_errors::Failure;
 use flotilla_state::{Command, OffsetUpdate, Reply};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};

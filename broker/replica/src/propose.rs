@@ -1,10 +1,11 @@
 //! Encodes message frames, proposes commands to a replica's Raft group and returns their replies.
 
+use std::io;
+
 use bytes::{Bytes, BytesMut};
-use flotilla_base::error::Failure;
+use flotilla_errors::Failure;
 use flotilla_state::index_hints::IndexHints;
 use flotilla_state::{AppendHeader, Command, FrameHead, Reply};
-use std::io;
 
 use crate::Replica;
 

@@ -3,8 +3,8 @@
 //! The metadata cannot tell: it lists a replica with a new disk as a member, but that replica has no vote until a
 //! quorum of the old voters admits it.
 
-use flotilla_base::peer::ReplicaInfo;
 use flotilla_controller::metadata::RaftGroup;
+use flotilla_transport::peer::ReplicaInfo;
 
 /// Returns whether a report is from an open replica that the metadata lists. Release 0.2.0 reports no id.
 pub fn is_current(group: &RaftGroup, node: &str, info: &ReplicaInfo) -> bool {

@@ -6,7 +6,6 @@
 use std::io;
 use std::ops::Deref;
 
-use flotilla_base::peer::{PeerReceiver, PeerSender, PeerTransport};
 use flotilla_controller::machine::ControllerStateMachine;
 use flotilla_raft_store::commit_log::RebuiltFile;
 use flotilla_raft_store::disk::files::FileDisk;
@@ -16,6 +15,7 @@ use flotilla_raft_store::log_id::LogId;
 use flotilla_raft_store::runtime::TokioRuntime;
 use flotilla_raft_store::transport::Purpose;
 use flotilla_store::machine::Machine;
+use flotilla_transport::peer::{PeerReceiver, PeerSender, PeerTransport};
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
 
 macro_rules! raft_group {

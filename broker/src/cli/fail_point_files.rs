@@ -7,7 +7,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use flotilla_base::process::fail_point::{self, Trigger};
+use flotilla_process::fail_point::{self, Trigger};
 use flotilla_raft_store::invariant;
 
 /// `make build` fails if it finds this name in the binary.

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use std::{env, fs};
 
 use anyhow::Context;
-use flotilla_base::config::Settings;
-use flotilla_base::tls;
+use flotilla_config::Settings;
+use flotilla_transport::tls;
 use serde_json::Value;
 use tracing::{info, warn};
 use ureq::Agent;

@@ -7,8 +7,8 @@ use tracing_subscriber::filter::ParseError;
 /// filter reaches them only if it names them.
 const LIBRARIES: &str = "openraft=warn,openraft::core::heartbeat=error,h2=warn";
 
-/// The log targets of release 0.3.0, and what they are called now.
-const MOVED: [(&str, &str); 12] = [
+/// The log targets of release 0.3.0, and what release 0.4.0 called them.
+const MOVED_IN_0_4: &[(&str, &str)] = &[
     ("flotilla_broker::base", "flotilla_base"),
     ("flotilla_broker::cluster", "flotilla_cluster"),
     ("flotilla_broker::cluster::replica", "flotilla_replica"),
@@ -23,26 +23,46 @@ const MOVED: [(&str, &str); 12] = [
     ("flotilla_broker::app::cli", "flotilla_cli"),
 ];
 
+/// The log targets of release 0.4.0, and what they are called now.
+const MOVED_IN_0_5: &[(&str, &str)] = &[
+    ("flotilla_base::api_settings", "flotilla_conversions::api_settings"),
+    ("flotilla_base::backup", "flotilla_bucket::backup"),
+    ("flotilla_base::config", "flotilla_config"),
+    ("flotilla_base::error", "flotilla_errors"),
+    ("flotilla_base::peer", "flotilla_transport::peer"),
+    ("flotilla_base::process", "flotilla_process"),
+    ("flotilla_base::storage", "flotilla_bucket::storage"),
+    ("flotilla_base::tls", "flotilla_transport::tls"),
+    ("flotilla_cluster::access", "flotilla_access"),
+    ("flotilla_cluster::clients", "flotilla_connected_clients"),
+    ("flotilla_cluster::context", "flotilla_cluster_view"),
+    ("flotilla_cluster::links", "flotilla_cluster_view::links"),
+    ("flotilla_handlers", "flotilla_request_handlers"),
+    ("flotilla_ingress", "flotilla_protocol_servers"),
+    ("flotilla_service", "flotilla_leader_requests"),
+];
+
 /// Parses a filter in `RUST_LOG` syntax.
 pub fn parse(filter: &str) -> Result<EnvFilter, ParseError> {
+    let filter = with_moved(MOVED_IN_0_5, &with_moved(MOVED_IN_0_4, filter));
+    EnvFilter::try_new(format!("{LIBRARIES},{filter}"))
+}
+
+/// Repeats the directives of a filter for the targets that they have moved to.
+fn with_moved(moves: &[(&str, &str)], filter: &str) -> String {
     // A later directive replaces an earlier one for the same target, so the more specific old targets go last.
     let mut directives: Vec<&str> = filter.split(',').collect();
     directives.sort_by_key(|directive| directive.matches("::").count());
-    let moved: String = directives.into_iter().flat_map(moved_directives).collect();
-    EnvFilter::try_new(format!("{LIBRARIES},{moved}{filter}"))
-}
-
-/// Repeats a directive for the crates that its target has moved to, each with a trailing comma.
-fn moved_directives(directive: &str) -> impl Iterator<Item = String> {
-    let (target, level) = directive.split_at(directive.find('=').unwrap_or(directive.len()));
-    MOVED
-        .iter()
-        .filter_map(move |(old, new)| match target.strip_prefix(old) {
-            Some(module) => Some(format!("{new}{module}{level},")),
-            None => {
-                (target.starts_with("flotilla_broker") && old.starts_with(target)).then(|| format!("{new}{level},"))
-            }
+    let moved = directives.into_iter().flat_map(|directive| {
+        let (target, level) = directive.split_at(directive.find('=').unwrap_or(directive.len()));
+        moves.iter().filter_map(move |(old, new)| {
+            let is_parent =
+                old.starts_with(target) && old.split("::").next().is_some_and(|name| target.starts_with(name));
+            let module = target.strip_prefix(old).or(is_parent.then_some(""))?;
+            Some(format!("{new}{module}{level},"))
         })
+    });
+    moved.collect::<String>() + filter
 }
 
 #[cfg(test)]
@@ -71,6 +91,20 @@ mod tests {
             assert!(enabled!(target: "flotilla_node::events", Level::DEBUG));
             assert!(!enabled!(target: "flotilla_tasks::waiting", Level::INFO));
             assert!(!enabled!(target: "flotilla_store::kv", Level::DEBUG));
+        });
+        with_filter(
+            "flotilla_base::peer::link=debug,flotilla_cluster=debug,flotilla_cluster::context=warn",
+            || {
+                assert!(enabled!(target: "flotilla_transport::peer::link", Level::DEBUG));
+                assert!(!enabled!(target: "flotilla_transport::tls", Level::DEBUG));
+                assert!(enabled!(target: "flotilla_access::audit", Level::DEBUG));
+                assert!(!enabled!(target: "flotilla_cluster_view::directory", Level::INFO));
+            },
+        );
+        with_filter("flotilla_broker::service=debug,flotilla_ingress=debug", || {
+            assert!(enabled!(target: "flotilla_leader_requests::forward", Level::DEBUG));
+            assert!(enabled!(target: "flotilla_request_handlers::pull", Level::DEBUG));
+            assert!(enabled!(target: "flotilla_protocol_servers::grpc", Level::DEBUG));
         });
         with_filter("flotilla_broker::cluster::replica::cold=debug", || {
             assert!(enabled!(target: "flotilla_replica::cold", Level::DEBUG));

@@ -10,16 +10,16 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::Args;
 use clap::builder::BoolishValueParser;
-use flotilla_base::config::controller::ControllerPorts;
-use flotilla_base::config::load::{Loadable, is_controller_config, load_unfinished, read_text, to_toml, variables_set};
-use flotilla_base::config::{
+use flotilla_config::controller::ControllerPorts;
+use flotilla_config::load::{Loadable, is_controller_config, load_unfinished, read_text, to_toml, variables_set};
+use flotilla_config::{
     ControllerSettings, Log, Overrides, Ports, Settings, StorageLocation, StorageTables, advertise_fault, load,
     node_name_fault,
 };
-use flotilla_base::process::open_files;
-use flotilla_base::process::threads::Threads;
-use flotilla_base::process::volume::ClaimWatcher;
 use flotilla_node::{Listeners, Node};
+use flotilla_process::open_files;
+use flotilla_process::threads::Threads;
+use flotilla_process::volume::ClaimWatcher;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::timeout;
 use tracing::{error, info, warn};

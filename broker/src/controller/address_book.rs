@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flotilla_base::config::ControllerPeer;
-use flotilla_base::peer::controllers::ControllerClient;
-use flotilla_base::process::volume::write_durably;
+use flotilla_config::ControllerPeer;
 use flotilla_controller::limits::CONTROLLERS_MAX;
 use flotilla_controller::metadata::{Controller, ControllerRemoval};
 use flotilla_controller::protocol::Status;
+use flotilla_process::volume::write_durably;
 use flotilla_raft_store::blocking;
+use flotilla_transport::peer::controllers::ControllerClient;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -196,9 +196,9 @@ impl AddressBook {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_base::process::metrics::Metrics;
-    use flotilla_base::tls::peers::PeerTls;
     use flotilla_controller::metadata::RemovalStep;
+    use flotilla_process::metrics::Metrics;
+    use flotilla_transport::tls::peers::PeerTls;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use flotilla_cluster::context::{Broker, sites};
+use flotilla_cluster_view::{Broker, sites};
 use flotilla_controller::balance::{self, ClusterSight};
 use flotilla_controller::metadata::Metadata;
 use flotilla_controller::replacement::Replacement;

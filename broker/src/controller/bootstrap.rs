@@ -18,14 +18,14 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use flotilla_base::config::{ControllerPeer, ControllerSettings};
-use flotilla_base::peer::controllers::ControllerClient;
-use flotilla_base::process::health::ProcessHealth;
-use flotilla_base::process::volume::{OpenedReplica, Volume, VolumeError, new_id};
-use flotilla_cluster::context::quorums::REBUILD_ADVICE;
+use flotilla_cluster_view::quorums::REBUILD_ADVICE;
+use flotilla_config::{ControllerPeer, ControllerSettings};
 use flotilla_controller::features::{self, BinaryVersion, WrongLevel};
 use flotilla_controller::protocol::{BootstrapMember, BootstrapRecord, Request, Response, Status};
 use flotilla_controller::state::Reply;
+use flotilla_process::health::ProcessHealth;
+use flotilla_process::volume::{OpenedReplica, Volume, VolumeError, new_id};
+use flotilla_transport::peer::controllers::ControllerClient;
 use tracing::info;
 
 use super::address_book::AddressBook;

@@ -4,13 +4,13 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
-use flotilla_base::config::controller::ControllerPorts;
-use flotilla_base::peer::stub::StubPeer;
-use flotilla_base::peer::{CallKind, Channel, Hello, PeerLink, calls_identity};
-use flotilla_base::process::runner::{Next, Task};
-use flotilla_base::process::timeouts::{self, HANG};
+use flotilla_config::controller::ControllerPorts;
 use flotilla_controller::features::{self, BinaryVersion};
 use flotilla_controller::protocol::{Request, Response, Status};
+use flotilla_process::runner::{Next, Task};
+use flotilla_process::timeouts::{self, HANG};
+use flotilla_transport::peer::stub::StubPeer;
+use flotilla_transport::peer::{CallKind, Channel, Hello, PeerLink, calls_identity};
 use tokio::sync::watch;
 
 use super::*;

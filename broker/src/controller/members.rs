@@ -7,17 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use flotilla_base::peer::Peers;
-use flotilla_base::process::metrics::MemberGauges;
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_base::process::volume::list_set_aside;
 use flotilla_controller::features::Feature;
 use flotilla_controller::membership::{self, Step};
 use flotilla_controller::metadata::Metadata;
 use flotilla_controller::protocol::Status;
 use flotilla_controller::state::Command;
+use flotilla_process::metrics::MemberGauges;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_process::volume::list_set_aside;
 use flotilla_raft_store::blocking;
 use flotilla_raft_store::group::GroupStatus;
+use flotilla_transport::peer::Peers;
 use tokio::time::{Instant, timeout};
 use tracing::{debug, info};
 

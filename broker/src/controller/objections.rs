@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use flotilla_cluster::context::quorums::REBUILD_ADVICE;
+use flotilla_cluster_view::quorums::REBUILD_ADVICE;
 use flotilla_controller::feed::Feed;
 use parking_lot::Mutex;
 use tokio::time::Instant;

@@ -4,15 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::peer::controllers::ControllerClient;
-use flotilla_base::process::dns;
-use flotilla_base::process::health::ProcessHealth;
-use flotilla_base::process::readiness::{GroupObservation, Readiness};
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_base::process::shutdown_guard::{self, VoterStatus, is_needed};
-use flotilla_cluster::context::quorums::REBUILD_ADVICE;
+use flotilla_cluster_view::quorums::REBUILD_ADVICE;
 use flotilla_controller::membership;
 use flotilla_controller::protocol::Status;
+use flotilla_process::dns;
+use flotilla_process::health::ProcessHealth;
+use flotilla_process::readiness::{GroupObservation, Readiness};
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_process::shutdown_guard::{self, VoterStatus, is_needed};
+use flotilla_transport::peer::controllers::ControllerClient;
 use futures_util::future::join_all;
 use prometheus::IntGauge;
 use tokio::time::{Instant, timeout};

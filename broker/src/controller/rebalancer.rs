@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use flotilla_base::config::RebalancePace;
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
+use flotilla_config::RebalancePace;
 use flotilla_controller::metadata::Metadata;
 use flotilla_controller::planning::Loads;
 use flotilla_controller::state::{Command, Reply};
 use flotilla_http::gather_loads;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_raft_store::blocking;
 use flotilla_replica::CAUGHT_UP_LAG_MAX;
 use tokio::time::Instant;

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use flotilla_base::config::RebalancePace;
+use flotilla_config::RebalancePace;
 use flotilla_controller::coordinator_slots;
 use flotilla_controller::metadata::Metadata;
 use flotilla_controller::planning::{self, GAIN_MIN, Loads, PlannedMove, QueueKey};

@@ -6,11 +6,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flotilla_base::config::ControllerSettings;
-use flotilla_base::peer::controllers::ControllerClient;
-use flotilla_base::tls::peers::PeerTls;
+use flotilla_config::ControllerSettings;
 use flotilla_controller::metadata::Metadata;
 use flotilla_controller::rebuild::{self, NodeReport, NodeRequest};
+use flotilla_transport::peer::controllers::ControllerClient;
+use flotilla_transport::tls::peers::PeerTls;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use tracing::{debug, info, warn};

@@ -6,15 +6,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::config::controller::BalanceReplicas;
-use flotilla_base::process::clock::wall_ms;
-use flotilla_base::process::fail_point;
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_config::controller::BalanceReplicas;
 use flotilla_controller::features::{BinaryVersion, Feature};
 use flotilla_controller::feed::Feed;
 use flotilla_controller::metadata::Policy;
 use flotilla_controller::protocol::BootstrapRecord;
 use flotilla_controller::state::{Command, Reply};
+use flotilla_process::clock::wall_ms;
+use flotilla_process::fail_point;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_raft_store::blocking;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};

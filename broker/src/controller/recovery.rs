@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use flotilla_base::peer::{PeerTransport, Peers};
-use flotilla_base::process::volume::{OpenedReplica, Volume, VolumeError};
 use flotilla_controller::feed::Feed;
 use flotilla_controller::machine::ControllerStateMachine;
+use flotilla_process::volume::{OpenedReplica, Volume, VolumeError};
 use flotilla_raft_store::disk::files::FileDisk;
 use flotilla_raft_store::group::GroupConfig;
 use flotilla_raft_store::log_id::LogId;
 use flotilla_raft_store::state_machine::StateMachine;
+use flotilla_transport::peer::{PeerTransport, Peers};
 use tracing::{info, warn};
 
 use super::bootstrap::{self, BootstrapContext, ControllerMembership};

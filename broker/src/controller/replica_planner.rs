@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use flotilla_cluster::context::{Broker, sites};
+use flotilla_cluster_view::{Broker, sites};
 use flotilla_controller::growth;
 use flotilla_controller::metadata::Metadata;
 use flotilla_controller::observed::{Observed, Room};

@@ -4,16 +4,16 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use flotilla_base::backup::{BackupError, BackupReader};
-use flotilla_base::config::{Auth, ControllerSettings};
-use flotilla_base::process::clock::wall_ms;
-use flotilla_base::process::metrics::Metrics;
-use flotilla_base::process::volume::new_id;
-use flotilla_base::storage::Bucket;
-use flotilla_cluster::access::{KEY_VARIABLE, decryption_error};
+use flotilla_access::{KEY_VARIABLE, decryption_error};
+use flotilla_bucket::backup::{BackupError, BackupReader};
+use flotilla_bucket::storage::Bucket;
+use flotilla_config::{Auth, ControllerSettings};
 use flotilla_controller::features;
 use flotilla_controller::metadata::Metadata;
 use flotilla_controller::restore::Restore;
+use flotilla_process::clock::wall_ms;
+use flotilla_process::metrics::Metrics;
+use flotilla_process::volume::new_id;
 use tokio::time::Instant;
 use tracing::{info, warn};
 

@@ -13,8 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flotilla_base::config::ControllerSettings;
-use flotilla_base::tls::peers::PeerTls;
+use flotilla_config::ControllerSettings;
 use flotilla_controller::machine::ControllerStateMachine;
 use flotilla_controller::metadata::{Controller, Metadata};
 use flotilla_controller::protocol::{BootstrapMember, BootstrapRecord};
@@ -24,6 +23,7 @@ use flotilla_raft_store::commit_log::{Record, RecordKind};
 use flotilla_raft_store::disk::files::FileDisk;
 use flotilla_raft_store::group::LogImport;
 use flotilla_raft_store::log_id::LogId;
+use flotilla_transport::tls::peers::PeerTls;
 
 use super::seed_error::SeedError;
 use super::{group_config, rebuild, restore};

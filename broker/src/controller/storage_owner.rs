@@ -7,14 +7,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::config::{StorageLocation, StorageSettings};
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_base::process::volume::new_id;
-use flotilla_base::storage::{Bucket, OWNER_OBJECT, Ownership, StorageError, StorageErrorKind, conflict_message};
+use flotilla_bucket::storage::{Bucket, OWNER_OBJECT, Ownership, StorageError, StorageErrorKind, conflict_message};
+use flotilla_config::{StorageLocation, StorageSettings};
 use flotilla_controller::features::Feature;
 use flotilla_controller::feed::Feed;
 use flotilla_controller::state::{Command, Reply};
 use flotilla_controller::storage::StorageStatus;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_process::volume::new_id;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, error, info, warn};
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use flotilla_base::process::runner::Scope;
 use flotilla_controller::feed::Feed;
+use flotilla_process::runner::Scope;
 use flotilla_raft_store::leadership::Leadership;
 use flotilla_replica::raft::ControllerGroup;
 use futures_util::future::BoxFuture;

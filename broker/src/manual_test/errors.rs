@@ -1,7 +1,7 @@
 //! Generates the table of errors.
 
 use flotilla_api::remoting::codes::response;
-use flotilla_base::error::{Effect, ErrorKind, Retry};
+use flotilla_errors::{Effect, ErrorKind, Retry};
 
 pub(super) fn table() -> String {
     let mut table =

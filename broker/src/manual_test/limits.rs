@@ -1,8 +1,8 @@
 //! Generates the tables of limits that clients and operators can reach.
 
 use flotilla_api::limits as api;
-use flotilla_base::config::Settings;
-use flotilla_cluster::clients::pending_commits::PENDING_COMMITS_MAX;
+use flotilla_config::Settings;
+use flotilla_connected_clients::pending_commits::PENDING_COMMITS_MAX;
 use flotilla_controller::state::limits as cluster;
 use flotilla_http::metrics::BACKLOGS_MAX;
 use flotilla_http::{HTTP_BODY_BYTES_MAX, LABELLED_SERIES_MAX, LIST_ITEMS_MAX};
@@ -71,11 +71,11 @@ pub fn table() -> String {
                 ),
                 (
                     "Subscribed names per node",
-                    count(flotilla_cluster::clients::light::LIGHT_SUBSCRIPTIONS_MAX),
+                    count(flotilla_connected_clients::light::LIGHT_SUBSCRIPTIONS_MAX),
                 ),
                 (
                     "Unacknowledged batches per Raft group",
-                    count(flotilla_service::leader::pop::light::LIGHT_BATCHES_IN_FLIGHT_MAX),
+                    count(flotilla_leader_requests::leader::pop::light::LIGHT_BATCHES_IN_FLIGHT_MAX),
                 ),
             ],
         ),

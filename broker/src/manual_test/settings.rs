@@ -1,6 +1,6 @@
 //! Generates the configuration reference from the defaults and doc comments of the settings types.
 
-use flotilla_base::config::load::Loadable;
+use flotilla_config::load::Loadable;
 use toml::Value;
 
 use super::{cell, source};

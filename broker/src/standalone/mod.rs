@@ -11,15 +11,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use flotilla_access::{KEY_VARIABLE, create_key_file};
 use flotilla_api::http::RestoreState;
-use flotilla_base::config::controller::{ControllerPolicy, ControllerPorts};
-use flotilla_base::config::{Auth, ControllerSettings, Log, Policy, Ports, Settings, StorageTables};
-use flotilla_base::process::clock::Clock;
-use flotilla_base::process::volume::{Owner, Role, Volume, write_durably};
-use flotilla_cluster::access::{KEY_VARIABLE, create_key_file};
+use flotilla_config::controller::{ControllerPolicy, ControllerPorts};
+use flotilla_config::{Auth, ControllerSettings, Log, Policy, Ports, Settings, StorageTables};
 use flotilla_controller::metadata::{self, RaftGroup};
 use flotilla_http::restore_status;
 use flotilla_node::{BoundPorts, Listeners, Node};
+use flotilla_process::clock::Clock;
+use flotilla_process::volume::{Owner, Role, Volume, write_durably};
 use futures_util::future::{select_all, try_join_all};
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
@@ -358,7 +358,7 @@ fn write_ports_file(directory: &Path, ports: &PortsFile) -> io::Result<()> {
 impl StandaloneOptions {
     /// A new cluster on loopback, on free ports.
     fn for_test(data: PathBuf, groups: usize, replicas: usize) -> Self {
-        flotilla_base::process::timeouts::relax();
+        flotilla_process::timeouts::relax();
         Self {
             cluster: None,
             data,

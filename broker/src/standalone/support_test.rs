@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use flotilla_base::process::timeouts::HANG;
+use flotilla_process::timeouts::HANG;
 use serde_json::Value;
 use ureq::http::Response;
 use ureq::{Agent, Body};

@@ -6,8 +6,8 @@ use std::net::TcpStream;
 
 use bytes::BytesMut;
 use flotilla_api::remoting::frame::{self, RemotingCommand};
-use flotilla_base::config::{Tls, TlsMode};
-use flotilla_base::process::timeouts::HANG;
+use flotilla_config::{Tls, TlsMode};
+use flotilla_process::timeouts::HANG;
 use tokio::runtime::Runtime;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};

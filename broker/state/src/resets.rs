@@ -2,7 +2,7 @@
 //!
 //! A running consumer would overwrite the stored offset with its own. While a reset is pending, pulls from the queue
 //! are therefore redirected to its target, and updates to any other offset are ignored. The first update to the target
-//! completes the reset (`broker/handlers/src/reset_adoption.rs` explains how that works for consumers that only pull).
+//! completes the reset (`broker/request-handlers/src/reset_adoption.rs` explains how that works for consumers that only pull).
 //! This module has no clock: readers compare [`Reset::at_ms`] with their own. At the limit, a new reset evicts the
 //! overdue ones.
 

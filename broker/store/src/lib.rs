@@ -21,13 +21,3 @@ pub mod queue_index;
 pub mod read_scope;
 #[cfg(test)]
 mod testing;
-
-/// The durability that an acknowledgement promises.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Flush {
-    /// Fsynced on a quorum.
-    Sync,
-    /// In the page cache of a quorum.
-    Async,
-}

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use bytes::{Buf, Bytes};
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_base::storage::{Bucket, OWNER_OBJECT, StorageError};
-use flotilla_cluster::context::OnReplica;
-use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_bucket::storage::{Bucket, OWNER_OBJECT, StorageError};
+use flotilla_cluster_view::OnReplica;
+use flotilla_cluster_view::{Broker, topic_changes};
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_replica::Replica;
 use flotilla_replica::tiers::BucketFindings;
 use flotilla_store::machine::ObjectQuery;

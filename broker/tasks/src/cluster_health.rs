@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flotilla_base::peer::{NodeInfo, ReplicaInfo};
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::context::{Broker, sites};
+use flotilla_cluster_view::{Broker, sites};
 use flotilla_controller::health::Warning;
 use flotilla_controller::metadata::Metadata;
 use flotilla_controller::observed::{NodeStatus, Observed, ReplicaStatus};
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_transport::peer::{NodeInfo, ReplicaInfo};
 
 use crate::disk_usage::DiskUsage;
 

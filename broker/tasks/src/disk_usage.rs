@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use flotilla_base::config::{OnDiskPressure, Policy};
+use flotilla_config::{OnDiskPressure, Policy};
 
 /// Sends are rejected below this much free space, regardless of the percentage: in-flight requests, log preallocation
 /// and data other than messages still need space. A small disk keeps a quarter of its size instead.

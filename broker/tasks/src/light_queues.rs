@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use flotilla_base::error::Failure;
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::clients::light::SessionKey;
-use flotilla_cluster::context::{Broker, OnReplica};
-use flotilla_handlers::light::subscriptions;
+use flotilla_cluster_view::{Broker, OnReplica};
+use flotilla_connected_clients::light::SessionKey;
+use flotilla_errors::Failure;
+use flotilla_leader_requests::leader::pop::light::LIGHT_BATCHES_IN_FLIGHT_MAX;
+use flotilla_leader_requests::queue_offsets;
+use flotilla_leader_requests::requests::offsets::QueueBound;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_replica::{Replica, propose};
-use flotilla_service::leader::pop::light::LIGHT_BATCHES_IN_FLIGHT_MAX;
-use flotilla_service::queue_offsets;
-use flotilla_service::requests::offsets::QueueBound;
+use flotilla_request_handlers::light::subscriptions;
 use flotilla_state::light::{LightCleanup, LightLock};
 use flotilla_state::{Command, Reply, light};
 

@@ -6,9 +6,9 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use flotilla_base::peer::ReplicaInfo;
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_replica::Replica;
+use flotilla_transport::peer::ReplicaInfo;
 use tokio::time::Instant;
 
 use crate::disk_pressure;

@@ -1,14 +1,14 @@
-//! Lists the background tasks of a process and of a replica. [`flotilla_base::process::runner`] runs them.
+//! Lists the background tasks of a process and of a replica. [`flotilla_process::runner`] runs them.
 //!
 //! An `async fn` is compiled in the crate that spawns it, so the tasks are started here and not by the node.
 
 use std::sync::Arc;
 
-use flotilla_base::process::tasks::TaskGroup;
-use flotilla_cluster::access::KeyReloader;
-use flotilla_cluster::context::new_groups::NewGroupReceiver;
-use flotilla_cluster::context::{Broker, OnReplica, metadata_copy, topic_changes};
-use flotilla_service::members::{membership, sharing};
+use flotilla_access::KeyReloader;
+use flotilla_cluster_view::new_groups::NewGroupReceiver;
+use flotilla_cluster_view::{Broker, OnReplica, metadata_copy, topic_changes};
+use flotilla_leader_requests::members::{membership, sharing};
+use flotilla_process::tasks::TaskGroup;
 
 use crate::leadership::{cache_expiry, clock_check, group_reconciler, slow_disk};
 use crate::repair::{refill_room, scrub};

@@ -3,7 +3,7 @@
 //! A pull is redirected to the new offset, but a consumer whose listener is stuck has a full buffer and does not pull. The
 //! request that reaches it (RESET_CONSUMER_CLIENT_OFFSET) pauses all its topics for 10 s, and would repeat messages if it
 //! were adopting the reset already. So it goes only to members that have had time for that, and one at a time
-//! ([`flotilla_cluster::clients::reset_turns`]).
+//! ([`flotilla_connected_clients::reset_turns`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,16 +13,16 @@ use flotilla_api::remoting::bodies::{Connection, ConsumeType, MessageModel};
 use flotilla_api::remoting::codes::request as codes;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::remoting::headers::consumer::ResetOffsetHeader;
-use flotilla_base::error::Failure;
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::clients::reset_turns::TURN;
-use flotilla_cluster::context::cutover::consumes_at_source;
-use flotilla_cluster::context::{Broker, OnReplica, Origin};
+use flotilla_cluster_view::cutover::consumes_at_source;
+use flotilla_cluster_view::{Broker, OnReplica, Origin};
+use flotilla_connected_clients::reset_turns::TURN;
 use flotilla_controller::features::Feature;
 use flotilla_controller::subscription_group::RequestMode;
 use flotilla_controller::topic::PERM_READ;
-use flotilla_handlers::{consumer_stats, reset_offset};
-use flotilla_service::members::client_calls;
+use flotilla_errors::Failure;
+use flotilla_leader_requests::members::client_calls;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_request_handlers::{consumer_stats, reset_offset};
 use flotilla_state::State;
 use tokio::time::Instant;
 use tracing::info;

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use anyhow::Context;
 use flotilla_api::names::RETRY_PREFIX;
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::context::{OnReplica, lags, topic_changes};
+use flotilla_cluster_view::{OnReplica, lags, topic_changes};
 use flotilla_controller::features::Feature;
 use flotilla_controller::metadata::Metadata;
 use flotilla_controller::state::Command;
 use flotilla_controller::state::limits::TOPIC_USES_MAX;
 use flotilla_controller::subscription_group::TopicUse;
-use flotilla_service::members::subscriptions;
+use flotilla_leader_requests::members::subscriptions;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_state::State;
 use tokio::time::Instant;
 

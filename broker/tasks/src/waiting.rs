@@ -20,10 +20,10 @@ mod space;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_base::process::tasks::TaskGroup;
-use flotilla_cluster::context::OnReplica;
+use flotilla_cluster_view::OnReplica;
 use flotilla_controller::features::Feature;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_process::tasks::TaskGroup;
 use flotilla_state::waiting::paged::PagedKey;
 use flotilla_store::machine::PagedFront;
 use prefetch::PrefetchCache;

@@ -1,7 +1,7 @@
 //! Fuzzes the manifest of a restore point, and what a listing and a restore compute from it. The input is an object without
 //! its magic number and checksum.
 
-use flotilla_base::backup::{Manifest, manifest_name};
+use flotilla_bucket::backup::{Manifest, manifest_name};
 use flotilla_virtual_disk::Random;
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_64;

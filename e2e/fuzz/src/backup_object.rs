@@ -4,8 +4,8 @@
 use std::path::{Component, Path};
 
 use bytes::Bytes;
-use flotilla_base::backup::{BackupReader, EntryId, EntryRun, FilePart, Manifest, MetadataRef, ObjectWriter};
-use flotilla_base::storage::Bucket;
+use flotilla_bucket::backup::{BackupReader, EntryId, EntryRun, FilePart, Manifest, MetadataRef, ObjectWriter};
+use flotilla_bucket::storage::Bucket;
 use futures_util::TryStreamExt;
 
 use crate::released::Released;

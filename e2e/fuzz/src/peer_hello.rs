@@ -1,7 +1,7 @@
 //! Fuzzes the handshake between processes: a request survives a round trip, and any response is read without a panic.
 
-use flotilla_base::peer::{Channel, HandshakeRefusal, Hello};
 use flotilla_controller::features::BinaryVersion;
+use flotilla_transport::peer::{Channel, HandshakeRefusal, Hello};
 use futures_util::FutureExt;
 
 use crate::released::Released;

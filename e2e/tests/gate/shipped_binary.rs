@@ -44,7 +44,7 @@ fn log_debug_prints_debug_lines_but_not_those_of_openraft() -> Result<()> {
         // A node logs at `debug` that a client has reset its connection.
         set_socket_linger(TcpStream::connect(cluster.remoting(0))?, Some(Duration::ZERO))?;
         let log = cluster.nodes()[0].logged()?;
-        Ok(log.contains("DEBUG flotilla_ingress").then_some(log))
+        Ok(log.contains("DEBUG flotilla_protocol_servers").then_some(log))
     })?;
     assert!(!log.contains("DEBUG openraft"), "{log}");
     Ok(())

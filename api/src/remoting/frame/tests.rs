@@ -1,10 +1,10 @@
-use crate::remoting::signature;
 use proptest::prelude::*;
 
 use super::super::headers::send::SendMessageHeader;
 use super::*;
 use crate::limits::EXT_FIELDS_MAX;
 use crate::remoting::language;
+use crate::remoting::signature;
 
 fn bytes_of(hex: &str) -> BytesMut {
     let hex: String = hex.split_whitespace().collect();

@@ -2,11 +2,11 @@
 
 use flotilla_api::http::{ConsumerGroupSettings, Rule, TopicSettings, UserSettings};
 use flotilla_api::names::{DLQ_PREFIX, RETRY_PREFIX, is_system_group, is_system_topic, validate_group, validate_topic};
-use flotilla_base::api_settings::{self, compaction, consumer_group, parse_local_retention};
-use flotilla_base::config::{format_duration, parse_duration};
+use flotilla_config::{format_duration, parse_duration};
 use flotilla_controller::access::user_name_error;
 use flotilla_controller::state::limits::{QUEUES_PER_TOPIC_MAX, SOURCES_PER_RULE_MAX};
 use flotilla_controller::topic::UNIQUE_KEYS_PER_QUEUE_MAX;
+use flotilla_conversions::api_settings::{self, compaction, consumer_group, parse_local_retention};
 use schemars::generate::SchemaSettings;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use flotilla_base::api_settings::{topic, warnings};
 use flotilla_controller::topic::{Aspect, TopicConfig};
+use flotilla_conversions::api_settings::{topic, warnings};
 use serde::Serialize;
 use serde_json::Value;
 

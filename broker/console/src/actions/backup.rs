@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use flotilla_cluster::access::AccessDenied;
-use flotilla_cluster::access::permissions::{PermissionCheck, http};
-use flotilla_cluster::context::Broker;
+use flotilla_access::AccessDenied;
+use flotilla_access::permissions::{PermissionCheck, http};
+use flotilla_cluster_view::Broker;
 use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::{backups, restore};

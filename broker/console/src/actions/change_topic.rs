@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use flotilla_access::permissions::PermissionCheck;
+use flotilla_access::{self as access, AccessDenied, Resource};
 use flotilla_api::http::{Retention, SendLimits, Topic, TopicSettings};
-use flotilla_base::api_settings::{self, parse_local_retention, warnings};
-use flotilla_cluster::access::permissions::PermissionCheck;
-use flotilla_cluster::access::{self, AccessDenied, Resource};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
+use flotilla_conversions::api_settings::{self, parse_local_retention, warnings};
 use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::topics;

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use flotilla_access::permissions::PermissionCheck;
+use flotilla_access::{self as access, AccessDenied, Resource};
 use flotilla_api::http::{Compaction, Retention, TopicSettings, TopicType};
 use flotilla_api::names::validate_topic;
-use flotilla_base::config::parse_duration;
-use flotilla_cluster::access::permissions::PermissionCheck;
-use flotilla_cluster::access::{self, AccessDenied, Resource};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
+use flotilla_config::parse_duration;
 use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::topics;

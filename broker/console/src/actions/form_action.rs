@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flotilla_cluster::access::AccessDenied;
-use flotilla_cluster::access::permissions::PermissionCheck;
-use flotilla_cluster::context::Broker;
+use flotilla_access::AccessDenied;
+use flotilla_access::permissions::PermissionCheck;
+use flotilla_cluster_view::Broker;
 use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use futures_util::future::BoxFuture;

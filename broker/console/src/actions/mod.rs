@@ -34,11 +34,11 @@ pub use delete_offsets::DeleteOffsets;
 pub use delete_topic::DeleteTopic;
 pub use evacuate::{Evacuate, RemoveNode, ReopenNode};
 pub use finish_upgrade::FinishUpgrade;
+use flotilla_access::audit::AuditDetail;
+use flotilla_access::permissions::PermissionCheck;
+use flotilla_access::{self as access, AccessDenied, Resource};
 use flotilla_api::http::{Outcome, RaftGroup, Topic, TopicType};
-use flotilla_cluster::access::audit::AuditDetail;
-use flotilla_cluster::access::permissions::PermissionCheck;
-use flotilla_cluster::access::{self, AccessDenied, Resource};
-use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_cluster_view::{Broker, topic_changes};
 use flotilla_http::admission::Principal;
 use flotilla_http::audit::{self, FormStep};
 use flotilla_http::local_metadata::read_fresh;
@@ -378,8 +378,9 @@ async fn find_raft_group(broker: &Arc<Broker>, name: &str) -> Result<RaftGroup, 
 
 #[cfg(test)]
 mod tests {
+    use flotilla_access::permissions;
+
     use super::*;
-    use flotilla_cluster::access::permissions;
 
     #[test]
     fn every_form_requires_permissions_but_not_a_super_user() {

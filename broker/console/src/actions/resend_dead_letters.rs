@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
+use flotilla_access::permissions::{self, PermissionCheck};
+use flotilla_access::{self as access, AccessDenied, Resource};
 use flotilla_api::http::DeadLetterResend;
-use flotilla_cluster::access::permissions::{self, PermissionCheck};
-use flotilla_cluster::access::{self, AccessDenied, Resource};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_http::admission::Principal;
 use flotilla_http::dead_letters;
 use flotilla_http::problem::Problem;

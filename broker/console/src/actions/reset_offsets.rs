@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use flotilla_access::permissions::PermissionCheck;
+use flotilla_access::{self as access, AccessDenied, Resource};
 use flotilla_api::http::OffsetReset;
-use flotilla_cluster::access::permissions::PermissionCheck;
-use flotilla_cluster::access::{self, AccessDenied, Resource};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::{consumer_groups, offset_reset};

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use flotilla_access::AccessDenied;
+use flotilla_access::permissions::{self, PermissionCheck};
 use flotilla_api::http::SendRequest;
-use flotilla_cluster::access::AccessDenied;
-use flotilla_cluster::access::permissions::{self, PermissionCheck};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::{messages, topics};

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use flotilla_access::AccessDenied;
+use flotilla_access::permissions::{self, PermissionCheck};
 use flotilla_api::http::{Decision, NewRules, Rule, RuleQuery, UserSettings};
-use flotilla_base::api_settings;
-use flotilla_cluster::access::AccessDenied;
-use flotilla_cluster::access::permissions::{self, PermissionCheck};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_controller::access::Pattern;
+use flotilla_conversions::api_settings;
 use flotilla_http::admission::Principal;
 use flotilla_http::problem::Problem;
 use flotilla_http::users;

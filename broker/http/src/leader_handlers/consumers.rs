@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use flotilla_api::http::{ConsumerMember, ConsumerQueue, ConsumerSubscription};
 use flotilla_api::remoting::language;
-use flotilla_base::error::Failure;
-use flotilla_cluster::context::Broker;
-use flotilla_cluster::context::lags::{self, QueueLag};
+use flotilla_cluster_view::Broker;
+use flotilla_cluster_view::lags::{self, QueueLag};
+use flotilla_errors::Failure;
+use flotilla_leader_requests::leader::progress::store_time;
 use flotilla_replica::offset_commits::OffsetCommits;
 use flotilla_replica::{Replica, propose};
-use flotilla_service::leader::progress::store_time;
 use flotilla_state::Command;
 use serde::{Deserialize, Serialize};
 

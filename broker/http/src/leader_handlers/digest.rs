@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use flotilla_api::http::DigestAnswer;
-use flotilla_base::peer::{DigestInfo, Peers};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_raft_store::group::MemberStatus;
 use flotilla_replica::Replica;
 use flotilla_state::Command;
+use flotilla_transport::peer::{DigestInfo, Peers};
 use futures_util::future::join_all;
 use tokio::time::timeout_at;
 

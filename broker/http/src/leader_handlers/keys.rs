@@ -1,10 +1,10 @@
 //! Looks up a key in one segment of a compacted topic.
 
 use flotilla_api::http::Message;
-use flotilla_base::error::Failure;
-use flotilla_base::message_body::PLAIN_BODY_BYTES_MAX;
+use flotilla_conversions::message_body::PLAIN_BODY_BYTES_MAX;
+use flotilla_errors::Failure;
+use flotilla_leader_requests::leader::latest_value;
 use flotilla_replica::Replica;
-use flotilla_service::leader::latest_value;
 use serde::{Deserialize, Serialize};
 
 use super::messages::read_located;

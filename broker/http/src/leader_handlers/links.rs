@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_cluster::context::{Broker, RoutingKey};
-use flotilla_cluster::links::SurveyResult;
+use flotilla_cluster_view::links::SurveyResult;
+use flotilla_cluster_view::{Broker, RoutingKey};
 use flotilla_replica::Replica;
 use serde::{Deserialize, Serialize};
 

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use flotilla_api::http::{CommitLogBounds, Digest, Leadership, Member, RaftGroup, Role};
-use flotilla_base::peer::{DigestInfo, ReplicaInfo};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_controller::metadata::Metadata;
 use flotilla_raft_store::group::MemberStatus;
 use flotilla_raft_store::log_id::LogId;
 use flotilla_replica::Replica;
+use flotilla_transport::peer::{DigestInfo, ReplicaInfo};
 use tokio::time::timeout;
 
 use super::{load, waiting};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use flotilla_api::http::{ConsumerQueue, DigestAnswer, Leadership, Message, Messages, RaftGroup, WaitingMessage};
-use flotilla_cluster::leader_calls;
-use flotilla_service::leader::undecided::Decision;
+use flotilla_cluster_view::leader_calls;
+use flotilla_leader_requests::leader::undecided::Decision;
 use serde::{Deserialize, Serialize};
 
 use super::consumers::{ByGroup, SlotReport};

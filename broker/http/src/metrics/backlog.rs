@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, HashMap};
 
 use flotilla_api::names::RETRY_PREFIX;
-use flotilla_cluster::context::lags::QueueLag;
-use flotilla_cluster::context::pulled_queues::QueueKey;
-use flotilla_cluster::context::{Broker, RoutingKey};
+use flotilla_cluster_view::lags::QueueLag;
+use flotilla_cluster_view::pulled_queues::QueueKey;
+use flotilla_cluster_view::{Broker, RoutingKey};
 
 /// Maximum pairs of consumer group and topic. Each takes about 1 KiB of a scrape.
 pub const BACKLOGS_MAX: usize = 50_000;
@@ -162,7 +162,7 @@ fn split(queue: &QueueLag, pulled: Option<i64>) -> (i64, i64, i64) {
 
 #[cfg(test)]
 mod tests {
-    use flotilla_cluster::context::lags::PopProgress;
+    use flotilla_cluster_view::lags::PopProgress;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 
 use std::fmt::{Display, Write as _};
 
-use flotilla_cluster::clients::totals::{Bounds, Histogram};
+use flotilla_connected_clients::totals::{Bounds, Histogram};
 
 /// The definition of a metric.
 #[derive(Clone, Copy, Debug)]

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use flotilla_cluster::context::lags::QueueLag;
+use flotilla_cluster_view::lags::QueueLag;
 
 use super::exposition::{Family, Series};
 use crate::LABELLED_SERIES_MAX;

@@ -7,8 +7,8 @@ use std::time::Instant;
 use flotilla_api::names::{DLQ_PREFIX, RETRY_PREFIX, is_system_group, is_system_topic};
 use flotilla_api::remoting::bodies::ConsumeType;
 use flotilla_api::remoting::language;
-use flotilla_cluster::clients::totals::{DeliveryTotals, SIZE_BOUNDS, TRANSACTION_BOUNDS, TopicTotals, TrafficAmount};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
+use flotilla_connected_clients::totals::{DeliveryTotals, SIZE_BOUNDS, TRANSACTION_BOUNDS, TopicTotals, TrafficAmount};
 use flotilla_controller::metadata::Metadata;
 use flotilla_state::waiting::WaitingId;
 

@@ -1,8 +1,8 @@
 //! Registers the operations on users, their tokens and their rules.
 
 use axum::http::Method;
+use flotilla_access::audit::AuditDetail;
 use flotilla_api::http::UserPath;
-use flotilla_cluster::access::audit::AuditDetail;
 
 use crate::input::{JsonBody, OptionalJsonBody, PathParams, QueryParams};
 use crate::response::ReadResult;

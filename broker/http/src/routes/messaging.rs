@@ -1,8 +1,8 @@
 //! Registers the operations on topics, consumer groups and messages.
 
 use axum::http::Method;
+use flotilla_access::{Action, Resource};
 use flotilla_api::http::{ConsumerGroupPath, OffsetReset, OffsetsPath, QueuePath, TopicPath, WaitingPath};
-use flotilla_cluster::access::{Action, Resource};
 
 use crate::admission::Principal;
 use crate::input::{JsonBody, OptionalJsonBody, PathParams, QueryParams};

@@ -1,11 +1,11 @@
 //! Registers the operations on the cluster: its nodes, Raft groups, queue moves, bucket and backups.
 
 use axum::http::Method;
+use flotilla_access::audit::AuditDetail;
 use flotilla_api::http::{
     Adoption, ControllerPath, ForceQuery, LeaderChange, MemberPath, MovePath, MoveTarget, NewMember, NodePath,
     QueuePath, RaftGroupPath, RebalanceRequest,
 };
-use flotilla_cluster::access::audit::AuditDetail;
 
 use crate::input::{JsonBody, OptionalJsonBody, PathParams, QueryParams};
 use crate::response::ReadResult;

@@ -10,7 +10,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::storage::Bucket;
+use flotilla_bucket::storage::Bucket;
 use flotilla_raft_store::blocking;
 use flotilla_state::topics::tiers::{BlockRecord, ObjectPart, TieredObject};
 use futures_util::FutureExt;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use flotilla_base::storage::TIERED_DIRECTORY;
+use flotilla_bucket::storage::TIERED_DIRECTORY;
 
 /// The parts of `CLUSTER-ID/tiered/GROUP/TOPIC-ID/FIRST-LAST-NONCE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes};
 use flotilla_api::message::peek_properties;
 use flotilla_api::properties;
-use flotilla_base::compression;
+use flotilla_bucket::compression;
 use flotilla_raft_store::format::Format;
 use flotilla_state::KeyHashes;
 use flotilla_state::codec::{Decoder, Malformed};

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use flotilla_base::backup::EntryId;
-use flotilla_base::process::fail_point;
+use flotilla_bucket::backup::EntryId;
 use flotilla_controller::metadata::Metadata;
+use flotilla_process::fail_point;
 use flotilla_tasks::backup::protocol::calls;
 use futures_util::future::join_all;
 use tokio::time::timeout;

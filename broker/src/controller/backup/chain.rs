@@ -3,7 +3,7 @@
 //! Invariants: the runs are adjacent, and begin no later than the entry after the checkpoint's freed index. A name that
 //! was given to a failed upload is never given out again, because that upload may still take effect.
 
-use flotilla_base::backup::{CheckpointRef, EntryId, EntryRun, GroupBackup, OBJECTS_MAX};
+use flotilla_bucket::backup::{CheckpointRef, EntryId, EntryRun, GroupBackup, OBJECTS_MAX};
 use flotilla_controller::metadata::RaftGroup;
 use flotilla_tasks::backup::protocol::EntriesRequest;
 

@@ -8,10 +8,10 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use anyhow::ensure;
-use flotilla_base::backup::{
+use flotilla_bucket::backup::{
     BackupError, BackupReader, ENTRIES, METADATA, Manifest, POINTS, ROOT, STATE, manifest_name, point_id,
 };
-use flotilla_base::storage::{Bucket, Ownership, StorageError, StorageErrorKind};
+use flotilla_bucket::storage::{Bucket, Ownership, StorageError, StorageErrorKind};
 use futures_util::{StreamExt, stream};
 use tokio::time::Instant;
 use tracing::{debug, warn};

@@ -7,15 +7,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
-use flotilla_base::peer::{LIVENESS_TIMEOUT, Peers};
-use flotilla_base::process::clock::wall_ms;
-use flotilla_cluster::context::calls::PeerCall;
-use flotilla_cluster::context::envelopes::TextEnvelope;
-use flotilla_cluster::context::leader_call::LeaderCall;
+use flotilla_cluster_view::calls::PeerCall;
+use flotilla_cluster_view::envelopes::TextEnvelope;
+use flotilla_cluster_view::leader_call::LeaderCall;
 use flotilla_controller::feed::Feed;
 use flotilla_controller::metadata::RaftGroup;
 use flotilla_controller::timeline::Revision;
+use flotilla_process::clock::wall_ms;
 use flotilla_tasks::backup::protocol::BackupCall;
+use flotilla_transport::peer::{LIVENESS_TIMEOUT, Peers};
 
 /// The difference from the nodes' clocks at which the local one counts as wrong. Their readings are up to 2 s old.
 const CLOCK_TOLERANCE_MS: u64 = 10_000;

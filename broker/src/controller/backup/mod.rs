@@ -14,17 +14,16 @@ mod uploads;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::controller::task_scope::OnController;
 pub use control::BackupControl;
 use expiry::{Expiry, Usage};
-use flotilla_base::backup::BackupReader;
-use flotilla_base::config::ControllerSettings;
-use flotilla_base::peer::Peers;
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_base::storage::Bucket;
-use flotilla_base::tls::peers::PeerTls;
+use flotilla_bucket::backup::BackupReader;
+use flotilla_bucket::storage::Bucket;
+use flotilla_config::ControllerSettings;
 use flotilla_controller::features::Feature;
 use flotilla_controller::protocol::cluster_id_bytes;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_transport::peer::Peers;
+use flotilla_transport::tls::peers::PeerTls;
 use leaders::Leaders;
 pub use points::Authority;
 use points::PointTaker;
@@ -32,6 +31,8 @@ pub use tiered::TieredSweeper;
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{debug, info, warn};
 use uploads::Uploads;
+
+use crate::controller::task_scope::OnController;
 
 /// The interval at which all Raft groups are asked for full objects between restore points, to spread the load.
 const UPLOAD_INTERVAL: Duration = Duration::from_secs(2);

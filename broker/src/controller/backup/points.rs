@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
-use flotilla_base::backup::{
+use flotilla_bucket::backup::{
     BackupError, BackupReader, METADATA, Manifest, MetadataRef, OBJECT_TARGET_BYTES, ObjectWriter, manifest_name,
     new_name, point_id,
 };
-use flotilla_base::process::fail_point;
-use flotilla_base::storage::Ownership;
+use flotilla_bucket::storage::Ownership;
 use flotilla_controller::features::Feature;
 use flotilla_controller::feed::Feed;
 use flotilla_controller::metadata::Metadata;
+use flotilla_process::fail_point;
 use flotilla_raft_store::blocking;
 use futures_util::future::join_all;
 use tokio::time::Instant;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use flotilla_base::backup::{ENTRIES, EntryId, STATE, new_name, numbered_name};
-use flotilla_base::storage::Bucket;
+use flotilla_bucket::backup::{ENTRIES, EntryId, STATE, new_name, numbered_name};
+use flotilla_bucket::storage::Bucket;
 use flotilla_controller::metadata::RaftGroup;
 use flotilla_tasks::backup::protocol::{CheckpointRequest, EntriesRequest, EntriesResponse, calls};
 use tokio::time::{Instant, sleep};

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 
+use flotilla_config::Flush;
 use flotilla_raft_store::log_id::LogId;
 use flotilla_state::Topic;
 use flotilla_state::records::{
@@ -26,7 +27,6 @@ use rocksdb::WriteBatch;
 
 use super::pages::{PageSource, RecordPage};
 use super::shared::LoadedState;
-use crate::Flush;
 use crate::kv::{Kv, OpenError};
 use crate::queue_index;
 

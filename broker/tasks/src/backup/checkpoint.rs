@@ -3,10 +3,10 @@
 
 use std::collections::HashMap;
 
-use flotilla_base::backup::{
+use flotilla_bucket::backup::{
     BackupReader, CheckpointFile, CheckpointRef, FilePart, OBJECT_TARGET_BYTES, ObjectWriter, numbered_name,
 };
-use flotilla_base::process::fail_point;
+use flotilla_process::fail_point;
 use flotilla_raft_store::blocking;
 use flotilla_replica::Replica;
 

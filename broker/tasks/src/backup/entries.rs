@@ -1,7 +1,7 @@
 //! Uploads committed log entries. They are read from the log's tail or its files, and never through the entry cache.
 
-use flotilla_base::backup::{EntryId, EntryRun, OBJECT_TARGET_BYTES, ObjectWriter, numbered_name};
-use flotilla_base::process::fail_point;
+use flotilla_bucket::backup::{EntryId, EntryRun, OBJECT_TARGET_BYTES, ObjectWriter, numbered_name};
+use flotilla_process::fail_point;
 use flotilla_raft_store::commit_log::LogFileInfo;
 use flotilla_raft_store::log_id::LogId;
 use flotilla_replica::Replica;

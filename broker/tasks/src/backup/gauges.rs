@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flotilla_base::peer::controllers::{ControllerError, EPOCH_TIMEOUT};
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_controller::features::Feature;
 use flotilla_controller::protocol::{BackupStatus, Request, Response};
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_transport::peer::controllers::{ControllerError, EPOCH_TIMEOUT};
 
 use super::entries::pending_bytes;
 

@@ -13,12 +13,12 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use bytes::Bytes;
-use flotilla_base::backup::{BackupReader, EntryId};
-use flotilla_base::error::Failure;
-use flotilla_cluster::context::Broker;
-use flotilla_cluster::context::envelopes::TextEnvelope;
-use flotilla_cluster::context::leader_call::LeaderCall;
+use flotilla_bucket::backup::{BackupReader, EntryId};
+use flotilla_cluster_view::Broker;
+use flotilla_cluster_view::envelopes::TextEnvelope;
+use flotilla_cluster_view::leader_call::LeaderCall;
 use flotilla_controller::features::Feature;
+use flotilla_errors::Failure;
 use flotilla_replica::Replica;
 use futures_util::future::BoxFuture;
 use protocol::{BackupCall, EntriesResponse, calls};

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use flotilla_base::backup::{CheckpointRef, EntryId, EntryRun};
-use flotilla_cluster::leader_calls;
+use flotilla_bucket::backup::{CheckpointRef, EntryId, EntryRun};
+use flotilla_cluster_view::leader_calls;
 use serde::{Deserialize, Serialize};
 
 leader_calls! {

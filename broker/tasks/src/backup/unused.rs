@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_replica::Replica;
 use flotilla_replica::tiers::name::ObjectName;
 use flotilla_store::machine::{ObjectQuery, StateReader, TieredTopic};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use flotilla_base::backup::ObjectWriter;
-use flotilla_base::storage::Bucket;
+use flotilla_bucket::backup::ObjectWriter;
+use flotilla_bucket::storage::Bucket;
 use flotilla_raft_store::blocking;
 use flotilla_replica::upload_limits::UploadLimits;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};

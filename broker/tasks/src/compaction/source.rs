@@ -11,17 +11,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use flotilla_base::error::Failure;
-use flotilla_base::peer::CallKind;
-use flotilla_cluster::context::Broker;
-use flotilla_cluster::context::calls::PeerCall;
-use flotilla_cluster::context::envelopes::TextEnvelope;
-use flotilla_cluster::context::leader_call::CallFamily;
+use flotilla_cluster_view::Broker;
+use flotilla_cluster_view::calls::PeerCall;
+use flotilla_cluster_view::envelopes::TextEnvelope;
+use flotilla_cluster_view::leader_call::CallFamily;
 use flotilla_controller::features::Feature;
+use flotilla_errors::Failure;
 use flotilla_replica::Replica;
 use flotilla_replica::entry_reader::{CopyOutcome, EntryReader};
 use flotilla_state::MoveStep;
 use flotilla_state::codec::{Decoder, Encoder, Malformed};
+use flotilla_transport::peer::CallKind;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 

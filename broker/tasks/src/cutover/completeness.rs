@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use flotilla_api::http::Severity;
 use flotilla_api::names;
-use flotilla_base::error::Failure;
-use flotilla_cluster::context::Broker;
-use flotilla_cluster::links::source::is_flotilla;
+use flotilla_cluster_view::Broker;
+use flotilla_cluster_view::links::source::is_flotilla;
 use flotilla_controller::features::Feature;
 use flotilla_controller::link::{Link, LinkedTopic};
-use flotilla_service::leader::cutover::PromotedQueue;
+use flotilla_errors::Failure;
+use flotilla_leader_requests::leader::cutover::PromotedQueue;
 
 use super::pending::Pending;
 use super::round::{LinkRound, is_active_here};

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::error::Failure;
-use flotilla_cluster::context::cutover::GroupStatus;
-use flotilla_cluster::context::{Broker, RoutingKey};
+use flotilla_cluster_view::cutover::GroupStatus;
+use flotilla_cluster_view::{Broker, RoutingKey};
 use flotilla_controller::link::Link;
-use flotilla_service::leader::cutover::QueueOffset;
+use flotilla_errors::Failure;
+use flotilla_leader_requests::leader::cutover::QueueOffset;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};

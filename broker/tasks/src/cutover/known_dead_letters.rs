@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use flotilla_base::error::Failure;
-use flotilla_cluster::context::Broker;
-use flotilla_cluster::links::message::SourceMessage;
-use flotilla_cluster::links::source::Pulled;
-use flotilla_service::leader::cutover::sends;
-use flotilla_service::queue_offsets;
-use flotilla_service::requests::offsets::QueueBound;
+use flotilla_cluster_view::Broker;
+use flotilla_cluster_view::links::message::SourceMessage;
+use flotilla_cluster_view::links::source::Pulled;
+use flotilla_errors::Failure;
+use flotilla_leader_requests::leader::cutover::sends;
+use flotilla_leader_requests::queue_offsets;
+use flotilla_leader_requests::requests::offsets::QueueBound;
 use tracing::warn;
 use xxhash_rust::xxh3::Xxh3;
 

@@ -19,14 +19,14 @@ pub mod status;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::error::Failure;
-use flotilla_base::peer::controllers::ControllerError;
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::context::leader_call;
-use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_cluster_view::leader_call;
+use flotilla_cluster_view::{Broker, topic_changes};
 use flotilla_controller::link::LinkChange;
 use flotilla_controller::state::Command;
-use flotilla_service::leader::cutover::{LinkReport, calls};
+use flotilla_errors::Failure;
+use flotilla_leader_requests::leader::cutover::{LinkReport, calls};
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_transport::peer::controllers::ControllerError;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 /// Queues or consumer groups that a task serves at a time.

@@ -7,13 +7,15 @@ use flotilla_api::message::MessageView;
 use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::{names, properties};
-use flotilla_base::config::DEFAULT_LEVEL_SECONDS;
-use flotilla_base::error::Failure;
-use flotilla_cluster::context::Broker;
-use flotilla_cluster::links::source::{GET_TIMER_METRICS, REQUEST_TIMEOUT, SourceError, is_flotilla, json, pull_group};
+use flotilla_cluster_view::Broker;
+use flotilla_cluster_view::links::source::{
+    GET_TIMER_METRICS, REQUEST_TIMEOUT, SourceError, is_flotilla, json, pull_group,
+};
+use flotilla_config::DEFAULT_LEVEL_SECONDS;
 use flotilla_controller::link::{Link, SourceQueue};
-use flotilla_handlers::link_gate::TimerMetrics;
-use flotilla_handlers::topic_admin::EXACT_FIELD;
+use flotilla_errors::Failure;
+use flotilla_request_handlers::link_gate::TimerMetrics;
+use flotilla_request_handlers::topic_admin::EXACT_FIELD;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tracing::debug;

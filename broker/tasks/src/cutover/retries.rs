@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use flotilla_api::names;
-use flotilla_base::error::Failure;
-use flotilla_cluster::context::{Origin, RoutingKey, leader_call, topic_changes};
-use flotilla_cluster::links::message::SourceMessage;
-use flotilla_cluster::links::source::is_flotilla;
+use flotilla_cluster_view::links::message::SourceMessage;
+use flotilla_cluster_view::links::source::is_flotilla;
+use flotilla_cluster_view::{Origin, RoutingKey, leader_call, topic_changes};
 use flotilla_controller::features::Feature;
 use flotilla_controller::link::SourceQueue;
 use flotilla_controller::topic::TopicConfig;
-use flotilla_service::forward::{self, Idempotency};
-use flotilla_service::leader::cutover::calls;
-use flotilla_service::requests::admin::SourceCopy;
+use flotilla_errors::Failure;
+use flotilla_leader_requests::forward::{self, Idempotency};
+use flotilla_leader_requests::leader::cutover::calls;
+use flotilla_leader_requests::requests::admin::SourceCopy;
 use flotilla_state::cutover::FIRST_COPY_SOURCE;
 use flotilla_state::key_hash;
 

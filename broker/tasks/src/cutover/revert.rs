@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_api::{names, properties};
-use flotilla_base::error::Failure;
-use flotilla_cluster::clients::known_topics::ConsumerGroupQueue;
-use flotilla_cluster::context::{Broker, Origin, leader_call};
-use flotilla_cluster::links::source::{REQUEST_TIMEOUT, Source};
+use flotilla_cluster_view::links::source::{REQUEST_TIMEOUT, Source};
+use flotilla_cluster_view::{Broker, Origin, leader_call};
+use flotilla_connected_clients::known_topics::ConsumerGroupQueue;
 use flotilla_controller::features::Feature;
 use flotilla_controller::link::{Link, LinkPhase, SourceQueue};
-use flotilla_handlers::{consumer_stats, offset_commit, reset_offset};
-use flotilla_service::leader::cutover::{calls, sends};
-use flotilla_service::requests::offsets::{OffsetCommit, OffsetKey};
+use flotilla_errors::Failure;
+use flotilla_leader_requests::leader::cutover::{calls, sends};
+use flotilla_leader_requests::requests::offsets::{OffsetCommit, OffsetKey};
+use flotilla_request_handlers::{consumer_stats, offset_commit, reset_offset};
 use tokio::time::sleep;
 
 use super::round::LinkRound;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use flotilla_api::remoting::bodies::TopicConfigTable;
 use flotilla_api::remoting::codes::request as codes;
-use flotilla_base::error::Failure;
-use flotilla_cluster::context::Broker;
-use flotilla_cluster::links::source::{self, REQUEST_TIMEOUT, Source, SourceError};
+use flotilla_cluster_view::Broker;
+use flotilla_cluster_view::links::source::{self, REQUEST_TIMEOUT, Source, SourceError};
 use flotilla_controller::link::{Link, LinkPhase, SourceQueue};
 use flotilla_controller::topic::attributes::LINK_PHASE;
+use flotilla_errors::Failure;
 use tokio::sync::OnceCell;
 
 use super::try_all;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use flotilla_api::http::{self, LinkSide};
 use flotilla_api::names;
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_controller::link::Link;
 use tokio::time::timeout;
 

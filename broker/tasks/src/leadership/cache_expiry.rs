@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
 use tokio::time::Instant;
 
 pub struct CacheExpiry;

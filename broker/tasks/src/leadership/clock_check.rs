@@ -1,14 +1,14 @@
-//! Compares this process's clock with those of the nodes ([`flotilla_base::process::clock`]). A process whose clock is wrong
+//! Compares this process's clock with those of the nodes ([`flotilla_process::clock`]). A process whose clock is wrong
 //! logs a warning and transfers its leaderships. They return as after a restart (`group_reconciler.rs`) once the clock
 //! is correct.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::process::clock::Clock;
-use flotilla_base::process::clock::ClockVerdict;
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
+use flotilla_process::clock::Clock;
+use flotilla_process::clock::ClockVerdict;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
 use tracing::{info, warn};
 
 use super::leadership_transfer::transfer_one;

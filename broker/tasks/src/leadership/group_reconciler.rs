@@ -9,14 +9,14 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flotilla_base::process::fail_point;
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::context::OnReplica;
-use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_cluster_view::OnReplica;
+use flotilla_cluster_view::{Broker, topic_changes};
 use flotilla_controller::features::Feature;
 use flotilla_controller::feed::Feed;
 use flotilla_controller::metadata::RaftGroup;
 use flotilla_controller::state::Command;
+use flotilla_process::fail_point;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_replica::Replica;
 use tokio::time::timeout;
 use tracing::{debug, info, warn};

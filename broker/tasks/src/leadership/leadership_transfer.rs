@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_replica::Replica;
 use flotilla_replica::Replicas;
 use tracing::warn;

@@ -8,9 +8,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::peer::Peers;
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_transport::peer::Peers;
 
 use super::leadership_transfer::transfer_one;
 

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use flotilla_api::http::{LinkFinding, Severity};
 use flotilla_api::names;
 use flotilla_api::remoting::codes::{request as codes, response};
-use flotilla_base::config::Policy;
-use flotilla_base::error::Failure;
-use flotilla_cluster::context::Broker;
-use flotilla_cluster::links::source::{self, REQUEST_TIMEOUT, Source, SourceError};
+use flotilla_cluster_view::Broker;
+use flotilla_cluster_view::links::source::{self, REQUEST_TIMEOUT, Source, SourceError};
+use flotilla_config::Policy;
 use flotilla_controller::link::LinkSettings;
-use flotilla_service::leader::send_check::body_bytes_max;
+use flotilla_errors::Failure;
+use flotilla_leader_requests::leader::send_check::body_bytes_max;
 use futures_util::future::join_all;
 
 use super::offsets::{self, SourceOffsets};

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use flotilla_api::{message, properties};
-use flotilla_base::error::{ErrorKind, Failure};
-use flotilla_cluster::context::{Broker, Origin};
-use flotilla_cluster::links::message::SourceMessage;
-use flotilla_cluster::links::source::{Pull, Source, SourceError, pull_group};
+use flotilla_cluster_view::links::message::SourceMessage;
+use flotilla_cluster_view::links::source::{Pull, Source, SourceError, pull_group};
+use flotilla_cluster_view::{Broker, Origin};
 use flotilla_controller::link::SourceQueue;
-use flotilla_handlers::aggregate;
-use flotilla_service::leader::cutover::{QueueOffset, sends};
-use flotilla_service::queue_offsets;
-use flotilla_service::requests::admin::{KeyQuery, UNIQUE_KEY_MESSAGES_MAX};
-use flotilla_service::requests::offsets::QueueBound;
+use flotilla_errors::{ErrorKind, Failure};
+use flotilla_leader_requests::leader::cutover::{QueueOffset, sends};
+use flotilla_leader_requests::queue_offsets;
+use flotilla_leader_requests::requests::admin::{KeyQuery, UNIQUE_KEY_MESSAGES_MAX};
+use flotilla_leader_requests::requests::offsets::QueueBound;
+use flotilla_request_handlers::aggregate;
 
 use super::pull::{own_pulled, pull_at};
 

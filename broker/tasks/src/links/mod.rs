@@ -14,11 +14,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::context::{Broker, RoutingKey};
-use flotilla_cluster::links::{Links, SurveyResult};
+use flotilla_cluster_view::links::{Links, SurveyResult};
+use flotilla_cluster_view::{Broker, RoutingKey};
 use flotilla_controller::link::{Link, LinkPhase, LinkSettings};
 use flotilla_controller::metadata::Metadata;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
 use mirror::MirrorJob;
 use pace::Pace;
 use tokio::task::JoinHandle;

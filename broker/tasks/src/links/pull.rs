@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use flotilla_api::limits::PULL_MESSAGES_MAX;
-use flotilla_cluster::links::message;
-use flotilla_cluster::links::source::{Pull, Pulled, SourceError};
+use flotilla_cluster_view::links::message;
+use flotilla_cluster_view::links::source::{Pull, Pulled, SourceError};
 use flotilla_controller::link::SourceQueue;
-use flotilla_service::requests::pull_result::PullResponse;
+use flotilla_leader_requests::requests::pull_result::PullResponse;
 
 /// Returns a pull of as many messages as the source returns at a time. It does not wait for new ones.
 pub(crate) fn pull_at<'a>(group: &'a str, topic: &'a str, queue: &'a SourceQueue, offset: i64) -> Pull<'a> {

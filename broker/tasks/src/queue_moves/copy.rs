@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::error::Failure;
+use flotilla_errors::Failure;
 use flotilla_replica::Replica;
 use flotilla_state::CopiedPopPages;
 use flotilla_state::limits::POP_PAGES_PER_COMMAND_MAX;

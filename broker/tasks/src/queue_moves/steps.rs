@@ -7,12 +7,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::error::Failure;
-use flotilla_base::process::fail_point;
-use flotilla_cluster::context::RoutingKey;
-use flotilla_cluster::context::calls::{self, PeerCall};
-use flotilla_cluster::context::leader_retry::LeaderRetry;
-use flotilla_cluster::context::replies::decode_step;
+use flotilla_cluster_view::RoutingKey;
+use flotilla_cluster_view::calls::{self, PeerCall};
+use flotilla_cluster_view::leader_retry::LeaderRetry;
+use flotilla_cluster_view::replies::decode_step;
+use flotilla_errors::Failure;
+use flotilla_process::fail_point;
 use flotilla_raft_store::leadership::Leadership;
 use flotilla_state::Refusal;
 use flotilla_state::message_frame;

@@ -11,8 +11,8 @@ mod segments;
 
 use std::sync::Arc;
 
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
 pub use reconcile::Reconciliation;
 
 /// Clears the cache of unpublished moves whenever a recovery starts. A lost leader may have redirected this process to a

@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use flotilla_base::peer::NodeInfo;
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_controller::metadata::{Metadata, RaftGroup};
 use flotilla_controller::recovery::{LostGroup, RecoveryPlan, Survivor};
 use flotilla_replica::quorum;
+use flotilla_transport::peer::NodeInfo;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
@@ -190,8 +190,8 @@ fn decide_group(
 
 #[cfg(test)]
 mod tests {
-    use flotilla_base::peer::ReplicaInfo;
     use flotilla_controller::testing::{node, raft_group};
+    use flotilla_transport::peer::ReplicaInfo;
 
     use super::*;
 

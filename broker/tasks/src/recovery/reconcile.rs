@@ -7,16 +7,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::process::fail_point;
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::context::OnReplica;
-use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_cluster_view::OnReplica;
+use flotilla_cluster_view::{Broker, topic_changes};
 use flotilla_controller::features::Feature;
 use flotilla_controller::link::LinkPhase;
 use flotilla_controller::metadata::{Metadata, Segment, Topic};
 use flotilla_controller::queue_move::{MoveOutcome, QueueMove};
 use flotilla_controller::recovery::{GroupRecovery, RecoverySource, RecoveryStep};
 use flotilla_controller::state::{Command as ControllerCommand, FIRST_GENERATION};
+use flotilla_process::fail_point;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_replica::{Replica, propose};
 use flotilla_state::limits::OFFSETS_PER_COMMAND_MAX;
 use flotilla_state::{Command, OffsetSkip, OffsetUpdate, Reply, State};

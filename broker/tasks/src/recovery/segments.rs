@@ -6,7 +6,7 @@
 
 use std::cmp::Reverse;
 
-use flotilla_cluster::context::topic_changes::settings_of;
+use flotilla_cluster_view::topic_changes::settings_of;
 use flotilla_controller::metadata::{Metadata, Segment, Topic};
 use flotilla_controller::state::Command as ControllerCommand;
 use flotilla_state::topics::moves::MoveIntent;

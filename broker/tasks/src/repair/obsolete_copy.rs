@@ -4,10 +4,10 @@
 //! stays a voter that never responds until the new one has caught up. The other voters must therefore form a quorum
 //! without it, and have everything that it has.
 
-use flotilla_base::peer::ReplicaInfo;
 use flotilla_controller::metadata::RaftGroup;
 use flotilla_raft_store::group::RefillShortage;
 use flotilla_replica::quorum::is_current;
+use flotilla_transport::peer::ReplicaInfo;
 
 /// The reports of the replicas on other nodes, with those nodes.
 pub type Others = [(String, ReplicaInfo)];

@@ -8,12 +8,11 @@
 use std::io;
 use std::path::Path;
 
-use flotilla_base::peer::{PeerTransport, ReplicaInfo};
-use flotilla_base::process::metrics::Metrics;
-use flotilla_base::process::volume;
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_controller::metadata::RaftGroup;
 use flotilla_controller::state::Command;
+use flotilla_process::metrics::Metrics;
+use flotilla_process::volume;
 use flotilla_raft_store::blocking;
 use flotilla_raft_store::disk::files::FileDisk;
 use flotilla_raft_store::group::GroupConfig;
@@ -21,6 +20,7 @@ use flotilla_raft_store::log_id::LogId;
 use flotilla_replica::raft::BrokerGroup;
 use flotilla_replica::{Replica, Replicas};
 use flotilla_store::machine::StateReader;
+use flotilla_transport::peer::{PeerTransport, ReplicaInfo};
 use tracing::{info, warn};
 
 /// `EIO`: the disk cannot read its data.

@@ -13,14 +13,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use flotilla_base::peer::ReplicaInfo;
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_base::process::volume::{self, GROUPS};
-use flotilla_cluster::context::{Broker, topic_changes};
+use flotilla_cluster_view::{Broker, topic_changes};
 use flotilla_controller::state::Command;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
+use flotilla_process::volume::{self, GROUPS};
 use flotilla_raft_store::blocking;
 use flotilla_raft_store::group::RefillShortage;
 use flotilla_replica::Replica;
+use flotilla_transport::peer::ReplicaInfo;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 use tracing::{info, warn};

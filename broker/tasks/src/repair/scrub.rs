@@ -2,7 +2,7 @@
 //! intact.
 //!
 //! The log and the state are read concurrently, each once per
-//! [`Log::scrub_seconds`](flotilla_base::config::Log::scrub_seconds) if the disk keeps up. A corrupt log record is
+//! [`Log::scrub_seconds`](flotilla_config::Log::scrub_seconds) if the disk keeps up. A corrupt log record is
 //! repaired immediately from another replica; a corrupt state is repaired by the replica manager. A process starts with
 //! a partial pass from a random position, so that frequent restarts leave no part unchecked. A pass takes at most half
 //! a round, so the first full pass still ends within the first round.
@@ -10,9 +10,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::process::metrics::Metrics;
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::context::OnReplica;
+use flotilla_cluster_view::OnReplica;
+use flotilla_process::metrics::Metrics;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_replica::Replica;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use flotilla_cluster::context::Broker;
-use flotilla_cluster::context::calls::{self, PeerCall};
+use flotilla_cluster_view::Broker;
+use flotilla_cluster_view::calls::{self, PeerCall};
 use flotilla_controller::features::Feature;
 use flotilla_raft_store::blocking;
 use flotilla_state::codec::{Decoder, Encoder};
@@ -124,10 +124,10 @@ fn decode(response: &[u8]) -> Option<RecordPage> {
 
 #[cfg(test)]
 mod tests {
+    use flotilla_cluster_view::replies::not_understood;
     use flotilla_raft_store::log_id::LogId;
 
     use super::*;
-    use flotilla_cluster::context::replies::not_understood;
 
     #[test]
     fn record_page_round_trips_and_corruption_is_rejected() {

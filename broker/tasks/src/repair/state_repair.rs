@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_controller::features::Feature;
 use flotilla_raft_store::blocking;
 use flotilla_raft_store::disk::files::FileDisk;

@@ -13,10 +13,10 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::context::Broker;
-use flotilla_cluster::context::OnReplica;
+use flotilla_cluster_view::Broker;
+use flotilla_cluster_view::OnReplica;
 use flotilla_controller::features::Feature;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_raft_store::commit_log::LogFileInfo;
 use flotilla_replica::Replica;
 use flotilla_replica::entry_reader::EntryReader;

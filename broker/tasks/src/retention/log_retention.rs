@@ -13,11 +13,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use flotilla_base::config::OnDiskPressure;
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::context::Broker;
-use flotilla_cluster::context::OnReplica;
+use flotilla_cluster_view::Broker;
+use flotilla_cluster_view::OnReplica;
+use flotilla_config::OnDiskPressure;
 use flotilla_controller::features::Feature;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_raft_store::blocking;
 use flotilla_replica::{Replica, propose};
 use flotilla_state::{Command, Reply};

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::context::OnReplica;
+use flotilla_cluster_view::OnReplica;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_replica::Replica;
 use flotilla_store::machine::{PagedGarbage, StateReader};
 use tokio::time::Instant;

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use flotilla_base::config::StorageSettings;
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::context::Broker;
-use flotilla_cluster::context::OnReplica;
+use flotilla_cluster_view::Broker;
+use flotilla_cluster_view::OnReplica;
+use flotilla_config::StorageSettings;
 use flotilla_controller::features::Feature;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_raft_store::blocking;
 use flotilla_raft_store::frames::FRAMES_MAX;
 use flotilla_replica::Replica;

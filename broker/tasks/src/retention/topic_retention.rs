@@ -12,10 +12,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::context::Broker;
-use flotilla_cluster::context::OnReplica;
+use flotilla_cluster_view::Broker;
+use flotilla_cluster_view::OnReplica;
 use flotilla_controller::features::Feature;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_raft_store::blocking;
 use flotilla_replica::Replica;
 use flotilla_replica::entry_reader::EntryReader;

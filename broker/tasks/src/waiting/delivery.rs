@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use anyhow::Context;
 use bytes::Bytes;
-use flotilla_base::process::runner::{Next, Outcome};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
+use flotilla_leader_requests::leader::relay::frame;
+use flotilla_process::runner::{Next, Outcome};
 use flotilla_replica::Replica;
 use flotilla_replica::entry_reader::EntryReader;
-use flotilla_service::leader::relay::frame;
 use flotilla_state::{FrameHead, Refusal, Reply};
 use flotilla_store::machine::DueMessage;
 use tracing::warn;

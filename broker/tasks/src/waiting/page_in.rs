@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use bytes::Bytes;
-use flotilla_base::process::runner::{Next, Outcome};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
 use flotilla_controller::features::Feature;
+use flotilla_leader_requests::leader::relay;
+use flotilla_process::runner::{Next, Outcome};
 use flotilla_replica::Replica;
-use flotilla_service::leader::relay;
 use flotilla_state::records::QueueId;
 use flotilla_state::set_back::is_ahead;
 use flotilla_state::waiting::paged::{PagedChange, PagedKey, PagedMessage, PagedRead};

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use flotilla_api::{message, properties};
-use flotilla_base::process::runner::{Next, Outcome};
-use flotilla_cluster::context::Broker;
+use flotilla_cluster_view::Broker;
+use flotilla_process::runner::{Next, Outcome};
 use flotilla_replica::Replica;
 use flotilla_replica::entry_reader::{self, EntryReader};
 use flotilla_state::FrameHead;

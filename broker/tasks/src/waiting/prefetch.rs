@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use bytes::BytesMut;
-use flotilla_base::process::memory;
-use flotilla_base::process::runner::Next;
+use flotilla_process::memory;
+use flotilla_process::runner::Next;
 use flotilla_replica::Replica;
 use flotilla_replica::entry_reader::EntryReader;
 use flotilla_state::waiting::WaitingId;

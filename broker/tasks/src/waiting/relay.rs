@@ -13,13 +13,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use flotilla_base::process::runner::{Next, Outcome};
-use flotilla_cluster::context::{Broker, Origin, RoutingKey};
+use flotilla_cluster_view::{Broker, Origin, RoutingKey};
 use flotilla_controller::features::Feature;
+use flotilla_leader_requests::forward::{self, Idempotency};
+use flotilla_leader_requests::requests::admin::RelayRequest;
+use flotilla_process::runner::{Next, Outcome};
 use flotilla_replica::entry_reader::EntryReader;
 use flotilla_replica::{Replica, propose};
-use flotilla_service::forward::{self, Idempotency};
-use flotilla_service::requests::admin::RelayRequest;
 use flotilla_state::limits::OUTBOX_MESSAGES_MAX;
 use flotilla_state::waiting::WaitingChange;
 use flotilla_state::waiting::paged::{PagedDispatch, PagedKey};

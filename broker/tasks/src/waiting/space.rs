@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use flotilla_base::config::Policy;
-use flotilla_base::process::runner::{Next, Outcome, Schedule, Task};
-use flotilla_cluster::context::OnReplica;
+use flotilla_cluster_view::OnReplica;
+use flotilla_config::Policy;
+use flotilla_process::runner::{Next, Outcome, Schedule, Task};
 use flotilla_replica::waiting_space::SpaceLimits;
 use tracing::warn;
 

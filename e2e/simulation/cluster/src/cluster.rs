@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use flotilla_base::process::volume::{Owner, Role, Volume, new_id};
 use flotilla_broker::config::controller::{BalanceReplicas, ControllerPolicy, ControllerPorts};
 use flotilla_broker::config::{ControllerSettings, Flush, Log, Policy, Ports, Settings, StorageTables};
 use flotilla_broker::{ControllerListeners, ControllerProcess, Listeners, Node, Options};
 use flotilla_controller::protocol::{BootstrapMember, BootstrapRecord};
 use flotilla_group_simulator::random::Random;
+use flotilla_process::volume::{Owner, Role, Volume, new_id};
 use flotilla_virtual_os::mounts;
 use parking_lot::Mutex;
 use serde_json::Value;

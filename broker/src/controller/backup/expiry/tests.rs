@@ -1,9 +1,9 @@
 use std::collections::BTreeMap;
 
-use flotilla_base::backup::{
+use flotilla_bucket::backup::{
     CheckpointFile, CheckpointRef, EntryId, EntryRun, FilePart, GroupBackup, MetadataRef, ObjectWriter,
 };
-use flotilla_base::process::timeouts::HANG;
+use flotilla_process::timeouts::HANG;
 
 use super::*;
 

@@ -7,11 +7,11 @@ use std::io;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
+use flotilla_config::Flush;
 use flotilla_raft_store::log_id::LogId;
 use tracing::warn;
 
 use super::StateReader;
-use crate::Flush;
 use crate::kv::{Kv, KvSettings};
 use crate::machine::assemble::{Assembly, RepairError};
 use crate::machine::directories::StateDirectories;

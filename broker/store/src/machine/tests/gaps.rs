@@ -1,10 +1,10 @@
 //! Every lookup in a queue with offset gaps against a plain model, over appends, trims, moves and restarts.
 
+use flotilla_config::Flush;
 use flotilla_state::OffsetSkip;
 use proptest::prelude::*;
 
 use super::*;
-use crate::Flush;
 
 const GAP: i64 = 1_000_000_000;
 

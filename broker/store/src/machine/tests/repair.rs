@@ -1,11 +1,11 @@
 //! A damaged store is repaired from stores that are behind, ahead, or damaged themselves.
 
+use flotilla_config::Flush;
 use flotilla_state::records::{ARCHIVE, ARCHIVE_KEY, KeyBuilder, QUEUE_INDEX, QueueId};
 use flotilla_state::topics::archive::message_key;
 
 use super::archive::archive;
 use super::*;
-use crate::Flush;
 
 /// Enough for several blocks of each kind of record.
 const MESSAGES: i64 = 600;

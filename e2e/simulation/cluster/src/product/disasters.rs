@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use flotilla_api::light::LMQ_TOPIC;
-use flotilla_base::backup::point_id;
 use flotilla_broker::config::{RestoreSettings, StorageTables};
 use flotilla_broker::wall_ms;
+use flotilla_bucket::backup::point_id;
 use serde_json::{Value, json};
 
 use super::coverage::Event;

@@ -1,0 +1,46 @@
+//! Holds a process's view of its cluster and the state that all request handlers share: [`Broker`].
+
+pub mod addressed_message;
+mod broker;
+pub mod calls;
+pub mod consumer_groups;
+pub mod coordinators;
+pub mod cutover;
+pub mod delivery_limit;
+mod directory;
+pub mod envelopes;
+mod fields;
+pub mod history;
+pub mod lags;
+pub mod leader_call;
+pub mod leader_retry;
+mod leaderless;
+mod leaderships;
+mod linked;
+pub mod links;
+pub mod metadata_copy;
+mod moved_queues;
+pub mod new_groups;
+pub mod new_message;
+pub mod node_versions;
+mod origin;
+pub mod pools;
+pub mod pulled_queues;
+mod queue_lag;
+pub mod quorums;
+pub mod replies;
+pub mod retry_checks;
+pub mod sampling;
+pub mod sends;
+mod sequences;
+pub mod sites;
+mod task_scopes;
+pub mod topic_changes;
+pub mod topic_rules;
+
+pub use broker::Broker;
+pub use directory::{Directory, RoutingKey};
+pub use leaderships::Leaderships;
+pub use origin::{Origin, store_host};
+pub use sends::Hosts;
+pub use task_scopes::OnReplica;

@@ -1,4 +1,0 @@
-//! The remoting and gRPC servers. They decode requests, authenticate callers and call `flotilla-handlers`.
-
-pub mod grpc;
-pub mod remoting;

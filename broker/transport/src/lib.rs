@@ -1,0 +1,4 @@
+//! TLS, and the connections between processes.
+
+pub mod peer;
+pub mod tls;
