@@ -32,7 +32,7 @@ pub struct NewMessage<'a> {
     pub is_continuation: bool,
     /// Creates a missing topic with this many queues, if the cluster's policy allows it.
     pub auto_create_queues: Option<u32>,
-    /// Rejects the send unless its topic exists and is a lite topic.
+    /// Unless this node knows its queue, rejects the send if its topic is missing or not a lite topic.
     pub needs_lite_topic: bool,
 }
 

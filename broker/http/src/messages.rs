@@ -287,7 +287,7 @@ fn check_properties(new: &SendRequest) -> Result<(), Problem> {
 /// Two statuses differ from the table of errors, as they have in all releases.
 fn send_problem(failure: &Failure) -> Problem {
     match failure.kind() {
-        ErrorKind::Rejected => Problem::malformed(failure.to_string()).refused(),
+        ErrorKind::Rejected | ErrorKind::Other(_) => Problem::malformed(failure.to_string()).refused(),
         ErrorKind::Busy => Problem::unavailable(failure.to_string()).refused(),
         _ => Problem::of_write(failure),
     }

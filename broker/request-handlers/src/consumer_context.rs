@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use flotilla_cluster_view::{Broker, Origin};
+use flotilla_cluster_view::Broker;
 use flotilla_connected_clients::connection_table::{ClientSubscription, Connection};
 use flotilla_connected_clients::known_topics::ConsumerGroupQueue;
 use flotilla_connected_clients::resubscriptions::SubscriptionChange;
@@ -94,7 +94,7 @@ impl ConsumerContext {
         let known_offsets = &self.connection.known_topics;
         // Offset 0 is the start of both topics.
         let target = match known_offsets.is_stale(consumer_queue, id) && queue_offset != 0 {
-            true => Some(reset_offset::resume_offset(broker, consumer_queue, &Origin::local(broker)).await?),
+            true => Some(reset_offset::resume_offset(broker, consumer_queue).await?),
             false => None,
         };
         known_offsets.record_start(consumer_queue, id, target);

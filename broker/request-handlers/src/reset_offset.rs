@@ -29,7 +29,7 @@ use flotilla_leader_requests::requests::offsets::{OffsetKey, OffsetQuery, QueueB
 use flotilla_leader_requests::{forward, queue_offsets};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
-use super::{consumer_offset, consumer_stats, leaders};
+use super::{consumer_stats, leaders};
 use crate::topic_admin::existing_topic;
 
 /// Queues queried or reset concurrently.
@@ -187,7 +187,7 @@ async fn plan(broker: &Arc<Broker>, header: &ResetOffsetHeader<'_>, origin: &Ori
     }
     let broadcasters = members.filter(|members| members.message_model == MessageModel::Broadcasting);
     let needs_stored = broadcasters.is_none() && (topic.config.is_lite() || !may_skip(header));
-    let targets = stream::iter(wanted).map(|queue| target(broker, header, queue, origin, needs_stored));
+    let targets = stream::iter(wanted).map(|queue| target(broker, header, queue, needs_stored));
     let plan = Plan {
         targets: targets.buffered(CONCURRENT_QUEUES_MAX).try_collect().await?,
         topic,
@@ -218,7 +218,6 @@ async fn target(
     broker: &Arc<Broker>,
     header: &ResetOffsetHeader<'_>,
     queue: u32,
-    origin: &Origin,
     needs_stored: bool,
 ) -> Result<Target, Failure> {
     let bound = |bound| queue_offsets::bound(broker, header.topic, queue, bound);
@@ -240,7 +239,7 @@ async fn target(
         queue,
     };
     let stored = match needs_stored {
-        true => committed_offset(broker, consumer_queue, origin).await?,
+        true => committed_offset(broker, consumer_queue).await?,
         false => None,
     };
     Ok(Target { queue, offset, stored })
@@ -250,9 +249,8 @@ async fn target(
 pub(super) async fn resume_offset(
     broker: &Arc<Broker>,
     consumer_queue: ConsumerGroupQueue<'_>,
-    origin: &Origin,
 ) -> Result<i64, Failure> {
-    match committed_offset(broker, consumer_queue, origin).await? {
+    match committed_offset(broker, consumer_queue).await? {
         Some(stored) => Ok(stored),
         None => queue_offsets::bound(broker, consumer_queue.topic, consumer_queue.queue, QueueBound::First).await,
     }
@@ -262,10 +260,9 @@ pub(super) async fn resume_offset(
 pub async fn committed_offset(
     broker: &Arc<Broker>,
     consumer_queue: ConsumerGroupQueue<'_>,
-    origin: &Origin,
 ) -> Result<Option<i64>, Failure> {
     let key = OffsetKey::new(consumer_queue.group, consumer_queue.topic, consumer_queue.queue);
-    consumer_offset::query(broker, OffsetQuery::stored(key), origin).await
+    queue_offsets::consumer_offset(broker, OffsetQuery::stored(key)).await
 }
 
 async fn reset_at_owner(

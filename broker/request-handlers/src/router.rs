@@ -1,7 +1,7 @@
 //! Routes each remoting request to its handler by request code, in the same way for every port.
 //!
 //! A request is served either by the node that received it (routes, heartbeats, committed messages) or, if it writes or
-//! needs a fresh read, by the leader of the owning Raft group ([`forward::to_owner`]). Queries that tools send to every
+//! needs a fresh read, by the leader of the owning Raft group (`forward::to_owner`). Queries that tools send to every
 //! node are served for the groups led here. Unknown requests get code 3 and RocketMQ's text. One-way requests get no
 //! response. A panic in a handler fails only its own request.
 

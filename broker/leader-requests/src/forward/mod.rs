@@ -332,7 +332,7 @@ async fn call(
     mut ticket: Option<&mut LaneTicket>,
 ) -> Result<RemotingCommand, Failure> {
     let group = group_request.group;
-    // Exclude long polls and one-way requests from the latency metric.
+    // Exclude long polls, and offset commits that may wait for others, from the latency metric.
     let is_awaited = !waits && !group_request.request.is_one_way();
     let request = rpc_of(broker, group_request, waits);
     let started = Instant::now();

@@ -97,8 +97,9 @@ async fn store(
     let is_repeated = first.is_some_and(|mark| mark.repeated);
     let unknown = || Failure::final_unknown("an earlier attempt may have reached the link's source");
     let mut may_be_at_source = false;
-    // In a larger bundle, apply rejects the messages of mirrored queues, and they are retried alone.
-    if let ([message], [Ok(framed)]) = (&bundles.messages[..], &framed[..]) {
+    // Apply rejects the bundled messages of a mirrored queue, and they are retried alone, in order. Even a bundle of one message
+    // must not go to the source, because it would overtake those.
+    if let (Some(SendRequest { message, .. }), [Ok(framed)]) = (bundles.alone, &framed[..]) {
         may_be_at_source = is_repeated && sends::may_go_to_source(broker, message.topic, &frames);
         if is_linked && sends::goes_to_source(broker, replica, message.topic, message.queue, &frames)? {
             if is_repeated {

@@ -1,4 +1,4 @@
-//! Defines the requests of producers and consumers, and their responses. The protocol servers and background tasks construct them.
+//! Defines the requests that leaders serve, and their responses. The protocol servers and background tasks construct them.
 
 pub mod ack;
 pub mod admin;

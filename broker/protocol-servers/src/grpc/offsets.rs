@@ -81,10 +81,12 @@ pub(super) async fn get(call: CallContext, request: GetOffsetRequest) -> Result<
     let group = names::group(request.group)?;
     let query = OffsetQuery::stored(OffsetKey::new(&group, &queue.topic, queue.number));
     let (broker, origin) = (&call.server.broker, call.origin());
-    let stored = counted(
+    let code = |stored: &Option<i64>| stored.map_or(response::QUERY_NOT_FOUND, |_| response::SUCCESS);
+    let stored = counted_as(
         broker,
         codes::QUERY_CONSUMER_OFFSET,
         consumer_offset::query(broker, query, &origin),
+        code,
     )
     .await?;
     let text = || format!("the consumer group {group} has no offset in this queue");

@@ -66,7 +66,7 @@ pub async fn revert(broker: &Arc<Broker>, link: &Link, group: &str) -> Result<Re
                 topic: &topic,
                 queue,
             };
-            let offset = reset_offset::committed_offset(broker, consumed, &origin).await?;
+            let offset = reset_offset::committed_offset(broker, consumed).await?;
             stored.extend(offset.map(|offset| (topic.clone(), source_queue.clone(), offset)));
         }
     }
@@ -106,7 +106,7 @@ pub(super) async fn return_retries(round: &LinkRound<'_>, group: &str) -> Result
     };
     for queue in 0..here.config.queues {
         let consumed = ConsumerGroupQueue { group, topic, queue };
-        let first = reset_offset::committed_offset(broker, consumed, &Origin::local(broker)).await?;
+        let first = reset_offset::committed_offset(broker, consumed).await?;
         let (first, end) = (first.unwrap_or(0), promotion::max_offset(broker, topic, queue).await?);
         if first >= end {
             continue;

@@ -2,16 +2,18 @@
 
 use std::sync::Arc;
 
-use flotilla_api::{message, properties};
+use flotilla_api::{message, names, properties};
 use flotilla_cluster_view::links::message::SourceMessage;
 use flotilla_cluster_view::links::source::{Pull, Source, SourceError, pull_group};
 use flotilla_cluster_view::{Broker, Origin};
 use flotilla_controller::link::SourceQueue;
 use flotilla_errors::{ErrorKind, Failure};
-use flotilla_leader_requests::leader::cutover::{QueueOffset, sends};
+use flotilla_leader_requests::leader::cutover::QueueOffset;
+use flotilla_leader_requests::leader::pull_route;
 use flotilla_leader_requests::queue_offsets;
 use flotilla_leader_requests::requests::admin::{KeyQuery, UNIQUE_KEY_MESSAGES_MAX};
 use flotilla_leader_requests::requests::offsets::QueueBound;
+use flotilla_leader_requests::requests::pull::PullRequest;
 use flotilla_request_handlers::aggregate;
 
 use super::pull::{own_pulled, pull_at};
@@ -70,7 +72,9 @@ pub(crate) async fn compare(
         true => Failure::new(ErrorKind::ReadFailed, error.to_string()),
         false => error.into(),
     };
-    let ours = own_pulled(sends::read(broker, (topic, queue), last, 1, None).await?)?;
+    // A pull that waits would return nothing at a follower that lags. This one asks the leader then.
+    let pull = PullRequest::internal(names::TOOLS_CONSUMER, topic, queue, last, 1);
+    let ours = own_pulled(pull_route::read(broker, pull).await?)?;
     match ours.messages.first().filter(|message| message.offset == last) {
         Some(ours) => find(source, topic, from, &Fingerprint::of(ours)?)
             .await

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use flotilla_api::message::{peek_properties, records};
 use flotilla_cluster_view::Broker;
-use flotilla_errors::Failure;
+use flotilla_errors::{ErrorKind, Failure};
 use flotilla_replica::entry_reader::{CopyOutcome, EntryReader};
 use flotilla_replica::{Replica, cold};
 use flotilla_state::{PopAck, light};
@@ -247,7 +247,18 @@ async fn pull_in_flight(broker: &Arc<Broker>, wanted: PullRequest) -> Result<Pul
     let queue_offset = wanted.queue_offset;
     let pulled = timeout(PULL_TIMEOUT, pull_route::read(broker, wanted));
     let late = |_| Err(Failure::Unavailable("timed out reading an earlier segment".to_owned()));
-    PulledMessages::decode(pulled.await.unwrap_or_else(late)?, queue_offset)
+    PulledMessages::decode(
+        pulled.await.unwrap_or_else(late).map_err(of_earlier_segment)?,
+        queue_offset,
+    )
+}
+
+/// An unreadable earlier segment must not end a pop, because other Raft groups may have messages for it.
+pub(super) fn of_earlier_segment(failure: Failure) -> Failure {
+    match failure.kind() {
+        ErrorKind::ReadFailed => Failure::Unavailable(failure.to_string()),
+        _ => failure,
+    }
 }
 
 /// Returns the message at a queue offset, or `None` if it has been removed.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::read::of_earlier_segment;
 use flotilla_cluster_view::Broker;
 use flotilla_errors::Failure;
 use flotilla_replica::Replica;
@@ -40,7 +41,7 @@ pub(super) async fn start_offset(
         Some(_) if is_young => Ok(first),
         Some(subscribed_ms) => {
             let found = queue_offsets::bound(broker, &pop_request.topic, queue, QueueBound::FirstSince(subscribed_ms));
-            Ok(found.await?.min(view.end))
+            Ok(found.await.map_err(of_earlier_segment)?.min(view.end))
         }
         None if is_young => {
             if view.end > 0 {
