@@ -337,7 +337,9 @@ fn a_trimmed_and_archived_log_is_restored_on_more_nodes() {
     sent.push((40, "keyed".to_owned()));
     for mib in FILLER_MIB {
         fill(&original, FILLER, mib, 1 << 20).expect("send");
-        // A restore point keeps the whole upload in which its log begins. This keeps each upload below the bound that follows.
+        // A restore point keeps the whole run of objects in which its log begins, and only a checkpoint ends a run. A restore point
+        // after the checkpoint interval takes one, which keeps each run below the bound that follows.
+        std::thread::sleep(Duration::from_secs(1));
         RestorePoint::take(&original.http(0)).expect("take a restore point");
     }
     wait::until("the first log file is removed", LIMIT, || {
