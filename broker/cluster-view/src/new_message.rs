@@ -30,6 +30,8 @@ pub struct NewMessage<'a> {
     pub is_batch: bool,
     /// Whether this is a later part of a batch that the topic's limits have admitted.
     pub is_continuation: bool,
+    /// The hash of the ordering key by which the queue was selected. The queue's Raft group then verifies the choice.
+    pub key_hash: Option<i32>,
     /// Creates a missing topic with this many queues, if the cluster's policy allows it.
     pub auto_create_queues: Option<u32>,
     /// Unless this node knows its queue, rejects the send if its topic is missing or not a lite topic.
@@ -74,6 +76,7 @@ impl<'a> NewMessage<'a> {
             body,
             is_batch: false,
             is_continuation: false,
+            key_hash: None,
             auto_create_queues: None,
             needs_lite_topic: false,
         }

@@ -95,11 +95,11 @@ pub async fn to_chosen_queue(
     let mut choice = with_deadline(deadline, choose_queue(broker, &message)).await?;
     loop {
         let (queue, time_left) = (choice.queue, remaining_time(deadline, Instant::now())?);
-        let (mut send, owned) = (
+        message.key_hash = choice.key_hash;
+        let (send, owned) = (
             SendRequest::new(&message, queue),
             RoutingKey::Queue(message.topic, queue),
         );
-        send.options.key_hash = choice.key_hash;
         let ticket = ticket.take().or_else(|| forward::ticket(owned, origin));
         let failure = match forward::send_to_owner(broker, owned, &send, origin, ticket, time_left).await {
             Err(failure) if choice.key_hash.is_some() && failure.kind() == ErrorKind::KeyMoved => failure,

@@ -30,6 +30,10 @@ fn header(request: &RemotingCommand) -> Result<SendMessageHeader<'_>, Failure> {
     )?)
 }
 
+fn key_hash(request: &RemotingCommand) -> Option<i32> {
+    request.fields.i64(KEY_HASH).and_then(|hash| i32::try_from(hash).ok())
+}
+
 /// Returns the retry limit in a consumer's request, unless its client is too old to mean it.
 pub fn retry_limit(client_version: i32, requested: Option<i32>) -> Option<i32> {
     requested.filter(|_| client_version >= VERSION_WITH_LIMIT)
@@ -58,6 +62,7 @@ pub fn decode(request: &RemotingCommand) -> Result<NewMessage<'_>, Failure> {
         body: &request.body,
         is_batch: header.is_batch(),
         is_continuation: false,
+        key_hash: key_hash(request),
         auto_create_queues: may_create.then(|| u32::try_from(header.default_topic_queues).unwrap_or_default()),
         needs_lite_topic: request.fields.contains(LIGHT_QUEUE),
     })
@@ -73,7 +78,7 @@ pub fn decode_forwarded(request: &RemotingCommand) -> Result<SendRequest<'_>, Fa
         options: SendOptions {
             is_batch: header.is_batch(),
             is_continuation: request.fields.contains(BATCH_CONTINUATION),
-            key_hash: request.fields.i64(KEY_HASH).and_then(|hash| i32::try_from(hash).ok()),
+            key_hash: key_hash(request),
         },
     })
 }

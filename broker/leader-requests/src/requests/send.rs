@@ -33,7 +33,7 @@ impl<'a> SendRequest<'a> {
             options: SendOptions {
                 is_batch: message.is_batch,
                 is_continuation: message.is_continuation,
-                key_hash: None,
+                key_hash: message.key_hash,
             },
         }
     }
