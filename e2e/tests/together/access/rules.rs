@@ -7,6 +7,7 @@ use flotilla_api::grpc::Code;
 use flotilla_api::message;
 use flotilla_api::remoting::codes::{request as codes, response};
 use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::headers::send::SendMessageHeader;
 use flotilla_bench::caller::Caller;
 use flotilla_e2e::client::{Client, commit_request, expect, pull_request, send_back_request, send_request};
 use flotilla_e2e::cluster::{Cluster, Shape, users};
@@ -18,7 +19,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
-use super::{ANN, SENT_WITHIN, put_rules, put_user, signer};
+use super::{ANN, BOB, SENT_WITHIN, put_rules, put_user, signer};
 
 const TOPIC: &str = "salary";
 
@@ -206,4 +207,42 @@ fn resolving_a_transaction_and_deleting_offsets_need_update_permission_and_are_a
         })?;
     }
     Ok(())
+}
+
+/// The sends of one socket read share the result of the last permission check.
+#[test]
+fn each_send_of_one_write_needs_its_own_permission() -> Result<()> {
+    let rules = json!([{ "resource": format!("Topic:{TOPIC}"), "actions": ["Pub"], "decision": "allow" }]);
+    let (cluster, node) = start(rules, &[])?;
+    cluster.http(node).create_topic("bonus", 1)?;
+    put_user(&cluster.http(node), BOB)?;
+    let send = |user, topic| {
+        let mut request = RemotingCommand::request(codes::SEND_MESSAGE_V2).with_body("paid");
+        let header = SendMessageHeader {
+            producer_group: "payroll",
+            topic,
+            default_topic: "TBW102",
+            ..SendMessageHeader::default()
+        };
+        header.encode(&mut request.fields, true);
+        signer(user).sign(&mut request);
+        request
+    };
+    let (allowed, denied) = (response::SUCCESS, response::NO_PERMISSION);
+    let sends = [
+        (ANN, TOPIC, allowed),
+        (ANN, "bonus", denied),
+        (ANN, "bonus", denied),
+        (ANN, TOPIC, allowed),
+        (BOB, TOPIC, denied),
+        ((ANN.0, BOB.1), TOPIC, denied),
+        (ANN, TOPIC, allowed),
+    ];
+    let mut client = Client::stall_tolerant(cluster.remoting(node))?;
+    let responses = client.call_together(sends.map(|(user, topic, _)| send(user, topic)).into())?;
+    let codes: Vec<i32> = responses.iter().map(|response| response.code).collect();
+    assert_eq!(codes, sends.map(|(.., code)| code));
+
+    put_rules(&cluster.http(node), ANN, json!([]))?;
+    expect(&client.call(send(ANN, TOPIC))?, &[denied])
 }
