@@ -1,4 +1,4 @@
-//! Rows G1 to G10: the cost of a message in the default configuration, with a topic that is spread over three Raft
+//! Rows G1 to G11: the cost of a message in the default configuration, with a topic that is spread over three Raft
 //! groups. A suffix such as `-9` names another number of groups.
 
 use std::collections::BTreeMap;
@@ -21,6 +21,8 @@ const ORDER_BYTES: usize = 400;
 enum Load {
     /// A closed loop of sends: connections, and requests in flight on each.
     Sends(usize, u32),
+    /// The same over gRPC.
+    GrpcSends(usize, u32),
     /// One message at a time. The value is the median latency rather than CPU time.
     Single,
     /// An open loop of this many sends per second. The value is the median latency.
@@ -60,6 +62,7 @@ pub(super) const ROWS: &[CostRow] = &[
     row("G8", 3, Load::Sends(8, 1), 300.0),
     row("G9", 3, Load::Rate(10_000), 4.8),
     row("G10", 3, Load::Orders, 315.0),
+    row("G11", 3, Load::GrpcSends(4, 64), 15.0),
     row("G2-1", 1, Load::Sends(4, 64), 8.5),
     row("G1-9", 9, Load::Sends(64, 1), 66.0),
     row("G2-9", 9, Load::Sends(4, 64), 23.0),
@@ -114,7 +117,9 @@ impl CostRow {
         let mut unit = "";
         for run in 0..runs.max(1) {
             let (report, mut details) = match self.load {
-                Load::Sends(connections, window) => self.sends(cluster, closed_loop(connections, window))?,
+                Load::Sends(connections, window) | Load::GrpcSends(connections, window) => {
+                    self.sends(cluster, closed_loop(connections, window))?
+                }
                 Load::Single => self.sends(cluster, closed_loop(1, 1))?,
                 Load::Rate(rate) => self.sends(cluster, traffic::steady(cluster, rate, seconds))?,
                 Load::Orders => self.sends(cluster, orders(cluster, "bench", seconds))?,
@@ -152,7 +157,11 @@ impl CostRow {
     }
 
     fn sends(&self, cluster: &LocalCluster, sending: SendArgs) -> anyhow::Result<(BenchReport, Details)> {
-        let sending = spread(cluster, self.groups, sending)?;
+        let mut sending = spread(cluster, self.groups, sending)?;
+        if matches!(self.load, Load::GrpcSends(..)) {
+            sending.grpc = true;
+            sending.target.address = cluster.addresses_from_leader(LocalCluster::grpc)?;
+        }
         let before = self.counters(cluster)?;
         let report = send(&sending)?;
         let details = before.per_message(&self.counters(cluster)?, report.messages_with_warmup);

@@ -12,6 +12,7 @@ const NAMES: &[(&str, &str)] = &[
     ("G8", "few-producers"),
     ("G9", "fixed-rate"),
     ("G10", "json"),
+    ("G11", "grpc-pipelined"),
     ("G2-1", "pipelined-1"),
     ("G1-9", "synchronous-9"),
     ("G2-9", "pipelined-9"),
