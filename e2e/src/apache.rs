@@ -75,6 +75,8 @@ pub enum Edition {
     Current,
     /// The newest version, with three members for each broker name.
     DLedger,
+    /// The newest version, with two slaves for each master, which waits for one of them.
+    SynchronousMaster,
     /// RocketMQ 4, with masters only.
     Old,
     /// RocketMQ 5 with `plain_acl.yml`, with masters only.
@@ -216,7 +218,7 @@ impl ApacheCluster {
         let version = match edition {
             Edition::Old => OLD_VERSION,
             Edition::PlainAcl => PLAIN_ACL_VERSION,
-            Edition::Current | Edition::DLedger => NEWEST_VERSION,
+            Edition::Current | Edition::DLedger | Edition::SynchronousMaster => NEWEST_VERSION,
         };
         let settings = format!("{TEST_SETTINGS}{settings}");
         Self::launch(edition, Java::apache(version)?, &settings, masters, has_users)
@@ -225,6 +227,17 @@ impl ApacheCluster {
     /// Starts one broker name with three DLedger members, and RocketMQ's default file sizes and flushing.
     pub(crate) fn start_for_benchmark(java: Java) -> Result<Self> {
         Self::launch(Edition::DLedger, java.for_benchmark(), BENCHMARK_SETTINGS, 1, false)
+    }
+
+    /// Starts a master and two slaves that require authentication, with RocketMQ's default file sizes and flushing.
+    pub(crate) fn start_synchronous_master(java: Java) -> Result<Self> {
+        Self::launch(
+            Edition::SynchronousMaster,
+            java.for_benchmark(),
+            BENCHMARK_SETTINGS,
+            1,
+            true,
+        )
     }
 
     /// `tuning` is added to the settings of every broker.
@@ -262,7 +275,11 @@ impl ApacheCluster {
     fn configure_members(&mut self, master: usize, tuning: &str) -> Result<Vec<Server>> {
         let (name, count) = (
             broker_name(master),
-            if self.edition == Edition::DLedger { 3 } else { 1 },
+            if matches!(self.edition, Edition::DLedger | Edition::SynchronousMaster) {
+                3
+            } else {
+                1
+            },
         );
         let ports: Vec<Ports> = (0..count).map(|_| self.ports.node()).collect::<Result<_>>()?;
         let peers = ports.iter().enumerate();
@@ -284,6 +301,11 @@ impl ApacheCluster {
                 settings += &format!(
                     "enableDLegerCommitLog=true\ndLegerGroup={name}\ndLegerSelfId=n{member}\ndLegerPeers={peers}\n"
                 );
+            }
+            if self.edition == Edition::SynchronousMaster {
+                let role = if member == 0 { "SYNC_MASTER" } else { "SLAVE" };
+                // Without the last two, the master waits for no slave.
+                settings += &format!("brokerId={member}\nbrokerRole={role}\ntotalReplicas=3\ninSyncReplicas=2\n");
             }
             if self.has_users {
                 settings += &user_settings(self.edition, &home)?;

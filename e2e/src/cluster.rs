@@ -73,7 +73,7 @@ impl Cluster {
         Shape::of(nodes).steady_leaders().start()
     }
 
-    fn of(shape: Shape, program: Option<&Path>, variables: Environment) -> Result<Self> {
+    pub(crate) fn of(shape: Shape, program: Option<&Path>, variables: Environment) -> Result<Self> {
         let mut cluster = Self::configured(shape, variables)?;
         if let Some(program) = program {
             cluster.controllers.iter_mut().for_each(|one| one.set_program(program));

@@ -4,9 +4,10 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 
+use super::full_load::{self, FullLoadRun};
 use super::generator::Generator;
 use super::{Load, QUEUES, REPLICAS, Run, Servers};
-use crate::cluster::{Cluster, Shape};
+use crate::cluster::{ADMINS_PASSWORD, Cluster, Shape};
 use crate::java::Java;
 use crate::resources::Usage;
 
@@ -20,21 +21,48 @@ pub(super) struct FlotillaCluster {
 }
 
 impl FlotillaCluster {
-    /// Starts three nodes in the default configuration. They divide the cores as in `flotilla bench matrix`.
+    /// Starts three nodes in the default configuration.
     pub(super) fn start(java: &Java) -> Result<Self> {
-        let threads = (std::thread::available_parallelism()?.get() / REPLICAS).max(1);
-        let cluster = Shape::of(REPLICAS).controllers(1).start_with_environment(vec![
-            ("TOKIO_WORKER_THREADS", threads.to_string()),
-            ("FLOTILLA_LOG_FILE_BYTES", LOG_FILE_BYTES.to_string()),
-        ])?;
+        let cluster = Shape::of(REPLICAS)
+            .controllers(1)
+            .start_with_environment(environment()?)?;
+        Self::with_generator(java, cluster, (TOPIC, QUEUES), None)
+    }
+
+    /// Starts three nodes of a binary for the full load, with authentication.
+    pub(super) fn start_with_users(java: &Java, program: &Path) -> Result<Self> {
+        let cluster = Cluster::of(Shape::of(REPLICAS).controllers(1).auth(), Some(program), environment()?)?;
+        let topic = (full_load::TOPIC, full_load::QUEUES);
+        Self::with_generator(java, cluster, topic, Some(("admin", ADMINS_PASSWORD)))
+    }
+
+    fn with_generator(
+        java: &Java,
+        cluster: Cluster,
+        (topic, queues): (&str, u32),
+        user: Option<(&str, &str)>,
+    ) -> Result<Self> {
         cluster.await_preferred_leaders()?;
-        cluster.http(0).create_topic(TOPIC, QUEUES)?;
+        cluster.http(0).create_topic(topic, queues)?;
         let nodes = cluster.nodes().iter();
         let pids = nodes.map(|node| Ok(Usage::of(&cluster, &node.name)?.pid));
         let pids: Vec<u32> = pids.collect::<Result<_>>()?;
-        let generator = Generator::start(java, cluster.folder(), "rocketmq", cluster.name_servers(), &pids)?;
+        let generator = Generator::start(java, cluster.folder(), "rocketmq", cluster.name_servers(), &pids, user)?;
         Ok(Self { generator, cluster })
     }
+
+    pub(super) fn full_load(&self, seconds: f64) -> Result<FullLoadRun> {
+        self.generator.full_load(seconds)
+    }
+}
+
+/// The nodes divide the cores as in `flotilla bench matrix`.
+fn environment() -> Result<Vec<(&'static str, String)>> {
+    let threads = (std::thread::available_parallelism()?.get() / REPLICAS).max(1);
+    Ok(vec![
+        ("TOKIO_WORKER_THREADS", threads.to_string()),
+        ("FLOTILLA_LOG_FILE_BYTES", LOG_FILE_BYTES.to_string()),
+    ])
 }
 
 impl Servers for FlotillaCluster {

@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use flotilla_bench::Body;
+use serde::de::DeserializeOwned;
 
+use super::full_load::{self, FullLoadRun};
 use super::{Load, Run};
 use crate::client_process::Dialogue;
 use crate::java::Java;
@@ -23,8 +25,16 @@ const ORDERS: usize = 100_000;
 pub(super) struct Generator(Dialogue);
 
 impl Generator {
-    /// Starts the generator with the `client` named `kafka` or `rocketmq`, and waits until it is ready.
-    pub(super) fn start(java: &Java, home: &Path, client: &str, servers: String, pids: &[u32]) -> Result<Self> {
+    /// Starts the generator with the `client` named `kafka` or `rocketmq`, and waits until it is ready. `user` has a name and
+    /// a password.
+    pub(super) fn start(
+        java: &Java,
+        home: &Path,
+        client: &str,
+        servers: String,
+        pids: &[u32],
+        user: Option<(&str, &str)>,
+    ) -> Result<Self> {
         let mut orders = vec![b'\n'; ORDERS * (ORDER_BYTES + 1)];
         for line in orders.chunks_mut(ORDER_BYTES + 1) {
             Body::Json.fill(&mut line[..ORDER_BYTES]);
@@ -32,12 +42,15 @@ impl Generator {
         let file = home.join("orders");
         fs::write(&file, orders)?;
         let pids: Vec<String> = pids.iter().map(u32::to_string).collect();
-        let properties = [
+        let mut properties = vec![
             ("client", client.to_owned()),
             ("servers", servers),
             ("pids", pids.join(",")),
             ("orders", file.display().to_string()),
         ];
+        if let Some((name, password)) = user {
+            properties.extend([("user", name.to_owned()), ("password", password.to_owned())]);
+        }
         let mut command = java.command("Load", home, &properties)?;
         let generator = Self(Dialogue::spawn(&mut command, &home.join("load.stderr"))?);
         generator.await_line("ready", TIMEOUT)?;
@@ -58,6 +71,15 @@ impl Generator {
             ),
             Load::Paced(rate) => format!("paced {topic} {seconds} {rate}"),
         })?;
+        self.result(seconds)
+    }
+
+    pub(super) fn full_load(&self, seconds: f64) -> Result<FullLoadRun> {
+        self.0.tell(&format!("full {} {seconds}", full_load::TOPIC))?;
+        self.result(seconds)
+    }
+
+    fn result<T: DeserializeOwned>(&self, seconds: f64) -> Result<T> {
         let result = self.await_line("result ", TIMEOUT + Duration::from_secs_f64(seconds))?;
         serde_json::from_str(&result).with_context(|| format!("invalid result of the load generator: {result}"))
     }

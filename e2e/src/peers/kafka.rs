@@ -6,6 +6,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use tempfile::TempDir;
 
+use super::full_load::FullLoadRun;
 use super::generator::Generator;
 use super::{Load, REPLICAS, Run, Servers};
 use crate::client_process::ClientProcess;
@@ -70,13 +71,19 @@ impl KafkaCluster {
             servers.push(ClientProcess::spawn(&mut command, &file.with_extension("stderr"), log)?);
         }
         let pids: Vec<u32> = servers.iter().map(ClientProcess::id).collect();
-        let generator = Generator::start(java, home, "kafka", addresses.join(","), &pids);
+        let generator = Generator::start(java, home, "kafka", addresses.join(","), &pids, None);
         Ok(Self {
             generator: generator.with_context(|| errors_of(&servers))?,
             servers,
             _ports: reserved,
             directory,
         })
+    }
+
+    pub(super) fn full_load(&self, seconds: f64) -> Result<FullLoadRun> {
+        self.generator
+            .full_load(seconds)
+            .with_context(|| errors_of(&self.servers))
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod chart;
 mod flotilla;
+mod full_load;
 mod generator;
 mod kafka;
 mod page;
@@ -63,6 +64,18 @@ pub struct Arguments {
     /// Also replace the results in docs/speed.md, and its chart.
     #[arg(long)]
     docs: bool,
+    /// Instead of the other workloads, run a producer at full speed and a consumer for this many seconds.
+    #[arg(long, value_name = "SECONDS", conflicts_with_all = ["docs", "seconds", "warmup", "cold"], value_parser = clap::value_parser!(u32).range(2..))]
+    full_load: Option<u32>,
+    /// Also run the full load on this Flotilla binary. Can be repeated.
+    #[arg(long, value_name = "PROGRAM", requires = "full_load")]
+    against: Vec<PathBuf>,
+}
+
+impl Arguments {
+    fn runs_peer(&self, name: PeerName) -> bool {
+        self.only.is_none_or(|only| only == name)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -193,12 +206,18 @@ impl System {
 
 /// Measures all systems and writes the results.
 pub fn run(arguments: &Arguments) -> Result<()> {
-    let runs_peer = |name| arguments.only.is_none_or(|only| only == name);
-    // Install everything first, so that a failure does not come after the measurements.
-    let kafka_java = runs_peer(PeerName::Kafka).then(|| Java::peers(kafka::VERSION));
-    let rocketmq_java = runs_peer(PeerName::Rocketmq).then(|| Java::apache(NEWEST_VERSION));
-    let (kafka_java, rocketmq_java) = (kafka_java.transpose()?, rocketmq_java.transpose()?);
     fs::create_dir_all(&arguments.out)?;
+    if let Some(seconds) = arguments.full_load {
+        return full_load::run(arguments, seconds);
+    }
+    // Install everything first, so that a failure does not come after the measurements.
+    let kafka_java = arguments
+        .runs_peer(PeerName::Kafka)
+        .then(|| Java::peers(kafka::VERSION));
+    let rocketmq_java = arguments
+        .runs_peer(PeerName::Rocketmq)
+        .then(|| Java::apache(NEWEST_VERSION));
+    let (kafka_java, rocketmq_java) = (kafka_java.transpose()?, rocketmq_java.transpose()?);
     let kafka_name = |settings: &str| format!("Kafka {}, {settings}", kafka::VERSION);
     let mut systems = [
         System::new(format!("Flotilla {}", env!("CARGO_PKG_VERSION")), "quorum fsync"),

@@ -1,7 +1,12 @@
 package flotilla.peers;
 
+import java.util.function.Consumer;
+
 /** One producer and one consumer of a topic. A new consumer continues where the last one stopped. */
 interface Clients extends AutoCloseable {
-    /** Sends a message without waiting for its acknowledgement. */
-    void send(byte[] body, Runnable onFailure) throws Exception;
+    /** The topic whose producers batch their messages. */
+    String BATCHED = "batched";
+
+    /** Sends a message without waiting, and later tells `onResult` whether it was acknowledged. */
+    void send(byte[] body, Consumer<Boolean> onResult) throws Exception;
 }

@@ -15,10 +15,11 @@ import org.apache.kafka.common.errors.WakeupException;
 import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 import org.apache.kafka.common.serialization.ByteArraySerializer;
 
-/** Kafka's producer and consumer. A topic's name selects the configuration: `fsynced`, `cached` or `compressed`. */
+/** Kafka's producer and consumer. A topic's name selects the configuration: `fsynced`, `cached`, `compressed` or `batched`. */
 final class KafkaClients implements Clients {
     private static final short REPLICAS = 3;
     private static final int PARTITIONS = 8;
+    private static final int BATCHED_PARTITIONS = 18;
     /** Marks the topics that are consumed. The others hold the backlog of the closed loops. */
     private static final String CONSUMED = "-consumed";
 
@@ -68,6 +69,7 @@ final class KafkaClients implements Clients {
                 topics.add(new NewTopic(name, PARTITIONS, REPLICAS).configs(configs));
                 topics.add(new NewTopic(name + CONSUMED, PARTITIONS, REPLICAS).configs(configs));
             });
+            topics.add(new NewTopic(BATCHED + CONSUMED, BATCHED_PARTITIONS, REPLICAS).configs(cached));
             admin.createTopics(topics).all().get();
         }
     }
@@ -83,6 +85,9 @@ final class KafkaClients implements Clients {
             // Compression works on batches, so this producer waits as long as by default.
             settings.put("compression.type", "lz4");
             settings.put("linger.ms", "5");
+        } else if (configuration.equals(BATCHED)) {
+            // The default holds only 15 messages of the full load.
+            settings.put("batch.size", String.valueOf(1 << 20));
         } else {
             // The default would add to every latency. Waiting records still form batches.
             settings.put("linger.ms", "0");
@@ -91,12 +96,8 @@ final class KafkaClients implements Clients {
     }
 
     @Override
-    public void send(byte[] body, Runnable onFailure) {
-        producer.send(new ProducerRecord<>(topic, body), (metadata, error) -> {
-            if (error != null) {
-                onFailure.run();
-            }
-        });
+    public void send(byte[] body, Consumer<Boolean> onResult) {
+        producer.send(new ProducerRecord<>(topic, body), (metadata, error) -> onResult.accept(error == null));
     }
 
     @Override

@@ -8,17 +8,20 @@ import java.nio.file.Path;
 import java.util.List;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.atomic.AtomicLong;
+import java.util.function.Consumer;
 import java.util.function.Supplier;
 
 /**
  * The load generator of `make bench-peers`. It stays running between runs, so that its JVM is warm.
  *
  * <p>Properties: `client` (`kafka` or `rocketmq`), the `servers` to connect to, their `pids`, and a file of `orders`, one
- * per line. It prints `ready`. Each input line is then one run, which prints `result` and a JSON object:
+ * per line. RocketMQ's clients also take a `user` and a `password`. It prints `ready`. Each input line is then one run,
+ * which prints `result` and a JSON object:
  *
  * <ul>
  *   <li>`closed TOPIC SECONDS PRODUCERS WINDOW BODY`, for Kafka only. BODY is `random` or `json`.
  *   <li>`paced TOPIC SECONDS RATE`
+ *   <li>`full TOPIC SECONDS`, which must be the last run, because its clients keep running.
  * </ul>
  */
 public final class Load {
@@ -44,10 +47,12 @@ public final class Load {
                 if (words[0].equals("closed")) {
                     Supplier<byte[]> bodies = words[5].equals("json") ? orders : Load::randomBytes;
                     result = closedLoop.run(topic, seconds, Integer.parseInt(words[3]), Integer.parseInt(words[4]), bodies);
+                } else if (words[0].equals("full")) {
+                    FullLoad load = new FullLoad();
+                    result = load.run(connect(isKafka, topic, load::received), seconds);
                 } else {
                     PacedLoad load = new PacedLoad(Integer.parseInt(words[3]), orders);
-                    try (Clients clients =
-                        isKafka ? new KafkaClients(topic, load::received) : new RocketMqClients(topic, load::received)) {
+                    try (Clients clients = connect(isKafka, topic, load::received)) {
                         result = load.run(clients, seconds);
                     }
                 }
@@ -58,6 +63,10 @@ public final class Load {
             error.printStackTrace();
             System.exit(1);
         }
+    }
+
+    private static Clients connect(boolean isKafka, String topic, Consumer<byte[]> receiver) throws Exception {
+        return isKafka ? new KafkaClients(topic, receiver) : new RocketMqClients(topic, receiver);
     }
 
     private static byte[] randomBytes() {

@@ -6,15 +6,23 @@ import java.util.concurrent.atomic.LongAdder;
 
 /** The latencies of messages, and the servers' CPU time, since it was created. */
 final class Measurement {
-    /** The latency histogram covers 10 s in buckets of 10 microseconds. */
-    private static final int BUCKET_NANOS = 10_000;
     private static final int BUCKETS = 1_000_000;
 
+    private final int bucketNanos;
     private final AtomicLongArray latencies = new AtomicLongArray(BUCKETS);
     private final LongAdder completed = new LongAdder();
     private final LongAdder failed = new LongAdder();
     private final long cpuBefore = serverNanos();
     private final long begin = System.nanoTime();
+
+    /** Its latency histogram covers 10 s in buckets of 10 microseconds. */
+    Measurement() {
+        this(10_000);
+    }
+
+    Measurement(int bucketNanos) {
+        this.bucketNanos = bucketNanos;
+    }
 
     private static long serverNanos() {
         long nanos = 0;
@@ -27,7 +35,7 @@ final class Measurement {
 
     /** Counts a message whose latency runs from `start` until now. */
     void complete(long start) {
-        latencies.incrementAndGet((int) Math.min(BUCKETS - 1, (System.nanoTime() - start) / BUCKET_NANOS));
+        latencies.incrementAndGet((int) Math.min(BUCKETS - 1, (System.nanoTime() - start) / bucketNanos));
         completed.increment();
     }
 
@@ -63,6 +71,6 @@ final class Measurement {
             bucket++;
             seen += latencies.get(bucket);
         }
-        return (bucket + 0.5) * BUCKET_NANOS / 1e6;
+        return (bucket + 0.5) * bucketNanos / 1e6;
     }
 }

@@ -55,9 +55,11 @@ final class PacedLoad {
             if (pending.put(key, due) != null) {
                 throw new IllegalStateException("the consumer is behind by all orders of the file");
             }
-            clients.send(body, () -> {
-                measurement.fail();
-                pending.remove(key);
+            clients.send(body, isStored -> {
+                if (!isStored) {
+                    measurement.fail();
+                    pending.remove(key);
+                }
             });
         }
         long end = System.nanoTime();

@@ -1,0 +1,62 @@
+package flotilla.peers;
+
+import java.nio.ByteBuffer;
+import java.util.Locale;
+import java.util.concurrent.Semaphore;
+import java.util.concurrent.ThreadLocalRandom;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.LongAdder;
+
+/**
+ * Sends as fast as the servers acknowledge, while one consumer receives. Only the second half of a run is measured, when
+ * the JVMs have compiled their code and any backlog has built up.
+ */
+final class FullLoad {
+    private static final int BODY_BYTES = 1024;
+    private static final int IN_FLIGHT_MAX = 16 * 1024;
+    /** A consumer that falls behind has latencies of minutes. */
+    private static final int BUCKET_NANOS = 1_000_000;
+
+    private final Semaphore window = new Semaphore(IN_FLIGHT_MAX);
+    private final LongAdder acknowledged = new LongAdder();
+    private volatile Measurement measurement = new Measurement(BUCKET_NANOS);
+
+    void received(byte[] body) {
+        measurement.complete(ByteBuffer.wrap(body).getLong());
+    }
+
+    /** Returns the consumer's result, and the rate of acknowledged sends. */
+    String run(Clients clients, double seconds) throws Exception {
+        send(clients, seconds / 2);
+        long earlierErrors = measurement.errors();
+        measurement = new Measurement(BUCKET_NANOS);
+        long before = acknowledged.sum();
+        send(clients, seconds / 2);
+        double rate = (acknowledged.sum() - before) / (seconds / 2);
+        return String.format(
+            Locale.ROOT, "{\"sent_per_second\":%f,\"consumed\":%s}", rate, measurement.result(0, earlierErrors));
+    }
+
+    private void send(Clients clients, double seconds) throws Exception {
+        long end = System.nanoTime() + (long) (seconds * 1e9);
+        while (end - System.nanoTime() > 0 && window.tryAcquire(end - System.nanoTime(), TimeUnit.NANOSECONDS)) {
+            clients.send(body(), isStored -> {
+                if (isStored) {
+                    acknowledged.increment();
+                } else {
+                    measurement.fail();
+                }
+                window.release();
+            });
+        }
+    }
+
+    /** Returns the time, followed by random bytes up to half of the body, and zeros. */
+    private static byte[] body() {
+        ByteBuffer body = ByteBuffer.allocate(BODY_BYTES).putLong(System.nanoTime());
+        while (body.position() < BODY_BYTES / 2) {
+            body.putLong(ThreadLocalRandom.current().nextLong());
+        }
+        return body.array();
+    }
+}
