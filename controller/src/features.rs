@@ -128,6 +128,8 @@ pub enum Feature {
     /// The commands and calls for consumers and producers that fail: retries of pops on disk, attempts that are not charged,
     /// the recorded topics of consumer groups, and the repair of offsets and transactions.
     FailingConsumers,
+    /// The command and the field with which a node stores the offset of a pull after that pull has returned.
+    DeferredOffsets,
 }
 
 impl Feature {
@@ -184,7 +186,8 @@ impl Feature {
             | Self::LightResets
             | Self::KnownDeadLetters
             | Self::FailoverRoutes
-            | Self::FailingConsumers => 5,
+            | Self::FailingConsumers
+            | Self::DeferredOffsets => 5,
         }
     }
 }
@@ -239,6 +242,7 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
     ("pop discount", "1", Feature::FailingConsumers),
     ("forget offsets", "1", Feature::FailingConsumers),
     ("set checks", "1", Feature::FailingConsumers),
+    ("advance offset", "1", Feature::DeferredOffsets),
     ("skip offsets", "1", Feature::OffsetGaps),
     ("compact", "1", Feature::Compaction),
     ("survivor", "1", Feature::Compaction),
@@ -387,6 +391,11 @@ pub const SINCE: &[(&str, &str, Feature)] = &[
         "fields that nodes add to a request",
         "orWaiting",
         Feature::FailingConsumers,
+    ),
+    (
+        "fields that nodes add to a request",
+        "replacesOffset",
+        Feature::DeferredOffsets,
     ),
     (COMMANDS, "record_topic_uses", Feature::FailingConsumers),
     ("fields of a consumer group", "topics", Feature::FailingConsumers),

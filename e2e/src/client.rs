@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use flotilla_api::message;
 use flotilla_api::remoting::frame::RemotingCommand;
+use flotilla_api::remoting::headers::pull::SYS_COMMIT_OFFSET;
 use flotilla_api::remoting::signature::Signer;
 use flotilla_client::blocking::{self, BlockingClient};
 
@@ -314,6 +315,14 @@ pub fn pull_request(topic: &str, queue: i64, offset: i64, timeout: Duration) -> 
         .with_field("subscription", "*")
         .with_field("subVersion", "0")
         .with_field("expressionType", "TAG")
+}
+
+/// Adds a consumer offset to a pull, as push consumers do.
+pub fn with_offset(mut pull: RemotingCommand, offset: i64) -> RemotingCommand {
+    let flags = pull.fields.i64("sysFlag").unwrap_or_default();
+    pull.fields.set("sysFlag", flags | i64::from(SYS_COMMIT_OFFSET));
+    pull.fields.set("commitOffset", offset);
+    pull
 }
 
 /// Builds a request for the end offset ([`GET_MAX_OFFSET`]) or start offset ([`GET_MIN_OFFSET`]) of a queue.

@@ -3,6 +3,7 @@
 
 pub mod ack_bundles;
 pub mod connection_table;
+pub mod deferred_offsets;
 pub mod delivery_credit;
 pub mod filters;
 pub mod incoming;
@@ -55,6 +56,8 @@ pub struct Clients {
     pub light_sets: light::ClientSets,
     /// One-way offset commits that are not stored yet.
     pub pending_commits: Arc<pending_commits::PendingCommits>,
+    /// The consumer offsets of pulls that are not stored yet.
+    pub deferred_offsets: deferred_offsets::DeferredOffsets,
     /// Serializes pops from one queue.
     pub pop_turns: pop_turns::PopTurns,
     /// The Raft group that pops try first.
@@ -98,6 +101,7 @@ impl Clients {
             light_sessions: Arc::default(),
             light_sets: light::ClientSets::default(),
             pending_commits: Arc::default(),
+            deferred_offsets: deferred_offsets::DeferredOffsets::default(),
             pop_turns: pop_turns::PopTurns::default(),
             pop_target: pop_target::PopTarget::default(),
             filters: filters::CompiledFilters::default(),

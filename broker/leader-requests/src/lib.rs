@@ -8,6 +8,7 @@ pub mod bundle;
 pub mod forward;
 pub mod leader;
 pub mod members;
+pub mod pull_commits;
 pub mod queue_offsets;
 pub mod remoting;
 pub mod requests;

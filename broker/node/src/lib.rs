@@ -41,6 +41,7 @@ use flotilla_controller::features::{self, BinaryVersion, WrongLevel};
 use flotilla_controller::feed::Feed;
 use flotilla_controller::protocol::{Status, cluster_id_bytes};
 use flotilla_controller::state::Refusal;
+use flotilla_leader_requests::pull_commits;
 use flotilla_process::clock::Clock;
 use flotilla_process::metrics::Metrics;
 use flotilla_process::readiness::Readiness;
@@ -66,6 +67,8 @@ pub use peer_handler::NodePeerHandler;
 
 /// How long a graceful shutdown waits for leadership transfers.
 const TRANSFER_WAIT_MAX: Duration = Duration::from_secs(5);
+/// How long a graceful shutdown waits for the consumer offsets of the last pulls to be stored.
+const OFFSETS_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How long a node with local metadata waits for the controllers to confirm their cluster.
 const CLUSTER_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval at which a graceful shutdown checks whether clients and other nodes have left.
@@ -324,6 +327,10 @@ impl Node {
             self.resign().await;
         }
         self.clients.stop("client ports").await;
+        let flushed = timeout(OFFSETS_WAIT_MAX, pull_commits::flush_all(&self.broker, None));
+        if flushed.await.is_err() {
+            info!("timed out storing the consumer offsets of the last pulls; their messages may be redelivered");
+        }
         self.replicas.stop("replicas").await;
         self.tasks.stop("tasks").await;
         info!(node_id = self.broker.node, "stopped");

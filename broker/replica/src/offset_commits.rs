@@ -57,10 +57,20 @@ struct PendingOffset {
 }
 
 impl OffsetCommits {
-    /// Commits an offset and returns the outcome. If `urgent`, the batch is proposed immediately.
-    pub async fn commit(replica: &Arc<Replica>, update: OffsetUpdate, urgent: bool) -> Result<(), Failure> {
+    /// Commits an offset and returns the outcome. With `replaces`, the commit has an effect only if that is the stored offset. If
+    /// `urgent`, the batch is proposed immediately.
+    pub async fn commit(
+        replica: &Arc<Replica>,
+        update: OffsetUpdate,
+        replaces: Option<i64>,
+        urgent: bool,
+    ) -> Result<(), Failure> {
         let topic = (update.topic.clone(), topic_id(replica, &update.topic));
-        let frame = Command::UpdateConsumerOffsets(vec![update]).encode();
+        let command = match replaces {
+            Some(from) => Command::AdvanceOffset { update, from },
+            None => Command::UpdateConsumerOffsets(vec![update]),
+        };
+        let frame = command.encode();
         let commits = &replica.offset_commits;
         let (responder, outcome) = oneshot::channel();
         let count = {

@@ -9,7 +9,7 @@ use flotilla_errors::{Failure, check_group};
 use flotilla_leader_requests::forward::Idempotency;
 use flotilla_leader_requests::leader::light_scope::is_lmq;
 use flotilla_leader_requests::requests::offsets::{CommitOutcome, OffsetCommit, OffsetKey, OffsetQuery};
-use flotilla_leader_requests::{forward, queue_offsets};
+use flotilla_leader_requests::{forward, pull_commits, queue_offsets};
 use tokio::time::Instant;
 
 use crate::light::lmq;
@@ -28,6 +28,7 @@ pub async fn query(broker: &Arc<Broker>, query: OffsetQuery<'_>, origin: &Origin
             .known_topics
             .record_start(consumer_queue(key), topic.id, None);
     }
+    pull_commits::flush(broker, key).await;
     queue_offsets::consumer_offset(broker, query).await
 }
 
@@ -54,6 +55,7 @@ pub async fn store(broker: &Arc<Broker>, commit: &OffsetCommit<'_>, origin: &Ori
         broker.pulled_queues.renew(queue, connection.id, Instant::now());
     }
     consumer_groups::ensure_exists(broker, key.consumer_group, false).await;
+    pull_commits::supersede(broker, commit).await;
     forward::to_owner(broker, key.owner(), commit, origin, Idempotency::NonIdempotent).await
 }
 

@@ -16,8 +16,10 @@ use flotilla_errors::{ErrorKind, Failure};
 use flotilla_leader_requests::forward::{self, Idempotency};
 use flotilla_leader_requests::leader::heartbeat::{membership_change, valid_subscriptions, validate};
 use flotilla_leader_requests::members::membership;
+use flotilla_leader_requests::pull_commits;
 use flotilla_leader_requests::requests::membership::{Heartbeat, Unregister};
 use flotilla_replica::Replica;
+use futures_util::future::join;
 use futures_util::future::join_all;
 use tokio::sync::Semaphore;
 
@@ -191,7 +193,9 @@ pub async fn unregister(broker: &Arc<Broker>, request: Unregister, origin: &Orig
     let (broker, origin) = (Arc::clone(broker), origin.clone());
     run_to_completion(async move {
         let coordinator = RoutingKey::Members(&group);
-        forward::to_owner(&broker, coordinator, &request, &origin, Idempotency::NonIdempotent).await
+        let left = forward::to_owner(&broker, coordinator, &request, &origin, Idempotency::NonIdempotent);
+        // The members that take over its queues start at the stored offsets.
+        join(pull_commits::flush_all(&broker, Some(&group)), left).await.1
     })
     .await
 }

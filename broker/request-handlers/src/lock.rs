@@ -14,8 +14,10 @@ use flotilla_cluster_view::{Broker, Origin, RoutingKey};
 use flotilla_errors::Failure;
 use flotilla_leader_requests::forward::{self, Idempotency};
 use flotilla_leader_requests::leader::lock::decode;
+use flotilla_leader_requests::pull_commits;
+use flotilla_leader_requests::requests::offsets::OffsetKey;
 use flotilla_leader_requests::requests::queue_number;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use tokio::time::Instant;
 
 /// Clients time out after one second. Locks that were granted must not wait longer for Raft groups without a leader.
@@ -37,10 +39,10 @@ pub async fn route(
         ..
     } = decode(request)?;
     let mut parts: BTreeMap<u16, Vec<MessageQueue>> = BTreeMap::new();
-    for queue in queues {
+    for queue in &queues {
         // A queue that does not exist cannot be locked.
-        if let Some(group) = broker.directory.owner(routing_key(&queue)) {
-            parts.entry(group).or_default().push(queue);
+        if let Some(group) = broker.directory.owner(routing_key(queue)) {
+            parts.entry(group).or_default().push(queue.clone());
         }
     }
     let fan_out = LockFanOut {
@@ -57,8 +59,14 @@ pub async fn route(
         .into_iter()
         .map(|(group, queues)| fan_out.send_part(group, queues));
     let parts: Vec<_> = parts.collect();
+    // The next holder starts at the stored offset, so that goes to the leader first. The unlock does not wait for it, because the
+    // client's next lock would overtake it.
+    let released = queues.iter().filter(|_| request.code == codes::UNLOCK_BATCH_MQ);
+    let keys = released.map(|queue| OffsetKey::new(&fan_out.consumer_group, &queue.topic, queue_number(queue.queue)));
+    let flushes: Vec<_> = keys.map(|key| pull_commits::flush(broker, key)).collect();
+    let (_, parts) = join(join_all(flushes), join_all(parts)).await;
     let (mut held, mut failure, mut is_transient) = (Vec::new(), None, false);
-    for (group, responses) in raft_groups.into_iter().zip(join_all(parts).await) {
+    for (group, responses) in raft_groups.into_iter().zip(parts) {
         for response in responses {
             match response {
                 Ok(response) if request.code == codes::LOCK_BATCH_MQ && response.code == response::SUCCESS => {

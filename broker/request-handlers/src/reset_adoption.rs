@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use flotilla_cluster_view::{Broker, Origin};
 use flotilla_leader_requests::forward::{self, Idempotency};
+use flotilla_leader_requests::pull_commits;
 use flotilla_leader_requests::requests::offsets::{OffsetCommit, OffsetKey};
 use tokio::time::{Instant, sleep};
 
@@ -33,6 +34,7 @@ async fn end(broker: &Arc<Broker>, key: OffsetKey<'_>, target: i64, origin: &Ori
         ends_reset: true,
         ..OffsetCommit::new(key, target)
     };
+    pull_commits::supersede(broker, &commit).await;
     // After a failure the consumer is redirected again, which retries this.
     let committed = forward::to_owner(broker, key.owner(), &commit, origin, Idempotency::NonIdempotent).await;
     let Some(replica) = broker.replica_of(key.owner()) else {

@@ -2,6 +2,7 @@
 
 use flotilla_api::limits as api;
 use flotilla_config::Settings;
+use flotilla_connected_clients::deferred_offsets::DEFERRED_OFFSETS_MAX;
 use flotilla_connected_clients::pending_commits::PENDING_COMMITS_MAX;
 use flotilla_controller::state::limits as cluster;
 use flotilla_http::metrics::BACKLOGS_MAX;
@@ -47,6 +48,10 @@ pub fn table() -> String {
                 (
                     "One-way offset commits being retried per node",
                     count(PENDING_COMMITS_MAX),
+                ),
+                (
+                    "Queues of all groups per node whose pulls do not wait for their offsets",
+                    count(DEFERRED_OFFSETS_MAX),
                 ),
                 ("Subscribed topics per group", count(group::SUBSCRIPTIONS_PER_GROUP_MAX)),
                 (

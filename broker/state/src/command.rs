@@ -79,6 +79,7 @@ pub(super) const KIND_COPY_POP_PAGES: u8 = 75;
 pub(super) const KIND_POP_DISCOUNT: u8 = 76;
 pub(super) const KIND_FORGET_OFFSETS: u8 = 77;
 pub(super) const KIND_SET_CHECKS: u8 = 78;
+pub(super) const KIND_ADVANCE_OFFSET: u8 = 79;
 
 /// One consumer offset to store.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,6 +114,8 @@ pub enum Command {
     /// Stores consumer offsets. Offsets for unknown topics or queues are skipped; the command is rejected if none
     /// remain.
     UpdateConsumerOffsets(Vec<OffsetUpdate>),
+    /// Stores the consumer offset of a pull, unless the stored one is no longer `from`.
+    AdvanceOffset { update: OffsetUpdate, from: i64 },
     /// Stores consumer offsets that running consumers must adopt: see `resets.rs`.
     ResetConsumerOffsets {
         resets: Vec<OffsetUpdate>,
@@ -305,6 +308,7 @@ impl Command {
             Self::ForgetSubscriptionGroup { .. } => KIND_FORGET_SUBSCRIPTION_GROUP,
             Self::UpdateConsumerOffsets(_) => KIND_UPDATE_CONSUMER_OFFSETS,
             Self::ResetConsumerOffsets { .. } => KIND_RESET_CONSUMER_OFFSETS,
+            Self::AdvanceOffset { .. } => KIND_ADVANCE_OFFSET,
             Self::EndReset { .. } => KIND_END_RESET,
             Self::LockQueues { .. } => KIND_LOCK_QUEUES,
             Self::UnlockQueues { .. } => KIND_UNLOCK_QUEUES,
@@ -361,6 +365,10 @@ impl Command {
             Self::ResetConsumerOffsets { resets, now_ms } => {
                 encode_offsets(resets, out);
                 out.i64(*now_ms);
+            }
+            Self::AdvanceOffset { update, from } => {
+                encode_offset(out, update);
+                out.i64(*from);
             }
             Self::EndReset { group, topic, queue } => {
                 out.text(group).text(topic).u32(*queue);
@@ -483,6 +491,10 @@ impl Command {
                 resets: decode_offsets(&mut from)?,
                 now_ms: from.i64()?,
             },
+            KIND_ADVANCE_OFFSET => Self::AdvanceOffset {
+                update: decode_offset(&mut from)?,
+                from: from.i64()?,
+            },
             KIND_END_RESET => Self::EndReset {
                 group: from.name()?,
                 topic: from.name()?,
@@ -567,24 +579,28 @@ impl Command {
     }
 }
 
+fn encode_offset(out: &mut Encoder, update: &OffsetUpdate) {
+    out.text(&update.group)
+        .text(&update.topic)
+        .u32(update.queue)
+        .i64(update.offset);
+}
+
+fn decode_offset(from: &mut Decoder<'_>) -> Result<OffsetUpdate, Malformed> {
+    Ok(OffsetUpdate {
+        group: from.name()?,
+        topic: from.name()?,
+        queue: from.u32()?,
+        offset: from.i64()?,
+    })
+}
+
 fn encode_offsets(updates: &[OffsetUpdate], out: &mut Encoder) {
-    out.list(updates, |out, update| {
-        out.text(&update.group)
-            .text(&update.topic)
-            .u32(update.queue)
-            .i64(update.offset);
-    });
+    out.list(updates, encode_offset);
 }
 
 fn decode_offsets(from: &mut Decoder<'_>) -> Result<Vec<OffsetUpdate>, Malformed> {
-    from.list(OFFSETS_PER_COMMAND_MAX, |from| {
-        Ok(OffsetUpdate {
-            group: from.name()?,
-            topic: from.name()?,
-            queue: from.u32()?,
-            offset: from.i64()?,
-        })
-    })
+    from.list(OFFSETS_PER_COMMAND_MAX, decode_offset)
 }
 
 fn encode_queues(queues: &[(String, u32)], out: &mut Encoder) {

@@ -47,6 +47,10 @@ fn every_command() -> Vec<Command> {
             queue: 3,
             offset: 1 << 40,
         }]),
+        Command::AdvanceOffset {
+            update: crate::testing::offset_update("CG", "T", 3, 9),
+            from: 7,
+        },
         Command::LockQueues {
             group: "CG".to_owned(),
             client_id: "c1".to_owned(),

@@ -108,10 +108,11 @@ pub const FRAMES: &[(u8, Format)] = &[
     (command::KIND_POP_DISCOUNT, frame("pop discount", command::VERSION)),
     (command::KIND_FORGET_OFFSETS, frame("forget offsets", command::VERSION)),
     (command::KIND_SET_CHECKS, frame("set checks", command::VERSION)),
+    (command::KIND_ADVANCE_OFFSET, frame("advance offset", command::VERSION)),
 ];
 
 /// The range of frame kinds. A new kind gets a number above all others, including retired ones.
-pub const FRAME_KINDS: Format = Format::kinds("command", command::KIND_SET_CHECKS as u32);
+pub const FRAME_KINDS: Format = Format::kinds("command", command::KIND_ADVANCE_OFFSET as u32);
 
 /// Record formats in key order, by the first byte of the key. The first byte of the value is the version, except for
 /// `WITHOUT_VERSION`.

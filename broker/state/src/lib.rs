@@ -170,6 +170,17 @@ impl State {
                 self.remove_subscription_group(&group, clean_offsets, effects)
             }
             Command::UpdateConsumerOffsets(updates) => self.update_consumer_offsets(&updates, None, effects),
+            Command::AdvanceOffset { update, from } => {
+                let OffsetUpdate {
+                    group, topic, queue, ..
+                } = &update;
+                // A queue that has moved is refused, so that the commit follows it.
+                let is_open = self.topics.queue(topic, *queue).is_some();
+                match is_open && self.consumer_offsets.get(group, topic, *queue) != Some(from) {
+                    true => Reply::Done,
+                    false => self.update_consumer_offsets(&[update], None, effects),
+                }
+            }
             Command::ResetConsumerOffsets { resets, now_ms } => {
                 self.update_consumer_offsets(&resets, Some(now_ms), effects)
             }

@@ -48,6 +48,29 @@ fn offset_commits_are_ignored_until_consumer_reaches_reset_offset() {
 }
 
 #[test]
+fn offset_of_a_pull_yields_to_later_commits_resets_and_deletions() {
+    let advance = |from, to| Command::AdvanceOffset {
+        update: offset_update("G", "T", 1, to),
+        from,
+    };
+    let later = [
+        (vec![], (Some(50), None)),
+        (vec![says(45)], (Some(45), None)),
+        (vec![says(3)], (Some(3), None)),
+        (vec![reset(40)], (Some(40), Some(40))),
+        (vec![reset(7), says(7)], (Some(7), None)),
+        (vec![forget_group("G", true)], (None, None)),
+    ];
+    for (commands, expected) in later {
+        let mut bench = owning();
+        for command in commands.into_iter().chain([advance(40, 50)]) {
+            assert_eq!(bench.apply(command), Reply::Done);
+        }
+        assert_eq!(stored(&bench), expected);
+    }
+}
+
+#[test]
 fn end_reset_clears_pending_reset() {
     let mut bench = owning();
     bench.apply(reset(7));

@@ -63,6 +63,10 @@ pub async fn update(replica: &Arc<Replica>, commit: &OffsetCommit<'_>) -> Result
         };
         propose::one(replica, &end).await?;
     }
-    OffsetCommits::commit(replica, update, !commit.is_one_way).await?;
-    Ok(CommitOutcome::Done)
+    OffsetCommits::commit(replica, update, commit.replaces, !commit.is_one_way).await?;
+    let stored = || replica.state.consumer_offset(consumer_group, topic, queue);
+    Ok(match commit.replaces {
+        Some(_) if stored() != Some(commit_offset) => CommitOutcome::Superseded,
+        _ => CommitOutcome::Done,
+    })
 }

@@ -181,7 +181,9 @@ pub fn serve_forwarded<'a>(
             ),
             request::UPDATE_CONSUMER_OFFSET => offsets::encode_commit(
                 envelope,
-                offsets::decode_commit(request)?.serve(broker, replica, origin).await?,
+                offsets::decode_forwarded_commit(request)?
+                    .serve(broker, replica, origin)
+                    .await?,
             ),
             request::HEART_BEAT => {
                 let mut join = membership::decode_heartbeat(request)?;

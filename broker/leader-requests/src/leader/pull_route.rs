@@ -5,7 +5,7 @@
 //! the leader responds after a ReadIndex. A long poll waits locally, because the next message will be applied here too.
 //! A node without a replica forwards the pull to a node that has one, where it waits only while the client's connection
 //! is open.
-//! The consumer offset in a pull is stored when the pull arrives, not when it is woken.
+//! The consumer offset in a pull is recorded when the pull arrives, not when it is woken ([`pull_commits`]).
 
 use std::sync::Arc;
 
@@ -16,11 +16,11 @@ use flotilla_errors::Failure;
 use flotilla_replica::Replica;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
-use tracing::debug;
 
 use super::pull::{admit, is_caught_up, may_be_stale, read_once, wait};
 use crate::forward::{self, Idempotency};
-use crate::requests::offsets::{OffsetCommit, OffsetKey};
+use crate::pull_commits;
+use crate::requests::offsets::OffsetKey;
 use crate::requests::pull::PullRequest;
 use crate::requests::pull_result::PullResponse;
 
@@ -78,7 +78,7 @@ async fn follow_moves(broker: &Arc<Broker>, pull: &mut PullRequest, origin: &Ori
     wait(broker, &replica, pull, origin).await
 }
 
-/// Serves a pull that a node in this zone has forwarded to a follower. That node has stored the consumer offset, and asks
+/// Serves a pull that a node in this zone has forwarded to a follower. That node has recorded the consumer offset, and asks
 /// the leader after any failure.
 pub fn pull_at_follower<'a>(
     broker: &'a Arc<Broker>,
@@ -171,26 +171,9 @@ async fn pull_remote(broker: &Arc<Broker>, pull: &PullRequest, origin: &Origin) 
     forward::long_poll_at_owner(broker, pull.segment(), &forwarded, origin, timeout).await
 }
 
-/// Stores the consumer offset in a pull if it is ahead of the stored one. Every pull repeats it, so a failure is only
-/// logged.
 async fn commit(broker: &Arc<Broker>, pull: &PullRequest, origin: &Origin) {
-    let (Some(offset), queue) = (pull.commit_offset, pull.queue) else {
-        return;
-    };
-    let replica = broker.replica_of(pull.queue_key());
-    let known = replica.and_then(|replica| replica.state.consumer_offset(&pull.consumer_group, &pull.topic, queue));
-    if known.is_some_and(|known| known >= offset) {
-        return;
-    }
-    let commit = OffsetCommit::new(OffsetKey::new(&pull.consumer_group, &pull.topic, queue), offset);
-    if let Err(failure) = forward::to_owner(broker, pull.queue_key(), &commit, origin, Idempotency::NonIdempotent).await
-    {
-        debug!(
-            consumer_group = pull.consumer_group,
-            topic = pull.topic,
-            queue,
-            ?failure,
-            "failed to store the consumer offset of a pull"
-        );
+    if let Some(offset) = pull.commit_offset {
+        let key = OffsetKey::new(&pull.consumer_group, &pull.topic, pull.queue);
+        pull_commits::record(broker, key, offset, origin).await;
     }
 }

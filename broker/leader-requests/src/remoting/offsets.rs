@@ -19,10 +19,13 @@ use crate::requests::queue_number;
 const SEGMENT: &str = "flotillaSegment";
 const MIN_QUEUES: &str = "minQueues";
 const TIERED: &str = "flotillaTiered";
+/// The field that nodes add to a commit, for [`OffsetCommit::replaces`].
+const REPLACES: &str = "replacesOffset";
 
 /// Remarks of the responses to commits that were ignored.
 const BEFORE_RESET: &str = "Offset has been previously reset";
 const OF_FORMER_TOPIC: &str = "the offset belongs to a deleted topic of the same name";
+const SUPERSEDED: &str = "the offset has changed meanwhile";
 
 pub fn bound_code(bound: QueueBound) -> i32 {
     match bound {
@@ -147,6 +150,15 @@ pub fn decode_commit(request: &RemotingCommand) -> Result<OffsetCommit<'_>, Fail
         offset: header.commit_offset,
         ends_reset: request.fields.contains(IS_NOTICED),
         is_one_way: request.is_one_way(),
+        replaces: None,
+    })
+}
+
+/// Decodes a commit that another node has forwarded.
+pub fn decode_forwarded_commit(request: &RemotingCommand) -> Result<OffsetCommit<'_>, Failure> {
+    Ok(OffsetCommit {
+        replaces: request.fields.i64(REPLACES),
+        ..decode_commit(request)?
     })
 }
 
@@ -166,6 +178,7 @@ impl RemotingForm for OffsetCommit<'_> {
         request
             .fields
             .push_some(IS_NOTICED, self.ends_reset.then_some(self.offset));
+        request.fields.push_some(REPLACES, self.replaces);
         if self.is_one_way {
             request.mark_one_way()
         } else {
@@ -176,6 +189,7 @@ impl RemotingForm for OffsetCommit<'_> {
     fn decode_response(&self, response: RemotingCommand) -> Result<CommitOutcome, Failure> {
         Ok(match successful(response)?.remark.as_deref() {
             Some(BEFORE_RESET) => CommitOutcome::BeforeReset,
+            Some(SUPERSEDED) => CommitOutcome::Superseded,
             _ => CommitOutcome::Done,
         })
     }
@@ -187,6 +201,7 @@ pub fn encode_commit(envelope: Envelope, outcome: CommitOutcome) -> RemotingComm
         CommitOutcome::Done => response,
         CommitOutcome::BeforeReset => response.with_remark(BEFORE_RESET),
         CommitOutcome::OfFormerTopic => response.with_remark(OF_FORMER_TOPIC),
+        CommitOutcome::Superseded => response.with_remark(SUPERSEDED),
     }
 }
 
@@ -242,9 +257,11 @@ mod tests {
             let commit = OffsetCommit {
                 ends_reset: is_set,
                 is_one_way: !is_set,
+                replaces: is_set.then_some(4),
                 ..OffsetCommit::new(key, 7)
             };
-            assert_eq!(decode_commit(&commit.encode()), Ok(commit));
+            assert_eq!(decode_forwarded_commit(&commit.encode()), Ok(commit));
+            assert_eq!(decode_commit(&commit.encode()).unwrap().replaces, None);
             let outcome = [CommitOutcome::Done, CommitOutcome::BeforeReset][usize::from(is_set)];
             assert_eq!(
                 commit.decode_response(encode_commit(Envelope::of(15), outcome)),

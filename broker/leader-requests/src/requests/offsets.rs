@@ -114,6 +114,8 @@ pub struct OffsetCommit<'a> {
     pub ends_reset: bool,
     /// Its client waits for no response, so it may wait to share a log entry with others.
     pub is_one_way: bool,
+    /// The commit does nothing unless this is the stored offset. Requires `Feature::DeferredOffsets`.
+    pub replaces: Option<i64>,
 }
 
 impl<'a> OffsetCommit<'a> {
@@ -123,6 +125,7 @@ impl<'a> OffsetCommit<'a> {
             offset,
             ends_reset: false,
             is_one_way: false,
+            replaces: None,
         }
     }
 }
@@ -135,4 +138,6 @@ pub enum CommitOutcome {
     BeforeReset,
     /// Ignored, because it belongs to a deleted topic of the same name.
     OfFormerTopic,
+    /// Ignored, because the offset that it replaces has changed.
+    Superseded,
 }

@@ -278,6 +278,11 @@ fn long_polls_wake_up_at_once_and_expire_on_time() {
 }
 
 #[test]
+fn offsets_of_pulls_are_stored_later_and_overwrite_nothing() {
+    play("pull-offsets");
+}
+
+#[test]
 fn timers_fire_neither_early_nor_late() {
     play("timers");
 }

@@ -162,7 +162,7 @@ pub async fn serve(
                 queue,
                 offset,
             };
-            OffsetCommits::commit(replica, update, true).await?;
+            OffsetCommits::commit(replica, update, None, true).await?;
             calls::Commit::respond(&())
         }
         LightAction::Reset(page) => calls::Reset::respond(&reset::reset(topic, page).await?),

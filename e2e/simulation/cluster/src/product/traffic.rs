@@ -6,7 +6,9 @@ use anyhow::{Context as _, Result};
 use flotilla_api::remoting::codes::response::PULL_OFFSET_MOVED;
 use flotilla_api::remoting::frame::RemotingCommand;
 use flotilla_api::{message, names, properties};
-use flotilla_e2e::client::{SUCCESS, commit_request, expect, number, pull_request, send_back_request, send_request};
+use flotilla_e2e::client::{
+    SUCCESS, commit_request, expect, number, pull_request, send_back_request, send_request, with_offset,
+};
 use flotilla_e2e::compaction::write_request;
 use flotilla_e2e::light_queues::{lite_request, received};
 use flotilla_e2e::transaction::{Half, half_request};
@@ -232,8 +234,12 @@ async fn pull(world: &World, site: Site, caller: &mut Caller, index: usize) -> R
         let mut offset = committed(caller, PULLERS, &name, queue).await?.unwrap_or(0);
         ensure_exists(world, index)?;
         world.report(world.with_topic(index, |topic| topic.check_offset(queue, offset)));
+        let mut carries_offset = false;
         loop {
             let mut request = pull_request(&name, queue.into(), offset, Duration::ZERO);
+            if carries_offset {
+                request = with_offset(request, offset);
+            }
             request.fields.set("consumerGroup", PULLERS);
             let response = caller.call(request).await?;
             ensure_exists(world, index)?;
@@ -262,6 +268,12 @@ async fn pull(world: &World, site: Site, caller: &mut Caller, index: usize) -> R
                 commits.push(write);
                 commits.len() - 1
             });
+            // As a push consumer does. Such an offset is never acknowledged.
+            carries_offset = response.code == SUCCESS && world.random.one_in(3);
+            if carries_offset {
+                offset = next;
+                continue;
+            }
             let stored = caller.call(commit_request(PULLERS, &name, queue, next)).await?;
             // A remark says that the commit was ignored.
             if stored.code == SUCCESS && stored.remark.is_none() && site == world.active() {

@@ -16,6 +16,7 @@ mod light_queues;
 mod links;
 mod long_kept;
 mod moves;
+mod pull_offsets;
 mod raised_retention;
 mod recreated_topic;
 mod returned_queue;
@@ -109,6 +110,8 @@ pub enum Scenario {
     LightQueues,
     /// Long polls return as soon as a message arrives, or else when they expire.
     WakeUps,
+    /// A pull does not wait for its consumer offset, which is stored within a second and overwrites nothing later.
+    PullOffsets,
     /// Delayed messages, retries, invisible times and transaction checks are neither early nor late.
     Timers,
     /// Pulls and pops at all nodes get their group's delivery limit, within a tenth, while a node is killed. So does a single
@@ -131,7 +134,7 @@ impl Scenario {
             ..Layout::of(4)
         };
         match self {
-            Self::QuorumLost | Self::Evacuation | Self::WakeUps => four,
+            Self::QuorumLost | Self::Evacuation | Self::WakeUps | Self::PullOffsets => four,
             Self::MoveSourceLost | Self::MoveTargetLost | Self::MoveBothLost => four,
             Self::SixNodes | Self::ThirtyNodes => Layout {
                 has_zones: true,
@@ -171,6 +174,7 @@ impl Scenario {
             Self::Compaction => Driver::play(cluster, compaction::play),
             Self::LightQueues => Driver::play(cluster, light_queues::play),
             Self::WakeUps => Driver::play(cluster, wake_ups::play),
+            Self::PullOffsets => Driver::play(cluster, pull_offsets::play),
             Self::Timers => Driver::play(cluster, timers::play),
             Self::DeliveryLimit => Driver::play(cluster, delivery_limit::play),
             Self::SixNodes => Driver::play(cluster, |driver| zones::play(driver, 6)),

@@ -6,8 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use flotilla_api::remoting::codes::response::{
     POLLING_TIMEOUT, PULL_NOT_FOUND, PULL_OFFSET_MOVED, PULL_RETRY_IMMEDIATELY,
 };
-use flotilla_api::remoting::headers::pull::{SYS_COMMIT_OFFSET, SYS_SUBSCRIPTION, SYS_SUSPEND};
-use flotilla_e2e::client::{SUCCESS, commit_request, pull_request, pulled, send_request};
+use flotilla_e2e::client::{SUCCESS, commit_request, pull_request, pulled, send_request, with_offset};
 use flotilla_e2e::pop::{PopAsk, popped};
 use flotilla_virtual_os as os;
 use serde_json::{Value, json};
@@ -94,7 +93,7 @@ fn woken_by_send(driver: &mut Driver, node: u16, offset: i64, killed: Option<u16
     Ok(())
 }
 
-/// Removes a follower's replica while a pull there is still storing its consumer offset, and so is not parked yet.
+/// Removes a follower's replica while a pull there is still storing the group's first offset, and so is not parked yet.
 /// The node `spared` keeps its replica.
 fn ends_on_a_removed_replica(driver: &mut Driver, spared: u16, offset: i64) -> Result<()> {
     let Queue {
@@ -104,11 +103,7 @@ fn ends_on_a_removed_replica(driver: &mut Driver, spared: u16, offset: i64) -> R
     let follower = *follower.context("no follower")?;
     let target = (1..=driver.cluster.nodes).find(|node| !members.contains(node));
     let target = target.context("every node has a replica")?;
-    let mut request = pull_request(TOPIC, 0, offset, LONG_POLL);
-    request
-        .fields
-        .set("sysFlag", SYS_COMMIT_OFFSET | SYS_SUSPEND | SYS_SUBSCRIPTION);
-    request.fields.set("commitOffset", offset);
+    let request = with_offset(pull_request(TOPIC, 0, offset, LONG_POLL), offset);
 
     driver.cut(&[(follower, leader)]);
     let (begin, pull) = (os::now(), driver.start_call(follower, request));
