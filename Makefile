@@ -245,7 +245,7 @@ else
 endif
 	$(BIN)/flotilla bench matrix --against $(PREVIOUS_BIN) --runs $(BENCH_RUNS) --out target/bench/release.json $(BENCH_ARGS)
 
-bench-peers: build ## compare with Kafka and RocketMQ, and write target/bench/peers.md and peers.svg; BENCH_ARGS=--docs updates the manual
+bench-peers: build ## compare with Kafka and RocketMQ, and write the results to target/bench; BENCH_ARGS=--docs updates the manual
 	@.ci/install test
 	$(CARGO) build --locked --workspace --example bench_peers
 	FLOTILLA_BIN=$(BIN)/flotilla $(TEST_BIN)/examples/bench_peers --runs $(BENCH_RUNS) $(BENCH_ARGS)

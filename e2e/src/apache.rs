@@ -1,8 +1,9 @@
 //! Runs Apache RocketMQ's own name server, brokers and proxy from Maven Central, as the source of links, for
 //! benchmarks and for the differential test.
 //!
-//! All addresses are on loopback, and `bindAddress` makes the name server and the brokers listen only there. No setting does
-//! that for a broker's replication port, for the proxy, or in RocketMQ 4: those listen on all interfaces.
+//! All addresses are on loopback or in a test network, and `bindAddress` makes the name server and the brokers listen only
+//! there. No setting does that for a broker's replication port, for the proxy, or in RocketMQ 4: those listen on all
+//! interfaces.
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
@@ -22,6 +23,7 @@ use tempfile::TempDir;
 use crate::client::{Client, SUCCESS, expect};
 use crate::cluster::Cluster;
 use crate::java::{Java, NEWEST_VERSION};
+use crate::placement::Placement;
 use crate::ports::{Ports, Reserved};
 use crate::requests::{consumer_group_request, topic_request};
 use crate::settings::setting;
@@ -44,11 +46,8 @@ const STARTED_WITHIN: Duration = Duration::from_secs(180);
 /// The store unmaps its files through classes that Java 17 hides.
 const OPENS: &str = "--add-opens=java.base/java.nio=ALL-UNNAMED --add-opens=java.base/sun.nio.ch=ALL-UNNAMED \
                      --add-opens=java.base/jdk.internal.ref=ALL-UNNAMED --add-opens=java.base/java.lang=ALL-UNNAMED";
-/// Loopback only, and no request that fails only because the machine stalls.
+/// No request fails only because the machine stalls.
 const BROKER_SETTINGS: &str = "\
-brokerIP1=127.0.0.1
-brokerIP2=127.0.0.1
-bindAddress=127.0.0.1
 autoCreateTopicEnable=false
 brokerFastFailureEnable=false
 osPageCacheBusyTimeOutMills=120000
@@ -153,6 +152,7 @@ impl Server {
 pub struct ApacheCluster {
     pub edition: Edition,
     java: Java,
+    placement: Placement,
     has_users: bool,
     proxy: Option<Server>,
     /// The members of each broker name.
@@ -221,34 +221,55 @@ impl ApacheCluster {
             Edition::Current | Edition::DLedger | Edition::SynchronousMaster => NEWEST_VERSION,
         };
         let settings = format!("{TEST_SETTINGS}{settings}");
-        Self::launch(edition, Java::apache(version)?, &settings, masters, has_users)
+        Self::launch(
+            edition,
+            Java::apache(version)?,
+            Placement::loopback(),
+            &settings,
+            masters,
+            has_users,
+        )
     }
 
     /// Starts one broker name with three DLedger members, and RocketMQ's default file sizes and flushing.
     pub(crate) fn start_for_benchmark(java: Java) -> Result<Self> {
-        Self::launch(Edition::DLedger, java.for_benchmark(), BENCHMARK_SETTINGS, 1, false)
-    }
-
-    /// Starts a master and two slaves that require authentication, with RocketMQ's default file sizes and flushing.
-    pub(crate) fn start_synchronous_master(java: Java) -> Result<Self> {
         Self::launch(
-            Edition::SynchronousMaster,
+            Edition::DLedger,
             java.for_benchmark(),
+            Placement::loopback(),
             BENCHMARK_SETTINGS,
             1,
-            true,
+            false,
         )
     }
 
+    /// Starts a master and two slaves that require authentication, with RocketMQ's default file sizes and these
+    /// additional lines of settings.
+    pub(crate) fn start_synchronous_master(java: Java, placement: Placement, settings: &str) -> Result<Self> {
+        let (edition, tuning) = (Edition::SynchronousMaster, format!("{BENCHMARK_SETTINGS}{settings}"));
+        Self::launch(edition, java.for_benchmark(), placement, &tuning, 1, true)
+    }
+
     /// `tuning` is added to the settings of every broker.
-    fn launch(edition: Edition, java: Java, tuning: &str, masters: usize, has_users: bool) -> Result<Self> {
+    fn launch(
+        edition: Edition,
+        java: Java,
+        placement: Placement,
+        tuning: &str,
+        masters: usize,
+        has_users: bool,
+    ) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("flotilla-apache-").tempdir()?;
         let mut ports = Reserved::default();
         let (own, home) = (ports.node()?, directory.path().join("name-server"));
-        let settings = format!("listenPort={}\nbindAddress=127.0.0.1\n", own.name_server);
+        let settings = format!(
+            "listenPort={}\nbindAddress={}\n",
+            own.name_server, placement.clients.address
+        );
         let mut cluster = Self {
             edition,
             java,
+            placement,
             has_users,
             proxy: None,
             brokers: Vec::new(),
@@ -260,16 +281,19 @@ impl ApacheCluster {
         // A broker that finds no name server registers again only after 30 s.
         cluster.name_server.await_line("boot success")?;
         for master in 0..masters {
-            let mut members = cluster.configure_members(master, tuning)?;
-            for member in &mut members {
-                member.launch(&cluster.java)?;
-            }
+            let members = cluster.configure_members(master, tuning)?;
             cluster.brokers.push(members);
+            cluster.launch_members(master)?;
         }
         for master in 0..masters {
             cluster.restart(master)?;
         }
         Ok(cluster)
+    }
+
+    fn launch_members(&mut self, master: usize) -> Result<()> {
+        let mut members = self.brokers[master].iter_mut().zip(&self.placement.servers);
+        members.try_for_each(|(member, host)| member.launch(&self.java.on(host, &self.placement.environment)))
     }
 
     fn configure_members(&mut self, master: usize, tuning: &str) -> Result<Vec<Server>> {
@@ -284,13 +308,15 @@ impl ApacheCluster {
         let ports: Vec<Ports> = (0..count).map(|_| self.ports.node()).collect::<Result<_>>()?;
         let peers = ports.iter().enumerate();
         let peers: Vec<String> = peers
-            .map(|(member, ports)| format!("n{member}-127.0.0.1:{}", ports.grpc))
+            .map(|(member, ports)| format!("n{member}-{}:{}", self.placement.servers[member].address, ports.grpc))
             .collect();
         let mut members = Vec::new();
         for (member, ports) in ports.into_iter().enumerate() {
             let home = self.folder().join(format!("{name}-{member}"));
+            let address = self.placement.servers[member].address;
             let mut settings = format!(
                 "{BROKER_SETTINGS}{tuning}brokerClusterName={CLUSTER}\nbrokerName={name}\n\
+                 brokerIP1={address}\nbrokerIP2={address}\nbindAddress={address}\n\
                  namesrvAddr={}\nlistenPort={}\nhaListenPort={}\n",
                 self.name_server(),
                 ports.remoting,
@@ -317,7 +343,11 @@ impl ApacheCluster {
 
     /// Returns the name server's `host:port`.
     pub fn name_server(&self) -> String {
-        format!("127.0.0.1:{}", self.name_server.ports.name_server)
+        self.name_server_address().to_string()
+    }
+
+    fn name_server_address(&self) -> SocketAddr {
+        (self.placement.clients.address, self.name_server.ports.name_server).into()
     }
 
     /// Returns the number of broker names.
@@ -325,9 +355,9 @@ impl ApacheCluster {
         self.brokers.len()
     }
 
-    /// Returns the process ids of the running brokers.
+    /// Returns the process ids of the running brokers and the proxy.
     pub(crate) fn broker_pids(&self) -> Vec<u32> {
-        let members = self.brokers.iter().flatten();
+        let members = self.brokers.iter().flatten().chain(&self.proxy);
         members
             .filter_map(|member| member.process.as_ref().map(|process| process.id()))
             .collect()
@@ -339,7 +369,7 @@ impl ApacheCluster {
     }
 
     fn ask_name_server<T: DeserializeOwned>(&self, request: RemotingCommand) -> Result<T> {
-        let response = Client::connect(self.name_server.ports.name_server)?.call(request)?;
+        let response = Client::stall_tolerant(self.name_server_address())?.call(request)?;
         expect(&response, &[SUCCESS])?;
         Ok(serde_json::from_slice(&with_quoted_keys(&response.body))?)
     }
@@ -347,7 +377,7 @@ impl ApacheCluster {
     /// Sends a request to the name server, which must succeed.
     pub fn tell_name_server(&self, request: RemotingCommand) -> Result<()> {
         expect(
-            &Client::connect(self.name_server.ports.name_server)?.call(request)?,
+            &Client::stall_tolerant(self.name_server_address())?.call(request)?,
             &[SUCCESS],
         )
     }
@@ -380,9 +410,10 @@ impl ApacheCluster {
 
     /// Sends a request to each running member of a broker name, where it must succeed.
     fn tell_members(&self, master: usize, request: &RemotingCommand) -> Result<()> {
-        let mut running = self.brokers[master].iter().filter(|member| member.process.is_some());
-        running.try_for_each(|member| {
-            let mut client = self.connect_to(([127, 0, 0, 1], member.ports.remoting).into())?;
+        let members = self.brokers[master].iter().zip(&self.placement.servers);
+        let mut running = members.filter(|(member, _)| member.process.is_some());
+        running.try_for_each(|(member, host)| {
+            let mut client = self.connect_to((host.address, member.ports.remoting).into())?;
             expect(&client.call(request.clone())?, &[SUCCESS])
         })
     }
@@ -450,9 +481,7 @@ impl ApacheCluster {
 
     /// Starts the members of a broker name that do not run, and waits for its master.
     pub fn restart(&mut self, master: usize) -> Result<()> {
-        for member in &mut self.brokers[master] {
-            member.launch(&self.java)?;
-        }
+        self.launch_members(master)?;
         for member in &mut self.brokers[master] {
             member.await_line("boot success")?;
         }

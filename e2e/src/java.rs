@@ -13,8 +13,10 @@ use anyhow::{Context as _, Result, bail, ensure};
 use parking_lot::Mutex;
 
 use crate::client_process::ClientProcess;
+use crate::host::Host;
 use crate::process::build_folder;
 use crate::settings::setting;
+use crate::storage::Environment;
 use crate::{packages, progress, wait};
 
 /// The client versions that must work.
@@ -40,6 +42,8 @@ pub struct Java {
     package: &'static str,
     optimizes: bool,
     memory: &'static [&'static str],
+    host: Host,
+    environment: Environment,
 }
 
 /// The client's header encoding.
@@ -102,6 +106,15 @@ impl Java {
         self.optimizing()
     }
 
+    /// Runs programs on `host`, with these additional environment variables.
+    pub(crate) fn on(&self, host: &Host, environment: &Environment) -> Self {
+        Self {
+            host: host.clone(),
+            environment: environment.clone(),
+            ..self.clone()
+        }
+    }
+
     /// Runs main classes of another package on the same class path.
     pub(crate) fn in_package(mut self, package: &'static str) -> Self {
         self.package = package;
@@ -121,6 +134,8 @@ impl Java {
             package,
             optimizes: false,
             memory: TEST_MEMORY,
+            host: Host::loopback(),
+            environment: Environment::new(),
         };
         let _lock = packages::lock(&build)?;
         let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients").join(directory);
@@ -166,7 +181,8 @@ impl Java {
 
     pub(crate) fn command(&self, main: &str, home: &Path, properties: &[(&str, String)]) -> Result<Command> {
         let class_path = self.class_path().context("read the class path")?;
-        let mut command = Command::new("java");
+        let mut command = self.host.command(Path::new("java"));
+        command.envs(self.environment.iter().cloned());
         // The clients write logs and the offsets of broadcasting consumers below the home directory.
         command
             .args(self.memory)

@@ -107,6 +107,7 @@ pub mod network;
 pub mod packages;
 pub mod peers;
 pub mod pipeline;
+mod placement;
 pub mod pods;
 pub mod pop;
 pub mod pop_consumers;

@@ -36,7 +36,7 @@ const NAMESPACES: &str = "/run/netns";
 /// What the names of all namespaces begin with; the id of the process follows.
 const PREFIX: &str = "flotilla-";
 /// The machine of the thread that made the network.
-const TESTER: &str = "tester";
+pub(crate) const TESTER: &str = "tester";
 /// What every machine calls its line to the router.
 const LINE: &str = "uplink";
 /// Where `ip netns exec` finds the files that replace files of `/etc` in a namespace.
@@ -125,6 +125,14 @@ impl Network {
             &format!("{up} lo up\naddress add {own}/24 dev {LINE}\n{up} {LINE} up\nroute add default via {gateway}\n"),
         )?;
         Ok(host)
+    }
+
+    /// Runs `call` on a machine. The sockets that it creates stay there.
+    pub(crate) fn within<T>(&self, machine: &str, call: impl FnOnce() -> T) -> Result<T> {
+        let before = File::open("/proc/thread-self/ns/net")?;
+        enter(&File::open(Path::new(NAMESPACES).join(self.namespace(machine)))?)?;
+        let outcome = call();
+        enter(&before).map(|()| outcome)
     }
 
     /// Sets the DNS server of machines added from now on.

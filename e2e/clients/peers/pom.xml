@@ -47,6 +47,11 @@
       <artifactId>rocketmq-client</artifactId>
       <version>5.3.3</version>
     </dependency>
+    <dependency>
+      <groupId>org.apache.rocketmq</groupId>
+      <artifactId>rocketmq-client-java</artifactId>
+      <version>5.2.2</version>
+    </dependency>
   </dependencies>
 
   <build>

@@ -8,6 +8,7 @@ use std::collections::{BinaryHeap, HashMap};
 use std::fs::File;
 use std::io::ErrorKind;
 use std::net::Ipv4Addr;
+use std::num::NonZeroU64;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use etherparse::{NetSlice, PacketBuilder, SlicedPacket, TransportSlice};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tun_rs::{DeviceBuilder, SyncDevice};
 
 use super::{NAMESPACES, Network, batch, enter, run};
@@ -27,8 +29,8 @@ const TABLE: u32 = 77;
 const PACKET_BYTES_MAX: usize = 2_048;
 /// Packets that the device keeps until they are taken; what is beyond that would be lost, too. Newer kernels take no more.
 const PACKETS_WAITING: u32 = 32_767;
-/// How often the device is looked at while nothing is due: many times less than a packet needs.
-const LOOK_INTERVAL: Duration = Duration::from_micros(500);
+/// How soon an idle carrier notices that it must stop.
+const STOP_INTERVAL: Duration = Duration::from_millis(50);
 /// Addresses and ports, which lie here in packets without options.
 const FLOW: std::ops::Range<usize> = 12..24;
 
@@ -81,6 +83,8 @@ impl Network {
                     .build_sync();
                 let device = device.context("make a TUN device")?;
                 rustix::io::ioctl_fionbio(&device, true)?;
+                // The default would add 50 µs to every delay.
+                rustix::thread::set_current_timer_slack(NonZeroU64::new(1))?;
                 let _ = ready.send(());
                 carry(&device, weather, tester, &stop)
             })
@@ -105,6 +109,25 @@ impl Network {
             &format!("link set dev {DEVICE} up\nroute add default dev {DEVICE} table {TABLE}\n"),
         )?;
         self.change_ways("add")?;
+        Ok(lines)
+    }
+
+    /// Puts each of the `far` machines into a zone of its own, and all others into one zone. Only packets between zones are
+    /// delayed.
+    pub(crate) fn separate(&self, far: &[&str], round_trip: Duration) -> Result<SlowLines<'_>> {
+        let lines = self.slow_down(Weather {
+            delay: round_trip / 2,
+            jitter: Duration::ZERO,
+            loss: 0.0,
+            resets: 0.0,
+        })?;
+        let near = self.machines.iter().filter(|machine| !far.contains(&machine.as_str()));
+        let mut rules = String::new();
+        for (from, to) in near.clone().flat_map(|from| near.clone().map(move |to| (from, to))) {
+            // A later rule takes precedence.
+            rules += &format!("rule add iif {from} to {} lookup main\n", self.host(to)?.address);
+        }
+        batch(&self.router(), &rules)?;
         Ok(lines)
     }
 
@@ -175,7 +198,12 @@ fn carry(device: &SyncDevice, weather: Weather, tester: Ipv4Addr, stop: &AtomicB
             Ok(length) => length,
             Err(error) if error.kind() == ErrorKind::WouldBlock && ends => return Ok(carried),
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                std::thread::sleep(LOOK_INTERVAL);
+                let next = waiting
+                    .peek()
+                    .map(|next| next.0.0.saturating_duration_since(Instant::now()));
+                let timeout = Timespec::try_from(next.unwrap_or(STOP_INTERVAL))?;
+                // After an error, such as a signal, the loop only runs once more.
+                let _ = poll(&mut [PollFd::new(device, PollFlags::IN)], Some(&timeout));
                 continue;
             }
             Err(error) => return Err(error).context("take a packet"),

@@ -4,46 +4,63 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 
-use super::full_load::{self, FullLoadRun};
 use super::generator::Generator;
-use super::{Load, QUEUES, REPLICAS, Run, Servers};
+use super::{Load, QUEUES, REPLICAS, Run, Servers, full_load, zones};
 use crate::cluster::{ADMINS_PASSWORD, Cluster, Shape};
 use crate::java::Java;
+use crate::network::Network;
 use crate::resources::Usage;
+use crate::storage::Environment;
 
 const TOPIC: &str = "orders";
 /// The default, which test clusters lower.
 const LOG_FILE_BYTES: u64 = 1 << 30;
+const ADMIN: (&str, &str) = ("admin", ADMINS_PASSWORD);
+const SHAPE: Shape = Shape::of(REPLICAS).controllers(1);
 
 pub(super) struct FlotillaCluster {
-    generator: Generator,
+    pub generator: Generator,
     cluster: Cluster,
 }
 
 impl FlotillaCluster {
     /// Starts three nodes in the default configuration.
     pub(super) fn start(java: &Java) -> Result<Self> {
-        let cluster = Shape::of(REPLICAS)
-            .controllers(1)
-            .start_with_environment(environment()?)?;
-        Self::with_generator(java, cluster, (TOPIC, QUEUES), None)
+        let cluster = SHAPE.start_with_environment(environment()?)?;
+        Self::with_generator(java, cluster, (&[TOPIC], QUEUES), None)
     }
 
-    /// Starts three nodes of a binary for the full load, with authentication.
-    pub(super) fn start_with_users(java: &Java, program: &Path) -> Result<Self> {
-        let cluster = Cluster::of(Shape::of(REPLICAS).controllers(1).auth(), Some(program), environment()?)?;
-        let topic = (full_load::TOPIC, full_load::QUEUES);
-        Self::with_generator(java, cluster, topic, Some(("admin", ADMINS_PASSWORD)))
+    /// Starts three nodes of a binary, with authentication.
+    pub(super) fn start_for_full_load(java: &Java, program: &Path) -> Result<Self> {
+        let cluster = Cluster::of(SHAPE.auth(), Some(program), environment()?)?;
+        Self::with_generator(java, cluster, (&[full_load::TOPIC], full_load::QUEUES), Some(ADMIN))
+    }
+
+    /// Starts three nodes of a binary on machines of their own, with authentication. Clients connect to the first node, as
+    /// through a load balancer that prefers their zone.
+    pub(super) fn start_in_zones(java: &Java, program: &Path, volume: Environment) -> Result<Self> {
+        let mut cluster = SHAPE.auth().networked().zoned().configure(environment()?)?;
+        let home = ("FLOTILLA_HOME_ADDRESS", cluster.remoting(0).to_string());
+        cluster.controllers_mut()[0].set_program(program);
+        for node in cluster.nodes_mut() {
+            node.set_program(program);
+            node.add_environment(volume.iter().cloned().chain([home.clone()]));
+        }
+        cluster.launch_stopped()?;
+        cluster.await_whole()?;
+        Self::with_generator(java, cluster, (&zones::TOPICS, zones::QUEUES), Some(ADMIN))
     }
 
     fn with_generator(
         java: &Java,
         cluster: Cluster,
-        (topic, queues): (&str, u32),
+        (topics, queues): (&[&str], u32),
         user: Option<(&str, &str)>,
     ) -> Result<Self> {
         cluster.await_preferred_leaders()?;
-        cluster.http(0).create_topic(topic, queues)?;
+        for topic in topics {
+            cluster.http(0).create_topic(topic, queues)?;
+        }
         let nodes = cluster.nodes().iter();
         let pids = nodes.map(|node| Ok(Usage::of(&cluster, &node.name)?.pid));
         let pids: Vec<u32> = pids.collect::<Result<_>>()?;
@@ -51,13 +68,17 @@ impl FlotillaCluster {
         Ok(Self { generator, cluster })
     }
 
-    pub(super) fn full_load(&self, seconds: f64) -> Result<FullLoadRun> {
-        self.generator.full_load(seconds)
+    pub(super) fn grpc_endpoint(&self) -> String {
+        self.cluster.grpc(0).to_string()
+    }
+
+    pub(super) fn network(&self) -> Result<&Network> {
+        self.cluster.network()
     }
 }
 
 /// The nodes divide the cores as in `flotilla bench matrix`.
-fn environment() -> Result<Vec<(&'static str, String)>> {
+fn environment() -> Result<Environment> {
     let threads = (std::thread::available_parallelism()?.get() / REPLICAS).max(1);
     Ok(vec![
         ("TOKIO_WORKER_THREADS", threads.to_string()),

@@ -3,59 +3,73 @@
 //! Every run has a new cluster, because it leaves gigabytes of log and perhaps a backlog.
 
 use std::fmt::Write as _;
-use std::fs;
 
-use anyhow::Result;
-use flotilla_bench::statistics;
+use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 
 use super::flotilla::FlotillaCluster;
 use super::generator::Generator;
 use super::kafka::{self, KafkaCluster};
-use super::{Arguments, PeerName, Run};
+use super::page::rounded;
+use super::{Arguments, PeerName, Run, median_of, publish};
 use crate::apache::{ADMIN, ApacheCluster};
 use crate::java::{Java, NEWEST_VERSION};
-use crate::{process, progress};
+use crate::placement::Placement;
+use crate::progress;
 
 /// Also names the configuration of the load generator's clients.
 pub(super) const TOPIC: &str = "batched";
 /// As in the load generator, which creates Kafka's topic.
 pub(super) const QUEUES: u32 = 18;
+/// As in the load generator.
+const CONSUMER_GROUP: &str = "bench_consumer";
+
+/// The protocol of RocketMQ's push consumer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Consumer {
+    Remoting,
+    Grpc,
+}
 
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct FullLoadRun {
     sent_per_second: f64,
     consumed: Run,
+    /// The consumer's rate after the producer has stopped, if it was behind.
+    drained_per_second: Option<f64>,
+}
+
+impl FullLoadRun {
+    /// Returns the consumer's rate as a share of what the producer and its own speed allow.
+    fn share(&self) -> f64 {
+        let possible = self.sent_per_second.min(self.drained_per_second.unwrap_or(f64::MAX));
+        self.consumed.messages_per_second / possible
+    }
 }
 
 type Measure<'a> = Box<dyn Fn() -> Result<FullLoadRun> + 'a>;
 
 /// Measures the systems in alternation, and writes the results.
-pub(super) fn run(arguments: &Arguments, seconds: u32) -> Result<()> {
-    let (java, seconds) = (&Java::peers(kafka::VERSION)?, f64::from(seconds));
+pub(super) fn run(arguments: &Arguments, consumer: Consumer) -> Result<()> {
+    let (java, seconds) = (&Java::peers(kafka::VERSION)?, f64::from(arguments.full_load_seconds));
     let mut systems: Vec<(String, Measure<'_>)> = Vec::new();
-    let own = (format!("Flotilla {}", env!("CARGO_PKG_VERSION")), process::program()?);
-    let others = (arguments.against.iter()).map(|path| (format!("`{}`", path.display()), path.clone()));
-    for (name, program) in std::iter::once(own).chain(others) {
-        let measure = move || FlotillaCluster::start_with_users(java, &program)?.full_load(seconds);
+    for (name, program) in arguments.programs()? {
+        let measure = move || {
+            let cluster = FlotillaCluster::start_for_full_load(java, &program)?;
+            let endpoint = (consumer == Consumer::Grpc).then(|| cluster.grpc_endpoint());
+            cluster.generator.full_load(seconds, endpoint)
+        };
         systems.push((name, Box::new(measure)));
     }
-    if arguments.runs_peer(PeerName::Kafka) {
-        let measure = move || KafkaCluster::start(java)?.full_load(seconds);
+    if arguments.runs_peer(PeerName::Kafka) && consumer == Consumer::Remoting {
+        let measure = move || KafkaCluster::start(java, &Placement::loopback())?.full_load(seconds);
         systems.push((format!("Kafka {}, `acks=all`", kafka::VERSION), Box::new(measure)));
     }
     if arguments.runs_peer(PeerName::Rocketmq) {
         let servers = Java::apache(NEWEST_VERSION)?;
-        let measure = move || {
-            let cluster = ApacheCluster::start_synchronous_master(servers.clone())?;
-            cluster.create_topic(TOPIC, QUEUES)?;
-            let (address, pids) = (cluster.name_server(), cluster.broker_pids());
-            Generator::start(java, cluster.folder(), "rocketmq", address, &pids, Some(ADMIN))?.full_load(seconds)
-        };
-        systems.push((
-            format!("RocketMQ {NEWEST_VERSION}, synchronous master"),
-            Box::new(measure),
-        ));
+        let measure = move || measure_rocketmq(java, servers.clone(), consumer, seconds);
+        let name = format!("RocketMQ {NEWEST_VERSION}, synchronous master");
+        systems.push((name, Box::new(measure)));
     }
     let mut results: Vec<(&str, Vec<FullLoadRun>)> = systems.iter().map(|(name, _)| (&**name, Vec::new())).collect();
     for _ in 0..arguments.runs {
@@ -65,30 +79,37 @@ pub(super) fn run(arguments: &Arguments, seconds: u32) -> Result<()> {
             runs.push(run);
         }
     }
-    let text = table(&results);
-    fs::write(
-        arguments.out.join("full-load.json"),
-        serde_json::to_string_pretty(&results)?,
-    )?;
-    fs::write(arguments.out.join("full-load.md"), &text)?;
-    print!("{text}");
-    Ok(())
+    let name = match consumer {
+        Consumer::Remoting => "full-load",
+        Consumer::Grpc => "full-load-grpc",
+    };
+    publish(arguments, name, &results, &table(&results))
+}
+
+fn measure_rocketmq(java: &Java, servers: Java, consumer: Consumer, seconds: f64) -> Result<FullLoadRun> {
+    let mut cluster = ApacheCluster::start_synchronous_master(servers, Placement::loopback(), "")?;
+    cluster.create_topic(TOPIC, QUEUES)?;
+    let mut endpoint = None;
+    if consumer == Consumer::Grpc {
+        cluster.create_group(CONSUMER_GROUP, false)?;
+        endpoint = Some(cluster.start_proxy()?.context("this RocketMQ has no proxy")?);
+    }
+    let (address, pids) = (cluster.name_server(), cluster.broker_pids());
+    Generator::start(java, cluster.folder(), "rocketmq", address, &pids, Some(ADMIN))?.full_load(seconds, endpoint)
 }
 
 fn table(results: &[(&str, Vec<FullLoadRun>)]) -> String {
-    let mut text =
-        "| System | Sent/s | Consumed/s | CPU time per consumed message, µs | End to end p50, ms | Failed sends |\n\
-                    |---|--:|--:|--:|--:|--:|\n"
-            .to_owned();
+    let mut text = "| System | Sent/s | Consumed/s | Share of the possible rate | CPU time per consumed message, µs | \
+                    End to end p50, ms | Failed sends |\n|---|--:|--:|--:|--:|--:|--:|\n"
+        .to_owned();
     for (name, runs) in results {
-        let median = |measure: fn(&FullLoadRun) -> f64| {
-            statistics::median(&runs.iter().map(measure).collect::<Vec<_>>()).expect("there is at least one run")
-        };
+        let median = |measure: fn(&FullLoadRun) -> f64| rounded(median_of(runs, measure));
         let _ = writeln!(
             text,
-            "| {name} | {:.0} | {:.0} | {:.1} | {:.0} | {} |",
+            "| {name} | {} | {} | {} | {} | {} | {} |",
             median(|run| run.sent_per_second),
             median(|run| run.consumed.messages_per_second),
+            median(FullLoadRun::share),
             median(|run| run.consumed.cpu_us),
             median(|run| run.consumed.p50_ms),
             runs.iter().map(|run| run.consumed.errors).sum::<u64>(),

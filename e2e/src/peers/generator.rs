@@ -17,7 +17,7 @@ use crate::progress;
 /// How long the servers may take to start, and a run to end after its duration.
 const TIMEOUT: Duration = Duration::from_secs(240);
 /// As in the row `json`.
-const ORDER_BYTES: usize = 400;
+pub(super) const ORDER_BYTES: usize = 400;
 /// The generator sends these orders in turn. Together they are far larger than the window of any compressor here.
 const ORDERS: usize = 100_000;
 
@@ -74,8 +74,17 @@ impl Generator {
         self.result(seconds)
     }
 
-    pub(super) fn full_load(&self, seconds: f64) -> Result<FullLoadRun> {
-        self.0.tell(&format!("full {} {seconds}", full_load::TOPIC))?;
+    /// Runs producers that each wait for their last send, without a consumer.
+    pub(super) fn synchronous(&self, topic: &str, producers: usize, seconds: f64) -> Result<Run> {
+        self.0.tell(&format!("synchronous {topic} {seconds} {producers}"))?;
+        self.result(seconds)
+    }
+
+    /// With an endpoint, the consumer uses gRPC.
+    pub(super) fn full_load(&self, seconds: f64, grpc_endpoint: Option<String>) -> Result<FullLoadRun> {
+        let endpoint = grpc_endpoint.unwrap_or_default();
+        self.0
+            .tell(&format!("full {} {seconds} {endpoint}", full_load::TOPIC))?;
         self.result(seconds)
     }
 

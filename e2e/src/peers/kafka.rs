@@ -1,4 +1,4 @@
-//! Runs three Kafka servers from Maven Central on loopback, and a load generator for them.
+//! Runs three Kafka servers from Maven Central, and a load generator for them.
 
 use std::fs;
 use std::path::Path;
@@ -11,6 +11,7 @@ use super::generator::Generator;
 use super::{Load, REPLICAS, Run, Servers};
 use crate::client_process::ClientProcess;
 use crate::java::Java;
+use crate::placement::Placement;
 use crate::ports::{Ports, Reserved};
 use crate::{packages, progress};
 
@@ -31,7 +32,7 @@ group.initial.rebalance.delay.ms=0
 
 /// Dropping it kills the processes, and then removes their data.
 pub(super) struct KafkaCluster {
-    generator: Generator,
+    pub generator: Generator,
     servers: Vec<ClientProcess>,
     _ports: Reserved,
     directory: TempDir,
@@ -39,22 +40,22 @@ pub(super) struct KafkaCluster {
 
 impl KafkaCluster {
     /// Starts the servers, and waits until the load generator has created its topics.
-    pub(super) fn start(java: &Java) -> Result<Self> {
+    pub(super) fn start(java: &Java, placement: &Placement) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("flotilla-kafka-").tempdir()?;
         let (home, mut reserved) = (directory.path(), Reserved::default());
         let ports: Vec<Ports> = (0..REPLICAS).map(|_| reserved.node()).collect::<Result<_>>()?;
-        let voters = ports.iter().enumerate();
-        let voters: Vec<String> = voters.map(|(id, own)| format!("{id}@127.0.0.1:{}", own.peer)).collect();
-        let addresses: Vec<String> = ports.iter().map(|own| format!("127.0.0.1:{}", own.remoting)).collect();
+        let address = |id: usize, port: u16| format!("{}:{port}", placement.servers[id].address);
+        let controllers: Vec<String> = (0..REPLICAS).map(|id| address(id, ports[id].peer)).collect();
+        let voters: Vec<String> = (0..REPLICAS).map(|id| format!("{id}@{}", controllers[id])).collect();
+        let addresses: Vec<String> = (0..REPLICAS).map(|id| address(id, ports[id].remoting)).collect();
         let server = java.clone().in_package("kafka");
         let mut servers = Vec::new();
-        for (id, (own, address)) in ports.iter().zip(&addresses).enumerate() {
+        for (id, (controller, address)) in controllers.iter().zip(&addresses).enumerate() {
             let settings = format!(
                 "{SETTINGS}node.id={id}\ncontroller.quorum.voters={}\nlog.dirs={}\n\
-                 listeners=PLAINTEXT://{address},CONTROLLER://127.0.0.1:{}\nadvertised.listeners=PLAINTEXT://{address}\n",
+                 listeners=PLAINTEXT://{address},CONTROLLER://{controller}\nadvertised.listeners=PLAINTEXT://{address}\n",
                 voters.join(","),
                 home.join(format!("data-{id}")).display(),
-                own.peer
             );
             let file = home.join(format!("server-{id}.properties"));
             fs::write(&file, settings)?;
@@ -64,6 +65,7 @@ impl KafkaCluster {
                     .args(["format", "--cluster-id", CLUSTER_ID, "--config"])
                     .arg(&file),
             )?;
+            let server = server.on(&placement.servers[id], &placement.environment);
             let mut command = server.command("Kafka", home, &[])?;
             command.arg(&file).current_dir(home);
             // Without a configuration, Log4j prints only errors.
@@ -82,7 +84,7 @@ impl KafkaCluster {
 
     pub(super) fn full_load(&self, seconds: f64) -> Result<FullLoadRun> {
         self.generator
-            .full_load(seconds)
+            .full_load(seconds, None)
             .with_context(|| errors_of(&self.servers))
     }
 }

@@ -1,8 +1,10 @@
-//! Benchmarks Flotilla beside Apache Kafka and Apache RocketMQ, each with three replicas on loopback.
+//! Benchmarks Flotilla beside Apache Kafka and Apache RocketMQ, each with three replicas. This file runs the set on
+//! loopback; [`full_load`] and [`zones`] run the others.
 //!
 //! One peer runs at a time. It is warmed up once, which takes minutes, and then its runs alternate with Flotilla's.
 //! Flotilla's closed loops are rows of `flotilla bench matrix`; its runs at fixed rates use the official Java clients.
 
+mod baseline;
 mod chart;
 mod flotilla;
 mod full_load;
@@ -10,7 +12,9 @@ mod generator;
 mod kafka;
 mod page;
 mod rocketmq;
+mod volume;
 mod warm_up;
+mod zones;
 
 use std::fs;
 use std::ops::Range;
@@ -22,12 +26,14 @@ use anyhow::{Context as _, Result, ensure};
 use clap::{Parser, ValueEnum};
 use flotilla::FlotillaCluster;
 use flotilla_bench::{Body, device, statistics};
+use full_load::Consumer;
 use kafka::KafkaCluster;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::apache::ApacheCluster;
 use crate::java::{Java, NEWEST_VERSION};
+use crate::placement::Placement;
 use crate::{packages, process, progress};
 
 const REPLICAS: usize = 3;
@@ -55,20 +61,29 @@ pub struct Arguments {
     /// Skip the warm-up, for a smoke test. The results are then unfair to the JVMs.
     #[arg(long, conflicts_with_all = ["warmup", "docs"])]
     cold: bool,
-    /// Compare only with this peer.
+    /// Compare only with this peer, or with none.
     #[arg(long, value_enum, conflicts_with = "docs")]
     only: Option<PeerName>,
-    /// Directory for peers.json, peers.md and peers.svg.
+    /// The sets of workloads to run [default: all].
+    #[arg(long, value_enum, value_delimiter = ',')]
+    sets: Vec<Set>,
+    /// Directory for the results: a Markdown table and a JSON file for each set, and peers.svg.
     #[arg(long, default_value = "target/bench")]
     out: PathBuf,
     /// Also replace the results in docs/speed.md, and its chart.
     #[arg(long)]
     docs: bool,
-    /// Instead of the other workloads, run a producer at full speed and a consumer for this many seconds.
-    #[arg(long, value_name = "SECONDS", conflicts_with_all = ["docs", "seconds", "warmup", "cold"], value_parser = clap::value_parser!(u32).range(2..))]
-    full_load: Option<u32>,
-    /// Also run the full load on this Flotilla binary. Can be repeated.
-    #[arg(long, value_name = "PROGRAM", requires = "full_load")]
+    /// Duration of each run at full load, in seconds.
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u32).range(2..))]
+    full_load_seconds: u32,
+    /// Round trip between zones, in microseconds.
+    #[arg(long, default_value_t = 2_000)]
+    round_trip_us: u64,
+    /// Duration of a durable write in the zones, in microseconds.
+    #[arg(long, default_value_t = 2_000)]
+    write_us: u64,
+    /// Also run this Flotilla binary at full load and in the zones. Can be repeated.
+    #[arg(long, value_name = "PROGRAM")]
     against: Vec<PathBuf>,
 }
 
@@ -76,12 +91,50 @@ impl Arguments {
     fn runs_peer(&self, name: PeerName) -> bool {
         self.only.is_none_or(|only| only == name)
     }
+
+    fn runs_set(&self, set: Set) -> bool {
+        self.sets.is_empty() || self.sets.contains(&set)
+    }
+
+    fn round_trip(&self) -> Duration {
+        Duration::from_micros(self.round_trip_us)
+    }
+
+    fn write(&self) -> Duration {
+        Duration::from_micros(self.write_us)
+    }
+
+    /// Returns the Flotilla binaries to measure, each with its name in the tables.
+    fn programs(&self) -> Result<Vec<(String, PathBuf)>> {
+        let mut programs = vec![(format!("Flotilla {}", env!("CARGO_PKG_VERSION")), process::program()?)];
+        for path in &self.against {
+            let file = path
+                .file_name()
+                .with_context(|| format!("{} is no file", path.display()))?;
+            programs.push((format!("Flotilla `{}`", file.display()), path.clone()));
+        }
+        Ok(programs)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum PeerName {
     Kafka,
     Rocketmq,
+    /// No peer. Skips the set on loopback.
+    Flotilla,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Set {
+    /// Sends of small messages on loopback.
+    Loopback,
+    /// A producer at full speed, and a push consumer.
+    FullLoad,
+    /// The same with a gRPC consumer.
+    FullLoadGrpc,
+    /// Sends across three emulated zones. Needs root.
+    Zones,
 }
 
 #[derive(Clone, Copy)]
@@ -153,6 +206,9 @@ struct Run {
     /// Until the acknowledgement, or end to end if there is a consumer.
     p50_ms: f64,
     p99_ms: f64,
+    /// Only at a fixed rate.
+    #[serde(default)]
+    acknowledged_p50_ms: f64,
     /// Per message and replica.
     device_bytes: Option<f64>,
     /// The size of the log records, per message and replica.
@@ -207,9 +263,39 @@ impl System {
 /// Measures all systems and writes the results.
 pub fn run(arguments: &Arguments) -> Result<()> {
     fs::create_dir_all(&arguments.out)?;
-    if let Some(seconds) = arguments.full_load {
-        return full_load::run(arguments, seconds);
+    if arguments.runs_set(Set::Loopback) && arguments.only != Some(PeerName::Flotilla) {
+        run_on_loopback(arguments)?;
     }
+    for (set, consumer) in [(Set::FullLoad, Consumer::Remoting), (Set::FullLoadGrpc, Consumer::Grpc)] {
+        if arguments.runs_set(set) {
+            full_load::run(arguments, consumer)?;
+        }
+    }
+    // Last, because it moves temporary directories to tmpfs.
+    if arguments.runs_set(Set::Zones) {
+        zones::run(arguments)?;
+    }
+    Ok(())
+}
+
+fn median_of<T>(runs: &[T], measure: fn(&T) -> f64) -> f64 {
+    statistics::median(&runs.iter().map(measure).collect::<Vec<_>>()).expect("there is at least one run")
+}
+
+/// Writes the runs and the table of a set, and prints the table.
+fn publish(arguments: &Arguments, name: &str, runs: &impl Serialize, table: &str) -> Result<()> {
+    let path = arguments.out.join(name);
+    fs::write(path.with_extension("json"), serde_json::to_string_pretty(runs)?)?;
+    fs::write(path.with_extension("md"), table)?;
+    if arguments.docs {
+        let path = Path::new(DOCS).join("speed.md");
+        fs::write(&path, page::replace_results(&fs::read_to_string(&path)?, name, table)?)?;
+    }
+    print!("{table}");
+    Ok(())
+}
+
+fn run_on_loopback(arguments: &Arguments) -> Result<()> {
     // Install everything first, so that a failure does not come after the measurements.
     let kafka_java = arguments
         .runs_peer(PeerName::Kafka)
@@ -237,7 +323,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             configurations: &[(0, PACED)],
         };
         let kafka = Peer {
-            servers: &KafkaCluster::start(&java)?,
+            servers: &KafkaCluster::start(&java, &Placement::loopback())?,
             configurations: &[(1, ALL), (2, ALL), (3, ORDERS)],
         };
         let machine = alternate(arguments, &[flotilla, kafka], ALL, &mut systems)?;
@@ -254,18 +340,14 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         let machine = alternate(arguments, &[rocketmq], RANDOM, &mut systems)?;
         write(arguments, &systems, &method(machine))?;
     }
-    print!("{}", fs::read_to_string(arguments.out.join("peers.md"))?);
     Ok(())
 }
 
 fn write(arguments: &Arguments, systems: &[System], method: &str) -> Result<()> {
-    let (text, image) = (page::results(systems, method), chart::svg(systems));
-    fs::write(arguments.out.join("peers.json"), serde_json::to_string_pretty(systems)?)?;
-    fs::write(arguments.out.join("peers.md"), &text)?;
+    publish(arguments, "peers", &systems, &page::results(systems, method))?;
+    let image = chart::svg(systems);
     fs::write(arguments.out.join("peers.svg"), &image)?;
     if arguments.docs {
-        let path = Path::new(DOCS).join("speed.md");
-        fs::write(&path, page::replace_results(&fs::read_to_string(&path)?, &text)?)?;
         fs::write(Path::new(DOCS).join(page::CHART), image)?;
     }
     Ok(())
@@ -307,6 +389,7 @@ fn measure_flotilla(arguments: &Arguments, workloads: Range<usize>, system: &mut
             cpu_us: number(&row["nodes_us_per_message"])?,
             p50_ms: number(&row["p50_ms"])?,
             p99_ms: number(&row["p99_ms"])?,
+            acknowledged_p50_ms: 0.0,
             device_bytes: row["device_bytes_per_message"].as_f64(),
             log_bytes: row["log_bytes_per_message"].as_f64(),
         };

@@ -8,7 +8,6 @@ use super::{Load, ORDERS, PIPELINED, RANDOM, Run, SINGLE, System, WORKLOADS};
 
 /// The chart's path, relative to the page.
 pub(super) const CHART: &str = "images/peers.svg";
-const BEGIN: &str = "<!-- measured: make bench-peers -->\n";
 const END: &str = "<!-- end -->";
 
 /// Formats a positive number with three significant digits, and commas between thousands.
@@ -150,13 +149,14 @@ fn losses(own: &System, peer: &System) -> Option<String> {
     (!lost.is_empty()).then(|| format!("* {}: {}.\n", peer.name, lost.join(", ")))
 }
 
-/// Replaces the measured part of the page.
-pub(super) fn replace_results(page: &str, results: &str) -> Result<String> {
+/// Replaces the measured part of the page that has this name.
+pub(super) fn replace_results(page: &str, name: &str, results: &str) -> Result<String> {
+    let begin = format!("<!-- measured by make bench-peers: {name} -->\n");
     let parts = page
-        .split_once(BEGIN)
+        .split_once(&begin)
         .and_then(|(before, rest)| Some((before, rest.split_once(END)?.1)));
-    let (before, after) = parts.with_context(|| format!("the page lacks {BEGIN:?} or {END:?}"))?;
-    Ok(format!("{before}{BEGIN}\n{results}\n{END}{after}"))
+    let (before, after) = parts.with_context(|| format!("the page lacks {begin:?} or {END:?}"))?;
+    Ok(format!("{before}{begin}\n{results}\n{END}{after}"))
 }
 
 #[cfg(test)]
@@ -209,10 +209,12 @@ mod tests {
     #[test]
     fn only_the_measured_part_of_the_manual_is_replaced() {
         let page = std::fs::read_to_string(format!("{DOCS}/speed.md")).unwrap();
-        let once = replace_results(&page, "first results\n").unwrap();
-        let twice = replace_results(&once, "second results\n").unwrap();
-        assert_eq!(twice, once.replace("first results", "second results"));
-        assert!(twice.starts_with("# Performance") && twice.contains("## Cost of a message"));
-        assert!(replace_results("# Another page", "").is_err());
+        for name in ["peers", "full-load", "full-load-grpc", "zones"] {
+            let once = replace_results(&page, name, "first results\n").unwrap();
+            let twice = replace_results(&once, name, "second results\n").unwrap();
+            assert_eq!(twice, once.replace("first results", "second results"));
+            assert!(twice.starts_with("# Performance") && twice.contains("## Cost of a message"));
+        }
+        assert!(replace_results("# Another page", "peers", "").is_err());
     }
 }

@@ -53,7 +53,6 @@ fn send(cluster: &ApacheCluster, load: ClosedLoop, seconds: f64) -> Result<Run> 
         cpu_us: number(&report["cpu"]["servers_us_per_message"])?,
         p50_ms: number(&report["latency_ms"]["p50"])?,
         p99_ms: number(&report["latency_ms"]["p99"])?,
-        device_bytes: None,
-        log_bytes: None,
+        ..Run::default()
     })
 }

@@ -2,7 +2,7 @@ package flotilla.peers;
 
 import java.util.function.Consumer;
 
-/** One producer and one consumer of a topic. A new consumer continues where the last one stopped. */
+/** One producer of a topic, and at most one consumer. A new consumer continues where the last one stopped. */
 interface Clients extends AutoCloseable {
     /** The topic whose producers batch their messages. */
     String BATCHED = "batched";

@@ -16,16 +16,19 @@ final class FullLoad {
     private static final int IN_FLIGHT_MAX = 16 * 1024;
     /** A consumer that falls behind has latencies of minutes. */
     private static final int BUCKET_NANOS = 1_000_000;
+    private static final long DRAIN_NANOS_MAX = TimeUnit.SECONDS.toNanos(10);
 
     private final Semaphore window = new Semaphore(IN_FLIGHT_MAX);
     private final LongAdder acknowledged = new LongAdder();
+    private final LongAdder received = new LongAdder();
     private volatile Measurement measurement = new Measurement(BUCKET_NANOS);
 
     void received(byte[] body) {
+        received.increment();
         measurement.complete(ByteBuffer.wrap(body).getLong());
     }
 
-    /** Returns the consumer's result, and the rate of acknowledged sends. */
+    /** Returns the consumer's result, the rate of acknowledged sends, and the consumer's rate without them. */
     String run(Clients clients, double seconds) throws Exception {
         send(clients, seconds / 2);
         long earlierErrors = measurement.errors();
@@ -33,8 +36,22 @@ final class FullLoad {
         long before = acknowledged.sum();
         send(clients, seconds / 2);
         double rate = (acknowledged.sum() - before) / (seconds / 2);
+        String consumed = measurement.result(0, earlierErrors);
         return String.format(
-            Locale.ROOT, "{\"sent_per_second\":%f,\"consumed\":%s}", rate, measurement.result(0, earlierErrors));
+            Locale.ROOT, "{\"sent_per_second\":%f,\"consumed\":%s,\"drained_per_second\":%s}", rate, consumed, drain());
+    }
+
+    /** Returns the rate at which the consumer reads its backlog, or null if that takes under a second. */
+    private Double drain() throws InterruptedException {
+        long begin = System.nanoTime();
+        long before = received.sum();
+        // At the end, most queues are empty and the rate falls.
+        long goal = before + (acknowledged.sum() - before) * 4 / 5;
+        while (received.sum() < goal && System.nanoTime() - begin < DRAIN_NANOS_MAX) {
+            Thread.sleep(10);
+        }
+        double seconds = (System.nanoTime() - begin) / 1e9;
+        return seconds < 1 ? null : (received.sum() - before) / seconds;
     }
 
     private void send(Clients clients, double seconds) throws Exception {

@@ -25,27 +25,35 @@ final class KafkaClients implements Clients {
 
     private final String topic;
     private final KafkaProducer<byte[], byte[]> producer;
-    private final KafkaConsumer<byte[], byte[]> consumer;
-    private final Thread poller;
+    private final AutoCloseable consumer;
 
+    /** There is no consumer if `receiver` is null. */
     KafkaClients(String configuration, Consumer<byte[]> receiver) {
-        topic = configuration + CONSUMED;
+        topic = receiver == null ? configuration : configuration + CONSUMED;
         producer = producer(configuration);
+        consumer = receiver == null ? () -> {} : consume(receiver);
+    }
+
+    private AutoCloseable consume(Consumer<byte[]> receiver) {
         Properties settings = settings();
         settings.put("group.id", topic);
         settings.put("auto.offset.reset", "earliest");
-        consumer = new KafkaConsumer<>(settings, new ByteArrayDeserializer(), new ByteArrayDeserializer());
-        consumer.subscribe(List.of(topic));
-        poller = new Thread(() -> {
-            try (consumer) {
+        KafkaConsumer<byte[], byte[]> polled = new KafkaConsumer<>(settings, new ByteArrayDeserializer(), new ByteArrayDeserializer());
+        polled.subscribe(List.of(topic));
+        Thread poller = new Thread(() -> {
+            try (polled) {
                 while (true) {
-                    consumer.poll(Duration.ofSeconds(1)).forEach(record -> receiver.accept(record.value()));
+                    polled.poll(Duration.ofSeconds(1)).forEach(record -> receiver.accept(record.value()));
                 }
             } catch (WakeupException stopped) {
                 // From close().
             }
         });
         poller.start();
+        return () -> {
+            polled.wakeup();
+            poller.join();
+        };
     }
 
     private static Properties settings() {
@@ -101,9 +109,8 @@ final class KafkaClients implements Clients {
     }
 
     @Override
-    public void close() throws InterruptedException {
+    public void close() throws Exception {
         producer.close();
-        consumer.wakeup();
-        poller.join();
+        consumer.close();
     }
 }

@@ -21,7 +21,8 @@ import java.util.function.Supplier;
  * <ul>
  *   <li>`closed TOPIC SECONDS PRODUCERS WINDOW BODY`, for Kafka only. BODY is `random` or `json`.
  *   <li>`paced TOPIC SECONDS RATE`
- *   <li>`full TOPIC SECONDS`, which must be the last run, because its clients keep running.
+ *   <li>`synchronous TOPIC SECONDS PRODUCERS`, without a consumer.
+ *   <li>`full TOPIC SECONDS [GRPC_ENDPOINT]`, which must be the last run, because its clients keep running.
  * </ul>
  */
 public final class Load {
@@ -49,10 +50,14 @@ public final class Load {
                     result = closedLoop.run(topic, seconds, Integer.parseInt(words[3]), Integer.parseInt(words[4]), bodies);
                 } else if (words[0].equals("full")) {
                     FullLoad load = new FullLoad();
-                    result = load.run(connect(isKafka, topic, load::received), seconds);
+                    result = load.run(connect(isKafka, topic, load::received, words.length > 3 ? words[3] : null), seconds);
+                } else if (words[0].equals("synchronous")) {
+                    try (Clients clients = connect(isKafka, topic, null, null)) {
+                        result = SynchronousLoad.run(clients, Integer.parseInt(words[3]), orders, seconds);
+                    }
                 } else {
                     PacedLoad load = new PacedLoad(Integer.parseInt(words[3]), orders);
-                    try (Clients clients = connect(isKafka, topic, load::received)) {
+                    try (Clients clients = connect(isKafka, topic, load::received, null)) {
                         result = load.run(clients, seconds);
                     }
                 }
@@ -65,8 +70,8 @@ public final class Load {
         }
     }
 
-    private static Clients connect(boolean isKafka, String topic, Consumer<byte[]> receiver) throws Exception {
-        return isKafka ? new KafkaClients(topic, receiver) : new RocketMqClients(topic, receiver);
+    private static Clients connect(boolean isKafka, String topic, Consumer<byte[]> receiver, String grpcEndpoint) throws Exception {
+        return isKafka ? new KafkaClients(topic, receiver) : new RocketMqClients(topic, receiver, grpcEndpoint);
     }
 
     private static byte[] randomBytes() {

@@ -53,17 +53,22 @@ final class Measurement {
 
     /** Returns the result in JSON. Its counts include the unmeasured messages of the same run. */
     String result(long earlierMessages, long earlierErrors) {
+        return "{" + fields(earlierMessages, earlierErrors) + "}";
+    }
+
+    /** Returns the fields of {@link #result}. */
+    String fields(long earlierMessages, long earlierErrors) {
         double seconds = (System.nanoTime() - begin) / 1e9;
         long messages = messages();
         double cpuMicros = (serverNanos() - cpuBefore) / 1e3 / Math.max(1, messages);
         return String.format(
             Locale.ROOT,
-            "{\"messages\":%d,\"errors\":%d,\"messages_per_second\":%f,\"cpu_us\":%f,\"p50_ms\":%f,\"p99_ms\":%f}",
+            "\"messages\":%d,\"errors\":%d,\"messages_per_second\":%f,\"cpu_us\":%f,\"p50_ms\":%f,\"p99_ms\":%f",
             earlierMessages + messages, earlierErrors + errors(), messages / seconds, cpuMicros,
             quantileMillis(0.5), quantileMillis(0.99));
     }
 
-    private double quantileMillis(double share) {
+    double quantileMillis(double share) {
         double rank = share * messages();
         int bucket = 0;
         long seen = latencies.get(0);

@@ -1,6 +1,7 @@
 package flotilla.peers;
 
 import java.nio.ByteBuffer;
+import java.util.Locale;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ThreadLocalRandom;
@@ -22,6 +23,7 @@ final class PacedLoad {
     /** The due times of the messages on their way, by body. A time within the message would add to its size. */
     private final Map<ByteBuffer, Long> pending = new ConcurrentHashMap<>();
     private volatile Measurement measurement;
+    private volatile Measurement acknowledgements;
 
     PacedLoad(int rate, Supplier<byte[]> orders) {
         this.rate = rate;
@@ -38,11 +40,13 @@ final class PacedLoad {
 
     String run(Clients clients, double seconds) throws Exception {
         Measurement settling = send(clients, SETTLE_SECONDS);
-        return send(clients, seconds).result(settling.messages(), settling.errors());
+        String fields = send(clients, seconds).fields(settling.messages(), settling.errors());
+        return String.format(Locale.ROOT, "{%s,\"acknowledged_p50_ms\":%f}", fields, acknowledgements.quantileMillis(0.5));
     }
 
     /** Sends for `seconds`, and waits until every message has arrived or failed. */
     private Measurement send(Clients clients, double seconds) throws Exception {
+        acknowledgements = new Measurement();
         measurement = new Measurement();
         long begin = System.nanoTime();
         for (double at = gap(); at < seconds; at += gap()) {
@@ -56,7 +60,9 @@ final class PacedLoad {
                 throw new IllegalStateException("the consumer is behind by all orders of the file");
             }
             clients.send(body, isStored -> {
-                if (!isStored) {
+                if (isStored) {
+                    acknowledgements.complete(due);
+                } else {
                     measurement.fail();
                     pending.remove(key);
                 }

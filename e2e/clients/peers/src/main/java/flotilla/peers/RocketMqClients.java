@@ -1,8 +1,15 @@
 package flotilla.peers;
 
+import java.util.Map;
 import java.util.function.Consumer;
 import org.apache.rocketmq.acl.common.AclClientRPCHook;
 import org.apache.rocketmq.acl.common.SessionCredentials;
+import org.apache.rocketmq.client.apis.ClientConfiguration;
+import org.apache.rocketmq.client.apis.ClientException;
+import org.apache.rocketmq.client.apis.ClientServiceProvider;
+import org.apache.rocketmq.client.apis.StaticSessionCredentialsProvider;
+import org.apache.rocketmq.client.apis.consumer.ConsumeResult;
+import org.apache.rocketmq.client.apis.consumer.FilterExpression;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
@@ -18,25 +25,52 @@ import org.apache.rocketmq.common.message.Message;
 final class RocketMqClients implements Clients {
     /** Lets the last deliveries count toward the committed offsets. */
     private static final long SHUTDOWN_MILLIS = 5_000;
+    private static final String CONSUMER_GROUP = "bench_consumer";
 
     private final String topic;
     private final DefaultMQProducer producer = new DefaultMQProducer("bench_producer", signer());
-    private final DefaultMQPushConsumer consumer = new DefaultMQPushConsumer("bench_consumer", signer());
+    private final AutoCloseable consumer;
 
-    RocketMqClients(String topic, Consumer<byte[]> receiver) throws MQClientException {
+    /** There is no consumer if `receiver` is null. It uses gRPC unless `grpcEndpoint` is null. */
+    RocketMqClients(String topic, Consumer<byte[]> receiver, String grpcEndpoint) throws Exception {
         this.topic = topic;
-        consumer.setNamesrvAddr(System.getProperty("servers"));
-        consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
-        consumer.setAwaitTerminationMillisWhenShutdown(SHUTDOWN_MILLIS);
-        consumer.subscribe(topic, "*");
-        consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
-            messages.forEach(message -> receiver.accept(message.getBody()));
-            return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
-        });
-        consumer.start();
+        if (receiver == null) {
+            consumer = () -> {};
+        } else {
+            consumer = grpcEndpoint == null ? remotingConsumer(receiver) : grpcConsumer(receiver, grpcEndpoint);
+        }
         producer.setNamesrvAddr(System.getProperty("servers"));
         producer.setAutoBatch(topic.equals(BATCHED));
         producer.start();
+    }
+
+    private AutoCloseable remotingConsumer(Consumer<byte[]> receiver) throws MQClientException {
+        DefaultMQPushConsumer push = new DefaultMQPushConsumer(CONSUMER_GROUP, signer());
+        push.setNamesrvAddr(System.getProperty("servers"));
+        push.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
+        push.setAwaitTerminationMillisWhenShutdown(SHUTDOWN_MILLIS);
+        push.subscribe(topic, "*");
+        push.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
+            messages.forEach(message -> receiver.accept(message.getBody()));
+            return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
+        });
+        push.start();
+        return push::shutdown;
+    }
+
+    private AutoCloseable grpcConsumer(Consumer<byte[]> receiver, String endpoint) throws ClientException {
+        ClientConfiguration configuration = ClientConfiguration.newBuilder().setEndpoints(endpoint).enableSsl(false)
+            .setCredentialProvider(new StaticSessionCredentialsProvider(System.getProperty("user"), System.getProperty("password")))
+            .build();
+        return ClientServiceProvider.loadService().newPushConsumerBuilder().setClientConfiguration(configuration)
+            .setConsumerGroup(CONSUMER_GROUP).setSubscriptionExpressions(Map.of(topic, FilterExpression.SUB_ALL))
+            .setMessageListener(message -> {
+                byte[] body = new byte[message.getBody().remaining()];
+                message.getBody().get(body);
+                receiver.accept(body);
+                return ConsumeResult.SUCCESS;
+            })
+            .build();
     }
 
     private static AclClientRPCHook signer() {
@@ -60,8 +94,8 @@ final class RocketMqClients implements Clients {
     }
 
     @Override
-    public void close() {
+    public void close() throws Exception {
         producer.shutdown();
-        consumer.shutdown();
+        consumer.close();
     }
 }
