@@ -36,6 +36,8 @@ struct DeferredOffset {
     attempted: i64,
     /// Whether `stored` was learned after that attempt began, and so overrides its outcome.
     is_superseded: bool,
+    /// Whether an explicit commit had to wait for that attempt. Later ones must not overtake it.
+    is_rewound: bool,
     turn: StoreTurn,
 }
 
@@ -90,7 +92,8 @@ impl DeferredOffsets {
         let mut offsets = self.0.lock();
         let entry = offsets.get_mut(key)?;
         entry.restart(Some(offset), offset);
-        (offset < entry.attempted).then(|| entry.turn.clone())
+        entry.is_rewound |= offset < entry.attempted;
+        entry.is_rewound.then(|| entry.turn.clone())
     }
 
     /// Returns the turn of a queue that has an offset to store.
@@ -105,7 +108,7 @@ impl DeferredOffsets {
         let mut offsets = self.0.lock();
         let entry = offsets.get_mut(key)?;
         let advance = entry.advance()?;
-        (entry.attempted, entry.is_superseded) = (advance.to, false);
+        (entry.attempted, entry.is_superseded, entry.is_rewound) = (advance.to, false, false);
         Some(advance)
     }
 
@@ -194,6 +197,16 @@ mod tests {
             table.defer(&key, None, 30);
             assert_eq!(table.begin(&key), Some(Advance { from: explicit, to: 30 }));
         }
+    }
+
+    #[test]
+    fn a_commit_does_not_overtake_a_rewind_that_waits() {
+        let (table, key) = attempting();
+        assert!(table.supersede(&key, 15).is_some() && table.supersede(&key, 25).is_some());
+        table.finish(&key, true);
+        table.defer(&key, None, 30);
+        assert_eq!(table.begin(&key), Some(Advance { from: 25, to: 30 }));
+        assert!(table.supersede(&key, 35).is_none());
     }
 
     #[test]
