@@ -1,6 +1,6 @@
 //! Lets the batching task and replication share flags without depending on each other.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 /// The flags that the batching task shares with the rest of its replica.
 #[derive(Debug, Default)]
@@ -9,6 +9,8 @@ pub struct Batching {
     pub packs_blocks: AtomicBool,
     /// See [`crate::group::Group::enable_gathering`].
     pub gathers: AtomicBool,
+    /// See [`crate::group::Group::throttle_sends`].
+    pub bulk_interval_us: AtomicU64,
     /// Whether the last entry was for callers whose proposals overlap.
     pub is_concurrent: AtomicBool,
 }

@@ -1,4 +1,4 @@
-//! Deprecated names of release 0.2.0, kept so that programs written against it still compile.
+//! Deprecated names of earlier releases, kept so that programs written against them still compile.
 
 use bytes::BytesMut;
 use tokio::sync::watch;
@@ -79,6 +79,41 @@ pub mod leadership {
     #[doc(hidden)]
     #[deprecated(since = "0.3.0", note = "renamed to `NodeNames`")]
     pub type Names = crate::leadership::NodeNames;
+}
+
+/// The former name of [`crate::disk::write_pool`].
+#[doc(hidden)]
+pub mod standby {
+    use crate::disk::files::FileDisk;
+    use crate::disk::write_pool::{WritePool, WritePoolThreads};
+
+    #[deprecated(since = "0.5.0", note = "renamed to `WritePool`")]
+    pub type Standby = WritePool;
+
+    #[deprecated(since = "0.5.0", note = "renamed to `WritePoolThreads`")]
+    pub type StandbyThreads = WritePoolThreads;
+
+    #[doc(hidden)]
+    impl WritePoolThreads {
+        #[deprecated(since = "0.5.0", note = "use `new`")]
+        pub fn of(runtime: &tokio::runtime::Runtime, _name: &str) -> std::io::Result<Self> {
+            Self::new(runtime)
+        }
+
+        #[deprecated(since = "0.5.0", note = "renamed to `pool`")]
+        pub fn standby(&self) -> WritePool {
+            self.pool()
+        }
+    }
+
+    #[doc(hidden)]
+    impl FileDisk {
+        #[deprecated(since = "0.5.0", note = "renamed to `with_write_pool`")]
+        #[must_use]
+        pub fn with_standby(self, standby: Option<WritePool>) -> Self {
+            self.with_write_pool(standby)
+        }
+    }
 }
 
 impl<D: Disk> CommitLog<D> {

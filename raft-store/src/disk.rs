@@ -15,7 +15,9 @@ mod appends;
 pub mod files;
 mod positioned;
 pub mod read_budget;
-pub mod standby;
+pub mod write_pool;
+
+pub use crate::deprecated::standby;
 
 /// The block size and alignment of direct I/O.
 pub const BLOCK_BYTES: u64 = 4096;
@@ -31,8 +33,8 @@ pub trait Disk: Clone + Send + Sync + 'static {
     /// Sleeps within a future run by [`Disk::spawn_writer`].
     fn pause(&self, duration: Duration) -> impl Future<Output = ()> + Send;
 
-    /// Called before the writer drains its queue. If an append would block other tasks, this lets them run first, so
-    /// that a leader's entries are sent to its followers and more operations can be queued.
+    #[doc(hidden)]
+    #[deprecated(since = "0.5.0", note = "is not called: appends no longer block other tasks")]
     fn before_writes(&self) -> impl Future<Output = ()> + Send {
         async {}
     }

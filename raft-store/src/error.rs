@@ -9,7 +9,7 @@ pub enum ProposeError {
         /// The leader's node name.
         leader: Option<String>,
     },
-    /// Definitely not proposed: too many proposals are queued, or the disk is too full.
+    /// Definitely not proposed: too many bytes are queued, or the disk is too full.
     #[error("proposal rejected: {0}")]
     Busy(&'static str),
     /// Definitely not proposed: it has more frames or bytes than one entry may hold.

@@ -30,7 +30,7 @@ pub use status::{GroupStatus, MemberStatus};
 use tokio::sync::watch;
 
 pub use crate::accumulator::Proposed;
-use crate::accumulator::{Accumulator, EntryPosition};
+use crate::accumulator::{Accumulator, ProposalKind};
 use crate::apply::Applier;
 pub use crate::apply::StopReason;
 use crate::commit_log::{CommitLog, ScrubProgress};
@@ -126,34 +126,51 @@ impl<Rt: AsyncRuntime, D: Disk, T: Transport, S: StateMachine> Group<Rt, D, T, S
     /// Proposes `frames` in one entry, in order, and waits until it is applied locally. Frames of several callers share
     /// an entry. Dropping the future does not cancel the proposal.
     pub async fn propose(&self, frames: Vec<Bytes>) -> Result<Proposed<S::Reply>, ProposeError> {
-        self.propose_for(1, frames).await
+        self.propose_as(ProposalKind::Other, frames).await
     }
 
-    /// Like [`Group::propose`], on behalf of several callers. The next entry lingers briefly for as many callers.
-    pub async fn propose_for(&self, callers: usize, frames: Vec<Bytes>) -> Result<Proposed<S::Reply>, ProposeError> {
-        self.propose_at(EntryPosition::Any, callers, frames).await
+    #[doc(hidden)]
+    #[deprecated(since = "0.5.0", note = "the number of callers has no effect: use `propose`")]
+    pub async fn propose_for(&self, _callers: usize, frames: Vec<Bytes>) -> Result<Proposed<S::Reply>, ProposeError> {
+        self.propose(frames).await
+    }
+
+    /// Like [`Group::propose`], for messages of producers. See [`Group::propose_ahead`] and [`Group::throttle_sends`].
+    pub async fn propose_sends(&self, frames: Vec<Bytes>) -> Result<Proposed<S::Reply>, ProposeError> {
+        self.propose_as(ProposalKind::Sends, frames).await
+    }
+
+    /// Like [`Group::propose`], but may overtake proposals of [`Group::propose_sends`], and no others.
+    pub async fn propose_ahead(&self, frames: Vec<Bytes>) -> Result<Proposed<S::Reply>, ProposeError> {
+        self.propose_as(ProposalKind::Consumer, frames).await
+    }
+
+    /// Keeps full entries of [`Group::propose_sends`] at least `interval` apart. Sends wait only while all queued
+    /// sends together fill an entry, and no proposal is queued that cannot overtake them.
+    pub fn throttle_sends(&self, interval: Duration) {
+        let micros = u64::try_from(interval.as_micros()).unwrap_or(u64::MAX);
+        self.shared
+            .accumulator
+            .batching
+            .bulk_interval_us
+            .store(micros, Ordering::Relaxed);
     }
 
     /// Like [`Group::propose`], but lets no other work go first; see [`Group::enable_gathering`].
     pub async fn propose_urgent(&self, frames: Vec<Bytes>) -> Result<Proposed<S::Reply>, ProposeError> {
-        self.propose_at(EntryPosition::Urgent, 1, frames).await
+        self.propose_as(ProposalKind::Urgent, frames).await
     }
 
     /// Like [`Group::propose_urgent`], but places `frames` at the start of their entry.
     pub async fn propose_first(&self, frames: Vec<Bytes>) -> Result<Proposed<S::Reply>, ProposeError> {
-        self.propose_at(EntryPosition::First, 1, frames).await
+        self.propose_as(ProposalKind::First, frames).await
     }
 
-    async fn propose_at(
-        &self,
-        position: EntryPosition,
-        callers: usize,
-        frames: Vec<Bytes>,
-    ) -> Result<Proposed<S::Reply>, ProposeError> {
+    async fn propose_as(&self, kind: ProposalKind, frames: Vec<Bytes>) -> Result<Proposed<S::Reply>, ProposeError> {
         if self.shared.leadership.is_alone() {
             return Err(ProposeError::NotLeader { leader: None });
         }
-        let outcome = self.shared.accumulator.propose(position, callers, frames)?;
+        let outcome = self.shared.accumulator.propose(kind, frames)?;
         outcome.await
     }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use flotilla_connected_clients::delivery_credit::{Demand, Grant, Reservation, Step};
+use flotilla_connected_clients::send_throttle::BEHIND_MESSAGES;
 use flotilla_controller::features::Feature;
 use flotilla_controller::subscription_group::DeliveryLimits;
 use futures_util::future::BoxFuture;
@@ -33,6 +34,11 @@ const CALL_TIMEOUT: Duration = Duration::from_millis(300);
 pub fn of_group(broker: &Broker, consumer_group: &str) -> DeliveryLimits {
     let config = broker.directory.subscription_group(consumer_group);
     config.map(|config| config.limits()).unwrap_or_default()
+}
+
+/// Returns whether a consumer that has `rest` messages of a queue left is behind, and not because of its group's limit.
+pub fn is_behind(broker: &Broker, consumer_group: &str, rest: i64) -> bool {
+    rest >= BEHIND_MESSAGES && !of_group(broker, consumer_group).is_limited()
 }
 
 /// Fails if there are limits and some nodes may not enforce them.

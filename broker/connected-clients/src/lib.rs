@@ -27,6 +27,7 @@ pub mod resubscriptions;
 pub(crate) mod round_robin;
 pub mod runtime_stats;
 pub mod send_limits;
+pub mod send_throttle;
 pub mod totals;
 pub mod traffic;
 
@@ -58,6 +59,8 @@ pub struct Clients {
     pub pending_commits: Arc<pending_commits::PendingCommits>,
     /// The consumer offsets of pulls that are not stored yet.
     pub deferred_offsets: deferred_offsets::DeferredOffsets,
+    /// The consumers that are behind, for which bulk sends may be throttled.
+    pub lagging_readers: send_throttle::LaggingReaders,
     /// Serializes pops from one queue.
     pub pop_turns: pop_turns::PopTurns,
     /// The Raft group that pops try first.
@@ -102,6 +105,7 @@ impl Clients {
             light_sets: light::ClientSets::default(),
             pending_commits: Arc::default(),
             deferred_offsets: deferred_offsets::DeferredOffsets::default(),
+            lagging_readers: send_throttle::LaggingReaders::default(),
             pop_turns: pop_turns::PopTurns::default(),
             pop_target: pop_target::PopTarget::default(),
             filters: filters::CompiledFilters::default(),

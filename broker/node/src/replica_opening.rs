@@ -65,7 +65,7 @@ pub(super) fn disk_and_transport(broker: &Broker, identity: GroupIdentity) -> (F
             syncs.add(took);
         }
     });
-    let disk = disk.with_standby(RaftThread::of(identity).standby());
+    let disk = disk.with_write_pool(RaftThread::of(identity).write_pool());
     let disk = disk.with_read_budget(broker.read_budget.clone());
     (disk, PeerTransport::new(broker.peers.clone(), identity))
 }

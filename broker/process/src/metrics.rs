@@ -52,6 +52,8 @@ pub struct Metrics {
     pub plain_connections: IntCounterVec,
     /// Long polls waiting for a message.
     pub parked_pulls: IntGauge,
+    /// The minimum interval between full entries of sends, while consumers are starved.
+    pub send_throttle_seconds: Gauge,
     /// Subscribed light queues at this node's leaders.
     pub light_subscriptions: IntGauge,
     /// Time from decoding a send to its response.
@@ -190,6 +192,10 @@ impl Metrics {
                 "flotilla_plain_connections_total",
                 "plaintext connections accepted on ports where TLS is optional",
                 "port",
+            ),
+            send_throttle_seconds: float_gauge(
+                "flotilla_send_throttle_seconds",
+                "minimum interval between full log entries of sends, set while they starve consumers; 0 means no limit",
             ),
             parked_pulls: gauge(
                 "flotilla_parked_pulls",

@@ -9,7 +9,7 @@ use std::io;
 use std::num::NonZeroUsize;
 use std::sync::OnceLock;
 
-use flotilla_raft_store::disk::standby::{Standby, StandbyThreads};
+use flotilla_raft_store::disk::write_pool::{WritePool, WritePoolThreads};
 use flotilla_raft_store::identity::GroupIdentity;
 use socket2::SockRef;
 use tokio::net::TcpStream;
@@ -22,15 +22,15 @@ const PROCESSORS: &str = "TOKIO_WORKER_THREADS";
 const RAFT_THREADS_MAX: usize = 16;
 
 static RAFT_THREADS: OnceLock<Vec<Handle>> = OnceLock::new();
-/// One standby for each Raft thread, or for the only worker.
-static STANDBYS: OnceLock<Vec<Standby>> = OnceLock::new();
+/// One pool for each Raft thread, or for the only worker.
+static WRITE_POOLS: OnceLock<Vec<WritePool>> = OnceLock::new();
 
 /// The runtimes of this process.
 #[derive(Debug)]
 pub struct Threads {
     main: Runtime,
     raft: Vec<Runtime>,
-    standbys: Vec<StandbyThreads>,
+    write_pools: Vec<WritePoolThreads>,
 }
 
 impl Threads {
@@ -43,19 +43,23 @@ impl Threads {
         assert!(RAFT_THREADS.set(handles).is_ok(), "a process starts its threads once");
         // Reserve only one processor: a node may have few Raft groups, or serve mostly reads.
         let main = runtime("worker", processors - count.min(1))?;
-        let standbys = match raft.is_empty() {
-            true => vec![StandbyThreads::of(&main, "worker")?],
-            false => (raft.iter().map(|raft| StandbyThreads::of(raft, "raft"))).collect::<io::Result<_>>()?,
+        let write_pools = match raft.is_empty() {
+            true => vec![WritePoolThreads::new(&main)?],
+            false => raft.iter().map(WritePoolThreads::new).collect::<io::Result<_>>()?,
         };
-        STANDBYS.get_or_init(|| standbys.iter().map(StandbyThreads::standby).collect());
-        Ok(Self { main, raft, standbys })
+        WRITE_POOLS.get_or_init(|| write_pools.iter().map(WritePoolThreads::pool).collect());
+        Ok(Self {
+            main,
+            raft,
+            write_pools,
+        })
     }
 
     pub fn for_controller() -> io::Result<Self> {
         Ok(Self {
             main: runtime("worker", processors()?)?,
             raft: Vec::new(),
-            standbys: Vec::new(),
+            write_pools: Vec::new(),
         })
     }
 
@@ -70,7 +74,7 @@ impl Threads {
             }
             drop(self.main);
         });
-        drop(self.standbys);
+        drop(self.write_pools);
         outcome
     }
 }
@@ -97,7 +101,7 @@ fn runtime(name: &str, workers: usize) -> io::Result<Runtime> {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RaftThread {
     runtime: Option<&'static Handle>,
-    standby: Option<&'static Standby>,
+    write_pool: Option<&'static WritePool>,
 }
 
 impl RaftThread {
@@ -108,14 +112,14 @@ impl RaftThread {
         }
         let of_number = |raft_group| Self {
             runtime: round_robin(&RAFT_THREADS, raft_group),
-            standby: round_robin(&STANDBYS, raft_group),
+            write_pool: round_robin(&WRITE_POOLS, raft_group),
         };
         u16::try_from(identity.group).map(of_number).unwrap_or_default()
     }
 
-    /// Returns the standby that lets this thread append to the group's log directly.
-    pub fn standby(self) -> Option<Standby> {
-        self.standby.cloned()
+    /// Returns the pool that writes the logs of this thread's groups.
+    pub fn write_pool(self) -> Option<WritePool> {
+        self.write_pool.cloned()
     }
 
     /// Runs `work`, and every task that it spawns, on this thread. Dropping the future aborts `work`; a panic
@@ -157,8 +161,8 @@ mod tests {
     fn raft_thread() -> (Runtime, RaftThread) {
         let raft = runtime("raft", 1).unwrap();
         let handle = Box::leak(Box::new(raft.handle().clone()));
-        let (runtime, standby) = (Some(&*handle), None);
-        (raft, RaftThread { runtime, standby })
+        let (runtime, write_pool) = (Some(&*handle), None);
+        (raft, RaftThread { runtime, write_pool })
     }
 
     #[test]

@@ -174,7 +174,7 @@ async fn propose_batch(replica: &Replica) -> bool {
         let proposal = async move {
             match frames.is_empty() {
                 true => Ok::<_, Failure>(Vec::new()),
-                false => Ok(group.propose(frames).await?.replies),
+                false => Ok(group.propose_ahead(frames).await?.replies),
             }
         };
         proposing.insert(Box::pin(proposal)).as_mut().poll(context)

@@ -20,8 +20,8 @@ pub fn frame_with_head(head: &FrameHead, header: &AppendHeader<'_>, message: &[u
 
 /// Proposes one command and returns its reply, even if that is a rejection.
 pub async fn reply(replica: &Replica, command: &Command) -> Result<Reply, Failure> {
-    let proposed = replica.group.propose(vec![command.encode()]).await?;
-    proposed.replies.into_iter().next().ok_or_else(no_reply)
+    let replies = replies(replica, std::slice::from_ref(command)).await?;
+    replies.into_iter().next().ok_or_else(no_reply)
 }
 
 fn no_reply() -> Failure {
@@ -46,7 +46,29 @@ pub async fn batch(replica: &Replica, commands: &[Command]) -> Result<Reply, Fai
 /// Proposes commands as one entry, in order, and returns their replies, including rejections.
 pub async fn replies(replica: &Replica, commands: &[Command]) -> Result<Vec<Reply>, Failure> {
     let frames = commands.iter().map(Command::encode).collect();
-    Ok(replica.group.propose(frames).await?.replies)
+    let proposed = match commands.iter().all(is_consumer_command) {
+        true => replica.group.propose_ahead(frames).await,
+        false => replica.group.propose(frames).await,
+    };
+    Ok(proposed?.replies)
+}
+
+/// Returns whether a command records only a consumer's progress, locks or membership, and so may overtake queued sends.
+fn is_consumer_command(command: &Command) -> bool {
+    use Command::*;
+    matches!(
+        command,
+        Pop(_)
+            | PopAck(_)
+            | PopChange(_)
+            | PopSuspend(_)
+            | PopDiscount { .. }
+            | PopPaging(..)
+            | LockQueues { .. }
+            | UnlockQueues { .. }
+            | Join(_)
+            | Leave { .. }
+    )
 }
 
 /// Converts a reply into a result. A rejection or a missing reply is an error.

@@ -93,6 +93,7 @@ async fn pop_interruptible(
         }
         pop_request.skipped_queues = sharing::pulled_queues(broker, &pop_request.group, &pop_request.topic).await;
         pop_request.messages_max = grant.messages();
+        let begun = Instant::now();
         let popped = match pop_request.messages_max {
             0 => Ok(None),
             _ => pop_from_any_owner(broker, &pop_request, first.take(), origin).await,
@@ -105,7 +106,7 @@ async fn pop_interruptible(
         pop_request.messages_max = wanted;
         match popped {
             Ok(Some(popped)) => {
-                ack::record_pop(broker, &pop_request, &popped);
+                ack::record_pop(broker, &pop_request, &popped, begun);
                 return Ok(PopResponse::Popped(popped));
             }
             Ok(None) => {}

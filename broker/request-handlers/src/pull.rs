@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use flotilla_cluster_view::pulled_queues::QueueKey;
-use flotilla_cluster_view::{Broker, Origin, topic_changes};
+use flotilla_cluster_view::{Broker, Origin, delivery_limit, topic_changes};
+use flotilla_connected_clients::send_throttle::Response;
 use flotilla_errors::Failure;
 use flotilla_leader_requests::leader::light_scope::is_lmq;
 use flotilla_leader_requests::leader::pull::redirect;
@@ -35,7 +36,8 @@ pub async fn pull(broker: &Arc<Broker>, pull: &mut PullRequest, origin: &Origin)
         return serve(broker, pull, origin).await;
     };
     let queue = QueueKey::new(&pull.consumer_group, &pull.topic, pull.queue);
-    let mut pulling = broker.pulled_queues.begin_pull(queue, connection.id, Instant::now());
+    let begun = Instant::now();
+    let mut pulling = broker.pulled_queues.begin_pull(queue, connection.id, begun);
     let is_unreadable = long_topic::is_unreadable(&pull.topic, pull.client_version);
     let (consumer_context, own_subscription) =
         ConsumerContext::new(broker, connection, &pull.consumer_group, &pull.topic);
@@ -60,6 +62,17 @@ pub async fn pull(broker: &Arc<Broker>, pull: &mut PullRequest, origin: &Origin)
     {
         return Ok(redirect(broker, pull, PullStatus::OffsetOfFormerTopic, beginning));
     }
+    // Lite pull and broadcasting consumers send no offset, and pull again when they have room for more messages.
+    let (readers, finished) = (
+        &broker.clients.lagging_readers,
+        pull.commit_offset.unwrap_or(queue_offset),
+    );
+    readers.record_reports(
+        (connection.id, &pull.consumer_group, &pull.topic, pull.queue),
+        ..=finished,
+        1,
+        begun,
+    );
     let served = tokio::select! {
         biased;
         () = consumer_context.outdated(broker) => None,
@@ -70,6 +83,16 @@ pub async fn pull(broker: &Arc<Broker>, pull: &mut PullRequest, origin: &Origin)
     };
     let mut served = served?;
     pulling.next_offset = Some(served.result.next_offset);
+    let rest = served.result.max_offset.saturating_sub(served.result.next_offset);
+    if delivery_limit::is_behind(broker, &pull.consumer_group, rest) {
+        let response = Response {
+            mark: served.result.next_offset,
+            reports: 1,
+            requested_at: begun,
+            responded_at: Instant::now(),
+        };
+        readers.record_response((connection.id, &pull.consumer_group, &pull.topic, pull.queue), response);
+    }
     if is_unreadable && served.result.status == PullStatus::Found {
         served.body = long_topic::with_original_topics(&served.body)?;
     }

@@ -69,7 +69,7 @@ fn row(rest: &str) -> Option<(&str, String)> {
     let kind = match name {
         name if name.ends_with("_total") => "counter",
         name if name.ends_with("_timestamp_seconds") || name.ends_with("_age_seconds") => "gauge",
-        "link_lag_seconds" | "pacing_turn_seconds" | "tiering_lag_seconds" => "gauge",
+        "link_lag_seconds" | "pacing_turn_seconds" | "send_throttle_seconds" | "tiering_lag_seconds" => "gauge",
         name if name.ends_with("_seconds") => "histogram",
         _ => "gauge",
     };

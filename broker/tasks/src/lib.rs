@@ -15,6 +15,7 @@ pub mod queue_moves;
 pub mod recovery;
 pub mod repair;
 pub mod retention;
+mod send_throttle;
 pub mod spawn;
 mod stuck_resets;
 mod topic_uses;

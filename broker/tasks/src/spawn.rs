@@ -17,7 +17,7 @@ use crate::retention::{
 };
 use crate::{
     backup, bucket_proof, cluster_health, compaction, cutover, disk_pressure, light_queues, links, queue_moves,
-    recovery, stuck_resets, topic_uses, unique_key_limit, waiting,
+    recovery, send_throttle, stuck_resets, topic_uses, unique_key_limit, waiting,
 };
 
 /// Starts the tasks that nodes and controllers both need to serve clients.
@@ -41,6 +41,7 @@ pub fn for_node(tasks: &mut TaskGroup, broker: &Arc<Broker>) {
     tasks.start(broker, disk_pressure::DiskCheck::default());
     tasks.start(broker, refill_room::RefillRoom::default());
     tasks.start(broker, slow_disk::SlowDiskCheck::default());
+    tasks.start(broker, send_throttle::SendThrottle::default());
     tasks.start(broker, links::LinkTasks::default());
     tasks.start(broker, membership::Expiry::default());
     tasks.start(broker, cutover::GroupSwitches::default());

@@ -1,58 +1,74 @@
 //! Decides when the pending proposals become an entry.
 //!
 //! An entry costs about forty thread wake-ups across three nodes regardless of its size, as much as about two hundred
-//! messages. It is therefore worth including messages that will arrive soon. A small batch waits for the entry in
-//! flight. After an entry completes, the next one lingers for its callers, which usually send again together, as long
-//! as that pays off. A lone caller never waits.
+//! messages. So there is one rule: a batch is proposed while fewer entries are in flight than its limit, and grows otherwise.
+//! The limit is one entry, two if the batch is large or if entries mostly wait for the network and the disk, and eight if
+//! the batch is full or the last entry is late.
 
+use std::ops::{Add, Sub};
 use std::time::Duration;
 
-/// A batch with this many frames or bytes is proposed immediately, even while another entry is in flight. More than
-/// half a full batch: otherwise callers that could fill two entries settle into three.
-const EAGER_FRAMES: usize = 640;
-const EAGER_BYTES: usize = 384 * 1024;
-/// The in-flight limit for batches that reach those thresholds.
-const ENTRIES_IN_FLIGHT: usize = 2;
+/// A batch with this many frames or bytes is large. More than half a full batch: otherwise callers that could fill two
+/// entries settle into three.
+const LARGE_FRAMES: usize = 640;
+const LARGE_BYTES: usize = 384 * 1024;
+/// The in-flight limit for large batches, and while entries mostly wait. A third entry gains nothing across zones.
+const IN_FLIGHT_OVERLAPPING: usize = 2;
 /// The in-flight limit for full batches and for batches behind a late entry.
-const ENTRIES_IN_FLIGHT_MAX: usize = 8;
+const IN_FLIGHT_MAX: usize = 8;
 /// An entry in flight for this long may never reach a quorum. The next batch is proposed anyway: a leader that has lost
 /// its lease rejects it, so its callers get a definite failure.
 const LATE: Duration = Duration::from_millis(100);
-/// The next batch lingers only after an entry with at least this many frames or callers.
-const LINGER_FRAMES_MIN: usize = 16;
-/// The longest time to linger until three quarters of the callers have returned.
-const LINGER_MAX: Duration = Duration::from_millis(2);
-/// The maximum number of large entries that skip lingering before it is tried again.
-const PAUSE_ENTRIES_MAX: u32 = 511;
+/// Faster entries spend most of their time on processors, where an overlapping entry only competes with them.
+const WAITING_LATENCY_MIN: Duration = Duration::from_micros(1_500);
+/// The lowest latency is that of the last one to two times this many entries.
+const LATENCY_WINDOW: u32 = 256;
 /// After this many consecutive proposals that overlapped no other, the caller is alone.
 const ALONE_AFTER: u32 = 4;
+/// No send is throttled for longer, so that it stays far from the clients' timeout of 3 s.
+const THROTTLED_MAX: Duration = Duration::from_millis(500);
 
-/// A number of callers and their frames.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct BatchSize {
-    pub callers: usize,
     pub frames: usize,
+    pub bytes: usize,
 }
 
 impl BatchSize {
-    /// One frame can stand for many callers, such as the acknowledgements of a pop.
-    fn is_worth_lingering(self) -> bool {
-        self.frames.max(self.callers) >= LINGER_FRAMES_MIN
+    /// A batch of this size fills an entry. A larger proposal gets an entry of its own.
+    pub const FULL: Self = Self {
+        frames: 1024,
+        bytes: 1024 * 1024,
+    };
+
+    pub fn is_full(self) -> bool {
+        self.frames >= Self::FULL.frames || self.bytes >= Self::FULL.bytes
+    }
+
+    fn is_large(self) -> bool {
+        self.frames >= LARGE_FRAMES || self.bytes >= LARGE_BYTES
     }
 }
 
-/// The batch that has not been proposed yet.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct PendingBatch {
-    pub size: BatchSize,
-    pub bytes: usize,
-    /// The batch fills an entry.
-    pub is_full: bool,
+impl Add for BatchSize {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            frames: self.frames + other.frames,
+            bytes: self.bytes + other.bytes,
+        }
+    }
 }
 
-impl PendingBatch {
-    fn is_large(self) -> bool {
-        self.size.frames >= EAGER_FRAMES || self.bytes >= EAGER_BYTES
+impl Sub for BatchSize {
+    type Output = Self;
+
+    fn sub(self, other: Self) -> Self {
+        Self {
+            frames: self.frames - other.frames,
+            bytes: self.bytes - other.bytes,
+        }
     }
 }
 
@@ -69,58 +85,58 @@ pub(super) enum ProposeAt {
 /// The history of recent entries. Times are relative to an arbitrary origin.
 #[derive(Debug, Default)]
 pub(super) struct BatchPacer {
-    /// When the last entry was proposed, and its size.
+    /// When the last entry was proposed, and the last full entry of sends.
     proposed_at: Duration,
-    last: BatchSize,
-    /// When the last entry in flight completed, and the size of the pending batch at that time.
-    ended_at: Duration,
-    pending_at_end: BatchSize,
-    /// The frames that arrived while the last entry lingered, and how long it lingered.
-    linger_arrivals: Option<(usize, Duration)>,
-    /// The number of large entries that still skip lingering, and the length of the last such backoff.
-    skips: u32,
-    pause: u32,
+    bulk_at: Duration,
     /// The number of proposals without overlap until the caller counts as alone.
     alone_in: u32,
+    /// A moving average of the latency of about eight entries.
+    latency: Duration,
+    /// The lowest latency in the current window of entries and in the previous one, and the entries so far.
+    lowest: [Duration; 2],
+    entries: u32,
 }
 
 impl BatchPacer {
     /// Returns when to propose the pending batch.
-    pub fn next_proposal(&self, waiting: PendingBatch, in_flight: usize, now: Duration) -> ProposeAt {
-        let at = |time: Duration| match time.saturating_sub(now) {
-            Duration::ZERO => ProposeAt::Now,
-            rest => ProposeAt::After(rest),
+    pub fn next_proposal(&self, waiting: BatchSize, in_flight: usize, now: Duration) -> ProposeAt {
+        let late_in = (self.proposed_at + LATE).saturating_sub(now);
+        let limit = if late_in.is_zero() || waiting.is_full() {
+            IN_FLIGHT_MAX
+        } else if waiting.is_large() || self.mostly_waits() {
+            IN_FLIGHT_OVERLAPPING
+        } else {
+            1
         };
         match in_flight {
-            ENTRIES_IN_FLIGHT_MAX.. => ProposeAt::Later,
-            _ if waiting.is_full => ProposeAt::Now,
-            ..ENTRIES_IN_FLIGHT if waiting.is_large() => ProposeAt::Now,
-            0 if self.should_linger() && !self.callers_returned(waiting.size) => at(self.ended_at + LINGER_MAX),
-            0 => ProposeAt::Now,
-            _ => at(self.proposed_at + LATE),
+            IN_FLIGHT_MAX.. => ProposeAt::Later,
+            _ if in_flight < limit => ProposeAt::Now,
+            _ => ProposeAt::After(late_in),
         }
     }
 
+    /// Returns whether entries spend their time on the network and the disk. Queues for a processor would make them take
+    /// much longer than the fastest one.
+    fn mostly_waits(&self) -> bool {
+        let lowest = self.lowest[0].min(self.lowest[1]);
+        lowest >= WAITING_LATENCY_MIN && self.latency < 2 * lowest
+    }
+
+    /// Returns how long the next full entry of sends must wait, if such entries are `interval` apart and its oldest send
+    /// arrived at `since`.
+    pub fn throttled_for(&self, interval: Duration, since: Duration, now: Duration) -> Option<Duration> {
+        let due = (self.bulk_at + interval).min(since + THROTTLED_MAX);
+        Some(due.saturating_sub(now)).filter(|rest| !rest.is_zero())
+    }
+
     /// Returns whether other work may go before a batch that is due, because that may add to it ([`super::gather`]).
-    pub fn may_gather(&self, waiting: PendingBatch, in_flight: usize) -> bool {
-        in_flight == 0 && self.is_concurrent() && !waiting.is_full && !waiting.is_large()
+    pub fn may_gather(&self, waiting: BatchSize, in_flight: usize) -> bool {
+        in_flight == 0 && self.is_concurrent() && !waiting.is_large()
     }
 
     /// Returns whether recent proposals have overlapped.
     pub fn is_concurrent(&self) -> bool {
         self.alone_in > 0
-    }
-
-    fn should_linger(&self) -> bool {
-        self.last.is_worth_lingering() && self.skips == 0
-    }
-
-    /// Returns whether most callers have returned, counted by callers or by frames: the number of frames per caller may
-    /// change.
-    fn callers_returned(&self, waiting: BatchSize) -> bool {
-        let most = |now: usize, then: usize, answered: usize| 4 * now.saturating_sub(then) >= 3 * answered;
-        most(waiting.callers, self.pending_at_end.callers, self.last.callers)
-            || most(waiting.frames, self.pending_at_end.frames, self.last.frames)
     }
 
     /// Records a new proposal. It `overlaps` if an earlier one has no response yet.
@@ -131,214 +147,127 @@ impl BatchPacer {
         };
     }
 
-    /// Records that an entry was proposed while `in_flight` others were in flight.
-    pub fn record_proposed(&mut self, entry: BatchSize, in_flight: usize, now: Duration) {
-        let came = entry.frames.saturating_sub(self.pending_at_end.frames);
-        let waited = now.saturating_sub(self.ended_at).min(LINGER_MAX);
-        self.linger_arrivals = (in_flight == 0 && self.should_linger()).then_some((came, waited));
-        // Count only entries that would have lingered. Otherwise every backlog after a stall would trigger the next
-        // attempt.
-        if self.last.is_worth_lingering() {
-            self.skips = self.skips.saturating_sub(1);
+    /// Records that an entry was proposed. It `is_bulk` if sends fill it.
+    pub fn record_proposed(&mut self, is_bulk: bool, now: Duration) {
+        self.proposed_at = now;
+        if is_bulk {
+            self.bulk_at = now;
         }
-        (self.proposed_at, self.last) = (now, entry);
     }
 
-    /// Records that the last entry in flight has completed.
-    pub fn record_idle(&mut self, waiting: BatchSize, now: Duration) {
-        (self.ended_at, self.pending_at_end) = (now, waiting);
-        let Some((came, waited)) = self.linger_arrivals.take() else {
-            return;
-        };
-        // Callers that wait for their responses mostly send while no entry is in flight. Others send at an even rate,
-        // and lingering only adds to their latency.
-        let took = now.saturating_sub(self.proposed_at);
-        if came as u128 * took.as_nanos() > 2 * waiting.frames as u128 * waited.as_nanos() {
-            self.pause /= 2;
-        } else {
-            self.pause = (2 * self.pause + 1).min(PAUSE_ENTRIES_MAX);
-            self.skips = self.pause;
+    /// Records that an entry has failed. Its leadership has probably ended, and the next one starts without overlap: a batch
+    /// that a leader without a lease rejects is retried only if no later one was submitted.
+    pub fn record_failure(&mut self) {
+        (self.lowest, self.entries) = Default::default();
+    }
+
+    /// Records how long an entry took from its proposal until it was applied.
+    pub fn record_latency(&mut self, latency: Duration) {
+        if self.entries == 0 {
+            (self.latency, self.lowest) = (latency, [latency; 2]);
+        } else if self.entries.is_multiple_of(LATENCY_WINDOW) {
+            self.lowest = [latency, self.lowest[0]];
         }
+        self.entries = self.entries.wrapping_add(1);
+        self.lowest[0] = self.lowest[0].min(latency);
+        self.latency = (7 * self.latency + latency) / 8;
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::cmp::Reverse;
-    use std::collections::BinaryHeap;
-    use std::iter;
-
     use super::*;
 
     const MOMENT: Duration = Duration::from_micros(300);
-    /// How long an entry is in flight in [`run`].
-    const ENTRY: Duration = Duration::from_micros(700);
+    const MS: Duration = Duration::from_millis(1);
 
-    fn waiting(frames: usize) -> PendingBatch {
-        PendingBatch {
-            size: BatchSize {
-                callers: frames,
-                frames,
-            },
+    fn frames(frames: usize) -> BatchSize {
+        BatchSize {
+            frames,
             bytes: frames * 300,
-            is_full: false,
         }
     }
 
-    /// At time 0 an entry of so many callers was proposed and ended, and so many others waited.
-    fn after(callers: usize, pending_at_end: usize) -> BatchPacer {
+    /// Returns how many entries must be in flight for a batch to wait.
+    fn limit(pace: &BatchPacer, waiting: BatchSize, now: Duration) -> usize {
+        let waits = |in_flight: &usize| pace.next_proposal(waiting, *in_flight, now) != ProposeAt::Now;
+        (0..).find(waits).unwrap()
+    }
+
+    #[test]
+    fn larger_batches_are_proposed_beside_more_entries() {
+        let pace = BatchPacer::default();
+        let limits = [1, LARGE_FRAMES - 1, LARGE_FRAMES, 1_023, 1_024].map(|count| limit(&pace, frames(count), MOMENT));
+        assert_eq!(limits, [1, 1, 2, 2, 8]);
+        assert_eq!(
+            limit(
+                &pace,
+                BatchSize {
+                    frames: 1,
+                    bytes: LARGE_BYTES
+                },
+                MOMENT
+            ),
+            2
+        );
+    }
+
+    #[test]
+    fn a_batch_waits_only_until_the_last_entry_is_late() {
         let mut pace = BatchPacer::default();
-        pace.record_proposed(waiting(callers).size, 0, Duration::ZERO);
-        pace.record_idle(waiting(pending_at_end).size, Duration::ZERO);
-        pace
-    }
-
-    #[test]
-    fn single_caller_is_proposed_immediately() {
+        pace.record_proposed(false, MS);
         assert_eq!(
-            BatchPacer::default().next_proposal(waiting(1), 0, MOMENT),
-            ProposeAt::Now
-        );
-        assert_eq!(
-            after(LINGER_FRAMES_MIN - 1, 0).next_proposal(waiting(1), 0, MOMENT),
-            ProposeAt::Now
-        );
-        assert_eq!(after(200, 0).next_proposal(waiting(1), 0, LINGER_MAX), ProposeAt::Now);
-        let mut after_batch = BatchPacer::default();
-        after_batch.record_proposed(BatchSize { callers: 1, frames: 64 }, 0, Duration::ZERO);
-        assert_eq!(after_batch.next_proposal(waiting(1), 0, MOMENT), ProposeAt::Now);
-    }
-
-    #[test]
-    fn batch_lingers_until_most_previous_callers_return() {
-        let pace = after(40, 20);
-        assert_eq!(
-            pace.next_proposal(waiting(49), 0, MOMENT),
-            ProposeAt::After(LINGER_MAX - MOMENT)
-        );
-        assert_eq!(pace.next_proposal(waiting(50), 0, MOMENT), ProposeAt::Now);
-        assert_eq!(
-            after(1_000, 0).next_proposal(waiting(EAGER_FRAMES), 0, MOMENT),
-            ProposeAt::Now
-        );
-    }
-
-    #[test]
-    fn batch_lingers_for_frames_with_many_callers() {
-        let batch = |frames| PendingBatch {
-            size: BatchSize {
-                callers: 32 * frames,
-                frames,
-            },
-            ..waiting(frames)
-        };
-        let mut pace = BatchPacer::default();
-        pace.record_proposed(batch(4).size, 0, Duration::ZERO);
-        assert_eq!(
-            pace.next_proposal(batch(2), 0, MOMENT),
-            ProposeAt::After(LINGER_MAX - MOMENT)
-        );
-        assert_eq!(pace.next_proposal(batch(3), 0, MOMENT), ProposeAt::Now);
-    }
-
-    #[test]
-    fn small_batch_waits_for_in_flight_entry_unless_it_is_late() {
-        let pace = after(1, 0);
-        assert_eq!(
-            pace.next_proposal(waiting(EAGER_FRAMES - 1), 1, MOMENT),
+            pace.next_proposal(frames(1), 1, MS + MOMENT),
             ProposeAt::After(LATE - MOMENT)
         );
-        assert_eq!(pace.next_proposal(waiting(EAGER_FRAMES), 1, MOMENT), ProposeAt::Now);
-        let large = PendingBatch {
-            bytes: EAGER_BYTES,
-            ..waiting(1)
+        assert_eq!(pace.next_proposal(frames(1), 7, MS + LATE), ProposeAt::Now);
+        assert_eq!(pace.next_proposal(frames(1), 8, MS + LATE), ProposeAt::Later);
+    }
+
+    #[test]
+    fn small_batches_overlap_only_while_entries_are_slow_and_steady() {
+        let mut pace = BatchPacer::default();
+        let mut limit_after = |latency, entries| {
+            (0..entries).for_each(|_| pace.record_latency(latency));
+            limit(&pace, frames(1), MOMENT)
         };
-        assert_eq!(pace.next_proposal(large, 1, MOMENT), ProposeAt::Now);
-        assert_eq!(pace.next_proposal(waiting(1), 1, LATE), ProposeAt::Now);
+        assert_eq!(limit_after(4 * MS, 10), 2, "across zones");
+        assert_eq!(limit_after(20 * MS, 10), 1, "without a processor to spare");
+        assert_eq!(limit_after(5 * MS, 20), 2);
+        assert_eq!(limit_after(MS, 100), 1, "on a fast network and disk");
         assert_eq!(
-            pace.next_proposal(waiting(1_000), 2, MOMENT),
-            ProposeAt::After(LATE - MOMENT)
+            limit_after(4 * MS, 2 * LATENCY_WINDOW),
+            2,
+            "the fast entries are forgotten"
         );
+        pace.record_failure();
+        assert_eq!(limit(&pace, frames(1), MOMENT), 1);
+        pace.record_latency(4 * MS);
+        assert_eq!(limit(&pace, frames(1), MOMENT), 2);
+    }
+
+    #[test]
+    fn throttled_entries_keep_their_interval_unless_a_send_has_waited_too_long() {
+        let (mut pace, start) = (BatchPacer::default(), 1_000 * MS);
+        pace.record_proposed(true, start);
+        pace.record_proposed(false, start + 5 * MS);
+        let now = start + 10 * MS;
+        assert_eq!(pace.throttled_for(Duration::ZERO, now, now), None);
+        assert_eq!(pace.throttled_for(30 * MS, now, now), Some(20 * MS));
+        assert_eq!(pace.throttled_for(30 * MS, now - THROTTLED_MAX, now), None);
     }
 
     #[test]
     fn only_a_small_batch_of_concurrent_callers_gathers() {
-        let mut pace = after(1, 0);
+        let mut pace = BatchPacer::default();
         pace.record_arrival(false);
-        assert!(!pace.may_gather(waiting(1), 0));
+        assert!(!pace.may_gather(frames(1), 0));
         pace.record_arrival(true);
-        assert!(pace.may_gather(waiting(1), 0));
-        assert!(!pace.may_gather(waiting(1), 1) && !pace.may_gather(waiting(EAGER_FRAMES), 0));
+        assert!(pace.may_gather(frames(1), 0));
+        assert!(!pace.may_gather(frames(1), 1) && !pace.may_gather(frames(LARGE_FRAMES), 0));
         for _ in 0..ALONE_AFTER {
             pace.record_arrival(false);
         }
-        assert!(!pace.may_gather(waiting(1), 0));
-    }
-
-    #[test]
-    fn full_batches_are_pipelined_up_to_the_in_flight_limit() {
-        let full = PendingBatch {
-            is_full: true,
-            ..waiting(1_024)
-        };
-        assert_eq!(after(1_024, 0).next_proposal(full, 7, MOMENT), ProposeAt::Now);
-        assert_eq!(after(1_024, 0).next_proposal(full, 8, MOMENT), ProposeAt::Later);
-    }
-
-    /// Simulates two seconds. Callers first send at the given times, then again after each response, with a delay that
-    /// depends on their position in the entry. Returns the mean frames per entry, and the fraction of frames that
-    /// waited while no entry was in flight.
-    fn run(first: impl Iterator<Item = Duration>, again: impl Fn(u32) -> Option<Duration>) -> (usize, f64) {
-        let mut coming: BinaryHeap<_> = first.map(Reverse).collect();
-        let (mut pace, mut waits, mut outstanding) = (BatchPacer::default(), 0, None);
-        let (mut entries, mut frames, mut held) = (0, 0, 0);
-        for now in (0..200_000).map(|step| step * Duration::from_micros(10)) {
-            while coming.peek().is_some_and(|Reverse(at)| *at <= now) {
-                coming.pop();
-                waits += 1;
-            }
-            if let Some((_, answered)) = outstanding.take_if(|(ends, _)| *ends <= now) {
-                coming.extend((0..answered).filter_map(&again).map(|after| Reverse(now + after)));
-                pace.record_idle(waiting(waits).size, now);
-            }
-            if outstanding.is_none() && waits > 0 && pace.next_proposal(waiting(waits), 0, now) == ProposeAt::Now {
-                held += if now > pace.ended_at { waits } else { 0 };
-                pace.record_proposed(waiting(waits).size, 0, now);
-                outstanding = Some((now + ENTRY, waits as u32));
-                (entries, frames, waits) = (entries + 1, frames + waits, 0);
-            }
-        }
-        (frames / entries, held as f64 / frames as f64)
-    }
-
-    #[test]
-    fn closed_loop_callers_converge_to_shared_entries() {
-        let step = Duration::from_micros(15);
-        let (frames, _) = run((0..64).map(|place| place * step), |place| Some(MOMENT + place * step));
-        assert!(frames >= 48, "{frames} of 64 callers in an entry");
-    }
-
-    #[test]
-    fn evenly_spaced_callers_are_rarely_delayed() {
-        for gap_us in [5, 10, 20, 40] {
-            let gap = Duration::from_micros(gap_us);
-            let (_, held) = run((0..2_000_000 / gap_us as u32).map(|place| place * gap), |_| None);
-            assert!(held < 0.02, "{held} of those that come every {gap:?}");
-        }
-    }
-
-    /// Of 200 stalls of 5 ms, at 5,000 callers a second.
-    #[test]
-    fn evenly_spaced_callers_are_rarely_delayed_after_a_stall() {
-        let (mut pace, mut now, mut held) = (BatchPacer::default(), Duration::ZERO, 0);
-        for frames in iter::repeat_n([25].into_iter().chain([4; 130]), 200).flatten() {
-            if let ProposeAt::After(rest) = pace.next_proposal(waiting(frames), 0, now) {
-                (now, held) = (now + rest, held + 1);
-            }
-            pace.record_proposed(waiting(frames).size, 0, now);
-            now += ENTRY;
-            pace.record_idle(waiting(4).size, now);
-        }
-        assert!(held <= 8, "{held}");
+        assert!(!pace.may_gather(frames(1), 0));
     }
 }

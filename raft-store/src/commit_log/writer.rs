@@ -165,7 +165,6 @@ impl<D: Disk> LogWriter<D> {
             }
             self.shared.wake.notified().await;
         }
-        self.shared.disk.before_writes().await;
         Some(std::mem::take(&mut self.shared.state.lock().queue))
     }
 

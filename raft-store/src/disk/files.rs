@@ -1,7 +1,7 @@
 //! Implements [`Disk`] on the local file system.
 //!
-//! Calls run on a blocking pool, so that a slow disk never blocks a worker. Two kinds run inline: short reads that the
-//! page cache can serve, and fast appends while a standby thread is watching ([`super::standby`]).
+//! Calls run on a blocking pool, so that a slow disk never blocks a worker. Only short reads that the page
+//! cache can serve run inline.
 
 use std::fs::{File, OpenOptions};
 use std::future::Future;
@@ -22,7 +22,7 @@ use tokio::task::coop::consume_budget;
 use super::appends::{DirectAppender, zero_blocks};
 use super::positioned::{read_exact_at, write_all_at};
 use super::read_budget::ReadBudget;
-use super::standby::Standby;
+use super::write_pool::WritePool;
 use super::{Disk, DiskFile, DiskSpace, write_zeros};
 
 /// Longer reads always use the blocking pool: two thread switches cost little compared with the copy.
@@ -40,7 +40,7 @@ type SyncObserver = Arc<dyn Fn(Duration) + Send + Sync>;
 #[derive(Clone, Default)]
 pub struct FileDisk {
     synced: Option<SyncObserver>,
-    standby: Option<Standby>,
+    write_pool: Option<WritePool>,
     read_budget: Option<ReadBudget>,
 }
 
@@ -59,10 +59,10 @@ impl FileDisk {
         }
     }
 
-    /// Runs writers on the standby's runtime, whose worker then performs fast appends inline.
+    /// Runs the writers of logs on the pool's runtime, and file modifications on its threads.
     #[must_use]
-    pub fn with_standby(self, standby: Option<Standby>) -> Self {
-        Self { standby, ..self }
+    pub fn with_write_pool(self, write_pool: Option<WritePool>) -> Self {
+        Self { write_pool, ..self }
     }
 
     /// Limits the reads of [`DiskFile::read_within_budget`] that the page cache cannot serve.
@@ -85,8 +85,8 @@ impl FileDisk {
         &self,
         call: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        match &self.standby {
-            Some(standby) => standby.writes().spawn_blocking(call).await?,
+        match &self.write_pool {
+            Some(pool) => pool.threads.spawn_blocking(call).await?,
             None => blocking(call).await,
         }
     }
@@ -95,19 +95,12 @@ impl FileDisk {
     async fn sync(&self, call: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
         let started = Instant::now();
         let (outcome, took) = self.run_write(move || Ok(timed(call))).await?;
-        // A simulated disk adds its latency before the call.
-        self.report_sync(if crate::blocking::is_single_threaded() {
-            started.elapsed()
-        } else {
-            took
-        });
-        outcome
-    }
-
-    fn report_sync(&self, took: Duration) {
         if let Some(synced) = &self.synced {
-            synced(took);
+            // A simulated disk adds its latency before the call.
+            let is_simulated = crate::blocking::is_single_threaded();
+            synced(if is_simulated { started.elapsed() } else { took });
         }
+        outcome
     }
 }
 
@@ -133,20 +126,14 @@ impl Disk for FileDisk {
     type File = OpenFile;
 
     fn spawn_writer(&self, writer: impl Future<Output = ()> + Send + 'static) {
-        drop(match &self.standby {
-            Some(standby) => standby.runtime().spawn(writer),
+        drop(match &self.write_pool {
+            Some(pool) => pool.runtime.spawn(writer),
             None => tokio::spawn(writer),
         });
     }
 
     async fn pause(&self, duration: Duration) {
         tokio::time::sleep(duration).await;
-    }
-
-    async fn before_writes(&self) {
-        if let Some(standby) = &self.standby {
-            standby.before_append().await;
-        }
     }
 
     async fn open(&self, path: &Path) -> io::Result<OpenFile> {
@@ -315,15 +302,9 @@ impl DiskFile for OpenFile {
     }
 
     async fn append_at(&self, offset: u64, buffers: &[Bytes]) -> io::Result<()> {
-        let bytes = buffers.iter().map(Bytes::len).sum();
         let (file, appends, buffers) = (self.file.clone(), self.appends.clone(), buffers.to_vec());
         let append = move || appends.lock().append(&file, offset, &buffers);
-        let Some(standby) = &self.disk.standby else {
-            return self.disk.sync(append).await;
-        };
-        let (outcome, took) = standby.append(bytes, || timed(append)).await?;
-        self.disk.report_sync(took);
-        outcome
+        self.disk.sync(append).await
     }
 
     async fn zero_for_appends(&self, range: Range<u64>) -> io::Result<()> {

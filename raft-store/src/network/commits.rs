@@ -1,8 +1,8 @@
 //! Decides when a follower is notified of the commit index.
 //!
-//! A request that carries only the commit index costs all members as much as an entry does, so it waits for entries
-//! that are expected soon. A follower that may trail is notified once for several small entries, and applies them
-//! together.
+//! A request that carries only the commit index costs all members as much as an entry does. A follower that may trail is
+//! therefore notified once for several small entries, and applies them together. Any other follower may have a waiting
+//! consumer, and is notified at once.
 //!
 //! Invariants: a follower never receives a higher commit index than the engine reported. A commit is withheld only in a
 //! request whose entries are uncommitted, so another request always follows.
@@ -18,8 +18,6 @@ use openraft::{AsyncRuntime, Instant};
 use crate::network::codec;
 use crate::type_config::{EngineLogId, Types};
 
-/// How long a commit waits for the next entry, if entries arrive at least this often and the follower may not trail.
-const COMMIT_LINGER: Duration = Duration::from_millis(2);
 /// A follower applies this many bytes in a fraction of an fsync. More would delay its next response.
 const HELD_BYTES_MAX: usize = 32 << 10;
 
@@ -46,16 +44,15 @@ impl<Rt: AsyncRuntime> Default for CommitNotifier<Rt> {
 }
 
 impl<Rt: AsyncRuntime> CommitNotifier<Rt> {
-    /// Returns the next request to send. An empty request is skipped if entries follow soon, because they carry the
-    /// commit index too. `trailing_interval` returns `None` if the follower may not trail.
+    /// Returns the next request to send. For a follower that may trail, an empty request is skipped if entries follow soon,
+    /// because they carry the commit index too. `trailing_interval` returns `None` for any other follower.
     pub async fn next<R: Send + Sync + 'static>(
         &mut self,
         input: &mut Peekable<impl Stream<Item = AppendEntriesRequest<Types<Rt, R>>> + Unpin + Send>,
         trailing_interval: impl Fn() -> Option<Duration>,
     ) -> Option<AppendEntriesRequest<Types<Rt, R>>> {
         let mut request = input.next().await?;
-        let trailing_interval = trailing_interval();
-        let (may_trail, linger) = (trailing_interval.is_some(), trailing_interval.unwrap_or(COMMIT_LINGER));
+        let linger = trailing_interval().unwrap_or_default();
         if request.entries.is_empty() && self.gap < linger {
             let until = Rt::Instant::now() + linger;
             while request.entries.is_empty()
@@ -71,7 +68,7 @@ impl<Rt: AsyncRuntime> CommitNotifier<Rt> {
             self.last = Some(now);
         }
         self.held_bytes += codec::payload_bytes(&request.entries);
-        let may_hold = may_trail && last > request.leader_commit && self.held_bytes <= HELD_BYTES_MAX;
+        let may_hold = last > request.leader_commit && self.held_bytes <= HELD_BYTES_MAX;
         match self.notified {
             Some((notified, at)) if may_hold && now - at < linger => request.leader_commit = notified,
             _ => (self.notified, self.held_bytes) = (Some((request.leader_commit, now)), 0),

@@ -115,7 +115,7 @@ async fn store(
     }
     let proposed = match frames.is_empty() {
         true => Err(Failure::Unavailable("all messages were rejected".to_owned())),
-        false => (replica.group.propose_for(bundles.hosts.len(), frames).await).map_err(Failure::from),
+        false => (replica.group.propose_sends(frames).await).map_err(Failure::from),
     };
     let mut proposed = proposed.map(|proposed| (proposed.log_id.index, (proposed.first_slot..).zip(proposed.replies)));
     let mut next_location = || {

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flotilla_api::remoting::bodies::BatchAckRequest;
-use flotilla_cluster_view::{Broker, Origin, RoutingKey};
+use flotilla_cluster_view::{Broker, Origin, RoutingKey, delivery_limit};
 use flotilla_connected_clients::ack_bundles::{OpenedBundle, PendingAck};
+use flotilla_connected_clients::send_throttle::Response;
 use flotilla_controller::features::Feature;
 use flotilla_errors::{ErrorKind, Failure, all_or_unknown};
 use flotilla_leader_requests::forward::{self, Idempotency};
@@ -13,26 +14,44 @@ use flotilla_leader_requests::requests::ack::{AckBatch, OFFSETS_MAX};
 use flotilla_leader_requests::requests::pop::{PopRequest, Popped};
 use flotilla_state::PopAck;
 use futures_util::future::join_all;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::topic_admin::existing_topic;
 
 /// How long a bundle waits for the remaining acknowledgements of its pop.
 const BUNDLE_LINGER: Duration = Duration::from_millis(2);
 
-/// Records a response with messages, so that their acknowledgements wait for each other. The messages of an ordered pop
-/// are acknowledged one after the other.
-pub(super) fn record_pop(broker: &Broker, pop_request: &PopRequest, popped: &Popped) {
+/// Records a response with messages, whose acknowledgements are now expected.
+pub(super) fn record_pop(broker: &Broker, pop_request: &PopRequest, popped: &Popped, requested_at: Instant) {
+    let (group, topic) = (&pop_request.group, &pop_request.topic);
+    let messages = popped.offsets.message_offsets.split([',', ';']).count();
+    // The messages of an ordered pop are acknowledged one after the other, so they must not wait for each other.
     if !popped.is_ordered {
-        let messages = popped.offsets.message_offsets.split([',', ';']).count();
-        let bundles = &broker.clients.ack_bundles;
-        bundles.record_pop(&pop_request.group, &pop_request.topic, popped.pop_time, messages);
+        broker
+            .clients
+            .ack_bundles
+            .record_pop(group, topic, popped.pop_time, messages);
     }
+    if delivery_limit::is_behind(broker, group, popped.rest) {
+        let response = Response {
+            mark: popped.pop_time,
+            reports: messages,
+            requested_at,
+            responded_at: Instant::now(),
+        };
+        broker.clients.lagging_readers.record_response((group, topic), response);
+    }
+}
+
+fn record_ack(broker: &Broker, ack: &PopAck) {
+    let (readers, pop) = (&broker.clients.lagging_readers, ack.pop_time..=ack.pop_time);
+    readers.record_reports((&ack.group, &ack.topic), pop, ack.offsets.len(), Instant::now());
 }
 
 /// Acknowledges messages of one queue at its owner, together with the other messages of their pop.
 pub async fn acknowledge(broker: &Arc<Broker>, ack: PopAck) -> Result<(), Failure> {
     check_queue_exists(broker, &ack.topic, ack.queue).await?;
+    record_ack(broker, &ack);
     let (outcome, opened) = broker.clients.ack_bundles.add(ack)?;
     if let Some(bundle) = opened {
         // Use a separate task, so that the other acknowledgements do not depend on this caller.
@@ -110,6 +129,7 @@ pub async fn batch_ack(broker: &Arc<Broker>, batch: AckBatch, origin: &Origin) -
     let mut parts = Vec::with_capacity(batch.acks.len());
     for (entry, ack) in batch.sent.acks.into_iter().zip(batch.acks) {
         check_queue_exists(broker, &ack.topic, ack.queue).await?;
+        record_ack(broker, &ack);
         let sent = BatchAckRequest {
             acks: vec![entry],
             broker_name: batch.sent.broker_name.clone(),

@@ -18,6 +18,7 @@ use flotilla_e2e::history::{
     Dump, EndSample, History, Outcome, Place, QueueDump, Receive, Send, check as check_history,
 };
 use flotilla_raft_store::error::ProposeError;
+use flotilla_raft_store::group::Proposed;
 use flotilla_raft_store::invariant::enable_full_checks;
 use flotilla_raft_store::log_id::LogId;
 use flotilla_raft_store::runtime::AsyncRuntime;
@@ -298,6 +299,15 @@ fn leader(running: &Running, random: &Random) -> Served {
     Some(leaders.swap_remove(chosen))
 }
 
+/// Each client keeps to one kind of proposal, because only different kinds may overtake each other.
+async fn propose(group: &SimGroup, client: u64, frame: Bytes) -> Result<Proposed<u64>, ProposeError> {
+    match client % 3 {
+        0 => group.propose_sends(vec![frame]).await,
+        1 => group.propose_ahead(vec![frame]).await,
+        _ => group.propose(vec![frame]).await,
+    }
+}
+
 /// One client: a few values at a time, to the current leader.
 async fn write(client: u64, running: Running, seen: Arc<Mutex<Seen>>, random: Random) {
     let mut number = 0_u64;
@@ -317,7 +327,7 @@ async fn write(client: u64, running: Running, seen: Arc<Mutex<Seen>>, random: Ra
         });
         let sent = values.map(|value| {
             let (begin, frame) = (now(), Bytes::from(value.clone()));
-            let proposed = SimRuntime::timeout(WRITE_TIMEOUT, group.propose(vec![frame]));
+            let proposed = SimRuntime::timeout(WRITE_TIMEOUT, propose(&group, client, frame));
             async move { (value, begin, proposed.await, now()) }
         });
         let mut last = None;

@@ -37,9 +37,8 @@ pub async fn ack(broker: &Broker, replica: &Replica, mut ack: PopAck) -> Result<
     }
     replica.state.with(|state| drop_stale_offsets(state, &mut ack));
     if !ack.offsets.is_empty() {
-        // Each message had a request of its own.
-        let (callers, frame) = (ack.offsets.len(), Command::PopAck(ack.clone()).encode());
-        let proposed = replica.group.propose_for(callers, vec![frame]).await?;
+        let frames = vec![Command::PopAck(ack.clone()).encode()];
+        let proposed = replica.group.propose_ahead(frames).await?;
         propose::outcome(proposed.replies.into_iter().next())?;
         acknowledge_paged(broker, replica, ack).await?;
     }

@@ -208,11 +208,9 @@ pub(super) async fn propose_selections(
 ) -> Result<PopAttempt, Failure> {
     let commands = selections.iter().flat_map(PopSelection::commands);
     let frames = commands.map(|command| command.encode()).collect();
-    // Consumers return with one acknowledgement per message, so the next entry lingers as for that many producers.
-    let callers: usize = selections.iter().map(|selection| selection.delivered.len()).sum();
     // `join` polls in order, and the first poll queues the proposal.
     let release = async { release_pipelined(&mut selections) };
-    let (proposed, ()) = join(replica.group.propose_for(callers.max(1), frames), release).await;
+    let (proposed, ()) = join(replica.group.propose_ahead(frames), release).await;
     let mut replies = proposed?.replies.into_iter();
     let (mut body, mut delivered, mut rest) = (BytesMut::new(), Vec::new(), 0);
     let (mut pop_time, mut should_retry, mut limit) = (0, is_truncated, None);

@@ -3,10 +3,12 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use flotilla_group_simulator::cluster::Node;
-use flotilla_group_simulator::runtime::SimRuntime;
+use flotilla_group_simulator::runtime::{SimInstant, SimRuntime};
 use flotilla_raft_store::runtime::AsyncRuntime;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
+use openraft_rt::Instant as _;
 
 use crate::{founded, group, last_index, write};
 
@@ -50,5 +52,34 @@ fn follower_trails_under_concurrent_writes_and_catches_up() {
         // Virtual time: longer than the trailing follower may hold back entries and commits.
         SimRuntime::sleep(Duration::from_millis(100)).await;
         assert!(nodes.iter().all(|node| node.image().frames.len() == 8_000));
+    });
+}
+
+#[test]
+fn a_throttle_delays_full_entries_of_sends_but_no_consumer() {
+    const INTERVAL: Duration = Duration::from_millis(80);
+    SimRuntime::with_seed(1).block_on(async {
+        let (_network, nodes, leader) = founded(1, false).await;
+        let leader = group(&nodes[leader]);
+        let frames = |count| vec![Bytes::from_static(b"frame"); count];
+        leader.propose_sends(frames(1_024)).await.expect("a send");
+        leader.throttle_sends(INTERVAL);
+        let begun = SimInstant::now();
+        let sends = join_all((0..4).map(|_| leader.propose_sends(frames(1_024))));
+        let consumer = async {
+            SimRuntime::sleep(INTERVAL / 2).await;
+            leader.propose_ahead(frames(1)).await.expect("the consumer's proposal")
+        };
+        let (sends, consumer) = join(sends, consumer).await;
+        let offsets: Vec<u64> = sends.into_iter().map(|sent| sent.expect("a send").replies[0]).collect();
+        assert_eq!(
+            (offsets, consumer.replies),
+            (vec![1_025, 2_049, 3_073, 4_097], vec![1_024])
+        );
+        assert!(begun.elapsed() >= 3 * INTERVAL);
+
+        let begun = SimInstant::now();
+        leader.propose_sends(frames(1)).await.expect("a single send");
+        assert!(begun.elapsed() < INTERVAL / 2);
     });
 }
