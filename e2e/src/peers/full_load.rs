@@ -4,7 +4,7 @@
 
 use std::fmt::Write as _;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
 
 use super::flotilla::FlotillaCluster;
@@ -21,8 +21,6 @@ use crate::progress;
 pub(super) const TOPIC: &str = "batched";
 /// As in the load generator, which creates Kafka's topic.
 pub(super) const QUEUES: u32 = 18;
-/// As in the load generator.
-const CONSUMER_GROUP: &str = "bench_consumer";
 
 /// The protocol of RocketMQ's push consumer.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -65,9 +63,9 @@ pub(super) fn run(arguments: &Arguments, consumer: Consumer) -> Result<()> {
         let measure = move || KafkaCluster::start(java, &Placement::loopback())?.full_load(seconds);
         systems.push((format!("Kafka {}, `acks=all`", kafka::VERSION), Box::new(measure)));
     }
-    if arguments.runs_peer(PeerName::Rocketmq) {
+    if arguments.runs_peer(PeerName::Rocketmq) && consumer == Consumer::Remoting {
         let servers = Java::apache(NEWEST_VERSION)?;
-        let measure = move || measure_rocketmq(java, servers.clone(), consumer, seconds);
+        let measure = move || measure_rocketmq(java, servers.clone(), seconds);
         let name = format!("RocketMQ {NEWEST_VERSION}, synchronous master");
         systems.push((name, Box::new(measure)));
     }
@@ -76,6 +74,7 @@ pub(super) fn run(arguments: &Arguments, consumer: Consumer) -> Result<()> {
         for ((name, measure), (_, runs)) in systems.iter().zip(&mut results) {
             let run = measure()?;
             progress::line(format!("{name}: {run:.1?}"));
+            ensure!(run.consumed.messages > 0, "the consumer of {name} received nothing");
             runs.push(run);
         }
     }
@@ -86,16 +85,11 @@ pub(super) fn run(arguments: &Arguments, consumer: Consumer) -> Result<()> {
     publish(arguments, name, &results, &table(&results))
 }
 
-fn measure_rocketmq(java: &Java, servers: Java, consumer: Consumer, seconds: f64) -> Result<FullLoadRun> {
-    let mut cluster = ApacheCluster::start_synchronous_master(servers, Placement::loopback(), "")?;
+fn measure_rocketmq(java: &Java, servers: Java, seconds: f64) -> Result<FullLoadRun> {
+    let cluster = ApacheCluster::start_synchronous_master(servers, Placement::loopback(), "")?;
     cluster.create_topic(TOPIC, QUEUES)?;
-    let mut endpoint = None;
-    if consumer == Consumer::Grpc {
-        cluster.create_group(CONSUMER_GROUP, false)?;
-        endpoint = Some(cluster.start_proxy()?.context("this RocketMQ has no proxy")?);
-    }
     let (address, pids) = (cluster.name_server(), cluster.broker_pids());
-    Generator::start(java, cluster.folder(), "rocketmq", address, &pids, Some(ADMIN))?.full_load(seconds, endpoint)
+    Generator::start(java, cluster.folder(), "rocketmq", address, &pids, Some(ADMIN))?.full_load(seconds, None)
 }
 
 fn table(results: &[(&str, Vec<FullLoadRun>)]) -> String {

@@ -54,6 +54,10 @@ type Results = Vec<(String, Vec<ZonesRun>)>;
 pub(super) fn run(arguments: &Arguments) -> Result<()> {
     tempfile::env::override_temp_dir(TMPFS.as_ref()).map_err(|_| anyhow!("failed to move the data to {TMPFS}"))?;
     let java = &Java::peers(kafka::VERSION)?;
+    if arguments.runs_peer(PeerName::Rocketmq) {
+        // Install it now: this thread is about to enter a namespace from which Maven cannot download.
+        Java::apache(NEWEST_VERSION)?;
+    }
     let mut clusters = Vec::new();
     for (name, program) in arguments.programs()? {
         let volume = Volume::new(arguments.write())?;
