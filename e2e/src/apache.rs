@@ -355,9 +355,9 @@ impl ApacheCluster {
         self.brokers.len()
     }
 
-    /// Returns the process ids of the running brokers and the proxy.
+    /// Returns the process ids of the running brokers.
     pub(crate) fn broker_pids(&self) -> Vec<u32> {
-        let members = self.brokers.iter().flatten().chain(&self.proxy);
+        let members = self.brokers.iter().flatten();
         members
             .filter_map(|member| member.process.as_ref().map(|process| process.id()))
             .collect()

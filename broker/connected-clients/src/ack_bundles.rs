@@ -8,13 +8,14 @@
 //! The counts are hints in a table of fixed size. A lost or wrong count changes only when a bundle is forwarded.
 
 use std::collections::HashMap;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::sync::Arc;
 
 use flotilla_errors::Failure;
 use flotilla_state::PopAck;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+
+use crate::hash;
 
 /// Maximum messages per node whose acknowledgements are pending. Further ones are rejected.
 const PENDING_MAX: usize = 128 * 1_024;
@@ -179,10 +180,6 @@ impl AckBundles {
 
 fn pop_id(consumer_group: &str, topic: &str, pop_time: i64) -> u64 {
     hash((consumer_group, topic, pop_time))
-}
-
-fn hash(value: impl Hash) -> u64 {
-    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }
 
 fn slot(hash: u64) -> usize {

@@ -31,6 +31,7 @@ pub mod send_throttle;
 pub mod totals;
 pub mod traffic;
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Instant;
@@ -127,6 +128,11 @@ impl Clients {
     pub fn has_waiting_consumers(&self) -> bool {
         self.parked.parked() + self.pop_waits.waiting() > 0
     }
+}
+
+/// Returns a key for tables that must not hold their clients' names.
+fn hash(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }
 
 /// A dual-stack listener reports an IPv4 client as `::ffff:a.b.c.d`; this returns its IPv4 address.

@@ -9,13 +9,16 @@
 //! full log entries of sends grows. Otherwise it shrinks.
 
 use std::collections::HashMap;
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
+use std::hash::Hash;
 use std::ops::RangeBounds;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
+
+use crate::hash;
 
 /// A consumer is behind if this many messages of a queue remain after a read. It is more than one log entry holds.
 pub const BEHIND_MESSAGES: i64 = 2_048;
@@ -43,6 +46,8 @@ const READERS_MAX: usize = 16_384;
 #[derive(Debug, Default)]
 pub struct LaggingReaders {
     readers: Mutex<HashMap<u64, Reader>>,
+    /// Whether `readers` has any. It spares every pull and acknowledgement the lock while no consumer is behind.
+    has_readers: AtomicBool,
     /// Wakes the throttling task, which sleeps while no consumer is behind.
     pub first_reader: Notify,
 }
@@ -76,26 +81,22 @@ impl Reader {
     }
 }
 
-fn key(reader: impl Hash) -> u64 {
-    BuildHasherDefault::<DefaultHasher>::default().hash_one(reader)
-}
-
 impl LaggingReaders {
     pub fn record_response(&self, reader: impl Hash, response: Response) {
-        let (key, now) = (key(reader), response.responded_at);
+        let (key, now) = (hash(reader), response.responded_at);
         let mut readers = self.readers.lock();
         if readers.len() >= READERS_MAX && !readers.contains_key(&key) {
             return;
         }
-        let reader = readers.entry(key).or_insert_with(|| {
+        if !self.has_readers.swap(true, Ordering::Relaxed) {
             self.first_reader.notify_one();
-            Reader {
-                timed: None,
-                responded_at: now,
-                // It counts as slow until several responses have shown otherwise.
-                turnaround: UNFINISHED_MAX,
-                service: Duration::ZERO,
-            }
+        }
+        let reader = readers.entry(key).or_insert(Reader {
+            timed: None,
+            responded_at: now,
+            // It counts as slow until several responses have shown otherwise.
+            turnaround: UNFINISHED_MAX,
+            service: Duration::ZERO,
         });
         reader.finish_if(now, |timed| now - timed.responded_at >= UNFINISHED_MAX);
         reader.timed.get_or_insert(response);
@@ -107,9 +108,8 @@ impl LaggingReaders {
 
     /// Records this many reports about the responses whose marks are in `marks`.
     pub fn record_reports(&self, reader: impl Hash, marks: impl RangeBounds<i64>, reports: usize, now: Instant) {
-        let mut readers = self.readers.lock();
-        if !readers.is_empty()
-            && let Some(reader) = readers.get_mut(&key(reader))
+        if !self.is_empty()
+            && let Some(reader) = self.readers.lock().get_mut(&hash(reader))
         {
             reader.finish_if(now, |timed| {
                 if marks.contains(&timed.mark) {
@@ -121,7 +121,7 @@ impl LaggingReaders {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.readers.lock().is_empty()
+        !self.has_readers.load(Ordering::Relaxed)
     }
 
     /// Returns whether a consumer that has read after `since` is starved, on a node whose tasks start `delay` late. Also
@@ -129,6 +129,7 @@ impl LaggingReaders {
     pub fn is_any_starved(&self, delay: Duration, since: Instant) -> bool {
         let mut readers = self.readers.lock();
         readers.retain(|_, reader| since < reader.responded_at + READER_LEASE);
+        self.has_readers.store(!readers.is_empty(), Ordering::Relaxed);
         let is_starved = |reader: &Reader| {
             let longest = TURNAROUND_MAX.min(TURNAROUND_FACTOR * (delay + reader.service));
             reader.responded_at >= since && reader.turnaround < longest

@@ -1,5 +1,6 @@
 //! Handles the part of a pull that depends on its consumer: links, changed subscriptions, re-created topics and resets.
 
+use std::hash::Hash;
 use std::sync::Arc;
 
 use flotilla_cluster_view::pulled_queues::QueueKey;
@@ -63,16 +64,9 @@ pub async fn pull(broker: &Arc<Broker>, pull: &mut PullRequest, origin: &Origin)
         return Ok(redirect(broker, pull, PullStatus::OffsetOfFormerTopic, beginning));
     }
     // Lite pull and broadcasting consumers send no offset, and pull again when they have room for more messages.
-    let (readers, finished) = (
-        &broker.clients.lagging_readers,
-        pull.commit_offset.unwrap_or(queue_offset),
-    );
-    readers.record_reports(
-        (connection.id, &pull.consumer_group, &pull.topic, pull.queue),
-        ..=finished,
-        1,
-        begun,
-    );
+    let finished = pull.commit_offset.unwrap_or(queue_offset);
+    let readers = &broker.clients.lagging_readers;
+    readers.record_reports(reader(connection.id, pull), ..=finished, 1, begun);
     let served = tokio::select! {
         biased;
         () = consumer_context.outdated(broker) => None,
@@ -91,7 +85,7 @@ pub async fn pull(broker: &Arc<Broker>, pull: &mut PullRequest, origin: &Origin)
             requested_at: begun,
             responded_at: Instant::now(),
         };
-        readers.record_response((connection.id, &pull.consumer_group, &pull.topic, pull.queue), response);
+        readers.record_response(reader(connection.id, pull), response);
     }
     if is_unreadable && served.result.status == PullStatus::Found {
         served.body = long_topic::with_original_topics(&served.body)?;
@@ -101,6 +95,11 @@ pub async fn pull(broker: &Arc<Broker>, pull: &mut PullRequest, origin: &Origin)
         resets.record(&pull.consumer_group, &pull.topic, pull.queue, served.result.next_offset);
     }
     Ok(served)
+}
+
+/// Identifies a pull's consumer and queue among the readers that are behind.
+fn reader(connection_id: u64, pull: &PullRequest) -> impl Hash {
+    (connection_id, &pull.consumer_group, &pull.topic, pull.queue)
 }
 
 async fn serve(broker: &Arc<Broker>, pull: &mut PullRequest, origin: &Origin) -> Result<PullResponse, Failure> {

@@ -37,9 +37,7 @@ pub async fn ack(broker: &Broker, replica: &Replica, mut ack: PopAck) -> Result<
     }
     replica.state.with(|state| drop_stale_offsets(state, &mut ack));
     if !ack.offsets.is_empty() {
-        let frames = vec![Command::PopAck(ack.clone()).encode()];
-        let proposed = replica.group.propose_ahead(frames).await?;
-        propose::outcome(proposed.replies.into_iter().next())?;
+        propose::one(replica, &Command::PopAck(ack.clone())).await?;
         acknowledge_paged(broker, replica, ack).await?;
     }
     Ok(())
