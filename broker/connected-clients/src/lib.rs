@@ -28,6 +28,7 @@ pub(crate) mod round_robin;
 pub mod runtime_stats;
 pub mod send_limits;
 pub mod send_throttle;
+pub mod send_window;
 pub mod totals;
 pub mod traffic;
 

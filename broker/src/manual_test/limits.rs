@@ -4,6 +4,7 @@ use flotilla_api::limits as api;
 use flotilla_config::Settings;
 use flotilla_connected_clients::deferred_offsets::DEFERRED_OFFSETS_MAX;
 use flotilla_connected_clients::pending_commits::PENDING_COMMITS_MAX;
+use flotilla_connected_clients::send_window::SEND_WINDOW_BYTES;
 use flotilla_controller::state::limits as cluster;
 use flotilla_http::metrics::BACKLOGS_MAX;
 use flotilla_http::{HTTP_BODY_BYTES_MAX, LABELLED_SERIES_MAX, LIST_ITEMS_MAX};
@@ -131,6 +132,10 @@ pub fn table() -> String {
                 (
                     "In-flight requests per connection; over remoting, excluding long polls",
                     count(source::number(&source, "REQUESTS_IN_FLIGHT_MAX")),
+                ),
+                (
+                    "Queued sends of over 4 KiB at which a remoting producer is [pushed back](speed.md#when-sends-are-throttled)",
+                    bytes(SEND_WINDOW_BYTES),
                 ),
                 (
                     "Unacknowledged messages held by gRPC push consumers",

@@ -70,6 +70,7 @@ mod pods;
 mod pop;
 mod pop_java;
 mod preferred_leaders;
+mod push_back;
 mod queue_growth;
 mod queue_moves;
 mod queue_segments;

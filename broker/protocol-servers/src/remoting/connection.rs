@@ -5,7 +5,8 @@
 //!
 //! Requests in flight, their bytes ([`flotilla_connected_clients::incoming`]) and unsent response bytes are bounded, the
 //! latter per connection and per node ([`flotilla_connected_clients::response_budget`]). Above any limit the connection
-//! is not read, so TCP applies backpressure; while too many bytes are unsent, requests are not even polled. A client is
+//! is not read, so TCP applies backpressure, and likewise while its sends queue
+//! ([`flotilla_connected_clients::send_window`]). While too many bytes are unsent, requests are not even polled. A client is
 //! disconnected if for [`STALLED_MAX`] it reads nothing of its responses or sends nothing of a long frame that it
 //! began, or if any frame takes longer than [`ReadBuffer::time_allowed`].
 //!
@@ -36,7 +37,7 @@ use futures_util::future::BoxFuture;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::task::yield_now;
-use tokio::time::sleep;
+use tokio::time::{sleep, sleep_until};
 use tracing::{debug, info};
 
 use crate::remoting::in_flight::{InFlightRequests, ResponseFrames, is_send};
@@ -234,7 +235,10 @@ async fn run_connection(
         }
         let parked = connection.parked.load(Ordering::Relaxed);
         let may_respond = unsent.has_capacity();
+        // A node that stops must read what its clients have already written.
+        let pushed_back_until = in_flight.pushed_back_until().filter(|_| stopping.is_none());
         let may_read = may_respond
+            && pushed_back_until.is_none()
             && pending_permit.is_none()
             && parked < PARKED_PER_CONNECTION_MAX
             && (in_flight.requests() + go_away_responses.len()).saturating_sub(parked) < REQUESTS_IN_FLIGHT_MAX;
@@ -295,6 +299,7 @@ async fn run_connection(
                 connection.push_dequeued(&push);
                 unsent.push(Some(push));
             }
+            () = async { sleep_until(pushed_back_until.expect("only polled while set")).await }, if pushed_back_until.is_some() => {}
             () = &mut port_closed, if stopping.is_none() => stopping = Some(Shutdown::now()),
             () = async { sleep(QUIET_WHEN_STOPPING).await }, if stopping.is_some() => {}
             _ = check.tick() => {

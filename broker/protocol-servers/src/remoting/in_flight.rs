@@ -17,6 +17,7 @@ use flotilla_api::remoting::frame::{self, Envelope, RemotingCommand};
 use flotilla_cluster_view::{Broker, Origin};
 use flotilla_connected_clients::connection_table::Connection;
 use flotilla_connected_clients::incoming::{BudgetPermit, ReadBuffer};
+use flotilla_connected_clients::send_window::SendWindow;
 use flotilla_leader_requests::bundle::{self, Bundle, Bundler, CompletedSend, UnbundledSend};
 use flotilla_leader_requests::remoting::ack::{decode_ack, decode_plain_ack};
 use flotilla_leader_requests::remoting::send;
@@ -25,6 +26,7 @@ use flotilla_state::PopAck;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::time::Instant;
 
 use super::{admission, audit};
 
@@ -54,13 +56,16 @@ struct PendingRequest {
     completion: BoxFuture<'static, Completion>,
     /// It contains a one-way request, which its client will not repeat.
     outlives_client: bool,
+    /// The number of a large send in the connection's [`SendWindow`].
+    in_window: Option<u64>,
 }
 
 impl Future for PendingRequest {
-    type Output = Completion;
+    type Output = (Completion, Option<u64>);
 
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Completion> {
-        self.completion.poll_unpin(context)
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let completion = self.completion.poll_unpin(context);
+        completion.map(|completion| (completion, self.in_window))
     }
 }
 
@@ -69,6 +74,10 @@ pub struct InFlightRequests {
     connection: Arc<Connection>,
     futures: FuturesUnordered<PendingRequest>,
     requests: usize,
+    /// The sends that needed a permit. Smaller ones are bounded by their number.
+    window: SendWindow,
+    /// Whether the client has ever pulled or popped.
+    is_consumer: bool,
 }
 
 impl InFlightRequests {
@@ -78,6 +87,8 @@ impl InFlightRequests {
             connection,
             futures: FuturesUnordered::new(),
             requests: 0,
+            window: SendWindow::default(),
+            is_consumer: false,
         }
     }
 
@@ -89,14 +100,32 @@ impl InFlightRequests {
         self.requests == 0
     }
 
+    /// Returns until when the connection is not read because its sends queue.
+    /// A connection that has also pulled or popped is always read.
+    pub fn pushed_back_until(&self) -> Option<Instant> {
+        if self.is_consumer || !self.window.is_full() {
+            return None;
+        }
+        self.window.closed_until(Instant::now())
+    }
+
     /// Adds one request, which holds its permit from the node's budget until it completes.
     pub fn push(&mut self, request: RemotingCommand, permit: Option<BudgetPermit>) {
+        let mut in_window = None;
         if is_send(request.code) {
             self.connection.sends_to_begin.fetch_add(1, Ordering::Relaxed);
+            in_window = permit
+                .is_some()
+                .then(|| self.window.add(request.body.len(), Instant::now()));
         }
-        let outlives_client = request.is_one_way() && !admission::is_long_poll(request.code);
-        let served = serve_request(self.broker.clone(), request, permit, self.connection.clone());
-        self.push_boxed(1, outlives_client, served.boxed());
+        let is_long_poll = admission::is_long_poll(request.code);
+        self.is_consumer |= is_long_poll;
+        self.requests += 1;
+        self.futures.push(PendingRequest {
+            outlives_client: request.is_one_way() && !is_long_poll,
+            completion: serve_request(self.broker.clone(), request, permit, self.connection.clone()).boxed(),
+            in_window,
+        });
     }
 
     /// Takes the sends at the front of `input` that can be decoded in place, and treats them like [`Self::push_sends`]. Returns whether
@@ -238,6 +267,7 @@ impl InFlightRequests {
         self.futures.push(PendingRequest {
             completion,
             outlives_client,
+            in_window: None,
         });
     }
 
@@ -253,7 +283,11 @@ impl InFlightRequests {
 
     /// Waits until a request or bundle completes, and appends its responses. Cancel safe.
     pub async fn next(&mut self, responses: &mut Vec<ResponseFrames>) -> Option<()> {
-        match self.futures.next().await? {
+        let (completion, in_window) = self.futures.next().await?;
+        if let Some(number) = in_window {
+            self.window.remove(number);
+        }
+        match completion {
             Completion::One(response) => {
                 self.requests -= 1;
                 responses.extend(response.map(ResponseFrames::One));
