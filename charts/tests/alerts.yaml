@@ -282,5 +282,5 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning }
             exp_annotations:
-              summary: 2 operation(s) make no progress; flotilla admin health says why
+              summary: 2 operation(s) make no progress; flotilla cluster health says why
               runbook_url: docs/alerts.md#flotillaoperationstalled

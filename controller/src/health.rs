@@ -132,7 +132,7 @@ fn too_few_replicas(metadata: &Metadata, observed: &Observed, room: &Room<'_>, n
     if replicas >= policy {
         return None;
     }
-    let add = format!("Run `flotilla admin members {name} --add NODE`.");
+    let add = format!("Run `flotilla raft-group add-replica {name} NODE`.");
     let (reason, remedy) = if let Some(learner) = observed.learners(number, group).first() {
         let reason = format!("the one on {} is still being copied", learner.node);
         (reason, "Wait for the copy.".to_owned())
@@ -172,10 +172,10 @@ fn member_changes(metadata: &Metadata, observed: &Observed, number: u16) -> Vec<
         }
         let message = format!("The copy of {name} to {node} makes no progress.");
         let command = match metadata.cluster.allows(Feature::ReplicaMoves) {
-            true => format!("evacuate {node}"),
-            false => format!("members {name} --add OTHER --replaces {node}"),
+            true => format!("node evacuate {node}"),
+            false => format!("raft-group add-replica {name} OTHER --replaces {node}"),
         };
-        let remedy = format!("Start {node} or read its log. If it will not return, run `flotilla admin {command}`.");
+        let remedy = format!("Start {node} or read its log. If it will not return, run `flotilla {command}`.");
         let progress = (status.last_index, status.fetched_bytes.unwrap_or(0));
         Some(Operation::new(key, name, message, remedy).at(progress))
     });
@@ -184,7 +184,7 @@ fn member_changes(metadata: &Metadata, observed: &Observed, number: u16) -> Vec<
         let key = format!("members {number} {:?}", group.members_epoch);
         let message = format!("The change of the members of {name} makes no progress.");
         let remedy =
-            format!("Check with `flotilla admin groups {name}` that it has a leader, and read that node's log.");
+            format!("Check with `flotilla raft-group describe {name}` that it has a leader, and read that node's log.");
         operations.push(Operation::new(key, name, message, remedy));
     }
     operations
@@ -238,7 +238,7 @@ fn recovery(metadata: &Metadata, observed: &Observed, number: u16) -> Option<Ope
     let progress = (recovery.step as u64, downloaded.sum());
     let message = format!("The recovery or restore of {name} makes no progress.");
     let remedy =
-        "Run `flotilla admin recover` or `flotilla admin restore`, and read the log of the node that it names.";
+        "Run `flotilla cluster recover` or `flotilla restore status`, and read the log of the node that it names.";
     Some(
         Operation::new(
             format!("recovery {number} {}", recovery.replica),
@@ -256,7 +256,7 @@ fn queue_moves(metadata: &Metadata) -> Vec<Operation> {
         let (topic, queue) = (&known.topic, known.queue);
         let (from, to) = (metadata.group_name(known.from), metadata.group_name(known.to));
         let message = format!("The move of queue {queue} of {topic} from {from} to {to} makes no progress.");
-        let remedy = "Check with `flotilla admin groups` that both Raft groups have a leader.";
+        let remedy = "Check with `flotilla raft-group list` that both Raft groups have a leader.";
         Operation::new(format!("move {id}"), topic, message, remedy)
     });
     operations.collect()
@@ -280,7 +280,8 @@ fn drains(metadata: &Metadata) -> impl Iterator<Item = Operation> {
     left.into_iter().map(|(number, queues)| {
         let name = metadata.group_name(number);
         let message = format!("The drain of {name} makes no progress; {queues} queues are left.");
-        let remedy = format!("`flotilla admin moves` shows why. `flotilla admin reopen {name}` cancels the drain.");
+        let remedy =
+            format!("`flotilla queue list-moves` shows why. `flotilla raft-group reopen {name}` cancels the drain.");
         Operation::new(format!("drain {number}"), &name, message, remedy).at((u64::MAX - queues, 0))
     })
 }

@@ -6,7 +6,7 @@ CARGO_TARGET_DIR ?= $(abspath $(ROOT)/target)
 FLOTILLA ?= $(or $(wildcard $(CARGO_TARGET_DIR)/release/flotilla),flotilla)
 VENV := $(CARGO_TARGET_DIR)/examples-python
 # A group's first dead letter creates this topic, but its consumer starts before that. `apply` does not accept the name.
-create_dead_letter_topic = $(FLOTILLA) admin topics '%DLQ%$(1)' --put --queues 1
+create_dead_letter_topic = $(FLOTILLA) topic create '%DLQ%$(1)' --if-not-exists --queues 1
 
 .PHONY: help java-remoting java-grpc spring-boot go python canary maven venv
 
@@ -14,27 +14,27 @@ help:
 	@echo "name an example: java-remoting, java-grpc, spring-boot, go, python or canary"
 
 java-remoting: maven
-	$(FLOTILLA) admin apply --file $@/cluster.yaml
+	$(FLOTILLA) cluster apply --file $@/cluster.yaml
 	$(call create_dead_letter_topic,remoting-retries)
 	cd $@ && mvn --batch-mode --quiet compile exec:java
 
 java-grpc: maven
-	$(FLOTILLA) admin apply --file $@/cluster.yaml
+	$(FLOTILLA) cluster apply --file $@/cluster.yaml
 	$(call create_dead_letter_topic,grpc-retries)
 	cd $@ && mvn --batch-mode --quiet compile exec:java
 
 spring-boot: maven
-	$(FLOTILLA) admin apply --file $@/cluster.yaml
+	$(FLOTILLA) cluster apply --file $@/cluster.yaml
 	$(call create_dead_letter_topic,spring-retries)
 	cd $@ && mvn --batch-mode --quiet spring-boot:run
 
 go:
 	@command -v go >/dev/null || { echo "go is missing: install Go 1.24 or later; Debian 12's is too old" >&2; exit 1; }
-	$(FLOTILLA) admin apply --file $@/cluster.yaml
+	$(FLOTILLA) cluster apply --file $@/cluster.yaml
 	cd $@ && go run .
 
 python canary: venv
-	$(FLOTILLA) admin apply --file $@/cluster.yaml
+	$(FLOTILLA) cluster apply --file $@/cluster.yaml
 	$(VENV)/bin/python $@/main.py
 
 maven:

@@ -57,10 +57,10 @@ def lose_two_node_volumes(trial: Trial) -> str:
         nodes = release.admin("nodes", component="controller")["items"]
         problems = " ".join(release.admin("cluster", component="controller")["problems"])
         are_back = all(pod["status"]["phase"] == "Running" for pod in release.pods("node")) and all(n["alive"] for n in nodes)
-        return are_back and "flotilla admin recover" in problems
+        return are_back and "flotilla cluster recover" in problems
 
     until("the report of a lost quorum", is_reported)
-    runbook(release, "flotilla admin recover --accept-data-loss")
+    runbook(release, "flotilla cluster recover --accept-data-loss")
     at_risk = trial.acknowledged()
     release.await_health()
     # The consumers that ran through the recovery must receive what is sent after the offset gap.
@@ -148,8 +148,8 @@ def restore_backup(trial: Trial) -> str:
     for name, data in copies.items():
         release.create({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": data})
     release.shell(manual.block(RUNBOOK, "restore.clusterId").replace("CLUSTER_ID", cluster_id))
-    runbook(release, "flotilla admin restore --wait")
-    runbook(release, "flotilla admin restore --finish")
+    runbook(release, "flotilla restore status --wait")
+    runbook(release, "flotilla restore finish")
     release.await_health()
     count = trial.check_stored()
     trial.start_clients()

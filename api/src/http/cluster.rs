@@ -23,7 +23,7 @@ pub struct Cluster {
     pub groups: Vec<RaftGroup>,
     /// Lost quorums and other conditions that need an operator, each with its remedy.
     pub problems: Vec<String>,
-    /// Risks in a cluster that works. `flotilla admin health` fails on them only with `--strict`.
+    /// Risks in a cluster that works. `flotilla cluster health` fails on them only with `--strict`.
     pub warnings: Vec<Warning>,
     /// Version of the process that served the request.
     pub version: String,

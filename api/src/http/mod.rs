@@ -1,6 +1,6 @@
 //! Request and response types of the HTTP API.
 //!
-//! Nodes serve these types and `flotilla admin` reads them. `/openapi.json` and `docs/http.md` are generated from them,
+//! Nodes serve these types and the command line reads them. `/openapi.json` and `docs/http.md` are generated from them,
 //! so the doc comment of a field is its public description and is written for users.
 //!
 //! Fields may be added but never removed. Readers ignore unknown fields and use defaults for missing ones, so nodes of

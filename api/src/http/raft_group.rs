@@ -37,7 +37,7 @@ pub struct RaftGroup {
     /// Node of the current leader. Null if there is no leader.
     pub leader: Option<String>,
     /// Whether too few of its replicas are reachable and have data to elect a leader. If the others are lost for good,
-    /// run `flotilla admin recover`.
+    /// run `flotilla cluster recover`.
     pub quorum_lost: bool,
     /// Preferred leader node. Leadership returns to it whenever possible.
     pub preferred_leader: Option<String>,

@@ -129,7 +129,7 @@ impl KeyRing {
         if let Some(id) = needed.find(|id| find(&keys, id).is_none() && find(&self.keys.read(), id).is_some()) {
             return Err(format!(
                 "it lacks the key {id}, which still encrypts a secret; append that key again, and run \
-                 `flotilla admin users --renew-secrets` before you remove it or restart"
+                 `flotilla user renew-secrets` before you remove it or restart"
             ));
         }
         info!(keys = ?new, "reloaded encryption keys for secrets");
@@ -440,7 +440,7 @@ mod tests {
         let sealed = keys.seal("u", "password").unwrap();
         let reload =
             |text: &str, sealed: &SealedSecret| keys.replace(parse_keys(text).unwrap(), || vec![sealed.clone()]);
-        assert!(reload(NEW, &sealed).unwrap_err().contains("--renew-secrets"));
+        assert!(reload(NEW, &sealed).unwrap_err().contains("user renew-secrets"));
         reload(&format!("{NEW} {OLD}"), &sealed).unwrap();
         let renewed = keys.renew("u", &sealed).unwrap().unwrap();
         reload(NEW, &renewed).unwrap();

@@ -56,12 +56,16 @@ pub struct BenchArgs {
 #[derive(Debug, Subcommand)]
 enum BenchMode {
     /// Send messages as fast as the window allows, or at a fixed rate.
+    #[command(after_help = "Example:\n  flotilla bench send --topic load --size 1024")]
     Send(SendArgs),
     /// Pull all queues of a topic.
+    #[command(after_help = "Example:\n  flotilla bench consume --topic load")]
     Consume(consume::ConsumeArgs),
     /// Send one message at a time and report the longest time without an acknowledgement.
+    #[command(after_help = "Example:\n  flotilla bench failover --topic load")]
     Failover(failover::FailoverArgs),
     /// Start a local three-node cluster and run the benchmark matrix.
+    #[command(after_help = "Example:\n  flotilla bench matrix --rows pipelined,pop")]
     Matrix(matrix::MatrixArgs),
 }
 

@@ -1,4 +1,4 @@
-//! HTTP client of `flotilla admin`: sends a request and returns the JSON response.
+//! Client of the HTTP API: sends a request and returns the JSON response.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -197,6 +197,11 @@ pub fn query(params: &impl Serialize) -> anyhow::Result<String> {
 /// Returns the path of a Raft group.
 pub fn group_path(group: &str) -> String {
     format!("/v1/groups/{}", path_part(group))
+}
+
+/// Returns the path of a node.
+pub fn node_path(node: &str) -> String {
+    format!("/v1/nodes/{}", path_part(node))
 }
 
 /// Percent-encodes a name for use as a path segment.

@@ -1,9 +1,9 @@
-//! Implements `flotilla admin backups`, and `flotilla backups`, which reads the bucket without a cluster.
+//! Implements `flotilla backup`. Its verb `scan` reads the bucket without a cluster.
 
 use std::path::PathBuf;
 
 use anyhow::Context;
-use clap::Args;
+use clap::{Args, Subcommand};
 use flotilla_api::http::BackupQuery;
 use flotilla_api::limits::BACKUP_WAIT_MAX;
 use flotilla_bucket::backup::{BackupReader, PointPage};
@@ -14,8 +14,9 @@ use flotilla_controller::protocol::cluster_id_bytes;
 use flotilla_process::metrics::Metrics;
 use serde_json::{Value, json};
 
-use super::admin_client::{AdminClient, query};
-use super::table::{self, Column, Output, Tables};
+use super::admin_client::query;
+use super::session::{Session, Verb, example};
+use super::table::{self, Column, Output};
 use super::{run_client, stdout};
 
 const POINTS: &[Column] = &[("id", "id"), ("time", "time"), ("bytes", "bytes")];
@@ -29,7 +30,7 @@ const POINTS_OF_CLUSTERS: &[Column] = &[
 ];
 
 #[derive(Debug, Args)]
-struct PointSelection {
+pub struct PointSelection {
     /// List only restore points before this id or RFC 3339 time.
     #[arg(long, value_name = "POINT")]
     before: Option<String>,
@@ -47,31 +48,35 @@ impl PointSelection {
     }
 }
 
-/// List the cluster's restore points, newest first, or take one now.
-#[derive(Debug, Args)]
-pub struct AdminBackupsArgs {
+#[derive(Debug, Subcommand)]
+pub enum BackupVerb {
     /// Take a restore point, and wait until it is in the bucket.
-    #[arg(long, conflicts_with_all = ["before", "max"])]
-    now: bool,
-    #[command(flatten)]
-    selection: PointSelection,
+    #[command(after_help = example("backup create"))]
+    Create,
+    /// List the cluster's restore points, newest first.
+    #[command(after_help = example("backup list --max 10"))]
+    List(PointSelection),
 }
 
-impl AdminBackupsArgs {
-    pub(super) fn execute(self, client: &AdminClient) -> anyhow::Result<(Value, Tables)> {
-        const TAKEN: Tables = &[("", POINTS), ("groups", GROUPS)];
-        const LISTED: Tables = &[("items", POINTS)];
-        if self.now {
-            return Ok((client.post_and_wait("/v1/backups", &json!({}), BACKUP_WAIT_MAX)?, TAKEN));
+impl Verb for BackupVerb {
+    fn run(self, session: &Session) -> anyhow::Result<()> {
+        let client = &session.client;
+        match self {
+            Self::Create => {
+                let response = client.post_and_wait("/v1/backups", &json!({}), BACKUP_WAIT_MAX)?;
+                session.print(&response, &[("", POINTS), ("groups", GROUPS)])
+            }
+            Self::List(selection) => {
+                let query = query(&selection.into_query())?;
+                session.print(&client.get(&format!("/v1/backups?{query}"))?, &[("items", POINTS)])
+            }
         }
-        let query = query(&self.selection.into_query())?;
-        Ok((client.get(&format!("/v1/backups?{query}"))?, LISTED))
     }
 }
 
 /// List the clusters in a bucket and their restore points, newest first. Needs no running cluster.
 #[derive(Debug, Args)]
-pub struct BackupsArgs {
+pub struct BackupScanArgs {
     /// Configuration file of a node or a controller, or one with only the `storage` table. Variables such as
     /// FLOTILLA_STORAGE_URL are read too.
     #[arg(long, value_name = "FILE")]
@@ -83,7 +88,7 @@ pub struct BackupsArgs {
     output: Output,
 }
 
-impl BackupsArgs {
+impl BackupScanArgs {
     pub fn run(self) -> anyhow::Result<()> {
         let storage = self.storage()?;
         let page = PointPage::new(&self.selection.into_query()).map_err(|fault| anyhow::anyhow!("--{fault}"))?;

@@ -1,4 +1,4 @@
-//! Defines the columns that `flotilla admin` prints for nodes, Raft groups, topics, consumer groups and messages.
+//! Defines the columns that commands print for nodes, Raft groups, topics, consumer groups and messages.
 
 use super::moves::MOVES;
 use super::table::{Column, Tables};
@@ -115,7 +115,7 @@ mod tests {
     use serde_json::Value;
 
     use super::super::dead_letters::{DEAD_LETTERS, NEXT, RESENT};
-    use super::super::moves::PLAN;
+    use super::super::queues::PLAN;
     use super::super::{nodes, users};
     use super::*;
 
@@ -166,10 +166,10 @@ mod tests {
             (&schemas["ResentDeadLetter"], RESENT),
             (&schemas["DeadLetters"]["properties"]["next"], NEXT),
             (&schemas["Message"], MESSAGES),
-            (&schemas["WaitingMessage"], crate::waiting::WAITING),
+            (&schemas["WaitingMessage"], crate::messages::WAITING),
             (&schemas["User"], users::USERS),
-            (&schemas["Rule"], users::RULES),
-            (&schemas["CheckAnswer"], users::DECISION),
+            (&schemas["Rule"], crate::acls::RULES),
+            (&schemas["CheckAnswer"], crate::acls::DECISION),
             (&schemas["RenewedSecrets"], users::RENEWED),
         ] {
             for (heading, path) in columns {

@@ -1,16 +1,16 @@
-//! Implements `flotilla admin controllers`.
+//! Implements the verbs of `flotilla controller` that call a running cluster.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use clap::Args;
+use clap::Subcommand;
 use flotilla_api::http::Controllers;
 use serde_json::{Value, json};
 
 use super::admin_client::{AdminClient, parse, path_part};
 use super::columns::CONTROLLERS;
-use super::table::Tables;
+use super::session::{Session, Verb, example};
 
 pub(super) const LIST_PATH: &str = "/v1/controllers";
 /// Interval between progress checks.
@@ -18,36 +18,46 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// After this time, a removal is reported as held up.
 const SLOW_AFTER: Duration = Duration::from_secs(15);
 
-/// List the controllers, remove one, or let a removed one join again. A new controller joins by itself when it starts.
-#[derive(Debug, Args)]
-pub struct ControllersArgs {
-    /// Controller to remove or admit.
-    #[arg(requires = "change")]
-    controller: Option<String>,
-    /// Remove the controller. If it is running, stop it only when it is no longer listed.
-    #[arg(long, group = "change", requires = "controller")]
-    remove: bool,
-    /// Wait until the controller has left.
-    #[arg(long, requires = "controller", conflicts_with = "admit")]
-    wait: bool,
-    /// Cancel the removal of the controller, or let the removed controller join again.
-    #[arg(long, group = "change", requires = "controller")]
-    admit: bool,
+#[derive(Debug, Subcommand)]
+pub enum ControllerVerb {
+    /// List the controllers. A new controller joins by itself when it starts.
+    #[command(after_help = example("controller list"))]
+    List,
+    /// Remove a controller. If it is running, stop it only when it is no longer listed.
+    #[command(visible_alias = "delete", after_help = example("controller remove c3 --wait"))]
+    Remove {
+        /// Controller name.
+        controller: String,
+        /// Wait until the controller has left.
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Cancel the removal of a controller, or let a removed controller join again.
+    #[command(after_help = example("controller admit c3"))]
+    Admit {
+        /// Controller name.
+        controller: String,
+    },
 }
 
-impl ControllersArgs {
-    pub(super) fn execute(self, client: &AdminClient) -> anyhow::Result<(Value, Tables)> {
-        let shown = match &self.controller {
-            None => client.get(LIST_PATH)?,
-            Some(name) if self.admit => admit(client, name)?,
-            Some(name) if self.wait => wait_until_gone(client, name, remove(client, name)?)?,
-            Some(name) => remove(client, name)?,
+impl Verb for ControllerVerb {
+    fn run(self, session: &Session) -> anyhow::Result<()> {
+        let client = &session.client;
+        let shown = match self {
+            Self::List => client.get(LIST_PATH)?,
+            Self::Admit { controller } => admit(client, &controller)?,
+            Self::Remove {
+                controller,
+                wait: false,
+            } => remove(client, &controller)?,
+            Self::Remove { controller, wait: true } => {
+                wait_until_gone(client, &controller, remove(client, &controller)?)?
+            }
         };
-        let tables: Tables = match parse::<Controllers>(&shown)?.removed.is_empty() {
-            true => &[("items", CONTROLLERS)],
-            false => &[("items", CONTROLLERS), ("", &[("removed", "removed")])],
-        };
-        Ok((shown, tables))
+        match parse::<Controllers>(&shown)?.removed.is_empty() {
+            true => session.print(&shown, &[("items", CONTROLLERS)]),
+            false => session.print(&shown, &[("items", CONTROLLERS), ("", &[("removed", "removed")])]),
+        }
     }
 }
 
@@ -73,7 +83,8 @@ fn wait_until_gone(client: &AdminClient, name: &str, mut shown: Value) -> anyhow
         );
         if slow_at.take_if(|at| Instant::now() >= *at).is_some() {
             eprintln!(
-                "{name} leaves once most of the remaining controllers respond; start them, or cancel with --admit"
+                "{name} leaves once most of the remaining controllers respond; start them, or cancel with \
+                 `flotilla controller admit {name}`"
             );
         }
         sleep(POLL_INTERVAL);

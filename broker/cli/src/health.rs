@@ -1,4 +1,4 @@
-//! Implements `flotilla admin health`, a health check that runs before each step of a rolling restart to verify that the
+//! Implements `flotilla cluster health`, a health check that runs before each step of a rolling restart to verify that the
 //! cluster can tolerate stopping one process.
 
 use std::thread::sleep;

@@ -1,42 +1,11 @@
-//! Implements `flotilla admin keys`, and the options of `flotilla admin topics` for compacted topics.
+//! Implements `flotilla key`, which reads and writes the keys of a compacted topic.
 
-use clap::Args;
-use flotilla_api::http::{Compaction, KeyQuery, SendRequest};
-use serde_json::Value;
+use clap::{Args, Subcommand};
+use flotilla_api::http::{KeyQuery, SendRequest};
 
-use super::admin_client::{AdminClient, path_part, query};
+use super::admin_client::{path_part, query};
+use super::session::{Session, Verb, example};
 use super::table::Tables;
-
-/// Show, set or delete the value of a key in a compacted topic.
-#[derive(Debug, Args)]
-pub struct KeysArgs {
-    /// Topic name.
-    topic: String,
-    /// The key.
-    key: String,
-    /// Set the value to this text.
-    #[arg(long, value_name = "BODY", conflicts_with = "delete")]
-    put: Option<String>,
-    /// Delete the key, by sending a tombstone.
-    #[arg(long)]
-    delete: bool,
-    /// Queue number, if producers do not select the queue by the key's Java hash code.
-    #[arg(long)]
-    queue: Option<u32>,
-}
-
-#[derive(Debug, Args)]
-pub struct CompactionOptions {
-    /// Create a compacted topic, which keeps the latest message of each key; requires --put.
-    #[arg(long, requires = "put", conflicts_with = "delete")]
-    compact: bool,
-    /// How old a message must be before it replaces earlier ones, such as 10m; requires --put.
-    #[arg(long, value_name = "TIME", requires = "put", conflicts_with = "delete")]
-    compaction_lag: Option<String>,
-    /// How long a compacted topic keeps tombstones, such as 24h; requires --put.
-    #[arg(long, value_name = "TIME", requires = "put", conflicts_with = "delete")]
-    tombstones: Option<String>,
-}
 
 const VALUE: Tables = &[(
     "",
@@ -53,34 +22,57 @@ const RECEIPT: Tables = &[(
     &[("queue", "queue"), ("offset", "offset"), ("message id", "message_id")],
 )];
 
-impl KeysArgs {
-    /// Runs the command. Returns the response and the tables to print from it.
-    pub fn execute(self, client: &AdminClient) -> anyhow::Result<(Value, Tables)> {
-        let (topic, key) = (path_part(&self.topic), path_part(&self.key));
-        let queue = query(&KeyQuery { queue: self.queue })?;
-        let path = format!("/v1/topics/{topic}/keys/{key}?{queue}");
-        let path = path.trim_end_matches('?');
-        Ok(match self.put {
-            Some(body) => {
+#[derive(Debug, Subcommand)]
+pub enum KeyVerb {
+    /// Show the value of a key.
+    #[command(after_help = example("key get prices apple"))]
+    Get(KeySelection),
+    /// Set the value of a key.
+    #[command(after_help = example("key set prices apple 0.50"))]
+    Set {
+        #[command(flatten)]
+        key: KeySelection,
+        /// The value, as text.
+        value: String,
+    },
+    /// Delete a key, by sending a tombstone.
+    #[command(after_help = example("key delete prices apple"))]
+    Delete(KeySelection),
+}
+
+#[derive(Debug, Args)]
+pub struct KeySelection {
+    /// Topic name.
+    topic: String,
+    /// The key.
+    key: String,
+    /// Queue number, if producers do not select the queue by the key's Java hash code.
+    #[arg(long)]
+    queue: Option<u32>,
+}
+
+impl Verb for KeyVerb {
+    fn run(self, session: &Session) -> anyhow::Result<()> {
+        let client = &session.client;
+        match self {
+            Self::Get(key) => session.print(&client.get(&key.path()?)?, VALUE),
+            Self::Set { key, value } => {
                 let new = SendRequest {
-                    body: Some(body),
+                    body: Some(value),
                     ..SendRequest::default()
                 };
-                (client.put(path, &new)?, RECEIPT)
+                session.print(&client.put(&key.path()?, &new)?, RECEIPT)
             }
-            None if self.delete => (client.delete(path)?, RECEIPT),
-            None => (client.get(path)?, VALUE),
-        })
+            Self::Delete(key) => session.print(&client.delete(&key.path()?)?, RECEIPT),
+        }
     }
 }
 
-impl CompactionOptions {
-    /// Returns the requested settings, if any option was given.
-    pub fn into_settings(self) -> Option<Compaction> {
-        let is_given = self.compact || self.compaction_lag.is_some() || self.tombstones.is_some();
-        is_given.then_some(Compaction {
-            lag: self.compaction_lag,
-            tombstones: self.tombstones,
-        })
+impl KeySelection {
+    fn path(&self) -> anyhow::Result<String> {
+        let (topic, key) = (path_part(&self.topic), path_part(&self.key));
+        let queue = query(&KeyQuery { queue: self.queue })?;
+        let path = format!("/v1/topics/{topic}/keys/{key}?{queue}");
+        Ok(path.trim_end_matches('?').to_owned())
     }
 }

@@ -1,30 +1,11 @@
-//! Implements `flotilla admin light-queues`.
+//! Implements `flotilla light-queue`.
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use flotilla_api::http::LightQueueQuery;
-use serde_json::Value;
 
-use super::admin_client::{AdminClient, path_part, query};
+use super::admin_client::{path_part, query};
+use super::session::{Session, Verb, example};
 use super::table::Tables;
-
-/// List the light queues of a lite topic, or show one with its consumer groups.
-#[derive(Debug, Args)]
-pub struct LightQueuesArgs {
-    /// Topic name.
-    topic: String,
-    /// Light queue to show.
-    #[arg(conflicts_with_all = ["prefix", "after", "max"])]
-    name: Option<String>,
-    /// List only names that start with this text.
-    #[arg(long)]
-    prefix: Option<String>,
-    /// List only names that sort after this one.
-    #[arg(long, value_name = "NAME")]
-    after: Option<String>,
-    /// Maximum number of light queues, up to 1,000. Defaults to 100.
-    #[arg(long)]
-    max: Option<usize>,
-}
 
 const LIST: Tables = &[(
     "items",
@@ -56,15 +37,50 @@ const ONE: Tables = &[
     ),
 ];
 
-impl LightQueuesArgs {
-    /// Runs the command. Returns the response and the tables to print from it.
-    pub fn execute(self, client: &AdminClient) -> anyhow::Result<(Value, Tables)> {
-        let path = format!("/v1/topics/{}/light-queues", path_part(&self.topic));
-        if let Some(name) = &self.name {
-            return Ok((client.get(&format!("{path}/{}", path_part(name)))?, ONE));
-        }
-        let Self { prefix, after, max, .. } = self;
-        let selected = query(&LightQueueQuery { prefix, after, max })?;
-        Ok((client.get(&format!("{path}?{selected}"))?, LIST))
+#[derive(Debug, Subcommand)]
+pub enum LightQueueVerb {
+    /// List the light queues of a lite topic.
+    #[command(after_help = example("light-queue list chat --prefix room-"))]
+    List {
+        /// Topic name.
+        topic: String,
+        #[command(flatten)]
+        page: LightQueuePage,
+    },
+    /// Show a light queue with its consumer groups.
+    #[command(after_help = example("light-queue describe chat room-7"))]
+    Describe {
+        /// Topic name.
+        topic: String,
+        /// Light queue name.
+        name: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct LightQueuePage {
+    /// List only names that start with this text.
+    #[arg(long)]
+    prefix: Option<String>,
+    /// List only names that sort after this one.
+    #[arg(long, value_name = "NAME")]
+    after: Option<String>,
+    /// Maximum number of light queues, up to 1,000. Defaults to 100.
+    #[arg(long)]
+    max: Option<usize>,
+}
+
+impl Verb for LightQueueVerb {
+    fn run(self, session: &Session) -> anyhow::Result<()> {
+        let path = |topic: &str| format!("/v1/topics/{}/light-queues", path_part(topic));
+        let (path, tables) = match self {
+            Self::List { topic, page } => {
+                let LightQueuePage { prefix, after, max } = page;
+                let selected = query(&LightQueueQuery { prefix, after, max })?;
+                (format!("{}?{selected}", path(&topic)), LIST)
+            }
+            Self::Describe { topic, name } => (format!("{}/{}", path(&topic), path_part(&name)), ONE),
+        };
+        session.print(&session.client.get(&path)?, tables)
     }
 }

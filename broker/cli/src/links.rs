@@ -1,11 +1,11 @@
-//! Implements `flotilla admin links`, which copies topics from another cluster and takes them over.
+//! Implements `flotilla link`, which copies topics from another cluster and takes them over.
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use clap::{ArgGroup, Args, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum};
 use flotilla_api::http::{
     Link, LinkCheck, LinkCredentials, LinkSettings, LinkStart, LinkTopicState, PromoteRequest, RevertRequest, Severity,
 };
@@ -14,8 +14,9 @@ use flotilla_client::credentials::Credentials;
 use indicatif::{HumanDuration, ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 
-use super::admin_client::{AdminClient, parse, path_part};
-use super::outcome::OutcomeCheck;
+use super::admin_client::{AdminClient, parse};
+use super::resource::{PutMode, Resource};
+use super::session::{Session, Verb, example};
 use super::table::{Column, Tables};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -50,83 +51,132 @@ const GROUPS: &[Column] = &[
 ];
 const FINDINGS: &[Column] = &[("severity", "severity"), ("subject", "subject"), ("reason", "reason")];
 const LINK: Tables = &[("", LINKS), ("topics", TOPICS), ("consumer_groups", GROUPS)];
-/// The options that only `--put` and `--check` take.
-const SETTINGS: [&str; 8] = [
-    "source",
-    "start",
-    "read_only",
-    "users",
-    "tls",
-    "source_trust",
-    "source_credentials",
-    "bytes_per_second",
-];
 
-/// List the links that copy topics from other clusters, or show, create, check, promote or delete one.
-#[derive(Debug, Args)]
-#[command(
-    group(ArgGroup::new("action").requires("link")),
-    group(ArgGroup::new("configures").args(["put", "check"]).requires("source")),
-    group(ArgGroup::new("selects").args(["put", "check", "promote"])),
-    group(ArgGroup::new("forces").args(["promote", "delete"]))
-)]
-pub(super) struct LinksArgs {
-    /// Link name.
-    link: Option<String>,
-    /// Create the link, or replace all its settings.
-    #[arg(long, group = "action")]
-    put: bool,
+#[derive(Debug, Subcommand)]
+pub enum LinkVerb {
     /// List what a link with these options cannot move, and change nothing. Fails if a finding is an error.
-    #[arg(long, group = "action")]
-    check: bool,
+    #[command(after_help = example("link check old --source rocketmq:9876"))]
+    Check {
+        /// Link name.
+        link: String,
+        #[command(flatten)]
+        options: LinkOptions,
+    },
+    /// Create a link, which starts to copy topics from its source.
+    #[command(after_help = example("link create old --source rocketmq:9876 --topics 'orders,pay-*'"))]
+    Create {
+        #[command(flatten)]
+        change: LinkChange,
+        /// If the link exists, leave it as it is.
+        #[arg(long)]
+        if_not_exists: bool,
+    },
+    /// List the links.
+    #[command(after_help = example("link list"))]
+    List,
+    /// Show a link with its topics and consumer groups.
+    #[command(after_help = example("link describe old"))]
+    Describe {
+        /// Link name.
+        link: String,
+    },
+    /// Replace all settings of a link. An option that is not repeated returns to its default.
+    #[command(after_help = example("link update old --source rocketmq:9876 --bytes-per-second 50000000"))]
+    Update(LinkChange),
+    /// Wait until the mirror has caught up, and print progress with an estimated time.
+    #[command(after_help = example("link wait old"))]
+    Wait {
+        /// Link name.
+        link: String,
+    },
+    /// Make this cluster assign the offsets of the topics. What still appears at the source is appended here.
+    #[command(after_help = example("link promote old"))]
+    Promote {
+        /// Link name.
+        link: String,
+        /// Topics to promote, separated by commas; by default all.
+        #[arg(long, value_name = "TOPICS", value_delimiter = ',')]
+        topics: Vec<String>,
+        /// Promote without the source.
+        #[arg(long)]
+        force: bool,
+    },
+    /// Stop copying.
+    #[command(after_help = example("link pause old"))]
+    Pause {
+        /// Link name.
+        link: String,
+    },
+    /// Continue copying, also after a forced promotion.
+    #[command(after_help = example("link resume old"))]
+    Resume {
+        /// Link name.
+        link: String,
+        /// Wait until the mirror has caught up.
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Hand a stopped consumer group back to the source, with its offsets.
+    #[command(after_help = example("link revert old billing"))]
+    Revert {
+        /// Link name.
+        link: String,
+        /// Consumer group name.
+        consumer_group: String,
+    },
+    /// Delete a link. Its topics stay.
+    #[command(after_help = example("link delete old"))]
+    Delete {
+        /// Link name.
+        link: String,
+        /// Delete the link although messages may be left at the source.
+        #[arg(long)]
+        force: bool,
+    },
+    #[command(skip)]
+    Upsert(LinkChange),
+}
+
+#[derive(Debug, Args)]
+pub struct LinkChange {
+    /// Link name.
+    pub(super) link: String,
+    #[command(flatten)]
+    pub(super) options: LinkOptions,
+    /// Wait until the mirror has caught up.
+    #[arg(long)]
+    pub(super) wait: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct LinkOptions {
     /// Name servers of the source, separated by commas or semicolons.
-    #[arg(long, value_name = "HOST:PORT", requires = "configures")]
+    #[arg(long, value_name = "HOST:PORT", required = true)]
     source: Vec<String>,
-    /// Topics to copy or promote, such as 'orders,pay-*'; by default all. Only --put and --check take `*`.
-    #[arg(long, value_name = "TOPICS", value_delimiter = ',', requires = "selects")]
-    topics: Vec<String>,
+    /// Topics to copy, such as 'orders,pay-*'; by default all.
+    #[arg(long, value_name = "TOPICS", value_delimiter = ',')]
+    pub(super) topics: Vec<String>,
     /// Where the copy of each queue begins; by default `first`.
-    #[arg(long, value_enum, requires = "configures")]
+    #[arg(long, value_enum)]
     start: Option<Start>,
     /// Never change the source: forward no sends and take over no consumer group. For a standby site.
-    #[arg(long, requires = "configures")]
+    #[arg(long)]
     read_only: bool,
     /// Copy users and their rules.
-    #[arg(long, requires = "configures")]
+    #[arg(long)]
     users: bool,
     /// Connect to the source with TLS.
-    #[arg(long, requires = "configures")]
+    #[arg(long)]
     tls: bool,
     /// Trust the source's certificates or authorities in this PEM file, instead of the system's authorities.
     #[arg(long, value_name = "FILE", requires = "tls")]
     source_trust: Option<PathBuf>,
     /// File with USER:PASSWORD of an administrator of the source.
-    #[arg(long, value_name = "FILE", requires = "configures")]
+    #[arg(long, value_name = "FILE")]
     source_credentials: Option<PathBuf>,
     /// Limit on the bytes that the link copies per second.
-    #[arg(long, value_name = "N", requires = "configures")]
+    #[arg(long, value_name = "N")]
     bytes_per_second: Option<u64>,
-    /// Make this cluster assign the offsets of the topics. What still appears at the source is appended here.
-    #[arg(long, group = "action", conflicts_with_all = SETTINGS)]
-    promote: bool,
-    /// Stop copying.
-    #[arg(long, group = "action", conflicts_with_all = SETTINGS)]
-    pause: bool,
-    /// Continue copying, also after a forced promotion.
-    #[arg(long, group = "action", conflicts_with_all = SETTINGS)]
-    resume: bool,
-    /// Hand a stopped consumer group back to the source, with its offsets.
-    #[arg(long, value_name = "GROUP", group = "action", conflicts_with_all = SETTINGS)]
-    revert: Option<String>,
-    /// Delete the link. Its topics stay.
-    #[arg(long, group = "action", conflicts_with_all = SETTINGS)]
-    delete: bool,
-    /// Promote without the source, or delete the link although messages may be left there.
-    #[arg(long, requires = "forces")]
-    force: bool,
-    /// Wait until the mirror has caught up, and print progress with an estimated time.
-    #[arg(long, requires = "link", conflicts_with_all = ["check", "promote", "pause", "revert", "delete"])]
-    wait: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -137,52 +187,64 @@ enum Start {
     Consumed,
 }
 
-impl LinksArgs {
-    pub(super) fn outcome_check(&self) -> OutcomeCheck {
-        match (self.check, self.put) {
-            (true, _) => nothing_blocks,
-            (_, true) => source_responds,
-            _ => |_| Ok(()),
-        }
+impl Verb for LinkVerb {
+    fn run(self, session: &Session) -> anyhow::Result<()> {
+        let client = &session.client;
+        let path = |link| Resource::new("link", link).path;
+        let response = match self {
+            Self::List => return session.print(&client.get("/v1/links")?, &[("items", LINKS)]),
+            Self::Check { link, options } => {
+                let path = format!("{}/check", path(link));
+                let findings = client.post_and_wait(&path, &options.settings()?, LINK_CHECK_TIMEOUT)?;
+                session.print(&findings, &[("findings", FINDINGS)])?;
+                return nothing_blocks(&findings);
+            }
+            Self::Create { change, if_not_exists } => return change.run(session, PutMode::create(if_not_exists)),
+            Self::Update(change) => return change.run(session, PutMode::Update),
+            Self::Upsert(change) => return change.run(session, PutMode::Upsert),
+            Self::Describe { link } => client.get(&path(link))?,
+            Self::Wait { link } => follow(client, &path(link))?,
+            Self::Promote { link, topics, force } => {
+                let path = format!("{}/promote", path(link));
+                client.post_and_wait(&path, &PromoteRequest { topics, force }, SWITCH_TIMEOUT)?
+            }
+            Self::Pause { link } => client.post(&format!("{}/pause", path(link)), &json!({}))?,
+            Self::Resume { link, wait } => {
+                let path = path(link);
+                let response = client.post(&format!("{path}/resume"), &json!({}))?;
+                if wait { follow(client, &path)? } else { response }
+            }
+            Self::Revert { link, consumer_group } => {
+                let request = RevertRequest { group: consumer_group };
+                client.post_and_wait(&format!("{}/revert", path(link)), &request, SWITCH_TIMEOUT)?
+            }
+            Self::Delete { link, force } => client.delete(&format!("{}?force={force}", path(link)))?,
+        };
+        print_link(session, &response)
     }
+}
 
-    pub(super) fn execute(self, client: &AdminClient) -> anyhow::Result<(Value, Tables)> {
-        let Some(name) = &self.link else {
-            return Ok((client.get("/v1/links")?, &[("items", LINKS)]));
-        };
-        let path = format!("/v1/links/{}", path_part(name));
-        if self.check {
-            let findings = client.post_and_wait(&format!("{path}/check"), &self.settings()?, LINK_CHECK_TIMEOUT)?;
-            return Ok((findings, &[("findings", FINDINGS)]));
-        }
-        let mut response = if self.put {
-            client.put(&path, &self.settings()?)?
-        } else if self.promote {
-            let (topics, force) = (self.topics, self.force);
-            client.post_and_wait(
-                &format!("{path}/promote"),
-                &PromoteRequest { topics, force },
-                SWITCH_TIMEOUT,
-            )?
-        } else if let Some(group) = self.revert {
-            client.post_and_wait(&format!("{path}/revert"), &RevertRequest { group }, SWITCH_TIMEOUT)?
-        } else if self.pause || self.resume {
-            let action = if self.pause { "pause" } else { "resume" };
-            client.post(&format!("{path}/{action}"), &json!({}))?
-        } else if self.delete {
-            client.delete(&format!("{path}?force={}", self.force))?
-        } else {
-            client.get(&path)?
-        };
+impl LinkChange {
+    fn run(self, session: &Session, mode: PutMode) -> anyhow::Result<()> {
+        let (client, link) = (&session.client, Resource::new("link", self.link));
+        let settings = self.options.settings()?;
+        let mut response = link.put(client, mode, || client.put(&link.path, &settings))?;
         if self.wait {
-            response = follow(client, &path)?;
+            response = follow(client, &link.path)?;
         }
-        for finding in parse::<Link>(&response)?.findings {
-            eprintln!("{}: {}", finding.subject, finding.reason);
-        }
-        Ok((response, LINK))
+        print_link(session, &response)?;
+        source_responds(&response)
     }
+}
 
+fn print_link(session: &Session, response: &Value) -> anyhow::Result<()> {
+    for finding in parse::<Link>(response)?.findings {
+        eprintln!("{}: {}", finding.subject, finding.reason);
+    }
+    session.print(response, LINK)
+}
+
+impl LinkOptions {
     fn settings(&self) -> anyhow::Result<LinkSettings> {
         let credentials = self.source_credentials.as_deref();
         let credentials = credentials.map(|file| Credentials::from_file(file, "--source-credentials"));
@@ -222,7 +284,7 @@ fn follow(client: &AdminClient, path: &str) -> anyhow::Result<Value> {
                 topic.error.as_deref().unwrap_or_default()
             );
         }
-        ensure!(!link.paused, "the link is paused; continue with --resume");
+        ensure!(!link.paused, "the link is paused; continue with `flotilla link resume`");
         let lag: Option<u64> = link.topics.iter().map(|topic| topic.lag_messages).sum();
         // Under load the lag is never 0, and it no longer falls.
         let is_steady = lag >= Some(last_lag) && link.topics.iter().all(|topic| topic.lag_seconds == Some(0));

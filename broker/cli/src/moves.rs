@@ -1,17 +1,14 @@
-//! Implements the `flotilla admin` commands that move queues between Raft groups.
+//! Starts the queue moves of a rebalance or a drain, and follows them.
 
 use std::collections::HashMap;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
-use clap::Subcommand;
-use flotilla_api::http::{Move, MoveState, MoveTarget, Moves, QueueSettings, RaftGroup, RebalanceRequest};
-use flotilla_api::limits::MOVE_WAIT_MAX;
-use flotilla_config::parse_duration;
+use anyhow::ensure;
+use flotilla_api::http::{Move, MoveState, Moves, RaftGroup, RebalanceRequest};
 use serde_json::{Value, json};
 
-use super::admin_client::{AdminClient, group_path, parse, path_part};
+use super::admin_client::{AdminClient, group_path, parse};
 use super::table::Column;
 
 /// Interval between progress checks.
@@ -32,82 +29,6 @@ pub(super) const MOVES: &[Column] = &[
     ("bytes copied", "bytes_copied"),
     ("reason", "reason"),
 ];
-
-const PLANNED_GROUPS: &[Column] = &[
-    ("group", "group"),
-    ("queues", "queues_before"),
-    ("then", "queues_after"),
-    ("messages/s", "rate_before.messages"),
-    ("then", "rate_after.messages"),
-    ("bytes/s", "rate_before.bytes"),
-    ("then", "rate_after.bytes"),
-];
-const PLANNED_MOVES: &[Column] = &[
-    ("topic", "topic"),
-    ("queue", "queue"),
-    ("from", "from"),
-    ("to", "to"),
-    ("reason", "reason"),
-];
-/// Tables printed by a dry run.
-pub(super) const PLAN: &[(&str, &[Column])] = &[("groups", PLANNED_GROUPS), ("moves", PLANNED_MOVES)];
-
-#[derive(Debug, Subcommand)]
-pub(super) enum QueueChange {
-    /// Move a queue to another Raft group. No messages are copied.
-    Move {
-        /// Topic name.
-        topic: String,
-        /// Queue number.
-        queue: u32,
-        /// Destination Raft group.
-        group: String,
-        /// How long to wait for the move to finish, such as 10s; at most one minute. Fails if it takes longer.
-        #[arg(long, value_name = "TIME")]
-        wait: Option<String>,
-    },
-    /// Pin a queue to Raft groups, overriding the pin of its topic. If the queue is elsewhere, the next rebalance moves
-    /// it.
-    Pin {
-        /// Topic name.
-        topic: String,
-        /// Queue number.
-        queue: u32,
-        /// Allowed Raft groups. Omit them to use the topic's setting again.
-        groups: Vec<String>,
-    },
-}
-
-impl QueueChange {
-    pub(super) fn is_move(&self) -> bool {
-        matches!(self, Self::Move { .. })
-    }
-
-    pub(super) fn execute(self, client: &AdminClient) -> anyhow::Result<Value> {
-        let (topic, queue, group, wait) = match self {
-            Self::Move {
-                topic,
-                queue,
-                group,
-                wait,
-            } => (topic, queue, group, wait),
-            Self::Pin { topic, queue, groups } => {
-                let path = format!("/v1/topics/{}/queues/{queue}", path_part(&topic));
-                return client.put(&path, &QueueSettings { groups });
-            }
-        };
-        let mut path = format!("/v1/topics/{}/queues/{queue}/move", path_part(&topic));
-        let mut timeout = Duration::ZERO;
-        if let Some(wait) = wait {
-            let wait_ms = parse_duration(&wait);
-            let wait_ms =
-                wait_ms.with_context(|| format!("--wait: invalid duration `{wait}`; expected a value such as 10s"))?;
-            timeout = Duration::from_millis(wait_ms).min(MOVE_WAIT_MAX);
-            path.push_str(&format!("?wait={wait}"));
-        }
-        client.post_and_wait(&path, &MoveTarget { group }, timeout)
-    }
-}
 
 /// Starts a rebalance. With `wait`, blocks until its moves have ended.
 pub(super) fn rebalance(client: &AdminClient, dry_run: bool, wait: bool) -> anyhow::Result<Value> {
@@ -170,13 +91,6 @@ fn await_drained(client: &AdminClient, group: &str) -> anyhow::Result<()> {
         }
         sleep(POLL_INTERVAL);
     }
-}
-
-/// Allows a Raft group to receive queues again.
-pub(super) fn reopen(client: &AdminClient, group: &str) -> anyhow::Result<Value> {
-    let path = group_path(group);
-    client.post(&format!("{path}/reopen"), &json!({}))?;
-    client.get(&path)
 }
 
 /// Prints the remaining count to standard error whenever it changes. Prints nothing if it is zero from the start.

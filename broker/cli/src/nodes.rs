@@ -1,15 +1,19 @@
-//! Implements the `flotilla admin` commands that manage replica placement: `nodes`, `evacuate` and `members`.
+//! Implements the verbs of `flotilla node` that call a running cluster.
 
 use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::ensure;
-use flotilla_api::http::{Cluster, NewMember, Node, Warning, WarningKind};
+use clap::Subcommand;
+use flotilla_api::http::{Cluster, Node, Warning, WarningKind};
 use serde_json::{Value, json};
 
-use super::admin_client::{AdminClient, group_path, parse, path_part};
+use super::admin_client::{AdminClient, node_path, parse};
+use super::columns::NODES;
 use super::moves::ProgressPrinter;
-use super::table::Column;
+use super::scale::ScaleArgs;
+use super::session::{Session, Verb, example};
+use super::table::{Column, Tables};
 
 /// Interval between progress checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -22,17 +26,66 @@ pub(super) const REPLICAS: &[Column] = &[
     ("leaving", "leaving"),
     ("to copy", "remaining_bytes"),
 ];
+const WITH_REPLICAS: Tables = &[("", NODES), ("replicas", REPLICAS)];
 
-/// Returns the admin API path of a node.
-pub(super) fn path(node: &str) -> String {
-    format!("/v1/nodes/{}", path_part(node))
+#[derive(Debug, Subcommand)]
+pub enum NodeVerb {
+    /// List the nodes.
+    #[command(after_help = example("node list"))]
+    List,
+    /// Show a node and its replicas.
+    #[command(after_help = example("node describe n1"))]
+    Describe {
+        /// Node name.
+        node: String,
+    },
+    /// Move all replicas of a node to other nodes, so that it can be shut down.
+    #[command(after_help = example("node evacuate n6 --wait"))]
+    Evacuate {
+        /// Node name.
+        node: String,
+        /// Wait until the node has no replicas, and print progress.
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Cancel an evacuation, so that the node can receive replicas again. Replacements in progress continue.
+    #[command(after_help = example("node reopen n6"))]
+    Reopen {
+        /// Node name.
+        node: String,
+    },
+    /// Remove a node from the cluster. It must be stopped and have no replicas.
+    #[command(visible_alias = "delete", after_help = example("node remove n6"))]
+    Remove {
+        /// Node name.
+        node: String,
+    },
+    #[command(after_help = example("node scale mq-flotilla-node 3"))]
+    Scale(ScaleArgs),
 }
 
-/// Starts or cancels the evacuation of a node. With `wait`, blocks until the node has no replicas.
-pub(super) fn evacuate(client: &AdminClient, node: &str, wait: bool, cancel: bool) -> anyhow::Result<Value> {
-    let path = path(node);
-    let step = if cancel { "reopen" } else { "evacuate" };
-    let mut shown = client.post(&format!("{path}/{step}"), &json!({}))?;
+impl Verb for NodeVerb {
+    fn run(self, session: &Session) -> anyhow::Result<()> {
+        let client = &session.client;
+        let (response, tables): (Value, Tables) = match self {
+            Self::List => (client.get("/v1/nodes")?, &[("items", NODES)]),
+            Self::Describe { node } => (client.get(&node_path(&node))?, WITH_REPLICAS),
+            Self::Evacuate { node, wait } => (evacuate(client, &node, wait)?, WITH_REPLICAS),
+            Self::Reopen { node } => (
+                client.post(&format!("{}/reopen", node_path(&node)), &json!({}))?,
+                WITH_REPLICAS,
+            ),
+            Self::Remove { node } => (client.delete(&node_path(&node))?, &[]),
+            Self::Scale(scale) => (scale.run(client)?, &[("items", NODES)]),
+        };
+        session.print(&response, tables)
+    }
+}
+
+/// Starts the evacuation of a node. With `wait`, blocks until the node has no replicas.
+fn evacuate(client: &AdminClient, node: &str, wait: bool) -> anyhow::Result<Value> {
+    let path = node_path(node);
+    let mut shown = client.post(&format!("{path}/evacuate"), &json!({}))?;
     if wait {
         let mut progress = ProgressPrinter::default();
         let mut node: Node = parse(&shown)?;
@@ -61,24 +114,4 @@ fn report_stalls(client: &AdminClient, node: &Node, reported: &mut Vec<Warning>)
     }
     *reported = warnings;
     Ok(())
-}
-
-/// Changes the replicas of a Raft group, or shows them.
-pub(super) fn members(
-    client: &AdminClient,
-    group: &str,
-    add: Option<String>,
-    replaces: Option<String>,
-    remove: Option<String>,
-) -> anyhow::Result<Value> {
-    let path = group_path(group);
-    match (add, remove) {
-        (Some(node), _) => client.post(&format!("{path}/members"), &NewMember { node, replaces }),
-        (None, Some(node)) => client.delete(&format!("{path}/members/{}", path_part(&node))),
-        (None, None) => client.get(&path),
-    }
-}
-
-pub(super) fn cancel_move(client: &AdminClient, group: &str) -> anyhow::Result<Value> {
-    client.post(&format!("{}/cancel-move", group_path(group)), &json!({}))
 }

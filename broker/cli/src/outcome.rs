@@ -1,4 +1,4 @@
-//! Decides the exit status of `flotilla admin` commands whose request can succeed although their work did not. The
+//! Decides the exit status of commands whose request can succeed although their work did not. The
 //! response is printed first, so a message can refer to it.
 
 use anyhow::ensure;
@@ -6,9 +6,6 @@ use flotilla_api::http::{DigestAnswer, Move, MoveState, Moves, RenewedSecrets, R
 use serde_json::Value;
 
 use super::admin_client::parse;
-
-/// Fails if a response shows that the command did not do all of its work.
-pub(super) type OutcomeCheck = fn(&Value) -> anyhow::Result<()>;
 
 /// Prints the warnings of the topics or consumer groups in a response. They do not change the exit status.
 pub(super) fn print_warnings(response: &Value) -> anyhow::Result<()> {
@@ -69,7 +66,7 @@ pub(super) fn move_done(response: &Value) -> anyhow::Result<()> {
     let Move { id, state, .. } = parse(response)?;
     ensure!(
         state == Some(MoveState::Done),
-        "the move did not finish within --wait and continues; follow it with `flotilla admin moves {}`",
+        "the move did not finish within --wait and continues; follow it with `flotilla queue describe-move {}`",
         id.unwrap_or_default()
     );
     Ok(())
@@ -91,6 +88,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    type OutcomeCheck = fn(&Value) -> anyhow::Result<()>;
 
     #[test]
     fn incomplete_work_fails_the_command() {
@@ -116,7 +115,7 @@ mod tests {
                 move_done,
                 json!({ "id": 4, "state": "done" }),
                 json!({ "id": 4, "state": "preparing" }),
-                "moves 4",
+                "describe-move 4",
             ),
             (
                 rebalance_done,

@@ -1,4 +1,4 @@
-//! Implements `flotilla admin recover`.
+//! Implements `flotilla cluster recover`.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -36,7 +36,7 @@ pub(super) const TABLES: Tables = &[
 ///
 /// Without --accept-data-loss, prints the plan and changes nothing.
 #[derive(Debug, Args)]
-pub(super) struct RecoverArgs {
+pub struct RecoverArgs {
     /// Nodes that are gone for good, such as n2,n3. Omit nodes that run again with an empty volume.
     #[arg(long, value_name = "NODES", value_delimiter = ',')]
     lost_nodes: Vec<String>,

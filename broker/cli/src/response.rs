@@ -1,4 +1,4 @@
-//! Prints a response of the HTTP API for `flotilla admin`.
+//! Prints a response of the HTTP API.
 
 use serde_json::Value;
 
@@ -24,7 +24,9 @@ pub(super) fn print_tables(response: &Value, tables: Tables) -> anyhow::Result<(
     }
     let mut groups = response["items"].as_array().into_iter().flatten().chain([response]);
     if groups.any(|group| group["quorum_lost"] == true) {
-        eprintln!("quorum lost: start the nodes that are down, or run `flotilla admin recover` if their data is lost");
+        eprintln!(
+            "quorum lost: start the nodes that are down, or run `flotilla cluster recover` if their data is lost"
+        );
     }
     if response["truncated"] == true {
         eprintln!("the list is incomplete: there are more results than one response holds");

@@ -1,16 +1,17 @@
-//! Implements `flotilla admin restore`, which follows the restore of a cluster and finishes it.
+//! Implements `flotilla restore`, which follows the restore of a cluster and finishes it.
 
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
-use clap::Args;
+use clap::Subcommand;
 use flotilla_api::http::{Restore, RestoreState};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 use ureq::http::StatusCode;
 
 use super::admin_client::{AdminClient, ResponseError, is_unreachable, parse};
+use super::session::{Session, Verb, example};
 use super::table::Tables;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -28,41 +29,51 @@ const TABLES: Tables = &[(
     ],
 )];
 
-/// Show the restore that created this cluster, or finish it. On a terminal, follows the download with a progress bar.
-/// Fails if the download has stopped, for example at a damaged object.
-#[derive(Debug, Args)]
-pub(super) struct RestoreArgs {
-    /// Resume retention. Messages older than their retention time are then deleted.
-    #[arg(long)]
-    finish: bool,
-    /// Finish although tiered messages are missing from the bucket.
-    #[arg(long, requires = "finish")]
-    force: bool,
-    /// Wait until the cluster serves clients, also without a terminal.
-    #[arg(long)]
-    wait: bool,
+#[derive(Debug, Subcommand)]
+pub enum RestoreVerb {
+    /// Show the restore that created this cluster. On a terminal, follows the download with a progress bar. Fails if the
+    /// download has stopped, for example at a damaged object.
+    #[command(alias = "describe", after_help = example("restore status --wait"))]
+    Status {
+        /// Wait until the cluster serves clients, also without a terminal.
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Finish the restore, which resumes retention. Messages older than their retention time are then deleted.
+    #[command(after_help = example("restore finish"))]
+    Finish {
+        /// Finish although tiered messages are missing from the bucket.
+        #[arg(long)]
+        force: bool,
+        /// First wait until the download has ended.
+        #[arg(long)]
+        wait: bool,
+    },
 }
 
-impl RestoreArgs {
-    pub(super) fn execute(self, client: &AdminClient) -> anyhow::Result<(Value, Tables)> {
-        let is_watched = std::io::stdout().is_terminal() && !self.finish;
-        let response = match self.wait || is_watched {
-            true => follow(client, self.wait)?,
+impl Verb for RestoreVerb {
+    fn run(self, session: &Session) -> anyhow::Result<()> {
+        let client = &session.client;
+        let (Self::Status { wait } | Self::Finish { wait, .. }) = self;
+        let is_watched = std::io::stdout().is_terminal() && matches!(self, Self::Status { .. });
+        let mut response = match wait || is_watched {
+            true => follow(client, wait)?,
             false => client.get("/v1/restore")?,
         };
         let restore: Restore = parse(&response)?;
-        if self.finish && (self.force || !restore.stopped) {
-            let query = if self.force { "?force=true" } else { "" };
-            return Ok((client.post(&format!("/v1/restore/finish{query}"), &json!({}))?, TABLES));
-        }
-        match restore.error {
-            Some(error) if !restore.stopped => eprintln!("{error}"),
-            None if restore.state == RestoreState::Restored => {
-                eprintln!("retention is suspended; check the data, then run `flotilla admin restore --finish`");
+        match (self, restore.error) {
+            (Self::Finish { force, .. }, _) if force || !restore.stopped => {
+                let query = if force { "?force=true" } else { "" };
+                response = client.post(&format!("/v1/restore/finish{query}"), &json!({}))?;
+            }
+            (_, Some(error)) if !restore.stopped => eprintln!("{error}"),
+            (_, None) if restore.state == RestoreState::Restored => {
+                eprintln!("retention is suspended; check the data, then run `flotilla restore finish`");
             }
             _ => {}
         }
-        Ok((response, TABLES))
+        session.print(&response, TABLES)?;
+        not_stopped(&response)
     }
 }
 
@@ -109,7 +120,7 @@ fn is_starting(error: &anyhow::Error) -> bool {
 }
 
 /// Fails if the download has stopped.
-pub(super) fn not_stopped(response: &Value) -> anyhow::Result<()> {
+fn not_stopped(response: &Value) -> anyhow::Result<()> {
     match parse::<Restore>(response)? {
         Restore {
             error: Some(error),

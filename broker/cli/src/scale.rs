@@ -1,4 +1,4 @@
-//! Implements `flotilla admin scale`, which prepares the cluster for resizing a numbered set of nodes, such as a
+//! Implements `flotilla node scale`, which prepares the cluster for resizing a numbered set of nodes, such as a
 //! Kubernetes StatefulSet. Surplus nodes are evacuated before they stop, and removed afterwards. Surplus controllers
 //! leave their Raft group before they stop.
 //!
@@ -15,11 +15,10 @@ use flotilla_api::http::{Cluster, Controllers, Items, Node, RaftGroup};
 use flotilla_controller::features::Feature;
 use serde_json::{Value, json};
 
-use super::admin_client::{AdminClient, is_unreachable, parse};
+use super::admin_client::{AdminClient, is_unreachable, node_path, parse};
 use super::controllers;
 use super::health::ABSENT_AFTER;
 use super::moves::ProgressPrinter;
-use super::nodes::path;
 use super::upgrade::check_version;
 
 /// Interval between reconciliation rounds.
@@ -91,7 +90,7 @@ impl ControllerSet {
         if present != self.count && cluster.feature_level < level {
             bail!(
                 "changing the number of controllers requires feature level {level}; keep {present} until the upgrade is \
-                 finished: `flotilla admin upgrade --finish`"
+                 finished: `flotilla upgrade finish`"
             );
         }
         Ok(())
@@ -222,9 +221,9 @@ impl ScaleArgs {
         for step in &plan.steps {
             eprintln!("{step}");
             match step {
-                ScaleStep::Reopen(node) => client.post(&format!("{}/reopen", path(node)), &json!({}))?,
-                ScaleStep::Evacuate(node) => client.post(&format!("{}/evacuate", path(node)), &json!({}))?,
-                ScaleStep::Forget(node) => client.delete(&path(node))?,
+                ScaleStep::Reopen(node) => client.post(&format!("{}/reopen", node_path(node)), &json!({}))?,
+                ScaleStep::Evacuate(node) => client.post(&format!("{}/evacuate", node_path(node)), &json!({}))?,
+                ScaleStep::Forget(node) => client.delete(&node_path(node))?,
                 ScaleStep::Admit(name) => controllers::admit(client, name)?,
                 ScaleStep::Remove(name) => controllers::remove(client, name)?,
             };

@@ -1,14 +1,16 @@
-//! Implements `flotilla admin upgrade`, which shows the status of an upgrade and can finish it.
+//! Implements `flotilla upgrade`, which shows the status of an upgrade and can finish it.
 
 use anyhow::ensure;
+use clap::Subcommand;
 use flotilla_api::http::{Cluster, FeatureLevels, Upgrade};
 use flotilla_controller::features::BinaryVersion;
 use serde_json::{Value, json};
 
 use super::admin_client::{AdminClient, parse};
+use super::session::{Session, Verb, example};
 use super::table::Column;
 
-pub(super) const PROCESSES: &[Column] = &[
+const PROCESSES: &[Column] = &[
     ("process", "process"),
     ("kind", "kind"),
     ("alive", "alive"),
@@ -23,11 +25,26 @@ pub(super) const LEVEL: &[Column] = &[
     ("finishes by itself in", "finishes_in"),
 ];
 
-/// Finishes the upgrade if `finish` is set, and returns its status.
-pub(super) fn upgrade(client: &AdminClient, finish: bool) -> anyhow::Result<Value> {
-    if finish {
-        client.post("/v1/cluster/finish-upgrade", &json!({}))?;
+#[derive(Debug, Subcommand)]
+pub enum UpgradeVerb {
+    /// Show the version of each process, and what the upgrade waits for.
+    #[command(alias = "describe", after_help = example("upgrade status"))]
+    Status,
+    /// Raise the feature level to enable new features. Older versions can no longer join the cluster.
+    #[command(after_help = example("upgrade finish"))]
+    Finish,
+}
+
+impl Verb for UpgradeVerb {
+    fn run(self, session: &Session) -> anyhow::Result<()> {
+        if let Self::Finish = self {
+            session.client.post("/v1/cluster/finish-upgrade", &json!({}))?;
+        }
+        session.print(&status(&session.client)?, &[("processes", PROCESSES), ("", LEVEL)])
     }
+}
+
+fn status(client: &AdminClient) -> anyhow::Result<Value> {
     let response = client.get("/v1/cluster")?;
     let cluster: Cluster = parse(&response)?;
     let controllers = cluster.controllers.into_iter();

@@ -1,20 +1,21 @@
-//! Implements the `flotilla admin` commands for users, ACL rules and tokens.
+//! Implements `flotilla user` and `flotilla token`.
 
-use std::collections::HashSet;
 use std::fs;
 use std::io::{self, Read};
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
-use clap::Args;
-use flotilla_api::http::{CheckQuery, Decision, NewRules, Rule, RuleQuery, TokenRequest, UserRules, UserSettings};
+use clap::{Args, Subcommand};
+use flotilla_api::http::{TokenRequest, UserSettings};
 use flotilla_api::text::{decode, trim_blank_lines};
-use flotilla_controller::access::{Network, Pattern};
 use serde_json::{Value, json};
 use tracing::warn;
 
-use super::admin_client::{AdminClient, parse, path_part, query};
-use super::table::{Column, Tables};
+use super::admin_client::AdminClient;
+use super::outcome::all_renewed;
+use super::resource::{PutMode, Resource};
+use super::session::{Session, Verb, example};
+use super::table::Column;
 
 /// Environment variable that holds the password to set.
 const NEW_PASSWORD_VARIABLE: &str = "FLOTILLA_NEW_PASSWORD";
@@ -25,128 +26,116 @@ pub(super) const USERS: &[Column] = &[
     ("enabled", "enabled"),
     ("rules", "rules"),
 ];
-pub(super) const RULES: &[Column] = &[
-    ("resource", "resource"),
-    ("decision", "decision"),
-    ("actions", "actions"),
-    ("sources", "sources"),
-    ("default", "default"),
-];
-const USER_RULES: &[Column] = &[
-    ("user", "user"),
-    ("resource", "resource"),
-    ("decision", "decision"),
-    ("actions", "actions"),
-    ("sources", "sources"),
-    ("default", "default"),
-];
-pub(super) const DECISION: &[Column] = &[("allowed", "allowed"), ("reason", "reason"), ("rule", "rule.resource")];
 pub(super) const RENEWED: &[Column] = &[("renewed", "renewed"), ("unreadable", "unreadable")];
 
-/// List users, or show, create, update or delete one. A new password is read from FLOTILLA_NEW_PASSWORD or
-/// --password-file.
-#[derive(Debug, Args)]
-pub(super) struct UsersArgs {
-    /// User name.
-    user: Option<String>,
-    /// Create or update the user.
-    #[arg(long, requires = "user", conflicts_with = "delete")]
-    put: bool,
-    /// Delete the user and its ACL rules.
-    #[arg(long, requires = "user", conflicts_with_all = ["password_file", "is_super", "enabled"])]
-    delete: bool,
-    /// File that contains the password, or `-` for standard input; requires --put.
-    #[arg(long, value_name = "FILE", requires = "put")]
-    password_file: Option<PathBuf>,
-    /// Whether the user is a superuser, with all permissions; requires --put.
-    #[arg(long = "super", value_name = "BOOL", requires = "put")]
-    is_super: Option<bool>,
-    /// Whether the user can authenticate; requires --put.
-    #[arg(long, value_name = "BOOL", requires = "put")]
-    enabled: Option<bool>,
-    /// Re-encrypt the secrets of all users with the first key, so that the other keys can be removed. Fails if a
-    /// secret cannot be decrypted.
-    #[arg(long, conflicts_with_all = ["user", "put", "delete", "password_file", "is_super", "enabled"])]
-    renew_secrets: bool,
+#[derive(Debug, Subcommand)]
+pub enum UserVerb {
+    /// Create a user. The password is read from FLOTILLA_NEW_PASSWORD or --password-file.
+    #[command(after_help = example("user create shop --password-file shop.txt"))]
+    Create {
+        /// User name.
+        user: String,
+        #[command(flatten)]
+        options: UserOptions,
+    },
+    /// List the users.
+    #[command(after_help = example("user list"))]
+    List,
+    /// Show a user.
+    #[command(after_help = example("user describe shop"))]
+    Describe {
+        /// User name.
+        user: String,
+    },
+    /// Change a user. A new password is read from FLOTILLA_NEW_PASSWORD or --password-file.
+    #[command(after_help = example("user update shop --enabled false"))]
+    Update {
+        /// User name.
+        user: String,
+        #[command(flatten)]
+        options: UserOptions,
+    },
+    /// Delete a user and its ACL rules.
+    #[command(after_help = example("user delete shop"))]
+    Delete {
+        /// User name.
+        user: String,
+    },
+    /// Re-encrypt the secrets of all users with the first key, so that the other keys can be removed. Fails if a secret
+    /// cannot be decrypted.
+    #[command(after_help = example("user renew-secrets"))]
+    RenewSecrets,
+    #[command(skip)]
+    Upsert { user: String, options: UserOptions },
 }
 
-/// List, add or delete ACL rules, or check a user's permissions.
 #[derive(Debug, Args)]
-pub(super) struct AclsArgs {
-    /// User name.
-    user: Option<String>,
-    /// Allow these actions, such as Pub,Sub.
-    #[arg(long, value_name = "ACTIONS", value_delimiter = ',', requires_all = ["user", "on"], group = "what")]
-    allow: Option<Vec<String>>,
-    /// Deny these actions.
-    #[arg(long, value_name = "ACTIONS", value_delimiter = ',', requires_all = ["user", "on"], group = "what")]
-    deny: Option<Vec<String>>,
-    /// Check whether the user may perform this action, and show the matching rule.
-    #[arg(long, value_name = "ACTION", requires_all = ["user", "on"], group = "what")]
-    check: Option<String>,
-    /// Delete the rule for the resource given with --on, or all rules of the user.
-    #[arg(long, requires = "user", group = "what")]
-    delete: bool,
-    /// One resource, such as Topic:orders, Topic:orders-*, Group:* or Cluster:*.
-    #[arg(long, value_name = "RESOURCE", requires = "what")]
-    on: Option<String>,
-    /// Source addresses and networks that the rule applies to. With --check, the address of the client. With --delete,
-    /// the rule is deleted only if these are its sources.
-    #[arg(long, value_name = "SOURCES", value_delimiter = ',', requires = "on")]
-    from: Vec<String>,
-    /// Make this a default rule, which applies only if no other rule matches.
-    #[arg(long, requires = "on", conflicts_with = "check")]
-    default: bool,
+pub struct UserOptions {
+    /// File that contains the password, or `-` for standard input.
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    /// Whether the user is a superuser, with all permissions.
+    #[arg(long = "super", value_name = "BOOL")]
+    is_super: Option<bool>,
+    /// Whether the user can authenticate.
+    #[arg(long, value_name = "BOOL")]
+    enabled: Option<bool>,
+}
+
+impl Verb for UserVerb {
+    fn run(self, session: &Session) -> anyhow::Result<()> {
+        let client = &session.client;
+        let resource = |user| Resource::new("user", user);
+        let response = match self {
+            Self::List => return session.print(&client.get("/v1/users")?, &[("items", USERS)]),
+            Self::Delete { user } => return session.print(&client.delete(&resource(user).path)?, &[]),
+            Self::RenewSecrets => {
+                let response = client.post("/v1/cluster/renew-secrets", &json!({}))?;
+                session.print(&response, &[("", RENEWED)])?;
+                return all_renewed(&response);
+            }
+            Self::Describe { user } => client.get(&resource(user).path)?,
+            Self::Create { user, options } => options.put(client, &resource(user), PutMode::Create)?,
+            Self::Update { user, options } => options.put(client, &resource(user), PutMode::Update)?,
+            Self::Upsert { user, options } => options.put(client, &resource(user), PutMode::Upsert)?,
+        };
+        session.print(&response, &[("", USERS)])
+    }
+}
+
+impl UserOptions {
+    fn put(self, client: &AdminClient, user: &Resource, mode: PutMode) -> anyhow::Result<Value> {
+        let settings = UserSettings {
+            password: new_password(self.password_file)?,
+            is_super: self.is_super,
+            enabled: self.enabled,
+        };
+        ensure!(
+            settings != UserSettings::default(),
+            "nothing to set: give a password in {NEW_PASSWORD_VARIABLE} or --password-file, or use --super or --enabled"
+        );
+        user.put(client, mode, || client.put(&user.path, &settings))
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub enum TokenVerb {
+    #[command(after_help = example("token create --lifetime 15m"))]
+    Create(TokenArgs),
 }
 
 /// Print a bearer token for the current user. It replaces the password in HTTP requests until it expires.
 #[derive(Debug, Args)]
-pub(super) struct TokenArgs {
+pub struct TokenArgs {
     /// Token lifetime, from 1s to 30d. Defaults to 1h.
     #[arg(long, value_name = "TIME")]
     lifetime: Option<String>,
 }
 
-impl TokenArgs {
-    pub fn execute(self, client: &AdminClient) -> anyhow::Result<Value> {
-        let lifetime = self.lifetime;
-        client.post("/v1/tokens", &TokenRequest { lifetime })
-    }
-}
-
-impl UsersArgs {
-    /// Returns true if `--renew-secrets` was given.
-    pub fn renews_secrets(&self) -> bool {
-        self.renew_secrets
-    }
-
-    /// Runs the command. Returns the response and the tables to print from it.
-    pub fn execute(self, client: &AdminClient) -> anyhow::Result<(Value, Tables)> {
-        if self.renew_secrets {
-            return Ok((client.post("/v1/cluster/renew-secrets", &json!({}))?, &[("", RENEWED)]));
-        }
-        let Some(user) = &self.user else {
-            return Ok((client.get("/v1/users")?, &[("items", USERS)]));
-        };
-        let path = format!("/v1/users/{}", path_part(user));
-        if self.delete {
-            return Ok((client.delete(&path)?, &[]));
-        }
-        let response = if self.put {
-            let settings = UserSettings {
-                password: new_password(self.password_file)?,
-                is_super: self.is_super,
-                enabled: self.enabled,
-            };
-            ensure!(
-                settings != UserSettings::default(),
-                "nothing to set: give a password in {NEW_PASSWORD_VARIABLE} or --password-file, or use --super or --enabled"
-            );
-            client.put(&path, &settings)?
-        } else {
-            client.get(&path)?
-        };
-        Ok((response, &[("", USERS)]))
+impl Verb for TokenVerb {
+    fn run(self, session: &Session) -> anyhow::Result<()> {
+        let Self::Create(TokenArgs { lifetime }) = self;
+        session.print(&session.client.post("/v1/tokens", &TokenRequest { lifetime })?, &[])
     }
 }
 
@@ -171,84 +160,4 @@ pub(super) fn new_password(file: Option<PathBuf>) -> anyhow::Result<Option<Strin
         warn!("the password file has several lines, or spaces around the password; they are part of the password");
     }
     Ok(Some(password.to_owned()))
-}
-
-impl AclsArgs {
-    /// Runs the command. Returns the response and the tables to print from it.
-    pub fn execute(self, client: &AdminClient) -> anyhow::Result<(Value, Tables)> {
-        let Some(user) = &self.user else {
-            let mut response = client.get("/v1/acls")?;
-            response["rules"] = flatten_rules(&response);
-            return Ok((response, &[("rules", USER_RULES)]));
-        };
-        let path = format!("/v1/acls/{}", path_part(user));
-        let resource = self.on.clone().unwrap_or_default();
-        if self.delete {
-            if !self.from.is_empty() {
-                self.check_sources(&resource, &parse(&client.get(&path)?)?)?;
-            }
-            let which = RuleQuery {
-                resource: self.on,
-                default: self.default,
-            };
-            return Ok((client.delete(&format!("{path}?{}", query(&which)?))?, &[]));
-        }
-        if let Some(action) = self.check {
-            ensure!(self.from.len() <= 1, "--check takes one address in --from");
-            let check = CheckQuery {
-                action,
-                resource,
-                source: self.from.into_iter().next(),
-            };
-            let response = client.get(&format!("{path}/check?{}", query(&check)?))?;
-            return Ok((response, &[("", DECISION)]));
-        }
-        let (actions, decision) = match (self.allow, self.deny) {
-            (Some(actions), _) => (actions, Decision::Allow),
-            (None, Some(actions)) => (actions, Decision::Deny),
-            (None, None) => return Ok((client.get(&path)?, &[("rules", RULES)])),
-        };
-        let rule = Rule {
-            resource,
-            actions,
-            sources: self.from,
-            decision,
-            default: self.default,
-        };
-        let response = client.post(&path, &NewRules { rules: vec![rule] })?;
-        Ok((response, &[("rules", RULES)]))
-    }
-
-    /// Fails if the rule to delete has other sources than `--from`. A user has one rule per resource, so the deletion
-    /// would affect the other sources too.
-    fn check_sources(&self, resource: &str, present: &UserRules) -> anyhow::Result<()> {
-        let networks = |sources: &[String]| {
-            let networks = sources.iter().map(|source| source.parse::<Network>());
-            networks.collect::<Result<HashSet<_>, _>>()
-        };
-        let resource = resource.parse::<Pattern>()?.to_string();
-        let mut rules = present.rules.iter();
-        if let Some(rule) = rules.find(|rule| rule.resource == resource && rule.default == self.default) {
-            ensure!(
-                networks(&rule.sources)? == networks(&self.from)?,
-                "nothing was deleted: the rule for {resource} has other sources than --from; omit --from to delete it, \
-                 or use --allow or --deny to replace it"
-            );
-        }
-        Ok(())
-    }
-}
-
-/// Flattens the rules of all users into one list.
-fn flatten_rules(response: &Value) -> Value {
-    let users = response["items"].as_array().into_iter().flatten();
-    let rules = users.flat_map(|user| {
-        let rules = user["rules"].as_array().into_iter().flatten();
-        rules.map(|rule| {
-            let mut rule = rule.clone();
-            rule["user"] = user["user"].clone();
-            rule
-        })
-    });
-    rules.collect()
 }

@@ -144,7 +144,7 @@ pub fn call_leader<'a, F: CallFamily>(
     Box::pin(async move {
         if let Some(feature) = call.feature().filter(|feature| !broker.directory.allows(*feature)) {
             let level = feature.level();
-            let reason = format!("the request needs feature level {level}; see `flotilla admin upgrade`");
+            let reason = format!("the request needs feature level {level}; see `flotilla upgrade status`");
             return Err(Failure::refused(reason).into());
         }
         let retry = LeaderRetry::until(Instant::now() + call.timeout());

@@ -65,10 +65,10 @@ impl LostQuorum {
         let Self { group, down, empty } = self;
         match (down.join(", "), empty.join(", ")) {
             (down, empty) if down.is_empty() => format!(
-                "quorum lost: {group} has no leader, and its replicas on {empty} have no data; run `flotilla admin recover`"
+                "quorum lost: {group} has no leader, and its replicas on {empty} have no data; run `flotilla cluster recover`"
             ),
             (down, _) => format!(
-                "quorum lost: {group} has no leader; start {down}, or run `flotilla admin recover --lost-nodes {}` if their \
+                "quorum lost: {group} has no leader; start {down}, or run `flotilla cluster recover --lost-nodes {}` if their \
                  data is lost for good",
                 down.replace(' ', "")
             ),
@@ -150,7 +150,7 @@ mod tests {
         );
         let empty = message([(1, open), (4, open), (5, open)]).unwrap();
         assert!(
-            empty.contains("n2, n3 have no data; run `flotilla admin recover`"),
+            empty.contains("n2, n3 have no data; run `flotilla cluster recover`"),
             "{empty}"
         );
     }

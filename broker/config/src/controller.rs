@@ -97,7 +97,7 @@ pub struct ControllerPolicy {
     /// on request.
     pub replace_after: String,
     /// How long after the last older version was seen an upgrade is finished automatically, which enables new features
-    /// and rules out a downgrade. Empty: only by `flotilla admin upgrade --finish`.
+    /// and rules out a downgrade. Empty: only by `flotilla upgrade finish`.
     pub finish_upgrade_after: String,
     /// Create a topic when a client first sends to it.
     pub auto_create_topics: bool,

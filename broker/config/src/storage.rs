@@ -75,7 +75,7 @@ pub struct BackupSettings {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RestoreSettings {
-    /// Id of the cluster whose backup in `storage.url` is restored; `flotilla backups` lists them. Read only by
+    /// Id of the cluster whose backup in `storage.url` is restored; `flotilla backup scan` lists them. Read only by
     /// controllers with an empty data directory, like the other `restore` keys. Empty: no restore.
     pub cluster_id: String,
     /// The restore point: `latest`, an id, or an RFC 3339 time for the last point up to that time.
@@ -263,7 +263,7 @@ impl RestoreSettings {
     fn check(&self, errors: &mut ConfigErrors) {
         if !self.cluster_id.is_empty() && cluster_id_bytes(&self.cluster_id).is_none() {
             errors.push(format!(
-                "restore.cluster_id: `{}` is not a cluster id of 32 hexadecimal digits; `flotilla backups` lists the ids",
+                "restore.cluster_id: `{}` is not a cluster id of 32 hexadecimal digits; `flotilla backup scan` lists the ids",
                 self.cluster_id
             ));
         }

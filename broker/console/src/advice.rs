@@ -103,7 +103,7 @@ fn check_group(group: &RaftGroup) -> Vec<Advice> {
         let remedy = match unreachable.is_empty() {
             _ if group.quorum_lost => format!(
                 "Restart {} with their data, and do not delete any data directories. If that data is lost for good, run: \
-                 flotilla admin recover",
+                 flotilla cluster recover",
                 unreachable.join(", ")
             ),
             true => "A leader should be elected within seconds. If not, check the logs of its nodes.".to_owned(),
@@ -207,12 +207,12 @@ fn check_node(node: &Node) -> Option<Advice> {
             ),
             false => ("is evacuated and stopped.", "Remove it from the cluster"),
         };
-        let remedy = format!("{remedy}: flotilla admin nodes {name} --remove");
+        let remedy = format!("{remedy}: flotilla node remove {name}");
         return Some(advice(Severity::Info, format!("Node {name} {what}"), remedy));
     }
     if !node.alive {
         let remedy = format!(
-            "Restart it; it catches up even with an empty disk. If it is permanently lost, run: flotilla admin \
+            "Restart it; it catches up even with an empty disk. If it is permanently lost, run: flotilla node \
              evacuate {name}"
         );
         return Some(advice(
@@ -349,7 +349,7 @@ mod tests {
             (group.leader, group.quorum_lost, group.members[1].alive) = (None, true, false);
         });
         assert!(
-            text.starts_with("Quorum lost") && text.ends_with("flotilla admin recover"),
+            text.starts_with("Quorum lost") && text.ends_with("flotilla cluster recover"),
             "{text}"
         );
         let failing = [("upgrade".to_owned(), "no disk".to_owned())].into();

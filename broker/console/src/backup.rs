@@ -89,7 +89,7 @@ fn point_table(points: &Items<Backup>) -> Markup {
                 }
             }))
         }
-        @if points.truncated { p { "For older ones, run " code { "flotilla admin backups" } "." } }
+        @if points.truncated { p { "For older ones, run " code { "flotilla backup list" } "." } }
     }
 }
 
@@ -113,7 +113,7 @@ fn restore_state(restore: &Restore) -> Markup {
 fn recovery_state(recovery: &Recovery) -> Markup {
     html! {
         h2 { "Recovery from a lost quorum" }
-        p { "If most replicas of a Raft group are lost, " code { "flotilla admin recover" } " shows what the rest can save." }
+        p { "If most replicas of a Raft group are lost, " code { "flotilla cluster recover" } " shows what the rest can save." }
         @if !recovery.groups.is_empty() {
             (table("Latest recovery", &["Raft group", "State", "Continues from", "Last stored message", "#Queues"], &html! {
                 @for group in &recovery.groups {

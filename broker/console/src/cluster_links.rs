@@ -20,7 +20,7 @@ pub async fn show(broker: Arc<Broker>, QueryParams(query): QueryParams<ListQuery
     let body = html! {
         @if all.is_empty() {
             p { "This cluster has no links. A link copies topics from Apache RocketMQ or another Flotilla cluster." }
-            p { "To see what would move, run " code { "flotilla admin links NAME --check --source HOST:9876" } "." }
+            p { "To see what would move, run " code { "flotilla link check NAME --source HOST:9876" } "." }
         } @else {
             (query.search(links::LINKS, "Topic or consumer group"))
         }
@@ -106,22 +106,23 @@ fn state(state: LinkTopicState) -> &'static str {
 }
 
 fn step(link: &Link, topic: &LinkTopic) -> Markup {
-    let (advice, options) = next_step(link, topic);
+    let (advice, command) = next_step(link, topic);
     html! {
         (text(advice))
-        @if let Some(options) = options { " " code { (text(&format!("flotilla admin links {} {options}", link.name))) } }
+        @if let Some(command) = command { " " code { (text(&command)) } }
     }
 }
 
-/// Returns what to do next with a topic, and the options of the command that does it.
+/// Returns what to do next with a topic, and the command that does it.
 fn next_step<'a>(link: &Link, topic: &'a LinkTopic) -> (&'a str, Option<String>) {
-    let promote = |force: &str| Some(format!("--promote --topics {}{force}", topic.topic));
+    let command = |verb: &str| format!("flotilla link {verb} {}", link.name);
+    let promote = |force: &str| Some(format!("{} --topics {}{force}", command("promote"), topic.topic));
     match (topic.state, &topic.error) {
         (LinkTopicState::Diverged, Some(error)) => (error.as_str(), promote(" --force")),
-        _ if topic.paused => ("Once the source is available, continue:", Some("--resume".to_owned())),
+        _ if topic.paused => ("Once the source is available, continue:", Some(command("resume"))),
         (LinkTopicState::Draining | LinkTopicState::Detached, _) => match topic.pending_at_source {
             Some(1..) => ("Keep the source running until its waiting messages have arrived.", None),
-            _ => ("Once all topics are drained, detach them:", Some("--delete".to_owned())),
+            _ => ("Once all topics are drained, detach them:", Some(command("delete"))),
         },
         _ if link.read_only => ("None. If the source is lost:", promote(" --force")),
         (_, Some(error)) => (error.as_str(), None),
@@ -139,18 +140,22 @@ mod tests {
 
     #[test]
     fn next_step_depends_on_the_link_topic_state() {
-        let options = |topic: &LinkTopic| next_step(&Link::default(), topic).1;
+        let link = Link {
+            name: "old".to_owned(),
+            ..Link::default()
+        };
+        let command = |topic: &LinkTopic| next_step(&link, topic).1;
         let mut topic = LinkTopic {
             topic: "T".to_owned(),
             lag_seconds: Some(30),
             ..LinkTopic::default()
         };
-        assert_eq!(options(&topic), None);
+        assert_eq!(command(&topic), None);
         topic.lag_seconds = Some(0);
-        assert_eq!(options(&topic).as_deref(), Some("--promote --topics T"));
+        assert_eq!(command(&topic).as_deref(), Some("flotilla link promote old --topics T"));
         (topic.state, topic.pending_at_source) = (LinkTopicState::Draining, Some(3));
-        assert_eq!(options(&topic), None);
+        assert_eq!(command(&topic), None);
         topic.pending_at_source = Some(0);
-        assert_eq!(options(&topic).as_deref(), Some("--delete"));
+        assert_eq!(command(&topic).as_deref(), Some("flotilla link delete old"));
     }
 }

@@ -67,7 +67,7 @@ pub async fn take(broker: &Broker) -> Result<ApiResponse<Backup>, Problem> {
         }
         Ok(_) => return Err(Problem::unavailable("the leading controller changed; try again").refused()),
         Err(error) if error.kind() == io::ErrorKind::TimedOut || Instant::now() >= deadline => {
-            let detail = "the restore point is not complete yet, and the upload continues; `flotilla admin storage` shows \
+            let detail = "the restore point is not complete yet, and the upload continues; `flotilla storage status` shows \
                           the pending bytes and any error";
             return Err(Problem::unavailable(detail).unknown());
         }

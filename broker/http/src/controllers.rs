@@ -131,7 +131,7 @@ pub fn change_warning(controller: &Controller) -> Option<Warning> {
         ),
         (false, false) => (
             format!("{name} does not vote yet."),
-            format!("Start it and wait, or run `flotilla admin controllers {name} --remove`."),
+            format!("Start it and wait, or run `flotilla controller remove {name}`."),
         ),
     };
     Some(Warning {

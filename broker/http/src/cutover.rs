@@ -65,7 +65,7 @@ async fn promote(broker: &Arc<Broker>, name: &str, request: PromoteRequest) -> R
     topic_changes::catch_up(broker).await;
     let link = stored_link(broker, name).map_err(Problem::refused)?;
     if broker.directory.suspends_retention() {
-        let detail = "links are suspended until `flotilla admin restore --finish`";
+        let detail = "links are suspended until `flotilla restore finish`";
         return Err(Problem::conflict(detail));
     }
     let mut chosen = view(broker, name).await.map_err(Problem::refused)?.topics;

@@ -163,7 +163,7 @@ pub(super) async fn view(broker: &Arc<Broker>, name: &str) -> Result<Link, Probl
     }
     let mut shown = link_view(&broker.metadata.snapshot(), &link, progress);
     if broker.directory.suspends_retention() {
-        shown.error = Some("links are suspended until `flotilla admin restore --finish`".to_owned());
+        shown.error = Some("links are suspended until `flotilla restore finish`".to_owned());
     } else if let Some(surveyed) = surveyed {
         show_survey(&mut shown, surveyed);
     }

@@ -55,8 +55,8 @@ pub async fn recover(broker: &Arc<Broker>, request: RecoveryRequest) -> Result<A
     }
     if !broker.directory.allows(Feature::Recovery) {
         let detail = format!(
-            "a recovery requires feature level {}; start the lost nodes with empty volumes and run `flotilla admin \
-             upgrade --finish` first",
+            "a recovery requires feature level {}; start the lost nodes with empty volumes and run `flotilla \
+             upgrade finish` first",
             Feature::Recovery.level()
         );
         return Err(Problem::conflict(detail));

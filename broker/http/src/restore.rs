@@ -56,7 +56,7 @@ fn download_of(broker: &Broker, metadata: &Metadata, number: u16) -> Option<Down
         let group = metadata.group_name(number);
         download.get_or_insert_default().error = Some(match has_started {
             true => format!(
-                "node {node}, which restores {group}, does not respond; start it, or run `flotilla admin evacuate {node}`"
+                "node {node}, which restores {group}, does not respond; start it, or run `flotilla node evacuate {node}`"
             ),
             false => format!("waiting for node {node}, which restores {group}"),
         });
@@ -76,9 +76,9 @@ pub async fn get(broker: &Arc<Broker>) -> Result<ReadResult<Restore>, Problem> {
     }
     let missing = missing_messages(broker).await;
     value.stopped = missing.value.is_some();
-    value.error = missing.value.map(|reason| {
-        format!("{reason}. To go on without those messages, run `flotilla admin restore --finish --force`")
-    });
+    value.error = missing
+        .value
+        .map(|reason| format!("{reason}. To go on without those messages, run `flotilla restore finish --force`"));
     Ok(ReadResult {
         value,
         stale: missing.stale,
@@ -91,7 +91,7 @@ pub async fn finish(broker: &Arc<Broker>, force: bool) -> Result<ApiResponse<Res
     let ReadResult { value: restore, stale } = get(broker).await.map_err(Problem::refused)?;
     match restore.state {
         RestoreState::Downloading => {
-            let detail = "the restore is still downloading; follow it with `flotilla admin restore`";
+            let detail = "the restore is still downloading; follow it with `flotilla restore status`";
             return Err(Problem::conflict(detail));
         }
         RestoreState::Restored => {
@@ -100,7 +100,7 @@ pub async fn finish(broker: &Arc<Broker>, force: bool) -> Result<ApiResponse<Res
             }
             if stale && !force {
                 let detail = "the leaders have not found their tiered messages in the bucket yet; try again, or run \
-                              `flotilla admin storage --check`";
+                              `flotilla storage check`";
                 return Err(Problem::unavailable(detail).refused());
             }
             let reply = broker.controllers.propose(Command::FinishRestore).await?;

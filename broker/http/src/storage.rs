@@ -26,8 +26,7 @@ use super::response::{ApiResponse, ReadResult};
 const BUCKET_TIMEOUT: Duration = Duration::from_secs(4);
 /// Allowance for a call to another process.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-const NOT_UPGRADED: &str =
-    "the bucket cannot be used until the upgrade is finished; run `flotilla admin upgrade --finish`";
+const NOT_UPGRADED: &str = "the bucket cannot be used until the upgrade is finished; run `flotilla upgrade finish`";
 
 fn is_upgraded(broker: &Broker) -> bool {
     broker
@@ -166,7 +165,7 @@ pub fn serve_pending_uploads(broker: &Broker) -> Bytes {
 pub async fn adopt(broker: &Arc<Broker>, request: Adoption, force: bool) -> Result<ApiResponse<Adoption>, Problem> {
     let (old, own) = (&request.cluster_id, cluster_id(broker));
     if cluster_id_bytes(old).is_none() {
-        let detail = "cluster_id: must be 32 hexadecimal digits; `flotilla admin restore` shows the id";
+        let detail = "cluster_id: must be 32 hexadecimal digits; `flotilla restore status` shows the id";
         return Err(Problem::malformed(detail).refused());
     }
     let restore = broker.metadata.read(|metadata| metadata.restore.clone());

@@ -24,7 +24,7 @@ impl Task<Broker> for ReadinessCheck {
     async fn round(&mut self, broker: &Arc<Broker>) -> Outcome {
         // Otherwise a node whose own Raft groups are new, or already downloaded, would count as ready.
         let reason = match broker.metadata.read(|metadata| metadata.is_restoring()) {
-            true => Some("the cluster is being restored; see `flotilla admin restore`".to_owned()),
+            true => Some("the cluster is being restored; see `flotilla restore status`".to_owned()),
             false => self.0.check(&all_group_health(broker), Instant::now()),
         };
         let reason = reason.map(|reason| match quorums::all_lost(broker).first() {

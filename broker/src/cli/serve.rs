@@ -1,4 +1,4 @@
-//! Implements `flotilla standalone`, `controller`, `broker` and `validate`.
+//! Implements `flotilla standalone`, `controller start`, `node start` and `validate`.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -257,8 +257,8 @@ fn warn_about_ignored_variables() {
     }
     for variable in variables {
         warn!(
-            "ignoring {variable}: standalone is configured only by its flags; run `flotilla controller` and `flotilla \
-             broker` to use this setting"
+            "ignoring {variable}: standalone is configured only by its flags; run `flotilla controller start` and `flotilla \
+             node start` to use this setting"
         );
     }
 }
@@ -409,7 +409,7 @@ fn startup_banner(options: &standalone::StandaloneOptions, cluster: &Standalone)
     text.push_str(&format!(
         "\ntry\n  flotilla produce --server {host}:{server} --topic hello --body world\n  \
          flotilla consume --server {host}:{server} --topic hello --group readers --from first --count 1\n  \
-         flotilla admin --http {host}:{http} topics\n\
+         flotilla topic list --http {host}:{http}\n\
          open http://{host}:{http}/ in a browser for the console\n\
          point a RocketMQ client at name server {host}:{server}\n\
          {grpc}Ctrl-C stops the cluster; --log info shows what it does\nready\n"

@@ -50,7 +50,7 @@ async fn read_seed(settings: &ControllerSettings, metrics: &Metrics) -> anyhow::
     if !clusters.contains(cluster_id) {
         let listed = clusters[..clusters.len().min(LISTED_MAX)].join(", ");
         bail!(
-            "{} has no backup of it, only of {listed}; `flotilla backups --config FILE` lists their restore points",
+            "{} has no backup of it, only of {listed}; `flotilla backup scan --config FILE` lists their restore points",
             bucket.url()
         );
     }

@@ -60,7 +60,7 @@ impl Task<OnController> for StorageOwner {
         .requires(Feature::Storage)
         .during_restore();
 
-    /// Failures are recorded in the metadata, where `flotilla admin storage` and the alerts find them.
+    /// Failures are recorded in the metadata, where `flotilla storage status` and the alerts find them.
     async fn round(&mut self, _: &Arc<OnController>) -> Outcome {
         if self.progress.is_none() {
             self.create_directory().await;

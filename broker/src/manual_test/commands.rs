@@ -1,6 +1,7 @@
 //! Generates the command-line reference.
 
 use clap::{Arg, Command, CommandFactory};
+use flotilla_cli::CONNECTION_HEADING;
 
 use super::cell;
 use crate::Cli;
@@ -8,7 +9,7 @@ use crate::Cli;
 /// Options common to all commands, which the page's introduction describes.
 const GLOBAL_OPTIONS: [&str; 3] = ["help", "version", "log"];
 
-/// Returns a table of all commands, followed by a section for each.
+/// Returns a table of the nouns and other top-level commands, followed by a section for each verb.
 pub fn page() -> String {
     let mut program = Cli::command();
     program.build();
@@ -18,17 +19,26 @@ pub fn page() -> String {
 }
 
 fn add(parent: &Command, name: &str, list: &mut String, sections: &mut String) {
-    for command in parent.get_subcommands().filter(|command| command.get_name() != "help") {
+    let is_listed = |command: &&Command| command.get_name() != "help" && !command.is_hide_set();
+    for command in parent.get_subcommands().filter(is_listed) {
         let name = format!("{name} {}", command.get_name());
         let about = command.get_about().map(ToString::to_string).unwrap_or_default();
         let anchor = name.replace(' ', "-");
         *list += &format!("| [`{name}`](#{anchor}) | {} |\n", cell(&about));
+        if command.has_subcommands() {
+            *sections += &format!("## {name}\n\n{about}.\n\n");
+            add(command, &name, &mut String::new(), sections);
+            continue;
+        }
         let usage = command.clone().render_usage().to_string();
         let usage = usage.trim_start_matches("Usage:").lines().map(str::trim);
         let usage = usage.collect::<Vec<_>>().join("\n");
-        *sections += &format!("## {name}\n\n{about}.\n\n```\n{usage}\n```\n\n");
+        let level = "#".repeat(name.split(' ').count());
+        *sections += &format!("{level} {name}\n\n{about}.\n\n```\n{usage}\n```\n\n");
         *sections += &arguments(command, parent);
-        add(command, &name, list, sections);
+        let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+        let example = help.lines().last().unwrap_or_default().trim();
+        *sections += &format!("Example: `{example}`\n\n");
     }
 }
 
@@ -36,7 +46,9 @@ fn arguments(command: &Command, parent: &Command) -> String {
     let own = |argument: &&Arg| {
         let id = argument.get_id();
         let inherited = argument.is_global_set() && parent.get_arguments().any(|other| other.get_id() == id);
-        !GLOBAL_OPTIONS.contains(&id.as_str()) && !inherited && !argument.is_hide_set()
+        let is_common =
+            GLOBAL_OPTIONS.contains(&id.as_str()) || argument.get_help_heading() == Some(CONNECTION_HEADING);
+        !is_common && !inherited && !argument.is_hide_set()
     };
     let rows: Vec<String> = command.get_arguments().filter(own).map(row).collect();
     if rows.is_empty() {

@@ -115,7 +115,7 @@ impl Standalone {
             match restore.state {
                 RestoreState::Downloading => {}
                 RestoreState::Restored => {
-                    warn!("retention is suspended; check the data, then run `flotilla admin restore --finish`");
+                    warn!("retention is suspended; check the data, then run `flotilla restore finish`");
                     break;
                 }
                 RestoreState::Finished => break,

@@ -48,7 +48,7 @@ pub(crate) async fn confirm_bucket(broker: &Arc<Broker>) -> anyhow::Result<()> {
     let token = match bucket.get(&name).await {
         Err(error) if error.is_missing() => bail!(
             "{} does not exist here, so this node does not see the controllers' bucket; check its `storage` settings and \
-             mounts, and run `flotilla admin storage --check`",
+             mounts, and run `flotilla storage check`",
             bucket.url_of(&name)
         ),
         token => String::from_utf8_lossy(&token?).trim().to_owned(),
@@ -65,7 +65,7 @@ pub(crate) async fn confirm_bucket(broker: &Arc<Broker>) -> anyhow::Result<()> {
     let url = bucket.url_of(&name);
     ensure!(
         !is_foreign(),
-        "{url} was not written by this cluster; `flotilla admin storage` says what to do"
+        "{url} was not written by this cluster; `flotilla storage status` says what to do"
     );
     Ok(())
 }

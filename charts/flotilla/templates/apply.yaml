@@ -1,5 +1,5 @@
 {{- /*
-Applies the declared topics, consumer groups and users with `flotilla admin apply`. A rollback does not run the job: with
+Applies the declared topics, consumer groups and users with `flotilla cluster apply`. A rollback does not run the job: with
 `apply.prune` it would delete the topics that were declared since.
 */}}
 {{- $name := printf "%s-apply" (include "flotilla.name" .) }}

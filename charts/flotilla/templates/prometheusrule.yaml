@@ -27,7 +27,7 @@ spec:
           for: 5m
           labels: { severity: critical }
           annotations:
-            summary: {{ `{{ $value }} Raft group(s) have lost their quorum; start their nodes, or run flotilla admin recover` | quote }}
+            summary: {{ `{{ $value }} Raft group(s) have lost their quorum; start their nodes, or run flotilla cluster recover` | quote }}
             runbook_url: "{{ $runbook }}#flotillaquorumlost"
         - alert: FlotillaControllersBlocked
           expr: max(flotilla_controller_blocked{ {{- $of -}} }) == 1
@@ -129,7 +129,7 @@ spec:
           for: 10m
           labels: { severity: warning }
           annotations:
-            summary: {{ `{{ $value }} operation(s) make no progress; flotilla admin health says why` | quote }}
+            summary: {{ `{{ $value }} operation(s) make no progress; flotilla cluster health says why` | quote }}
             runbook_url: "{{ $runbook }}#flotillaoperationstalled"
         - alert: FlotillaControllersChanging
           expr: max(flotilla_controllers_changing{ {{- $of -}} }) > 0
@@ -315,14 +315,14 @@ spec:
           for: 1m
           labels: { severity: critical }
           annotations:
-            summary: {{ `The storage lacks tiered messages of Raft group {{ $labels.group }}; flotilla admin storage names the object` | quote }}
+            summary: {{ `The storage lacks tiered messages of Raft group {{ $labels.group }}; flotilla storage status names the object` | quote }}
             runbook_url: "{{ $runbook }}#flotillatieredmessagesmissing"
         - alert: FlotillaRestoreUnfinished
           expr: max(flotilla_restore_unfinished{ {{- $of -}} }) == 1
           for: 6h
           labels: { severity: warning }
           annotations:
-            summary: Retention is suspended until flotilla admin restore --finish
+            summary: Retention is suspended until flotilla restore finish
             runbook_url: "{{ $runbook }}#flotillarestoreunfinished"
         {{- end }}
 {{- end }}

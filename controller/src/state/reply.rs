@@ -81,9 +81,7 @@ pub enum Refusal {
     #[error("{0}")]
     ControllerNeeded(String),
     /// The controller with this name was removed.
-    #[error(
-        "{0} was removed from the cluster; stop it, or run `flotilla admin controllers {0} --admit` to let it join again"
-    )]
+    #[error("{0} was removed from the cluster; stop it, or run `flotilla controller admit {0}` to let it join again")]
     ControllerRemoved(String),
     /// The topic name is reserved for the coordinator slots.
     #[error("the name is reserved for internal use")]
@@ -167,7 +165,7 @@ pub enum Refusal {
     #[error("only the first segment of a queue can be dropped, and only once it is sealed")]
     SegmentNotDropped,
     /// Queues do not move from or to a Raft group until its recovery is done.
-    #[error("the Raft group is being recovered; retry when `flotilla admin recover` reports that it is done")]
+    #[error("the Raft group is being recovered; retry when `flotilla cluster recover` reports that it is done")]
     GroupRecovering,
     /// Nodes or replicas changed after the recovery was planned.
     #[error("the nodes or replicas changed while the recovery was planned; plan it again")]

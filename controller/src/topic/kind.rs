@@ -1,6 +1,6 @@
 //! Derives what kind of topic its stored settings describe, and decides which kinds, settings and operations combine.
 //!
-//! [`CONFLICTS`] is the only list of combinations that are refused. Every protocol and `flotilla admin apply` validate with
+//! [`CONFLICTS`] is the only list of combinations that are refused. Every protocol and `flotilla cluster apply` validate with
 //! it, and `docs/topic-kinds.md` is generated from it.
 
 use super::{TopicConfig, TopicKind};

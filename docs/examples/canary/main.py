@@ -45,7 +45,7 @@ def consume(group: str, sql: str, pending: set[str]) -> None:
     try:
         while pending:
             if time.monotonic() > deadline:
-                sys.exit(f"{pending} did not arrive within 120 s; check `flotilla admin consumers {group}`")
+                sys.exit(f"{pending} did not arrive within 120 s; check `flotilla consumer-group describe {group}`")
             for message in consumer.receive(max_message_num=16, invisible_duration=30):
                 order = message.body.decode()
                 print("canary:", group, "received", order)

@@ -44,7 +44,7 @@ func main() {
 		log.Fatalf("cannot send; is a cluster running at %s? %v", config.Endpoint, err)
 	}
 	if err := consume(ctx, config, orders); err != nil {
-		log.Fatalf("cannot consume; check the group with `flotilla admin consumers %s`: %v", group, err)
+		log.Fatalf("cannot consume; check the group with `flotilla consumer-group describe %s`: %v", group, err)
 	}
 }
 
@@ -64,7 +64,7 @@ func send(ctx context.Context, config *rocketmq.Config) (map[string]bool, error)
 	for range 3 {
 		order := fmt.Sprintf("order-%08x", rand.Uint32())
 		message := &rocketmq.Message{Topic: topic, Body: []byte(order)}
-		// The console and `flotilla admin messages` find a message by its key.
+		// The console and `flotilla message find` find a message by its key.
 		message.SetKeys(order)
 		// Returns once a quorum of replicas has fsynced the message.
 		if _, err := producer.Send(ctx, message); err != nil {

@@ -23,7 +23,7 @@ def send(orders: list[str]) -> None:
             message = rocketmq.Message()
             message.topic = TOPIC
             message.body = order.encode()
-            # The console and `flotilla admin messages` find a message by its key.
+            # The console and `flotilla message find` find a message by its key.
             message.keys = order
             # Returns once a quorum of replicas has fsynced the message.
             producer.send(message)
@@ -40,7 +40,7 @@ def consume(pending: set[str]) -> None:
     try:
         while pending:
             if time.monotonic() > deadline:
-                sys.exit(f"{pending} did not arrive within 120 s; check `flotilla admin consumers {GROUP}`")
+                sys.exit(f"{pending} did not arrive within 120 s; check `flotilla consumer-group describe {GROUP}`")
             # A message that is not acknowledged within 30 s is delivered again.
             for message in consumer.receive(max_message_num=16, invisible_duration=30):
                 order = message.body.decode()

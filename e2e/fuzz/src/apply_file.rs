@@ -1,5 +1,5 @@
-//! Fuzzes the files of `flotilla admin apply`. Each error must name a line of the file. A valid file must declare the same
-//! items after they are written as `flotilla admin export` writes them, or `apply` would report changes forever.
+//! Fuzzes the files of `flotilla cluster apply`. Each error must name a line of the file. A valid file must declare the same
+//! items after they are written as `flotilla cluster export` writes them, or `apply` would report changes forever.
 
 use std::collections::BTreeMap;
 

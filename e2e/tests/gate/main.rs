@@ -9,6 +9,7 @@ mod http;
 mod kill;
 mod light_queues;
 mod link;
+mod nouns;
 mod queue_move;
 mod recovery;
 mod released;

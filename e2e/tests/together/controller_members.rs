@@ -190,7 +190,7 @@ fn removal_keeps_the_quorum_and_lasts_until_the_controller_is_admitted() {
     launch(&mut cluster, &[2]);
     await_exit(&mut cluster, 2).expect("it stops");
     launch(&mut cluster, &[2]);
-    await_reason(&cluster, 2, "c3 --admit");
+    await_reason(&cluster, 2, "flotilla controller admit c3");
     await_voters(&cluster, &["c1", "c2"]);
     succeeds(&admin(&cluster, "controllers c3 --admit"), "");
     await_voters(&cluster, &["c1", "c2", "c3"]);
@@ -204,7 +204,7 @@ fn removal_keeps_the_quorum_and_lasts_until_the_controller_is_admitted() {
     await_exit(&mut cluster, 2).expect("it stops");
     cluster.controllers()[2].wipe().expect("wipe");
     launch(&mut cluster, &[2]);
-    await_reason(&cluster, 2, "c3 --admit");
+    await_reason(&cluster, 2, "flotilla controller admit c3");
     await_voters(&cluster, &["c1", "c2"]);
     finish(&cluster, traffic);
 }

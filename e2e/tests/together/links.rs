@@ -97,7 +97,7 @@ fn recreated_source_topic_is_diverged_until_its_mirror_is_deleted() -> Result<()
     assert!(
         ask(&http, "GET", "/console/links", "")
             .text
-            .contains("--promote --topics orders --force")
+            .contains("flotilla link promote old --topics orders --force")
     );
 
     http.delete_topic(TOPIC)?;

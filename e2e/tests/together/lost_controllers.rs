@@ -356,22 +356,22 @@ fn raft_group_quorum_loss_is_reported_everywhere_and_blocks_member_removal() -> 
         }
         let page = views[0].request("GET", "/", None)?.text;
         ensure!(
-            page.contains("Quorum lost") && page.contains("flotilla admin recover"),
+            page.contains("Quorum lost") && page.contains("flotilla cluster recover"),
             "{page}"
         );
         let command = format!("{} groups", cluster.admin_command(0));
         let (_, errors) = succeeds_with_progress(&command, "");
-        ensure!(errors.contains("flotilla admin recover"), "{errors}");
+        ensure!(errors.contains("flotilla cluster recover"), "{errors}");
         Ok(())
     };
     (1..3).try_for_each(|node| cluster.kill(node))?;
-    check(&cluster, "`flotilla admin recover --lost-nodes n")?;
+    check(&cluster, "`flotilla cluster recover --lost-nodes n")?;
     cluster.wipe(1)?;
     cluster.launch(1)?;
-    check(&cluster, "`flotilla admin recover --lost-nodes n3`")?;
+    check(&cluster, "`flotilla cluster recover --lost-nodes n3`")?;
     cluster.wipe(2)?;
     cluster.launch(2)?;
-    check(&cluster, "have no data; run `flotilla admin recover`")?;
+    check(&cluster, "have no data; run `flotilla cluster recover`")?;
     // A new replica may follow the leader that has lost its quorum.
     wait::until("a replaced node shows the loss", WITHIN, || {
         let groups = cluster.http(1).get_ok("/v1/groups")?;

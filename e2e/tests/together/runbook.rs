@@ -89,7 +89,7 @@ fn runbook_recovers_a_cluster_from_every_disaster() -> Result<()> {
     await_lost_quorums(&cluster)?;
     run(&cluster, here, recover[0])?;
     cluster.await_whole()?;
-    run(&cluster, here, "flotilla admin health")?;
+    run(&cluster, here, "flotilla cluster health")?;
     send_and_check(&cluster, &mut sent, "after the recovery")?;
 
     let rebuild = "Rebuild the controllers";

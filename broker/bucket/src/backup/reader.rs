@@ -98,7 +98,9 @@ impl BackupReader {
                 "no restore point in {place} matches `{point}`; give `latest`, an RFC 3339 time, or an id from {oldest} \
                  to {newest}"
             ),
-            _ => format!("{place} has no restore point; `flotilla backups --config FILE` lists the clusters that do"),
+            _ => {
+                format!("{place} has no restore point; `flotilla backup scan --config FILE` lists the clusters that do")
+            }
         }))
     }
 

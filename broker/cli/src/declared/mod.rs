@@ -1,4 +1,4 @@
-//! Implements `flotilla admin apply` and `export`, which keep topics, consumer groups and users in a file.
+//! Implements `flotilla cluster apply` and `export`, which keep topics, consumer groups and users in a file.
 
 mod cluster;
 mod fields;
@@ -36,7 +36,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Create and update the topics, consumer groups and users that a file declares. If the file has an error, nothing is
 /// changed.
 #[derive(Debug, Args)]
-pub(super) struct ApplyArgs {
+pub struct ApplyArgs {
     /// YAML or JSON file with the lists topics, consumer_groups and users, or `-` for standard input.
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,

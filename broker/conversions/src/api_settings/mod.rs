@@ -1,4 +1,4 @@
-//! Converts settings between the HTTP API and the metadata. `flotilla admin apply` uses the same conversions as the
+//! Converts settings between the HTTP API and the metadata. `flotilla cluster apply` uses the same conversions as the
 //! server, to predict what the server will report.
 
 pub mod compaction;

@@ -4,12 +4,11 @@ use flotilla_api::remoting::codes::request;
 use flotilla_errors::{ErrorKind, Failure};
 
 const MASTER_AND_SLAVES: &str =
-    "there are no masters and slaves: replicas are Raft groups, shown by GET /v1/groups and `flotilla admin`";
-const CONTROLLER: &str =
-    "controllers are a Raft group of their own with another protocol, shown by GET /v1/cluster and `flotilla admin`";
+    "there are no masters and slaves: replicas are Raft groups, shown by GET /v1/groups and `flotilla raft-group list`";
+const CONTROLLER: &str = "controllers are a Raft group of their own with another protocol, shown by GET /v1/cluster and `flotilla controller list`";
 const REGISTRATION: &str = "brokers do not register: routes are built from the live nodes";
 const OLD_ACCESS_CONTROL: &str =
-    "users and their rules are those of ACL 2.0: see createUser and createAcl of mqadmin, or `flotilla admin users`";
+    "users and their rules are those of ACL 2.0: see createUser and createAcl of mqadmin, or `flotilla user`";
 const COLD_DATA: &str = "reading old messages is not throttled by consumer group";
 const SETTINGS: &str = "a process reads its settings from its configuration file when it starts";
 const PERMISSION: &str =

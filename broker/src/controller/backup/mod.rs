@@ -112,7 +112,7 @@ impl BackupTask {
                 Some(bytes) if cluster.allows(Feature::Backup) => return (cluster.id, bytes),
                 Some(_) if !has_warned => {
                     has_warned = true;
-                    warn!("backup starts once the upgrade is finished; see `flotilla admin upgrade`");
+                    warn!("backup starts once the upgrade is finished; see `flotilla upgrade status`");
                 }
                 _ => {}
             }

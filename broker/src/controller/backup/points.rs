@@ -46,7 +46,7 @@ impl Authority {
         self.gate.pass().await.map_err(anyhow::Error::msg)?;
         ensure!(
             self.ownership.is_owner(),
-            "the cluster has not confirmed that it owns its directory in the bucket; `flotilla admin storage` says why"
+            "the cluster has not confirmed that it owns its directory in the bucket; `flotilla storage status` says why"
         );
         let metadata = self.feed.snapshot();
         ensure!(!metadata.groups.is_empty(), "the cluster has no Raft group yet");

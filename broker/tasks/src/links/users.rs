@@ -108,7 +108,7 @@ impl Accounts {
         }
         match user {
             Ok((settings, _)) if settings.password.is_none() => {
-                let reason = "the source does not reveal its password; create it here with `flotilla admin apply`";
+                let reason = "the source does not reveal its password; create it here with `flotilla cluster apply`";
                 self.refused.insert(name, reason.to_owned());
             }
             Ok(user) => drop(self.users.insert(name, user)),
@@ -166,7 +166,7 @@ impl Accounts {
     pub fn findings(&self, broker: &Broker) -> Vec<LinkFinding> {
         let mut findings = Vec::new();
         for master in &self.silent_masters {
-            let reason = "RocketMQ 5 does not reveal the accounts of plain_acl.yml; declare them here with `flotilla admin apply`, \
+            let reason = "RocketMQ 5 does not reveal the accounts of plain_acl.yml; declare them here with `flotilla cluster apply`, \
                           and leave out `--users`";
             findings.push(finding(Severity::Error, format!("users of {master}"), reason));
         }

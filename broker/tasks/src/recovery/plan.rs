@@ -51,7 +51,7 @@ pub enum PlanError {
         .0.join(",")
     )]
     Unconfirmed(Vec<String>),
-    #[error("a restore is still running; follow it with `flotilla admin restore`")]
+    #[error("a restore is still running; follow it with `flotilla restore status`")]
     Restoring,
 }
 

@@ -312,7 +312,7 @@ impl LogRetention {
         match replica.state.trimmed() > log.trimmed || !is_spared {
             true => Ok(()),
             false => Err(io::Error::other(
-                "the oldest messages belong to a tiered or compacted topic, and are never deleted early; check `flotilla admin storage`, lower the topic's local retention or compaction lag, or add disk space",
+                "the oldest messages belong to a tiered or compacted topic, and are never deleted early; check `flotilla storage status`, lower the topic's local retention or compaction lag, or add disk space",
             )),
         }
     }

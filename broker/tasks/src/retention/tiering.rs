@@ -220,7 +220,7 @@ async fn offload_next(
     });
     ensure!(
         is_owner,
-        "the cluster has not confirmed that it owns its directory in the bucket; `flotilla admin storage` says why"
+        "the cluster has not confirmed that it owns its directory in the bucket; `flotilla storage status` says why"
     );
     let name = ObjectName {
         cluster_id: &cluster_id,

@@ -575,7 +575,7 @@ pub const COMMANDS: &[Command] = &[
     ),
     none(
         "remappingStaticTopic",
-        "queues are not mapped to brokers; a queue is moved with `flotilla admin` or POST /v1/topics/{topic}/queues/{n}/move",
+        "queues are not mapped to brokers; a queue is moved with `flotilla queue move` or POST /v1/topics/{topic}/queues/{n}/move",
         &[call(
             "-c {cluster} -t Orders",
             &["Mapping info should not be null"],

@@ -48,7 +48,7 @@ fn page(commands: &[String], mut rows: Vec<Row>) -> String {
         **A change that names one broker with `-b` applies to the whole cluster**, because topics, consumer groups, \
         users and ACLs are stored once. `updateTopicPerm -b ADDRESS -p 4` stops all sends to the topic, and \
         `deleteSubGroup -b ADDRESS` deletes the group everywhere. To take clients off one node, [stop \
-        it](operations.md#stop-and-restart); to take its data off too, run `flotilla admin evacuate NODE`. The \
+        it](operations.md#stop-and-restart); to take its data off too, run `flotilla node evacuate NODE`. The \
         [migration guide](migration.md#scripts-that-name-one-broker) lists these commands and their equivalents.\n\n\
         <!-- Generated and checked by e2e/tests/together/mqadmin. Set {WRITE}=1 to regenerate it. -->\n\n\
         | Command | Support | Note |\n|---|---|---|\n"

@@ -181,7 +181,7 @@ fn recover_unstarted(stage: &mut Stage<'_>) -> Result<()> {
     bail!("a Raft group has never had a leader: {group}")
 }
 
-/// Fails while `flotilla admin health --strict` would report a risk.
+/// Fails while `flotilla cluster health --strict` would report a risk.
 fn check_health(stage: &mut Stage<'_>) -> Result<()> {
     let cluster = stage.get(Site::Main, "/v1/cluster")?;
     let findings: Vec<&Value> = items(&cluster["problems"]).chain(items(&cluster["warnings"])).collect();

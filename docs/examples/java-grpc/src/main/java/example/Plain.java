@@ -21,7 +21,7 @@ final class Plain {
 
         try (var producer = Clients.producer(TOPIC).build()) {
             String order = Orders.newId();
-            // The console and `flotilla admin messages` find a message by its key.
+            // The console and `flotilla message find` find a message by its key.
             var message = Clients.message(TOPIC, order).setTag("created").setKeys(order).build();
             // Returns once a quorum of replicas has fsynced the message.
             producer.send(message);

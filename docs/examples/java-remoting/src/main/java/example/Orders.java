@@ -27,7 +27,7 @@ final class Orders {
         while (!handled.contains(body)) {
             if (System.nanoTime() - deadline > 0) {
                 throw new TimeoutException(body + " did not arrive within " + TIMEOUT_SECONDS
-                        + " s; check the consumer group with `flotilla admin consumers`");
+                        + " s; check the consumer group with `flotilla consumer-group describe`");
             }
             Thread.sleep(50);
         }

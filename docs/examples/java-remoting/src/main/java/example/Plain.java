@@ -28,7 +28,7 @@ final class Plain {
         var producer = Clients.start(new DefaultMQProducer("remoting-plain"));
         String order = Orders.newId();
         var message = new Message(TOPIC, "created", order.getBytes(UTF_8));
-        // The console and `flotilla admin messages` find a message by its key.
+        // The console and `flotilla message find` find a message by its key.
         message.setKeys(order);
         // Returns once a quorum of replicas has fsynced the message.
         producer.send(message);
